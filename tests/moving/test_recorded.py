@@ -1,7 +1,8 @@
 """Histories that a real Temporal server wrote come over event by event.
 
 `everspan export` made the files in `recorded/`, from what the programs of `differential/` had left
-on a Temporal server. Together they have all types of events there.
+on a Temporal server. Together they have all types of events there. They are older than the
+retention, which counts from their import.
 """
 
 from __future__ import annotations

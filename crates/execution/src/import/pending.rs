@@ -8,7 +8,11 @@ use everspan_proto::{
 };
 use everspan_types::{Error, Result, RunId, Time};
 
-use crate::state::{Activity, ActivityStarted, State, import::ImportStage, pause::Pause};
+use crate::state::{
+    Activity, ActivityStarted, State,
+    import::{Import, ImportStage},
+    pause::Pause,
+};
 
 impl State {
     /// Completes the history with the other server's last description of the run. `parent_run_id` is the open run
@@ -56,17 +60,22 @@ impl State {
     ///
     /// # Errors
     /// `FAILED_PRECONDITION` if the run does not wait for events.
-    pub fn keep_import(&mut self) -> Result<()> {
+    pub fn keep_import(&mut self, now: Time) -> Result<()> {
         match self.import.as_ref().map(|import| import.stage) {
             Some(ImportStage::Copy) => return Ok(()),
             Some(ImportStage::Arriving | ImportStage::Ready) if self.info.next_event_id > 1 => {}
             _ => return Err(Error::FailedPrecondition("the run does not wait for events".into())),
         }
-        if self.info.close_time.is_some() {
-            *self.import = None;
-        } else if let Some(import) = &mut *self.import {
-            import.stage = ImportStage::Copy;
-        }
+        let (is_closed, next_event_id) = (self.info.close_time.is_some(), self.info.next_event_id);
+        *self.import = self.import.take().and_then(|import| {
+            let stage = match (is_closed, import.source.is_empty()) {
+                (false, _) => ImportStage::Copy,
+                // A file may be older than the retention, which therefore counts from now.
+                (true, true) => ImportStage::Begun { at: now, next_event_id },
+                (true, false) => return None,
+            };
+            Some(Import { stage, ..import })
+        });
         Ok(())
     }
 }

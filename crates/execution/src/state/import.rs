@@ -41,6 +41,17 @@ pub enum ImportStage {
 }
 
 impl State {
+    /// When the retention of a closed run began, by the wall clock. None while the run is open, or on its way here.
+    #[must_use]
+    pub fn retained_since(&self) -> Option<Time> {
+        let closed = self.wall_clock(self.info.close_time?);
+        match self.import.as_ref().map(|import| import.stage) {
+            Some(ImportStage::Arriving | ImportStage::Ready) => None,
+            Some(ImportStage::Begun { at, .. }) => Some(closed.max(at)),
+            Some(ImportStage::Copy) | None => Some(closed),
+        }
+    }
+
     /// True if the run has not begun on this server.
     #[must_use]
     pub fn stands_still(&self) -> bool {

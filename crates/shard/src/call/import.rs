@@ -47,7 +47,7 @@ pub struct ImportCall {
 pub struct ImportProgress {
     /// False if there is no such run.
     pub is_here: bool,
-    /// None for a run that did not come from another server, and for a closed one.
+    /// None for a run that did not come from another server, and for a closed one that did.
     pub stage: Option<ImportStage>,
     /// ID of the next event; 1 without a run.
     pub next_event_id: i64,

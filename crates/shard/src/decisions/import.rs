@@ -114,7 +114,7 @@ impl Run {
                     .map_err(|e| Error::invalid(format!("the description does not decode: {e}")))?;
                 self.state.complete_import(&description, *parent_run_id)?;
             }
-            ImportStep::Keep => self.state.keep_import()?,
+            ImportStep::Keep => self.state.keep_import(now)?,
             ImportStep::Begin => self.begin_import(shard, now, out)?,
             ImportStep::Return => self.change(shard, now, out, |turn| turn.return_import())?,
             ImportStep::Discard => {

@@ -8,8 +8,7 @@ use crate::{outcome::Outcome, run::Run, shard::Shard};
 impl Run {
     /// When a closed run will be deleted, by the current retention.
     pub(crate) fn expires_at(&self, shard: &Shard) -> Option<Time> {
-        let closed = self.state.wall_clock(self.state.info.close_time?);
-        Some(closed + shard.retention.of(self.state.info.namespace)?)
+        Some(self.state.retained_since()? + shard.retention.of(self.state.info.namespace)?)
     }
 
     /// Handles the wake-up of a closed run. Deletes the run if its retention is over. Otherwise
