@@ -37,6 +37,7 @@ impl Churn {
             starters: self.c,
             pollers: self.load.pollers,
             size: self.load.size,
+            rate: self.load.rate,
             ..Load::of(Scenario::Echo)
         };
         let began = Instant::now();

@@ -1,4 +1,4 @@
-//! Measures lists and counts over many executions, and what indexed attributes cost a start.
+//! Measures lists, counts and the web page over many executions, and what indexed attributes cost a start.
 
 use std::{
     collections::HashMap,
@@ -22,6 +22,7 @@ use tokio::task::JoinSet;
 use crate::{
     Result,
     load::{Client, NAMESPACE, connect},
+    page,
     report::{Latencies, mib},
     server::{self, Place, Server},
 };
@@ -161,6 +162,7 @@ impl Lists {
         for (what, query) in all {
             self.ask(&server, &client, what, &query).await?;
         }
+        page::print(&server, self.calls)?;
         let usage = server.usage()?;
         println!("RSS {:.0} MiB, disk {:.0} MiB", mib(usage.rss), mib(usage.disk));
         Ok(())

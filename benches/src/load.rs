@@ -3,6 +3,7 @@
 use std::{
     collections::HashMap,
     net::SocketAddr,
+    num::NonZeroU32,
     sync::{
         Arc,
         atomic::{AtomicBool, AtomicU64, Ordering},
@@ -82,6 +83,8 @@ pub(crate) struct Load {
     pub(crate) pollers: usize,
     /// Size of a payload, in bytes.
     pub(crate) size: usize,
+    /// Most starts in a second.
+    pub(crate) rate: Option<NonZeroU32>,
     /// True if clients and workers use all nodes, false for only the first.
     pub(crate) is_spread: bool,
     /// The task queue; none for a new one.
@@ -117,6 +120,7 @@ impl Load {
             starters: 1,
             pollers: 1,
             size: 0,
+            rate: None,
             is_spread: false,
             queue: None,
             insists: false,
@@ -144,7 +148,7 @@ impl Load {
         let began = Instant::now();
         let mut starters = JoinSet::new();
         for number in 0..self.starters {
-            starters.spawn(start_all(shared.clone(), client(number), number));
+            starters.spawn(start_all(shared.clone(), client(number), number, began));
         }
         while starters.join_next().await.is_some() {}
         let until = Instant::now() + SETTLE;
@@ -308,7 +312,7 @@ pub(crate) fn polling<T>(message: T) -> Request<T> {
 }
 
 /// Runs one starter until all numbers are taken.
-async fn start_all(shared: Arc<Shared>, mut client: Client, number: usize) {
+async fn start_all(shared: Arc<Shared>, mut client: Client, number: usize, since: Instant) {
     let signalled = format!("{}-s{number}", shared.name);
     if shared.load.scenario == Scenario::Signal
         && start(&shared, &mut client, signalled.clone()).await.is_err()
@@ -319,6 +323,10 @@ async fn start_all(shared: Arc<Shared>, mut client: Client, number: usize) {
         let k = shared.next.fetch_add(1, Ordering::Relaxed);
         if k >= shared.load.n {
             return;
+        }
+        if let Some(rate) = shared.load.rate {
+            let due = since + Duration::from_secs_f64(k as f64 / f64::from(rate.get()));
+            tokio::time::sleep_until(due.into()).await;
         }
         let began = Instant::now();
         let answer = match shared.load.scenario {

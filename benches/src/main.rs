@@ -9,6 +9,7 @@
 //! main ─▶ server: starts `everspan dev`, reads /proc/PID and /metrics
 //!   │
 //!   ├─▶ load: echo, timer, signal, bare ─▶ report ─▶ one line each
+//!   ├─▶ updates: updates to one workflow
 //!   ├─▶ ratios: ratios between several of these runs
 //!   ├─▶ nodes: one node and three, in turn
 //!   ├─▶ hot: one task queue, with one partition and with several
@@ -17,7 +18,8 @@
 //!   ├─▶ split: calls while shards split and merge
 //!   ├─▶ idle: idle shards, asleep and awake
 //!   ├─▶ waiting: the cost of each caller that waits for a result
-//!   ├─▶ lists: lists and counts over many executions; the cost of indexes
+//!   ├─▶ lists: lists, counts and the web page over many executions; the cost of indexes
+//!   ├─▶ moving: workflows that `everspan import` moves
 //!   ├─▶ churn: echo for minutes, disk and memory over time
 //!   ├─▶ instructions: instructions of the server, for CI
 //!   ├─▶ steady: echo on a server that a test breaks, and its answers (tests/chaos)
@@ -32,17 +34,20 @@ mod idle;
 mod instructions;
 mod lists;
 mod load;
+mod moving;
 mod nodes;
+mod page;
 mod ratios;
 mod report;
 mod server;
 mod split;
 mod steady;
 mod storage;
+mod updates;
 mod waiting;
 mod whole;
 
-use std::process::ExitCode;
+use std::{num::NonZeroU32, process::ExitCode};
 
 use clap::{Args, Parser, Subcommand};
 
@@ -70,6 +75,8 @@ enum Command {
     Timer(Run),
     /// Signals to a few workflows, which the server delivers in batches
     Signal(Run),
+    /// Updates to one workflow, each until it is complete
+    Updates(updates::Updates),
     /// Calls that involve no workflow (GetSystemInfo)
     Bare(Run),
     /// Echo, timer and signal, each on a new server
@@ -91,8 +98,10 @@ enum Command {
     Idle(idle::Idle),
     /// The cost of callers that wait for results
     Waiting(waiting::Waiting),
-    /// Lists and counts over many executions, and starts with indexed attributes
+    /// Lists, counts and the web page over many executions, and starts with indexed attributes
     Lists(lists::Lists),
+    /// Time and memory of `everspan import`
+    Moving(moving::Moving),
     /// Echo for some minutes, with the server's disk and memory over time
     Churn(churn::Churn),
     /// Echo on running nodes that may fail, until standard input ends; prints the outcome of each start
@@ -127,6 +136,9 @@ struct LoadArgs {
     /// Size of each payload, in bytes
     #[arg(long, default_value_t = 100)]
     size: usize,
+    /// Starts, signals or calls in a second [default: as many as the server takes]
+    #[arg(long)]
+    rate: Option<NonZeroU32>,
     /// Number of nodes to start; all calls go to the first
     #[arg(long, default_value_t = 1)]
     nodes: u16,
@@ -139,6 +151,7 @@ impl Run {
             starters: self.c,
             pollers: self.load.pollers,
             size: self.load.size,
+            rate: self.load.rate,
             ..Load::of(scenario)
         }
     }
@@ -181,6 +194,7 @@ async fn run(command: Command) -> Result {
         Command::Echo(run) => run.one(Scenario::Echo).await,
         Command::Timer(run) => run.one(Scenario::Timer).await,
         Command::Signal(run) => run.one(Scenario::Signal).await,
+        Command::Updates(updates) => updates.run().await,
         Command::Bare(run) => run.one(Scenario::Bare).await,
         Command::All(run) => {
             for scenario in [Scenario::Echo, Scenario::Timer, Scenario::Signal] {
@@ -197,6 +211,7 @@ async fn run(command: Command) -> Result {
         Command::Idle(idle) => idle.run().await,
         Command::Waiting(waiting) => waiting.run().await,
         Command::Lists(lists) => lists.run().await,
+        Command::Moving(moving) => moving.run().await,
         Command::Churn(churn) => churn.run().await,
         Command::Instructions(instructions) => instructions.run().await,
         Command::Steady(steady) => steady.run().await,

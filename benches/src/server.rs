@@ -46,6 +46,13 @@ pub(crate) struct Options {
     memory: PathBuf,
 }
 
+impl Options {
+    /// The same options, for a server that the benchmark starts.
+    pub(crate) fn own(&self) -> Self {
+        Self { address: None, pid: None, ..self.clone() }
+    }
+}
+
 /// Where a server keeps its data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Place {
@@ -264,6 +271,20 @@ impl Server {
         Ok(Join { command, http })
     }
 
+    /// A web page of the first node. Follows a redirect.
+    pub(crate) fn page(&self, path: &str) -> Result<String> {
+        let http = *self.http.first().ok_or("the HTTP port of the server is not known")?;
+        let mut answer = get(http, path)?;
+        let mut head = answer.lines().take_while(|line| !line.is_empty());
+        if let Some(to) = head.find_map(|line| line.strip_prefix("location: ")) {
+            answer = get(http, to)?;
+        }
+        if !answer.starts_with("HTTP/1.1 200") {
+            return Err(format!("{path}: {}", answer.lines().next().unwrap_or_default()).into());
+        }
+        Ok(answer)
+    }
+
     /// True if a node accepts calls.
     pub(crate) fn is_ready(&self, node: usize) -> bool {
         is_ready(self.http[node])
@@ -299,15 +320,19 @@ impl Server {
             ..Usage::default()
         };
         for pid in &self.pids {
-            let read = |name: &str| fs::read_to_string(format!("/proc/{pid}/{name}"));
-            let stat = read("stat").map_err(|e| format!("the server's process is gone: {e}"))?;
-            let kib = |l: &str| l.strip_prefix("VmRSS:")?.split_whitespace().next()?.parse().ok();
-            let rss_kib: u64 = read("status")?.lines().find_map(kib).unwrap_or(0);
-            all.cpu_s += cpu_s(&stat);
-            all.rss += rss_kib * 1024;
+            let stat = fs::read_to_string(format!("/proc/{pid}/stat"));
+            all.cpu_s += cpu_s(&stat.map_err(|e| format!("the server's process is gone: {e}"))?);
+            all.rss += memory(*pid, "VmRSS")?;
         }
         Ok(all)
     }
+}
+
+/// A size in the `status` file of a process, in bytes; 0 if the process has ended.
+pub(crate) fn memory(pid: u32, name: &str) -> Result<u64> {
+    let status = fs::read_to_string(format!("/proc/{pid}/status"))?;
+    let kib = |line: &str| line.strip_prefix(name)?.split_whitespace().nth(1)?.parse().ok();
+    Ok(status.lines().find_map(kib).map_or(0, |kib: u64| kib * 1024))
 }
 
 /// Processor time in seconds, from the `stat` file of a process or thread.
