@@ -19,7 +19,7 @@ import pytest
 import pytest_asyncio
 from temporalio import activity, workflow
 from temporalio.api.workflowservice.v1 import SignalWorkflowExecutionRequest
-from temporalio.client import Client, WorkflowHandle
+from temporalio.client import Client, WorkflowFailureError, WorkflowHandle
 from temporalio.service import RPCError, RPCStatusCode
 from temporalio.testing import WorkflowEnvironment
 from temporalio.worker import Replayer, UnsandboxedWorkflowRunner
@@ -291,6 +291,86 @@ async def test_workflow_tasks_time_out_and_runs_are_reset(
     assert EFFECTS[again, "first"] in (1, 2), "the first activity may run in both runs"
     runs = [run.run_id async for run in client.list_workflows(f"WorkflowId = '{again}'")]
     assert len(runs) == 2
+
+
+@workflow.defn(name="Released")
+class OldCode:
+    @workflow.run
+    async def run(self) -> str:
+        await workflow.sleep(0.05)
+        await workflow.sleep(0.05)
+        return "old"
+
+
+@workflow.defn(name="Released")
+class UnpatchedCode:
+    """A planted bug: a new first step, which workflows that have begun did not take."""
+
+    @workflow.run
+    async def run(self) -> str:
+        await workflow.execute_activity(count, "new", start_to_close_timeout=SHORT)
+        await OldCode().run()
+        return "new"
+
+
+@workflow.defn(name="Released")
+class PatchedCode:
+    @workflow.run
+    async def run(self) -> str:
+        if workflow.patched("first-step"):
+            await workflow.execute_activity(count, "new", start_to_close_timeout=SHORT)
+        await OldCode().run()
+        return "new"
+
+
+@pytest.mark.parametrize(
+    ("faults", "code", "result", "builds"),
+    [
+        ("upgrade", PatchedCode, "new", ["v9", "v10", "v10"]),
+        ("upgrade", UnpatchedCode, None, ["v9", "v10"]),
+        ("upgrade, rollback", PatchedCode, "old", ["v9", "v10", "v9"]),
+        ("rollback", OldCode, "old", ["v10", "v9", "v9"]),
+        ("rollback", UnpatchedCode, None, ["v10", "v9"]),
+    ],
+)
+async def test_workflows_go_to_another_version(
+    client: Client,
+    faulty: Process,
+    name: str,
+    faults: str,
+    code: type,
+    result: str | None,
+    builds: list[str],
+) -> None:
+    """Without a result, the code of the second version does not fit the history of the first."""
+    call(faulty, "PUT", {"faults": faults})
+    strict = {"workflow_failure_exception_types": [workflow.NondeterminismError]}
+
+    async def check(workflow_id: str) -> None:
+        handle = await client.start_workflow("Released", id=workflow_id, task_queue=name)
+        try:
+            assert await handle.result() == result
+        except WorkflowFailureError as failed:
+            assert result is None and "Nondeterminism" in str(failed.cause)
+        history = await handle.fetch_history()
+        tasks = [event.workflow_task_completed_event_attributes for event in history.events]
+        assert [task.identity.split()[0] for task in tasks if task.identity] == builds
+        assert set(MARK.findall(history.to_json())) == set(faults.split(", "))
+
+    # A client can have only one worker for a task queue.
+    other = await Client.connect(faulty.address)
+    async with (
+        working(client, name, [code], [count], build_id="v10", identity="v10", **strict),
+        working(other, name, [OldCode], [count], build_id="v9", identity="v9", **strict),
+    ):
+        await asyncio.gather(*(check(f"{name}-{number}") for number in range(10)))
+
+
+async def test_a_single_version_keeps_its_workflows(
+    client: Client, faulty: Process, name: str
+) -> None:
+    call(faulty, "PUT", {"faults": "upgrade, rollback"})
+    assert await run(client, Steps, name) == ([1, 1], [])
 
 
 async def test_a_client_without_retries_is_found(

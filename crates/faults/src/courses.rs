@@ -2,7 +2,7 @@
 
 use std::collections::{HashMap, VecDeque};
 
-use crate::{FaultPlan, FaultShares, InjectedFault, draw::draw};
+use crate::{FaultPlan, FaultShares, InjectedFault, WantedVersion, draw::draw};
 
 /// Most workflows whose courses are remembered. The oldest is forgotten first, and would begin again.
 const COURSES_MAX: usize = 10_000;
@@ -68,6 +68,8 @@ struct Course {
     /// True if the last workflow task timed out, so that the next one does not.
     repeats_task: bool,
     was_reset: bool,
+    /// How often it went to another version of its workers.
+    version_changes: usize,
     /// Faults that no event of the history names yet.
     untold: Vec<InjectedFault>,
 }
@@ -100,6 +102,11 @@ impl Visit<'_> {
     fn strikes(&self, fault: InjectedFault, place: &str, count: u32) -> bool {
         let place = [self.workflow_id, fault.name(), place];
         draw(self.seed, &place, count, 100) < self.shares.of(fault).into()
+    }
+
+    /// The changes of versions that the workflow meets, in order.
+    fn version_changes(&self) -> Vec<InjectedFault> {
+        InjectedFault::OF_VERSIONS.into_iter().filter(|fault| self.shares.of(*fault) > 0).collect()
     }
 }
 
@@ -245,6 +252,34 @@ impl Courses {
         faults
     }
 
+    /// The task queue of a workflow; empty if it is not known.
+    #[must_use]
+    pub fn task_queue(&self, key: &WorkflowKey) -> String {
+        self.by_workflow.get(key).map(|course| course.task_queue.clone()).unwrap_or_default()
+    }
+
+    /// The version of the workers that gets a workflow's next task; `None` if any may.
+    pub fn version(&mut self, key: &WorkflowKey) -> Option<WantedVersion> {
+        let visit = self.visit(key);
+        let changes = visit.version_changes();
+        let is_newest = match changes.get(visit.course.version_changes) {
+            Some(next) => *next == InjectedFault::Rollback,
+            None => *changes.last()? == InjectedFault::Upgrade,
+        };
+        Some(if is_newest { WantedVersion::Newest } else { WantedVersion::Oldest })
+    }
+
+    /// One of several versions completes a workflow task. Returns the fault that gives the next one to another.
+    pub fn change_version(&mut self, key: &WorkflowKey) -> Option<InjectedFault> {
+        const PLACE: &str = "version";
+        let visit = self.visit(key);
+        let next = *visit.version_changes().get(visit.course.version_changes)?;
+        let count = visit.course.pass(PLACE);
+        let strikes = visit.strikes(next, PLACE, count);
+        visit.course.version_changes += usize::from(strikes);
+        strikes.then_some(next)
+    }
+
     /// Notes that a run is reset, so that no other of this workflow is.
     pub fn note_reset(&mut self, key: &WorkflowKey) {
         self.course(key).was_reset = true;
@@ -356,6 +391,24 @@ mod tests {
         let faults = TaskFaults { is_busy: true, ..TaskFaults::default() };
         assert_eq!(courses.task(&key), faults);
         assert!(!courses.task(&workflow("v")).is_busy);
+    }
+
+    #[test]
+    fn a_workflow_goes_up_a_version_and_back() {
+        use WantedVersion::{Newest, Oldest};
+        let versions = |rules| {
+            let (mut courses, key) = (courses(rules), workflow("w"));
+            let tasks = (0..4).filter_map(|_| {
+                let version = courses.version(&key);
+                courses.change_version(&key);
+                version
+            });
+            tasks.collect::<Vec<_>>()
+        };
+        assert_eq!(versions("upgrade"), [Oldest, Newest, Newest, Newest]);
+        assert_eq!(versions("rollback"), [Newest, Oldest, Oldest, Oldest]);
+        assert_eq!(versions("rollback, upgrade"), [Oldest, Newest, Oldest, Oldest]);
+        assert_eq!(versions("all=100%"), []);
     }
 
     #[test]

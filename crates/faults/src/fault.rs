@@ -44,6 +44,10 @@ faults! {
     TaskTimeout = "task-timeout",
     /// The run is reset to its latest workflow task.
     Reset = "reset",
+    /// The workflow goes from the oldest version of its workers to the newest.
+    Upgrade = "upgrade",
+    /// The workflow goes from the newest version of its workers to the oldest.
+    Rollback = "rollback",
     /// A client's call is refused with UNAVAILABLE.
     Unavailable = "unavailable",
     /// A client's call is refused with RESOURCE_EXHAUSTED.
@@ -55,11 +59,14 @@ faults! {
 }
 
 impl InjectedFault {
-    /// True if a program that is right always survives it. With a connection, other calls end, and SDKs do not repeat
-    /// each of them.
+    /// The faults that give a workflow to another version of its workers, in the order in which they strike.
+    pub(crate) const OF_VERSIONS: [Self; 2] = [Self::Upgrade, Self::Rollback];
+
+    /// True if any program that is right survives it. With a connection, other calls end, and SDKs do not repeat each
+    /// of them. Changes of versions need two workers, and old code does not understand the patches of new code.
     #[must_use]
-    pub const fn is_survived(self) -> bool {
-        !matches!(self, Self::Disconnect)
+    pub const fn is_in_all(self) -> bool {
+        !matches!(self, Self::Disconnect | Self::Upgrade | Self::Rollback)
     }
 }
 

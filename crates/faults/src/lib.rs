@@ -14,15 +14,17 @@
 //!   second signal `paid`, the third activity `charge`. So a test that runs again on a new server meets the same
 //!   faults, whatever its threads did.
 //! - No fault strikes the same place twice. So a workflow, an activity or a client that is right gets to its end, even
-//!   if each fault strikes wherever it can; see [`InjectedFault::is_survived`].
+//!   if each fault of `all` strikes wherever it can; see [`InjectedFault::is_in_all`].
 
 mod courses;
 mod draw;
 mod fault;
 mod plan;
 mod rule;
+mod versions;
 
 pub use courses::{ActivityAttempt, CallFaults, Courses, MessageFaults, TaskFaults, WorkflowKey};
 pub use fault::InjectedFault;
 pub use plan::FaultPlan;
 pub use rule::{FaultRule, FaultScope, FaultShares, RuleError};
+pub use versions::{QueueVersions, WantedVersion};

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use crate::{FaultRule, FaultScope, FaultShares};
+use crate::{FaultRule, FaultScope, FaultShares, InjectedFault};
 
 /// Most rules at a time.
 const RULES_MAX: usize = 1_000;
@@ -49,6 +49,13 @@ impl FaultPlan {
         &self.rules
     }
 
+    /// True if some workflow may go to another version of its workers.
+    #[must_use]
+    pub fn changes_versions(&self) -> bool {
+        let has = |fault| self.rules.iter().any(|rule| rule.shares.of(fault) > 0);
+        InjectedFault::OF_VERSIONS.into_iter().any(has)
+    }
+
     /// The shares for a workflow: those of the narrowest rule about it.
     pub(crate) fn shares(&self, namespace: &str, queue: &str, workflow_type: &str) -> FaultShares {
         let is_about = |scope: &FaultScope| scope.has(namespace, queue, workflow_type);
@@ -68,7 +75,6 @@ impl fmt::Display for FaultPlan {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::InjectedFault;
 
     fn plan(rules: &[&str]) -> FaultPlan {
         FaultPlan::new(1, rules.iter().map(|rule| rule.parse().unwrap()))

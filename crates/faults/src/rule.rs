@@ -106,9 +106,8 @@ impl FromStr for FaultShares {
             let share = share.map(|share| percentage(share).ok_or_else(|| bad(part, share)));
             let share = share.transpose()?;
             if name == "all" {
-                let survived = InjectedFault::ALL.iter().filter(|fault| fault.is_survived());
-                survived
-                    .for_each(|fault| shares.0[*fault as usize] = share.unwrap_or(SHARE_OF_ALL));
+                let all = InjectedFault::ALL.iter().filter(|fault| fault.is_in_all());
+                all.for_each(|fault| shares.0[*fault as usize] = share.unwrap_or(SHARE_OF_ALL));
                 continue;
             }
             let fault = InjectedFault::ALL.iter().find(|fault| fault.name() == name);
@@ -210,7 +209,7 @@ mod tests {
         assert_eq!(shares.of(InjectedFault::NoCache), 100);
         assert_eq!(shares.of(InjectedFault::Disconnect), 0);
         let others = InjectedFault::ALL.iter().filter(|fault| shares.of(**fault) == SHARE_OF_ALL);
-        assert_eq!(others.count(), InjectedFault::ALL.len() - 3);
+        assert_eq!(others.count(), InjectedFault::ALL.len() - 5);
         assert!(rule("all=0%").shares.is_none());
     }
 

@@ -19,12 +19,12 @@ use super::{CallContext, Frontend};
 use crate::{call_tracking, validate};
 
 /// Time before the caller's deadline at which a poll returns empty.
-const POLL_MARGIN: Duration = Duration::from_secs(1);
+pub(super) const POLL_MARGIN: Duration = Duration::from_secs(1);
 /// Shortest deadline for a poll, as in the Temporal server.
 const POLL_MIN: Duration = Duration::from_secs(1);
 
 /// The time that a poll may wait, `longest` at most.
-fn poll_wait(cx: &CallContext, longest: Duration) -> Result<Duration> {
+pub(super) fn poll_wait(cx: &CallContext, longest: Duration) -> Result<Duration> {
     let Some(timeout) = cx.timeout else {
         return Err(Error::invalid("Context timeout is not set."));
     };

@@ -13,6 +13,7 @@
 mod activities;
 mod calls;
 mod messages;
+mod versions;
 mod workflow_tasks;
 
 use std::{
@@ -29,7 +30,7 @@ use everspan_types::{
 };
 use tonic::Status;
 
-use self::activities::StruckAttempt;
+use self::{activities::StruckAttempt, versions::PolledVersions};
 use super::{CallContext, Frontend, message::FramedMessage, methods::Method, serve::run};
 use crate::{caller::CallerIdentity, errors, guard, metrics, rpcs::PAGE_CLIENT};
 
@@ -42,6 +43,7 @@ pub(crate) struct FaultInjector {
     courses: Mutex<Courses>,
     /// Attempts of activities that will meet a fault, by their task tokens.
     attempts: Mutex<HashMap<Bytes, StruckAttempt>>,
+    versions: PolledVersions,
 }
 
 /// A call on its way to its method.
@@ -78,7 +80,11 @@ impl FaultInjector {
         for fault in InjectedFault::ALL {
             metrics::injected(fault.name(), 0);
         }
-        Self { courses: Mutex::new(Courses::new(plan)), attempts: Mutex::default() }
+        Self {
+            courses: Mutex::new(Courses::new(plan)),
+            attempts: Mutex::default(),
+            versions: PolledVersions::new(),
+        }
     }
 
     /// Decides about faults. Nobody waits while it is locked.

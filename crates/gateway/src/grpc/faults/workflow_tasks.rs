@@ -39,27 +39,6 @@ fn ends_run(command: CommandType) -> bool {
 }
 
 impl FaultInjector {
-    /// Serves a worker's poll, and notes what the workflow of its task is, for rules with a scope.
-    pub(super) async fn poll_workflow_task(
-        &self,
-        call: &InterceptedCall<'_>,
-        request: Bytes,
-    ) -> Result<Bytes, Status> {
-        let poll = call.read::<api::PollWorkflowTaskQueueRequest>(&request);
-        let answer = call.pass(request).await?;
-        let task = api::PollWorkflowTaskQueueResponse::decode(answer.clone());
-        if let (Some(poll), Ok(task)) = (poll, task)
-            && let Some(execution) = task.workflow_execution
-        {
-            let workflow_id = execution.workflow_id;
-            let key = WorkflowKey { namespace: poll.namespace, workflow_id };
-            let queue = task.workflow_execution_task_queue.unwrap_or_default().name;
-            let kind = task.workflow_type.unwrap_or_default().name;
-            self.courses().learn(&key, &queue, &kind);
-        }
-        Ok(answer)
-    }
-
     pub(super) async fn complete_workflow_task(
         &self,
         call: &InterceptedCall<'_>,
@@ -92,6 +71,11 @@ impl FaultInjector {
         }
         if forgets {
             self.strike_silently(&key, InjectedFault::NoCache);
+        }
+        if goes_on && let Some(fault) = self.change_version(&key) {
+            // The next task goes to the queue that all versions poll.
+            (r.sticky_attributes, r.return_new_workflow_task) = (None, false);
+            self.strike_silently(&key, fault);
         }
         self.tell(call.frontend, &key, &mut r.identity);
         let answer = call.pass(r.encode_to_vec().into()).await?;

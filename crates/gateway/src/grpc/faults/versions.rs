@@ -1,0 +1,151 @@
+//! Workflows that go from one version of a worker to another, as in an upgrade or a rollback.
+//!
+//! The broker knows nothing of it. A poll that gets a task for another version leaves the task here, and polls on.
+//! Polls wait at the broker in short turns, and look here in between.
+
+use std::{
+    collections::HashMap,
+    sync::{Mutex, PoisonError},
+    time::{Duration, Instant},
+};
+
+use bytes::Bytes;
+use everspan_faults::{InjectedFault, QueueVersions, WorkflowKey};
+use everspan_proto::{enums::TaskQueueKind, workflowservice as api};
+use everspan_types::Version;
+use prost::Message;
+use tonic::Status;
+
+use super::{FaultInjector, InterceptedCall};
+use crate::{
+    errors,
+    grpc::{
+        polls::{POLL_MARGIN, poll_wait},
+        serve::serve_own,
+    },
+};
+
+/// How long a poll waits at the broker at a time.
+const TURN: Duration = Duration::from_millis(100);
+
+/// A namespace, and the name of a task queue.
+type QueueName = (String, String);
+
+/// The versions that poll each task queue, with the encoded tasks that wait for them.
+#[derive(Debug)]
+pub(super) struct PolledVersions {
+    began: Instant,
+    queues: Mutex<HashMap<QueueName, QueueVersions<Bytes>>>,
+}
+
+impl PolledVersions {
+    pub(super) fn new() -> Self {
+        Self { began: Instant::now(), queues: Mutex::default() }
+    }
+
+    fn with<T>(
+        &self,
+        name: &QueueName,
+        change: impl FnOnce(&mut QueueVersions<Bytes>, Duration) -> T,
+    ) -> T {
+        let mut queues = self.queues.lock().unwrap_or_else(PoisonError::into_inner);
+        let now = self.began.elapsed();
+        queues.retain(|_, queue| !queue.is_deserted(now));
+        change(queues.entry(name.clone()).or_insert_with(|| QueueVersions::new(now)), now)
+    }
+}
+
+/// The build ID of a worker that may get any task of its queue. Worker deployments have their own routing.
+#[allow(deprecated)] // Workers state it in one of three ways.
+fn build_id(r: &api::PollWorkflowTaskQueueRequest) -> Option<&str> {
+    let is_sticky = r.task_queue.as_ref().is_some_and(|q| q.kind() == TaskQueueKind::Sticky);
+    if is_sticky || Version::of_worker(r.deployment_options.as_ref()).is_some() {
+        return None;
+    }
+    let stated = [
+        r.deployment_options.as_ref().map(|options| options.build_id.as_str()),
+        r.worker_version_capabilities.as_ref().map(|stated| stated.build_id.as_str()),
+        Some(r.binary_checksum.as_str()),
+    ];
+    stated.into_iter().flatten().find(|build_id| !build_id.is_empty())
+}
+
+impl FaultInjector {
+    /// Serves a worker's poll for workflow tasks.
+    pub(super) async fn poll_workflow_task(
+        &self,
+        call: &InterceptedCall<'_>,
+        request: Bytes,
+    ) -> Result<Bytes, Status> {
+        let Some(r) = call.read::<api::PollWorkflowTaskQueueRequest>(&request) else {
+            return call.pass(request).await;
+        };
+        let changes_versions = self.courses().plan().changes_versions();
+        if let Some(build_id) = build_id(&r).filter(|_| changes_versions) {
+            let queue = r.task_queue.as_ref().map(|queue| queue.name.clone()).unwrap_or_default();
+            return self.poll_as(call, request, &(r.namespace.clone(), queue), build_id).await;
+        }
+        let answer = call.pass(request).await?;
+        self.learn_task(&r.namespace, &answer);
+        Ok(answer)
+    }
+
+    /// Polls until there is a task for this version.
+    async fn poll_as(
+        &self,
+        call: &InterceptedCall<'_>,
+        request: Bytes,
+        queue: &QueueName,
+        build_id: &str,
+    ) -> Result<Bytes, Status> {
+        let wait = poll_wait(&call.cx, call.frontend.inner.poll_max);
+        let until = Instant::now() + wait.map_err(|error| errors::status(&error))?;
+        let mut cx = call.cx.clone();
+        cx.timeout = Some(POLL_MARGIN + TURN);
+        loop {
+            let (waiting, is_gathering) = self
+                .versions
+                .with(queue, |queue, now| (queue.poll(now, build_id), queue.is_gathering(now)));
+            let began = Instant::now();
+            if waiting.is_some() || began >= until {
+                return Ok(waiting.unwrap_or_default());
+            }
+            if is_gathering {
+                tokio::time::sleep(TURN).await;
+                continue;
+            }
+            let answer = serve_own(call.frontend, call.method, cx.clone(), request.clone()).await?;
+            let answer = answer.into_message();
+            let Some(key) = self.learn_task(&queue.0, &answer) else {
+                // The broker ends a poll early if its worker stops.
+                if began.elapsed() < TURN / 2 {
+                    return Ok(answer);
+                }
+                continue;
+            };
+            let Some(wanted) = self.courses().version(&key) else { return Ok(answer) };
+            let own = self.versions.with(queue, |queue, _| queue.route(build_id, wanted, answer));
+            if let Some(task) = own {
+                return Ok(task);
+            }
+        }
+    }
+
+    /// Notes what the workflow of a task is, for rules with a scope. `None` if the answer has no task.
+    fn learn_task(&self, namespace: &str, answer: &Bytes) -> Option<WorkflowKey> {
+        let task = api::PollWorkflowTaskQueueResponse::decode(answer.clone()).ok()?;
+        let workflow_id = task.workflow_execution?.workflow_id;
+        let key = WorkflowKey { namespace: namespace.to_owned(), workflow_id };
+        let queue = task.workflow_execution_task_queue.unwrap_or_default().name;
+        let kind = task.workflow_type.unwrap_or_default().name;
+        self.courses().learn(&key, &queue, &kind);
+        Some(key)
+    }
+
+    /// A worker completes a task. Returns the fault that gives the workflow's next task to another version.
+    pub(super) fn change_version(&self, key: &WorkflowKey) -> Option<InjectedFault> {
+        let queue = (key.namespace.clone(), self.courses().task_queue(key));
+        let has_several = self.versions.with(&queue, |queue, _| queue.has_several());
+        has_several.then(|| self.courses().change_version(key)).flatten()
+    }
+}
