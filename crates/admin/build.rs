@@ -7,12 +7,13 @@ use prost_types::FileDescriptorSet;
 
 const PACKAGE: &str = ".everspan.admin.v1";
 /// Messages that commands print as JSON.
-const SHOWN: [&str; 13] = [
+const SHOWN: [&str; 14] = [
     "ApiKey",
     "BackupInfo",
     "Cluster",
     "CreatedApiKey",
     "DrillProgress",
+    "KnownDrill",
     "Limits",
     "NamespaceLimits",
     "NewNode",

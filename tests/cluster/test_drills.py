@@ -2,12 +2,17 @@
 
 from __future__ import annotations
 
+import asyncio
+import contextlib
 import pathlib
 import signal
 import subprocess
 from collections.abc import Iterator
+from datetime import timedelta
 
 import pytest
+from temporalio.client import Client
+from temporalio.service import RPCError
 from test_broken_nodes import sees
 
 import harness
@@ -23,6 +28,8 @@ def willing(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     own = make(pathlib.Path(tmp_path_factory.mktemp("drills")))
     for node in own.nodes[:2]:
         node.environment = {"EVERSPAN_DRILLS_ENABLED": "true"}
+    for node, zone in zip(own.nodes, "abc", strict=True):
+        node.environment = node.environment | {"EVERSPAN_CLUSTER_ZONE": zone}
     own.start()
     yield own
     own.stop()
@@ -43,7 +50,7 @@ def test_all_nodes_have_to_allow_drills(willing: Cluster) -> None:
     assert "drills.enabled is not set on these nodes: 3" in refused.stderr
     last = willing.nodes[2]
     last.stop()
-    last.environment = {"EVERSPAN_DRILLS_ENABLED": "true"}
+    last.environment |= {"EVERSPAN_DRILLS_ENABLED": "true"}
     last.spawn()
     last.await_serving()
     willing.await_settled({1: 4, 2: 4, 3: 4})
@@ -84,3 +91,41 @@ def test_a_node_leads_nothing_until_somebody_ends_the_drill(willing: Cluster) ->
     text, _ = command.communicate(timeout=90)
     assert "somebody ended it" in text
     assert command.returncode == 1
+
+
+def test_a_zone_is_cut_off(willing: Cluster) -> None:
+    """The status names the drill meanwhile. A zone without nodes is refused."""
+    one, two, three = willing.nodes
+    willing.await_settled({1: 4, 2: 4, 3: 4})
+    assert "no node is in this zone" in willing.command("drill", "zone", "moon").stderr
+    command = begin(willing, "zone", "b", "--for", "8s")
+    until(lambda: not sees(willing, one, two) and not sees(willing, three, two), two.tail)
+    assert "on nodes 2," in willing.command("status", node=three).stdout
+    text, _ = command.communicate(timeout=90)
+    assert command.returncode == 0, text
+    assert sees(willing, one, two) and sees(willing, three, two)
+
+
+async def test_failing_calls_end_a_drill(willing: Cluster) -> None:
+    """Callers who cannot wait for a new leader fail, long before the drill's time is up."""
+    one, two, _ = willing.nodes
+    willing.await_settled({1: 4, 2: 4, 3: 4})
+    assert willing.command("rebalance").returncode == 0
+    until(lambda: two.metric("everspan_shard_actors") > 0, two.tail)
+    client = await Client.connect(one.address)
+    command = begin(willing, "cut-off", "2", "--for", "4m", "--failures-max", "0")
+
+    async def ask(workflow_id: str) -> None:
+        while command.poll() is None:
+            with contextlib.suppress(RPCError):
+                handle = client.get_workflow_handle(workflow_id)
+                await handle.describe(rpc_timeout=timedelta(milliseconds=300))
+            await asyncio.sleep(0.05)
+
+    try:
+        await asyncio.wait_for(asyncio.gather(*(ask(f"hasty-{n}") for n in range(32))), 90)
+    finally:
+        command.send_signal(signal.SIGINT)
+    text, _ = command.communicate(timeout=90)
+    assert command.returncode == 1 and "calls failed" in text, text
+    assert sees(willing, one, two)

@@ -24,7 +24,7 @@ PATIENCE = 90_000
 @pytest.fixture(scope="module")
 def three(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     """Three nodes."""
-    own = make(tmp_path_factory.mktemp("three"))
+    own = make(tmp_path_factory.mktemp("three"), environment={"EVERSPAN_DRILLS_ENABLED": "true"})
     own.start()
     yield own
     own.stop()
@@ -125,6 +125,32 @@ def test_orders_that_ask_first(map_tab: Page, tmp_path: Path) -> None:
 
     map_tab.goto(MAP)
     saved(map_tab, tmp_path / "three.backup")
+
+
+def test_a_drill(map_tab: Page, three: Cluster) -> None:
+    """The map shows it, on other nodes too, and says how it went."""
+    three.await_settled({})
+    map_tab.goto(f"{MAP}/drill?node=1")
+    press(map_tab, "Begin the drill")
+    expect(map_tab.get_by_role("alert")).to_contain_text("would watch over its own failure")
+
+    map_tab.goto(MAP)
+    map_tab.get_by_label("Change node 2").click()
+    map_tab.get_by_role("link", name="Drill: lose it for a minute…").click()
+    field(map_tab, "For how long").select_option("300")
+    press(map_tab, "Begin the drill")
+    why = map_tab.locator("#why")
+    expect(why).to_contain_text("A drill cuts node 2 off")
+    expect(map_tab.locator("#map")).to_contain_text("No answer", timeout=PATIENCE)
+    expect(map_tab.get_by_role("link", name="Replace node 2")).to_have_count(0)
+
+    map_tab.goto(f"http://{three.nodes[2].http}{MAP}")
+    map_tab.get_by_role("link", name="End the drill").click()
+    press(map_tab, "End the drill")
+    map_tab.goto(MAP)
+    ended = "The drill on node 2 ended before its time: somebody ended it"
+    expect(why.get_by_role("status")).to_contain_text(ended, timeout=PATIENCE)
+    expect(map_tab.locator("#map")).not_to_contain_text("No answer")
 
 
 def test_a_node_is_lost(map_tab: Page, three: Cluster) -> None:

@@ -45,7 +45,7 @@ pub use v1::{
     AllNamespaceLimits, ApiKey, ApiKeys, BackupInfo, BackupPart, BackupRequest, Cluster,
     CreateApiKeyRequest, CreatedApiKey, Done, DrainNodeRequest, DrillAction, DrillProgress,
     EndDrillRequest, EndFaultRequest, GetClusterRequest, GetNewNodeRequest, ImportDescription,
-    ImportEvents, ImportOrder, ImportRunRequest, ImportStage, ImportedRun, Limits,
+    ImportEvents, ImportOrder, ImportRunRequest, ImportStage, ImportedRun, KnownDrill, Limits,
     ListApiKeysRequest, ListNamespaceLimitsRequest, ListStuckRequest, MergeShardsRequest,
     NamespaceLimits, NewNode, Node, RebalanceRequest, Rebalanced, RemoveNodeRequest,
     RenewShardRequest, Restored, RevokeApiKeyRequest, SetNamespaceLimitsRequest, Shard, SlotMove,

@@ -83,7 +83,7 @@ impl Drill {
         }
         if self.nodes.contains(&me) {
             return Err(format!(
-                "node {me} would watch over its own failure: give this command the address of another node"
+                "node {me} would watch over its own failure: use the address of another node"
             ));
         }
         let absent: Vec<u64> =

@@ -194,6 +194,8 @@ impl AdminService {
             protocol: peers.protocol().into(),
             is_single_node: peers.is_alone(),
             faults: self.faults(),
+            answering_node: peers.me(),
+            drill: self.drills.known(),
         }
     }
 

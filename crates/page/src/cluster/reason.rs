@@ -5,7 +5,7 @@ use std::time::Duration;
 use everspan_admin::{Cluster, Node, Shard};
 
 use super::{
-    members, needs,
+    drill, members, needs,
     replica::{incomplete, node_names},
 };
 use crate::pieces::{
@@ -27,6 +27,7 @@ pub(crate) enum NextStep {
     /// Remove this node.
     Remove(u64),
     AddNode,
+    EndDrill,
     /// See the shards.
     Shards,
 }
@@ -65,6 +66,7 @@ pub(crate) struct ClusterHeadline {
 /// All reasons, the worst first.
 pub(crate) fn reasons(cluster: &Cluster) -> Vec<ClusterReason> {
     let find = [
+        drills,
         leaderless_shards,
         silent_nodes,
         full_disks,
@@ -119,7 +121,11 @@ pub(crate) fn headline(cluster: &Cluster) -> Option<ClusterHeadline> {
     .flatten()
     .collect();
     let is_moving = reasons.iter().any(|reason| reason.mark == Mark::Works);
-    let more = if waits.is_empty() && is_moving { ", and something moves" } else { "" };
+    let more = match drill::current(cluster) {
+        _ if !waits.is_empty() || !is_moving => "",
+        Some(_) => ", and a drill is on",
+        None => ", and something moves",
+    };
     Some(ClusterHeadline { calm: format!("{calm}{more}"), waits: listed(&waits, !calm.is_empty()) })
 }
 
@@ -139,8 +145,19 @@ fn leaderless(cluster: &Cluster) -> impl Iterator<Item = &Shard> {
     cluster.shards.iter().filter(|shard| shard.leader == 0 && shard.slots > 0)
 }
 
+/// Nodes that do not answer, and should.
 fn silent(cluster: &Cluster) -> impl Iterator<Item = &Node> {
-    members(cluster).filter(|node| !node.is_there)
+    members(cluster).filter(|node| !node.is_there && !drill::silences(cluster, node.id))
+}
+
+fn drills(cluster: &Cluster) -> Vec<ClusterReason> {
+    let Some(drill) = drill::current(cluster) else { return Vec::new() };
+    let reason = ClusterReason::new(Mark::Works, drill::line(drill));
+    if drill.seconds_left == 0 {
+        return vec![reason];
+    }
+    let time = format!("{} left", time::about(Duration::from_secs(drill.seconds_left)));
+    vec![ClusterReason { time, ..reason.next(NextStep::EndDrill) }]
 }
 
 /// True if the node's disk fills up.

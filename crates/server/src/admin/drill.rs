@@ -87,6 +87,8 @@ pub(super) async fn start(
     let (cluster, me) = (service.cluster().await, service.placement.peers.me());
     let drill = requested(request, &cluster, service.placement.replace_after)?;
     drill.check(&cluster, me).map_err(Error::FailedPrecondition)?;
+    // Nodes count from the moment at which they join. So none ends by itself before this time.
+    let until = Instant::now() + BEGIN + drill.lasts();
     let watch = DrillWatch { service: service.clone(), members: members(&cluster), drill };
     for node in &watch.members {
         let question = DrillQuestion::Join(watch.drill.clone());
@@ -101,7 +103,7 @@ pub(super) async fn start(
     }
     tracing::info!(drill = ?watch.drill, caller, "a drill was ordered");
     let (tell, told) = mpsc::channel(WAITING_MAX);
-    tokio::spawn(watch.run(request.failures_max, tell));
+    tokio::spawn(watch.run(until, request.failures_max, tell));
     let messages = stream::unfold(told, |mut told| async move {
         let message = told.recv().await?;
         Some((Ok(message), told))
@@ -137,8 +139,7 @@ impl DrillWatch {
         }
     }
 
-    async fn run(self, failures_max: u64, tell: mpsc::Sender<DrillProgress>) {
-        let until = Instant::now() + BEGIN + self.drill.lasts();
+    async fn run(self, until: Instant, failures_max: u64, tell: mpsc::Sender<DrillProgress>) {
         let mut calls: BTreeMap<u64, CallSums> = BTreeMap::new();
         let mut silent: BTreeMap<u64, u32> = BTreeMap::new();
         let mut ended_because = String::new();
@@ -151,7 +152,7 @@ impl DrillWatch {
                         calls.insert(node, sums);
                         silent.remove(&node);
                     }
-                    DrillAnswer::Over if !is_over => {
+                    DrillAnswer::Over if Instant::now() < until => {
                         ended_because = "somebody ended it".into();
                         is_over = true;
                     }
@@ -165,11 +166,13 @@ impl DrillWatch {
                 ended_because = reason;
                 is_over = true;
             }
+            let progress = self.progress(&sum(&calls));
+            self.service.drills.note(&self.drill, &progress);
             if is_over {
                 break;
             }
             // A caller that is gone, or slow, changes nothing.
-            let _ = tell.try_send(self.progress(&sum(&calls)));
+            let _ = tell.try_send(progress);
         }
         self.end().await;
         let until = Instant::now() + WHOLE_MAX;
@@ -189,6 +192,7 @@ impl DrillWatch {
             is_whole: is_whole_again,
             ..self.progress(&sum(&calls))
         };
+        self.service.drills.note(&self.drill, &last);
         let _ = tell.send(last).await;
     }
 

@@ -60,6 +60,10 @@ pub(super) fn status(cluster: &Cluster) -> String {
         let what = format!("nodes {} may be broken on purpose", list(&breakable));
         rows.push(cells(["faults", &what]));
     }
+    if let Some(drill) = cluster.drill.as_ref().filter(|drill| drill.seconds_left > 0) {
+        let what = format!("on nodes {}, {} s left", list(&drill.nodes), drill.seconds_left);
+        rows.push(cells(["drill", &what]));
+    }
     table(&rows)
 }
 

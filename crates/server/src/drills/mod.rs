@@ -15,14 +15,18 @@ use std::{
 };
 
 use bytes::Bytes;
-use everspan_chaos::{Drill, DrillAnswer, DrillPart, DrillQuestion};
+use everspan_admin::{DrillAction, DrillProgress, KnownDrill};
+use everspan_chaos::{Drill, DrillAnswer, DrillKind, DrillPart, DrillQuestion};
 use everspan_meta::GROUP as META_GROUP;
 use everspan_peers::{RawAnswer, Topic};
 use everspan_placement::Placement;
 use everspan_replication::Handle;
 use everspan_types::wire;
 use parking_lot::Mutex;
-use tokio::{sync::watch, time::timeout};
+use tokio::{
+    sync::watch,
+    time::{Instant, timeout},
+};
 use tracing::info;
 
 pub(crate) use self::{
@@ -34,6 +38,8 @@ pub(crate) use self::{
 pub(crate) const BEGIN: Duration = Duration::from_secs(1);
 /// Longest wait for a node's answer.
 const ANSWER_MAX: Duration = Duration::from_secs(2);
+/// How long the node that watched over a drill tells how it went.
+const REMEMBERED: Duration = Duration::from_secs(600);
 
 /// A node's part in drills. Cloning is cheap.
 #[derive(Clone, Debug)]
@@ -44,20 +50,30 @@ struct DrillState {
     placement: Placement,
     log: Handle,
     current: Mutex<Option<CurrentDrill>>,
+    watched: Mutex<Option<WatchedDrill>>,
     /// True once this node stops for another reason.
     is_leaving: AtomicBool,
 }
 
 #[derive(Debug)]
 struct CurrentDrill {
-    id: u64,
+    drill: Drill,
+    until: Instant,
     end: watch::Sender<bool>,
+}
+
+/// The latest drill that this node watched over.
+#[derive(Debug)]
+struct WatchedDrill {
+    drill: Drill,
+    progress: DrillProgress,
+    noted: Instant,
 }
 
 impl DrillMember {
     pub(crate) fn new(placement: Placement, log: Handle) -> Self {
-        let (current, is_leaving) = (Mutex::new(None), AtomicBool::new(false));
-        Self(Arc::new(DrillState { placement, log, current, is_leaving }))
+        let (current, watched, is_leaving) = Default::default();
+        Self(Arc::new(DrillState { placement, log, current, watched, is_leaving }))
     }
 
     /// Has the node take no more new work after a drill. Call it before the node stops.
@@ -89,7 +105,35 @@ impl DrillMember {
 
     /// The ID of the drill that is on.
     pub(crate) fn current(&self) -> Option<u64> {
-        self.0.current.lock().as_ref().map(|current| current.id)
+        self.0.current.lock().as_ref().map(|current| current.drill.id)
+    }
+
+    /// Notes how a drill goes over which this node watches.
+    pub(crate) fn note(&self, drill: &Drill, progress: &DrillProgress) {
+        let (drill, progress) = (drill.clone(), progress.clone());
+        *self.0.watched.lock() = Some(WatchedDrill { drill, progress, noted: Instant::now() });
+    }
+
+    /// The drill that is on, or else the one that this node has just watched over.
+    pub(crate) fn known(&self) -> Option<KnownDrill> {
+        let (current, watched) = (self.0.current.lock(), self.0.watched.lock());
+        let watched = watched.as_ref().filter(|watched| watched.noted.elapsed() < REMEMBERED);
+        let (drill, left) = match current.as_ref() {
+            Some(current) => (&current.drill, current.until - Instant::now()),
+            None => (&watched?.drill, Duration::ZERO),
+        };
+        let action = match drill.kind {
+            DrillKind::StepBack => DrillAction::StepBack,
+            DrillKind::CutOff => DrillAction::CutOff,
+            DrillKind::Stop => DrillAction::Stop,
+        };
+        let watched = watched.filter(|watched| watched.drill.id == drill.id);
+        Some(KnownDrill {
+            action: action.into(),
+            nodes: drill.nodes.iter().copied().collect(),
+            seconds_left: left.as_secs(),
+            progress: watched.map(|watched| watched.progress.clone()),
+        })
     }
 
     fn take(&self, question: DrillQuestion) -> DrillAnswer {
@@ -100,7 +144,7 @@ impl DrillMember {
             },
             DrillQuestion::End(id) => {
                 let current = self.0.current.lock();
-                if let Some(current) = current.as_ref().filter(|current| current.id == id) {
+                if let Some(current) = current.as_ref().filter(|current| current.drill.id == id) {
                     current.end.send_replace(true);
                 }
                 DrillAnswer::Done
@@ -119,7 +163,8 @@ impl DrillMember {
             return Err("another drill is on");
         }
         let (end, ended) = watch::channel(false);
-        *current = Some(CurrentDrill { id: drill.id, end });
+        let until = Instant::now() + BEGIN + drill.lasts();
+        *current = Some(CurrentDrill { drill: drill.clone(), until, end });
         calls.begin();
         tokio::spawn(self.clone().take_part(drill, ended));
         Ok(())

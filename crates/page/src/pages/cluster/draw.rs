@@ -199,6 +199,10 @@ fn menu(page: &MapPage<'_>, node: &Node) -> Markup {
                 } @else {
                     li { a href=(to("drain")) { "Drain it…" } }
                 }
+                @if node.is_there && cluster::drill::current(page.cluster).is_none() {
+                    li { a href={ (to("drill")) "&what=leaders" } { "Drill: give its leaders away…" } }
+                    li { a href=(to("drill")) { "Drill: lose it for a minute…" } }
+                }
                 @if !page.cluster.shards.iter().any(|shard| needs(shard, node.id)) {
                     li { a.fail href=(to("remove")) { "Remove it for good…" } }
                 }

@@ -157,6 +157,7 @@ impl MapPage<'_> {
             _ if !self.may_change || self.cluster.is_single_node => None,
             NextStep::Replace(node) => Some((order("drain", node), format!("Replace node {node}"))),
             NextStep::Remove(node) => Some((order("remove", node), format!("Remove node {node}"))),
+            NextStep::EndDrill => Some((self.to("end-drill").get(), "End the drill".into())),
             NextStep::AddNode => Some((self.to("add-node").get(), "Add a node".into())),
         }
     }
@@ -166,6 +167,12 @@ impl MapPage<'_> {
         let headline = cluster::headline(self.cluster);
         html! {
             div #why {
+                @if let Some((line, is_well)) = cluster::drill::outcome(self.cluster) {
+                    p.strip.calm[is_well] role="status" {
+                        (if is_well { Mark::Completed } else { Mark::Stuck }.silent())
+                        span { (line) }
+                    }
+                }
                 @if let Some(ClusterHeadline { calm, waits }) = headline {
                     h2.why {
                         (calm)

@@ -4,6 +4,7 @@ mod add_node;
 mod backup;
 mod compare;
 mod draw;
+mod drill;
 mod map;
 mod order;
 
@@ -17,5 +18,6 @@ pub(super) fn mount(config: &mut web::ServiceConfig) {
     add_node::mount(config);
     backup::mount(config);
     compare::mount(config);
+    drill::mount(config);
     order::mount(config);
 }

@@ -2,8 +2,8 @@
 
 use actix_web::{HttpRequest, HttpResponse, web};
 use everspan_admin::{
-    Cluster, DrainNodeRequest, MergeShardsRequest, Node, RebalanceRequest, RemoveNodeRequest,
-    SplitShardsRequest,
+    Cluster, DrainNodeRequest, EndDrillRequest, MergeShardsRequest, Node, RebalanceRequest,
+    RemoveNodeRequest, SplitShardsRequest,
 };
 use everspan_types::rpc::Needs;
 use maud::{Markup, html};
@@ -31,15 +31,17 @@ enum ClusterOrder {
     Split,
     Merge,
     Spread,
+    EndDrill,
 }
 
-const ORDERS: [(ClusterOrder, &str); 6] = [
+const ORDERS: [(ClusterOrder, &str); 7] = [
     (ClusterOrder::Drain, "drain"),
     (ClusterOrder::Keep, "keep"),
     (ClusterOrder::Remove, "remove"),
     (ClusterOrder::Split, "split"),
     (ClusterOrder::Merge, "merge"),
     (ClusterOrder::Spread, "spread"),
+    (ClusterOrder::EndDrill, "end-drill"),
 ];
 
 pub(super) fn mount(config: &mut web::ServiceConfig) {
@@ -190,6 +192,11 @@ fn words(order: ClusterOrder, subject: &OrderSubject, cluster: &Cluster) -> Opti
             },
             "Merge",
         ),
+        ClusterOrder::EndDrill => usual(
+            "End the drill now?",
+            html! { p { "Its nodes come back at once." } },
+            "End the drill",
+        ),
         ClusterOrder::Spread => {
             let spread = |count: fn(&Node) -> u32| {
                 let each =
@@ -275,21 +282,20 @@ async fn send(request: HttpRequest, body: FormBody, order: (ClusterOrder, &str))
     match give(&visit, order.0, subject).await {
         Ok(None) => answer::redirect(&map.get()),
         Ok(Some(begun)) => answer::redirect(&map.with("begun", &begun.to_string()).get()),
-        // The reader can change the order, or try again.
-        Err(status)
-            if matches!(
-                status.code(),
-                Code::FailedPrecondition
-                    | Code::InvalidArgument
-                    | Code::NotFound
-                    | Code::Unavailable
-            ) =>
-        {
+        Err(status) if is_refusal(&status) => {
             let refused = text::capital(problem::words(&status));
             question(&visit, &namespace, order, &subject, &refused).await
         }
         Err(status) => answer::problem(&visit, &namespace, Problem::from(status)).await,
     }
+}
+
+/// True if the reader can change the order, or try again.
+pub(super) fn is_refusal(status: &Status) -> bool {
+    matches!(
+        status.code(),
+        Code::FailedPrecondition | Code::InvalidArgument | Code::NotFound | Code::Unavailable
+    )
 }
 
 /// Gives the order. Returns the number of moves that began, if the cluster tells.
@@ -307,6 +313,7 @@ async fn give(
         ClusterOrder::Remove => drop(admin.remove_node(RemoveNodeRequest { node }).await?),
         ClusterOrder::Split => drop(admin.split_shards(SplitShardsRequest { shard }).await?),
         ClusterOrder::Merge => drop(admin.merge_shards(MergeShardsRequest { shard }).await?),
+        ClusterOrder::EndDrill => drop(admin.end_drill(EndDrillRequest {}).await?),
         ClusterOrder::Spread => {
             let spread = admin.rebalance(RebalanceRequest {}).await?;
             return Ok(Some(spread.into_inner().begun));
