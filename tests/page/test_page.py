@@ -62,7 +62,7 @@ def test_a_first_workflow_in_an_empty_namespace(shown: Process, tab: Page, tmp_p
     """The program that the page shows works as it is, and the page follows."""
     tab.goto("/ui/empty/workflows")
     expect(tab.get_by_role("heading", name="Nothing runs here yet")).to_be_visible()
-    for language in ("Go", "Java", "TypeScript", "Python"):
+    for language in ("Go", "Java", ".NET", "Ruby", "TypeScript", "Python"):
         tab.get_by_role("link", name=language, exact=True).click()
         expect(tab.locator(".steps")).to_contain_text("empty")
     program = tab.locator("pre", has_text="import asyncio").inner_text()

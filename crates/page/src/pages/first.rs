@@ -29,7 +29,7 @@ struct Sdk {
     named: &'static [(&'static str, &'static str)],
 }
 
-const SDKS: [Sdk; 4] = [
+const SDKS: [Sdk; 6] = [
     Sdk {
         key: "python",
         name: "Python",
@@ -89,6 +89,29 @@ const SDKS: [Sdk; 4] = [
                 "import io.temporal.client.WorkflowClientOptions;\nimport io.temporal.client.WorkflowOptions;",
             ),
         ],
+    },
+    Sdk {
+        key: "dotnet",
+        name: ".NET",
+        steps: &[
+            (
+                "Begin a project, and install the SDK",
+                "dotnet new console -o hello && cd hello\ndotnet add package Temporalio",
+            ),
+            ("Save this as Program.cs", include_str!("../../assets/hello/Program.cs")),
+            ("Run it", "dotnet run"),
+        ],
+        named: &[("\"));\nusing var", "\") { Namespace = \"NAMESPACE\" });\nusing var")],
+    },
+    Sdk {
+        key: "ruby",
+        name: "Ruby",
+        steps: &[
+            ("Install the SDK", "gem install temporalio"),
+            ("Save this as hello.rb", include_str!("../../assets/hello/hello.rb")),
+            ("Run it", "ruby hello.rb"),
+        ],
+        named: &[("'default'", "'NAMESPACE'")],
     },
 ];
 
