@@ -150,3 +150,26 @@ async def test_the_causes_are_told_and_lead_to_the_executions(
         await client.get_workflow_handle(f"{name}-code").terminate()
         async with working(client, nobody, [Order], [shop.reserve]):
             await eventually(lambda: stuck(impatient) == {}, "nothing is stuck")
+
+
+async def test_the_filter_finds_all_of_a_long_backlog(tmp_path: pathlib.Path, name: str) -> None:
+    """So many that the shard reads the runs, not the backlog."""
+    own = harness.process(tmp_path, arguments=["--shards", "1"])
+    own.start()
+    try:
+        client = await Client.connect(own.address)
+        ids = [f"{name}-{number}" for number in range(1_100)]
+        await asyncio.gather(*(client.start_workflow("Order", id=i, task_queue=name) for i in ids))
+        await client.start_workflow("Order", id="elsewhere", task_queue="other")
+        await client.start_workflow("Order", id="later", task_queue=name, start_delay=10 * TIMEOUT)
+        await client.get_workflow_handle(ids.pop()).terminate()
+        query = f"EverspanWaitsInQueue = '{name}'"
+        assert sorted([run.id async for run in client.list_workflows(query)]) == sorted(ids)
+        assert (await client.count_workflows(query)).count == len(ids)
+
+        await client.start_activity(
+            "ReserveStock", id="alone", task_queue=name, start_to_close_timeout=TIMEOUT
+        )
+        assert [one.activity_id async for one in client.list_activities(query)] == ["alone"]
+    finally:
+        own.stop()

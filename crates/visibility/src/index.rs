@@ -8,7 +8,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use everspan_types::{Error, NamespaceId, Result};
+use everspan_types::{Error, NamespaceId, Result, RunId};
 use serde::{Deserialize, Serialize};
 
 use crate::{
@@ -29,6 +29,8 @@ const CHUNK_BYTES: usize = 1 << 20;
 const PREFIX_ROWS_MAX: usize = 16_384;
 /// Steps in the index that take as long as a look at a record.
 const STEPS_PER_LOOK: usize = 8;
+/// Steps in the index that take as long as reading the state of a run.
+const STEPS_PER_RUN: usize = 24;
 
 /// Ordered rows, as a shard has them.
 pub trait Rows {
@@ -42,6 +44,13 @@ pub trait Rows {
     /// # Errors
     /// If the row is unreadable.
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>>;
+    /// The task queues in which tasks of an open run wait for a worker.
+    ///
+    /// # Errors
+    /// If the run is unreadable.
+    fn waiting_queues(&self, _: RunId) -> Result<Vec<String>> {
+        Ok(Vec::new())
+    }
 }
 
 /// The position of a run in the order of lists. It means the same on every shard.
@@ -353,7 +362,7 @@ pub(crate) fn walk(
     mut visit: impl FnMut(Record) -> bool,
 ) -> Result<Option<SearchPosition>> {
     let Search { rows, prefix, namespace, query } = search;
-    let plan = query.plan();
+    let (plan, names_queues) = (query.plan(), query.names_queues());
     let primary = rows::primary(prefix, namespace);
     let mut sets = sets_of(search, &plan, wanted, &mut position)?;
     let has_records = sets.is_empty();
@@ -381,7 +390,16 @@ pub(crate) fn walk(
                 record.ok_or_else(|| Error::internal("list row: index without record"))?
             };
             let record = Record::from_bytes(&raw)?;
-            if query.matches(&record) && !visit(record) {
+            let mut queues = Vec::new();
+            if names_queues && record.close_time.is_none() {
+                queues = rows.waiting_queues(record.run_id)?;
+                steps = steps.saturating_sub(STEPS_PER_RUN);
+            }
+            let is_match = match names_queues {
+                true => query.matches_waiting(&record, &queues),
+                false => query.matches(&record),
+            };
+            if is_match && !visit(record) {
                 return Ok(None);
             }
             steps = steps.saturating_sub(STEPS_PER_LOOK);

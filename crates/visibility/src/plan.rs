@@ -14,6 +14,7 @@ use crate::{
     eval::{Comparison, Constant, Expr, Op, Test},
     parse::Grouping,
     rows::{self, KEYWORD, RUN_ID, STATUS, WORKFLOW_ID, WORKFLOW_TYPE},
+    waiting,
 };
 
 /// Most index values whose rows are merged. A condition with more of them is checked on the records.
@@ -203,7 +204,7 @@ fn either(all: &[Expr]) -> Option<(Rank, IndexSet)> {
 }
 
 fn test_set(test: &Test) -> Option<(Rank, IndexSet)> {
-    if test.is_negated {
+    if test.is_negated || waiting::named_queues(test).is_some() {
         return None;
     }
     let (tag, rank) = match &test.field {

@@ -7,7 +7,7 @@ use std::collections::HashMap;
 
 use bytes::Bytes;
 use everspan_storage::Batch;
-use everspan_types::{NamespaceId, Result};
+use everspan_types::{NamespaceId, Result, RunId};
 use everspan_visibility::{self as visibility, Record, Summand, Sums};
 
 use crate::{rows::keys, shard::Shard};
@@ -186,5 +186,8 @@ impl visibility::Rows for Rows<'_> {
     }
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>> {
         self.0.get(key)
+    }
+    fn waiting_queues(&self, run: RunId) -> Result<Vec<String>> {
+        self.0.queues_of_run(run)
     }
 }

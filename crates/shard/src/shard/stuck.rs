@@ -7,7 +7,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 
-use everspan_execution::{FailingPart, State, stuck_reasons};
+use everspan_execution::{FailingPart, State, stuck_reasons, waiting_tasks};
 use everspan_types::{
     Error, NamespaceId, OWN_NAMESPACE, QueueKey, Result, RunId, TaskKind, Time, plain_queue,
 };
@@ -35,8 +35,8 @@ const REASONS_MAX: usize = 1_000;
 const QUEUES_MAX: (usize, usize) = (2_000, 100);
 /// Tasks of a queue whose runs are counted one by one. The count of a longer backlog is an estimate.
 const TASKS_READ: usize = 256;
-/// Most tasks of a queue that a list looks at.
-const TASKS_LISTED: usize = 10_000;
+/// Tasks of a queue from which on a list reads the runs instead of the backlog.
+const TASKS_LISTED: usize = 1_024;
 
 /// Runs that keep failing for the same reason.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -278,8 +278,13 @@ impl Shard {
         Ok((places.map(|place| place.run).collect(), rows.len()))
     }
 
-    /// The runs with a task that waits in a queue, whatever its kind and its version of workers.
-    pub(crate) fn runs_in_queue(&self, namespace: NamespaceId, name: &str) -> Result<Vec<RunId>> {
+    /// The runs with a task that waits in a queue, whatever its kind and its version of workers. None if
+    /// they are many.
+    pub(crate) fn runs_in_queue(
+        &self,
+        namespace: NamespaceId,
+        name: &str,
+    ) -> Result<Option<Vec<RunId>>> {
         let mut runs = BTreeSet::new();
         for kind in [TaskKind::Workflow, TaskKind::Activity, TaskKind::Nexus] {
             let plain = QueueKey { namespace, kind, name: name.to_owned() };
@@ -289,9 +294,19 @@ impl Shard {
             }
             for name in names {
                 let queue = QueueKey { name, ..plain.clone() };
-                runs.extend(self.runs_in(&queue, TASKS_LISTED)?.0);
+                match self.runs_in(&queue, TASKS_LISTED)? {
+                    (_, TASKS_LISTED) => return Ok(None),
+                    (found, _) => runs.extend(found),
+                }
             }
         }
-        Ok(runs.into_iter().collect())
+        Ok(Some(runs.into_iter().collect()))
+    }
+
+    /// The queues in which tasks of a run wait, without their versions.
+    pub(crate) fn queues_of_run(&self, run: RunId) -> Result<Vec<String>> {
+        let run = self.load_any(run)?.filter(|run| run.state().is_running());
+        let tasks = run.map(|run| waiting_tasks(run.state())).unwrap_or_default();
+        Ok(tasks.iter().map(|task| plain_queue(&task.queue).to_owned()).collect())
     }
 }
