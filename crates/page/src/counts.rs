@@ -3,7 +3,7 @@
 
 use std::{
     collections::{BTreeMap, HashMap},
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::{Duration, Instant},
 };
 
@@ -15,6 +15,8 @@ const FRESH_MIN: Duration = Duration::from_secs(2);
 const FRESH_FACTOR: u32 = 30;
 /// How long a page waits for a count. The stream of changes brings what comes later.
 const WAIT: Duration = Duration::from_millis(40);
+/// After this time, a count that has not come is taken for lost.
+const COUNTING_MAX: Duration = Duration::from_secs(120);
 /// Most counts in memory.
 const KEPT_MAX: usize = 500;
 
@@ -31,8 +33,9 @@ pub(crate) struct CountQuery {
 
 #[derive(Debug)]
 struct KnownCount {
-    counts: Arc<StatusCounts>,
-    /// When it is too old.
+    /// None until the first count has come.
+    counts: Option<Arc<StatusCounts>>,
+    /// When the next count may begin.
     until: Instant,
 }
 
@@ -42,20 +45,35 @@ struct KnownCount {
 pub(crate) struct CountCache(Mutex<HashMap<CountQuery, KnownCount>>);
 
 impl CountCache {
-    fn get(&self, query: &CountQuery) -> Option<(Arc<StatusCounts>, bool)> {
-        let all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        all.get(query).map(|known| (known.counts.clone(), Instant::now() < known.until))
+    fn all(&self) -> MutexGuard<'_, HashMap<CountQuery, KnownCount>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn put(&self, query: CountQuery, counts: StatusCounts, took: Duration) {
-        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if all.len() >= KEPT_MAX {
-            let now = Instant::now();
-            all.retain(|_, known| known.until > now);
+    fn get(&self, query: &CountQuery) -> Option<Arc<StatusCounts>> {
+        self.all().get(query)?.counts.clone()
+    }
+
+    /// True if the caller is to count: no count is fresh, and none is on its way.
+    fn begin(&self, query: &CountQuery, now: Instant) -> bool {
+        let mut all = self.all();
+        if !all.contains_key(query) && all.len() >= KEPT_MAX {
+            let first = all.iter().min_by_key(|(_, known)| known.until);
+            let first = first.map(|(query, _)| query.clone());
+            first.and_then(|query| all.remove(&query));
         }
-        if all.len() < KEPT_MAX {
-            let until = Instant::now() + FRESH_MIN.max(took * FRESH_FACTOR);
-            all.insert(query, KnownCount { counts: Arc::new(counts), until });
+        let known = all.entry(query.clone()).or_insert(KnownCount { counts: None, until: now });
+        let is_due = known.until <= now;
+        if is_due {
+            known.until = now + COUNTING_MAX;
+        }
+        is_due
+    }
+
+    /// A count has come, or has failed. Either way, the next one waits.
+    fn end(&self, query: &CountQuery, counts: Option<StatusCounts>, began: Instant, now: Instant) {
+        if let Some(known) = self.all().get_mut(query) {
+            known.until = now + FRESH_MIN.max((now - began) * FRESH_FACTOR);
+            known.counts = counts.map(Arc::new).or(known.counts.take());
         }
     }
 }
@@ -63,22 +81,18 @@ impl CountCache {
 /// Numbers of executions by status. An older count comes at once while a newer one is on its way; `None` if there is none
 /// yet.
 pub(crate) async fn counts(visit: &Visit, query: CountQuery) -> Option<Arc<StatusCounts>> {
-    let cache = &visit.site.counts;
-    let known = cache.get(&query);
-    if let Some((counts, true)) = known {
-        return Some(counts);
-    }
-    let counting = actix_rt::spawn({
-        let (visit, query) = (visit.clone(), query.clone());
-        async move {
-            let began = Instant::now();
-            if let Ok(counts) = query.kind.count(&visit, &query.namespace, &query.filter).await {
-                visit.site.counts.put(query, counts, began.elapsed());
+    let (cache, began) = (&visit.site.counts, Instant::now());
+    if cache.begin(&query, began) {
+        let counting = actix_rt::spawn({
+            let (visit, query) = (visit.clone(), query.clone());
+            async move {
+                let counts = query.kind.count(&visit, &query.namespace, &query.filter).await;
+                visit.site.counts.end(&query, counts.ok(), began, Instant::now());
             }
-        }
-    });
-    let _ = tokio::time::timeout(WAIT, counting).await;
-    cache.get(&query).or(known).map(|(counts, _)| counts)
+        });
+        let _ = tokio::time::timeout(WAIT, counting).await;
+    }
+    cache.get(&query)
 }
 
 #[cfg(test)]
@@ -91,20 +105,22 @@ mod tests {
     }
 
     #[test]
-    fn a_long_count_is_kept_for_long() {
-        let cache = CountCache::default();
-        cache.put(query(1), StatusCounts::from([("Running".into(), 2)]), Duration::from_secs(9));
-        let (counts, is_fresh) = cache.get(&query(1)).unwrap_or_default();
-        assert_eq!((counts.get("Running"), is_fresh), (Some(&2), true));
-        let all = cache.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let known = all.values().next().map(|known| known.until.duration_since(Instant::now()));
-        assert!(known.is_some_and(|left| left > Duration::from_secs(200)));
+    fn a_long_count_runs_alone_and_is_kept_for_long() {
+        let (cache, query, began) = (CountCache::default(), query(1), Instant::now());
+        let at = |seconds| began + Duration::from_secs(seconds);
+        assert!(cache.begin(&query, began) && !cache.begin(&query, at(8)));
+        cache.end(&query, Some(StatusCounts::from([("Running".into(), 2)])), began, at(9));
+        assert!(!cache.begin(&query, at(200)) && cache.begin(&query, at(300)));
+        // A failure leaves the numbers as they were.
+        cache.end(&query, None, at(300), at(310));
+        assert!(!cache.begin(&query, at(500)));
+        assert_eq!(cache.get(&query).unwrap_or_default().get("Running"), Some(&2));
     }
 
     #[test]
     fn the_cache_is_limited() {
         let cache = CountCache::default();
-        (0..KEPT_MAX + 5).for_each(|n| cache.put(query(n), StatusCounts::new(), Duration::ZERO));
-        assert_eq!(cache.0.lock().unwrap_or_else(PoisonError::into_inner).len(), KEPT_MAX);
+        assert!((0..KEPT_MAX + 5).all(|n| cache.begin(&query(n), Instant::now())));
+        assert_eq!(cache.all().len(), KEPT_MAX);
     }
 }
