@@ -106,6 +106,23 @@ class Parent:
 
 
 @workflow.defn
+class Breeds:
+    """Starts a child for each signal, and collects their results."""
+
+    def __init__(self) -> None:
+        self.results: list[list[str]] = []
+
+    @workflow.run
+    async def run(self, count: int) -> int:
+        await workflow.wait_condition(lambda: len(self.results) == count)
+        return count
+
+    @workflow.signal
+    async def breed(self, name: str) -> None:
+        self.results.append(await workflow.execute_child_workflow(Waits.run, id=name))
+
+
+@workflow.defn
 class Chain:
     """Continues as new, then waits for a signal."""
 
@@ -168,5 +185,5 @@ class Broken:
         return "mended"
 
 
-WORKFLOWS = [Waits, Sleeps, Acts, Parent, Chain, Busy, Broken]
+WORKFLOWS = [Waits, Sleeps, Acts, Parent, Breeds, Chain, Busy, Broken]
 ACTIVITIES = [flaky, slow, one]

@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 import asyncio
+import signal
 from datetime import timedelta
 
+import pytest
+import requests
 from temporalio.api.workflowservice.v1 import (
     PauseWorkflowExecutionRequest,
     UnpauseWorkflowExecutionRequest,
@@ -16,7 +19,7 @@ from test_moving import clients, only, same, settled, workers
 
 from deployments import Pinned, Shop
 from helpers import await_event, events, eventually, kinds
-from movable import QUEUE, Broken, Busy, Waits
+from movable import QUEUE, Breeds, Broken, Busy, Waits
 from pair import Pair
 
 
@@ -46,6 +49,55 @@ async def test_workers_may_go_on(pair: Pair, name: str) -> None:
         await talking
         for number in range(many):
             assert await new.get_workflow_handle(f"{name}-{number}").result() == [count, count]
+
+
+async def test_a_child_that_starts_during_the_move_comes_over(pair: Pair, name: str) -> None:
+    """The end of its parent terminates it on the old server, so no list of open runs has it."""
+    old, new = await clients(pair)
+    async with workers(old):
+        handle = await old.start_workflow(Breeds.run, 1, id=name, task_queue=QUEUE)
+        await await_event(handle, "WORKFLOW_TASK_COMPLETED")
+        # So slow that the parent ends a second after its copy arrives.
+        moving = await asyncio.create_subprocess_exec(*pair.command(*only(name), "--rate", "1"))
+
+        async def is_copied() -> bool:
+            found = new.list_workflows("TemporalNamespaceDivision = 'EverspanImport'")
+            return name in [run.id async for run in found]
+
+        await eventually(is_copied, "a copy")
+        moving.send_signal(signal.SIGSTOP)
+        try:
+            await handle.signal(Breeds.breed, f"late-{name}")
+            await await_event(handle, "CHILD_WORKFLOW_EXECUTION_STARTED")
+        finally:
+            moving.send_signal(signal.SIGCONT)
+        assert await moving.wait() == 0
+    async with workers(new):
+        await new.get_workflow_handle(f"late-{name}").signal(Waits.hear, "end")
+        assert await new.get_workflow_handle(name).result() == 1
+
+
+async def test_a_family_is_read_once(pair: Pair, name: str) -> None:
+    """Each of its members is in the list. The calls to the old server grow with their number."""
+    old, _ = await clients(pair)
+    children = 60
+    async with workers(old):
+        handle = await old.start_workflow(Breeds.run, children, id=name, task_queue=QUEUE)
+        for number in range(children):
+            await handle.signal(Breeds.breed, f"{name}-{number}")
+        await await_event(handle, "CHILD_WORKFLOW_EXECUTION_STARTED", children)
+    before = descriptions(pair)
+    assert pair.run(*only(name))["runs"] == children + 1
+    assert descriptions(pair) - before < 8 * children
+
+
+def descriptions(pair: Pair) -> float:
+    """How often the old server has described a workflow. Only an Everspan tells."""
+    if not pair.old.http:
+        pytest.skip("the metrics of the old server are not known")
+    metrics = requests.get(f"http://{pair.old.http}/metrics", timeout=10).text.splitlines()
+    begin = 'everspan_rpc_requests_total{method="DescribeWorkflowExecution"'
+    return sum(float(line.split()[-1]) for line in metrics if line.startswith(begin))
 
 
 async def test_a_failing_workflow_task_is_tried_again(pair: Pair, name: str) -> None:
@@ -141,7 +193,7 @@ async def test_a_long_history_comes_over(pair: Pair, name: str) -> None:
         )
     before = await settled(handle)
     assert len(before) > 2_500
-    assert pair.run(*only(name))["events"] == 0
+    assert pair.run(*only(name))["events"] == len(before)
     moved = new.get_workflow_handle(name)
     await same(moved, before)
     async with workers(new):

@@ -1,6 +1,6 @@
 //! Finds the runs that have to move together: open workflows that are parent and child of each other.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::BTreeSet;
 
 use everspan_proto::{
     common::WorkflowExecution,
@@ -122,46 +122,65 @@ impl Source<'_> {
 
     /// Finds the family of a run, parents before their children.
     pub(crate) async fn family(&self, execution: &WorkflowExecution) -> Result<Vec<Member>> {
+        self.family_of(self.top(execution).await?).await
+    }
+
+    /// Finds the first member of a run's family: no parent waits for that one.
+    pub(crate) async fn top(&self, execution: &WorkflowExecution) -> Result<Member> {
         let mut top = self.look(execution, None).await?;
         while let Some(parent) = self.parent_of(&top).await? {
             top = parent;
         }
-        let mut family = vec![top];
-        let mut known = BTreeSet::new();
-        let mut waiting = VecDeque::from([0]);
-        while let Some(at) = waiting.pop_front() {
-            let parent = family[at].clone();
-            known.insert(parent.execution.workflow_id.clone());
-            if parent.there == There::Continued || parent.there == There::Closed {
-                continue;
-            }
-            for child in &parent.description.pending_children {
-                if child.run_id.is_empty() || known.contains(&child.workflow_id) {
-                    continue;
-                }
-                if family.len() >= MEMBERS_MAX {
-                    return Err(Error::Invalid(format!(
-                        "more than {MEMBERS_MAX} workflows are parent and child of each other"
-                    )));
-                }
-                // The child may have continued as new. The latest run of its ID is the open one.
-                let latest = WorkflowExecution {
-                    workflow_id: child.workflow_id.clone(),
-                    run_id: String::new(),
-                };
-                let found = match self.look(&latest, Some(at)).await {
-                    Err(error) if error.is_not_found() => continue,
-                    found => found?,
-                };
-                if !is_of_chain(&found, &child.run_id) {
-                    continue;
-                }
-                known.insert(child.workflow_id.clone());
-                waiting.push_back(family.len());
-                family.push(found);
-            }
+        Ok(top)
+    }
+
+    /// Finds the family that begins with `top`, parents before their children.
+    pub(crate) async fn family_of(&self, top: Member) -> Result<Vec<Member>> {
+        let mut known = BTreeSet::from([top.execution.workflow_id.clone()]);
+        let (mut family, mut at) = (vec![top], 0);
+        while let Some(parent) = family.get(at) {
+            let children = self.children(parent, at, &mut known).await?;
+            family.extend(children);
+            at += 1;
         }
         Ok(family)
+    }
+
+    /// Finds the children of the member with the number `at`. `known` has the workflow IDs of the family: these
+    /// children are left out, and the others are added.
+    pub(crate) async fn children(
+        &self,
+        parent: &Member,
+        at: usize,
+        known: &mut BTreeSet<String>,
+    ) -> Result<Vec<Member>> {
+        let mut children = Vec::new();
+        if parent.there == There::Continued || parent.there == There::Closed {
+            return Ok(children);
+        }
+        for child in &parent.description.pending_children {
+            if child.run_id.is_empty() || known.contains(&child.workflow_id) {
+                continue;
+            }
+            // A family that has begun to end has to move, whatever its size.
+            if known.len() >= MEMBERS_MAX && parent.there == There::Open {
+                return Err(Error::Invalid(format!(
+                    "more than {MEMBERS_MAX} workflows are parent and child of each other"
+                )));
+            }
+            // The child may have continued as new. The latest run of its ID is the open one.
+            let latest =
+                WorkflowExecution { workflow_id: child.workflow_id.clone(), run_id: String::new() };
+            let found = match self.look(&latest, Some(at)).await {
+                Err(error) if error.is_not_found() => continue,
+                found => found?,
+            };
+            if is_of_chain(&found, &child.run_id) {
+                known.insert(child.workflow_id.clone());
+                children.push(found);
+            }
+        }
+        Ok(children)
     }
 
     /// The parent of a run, if it still waits for the run.

@@ -1,9 +1,6 @@
 //! Moves the runs of a namespace.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    time::Duration,
-};
+use std::{collections::BTreeSet, time::Duration};
 
 use bytes::Bytes;
 use everspan_admin::{ImportDescription, ImportOrder, ImportStage, ImportStep, ImportedRun};
@@ -64,14 +61,24 @@ struct MovingRun {
 
 impl MovingRun {
     fn standing(&self) -> Standing {
-        let here = match (self.here.is_here, self.here.stage()) {
-            (false, _) => Here::Missing,
-            (true, ImportStage::Arriving | ImportStage::Copy) => Here::Arriving,
-            (true, ImportStage::Ready) => Here::Ready,
-            (true, ImportStage::Begun | ImportStage::None) => Here::Begun,
-        };
-        Standing { here, there: self.member.there }
+        Standing { here: standing_here(&self.here), there: self.member.there }
     }
+}
+
+fn standing_here(run: &ImportedRun) -> Here {
+    match (run.is_here, run.stage()) {
+        (false, _) => Here::Missing,
+        (true, ImportStage::Arriving | ImportStage::Copy) => Here::Arriving,
+        (true, ImportStage::Ready) => Here::Ready,
+        (true, ImportStage::Begun | ImportStage::None) => Here::Begun,
+    }
+}
+
+/// The runs of a family that began here.
+#[derive(Debug, Default)]
+struct BegunRuns {
+    runs: u64,
+    events: u64,
 }
 
 impl Migration {
@@ -108,10 +115,9 @@ impl Migration {
     pub async fn run(&self, selection: &Selection, tell: impl Fn(&Report)) -> Result<Report> {
         let mut settings = self.settings(false).await?;
         let is_whole = selection.query.trim().is_empty();
-        let next_times = match is_whole {
-            true => self.hold_schedules(false, &mut settings).await?,
-            false => BTreeMap::new(),
-        };
+        if is_whole {
+            self.hold_schedules(false, &mut settings).await?;
+        }
         let report = Report { namespace: self.namespace.clone(), settings, ..Report::default() };
         let report = Mutex::new(report);
         // First those that an interrupted command left behind.
@@ -139,7 +145,7 @@ impl Migration {
             self.copy_closed(&selection.query, &report, &tell).await?;
         }
         if is_whole {
-            self.release_schedules(&next_times).await?;
+            self.release_schedules().await?;
         }
         Ok(report.into_inner())
     }
@@ -153,10 +159,10 @@ impl Migration {
         tell: &impl Fn(&Report),
     ) -> Result<()> {
         let mut token = Bytes::new();
-        let moving = Mutex::new(BTreeSet::new());
+        let claimed = Mutex::new(BTreeSet::new());
         loop {
             let (runs, next) = Self::list(list, &self.namespace, query, token).await?;
-            let moves = runs.into_iter().map(|run| self.move_one(run, &moving, report));
+            let moves = runs.into_iter().map(|run| self.move_one(run, &claimed, report));
             let mut moves = stream::iter(moves).buffer_unordered(AT_ONCE);
             while let Some(moved) = moves.next().await {
                 moved?;
@@ -169,50 +175,64 @@ impl Migration {
         }
     }
 
-    /// Moves the family of a run, and reports what became of it. `moving` has the families under way.
+    /// Moves the family of a run, and reports what became of it. `claimed` has the first members of the families that
+    /// are under way or were refused, so that their other members do not read them again.
     async fn move_one(
         &self,
         run: WorkflowExecution,
-        moving: &Mutex<BTreeSet<String>>,
+        claimed: &Mutex<BTreeSet<String>>,
         report: &Mutex<Report>,
     ) -> Result<()> {
-        let family = match self.source().family(&run).await {
-            Err(error) if error.is_of_all() => return Err(error),
-            Err(error) => {
-                report.lock().refuse(&run.workflow_id, &run.run_id, error.to_string());
-                return Ok(());
+        let mut refused = vec![run.clone()];
+        let moved = async {
+            // Lists of the old server lag, and relatives come before their turn.
+            if standing_here(&self.target().order(&run, ImportOrder::Look).await?) == Here::Begun {
+                return Ok(BegunRuns::default());
             }
-            Ok(family) => family,
+            let top = self.source().top(&run).await?;
+            let id = top.execution.workflow_id.clone();
+            if !claimed.lock().insert(id.clone()) {
+                return Ok(BegunRuns::default());
+            }
+            let family = self.source().family_of(top).await?;
+            let open = family.iter().filter(|member| member.there == There::Open);
+            refused.extend(open.map(|member| member.execution.clone()).filter(|one| *one != run));
+            let begun = self.move_family(family).await;
+            if begun.is_ok() || refused.len() == 1 {
+                claimed.lock().remove(&id);
+            }
+            begun
         };
-        let Some(top) = family.first().map(|top| top.execution.workflow_id.clone()) else {
-            return Ok(());
-        };
-        if !moving.lock().insert(top.clone()) {
-            return Ok(());
-        }
-        let moved = self.move_family(family).await;
-        moving.lock().remove(&top);
+        let moved: Result<BegunRuns> = moved.await;
+        let mut report = report.lock();
         match moved {
             Err(error) if error.is_of_all() => return Err(error),
             Err(error) => {
-                report.lock().refuse(&run.workflow_id, &run.run_id, error.to_string());
+                for run in refused {
+                    report.refuse(&run.workflow_id, &run.run_id, error.to_string());
+                }
             }
-            Ok(count) => {
-                let mut report = report.lock();
-                report.runs += count;
-                report.relatives += count.saturating_sub(1);
+            Ok(BegunRuns { runs, events }) => {
+                report.runs += runs;
+                report.relatives += runs.saturating_sub(1);
+                report.events += events;
             }
         }
         Ok(())
     }
 
-    /// Moves a family. Returns the number of runs that began here.
-    async fn move_family(&self, family: Vec<Member>) -> Result<u64> {
-        let mut runs = Vec::new();
-        for member in family {
+    /// Adds members to a family, with what this server has of them.
+    async fn join(&self, runs: &mut Vec<MovingRun>, members: Vec<Member>) -> Result<()> {
+        for member in members {
             let here = self.target().order(&member.execution, ImportOrder::Look).await?;
             runs.push(MovingRun { member, here });
         }
+        Ok(())
+    }
+
+    async fn move_family(&self, family: Vec<Member>) -> Result<BegunRuns> {
+        let mut runs = Vec::new();
+        self.join(&mut runs, family).await?;
         if let Some(run) = runs.iter().find(|run| run.here.stage() == ImportStage::Copy) {
             return Err(Error::Invalid(format!(
                 "a copy of the run {} is here: delete it first",
@@ -224,7 +244,7 @@ impl Migration {
             self.discard(&runs).await?;
             return Err(error);
         }
-        let mut begun = 0;
+        let mut begun = BegunRuns::default();
         loop {
             let standings: Vec<Standing> = runs.iter().map(MovingRun::standing).collect();
             let step = next_step(&standings);
@@ -235,7 +255,10 @@ impl Migration {
                 Step::End(at) => self.end(&mut runs, at).await,
                 Step::Complete(at) => self.complete(&mut runs, at).await,
                 Step::Begin(at) => {
-                    begun += u64::from(runs[at].member.there == There::Ended);
+                    if runs[at].member.there == There::Ended {
+                        begun.runs += 1;
+                        begun.events += u64::try_from(runs[at].here.next_event_id - 1).unwrap_or(0);
+                    }
                     self.begin(&mut runs[at]).await
                 }
             };
@@ -350,7 +373,8 @@ impl Migration {
     }
 
     /// Copies what happened to a run since it was copied, and what else the old server knows of it.
-    async fn complete(&self, runs: &mut [MovingRun], at: usize) -> Result<()> {
+    async fn complete(&self, runs: &mut Vec<MovingRun>, at: usize) -> Result<()> {
+        self.join_late_children(runs, at).await?;
         let parent = runs[at].member.parent.map(|at| runs[at].member.execution.run_id.clone());
         let MovingRun { member, here } = &mut runs[at];
         let execution = &member.execution;
@@ -379,6 +403,17 @@ impl Migration {
         };
         *here = self.target().import(execution, ImportStep::Description(description)).await?;
         Ok(())
+    }
+
+    /// Adds the children that a run started after its family was read. Its end may have ended them, and then no list
+    /// of open runs has them.
+    async fn join_late_children(&self, runs: &mut Vec<MovingRun>, at: usize) -> Result<()> {
+        if runs[at].member.description.pending_children.is_empty() {
+            return Ok(());
+        }
+        let mut known = runs.iter().map(|run| run.member.execution.workflow_id.clone()).collect();
+        let children = self.source().children(&runs[at].member, at, &mut known).await?;
+        self.join(runs, children).await
     }
 
     async fn begin(&self, run: &mut MovingRun) -> Result<()> {

@@ -1,13 +1,13 @@
 //! Schedules come over in two steps. Before the runs move, a schedule pauses on the old server, and a paused copy waits
-//! here. Once the runs are here, the copy gets the schedule's state.
+//! here. Once the runs are here, the copy gets the schedule's state, and makes up for the actions that were due meanwhile.
 
-use std::collections::BTreeMap;
+use std::time::Duration;
 
 use everspan_proto::{
-    schedule::{BackfillRequest, Schedule, SchedulePatch, ScheduleState},
+    schedule::{BackfillRequest, Schedule, ScheduleInfo, SchedulePatch, ScheduleState},
     workflowservice as api,
 };
-use prost_types::Timestamp;
+use everspan_types::Time;
 use tonic::Code;
 use uuid::Uuid;
 
@@ -23,8 +23,8 @@ const MOVED: &str = "this schedule moved to ";
 const WAITS: [(&str, bool); 2] =
     [("on its way here, active: ", false), ("on its way here, paused: ", true)];
 
-/// When the schedules were due next as they paused.
-pub(crate) type NextTimes = BTreeMap<String, Timestamp>;
+/// Less than the time between two actions of a schedule.
+const MOMENT: Duration = Duration::from_millis(500);
 
 /// The notes of a waiting copy.
 fn waiting_notes(state: &ScheduleState) -> String {
@@ -35,6 +35,19 @@ fn waiting_notes(state: &ScheduleState) -> String {
 /// The state that the notes of a waiting copy stand for: whether it is paused, and its own notes.
 fn awaited(notes: &str) -> Option<(bool, String)> {
     WAITS.iter().find_map(|(begin, paused)| Some((*paused, notes.strip_prefix(begin)?.to_owned())))
+}
+
+/// The time in which neither server ran a schedule: from the making of the copy, or from the old server's last action
+/// if that came later, until the copy became active.
+fn gap(there: &ScheduleInfo, here: &ScheduleInfo) -> Option<BackfillRequest> {
+    let actions = there.recent_actions.iter().filter_map(|action| action.schedule_time.as_ref());
+    let after_actions = actions.map(|time| Time::from_proto(time) + MOMENT);
+    let start = after_actions.fold(Time::from_proto(here.create_time.as_ref()?), Time::max);
+    (start < Time::from_proto(here.update_time.as_ref()?)).then(|| BackfillRequest {
+        start_time: Some(start.to_proto()),
+        end_time: here.update_time,
+        ..BackfillRequest::default()
+    })
 }
 
 impl Migration {
@@ -65,23 +78,28 @@ impl Migration {
     }
 
     async fn patch(&self, remote: &Remote, id: &str, patch: SchedulePatch) -> Result<()> {
+        self.patch_once(remote, id, patch, Uuid::new_v4()).await
+    }
+
+    async fn patch_once(
+        &self,
+        remote: &Remote,
+        id: &str,
+        patch: SchedulePatch,
+        request_id: Uuid,
+    ) -> Result<()> {
         let request = api::PatchScheduleRequest {
             namespace: self.namespace.clone(),
             schedule_id: id.to_owned(),
             patch: Some(patch),
             identity: "everspan import".into(),
-            request_id: Uuid::new_v4().to_string(),
+            request_id: request_id.to_string(),
         };
         remote.patch_schedule(request).await.map(drop)
     }
 
     /// Pauses the schedules of the old server, and makes their copies here. With `is_plan`, it only names them.
-    pub(crate) async fn hold_schedules(
-        &self,
-        is_plan: bool,
-        made: &mut Vec<String>,
-    ) -> Result<NextTimes> {
-        let mut next_times = NextTimes::new();
+    pub(crate) async fn hold_schedules(&self, is_plan: bool, made: &mut Vec<String>) -> Result<()> {
         for id in self.schedule_ids(&self.from).await? {
             let found = self.schedule(&self.from, &id).await?;
             let schedule = found.schedule.clone().unwrap_or_default();
@@ -96,10 +114,8 @@ impl Migration {
             self.make_schedule(&id, &found, schedule, &state).await?;
             let pause = format!("{MOVED}{}", self.to.address());
             self.patch(&self.from, &id, SchedulePatch { pause, ..Default::default() }).await?;
-            let next = found.info.and_then(|info| info.future_action_times.first().copied());
-            next_times.extend(next.filter(|_| !state.paused).map(|next| (id, next)));
         }
-        Ok(next_times)
+        Ok(())
     }
 
     /// Makes the paused copy of a schedule, unless it is there.
@@ -136,39 +152,58 @@ impl Migration {
         }
     }
 
-    /// Gives the waiting copies their state, and runs the actions that were due meanwhile.
-    pub(crate) async fn release_schedules(&self, next_times: &NextTimes) -> Result<()> {
+    /// Gives the waiting copies their state. A copy gets its own notes last, so a repeated command still finds it.
+    pub(crate) async fn release_schedules(&self) -> Result<()> {
         for id in self.schedule_ids(&self.to).await? {
-            let here = self.schedule(&self.to, &id).await?;
-            let schedule = here.schedule.unwrap_or_default();
-            let waiting = schedule.state.clone().unwrap_or_default();
+            let waiting = self.schedule(&self.to, &id).await?.schedule.unwrap_or_default();
+            let waiting = waiting.state.unwrap_or_default();
             let Some((paused, notes)) = awaited(&waiting.notes) else { continue };
             // Actions may have run there after the copy was made.
-            let there = self.schedule(&self.from, &id).await?.schedule.unwrap_or_default();
-            let remaining_actions = there.state.map_or(0, |state| state.remaining_actions);
-            let state = ScheduleState { paused, notes, remaining_actions, ..waiting };
-            let request = api::UpdateScheduleRequest {
-                namespace: self.namespace.clone(),
-                schedule_id: id.clone(),
-                schedule: Some(Schedule { state: Some(state), ..schedule }),
-                identity: "everspan import".into(),
-                request_id: Uuid::new_v4().to_string(),
-                ..Default::default()
-            };
-            self.to.update_schedule(request).await?;
-            let now = now();
-            let due = next_times.get(&id).filter(|next| next.seconds <= now.seconds);
-            if let Some(next) = due {
-                let missed = BackfillRequest {
-                    start_time: Some(*next),
-                    end_time: Some(now),
-                    ..BackfillRequest::default()
-                };
-                let patch = SchedulePatch { backfill_request: vec![missed], ..Default::default() };
-                self.patch(&self.to, &id, patch).await?;
+            let there = self.schedule(&self.from, &id).await?;
+            let state = there.schedule.and_then(|schedule| schedule.state).unwrap_or_default();
+            let remaining_actions = state.remaining_actions;
+            if waiting.paused {
+                self.change_state(&id, |state| ScheduleState {
+                    paused,
+                    remaining_actions,
+                    ..state
+                })
+                .await?;
             }
+            if !paused && (remaining_actions > 0 || !state.limited_actions) {
+                self.make_up(&id, &there.info.unwrap_or_default()).await?;
+            }
+            self.change_state(&id, |state| ScheduleState { notes, ..state }).await?;
         }
         Ok(())
+    }
+
+    /// Changes the state of a copy.
+    async fn change_state(
+        &self,
+        id: &str,
+        change: impl FnOnce(ScheduleState) -> ScheduleState,
+    ) -> Result<()> {
+        let mut schedule = self.schedule(&self.to, id).await?.schedule.unwrap_or_default();
+        schedule.state = Some(change(schedule.state.unwrap_or_default()));
+        let request = api::UpdateScheduleRequest {
+            namespace: self.namespace.clone(),
+            schedule_id: id.to_owned(),
+            schedule: Some(schedule),
+            identity: "everspan import".into(),
+            request_id: Uuid::new_v4().to_string(),
+            ..Default::default()
+        };
+        self.to.update_schedule(request).await.map(drop)
+    }
+
+    /// Runs the actions that were due while a schedule was on its way. The call is idempotent.
+    async fn make_up(&self, id: &str, there: &ScheduleInfo) -> Result<()> {
+        let here = self.schedule(&self.to, id).await?.info.unwrap_or_default();
+        let Some(gap) = gap(there, &here) else { return Ok(()) };
+        let patch = SchedulePatch { backfill_request: vec![gap], ..Default::default() };
+        let request_id = Uuid::new_v5(&Uuid::NAMESPACE_OID, id.as_bytes());
+        self.patch_once(&self.to, id, patch, request_id).await
     }
 
     /// Gives schedules back to the old server. Returns their IDs.
@@ -205,13 +240,23 @@ impl Migration {
     }
 }
 
-fn now() -> Timestamp {
-    std::time::SystemTime::now().into()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_gap_has_no_action_of_the_old_server() {
+        let at = |seconds: i64| Some(Time::from_millis(seconds * 1_000).to_proto());
+        let here = ScheduleInfo { create_time: at(10), update_time: at(20), ..Default::default() };
+        let start = |last: i64| {
+            let mut there = ScheduleInfo::default();
+            there.recent_actions.push(Default::default());
+            there.recent_actions[0].schedule_time = at(last);
+            gap(&there, &here).and_then(|gap| gap.start_time).map(|time| Time::from_proto(&time))
+        };
+        let expected = [Some(Time::from_millis(10_000)), Some(Time::from_millis(11_500)), None];
+        assert_eq!([3, 11, 20].map(start), expected);
+    }
 
     #[test]
     fn a_waiting_copy_knows_its_state() {
