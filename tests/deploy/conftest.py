@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import hashlib
+import os
 import pathlib
 
 import pytest
@@ -19,8 +20,9 @@ def chart(tmp_path_factory: pytest.TempPathFactory) -> Chart:
     digest = hashlib.sha256()
     for name in ("main.go", "go.mod", "go.sum"):
         digest.update((KUBERNETES / name).read_bytes())
+    named = os.environ.get("EVERSPAN_HELM")
     return Chart(
-        helm=installed("helm", "helm.sh/helm/v4/cmd/helm", "v4.3.2"),
+        helm=pathlib.Path(named or installed("helm", "helm.sh/helm/v4/cmd/helm", "v4.3.2")),
         kubernetes=built(
             "kubernetes", f"kubernetes-{digest.hexdigest()[:12]}", ["install", "."], KUBERNETES
         ),
