@@ -81,6 +81,13 @@ def test_a_single_node(shown: Process, shop: Shop, tab: Page, tmp_path: Path) ->
     new.stop()
 
 
+@pytest.mark.parametrize("width", [390, 1024, 1201, 1280, 1440])
+def test_the_map_fits_the_window(map_tab: Page, width: int) -> None:
+    map_tab.set_viewport_size({"width": width, "height": 900})
+    expect(map_tab.get_by_label("Change node 1")).to_be_in_viewport(ratio=1)
+    assert map_tab.evaluate("document.documentElement.scrollWidth") <= width
+
+
 def test_shards_split_and_merge(map_tab: Page) -> None:
     """The map follows without a reload."""
     expect(map_tab.locator("#head")).to_contain_text("3 nodes · 4 shards")

@@ -246,9 +246,9 @@ mod tests {
 
     #[test]
     fn the_gap_has_no_action_of_the_old_server() {
-        let at = |seconds: i64| Some(Time::from_millis(seconds * 1_000).to_proto());
+        let at = |seconds: u64| Some(Time::from_millis(seconds * 1_000).to_proto());
         let here = ScheduleInfo { create_time: at(10), update_time: at(20), ..Default::default() };
-        let start = |last: i64| {
+        let start = |last: u64| {
             let mut there = ScheduleInfo::default();
             there.recent_actions.push(Default::default());
             there.recent_actions[0].schedule_time = at(last);
