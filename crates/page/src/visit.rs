@@ -29,6 +29,8 @@ use crate::{
 /// A namespace allows few lists a second. A page that comes too early tries again this often, at this distance.
 const LIST_TRIES: usize = 8;
 const LIST_PAUSE: Duration = Duration::from_millis(100);
+/// How long a stream of changes waits for the details of a row. The reader has the page by then.
+const DETAILS_WAIT: Duration = Duration::from_secs(2);
 /// The query parameter by which a page asks for its changes. Its value is the page's time, in milliseconds.
 const LIVE: &str = "live";
 
@@ -129,6 +131,11 @@ impl Visit {
             host: host_name(request.connection_info().host()).to_owned(),
             live,
         })
+    }
+
+    /// Until when this visit waits for details that a stream of changes can bring later. A page waits for `wait`.
+    pub(crate) fn details_until(&self, wait: Duration) -> tokio::time::Instant {
+        tokio::time::Instant::now() + if self.live.is_some() { DETAILS_WAIT } else { wait }
     }
 
     /// The same visit at a later time, for streams. `None` if the server refuses the reader by then.

@@ -127,7 +127,7 @@ impl View for Executions {
                 Err(status)
                     if status.code() == Code::InvalidArgument && !self.search.text.is_empty() =>
                 {
-                    return Ok(self.refused(visit, problem::words(&status)));
+                    return Ok(self.refused(problem::words(&status)));
                 }
                 Err(status) => return Err(status.into()),
             },
@@ -180,7 +180,7 @@ impl Executions {
 
     /// The rows with what their executions do now.
     async fn looked(&self, visit: &Visit, rows: &[KnownRow]) -> Vec<KnownRow> {
-        let until = tokio::time::Instant::now() + WAIT;
+        let until = visit.details_until(WAIT);
         let look = |row: &KnownRow| {
             let row = row.clone();
             async move {
@@ -511,7 +511,7 @@ impl Executions {
     }
 
     /// The page for a filter that the server does not understand.
-    fn refused(&self, visit: &Visit, why: &str) -> Screen {
+    fn refused(&self, why: &str) -> Screen {
         let main = html! {
             div.head {
                 div { p { a.link href=(self.address().get()) { "Executions" } } h1 { "Matches" } }
@@ -525,7 +525,6 @@ impl Executions {
                 }
             }
         };
-        let _ = visit;
         Screen::new("Matches", Place::Executions, main)
     }
 }

@@ -95,7 +95,7 @@ impl View for SchedulePage {
 impl SchedulePage {
     async fn running(&self, visit: &Visit, info: &ScheduleInfo) -> Vec<(Listed, RunState)> {
         use everspan_proto::enums::WorkflowExecutionStatus as S;
-        let until = tokio::time::Instant::now() + WAIT;
+        let until = visit.details_until(WAIT);
         let looks = info.running_workflows.iter().take(RUNNING_MAX).map(|run| {
             let listed = Listed {
                 id: run.workflow_id.clone(),

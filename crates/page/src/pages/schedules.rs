@@ -181,7 +181,7 @@ impl ScheduleList {
 
     /// Finds the times of the next day for schedules whose entry does not have them all.
     async fn find_days(&mut self, visit: &Visit, entries: &[ScheduleListEntry]) {
-        let (now, until) = (visit.now, tokio::time::Instant::now() + WAIT);
+        let (now, until) = (visit.now, visit.details_until(WAIT));
         let (namespace, days) = (&self.namespace, &self.days);
         let asked = entries.iter().filter_map(|entry| {
             let listed = ahead(&entry.info.as_ref()?.future_action_times, now);
