@@ -21,7 +21,7 @@ use tokio::task::JoinSet;
 
 use crate::{
     Result,
-    load::{Client, NAMESPACE, connect},
+    load::{Client, NAMESPACE, connect, polling},
     page,
     report::{Latencies, mib},
     server::{self, Place, Server},
@@ -88,6 +88,35 @@ async fn start(client: &mut Client, id: u64, attributes: usize, closes: bool) ->
         };
         client.terminate_workflow_execution(request).await?;
     }
+    Ok(())
+}
+
+/// Describes a workflow again and again while a count reads all executions, and prints how long that took.
+async fn beside_a_count(client: &Client) -> Result {
+    let request = api::CountWorkflowExecutionsRequest {
+        namespace: NAMESPACE.into(),
+        query: "TaskQueue = 'none'".into(),
+    };
+    let (mut counter, mut client, began) = (client.clone(), client.clone(), Instant::now());
+    let count =
+        tokio::spawn(async move { counter.count_workflow_executions(polling(request)).await });
+    let mut times = Latencies::default();
+    while !count.is_finished() {
+        let execution = WorkflowExecution { workflow_id: "bench-0".into(), run_id: String::new() };
+        let request = api::DescribeWorkflowExecutionRequest {
+            namespace: NAMESPACE.into(),
+            execution: Some(execution),
+        };
+        let asked = Instant::now();
+        client.describe_workflow_execution(request).await?;
+        times.add(asked.elapsed());
+    }
+    count.await??;
+    println!(
+        "count without an index: {:.2} s; the longest other call meanwhile {:.2} ms",
+        began.elapsed().as_secs_f64(),
+        times.sorted().quantile_ms(1.0),
+    );
     Ok(())
 }
 
@@ -162,6 +191,7 @@ impl Lists {
         for (what, query) in all {
             self.ask(&server, &client, what, &query).await?;
         }
+        beside_a_count(&client).await?;
         page::print(&server, self.calls)?;
         let usage = server.usage()?;
         println!("RSS {:.0} MiB, disk {:.0} MiB", mib(usage.rss), mib(usage.disk));

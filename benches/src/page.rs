@@ -16,8 +16,11 @@ const PAGES: [(&str, &str); 8] = [
     ("cluster", "cluster"),
 ];
 
-/// Gets each page `calls` times, and prints how long that took.
+/// Gets each page `calls` times, and prints how long that took. A server at `--address` has none that is known.
 pub(crate) fn print(server: &Server, calls: u64) -> Result {
+    if !server.has_page() {
+        return Ok(());
+    }
     for (what, address) in PAGES {
         let (mut times, mut size) = (Latencies::default(), 0);
         for _ in 0..calls {

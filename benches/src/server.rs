@@ -271,6 +271,11 @@ impl Server {
         Ok(Join { command, http })
     }
 
+    /// True if the server's HTTP port is known.
+    pub(crate) fn has_page(&self) -> bool {
+        !self.http.is_empty()
+    }
+
     /// A web page of the first node. Follows a redirect.
     pub(crate) fn page(&self, path: &str) -> Result<String> {
         let http = *self.http.first().ok_or("the HTTP port of the server is not known")?;

@@ -239,9 +239,16 @@ impl Host {
     }
 
     fn tell_self(&self, own: SelfMessage<Caller>) {
-        if let Some(addr) = &self.own {
-            addr.do_send(Input::Own(own));
+        let Some(addr) = &self.own else { return };
+        if !own.continues_read() {
+            return addr.do_send(Input::Own(own));
         }
+        // An actor keeps its thread until its mailbox is empty. Runs, brokers and other shards share that thread.
+        let addr = addr.clone();
+        actix::spawn(async move {
+            tokio::task::yield_now().await;
+            addr.do_send(Input::Own(own));
+        });
     }
 
     fn tell_self_after(&self, wait: Duration, own: SelfMessage<Caller>) -> Option<JoinHandle<()>> {

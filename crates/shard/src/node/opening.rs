@@ -30,9 +30,9 @@ const IDLE_TICKS: u64 = 10;
 /// Size in bytes of a page of rows for another replica.
 const PAGE_BYTES: usize = 512 << 10;
 /// Records that a list reads before other calls run.
-const RECORDS_AT_ONCE: usize = 2_000;
+const RECORDS_AT_ONCE: usize = 500;
 /// Rows that a count reads before other calls run.
-const ROWS_AT_ONCE: usize = 20_000;
+const ROWS_AT_ONCE: usize = 4_000;
 
 /// Settings of the shards on a node.
 #[derive(Clone, Debug)]

@@ -342,6 +342,14 @@ pub enum SelfMessage<C> {
     CountUsage,
 }
 
+impl<C> SelfMessage<C> {
+    /// True for the next step of a read that may take seconds in all.
+    #[must_use]
+    pub fn continues_read(&self) -> bool {
+        matches!(self, Self::List(..) | Self::Count(..) | Self::Stuck(..) | Self::Backlogs(..))
+    }
+}
+
 /// A run's result for a message from another execution.
 #[derive(Debug)]
 pub enum ReceiveOutcome {
