@@ -10,9 +10,10 @@ import pytest
 import requests
 from temporalio.api.workflowservice.v1 import (
     PauseWorkflowExecutionRequest,
+    ResetWorkflowExecutionRequest,
     UnpauseWorkflowExecutionRequest,
 )
-from temporalio.client import WorkflowExecutionStatus, WorkflowHandle
+from temporalio.client import Client, WorkflowExecutionStatus, WorkflowHandle
 from temporalio.common import RetryPolicy
 from temporalio.service import RPCError, RPCStatusCode
 from test_moving import clients, only, same, settled, workers
@@ -51,6 +52,38 @@ async def test_workers_may_go_on(pair: Pair, name: str) -> None:
             assert await new.get_workflow_handle(f"{name}-{number}").result() == [count, count]
 
 
+async def is_there(client: Client, workflow_id: str) -> bool:
+    try:
+        return bool(await client.get_workflow_handle(workflow_id).describe())
+    except RPCError:
+        return False
+
+
+async def test_a_child_that_gets_another_run_between_two_commands(pair: Pair, name: str) -> None:
+    """The copy of its earlier run must not hold its workflow ID."""
+    old, new = await clients(pair)
+    child = f"child-{name}"
+    async with workers(old):
+        handle = await old.start_workflow(Breeds.run, 1, id=name, task_queue=QUEUE)
+        await handle.signal(Breeds.breed, child)
+        await await_event(handle, "CHILD_WORKFLOW_EXECUTION_STARTED")
+        await await_event(old.get_workflow_handle(child), "WORKFLOW_TASK_COMPLETED")
+    # So slow that the parent would end a second after the copy of the child arrives.
+    moving = await asyncio.create_subprocess_exec(*pair.command(*only(name), "--rate", "1"))
+    await eventually(lambda: is_there(new, child), "a copy", timeout=60)
+    moving.kill()
+    await moving.wait()
+    reset = ResetWorkflowExecutionRequest(
+        namespace="default", workflow_task_finish_event_id=4, request_id=name
+    )
+    reset.workflow_execution.workflow_id = child
+    run_id = (await old.workflow_service.reset_workflow_execution(reset)).run_id
+    assert pair.run(*only(name))["runs"] == 2
+    async with workers(new):
+        await new.get_workflow_handle(child, run_id=run_id).signal(Waits.hear, "end")
+        assert await new.get_workflow_handle(name).result() == 1
+
+
 async def test_a_child_that_starts_during_the_move_comes_over(pair: Pair, name: str) -> None:
     """The end of its parent terminates it on the old server, so no list of open runs has it."""
     old, new = await clients(pair)
@@ -59,12 +92,7 @@ async def test_a_child_that_starts_during_the_move_comes_over(pair: Pair, name: 
         await await_event(handle, "WORKFLOW_TASK_COMPLETED")
         # So slow that the parent ends a second after its copy arrives.
         moving = await asyncio.create_subprocess_exec(*pair.command(*only(name), "--rate", "1"))
-
-        async def is_copied() -> bool:
-            found = new.list_workflows("TemporalNamespaceDivision = 'EverspanImport'")
-            return name in [run.id async for run in found]
-
-        await eventually(is_copied, "a copy")
+        await eventually(lambda: is_there(new, name), "a copy", timeout=60)
         moving.send_signal(signal.SIGSTOP)
         try:
             await handle.signal(Breeds.breed, f"late-{name}")

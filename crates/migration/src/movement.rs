@@ -185,8 +185,7 @@ impl Migration {
     ) -> Result<()> {
         let mut refused = vec![run.clone()];
         let moved = async {
-            // Lists of the old server lag, and relatives come before their turn.
-            if standing_here(&self.target().order(&run, ImportOrder::Look).await?) == Here::Begun {
+            if self.is_settled(&run).await? {
                 return Ok(BegunRuns::default());
             }
             let top = self.source().top(&run).await?;
@@ -219,6 +218,21 @@ impl Migration {
             }
         }
         Ok(())
+    }
+
+    /// True if a listed run needs no move. It may have begun here: lists of the old server lag, and relatives come before
+    /// their turn. Or it was copied by an interrupted command, and another run has followed it since.
+    async fn is_settled(&self, run: &WorkflowExecution) -> Result<bool> {
+        let here = self.target().order(run, ImportOrder::Look).await?;
+        if here.stage() == ImportStage::Arriving
+            && !here.is_closed
+            && self.source().look(run, None).await?.there == There::Continued
+        {
+            // The copy holds the workflow ID that the next run needs.
+            self.target().order(run, ImportOrder::Discard).await?;
+            return Ok(true);
+        }
+        Ok(standing_here(&here) == Here::Begun)
     }
 
     /// Adds members to a family, with what this server has of them.
