@@ -120,12 +120,12 @@ impl Migration {
         }
         let report = Report { namespace: self.namespace.clone(), settings, ..Report::default() };
         let report = Mutex::new(report);
-        // First those that an interrupted command left behind.
         let pending = format!("TemporalNamespaceDivision = '{DIVISION}'");
-        self.move_listed(&self.to, &pending, &report, &tell).await?;
-        let left = report.lock().clone();
         for _ in 0..PASSES_MAX {
             let before = report.lock().runs;
+            // Each pass finds the refused runs again: here if they have ended on the old server, or else there.
+            report.lock().forget_refusals();
+            self.move_listed(&self.to, &pending, &report, &tell).await?;
             for status in ["Running", "Paused"] {
                 let query = open_query(&selection.query, status);
                 match self.move_listed(&self.from, &query, &report, &tell).await {
@@ -137,9 +137,6 @@ impl Migration {
             if report.lock().runs == before {
                 break;
             }
-            // The open ones among the refused runs are found again.
-            let mut report = report.lock();
-            (report.refused, report.refusals) = (left.refused, left.refusals.clone());
         }
         if selection.closed {
             self.copy_closed(&selection.query, &report, &tell).await?;

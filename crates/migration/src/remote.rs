@@ -8,7 +8,7 @@ use everspan_proto::{
     workflowservice::{self as api, workflow_service_client::WorkflowServiceClient},
 };
 use tokio::time::{Instant, sleep};
-use tonic::{Code, Request, metadata::AsciiMetadataValue, transport::Channel};
+use tonic::{Code, Request, Status, metadata::AsciiMetadataValue, transport::Channel};
 
 use crate::{
     error::{Error, Result},
@@ -58,7 +58,7 @@ macro_rules! calls {
                 let answer = self.$client.clone().$name(self.dressed(request.clone())).await;
                 let status = match answer {
                     Ok(response) => return Ok(response.into_inner()),
-                    Err(status) => status,
+                    Err(status) => with_connection_code(status),
                 };
                 if !is_passing(status.code()) || Instant::now() + pause >= until {
                     return Err(Error::call(&self.access.address, stringify!($name), &status));
@@ -68,6 +68,15 @@ macro_rules! calls {
             }
         }
     )*};
+}
+
+/// A failure of the connection as UNAVAILABLE. The gRPC library gives it other codes, too. Servers end their connections
+/// every few minutes.
+fn with_connection_code(status: Status) -> Status {
+    match std::error::Error::source(&status) {
+        Some(_) => Status::unavailable(status.message()),
+        None => status,
+    }
 }
 
 /// True if the call may succeed later. All calls here can be repeated.

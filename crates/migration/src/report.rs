@@ -52,6 +52,11 @@ pub struct Report {
 }
 
 impl Report {
+    pub(crate) fn forget_refusals(&mut self) {
+        self.refused = 0;
+        self.refusals.clear();
+    }
+
     pub(crate) fn refuse(&mut self, workflow_id: &str, run_id: &str, reason: String) {
         self.refused += 1;
         if self.refusals.len() < NAMED_MAX {
