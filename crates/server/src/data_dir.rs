@@ -69,13 +69,13 @@ pub enum Error {
     Foreign { dir: PathBuf },
     /// The path is that of a file, such as the database of `temporal server start-dev`.
     #[error(
-        "{} is {}, but the data of Everspan is a directory: name another path",
+        "{} is a file, but the data of Everspan is a directory: name another path{}",
         path.display(),
         if *is_sqlite {
-            "a SQLite database, such as a Temporal server has. Its workflows can come over while that server runs: \
-             see docs/moving.md"
+            ". If it is the SQLite database of a Temporal server, its workflows can come over while that server \
+             runs: see docs/moving.md"
         } else {
-            "a file"
+            ""
         }
     )]
     File { path: PathBuf, is_sqlite: bool },
