@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import subprocess
 from contextlib import asynccontextmanager
 from typing import Any, AsyncIterator
 
@@ -30,6 +31,13 @@ class CliOrder:
     @workflow.signal
     def end(self) -> None:
         self.ends = True
+
+
+def metadata_command(cli: Cli) -> str:
+    """The command that changes the metadata of a version. Its name depends on the release."""
+    told = subprocess.run([cli.command, *DEPLOYMENT, "--help"], capture_output=True, text=True)
+    later = "update-version-metadata"
+    return later if later in told.stdout + told.stderr else "update-metadata-version"
 
 
 @asynccontextmanager
@@ -82,7 +90,7 @@ async def test_a_version_s_life(cli: Cli, name: str) -> None:
             end = ("--unversioned", "--delete", "--yes")
             cli.run(*DEPLOYMENT, "set-ramping-version", *of, *end)
             which = (*of, "--build-id", "2")
-            cli.run(*DEPLOYMENT, "update-metadata-version", *which, "--metadata", 'commit="ab"')
+            cli.run(*DEPLOYMENT, metadata_command(cli), *which, "--metadata", 'commit="ab"')
             told = cli.run(*DEPLOYMENT, "describe-version", *which)
             assert name in told and "commit" in told
             assert "pollers" in cli.run(
