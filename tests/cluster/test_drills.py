@@ -36,10 +36,24 @@ def willing(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
 
 
 def begin(cluster: Cluster, *arguments: str) -> subprocess.Popen[str]:
-    """Begins a drill in a process of its own."""
+    """Begins a drill in a process of its own. While a leadership moves, the cluster refuses it."""
     address = ["--address", cluster.nodes[0].address]
     command = [str(harness.binary()), "cluster", *address, "drill", *arguments]
-    return subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
+    tries: list[subprocess.Popen[str]] = []
+
+    def has_begun() -> bool:
+        one = subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
+        assert one.stdout
+        line = one.stdout.readline()
+        if "the drill begins" in line:
+            tries.append(one)
+        else:
+            one.communicate()
+            assert "a replica is missing" in line or "another drill is on" in line, line
+        return bool(tries)
+
+    until(has_begun, lambda: "the cluster is never whole")
+    return tries[0]
 
 
 def test_all_nodes_have_to_allow_drills(willing: Cluster) -> None:
@@ -74,9 +88,9 @@ def test_a_drill_ends_though_its_command_was_killed(willing: Cluster) -> None:
 def test_a_node_stops_and_starts_again(willing: Cluster) -> None:
     """In the same process, which a service manager would not start again."""
     last = willing.nodes[2]
-    done = willing.command("drill", "stop", "3", "--for", "3s")
-    assert done.returncode == 0, done
-    assert "0 failed" in done.stdout, done
+    command = begin(willing, "stop", "3", "--for", "3s")
+    text, _ = command.communicate(timeout=90)
+    assert command.returncode == 0 and "0 failed" in text, text
     assert last.running and "stopped" in last.messages()
     assert "the drill is over: the node starts again" in last.messages()
 
@@ -110,8 +124,11 @@ async def test_failing_calls_end_a_drill(willing: Cluster) -> None:
     """Callers who cannot wait for a new leader fail, long before the drill's time is up."""
     one, two, _ = willing.nodes
     willing.await_settled({1: 4, 2: 4, 3: 4})
-    assert willing.command("rebalance").returncode == 0
-    until(lambda: two.metric("everspan_shard_actors") > 0, two.tail)
+
+    def leads() -> bool:
+        return two.metric("everspan_shard_actors") > 0
+
+    until(lambda: willing.command("rebalance").returncode == 0 and leads(), two.tail)
     client = await Client.connect(one.address)
     command = begin(willing, "cut-off", "2", "--for", "4m", "--failures-max", "0")
 

@@ -11,7 +11,7 @@ import pytest
 from playwright.sync_api import Browser, Page, expect
 
 from harness import Process, binary, process
-from nodes import Cluster
+from nodes import Cluster, until
 from nodes import cluster as make
 from shop import Shop
 from tabs import choose, field, press
@@ -145,7 +145,14 @@ def test_a_drill(map_tab: Page, three: Cluster) -> None:
     map_tab.get_by_label("Change node 2").click()
     map_tab.get_by_role("link", name="Drill: lose it for a minute…").click()
     field(map_tab, "For how long").select_option("300")
-    press(map_tab, "Begin the drill")
+
+    def has_begun() -> bool:
+        """While a leadership moves, the cluster refuses a drill."""
+        with map_tab.expect_navigation():
+            press(map_tab, "Begin the drill")
+        return map_tab.url.endswith(MAP)
+
+    until(has_begun, map_tab.locator("main").inner_text)
     why = map_tab.locator("#why")
     expect(why).to_contain_text("A drill cuts node 2 off")
     expect(map_tab.locator("#map")).to_contain_text("No answer", timeout=PATIENCE)
