@@ -7,7 +7,7 @@ import subprocess
 from dataclasses import dataclass
 from typing import Any
 
-from harness import Process, Server, binary
+from harness import Server, binary
 
 COMMAND_MAX = 120.0
 
@@ -17,7 +17,7 @@ class Pair:
     """The two servers, and the command between them."""
 
     old: Server
-    new: Process
+    new: Server
 
     def command(self, *flags: str) -> list[str]:
         """`everspan import` with these flags."""

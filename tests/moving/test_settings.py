@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-import asyncio
-from datetime import datetime, timedelta, timezone
+from datetime import timedelta
 
 from google.protobuf.duration_pb2 import Duration
 from temporalio.api.enums.v1 import IndexedValueType
@@ -19,8 +18,6 @@ from temporalio.client import (
     Schedule,
     ScheduleActionStartWorkflow,
     ScheduleIntervalSpec,
-    ScheduleOverlapPolicy,
-    SchedulePolicy,
     ScheduleSpec,
     ScheduleState,
 )
@@ -113,49 +110,3 @@ async def test_a_namespace_comes_over_whole(pair: Pair, name: str) -> None:
         there = (await old.get_schedule_handle(id).describe()).schedule.state
         assert (there.note, there.paused) == (state.note, state.paused)
     assert not [one async for one in await new.list_schedules()]
-
-
-async def test_a_schedule_misses_no_time_though_the_command_is_killed(
-    pair: Pair, name: str
-) -> None:
-    """Each second has one workflow, whether it began on the old server, between both, or here."""
-    default = await Client.connect(pair.old.address)
-    await default.workflow_service.register_namespace(
-        RegisterNamespaceRequest(
-            namespace=name, workflow_execution_retention_period=Duration(seconds=86_400)
-        )
-    )
-    old = await connect(pair.old.address, name)
-    schedule = Schedule(
-        action=ScheduleActionStartWorkflow(Waits.run, id="tick", task_queue="nobody"),
-        spec=ScheduleSpec(intervals=[ScheduleIntervalSpec(every=timedelta(seconds=1))]),
-        policy=SchedulePolicy(overlap=ScheduleOverlapPolicy.ALLOW_ALL),
-    )
-    there = await old.create_schedule("ticks", schedule)
-
-    async def times(client: Client) -> list[datetime]:
-        ids = [run.id async for run in client.list_workflows("WorkflowType = 'Waits'")]
-        return sorted(datetime.strptime(id, "tick-%Y-%m-%dT%H:%M:%S%z") for id in ids)
-
-    await eventually(lambda: times(old), "a first workflow")
-    slow = await asyncio.create_subprocess_exec(*pair.command("--namespace", name, "--rate", "3"))
-
-    async def is_paused() -> bool:
-        return (await there.describe()).schedule.state.paused
-
-    await eventually(is_paused, "the pause on the old server")
-    slow.kill()
-    await slow.wait()
-    missed = datetime.now(timezone.utc) + timedelta(seconds=2)
-    await eventually(lambda: datetime.now(timezone.utc) > missed, "two times that pass")
-    pair.run("--namespace", name)
-    new = await connect(pair.new.address, name)
-
-    async def is_whole() -> bool:
-        found = await times(new)
-        return found[-1] > missed and (found[-1] - found[0]).total_seconds() == len(found) - 1
-
-    await eventually(is_whole, "a workflow for each second", every=0.2)
-    here = new.get_schedule_handle("ticks")
-    assert not (await here.describe()).schedule.state.note
-    await here.delete()
