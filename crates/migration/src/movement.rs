@@ -134,7 +134,9 @@ impl Migration {
                     moved => moved?,
                 }
             }
-            if report.lock().runs == before {
+            let mut report = report.lock();
+            report.has_new_starts = report.runs > before;
+            if !report.has_new_starts {
                 break;
             }
         }

@@ -47,6 +47,8 @@ pub struct Report {
     pub refused: u64,
     /// The first of them.
     pub refusals: Vec<RunReport>,
+    /// True if workflows began on the old server until the command gave up. Some may still be there.
+    pub has_new_starts: bool,
     /// How long the move takes at the given rate, by estimate.
     pub seconds: u64,
 }

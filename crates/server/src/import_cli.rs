@@ -15,6 +15,8 @@ use tell::{Progress, told};
 
 /// Namespace of a command that names none.
 const NAMESPACE: &str = "default";
+const NEW_STARTS: &str = "workflows keep beginning on the old server: \
+    give their clients the new address, and repeat the command";
 
 /// Runs `everspan import`.
 ///
@@ -74,6 +76,7 @@ async fn migrate(args: &ImportArgs) -> Result<(), String> {
     }
     let refused: u64 = reports.iter().map(|report| report.refused).sum();
     match refused {
+        0 if reports.iter().any(|report| report.has_new_starts) => Err(NEW_STARTS.into()),
         0 => Ok(()),
         _ if args.plan => Ok(()),
         1 => Err("1 workflow did not move".into()),

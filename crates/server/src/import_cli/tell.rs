@@ -69,6 +69,9 @@ pub(super) fn told(report: &Report, is_plan: bool) -> String {
     if is_plan {
         text += &plan(report);
     }
+    if report.has_new_starts {
+        text += "  new workflows kept beginning on the old server\n";
+    }
     if report.refused > 0 {
         text += &format!("  {} workflows cannot move:\n", report.refused);
         for run in report.refusals.iter().take(LISTED_MAX) {
