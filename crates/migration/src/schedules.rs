@@ -19,30 +19,62 @@ use crate::{
 
 /// Begins the notes of a schedule that the migration paused on the old server. The new address follows.
 const MOVED: &str = "this schedule moved to ";
-/// Begin the notes of a copy that waits here: it will be paused, or not. Its own notes follow.
-const WAITS: [(&str, bool); 2] =
-    [("on its way here, active: ", false), ("on its way here, paused: ", true)];
+/// Begin the notes of a copy that waits here. Its own notes follow.
+const WAITS: [(&str, Course); 3] = [
+    ("on its way here, active: ", Course::Active),
+    ("on its way here, active with buffered actions: ", Course::Buffering),
+    ("on its way here, paused: ", Course::Paused),
+];
 
 /// Less than the time between two actions of a schedule.
 const MOMENT: Duration = Duration::from_millis(500);
+/// How late the old server may be with an action. A Temporal server drops those that it has not run when it pauses.
+const LAG_MAX: Duration = Duration::from_secs(60);
+
+/// What a schedule did on the old server, until the move paused it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Course {
+    Active,
+    /// It was active, and actions waited for the end of a workflow.
+    Buffering,
+    Paused,
+}
+
+impl Course {
+    fn of(state: &ScheduleState, info: Option<&ScheduleInfo>) -> Self {
+        match info {
+            _ if state.paused => Self::Paused,
+            Some(info) if info.buffer_size > 0 => Self::Buffering,
+            _ => Self::Active,
+        }
+    }
+}
 
 /// The notes of a waiting copy.
-fn waiting_notes(state: &ScheduleState) -> String {
-    let begin = WAITS.iter().find(|(_, paused)| *paused == state.paused).map_or("", |wait| wait.0);
-    format!("{begin}{}", state.notes)
+fn waiting_notes(course: Course, notes: &str) -> String {
+    let begin = WAITS.iter().find(|(_, of)| *of == course).map_or("", |wait| wait.0);
+    format!("{begin}{notes}")
 }
 
-/// The state that the notes of a waiting copy stand for: whether it is paused, and its own notes.
-fn awaited(notes: &str) -> Option<(bool, String)> {
-    WAITS.iter().find_map(|(begin, paused)| Some((*paused, notes.strip_prefix(begin)?.to_owned())))
+/// What the notes of a waiting copy stand for: its course, and its own notes.
+fn awaited(notes: &str) -> Option<(Course, String)> {
+    WAITS.iter().find_map(|(begin, course)| Some((*course, notes.strip_prefix(begin)?.to_owned())))
 }
 
-/// The time in which neither server ran a schedule: from the making of the copy, or from the old server's last action
-/// if that came later, until the copy became active.
-fn gap(there: &ScheduleInfo, here: &ScheduleInfo) -> Option<BackfillRequest> {
+/// The time whose actions neither server ran. It begins after the old server's last action, and ends when the copy
+/// became active. Times that the old server skipped long before the move stay skipped.
+fn gap(course: Course, there: &ScheduleInfo, here: &ScheduleInfo) -> Option<BackfillRequest> {
+    let copied = Time::from_proto(here.create_time.as_ref()?);
     let actions = there.recent_actions.iter().filter_map(|action| action.schedule_time.as_ref());
-    let after_actions = actions.map(|time| Time::from_proto(time) + MOMENT);
-    let start = after_actions.fold(Time::from_proto(here.create_time.as_ref()?), Time::max);
+    let after_actions = actions.map(|time| Time::from_proto(time) + MOMENT).max();
+    let earliest = match after_actions {
+        Some(after_actions) if course == Course::Buffering => after_actions,
+        _ => {
+            let changes = [&there.create_time, &there.update_time].into_iter().flatten();
+            changes.map(Time::from_proto).fold(copied - LAG_MAX, Time::max).min(copied)
+        }
+    };
+    let start = after_actions.map_or(earliest, |after_actions| after_actions.max(earliest));
     (start < Time::from_proto(here.update_time.as_ref()?)).then(|| BackfillRequest {
         start_time: Some(start.to_proto()),
         end_time: here.update_time,
@@ -126,7 +158,8 @@ impl Migration {
         schedule: Schedule,
         state: &ScheduleState,
     ) -> Result<()> {
-        let waiting = ScheduleState { paused: true, notes: waiting_notes(state), ..state.clone() };
+        let notes = waiting_notes(Course::of(state, found.info.as_ref()), &state.notes);
+        let waiting = ScheduleState { paused: true, notes, ..state.clone() };
         let request = api::CreateScheduleRequest {
             namespace: self.namespace.clone(),
             schedule_id: id.to_owned(),
@@ -157,7 +190,8 @@ impl Migration {
         for id in self.schedule_ids(&self.to).await? {
             let waiting = self.schedule(&self.to, &id).await?.schedule.unwrap_or_default();
             let waiting = waiting.state.unwrap_or_default();
-            let Some((paused, notes)) = awaited(&waiting.notes) else { continue };
+            let Some((course, notes)) = awaited(&waiting.notes) else { continue };
+            let paused = course == Course::Paused;
             // Actions may have run there after the copy was made.
             let there = self.schedule(&self.from, &id).await?;
             let state = there.schedule.and_then(|schedule| schedule.state).unwrap_or_default();
@@ -171,7 +205,7 @@ impl Migration {
                 .await?;
             }
             if !paused && (remaining_actions > 0 || !state.limited_actions) {
-                self.make_up(&id, &there.info.unwrap_or_default()).await?;
+                self.make_up(&id, course, &there.info.unwrap_or_default()).await?;
             }
             self.change_state(&id, |state| ScheduleState { notes, ..state }).await?;
         }
@@ -198,9 +232,9 @@ impl Migration {
     }
 
     /// Runs the actions that were due while a schedule was on its way. The call is idempotent.
-    async fn make_up(&self, id: &str, there: &ScheduleInfo) -> Result<()> {
+    async fn make_up(&self, id: &str, course: Course, there: &ScheduleInfo) -> Result<()> {
         let here = self.schedule(&self.to, id).await?.info.unwrap_or_default();
-        let Some(gap) = gap(there, &here) else { return Ok(()) };
+        let Some(gap) = gap(course, there, &here) else { return Ok(()) };
         let patch = SchedulePatch { backfill_request: vec![gap], ..Default::default() };
         let request_id = Uuid::new_v5(&Uuid::NAMESPACE_OID, id.as_bytes());
         self.patch_once(&self.to, id, patch, request_id).await
@@ -218,7 +252,10 @@ impl Migration {
                 Err(error) if error.is_not_found() => ScheduleState::default(),
                 here => here?.schedule.unwrap_or_default().state.unwrap_or_default(),
             };
-            let (paused, notes) = awaited(&state.notes).unwrap_or((state.paused, state.notes));
+            let (paused, notes) = match awaited(&state.notes) {
+                Some((course, notes)) => (course == Course::Paused, notes),
+                None => (state.paused, state.notes),
+            };
             let request = api::DeleteScheduleRequest {
                 namespace: self.namespace.clone(),
                 schedule_id: id.clone(),
@@ -244,25 +281,46 @@ impl Migration {
 mod tests {
     use super::*;
 
+    fn at(seconds: u64) -> Option<prost_types::Timestamp> {
+        Some(Time::from_millis(seconds * 1_000).to_proto())
+    }
+
+    /// The start of the gap in milliseconds. The copy is made at second 1,000, and active from 1,020 on.
+    fn start(course: Course, created: u64, last_action: u64) -> Option<u64> {
+        let here =
+            ScheduleInfo { create_time: at(1_000), update_time: at(1_020), ..Default::default() };
+        let mut there = ScheduleInfo { create_time: at(created), ..Default::default() };
+        if last_action > 0 {
+            there.recent_actions.push(Default::default());
+            there.recent_actions[0].schedule_time = at(last_action);
+        }
+        let start = gap(course, &there, &here)?.start_time?;
+        Some(Time::from_proto(&start).as_nanos() / 1_000_000)
+    }
+
     #[test]
     fn the_gap_has_no_action_of_the_old_server() {
-        let at = |seconds: u64| Some(Time::from_millis(seconds * 1_000).to_proto());
-        let here = ScheduleInfo { create_time: at(10), update_time: at(20), ..Default::default() };
-        let start = |last: u64| {
-            let mut there = ScheduleInfo::default();
-            there.recent_actions.push(Default::default());
-            there.recent_actions[0].schedule_time = at(last);
-            gap(&there, &here).and_then(|gap| gap.start_time).map(|time| Time::from_proto(&time))
-        };
-        let expected = [Some(Time::from_millis(10_000)), Some(Time::from_millis(11_500)), None];
-        assert_eq!([3, 11, 20].map(start), expected);
+        assert_eq!(start(Course::Active, 1, 1_011), Some(1_011_500));
+        assert_eq!(start(Course::Active, 1, 1_020), None);
+    }
+
+    #[test]
+    fn the_gap_has_the_actions_that_the_old_server_was_late_with() {
+        assert_eq!(start(Course::Active, 1, 997), Some(997_500));
+        assert_eq!(start(Course::Active, 1, 100), Some(940_000), "earlier ones were skipped");
+        assert_eq!(start(Course::Active, 990, 0), Some(990_000), "there was no schedule before");
+        assert_eq!(start(Course::Buffering, 1, 100), Some(100_500));
     }
 
     #[test]
     fn a_waiting_copy_knows_its_state() {
-        for (paused, notes) in [(true, "for the holidays"), (false, "")] {
-            let state = ScheduleState { paused, notes: notes.into(), ..Default::default() };
-            assert_eq!(awaited(&waiting_notes(&state)), Some((paused, notes.to_owned())));
+        for (_, course) in WAITS {
+            for notes in ["for the holidays", ""] {
+                assert_eq!(
+                    awaited(&waiting_notes(course, notes)),
+                    Some((course, notes.to_owned()))
+                );
+            }
         }
         assert_eq!(awaited("for the holidays"), None);
     }
