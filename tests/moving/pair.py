@@ -7,6 +7,9 @@ import subprocess
 from dataclasses import dataclass
 from typing import Any
 
+import grpc
+import pytest
+
 from harness import Server, binary
 
 COMMAND_MAX = 120.0
@@ -18,6 +21,21 @@ class Pair:
 
     old: Server
     new: Server
+
+    def has(self, rpc: str, service: str = "WorkflowService") -> bool:
+        """True if the old server knows an RPC. Early releases of the Temporal server lack some."""
+        path = f"/temporal.api.{service.lower()}.v1.{service}/{rpc}"
+        with grpc.insecure_channel(self.old.address) as channel:
+            try:
+                channel.unary_unary(path)(b"", timeout=COMMAND_MAX)
+            except grpc.RpcError as error:
+                return error.code() != grpc.StatusCode.UNIMPLEMENTED
+        return True
+
+    def needs(self, rpc: str) -> None:
+        """Skips the test if the old server does not know an RPC."""
+        if not self.has(rpc):
+            pytest.skip(f"the old server has no {rpc}")
 
     def command(self, *flags: str) -> list[str]:
         """`everspan import` with these flags."""

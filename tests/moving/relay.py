@@ -8,11 +8,14 @@ from contextlib import contextmanager
 
 import grpc
 
+# Gets the name of an RPC and its answer before the caller does. May return another answer.
+Answered = Callable[[str, bytes], bytes | None]
+
 
 class Relay(grpc.GenericRpcHandler):
-    """Passes calls on. `answered` gets the name of each RPC before the caller gets its answer."""
+    """Passes calls on."""
 
-    def __init__(self, channel: grpc.Channel, answered: Callable[[str], None]) -> None:
+    def __init__(self, channel: grpc.Channel, answered: Answered) -> None:
         self.channel = channel
         self.answered = answered
 
@@ -23,14 +26,13 @@ class Relay(grpc.GenericRpcHandler):
             except grpc.RpcError as error:
                 context.set_trailing_metadata(error.trailing_metadata())
                 context.abort(error.code(), error.details())
-            self.answered(details.method.rpartition("/")[2])
-            return answer
+            return self.answered(details.method.rpartition("/")[2], answer) or answer
 
         return grpc.unary_unary_rpc_method_handler(pass_on)
 
 
 @contextmanager
-def relay(address: str, answered: Callable[[str], None]) -> Iterator[str]:
+def relay(address: str, answered: Answered) -> Iterator[str]:
     """The address of a relay to the server at `address`."""
     with grpc.insecure_channel(address) as channel, ThreadPoolExecutor(16) as threads:
         server = grpc.server(threads, handlers=[Relay(channel, answered)])

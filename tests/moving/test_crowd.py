@@ -57,10 +57,10 @@ class Party:
         return [self.id, self.child] if self.child else [self.id]
 
 
-def parties(name: str) -> list[Party]:
+def parties(name: str, states: list[str]) -> list[Party]:
     """Each state in each language, in turn. The query selects the IDs that begin with `name`."""
     made = []
-    choices = itertools.cycle(itertools.product(OUTCOMES, LANGUAGES))
+    choices = itertools.cycle(itertools.product(states, LANGUAGES))
     for number, (state, language) in enumerate(itertools.islice(choices, CROWD)):
         inside, outside = f"{name}-{number}", f"outside-{name}-{number}"
         ids = {"parent": (inside, outside), "child": (outside, inside)}
@@ -219,8 +219,11 @@ async def check(new: Client, party: Party) -> None:
 async def test_a_crowd_moves(pair: Pair, name: str) -> None:
     go = build_go_worker()
     old, new = await connect(pair.old.address), await connect(pair.new.address)
-    crowd, there, here = parties(name), Shop(old, name), Shop(new, name)
-    pinned = [f"{name}-pinned-{number}" for number in range(CROWD // 24)]
+    lacking = [] if pair.has("PauseActivity") else ["paused-activity"]
+    states = [state for state in OUTCOMES if state not in lacking]
+    crowd, there, here = parties(name, states), Shop(old, name), Shop(new, name)
+    pins = CROWD // 24 if pair.has("DescribeWorkerDeploymentVersion") else 0
+    pinned = [f"{name}-pinned-{number}" for number in range(pins)]
 
     async def pin(workflow_id: str) -> None:
         handle = await old.start_workflow(Pinned.run, [], id=workflow_id, task_queue=there.name)
@@ -230,9 +233,11 @@ async def test_a_crowd_moves(pair: Pair, name: str) -> None:
 
         await eventually(has_version, f"the first task of {workflow_id}")
 
-    async with workers(pair.old.address, name, "old", go), there.workers("1"):
-        await there.current("1")
-        await each(pinned, pin)
+    if pinned:
+        async with there.workers("1"):
+            await there.current("1")
+            await each(pinned, pin)
+    async with workers(pair.old.address, name, "old", go):
         await each(crowd, lambda party: prepare(old, party))
     ids = [*pinned, *(workflow_id for party in crowd for workflow_id in party.ids)]
 

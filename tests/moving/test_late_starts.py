@@ -26,7 +26,7 @@ async def test_the_command_tells_if_new_workflows_keep_coming(
     numbers = itertools.count()
     started = [await old.start_workflow(name, id=name, task_queue="nobody")]
 
-    def answered(rpc: str) -> None:
+    def answered(rpc: str, _: bytes) -> None:
         if rpc == "TerminateWorkflowExecution" and len(started) < starts_max:
             start = old.start_workflow(name, id=f"{name}-{next(numbers)}", task_queue="nobody")
             started.append(asyncio.run_coroutine_threadsafe(start, loop).result())

@@ -149,6 +149,7 @@ async def test_an_activity_under_way_gets_another_attempt(pair: Pair, name: str)
 
 
 async def test_a_paused_activity_stays_paused(pair: Pair, name: str) -> None:
+    pair.needs("PauseActivity")
     old, new = await clients(pair)
     async with workers(old):
         handle = await old.start_workflow(Acts.run, args=["flaky", 90], id=name, task_queue=QUEUE)

@@ -36,7 +36,7 @@ def kill_after(step: str, pair: Pair, namespace: str) -> None:
     """Begins a move, and kills the command before it learns that a step is done."""
     steps = iter(STEPS)
 
-    def answered(rpc: str) -> None:
+    def answered(rpc: str, _: bytes) -> None:
         if rpc in CHANGES and next(steps) == step:
             command.kill()
 

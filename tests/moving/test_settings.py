@@ -60,7 +60,9 @@ async def test_a_namespace_comes_over_whole(pair: Pair, name: str) -> None:
     endpoint.spec.name = name
     endpoint.spec.target.worker.namespace = name
     endpoint.spec.target.worker.task_queue = "handlers"
-    await old.operator_service.create_nexus_endpoint(endpoint)
+    has_endpoints = pair.has("CreateNexusEndpoint", "OperatorService")
+    if has_endpoints:
+        await old.operator_service.create_nexus_endpoint(endpoint)
     action = ScheduleActionStartWorkflow(Waits.run, id=f"{name}-action", task_queue="nobody")
     spec = ScheduleSpec(intervals=[ScheduleIntervalSpec(every=timedelta(days=30))])
     states = {
@@ -79,7 +81,8 @@ async def test_a_namespace_comes_over_whole(pair: Pair, name: str) -> None:
     flags = ["--namespace", name]
     plan = pair.plan(*flags)
     settings = {line.split(" (")[0].split(" with")[0] for line in plan["settings"]}
-    wanted = {f"namespace {name}", "search attribute Color", f"Nexus endpoint {name}"}
+    wanted = {f"namespace {name}", "search attribute Color"}
+    wanted |= {f"Nexus endpoint {name}"} if has_endpoints else set()
     wanted |= {"schedule active", "schedule paused"}
     assert settings == wanted, plan
     report = pair.run(*flags)
@@ -96,7 +99,7 @@ async def test_a_namespace_comes_over_whole(pair: Pair, name: str) -> None:
     )
     assert listed.custom_attributes["Color"] == KEYWORD
     endpoints = await new.operator_service.list_nexus_endpoints(ListNexusEndpointsRequest())
-    assert name in [one.spec.name for one in endpoints.endpoints]
+    assert (name in [one.spec.name for one in endpoints.endpoints]) == has_endpoints
     for id, state in states.items():
         here = (await new.get_schedule_handle(id).describe()).schedule
         assert (here.state.note, here.state.paused) == (state.note, state.paused)

@@ -9,6 +9,7 @@ from datetime import timedelta
 import pytest
 import requests
 from temporalio.api.workflowservice.v1 import (
+    DescribeWorkflowExecutionResponse,
     PauseWorkflowExecutionRequest,
     ResetWorkflowExecutionRequest,
     UnpauseWorkflowExecutionRequest,
@@ -19,9 +20,11 @@ from temporalio.service import RPCError, RPCStatusCode
 from test_moving import clients, only, same, settled, workers
 
 from deployments import Pinned, Shop
+from harness import Server
 from helpers import await_event, events, eventually, kinds
 from movable import QUEUE, Breeds, Broken, Busy, Waits
 from pair import Pair
+from relay import Answered, relay
 
 
 async def test_workers_may_go_on(pair: Pair, name: str) -> None:
@@ -59,7 +62,19 @@ async def is_there(client: Client, workflow_id: str) -> bool:
         return False
 
 
-async def test_a_child_that_gets_another_run_between_two_commands(pair: Pair, name: str) -> None:
+def as_in_release_1_24(rpc: str, answer: bytes) -> bytes | None:
+    """That release of the Temporal server does not name the run that a reset began."""
+    if rpc != "DescribeWorkflowExecution":
+        return None
+    described = DescribeWorkflowExecutionResponse.FromString(answer)
+    described.ClearField("workflow_extended_info")
+    return described.SerializeToString()
+
+
+@pytest.mark.parametrize("answered", [lambda *_: None, as_in_release_1_24], ids=["now", "1.24"])
+async def test_a_child_that_gets_another_run_between_two_commands(
+    pair: Pair, name: str, answered: Answered
+) -> None:
     """The copy of its earlier run must not hold its workflow ID."""
     old, new = await clients(pair)
     child = f"child-{name}"
@@ -78,7 +93,8 @@ async def test_a_child_that_gets_another_run_between_two_commands(pair: Pair, na
     )
     reset.workflow_execution.workflow_id = child
     run_id = (await old.workflow_service.reset_workflow_execution(reset)).run_id
-    assert pair.run(*only(name))["runs"] == 2
+    with relay(pair.old.address, answered) as address:
+        assert Pair(Server(address), pair.new).run(*only(name))["runs"] == 2
     async with workers(new):
         await new.get_workflow_handle(child, run_id=run_id).signal(Waits.hear, "end")
         assert await new.get_workflow_handle(name).result() == 1
@@ -230,6 +246,7 @@ async def test_a_long_history_comes_over(pair: Pair, name: str) -> None:
 
 
 async def test_a_pinned_workflow_keeps_its_version(pair: Pair, name: str) -> None:
+    pair.needs("DescribeWorkerDeploymentVersion")
     old, new = await clients(pair)
     there, here = Shop(old, name), Shop(new, name)
     async with there.workers("1"):

@@ -87,6 +87,22 @@ impl Source<'_> {
         Ok(member)
     }
 
+    /// True if a run closed by itself, and another one has its workflow ID now.
+    pub(crate) async fn is_superseded(&self, execution: &WorkflowExecution) -> Result<bool> {
+        Ok(match self.look(execution, None).await?.there {
+            There::Open | There::Ended => false,
+            There::Continued => true,
+            // Older servers, such as 1.24, do not name the run that a reset began.
+            There::Closed => {
+                let latest = match self.describe(&execution.workflow_id, "").await {
+                    Err(error) if error.is_not_found() => return Ok(false),
+                    latest => latest?.workflow_execution_info.and_then(|info| info.execution),
+                };
+                latest.is_some_and(|latest| latest.run_id != execution.run_id)
+            }
+        })
+    }
+
     /// True if a migration closed the run with this last event, or the end of its parent by one.
     async fn has_moved(
         &self,

@@ -225,7 +225,7 @@ impl Migration {
         let here = self.target().order(run, ImportOrder::Look).await?;
         if here.stage() == ImportStage::Arriving
             && !here.is_closed
-            && self.source().look(run, None).await?.there == There::Continued
+            && self.source().is_superseded(run).await?
         {
             // The copy holds the workflow ID that the next run needs.
             self.target().order(run, ImportOrder::Discard).await?;

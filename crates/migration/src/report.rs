@@ -60,10 +60,28 @@ impl Report {
     }
 
     pub(crate) fn refuse(&mut self, workflow_id: &str, run_id: &str, reason: String) {
+        // A run that waits here is in the lists of both servers.
+        if self.refusals.iter().any(|run| run.run_id == run_id && run.workflow_id == workflow_id) {
+            return;
+        }
         self.refused += 1;
         if self.refusals.len() < NAMED_MAX {
             let (workflow_id, run_id) = (workflow_id.to_owned(), run_id.to_owned());
             self.refusals.push(RunReport { workflow_id, run_id, reason });
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_run_is_refused_once() {
+        let mut report = Report::default();
+        for run_id in ["first", "second", "first"] {
+            report.refuse("order", run_id, "its ID is in use".into());
+        }
+        assert_eq!((report.refused, report.refusals.len()), (2, 2));
     }
 }
