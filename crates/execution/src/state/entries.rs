@@ -18,7 +18,12 @@ impl Entry for Child {}
 impl Entry for ExternalRequest {}
 impl Entry for CompletionCallback {}
 impl Entry for StandaloneActivity {}
-impl Entry for UpdateRecord {}
+
+impl Entry for UpdateRecord {
+    fn is_unfinished(&self) -> bool {
+        !self.is_accepted() || self.is_open()
+    }
+}
 
 impl Entry for UserTimer {
     fn deadline(&self) -> Option<Time> {

@@ -1,8 +1,8 @@
-//! A map that records which entries changed since the last write. It finds the earliest deadlines, and can
-//! undo changes.
+//! A map that records which entries changed since the last write. It finds the earliest deadlines and the
+//! unfinished entries, and can undo changes.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     ops::{Bound, Deref, DerefMut},
 };
 
@@ -65,6 +65,11 @@ pub trait Entry: Clone + Serialize {
     fn deadline(&self) -> Option<Time> {
         None
     }
+
+    /// True if the entry is still at work, in a map that also keeps the finished ones.
+    fn is_unfinished(&self) -> bool {
+        false
+    }
 }
 
 /// An ordered map that knows its touched keys.
@@ -76,6 +81,8 @@ pub struct Tracked<K, V> {
     touched: BTreeMap<K, bool>,
     /// Deadlines of the untouched entries.
     deadlines: Deadlines<K>,
+    /// Keys of the entries that were unfinished at the last write.
+    unfinished: BTreeSet<K>,
     savepoint: Option<MapSavepoint<K, V>>,
 }
 
@@ -93,6 +100,7 @@ impl<K, V> Default for Tracked<K, V> {
             entries: BTreeMap::new(),
             touched: BTreeMap::new(),
             deadlines: Deadlines::default(),
+            unfinished: BTreeSet::new(),
             savepoint: None,
         }
     }
@@ -157,6 +165,9 @@ impl<K: Ord + Clone, V: Entry> Tracked<K, V> {
     /// Adds an entry read from the store.
     pub fn load(&mut self, key: K, value: V) {
         self.deadlines.set(&key, value.deadline());
+        if value.is_unfinished() {
+            self.unfinished.insert(key.clone());
+        }
         self.entries.insert(key, Box::new(value));
     }
 
@@ -214,6 +225,13 @@ impl<K: Ord + Clone, V: Entry> Tracked<K, V> {
         self.touched.keys().filter_map(|key| self.get(key))
     }
 
+    /// The unfinished entries, in no particular order. It does not look at the others.
+    pub fn unfinished(&self) -> impl Iterator<Item = &V> {
+        let others = self.unfinished.iter().filter(|key| !self.touched.contains_key(key));
+        let candidates = self.touched.keys().chain(others).filter_map(|key| self.get(key));
+        candidates.filter(|entry| entry.is_unfinished())
+    }
+
     /// The earliest deadline of all entries.
     pub fn first_deadline(&self) -> Option<Time> {
         let touched = self.touched.keys().filter_map(|key| self.entries.get(key)?.deadline());
@@ -245,6 +263,11 @@ impl<K: Ord + Clone, V: Entry> Tracked<K, V> {
         for (k, has_row) in std::mem::take(&mut self.touched) {
             let entry = self.entries.get(&k).map(Box::as_ref);
             self.deadlines.set(&k, entry.and_then(Entry::deadline));
+            if entry.is_some_and(Entry::is_unfinished) {
+                self.unfinished.insert(k.clone());
+            } else {
+                self.unfinished.remove(&k);
+            }
             if entry.is_none() && !has_row {
                 continue;
             }
@@ -306,13 +329,17 @@ mod tests {
         }
     }
 
-    /// An entry with a deadline in milliseconds; 0 means none.
+    /// An entry with a deadline in milliseconds; 0 means none. Those below 4 are unfinished.
     #[derive(Clone, Copy, Debug, PartialEq, Serialize)]
     struct Due(u64);
 
     impl Entry for Due {
         fn deadline(&self) -> Option<Time> {
             (self.0 > 0).then(|| Time::from_millis(self.0))
+        }
+
+        fn is_unfinished(&self) -> bool {
+            self.0 < 4
         }
     }
 
@@ -350,8 +377,8 @@ mod tests {
     }
 
     proptest! {
-        /// Deadlines match a scan of all entries, a savepoint restores everything, and the rows are those of the
-        /// entries. No row is deleted that is not there.
+        /// Deadlines and unfinished entries match a scan of all entries, a savepoint restores everything, and the
+        /// rows are those of the entries. No row is deleted that is not there.
         #[test]
         fn deadlines_savepoints_and_rows_are_exact(steps in prop::collection::vec(step(), 1..60)) {
             let (mut map, mut saved) = (Map::default(), None);
@@ -400,6 +427,11 @@ mod tests {
                 }
                 let all = || map.iter().filter_map(|(key, due)| Some((*key, due.deadline()?)));
                 prop_assert_eq!(map.first_deadline(), all().map(|(_, at)| at).min());
+                let mut unfinished: Vec<u64> = map.unfinished().map(|due| due.0).collect();
+                let mut scanned: Vec<u64> = map.values().map(|due| due.0).filter(|n| *n < 4).collect();
+                unfinished.sort_unstable();
+                scanned.sort_unstable();
+                prop_assert_eq!(unfinished, scanned);
                 for now in (0..9).map(Time::from_millis) {
                     let due: Vec<Key> = all().filter(|(_, at)| *at <= now).map(|(k, _)| k).collect();
                     prop_assert_eq!(map.due(now), due);
@@ -420,6 +452,7 @@ mod tests {
             map.remove(&Key(1)).unwrap();
             assert_eq!(map.first_deadline(), Some(Time::from_millis(2)));
             assert_eq!(map.due(Time::from_millis(2)), [Key(2)]);
+            assert_eq!(map.unfinished().count(), 2);
             map.release_savepoint();
             assert_eq!(take_rows(&mut map).len(), 2);
             COMPARISONS.get()

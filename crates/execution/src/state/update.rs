@@ -54,13 +54,13 @@ impl State {
 
     /// Number of updates that are admitted or accepted, but not completed.
     pub(crate) fn updates_in_flight(&self) -> usize {
-        let accepted = self.updates.values().filter(|u| u.is_open()).count();
+        let accepted = self.updates.unfinished().filter(|u| u.is_open()).count();
         self.registry.len() + accepted
     }
 
     /// Number of updates that count against the limit of a run.
     pub(crate) fn updates_total(&self) -> usize {
-        let accepted = self.updates.values().filter(|u| u.is_accepted()).count();
-        self.registry.len() + accepted
+        let admitted = self.updates.unfinished().filter(|u| !u.is_accepted()).count();
+        self.registry.len() + self.updates.len() - admitted
     }
 }
