@@ -18,7 +18,7 @@ use ::http::{
 };
 use bytes::Bytes;
 use everspan_listen::Permit;
-use futures::{StreamExt, future};
+use futures::{StreamExt, future::BoxFuture};
 use http_body::Frame;
 use http_body_util::{BodyExt, Either, StreamBody};
 use hyper::body::Incoming;
@@ -56,19 +56,20 @@ impl Dispatcher {
         self: Arc<Self>,
         connection: Arc<ConnectionInfo>,
         call: Request<Incoming>,
-    ) -> impl Future<Output = Response<ResponseBody>> + Send + 'static {
+    ) -> BoxFuture<'static, Response<ResponseBody>> {
         let id = connection.connection();
-        let answer = match find_method(call.uri().path()) {
+        // Boxed, since hyper and tokio copy a future some twenty times until it runs.
+        let answer: BoxFuture<'static, _> = match find_method(call.uri().path()) {
             Some(method) => {
                 // Thousands of calls may wait at a time, each with what this future has.
                 let (Parts { headers, .. }, body) = call.into_parts();
-                future::Either::Left(self.serve(connection, method, headers, body))
+                Box::pin(self.serve(connection, method, headers, body))
             }
-            None => future::Either::Right(Box::pin(self.serve_others(connection, call))),
+            None => Box::pin(self.serve_others(connection, call)),
         };
         match id {
-            None => future::Either::Left(answer),
-            Some(id) => future::Either::Right(call_tracking::track(id, Box::pin(answer))),
+            None => answer,
+            Some(id) => Box::pin(call_tracking::track(id, answer)),
         }
     }
 
@@ -204,14 +205,14 @@ impl http_body::Body for ResponseBody {
 mod tests {
     use super::*;
 
-    fn size<A, B, C, F: Future>(_: impl Fn(A, B, C) -> F) -> usize {
+    fn size<A, B, C, D, E, F: Future>(_: impl Fn(A, B, C, D, E) -> F) -> usize {
         size_of::<F>()
     }
 
     #[test]
     fn a_waiting_call_is_small() {
         // Each worker has some polls, and each caller may have a call that waits for a result.
-        let size = size(Dispatcher::answer);
+        let size = size(Dispatcher::serve);
         assert!(size < 2_500, "{size} bytes");
     }
 }

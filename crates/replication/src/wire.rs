@@ -9,7 +9,7 @@
 //! ```
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use protobuf::Message as _;
+use protobuf::{CodedOutputStream, Message as _};
 use raft::eraftpb::{Entry, Message};
 
 use crate::{
@@ -41,8 +41,11 @@ pub(crate) fn put_message(out: &mut BytesMut, group: u64, message: &Message) -> 
     out.put_u8(MESSAGE);
     out.put_u64_le(group);
     out.put_u32_le(length);
-    out.reserve(length as usize);
-    let written = message.write_to_writer(&mut out.writer());
+    // `write_to_writer` would allocate a buffer of 8 kB for each message, and compute the sizes again.
+    let start = out.len();
+    out.resize(start + length as usize, 0);
+    let written =
+        message.write_to_with_cached_sizes(&mut CodedOutputStream::bytes(&mut out[start..]));
     written.map_err(|e| Error::Raft(format!("cannot encode a message: {e}")))
 }
 

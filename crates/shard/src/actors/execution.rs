@@ -15,14 +15,15 @@ use crate::{
 
 pub(crate) struct ExecutionActor {
     host: Shared,
-    execution: Execution,
+    /// Boxed, since starting an actor copies it several times.
+    execution: Box<Execution>,
     timer: Option<SpawnHandle>,
     /// Total time skipped when the last input arrived.
     skipped: Duration,
 }
 
 impl ExecutionActor {
-    pub(crate) fn new(host: Shared, execution: Execution) -> Self {
+    pub(crate) fn new(host: Shared, execution: Box<Execution>) -> Self {
         Self { host, execution, timer: None, skipped: skipped() }
     }
 

@@ -207,7 +207,7 @@ impl Host {
                 Action::Load(execution) => {
                     let number = execution.number();
                     self.doings.note(execution.run());
-                    let actor = ExecutionActor::new(shared.clone(), *execution);
+                    let actor = ExecutionActor::new(shared.clone(), execution);
                     self.runs.insert(number, actor.start());
                 }
                 Action::Tell { number, input, .. } => {
