@@ -27,6 +27,9 @@ const INLINE: usize = 1900;
 
 const UP: &str = "SELECT k, sums, v, large FROM rows WHERE k >= ?1 ORDER BY k";
 const DOWN: &str = "SELECT k, sums, v, large FROM rows WHERE k < ?1 ORDER BY k DESC";
+/// Writes a small value with a single search. It changes nothing if the row has a large value.
+const PUT_SMALL: &str = "INSERT INTO rows VALUES (?1, ?2, ?3, NULL)
+    ON CONFLICT DO UPDATE SET sums = ?2, v = ?3 WHERE large IS NULL";
 
 /// Both checksums of a row.
 pub(super) fn sums(key: &[u8], value: &[u8]) -> i64 {
@@ -167,6 +170,7 @@ pub(super) fn walk(
 
 /// Applies changes within a transaction.
 pub(super) fn write(db: &Connection, ops: Ops<'_>) -> Result<()> {
+    let mut put_small = db.prepare_cached(PUT_SMALL)?;
     let mut find = db.prepare_cached("SELECT large FROM rows WHERE k = ?1")?;
     let mut remove = db.prepare_cached("DELETE FROM rows WHERE k = ?1")?;
     let mut remove_large = db.prepare_cached("DELETE FROM large WHERE id = ?1")?;
@@ -174,6 +178,11 @@ pub(super) fn write(db: &Connection, ops: Ops<'_>) -> Result<()> {
     let mut put_large = db.prepare_cached("INSERT INTO large (v) VALUES (?1)")?;
     for (key, value) in ops {
         let key = &key[..];
+        if let Some(value) = value.as_ref().filter(|value| key.len() + value.len() <= INLINE)
+            && put_small.execute(params![key, sums(key, value), &value[..]])? > 0
+        {
+            continue;
+        }
         let old: Option<Option<i64>> = find.query_row([key], |row| row.get(0)).optional()?;
         if let Some(Some(id)) = old {
             remove_large.execute([id])?;
