@@ -12,6 +12,10 @@ import grpc
 Answered = Callable[[str, bytes], bytes | None]
 
 
+class Unauthorized(Exception):
+    """Raised instead of an answer, it gives the caller PERMISSION_DENIED."""
+
+
 class Relay(grpc.GenericRpcHandler):
     """Passes calls on."""
 
@@ -26,7 +30,10 @@ class Relay(grpc.GenericRpcHandler):
             except grpc.RpcError as error:
                 context.set_trailing_metadata(error.trailing_metadata())
                 context.abort(error.code(), error.details())
-            return self.answered(details.method.rpartition("/")[2], answer) or answer
+            try:
+                return self.answered(details.method.rpartition("/")[2], answer) or answer
+            except Unauthorized:
+                context.abort(grpc.StatusCode.PERMISSION_DENIED, "Request unauthorized.")
 
         return grpc.unary_unary_rpc_method_handler(pass_on)
 

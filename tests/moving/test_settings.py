@@ -21,11 +21,15 @@ from temporalio.client import (
     ScheduleSpec,
     ScheduleState,
 )
+from temporalio.common import SearchAttributePair, TypedSearchAttributes
 from temporalio.service import RPCError
+from test_moving import WORD, clients
 
+from harness import Server
 from helpers import eventually
 from movable import Waits
 from pair import Pair
+from relay import Unauthorized, relay
 
 KEYWORD = IndexedValueType.INDEXED_VALUE_TYPE_KEYWORD
 
@@ -113,3 +117,27 @@ async def test_a_namespace_comes_over_whole(pair: Pair, name: str) -> None:
         there = (await old.get_schedule_handle(id).describe()).schedule.state
         assert (there.note, there.paused) == (state.note, state.paused)
     assert not [one async for one in await new.list_schedules()]
+
+
+async def test_a_service_that_shows_nothing_beyond_the_namespace(pair: Pair, name: str) -> None:
+    """A hosted service keeps the cluster and the operators' calls to itself."""
+    hidden = {"GetClusterInfo", "ListNamespaces", "ListSearchAttributes", "ListNexusEndpoints"}
+
+    def answered(rpc: str, _: bytes) -> None:
+        if rpc in hidden:
+            raise Unauthorized
+
+    old, new = await clients(pair)
+    word = TypedSearchAttributes([SearchAttributePair(WORD, name)])
+    await old.start_workflow(Waits.run, id=name, task_queue="nobody", search_attributes=word)
+    query = f"{WORD.name} = '{name}'"
+
+    async def is_listed() -> bool:
+        return (await old.count_workflows(query)).count == 1
+
+    await eventually(is_listed, "the workflow in a list")
+    with relay(pair.old.address, answered) as address:
+        report = Pair(Server(address), pair.new).run("--query", query)
+    unlisted = [line.split(":")[0] for line in report["settings"] if "add them yourself" in line]
+    assert unlisted == ["search attributes", "Nexus endpoints"], report
+    assert [run.id async for run in new.list_workflows(query)] == [name]

@@ -20,10 +20,10 @@ use crate::{
 /// Begins the notes of a schedule that the migration paused on the old server. The new address follows.
 const MOVED: &str = "this schedule moved to ";
 /// Begin the notes of a copy that waits here. Its own notes follow.
-const WAITS: [(&str, Course); 3] = [
-    ("on its way here, active: ", Course::Active),
-    ("on its way here, active with buffered actions: ", Course::Buffering),
-    ("on its way here, paused: ", Course::Paused),
+const WAITS: [(&str, ScheduleCourse); 3] = [
+    ("on its way here, active: ", ScheduleCourse::Active),
+    ("on its way here, active with buffered actions: ", ScheduleCourse::Buffering),
+    ("on its way here, paused: ", ScheduleCourse::Paused),
 ];
 
 /// Less than the time between two actions of a schedule.
@@ -33,14 +33,14 @@ const LAG_MAX: Duration = Duration::from_secs(60);
 
 /// What a schedule did on the old server, until the move paused it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Course {
+enum ScheduleCourse {
     Active,
     /// It was active, and actions waited for the end of a workflow.
     Buffering,
     Paused,
 }
 
-impl Course {
+impl ScheduleCourse {
     fn of(state: &ScheduleState, info: Option<&ScheduleInfo>) -> Self {
         match info {
             _ if state.paused => Self::Paused,
@@ -51,24 +51,28 @@ impl Course {
 }
 
 /// The notes of a waiting copy.
-fn waiting_notes(course: Course, notes: &str) -> String {
+fn waiting_notes(course: ScheduleCourse, notes: &str) -> String {
     let begin = WAITS.iter().find(|(_, of)| *of == course).map_or("", |wait| wait.0);
     format!("{begin}{notes}")
 }
 
 /// What the notes of a waiting copy stand for: its course, and its own notes.
-fn awaited(notes: &str) -> Option<(Course, String)> {
+fn awaited(notes: &str) -> Option<(ScheduleCourse, String)> {
     WAITS.iter().find_map(|(begin, course)| Some((*course, notes.strip_prefix(begin)?.to_owned())))
 }
 
 /// The time whose actions neither server ran. It begins after the old server's last action, and ends when the copy
 /// became active. Times that the old server skipped long before the move stay skipped.
-fn gap(course: Course, there: &ScheduleInfo, here: &ScheduleInfo) -> Option<BackfillRequest> {
+fn gap(
+    course: ScheduleCourse,
+    there: &ScheduleInfo,
+    here: &ScheduleInfo,
+) -> Option<BackfillRequest> {
     let copied = Time::from_proto(here.create_time.as_ref()?);
     let actions = there.recent_actions.iter().filter_map(|action| action.schedule_time.as_ref());
     let after_actions = actions.map(|time| Time::from_proto(time) + MOMENT).max();
     let earliest = match after_actions {
-        Some(after_actions) if course == Course::Buffering => after_actions,
+        Some(after_actions) if course == ScheduleCourse::Buffering => after_actions,
         _ => {
             let changes = [&there.create_time, &there.update_time].into_iter().flatten();
             changes.map(Time::from_proto).fold(copied - LAG_MAX, Time::max).min(copied)
@@ -158,7 +162,7 @@ impl Migration {
         schedule: Schedule,
         state: &ScheduleState,
     ) -> Result<()> {
-        let notes = waiting_notes(Course::of(state, found.info.as_ref()), &state.notes);
+        let notes = waiting_notes(ScheduleCourse::of(state, found.info.as_ref()), &state.notes);
         let waiting = ScheduleState { paused: true, notes, ..state.clone() };
         let request = api::CreateScheduleRequest {
             namespace: self.namespace.clone(),
@@ -191,7 +195,7 @@ impl Migration {
             let waiting = self.schedule(&self.to, &id).await?.schedule.unwrap_or_default();
             let waiting = waiting.state.unwrap_or_default();
             let Some((course, notes)) = awaited(&waiting.notes) else { continue };
-            let paused = course == Course::Paused;
+            let paused = course == ScheduleCourse::Paused;
             // Actions may have run there after the copy was made.
             let there = self.schedule(&self.from, &id).await?;
             let state = there.schedule.and_then(|schedule| schedule.state).unwrap_or_default();
@@ -232,7 +236,7 @@ impl Migration {
     }
 
     /// Runs the actions that were due while a schedule was on its way. The call is idempotent.
-    async fn make_up(&self, id: &str, course: Course, there: &ScheduleInfo) -> Result<()> {
+    async fn make_up(&self, id: &str, course: ScheduleCourse, there: &ScheduleInfo) -> Result<()> {
         let here = self.schedule(&self.to, id).await?.info.unwrap_or_default();
         let Some(gap) = gap(course, there, &here) else { return Ok(()) };
         let patch = SchedulePatch { backfill_request: vec![gap], ..Default::default() };
@@ -253,7 +257,7 @@ impl Migration {
                 here => here?.schedule.unwrap_or_default().state.unwrap_or_default(),
             };
             let (paused, notes) = match awaited(&state.notes) {
-                Some((course, notes)) => (course == Course::Paused, notes),
+                Some((course, notes)) => (course == ScheduleCourse::Paused, notes),
                 None => (state.paused, state.notes),
             };
             let request = api::DeleteScheduleRequest {
@@ -286,7 +290,7 @@ mod tests {
     }
 
     /// The start of the gap in milliseconds. The copy is made at second 1,000, and active from 1,020 on.
-    fn start(course: Course, created: u64, last_action: u64) -> Option<u64> {
+    fn start(course: ScheduleCourse, created: u64, last_action: u64) -> Option<u64> {
         let here =
             ScheduleInfo { create_time: at(1_000), update_time: at(1_020), ..Default::default() };
         let mut there = ScheduleInfo { create_time: at(created), ..Default::default() };
@@ -300,16 +304,24 @@ mod tests {
 
     #[test]
     fn the_gap_has_no_action_of_the_old_server() {
-        assert_eq!(start(Course::Active, 1, 1_011), Some(1_011_500));
-        assert_eq!(start(Course::Active, 1, 1_020), None);
+        assert_eq!(start(ScheduleCourse::Active, 1, 1_011), Some(1_011_500));
+        assert_eq!(start(ScheduleCourse::Active, 1, 1_020), None);
     }
 
     #[test]
     fn the_gap_has_the_actions_that_the_old_server_was_late_with() {
-        assert_eq!(start(Course::Active, 1, 997), Some(997_500));
-        assert_eq!(start(Course::Active, 1, 100), Some(940_000), "earlier ones were skipped");
-        assert_eq!(start(Course::Active, 990, 0), Some(990_000), "there was no schedule before");
-        assert_eq!(start(Course::Buffering, 1, 100), Some(100_500));
+        assert_eq!(start(ScheduleCourse::Active, 1, 997), Some(997_500));
+        assert_eq!(
+            start(ScheduleCourse::Active, 1, 100),
+            Some(940_000),
+            "earlier ones were skipped"
+        );
+        assert_eq!(
+            start(ScheduleCourse::Active, 990, 0),
+            Some(990_000),
+            "there was no schedule before"
+        );
+        assert_eq!(start(ScheduleCourse::Buffering, 1, 100), Some(100_500));
     }
 
     #[test]

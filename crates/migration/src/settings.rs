@@ -9,6 +9,7 @@ use everspan_proto::{
     nexus_api::{EndpointSpec, endpoint_target::Variant},
     operatorservice as operator, workflowservice as api,
 };
+use tonic::Code;
 
 use crate::{
     error::{Error, Result},
@@ -150,6 +151,11 @@ impl Migration {
         Ok(format!("namespace {} with a retention of {hours} h", self.namespace))
     }
 
+    /// The line of a report for settings that the old server does not show.
+    fn unlisted(&self, settings: &str) -> String {
+        format!("{settings}: {} does not list them; add them yourself", self.from.address())
+    }
+
     /// The custom search attributes of a server, by name.
     async fn search_attributes(&self, remote: &Remote) -> Result<BTreeMap<String, i32>> {
         let namespace = self.namespace.clone();
@@ -167,10 +173,7 @@ impl Migration {
         let wanted = match self.search_attributes(&self.from).await {
             // Some services have no operator API.
             Err(error) if error.is_unsupported() => {
-                made.push(format!(
-                    "search attributes: {} does not list them; add them yourself",
-                    self.from.address()
-                ));
+                made.push(self.unlisted("search attributes"));
                 return Ok(());
             }
             wanted => wanted?,
@@ -229,6 +232,10 @@ impl Migration {
             }
         };
         let wanted = match list(&self.from).await {
+            Err(Error::Call { code: Code::PermissionDenied, .. }) => {
+                made.push(self.unlisted("Nexus endpoints"));
+                return Ok(());
+            }
             // Older servers have no endpoints.
             Err(error) if error.is_unsupported() => return Ok(()),
             wanted => wanted?,
