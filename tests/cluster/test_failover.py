@@ -236,18 +236,19 @@ async def test_a_minority_refuses_at_once(cluster: Cluster) -> None:
 
     service = client.workflow_service
     await refused(lambda: service.start_workflow_execution(request, retry=False))
-    # While its lease lasts, a leader may answer reads: nobody else can lead yet.
-    lease_over = asyncio.get_running_loop().time() + 5
+    # While its lease lasts, a leader may answer reads: nobody else can lead yet. Each Raft group
+    # has a lease of its own, so the namespaces may be read for longer than the workflow.
 
-    async def read() -> None:
+    async def read(call: Callable[[], Awaitable[object]]) -> None:
+        lease_over = asyncio.get_running_loop().time() + 5
         while asyncio.get_running_loop().time() < lease_over:
-            await service.describe_workflow_execution(described, retry=False)
+            await call()
             await asyncio.sleep(0.05)
 
-    await refused(read)
+    await refused(lambda: read(lambda: service.describe_workflow_execution(described, retry=False)))
     namespace = DescribeNamespaceRequest(namespace="default")
     with pytest.raises(RPCError, match="does not reach most") as caught:
-        await service.describe_namespace(namespace, retry=False)
+        await read(lambda: service.describe_namespace(namespace, retry=False))
     assert caught.value.status == RPCStatusCode.UNAVAILABLE
     others[0].start()
     description = await handle.describe()
