@@ -218,6 +218,10 @@ fn parent(
     let has_heard = |e| answer(e).is_some_and(|a| a.is_last && a.initiated_event_id == *initiated);
     // Nor does it apply to a child that a client reset after it was terminated with its parent.
     let is_reset = record.reset_runs.contains(&run.workflow_id);
+    // A reset parent leaves its children to the new run, which a client may have deleted since.
+    let id = &parent.workflow_id;
+    let is_taken_over = histories.of(id).any(|r| r.copied_up_to > 0)
+        || (record.reset_runs.contains(id) && histories.deleted.contains(id));
     let is_orphan = !is_reset
         && ended_by.is_some_and(|op| op.issuer == Issuer::Closer)
         && !parent.events.iter().any(has_heard)
@@ -225,7 +229,7 @@ fn parent(
         && parent
             .closed_at
             .is_some_and(|closed| run.closed_at.is_some_and(|ended| closed + SETTLED < ended))
-        && !histories.of(&parent.workflow_id).any(|r| r.copied_up_to > 0);
+        && !is_taken_over;
     if is_orphan {
         complain(format!("it outlived its parent {parent_run}, which was to end it"));
     }
