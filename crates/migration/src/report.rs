@@ -1,6 +1,9 @@
 //! What a command did or would do, for people and as JSON.
 
-use std::collections::BTreeMap;
+use std::{
+    collections::{BTreeMap, HashSet},
+    hash::{BuildHasher, BuildHasherDefault, DefaultHasher},
+};
 
 use serde::Serialize;
 
@@ -47,6 +50,9 @@ pub struct Report {
     pub refused: u64,
     /// The first of them.
     pub refusals: Vec<RunReport>,
+    /// A hash of each refused run. The IDs of a million would take ten times the memory.
+    #[serde(skip)]
+    pub(crate) refused_hashes: HashSet<u64>,
     /// True if workflows began on the old server until the command gave up. Some may still be there.
     pub has_new_starts: bool,
     /// How long the move takes at the given rate, by estimate.
@@ -57,11 +63,13 @@ impl Report {
     pub(crate) fn forget_refusals(&mut self) {
         self.refused = 0;
         self.refusals.clear();
+        self.refused_hashes.clear();
     }
 
     pub(crate) fn refuse(&mut self, workflow_id: &str, run_id: &str, reason: String) {
         // A run that waits here is in the lists of both servers.
-        if self.refusals.iter().any(|run| run.run_id == run_id && run.workflow_id == workflow_id) {
+        let hash = BuildHasherDefault::<DefaultHasher>::default().hash_one((workflow_id, run_id));
+        if !self.refused_hashes.insert(hash) {
             return;
         }
         self.refused += 1;
@@ -79,9 +87,9 @@ mod tests {
     #[test]
     fn a_run_is_refused_once() {
         let mut report = Report::default();
-        for run_id in ["first", "second", "first"] {
-            report.refuse("order", run_id, "its ID is in use".into());
+        for run_id in (0..1_500).chain(0..1_500) {
+            report.refuse("order", &run_id.to_string(), "its ID is in use".into());
         }
-        assert_eq!((report.refused, report.refusals.len()), (2, 2));
+        assert_eq!((report.refused, report.refusals.len()), (1_500, NAMED_MAX));
     }
 }
