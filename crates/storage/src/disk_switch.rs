@@ -100,6 +100,10 @@ impl Store for SwitchedStore {
         self.store.keeps_order()
     }
 
+    fn rows_per_write(&self) -> usize {
+        self.store.rows_per_write()
+    }
+
     fn tidy(&self) -> Result<bool> {
         self.check_room()?;
         self.store.tidy()

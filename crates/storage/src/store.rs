@@ -70,6 +70,11 @@ pub trait Store: Send + Sync + std::fmt::Debug + 'static {
         false
     }
 
+    /// Most rows that a long series of changes should have in one [`Store::write`]. Reads may wait for each.
+    fn rows_per_write(&self) -> usize {
+        1_000
+    }
+
     /// Frees part of the disk space of deleted rows, in a few milliseconds. Returns true if there is more to
     /// free.
     ///

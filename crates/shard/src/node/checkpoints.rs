@@ -13,8 +13,6 @@ use everspan_types::{Error, Result};
 use tokio::sync::watch;
 use tracing::debug;
 
-/// Operations per write.
-const CHECKPOINT_BATCH: usize = 1_000;
 /// How often the database checks for free disk space to return, while there are no checkpoints.
 const TIDY_EVERY: Duration = Duration::from_secs(10);
 /// Pause between two steps of returning space.
@@ -74,7 +72,7 @@ fn run(
             Err(RecvTimeoutError::Disconnected) => return,
         };
         let began = Instant::now();
-        let outcome = checkpoint.write(store, CHECKPOINT_BATCH);
+        let outcome = checkpoint.write(store, store.rows_per_write());
         let is_failing = outcome.is_err();
         tell_failure.send_if_modified(|was| std::mem::replace(was, is_failing) != is_failing);
         written(outcome.map_err(|e| e.to_string()), began.elapsed());

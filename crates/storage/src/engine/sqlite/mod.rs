@@ -420,6 +420,11 @@ impl Store for SqliteStore {
         true
     }
 
+    /// Reads do not wait here, and each commit takes time in proportion to the cache.
+    fn rows_per_write(&self) -> usize {
+        20_000
+    }
+
     fn tidy(&self) -> Result<bool> {
         let _changes = self.changes.lock();
         if self.is_torn.load(Ordering::SeqCst) {
