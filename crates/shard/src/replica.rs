@@ -349,7 +349,7 @@ impl<D: Driver> Replica<D> {
         self.feeds.forget_idle(at.counted);
         let (tick, idle_ticks) = (self.tick, self.rules.idle_ticks);
         for (run, loaded) in &self.runs {
-            if tick - loaded.last_used >= idle_ticks {
+            if loaded.is_unused(tick, idle_ticks) {
                 let (run, number, input) = (*run, loaded.number, RunInput::Passivate);
                 self.actions.push(Action::Tell { run, number, input });
             }

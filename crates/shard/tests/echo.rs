@@ -171,6 +171,9 @@ impl Leader {
                     let at = context(self.now, self.counted, &self.ids);
                     let Some(run) = self.runs.get_mut(&number) else { continue };
                     let turn = self.replica.turn(&at, run, input);
+                    if turn.is_over {
+                        self.runs.remove(&number);
+                    }
                     self.act(turn.actions);
                 }
                 Action::TellSelf(own) => self.take(Input::Own(own)),
@@ -229,8 +232,7 @@ impl Leader {
         self.call(workflow_id, completed);
     }
 
-    /// Runs a workflow with one activity to its end.
-    fn echo(&mut self, workflow_id: &str) {
+    fn start(&mut self, workflow_id: &str) {
         let start = api::StartWorkflowExecutionRequest {
             request_id: format!("start-{workflow_id}"),
             workflow_id: workflow_id.into(),
@@ -241,6 +243,11 @@ impl Leader {
             ..Default::default()
         };
         self.call(workflow_id, start);
+    }
+
+    /// Runs a workflow with one activity to its end.
+    fn echo(&mut self, workflow_id: &str) {
+        self.start(workflow_id);
         let schedule = ScheduleActivityTaskCommandAttributes {
             activity_id: "1".into(),
             activity_type: Some(ActivityType { name: "echo".into() }),
@@ -317,4 +324,16 @@ fn a_workflow_writes_and_reads_no_more_than_this() {
     assert!(written.len() <= STORED, "{} rows are stored", written.len());
     assert_eq!(reads, 0, "the database was asked");
     assert!(allocated.count_total <= ALLOCATIONS, "{} allocations", allocated.count_total);
+}
+
+#[test]
+fn a_closed_run_leaves_memory_soon() {
+    let mut leader = Leader::new();
+    leader.echo("closed");
+    leader.start("open");
+    leader.checkpoint();
+    assert_eq!(leader.runs.len(), 2);
+    leader.checkpoint();
+    let loaded: Vec<_> = leader.runs.values().map(|run| run.run().workflow_id()).collect();
+    assert_eq!(loaded, ["open"]);
 }

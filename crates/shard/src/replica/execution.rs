@@ -24,6 +24,8 @@ use crate::{
 
 /// How often calls without a caller are dropped.
 const PRUNE_EVERY: Duration = Duration::from_secs(10);
+/// Ticks without input after which a closed run leaves memory. Its client has the result by then.
+const CLOSED_TICKS: u64 = 2;
 
 /// The replica's state of a loaded run.
 #[derive(Debug)]
@@ -34,6 +36,15 @@ pub(crate) struct LoadedRun {
     pub(super) pending: usize,
     /// The tick of the last input.
     pub(super) last_used: u64,
+    is_closed: bool,
+}
+
+impl LoadedRun {
+    /// True if the run has had no input for so long that it may leave memory. An open run waits `idle_ticks`.
+    pub(super) fn is_unused(&self, tick: u64, idle_ticks: u64) -> bool {
+        let patience = if self.is_closed { idle_ticks.min(CLOSED_TICKS) } else { idle_ticks };
+        tick - self.last_used >= patience
+    }
 }
 
 /// A loaded run. The driver keeps it with its mailbox and passes it to [`Replica::turn`].
@@ -92,7 +103,8 @@ impl<D: Driver> Replica<D> {
         let Some(term) = self.term() else { return };
         self.last_execution += 1;
         let (number, last_used) = (self.last_execution, self.tick);
-        self.runs.insert(run.id(), LoadedRun { number, pending: 0, last_used });
+        let is_closed = !run.state.is_running();
+        self.runs.insert(run.id(), LoadedRun { number, pending: 0, last_used, is_closed });
         metrics::add(&metrics::EXECUTION_ACTORS, 1);
         let execution = Execution { run, number, term: Some(term), timer: None, left: None };
         self.act(Action::Load(Box::new(execution)));
@@ -135,6 +147,11 @@ impl<D: Driver> Replica<D> {
             RunInput::Evict => self.evict(at, execution),
             input => {
                 self.take(at, execution, input);
+                if !execution.run.state.is_running()
+                    && let Some(loaded) = self.loaded(execution)
+                {
+                    loaded.is_closed = true;
+                }
                 let timer = execution.arm(at.now);
                 let is_over = self.leaves_deleted(execution);
                 return self.end_turn(timer, is_over);
