@@ -5,9 +5,10 @@ mod ends;
 mod key_filter;
 mod lookups;
 mod scan;
+mod staged;
 
 use std::{
-    collections::{BTreeMap, BTreeSet, VecDeque, btree_map::Entry},
+    collections::{BTreeMap, BTreeSet},
     ops::Bound,
     sync::{Arc, OnceLock},
 };
@@ -19,7 +20,7 @@ pub use self::{
     checkpoint::Checkpoint,
     ends::{GroupLength, past},
 };
-use self::{checkpoint::FrozenRows, ends::StoredEnds, lookups::Lookups};
+use self::{checkpoint::FrozenRows, ends::StoredEnds, lookups::Lookups, staged::StagedRows};
 use crate::{Batch, Error, Result, Store};
 
 type Layer = BTreeMap<Bytes, Option<Bytes>>;
@@ -36,10 +37,7 @@ const ROW_OVERHEAD: usize = 64;
 pub struct Table {
     shard: ShardId,
     store: Arc<dyn Store>,
-    /// Proposed batches, oldest first.
-    staged: VecDeque<(u64, Batch)>,
-    /// The newest staged value of each key, with the number of its proposal.
-    overlay: BTreeMap<Bytes, (u64, Option<Bytes>)>,
+    staged: StagedRows,
     committed: Layer,
     committed_bytes: usize,
     frozen: Option<FrozenRows>,
@@ -114,8 +112,7 @@ impl Table {
         Ok(Table {
             shard,
             store,
-            staged: VecDeque::new(),
-            overlay: BTreeMap::new(),
+            staged: StagedRows::default(),
             committed: Layer::new(),
             committed_bytes: 0,
             frozen: None,
@@ -220,7 +217,7 @@ impl Table {
     /// # Errors
     /// If the store cannot be read.
     pub fn get(&self, key: &[u8]) -> Result<Option<Bytes>> {
-        if let Some((_, value)) = self.overlay.get(key) {
+        if let Some(value) = self.staged.get(key) {
             return Ok(value.clone());
         }
         if let Some(value) = self.committed.get(key) {
@@ -283,23 +280,13 @@ impl Table {
 
     /// Stages a proposed batch on top of the others. `seq` must ascend.
     pub fn stage(&mut self, seq: u64, batch: Batch) {
-        for (key, value) in &batch.ops {
-            self.overlay.insert(key.clone(), (seq, value.clone()));
-        }
-        self.staged.push_back((seq, batch));
+        self.staged.push(seq, batch);
     }
 
     /// Commits proposal `seq` and all earlier ones at log index `index`.
     pub fn commit(&mut self, seq: u64, index: u64) {
-        while self.staged.front().is_some_and(|(s, _)| *s <= seq) {
-            let Some((s, batch)) = self.staged.pop_front() else { break };
+        while let Some(batch) = self.staged.pop(seq) {
             for (key, value) in batch.ops {
-                // A newer proposal's value stays on top.
-                if let Entry::Occupied(top) = self.overlay.entry(key.clone())
-                    && top.get().0 <= s
-                {
-                    top.remove();
-                }
                 self.put(key, value);
             }
         }
@@ -321,8 +308,7 @@ impl Table {
 
     /// Drops all proposed batches that are not committed.
     pub fn discard_staged(&mut self) {
-        self.staged.clear();
-        self.overlay.clear();
+        self.staged = StagedRows::default();
     }
 
     /// Rows share the memory of their log entry. That costs little extra: the log keeps the entry until the

@@ -56,8 +56,8 @@ impl Table {
         let bounds = (Bound::Included(start), Bound::Excluded(end));
         let mut layers: Vec<Peekable<Box<dyn Iterator<Item = Head<'_>> + '_>>> = Vec::new();
         if with_staged {
-            let staged = self.overlay.range::<[u8], _>(bounds).map(|(k, (_, v))| (k, v));
-            layers.push(directed(staged, reverse));
+            let (newer, older) = self.staged.layers(bounds);
+            layers.extend([directed(newer, reverse), directed(older, reverse)]);
         }
         layers.push(directed(self.committed.range::<[u8], _>(bounds), reverse));
         if let Some(frozen) = &self.frozen {
