@@ -68,7 +68,7 @@ pub struct Broker<C, S = RandomState> {
     rate_max: f64,
     limits: PartitionLimits,
     slots: HashMap<Arc<PartitionKey>, Slot, S>,
-    polls: HashMap<u64, C>,
+    polls: foldhash::HashMap<u64, C>,
     /// When partitions are due for a tick. An entry is void if it differs from its slot's tick.
     ticks: BinaryHeap<Reverse<(Time, Arc<PartitionKey>)>>,
     /// When the driver sends the next [`Input::Tick`].
@@ -88,7 +88,7 @@ impl<C, S: BuildHasher + Default> Broker<C, S> {
             rate_max,
             limits,
             slots: HashMap::default(),
-            polls: HashMap::new(),
+            polls: HashMap::default(),
             ticks: BinaryHeap::new(),
             armed: None,
             shut_down: HashMap::new(),

@@ -39,7 +39,7 @@ pub(crate) struct Poll {
 
 #[derive(Debug, Default)]
 pub(crate) struct Pollers {
-    polls: HashMap<u64, Poll>,
+    polls: foldhash::HashMap<u64, Poll>,
     /// Polls without a task, oldest first.
     waiting: BTreeSet<u64>,
     /// The deadlines of waiting polls.

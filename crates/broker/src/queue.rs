@@ -2,16 +2,13 @@
 
 mod part;
 
-use std::{
-    collections::{HashMap, HashSet},
-    sync::Arc,
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
 use everspan_proto::{enums::RateLimitSource, taskqueue::PollerScalingDecision};
 use everspan_types::{
     Offer, PRIORITY_LAST, Poller, Priority, RunId, ShardId, StartedTask, TaskRef, Time, wire,
 };
+use foldhash::{HashMap, HashSet};
 use serde::{Deserialize, Serialize};
 
 use crate::{
@@ -102,7 +99,7 @@ impl QueueStatus {
     pub fn add(&mut self, other: QueueStatus) {
         self.pollers.extend(other.pollers);
         self.pollers.sort_by_key(|p| std::cmp::Reverse(p.last_access));
-        let mut seen = HashSet::new();
+        let mut seen = HashSet::default();
         self.pollers.retain(|p| seen.insert(p.identity.clone()));
         for (mine, theirs) in self.rates.iter_mut().zip(other.rates) {
             *mine = match (*mine, theirs) {
@@ -165,11 +162,11 @@ impl Queue {
     pub fn new(now: Time, shards: &[ShardId], config: Arc<QueueConfig>, rate_max: f64) -> Self {
         Self {
             waiting: WaitingTasks::default(),
-            known: HashMap::new(),
+            known: HashMap::default(),
             unread: UnreadBacklog::everything(shards),
             later: Vec::new(),
             pollers: Pollers::default(),
-            starting: HashMap::new(),
+            starting: HashMap::default(),
             next_match: 0,
             limits: Limits::new(config, rate_max),
             limited_until: None,

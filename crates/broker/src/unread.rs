@@ -1,8 +1,9 @@
 //! Tracks the part of a queue's backlog that is only in the shards, and when the queue has to read it.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet};
 
 use everspan_types::{ShardId, Time};
+use foldhash::HashMap;
 
 use crate::backlog::{BACKLOG_PAGE, BacklogPosition, BacklogRead, Lane};
 

@@ -1,7 +1,6 @@
 //! The thread that drives a [`RaftNode`].
 
 use std::{
-    collections::HashMap,
     sync::{
         Arc,
         atomic::Ordering,
@@ -12,6 +11,7 @@ use std::{
 };
 
 use bytes::{Bytes, BytesMut};
+use foldhash::HashMap;
 use raft_engine::env::FileSystem;
 use tracing::{debug, error, info, warn};
 
@@ -71,7 +71,7 @@ impl Runner {
                     outgoing,
                     rx,
                     shared,
-                    sinks: HashMap::new(),
+                    sinks: HashMap::default(),
                     retry_at: None,
                     is_failed: false,
                     has_peers: None,
@@ -332,7 +332,7 @@ impl<F: FileSystem> LogDriver<F> {
     }
 
     fn deliver(&mut self, told: Vec<(u64, LogEvent)>) {
-        let mut by_group: HashMap<u64, Vec<LogEvent>> = HashMap::new();
+        let mut by_group: HashMap<u64, Vec<LogEvent>> = HashMap::default();
         for (group, event) in told {
             by_group.entry(group).or_default().push(event);
         }
@@ -347,7 +347,7 @@ impl<F: FileSystem> LogDriver<F> {
 /// Sends messages, batched by node. Large amounts go in several batches, because the transport drops a batch
 /// that does not fit as a whole.
 fn send(outgoing: &mut Outgoing, messages: Vec<(u64, raft::eraftpb::Message)>) {
-    let mut batches: HashMap<u64, BytesMut> = HashMap::new();
+    let mut batches: HashMap<u64, BytesMut> = HashMap::default();
     for (group, message) in messages {
         let batch = batches.entry(message.to).or_default();
         if let Err(error) = wire::put_message(batch, group, &message) {

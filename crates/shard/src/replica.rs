@@ -26,11 +26,7 @@ mod stuck;
 pub(crate) mod verify;
 mod wakes;
 
-use std::{
-    collections::HashMap,
-    hash::{BuildHasherDefault, DefaultHasher},
-    time::Duration,
-};
+use std::{collections::HashMap, time::Duration};
 
 use everspan_replication::{LogAction, LogEvent};
 use everspan_storage::{Batch, RowCopy, TableCopy};
@@ -60,7 +56,7 @@ const TICK: Duration = Duration::from_secs(1);
 
 /// A map with a deterministic iteration order. The server itself makes the keys, so they need no
 /// random hash seed.
-type Map<K, V> = HashMap<K, V, BuildHasherDefault<DefaultHasher>>;
+type Map<K, V> = HashMap<K, V, foldhash::fast::FixedState>;
 
 /// Settings of a replica.
 #[derive(Clone, Debug)]

@@ -1,7 +1,7 @@
 //! State that the actors of one shard share: its replica, and what they need to carry out its
 //! actions.
 
-use std::{cell::RefCell, collections::HashMap, rc::Rc, sync::Arc, time::Duration};
+use std::{cell::RefCell, rc::Rc, sync::Arc, time::Duration};
 
 use actix::{Actor, Addr};
 use bytes::Bytes;
@@ -10,6 +10,7 @@ use everspan_clock::{counted, now};
 use everspan_replication::Handle;
 use everspan_storage::{Checkpoint, Fetch, Page};
 use everspan_types::{Result, ShardId};
+use foldhash::HashMap;
 use futures::future::LocalBoxFuture;
 use tokio::task::JoinHandle;
 
@@ -125,7 +126,7 @@ impl Host {
             checkpointer,
             on_leading: Some(on_leading),
             own: None,
-            runs: HashMap::new(),
+            runs: HashMap::default(),
             timer: None,
             doings: RunActivity::default(),
             is_over: false,

@@ -1,8 +1,7 @@
 //! Offers to workers that one change makes and withdraws.
 
-use std::collections::{HashMap, HashSet};
-
 use everspan_types::{Offer, QueueKey, TaskRef};
+use foldhash::{HashMap, HashSet};
 
 use crate::outcome::{Effect, Outcome};
 

@@ -3,12 +3,11 @@
 //! Most counts are of runs with a status or a type. The leader keeps their numbers in memory, as [`visibility::Sums`] of
 //! each namespace that somebody counts. The first count after a change of the leader reads the namespace's records.
 
-use std::collections::HashMap;
-
 use bytes::Bytes;
 use everspan_storage::Batch;
 use everspan_types::{NamespaceId, Result, RunId};
 use everspan_visibility::{self as visibility, Record, Summand, Sums};
+use foldhash::HashMap;
 
 use crate::{rows::keys, shard::Shard};
 

@@ -11,11 +11,12 @@
 //! runs but not their sums. So the sums belong to an era, which ends then (see
 //! [`Admission::since`](crate::usage::admission::Admission::since)).
 
-use std::collections::{BTreeMap, HashMap, hash_map::Entry};
+use std::collections::{BTreeMap, hash_map::Entry};
 
 use everspan_execution::{State, state::Info};
 use everspan_storage::Batch;
 use everspan_types::{Error, NamespaceId, Result, RunId, Usage};
+use foldhash::HashMap;
 use tracing::error;
 
 use crate::{

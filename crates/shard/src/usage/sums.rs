@@ -1,9 +1,10 @@
 //! Usage of each namespace over all shards. Each node adds up the shards that it leads and asks the
 //! other nodes for their sums. Pure.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet};
 
 use everspan_types::{NamespaceId, OWN_NAMESPACE, Usage};
+use foldhash::HashMap;
 use serde::{Deserialize, Serialize};
 
 /// Most sums in one reply.
@@ -61,13 +62,13 @@ impl Sums {
     /// `life` must be unique among all starts of this node.
     pub(crate) fn new(life: u64) -> Self {
         Self {
-            own: HashMap::new(),
+            own: HashMap::default(),
             changes: BTreeSet::new(),
             empty: 0,
             life,
             round: 1,
             others: BTreeMap::new(),
-            totals: HashMap::new(),
+            totals: HashMap::default(),
         }
     }
 

@@ -6,9 +6,10 @@
 //! - a read needs no store;
 //! - a deleted row leaves nothing behind. Otherwise a checkpoint would delete it in the store too.
 
-use std::{collections::HashMap, ops::Bound};
+use std::ops::Bound;
 
 use bytes::Bytes;
+use foldhash::HashMap;
 use parking_lot::Mutex;
 
 use super::{Layer, Table, prefixed};

@@ -9,10 +9,11 @@
 //! also adds the next of the keys that were stored before the table was opened. The filter is of use once it has
 //! all of them.
 
-use std::{collections::HashMap, ops::Bound, sync::Arc};
+use std::{ops::Bound, sync::Arc};
 
 use bytes::{Bytes, BytesMut};
 use everspan_types::ShardId;
+use foldhash::HashMap;
 use parking_lot::Mutex;
 
 use super::{Layer, key_filter::KeyFilter, prefixed};
