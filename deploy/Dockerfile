@@ -5,11 +5,12 @@
 
 FROM rust:1.95-bookworm AS build
 WORKDIR /src
+RUN rustup component add llvm-tools
 COPY . .
 RUN --mount=type=cache,target=/usr/local/cargo/registry \
     --mount=type=cache,target=/src/target \
-    cargo build --profile dist --locked --package everspan-server \
-    && install -D --mode=755 target/dist/everspan /out/usr/local/bin/everspan \
+    cargo xtask train \
+    && install -D --mode=755 target/trained/everspan /out/usr/local/bin/everspan \
     && install -d --mode=700 /out/var/lib/everspan \
     && install -D --mode=644 deploy/container.toml /out/etc/everspan/everspan.toml
 

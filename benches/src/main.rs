@@ -218,3 +218,17 @@ async fn run(command: Command) -> Result {
         Command::Storage(storage) => storage.run(),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// CI has no time for `cargo xtask train`, which runs these.
+    #[test]
+    fn the_benchmarks_for_training_exist() {
+        for line in include_str!("../training.txt").lines() {
+            let words = ["benches"].into_iter().chain(line.split(' ')).chain(["--stop-gently"]);
+            assert_eq!(Cli::try_parse_from(words).err().map(|e| e.to_string()), None, "{line}");
+        }
+    }
+}

@@ -13,6 +13,7 @@ use std::{
 };
 
 use clap::Args;
+use rustix::process::{Pid, Signal};
 use tempfile::TempDir;
 
 use crate::Result;
@@ -44,6 +45,9 @@ pub(crate) struct Options {
     /// Directory in memory, for measurements without a disk
     #[arg(long, value_name = "DIR", default_value = "/dev/shm")]
     memory: PathBuf,
+    /// Stop servers with SIGTERM instead of SIGKILL, so that an instrumented one writes its counts
+    #[arg(long)]
+    stop_gently: bool,
 }
 
 impl Options {
@@ -71,6 +75,7 @@ pub(crate) struct Server {
     pids: Vec<u32>,
     child: Option<Child>,
     data: Option<TempDir>,
+    stops_gently: bool,
 }
 
 /// Name of the file in the data directory's parent where valgrind writes its count.
@@ -102,7 +107,14 @@ impl Server {
     pub(crate) fn start(options: &Options, place: Place, shards: u32) -> Result<Self> {
         if let (Some(grpc), Some(pid)) = (options.address, options.pid) {
             let (grpc, pids) = (vec![grpc], vec![pid]);
-            return Ok(Self { grpc, http: Vec::new(), pids, child: None, data: None });
+            return Ok(Self {
+                grpc,
+                http: Vec::new(),
+                pids,
+                child: None,
+                data: None,
+                stops_gently: false,
+            });
         }
         Self::start_nodes(options, place, shards, 1)
     }
@@ -138,7 +150,7 @@ impl Server {
     pub(crate) fn stop_counted(mut self) -> Result<u64> {
         let (mut child, data) =
             self.child.take().zip(self.data.take()).ok_or("the server is not ours to stop")?;
-        Command::new("kill").arg(child.id().to_string()).status()?;
+        terminate(&child)?;
         child.wait()?;
         let log = fs::read_to_string(data.path().join(COUNT))?;
         let count = log.lines().find_map(|line| line.split_once("I   refs:"));
@@ -213,7 +225,14 @@ impl Server {
         if nodes > 1 {
             pids = children(child.id())?;
         }
-        Ok(Self { grpc, http, pids, child: Some(child), data: Some(data) })
+        Ok(Self {
+            grpc,
+            http,
+            pids,
+            child: Some(child),
+            data: Some(data),
+            stops_gently: options.stop_gently,
+        })
     }
 
     /// Index of the node that leads the most shards.
@@ -374,10 +393,15 @@ fn children(pid: u32) -> Result<Vec<u32>> {
 impl Drop for Server {
     fn drop(&mut self) {
         if let Some(mut child) = self.child.take() {
-            let _ = child.kill();
+            let _ = if self.stops_gently { terminate(&child) } else { child.kill() };
             let _ = child.wait();
         }
     }
+}
+
+/// Asks a server to stop in good order.
+fn terminate(child: &Child) -> std::io::Result<()> {
+    rustix::process::kill_process(Pid::from_child(child), Signal::TERM).map_err(Into::into)
 }
 
 /// Disk use of all files under a directory, in bytes.

@@ -6,6 +6,7 @@
 
 mod documents;
 mod package;
+mod training;
 
 use std::{
     env, fs,
@@ -24,9 +25,11 @@ cargo xtask COMMAND
   ci        check formatting, lints and dependencies, then run `test`; every change must pass
   config    write config/everspan.toml
   golden    write the golden files of stored bytes, except those of released versions
+  train     build the fastest server, target/trained/everspan: a first build runs benchmarks, and
+            the second is optimised for what they did; needs `rustup component add llvm-tools`
   package [wheel] [deb] [tarball] [--binary PATH]
             make what people install: a Python wheel, a Debian package and an archive, or only
-            those named; without --binary, build an optimised binary first
+            those named; without --binary, run `train` first
 ";
 
 type Result<T = ()> = std::result::Result<T, String>;
@@ -39,6 +42,7 @@ fn main() -> ExitCode {
         ["ci"] => ci(),
         ["config"] => config(),
         ["golden"] => golden(),
+        ["train"] => training::Toolchain::find().and_then(|tools| tools.train()).map(drop),
         ["package", words @ ..] => package::package(words),
         ["help" | "--help" | "-h"] => {
             print!("{HELP}");

@@ -14,6 +14,7 @@ use crate::{
     HELP, Result, binaries, cargo,
     documents::{Document, PACKED, unlink_missing, without_dead_links},
     root, run, succeeds,
+    training::Toolchain,
 };
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
@@ -107,11 +108,7 @@ pub(crate) fn package(words: &[&str]) -> Result {
     let target = binaries.parent().unwrap_or(&binaries);
     let binary = match binary {
         Some(given) => given,
-        None => {
-            let server = ["--package", "everspan-server"];
-            run(cargo().args(["build", "--profile", "dist", "--locked"]).args(server))?;
-            target.join("dist/everspan")
-        }
+        None => build(target)?,
     };
     let binary = Binary::read(&binary)?;
     let to = target.join("package");
@@ -125,6 +122,19 @@ pub(crate) fn package(words: &[&str]) -> Result {
         eprintln!("made a package; to install it: {install} {}", made.display());
     }
     Ok(())
+}
+
+/// Builds the fastest server that this machine can build.
+fn build(target: &Path) -> Result<PathBuf> {
+    match Toolchain::find() {
+        Ok(toolchain) => toolchain.train(),
+        Err(reason) => {
+            eprintln!("── this build is not trained, so the server is slower: {reason}");
+            let server = ["--package", "everspan-server"];
+            run(cargo().args(["build", "--profile", "dist", "--locked"]).args(server))?;
+            Ok(target.join("dist/everspan"))
+        }
+    }
 }
 
 /// Creates an empty directory for a package's files.

@@ -1,0 +1,95 @@
+//! `cargo xtask train`: builds the server with profile-guided optimisation.
+//!
+//! A first build counts which of its code runs in some benchmarks. The compiler arranges the second build by
+//! these counts.
+
+use std::{
+    env, fs,
+    path::{Path, PathBuf},
+    process::Command,
+};
+
+use crate::{Result, binaries, cargo, run};
+
+/// The benchmarks that the first build serves. The compiler makes code small instead of fast if they never run
+/// it.
+const WORKLOADS: &str = include_str!("../../benches/training.txt");
+
+/// The programs for a trained build on this machine.
+pub(crate) struct Toolchain {
+    host: String,
+    profdata: PathBuf,
+}
+
+impl Toolchain {
+    /// Finds the programs, or tells why this machine cannot train a build.
+    pub(crate) fn find() -> Result<Self> {
+        if !cfg!(target_os = "linux") {
+            return Err("the benchmarks that train a build run only on Linux".into());
+        }
+        // Only the compiler's own version of the program writes a format that it reads.
+        let profdata = Path::new(&rustc("target-libdir")?).with_file_name("bin/llvm-profdata");
+        if !profdata.exists() {
+            return Err("llvm-profdata is missing: rustup component add llvm-tools".into());
+        }
+        Ok(Self { host: rustc("host-tuple")?, profdata })
+    }
+
+    /// Builds the trained server, and returns its path.
+    pub(crate) fn train(&self) -> Result<PathBuf> {
+        let binaries = binaries()?;
+        let target = binaries.parent().unwrap_or(&binaries);
+        let built = target.join(&self.host).join("dist/everspan");
+        let (work, counts) = (target.join("trained"), target.join("trained/counts"));
+        let failed = |e: std::io::Error| format!("{}: {e}", work.display());
+        if work.exists() {
+            fs::remove_dir_all(&work).map_err(failed)?;
+        }
+        fs::create_dir_all(&counts).map_err(failed)?;
+
+        // The counters are in place before the link, so a slow optimisation of the link would gain nothing. The
+        // flag also applies to `main.rs`, whose few counts the second build discards with a warning.
+        run(self.build("-Cprofile-generate").args(["--", "-Copt-level=0"]))?;
+        run(cargo().args(["build", "--locked", "--workspace", "--bin", "everspan-benches"]))?;
+        for workload in WORKLOADS.lines() {
+            run(Command::new(binaries.join("everspan-benches"))
+                .args(workload.split(' '))
+                .arg("--stop-gently")
+                .env("EVERSPAN_BIN", &built)
+                .env("LLVM_PROFILE_FILE", counts.join("%p.profraw")))?;
+        }
+        let profile = work.join("everspan.profdata");
+        run(Command::new(&self.profdata).arg("merge").arg("-o").arg(&profile).arg(&counts))?;
+        fs::remove_dir_all(&counts).map_err(failed)?;
+
+        run(&mut self.build(&format!("-Cprofile-use={}", profile.display())))?;
+        let trained = work.join("everspan");
+        fs::copy(&built, &trained).map_err(failed)?;
+        eprintln!("built {}", trained.display());
+        Ok(trained)
+    }
+
+    /// The command that builds the server with one more flag for all of its crates.
+    fn build(&self, flag: &str) -> Command {
+        let given = env::var("RUSTFLAGS").unwrap_or_default();
+        let flags: Vec<&str> = given.split_whitespace().chain([flag]).collect();
+        let mut build = cargo();
+        // With a target, build scripts and macros do not get the flags.
+        build
+            .args(["rustc", "--profile", "dist", "--locked", "--target", &self.host])
+            .args(["--package", "everspan-server", "--bin", "everspan"])
+            .env("CARGO_ENCODED_RUSTFLAGS", flags.join("\x1f"));
+        build
+    }
+}
+
+/// What `rustc --print` says.
+fn rustc(what: &str) -> Result<String> {
+    let program = env::var_os("RUSTC").unwrap_or_else(|| "rustc".into());
+    let said = Command::new(program).args(["--print", what]).output();
+    let said = said.map_err(|e| format!("rustc: {e}"))?;
+    if !said.status.success() {
+        return Err(format!("rustc --print {what}: {}", String::from_utf8_lossy(&said.stderr)));
+    }
+    Ok(String::from_utf8_lossy(&said.stdout).trim().to_owned())
+}
