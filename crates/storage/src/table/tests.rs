@@ -1,4 +1,6 @@
 #![allow(clippy::unwrap_used)]
+use std::collections::VecDeque;
+
 use proptest::prelude::*;
 
 use super::*;
