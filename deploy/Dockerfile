@@ -11,6 +11,7 @@ RUN --mount=type=cache,target=/usr/local/cargo/registry \
     --mount=type=cache,target=/src/target \
     cargo xtask train \
     && install -D --mode=755 target/trained/everspan /out/usr/local/bin/everspan \
+    && strip --strip-debug /out/usr/local/bin/everspan \
     && install -d --mode=700 /out/var/lib/everspan \
     && install -D --mode=644 deploy/container.toml /out/etc/everspan/everspan.toml
 
