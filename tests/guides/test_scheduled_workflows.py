@@ -15,6 +15,7 @@ from temporalio.client import (
     ScheduleHandle,
     ScheduleIntervalSpec,
     ScheduleOverlapPolicy,
+    SchedulePolicy,
     ScheduleSpec,
     ScheduleState,
     ScheduleUpdate,
@@ -29,16 +30,20 @@ from node import Node
 SECOND = timedelta(seconds=1)
 
 
-async def create(node: Node, every: timedelta, **options: Any) -> ScheduleHandle:
+async def create(
+    node: Node,
+    every: timedelta,
+    overlap: ScheduleOverlapPolicy = ScheduleOverlapPolicy.SKIP,
+    **options: Any,
+) -> ScheduleHandle:
     """A schedule of a workflow that ends at once."""
     action = ScheduleActionStartWorkflow(
         flows.Sleeps.run, 0.0, id=f"{node.name}-wf", task_queue=node.name
     )
     spec = ScheduleSpec(intervals=[ScheduleIntervalSpec(every=every)])
     state = ScheduleState(note="Here's a note on my Schedule.")
-    return await node.client.create_schedule(
-        node.name, Schedule(action=action, spec=spec, state=state), **options
-    )
+    schedule = Schedule(action, spec, SchedulePolicy(overlap=overlap), state)
+    return await node.client.create_schedule(node.name, schedule, **options)
 
 
 async def described(
@@ -56,7 +61,8 @@ async def described(
 async def test_create_a_scheduled_workflow(node: Node) -> None:
     """It takes its action again and again."""
     async with node.working():
-        handle = await create(node, SECOND)
+        # If the kill loses a task on its way to the worker, that workflow is open for ten seconds.
+        handle = await create(node, SECOND, ScheduleOverlapPolicy.ALLOW_ALL)
         await described(handle, lambda d: d.info.num_actions >= 1, "an action")
         await node.midway()
         shown = await described(handle, lambda d: d.info.num_actions >= 4, "four")

@@ -116,7 +116,10 @@ async def statuses(client: Client, handle: ScheduleHandle) -> list[WorkflowExecu
 async def test_an_interval_fires(client: Client, name: str) -> None:
     """Once for each time, with the time in its ID, and the last one's result."""
     async with working(client, name, [Counter]):
-        handle = await client.create_schedule(name, schedule(name, spec=every(SECOND)))
+        # A slow worker must not make the schedule skip a time.
+        policy = SchedulePolicy(overlap=ScheduleOverlapPolicy.BUFFER_ALL)
+        wanted = schedule(name, spec=every(SECOND), policy=policy)
+        handle = await client.create_schedule(name, wanted)
         description = await described(handle, lambda d: d.info.num_actions >= 3, "three actions")
         actions = description.info.recent_actions
         times = [action.scheduled_at for action in actions]
