@@ -70,7 +70,7 @@ pub struct ReplicaOptions {
     pub checkpoint_bytes: usize,
     /// Bytes of rows in memory above which the shard refuses calls.
     pub table_bytes_max: usize,
-    /// Ticks without input after which a run leaves memory.
+    /// Ticks without input after which an open run leaves memory. A closed one leaves sooner.
     pub idle_ticks: u64,
     /// Size in bytes of a page of rows for another replica.
     pub page_bytes: usize,
