@@ -14,13 +14,23 @@ import requests
 from guarded import ADMIN_KEY
 
 from harness import Process, health, process
+from http2 import (
+    CONTINUATION,
+    DATA,
+    END_HEADERS,
+    END_STREAM,
+    HEADERS,
+    PING,
+    PREFACE,
+    SETTINGS,
+    connect,
+    frame,
+    frames,
+    header,
+)
 
 pytestmark = pytest.mark.everspan
 
-PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
-# Types and flags of frames of HTTP/2.
-DATA, HEADERS, SETTINGS, PING, CONTINUATION = 0, 1, 4, 6, 9
-END_STREAM, END_HEADERS = 1, 4
 MAX_STREAMS = 3
 WATCH = "/grpc.health.v1.Health/Watch"
 CHECK = "/grpc.health.v1.Health/Check"
@@ -47,39 +57,11 @@ def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Process]:
     own.stop()
 
 
-def connect(address: str | None) -> socket.socket:
-    """A connection; nothing on it may take longer than a minute."""
-    assert address is not None
-    host, port = address.rsplit(":", 1)
-    return socket.create_connection((host, int(port)), timeout=60)
-
-
 def memory(server: Process) -> float:
     """Bytes that the server has."""
     text = requests.get(f"http://{server.http}/metrics", timeout=60).text
     [line] = [n for n in text.splitlines() if n.startswith("process_resident_memory_bytes ")]
     return float(line.split()[1])
-
-
-def frame(kind: int, flags: int = 0, stream: int = 0, body: bytes = b"") -> bytes:
-    """A frame of HTTP/2."""
-    return len(body).to_bytes(3, "big") + struct.pack(">BBI", kind, flags, stream) + body
-
-
-def header(path: str) -> bytes:
-    """The header of a call, in which each field stands as it is."""
-    fields = {
-        ":method": "POST",
-        ":scheme": "http",
-        ":path": path,
-        "te": "trailers",
-        "content-type": "application/grpc",
-    }
-    texts = [text.encode() for pair in fields.items() for text in pair]
-    parts = [bytes([len(text)]) + text for text in texts]
-    return b"".join(
-        b"\0" + name + value for name, value in zip(parts[::2], parts[1::2], strict=True)
-    )
 
 
 def long_calls(path: str) -> Iterator[bytes]:
@@ -101,14 +83,6 @@ def watch(stream: int) -> bytes:
     """A call that lasts: anybody may look at the server's health."""
     body = frame(DATA, END_STREAM, stream, bytes(5))
     return frame(HEADERS, END_HEADERS, stream, header(WATCH)) + body
-
-
-def frames(connection: socket.socket) -> Iterator[tuple[int, int, int, bytes]]:
-    """What the server says: type, flags, stream and body of each frame."""
-    with connection.makefile("rb") as file:
-        while head := file.read(9):
-            kind, flags, stream = struct.unpack(">BBI", head[3:])
-            yield kind, flags, stream, file.read(int.from_bytes(head[:3], "big"))
 
 
 def goes_on(connection: socket.socket, more: Iterator[bytes]) -> int:

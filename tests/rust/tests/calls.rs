@@ -108,14 +108,15 @@ async fn long_messages_are_compressed_both_ways() {
     let known = client.describe_namespace(request).await.unwrap().into_inner();
     assert_eq!(known.namespace_info.unwrap().description, description);
 
-    let accepts = [GRPC, ("grpc-accept-encoding", "identity, gzip")];
-    let small = send(DESCRIBE, &accepts, stream::iter([describe("long")])).await;
+    let accepts = ("grpc-accept-encoding", "identity, gzip");
+    let compresses = [GRPC, accepts, ("grpc-encoding", "gzip")];
+    let small = send(DESCRIBE, &compresses, stream::iter([describe("long")])).await;
     assert_eq!(
         (small.code(), &small.headers["grpc-encoding"]),
         (Code::Ok, &"gzip".parse().unwrap())
     );
     assert!(small.body.len() < 1_000 && small.body[0] == 1);
-    let plain = send(DESCRIBE, &[GRPC], stream::iter([describe("long")])).await;
+    let plain = send(DESCRIBE, &[GRPC, accepts], stream::iter([describe("long")])).await;
     assert!(!plain.headers.contains_key("grpc-encoding"));
     let known = DescribeNamespaceResponse::decode(&plain.body[5..]).unwrap();
     assert_eq!(known.namespace_info.unwrap().description, description);

@@ -23,8 +23,9 @@ use tonic::{Status, metadata::MetadataValue};
 const HEADER: usize = 5;
 /// Largest response message, in bytes.
 pub(crate) const SENT_MAX: usize = 128 << 20;
-/// Smallest message that is compressed, in bytes. A smaller one fits into one packet anyway.
-const COMPRESSED_MIN: usize = 1 << 10;
+/// Smallest message that is compressed, in bytes. For a smaller one, setting up the compressor takes longer than
+/// sending the bytes that it saves.
+const COMPRESSED_MIN: usize = 4 << 10;
 
 const ENCODING: &str = "grpc-encoding";
 const ACCEPTED: &str = "grpc-accept-encoding";
@@ -167,13 +168,13 @@ impl FramedMessage {
     }
 }
 
-/// Builds the response to a call. Compresses a large message if the client takes gzip.
+/// Builds the response to a call. Compresses a large message if the client [wants that](wants_gzip).
 ///
 /// # Errors
 /// If the message exceeds [`SENT_MAX`].
 pub(crate) fn respond(
     message: FramedMessage,
-    takes_gzip: bool,
+    wants_gzip: bool,
 ) -> Result<Response<MessageBody>, Status> {
     let length = message.as_message().len();
     if length > SENT_MAX {
@@ -181,7 +182,7 @@ pub(crate) fn respond(
             "Error, encoded message length too large: found {length} bytes, the limit is: {SENT_MAX} bytes"
         )));
     }
-    let is_gzip = takes_gzip && length >= COMPRESSED_MIN;
+    let is_gzip = wants_gzip && length >= COMPRESSED_MIN;
     let framed = if is_gzip { compressed(message.as_message())? } else { message.0 };
     let mut response = Response::new(MessageBody { framed: Some(framed), has_trailers: true });
     let headers = response.headers_mut();
@@ -192,12 +193,16 @@ pub(crate) fn respond(
     Ok(response)
 }
 
-/// True if the client takes compressed answers to a call with these headers.
-pub(crate) fn takes_gzip(call: &HeaderMap) -> bool {
+/// True if the client compresses a call with these headers, and accepts a compressed answer.
+///
+/// Accepting alone is not enough, as in the Temporal server. Most gRPC libraries say that unasked, and the one for C
+/// and Python can skip decompression when the trailers follow the message closely (grpc/grpc#42823).
+pub(crate) fn wants_gzip(call: &HeaderMap) -> bool {
     let accepted = call.get_all(ACCEPTED).into_iter().map(HeaderValue::as_bytes);
-    accepted
-        .flat_map(|value| value.split(|byte| *byte == b','))
-        .any(|encoding| encoding.trim_ascii() == GZIP.as_bytes())
+    call.get(ENCODING).is_some_and(|encoding| encoding == GZIP)
+        && accepted
+            .flat_map(|value| value.split(|byte| *byte == b','))
+            .any(|encoding| encoding.trim_ascii() == GZIP.as_bytes())
 }
 
 fn header(flag: u8, length: usize) -> [u8; HEADER] {
@@ -251,7 +256,7 @@ impl http_body::Body for MessageBody {
 #[cfg(test)]
 mod tests {
     use futures::FutureExt;
-    use http_body_util::StreamBody;
+    use http_body_util::{Full, StreamBody};
     use tonic::Code;
 
     use super::*;
@@ -345,24 +350,28 @@ mod tests {
     }
 
     #[test]
-    fn answers_are_compressed_for_clients_that_accept_it() {
+    fn large_answers_are_compressed_for_clients_that_compress() {
         let long = vec![7; COMPRESSED_MIN];
         let cases = [
-            ("identity,deflate, gzip", &long[..], Some(GZIP)),
-            ("identity", &long, None),
-            ("gzip", b"short", None),
+            (Some(GZIP), "identity,deflate, gzip", &long[..], Some(GZIP)),
+            (None, "identity,deflate, gzip", &long, None),
+            (Some("identity"), GZIP, &long, None),
+            (Some(GZIP), "identity", &long, None),
+            (Some(GZIP), GZIP, &long[1..], None),
         ];
-        for (accepted, message, encoding) in cases {
+        for (sent, accepted, message, encoding) in cases {
+            let mut call = headers(ACCEPTED, accepted);
+            call.extend(sent.map(|sent| headers(ENCODING, sent)).unwrap_or_default());
             let message_sent = FramedMessage(plain(message).into());
-            let response = respond(message_sent, takes_gzip(&headers(ACCEPTED, accepted))).unwrap();
+            let response = respond(message_sent, wants_gzip(&call)).unwrap();
             let found = response.headers().get(ENCODING).map(|value| value.to_str().unwrap());
             assert_eq!(found, encoding);
             let body = response.into_body().collect().now_or_never().unwrap().unwrap();
             assert_eq!(body.trailers().unwrap()[Status::GRPC_STATUS], "0");
             let framed = body.to_bytes();
-            assert_eq!(received(encoding.unwrap_or("identity"), &[&framed]).ok().as_deref(), {
-                (message.len() <= LIMIT).then_some(message)
-            });
+            let answer = headers(ENCODING, encoding.unwrap_or("identity"));
+            let read = read(&answer, Full::new(framed), COMPRESSED_MIN).now_or_never().unwrap();
+            assert_eq!(read.unwrap(), message);
         }
     }
 }

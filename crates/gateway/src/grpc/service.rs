@@ -47,11 +47,11 @@ impl Services {
         let request = timeout(cx.wait(), request).await;
         let request = request.or_else(late).map_err(|error| errors::status(&error))??;
         let span = frontend.spans().begin(method.rpc.name, &headers);
-        let takes_gzip = message::takes_gzip(&headers);
+        let wants_gzip = message::wants_gzip(&headers);
         // A call may wait for minutes, and needs no headers for that.
         drop(headers);
         let answer = serve(frontend, method, cx, request)?.instrument(span).await?;
-        message::respond(answer, takes_gzip)
+        message::respond(answer, wants_gzip)
     }
 }
 
