@@ -17,13 +17,15 @@ pub const BEGIN: &[u8] = b"everspan backup 1\n";
 pub const EXTENSION: &str = "backup";
 /// Bytes of a frame before its content.
 const HEAD: usize = 8;
+/// The fastest compression that adapts to the data. Level 1 has fixed codes, and makes larger files.
+pub const COMPRESSION: Compression = Compression::new(2);
 
 /// Encodes a part for the file.
 ///
 /// # Errors
 /// If the part is too large for a frame.
 pub fn frame(part: &BackupPart) -> io::Result<Vec<u8>> {
-    let mut deflated = ZlibEncoder::new(vec![0; HEAD], Compression::fast());
+    let mut deflated = ZlibEncoder::new(vec![0; HEAD], COMPRESSION);
     deflated.write_all(&part.encode_to_vec())?;
     let mut frame = deflated.finish()?;
     let length = u32::try_from(frame.len() - HEAD).map_err(io::Error::other)?;

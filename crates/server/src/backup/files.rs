@@ -19,8 +19,8 @@ use std::{
 };
 
 use bytes::Bytes;
-use everspan_admin::{BackupInfo, BackupPart, PART_BYTES_MAX};
-use flate2::{Compression, read::ZlibDecoder, write::ZlibEncoder};
+use everspan_admin::{BackupInfo, BackupPart, PART_BYTES_MAX, backup_file::COMPRESSION};
+use flate2::{read::ZlibDecoder, write::ZlibEncoder};
 use serde::{Deserialize, Serialize};
 
 use super::one_file::OneFile;
@@ -169,7 +169,7 @@ impl BackupWriter {
         if part.rows.is_empty() {
             return Ok(());
         }
-        let mut deflated = ZlibEncoder::new(vec![0; 8], Compression::fast());
+        let mut deflated = ZlibEncoder::new(vec![0; 8], COMPRESSION);
         deflated.write_all(&part.rows)?;
         let mut frame = deflated.finish()?;
         let length = u32::try_from(frame.len() - 8).map_err(io::Error::other)?;
