@@ -6,7 +6,9 @@
 
 use bytes::Bytes;
 use rusqlite::{
-    Connection, OptionalExtension, Result, TransactionBehavior, params,
+    Connection, OptionalExtension, Result, TransactionBehavior,
+    fallible_streaming_iterator::FallibleStreamingIterator,
+    params,
     types::{Type, ValueRef},
 };
 
@@ -148,12 +150,14 @@ pub(super) fn walk(
     mut visit: impl FnMut(&Row<'_>) -> Result<bool>,
 ) -> Result<Option<Bytes>> {
     let (way, from, back) = if reverse { (DOWN, end, UP) } else { (UP, start, DOWN) };
+    let mut next = db.prepare_cached(way)?;
+    let mut rows = next.query([from])?;
+    rows.advance()?;
+    // While a cursor is at a row, the other statement shares its transaction. Each transaction locks a file twice.
     if let Some(key) = beside(db, back, from)? {
         return Ok(Some(key));
     }
-    let mut next = db.prepare_cached(way)?;
-    let mut rows = next.query([from])?;
-    while let Some(found) = rows.next()? {
+    while let Some(found) = rows.get() {
         let Some(row) = Row::new(found) else { return Ok(Some(key_of(found))) };
         if row.key() < start || row.key() >= end {
             break;
@@ -164,6 +168,7 @@ pub(super) fn walk(
             Err(rusqlite::Error::InvalidColumnType(..)) => return Ok(Some(key_of(found))),
             Err(e) => return Err(e),
         }
+        rows.advance()?;
     }
     Ok(None)
 }
