@@ -8,10 +8,7 @@ mod common;
 use std::{
     cell::Cell,
     collections::{BTreeMap, HashMap},
-    sync::{
-        Arc,
-        atomic::{AtomicUsize, Ordering},
-    },
+    sync::Arc,
     time::Duration,
 };
 
@@ -44,19 +41,22 @@ const LOGGED: &[(char, usize)] =
 /// Rows that the database writes or deletes for it, if it ends between two checkpoints.
 const STORED: usize = 24;
 /// Allocations of its shard, and of this test for the calls.
-const ALLOCATIONS: u64 = 520;
+const ALLOCATIONS: u64 = 465;
+/// Ticks after which an open run leaves memory.
+const IDLE_TICKS: u64 = 10;
 
 /// A store that notes what it is asked.
 #[derive(Debug, Default)]
 struct WatchedStore {
     rows: MemStore,
-    reads: AtomicUsize,
+    /// The kind of row of each read: the first byte of its key, after the shard.
+    reads: Mutex<String>,
     written: Mutex<Vec<(Bytes, Option<Bytes>)>>,
 }
 
 impl Store for WatchedStore {
     fn get(&self, key: &[u8]) -> everspan_storage::Result<Option<Bytes>> {
-        self.reads.fetch_add(1, Ordering::Relaxed);
+        self.reads.lock().push(key[4].into());
         self.rows.get(key)
     }
 
@@ -67,7 +67,7 @@ impl Store for WatchedStore {
         limit: usize,
         reverse: bool,
     ) -> everspan_storage::Result<Vec<(Bytes, Bytes)>> {
-        self.reads.fetch_add(1, Ordering::Relaxed);
+        self.reads.lock().push(start[4].into());
         self.rows.scan(start, end, limit, reverse)
     }
 
@@ -129,7 +129,7 @@ impl Leader {
             checkpoint_every: Duration::from_secs(3),
             checkpoint_bytes: usize::MAX,
             table_bytes_max: usize::MAX,
-            idle_ticks: u64::MAX,
+            idle_ticks: IDLE_TICKS,
             page_bytes: 1 << 20,
             records_at_once: 100,
             rows_at_once: 100,
@@ -248,6 +248,11 @@ impl Leader {
     /// Runs a workflow with one activity to its end.
     fn echo(&mut self, workflow_id: &str) {
         self.start(workflow_id);
+        self.finish(workflow_id);
+    }
+
+    /// Does the work of a workflow that was started last.
+    fn finish(&mut self, workflow_id: &str) {
         let schedule = ScheduleActivityTaskCommandAttributes {
             activity_id: "1".into(),
             activity_type: Some(ActivityType { name: "echo".into() }),
@@ -299,10 +304,10 @@ fn a_workflow_writes_and_reads_no_more_than_this() {
     leader.checkpoint();
     leader.log.clear();
     leader.store.written.lock().clear();
-    leader.store.reads.store(0, Ordering::Relaxed);
+    leader.store.reads.lock().clear();
 
     leader.echo("third");
-    let reads = leader.store.reads.load(Ordering::Relaxed);
+    let reads = leader.store.reads.lock().len();
     let logged: Vec<_> =
         leader.log.iter().flat_map(|data| Batch::decode(data).unwrap().ops).collect();
     let bytes: usize = leader.log.iter().map(Bytes::len).sum();
@@ -324,6 +329,20 @@ fn a_workflow_writes_and_reads_no_more_than_this() {
     assert!(written.len() <= STORED, "{} rows are stored", written.len());
     assert_eq!(reads, 0, "the database was asked");
     assert!(allocated.count_total <= ALLOCATIONS, "{} allocations", allocated.count_total);
+}
+
+#[test]
+fn a_run_that_waited_reads_its_state_and_its_history_once() {
+    let mut leader = Leader::new();
+    // With the first run, the shard also learns where the stored rows end.
+    for workflow_id in ["first", "second"] {
+        leader.start(workflow_id);
+        (0..IDLE_TICKS).for_each(|_| leader.checkpoint());
+        assert!(leader.runs.is_empty());
+        leader.store.reads.lock().clear();
+        leader.finish(workflow_id);
+    }
+    assert_eq!(*leader.store.reads.lock(), "rh");
 }
 
 #[test]

@@ -22,7 +22,7 @@ use crate::{
     call::Reply,
     decisions::calls::{CallCx, CallResult},
     outcome::{Effect, Outcome},
-    rows::history::Token,
+    rows::history::{self, Token},
     run::{
         Run,
         query::{QUERIES_MAX, QueryPlace},
@@ -101,6 +101,9 @@ impl Run {
         is_sticky: bool,
         out: &Outcome,
     ) -> Result<PolledWorkflowTask> {
+        let from = if is_sticky { self.state.info.previous_started_event_id + 1 } else { 1 };
+        let transient = execution::transient_events(&self.state, true);
+        let encoded = if transient.is_empty() { self.encoded_page(shard, from)? } else { None };
         let info = &self.state.info;
         let task = self
             .state
@@ -117,12 +120,7 @@ impl Run {
             attempt: task.attempt,
             started_event_id: task.started_event_id,
         };
-        let from = if is_sticky { info.previous_started_event_id + 1 } else { 1 };
-        let limit = shard.limits.history_page_default;
-        let transient = execution::transient_events(&self.state, true);
-        let is_short = usize::try_from(info.next_event_id - from).is_ok_and(|count| count <= limit);
-        let recent = self.recent_events.encoded_from(from);
-        let events = recent.filter(|_| is_short && transient.is_empty()).unwrap_or_default();
+        let events = encoded.unwrap_or_default();
         let (history, next_page_token) = match events.is_empty() {
             true => {
                 let (history, next) = self.task_history(shard, from, transient, out)?;
@@ -156,6 +154,24 @@ impl Run {
             ..Default::default()
         };
         Ok(PolledWorkflowTask { response, events })
+    }
+
+    /// All events from `from` on as they are stored, if they fit into one page and a row begins
+    /// there. A run that was just loaded has only the newest in memory, and reads the others once.
+    fn encoded_page(&mut self, shard: &Shard, from: i64) -> Result<Option<Bytes>> {
+        let info = &self.state.info;
+        let count = usize::try_from(info.next_event_id - from).unwrap_or(usize::MAX);
+        if count > shard.limits.history_page_default {
+            return Ok(None);
+        }
+        let Some(cached) = self.recent_events.first().filter(|cached| from < *cached) else {
+            return Ok(self.recent_events.encoded_from(from));
+        };
+        if !usize::try_from(info.history_bytes).is_ok_and(|bytes| bytes < history::PAGE_BYTES) {
+            return Ok(None);
+        }
+        let older = history::whole_rows(&shard.table, info.run_id, from..cached)?;
+        Ok(older.map(|rows| self.recent_events.add_older(&rows)))
     }
 
     /// The first page of history from `from`, including rows of the current change, and the token

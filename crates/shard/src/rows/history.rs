@@ -62,7 +62,7 @@ pub(crate) fn read(
     let mut size = 0;
     let mut at = ids.start;
     while at < ids.end && events.len() < limit && size < PAGE_BYTES {
-        let Some((start, _)) = batch_of(table, run, at)? else { break };
+        let Some(start) = key_of_batch(table, run, at)? else { break };
         let end = keys::history(run, ids.end);
         let wanted = BATCHES.min(limit);
         let batches = table.scan(&start, &end, wanted, false).map_err(unreadable)?;
@@ -90,6 +90,30 @@ pub(crate) fn read(
         }
     }
     Ok(events)
+}
+
+/// The rows that have exactly the events `ids`, each with its first event ID. `None` if no rows begin and end there.
+///
+/// # Errors
+/// If rows cannot be read.
+pub(crate) fn whole_rows(
+    table: &Table,
+    run: RunId,
+    ids: Range<i64>,
+) -> Result<Option<Vec<(i64, Bytes)>>> {
+    let (start, end) = (keys::history(run, ids.start), keys::history(run, ids.end));
+    let (mut rows, mut next) = (Vec::new(), ids.start);
+    for (key, raw) in table.scan(&start, &end, usize::MAX, false).map_err(unreadable)? {
+        let first = next;
+        if keys::first_event(&key) != Some(first) {
+            return Ok(None);
+        }
+        for event in events_in(&key, &raw)? {
+            next = event?.0 + 1;
+        }
+        rows.push((first, raw));
+    }
+    Ok((next == ids.end).then_some(rows))
 }
 
 /// Splits the events of one change into rows: the first event ID and a part of `encoded`, which
@@ -176,6 +200,14 @@ fn decode_event(raw: Bytes) -> Result<HistoryEvent> {
 
 fn damaged(what: &str) -> Error {
     Error::internal(format!("history does not decode: {what}"))
+}
+
+/// The key of the batch that contains event `id`, if that event exists. Otherwise it may be any key before it.
+fn key_of_batch(table: &Table, run: RunId, id: i64) -> Result<Option<Bytes>> {
+    if id == 1 {
+        return Ok(Some(keys::history(run, 1).into()));
+    }
+    Ok(batch_of(table, run, id)?.map(|(key, _)| key))
 }
 
 /// The batch that contains event `id`, with its key, if the event exists.
@@ -270,6 +302,19 @@ mod tests {
             assert_eq!(ids(&all), range.clone().collect::<Vec<_>>());
             let some = read(&table, RUN, range.clone(), 3).unwrap();
             assert_eq!(ids(&some), range.take(3).collect::<Vec<_>>());
+        }
+    }
+
+    #[test]
+    fn whole_rows_begin_and_end_with_the_range() {
+        let table = table(Arc::default(), 3);
+        let firsts = |ids| {
+            let rows = whole_rows(&table, RUN, ids).unwrap()?;
+            Some(rows.iter().map(|(first, _)| *first).collect::<Vec<_>>())
+        };
+        assert_eq!((firsts(1..7), firsts(3..5)), (Some(vec![1, 3, 5]), Some(vec![3])));
+        for ids in [2..5, 1..4, 4..5, 5..9, 7..9] {
+            assert_eq!(firsts(ids.clone()), None, "{ids:?}");
         }
     }
 

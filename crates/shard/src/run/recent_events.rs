@@ -48,6 +48,27 @@ impl RecentEvents {
         }
     }
 
+    /// ID of the oldest event in the cache.
+    pub(crate) fn first(&self) -> Option<i64> {
+        self.batches.front().map(|(first, _)| *first)
+    }
+
+    /// Adds the rows that end right before the oldest event, as far as they fit. Returns the encoded events of all
+    /// these rows and of the cache.
+    pub(crate) fn add_older(&mut self, rows: &[(i64, Bytes)]) -> Bytes {
+        let all = rows.iter().chain(&self.batches).map(|(_, batch)| &batch[..]);
+        let all = all.collect::<Vec<_>>().concat();
+        for (first, batch) in rows.iter().rev() {
+            if self.bytes + batch.len() > BYTES_MAX {
+                break;
+            }
+            self.bytes += batch.len();
+            // A copy, because rows from the log share the memory of a whole entry.
+            self.batches.push_front((*first, Bytes::copy_from_slice(batch)));
+        }
+        all.into()
+    }
+
     /// Keeps only the last batch. Nobody reads on in a closed run, but many ask how it ended.
     pub(crate) fn forget_earlier(&mut self) {
         self.batches.drain(..self.batches.len().saturating_sub(1));
@@ -121,6 +142,18 @@ mod tests {
         for (id, found) in [(3, None), (4, Some(4)), (7, Some(7)), (8, Some(8)), (9, None)] {
             assert_eq!(recent.event(id).unwrap().map(|event| event.event_id), found);
         }
+    }
+
+    #[test]
+    fn older_rows_are_kept_as_far_as_they_fit() {
+        let mut recent = RecentEvents::default();
+        add(&mut recent, 6, 7, 0);
+        let older = [(1, batch(1, 2, 0)), (2, batch(2, 3, BYTES_MAX)), (3, batch(3, 6, 0))];
+        assert_eq!(ids(Some(recent.add_older(&older))), Some(vec![1, 2, 3, 4, 5, 6]));
+        assert_eq!((recent.first(), recent.encoded_from(1)), (Some(3), None));
+        add(&mut recent, 7, 8, 0);
+        assert_eq!(ids(recent.encoded_from(3)), Some(vec![3, 4, 5, 6, 7]));
+        assert_eq!(recent.bytes, recent.encoded_from(3).unwrap().len());
     }
 
     #[test]
