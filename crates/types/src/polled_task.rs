@@ -1,7 +1,7 @@
 //! The answer to a poll for workflow tasks, with a history that needs no decoding.
 
 use bytes::{Buf, BufMut, Bytes};
-use everspan_proto::workflowservice::PollWorkflowTaskQueueResponse;
+use everspan_proto::{history::History, workflowservice::PollWorkflowTaskQueueResponse};
 use prost::{
     DecodeError, Message,
     encoding::{self, DecodeContext, WireType},
@@ -55,7 +55,18 @@ impl Message for PolledWorkflowTask {
         buffer: &mut impl Buf,
         cx: DecodeContext,
     ) -> Result<(), DecodeError> {
-        self.response.merge_field(tag, wire_type, buffer, cx)
+        if tag != HISTORY {
+            return self.response.merge_field(tag, wire_type, buffer, cx);
+        }
+        // A node that got the task from another one only passes the events on.
+        let mut events = Bytes::new();
+        encoding::bytes::merge(wire_type, &mut events, buffer, cx)?;
+        if !self.events.is_empty() {
+            events = [&self.events[..], &events].concat().into();
+        }
+        self.response.history = events.is_empty().then(History::default);
+        self.events = events;
+        Ok(())
     }
 
     fn encoded_len(&self) -> usize {
@@ -75,7 +86,7 @@ impl Message for PolledWorkflowTask {
 mod tests {
     #![allow(clippy::unwrap_used)]
 
-    use everspan_proto::history::{History, HistoryEvent};
+    use everspan_proto::history::HistoryEvent;
 
     use super::*;
 
@@ -93,8 +104,19 @@ mod tests {
         assert_eq!(encoded.len(), task.encoded_len());
         assert_eq!(PollWorkflowTaskQueueResponse::decode(&encoded[..]).unwrap(), expected);
         let decoded = PolledWorkflowTask::decode(&encoded[..]).unwrap();
-        assert_eq!(decoded, expected.clone().into());
+        assert_eq!(decoded, task);
         assert_eq!(task.decode_events().unwrap(), expected);
         assert_eq!(decoded.decode_events().unwrap(), expected);
+    }
+
+    #[test]
+    fn an_empty_history_differs_from_none() {
+        for history in [None, Some(History::default())] {
+            let response = PollWorkflowTaskQueueResponse { history, ..Default::default() };
+            let encoded = response.encode_to_vec();
+            let task = PolledWorkflowTask::decode(&encoded[..]).unwrap();
+            assert_eq!(task.encode_to_vec(), encoded);
+            assert_eq!(task.decode_events().unwrap(), response);
+        }
     }
 }
