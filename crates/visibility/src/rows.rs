@@ -24,6 +24,12 @@ pub(crate) const KEYWORD: u8 = 5;
 /// records. Other index rows have no value.
 pub(crate) const HIDDEN: &[u8] = &[1];
 
+/// Ends the value in the key of an index row.
+const VALUE_END: [u8; 2] = [0, 1];
+
+/// Rows of a record without keyword attributes.
+const ROWS_MIN: usize = 5;
+
 /// The position of a record in lists.
 pub(crate) fn sort(record: &Record) -> Sort {
     sort_of(record.close_time, record.start_time, record.run_id)
@@ -46,24 +52,32 @@ fn inverted(time: Time) -> u64 {
 
 /// The key of a record, before SORT.
 pub(crate) fn primary(prefix: &[u8], namespace: NamespaceId) -> Vec<u8> {
-    let mut key = prefix.to_vec();
-    key.extend(namespace.0.as_bytes());
-    key.push(b'p');
+    key_start(prefix, namespace, b'p', SORT)
+}
+
+/// The start of a key of this kind, with room for exactly `rest` more bytes. A full vector becomes a row's key
+/// without another allocation.
+fn key_start(prefix: &[u8], namespace: NamespaceId, kind: u8, rest: usize) -> Vec<u8> {
+    let namespace = namespace.0.as_bytes();
+    let mut key = Vec::with_capacity(prefix.len() + namespace.len() + 1 + rest);
+    key.extend_from_slice(prefix);
+    key.extend_from_slice(namespace);
+    key.push(kind);
     key
 }
 
 /// The key of an index row, before SORT.
 pub(crate) fn index(prefix: &[u8], namespace: NamespaceId, tag: u8, value: &[u8]) -> Vec<u8> {
     let mut key = index_from(prefix, namespace, tag, value);
-    key.extend([0, 1]);
+    key.extend(VALUE_END);
     key
 }
 
 /// The key prefix of all index rows whose values start with `value`.
 pub(crate) fn index_from(prefix: &[u8], namespace: NamespaceId, tag: u8, value: &[u8]) -> Vec<u8> {
-    let mut key = prefix.to_vec();
-    key.extend(namespace.0.as_bytes());
-    key.push(b'i');
+    let zeros = value.iter().filter(|byte| **byte == 0).count();
+    let rest = 1 + value.len() + zeros + VALUE_END.len() + SORT;
+    let mut key = key_start(prefix, namespace, b'i', rest);
     key.push(tag);
     for byte in value {
         key.push(*byte);
@@ -90,7 +104,8 @@ pub fn rows(prefix: &[u8], record: &Record) -> Vec<(Bytes, Bytes)> {
     let sort = sort(record);
     let mut main = primary(prefix, record.namespace);
     main.extend(sort);
-    let mut rows = vec![(Bytes::from(main), Bytes::from(record.to_bytes()))];
+    let mut rows = Vec::with_capacity(ROWS_MIN + record.search_attributes.len());
+    rows.push((Bytes::from(main), Bytes::from(record.to_bytes())));
     let is_hidden = record.search_attributes.contains_key(DIVISION);
     let mut add = |tag: u8, value: &[u8]| {
         let mut key = index(prefix, record.namespace, tag, value);
@@ -128,7 +143,8 @@ pub fn change(
     let old = old.map(|r| rows(prefix, r)).unwrap_or_default();
     let new = new.map(|r| rows(prefix, r)).unwrap_or_default();
     let gone = old.iter().filter(|(key, _)| !new.iter().any(|(k, _)| k == key));
-    let mut ops: Vec<_> = gone.map(|(key, _)| (key.clone(), None)).collect();
+    let mut ops = Vec::with_capacity(old.len() + new.len());
+    ops.extend(gone.map(|(key, _)| (key.clone(), None)));
     ops.extend(new.into_iter().filter(|row| !old.contains(row)).map(|(k, v)| (k, Some(v))));
     ops
 }
