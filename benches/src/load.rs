@@ -3,7 +3,7 @@
 use std::{
     collections::HashMap,
     net::SocketAddr,
-    num::NonZeroU32,
+    num::{NonZeroU16, NonZeroU32},
     sync::{
         Arc,
         atomic::{AtomicBool, AtomicU64, Ordering},
@@ -11,6 +11,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use bytes::Bytes;
 use everspan_proto::{
     command::{
         Command, CompleteWorkflowExecutionCommandAttributes, ScheduleActivityTaskCommandAttributes,
@@ -18,12 +19,14 @@ use everspan_proto::{
     },
     common::{ActivityType, Payload, Payloads, WorkflowExecution, WorkflowType},
     enums::{CommandType, EventType},
-    history::HistoryEvent,
+    history::{History, HistoryEvent},
     taskqueue::TaskQueue,
     workflowservice::{self as api, workflow_service_client::WorkflowServiceClient},
 };
+use everspan_types::rpc;
 use parking_lot::Mutex;
-use tokio::task::JoinSet;
+use prost::Message;
+use tokio::{sync::Semaphore, task::JoinSet, time::timeout};
 use tonic::{
     Request, Status,
     transport::{Channel, Endpoint},
@@ -31,6 +34,7 @@ use tonic::{
 
 use crate::{
     Result,
+    connection::{Caller, Connection},
     report::{Latencies, Report},
     server::Server,
 };
@@ -85,12 +89,38 @@ pub(crate) struct Load {
     pub(crate) size: usize,
     /// Most starts in a second.
     pub(crate) rate: Option<NonZeroU32>,
+    /// Most workflows that have started and not reached the end of their scenario.
+    pub(crate) unfinished_max: Option<NonZeroU16>,
     /// True if clients and workers use all nodes, false for only the first.
     pub(crate) is_spread: bool,
     /// The task queue; none for a new one.
     pub(crate) queue: Option<String>,
     /// Whether workers retry calls that failed on the way. Otherwise these count as errors.
     pub(crate) insists: bool,
+}
+
+/// The fields of a `PollWorkflowTaskQueueResponse` that these workers read. Only some decode the history.
+#[derive(Clone, Message)]
+struct WorkflowTask {
+    #[prost(bytes = "bytes", tag = "1")]
+    task_token: Bytes,
+    #[prost(message, optional, tag = "2")]
+    workflow_execution: Option<WorkflowExecution>,
+    #[prost(int64, tag = "4")]
+    previous_started_event_id: i64,
+    #[prost(int64, tag = "5")]
+    started_event_id: i64,
+    #[prost(bytes = "bytes", tag = "8")]
+    history: Bytes,
+    #[prost(bytes = "bytes", tag = "9")]
+    next_page_token: Bytes,
+}
+
+/// The field of a `PollActivityTaskQueueResponse` that these workers read.
+#[derive(Clone, Message)]
+struct ActivityTask {
+    #[prost(bytes = "bytes", tag = "1")]
+    task_token: Bytes,
 }
 
 /// State that the tasks of a run share.
@@ -106,6 +136,8 @@ pub(crate) struct Shared {
     last_error: Mutex<Option<String>>,
     /// Start times of open workflows, by workflow ID.
     starts: Mutex<HashMap<String, Instant>>,
+    /// A permit for each workflow that may start; see [`Load::unfinished_max`].
+    room: Option<Semaphore>,
     calls: Mutex<Latencies>,
     ends: Mutex<Latencies>,
     is_over: AtomicBool,
@@ -121,6 +153,7 @@ impl Load {
             pollers: 1,
             size: 0,
             rate: None,
+            unfinished_max: None,
             is_spread: false,
             queue: None,
             insists: false,
@@ -131,7 +164,7 @@ impl Load {
     pub(crate) async fn run(&self, server: &Server) -> Result<Report> {
         let mut clients = Vec::new();
         for address in server.grpc.iter().take(if self.is_spread { usize::MAX } else { 1 }) {
-            clients.push(connect(*address).await?);
+            clients.push(Connection::open(*address).await?);
         }
         let client = |n: usize| clients[n % clients.len()].clone();
         let shared = Arc::new(Shared::new(self.clone()));
@@ -180,6 +213,7 @@ impl Shared {
         Self {
             queue: load.queue.clone().unwrap_or_else(|| name.clone()),
             name,
+            room: load.unfinished_max.map(|most| Semaphore::new(most.get().into())),
             load,
             payload: Payloads { payloads: vec![payload] },
             next: AtomicU64::new(0),
@@ -216,7 +250,16 @@ impl Shared {
         if let Some(began) = self.starts.lock().remove(workflow_id) {
             self.ends.lock().add(began.elapsed());
             self.done.fetch_add(1, Ordering::Relaxed);
+            self.room.iter().for_each(|room| room.add_permits(1));
         }
+    }
+
+    /// Waits until another workflow may start. Returns false if none has ended for too long.
+    async fn await_room(&self) -> bool {
+        let Some(room) = &self.room else { return true };
+        let Ok(Ok(permit)) = timeout(SETTLE, room.acquire()).await else { return false };
+        permit.forget();
+        true
     }
 
     fn report(
@@ -243,7 +286,7 @@ impl Shared {
     }
 
     /// The commands for a workflow task, as workflow code would return them.
-    fn decide(&self, task: &api::PollWorkflowTaskQueueResponse) -> Vec<Command> {
+    fn decide(&self, task: &WorkflowTask) -> Vec<Command> {
         let is_first = task.previous_started_event_id == 0;
         match self.load.scenario {
             Scenario::Echo if is_first => vec![self.schedule_activity()],
@@ -295,7 +338,7 @@ impl Shared {
 fn start_timer() -> Command {
     let attributes = StartTimerCommandAttributes {
         timer_id: "t".into(),
-        start_to_fire_timeout: Some(prost_types::Duration { seconds: 3600, nanos: 0 }),
+        start_to_fire_timeout: Some(prost_types::Duration { seconds: 86_400, nanos: 0 }),
     };
     command(CommandType::StartTimer, Attributes::StartTimerCommandAttributes(attributes))
 }
@@ -312,10 +355,10 @@ pub(crate) fn polling<T>(message: T) -> Request<T> {
 }
 
 /// Runs one starter until all numbers are taken.
-async fn start_all(shared: Arc<Shared>, mut client: Client, number: usize, since: Instant) {
+async fn start_all(shared: Arc<Shared>, client: Connection, number: usize, since: Instant) {
     let signalled = format!("{}-s{number}", shared.name);
     if shared.load.scenario == Scenario::Signal
-        && start(&shared, &mut client, signalled.clone()).await.is_err()
+        && start(&shared, &client, signalled.clone()).await.is_err()
     {
         return;
     }
@@ -328,16 +371,20 @@ async fn start_all(shared: Arc<Shared>, mut client: Client, number: usize, since
             let due = since + Duration::from_secs_f64(k as f64 / f64::from(rate.get()));
             tokio::time::sleep_until(due.into()).await;
         }
+        let starts = matches!(shared.load.scenario, Scenario::Echo | Scenario::Timer);
+        if starts && !shared.await_room().await {
+            return;
+        }
         let began = Instant::now();
         let answer = match shared.load.scenario {
             Scenario::Echo | Scenario::Timer => {
                 let workflow_id = format!("{}-{k}", shared.name);
                 shared.starts.lock().insert(workflow_id.clone(), began);
-                start(&shared, &mut client, workflow_id).await
+                start(&shared, &client, workflow_id).await
             }
-            Scenario::Signal => signal(&shared, &mut client, &signalled).await,
+            Scenario::Signal => signal(&shared, &client, &signalled).await,
             Scenario::Bare => {
-                let answer = client.get_system_info(api::GetSystemInfoRequest::default()).await;
+                let answer = client.call(api::GetSystemInfoRequest::default()).await;
                 answer.map(|_| {
                     shared.done.fetch_add(1, Ordering::Relaxed);
                 })
@@ -350,11 +397,11 @@ async fn start_all(shared: Arc<Shared>, mut client: Client, number: usize, since
     }
 }
 
-async fn start(shared: &Shared, client: &mut Client, workflow_id: String) -> Result<(), Status> {
-    client.start_workflow_execution(shared.start_of(workflow_id)).await.map(drop)
+async fn start(shared: &Shared, client: &Connection, workflow_id: String) -> Result<(), Status> {
+    client.call(shared.start_of(workflow_id)).await.map(drop)
 }
 
-async fn signal(shared: &Shared, client: &mut Client, workflow_id: &str) -> Result<(), Status> {
+async fn signal(shared: &Shared, client: &Connection, workflow_id: &str) -> Result<(), Status> {
     let request = api::SignalWorkflowExecutionRequest {
         namespace: NAMESPACE.into(),
         workflow_execution: Some(WorkflowExecution {
@@ -367,21 +414,22 @@ async fn signal(shared: &Shared, client: &mut Client, workflow_id: &str) -> Resu
         identity: IDENTITY.into(),
         ..Default::default()
     };
-    client.signal_workflow_execution(request).await.map(drop)
+    client.call(request).await.map(drop)
 }
 
 /// Retries a call while it fails on the way, like the SDKs, if the load insists.
-pub(crate) async fn insist<T, M: Clone, F: Future<Output = Result<T, Status>>>(
+pub(crate) async fn insist<R: rpc::Request + Clone>(
     load: &Load,
-    client: &Client,
-    message: M,
-    call: impl Fn(Client, M) -> F,
-) -> Result<T, Status> {
+    client: &impl Caller,
+    request: R,
+    timeout: Option<Duration>,
+) -> Result<R::Response, Status> {
+    if !load.insists {
+        return client.call_as(request, timeout).await;
+    }
     loop {
-        match call(client.clone(), message.clone()).await {
-            Err(status) if load.insists && is_unanswered(&status) => {
-                tokio::time::sleep(BACK_OFF).await
-            }
+        match client.call_as(request.clone(), timeout).await {
+            Err(status) if is_unanswered(&status) => tokio::time::sleep(BACK_OFF).await,
             said => return said,
         }
     }
@@ -396,7 +444,7 @@ fn is_unanswered(status: &Status) -> bool {
     )
 }
 
-pub(crate) async fn work_on_workflows(shared: Arc<Shared>, mut client: Client) {
+pub(crate) async fn work_on_workflows(shared: Arc<Shared>, client: impl Caller) {
     while !shared.is_over() {
         let poll = api::PollWorkflowTaskQueueRequest {
             namespace: NAMESPACE.into(),
@@ -404,8 +452,8 @@ pub(crate) async fn work_on_workflows(shared: Arc<Shared>, mut client: Client) {
             identity: IDENTITY.into(),
             ..Default::default()
         };
-        let task = match client.poll_workflow_task_queue(polling(poll)).await {
-            Ok(task) => task.into_inner(),
+        let task: WorkflowTask = match client.call_as(poll, Some(POLL)).await {
+            Ok(task) => task,
             Err(status) => {
                 shared.failed(&status);
                 tokio::time::sleep(BACK_OFF).await;
@@ -423,15 +471,12 @@ pub(crate) async fn work_on_workflows(shared: Arc<Shared>, mut client: Client) {
             identity: IDENTITY.into(),
             ..Default::default()
         };
-        let said = insist(&shared.load, &client, answer, |mut client, answer| async move {
-            client.respond_workflow_task_completed(answer).await
-        });
-        if let Err(status) = said.await {
+        if let Err(status) = insist(&shared.load, &client, answer, None).await {
             shared.failed(&status);
             continue;
         }
         match shared.load.scenario {
-            Scenario::Signal => match new_signals(&mut client, task).await {
+            Scenario::Signal => match new_signals(&client, task).await {
                 Ok(new) => drop(shared.done.fetch_add(new, Ordering::Relaxed)),
                 Err(status) => shared.failed(&status),
             },
@@ -445,15 +490,14 @@ pub(crate) async fn work_on_workflows(shared: Arc<Shared>, mut client: Client) {
 }
 
 /// Number of signals that are new in a task. Reads the whole history, as a worker without a cache does.
-async fn new_signals(
-    client: &mut Client,
-    task: api::PollWorkflowTaskQueueResponse,
-) -> Result<u64, Status> {
+async fn new_signals(client: &impl Caller, task: WorkflowTask) -> Result<u64, Status> {
+    // Later pages also have the events that came after the task.
+    let news = task.previous_started_event_id + 1..task.started_event_id;
     let is_new = |e: &HistoryEvent| {
-        e.event_type() == EventType::WorkflowExecutionSignaled
-            && e.event_id > task.previous_started_event_id
+        e.event_type() == EventType::WorkflowExecutionSignaled && news.contains(&e.event_id)
     };
-    let (mut page, mut next) = (task.history, task.next_page_token);
+    let first = History::decode(task.history).map_err(|e| Status::internal(e.to_string()))?;
+    let (mut page, mut next) = (Some(first), task.next_page_token);
     let mut new = 0;
     loop {
         new += page.iter().flat_map(|h| &h.events).filter(|e| is_new(e)).count() as u64;
@@ -466,12 +510,12 @@ async fn new_signals(
             next_page_token: next,
             ..Default::default()
         };
-        let answer = client.get_workflow_execution_history(request).await?.into_inner();
+        let answer = client.call(request).await?;
         (page, next) = (answer.history, answer.next_page_token);
     }
 }
 
-pub(crate) async fn work_on_activities(shared: Arc<Shared>, mut client: Client) {
+pub(crate) async fn work_on_activities(shared: Arc<Shared>, client: impl Caller) {
     while !shared.is_over() {
         let poll = api::PollActivityTaskQueueRequest {
             namespace: NAMESPACE.into(),
@@ -479,8 +523,8 @@ pub(crate) async fn work_on_activities(shared: Arc<Shared>, mut client: Client) 
             identity: IDENTITY.into(),
             ..Default::default()
         };
-        let task = match client.poll_activity_task_queue(polling(poll)).await {
-            Ok(task) => task.into_inner(),
+        let task: ActivityTask = match client.call_as(poll, Some(POLL)).await {
+            Ok(task) => task,
             Err(status) => {
                 shared.failed(&status);
                 tokio::time::sleep(BACK_OFF).await;
@@ -497,10 +541,7 @@ pub(crate) async fn work_on_activities(shared: Arc<Shared>, mut client: Client) 
             identity: IDENTITY.into(),
             ..Default::default()
         };
-        let said = insist(&shared.load, &client, answer, |mut client, answer| async move {
-            client.respond_activity_task_completed(answer).await
-        });
-        if let Err(status) = said.await {
+        if let Err(status) = insist(&shared.load, &client, answer, None).await {
             shared.failed(&status);
         }
     }

@@ -27,6 +27,7 @@
 //! ```
 
 mod churn;
+mod connection;
 mod failover;
 mod grow;
 mod hot;
@@ -47,7 +48,10 @@ mod updates;
 mod waiting;
 mod whole;
 
-use std::{num::NonZeroU32, process::ExitCode};
+use std::{
+    num::{NonZeroU16, NonZeroU32},
+    process::ExitCode,
+};
 
 use clap::{Args, Parser, Subcommand};
 
@@ -55,6 +59,10 @@ use crate::{
     load::{Load, Scenario},
     server::{Place, Server},
 };
+
+/// The server shares the machine with these clients, so they should cost little.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// The reason why a measurement failed.
 type Error = Box<dyn std::error::Error + Send + Sync>;
@@ -71,7 +79,7 @@ struct Cli {
 enum Command {
     /// Workflows of one activity: start, task, activity, task, close
     Echo(Run),
-    /// Workflows that start a timer of an hour and stay open
+    /// Workflows that start a timer of a day and stay open
     Timer(Run),
     /// Signals to a few workflows, which the server delivers in batches
     Signal(Run),
@@ -112,6 +120,17 @@ enum Command {
     Storage(storage::Storage),
 }
 
+impl Command {
+    /// True if it runs nothing but loads, one after the other. One thread makes their calls with the least effort.
+    fn is_plain_load(&self) -> bool {
+        use Command::{All, Bare, Echo, Hot, Nodes, Ratios, Signal, Timer};
+        matches!(
+            self,
+            Echo(_) | Timer(_) | Signal(_) | Bare(_) | All(_) | Ratios(_) | Nodes(_) | Hot(_)
+        )
+    }
+}
+
 /// The size of a run, and its server.
 #[derive(Clone, Debug, Args)]
 struct Run {
@@ -139,6 +158,9 @@ struct LoadArgs {
     /// Starts, signals or calls in a second [default: as many as the server takes]
     #[arg(long)]
     rate: Option<NonZeroU32>,
+    /// Most workflows between their start and the end of their scenario [default: starters do not wait for ends]
+    #[arg(long, value_name = "N")]
+    unfinished: Option<NonZeroU16>,
     /// Number of nodes to start; all calls go to the first
     #[arg(long, default_value_t = 1)]
     nodes: u16,
@@ -152,6 +174,7 @@ impl Run {
             pollers: self.load.pollers,
             size: self.load.size,
             rate: self.load.rate,
+            unfinished_max: self.load.unfinished,
             ..Load::of(scenario)
         }
     }
@@ -170,7 +193,12 @@ impl Run {
 
 fn main() -> ExitCode {
     let cli = Cli::parse();
-    let runtime = match tokio::runtime::Runtime::new() {
+    let mut runtime = if cli.command.is_plain_load() {
+        tokio::runtime::Builder::new_current_thread()
+    } else {
+        tokio::runtime::Builder::new_multi_thread()
+    };
+    let runtime = match runtime.enable_all().build() {
         Ok(runtime) => runtime,
         Err(error) => {
             eprintln!("no runtime: {error}");

@@ -13,11 +13,11 @@ use std::{
 
 use clap::Args;
 use tokio::task::JoinSet;
-use tonic::transport::Endpoint;
+use tonic::transport::{Channel, Endpoint};
 
 use crate::{
     Result,
-    load::{self, Client, Load, Scenario, Shared},
+    load::{self, Load, Scenario, Shared},
 };
 
 /// Timeout of a call, after which it is retried.
@@ -55,7 +55,7 @@ impl Steady {
                 .tcp_nodelay(true)
                 .http2_keep_alive_interval(ALIVE)
                 .keep_alive_timeout(ALIVE);
-            let client = Client::new(endpoint.connect_lazy());
+            let client = endpoint.connect_lazy();
             for _ in 0..self.pollers {
                 workers.spawn(load::work_on_workflows(shared.clone(), client.clone()));
                 workers.spawn(load::work_on_activities(shared.clone(), client.clone()));
@@ -78,7 +78,7 @@ impl Steady {
 /// Starts workflows through one node, one after the other.
 async fn call(
     shared: Arc<Shared>,
-    client: Client,
+    client: Channel,
     node: usize,
     pause: Duration,
     is_over: Arc<AtomicBool>,
@@ -89,13 +89,9 @@ async fn call(
         }
         let id = format!("{}-{node}-{number}", shared.name);
         let start = shared.start_of(id.clone());
-        let told = load::insist(&shared.load, &client, start, |mut client, start| async move {
-            let mut request = tonic::Request::new(start);
-            request.set_timeout(PATIENCE);
-            client.start_workflow_execution(request).await
-        });
+        let told = load::insist(&shared.load, &client, start, Some(PATIENCE));
         match told.await {
-            Ok(told) => say(&format!("{id} {}", told.into_inner().run_id))?,
+            Ok(told) => say(&format!("{id} {}", told.run_id))?,
             Err(status) => say(&format!("{id} {status}"))?,
         }
         tokio::time::sleep(pause).await;
