@@ -16,6 +16,8 @@ use everspan_storage::DiskSwitch;
 use parking_lot::Mutex;
 use raft_engine::env::{FileSystem, Handle, Permission, WriteExt};
 
+use crate::zeros::ZeroingWriter;
+
 /// The first failed sync. After it, the state of the disk is unknown.
 #[derive(Debug, Default)]
 pub(crate) struct SyncFailure {
@@ -137,7 +139,7 @@ where
 {
     type Handle = GuardedHandle<F::Handle>;
     type Reader = F::Reader;
-    type Writer = GuardedWriter<F::Writer>;
+    type Writer = GuardedWriter<ZeroingWriter<F::Writer>>;
 
     fn create<P: AsRef<Path>>(&self, path: P) -> Result<Self::Handle> {
         let path = path.as_ref();
@@ -180,7 +182,7 @@ where
     }
 
     fn new_writer(&self, handle: Arc<Self::Handle>) -> Result<Self::Writer> {
-        let inner = self.inner.new_writer(handle.inner.clone())?;
+        let inner = ZeroingWriter::new(self.inner.new_writer(handle.inner.clone())?, &handle.path);
         let (path, doubt) = (handle.path.clone(), handle.doubt.clone());
         Ok(GuardedWriter { inner, path, doubt, disk: handle.disk.clone() })
     }

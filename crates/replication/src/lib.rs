@@ -53,6 +53,7 @@ mod runner;
 mod sleep;
 mod turn;
 mod wire;
+mod zeros;
 
 pub use action::LogAction;
 pub use error::{Error, Result};

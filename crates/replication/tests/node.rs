@@ -72,8 +72,8 @@ fn many_groups_share_a_write() {
     for group in 0..200 {
         node.add_group(group, 0).unwrap();
     }
-    // One call reserves space. Then one write and one sync create all groups.
-    disk.fs.stop_after(3);
+    // One call reserves space, and up to nine fill it with zeros. Then one write and one sync create all groups.
+    disk.fs.stop_after(12);
     let events = node.poll().unwrap();
     let leading = events.iter().filter(|(_, e)| matches!(e, LogEvent::Leader { .. })).count();
     assert_eq!(leading, 200);
