@@ -26,8 +26,8 @@
 //! (`members.rs`). An idle group sleeps and sends nothing (`sleep.rs`). `tests/replicas/` runs three to five
 //! replicas under faults.
 //!
-//! Proposals that arrive while the disk is busy wait in the channel, and share the next fsync. So group
-//! commit needs no timer.
+//! Proposals that arrive while the disk is busy wait in the channel, and share the next fsync. If the disk
+//! is fast and the log busy, they wait up to a millisecond (`pace.rs`).
 //!
 //! Architecture invariants:
 //! - The log reports an entry as committed only after it has synced the write with that entry.
@@ -47,6 +47,7 @@ mod log;
 mod members;
 mod metrics;
 mod node;
+mod pace;
 mod recover;
 mod replicas;
 mod runner;

@@ -20,6 +20,7 @@ use crate::{
     handle::{LogCall, LogStatus, moment},
     metrics,
     node::PROPOSAL_OVERHEAD,
+    pace,
     wire::{self, PeerMessage},
 };
 
@@ -75,6 +76,8 @@ impl Runner {
                     retry_at: None,
                     is_failed: false,
                     has_peers: None,
+                    proposals: 0,
+                    drained_at: Instant::now(),
                 };
                 driver.run();
                 driver.shared.stall(Some("the log was closed".into()));
@@ -110,6 +113,9 @@ struct LogDriver<F: FileSystem> {
     is_failed: bool,
     /// Whether there are peers; `None` if that may have changed since the last check.
     has_peers: Option<bool>,
+    /// Number of proposals among the calls that were handled last, and when that began.
+    proposals: usize,
+    drained_at: Instant,
 }
 
 impl<F: FileSystem> LogDriver<F> {
@@ -130,9 +136,7 @@ impl<F: FileSystem> LogDriver<F> {
             }
             let is_open = match self.rx.recv_timeout(wait) {
                 Ok(message) => {
-                    // If threads are waiting for a processor, they have more to write. Let them, so it joins
-                    // this write.
-                    std::thread::yield_now();
+                    self.await_more(has_peers);
                     self.drain(message)
                 }
                 Err(RecvTimeoutError::Timeout) => true,
@@ -164,8 +168,18 @@ impl<F: FileSystem> LogDriver<F> {
         }
     }
 
+    /// Gives other threads time to add to the next write.
+    fn await_more(&self, has_peers: bool) {
+        match pace::pause(self.proposals, self.drained_at.elapsed(), has_peers) {
+            // If threads are waiting for a processor, they have more to write.
+            Duration::ZERO => std::thread::yield_now(),
+            pause => std::thread::sleep(pause),
+        }
+    }
+
     /// Handles queued calls. Returns false if the thread should stop.
     fn drain(&mut self, first: LogCall) -> bool {
+        (self.proposals, self.drained_at) = (0, Instant::now());
         let mut message = first;
         let mut bytes = 0;
         let mut count = 0;
@@ -187,6 +201,7 @@ impl<F: FileSystem> LogDriver<F> {
                 }
                 LogCall::Propose { group, term, seq, data } => {
                     bytes += data.len();
+                    self.proposals += 1;
                     self.propose(group, term, seq, data);
                 }
                 LogCall::Received(batch) => {

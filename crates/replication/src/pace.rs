@@ -1,0 +1,32 @@
+//! Spaces the writes of a busy log, so that more proposals share a sync.
+//!
+//! A fast disk syncs before many proposals have gathered. Each sync then wakes all threads for a few of them, and
+//! takes more processor time than they do.
+
+use std::time::Duration;
+
+/// Least time from the start of one write of a busy log to the start of the next. A slower disk never waits.
+const INTERVAL: Duration = Duration::from_millis(1);
+/// Proposals in one write that make a log busy. Fewer callers are served at the speed of the disk.
+const BUSY: usize = 6;
+
+/// How long a proposal waits for others. The last write had `proposals`, and began `since` ago.
+///
+/// A log with peers never waits: each commit takes three of its turns, and most of its input needs no write.
+pub(crate) fn pause(proposals: usize, since: Duration, has_peers: bool) -> Duration {
+    if has_peers || proposals < BUSY { Duration::ZERO } else { INTERVAL.saturating_sub(since) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_busy_log_without_peers_waits_for_a_fast_disk() {
+        let micros = Duration::from_micros;
+        assert_eq!(pause(BUSY, micros(300), false), micros(700));
+        assert_eq!(pause(BUSY, micros(1_200), false), Duration::ZERO);
+        assert_eq!(pause(BUSY - 1, micros(300), false), Duration::ZERO);
+        assert_eq!(pause(BUSY, micros(300), true), Duration::ZERO);
+    }
+}
