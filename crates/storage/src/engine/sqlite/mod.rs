@@ -1,6 +1,6 @@
 //! Rows in SQLite: the engine of new data directories.
 //!
-//! Every write is a transaction in SQLite's write-ahead log (`rows.db-wal`), and [`Store::flush`] syncs that
+//! Writes are transactions in SQLite's write-ahead log (`rows.db-wal`), and [`Store::flush`] syncs that
 //! file. After a power cut, SQLite keeps the transactions up to some point, including all flushed ones. One
 //! connection writes. Readers take other connections from a pool, so writes do not delay them.
 //!
@@ -43,11 +43,13 @@ const REPAIRED: &str = "repaired.db";
 const FORMAT: i64 = 1;
 /// Page size in bytes. Larger pages waste space behind rows, smaller ones cost time.
 const PAGE: i64 = 8192;
-/// Size of the write-ahead log at which it is copied into the database, in bytes.
-const WAL_BYTES: u64 = 8 << 20;
-/// Bytes of the write-ahead log that stay allocated after a reset. A longer file means that it has more to
-/// copy, so this must be less than [`WAL_BYTES`].
-const WAL_KEPT: i64 = 4 << 20;
+/// Bytes in the write-ahead log at which they are copied into the database. Both files are synced then, and a
+/// sync of the Raft log may have to wait for the same disk.
+const WAL_BYTES: i64 = 1 << 20;
+/// Bytes of the write-ahead log that stay allocated after a reset. Overwriting them is cheaper than appending.
+const WAL_KEPT: i64 = 8 << 20;
+/// Most rows in one transaction. The write-ahead log can only be emptied between two.
+const TRANSACTION_ROWS: usize = 2_000;
 /// Connections kept for readers, and the cache of each. Changes empty that cache, so a larger one would not
 /// help. The page cache of the operating system is behind it.
 const READERS: usize = 16;
@@ -216,15 +218,22 @@ impl SqliteStore {
 
     /// Copies the write-ahead log into the database once it exceeds [`WAL_BYTES`].
     fn empty_wal(&self, db: &Connections) -> Result<()> {
-        let length = db.wal.metadata().map_err(|e| io(&self.path, &e))?.len();
-        if length < WAL_BYTES {
+        let writer = db.writer.lock();
+        let uncopied = |row: &rusqlite::Row<'_>| Ok(row.get::<_, i64>(1)? - row.get::<_, i64>(2)?);
+        let pages = writer.query_row("PRAGMA wal_checkpoint(NOOP)", [], uncopied);
+        if pages.map_err(|e| self.failed(&e))? * PAGE < WAL_BYTES {
             return Ok(());
         }
-        let writer = db.writer.lock();
         writer
             .query_row("PRAGMA wal_checkpoint(PASSIVE)", [], |_| Ok(()))
             .map_err(|e| self.failed(&e))
     }
+}
+
+fn commit(db: &mut Connection, ops: Ops<'_>) -> rusqlite::Result<()> {
+    let tx = db.transaction_with_behavior(TransactionBehavior::Immediate)?;
+    sql::write(&tx, ops)?;
+    tx.commit()
 }
 
 /// Opens the connections, and creates missing tables.
@@ -397,12 +406,13 @@ impl Store for SqliteStore {
         let _changes = self.changes.lock();
         self.mend()?;
         self.with(|db| {
-            let mut writer = db.writer.lock();
-            let tx = writer
-                .transaction_with_behavior(TransactionBehavior::Immediate)
-                .map_err(|e| self.failed(&e))?;
-            sql::write(&tx, ops).map_err(|e| self.failed(&e))?;
-            tx.commit().map_err(|e| self.failed(&e))
+            for (number, some) in ops.chunks(TRANSACTION_ROWS).enumerate() {
+                if number > 0 {
+                    self.empty_wal(db)?;
+                }
+                commit(&mut db.writer.lock(), some).map_err(|e| self.failed(&e))?;
+            }
+            Ok(())
         })
     }
 
@@ -420,7 +430,7 @@ impl Store for SqliteStore {
         true
     }
 
-    /// Reads do not wait here, and each commit takes time in proportion to the cache.
+    /// Reads do not wait here.
     fn rows_per_write(&self) -> usize {
         20_000
     }

@@ -55,6 +55,19 @@ fn conforms_and_reads_back_after_reopening() {
 }
 
 #[test]
+fn a_long_write_reaches_the_database_in_parts() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = open(&dir);
+    let ops: Vec<_> = (0..30_000).map(|n| put(numbered(n), vec![n as u8; 300])).collect();
+    store.write(&ops).unwrap();
+    let length = |name| fs::metadata(dir.path().join(name)).unwrap().len();
+    assert!(length("rows.db-wal") < 2 << 20, "{} bytes", length("rows.db-wal"));
+    assert!(length(FILE) > 7 << 20, "{} bytes", length(FILE));
+    let rows = store.scan(&[0], &[1], usize::MAX, false).unwrap();
+    assert!(rows.into_iter().map(|(key, value)| (key, Some(value))).eq(ops));
+}
+
+#[test]
 fn large_values_come_and_go() {
     let dir = tempfile::tempdir().unwrap();
     let store = open(&dir);
