@@ -28,6 +28,9 @@ use crate::{connections::ConnectionInfo, stop::StopSignal};
 
 /// Most calls in progress on a connection. Clients wait for workflows with long calls, so they may have many.
 const CALLS_MAX: u32 = 50_000;
+/// Most calls that a client may cancel before the server has seen them. Beyond that, the connection ends with all of
+/// its calls. A worker that stops cancels its polls at once, and the library's default is 20.
+const UNSEEN_CANCELS_MAX: usize = 2_000;
 /// Number of different ages at which connections end.
 const AGES: u32 = 10;
 
@@ -69,6 +72,7 @@ impl Http2 {
         protocol
             .timer(TokioTimer::new())
             .max_concurrent_streams(CALLS_MAX)
+            .max_pending_accept_reset_streams(UNSEEN_CANCELS_MAX)
             .keep_alive_interval(limits.keepalive)
             .keep_alive_timeout(limits.keepalive_timeout)
             // gRPC has no use for the date, which would be in every response.
@@ -267,6 +271,31 @@ mod tests {
         slow.abort();
         assert_eq!(timeout(LONG, server.slow.recv()).await.unwrap(), Some(false));
         assert!(call(&client, "/quick").await.unwrap().is_ok());
+    }
+
+    #[tokio::test]
+    async fn calls_cancelled_at_once_leave_the_others_alone() {
+        let frame = |kind: u8, flags: u8, stream: u32, body: &[u8]| {
+            [&[0, 0, body.len() as u8, kind, flags][..], &stream.to_be_bytes(), body].concat()
+        };
+        let (headers, reset, settings) = (1, 3, 4);
+        // POST, http and / from the static table of HPACK. The flags end the headers and the stream.
+        let call = |stream| frame(headers, 5, stream, &[0x83, 0x86, 0x84]);
+        let cancelled = |stream| [call(stream), frame(reset, 0, stream, &[0, 0, 0, 8])].concat();
+        let mut sent =
+            [b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".to_vec(), frame(settings, 0, 0, &[])].concat();
+        sent.extend((1..2_001).step_by(2).flat_map(cancelled).chain(call(2_001)));
+        let (_server, mut client) = serve(CALM);
+        client.write_all(&sent).await.unwrap();
+        let answered = async {
+            let mut head = [0; 9];
+            while head[3] != headers || head[5..] != 2_001_u32.to_be_bytes() {
+                client.read_exact(&mut head).await?;
+                client.read_exact(&mut vec![0; head[2].into()]).await?;
+            }
+            std::io::Result::Ok(())
+        };
+        timeout(LONG, answered).await.unwrap().unwrap();
     }
 
     #[tokio::test]
