@@ -50,6 +50,8 @@ def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Process]:
     own.environment = {
         "EVERSPAN_AUTH_ADMIN_KEY_FILE": str(directory / "admin.key"),
         "EVERSPAN_AUTH_OPEN_METRICS": "true",
+        # No other thread begins calls while this one reads a connection.
+        "EVERSPAN_THREADS_GRPC": "1",
     }
     own.start()
     yield own

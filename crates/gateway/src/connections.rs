@@ -30,16 +30,13 @@ use tokio::{
 use tonic::Status;
 use tracing::debug;
 
-use crate::{caller::Certificate, stop::StopSignal, unsent::WriteBuffer};
+use crate::{caller::Certificate, intake::Intake, stop::StopSignal, unsent::WriteBuffer};
 
 /// Most unauthenticated calls in progress on a connection. Each takes some 10 kB, and may never end.
 const STRANGERS_CALLS_MAX: usize = 100;
 /// Most unauthenticated calls on a connection while the client reads no answers. Each stays in memory with its
 /// answer.
 const UNREAD_MAX: usize = 1_000;
-/// Bytes that the server reads from a connection before it handles the calls in them. Otherwise a client could send
-/// tens of thousands of short calls before the server refuses any.
-const TURN: usize = 64 << 10;
 /// Length of the preface that every HTTP/2 client sends first.
 const PREFACE: usize = "PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".len();
 
@@ -48,8 +45,6 @@ pub(crate) struct GrpcConnection {
     stream: Transport,
     /// `None` once the client's preface has arrived. From then on, HTTP/2 pings detect dead clients.
     beginning: Option<PendingPreface>,
-    /// Bytes read since the server last handled calls; see [`TURN`].
-    turn: usize,
     unsent: WriteBuffer,
     seen: Arc<ConnectionInfo>,
     _place: Permit,
@@ -69,7 +64,6 @@ impl GrpcConnection {
         Self {
             stream,
             beginning: Some(PendingPreface { heard: 0, end }),
-            turn: 0,
             unsent: WriteBuffer::default(),
             seen: Arc::new(seen),
             _place: place,
@@ -112,6 +106,7 @@ pub(crate) struct ConnectionInfo {
     places: Permits,
     /// Unauthenticated calls since the client last read something.
     unread: AtomicUsize,
+    intake: Arc<Intake>,
     connection: Option<ConnectionId>,
     /// True if the connection is to end at once; see [`ConnectionEnd`].
     ends: AtomicBool,
@@ -146,6 +141,7 @@ impl ConnectionInfo {
             certificate,
             places: Permits::new(STRANGERS_CALLS_MAX),
             unread: AtomicUsize::new(0),
+            intake: Arc::default(),
             connection,
             ends: AtomicBool::new(false),
         }
@@ -181,6 +177,10 @@ impl ConnectionInfo {
         }
     }
 
+    pub(crate) fn intake(&self) -> &Arc<Intake> {
+        &self.intake
+    }
+
     /// ID of the connection on a test server.
     pub(crate) fn connection(&self) -> Option<ConnectionId> {
         self.connection
@@ -210,15 +210,13 @@ impl AsyncRead for GrpcConnection {
             let what = "a client without credentials sends more calls, but reads no answers";
             return Poll::Ready(Err(io::Error::new(io::ErrorKind::ConnectionAborted, what)));
         }
-        if self.turn >= TURN {
-            self.turn = 0;
-            cx.waker().wake_by_ref();
+        if !self.seen.intake.may_read(cx) {
             return Poll::Pending;
         }
         let before = buffer.filled().len();
         let read = Pin::new(&mut self.stream).poll_read(cx, buffer);
         let count = buffer.filled().len() - before;
-        self.turn += count;
+        self.seen.intake.note_read(count);
         let Some(beginning) = &mut self.beginning else { return read };
         beginning.heard += count;
         if beginning.heard >= PREFACE {
@@ -306,7 +304,9 @@ pub(crate) async fn accept<F: Future<Output = ()> + Send + 'static>(
                 Some(tls) => Box::pin(secure(stream, tls, handshakes, stop.clone())).await,
             };
             if let Some(stream) = stream {
-                serve(GrpcConnection::new(stream, place, stop)).await;
+                let connection = GrpcConnection::new(stream, place, stop);
+                let intake = connection.seen.intake.clone();
+                intake.in_turns(pin!(serve(connection))).await;
             }
         });
     }

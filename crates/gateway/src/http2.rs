@@ -90,7 +90,8 @@ impl Http2 {
         F: Future<Output = Response<B>> + Send + 'static,
         B: Body<Data = Bytes, Error: Into<Box<dyn Error + Send + Sync>>> + Send + 'static,
     {
-        let service = service_fn(|call| answer(call).map(Ok::<_, Infallible>));
+        let service =
+            service_fn(|call| info.intake().accept().begin(answer(call)).map(Ok::<_, Infallible>));
         let mut connection = pin!(self.protocol.serve_connection(TokioIo::new(stream), service));
         let age = self.limits.age(self.count.fetch_add(1, Ordering::Relaxed));
         let is_stopping = tokio::select! {

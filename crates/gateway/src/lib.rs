@@ -36,6 +36,7 @@ mod guard;
 mod health;
 mod http;
 mod http2;
+mod intake;
 mod listeners;
 mod metrics;
 pub mod nexus;

@@ -86,7 +86,7 @@ impl WriteBuffer {
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use std::{
         sync::{
             Arc,
@@ -128,7 +128,13 @@ mod tests {
     }
 
     #[derive(Default)]
-    struct WakeCounter(AtomicUsize);
+    pub(crate) struct WakeCounter(AtomicUsize);
+
+    impl WakeCounter {
+        pub(crate) fn count(&self) -> usize {
+            self.0.load(Relaxed)
+        }
+    }
 
     impl Wake for WakeCounter {
         fn wake(self: Arc<Self>) {
@@ -147,7 +153,7 @@ mod tests {
             assert!(unsent.leave_soon(cx));
         }
         assert!(client.writes.is_empty());
-        assert_eq!(wakes.0.load(Relaxed), 1);
+        assert_eq!(wakes.count(), 1);
         assert!(matches!(unsent.send(&mut client, cx), (24, Poll::Ready(Ok(())))));
         assert_eq!(client.writes, [b"headers message trailers"]);
         assert!(unsent.is_empty());
@@ -163,7 +169,7 @@ mod tests {
         assert!(matches!(unsent.send(&mut client, cx), (3, Poll::Pending)));
         // Waking the task now would make it spin until the client reads.
         assert!(!unsent.leave_soon(cx));
-        assert_eq!(wakes.0.load(Relaxed), 0);
+        assert_eq!(wakes.count(), 0);
         client.room = 3;
         assert!(matches!(unsent.send(&mut client, cx), (3, Poll::Ready(Ok(())))));
         assert_eq!(client.writes.concat(), b"answer");
