@@ -106,9 +106,10 @@ pub(crate) fn configs(base: &Config, count: u64) -> Vec<Config> {
     let part = cores.div_ceil(usize::try_from(count).unwrap_or(1).max(1));
     let node = |id: u64| {
         let mut config = base.clone();
-        for threads in [&mut config.threads.grpc, &mut config.threads.shards] {
+        let (grpc, shards) = (&mut config.threads.grpc, &mut config.threads.shards);
+        for (threads, share) in [(grpc, part.div_ceil(2)), (shards, part)] {
             if *threads == 0 {
-                *threads = part;
+                *threads = share;
             }
         }
         config.node.data_dir = base.node.data_dir.join(format!("node-{id}"));

@@ -345,13 +345,13 @@ settings! {
         sampled_one_in: u32 = 100, in 0..=1_000_000_000;
     }
 
-    /// Numbers of threads. 0 means one for each core of the machine.
+    /// Numbers of threads.
     threads: Threads {
-        /// Threads that serve gRPC.
+        /// Threads that serve gRPC. 0: one for every two cores of the machine.
         grpc: usize = 0, in 0..=1_024;
-        /// Threads that serve HTTP.
+        /// Threads that serve HTTP. 0: one for each core.
         http: usize = 1, in 0..=1_024;
-        /// Threads that run shards and task queues.
+        /// Threads that run shards and task queues. 0: one for each core.
         shards: usize = 0, in 0..=1_024;
     }
 

@@ -125,7 +125,7 @@ impl Node {
         if let Some(switches) = faults::switches() {
             database = Arc::new(SwitchedStore::new(database, switches.disk.clone()));
         }
-        let runtime = GrpcRuntime::start(threads(config.threads.grpc))?;
+        let runtime = GrpcRuntime::start(grpc_threads(config.threads.grpc, threads(0)))?;
         let start = StartContext {
             config,
             data,
@@ -177,6 +177,12 @@ fn threads(configured: usize) -> usize {
         0 => std::thread::available_parallelism().map_or(1, std::num::NonZero::get),
         n => n,
     }
+}
+
+/// The number of threads for gRPC; 0 stands for half of `cores`. These threads do a third to a half of a node's work.
+/// More of them take calls of the same connection from each other, and wait for its lock.
+fn grpc_threads(configured: usize, cores: usize) -> usize {
+    if configured == 0 { cores.div_ceil(2) } else { configured }
 }
 
 /// Converts a time to ticks of the Raft clock.
