@@ -16,15 +16,12 @@ use std::{
 
 use everspan_listen::Stream;
 use futures::task::AtomicWaker;
-use http::Extensions;
 use parking_lot::Mutex;
 use tokio::{
-    io::{AsyncRead, AsyncWrite, ReadBuf},
+    io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf},
     sync::watch,
 };
-use tonic::{metadata::MetadataMap, transport::server::Connected};
-
-use crate::messages::NODE;
+use tonic::{Request, transport::server::Connected};
 
 /// The nodes from which a node is cut off.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -125,40 +122,55 @@ pub(crate) struct NodeStream {
     stream: Stream,
     /// `None` if this node cannot be cut off.
     wire: Option<Arc<Wire>>,
+    /// A byte that has arrived, and that the next read returns.
+    ahead: Option<u8>,
 }
 
 impl NodeStream {
     /// A connection to `node`, which is 0 if the other end is not known yet.
     pub(crate) fn new(stream: Stream, cuts: Option<&CutSwitch>, node: u64) -> Self {
-        Self { stream, wire: cuts.map(|cuts| cuts.wire(node)) }
+        Self { stream, wire: cuts.map(|cuts| cuts.wire(node)), ahead: None }
+    }
+
+    /// Waits for the first byte, and keeps it for the first read.
+    pub(crate) async fn read_ahead(&mut self) -> io::Result<()> {
+        self.ahead = Some(self.stream.read_u8().await?);
+        Ok(())
+    }
+
+    pub(crate) fn ahead(&self) -> Option<u8> {
+        self.ahead
+    }
+
+    pub(crate) fn wire(&self) -> CallWire {
+        CallWire(self.wire.clone())
     }
 }
 
 /// The wire of the connection that a call came by.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct CallWire(Option<Arc<Wire>>);
 
 impl Connected for NodeStream {
     type ConnectInfo = CallWire;
 
     fn connect_info(&self) -> CallWire {
-        CallWire(self.wire.clone())
+        self.wire()
     }
 }
 
-/// Notes which node a call is from, and waits while this node is cut off from there.
-pub(crate) fn arrival(
-    extensions: &Extensions,
-    head: &MetadataMap,
-) -> impl Future<Output = ()> + Send + use<> {
-    let wire = extensions.get::<CallWire>().and_then(|wire| wire.0.clone());
-    let node = head.get(NODE).and_then(|node| node.to_str().ok()?.parse().ok());
-    async move {
-        if let Some((wire, node)) = wire.zip(node) {
+impl CallWire {
+    /// Notes which node a call is from, and waits while this node is cut off from there.
+    pub(crate) async fn arrival(&self, node: u64) {
+        if let Some(wire) = &self.0 {
             wire.node.store(node, Relaxed);
             wire.switch.connected(node).await;
         }
     }
+}
+
+pub(crate) fn wire_of<T>(call: &Request<T>) -> CallWire {
+    call.extensions().get().cloned().unwrap_or_default()
 }
 
 impl AsyncRead for NodeStream {
@@ -170,6 +182,10 @@ impl AsyncRead for NodeStream {
         let this = self.get_mut();
         if this.wire.as_ref().is_some_and(|wire| wire.holds_input(cx)) {
             return Poll::Pending;
+        }
+        if let Some(byte) = this.ahead.take_if(|_| buffer.remaining() > 0) {
+            buffer.put_slice(&[byte]);
+            return Poll::Ready(Ok(()));
         }
         Pin::new(&mut this.stream).poll_read(cx, buffer)
     }

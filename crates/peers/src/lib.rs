@@ -11,10 +11,10 @@
 //! every 200 ms ───────▶ hello ─────── a heartbeat ─────────────▶ View, at both ends
 //! ```
 //!
-//! Each node has two HTTP/2 connections to each other node. One carries the log and the heartbeats, which
-//! must not wait behind large answers. The other carries everything else. There, questions for shards and
-//! brokers share a stream, and their answers arrive in any order. The rare questions for the meta group are
-//! separate calls.
+//! Each node has two lasting streams to each other node. One carries the log, which must not wait behind large
+//! answers. On the other, questions for shards and brokers get their answers in any order. Each stream is a
+//! connection of its own, a line. To a node of an earlier release, it is a gRPC stream. Heartbeats and the rare
+//! questions for the meta group are gRPC calls.
 //!
 //! With [`everspan_listen::Tls`], both ends show a certificate of the same authority. Without it, a node trusts
 //! everyone who reaches its port.
@@ -24,7 +24,10 @@
 //! Architecture invariant: a node accepts messages only from known nodes of its own cluster, in a protocol
 //! that it speaks. Only the meta group answers unknown nodes, so that they can join.
 
+mod admission;
 mod cuts;
+mod handler;
+mod line;
 mod links;
 mod messages;
 mod nodes;
@@ -40,10 +43,11 @@ mod stubs {
 }
 
 pub use cuts::{Cut, CutSwitch};
+pub use handler::{RawAnswer, Service};
 pub use links::{PeerOptions, Peers};
 pub use messages::{NodeUsage, Topic};
 pub use nodes::{FixedNodes, Nodes, PlantedBug};
 pub use patience::SearchLimit;
 pub use questions::AskError;
-pub use server::{PeerListener, RawAnswer, Service};
+pub use server::PeerListener;
 pub use view::{PeerStatus, View};

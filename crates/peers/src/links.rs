@@ -10,13 +10,12 @@ use std::{
     time::{Duration, Instant, SystemTime, UNIX_EPOCH},
 };
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use everspan_listen::Tls;
 use everspan_types::{
     Time,
-    wire::{PROTOCOL, PROTOCOL_OLDEST},
+    wire::{LINES, PROTOCOL, PROTOCOL_OLDEST},
 };
-use futures::stream;
 use parking_lot::{Mutex, RwLock};
 use tokio::{
     runtime::Handle,
@@ -33,25 +32,24 @@ use tracing::{info, warn};
 use crate::{
     cuts::CutSwitch,
     messages::{
-        CLUSTER, Envelope, FOUNDED, Frames, Hello, MESSAGE_MAX, NODE, NodeUsage, PROTOCOL_HEADER,
-        SPEAKS, Topic,
+        CLUSTER, Envelope, FOUNDED, Hello, Introduction, MESSAGE_MAX, NODE, NodeUsage,
+        PROTOCOL_HEADER, SPEAKS, Topic,
     },
-    questions::{AskError, FrameAssembler, FrameSender, QuestionSender},
+    questions::{AskError, QuestionSender},
     stubs::peers_client::PeersClient,
     tls::Dialer,
     view::{PeerStatus, PeerTable, View},
 };
 
 mod greeting;
+mod streams;
+
+use streams::{LogQueue, StreamDialer};
 
 /// Longest time to connect, and to answer a heartbeat.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(1);
-/// Delay before a broken stream is opened again.
-const RECONNECT: Duration = Duration::from_millis(100);
 /// Most queued bytes of log messages to one node. More are dropped, and Raft sends them again.
 const QUEUED_BYTES_MAX: usize = 64 << 20;
-/// Batches of log messages are joined up to this size in bytes, because joining copies them.
-const TOGETHER: usize = 64 << 10;
 
 /// This node, and the other nodes that it knows at the start.
 #[derive(Clone, Debug)]
@@ -122,9 +120,9 @@ struct CallHeader {
 struct Link {
     address: String,
     tasks: [AbortHandle; 3],
-    /// Client for everything but the log and heartbeats, which have a connection of their own.
+    /// Client for the meta group. Heartbeats have a connection of their own.
     freight: PeersClient<Channel>,
-    /// Sends questions for shards and brokers over that client.
+    /// Sends questions for shards and brokers.
     asking: QuestionSender,
     log: mpsc::UnboundedSender<Bytes>,
     queued: Arc<AtomicUsize>,
@@ -158,10 +156,8 @@ fn wall() -> i64 {
     i64::try_from(since.as_millis()).unwrap_or(i64::MAX)
 }
 
-fn client(address: &str, dialer: Dialer) -> Result<PeersClient<Channel>, String> {
-    let bad = |e: tonic::transport::Error| format!("{address} is not a valid address: {e}");
-    let endpoint = Endpoint::from_shared(format!("http://{address}")).map_err(bad)?;
-    let endpoint = endpoint
+fn client(dialer: Dialer) -> PeersClient<Channel> {
+    let endpoint = Endpoint::from(dialer.uri.clone())
         .connect_timeout(TIMEOUT)
         .tcp_nodelay(true)
         .http2_keep_alive_interval(TIMEOUT)
@@ -169,9 +165,9 @@ fn client(address: &str, dialer: Dialer) -> Result<PeersClient<Channel>, String>
         .keep_alive_while_idle(true)
         .initial_connection_window_size(16 << 20)
         .initial_stream_window_size(4 << 20);
-    Ok(PeersClient::new(dialer.channel(&endpoint))
+    PeersClient::new(dialer.channel(&endpoint))
         .max_decoding_message_size(MESSAGE_MAX)
-        .max_encoding_message_size(MESSAGE_MAX))
+        .max_encoding_message_size(MESSAGE_MAX)
 }
 
 impl Peers {
@@ -270,15 +266,18 @@ impl Peers {
             return Ok(());
         }
         let (tls, cuts) = (self.inner.tls.clone(), self.inner.cuts.clone());
-        let dialer = Dialer { node, tls, cuts };
-        let (express, freight) = (client(address, dialer.clone())?, client(address, dialer)?);
+        let uri = format!("http://{address}").parse();
+        let uri = uri.map_err(|e| format!("{address} is not a valid address: {e}"))?;
+        let dialer = Dialer { node, uri, tls, cuts };
+        let (express, freight) = (client(dialer.clone()), client(dialer.clone()));
+        let stream = |client| StreamDialer::new(self.clone(), dialer.clone(), client);
         let (log, batches) = mpsc::unbounded_channel();
         let queued = Arc::new(AtomicUsize::new(0));
         self.inner.watch.lock().know(node);
-        let feeding = self.clone().feed(express.clone(), batches, queued.clone());
+        let feeding = stream(express.clone()).feed(LogQueue { batches, queued: queued.clone() });
         let greeting = self.clone().greet(node, express);
         let asking = QuestionSender::default();
-        let conversing = self.clone().converse(freight.clone(), asking.clone());
+        let conversing = stream(freight.clone()).converse(asking.clone());
         let tasks = [runtime.spawn(feeding), runtime.spawn(greeting), runtime.spawn(conversing)];
         let tasks = tasks.map(|task| task.abort_handle());
         let address = address.to_owned();
@@ -402,6 +401,21 @@ impl Peers {
         });
     }
 
+    /// False if this node acts like a release without lines.
+    pub(crate) fn has_lines(&self) -> bool {
+        self.speaks() >= LINES
+    }
+
+    fn introduction(&self) -> Introduction {
+        Introduction {
+            node: self.me(),
+            cluster: self.cluster().to_owned(),
+            founded: self.founded(),
+            protocol: self.protocol().into(),
+            speaks: self.speaks().into(),
+        }
+    }
+
     fn head<T>(&self, body: T) -> Request<T> {
         let mut request = Request::new(body);
         if let Some(head) = &self.inner.head {
@@ -441,15 +455,14 @@ impl Peers {
         question: Bytes,
         wait: Duration,
     ) -> Result<Bytes, AskError> {
-        let link = self.inner.links.read().get(&to).map(|l| (l.freight.clone(), l.asking.clone()));
-        let (freight, asking) =
-            link.ok_or_else(|| AskError::NotAsked(format!("there is no node {to}")))?;
+        let asking = self.link(to, |link| link.asking.clone())?;
         if !self.is_reachable(to) {
             return Err(AskError::NotAsked(format!("node {to} cannot be reached")));
         }
         let answer = async {
             match topic {
-                Topic::Meta => self.ask_alone(freight, to, question).await,
+                // Boxed, since all other questions would carry the size of its future.
+                Topic::Meta => Box::pin(self.ask_alone(to, question)).await,
                 _ => asking.ask(topic.number(), question).await,
             }
         };
@@ -457,13 +470,14 @@ impl Peers {
         tokio::time::timeout(wait, answer).await.unwrap_or_else(|_| late())
     }
 
+    fn link<T>(&self, to: u64, part: impl FnOnce(&Link) -> T) -> Result<T, AskError> {
+        let part = self.inner.links.read().get(&to).map(part);
+        part.ok_or_else(|| AskError::NotAsked(format!("there is no node {to}")))
+    }
+
     /// Asks the meta group on a node, which may not know this one.
-    async fn ask_alone(
-        &self,
-        mut freight: PeersClient<Channel>,
-        to: u64,
-        body: Bytes,
-    ) -> Result<Bytes, AskError> {
+    async fn ask_alone(&self, to: u64, body: Bytes) -> Result<Bytes, AskError> {
+        let mut freight = self.link(to, |link| link.freight.clone())?;
         let envelope = Envelope { topic: Topic::Meta.number(), body };
         match freight.ask(self.head(envelope)).await {
             Ok(answer) => Ok(answer.into_inner().body),
@@ -476,90 +490,11 @@ impl Peers {
         }
     }
 
-    /// Keeps a stream for questions to a node open.
-    async fn converse(self, mut freight: PeersClient<Channel>, asking: QuestionSender) {
-        loop {
-            let (out, questions) = FrameSender::new();
-            let opened = freight.converse(self.head(questions));
-            let reason = match tokio::time::timeout(TIMEOUT, opened).await {
-                Ok(Ok(answers)) => {
-                    asking.open(out);
-                    let (mut answers, mut incoming) =
-                        (answers.into_inner(), FrameAssembler::default());
-                    loop {
-                        match answers.message().await {
-                            Ok(Some(Frames { frames })) => frames
-                                .into_iter()
-                                .filter_map(|frame| incoming.take(frame))
-                                .for_each(|frame| asking.answered(frame)),
-                            Ok(None) => break "the connection ended".to_owned(),
-                            Err(status) => break cause(&status),
-                        }
-                    }
-                }
-                Ok(Err(status)) => cause(&status),
-                Err(_) => "connecting took too long".to_owned(),
-            };
-            asking.close(&format!("the other node did not answer: {reason}"));
-            tokio::time::sleep(RECONNECT).await;
-        }
-    }
-
     /// True if a node answers, even if it is about to stop.
     #[must_use]
     pub fn is_reachable(&self, node: u64) -> bool {
         self.inner.watch.lock().is_reachable(now(), node)
     }
-
-    /// Keeps a stream to a node open, and sends it log messages.
-    async fn feed(
-        self,
-        mut express: PeersClient<Channel>,
-        mut batches: mpsc::UnboundedReceiver<Bytes>,
-        queued: Arc<AtomicUsize>,
-    ) {
-        loop {
-            let (tx, rx) = mpsc::channel::<Envelope>(64);
-            let stream = stream::unfold(rx, |mut rx| async move { Some((rx.recv().await?, rx)) });
-            let mut call = std::pin::pin!(express.log(self.head(stream)));
-            loop {
-                tokio::select! {
-                    // The call ends with the connection.
-                    _ = &mut call => break,
-                    batch = batches.recv() => {
-                        let Some(first) = batch else { return };
-                        let body = together(first, &mut batches).await;
-                        queued.fetch_sub(body.len(), Ordering::Relaxed);
-                        // If the other node does not read, the channel is full, and Raft sends the batch
-                        // again.
-                        let _ = tx.try_send(Envelope { topic: 0, body });
-                    }
-                }
-            }
-            tokio::time::sleep(RECONNECT).await;
-            // Drop the batches from before the new stream: they are out of date.
-            while let Ok(body) = batches.try_recv() {
-                queued.fetch_sub(body.len(), Ordering::Relaxed);
-            }
-        }
-    }
-}
-
-/// Joins a batch with those that follow at once, because each message costs both ends the same.
-async fn together(first: Bytes, batches: &mut mpsc::UnboundedReceiver<Bytes>) -> Bytes {
-    if first.len() >= TOGETHER {
-        return first;
-    }
-    tokio::task::yield_now().await;
-    let Ok(second) = batches.try_recv() else { return first };
-    let mut all = BytesMut::from(first);
-    all.extend_from_slice(&second);
-    while all.len() < TOGETHER
-        && let Ok(next) = batches.try_recv()
-    {
-        all.extend_from_slice(&next);
-    }
-    all.freeze()
 }
 
 /// The innermost cause of a transport error, which says little by itself.

@@ -25,7 +25,7 @@ pub enum Topic {
     Meta,
     /// The part that serves clients.
     Frontend,
-    /// Drills, in which nodes fail on purpose. Earlier releases refuse this topic.
+    /// Drills, in which nodes fail on kind. Earlier releases refuse this topic.
     Drills,
 }
 
@@ -46,6 +46,52 @@ impl Topic {
             Topic::Drills => 5,
         }
     }
+}
+
+/// What a node says about itself when it calls another.
+#[derive(Clone, PartialEq, prost::Message)]
+pub(crate) struct Introduction {
+    #[prost(uint64, tag = "1")]
+    pub(crate) node: u64,
+    /// The name of its cluster.
+    #[prost(string, tag = "2")]
+    pub(crate) cluster: String,
+    /// The ID of its cluster; empty if it knows none.
+    #[prost(string, tag = "3")]
+    pub(crate) founded: String,
+    /// The protocol that it speaks now.
+    #[prost(uint32, tag = "4")]
+    pub(crate) protocol: u32,
+    /// The newest protocol that it may speak; 0 from a release that spoke only one.
+    #[prost(uint32, tag = "5")]
+    pub(crate) speaks: u32,
+}
+
+/// Asks to open a line.
+#[derive(Clone, PartialEq, prost::Message)]
+pub(crate) struct Opening {
+    #[prost(message, required, tag = "1")]
+    pub(crate) by: Introduction,
+    #[prost(enumeration = "LineKind", tag = "2")]
+    pub(crate) kind: i32,
+}
+
+/// What a line carries.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, prost::Enumeration)]
+#[repr(i32)]
+pub(crate) enum LineKind {
+    /// Batches of log messages, from the node that opened it.
+    Log = 0,
+    /// [`Frames`], in both directions.
+    Questions = 1,
+}
+
+/// The answer to an [`Opening`].
+#[derive(Clone, PartialEq, prost::Message)]
+pub(crate) struct Verdict {
+    /// Why the line is not open.
+    #[prost(string, optional, tag = "1")]
+    pub(crate) refusal: Option<String>,
 }
 
 /// A heartbeat.
@@ -83,7 +129,7 @@ pub(crate) struct Hello {
     /// True if clients on other machines can reach it without credentials.
     #[prost(bool, tag = "11")]
     pub(crate) is_open: bool,
-    /// True if it may be broken on purpose.
+    /// True if it may be broken on kind.
     #[prost(bool, tag = "12")]
     pub(crate) is_breakable: bool,
     /// Missing from earlier releases, and while a node starts.

@@ -2,7 +2,7 @@
 //! answers do.
 
 use std::{
-    collections::{HashMap, VecDeque},
+    collections::VecDeque,
     future::Future,
     sync::{
         Arc,
@@ -11,6 +11,7 @@ use std::{
 };
 
 use bytes::{Bytes, BytesMut};
+use foldhash::HashMap;
 use futures::{Stream, stream};
 use parking_lot::Mutex;
 use tokio::{
@@ -130,8 +131,12 @@ pub(crate) struct FrameAssembler {
 }
 
 impl FrameAssembler {
-    /// Adds a frame, and returns it once it is complete.
-    pub(crate) fn take(&mut self, mut frame: Frame) -> Option<Frame> {
+    /// Adds frames, and returns those that are complete now.
+    pub(crate) fn whole(&mut self, frames: Frames) -> impl Iterator<Item = Frame> {
+        frames.frames.into_iter().filter_map(|frame| self.take(frame))
+    }
+
+    fn take(&mut self, mut frame: Frame) -> Option<Frame> {
         if frame.has_more {
             self.parts.entry(frame.id).or_default().extend_from_slice(&frame.body);
             return None;
@@ -302,7 +307,7 @@ mod tests {
         tokio::spawn(async move {
             let (mut questions, mut incoming) = (Box::pin(questions), FrameAssembler::default());
             while let Some(frames) = questions.next().await {
-                for frame in frames.frames.into_iter().filter_map(|f| incoming.take(f)) {
+                for frame in incoming.whole(frames) {
                     match frame.kind() {
                         FrameKind::Question => {
                             answering.begin(frame.id, answer(frame.topic, frame.body));
@@ -316,7 +321,7 @@ mod tests {
         tokio::spawn(async move {
             let (mut answers, mut incoming) = (Box::pin(answers), FrameAssembler::default());
             while let Some(frames) = answers.next().await {
-                for frame in frames.frames.into_iter().filter_map(|f| incoming.take(f)) {
+                for frame in incoming.whole(frames) {
                     told.answered(frame);
                 }
             }

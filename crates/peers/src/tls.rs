@@ -2,49 +2,63 @@
 
 use std::io;
 
-use everspan_listen::{Handshakes, Stream, Tls};
+use everspan_listen::{HANDSHAKE_MAX, Handshakes, Stream, Tls};
 use futures::{Stream as Incoming, StreamExt};
 use http::Uri;
 use hyper_util::rt::TokioIo;
-use tokio::net::TcpStream;
+use tokio::{net::TcpStream, time::timeout};
 use tonic::transport::{Channel, Endpoint};
 use tower::service_fn;
+use tracing::debug;
 
 use crate::cuts::{CutSwitch, NodeStream};
 
 /// Most handshakes with other nodes at once.
 const HANDSHAKES_MAX: usize = 256;
 
-/// Makes the handshakes of accepted connections, if they use TLS. Leaves out connections whose handshake
-/// fails.
-pub(crate) fn secured(
+/// Makes the handshakes of accepted connections, if they use TLS, and waits for their first byte. Leaves out
+/// connections that do not get that far.
+pub(crate) fn begun(
     accepted: impl Incoming<Item = io::Result<TcpStream>> + Send,
     tls: Option<Tls>,
-) -> impl Incoming<Item = io::Result<Stream>> + Send {
+    cuts: Option<CutSwitch>,
+) -> impl Incoming<Item = io::Result<NodeStream>> + Send {
     let handshakes = Handshakes::new(HANDSHAKES_MAX);
-    let secured = accepted.map(move |stream| {
-        let (tls, handshakes) = (tls.clone(), handshakes.clone());
+    let begun = accepted.map(move |stream| {
+        let (tls, cuts, handshakes) = (tls.clone(), cuts.clone(), handshakes.clone());
         async move {
-            let stream = stream?;
-            let Some(tls) = tls else { return Ok(Some(Stream::Plain(stream))) };
-            match handshakes.make(tls.accept(stream)).await {
-                Some(Ok(stream)) => return Ok(Some(Stream::secure(stream))),
-                Some(Err(error)) => {
-                    tracing::debug!(%error, "the TLS handshake with another node failed");
-                }
-                None => tracing::debug!("a TLS handshake took too long while others waited"),
+            match handshakes.make(begin(stream?, tls, cuts)).await {
+                Some(Ok(stream)) => return Ok(Some(stream)),
+                Some(Err(error)) => debug!(%error, "the handshake with another node failed"),
+                None => debug!("a handshake took too long while others waited"),
             }
             Ok(None)
         }
     });
     // One more than the limit: a new handshake starts, and the oldest ends for it.
-    secured.buffer_unordered(HANDSHAKES_MAX + 1).filter_map(|stream| async { stream.transpose() })
+    begun.buffer_unordered(HANDSHAKES_MAX + 1).filter_map(|stream| async { stream.transpose() })
 }
 
-/// How connections to a node are opened, where that takes more than TCP.
+async fn begin(
+    stream: TcpStream,
+    tls: Option<Tls>,
+    cuts: Option<CutSwitch>,
+) -> io::Result<NodeStream> {
+    let stream = match tls {
+        Some(tls) => Stream::secure(tls.accept(stream).await?),
+        None => Stream::Plain(stream),
+    };
+    // The other end says later which node it is.
+    let mut stream = NodeStream::new(stream, cuts.as_ref(), 0);
+    timeout(HANDSHAKE_MAX, stream.read_ahead()).await??;
+    Ok(stream)
+}
+
+/// Opens connections to a node.
 #[derive(Clone)]
 pub(crate) struct Dialer {
     pub(crate) node: u64,
+    pub(crate) uri: Uri,
     pub(crate) tls: Option<Tls>,
     pub(crate) cuts: Option<CutSwitch>,
 }
@@ -55,17 +69,18 @@ impl Dialer {
         if self.tls.is_none() && self.cuts.is_none() {
             return endpoint.connect_lazy();
         }
-        endpoint.connect_with_connector_lazy(service_fn(move |uri: Uri| {
+        endpoint.connect_with_connector_lazy(service_fn(move |_: Uri| {
             let dialer = self.clone();
-            async move { dialer.dial(&uri).await.map(TokioIo::new) }
+            async move { dialer.dial().await.map(TokioIo::new) }
         }))
     }
 
-    async fn dial(&self, uri: &Uri) -> io::Result<NodeStream> {
+    pub(crate) async fn dial(&self) -> io::Result<NodeStream> {
         if let Some(cuts) = &self.cuts {
             cuts.connected(self.node).await;
         }
-        let (host, port) = (uri.host().unwrap_or_default(), uri.port_u16().unwrap_or_default());
+        let host = self.uri.host().unwrap_or_default();
+        let port = self.uri.port_u16().unwrap_or_default();
         let stream = TcpStream::connect((host.trim_matches(['[', ']']), port)).await?;
         stream.set_nodelay(true)?;
         let stream = match &self.tls {

@@ -26,7 +26,10 @@ use everspan_peers::{PeerOptions, Peers, RawAnswer, Service, Topic};
 use everspan_replication::Handle;
 use everspan_shard::Shards;
 use everspan_types::Error;
-use futures::{FutureExt, future::BoxFuture};
+use futures::{
+    FutureExt,
+    future::{self, BoxFuture},
+};
 use tracing::info;
 
 use crate::{
@@ -113,18 +116,28 @@ impl Service for NodeServices {
     }
 
     fn ask(&self, topic: Topic, question: Bytes) -> BoxFuture<'static, RawAnswer> {
-        let parts = self.clone();
-        async move {
-            let starting = || "the node is starting".to_owned();
-            match topic {
-                Topic::Shards => parts.shards.get().ok_or_else(starting)?.answer(question).await,
-                Topic::Brokers => parts.brokers.get().ok_or_else(starting)?.answer(question).await,
-                Topic::Meta => parts.meta.get().ok_or_else(starting)?.answer(question).await,
-                Topic::Frontend => parts.frontend.get().ok_or_else(starting)?.answer(&question),
-                Topic::Drills => parts.drills.get().ok_or_else(starting)?.answer(&question),
+        match topic {
+            Topic::Shards => {
+                answer(&self.shards, |part| async move { part.answer(question).await })
             }
+            Topic::Brokers => {
+                answer(&self.brokers, |part| async move { part.answer(question).await })
+            }
+            Topic::Meta => answer(&self.meta, |part| async move { part.answer(question).await }),
+            Topic::Frontend => answer(&self.frontend, |part| async move { part.answer(&question) }),
+            Topic::Drills => answer(&self.drills, |part| async move { part.answer(&question) }),
         }
-        .boxed()
+    }
+}
+
+/// The answer of one part of the node, if that is open.
+fn answer<P: Clone, F: Future<Output = RawAnswer> + Send + 'static>(
+    part: &OnceLock<P>,
+    ask: impl FnOnce(P) -> F,
+) -> BoxFuture<'static, RawAnswer> {
+    match part.get() {
+        Some(part) => ask(part.clone()).boxed(),
+        None => future::err("the node is starting".to_owned()).boxed(),
     }
 }
 

@@ -2,12 +2,10 @@
 //! node fails, its reply is lost. The node with the poll then asks here for the task and starts it
 //! again, which returns the same task.
 
-use std::{
-    collections::{HashMap, VecDeque},
-    time::Duration,
-};
+use std::{collections::VecDeque, time::Duration};
 
 use everspan_types::{Offer, Time};
+use foldhash::HashMap;
 
 /// How long a start is remembered. Nodes detect a failed node sooner than that.
 const MEMORY: Duration = Duration::from_secs(15);

@@ -1,0 +1,192 @@
+//! Serves the calls and the lines of other nodes.
+
+use std::{io, sync::Arc};
+
+use bytes::Bytes;
+use everspan_listen::HANDSHAKE_MAX;
+use futures::{
+    Stream, StreamExt,
+    future::BoxFuture,
+    stream::{self, BoxStream},
+};
+use prost::Message;
+use tokio::time::timeout;
+use tokio_util::task::TaskTracker;
+use tonic::{Request, Response, Status, Streaming};
+
+use crate::{
+    cuts::{self, NodeStream},
+    line::PeerLine,
+    links::Peers,
+    messages::{
+        Envelope, FrameKind, Frames, Hello, Introduction, LineKind, Opening, Topic, Verdict,
+    },
+    questions::{FrameAssembler, RunningAnswers},
+    stubs::peers_server,
+};
+
+/// The answer to a question, or why this node cannot answer now.
+pub type RawAnswer = Result<Bytes, String>;
+
+/// The service of a node for the other nodes.
+pub trait Service: Send + Sync + 'static {
+    /// Takes log messages of another node. Must not block.
+    fn log(&self, batch: Bytes);
+    /// Answers a question. The future is dropped if the asking node gives up.
+    fn ask(&self, topic: Topic, question: Bytes) -> BoxFuture<'static, RawAnswer>;
+}
+
+#[derive(Clone)]
+pub(crate) struct Handler {
+    pub(crate) peers: Peers,
+    pub(crate) service: Arc<dyn Service>,
+    /// Answers in progress.
+    pub(crate) answers: TaskTracker,
+}
+
+impl Handler {
+    /// Serves a line until it ends.
+    pub(crate) async fn serve_line(self, stream: NodeStream) -> io::Error {
+        let (line, node, kind) = match timeout(HANDSHAKE_MAX, self.open(stream)).await {
+            Ok(Ok(opened)) => opened,
+            Ok(Err(error)) => return error,
+            Err(late) => return late.into(),
+        };
+        match kind {
+            LineKind::Log => {
+                let take = |batch| {
+                    self.service.log(batch);
+                    Ok(())
+                };
+                line.run(stream::pending(), take).await
+            }
+            LineKind::Questions => {
+                let (mut conversation, answers) = self.conversation(node);
+                let answers = answers.map(|frames| frames.encode_to_vec().into());
+                line.run(answers, |raw| conversation.take(Frames::decode(raw)?)).await
+            }
+        }
+    }
+
+    /// Waits until a member opens the line. Returns the line, the member, and what the line is for.
+    async fn open(&self, stream: NodeStream) -> io::Result<(PeerLine, u64, LineKind)> {
+        let wire = stream.wire();
+        let mut line = PeerLine::greet(stream).await?;
+        loop {
+            let Opening { by, kind } = line.receive().await?;
+            wire.arrival(by.node).await;
+            let kind = LineKind::try_from(kind).map_err(|_| "unknown kind of line".to_owned());
+            let admitted = self.peers.check_member(&by).and(kind);
+            line.send(&Verdict { refusal: admitted.clone().err() }).await?;
+            if let Ok(kind) = admitted {
+                return Ok((line, by.node, kind));
+            }
+        }
+    }
+
+    /// Begins to take questions of a node. Returns the stream of answers, too.
+    fn conversation(&self, node: u64) -> (Conversation, impl Stream<Item = Frames> + use<>) {
+        let (answering, answers) = RunningAnswers::new(self.answers.clone());
+        let incoming = FrameAssembler::default();
+        (Conversation { handler: self.clone(), node, incoming, answering }, answers)
+    }
+
+    /// Finds out which node calls, and whether `check` admits it.
+    fn admit<T>(
+        &self,
+        request: &Request<T>,
+        check: fn(&Peers, &Introduction) -> Result<(), String>,
+    ) -> impl Future<Output = Result<u64, Status>> + Send + use<'_, T> {
+        let (caller, wire) = (Introduction::of(request.metadata()), cuts::wire_of(request));
+        async move {
+            wire.arrival(caller.node).await;
+            check(&self.peers, &caller).map_err(Status::failed_precondition)?;
+            Ok(caller.node)
+        }
+    }
+}
+
+/// The questions of one stream. Dropping it cancels their open answers.
+struct Conversation {
+    handler: Handler,
+    node: u64,
+    incoming: FrameAssembler,
+    answering: RunningAnswers,
+}
+
+impl Conversation {
+    fn take(&mut self, frames: Frames) -> io::Result<()> {
+        if !self.handler.peers.knows(self.node) {
+            return Err(io::Error::other("the node was removed"));
+        }
+        for frame in self.incoming.whole(frames) {
+            match (frame.kind(), Topic::of(frame.topic)) {
+                (FrameKind::Question, Some(topic)) => {
+                    self.answering.begin(frame.id, self.handler.service.ask(topic, frame.body));
+                }
+                (FrameKind::Question, None) => {
+                    self.answering.begin(frame.id, async { Err("unknown topic".to_owned()) });
+                }
+                (FrameKind::Dropped | FrameKind::Said | FrameKind::Refused, _) => {
+                    self.answering.end(frame.id);
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+#[tonic::async_trait]
+impl peers_server::Peers for Handler {
+    async fn hello(&self, request: Request<Hello>) -> Result<Response<Hello>, Status> {
+        let node = self.admit(&request, Peers::check_stranger).await?;
+        if !self.peers.knows(node) {
+            self.peers.meet(request.get_ref());
+        }
+        let is_stranger = !self.peers.knows(node);
+        Ok(Response::new(Hello { is_stranger, ..self.peers.hello() }))
+    }
+
+    async fn log(
+        &self,
+        request: Request<Streaming<Envelope>>,
+    ) -> Result<Response<Envelope>, Status> {
+        self.admit(&request, Peers::check_member).await?;
+        let mut stream = request.into_inner();
+        while let Some(envelope) = stream.message().await? {
+            self.service.log(envelope.body);
+        }
+        Ok(Response::new(Envelope::default()))
+    }
+
+    async fn ask(&self, request: Request<Envelope>) -> Result<Response<Envelope>, Status> {
+        // A new node asks the meta group to join. All other questions come on a stream.
+        self.admit(&request, Peers::check_stranger).await?;
+        let Envelope { topic, body } = request.into_inner();
+        let Some(Topic::Meta) = Topic::of(topic) else {
+            return Err(Status::unimplemented("only the meta group answers here"));
+        };
+        match self.service.ask(Topic::Meta, body).await {
+            Ok(body) => Ok(Response::new(Envelope { topic, body })),
+            Err(reason) => Err(Status::failed_precondition(reason)),
+        }
+    }
+
+    type ConverseStream = BoxStream<'static, Result<Frames, Status>>;
+
+    async fn converse(
+        &self,
+        request: Request<Streaming<Frames>>,
+    ) -> Result<Response<Self::ConverseStream>, Status> {
+        let node = self.admit(&request, Peers::check_member).await?;
+        let (mut conversation, answers) = self.conversation(node);
+        let mut questions = request.into_inner();
+        // The task ends with the connection, and with it all open answers.
+        tokio::spawn(async move {
+            while let Ok(Some(frames)) = questions.message().await
+                && conversation.take(frames).is_ok()
+            {}
+        });
+        Ok(Response::new(answers.map(Ok).boxed()))
+    }
+}

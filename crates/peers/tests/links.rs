@@ -1,0 +1,139 @@
+//! Two nodes on real sockets, with and without lines.
+
+#![allow(clippy::unwrap_used)]
+
+use std::{
+    collections::BTreeMap,
+    net::SocketAddr,
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering::Relaxed},
+    },
+    time::Duration,
+};
+
+use bytes::Bytes;
+use everspan_peers::{AskError, PeerListener, PeerOptions, Peers, RawAnswer, Service, Topic};
+use everspan_types::wire::LINES;
+use futures::future::BoxFuture;
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt, copy_bidirectional},
+    net::{TcpListener, TcpStream},
+    sync::mpsc,
+    time::{sleep, timeout},
+};
+
+/// Longer than any test takes.
+const LONG: Duration = Duration::from_secs(60);
+const LOOK: Duration = Duration::from_millis(10);
+
+/// Answers each question with itself, and passes batches on.
+struct Mirror(mpsc::UnboundedSender<Bytes>);
+
+impl Service for Mirror {
+    fn log(&self, batch: Bytes) {
+        let _ = self.0.send(batch);
+    }
+
+    fn ask(&self, _: Topic, question: Bytes) -> BoxFuture<'static, RawAnswer> {
+        Box::pin(async { Ok(question) })
+    }
+}
+
+struct TestNode {
+    peers: Peers,
+    listener: PeerListener,
+    batches: mpsc::UnboundedReceiver<Bytes>,
+}
+
+async fn node(me: u64, speaks: u8) -> TestNode {
+    let options = PeerOptions {
+        me,
+        address: String::new(),
+        others: BTreeMap::new(),
+        seeds: BTreeMap::new(),
+        speaks,
+        cluster: "test".into(),
+        founded: None,
+        is_old: false,
+        is_open: false,
+        tls: None,
+        cuts: None,
+    };
+    let (peers, (tx, batches)) = (Peers::start(options).unwrap(), mpsc::unbounded_channel());
+    let address = "127.0.0.1:0".parse().unwrap();
+    let listener = PeerListener::start(address, peers.clone(), Mirror(tx)).await.unwrap();
+    TestNode { peers, listener, batches }
+}
+
+/// A relay to a node. Returns its address, and the number of connections on which the node greeted as a line.
+async fn relay(to: SocketAddr) -> (String, Arc<AtomicUsize>) {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let (address, lines) = (listener.local_addr().unwrap(), Arc::new(AtomicUsize::new(0)));
+    let counted = lines.clone();
+    tokio::spawn(async move {
+        while let Ok((mut near, _)) = listener.accept().await {
+            let counted = counted.clone();
+            tokio::spawn(async move {
+                let mut far = TcpStream::connect(to).await?;
+                far.write_u8(near.read_u8().await?).await?;
+                let first = far.read_u8().await?;
+                counted.fetch_add((first == b'e').into(), Relaxed);
+                near.write_u8(first).await?;
+                copy_bidirectional(&mut near, &mut far).await
+            });
+        }
+    });
+    (address.to_string(), lines)
+}
+
+/// Waits until a question and a batch of one node have reached the other.
+async fn exchange(from: &Peers, to: &mut TestNode) {
+    let (other, long) = (to.peers.me(), Bytes::from(vec![7; 3 << 20]));
+    let answer = loop {
+        match from.ask(other, Topic::Shards, long.clone(), LONG).await {
+            Err(AskError::NotAsked(_)) => sleep(LOOK).await,
+            answer => break answer,
+        }
+    };
+    assert!(answer == Ok(long));
+    let batch = loop {
+        from.send(other, Bytes::from_static(b"b"));
+        if let Ok(batch) = timeout(LOOK, to.batches.recv()).await {
+            break batch.unwrap();
+        }
+    };
+    assert!(batch.starts_with(b"b"));
+}
+
+#[tokio::test]
+async fn nodes_use_lines_if_both_have_them() {
+    for (near, far) in [(LINES, LINES), (LINES, LINES - 1), (LINES - 1, LINES)] {
+        let (mut one, mut two) = (node(1, near).await, node(2, far).await);
+        let (address, lines) = relay(two.listener.address()).await;
+        two.peers.know(1, &one.listener.address().to_string()).unwrap();
+        one.peers.know(2, &address).unwrap();
+        timeout(LONG, exchange(&one.peers, &mut two)).await.unwrap();
+        timeout(LONG, exchange(&two.peers, &mut one)).await.unwrap();
+        assert_eq!(lines.load(Relaxed) >= 2, near == far, "protocols {near} and {far}");
+    }
+}
+
+#[tokio::test]
+async fn a_line_opens_only_for_a_member() {
+    let (one, mut two) = (node(1, LINES).await, node(2, LINES).await);
+    one.peers.know(2, &two.listener.address().to_string()).unwrap();
+    // Node 1 of the cluster `test`, which speaks protocol 8, asks for a line for the log.
+    let opening = b"\0\0\0\x0e\x0a\x0c\x08\x01\x12\x04test\x20\x08\x28\x08";
+    let mut line = TcpStream::connect(two.listener.address()).await.unwrap();
+    line.write_all(&[b"everspan line 1\n", &opening[..], b"\0\0\0\x05batch"].concat())
+        .await
+        .unwrap();
+    let mut heard = Vec::new();
+    timeout(LONG, line.read_to_end(&mut heard)).await.unwrap().unwrap();
+    let heard = String::from_utf8_lossy(&heard);
+    assert!(heard.contains("node 1 is not a member of this cluster"), "{heard}");
+    assert!(two.batches.is_empty());
+    two.peers.know(1, &one.listener.address().to_string()).unwrap();
+    timeout(LONG, exchange(&one.peers, &mut two)).await.unwrap();
+}
