@@ -42,6 +42,7 @@ pub mod faulty;
 mod group;
 mod guard;
 mod handle;
+mod held;
 mod inspect;
 mod log;
 mod members;

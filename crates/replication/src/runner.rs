@@ -18,6 +18,7 @@ use tracing::{debug, error, info, warn};
 use crate::{
     Error, Handle, LogEvent, RaftNode, Result, Sink,
     handle::{LogCall, LogStatus, moment},
+    held::{GroupEvents, HeldEvents},
     metrics,
     node::PROPOSAL_OVERHEAD,
     pace,
@@ -73,6 +74,7 @@ impl Runner {
                     rx,
                     shared,
                     sinks: HashMap::default(),
+                    held: HeldEvents::default(),
                     retry_at: None,
                     is_failed: false,
                     has_peers: None,
@@ -107,6 +109,7 @@ struct LogDriver<F: FileSystem> {
     rx: mpsc::Receiver<LogCall>,
     shared: Arc<LogStatus>,
     sinks: HashMap<u64, Sink>,
+    held: HeldEvents,
     /// When to retry a failed write.
     retry_at: Option<Instant>,
     /// A sync failed. Nothing can be written until a restart reopens the log.
@@ -126,7 +129,7 @@ impl<F: FileSystem> LogDriver<F> {
         loop {
             self.shared.at_disk.store(0, Ordering::SeqCst);
             let mut wait = PURGE_EVERY;
-            if let Some(at) = self.retry_at {
+            for at in self.retry_at.into_iter().chain(self.held.due()) {
                 wait = wait.min(at.saturating_duration_since(Instant::now()));
             }
             // With thousands of groups, this check takes long, so keep the result.
@@ -156,6 +159,8 @@ impl<F: FileSystem> LogDriver<F> {
             }
             if !is_open || self.retry_at.is_none_or(|at| at <= Instant::now()) {
                 self.poll();
+            } else {
+                self.deliver(Vec::new());
             }
             if !is_open || self.node.purge_is_due() || purged_at.elapsed() >= PURGE_EVERY {
                 purged_at = Instant::now();
@@ -163,7 +168,7 @@ impl<F: FileSystem> LogDriver<F> {
                 self.purge();
             }
             if !is_open {
-                return;
+                return self.release_held();
             }
         }
     }
@@ -224,6 +229,7 @@ impl<F: FileSystem> LogDriver<F> {
                 LogCall::Damaged { group, is_damaged } => self.node.set_damaged(group, is_damaged),
                 LogCall::Remove { group, committed, done } => {
                     self.has_peers = None;
+                    self.release_held();
                     let removed = self.node.remove_replica(group, committed);
                     if removed.is_ok() {
                         self.sinks.remove(&group);
@@ -299,9 +305,7 @@ impl<F: FileSystem> LogDriver<F> {
 
     fn refuse(&mut self, group: u64, seq: u64, reason: String) {
         debug!(group, seq, reason, "a proposal was refused");
-        if let Some(sink) = self.sinks.get_mut(&group) {
-            sink(vec![LogEvent::Refused { seq, reason }]);
-        }
+        self.deliver(vec![(group, LogEvent::Refused { seq, reason })]);
     }
 
     fn poll(&mut self) {
@@ -314,9 +318,7 @@ impl<F: FileSystem> LogDriver<F> {
             wire::put_beat(&mut out, node.id(), &beat);
             outgoing(to, out.freeze());
         }
-        if let Ok(told) = polled {
-            self.deliver(told);
-        }
+        self.deliver(polled.unwrap_or_default());
         let error = self.node.stalled().cloned();
         let reason = error.as_ref().map(ToString::to_string);
         let before = self.shared.stall(reason.clone());
@@ -332,9 +334,7 @@ impl<F: FileSystem> LogDriver<F> {
         if matches!(error, Some(Error::Unsynced(_))) && !self.is_failed {
             self.is_failed = true;
             self.shared.has_failed.store(true, Ordering::SeqCst);
-            for sink in self.sinks.values_mut() {
-                sink(vec![LogEvent::Lost]);
-            }
+            self.deliver(self.sinks.keys().map(|group| (*group, LogEvent::Lost)).collect());
         }
     }
 
@@ -347,10 +347,20 @@ impl<F: FileSystem> LogDriver<F> {
     }
 
     fn deliver(&mut self, told: Vec<(u64, LogEvent)>) {
-        let mut by_group: HashMap<u64, Vec<LogEvent>> = HashMap::default();
+        let mut by_group = GroupEvents::default();
         for (group, event) in told {
             by_group.entry(group).or_default().push(event);
         }
+        let due = self.held.pass(Instant::now(), by_group);
+        self.tell(due);
+    }
+
+    fn release_held(&mut self) {
+        let held = self.held.release();
+        self.tell(held);
+    }
+
+    fn tell(&mut self, by_group: GroupEvents) {
         for (group, events) in by_group {
             if let Some(sink) = self.sinks.get_mut(&group) {
                 sink(events);

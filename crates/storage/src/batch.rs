@@ -1,6 +1,6 @@
 //! A batch: one atomic change of rows, and its encoding in the log.
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 use crate::{Error, Result};
 
@@ -131,11 +131,7 @@ impl Batch {
         let take = |rest: &mut Bytes, n: usize| {
             if n > rest.len() { Err(corrupt("truncated")) } else { Ok(rest.split_to(n)) }
         };
-        let number = |rest: &mut Bytes| {
-            let raw = take(rest, 4)?;
-            let raw: [u8; 4] = raw.as_ref().try_into().map_err(|_| corrupt("truncated"))?;
-            Ok::<u32, Error>(u32::from_le_bytes(raw))
-        };
+        let number = |rest: &mut Bytes| rest.try_get_u32_le().map_err(|_| corrupt("truncated"));
         while !rest.is_empty() {
             let key_len = number(&mut rest)? as usize;
             let value_len = number(&mut rest)?;

@@ -1,0 +1,114 @@
+//! Holds back what a busy follower hears of its group, so that its shard applies many entries at a time. Pure.
+//!
+//! No caller waits for a follower's rows. Waking its shard for each entry would take longer than the entry does.
+
+use std::time::{Duration, Instant};
+
+use foldhash::HashMap;
+
+use crate::LogEvent;
+
+/// Longest time that an event is held.
+const PERIOD: Duration = Duration::from_millis(20);
+
+/// Events by group, each in order.
+pub(crate) type GroupEvents = HashMap<u64, Vec<LogEvent>>;
+
+/// Events that their shards have yet to get.
+#[derive(Debug, Default)]
+pub(crate) struct HeldEvents {
+    /// The followers that got entries in this period, and what came for them since.
+    groups: GroupEvents,
+    /// End of this period.
+    until: Option<Instant>,
+}
+
+impl HeldEvents {
+    /// Takes new events, and returns those to deliver now. A group's first entries after a pause are not held.
+    pub(crate) fn pass(&mut self, now: Instant, mut news: GroupEvents) -> GroupEvents {
+        news.retain(|group, events| {
+            let may_wait = events.iter().all(is_entry_of_another);
+            match self.groups.get_mut(group) {
+                Some(held) => {
+                    held.append(events);
+                    if !may_wait {
+                        *events = std::mem::take(held);
+                    }
+                }
+                None if may_wait => drop(self.groups.insert(*group, Vec::new())),
+                None => {}
+            }
+            !events.is_empty()
+        });
+        if self.until.is_none_or(|until| until <= now) {
+            self.groups.retain(|group, held| {
+                if !held.is_empty() {
+                    news.insert(*group, std::mem::take(held));
+                }
+                news.contains_key(group)
+            });
+            self.until = (!self.groups.is_empty()).then(|| now + PERIOD);
+        }
+        news
+    }
+
+    /// When to call [`HeldEvents::pass`] at the latest.
+    pub(crate) fn due(&self) -> Option<Instant> {
+        self.until
+    }
+
+    /// Returns all that is held.
+    pub(crate) fn release(&mut self) -> GroupEvents {
+        let mut groups = std::mem::take(self).groups;
+        groups.retain(|_, held| !held.is_empty());
+        groups
+    }
+}
+
+fn is_entry_of_another(event: &LogEvent) -> bool {
+    matches!(event, LogEvent::Committed { seq: None, .. })
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+
+    use super::*;
+
+    fn entry(index: u64) -> LogEvent {
+        LogEvent::Committed { index, term: 1, seq: None, data: Bytes::new() }
+    }
+
+    fn of(group: u64, events: impl IntoIterator<Item = LogEvent>) -> GroupEvents {
+        GroupEvents::from_iter([(group, Vec::from_iter(events))])
+    }
+
+    #[test]
+    fn a_busy_follower_gets_its_entries_once_a_period() {
+        let (mut held, start, none) = (HeldEvents::default(), Instant::now(), GroupEvents::default);
+        assert_eq!(held.pass(start, of(7, [entry(1)])), of(7, [entry(1)]));
+        assert_eq!(held.pass(start, of(7, [entry(2)])), none());
+        assert_eq!(held.pass(start + PERIOD / 2, of(7, [entry(3)])), none());
+        assert_eq!(held.pass(start + PERIOD / 2, of(8, [entry(1)])), of(8, [entry(1)]));
+        assert_eq!(held.due(), Some(start + PERIOD));
+        assert_eq!(held.pass(start + PERIOD, none()), of(7, [entry(2), entry(3)]));
+        assert_eq!(held.pass(start + PERIOD, of(7, [entry(4)])), none());
+        assert_eq!(held.pass(start + 2 * PERIOD, none()), of(7, [entry(4)]));
+        assert_eq!(held.pass(start + 3 * PERIOD, none()), none());
+        assert_eq!(held.due(), None, "a quiet log sleeps");
+    }
+
+    #[test]
+    fn other_events_come_at_once_and_in_order() {
+        let own = LogEvent::Committed { index: 3, term: 2, seq: Some(1), data: Bytes::new() };
+        for urgent in [own, LogEvent::Leader { term: 2 }, LogEvent::Follows { leader: 0 }] {
+            let (mut held, now) = (HeldEvents::default(), Instant::now());
+            held.pass(now, of(7, [entry(1)]));
+            held.pass(now, of(7, [entry(2)]));
+            assert_eq!(held.pass(now, of(7, [urgent.clone()])), of(7, [entry(2), urgent]));
+            held.pass(now, of(7, [entry(4)]));
+            assert_eq!(held.release(), of(7, [entry(4)]));
+            assert_eq!(held.due(), None);
+        }
+    }
+}
