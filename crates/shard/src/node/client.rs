@@ -46,6 +46,8 @@ use crate::{
 
 /// How long other nodes may take to see a change that this one already saw.
 const SETTLE: Duration = Duration::from_millis(300);
+/// Timeout of a count on another node, which may read millions of records. A caller that gives up ends it sooner.
+const COUNT_MAX: Duration = Duration::from_secs(3_600);
 
 /// The shards of the cluster: replicas on this node, and routes to the others. Cloning is cheap;
 /// any thread may use it.
@@ -386,15 +388,16 @@ impl Shards {
         let routes = &self.inner.routes;
         let me = routes.peers().me();
         let question = &question;
+        let wait = if matches!(here, Ask::Count(_)) { COUNT_MAX } else { ANSWER_MAX };
         let asked = routes.shards().map(|shard| {
             let ask = move |node| async move {
                 if node == me {
                     self.here(shard, here.clone()).await
                 } else {
-                    routes.ask(node, shard, &question(shard), ANSWER_MAX).await
+                    routes.ask(node, shard, &question(shard), wait).await
                 }
             };
-            routes.find(shard, tokio::time::Instant::now() + ANSWER_MAX, true, ask)
+            routes.find(shard, tokio::time::Instant::now() + wait, true, ask)
         });
         futures::future::try_join_all(asked).await
     }
