@@ -37,7 +37,7 @@ use crate::{
     },
     questions::{AskError, QuestionSender},
     stubs::peers_client::PeersClient,
-    tls::Dialer,
+    tls::{Dialer, TIMEOUT},
     view::{PeerStatus, PeerTable, View},
 };
 
@@ -46,8 +46,6 @@ mod streams;
 
 use streams::{LogQueue, StreamDialer};
 
-/// Longest time to connect, and to answer a heartbeat.
-pub(crate) const TIMEOUT: Duration = Duration::from_secs(1);
 /// Most queued bytes of log messages to one node. More are dropped, and Raft sends them again.
 const QUEUED_BYTES_MAX: usize = 64 << 20;
 

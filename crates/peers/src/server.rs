@@ -12,10 +12,10 @@ use tracing::{debug, error};
 use crate::{
     handler::{Handler, Service},
     line::GREETING,
-    links::{Peers, TIMEOUT},
+    links::Peers,
     messages::MESSAGE_MAX,
     stubs::peers_server::PeersServer,
-    tls,
+    tls::{self, TIMEOUT},
 };
 
 /// The listener for calls of other nodes.

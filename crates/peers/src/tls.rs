@@ -1,18 +1,20 @@
 //! How connections between nodes begin. With TLS, both sides show a certificate of the same authority.
 
-use std::io;
+use std::{io, time::Duration};
 
 use everspan_listen::{HANDSHAKE_MAX, Handshakes, Stream, Tls};
 use futures::{Stream as Incoming, StreamExt};
 use http::Uri;
-use hyper_util::rt::TokioIo;
+use hyper_util::{client::legacy::connect::HttpConnector, rt::TokioIo};
 use tokio::{net::TcpStream, time::timeout};
 use tonic::transport::{Channel, Endpoint};
-use tower::service_fn;
+use tower::{ServiceExt, service_fn};
 use tracing::debug;
 
 use crate::cuts::{CutSwitch, NodeStream};
 
+/// Longest time to connect, and to answer a heartbeat.
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(1);
 /// Most handshakes with other nodes at once.
 const HANDSHAKES_MAX: usize = 256;
 
@@ -66,9 +68,6 @@ pub(crate) struct Dialer {
 impl Dialer {
     /// A channel that opens connections when it needs them.
     pub(crate) fn channel(self, endpoint: &Endpoint) -> Channel {
-        if self.tls.is_none() && self.cuts.is_none() {
-            return endpoint.connect_lazy();
-        }
         endpoint.connect_with_connector_lazy(service_fn(move |_: Uri| {
             let dialer = self.clone();
             async move { dialer.dial().await.map(TokioIo::new) }
@@ -79,10 +78,13 @@ impl Dialer {
         if let Some(cuts) = &self.cuts {
             cuts.connected(self.node).await;
         }
+        // Unlike a plain connect, this tries a name's other addresses while the first does not answer.
+        let mut connector = HttpConnector::new();
+        connector.set_nodelay(true);
+        connector.set_connect_timeout(Some(TIMEOUT));
+        let stream =
+            connector.oneshot(self.uri.clone()).await.map_err(io::Error::other)?.into_inner();
         let host = self.uri.host().unwrap_or_default();
-        let port = self.uri.port_u16().unwrap_or_default();
-        let stream = TcpStream::connect((host.trim_matches(['[', ']']), port)).await?;
-        stream.set_nodelay(true)?;
         let stream = match &self.tls {
             Some(tls) => Stream::secure(tls.connect(host, stream).await?),
             None => Stream::Plain(stream),
