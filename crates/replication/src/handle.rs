@@ -43,6 +43,9 @@ pub(crate) enum LogCall {
         sink: Sink,
         done: mpsc::Sender<Result<()>>,
     },
+    AllowHolding {
+        group: u64,
+    },
     Received(Bytes),
     Fetching {
         group: u64,
@@ -146,6 +149,12 @@ impl Handle {
         let message = LogCall::Register { group, rows, founders, sink, done };
         self.tx.send(message).map_err(|_| gone())?;
         opened.recv().map_err(|_| gone())?
+    }
+
+    /// Lets the log hold a group's entries back for some milliseconds while this replica follows, and pass many to
+    /// the sink at a time.
+    pub fn allow_holding(&self, group: u64) {
+        let _ = self.tx.send(LogCall::AllowHolding { group });
     }
 
     /// See [`crate::RaftNode::trace`].

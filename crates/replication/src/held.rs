@@ -1,10 +1,10 @@
 //! Holds back what a busy follower hears of its group, so that its shard applies many entries at a time. Pure.
 //!
-//! No caller waits for a follower's rows. Waking its shard for each entry would take longer than the entry does.
+//! No caller waits for the rows of a shard's follower. Waking its shard for each entry would take longer than the entry does.
 
 use std::time::{Duration, Instant};
 
-use foldhash::HashMap;
+use foldhash::{HashMap, HashSet};
 
 use crate::LogEvent;
 
@@ -17,6 +17,8 @@ pub(crate) type GroupEvents = HashMap<u64, Vec<LogEvent>>;
 /// Events that their shards have yet to get.
 #[derive(Debug, Default)]
 pub(crate) struct HeldEvents {
+    /// The groups whose entries may be held.
+    patient: HashSet<u64>,
     /// The followers that got entries in this period, and what came for them since.
     groups: GroupEvents,
     /// End of this period.
@@ -24,10 +26,14 @@ pub(crate) struct HeldEvents {
 }
 
 impl HeldEvents {
+    pub(crate) fn allow(&mut self, group: u64) {
+        self.patient.insert(group);
+    }
+
     /// Takes new events, and returns those to deliver now. A group's first entries after a pause are not held.
     pub(crate) fn pass(&mut self, now: Instant, mut news: GroupEvents) -> GroupEvents {
         news.retain(|group, events| {
-            let may_wait = events.iter().all(is_entry_of_another);
+            let may_wait = events.iter().all(is_entry_of_another) && self.patient.contains(group);
             match self.groups.get_mut(group) {
                 Some(held) => {
                     held.append(events);
@@ -59,7 +65,8 @@ impl HeldEvents {
 
     /// Returns all that is held.
     pub(crate) fn release(&mut self) -> GroupEvents {
-        let mut groups = std::mem::take(self).groups;
+        self.until = None;
+        let mut groups = std::mem::take(&mut self.groups);
         groups.retain(|_, held| !held.is_empty());
         groups
     }
@@ -79,13 +86,20 @@ mod tests {
         LogEvent::Committed { index, term: 1, seq: None, data: Bytes::new() }
     }
 
+    fn patient() -> HeldEvents {
+        let mut held = HeldEvents::default();
+        held.allow(7);
+        held.allow(8);
+        held
+    }
+
     fn of(group: u64, events: impl IntoIterator<Item = LogEvent>) -> GroupEvents {
         GroupEvents::from_iter([(group, Vec::from_iter(events))])
     }
 
     #[test]
     fn a_busy_follower_gets_its_entries_once_a_period() {
-        let (mut held, start, none) = (HeldEvents::default(), Instant::now(), GroupEvents::default);
+        let (mut held, start, none) = (patient(), Instant::now(), GroupEvents::default);
         assert_eq!(held.pass(start, of(7, [entry(1)])), of(7, [entry(1)]));
         assert_eq!(held.pass(start, of(7, [entry(2)])), none());
         assert_eq!(held.pass(start + PERIOD / 2, of(7, [entry(3)])), none());
@@ -99,10 +113,18 @@ mod tests {
     }
 
     #[test]
+    fn other_groups_never_wait() {
+        let (mut held, now) = (patient(), Instant::now());
+        for index in 1..4 {
+            assert_eq!(held.pass(now, of(0, [entry(index)])), of(0, [entry(index)]));
+        }
+    }
+
+    #[test]
     fn other_events_come_at_once_and_in_order() {
         let own = LogEvent::Committed { index: 3, term: 2, seq: Some(1), data: Bytes::new() };
         for urgent in [own, LogEvent::Leader { term: 2 }, LogEvent::Follows { leader: 0 }] {
-            let (mut held, now) = (HeldEvents::default(), Instant::now());
+            let (mut held, now) = (patient(), Instant::now());
             held.pass(now, of(7, [entry(1)]));
             held.pass(now, of(7, [entry(2)]));
             assert_eq!(held.pass(now, of(7, [urgent.clone()])), of(7, [entry(2), urgent]));

@@ -198,6 +198,7 @@ impl<F: FileSystem> LogDriver<F> {
                     }
                     let _ = done.send(opened);
                 }
+                LogCall::AllowHolding { group } => self.held.allow(group),
                 LogCall::Trace { group, done } => {
                     let _ = done.send(self.node.trace(group));
                 }

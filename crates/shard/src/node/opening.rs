@@ -158,6 +158,7 @@ impl Shards {
             addr.do_send(Input::Close(Caller::Nobody));
             return Err(failed(error.to_string()));
         }
+        log.allow_holding(group);
         self.told_members().lock().remove(&id);
         self.put_addr(id, addr);
         Ok(rx)
