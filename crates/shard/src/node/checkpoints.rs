@@ -1,4 +1,7 @@
 //! The thread that writes checkpoints of all replicas on a node, and returns free disk space.
+//!
+//! A sync of the log waits for the checkpoint's syncs, since both use the same disk. So a checkpoint that has time
+//! writes in short steps, and rests after each. A caller then waits for one step at most.
 
 use std::{
     sync::{
@@ -17,6 +20,12 @@ use tracing::debug;
 const TIDY_EVERY: Duration = Duration::from_secs(10);
 /// Pause between two steps of returning space.
 const TIDY_REST: Duration = Duration::from_millis(50);
+/// Most rows that a checkpoint with time writes at once.
+const STEP_ROWS: usize = 2_000;
+/// Shortest step that gets a rest.
+const STEP_MIN: Duration = Duration::from_millis(3);
+/// Length of a rest, as a multiple of the step before it.
+const REST_FACTOR: u32 = 2;
 
 /// A callback with the result of a checkpoint and its duration.
 pub(crate) type OnWritten = Box<dyn FnOnce(std::result::Result<(), String>, Duration) + Send>;
@@ -24,29 +33,43 @@ pub(crate) type OnWritten = Box<dyn FnOnce(std::result::Result<(), String>, Dura
 /// A handle to the thread. Cloning is cheap.
 #[derive(Clone)]
 pub(crate) struct Checkpoints {
-    jobs: mpsc::Sender<(Checkpoint, OnWritten)>,
+    jobs: mpsc::Sender<QueuedCheckpoint>,
     fail: watch::Receiver<bool>,
+    /// Time after which a checkpoint rests no more, and the size in bytes from which it never does.
+    patience: (Duration, usize),
+}
+
+struct QueuedCheckpoint {
+    checkpoint: Checkpoint,
+    written: OnWritten,
+    /// Until when it may rest.
+    patient_until: Instant,
 }
 
 impl Checkpoints {
-    /// Starts the thread. It ends when the last handle is dropped.
+    /// Starts the thread for checkpoints that are due `every` so often, or at so many `bytes`. It ends when the last
+    /// handle is dropped.
     ///
     /// # Errors
     /// If the thread cannot be started.
-    pub(crate) fn start(store: Arc<dyn Store>) -> Result<Self> {
+    pub(crate) fn start(store: Arc<dyn Store>, every: Duration, bytes: usize) -> Result<Self> {
         let (jobs, inbox) = mpsc::channel();
         let (tell_failure, fail) = watch::channel(false);
         std::thread::Builder::new()
             .name("checkpoint".into())
             .spawn(move || run(&*store, &inbox, &tell_failure))
             .map_err(|e| Error::internal(format!("cannot start the checkpoint thread: {e}")))?;
-        Ok(Self { jobs, fail })
+        Ok(Self { jobs, fail, patience: (every / 2, bytes) })
     }
 
     /// Queues a checkpoint.
     pub(crate) fn write(&self, checkpoint: Checkpoint, written: OnWritten) {
-        if let Err(mpsc::SendError((_, written))) = self.jobs.send((checkpoint, written)) {
-            written(Err("the checkpoint thread has stopped".into()), Duration::ZERO);
+        let (time, bytes) = self.patience;
+        let patience = if checkpoint.bytes() < bytes { time } else { Duration::ZERO };
+        let job =
+            QueuedCheckpoint { checkpoint, written, patient_until: Instant::now() + patience };
+        if let Err(mpsc::SendError(job)) = self.jobs.send(job) {
+            (job.written)(Err("the checkpoint thread has stopped".into()), Duration::ZERO);
         }
     }
 
@@ -58,12 +81,13 @@ impl Checkpoints {
 
 fn run(
     store: &dyn Store,
-    inbox: &mpsc::Receiver<(Checkpoint, OnWritten)>,
+    inbox: &mpsc::Receiver<QueuedCheckpoint>,
     tell_failure: &watch::Sender<bool>,
 ) {
     let mut wait = TIDY_EVERY;
     loop {
-        let (checkpoint, written) = match inbox.recv_timeout(wait) {
+        let QueuedCheckpoint { checkpoint, written, patient_until } = match inbox.recv_timeout(wait)
+        {
             Ok(job) => job,
             Err(RecvTimeoutError::Timeout) => {
                 wait = tidy(store);
@@ -71,12 +95,58 @@ fn run(
             }
             Err(RecvTimeoutError::Disconnected) => return,
         };
-        let began = Instant::now();
-        let outcome = checkpoint.write(store, store.rows_per_write());
+        let mut steps = StepClock::new(Instant::now(), patient_until);
+        let rows = if steps.has_time(Instant::now()) { STEP_ROWS } else { usize::MAX };
+        let outcome = checkpoint.write_with(store, rows.min(store.rows_per_write()), || {
+            if steps.is_rest_due(Instant::now()) {
+                store.flush()?;
+                std::thread::sleep(steps.rest(Instant::now()));
+            }
+            Ok(())
+        });
         let is_failing = outcome.is_err();
         tell_failure.send_if_modified(|was| std::mem::replace(was, is_failing) != is_failing);
-        written(outcome.map_err(|e| e.to_string()), began.elapsed());
+        written(outcome.map_err(|e| e.to_string()), steps.worked(Instant::now()));
         wait = wait.min(tidy(store));
+        if steps.is_rest_due(Instant::now()) {
+            std::thread::sleep(steps.rest(Instant::now()));
+        }
+    }
+}
+
+/// Decides when a checkpoint rests, and for how long.
+struct StepClock {
+    patient_until: Instant,
+    /// Start of the current step.
+    began: Instant,
+    /// Length of the steps before it.
+    earlier: Duration,
+}
+
+impl StepClock {
+    fn new(now: Instant, patient_until: Instant) -> Self {
+        Self { patient_until, began: now, earlier: Duration::ZERO }
+    }
+
+    fn has_time(&self, now: Instant) -> bool {
+        now < self.patient_until
+    }
+
+    fn is_rest_due(&self, now: Instant) -> bool {
+        self.has_time(now) && now >= self.began + STEP_MIN
+    }
+
+    /// Ends a step. Returns the length of its rest.
+    fn rest(&mut self, now: Instant) -> Duration {
+        let step = now - self.began;
+        let rest = (step * REST_FACTOR).min(self.patient_until - now);
+        (self.began, self.earlier) = (now + rest, self.earlier + step);
+        rest
+    }
+
+    /// Time of all steps, without the rests.
+    fn worked(&self, now: Instant) -> Duration {
+        self.earlier + (now - self.began)
     }
 }
 
@@ -89,5 +159,24 @@ fn tidy(store: &dyn Store) -> Duration {
             debug!(%error, "the database cannot return disk space");
             TIDY_EVERY
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_checkpoint_rests_only_while_it_has_time() {
+        let (start, ms) = (Instant::now(), Duration::from_millis);
+        let at = |millis| start + ms(millis);
+        let mut steps = StepClock::new(start, at(50));
+        assert!(!steps.is_rest_due(at(2)) && steps.is_rest_due(at(10)));
+        assert_eq!(steps.rest(at(10)), ms(20));
+        assert!(!steps.is_rest_due(at(31)) && steps.is_rest_due(at(45)));
+        assert_eq!(steps.rest(at(45)), ms(5));
+        assert!(!steps.is_rest_due(at(90)));
+        assert_eq!(steps.worked(at(90)), ms(65));
+        assert_eq!(steps.rest(at(90)), Duration::ZERO, "its sync may end late");
     }
 }

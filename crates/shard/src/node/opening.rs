@@ -84,7 +84,11 @@ impl Shards {
     /// If a shard's rows or log cannot be read.
     pub async fn start(count: u32, routes: Routes, machinery: Machinery) -> Result<Shards> {
         let tasks = machinery.tasks.clone();
-        let checkpoints = Checkpoints::start(machinery.store.clone())?;
+        let checkpoints = Checkpoints::start(
+            machinery.store.clone(),
+            machinery.options.checkpoint_every,
+            machinery.options.checkpoint_bytes,
+        )?;
         let shards = Shards::new(count, routes, machinery, checkpoints);
         let routes = shards.routes();
         let me = routes.peers().me();

@@ -31,6 +31,7 @@ pub struct Checkpoint {
     shard: ShardId,
     rows: Arc<Layer>,
     applied: u64,
+    bytes: usize,
     /// The keys for which lookups may have to ask the store.
     keys: Option<Arc<StoredKeys>>,
 }
@@ -44,23 +45,48 @@ impl Checkpoint {
     /// # Errors
     /// Those of the store. The checkpoint can be retried.
     pub fn write(&self, store: &dyn Store, ops_max: usize) -> Result<()> {
+        self.write_with(store, ops_max, || Ok(()))
+    }
+
+    /// Like [`Checkpoint::write`], and calls `between` after each write but the last.
+    ///
+    /// # Errors
+    /// Those of the store, and of `between`.
+    pub fn write_with(
+        &self,
+        store: &dyn Store,
+        ops_max: usize,
+        between: impl FnMut() -> Result<()>,
+    ) -> Result<()> {
         if let Some(keys) = &self.keys {
             keys.add(&self.rows);
         }
-        self.write_rows(store, ops_max)?;
+        self.write_rows(store, ops_max, between)?;
         if let Some(keys) = &self.keys {
             keys.add_stored(store, self.shard, ops_max.saturating_mul(KEYS_READ));
         }
         Ok(())
     }
 
-    fn write_rows(&self, store: &dyn Store, ops_max: usize) -> Result<()> {
+    /// Approximate size of the rows in memory, in bytes.
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    fn write_rows(
+        &self,
+        store: &dyn Store,
+        ops_max: usize,
+        mut between: impl FnMut() -> Result<()>,
+    ) -> Result<()> {
         let mut ops = Vec::with_capacity(ops_max.min(self.rows.len() + 1));
         let mut bytes = 0;
         for (key, value) in self.rows.iter() {
             let size = cost(key, value);
             if ops.len() >= ops_max.max(1) || (bytes > 0 && bytes + size > WRITE_BYTES_MAX) {
                 store.write(&ops)?;
+                between()?;
                 ops.clear();
                 bytes = 0;
             }
@@ -107,7 +133,7 @@ impl Table {
         self.frozen = Some(FrozenRows { rows: rows.clone(), applied: self.applied, bytes });
         self.ends.iter().for_each(|ends| ends.include(&rows));
         let keys = self.lookups.as_ref().map(Lookups::keys);
-        Some(Checkpoint { shard: self.shard, rows, applied: self.applied, keys })
+        Some(Checkpoint { shard: self.shard, rows, applied: self.applied, bytes, keys })
     }
 
     /// Ends the current checkpoint. If it was not written, its rows wait for the next one.
