@@ -26,6 +26,8 @@ const STEP_ROWS: usize = 2_000;
 const STEP_MIN: Duration = Duration::from_millis(3);
 /// Length of a rest, as a multiple of the step before it.
 const REST_FACTOR: u32 = 2;
+/// Longest time in which a checkpoint may rest. Urgent checkpoints and the node's stop wait behind it.
+const PATIENCE_MAX: Duration = Duration::from_secs(1);
 
 /// A callback with the result of a checkpoint and its duration.
 pub(crate) type OnWritten = Box<dyn FnOnce(std::result::Result<(), String>, Duration) + Send>;
@@ -59,7 +61,7 @@ impl Checkpoints {
             .name("checkpoint".into())
             .spawn(move || run(&*store, &inbox, &tell_failure))
             .map_err(|e| Error::internal(format!("cannot start the checkpoint thread: {e}")))?;
-        Ok(Self { jobs, fail, patience: (every / 2, bytes) })
+        Ok(Self { jobs, fail, patience: (patience(every), bytes) })
     }
 
     /// Queues a checkpoint.
@@ -114,6 +116,11 @@ fn run(
     }
 }
 
+/// For how long a checkpoint may rest, if one is due `every` so often.
+fn patience(every: Duration) -> Duration {
+    (every / 2).min(PATIENCE_MAX)
+}
+
 /// Decides when a checkpoint rests, and for how long.
 struct StepClock {
     patient_until: Instant,
@@ -165,6 +172,13 @@ fn tidy(store: &dyn Store) -> Duration {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_disk_that_hung_earns_no_long_rest() {
+        let (start, seconds) = (Instant::now(), Duration::from_secs);
+        let steps = StepClock::new(start, start + patience(seconds(3_600)));
+        assert!(!steps.is_rest_due(start + seconds(60)));
+    }
 
     #[test]
     fn a_checkpoint_rests_only_while_it_has_time() {
