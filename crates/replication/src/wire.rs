@@ -10,7 +10,7 @@
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use protobuf::{CodedOutputStream, Message as _};
-use raft::eraftpb::{Entry, Message};
+use raft::eraftpb::Message;
 
 use crate::{
     Error, Result,
@@ -82,13 +82,10 @@ fn read_groups(raw: &mut Bytes) -> Option<GroupSet> {
     (0..count).map(word).collect::<Option<_>>().map(GroupSet)
 }
 
-/// Copies an entry's data if the received batch is much larger. Otherwise the entry would keep the whole
-/// batch in memory, perhaps for long.
-fn let_go(entry: &mut Entry, whole: usize) {
-    if whole > 2 * entry.data.len() + 1024 {
-        entry.data = Bytes::copy_from_slice(&entry.data);
-        entry.context = Bytes::copy_from_slice(&entry.context);
-    }
+/// Copies a message if the received batch is much larger. Otherwise its entries would keep the whole batch in
+/// memory, perhaps for long. They are neighbours in one group, and leave at about the same time.
+fn let_go(message: Bytes, whole: usize) -> Bytes {
+    if whole > 2 * message.len() + 1024 { Bytes::copy_from_slice(&message) } else { message }
 }
 
 /// Decodes a batch of messages.
@@ -108,11 +105,9 @@ pub(crate) fn read(mut raw: Bytes) -> Result<Vec<PeerMessage>> {
                 if length > raw.remaining() {
                     return Err(bad());
                 }
-                let message = raw.split_to(length);
+                let message = let_go(raw.split_to(length), whole);
                 let message = Message::parse_from_carllerche_bytes(&message);
-                let mut message = message.map_err(|_| bad())?;
-                message.mut_entries().iter_mut().for_each(|entry| let_go(entry, whole));
-                PeerMessage::Message(group, message)
+                PeerMessage::Message(group, message.map_err(|_| bad())?)
             }
             NOTE => PeerMessage::Note(group, raw.try_get_u64_le().map_err(|_| bad())?),
             FETCHING => PeerMessage::Fetching(group, raw.try_get_u64_le().map_err(|_| bad())?),
@@ -129,6 +124,8 @@ pub(crate) fn read(mut raw: Bytes) -> Result<Vec<PeerMessage>> {
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
+
+    use raft::eraftpb::Entry;
 
     use super::*;
 
