@@ -10,24 +10,20 @@ use std::{
     time::{Duration, Instant},
 };
 
-use bytes::{Bytes, BytesMut};
-use foldhash::HashMap;
+use bytes::Bytes;
 use raft_engine::env::FileSystem;
 use tracing::{debug, error, info, warn};
 
 use crate::{
-    Error, Handle, LogEvent, RaftNode, Result, Sink,
+    Error, Handle, LogEvent, RaftNode, Result,
     handle::{LogCall, LogStatus, moment},
-    held::{GroupEvents, HeldEvents},
     metrics,
     node::PROPOSAL_OVERHEAD,
+    outbox::{LogOutbox, Outgoing},
     pace,
+    sinks::Sinks,
     wire::{self, PeerMessage},
 };
-
-/// Sends a batch to another node's [`Handle::receive`]. The log's thread calls it, so it must not block. Lost
-/// batches are sent again.
-pub type Outgoing = Box<dyn FnMut(u64, Bytes) + Send>;
 
 /// Delay before a failed write is retried.
 const RETRY: Duration = Duration::from_millis(500);
@@ -40,8 +36,6 @@ const MEASURE_EVERY: Duration = Duration::from_secs(1);
 /// Most messages and bytes handled before the next write, so that a flood cannot starve the disk.
 const DRAIN_MAX: usize = 8_192;
 const DRAIN_BYTES_MAX: usize = 32 << 20;
-/// Size of a batch of messages to one node after which a new batch starts, in bytes.
-const BATCH_BYTES: usize = 4 << 20;
 
 /// The log's thread.
 #[derive(Debug)]
@@ -60,21 +54,15 @@ impl Runner {
         let (tx, rx) = mpsc::channel();
         let shared = Arc::new(LogStatus::default());
         let handle = Handle { tx, shared: shared.clone() };
-        let mut outgoing = outgoing;
-        let outgoing: Outgoing = Box::new(move |to, batch: Bytes| {
-            metrics::add_sent_bytes(batch.len());
-            outgoing(to, batch);
-        });
         let thread = std::thread::Builder::new()
             .name("log".into())
             .spawn(move || {
                 let mut driver = LogDriver {
                     node,
-                    outgoing,
+                    outbox: LogOutbox::new(outgoing),
                     rx,
                     shared,
-                    sinks: HashMap::default(),
-                    held: HeldEvents::default(),
+                    sinks: Sinks::default(),
                     retry_at: None,
                     is_failed: false,
                     has_peers: None,
@@ -105,11 +93,10 @@ impl Runner {
 
 struct LogDriver<F: FileSystem> {
     node: RaftNode<F>,
-    outgoing: Outgoing,
+    outbox: LogOutbox,
     rx: mpsc::Receiver<LogCall>,
     shared: Arc<LogStatus>,
-    sinks: HashMap<u64, Sink>,
-    held: HeldEvents,
+    sinks: Sinks,
     /// When to retry a failed write.
     retry_at: Option<Instant>,
     /// A sync failed. Nothing can be written until a restart reopens the log.
@@ -129,7 +116,7 @@ impl<F: FileSystem> LogDriver<F> {
         loop {
             self.shared.at_disk.store(0, Ordering::SeqCst);
             let mut wait = PURGE_EVERY;
-            for at in self.retry_at.into_iter().chain(self.held.due()) {
+            for at in self.retry_at.into_iter().chain(self.sinks.held.due()) {
                 wait = wait.min(at.saturating_duration_since(Instant::now()));
             }
             // With thousands of groups, this check takes long, so keep the result.
@@ -137,7 +124,11 @@ impl<F: FileSystem> LogDriver<F> {
             if has_peers {
                 wait = wait.min(TICK.saturating_sub(ticked_at.elapsed()));
             }
-            let is_open = match self.rx.recv_timeout(wait) {
+            let call = self.rx.try_recv().or_else(|_| {
+                self.outbox.flush();
+                self.rx.recv_timeout(wait)
+            });
+            let is_open = match call {
                 Ok(message) => {
                     self.await_more(has_peers);
                     self.drain(message)
@@ -160,15 +151,17 @@ impl<F: FileSystem> LogDriver<F> {
             if !is_open || self.retry_at.is_none_or(|at| at <= Instant::now()) {
                 self.poll();
             } else {
-                self.deliver(Vec::new());
+                self.outbox.flush();
+                self.sinks.deliver(Vec::new());
             }
             if !is_open || self.node.purge_is_due() || purged_at.elapsed() >= PURGE_EVERY {
                 purged_at = Instant::now();
+                self.outbox.flush();
                 metrics::set_memory_bytes(self.node.measure());
                 self.purge();
             }
             if !is_open {
-                return self.release_held();
+                return self.sinks.release_held();
             }
         }
     }
@@ -194,11 +187,11 @@ impl<F: FileSystem> LogDriver<F> {
                     self.has_peers = None;
                     let opened = self.node.add_replica(group, rows, &founders);
                     if opened.is_ok() {
-                        self.sinks.insert(group, sink);
+                        self.sinks.by_group.insert(group, sink);
                     }
                     let _ = done.send(opened);
                 }
-                LogCall::AllowHolding { group } => self.held.allow(group),
+                LogCall::AllowHolding { group } => self.sinks.held.allow(group),
                 LogCall::Trace { group, done } => {
                     let _ = done.send(self.node.trace(group));
                 }
@@ -230,17 +223,16 @@ impl<F: FileSystem> LogDriver<F> {
                 LogCall::Damaged { group, is_damaged } => self.node.set_damaged(group, is_damaged),
                 LogCall::Remove { group, committed, done } => {
                     self.has_peers = None;
-                    self.release_held();
+                    self.sinks.release_held();
                     let removed = self.node.remove_replica(group, committed);
                     if removed.is_ok() {
-                        self.sinks.remove(&group);
+                        self.sinks.by_group.remove(&group);
                     }
                     done(removed);
                 }
                 LogCall::Fetching { group, from } => {
-                    let mut sign = BytesMut::new();
-                    wire::put_fetching(&mut sign, group, self.node.id());
-                    (self.outgoing)(self.node.leader(group).unwrap_or(from), sign.freeze());
+                    let (to, me) = (self.node.leader(group).unwrap_or(from), self.node.id());
+                    self.outbox.send_alone(to, |batch| wire::put_fetching(batch, group, me));
                 }
                 LogCall::Restored { group, index } => self.node.restored(group, index),
                 LogCall::Dropped { group, seq, reason } => {
@@ -306,20 +298,23 @@ impl<F: FileSystem> LogDriver<F> {
 
     fn refuse(&mut self, group: u64, seq: u64, reason: String) {
         debug!(group, seq, reason, "a proposal was refused");
-        self.deliver(vec![(group, LogEvent::Refused { seq, reason })]);
+        self.sinks.deliver(vec![(group, LogEvent::Refused { seq, reason })]);
     }
 
     fn poll(&mut self) {
-        let Self { node, outgoing, .. } = self;
-        let polled = node.poll_sending(&mut |messages| send(outgoing, std::mem::take(messages)));
-        send(outgoing, node.take_messages());
-        send_notes(outgoing, node.take_notes());
-        for (to, beat) in node.take_beats() {
-            let mut out = BytesMut::new();
-            wire::put_beat(&mut out, node.id(), &beat);
-            outgoing(to, out.freeze());
+        let Self { node, outbox, sinks, .. } = self;
+        let polled = node.poll_sending(&mut |messages, events| {
+            outbox.send(messages);
+            sinks.deliver(std::mem::take(events));
+        });
+        outbox.defer(node.take_messages());
+        for (to, group, index) in node.take_notes() {
+            outbox.send_alone(to, |batch| wire::put_note(batch, group, index));
         }
-        self.deliver(polled.unwrap_or_default());
+        for (to, beat) in node.take_beats() {
+            outbox.send_alone(to, |batch| wire::put_beat(batch, node.id(), &beat));
+        }
+        sinks.deliver(polled.unwrap_or_default());
         let error = self.node.stalled().cloned();
         let reason = error.as_ref().map(ToString::to_string);
         let before = self.shared.stall(reason.clone());
@@ -335,7 +330,8 @@ impl<F: FileSystem> LogDriver<F> {
         if matches!(error, Some(Error::Unsynced(_))) && !self.is_failed {
             self.is_failed = true;
             self.shared.has_failed.store(true, Ordering::SeqCst);
-            self.deliver(self.sinks.keys().map(|group| (*group, LogEvent::Lost)).collect());
+            let lost = self.sinks.by_group.keys().map(|group| (*group, LogEvent::Lost)).collect();
+            self.sinks.deliver(lost);
         }
     }
 
@@ -345,53 +341,5 @@ impl<F: FileSystem> LogDriver<F> {
             Ok(groups) => debug!(?groups, "old log files wait for checkpoints of these groups"),
             Err(error) => warn!(%error, "old log files cannot be deleted"),
         }
-    }
-
-    fn deliver(&mut self, told: Vec<(u64, LogEvent)>) {
-        let mut by_group = GroupEvents::default();
-        for (group, event) in told {
-            by_group.entry(group).or_default().push(event);
-        }
-        let due = self.held.pass(Instant::now(), by_group);
-        self.tell(due);
-    }
-
-    fn release_held(&mut self) {
-        let held = self.held.release();
-        self.tell(held);
-    }
-
-    fn tell(&mut self, by_group: GroupEvents) {
-        for (group, events) in by_group {
-            if let Some(sink) = self.sinks.get_mut(&group) {
-                sink(events);
-            }
-        }
-    }
-}
-
-/// Sends messages, batched by node. Large amounts go in several batches, because the transport drops a batch
-/// that does not fit as a whole.
-fn send(outgoing: &mut Outgoing, messages: Vec<(u64, raft::eraftpb::Message)>) {
-    let mut batches: HashMap<u64, BytesMut> = HashMap::default();
-    for (group, message) in messages {
-        let batch = batches.entry(message.to).or_default();
-        if let Err(error) = wire::put_message(batch, group, &message) {
-            error!(group, %error, "a message to another node was dropped");
-        }
-        if batch.len() >= BATCH_BYTES {
-            outgoing(message.to, std::mem::take(batch).freeze());
-        }
-    }
-    for (to, batch) in batches.into_iter().filter(|(_, batch)| !batch.is_empty()) {
-        outgoing(to, batch.freeze());
-    }
-}
-
-fn send_notes(outgoing: &mut Outgoing, notes: Vec<(u64, u64, u64)>) {
-    for (to, group, index) in notes {
-        let mut note = BytesMut::new();
-        wire::put_note(&mut note, group, index);
-        outgoing(to, note.freeze());
     }
 }

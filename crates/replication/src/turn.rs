@@ -20,6 +20,9 @@ use crate::{
     node::PendingInput,
 };
 
+/// Takes what need not wait for a write: messages to other nodes, and events. Each has its group.
+pub type BeforeWrite<'a> = dyn FnMut(&mut Vec<(u64, Message)>, &mut Vec<(u64, LogEvent)>) + 'a;
+
 impl<F: FileSystem> RaftNode<F> {
     /// Writes the pending data of all groups, syncs once, and returns the resulting events.
     ///
@@ -28,19 +31,16 @@ impl<F: FileSystem> RaftNode<F> {
     /// sync failed (see [`Error::Unsynced`]). If earlier entries were committed, this call returns their
     /// events instead of the error. [`RaftNode::stalled`] still has it.
     pub fn poll(&mut self) -> Result<Vec<(u64, LogEvent)>> {
-        self.poll_sending(&mut |_| {})
+        self.poll_sending(&mut |_, _| {})
     }
 
-    /// Like [`RaftNode::poll`], but sends messages to other nodes as early as possible. A leader's entries do
-    /// not have to wait for its own disk. [`RaftNode::take_messages`] returns the remaining messages
-    /// afterwards.
+    /// Like [`RaftNode::poll`], but hands over messages and events as early as possible. A leader's entries
+    /// travel while it writes them, and committed entries do not wait for the write of later ones. The
+    /// result has the remaining events, and [`RaftNode::take_messages`] the remaining messages.
     ///
     /// # Errors
     /// See [`RaftNode::poll`].
-    pub fn poll_sending(
-        &mut self,
-        send: &mut dyn FnMut(&mut Vec<(u64, Message)>),
-    ) -> Result<Vec<(u64, LogEvent)>> {
+    pub fn poll_sending(&mut self, early: &mut BeforeWrite<'_>) -> Result<Vec<(u64, LogEvent)>> {
         if let Some(error @ Error::Unsynced(_)) = &self.stalled {
             return Err(error.clone());
         }
@@ -54,7 +54,7 @@ impl<F: FileSystem> RaftNode<F> {
                 return Ok(told);
             }
             self.outbox = self.take_messages();
-            send(&mut self.outbox);
+            early(&mut self.outbox, &mut told);
             let written = self.write();
             self.stalled = written.as_ref().err().cloned();
             if let Err(error) = written {

@@ -519,11 +519,14 @@ impl NodeProcess {
     }
 
     fn write_log(&mut self, cx: &mut NodeContext<'_>) -> bool {
-        // Some messages may be sent before this node has written to its disk. They are sent even if the
-        // write fails.
-        let mut said: Vec<(u64, LogTalk)> = Vec::new();
-        let told = self.log.poll_sending(&mut |messages| said.append(messages));
-        let told = told.unwrap_or_default();
+        // Some messages and events leave before this node has written to its disk, and so even if the write
+        // fails.
+        let (mut said, mut told) = (Vec::new(), Vec::new());
+        let later = self.log.poll_sending(&mut |messages, events| {
+            said.append(messages);
+            told.append(events);
+        });
+        told.extend(later.unwrap_or_default());
         said.append(&mut self.log.take_messages());
         let mut by_node: BTreeMap<u64, Vec<(u64, LogTalk)>> = BTreeMap::new();
         for (group, message) in said {

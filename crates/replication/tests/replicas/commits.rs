@@ -1,9 +1,9 @@
-//! Tests how followers learn the commit index.
+//! Tests when replicas learn of commits, and report them.
 
 use bytes::Bytes;
 use everspan_replication::{Config, LogEvent, RaftNode, RowsAt, faulty::FaultyFs};
 
-use crate::{GROUP, PATIENCE, REPLICAS, common::Disk};
+use crate::{ENOSPC, GROUP, PATIENCE, REPLICAS, common::Disk};
 
 /// Three replicas that receive each other's messages at once.
 struct ThreeReplicas {
@@ -97,4 +97,29 @@ fn followers_of_a_busy_group_are_told_with_the_next_entries() {
     }
     assert_eq!(three.told, [last; 3]);
     assert_eq!(three.propose(), 8);
+}
+
+#[test]
+fn a_commit_does_not_wait_for_the_write_of_later_entries() {
+    let mut three = ThreeReplicas::new();
+    let (leader, follower) = (three.leader.unwrap(), (three.leader.unwrap() + 1) % 3);
+    three.nodes[leader].0.propose(GROUP, 1, Bytes::from_static(b"first")).unwrap();
+    for (from, to) in [(leader, follower), (follower, leader)] {
+        assert_eq!(three.nodes[from].0.poll().unwrap(), []);
+        let mut messages = three.nodes[from].0.take_messages();
+        messages.retain(|(_, message)| message.to == REPLICAS[to]);
+        for (_, message) in messages {
+            three.nodes[to].0.receive(GROUP, message).unwrap();
+        }
+    }
+    let (node, disk) = &mut three.nodes[leader];
+    node.propose(GROUP, 2, Bytes::from_static(b"second")).unwrap();
+    let mut early = Vec::new();
+    let later = node.poll_sending(&mut |_, events| {
+        early.append(events);
+        // The second entry is not written yet.
+        disk.fs.fail_writes(Some(ENOSPC));
+    });
+    assert!(matches!(early[..], [(GROUP, LogEvent::Committed { seq: Some(1), .. })]), "{early:?}");
+    assert!(later.is_err());
 }

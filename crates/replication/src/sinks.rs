@@ -1,0 +1,42 @@
+//! Passes the events of groups to their sinks.
+
+use std::time::Instant;
+
+use foldhash::HashMap;
+
+use crate::{
+    LogEvent, Sink,
+    held::{GroupEvents, HeldEvents},
+};
+
+/// The sinks of all open groups.
+#[derive(Default)]
+pub(crate) struct Sinks {
+    pub(crate) by_group: HashMap<u64, Sink>,
+    pub(crate) held: HeldEvents,
+}
+
+impl Sinks {
+    /// Passes on these events and those that were held, as far as they are due.
+    pub(crate) fn deliver(&mut self, told: Vec<(u64, LogEvent)>) {
+        let mut by_group = GroupEvents::default();
+        for (group, event) in told {
+            by_group.entry(group).or_default().push(event);
+        }
+        let due = self.held.pass(Instant::now(), by_group);
+        self.tell(due);
+    }
+
+    pub(crate) fn release_held(&mut self) {
+        let held = self.held.release();
+        self.tell(held);
+    }
+
+    fn tell(&mut self, by_group: GroupEvents) {
+        for (group, events) in by_group {
+            if let Some(sink) = self.by_group.get_mut(&group) {
+                sink(events);
+            }
+        }
+    }
+}
