@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import pathlib
 import uuid
+from collections import Counter
 from collections.abc import Iterator
 from datetime import timedelta
 
@@ -85,6 +86,13 @@ async def partitions(client: Client, queue: str) -> list[tuple[str, str]]:
     return [(p.key, p.owner_host_name) for p in found.activity_task_queue_partitions]
 
 
+async def is_beside_leaders(cluster: Cluster, client: Client, queue: str) -> bool:
+    """Whether each node has a partition for each shard that it leads."""
+    nodes = (await asyncio.to_thread(cluster.look))["nodes"]
+    led = Counter({node["address"]: node["leads"] for node in nodes})
+    return Counter(owner for _, owner in await partitions(client, queue)) == led
+
+
 def lent(nodes: list[Node]) -> float:
     """Polls that went from one partition to another."""
     pages = [requests.get(f"http://{node.http}/metrics", timeout=10).text for node in nodes]
@@ -133,3 +141,19 @@ async def test_a_queue_grows_and_loses_a_node(cluster: Cluster) -> None:
         described = await clients[0].workflow_service.describe_task_queue(request)
         assert len(described.pollers) == 2
     assert len(set(ran)) == len(ran)
+
+
+async def test_partitions_go_to_the_leaders_of_their_shards(cluster: Cluster) -> None:
+    """One node leads two of the four shards. A hash would give it two partitions of every third
+    queue only."""
+    client = await Client.connect(cluster.nodes[0].address)
+
+    async def load(queue: str) -> None:
+        async with worker(client, queue):
+            while not await is_beside_leaders(cluster, client, queue):
+                ids = [str(uuid.uuid4()) for _ in range(4)]
+                runs = [client.execute_workflow(Count.run, 3, id=n, task_queue=queue) for n in ids]
+                assert await asyncio.gather(*runs) == [3] * 4
+
+    queues = [f"busy-{uuid.uuid4()}" for _ in range(3)]
+    await asyncio.wait_for(asyncio.gather(*map(load, queues)), 120)

@@ -15,11 +15,12 @@ use crate::{
     brokers::{TaskSource, count},
     config::{QueueConfig, QueueConfigs},
     dispatcher::Dispatcher,
+    division::ShardLeaders,
     plans::{PartitionKey, Plans},
     polled::PolledQueue,
     queue::QueueStatus,
     scale::PartitionLimits,
-    wire::{BrokerQuestion, PollReply},
+    wire::PollReply,
 };
 
 /// Receives the reply to a poll.
@@ -73,6 +74,11 @@ impl Driver for NodeDriver {
     fn is_here(&self, partition: &PartitionKey) -> bool {
         self.dispatcher.is_here(partition, self.thread)
     }
+
+    fn leaders(&self) -> Option<ShardLeaders> {
+        let owners = &self.dispatcher.owners;
+        owners.leaders(owners.nodes.protocol(), self.source.leaders())
+    }
 }
 
 pub(crate) struct BrokerActor {
@@ -110,10 +116,7 @@ impl BrokerActor {
                 Action::StickyUnavailable(offer) => source.sticky_unavailable(offer),
                 Action::Offer(offer) => dispatcher.send(owners.offer(offer)),
                 Action::Note(to, note) => dispatcher.send(owners.note(to, note)),
-                Action::TellPlan { queue, partitions, version } => {
-                    let question = BrokerQuestion::Plan { queue, partitions, version };
-                    dispatcher.send_each(owners.ask_others(&question));
-                }
+                Action::TellPlan(plan) => dispatcher.send_each(owners.ask_others(&plan)),
                 Action::Planned(queue) => dispatcher.send_all(&News::Planned(queue)),
                 Action::Count(queue) => {
                     let (addr, source) = (ctx.address(), source.clone());

@@ -18,6 +18,7 @@ use self::message::{Action, Input, Moment, News};
 use crate::{
     backlog::{BACKLOG_PAGE, BacklogRequest},
     brokers::StartError,
+    division::Division,
     metrics,
     partition::{Partition, PartitionEffects},
     plans::PartitionKey,
@@ -293,9 +294,13 @@ impl<C, S: BuildHasher + Default> Broker<C, S> {
                 return;
             }
             let config = at.driver.config(&key.queue);
-            let of = at.driver.plans().partitions(&key.queue).max(key.number + 1);
+            let mut division = at.driver.plans().division(&key.queue);
+            if key.number >= division.partitions() {
+                division = Division::plain(key.number + 1);
+            }
+            let place = (key.number, division);
             let slot = Slot {
-                partition: Partition::new(at.now, (key.number, of), &shards, config, self.rate_max),
+                partition: Partition::new(at.now, place, &shards, config, self.rate_max),
                 tick: None,
                 is_leaving: false,
                 offered: 0,

@@ -80,6 +80,8 @@ pub trait TaskSource: Send + Sync + 'static {
     fn sticky_unavailable(&self, offer: Offer);
     /// All shards.
     fn shards(&self) -> Vec<ShardId>;
+    /// The node that leads each of them; 0 if it is unknown.
+    fn leaders(&self) -> Vec<u64>;
 }
 
 /// All brokers of the cluster: those of this node directly, the others by messages. Cloning is cheap. Callable

@@ -9,7 +9,7 @@ use std::{
 
 use actix::Addr;
 use everspan_peers::{AskError, Peers, Topic};
-use everspan_types::{Error, Offer, QueueKey, Result, ShardId, wire};
+use everspan_types::{Error, Offer, Result, ShardId, wire};
 use serde::de::DeserializeOwned;
 use tokio::sync::mpsc::{self, error::TrySendError};
 
@@ -67,13 +67,16 @@ impl Dispatcher {
 
     /// The index of the actor for a partition, if this node owns it. The partitions of a queue are spread over
     /// the actors.
-    fn thread(&self, queue: &QueueKey, number: u32) -> usize {
-        let hash = BuildHasherDefault::<DefaultHasher>::default().hash_one(queue);
+    fn thread(&self, partition: &PartitionKey) -> usize {
+        let hash = BuildHasherDefault::<DefaultHasher>::default().hash_one(&partition.queue);
         let peers = &self.owners.nodes;
-        let round = match number {
+        let round = match partition.number as usize {
             0 => 0,
-            _ if peers.is_alone() => number as usize,
-            _ => number as usize / peers.view().count().max(1),
+            number if peers.is_alone() => number,
+            number => match self.owners.plans.division(&partition.queue).layout() {
+                Some(layout) => layout.neighbours_before(number),
+                None => number / peers.view().count().max(1),
+            },
         };
         let count = self.addrs().len().max(1);
         (usize::try_from(hash % count as u64).unwrap_or(0) + round) % count
@@ -81,13 +84,12 @@ impl Dispatcher {
 
     /// True if this node owns a partition and this actor holds it.
     pub(crate) fn is_here(&self, partition: &PartitionKey, thread: usize) -> bool {
-        self.owners.elsewhere(partition).is_none()
-            && self.thread(&partition.queue, partition.number) == thread
+        self.owners.elsewhere(partition).is_none() && self.thread(partition) == thread
     }
 
     /// The actor for a partition, if this node owns it. None while the node is starting.
     pub(crate) fn addr(&self, partition: &PartitionKey) -> Option<&Addr<BrokerActor>> {
-        self.addrs().get(self.thread(&partition.queue, partition.number))
+        self.addrs().get(self.thread(partition))
     }
 
     /// Sends a message to all actors of this node.

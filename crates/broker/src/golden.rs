@@ -9,7 +9,7 @@ use everspan_types::{
 use uuid::Uuid;
 
 use crate::{
-    PolledQueue, PollerInfo, QueueStatus,
+    Division, PolledQueue, PollerInfo, QueueStatus, ShardLeaders,
     plans::PartitionKey,
     wire::{BrokerQuestion, Note, PollReply},
 };
@@ -53,6 +53,7 @@ fn golden_broker_questions() {
     let polled = Poller { sdk, ..poller.clone() };
     let sticky = Poller { is_sticky: true, ..poller.clone() };
     let wait = u64::try_from(Duration::from_secs(60).as_nanos()).unwrap_or(0);
+    let leaders = ShardLeaders { me: 2, nodes: vec![1, 2, 3, 1] };
     let notes = [
         Note::Want { by: 1, polls: 2 },
         Note::Ask { shards: vec![ShardId(7)] },
@@ -79,6 +80,7 @@ fn golden_broker_questions() {
             BrokerQuestion::poll(partition(), sticky, wait, true),
             BrokerQuestion::Polled { namespace: queue().namespace },
         ])
+        .and([BrokerQuestion::plan(queue(), &Division::beside(&leaders, 2), 9)])
         .check(env!("CARGO_MANIFEST_DIR"), "broker-questions");
 }
 

@@ -18,7 +18,7 @@
 //!
 //! Queue = waiting (tasks in memory, in order) + unread (where the shards have more)
 //!       + pollers + config and rate (limits)
-//! Partition = Queue + the requests of the others; scale: the number of partitions
+//! Partition = Queue + the requests of the others; scale: the number of partitions; division: their shards and nodes
 //! Broker = the partitions of one thread: inputs in, actions out
 //! ```
 //!
@@ -36,6 +36,7 @@ pub mod broker;
 mod brokers;
 mod config;
 mod dispatcher;
+mod division;
 #[cfg(test)]
 mod golden;
 mod metrics;
@@ -62,9 +63,10 @@ pub use backlog::{
 pub use broker::Broker;
 pub use brokers::{Brokers, StartError, TaskSource};
 pub use config::{QueueConfig, QueueConfigs};
+pub use division::{Division, PartitionLayout, ShardLeaders};
 pub use metrics::count_eager;
 pub use owners::Owners;
-pub use partition::{Partition, PartitionEffects, PartitionStep, partition_of};
+pub use partition::{Partition, PartitionEffects, PartitionStep};
 pub use plans::{OpenPoll, PartitionKey, Plans};
 pub use poll_search::{PollSearch, PollStep};
 pub use polled::PolledQueue;

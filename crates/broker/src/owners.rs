@@ -1,6 +1,6 @@
 //! Finds the node whose broker holds a partition of a queue, and decides what goes there. Pure.
 //!
-//! Nodes with the same list of reachable nodes compute the same owner for each partition. While their lists
+//! Nodes with the same plans and list of reachable nodes compute the same owner for each partition. While they
 //! differ, two nodes may hold the same partition. Either may then hand out its tasks, but each task only
 //! once, because its shard records the start. When a node comes or goes, some partitions get another owner.
 //! The old owner releases their polls and tasks. The remaining partitions ask all shards again.
@@ -12,11 +12,11 @@ use std::{
 };
 
 use everspan_peers::{Nodes, View};
-use everspan_types::{NamespaceId, Offer, Poller, QueueKey, ShardId, TaskKind, Time};
+use everspan_types::{NamespaceId, Offer, Poller, QueueKey, ShardId, TaskKind, Time, wire};
 
 use crate::{
     broker::message::{Input, News},
-    partition::partition_of,
+    division::{Division, ShardLeaders},
     plans::{PartitionKey, Plans},
     wire::{BrokerQuestion, Note},
 };
@@ -30,7 +30,7 @@ pub const RETRY_PAUSE: Duration = Duration::from_millis(100);
 #[derive(Clone, Debug)]
 pub struct Owners<N> {
     pub nodes: N,
-    /// The number of partitions of each queue.
+    /// The partitions of each queue.
     pub plans: Arc<Plans>,
 }
 
@@ -106,13 +106,22 @@ impl<N: Nodes> Owners<N> {
         if self.nodes.is_alone() {
             return None;
         }
-        let owner = self.nodes.view().owner_of_part(hash(&partition.queue), partition.number);
+        let view = self.nodes.view();
+        let home = self.plans.home(partition).filter(|home| view.has(*home));
+        let owner = home.or_else(|| view.owner_of_part(hash(&partition.queue), partition.number));
         owner.filter(|owner| *owner != self.nodes.me())
+    }
+
+    /// The leaders that partitions go to. None on a single node, and in a `protocol` of earlier releases.
+    #[must_use]
+    pub fn leaders(&self, protocol: u8, nodes: Vec<u64>) -> Option<ShardLeaders> {
+        let is_possible = !self.nodes.is_alone() && protocol >= wire::PARTITION_LAYOUTS;
+        is_possible.then(|| ShardLeaders { me: self.nodes.me(), nodes })
     }
 
     /// The partition that a task goes to.
     fn partition(&self, offer: &Offer) -> PartitionKey {
-        let number = partition_of(offer.shard, self.plans.partitions(&offer.queue));
+        let number = self.plans.division(&offer.queue).partition_of(offer.shard);
         PartitionKey { queue: offer.queue.clone(), number }
     }
 
@@ -243,8 +252,10 @@ impl<N: Nodes> Owners<N> {
                 vec![BrokerMessage::Here(Input::Abandon(partition))]
             }
             BrokerQuestion::Plan { queue, partitions, version } => {
-                let is_new = self.plans.learn(now, &queue, partitions, version);
-                is_new.then_some(BrokerMessage::AllHere(News::Planned(queue))).into_iter().collect()
+                self.learn(now, queue, Division::plain(partitions), version)
+            }
+            BrokerQuestion::PlanWith { queue, layout, version } => {
+                self.learn(now, queue, Division::with_layout(layout), version)
             }
             BrokerQuestion::Note { to, note } => {
                 vec![BrokerMessage::Here(Input::Note { to, note })]
@@ -253,6 +264,17 @@ impl<N: Nodes> Owners<N> {
                 vec![BrokerMessage::AllHere(News::Rerouted(queues, shard))]
             }
         })
+    }
+
+    fn learn<C>(
+        &self,
+        now: Time,
+        queue: QueueKey,
+        division: Division,
+        version: u64,
+    ) -> Vec<BrokerMessage<C>> {
+        let is_new = self.plans.learn(now, &queue, division, version);
+        is_new.then_some(BrokerMessage::AllHere(News::Planned(queue))).into_iter().collect()
     }
 
     fn pass_on<C>(&self, offer: Offer, is_passed_on: bool) -> BrokerMessage<C> {
@@ -302,6 +324,31 @@ mod tests {
             owners.elsewhere(&partition).map(|owner| (partition.queue, owner))
         };
         queues.filter_map(owned).next().expect("a queue of another node")
+    }
+
+    #[test]
+    fn a_task_stays_with_the_leader_of_its_shard_while_that_is_there() {
+        let owners = Owners::new(FixedNodes(vec![1, 2, 3]));
+        let (queue, first) = queue(&owners);
+        let leaders = ShardLeaders { me: first, nodes: vec![1, 2, 3, 1] };
+        let plan = BrokerQuestion::plan(queue.clone(), &Division::beside(&leaders, 4), 1);
+        owners.receive::<()>(Time::ZERO, plan);
+        let node = |owners: &Owners<_>, shard| match owners
+            .offer::<()>(Offer { queue: queue.clone(), ..offer(shard, 1, 3, "") })
+        {
+            BrokerMessage::Offer(node, _) => node,
+            _ => 1,
+        };
+        assert_eq!([1, 2, 3, 4].map(|shard| node(&owners, shard)), [1, 2, 3, 1]);
+        let without = Owners { nodes: FixedNodes(vec![1, first]), ..owners };
+        assert!((1..=4).all(|shard| [1, first].contains(&node(&without, shard))));
+    }
+
+    #[test]
+    fn nodes_of_earlier_releases_get_no_layouts() {
+        let owners = Owners::new(FixedNodes(vec![1, 2, 3]));
+        assert!(owners.leaders(wire::PARTITION_LAYOUTS - 1, vec![1, 2]).is_none());
+        assert!(owners.leaders(wire::PARTITION_LAYOUTS, vec![1, 2]).is_some());
     }
 
     #[test]

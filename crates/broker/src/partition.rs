@@ -1,7 +1,7 @@
 //! One partition of a task queue, and its relation to the others.
 //!
 //! A queue has one partition, or several while its load requires them ([`crate::scale`]). Each partition has
-//! the tasks of some shards ([`partition_of`]) and matches them like a separate queue. Polls spread over the
+//! the tasks of some shards ([`Division`]) and matches them like a separate queue. Polls spread over the
 //! partitions. A partition with waiting tasks and no polls tells the others that it wants polls. Partitions
 //! with polls and no tasks send theirs. So no poll waits for long while a task waits elsewhere. Partitions
 //! that have both send nothing.
@@ -12,6 +12,7 @@ use everspan_types::{ShardId, Time};
 
 use crate::{
     config::QueueConfig,
+    division::Division,
     queue::{Handover, Queue, QueueAction, Surplus},
 };
 
@@ -26,12 +27,6 @@ const WANT_MEMORY: Duration = Duration::from_secs(2);
 const TOLD_MEMORY: Duration = Duration::from_secs(30);
 /// Most polls that one request asks of each partition.
 const WANT_MAX: usize = 100;
-
-/// The partition that has a shard's tasks, out of `partitions`.
-#[must_use]
-pub fn partition_of(shard: ShardId, partitions: u32) -> u32 {
-    shard.0 % partitions.max(1)
-}
 
 /// Side effects of a partition, beside the [`QueueAction`]s of its queue.
 #[derive(Debug, PartialEq)]
@@ -54,8 +49,7 @@ pub struct PartitionEffects {
 pub struct Partition {
     pub queue: Queue,
     number: u32,
-    /// The number of partitions.
-    of: u32,
+    division: Division,
     /// Partitions that want polls: how many, and until when the request is valid.
     wanting: BTreeMap<u32, (Time, usize)>,
     /// When this partition asks for polls next.
@@ -71,31 +65,39 @@ impl Partition {
     #[must_use]
     pub fn new(
         now: Time,
-        (number, of): (u32, u32),
+        (number, division): (u32, Division),
         shards: &[ShardId],
         config: Arc<QueueConfig>,
         rate_max: f64,
     ) -> Self {
-        let own = |shard: &&ShardId| partition_of(**shard, of) == number;
+        let own = |shard: &&ShardId| division.partition_of(**shard) == number;
         let own: Vec<ShardId> = shards.iter().filter(own).copied().collect();
         let mut queue = Queue::new(now, &own, config, rate_max);
-        if of > 1 {
-            queue.divide(now, of);
+        if division.partitions() > 1 {
+            queue.divide(now, division.partitions());
         }
         let wanting = BTreeMap::new();
-        Self { queue, number, of, wanting, next_want: None, want_every: WANT_AFTER, asked: None }
+        Self {
+            queue,
+            number,
+            division,
+            wanting,
+            next_want: None,
+            want_every: WANT_AFTER,
+            asked: None,
+        }
     }
 
     /// The number of partitions that this one knows of.
     #[must_use]
     pub fn of(&self) -> u32 {
-        self.of
+        self.division.partitions()
     }
 
     /// True if this partition has the shard's tasks.
     #[must_use]
     pub fn has(&self, shard: ShardId) -> bool {
-        partition_of(shard, self.of) == self.number
+        self.division.partition_of(shard) == self.number
     }
 
     /// Runs `f` on the queue, then checks for surplus polls and tasks.
@@ -105,7 +107,10 @@ impl Partition {
         f: impl FnOnce(&mut Queue) -> Vec<QueueAction>,
     ) -> PartitionEffects {
         let actions = f(&mut self.queue);
-        PartitionEffects { actions, steps: if self.of > 1 { self.share(now) } else { Vec::new() } }
+        PartitionEffects {
+            actions,
+            steps: if self.of() > 1 { self.share(now) } else { Vec::new() },
+        }
     }
 
     /// Runs what is due.
@@ -121,7 +126,7 @@ impl Partition {
 
     /// Another partition asks for this many polls.
     pub fn wanted(&mut self, now: Time, by: u32, polls: usize) -> PartitionEffects {
-        if by != self.number && self.of > 1 {
+        if by != self.number && self.of() > 1 {
             self.wanting.insert(by, (now + WANT_MEMORY, polls.min(WANT_MAX)));
         }
         self.with(now, |_| Vec::new())
@@ -133,25 +138,25 @@ impl Partition {
         self.with(now, |queue| shards.iter().flat_map(|shard| queue.refresh(now, *shard)).collect())
     }
 
-    /// Applies a number of partitions. Reads the shards that this partition gains, and hands over the tasks of
-    /// those it loses. Some tasks may be foreign even if the number is the same, because another node sent them
-    /// by an outdated number. `shards` lists all shards.
+    /// Applies a division. Reads the shards that this partition gains, and hands over the tasks of those it
+    /// loses. Some tasks may be foreign even if the division is the same, because another node sent them by an
+    /// outdated one. `shards` lists all shards.
     pub fn divide(
         &mut self,
         now: Time,
-        of: u32,
+        division: &Division,
         shards: &[ShardId],
     ) -> (Handover, PartitionEffects) {
-        let (number, before) = (self.number, self.of);
-        if of != before {
-            self.of = of;
+        let (number, of) = (self.number, division.partitions());
+        let before = std::mem::replace(&mut self.division, division.clone());
+        if of != before.partitions() {
             self.wanting.clear();
             self.wants_nothing();
             self.queue.divide(now, of);
         }
-        let left = self.queue.keep(|shard| partition_of(shard, of) == number);
+        let left = self.queue.keep(|shard| division.partition_of(shard) == number);
         let is_new = |shard: &&ShardId| {
-            partition_of(**shard, of) == number && partition_of(**shard, before) != number
+            division.partition_of(**shard) == number && before.partition_of(**shard) != number
         };
         let new: Vec<ShardId> = shards.iter().filter(is_new).copied().collect();
         let work = self.with(now, |queue| {
@@ -204,7 +209,7 @@ impl Partition {
         }
         self.want_every = (self.want_every * 2).min(WANT_EVERY_MAX);
         self.next_want = Some(now + self.want_every);
-        let others = self.of as usize - 1;
+        let others = self.of() as usize - 1;
         vec![PartitionStep::Want { polls: tasks.div_ceil(others).min(WANT_MAX) }]
     }
 

@@ -6,8 +6,8 @@ use everspan_types::{Offer, Poller, ShardId, StartedTask, Time};
 use proptest::prelude::*;
 
 use crate::{
-    BacklogPage, BacklogPosition, Lane,
-    partition::{Partition, PartitionEffects, PartitionStep, partition_of},
+    BacklogPage, BacklogPosition, Division, Lane, ShardLeaders,
+    partition::{Partition, PartitionEffects, PartitionStep},
     queue::{Handover, QueueAction, StartOutcome},
     tests::{RATE_MAX, T0, offer},
 };
@@ -46,7 +46,7 @@ enum TestMessage {
         shard: ShardId,
         page: BacklogPage,
     },
-    /// A partition learns the new number of partitions.
+    /// A partition learns the new division.
     Divided {
         to: u32,
     },
@@ -65,8 +65,8 @@ enum TestEvent {
     /// A message is lost. Only messages that are repeated can be.
     Lose(prop::sample::Index),
     Pass(u64),
-    /// The number of partitions changes. Shards and workers learn it at once, or later.
-    Divide(u32, bool),
+    /// The partitions change. Shards and workers learn it at once, or later.
+    Divide(Division, bool),
     /// The broker of a partition dies.
     Die(prop::sample::Index),
 }
@@ -76,9 +76,9 @@ struct PartitionHarness {
     now: Time,
     rows: BTreeMap<ShardId, BTreeMap<BacklogPosition, Offer>>,
     partitions: BTreeMap<u32, (Partition, u32)>,
-    of: u32,
-    /// The number of partitions that shards and workers know.
-    known_of: u32,
+    division: Division,
+    /// The division that shards and workers know.
+    known: Division,
     letters: Vec<TestMessage>,
     /// Where each poll waits or goes.
     polls: BTreeMap<u64, u32>,
@@ -93,8 +93,8 @@ impl PartitionHarness {
             now: T0,
             rows: SHARDS.iter().map(|shard| (*shard, BTreeMap::new())).collect(),
             partitions: BTreeMap::new(),
-            of,
-            known_of: of,
+            division: Division::plain(of),
+            known: Division::plain(of),
             letters: Vec::new(),
             polls: BTreeMap::new(),
             next: 0,
@@ -105,12 +105,16 @@ impl PartitionHarness {
         world
     }
 
+    fn of(&self) -> u32 {
+        self.division.partitions()
+    }
+
     fn open(&mut self) {
-        for number in 0..self.of {
+        for number in 0..self.of() {
             if !self.partitions.contains_key(&number) {
                 self.lives += 1;
-                let new =
-                    Partition::new(self.now, (number, self.of), &SHARDS, Arc::default(), RATE_MAX);
+                let place = (number, self.division.clone());
+                let new = Partition::new(self.now, place, &SHARDS, Arc::default(), RATE_MAX);
                 self.partitions.insert(number, (new, self.lives));
                 self.work(number, |partition, now| partition.with(now, |_| Vec::new()));
             }
@@ -131,7 +135,7 @@ impl PartitionHarness {
                     self.letters.push(TestMessage::Poll { to, id: poll_id });
                 }
                 PartitionStep::Want { polls } => {
-                    let others = (0..self.of).filter(|to| *to != number);
+                    let others = (0..self.of()).filter(|to| *to != number);
                     let want = |to| TestMessage::Want { to, by: number, polls };
                     self.letters.extend(others.map(want));
                 }
@@ -173,24 +177,24 @@ impl PartitionHarness {
 
     fn poll(&mut self) {
         self.next += 1;
-        let to = u32::try_from(self.next).unwrap_or(0) % self.known_of;
+        let to = u32::try_from(self.next).unwrap_or(0) % self.known.partitions();
         self.polls.insert(self.next, to);
         self.letters.push(TestMessage::Poll { to, id: self.next });
     }
 
     fn pass_on(&mut self, left: Handover) {
         assert!(left.offers.is_empty(), "all tasks have rows");
-        let ask = |shard| TestMessage::Ask { to: partition_of(shard, self.of), shard };
+        let ask = |shard| TestMessage::Ask { to: self.division.partition_of(shard), shard };
         self.letters.extend(left.shards.into_iter().map(ask));
     }
 
     fn settle(&mut self, number: u32) {
         let Some((partition, _)) = self.partitions.get_mut(&number) else { return };
-        if number < self.of {
+        if number < self.division.partitions() {
             let mut left = Handover::default();
-            let of = self.of;
+            let division = self.division.clone();
             self.work(number, |partition, now| {
-                let (others, work) = partition.divide(now, of, &SHARDS);
+                let (others, work) = partition.divide(now, &division, &SHARDS);
                 left = others;
                 work
             });
@@ -215,11 +219,11 @@ impl PartitionHarness {
         };
         match letter {
             TestMessage::Offer { to, offer } => {
-                let to = if to < self.of { to } else { to % self.of };
+                let to = if to < self.of() { to } else { to % self.of() };
                 self.work(to, |p, now| p.with(now, |queue| queue.offer(now, offer)));
             }
             TestMessage::Poll { to, id } => {
-                let to = if to < self.of { to } else { to % self.of };
+                let to = if to < self.of() { to } else { to % self.of() };
                 self.polls.insert(id, to);
                 let until = self.now + Duration::from_secs(60);
                 let poller = Poller::default();
@@ -227,7 +231,7 @@ impl PartitionHarness {
             }
             TestMessage::Want { to, by, polls } => self.work(to, |p, now| p.wanted(now, by, polls)),
             TestMessage::Ask { to, shard } => {
-                let to = if to < self.of { to } else { partition_of(shard, self.of) };
+                let to = if to < self.of() { to } else { self.division.partition_of(shard) };
                 self.work(to, |p, now| p.look_at(now, &[shard]));
             }
             TestMessage::Started { to, life, match_id, is_there } if lives(self, to, life) => {
@@ -236,7 +240,7 @@ impl PartitionHarness {
                     false => StartOutcome::Stale,
                 };
                 self.work(to, |p, now| p.with(now, |q| q.started(now, match_id, outcome)));
-                if to >= self.of {
+                if to >= self.of() {
                     self.settle(to);
                 }
             }
@@ -268,8 +272,7 @@ impl PartitionHarness {
                     .entry(shard)
                     .or_default()
                     .insert(BacklogPosition::of(&offer), offer.clone());
-                self.letters
-                    .push(TestMessage::Offer { to: partition_of(shard, self.known_of), offer });
+                self.letters.push(TestMessage::Offer { to: self.known.partition_of(shard), offer });
             }
             TestEvent::Poll => self.poll(),
             TestEvent::Arrive(which) => {
@@ -296,11 +299,11 @@ impl PartitionHarness {
                     self.tend();
                 }
             }
-            TestEvent::Divide(of, is_known) => {
-                self.of = of;
+            TestEvent::Divide(division, is_known) => {
                 if is_known {
-                    self.known_of = of;
+                    self.known = division.clone();
                 }
+                self.division = division;
                 let all = self.partitions.keys().map(|to| TestMessage::Divided { to: *to });
                 self.letters.extend(all.collect::<Vec<_>>());
                 self.open();
@@ -326,7 +329,7 @@ impl PartitionHarness {
                 // As whenever nodes join or leave.
                 for (number, shard) in numbers.iter().flat_map(|n| SHARDS.map(|shard| (*n, shard)))
                 {
-                    if partition_of(shard, self.of) == number {
+                    if self.division.partition_of(shard) == number {
                         self.letters.push(TestMessage::Ask { to: number, shard });
                     }
                 }
@@ -336,7 +339,7 @@ impl PartitionHarness {
 
     /// Runs until nothing changes.
     fn rest(&mut self) {
-        self.known_of = self.of;
+        self.known = self.division.clone();
         for _ in 0..200 {
             self.arrive_all();
             self.now = self.now + Duration::from_millis(50);
@@ -373,6 +376,14 @@ impl Partition {
     }
 }
 
+fn divisions() -> impl Strategy<Value = Division> {
+    let leaders = prop::option::of(prop::collection::vec(0..4_u64, 4..8));
+    (1..6_u32, leaders).prop_map(|(partitions, leaders)| match leaders {
+        Some(nodes) => Division::beside(&ShardLeaders { me: 1, nodes }, partitions),
+        None => Division::plain(partitions),
+    })
+}
+
 fn events() -> impl Strategy<Value = Vec<TestEvent>> {
     let index = any::<prop::sample::Index>;
     let event = prop_oneof![
@@ -381,7 +392,7 @@ fn events() -> impl Strategy<Value = Vec<TestEvent>> {
         8 => prop::collection::vec(index(), 1..12).prop_map(TestEvent::Arrive),
         2 => index().prop_map(TestEvent::Lose),
         4 => (1..3_000_u64).prop_map(TestEvent::Pass),
-        1 => (1..6_u32, any::<bool>()).prop_map(|(of, known)| TestEvent::Divide(of, known)),
+        1 => (divisions(), any::<bool>()).prop_map(|(new, known)| TestEvent::Divide(new, known)),
         1 => index().prop_map(TestEvent::Die),
     ];
     prop::collection::vec(event, 1..120)
@@ -463,7 +474,8 @@ fn the_rate_of_the_queue_is_that_of_all_partitions_together() {
 
 #[test]
 fn a_partition_whose_shard_does_not_answer_has_something_to_do_later_only() {
-    let mut partition = Partition::new(T0, (1, 2), &SHARDS, Arc::default(), RATE_MAX);
+    let mut partition =
+        Partition::new(T0, (1, Division::plain(2)), &SHARDS, Arc::default(), RATE_MAX);
     let until = T0 + Duration::from_millis(10);
     let work = partition.with(T0, |q| q.poll(T0, 1, Poller::default(), until));
     for action in work.actions {
@@ -482,15 +494,16 @@ fn a_partition_whose_shard_does_not_answer_has_something_to_do_later_only() {
 
 #[test]
 fn a_task_that_went_to_another_shard_goes_with_that_one() {
-    let of = |number| SHARDS.into_iter().find(|shard| partition_of(*shard, 2) == number);
+    let halves = Division::plain(2);
+    let of = |number| SHARDS.into_iter().find(|shard| halves.partition_of(*shard) == number);
     let (here, there) = (of(0).expect("a shard"), of(1).expect("a shard"));
     for (first, last, gone) in [(here, there, vec![there]), (there, here, vec![])] {
-        let mut partition = Partition::new(T0, (0, 1), &[], Arc::default(), RATE_MAX);
+        let mut partition = Partition::new(T0, (0, Division::WHOLE), &[], Arc::default(), RATE_MAX);
         for shard in [first, last] {
             partition.with(T0, |queue| queue.offer(T0, offer(shard.0, 1, 3, "")));
         }
         assert_eq!(partition.queue.in_memory(), 1);
-        let (left, _) = partition.divide(T0, 2, &[]);
+        let (left, _) = partition.divide(T0, &halves, &[]);
         assert_eq!(partition.queue.in_memory(), 1 - gone.len());
         assert_eq!(left, Handover { offers: Vec::new(), shards: gone.into_iter().collect() });
     }

@@ -1,8 +1,8 @@
-//! The number of partitions of each queue, as one node knows it.
+//! The partitions of each queue, as one node knows them.
 //!
-//! The first partition of a queue decides the number ([`crate::scale`]), tells all nodes, and repeats this
-//! every few seconds. A queue without a known number has one partition. For a moment, nodes may know
-//! different numbers. So a partition accepts every offer, and leaves foreign tasks to the right partition.
+//! The first partition of a queue decides their number ([`crate::scale`]) and their shards ([`Division`]), tells all
+//! nodes, and repeats this every few seconds. A queue without a known plan has one partition. For a moment, nodes
+//! may know different plans. So a partition accepts every offer, and leaves foreign tasks to the right partition.
 
 use std::{
     collections::HashMap,
@@ -16,6 +16,8 @@ use std::{
 use everspan_types::{QueueKey, Time};
 use serde::{Deserialize, Serialize};
 
+use crate::division::Division;
+
 /// How long a plan is valid unless a node repeats it. The node that decided it may be gone.
 const PLAN_MEMORY: Duration = Duration::from_secs(20);
 
@@ -27,10 +29,10 @@ pub struct PartitionKey {
     pub number: u32,
 }
 
-/// The number of partitions of one queue.
+/// The partitions of one queue.
 #[derive(Debug)]
 struct Plan {
-    partitions: u32,
+    division: Division,
     /// The plan with the highest version applies.
     version: u64,
     /// When the plan expires, in nanoseconds since the epoch.
@@ -84,7 +86,18 @@ impl Plans {
     /// The number of a queue's partitions.
     #[must_use]
     pub fn partitions(&self, queue: &QueueKey) -> u32 {
-        self.get(queue).map_or(1, |plan| plan.partitions)
+        self.get(queue).map_or(1, |plan| plan.division.partitions())
+    }
+
+    /// The partitions of a queue.
+    #[must_use]
+    pub fn division(&self, queue: &QueueKey) -> Division {
+        self.get(queue).map_or(Division::WHOLE, |plan| plan.division.clone())
+    }
+
+    /// The node that the plan names for a partition.
+    pub(crate) fn home(&self, partition: &PartitionKey) -> Option<u64> {
+        self.get(&partition.queue)?.division.home(partition.number)
     }
 
     /// The partition that replaces one that no longer exists. Its number is always lower, so tasks and polls
@@ -98,43 +111,44 @@ impl Plans {
         (partition.number >= partitions).then(|| partition.number % partitions)
     }
 
-    /// The number of a queue's partitions and its version, to tell other nodes. None if the queue has one
+    /// A queue's partitions and the version of its plan, to tell other nodes. None if the queue has one
     /// partition.
     #[must_use]
-    pub fn to_tell(&self, queue: &QueueKey) -> Option<(u32, u64)> {
-        self.get(queue).filter(|p| p.partitions > 1).map(|p| (p.partitions, p.version))
+    pub fn to_tell(&self, queue: &QueueKey) -> Option<(Division, u64)> {
+        let plan = self.get(queue).filter(|plan| plan.division.partitions() > 1)?;
+        Some((plan.division.clone(), plan.version))
     }
 
-    /// Sets the number of a queue's partitions, and returns the version of the plan.
-    pub fn decide(&self, now: Time, queue: &QueueKey, partitions: u32) -> u64 {
+    /// Sets a queue's partitions, and returns the version of the plan.
+    pub fn decide(&self, now: Time, queue: &QueueKey, division: Division) -> u64 {
         let before = self.get(queue).map_or(0, |plan| plan.version);
         let version = now.as_nanos().max(before + 1);
-        self.learn(now, queue, partitions, version);
+        self.learn(now, queue, division, version);
         version
     }
 
-    /// Takes over a plan from another node. True if the number of partitions changed.
-    pub fn learn(&self, now: Time, queue: &QueueKey, partitions: u32, version: u64) -> bool {
+    /// Takes over a plan from another node. True if the partitions changed.
+    pub fn learn(&self, now: Time, queue: &QueueKey, division: Division, version: u64) -> bool {
         let until = (now + PLAN_MEMORY).as_nanos();
         let mut known = self.write();
-        let before = known.get(queue).map_or((1, 0), |plan| (plan.partitions, plan.version));
-        if version < before.1 {
+        let before = known.get(queue);
+        if let Some(plan) = before.filter(|plan| version <= plan.version) {
+            if version == plan.version {
+                plan.until.store(until, Ordering::Relaxed);
+            }
             return false;
         }
-        if let Some(plan) = known.get(queue).filter(|_| version == before.1) {
-            plan.until.store(until, Ordering::Relaxed);
-            return false;
-        }
+        let is_changed = division != *before.map_or(&Division::WHOLE, |plan| &plan.division);
         let plan = Plan {
-            partitions,
+            polls: (0..division.partitions()).map(|_| AtomicU32::new(0)).collect(),
+            division,
             version,
             until: AtomicU64::new(until),
-            polls: (0..partitions).map(|_| AtomicU32::new(0)).collect(),
             next: AtomicUsize::new(0),
         };
         known.insert(queue.clone(), Arc::new(plan));
         self.count.store(known.len(), Ordering::Relaxed);
-        partitions != before.0
+        is_changed
     }
 
     /// Drops plans that no node repeated.
@@ -153,7 +167,7 @@ impl Plans {
         if self.count.load(Ordering::Relaxed) == 0 {
             return Vec::new();
         }
-        let is_divided = |plan: &Arc<Plan>| plan.partitions > 1;
+        let is_divided = |plan: &Arc<Plan>| plan.division.partitions() > 1;
         let known = self.read();
         let divided = known.iter().filter(|(_, plan)| is_divided(plan));
         let mut queues: Vec<QueueKey> = divided.map(|(queue, _)| queue.clone()).collect();
@@ -198,12 +212,15 @@ mod tests {
     fn the_latest_plan_holds_and_is_forgotten_unless_told_again() {
         let plans = Plans::default();
         assert_eq!(plans.partitions(&queue()), 1);
-        assert!(plans.learn(T0, &queue(), 4, 7));
-        assert!(!plans.learn(T0, &queue(), 2, 6), "an older one that is late");
+        assert!(plans.learn(T0, &queue(), Division::plain(4), 7));
+        assert!(!plans.learn(T0, &queue(), Division::plain(2), 6), "an older one that is late");
         assert_eq!(plans.partitions(&queue()), 4);
-        assert!(plans.decide(Time::ZERO, &queue(), 8) > 7, "whatever the clock says");
-        let (partitions, version) = plans.to_tell(&queue()).expect("a plan");
-        assert!(!plans.learn(T0 + PLAN_MEMORY, &queue(), partitions, version));
+        assert!(
+            plans.decide(Time::ZERO, &queue(), Division::plain(8)) > 7,
+            "whatever the clock says"
+        );
+        let (division, version) = plans.to_tell(&queue()).expect("a plan");
+        assert!(!plans.learn(T0 + PLAN_MEMORY, &queue(), division, version));
         plans.expire(T0 + PLAN_MEMORY);
         assert_eq!(plans.divided(), [queue()]);
         plans.expire(T0 + PLAN_MEMORY * 2);
@@ -214,7 +231,7 @@ mod tests {
     fn polls_go_where_the_fewest_wait() {
         let plans = Plans::default();
         assert_eq!(plans.open_poll(&queue(), None).number, 0);
-        plans.learn(T0, &queue(), 3, 1);
+        plans.learn(T0, &queue(), Division::plain(3), 1);
         let mut open: Vec<OpenPoll> = (0..9).map(|_| plans.open_poll(&queue(), None)).collect();
         let at = |open: &[OpenPoll], n| open.iter().filter(|poll| poll.number == n).count();
         assert_eq!([at(&open, 0), at(&open, 1), at(&open, 2)], [3; 3]);

@@ -47,7 +47,7 @@ mod tests {
 
     use super::*;
     use crate::{
-        Broker, PartitionLimits, PollReply, QueueConfig,
+        Broker, PartitionLimits, PollReply, QueueConfig, ShardLeaders,
         broker::message::{Driver, Input, Moment},
         plans::{PartitionKey, Plans},
         tests::{RATE_MAX, T0, offer},
@@ -72,6 +72,10 @@ mod tests {
 
         fn is_here(&self, _: &PartitionKey) -> bool {
             true
+        }
+
+        fn leaders(&self) -> Option<ShardLeaders> {
+            None
         }
     }
 

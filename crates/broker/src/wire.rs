@@ -3,7 +3,10 @@
 use everspan_types::{NamespaceId, Offer, Poller, QueueKey, Sdk, ShardId, StartedTask};
 use serde::{Deserialize, Serialize};
 
-use crate::plans::PartitionKey;
+use crate::{
+    division::{Division, PartitionLayout},
+    plans::PartitionKey,
+};
 
 /// A question to the brokers of another node. Nodes may disagree on the owner of a queue while they see
 /// different nodes. So a node that does not own the queue forwards a poll or a task, but only once.
@@ -82,9 +85,21 @@ pub enum BrokerQuestion {
     /// Asks for the queues of a namespace that workers poll, or that had tasks lately. The answer is a list of
     /// [`crate::PolledQueue`]. Since [`everspan_types::wire::QUEUE_LISTS`].
     Polled { namespace: NamespaceId },
+    /// Like `Plan`, with the shards and the node of each partition. Since
+    /// [`everspan_types::wire::PARTITION_LAYOUTS`].
+    PlanWith { queue: QueueKey, layout: PartitionLayout, version: u64 },
 }
 
 impl BrokerQuestion {
+    /// The question that tells a plan: `PlanWith` or `Plan`.
+    #[must_use]
+    pub fn plan(queue: QueueKey, division: &Division, version: u64) -> Self {
+        match division.layout() {
+            Some(layout) => Self::PlanWith { queue, layout: layout.clone(), version },
+            None => Self::Plan { queue, partitions: division.partitions(), version },
+        }
+    }
+
     /// The question for a poll: `PollSticky`, `PollBy` if the SDK is known, or else `Poll`. Polls of sticky queues are for
     /// workflow tasks, whose SDK is not recorded.
     #[must_use]

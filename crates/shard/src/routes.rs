@@ -161,6 +161,12 @@ impl<N: Nodes> Routes<N> {
         self.slot(shard).map_or(0, |slot| slot.load(Ordering::SeqCst))
     }
 
+    /// The leader of each shard, from shard 1 on; 0 if unknown.
+    #[must_use]
+    pub fn leaders(&self) -> Vec<u64> {
+        self.shards().map(|shard| self.leader(shard)).collect()
+    }
+
     /// Records the leader of a shard; 0 for none.
     pub fn learn(&self, shard: ShardId, leader: u64) {
         if let Some(slot) = self.slot(shard) {

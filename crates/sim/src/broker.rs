@@ -7,15 +7,15 @@ use std::{
 };
 
 use everspan_broker::{
-    Broker, BrokerQuestion, Owners, PartitionKey, Plans, QueueConfig,
+    Broker, Owners, PartitionKey, Plans, QueueConfig, ShardLeaders,
     broker::{
         MEASURE,
         message::{Action, Bug, Driver, Input, Moment, News},
     },
     owners::BrokerMessage,
 };
-use everspan_shard::message::Ask;
-use everspan_types::{QueueKey, ShardId};
+use everspan_shard::{Routes, message::Ask};
+use everspan_types::{QueueKey, ShardId, wire::PROTOCOL};
 
 use crate::{
     node::{Mailboxes, NodeContext},
@@ -31,6 +31,7 @@ const QUEUE_RATE_MAX: f64 = 100_000.0;
 /// Gives the broker its configuration, and what it needs to know of its node.
 struct SimBrokerDriver<'a> {
     owners: &'a Owners<SimNodes>,
+    routes: &'a Routes<SimNodes>,
     setup: &'a Setup,
     is_limited: bool,
 }
@@ -51,6 +52,10 @@ impl Driver for SimBrokerDriver<'_> {
 
     fn is_here(&self, partition: &PartitionKey) -> bool {
         self.owners.elsewhere(partition).is_none()
+    }
+
+    fn leaders(&self) -> Option<ShardLeaders> {
+        self.owners.leaders(PROTOCOL, self.routes.leaders())
     }
 
     fn has(&self, bug: Bug) -> bool {
@@ -90,8 +95,12 @@ impl BrokerShell {
         cx: &mut NodeContext<'_>,
         input: Input<QuestionId>,
     ) {
-        let node =
-            SimBrokerDriver { owners: &post.owners, setup: cx.setup, is_limited: self.is_limited };
+        let node = SimBrokerDriver {
+            owners: &post.owners,
+            routes: &post.routes,
+            setup: cx.setup,
+            is_limited: self.is_limited,
+        };
         let actions = self.broker.handle(Moment { now: cx.now(), driver: &node }, input);
         for action in actions {
             self.act(post, cx, action);
@@ -113,10 +122,7 @@ impl BrokerShell {
             }
             Action::Offer(offer) => post.send_to_broker(cx, post.owners.offer(offer)),
             Action::Note(to, note) => post.send_to_broker(cx, post.owners.note(to, note)),
-            Action::TellPlan { queue, partitions, version } => {
-                let question = BrokerQuestion::Plan { queue, partitions, version };
-                post.send_each(cx, post.owners.ask_others(&question));
-            }
+            Action::TellPlan(plan) => post.send_each(cx, post.owners.ask_others(&plan)),
             Action::Planned(queue) => {
                 self.check_plan(post, cx, &queue);
                 post.send_to_broker(cx, BrokerMessage::AllHere(News::Planned(queue)));

@@ -8,8 +8,9 @@ use crate::{
     backlog::{BacklogPage, BacklogRequest},
     brokers::StartError,
     config::QueueConfig,
+    division::ShardLeaders,
     plans::{PartitionKey, Plans},
-    wire::{Note, PollReply},
+    wire::{BrokerQuestion, Note, PollReply},
 };
 
 /// Runs a broker, in the server or in the simulator, and answers its questions about the node.
@@ -18,10 +19,12 @@ pub trait Driver {
     fn shards(&self) -> Vec<ShardId>;
     /// The configuration of a queue.
     fn config(&self, queue: &QueueKey) -> Arc<QueueConfig>;
-    /// The number of partitions of each queue.
+    /// The partitions of each queue.
     fn plans(&self) -> &Plans;
     /// True if this broker should hold the partition.
     fn is_here(&self, partition: &PartitionKey) -> bool;
+    /// See [`crate::Owners::leaders`].
+    fn leaders(&self) -> Option<ShardLeaders>;
 
     /// True if a test planted this bug.
     fn has(&self, _bug: Bug) -> bool {
@@ -147,7 +150,7 @@ pub enum News {
     Rerouted(Vec<QueueKey>, ShardId),
     /// Nodes joined or left.
     NodesChanged,
-    /// The number of a queue's partitions changed.
+    /// A queue's partitions changed.
     Planned(QueueKey),
 }
 
@@ -179,13 +182,8 @@ pub enum Action<C> {
     Offer(Offer),
     /// Send a note to a partition.
     Note(PartitionKey, Note),
-    /// Tell the other nodes the number of a queue's partitions.
-    TellPlan {
-        queue: QueueKey,
-        partitions: u32,
-        /// The version of this plan.
-        version: u64,
-    },
+    /// Tell the other nodes a queue's partitions.
+    TellPlan(BrokerQuestion),
     /// Send [`News::Planned`] to all brokers of this node.
     Planned(QueueKey),
     /// Count a queue's waiting tasks in all shards. The result is [`Input::Counted`].

@@ -9,12 +9,13 @@ use super::{
     message::{Action, Bug, Moment},
 };
 use crate::{
+    division::Division,
     metrics,
-    partition::{PartitionStep, partition_of},
+    partition::PartitionStep,
     plans::PartitionKey,
     queue::Handover,
     scale::PartitionLimits,
-    wire::{Note, PollReply},
+    wire::{BrokerQuestion, Note, PollReply},
 };
 
 impl<C, S: BuildHasher + Default> Broker<C, S> {
@@ -57,18 +58,22 @@ impl<C, S: BuildHasher + Default> Broker<C, S> {
     }
 
     /// Repairs the effects of lost or late messages: opens missing partitions and releases misplaced ones. Then
-    /// tells the other nodes the number of partitions again.
+    /// tells the other nodes the plans again, or better ones if leaders have moved.
     pub(super) fn tend(&mut self, at: Moment<'_>) {
         let plans = at.driver.plans();
         plans.expire(at.now);
         for key in self.keys() {
             if self.settle(at, &key)
                 && key.number == 0
-                && let Some((partitions, version)) = plans.to_tell(&key.queue)
+                && let Some((division, version)) = plans.to_tell(&key.queue)
             {
-                plans.learn(at.now, &key.queue, partitions, version);
-                let queue = key.queue.clone();
-                self.actions.push(Action::TellPlan { queue, partitions, version });
+                if let Some(better) = at.driver.leaders().and_then(|led| division.improved(&led)) {
+                    self.actions.extend(replan(at, &key.queue, better));
+                    continue;
+                }
+                let plan = BrokerQuestion::plan(key.queue.clone(), &division, version);
+                self.actions.push(Action::TellPlan(plan));
+                plans.learn(at.now, &key.queue, division, version);
             }
         }
         self.open_all(at);
@@ -76,7 +81,8 @@ impl<C, S: BuildHasher + Default> Broker<C, S> {
 
     /// Moves or divides a partition according to the node's plans. True if it stays here.
     fn settle(&mut self, at: Moment<'_>, key: &PartitionKey) -> bool {
-        let partitions = at.driver.plans().partitions(&key.queue);
+        let division = at.driver.plans().division(&key.queue);
+        let partitions = division.partitions();
         let is_here = key.number < partitions && at.driver.is_here(key);
         let Some(slot) = self.slots.get_mut(key) else { return false };
         let was_leaving = std::mem::replace(&mut slot.is_leaving, !is_here);
@@ -86,7 +92,7 @@ impl<C, S: BuildHasher + Default> Broker<C, S> {
             let shards = at.driver.shards();
             let mut left = Handover::default();
             self.work(at, key, |partition| {
-                let (others, work) = partition.divide(at.now, partitions, &shards);
+                let (others, work) = partition.divide(at.now, &division, &shards);
                 left = others;
                 work
             });
@@ -119,10 +125,10 @@ impl<C, S: BuildHasher + Default> Broker<C, S> {
     /// Hands tasks and shards over to the partitions that are responsible for them now.
     pub(super) fn pass_on(&mut self, at: Moment<'_>, key: &PartitionKey, left: Handover) {
         self.actions.extend(left.offers.into_iter().map(Action::Offer));
-        let partitions = at.driver.plans().partitions(&key.queue);
+        let division = at.driver.plans().division(&key.queue);
         let mut asks: BTreeMap<u32, Vec<ShardId>> = BTreeMap::new();
         for shard in left.shards {
-            asks.entry(partition_of(shard, partitions)).or_default().push(shard);
+            asks.entry(division.partition_of(shard)).or_default().push(shard);
         }
         for (number, shards) in asks {
             let to = PartitionKey { queue: key.queue.clone(), number };
@@ -203,11 +209,19 @@ impl<C, S: BuildHasher + Default> Broker<C, S> {
                     partitions,
                     "the number of a task queue's partitions changes"
                 );
-                let version = at.driver.plans().decide(now, queue, partitions);
-                let queue = queue.clone();
-                self.actions.push(Action::TellPlan { queue: queue.clone(), partitions, version });
-                self.actions.push(Action::Planned(queue));
+                let division = match at.driver.leaders() {
+                    Some(leaders) => Division::beside(&leaders, partitions),
+                    None => Division::plain(partitions),
+                };
+                self.actions.extend(replan(at, queue, division));
             }
         }
     }
+}
+
+/// Gives a queue a new plan. Returns the actions that tell all brokers.
+fn replan<C>(at: Moment<'_>, queue: &QueueKey, division: Division) -> [Action<C>; 2] {
+    let version = at.driver.plans().decide(at.now, queue, division.clone());
+    let plan = BrokerQuestion::plan(queue.clone(), &division, version);
+    [Action::TellPlan(plan), Action::Planned(queue.clone())]
 }

@@ -315,6 +315,10 @@ impl TaskSource for GatewayTaskSource {
     fn shards(&self) -> Vec<ShardId> {
         self.tasks.shards()
     }
+
+    fn leaders(&self) -> Vec<u64> {
+        self.tasks.leaders()
+    }
 }
 
 #[cfg(test)]

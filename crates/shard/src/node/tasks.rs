@@ -242,4 +242,8 @@ impl TaskSource for ShardTasks {
     fn shards(&self) -> Vec<ShardId> {
         self.shards.get().map_or_else(Vec::new, |s| s.routes().shards().collect())
     }
+
+    fn leaders(&self) -> Vec<u64> {
+        self.shards.get().map_or_else(Vec::new, |shards| shards.routes().leaders())
+    }
 }
