@@ -187,3 +187,18 @@ def test_a_node_is_lost(map_tab: Page, three: Cluster) -> None:
     map_tab.goto(f"{MAP}/remove?node=3")
     press(map_tab, "Remove node 3")
     expect(map_tab.get_by_role("alert")).to_be_visible(timeout=PATIENCE)
+
+
+def test_queues_say_that_shards_are_missing(map_tab: Page, three: Cluster) -> None:
+    """Without leaders, nobody knows what waits. That is not the same as no tasks."""
+    map_tab.goto("/ui/default/queues")
+    why = map_tab.locator("#why")
+    expect(why).to_be_empty(timeout=PATIENCE)
+    for node in three.nodes[1:]:
+        node.kill9()
+    missing = re.compile(r"The tasks of \d+ shards are missing")
+    expect(why).to_contain_text(missing, timeout=PATIENCE)
+    expect(map_tab.locator("main")).not_to_contain_text("No queue")
+    for node in three.nodes[1:]:
+        node.start()
+    expect(why).to_be_empty(timeout=PATIENCE)

@@ -59,7 +59,8 @@ pub use caller::caller_name;
 pub use everspan_access::IdentityClaims;
 pub use everspan_visibility::is_system_attribute;
 pub use grpc::{
-    Backend, Frontend, ListedQueue, MetaQueueConfigs, Services, StuckCause, StuckGroup,
+    Backend, Frontend, ListedQueue, MetaQueueConfigs, QueueListing, Services, StuckCause,
+    StuckGroup,
 };
 pub use guard::{Access, AdminKey, KeySource};
 pub use http::{StartingPort, Transcoder, message_from_json};

@@ -17,7 +17,7 @@ use tonic::{Status, body::Body};
 use tower::Service;
 
 use crate::{
-    ListedQueue, Sender, Services, StuckGroup,
+    QueueListing, Sender, Services, StuckGroup,
     caller::{CallerIdentity, Certificate},
     errors,
     guard::Gate,
@@ -171,7 +171,7 @@ impl Services {
         &self,
         sender: &Sender,
         namespace: &str,
-    ) -> Result<Vec<ListedQueue>, Status> {
+    ) -> Result<QueueListing, Status> {
         let may = sender.identity().check(Needs::Read, Some(namespace));
         may.map_err(|error| errors::status(&error))?;
         let queues = self.frontend.task_queues(namespace).await;

@@ -8,7 +8,7 @@ use actix_web::{
     web,
 };
 use everspan_gateway::{
-    IdentityClaims, ListedQueue, LocalChannel, LocalServices, ReaderCredentials, Rpcs, Sender,
+    IdentityClaims, LocalChannel, LocalServices, QueueListing, ReaderCredentials, Rpcs, Sender,
     Services, StuckGroup,
 };
 use everspan_types::{
@@ -87,7 +87,7 @@ impl Visit {
     ///
     /// # Errors
     /// Those of [`Services::task_queues`].
-    pub(crate) async fn task_queues(&self, namespace: &str) -> Result<Vec<ListedQueue>, Status> {
+    pub(crate) async fn task_queues(&self, namespace: &str) -> Result<QueueListing, Status> {
         self.services.task_queues(&self.sender, namespace).await
     }
 

@@ -57,7 +57,7 @@ use tokio::sync::watch;
 pub(crate) use faults::FaultInjector;
 pub(crate) use message::MessageBody;
 pub(crate) use methods::{Method, find as find_method};
-pub use queue_lists::ListedQueue;
+pub use queue_lists::{ListedQueue, QueueListing};
 pub(crate) use serve::CallContext;
 pub use service::Services;
 pub use stuck::{StuckCause, StuckGroup};

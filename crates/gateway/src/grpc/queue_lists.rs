@@ -30,17 +30,29 @@ pub struct ListedQueue {
     pub held_to: Option<f64>,
 }
 
+/// The task queues of a namespace.
+#[derive(Clone, Debug)]
+pub struct QueueListing {
+    /// By name.
+    pub queues: Vec<ListedQueue>,
+    /// How many shards did not answer. The figures lack the tasks that wait there.
+    pub silent_shards: usize,
+}
+
 impl Frontend {
-    /// The task queues of a namespace that workers poll, or in which tasks wait, by name. Costs a question to each shard
-    /// and to each node, and reads no executions.
+    /// The task queues of a namespace that workers poll, or in which tasks wait. Costs a question to each shard and to
+    /// each node, and reads no executions.
     ///
     /// # Errors
     /// `NOT_FOUND` if there is no such namespace, and those of [`everspan_broker::Brokers::polled`] and
     /// [`everspan_shard::Shards::backlogs`].
-    pub async fn task_queues(&self, namespace: &str) -> Result<Vec<ListedQueue>> {
+    pub async fn task_queues(&self, namespace: &str) -> Result<QueueListing> {
         let id = self.meta().snapshot().namespace(namespace)?.id;
-        let (backlogs, polled) =
+        let (answers, polled) =
             futures::try_join!(self.shards().backlogs(id), self.brokers().polled(id))?;
+        let silent_shards = answers.iter().filter(|(_, backlogs)| backlogs.is_none()).count();
+        let backlogs: Vec<QueueBacklog> =
+            answers.into_iter().filter_map(|(_, backlogs)| backlogs).flatten().collect();
         let is_polled: HashMap<&QueueKey, bool> =
             polled.iter().map(|p| (&p.queue, p.last_poll.is_some_and(is_recent))).collect();
         let (now, wait_max) = (now(), self.limits().unpolled_task_wait_max);
@@ -49,7 +61,7 @@ impl Frontend {
             let has_worker = |queue: &QueueKey| is_polled.get(queue) == Some(&true);
             is_late && !self.polled_for(&backlog.queue).iter().any(has_worker)
         };
-        Ok(listed(&backlogs, &polled, is_unpolled))
+        Ok(QueueListing { queues: listed(&backlogs, &polled, is_unpolled), silent_shards })
     }
 }
 

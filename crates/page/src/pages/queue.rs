@@ -132,7 +132,7 @@ impl View for QueuePage {
             ask(TaskQueueType::Nexus),
             visit.call(&heartbeats),
         )?;
-        let whole = all.into_iter().find(|queue| queue.name == self.name);
+        let whole = all.queues.into_iter().find(|queue| queue.name == self.name);
         let whole =
             whole.unwrap_or_else(|| ListedQueue { name: self.name.clone(), ..Default::default() });
         let kinds = KIND_TYPES.map(|(kind, _)| kind).into_iter();

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use actix_web::{HttpRequest, HttpResponse, web};
-use everspan_gateway::ListedQueue;
+use everspan_gateway::{ListedQueue, QueueListing};
 use everspan_types::{TaskKind, Time};
 use maud::{Markup, html};
 
@@ -201,13 +201,15 @@ impl View for QueueList {
 }
 
 impl QueueList {
-    fn draw(&mut self, all: Vec<ListedQueue>, now: Time) -> Screen {
+    fn draw(&mut self, listing: QueueListing, now: Time) -> Screen {
+        let QueueListing { queues: all, silent_shards } = listing;
         let total = all.len();
+        let is_empty = total == 0 && silent_shards == 0;
         let known = all.into_iter().map(|queue| (state(&queue, now), queue));
         let mut known: Vec<(QueueState, ListedQueue)> = known.collect();
         known.sort_by(|(a, x), (b, y)| (a.need, &x.name).cmp(&(b.need, &y.name)));
         let mut parts = Parts::default();
-        let why = parts.keep("why", why(&known));
+        let why = parts.keep("why", why(&known, silent_shards));
         let wanted = self.asked.query.trim().to_lowercase();
         known.retain(|(_, queue)| queue.name.to_lowercase().contains(&wanted));
         let matches = known.len();
@@ -226,13 +228,13 @@ impl QueueList {
             div.head { h1 { "Task queues" } a."button main" href=(start) { "Start a worker" } }
             (why)
             @if total > ROWS || !self.asked.query.is_empty() { (self.bar()) }
-            @if total == 0 {
+            @if is_empty {
                 div.note {
                     p { b { "No queue yet" } }
                     p.soft { "A queue is here while a worker polls it, or a task waits in it" }
                     a."button less" href=(start) { "See how to start a worker" }
                 }
-            } @else if matches == 0 {
+            } @else if total > 0 && matches == 0 {
                 div.note {
                     p { b { "No queue matches" } " " (self.asked.query) }
                     a."button less" href=(self.address("", 0)) { "Clear the filter" }
@@ -243,7 +245,7 @@ impl QueueList {
         };
         let screen = Screen::new("Task queues", Place::Queues, main).live(parts);
         // The first queue of a namespace loads the page again.
-        Screen { form: if total == 0 { "empty" } else { "" }, ..screen }
+        Screen { form: if is_empty { "empty" } else { "" }, ..screen }
     }
 
     fn address(&self, query: &str, skipped: usize) -> String {
@@ -301,12 +303,17 @@ impl QueueList {
 }
 
 /// How many queues need workers. Nothing if none does.
-fn why(queues: &[(QueueState, ListedQueue)]) -> Markup {
+fn why(queues: &[(QueueState, ListedQueue)], silent_shards: usize) -> Markup {
     let count = |need| queues.iter().filter(|(state, _)| state.need == need).count();
     let (bare, behind) = (count(QueueNeed::Worker), count(QueueNeed::MoreWorkers));
     let number = |count: usize| text::number(count as u64);
     html! {
         div #why {
+            @if silent_shards > 0 {
+                h2.why {
+                    "The tasks of " span.wait { (text::many(silent_shards, "shard")) } " are missing here: no leader answers"
+                }
+            }
             @if bare > 0 {
                 h2.why {
                     span.wait { (number(bare)) @if bare == 1 { " queue" } @else { " queues" } }
@@ -365,8 +372,9 @@ mod tests {
 
     #[test]
     fn those_that_need_workers_come_first() {
-        let names = |order: &mut QueueList, all: Vec<ListedQueue>| {
-            let html = order.draw(all, NOW).main.into_string();
+        let names = |order: &mut QueueList, queues| {
+            let html =
+                order.draw(QueueListing { queues, silent_shards: 0 }, NOW).main.into_string();
             let links = html.split("/queues/").skip(1).filter_map(|rest| rest.split('"').next());
             links.map(str::to_owned).collect::<Vec<_>>()
         };
@@ -379,8 +387,12 @@ mod tests {
             order: RowOrder::default(),
         };
         assert_eq!(names(&mut list, vec![fine(), behind()]), ["reports", "a%2Fb"]);
-        let html = list.draw(vec![fine(), behind()], NOW).main.into_string();
-        assert!(html.contains("1 queue</span> falls behind"), "{html}");
+        let listing = QueueListing { queues: vec![fine(), behind()], silent_shards: 0 };
+        let html = list.draw(listing, NOW).main.into_string();
+        assert!(
+            html.contains("1 queue</span> falls behind") && !html.contains("missing"),
+            "{html}"
+        );
         // It catches up, and keeps its place.
         let fast = named("reports", queue(2, 0, 0, (0.0, 0.0)));
         assert_eq!(names(&mut list, vec![fine(), fast]), ["reports", "a%2Fb"]);

@@ -33,17 +33,17 @@ impl Shards {
         self.ask_leaders(&Ask::Stuck(namespace), question).await
     }
 
-    /// The queues of a namespace in which tasks wait, once for each shard that has some. A shard whose leader does not
-    /// answer is left out.
+    /// The queues of a namespace in which tasks wait, by shard. None stands for a shard whose leader does not answer.
     ///
     /// # Errors
     /// `FAILED_PRECONDITION` while nodes of earlier releases are there. `INTERNAL` if a shard cannot read its rows.
-    pub async fn backlogs(&self, namespace: NamespaceId) -> Result<Vec<QueueBacklog>> {
+    pub async fn backlogs(
+        &self,
+        namespace: NamespaceId,
+    ) -> Result<Vec<(ShardId, Option<Vec<QueueBacklog>>)>> {
         self.check_protocol(QUEUE_LISTS, "cannot list task queues")?;
         let question = |shard| ShardQuestion::Backlogs { shard, namespace };
-        let ask = Ask::Backlogs(namespace);
-        let answers = self.ask_leaders::<Vec<QueueBacklog>>(&ask, question).await?;
-        Ok(answers.into_iter().filter_map(|(_, backlogs)| backlogs).flatten().collect())
+        self.ask_leaders(&Ask::Backlogs(namespace), question).await
     }
 
     /// Refuses a question that nodes of earlier releases do not know.
