@@ -11,6 +11,7 @@ use std::{
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use tokio::sync::mpsc::UnboundedSender;
 
 use crate::{
     Error, GroupStanding, LogEvent, Members, Result, RowsAt, Trace, node::PROPOSAL_OVERHEAD,
@@ -132,7 +133,7 @@ impl LogStatus {
 /// A handle to the log's thread, for any other thread.
 #[derive(Clone, Debug)]
 pub struct Handle {
-    pub(crate) tx: mpsc::Sender<LogCall>,
+    pub(crate) tx: UnboundedSender<LogCall>,
     pub(crate) shared: Arc<LogStatus>,
 }
 

@@ -29,10 +29,12 @@ impl LogOutbox {
         Self { outgoing, deferred: Vec::new() }
     }
 
-    /// Sends messages now, together with the deferred ones.
-    pub(crate) fn send(&mut self, messages: &mut Vec<(u64, Message)>) {
+    /// Sends messages now, together with the deferred ones. Returns false if there were none.
+    pub(crate) fn send(&mut self, messages: &mut Vec<(u64, Message)>) -> bool {
         self.deferred.append(messages);
+        let has_any = !self.deferred.is_empty();
         self.flush();
+        has_any
     }
 
     /// Keeps messages until the next call.

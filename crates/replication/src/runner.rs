@@ -1,17 +1,17 @@
 //! The thread that drives a [`RaftNode`].
+//!
+//! It also has a tokio runtime, whose tasks run between its writes. A connection there needs no other thread to carry
+//! the log's messages.
 
 use std::{
-    sync::{
-        Arc,
-        atomic::Ordering,
-        mpsc::{self, RecvTimeoutError},
-    },
+    sync::{Arc, atomic::Ordering},
     thread::JoinHandle,
     time::{Duration, Instant},
 };
 
 use bytes::Bytes;
 use raft_engine::env::FileSystem;
+use tokio::{runtime, sync::mpsc, task::yield_now, time::timeout};
 use tracing::{debug, error, info, warn};
 
 use crate::{
@@ -37,10 +37,11 @@ const MEASURE_EVERY: Duration = Duration::from_secs(1);
 const DRAIN_MAX: usize = 8_192;
 const DRAIN_BYTES_MAX: usize = 32 << 20;
 
-/// The log's thread.
+/// The log's thread. It ends when this is dropped.
 #[derive(Debug)]
 pub struct Runner {
     handle: Handle,
+    runtime: runtime::Handle,
     thread: Option<JoinHandle<()>>,
 }
 
@@ -51,29 +52,34 @@ impl Runner {
     /// If the thread cannot start.
     pub fn start<F: FileSystem + 'static>(node: RaftNode<F>, outgoing: Outgoing) -> Result<Self> {
         metrics::register();
-        let (tx, rx) = mpsc::channel();
+        let cannot = |e| Error::Io(format!("cannot start the log's thread: {e}"));
+        let (tx, rx) = mpsc::unbounded_channel();
         let shared = Arc::new(LogStatus::default());
         let handle = Handle { tx, shared: shared.clone() };
-        let thread = std::thread::Builder::new()
-            .name("log".into())
-            .spawn(move || {
-                let mut driver = LogDriver {
-                    node,
-                    outbox: LogOutbox::new(outgoing),
-                    rx,
-                    shared,
-                    sinks: Sinks::default(),
-                    retry_at: None,
-                    is_failed: false,
-                    has_peers: None,
-                    proposals: 0,
-                    drained_at: Instant::now(),
-                };
-                driver.run();
-                driver.shared.stall(Some("the log was closed".into()));
-            })
-            .map_err(|e| Error::Io(format!("cannot start the log's thread: {e}")))?;
-        Ok(Self { handle, thread: Some(thread) })
+        let driver = LogDriver {
+            node,
+            outbox: LogOutbox::new(outgoing),
+            rx,
+            shared,
+            sinks: Sinks::default(),
+            retry_at: None,
+            is_failed: false,
+            has_peers: None,
+            proposals: 0,
+            drained_at: Instant::now(),
+        };
+        let (tell, told) = std::sync::mpsc::channel();
+        let run = move || match runtime::Builder::new_current_thread().enable_all().build() {
+            Ok(runtime) => {
+                let _ = tell.send(Ok(runtime.handle().clone()));
+                // As a task, the driver resumes from a yield after the connections that have input.
+                let _ = runtime.block_on(runtime.spawn(driver.run()));
+            }
+            Err(error) => drop(tell.send(Err(error))),
+        };
+        let thread = std::thread::Builder::new().name("log".into()).spawn(run).map_err(cannot)?;
+        let runtime = told.recv().map_err(std::io::Error::other).flatten().map_err(cannot)?;
+        Ok(Self { handle, runtime, thread: Some(thread) })
     }
 
     /// A handle to the thread.
@@ -82,19 +88,32 @@ impl Runner {
         self.handle.clone()
     }
 
+    /// The thread's runtime. Its tasks must not block, and stand still while the disk does. A task that
+    /// [`Outgoing`] wakes runs before the next write.
+    #[must_use]
+    pub fn runtime(&self) -> runtime::Handle {
+        self.runtime.clone()
+    }
+
     /// Writes all proposals, reports the results, and ends the thread.
     pub fn stop(mut self) {
+        let thread = self.thread.take();
+        drop(self);
+        let _ = thread.map(JoinHandle::join);
+    }
+}
+
+impl Drop for Runner {
+    fn drop(&mut self) {
+        // The thread's own tasks may have handles, so it cannot wait for the last one to go.
         let _ = self.handle.tx.send(LogCall::Stop);
-        if let Some(thread) = self.thread.take() {
-            let _ = thread.join();
-        }
     }
 }
 
 struct LogDriver<F: FileSystem> {
     node: RaftNode<F>,
     outbox: LogOutbox,
-    rx: mpsc::Receiver<LogCall>,
+    rx: mpsc::UnboundedReceiver<LogCall>,
     shared: Arc<LogStatus>,
     sinks: Sinks,
     /// When to retry a failed write.
@@ -109,7 +128,7 @@ struct LogDriver<F: FileSystem> {
 }
 
 impl<F: FileSystem> LogDriver<F> {
-    fn run(&mut self) {
+    async fn run(mut self) {
         let mut purged_at = Instant::now();
         let mut ticked_at = Instant::now();
         let mut measured_at = Instant::now();
@@ -124,17 +143,16 @@ impl<F: FileSystem> LogDriver<F> {
             if has_peers {
                 wait = wait.min(TICK.saturating_sub(ticked_at.elapsed()));
             }
-            let call = self.rx.try_recv().or_else(|_| {
+            if self.rx.is_empty() {
                 self.outbox.flush();
-                self.rx.recv_timeout(wait)
-            });
-            let is_open = match call {
-                Ok(message) => {
-                    self.await_more(has_peers);
+            }
+            let is_open = match timeout(wait, self.rx.recv()).await {
+                Ok(Some(message)) => {
+                    self.await_more(has_peers).await;
                     self.drain(message)
                 }
-                Err(RecvTimeoutError::Timeout) => true,
-                Err(RecvTimeoutError::Disconnected) => false,
+                Ok(None) => false,
+                Err(_) => true,
             };
             if has_peers && ticked_at.elapsed() >= TICK {
                 ticked_at = Instant::now();
@@ -149,7 +167,7 @@ impl<F: FileSystem> LogDriver<F> {
                 self.shared.at_disk.store(moment(), Ordering::SeqCst);
             }
             if !is_open || self.retry_at.is_none_or(|at| at <= Instant::now()) {
-                self.poll();
+                self.poll().await;
             } else {
                 self.outbox.flush();
                 self.sinks.deliver(Vec::new());
@@ -157,22 +175,27 @@ impl<F: FileSystem> LogDriver<F> {
             if !is_open || self.node.purge_is_due() || purged_at.elapsed() >= PURGE_EVERY {
                 purged_at = Instant::now();
                 self.outbox.flush();
+                yield_now().await;
                 metrics::set_memory_bytes(self.node.measure());
                 self.purge();
             }
             if !is_open {
-                return self.sinks.release_held();
+                self.sinks.release_held();
+                self.shared.stall(Some("the log was closed".into()));
+                return;
             }
         }
     }
 
     /// Gives other threads time to add to the next write.
-    fn await_more(&self, has_peers: bool) {
+    async fn await_more(&mut self, has_peers: bool) {
         match pace::pause(self.proposals, self.drained_at.elapsed(), has_peers) {
             // If threads are waiting for a processor, they have more to write.
             Duration::ZERO => std::thread::yield_now(),
             pause => std::thread::sleep(pause),
         }
+        // The connections deliver what has arrived by now.
+        yield_now().await;
     }
 
     /// Handles queued calls. Returns false if the thread should stop.
@@ -301,8 +324,16 @@ impl<F: FileSystem> LogDriver<F> {
         self.sinks.deliver(vec![(group, LogEvent::Refused { seq, reason })]);
     }
 
-    fn poll(&mut self) {
+    async fn poll(&mut self) {
         let Self { node, outbox, sinks, .. } = self;
+        if let Some((mut messages, events)) = node.before_write() {
+            let has_sent = outbox.send(&mut messages);
+            sinks.deliver(events);
+            if has_sent {
+                // The messages leave before the write blocks this thread.
+                yield_now().await;
+            }
+        }
         let polled = node.poll_sending(&mut |messages, events| {
             outbox.send(messages);
             sinks.deliver(std::mem::take(events));

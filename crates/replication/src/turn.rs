@@ -22,6 +22,7 @@ use crate::{
 
 /// Takes what need not wait for a write: messages to other nodes, and events. Each has its group.
 pub type BeforeWrite<'a> = dyn FnMut(&mut Vec<(u64, Message)>, &mut Vec<(u64, LogEvent)>) + 'a;
+type ByGroup<T> = Vec<(u64, T)>;
 
 impl<F: FileSystem> RaftNode<F> {
     /// Writes the pending data of all groups, syncs once, and returns the resulting events.
@@ -68,6 +69,22 @@ impl<F: FileSystem> RaftNode<F> {
             self.append_waiting(&mut told);
             self.lead_anew()?;
         }
+    }
+
+    /// Begins a poll, and returns the messages and events that it would hand over first, unless it has nothing to do.
+    /// The node takes no input until that poll.
+    pub(crate) fn before_write(&mut self) -> Option<(ByGroup<Message>, ByGroup<LogEvent>)> {
+        if self.stalled.is_some() || !self.unwritten.is_empty() {
+            return None;
+        }
+        let mut told = std::mem::take(&mut self.news);
+        self.collect(&mut told);
+        told.append(&mut self.news);
+        if self.unwritten.is_empty() {
+            self.news = told;
+            return None;
+        }
+        Some((self.take_messages(), told))
     }
 
     /// Collects the `Ready` of all touched groups.

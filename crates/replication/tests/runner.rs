@@ -8,7 +8,8 @@ use std::{sync::mpsc, time::Duration};
 
 use bytes::Bytes;
 use common::Disk;
-use everspan_replication::{Handle, LogEvent, RowsAt, Runner};
+use everspan_replication::{Config, Handle, LogEvent, RaftNode, RowsAt, Runner, faulty::FaultyFs};
+use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 
 const ENOSPC: i32 = 28;
 const EIO: i32 = 5;
@@ -24,9 +25,15 @@ struct Group {
 
 impl Group {
     fn register(runner: &Runner) -> Self {
+        Self::found(runner, &[1])
+    }
+
+    fn found(runner: &Runner, founders: &[u64]) -> Self {
         let (tx, events) = mpsc::channel();
         let handle = runner.handle();
-        handle.register(1, RowsAt::default(), &[1], Box::new(move |e| drop(tx.send(e)))).unwrap();
+        handle
+            .register(1, RowsAt::default(), founders, Box::new(move |e| drop(tx.send(e))))
+            .unwrap();
         Self { handle, events, told: Default::default() }
     }
 
@@ -158,4 +165,61 @@ fn a_failed_sync_ends_it_until_a_restart() {
     assert!(reason.contains("restart"), "{reason}");
     assert!(group.handle.has_failed());
     runner.stop();
+}
+
+/// Starts a node's log. Returns it with the batches that it sends.
+fn start_node(disk: &Disk, node_id: u64) -> (Runner, UnboundedReceiver<Bytes>) {
+    let node = RaftNode::open_with(&Config { node_id, ..disk.config() }, disk.fs.clone()).unwrap();
+    let (tx, batches) = unbounded_channel();
+    (Runner::start(node, Box::new(move |_, batch| drop(tx.send(batch)))).unwrap(), batches)
+}
+
+#[test]
+fn a_task_on_the_logs_thread_sends_entries_before_the_leader_writes_them() {
+    const DATA: &[u8] = b"on its way";
+    let has_data = |bytes: &[u8]| bytes.windows(DATA.len()).any(|part| part == DATA);
+    let is_written = move |fs: &FaultyFs| {
+        fs.files().iter().any(|(path, _)| has_data(&fs.contents(path).unwrap()))
+    };
+    let disks = [Disk::new(), Disk::new()];
+    let ((leader, mut appends), (follower, mut answers)) =
+        (start_node(&disks[0], 1), start_node(&disks[1], 2));
+    let (to_leader, to_follower, fs) = (leader.handle(), follower.handle(), disks[0].fs.clone());
+    let (tell, was_written) = mpsc::channel();
+    leader.runtime().spawn(async move {
+        while let Some(batch) = appends.recv().await {
+            if has_data(&batch) {
+                tell.send(is_written(&fs)).unwrap();
+            }
+            to_follower.receive(batch);
+        }
+    });
+    follower.runtime().spawn(async move {
+        while let Some(batch) = answers.recv().await {
+            to_leader.receive(batch);
+        }
+    });
+    let mut group = Group::found(&leader, &[1, 2]);
+    // So that it leaves the election to the other one.
+    Group::found(&follower, &[1, 2]).handle.set_damaged(1, true);
+    let (term, _) = group.lead();
+    group.handle.propose_in(1, term, 1, Bytes::from_static(DATA));
+    assert_eq!(committed(&group.next()), Some(1));
+    assert_eq!(was_written.try_recv(), Ok(false));
+    assert!(is_written(&disks[0].fs));
+    leader.stop();
+    follower.stop();
+}
+
+#[test]
+fn a_dropped_runner_ends_although_its_own_task_has_a_handle() {
+    let disk = Disk::new();
+    let (runner, _) = start_node(&disk, 1);
+    let (handle, (alive, ended)) = (runner.handle(), mpsc::channel::<()>());
+    runner.runtime().spawn(async move {
+        let _held = (handle, alive);
+        std::future::pending::<()>().await;
+    });
+    drop(runner);
+    assert_eq!(ended.recv_timeout(PATIENCE), Err(mpsc::RecvTimeoutError::Disconnected));
 }
