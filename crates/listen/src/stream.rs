@@ -2,6 +2,7 @@
 
 use std::{
     io,
+    os::fd::AsFd,
     pin::Pin,
     task::{Context, Poll},
 };
@@ -28,6 +29,19 @@ impl Stream {
     #[must_use]
     pub fn secure(stream: impl Into<TlsStream<TcpStream>>) -> Self {
         Self::Secure(Box::new(stream.into()))
+    }
+
+    /// Lets this thread's runtime watch the connection, instead of the one that opened it.
+    ///
+    /// # Errors
+    /// If the process has too many open files.
+    pub fn move_here(&mut self) -> io::Result<()> {
+        let socket = match self {
+            Self::Plain(socket) => socket,
+            Self::Secure(stream) => stream.get_mut().0,
+        };
+        *socket = TcpStream::from_std(socket.as_fd().try_clone_to_owned()?.into())?;
+        Ok(())
     }
 
     /// The other side's certificate, if it sent one. The handshake has verified it.

@@ -138,6 +138,11 @@ impl NodeStream {
         Ok(())
     }
 
+    /// See [`Stream::move_here`].
+    pub(crate) fn move_here(&mut self) -> io::Result<()> {
+        self.stream.move_here()
+    }
+
     pub(crate) fn ahead(&self) -> Option<u8> {
         self.ahead
     }

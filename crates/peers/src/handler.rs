@@ -10,8 +10,8 @@ use futures::{
     stream::{self, BoxStream},
 };
 use prost::Message;
-use tokio::time::timeout;
-use tokio_util::task::TaskTracker;
+use tokio::{sync::Semaphore, time::timeout};
+use tokio_util::task::{AbortOnDropHandle, TaskTracker};
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::{
@@ -42,6 +42,31 @@ pub(crate) struct Handler {
     pub(crate) service: Arc<dyn Service>,
     /// Answers in progress.
     pub(crate) answers: TaskTracker,
+    pub(crate) moving: MovingLines,
+}
+
+/// Most lines of a kind that wait for their thread. If that hangs, other nodes dial again and again.
+const MOVING_MAX: usize = 16;
+
+/// Places for open lines on the way to their threads.
+#[derive(Clone)]
+pub(crate) struct MovingLines {
+    log: Arc<Semaphore>,
+    questions: Arc<Semaphore>,
+}
+
+impl MovingLines {
+    pub(crate) fn new() -> Self {
+        let places = || Arc::new(Semaphore::new(MOVING_MAX));
+        Self { log: places(), questions: places() }
+    }
+
+    fn of(&self, kind: LineKind) -> Arc<Semaphore> {
+        match kind {
+            LineKind::Log => self.log.clone(),
+            LineKind::Questions => self.questions.clone(),
+        }
+    }
 }
 
 impl Handler {
@@ -52,6 +77,22 @@ impl Handler {
             Ok(Err(error)) => return error,
             Err(late) => return late.into(),
         };
+        let runtime = self.peers.runtime_of(kind);
+        let Ok(Ok(place)) = timeout(HANDSHAKE_MAX, self.moving.of(kind).acquire_owned()).await
+        else {
+            return io::Error::other("the line's thread stands still");
+        };
+        let serving = async move {
+            drop(place);
+            match line.moved_here() {
+                Ok(line) => self.serve_open(line, node, kind).await,
+                Err(error) => error,
+            }
+        };
+        AbortOnDropHandle::new(runtime.spawn(serving)).await.unwrap_or_else(io::Error::from)
+    }
+
+    async fn serve_open(&self, line: PeerLine, node: u64, kind: LineKind) -> io::Error {
         match kind {
             LineKind::Log => {
                 let take = |batch| {

@@ -13,8 +13,8 @@
 //!
 //! Each node has two lasting streams to each other node. One carries the log, which must not wait behind large
 //! answers. On the other, questions for shards and brokers get their answers in any order. Each stream is a
-//! connection of its own, a line. To a node of an earlier release, it is a gRPC stream. Heartbeats and the rare
-//! questions for the meta group are gRPC calls.
+//! connection of its own, a line, on the thread that uses it ([`LineRuntimes`]). To a node of an earlier release,
+//! it is a gRPC stream. Heartbeats and the rare questions for the meta group are gRPC calls.
 //!
 //! With [`everspan_listen::Tls`], both ends show a certificate of the same authority. Without it, a node trusts
 //! everyone who reaches its port.
@@ -44,7 +44,7 @@ mod stubs {
 
 pub use cuts::{Cut, CutSwitch};
 pub use handler::{RawAnswer, Service};
-pub use links::{PeerOptions, Peers};
+pub use links::{LineRuntimes, PeerOptions, Peers};
 pub use messages::{NodeUsage, Topic};
 pub use nodes::{FixedNodes, Nodes, PlantedBug};
 pub use patience::SearchLimit;

@@ -60,12 +60,16 @@ impl<S: AsyncRead + AsyncWrite + Unpin> PeerLine<S> {
         if heard != *GREETING {
             return Err(io::Error::new(ErrorKind::InvalidData, "this is no line between nodes"));
         }
+        Ok(Self::over(stream))
+    }
+
+    fn over(stream: S) -> Self {
         let codec = |most| LengthDelimitedCodec::builder().max_frame_length(most).new_codec();
         let (read, write) = split(stream);
-        Ok(Self {
+        Self {
             reader: FramedRead::with_capacity(read, codec(OPENING_MAX), READ),
             writer: FramedWrite::new(write, codec(MESSAGE_MAX)),
-        })
+        }
     }
 
     /// Sends a message before the line is open.
@@ -96,6 +100,21 @@ impl<S: AsyncRead + AsyncWrite + Unpin> PeerLine<S> {
             read = read_all(self.reader, take) => read,
         };
         outcome.err().unwrap_or_else(ended)
+    }
+}
+
+impl PeerLine {
+    /// Lets this thread's runtime watch a line that has just been opened.
+    ///
+    /// # Errors
+    /// If the process has too many open files.
+    pub(crate) fn moved_here(mut self) -> io::Result<Self> {
+        let unread = self.reader.read_buffer_mut().split();
+        let mut stream = self.reader.into_inner().unsplit(self.writer.into_inner());
+        stream.move_here()?;
+        let mut line = Self::over(stream);
+        line.reader.read_buffer_mut().extend_from_slice(&unread);
+        Ok(line)
     }
 }
 

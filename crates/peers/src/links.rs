@@ -32,7 +32,7 @@ use tracing::{info, warn};
 use crate::{
     cuts::CutSwitch,
     messages::{
-        CLUSTER, Envelope, FOUNDED, Hello, Introduction, MESSAGE_MAX, NODE, NodeUsage,
+        CLUSTER, Envelope, FOUNDED, Hello, Introduction, LineKind, MESSAGE_MAX, NODE, NodeUsage,
         PROTOCOL_HEADER, SPEAKS, Topic,
     },
     questions::{AskError, QuestionSender},
@@ -75,6 +75,17 @@ pub struct PeerOptions {
     pub tls: Option<Tls>,
     /// Cuts it off from others, if it may be broken on purpose.
     pub cuts: Option<CutSwitch>,
+    /// Where open lines run, unless they stay on the runtime that starts the connections.
+    pub line_runtimes: Option<LineRuntimes>,
+}
+
+/// The runtimes of the threads that use what lines carry. A line there saves a wake-up for each message.
+#[derive(Clone, Debug)]
+pub struct LineRuntimes {
+    /// For the log's messages.
+    pub log: Handle,
+    /// For questions and answers.
+    pub questions: Handle,
 }
 
 /// The connections to the other nodes. Cloning is cheap; any thread may call.
@@ -93,6 +104,7 @@ struct PeersInner {
     links: RwLock<BTreeMap<u64, Link>>,
     /// The runtime of the links; `None` if this node is alone.
     runtime: Option<Handle>,
+    line_runtimes: Option<LineRuntimes>,
     /// See [`Peers::open`].
     is_open: AtomicBool,
     founded: Mutex<String>,
@@ -182,6 +194,7 @@ impl Peers {
             fixed: BTreeSet::new(),
             links: RwLock::default(),
             runtime: None,
+            line_runtimes: None,
             is_open: AtomicBool::new(true),
             founded: Mutex::default(),
             is_old: false,
@@ -215,6 +228,7 @@ impl Peers {
             is_open,
             tls,
             cuts,
+            line_runtimes,
         } = options;
         let bad = |e| format!("invalid cluster name: {e}");
         let head = CallHeader {
@@ -229,6 +243,7 @@ impl Peers {
             fixed: others.keys().copied().collect(),
             links: RwLock::default(),
             runtime: Some(Handle::current()),
+            line_runtimes,
             is_open: AtomicBool::new(false),
             founded: Mutex::new(founded.unwrap_or_default()),
             is_old,
@@ -319,6 +334,15 @@ impl Peers {
     #[must_use]
     pub fn has_others(&self) -> bool {
         !self.inner.links.read().is_empty()
+    }
+
+    /// The runtime for an open line.
+    pub(crate) fn runtime_of(&self, kind: LineKind) -> Handle {
+        match (&self.inner.line_runtimes, kind) {
+            (Some(runtimes), LineKind::Log) => runtimes.log.clone(),
+            (Some(runtimes), LineKind::Questions) => runtimes.questions.clone(),
+            (None, _) => Handle::current(),
+        }
     }
 
     pub(crate) fn tls(&self) -> Option<&Tls> {

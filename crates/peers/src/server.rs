@@ -10,7 +10,7 @@ use tonic::transport::Server;
 use tracing::{debug, error};
 
 use crate::{
-    handler::{Handler, Service},
+    handler::{Handler, MovingLines, Service},
     line::GREETING,
     links::Peers,
     messages::MESSAGE_MAX,
@@ -43,7 +43,8 @@ impl PeerListener {
         let (stop, mut stopped) = watch::channel(false);
         let (peers_tls, cuts) = (peers.tls().cloned(), peers.cuts().cloned());
         let answers = TaskTracker::new();
-        let handler = Handler { peers, service: Arc::new(service), answers: answers.clone() };
+        let (service, moving) = (Arc::new(service), MovingLines::new());
+        let handler = Handler { peers, service, answers: answers.clone(), moving };
         let server = PeersServer::new(handler.clone())
             .max_decoding_message_size(MESSAGE_MAX)
             .max_encoding_message_size(MESSAGE_MAX);

@@ -13,13 +13,16 @@ use std::{
 };
 
 use bytes::Bytes;
-use everspan_peers::{AskError, PeerListener, PeerOptions, Peers, RawAnswer, Service, Topic};
+use everspan_peers::{
+    AskError, LineRuntimes, PeerListener, PeerOptions, Peers, RawAnswer, Service, Topic,
+};
 use everspan_types::wire::LINES;
 use futures::future::BoxFuture;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt, copy_bidirectional},
     net::{TcpListener, TcpStream},
-    sync::mpsc,
+    runtime::{Builder, Handle},
+    sync::{mpsc, oneshot},
     time::{sleep, timeout},
 };
 
@@ -47,6 +50,10 @@ struct TestNode {
 }
 
 async fn node(me: u64, speaks: u8) -> TestNode {
+    node_on(me, speaks, None).await
+}
+
+async fn node_on(me: u64, speaks: u8, line_runtimes: Option<LineRuntimes>) -> TestNode {
     let options = PeerOptions {
         me,
         address: String::new(),
@@ -59,6 +66,7 @@ async fn node(me: u64, speaks: u8) -> TestNode {
         is_open: false,
         tls: None,
         cuts: None,
+        line_runtimes,
     };
     let (peers, (tx, batches)) = (Peers::start(options).unwrap(), mpsc::unbounded_channel());
     let address = "127.0.0.1:0".parse().unwrap();
@@ -136,4 +144,70 @@ async fn a_line_opens_only_for_a_member() {
     assert!(two.batches.is_empty());
     two.peers.know(1, &one.listener.address().to_string()).unwrap();
     timeout(LONG, exchange(&one.peers, &mut two)).await.unwrap();
+}
+
+/// A runtime on a thread of its own, which ends with the returned sender.
+fn thread() -> (Handle, oneshot::Sender<()>) {
+    let runtime = Builder::new_current_thread().enable_all().build().unwrap();
+    let (handle, (alive, end)) = (runtime.handle().clone(), oneshot::channel());
+    std::thread::spawn(move || runtime.block_on(end));
+    (handle, alive)
+}
+
+/// Blocks a runtime's thread until the returned sender is dropped.
+async fn block(runtime: &Handle) -> std::sync::mpsc::Sender<()> {
+    let ((hold, held), (tell, told)) = (std::sync::mpsc::channel(), oneshot::channel());
+    runtime.spawn(async move {
+        tell.send(()).unwrap();
+        let _ = held.recv();
+    });
+    told.await.unwrap();
+    hold
+}
+
+#[tokio::test]
+async fn open_lines_need_only_their_own_threads() {
+    let [links, log, questions] = [(); 3].map(|()| thread());
+    let runtimes = LineRuntimes { log: log.0.clone(), questions: questions.0.clone() };
+    let start = |me| links.0.spawn(node_on(me, LINES, Some(runtimes.clone())));
+    let (one, mut two) = (start(1).await.unwrap(), start(2).await.unwrap());
+    two.peers.know(1, &one.listener.address().to_string()).unwrap();
+    one.peers.know(2, &two.listener.address().to_string()).unwrap();
+    timeout(LONG, exchange(&one.peers, &mut two)).await.unwrap();
+
+    let _held = (block(&links.0).await, block(&questions.0).await);
+    one.peers.send(2, Bytes::from_static(b"alone"));
+    let arrival = async { while !two.batches.recv().await.unwrap().ends_with(b"alone") {} };
+    timeout(LONG, arrival).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_log_that_hangs_stops_no_questions_and_gets_its_messages_afterwards() {
+    let (log, _alive) = thread();
+    let held = block(&log).await;
+    let runtimes = LineRuntimes { log, questions: Handle::current() };
+    let (one, mut two) = (node(1, LINES).await, node_on(2, LINES, Some(runtimes)).await);
+    let (address, lines) = relay(two.listener.address()).await;
+    two.peers.know(1, &one.listener.address().to_string()).unwrap();
+    one.peers.know(2, &address).unwrap();
+    // Node 1 gives up the silent line, and opens another.
+    let hanging = async {
+        while lines.load(Relaxed) < 3 {
+            one.peers.send(2, Bytes::from_static(b"b"));
+            sleep(LOOK).await;
+        }
+        while one.peers.ask(2, Topic::Shards, Bytes::new(), LONG).await.is_err() {
+            sleep(LOOK).await;
+        }
+    };
+    timeout(LONG, hanging).await.unwrap();
+    assert!(two.batches.is_empty());
+    drop(held);
+    let arrival = async {
+        while !two.batches.try_recv().is_ok_and(|batch| batch.contains(&b'n')) {
+            one.peers.send(2, Bytes::from_static(b"n"));
+            sleep(LOOK).await;
+        }
+    };
+    timeout(LONG, arrival).await.unwrap();
 }

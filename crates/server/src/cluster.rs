@@ -94,6 +94,7 @@ pub(crate) fn options(
         is_open: !config.open_ports().is_empty(),
         tls: tls.map_err(|e| format!("cluster.tls: {e}"))?,
         cuts: faults::switches().map(|switches| switches.cuts.clone()),
+        line_runtimes: None,
     })
 }
 

@@ -12,7 +12,7 @@ use std::{
 
 use bytes::{Bytes, BytesMut};
 use futures::{
-    StreamExt,
+    FutureExt, StreamExt,
     stream::{self, BoxStream},
 };
 use prost::Message;
@@ -20,6 +20,7 @@ use tokio::{
     sync::mpsc,
     time::{sleep, timeout},
 };
+use tokio_util::task::AbortOnDropHandle;
 use tonic::transport::Channel;
 use tracing::debug;
 
@@ -85,11 +86,26 @@ impl StreamDialer {
         timeout(TIMEOUT, opening).await.unwrap_or_else(|_| Err(io::Error::other(TOO_LONG)))
     }
 
+    /// Runs a task on the thread for a kind of lines. Returns `None` if that thread has ended.
+    fn run<T: Send + 'static, F: Future<Output = T> + Send + 'static>(
+        &self,
+        kind: LineKind,
+        task: F,
+    ) -> impl Future<Output = Option<T>> + use<T, F> {
+        AbortOnDropHandle::new(self.peers.runtime_of(kind).spawn(task)).map(Result::ok)
+    }
+
     /// Keeps the stream for questions open.
     pub(super) async fn converse(mut self, asking: QuestionSender) {
         loop {
             let reason = match self.line(LineKind::Questions).await {
-                Ok(Some(line)) => converse_on(line, &asking).await.to_string(),
+                Ok(Some(line)) => {
+                    let conversing = converse_on(line, asking.clone());
+                    let Some(error) = self.run(LineKind::Questions, conversing).await else {
+                        return asking.close("this node has stopped");
+                    };
+                    error.to_string()
+                }
                 Ok(None) => self.converse_by_grpc(&asking).await,
                 Err(error) => error.to_string(),
             };
@@ -123,7 +139,10 @@ impl StreamDialer {
         loop {
             match self.line(LineKind::Log).await {
                 Ok(Some(line)) => {
-                    line.run(queue.stream(), |_| Ok(())).await;
+                    let Some(rest) = self.run(LineKind::Log, queue.send_on(line)).await else {
+                        return;
+                    };
+                    queue = rest;
                 }
                 Ok(None) => self.feed_by_grpc(&mut queue).await,
                 // Heartbeats report why.
@@ -153,7 +172,11 @@ impl StreamDialer {
 }
 
 /// Returns why the line ended.
-async fn converse_on(line: PeerLine, asking: &QuestionSender) -> io::Error {
+async fn converse_on(line: PeerLine, asking: QuestionSender) -> io::Error {
+    let line = match line.moved_here() {
+        Ok(line) => line,
+        Err(error) => return error,
+    };
     let (out, questions) = FrameSender::new();
     asking.open(out);
     let mut incoming = FrameAssembler::default();
@@ -165,17 +188,24 @@ async fn converse_on(line: PeerLine, asking: &QuestionSender) -> io::Error {
 }
 
 impl LogQueue {
+    /// Sends batches until the line ends.
+    async fn send_on(mut self, line: PeerLine) -> Self {
+        if let Ok(line) = line.moved_here() {
+            line.run(self.stream(), |_| Ok(())).await;
+        }
+        self
+    }
+
     fn stream(&mut self) -> BoxStream<'_, Bytes> {
         stream::unfold(self, |queue| async move { Some((queue.next().await?, queue)) }).boxed()
     }
 
-    /// The next batch, joined with those that follow at once, because each message costs both ends the same.
+    /// The next batch, joined with those that wait behind it, because each message costs both ends the same.
     async fn next(&mut self) -> Option<Bytes> {
         let first = self.batches.recv().await.map(|batch| self.taken(batch))?;
         if first.len() >= TOGETHER {
             return Some(first);
         }
-        tokio::task::yield_now().await;
         let Some(second) = self.waiting() else { return Some(first) };
         let mut all = BytesMut::from(first);
         all.extend_from_slice(&second);
