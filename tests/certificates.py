@@ -51,3 +51,17 @@ class Authority:
             *("-CAcreateserial", "-days", str(days), "-extfile", extensions, "-out", certificate),
         )
         return certificate, key
+
+
+def node_files(directory: pathlib.Path, authority: Authority | None = None) -> pathlib.Path:
+    """What cluster.tls names: an authority, and a certificate for nodes on this machine."""
+    authority = authority or Authority(directory / "authority")
+    certificate, key = authority.issue("node")
+    directory.mkdir(exist_ok=True)
+    for name, source in (
+        ("ca.crt", authority.certificate),
+        ("tls.crt", certificate),
+        ("tls.key", key),
+    ):
+        (directory / name).write_bytes(source.read_bytes())
+    return directory

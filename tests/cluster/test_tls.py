@@ -9,26 +9,12 @@ import ssl
 import pytest
 from temporalio.client import Client
 
-from certificates import Authority
+from certificates import node_files
 from nodes import cluster as make
 from nodes import until
 from starts import Load
 
 pytestmark = pytest.mark.everspan
-
-
-def node_files(directory: pathlib.Path, authority: Authority | None = None) -> pathlib.Path:
-    """What cluster.tls names: an authority, and a certificate for nodes on this machine."""
-    authority = authority or Authority(directory / "authority")
-    certificate, key = authority.issue("node")
-    directory.mkdir(exist_ok=True)
-    for name, source in (
-        ("ca.crt", authority.certificate),
-        ("tls.crt", certificate),
-        ("tls.key", key),
-    ):
-        (directory / name).write_bytes(source.read_bytes())
-    return directory
 
 
 async def test_nodes_take_only_those_of_their_authority(tmp_path: pathlib.Path) -> None:

@@ -102,16 +102,12 @@ pub(crate) fn configs(base: &Config, count: u64) -> Vec<Config> {
     let nodes: Vec<ClusterNode> = (1..=count)
         .map(|id| ClusterNode { id, address: shifted(&base.cluster.address, id - 1).to_string() })
         .collect();
-    let cores = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
+    let cores =
+        if base.threads.cores == 0 { crate::node::machine_cores() } else { base.threads.cores };
     let part = cores.div_ceil(usize::try_from(count).unwrap_or(1).max(1));
     let node = |id: u64| {
         let mut config = base.clone();
-        let (grpc, shards) = (&mut config.threads.grpc, &mut config.threads.shards);
-        for (threads, share) in [(grpc, part.div_ceil(2)), (shards, part)] {
-            if *threads == 0 {
-                *threads = share;
-            }
-        }
+        config.threads.cores = part;
         config.node.data_dir = base.node.data_dir.join(format!("node-{id}"));
         config.grpc.address = shifted(&base.grpc.address, id - 1);
         config.http.address = shifted(&base.http.address, id - 1);
@@ -322,6 +318,13 @@ mod tests {
     #![allow(clippy::unwrap_used)]
 
     use super::*;
+
+    #[test]
+    fn nodes_share_the_cores() {
+        let mut base = Config::default();
+        base.threads.cores = 8;
+        assert!(configs(&base, 3).iter().all(|node| node.threads.cores == 3));
+    }
 
     #[test]
     fn each_node_has_its_own_and_all_know_the_others() {

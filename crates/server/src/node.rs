@@ -2,10 +2,10 @@
 //! reverse.
 
 mod start;
+mod threads;
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
-use actix_rt::Arbiter;
 use everspan_broker::Brokers;
 use everspan_faults::FaultPlan;
 use everspan_gateway::Gateway;
@@ -15,11 +15,12 @@ use everspan_peers::{PeerListener, Peers};
 use everspan_replication::Runner;
 use everspan_shard::Shards;
 use everspan_storage::Store;
-use tokio::runtime::Runtime;
 use tracing::warn;
 
 use crate::{Config, DataDir, cluster, drills::DrillMember};
 use start::ClientPorts;
+pub(crate) use threads::machine_cores;
+use threads::{NodeThreads, run_on};
 
 /// How long a stopping node still answers other nodes.
 const ANSWERS_MAX: Duration = Duration::from_millis(500);
@@ -48,8 +49,7 @@ pub struct Node {
     shards: Shards,
     log: Runner,
     database: Arc<dyn Store>,
-    arbiters: Vec<Arbiter>,
-    runtime: GrpcRuntime,
+    threads: NodeThreads,
     shutdown_timeout: Duration,
     /// Number of nodes in the cluster when this one started, except those being removed.
     nodes_up: usize,
@@ -57,42 +57,6 @@ pub struct Node {
 
 /// Interval between checks for a permanent failure of the log.
 const DISK_LOOK: Duration = Duration::from_secs(1);
-
-/// The tokio runtime of the gRPC server. It shuts down in the background when dropped, because tokio panics
-/// if a runtime is dropped inside another. That happens when a start fails or is interrupted.
-#[derive(Debug)]
-struct GrpcRuntime(Option<Runtime>);
-
-impl GrpcRuntime {
-    fn start(threads: usize) -> Result<Self, Error> {
-        let runtime = tokio::runtime::Builder::new_multi_thread()
-            .worker_threads(threads)
-            .thread_name("grpc")
-            .enable_all()
-            .build()
-            .map_err(state)?;
-        Ok(Self(Some(runtime)))
-    }
-
-    /// Runs a task on this runtime and waits for its result.
-    async fn run<T: Send + 'static>(
-        &self,
-        task: impl Future<Output = T> + Send + 'static,
-    ) -> Result<T, Error> {
-        match &self.0 {
-            Some(runtime) => runtime.spawn(task).await.map_err(state),
-            None => Err(Error::State("the runtime has stopped".into())),
-        }
-    }
-}
-
-impl Drop for GrpcRuntime {
-    fn drop(&mut self) {
-        if let Some(runtime) = self.0.take() {
-            runtime.shutdown_background();
-        }
-    }
-}
 
 fn state(e: impl std::fmt::Display) -> Error {
     Error::State(e.to_string())
@@ -171,22 +135,11 @@ impl Node {
     /// # Errors
     /// If some rows could not be written. The log still has them.
     pub async fn shutdown(self) -> Result<(), Error> {
-        let Self {
-            gateway,
-            jobs,
-            drills,
-            peers,
-            listening,
-            brokers,
-            shards,
-            log,
-            arbiters,
-            runtime,
-            ..
-        } = self;
+        let Self { gateway, jobs, drills, peers, listening, brokers, shards, log, threads, .. } =
+            self;
         let shutdown_timeout = self.shutdown_timeout;
         let (leaving, groups) = (shards.clone(), log.handle());
-        let stopped = runtime.run(async move {
+        let stopped = run_on(&threads.grpc, async move {
             if listening.is_some() {
                 // From here on, new work goes to other nodes.
                 drills.leave();
@@ -210,9 +163,6 @@ impl Node {
         log.stop();
         if let Some(listening) = listening {
             listening.stop();
-        }
-        for arbiter in arbiters {
-            arbiter.stop();
         }
         Ok(())
     }

@@ -1,8 +1,10 @@
 //! Starts a node in phases. Each phase uses the results of the one before.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
 
-use actix_rt::Arbiter;
 use everspan_admin::{AdminServer, DESCRIPTORS, PART_BYTES_MAX};
 use everspan_broker::{Brokers, PartitionLimits};
 use everspan_execution::nexus::{
@@ -21,7 +23,7 @@ use everspan_meta::{AttributeTypes, GROUP as META_GROUP, MemberState, MetaHandle
 use everspan_openid::IdentityProvider;
 use everspan_outbound::{HttpClient, Policy};
 use everspan_page::PageOptions;
-use everspan_peers::{PeerListener, Peers};
+use everspan_peers::{LineRuntimes, PeerListener, Peers};
 use everspan_placement::{Placement, tell_routes, tell_slots};
 use everspan_replication::{Config as LogConfig, RaftNode as Log, Runner, TICK};
 use everspan_shard::{Machinery, Retention, Routes, ShardTasks, Shards, Tally};
@@ -31,7 +33,10 @@ use tonic::codec::CompressionEncoding;
 use tracing::{error, warn};
 use uuid::Uuid;
 
-use super::{Error, GrpcRuntime, Node, state};
+use super::{
+    Error, Node, state,
+    threads::{NodeThreads, ThreadCounts, machine_cores, run_on},
+};
 use crate::{
     Config, DataDir,
     admin::AdminService,
@@ -80,7 +85,7 @@ struct StartContext<'a> {
     config: &'a Config,
     data: &'a DataDir,
     ports: &'a ClientPorts,
-    runtime: GrpcRuntime,
+    threads: NodeThreads,
     /// The services that other nodes call.
     parts: NodeServices,
     /// Nexus calls from outside the cluster that wait for workers.
@@ -125,27 +130,24 @@ impl Node {
         if let Some(switches) = faults::switches() {
             database = Arc::new(SwitchedStore::new(database, switches.disk.clone()));
         }
-        let runtime = GrpcRuntime::start(grpc_threads(config.threads.grpc, threads(0)))?;
+        let threads = NodeThreads::start(ThreadCounts::of(&config.threads, machine_cores()))?;
         let start = StartContext {
             config,
             data,
             ports,
-            runtime,
+            threads,
             parts: NodeServices::default(),
             calls: Calls::default(),
         };
         let log = start.open_log()?;
-        let network = start.connect(&log).await?;
-        let log = start.run_log(log, &network.peers).await?;
+        let (log, network) = start.run_log(log).await?;
         let meta = start.open_meta_group(&network, &log, &database).await?;
         let nodes_up = start.join_cluster(&network, &meta).await?;
         start.create_namespaces(&meta).await?;
         let joined = JoinedCluster { network, log, database, meta, nodes_up };
 
-        let arbiters: Vec<Arbiter> =
-            (0..threads(config.threads.shards)).map(|_| Arbiter::new()).collect();
         let limits = Arc::new(config.limits());
-        let (brokers, placement) = start.open_shards(&joined, &arbiters, &limits).await?;
+        let (brokers, placement) = start.open_shards(&joined, &limits).await?;
         start.follow_cluster(&brokers, &placement).await?;
         let shards = placement.shards.clone();
         let drills = DrillMember::new(placement.clone(), joined.log.handle());
@@ -163,26 +165,11 @@ impl Node {
             shards,
             log,
             database,
-            arbiters,
-            runtime: start.runtime,
+            threads: start.threads,
             shutdown_timeout: config.node.shutdown_timeout_ms,
             nodes_up,
         })
     }
-}
-
-/// The number of threads; 0 stands for the number of cores.
-fn threads(configured: usize) -> usize {
-    match configured {
-        0 => std::thread::available_parallelism().map_or(1, std::num::NonZero::get),
-        n => n,
-    }
-}
-
-/// The number of threads for gRPC; 0 stands for half of `cores`. These threads do a third to a half of a node's work.
-/// More of them take calls of the same connection from each other, and wait for its lock.
-fn grpc_threads(configured: usize, cores: usize) -> usize {
-    if configured == 0 { cores.div_ceil(2) } else { configured }
 }
 
 /// Converts a time to ticks of the Raft clock.
@@ -248,22 +235,23 @@ impl StartContext<'_> {
         Ok(log)
     }
 
-    /// Connects to the other nodes, and listens for them.
-    async fn connect(&self, log: &Log) -> Result<Network, Error> {
+    /// Connects to the other nodes, and listens for them. `is_old` is true if the log has the meta group.
+    async fn connect(&self, log: &Runner, is_old: bool) -> Result<Network, Error> {
         let (config, data) = (self.config, self.data);
         if !config.cluster.is_set() {
             return Ok(Network { peers: Peers::alone(), listening: None, founders: vec![1] });
         }
-        let is_old = log.has_entries(META_GROUP);
         if data.cluster_id().is_some() && !is_old {
             return Err(Error::State(format!(
                 "this node's log is missing: {}. The node may have acknowledged changes that it no longer has",
                 data.log_path().display()
             )));
         }
-        let options = cluster::options(config, data, is_old).map_err(Error::State)?;
+        let mut options = cluster::options(config, data, is_old).map_err(Error::State)?;
+        let questions = self.threads.calls.clone();
+        options.line_runtimes = Some(LineRuntimes { log: log.runtime(), questions });
         let (address, service) = (config.cluster.address.clone(), self.parts.clone());
-        let started = self.runtime.run(async move {
+        let started = run_on(&self.threads.grpc, async move {
             let peers = Peers::start(options)?;
             let listening = PeerListener::start(address, peers.clone(), service).await?;
             Ok::<_, String>((peers, Some(listening)))
@@ -272,16 +260,21 @@ impl StartContext<'_> {
         Ok(Network { peers, listening, founders: config.cluster.node_ids() })
     }
 
-    /// Starts the log's thread, and waits until the node may take part in its cluster.
-    async fn run_log(&self, log: Log, peers: &Peers) -> Result<Runner, Error> {
-        let outgoing = peers.clone();
-        let log = Runner::start(log, Box::new(move |to, batch| outgoing.send(to, batch)))
-            .map_err(state)?;
+    /// Starts the log's thread and its connections, and waits until the node may take part in its cluster.
+    async fn run_log(&self, log: Log) -> Result<(Runner, Network), Error> {
+        let is_old = log.has_entries(META_GROUP);
+        // The log sends nothing until a group opens.
+        let connected = Arc::new(OnceLock::<Peers>::new());
+        let peers = connected.clone();
+        let send = move |to, batch| peers.get().map_or((), |peers| peers.send(to, batch));
+        let log = Runner::start(log, Box::new(send)).map_err(state)?;
+        let network = self.connect(&log, is_old).await?;
+        let peers = connected.get_or_init(|| network.peers.clone());
         if self.config.cluster.is_set() {
             cluster::enter(peers, self.data, self.config).await.map_err(Error::State)?;
         }
         let _ = self.parts.log.set(log.handle());
-        Ok(log)
+        Ok((log, network))
     }
 
     /// Opens the cluster's own state, and waits for most of the nodes.
@@ -296,7 +289,7 @@ impl StartContext<'_> {
         let is_system = everspan_gateway::is_system_attribute;
         let opening =
             async move { MetaHandle::open(log, store, peers, &founders, is_system).await };
-        let meta = self.runtime.run(opening).await?.map_err(state)?;
+        let meta = run_on(&self.threads.grpc, opening).await?.map_err(state)?;
         let (protocol, speaks) = (meta.snapshot().protocol, network.peers.speaks());
         if protocol > speaks {
             return Err(Error::State(format!(
@@ -358,13 +351,12 @@ impl StartContext<'_> {
     async fn open_shards(
         &self,
         joined: &JoinedCluster,
-        arbiters: &[Arbiter],
         limits: &Arc<Limits>,
     ) -> Result<(Brokers, Placement), Error> {
         let (config, founded) = (self.config, self.data.identity().shards);
         let JoinedCluster { network: Network { peers, founders, .. }, log, database, meta, .. } =
             joined;
-        let arbiters: Vec<_> = arbiters.iter().map(Arbiter::handle).collect();
+        let arbiters = self.threads.arbiters();
         let tasks = ShardTasks::default();
         let partitions = PartitionLimits {
             max: config.queues.partitions_max,
@@ -463,7 +455,7 @@ impl StartContext<'_> {
                 }
             });
         };
-        self.runtime.run(following).await
+        run_on(&self.threads.grpc, following).await
     }
 
     /// The web page.
@@ -490,7 +482,7 @@ impl StartContext<'_> {
         if let Some(faults) = &injected {
             warn!(%faults, "this server injects faults into the calls and tasks of its clients and workers");
         }
-        let Config { cluster, grpc, http, nexus, queues, threads: configured, .. } = self.config;
+        let Config { cluster, grpc, http, nexus, queues, .. } = self.config;
         let Placement { meta, shards, peers, founded, .. } = placement.clone();
         let client = HttpClient::new(Policy::new(nexus.allowed_addresses.clone()));
         let frontend = Frontend::new(Backend {
@@ -536,7 +528,7 @@ impl StartContext<'_> {
             message_bytes_max: grpc.message_bytes_max,
             body_bytes_max: http.body_bytes_max,
             pages: http.page.then(|| self.page()),
-            http_threads: threads(configured.http),
+            http_threads: self.threads.counts.http,
         };
         let port = self.ports.http.clone();
         let (brokers, drainage_interval) = (brokers.clone(), queues.drainage_interval_ms);
@@ -558,7 +550,7 @@ impl StartContext<'_> {
             });
             Ok::<_, everspan_types::Error>((gateway, jobs))
         };
-        self.runtime.run(starting).await?.map_err(|e| Error::Listen(e.to_string()))
+        run_on(&self.threads.calls, starting).await?.map_err(|e| Error::Listen(e.to_string()))
     }
 }
 
