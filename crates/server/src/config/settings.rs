@@ -347,9 +347,9 @@ settings! {
 
     /// Numbers of threads.
     threads: Threads {
-        /// Cores that this node counts on, for the numbers below. 0: all that the process may use.
+        /// This node's share of the cores. It sets the default numbers of threads. 0: all cores.
         cores: usize = 0, in 0..=1_024;
-        /// Threads that serve gRPC. 0: one for every two cores. With one core, the shards' thread serves it.
+        /// Threads that serve gRPC. 0: one for every two cores. With one core, the shard thread serves gRPC.
         grpc: usize = 0, in 0..=1_024;
         /// Threads that serve HTTP. 0: one for each core.
         http: usize = 1, in 0..=1_024;
