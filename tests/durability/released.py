@@ -2,9 +2,9 @@
 
     python released.py BINARY COMMIT
 
-starts the server BINARY, leaves runs in every state, and kills it. It writes the data directory to
-`released/COMMIT.tar.xz`, and what that build itself read from it to `released/COMMIT.json`. Later
-builds must read the same; `test_released.py` checks that.
+starts the server BINARY, leaves runs in every state, and kills it. It writes the data directory and
+a backup to `released/COMMIT.tar.xz`, and what that build itself read to `released/COMMIT.json`.
+Later builds must read the same; `test_released.py` checks that.
 """
 
 from __future__ import annotations
@@ -14,6 +14,7 @@ import hashlib
 import json
 import os
 import pathlib
+import subprocess
 import sys
 import tarfile
 import tempfile
@@ -106,6 +107,16 @@ def text(size: int) -> str:
     return f"{size} " * (size // (len(str(size)) + 1))
 
 
+def worker(client: Client) -> Worker:
+    return Worker(
+        client,
+        task_queue=QUEUE,
+        workflows=[Echo, Waits],
+        activities=[never_works],
+        workflow_runner=UnsandboxedWorkflowRunner(),
+    )
+
+
 async def fill(client: Client) -> None:
     """Leaves runs in every state."""
     keep = UpdateNamespaceRequest(namespace="default")
@@ -115,13 +126,7 @@ async def fill(client: Client) -> None:
     request.workflow_execution_retention_period.FromSeconds(86_400)
     await client.workflow_service.register_namespace(request)
     kept: dict[str, Any] = {"task_queue": QUEUE}
-    async with Worker(
-        client,
-        task_queue=QUEUE,
-        workflows=[Echo, Waits],
-        activities=[never_works],
-        workflow_runner=UnsandboxedWorkflowRunner(),
-    ):
+    async with worker(client):
         for size in SIZES:
             await client.execute_workflow(Echo.run, text(size), id=f"done-{size}", **kept)
         try:
@@ -185,6 +190,17 @@ async def look(client: Client) -> dict[str, Any]:
     return found
 
 
+async def go_on(client: Client) -> None:
+    """Runs that wait for a worker or for a signal end as they should."""
+    async with worker(client):
+        for size in SIZES:
+            assert await client.get_workflow_handle(f"new-{size}").result() == text(size)
+        for how in ("signal", "child"):
+            handle = client.get_workflow_handle(f"waits-{how}")
+            await handle.signal(Waits.tell, "end")
+            assert await handle.result() == ["asked", text(30_000), "end"]
+
+
 async def make(binary: str, commit: str) -> None:
     """Writes the two files."""
     sys.path.insert(0, str(HERE.parent.parent))
@@ -192,7 +208,7 @@ async def make(binary: str, commit: str) -> None:
     import harness
 
     with tempfile.TemporaryDirectory() as directory:
-        data = pathlib.Path(directory) / "data"
+        data, backup = pathlib.Path(directory) / "data", pathlib.Path(directory) / "backup"
         server = harness.process(pathlib.Path(directory), data)
         # Some rows are in the database, and some in the log alone.
         server.environment = {"EVERSPAN_STORAGE_CHECKPOINT_INTERVAL_MS": "500"}
@@ -200,10 +216,13 @@ async def make(binary: str, commit: str) -> None:
         client = await Client.connect(server.address)
         await fill(client)
         found = await look(client)
+        command = [binary, "cluster", "--address", server.address, "backup", "--to", str(backup)]
+        subprocess.run(command, check=True)
         server.kill9()
         (HERE / f"{commit}.json").write_text(json.dumps(found, indent=1, sort_keys=True) + "\n")
         with tarfile.open(HERE / f"{commit}.tar.xz", "w:xz") as archive:
             archive.add(data, "data")
+            archive.add(backup, "backup")
 
 
 if __name__ == "__main__":

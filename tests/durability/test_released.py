@@ -2,16 +2,19 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 import os
 import pathlib
+import subprocess
 import tarfile
+from typing import Any
 
 import pytest
 from temporalio.client import Client
 
 import harness
-from released import HERE, look
+from released import HERE, go_on, look
 
 pytestmark = pytest.mark.skipif(
     bool(os.environ.get("EVERSPAN_ADDRESS") and not os.environ.get("EVERSPAN_BIN")),
@@ -19,23 +22,48 @@ pytestmark = pytest.mark.skipif(
 )
 
 RELEASES = sorted(path.name.removesuffix(".tar.xz") for path in HERE.glob("*.tar.xz"))
+# The archive of the first release has no backup.
+WITH_BACKUP = [commit for commit in RELEASES if commit != "45ea05b"]
+
+
+def unpack(commit: str, to: pathlib.Path) -> dict[str, Any]:
+    """Returns what that release read from its data."""
+    with tarfile.open(HERE / f"{commit}.tar.xz") as archive:
+        archive.extractall(to, filter="data")
+    return json.loads((HERE / f"{commit}.json").read_text())
 
 
 @pytest.mark.parametrize("commit", RELEASES)
 @pytest.mark.parametrize("engine", ["auto", "sqlite"])
 async def test_released(commit: str, engine: str, tmp_path: pathlib.Path) -> None:
-    with tarfile.open(HERE / f"{commit}.tar.xz") as archive:
-        archive.extractall(tmp_path, filter="data")
-    wanted = json.loads((HERE / f"{commit}.json").read_text())
+    wanted = unpack(commit, tmp_path)
+    rows = tmp_path / "data" / "store" / "rows.db"
+    wants_sqlite = rows.exists() or engine == "sqlite"
     own = harness.process(tmp_path, tmp_path / "data")
     own.environment = {"EVERSPAN_STORAGE_ENGINE": engine}
     own.start()
     try:
         assert await look(await Client.connect(own.address)) == wanted
         own.restart()
-        assert await look(await Client.connect(own.address)) == wanted
-        is_moved = (tmp_path / "data" / "store" / "rows.db").exists()
-        assert is_moved == (engine == "sqlite"), own.tail()
+        client = await Client.connect(own.address)
+        assert await look(client) == wanted
+        assert rows.exists() == wants_sqlite, own.tail()
         assert not list((tmp_path / "data").glob("store.*")), "nothing is left of the move"
+        await asyncio.wait_for(go_on(client), 60)
+    finally:
+        own.kill9()
+
+
+@pytest.mark.parametrize("commit", WITH_BACKUP)
+async def test_released_backup(commit: str, tmp_path: pathlib.Path) -> None:
+    wanted = unpack(commit, tmp_path)
+    own = harness.process(tmp_path, tmp_path / "restored")
+    own.start()
+    try:
+        command = [harness.binary(), "cluster", "--address", own.address, "restore"]
+        subprocess.run([*command, "--from", tmp_path / "backup"], check=True, timeout=60)
+        client = await Client.connect(own.address)
+        assert await look(client) == wanted
+        await asyncio.wait_for(go_on(client), 60)
     finally:
         own.kill9()
