@@ -56,10 +56,12 @@ class Node(harness.Process):
     config: pathlib.Path = pathlib.Path()
     # What the command begins with: a network namespace.
     prefix: list[str] = field(default_factory=list)
+    # The binary of another release, instead of the tested one.
+    release: pathlib.Path | None = None
 
     def command(self) -> list[str]:
         """What is run."""
-        server = [str(harness.binary()), "server", "--config", str(self.config)]
+        server = [str(self.release or harness.binary()), "server", "--config", str(self.config)]
         return [*self.prefix, *server, *self.arguments]
 
     @property

@@ -1,0 +1,127 @@
+"""Nodes of this build beside nodes of the last release, whose binary EVERSPAN_RELEASED_BIN names.
+
+`test_upgrade.py` only has this build speak older protocols, so it cannot notice that both ends
+changed alike.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+import json
+import os
+import pathlib
+import uuid
+from collections.abc import Iterator
+
+import pytest
+from temporalio.client import Client
+from temporalio.worker import Worker
+from test_copies import FORGETFUL, fill, let_go, times
+from test_partitions import BUSY, Count, worker
+from test_split import Talk, run
+from test_upgrade import again, protocol
+
+from nodes import Cluster, until
+from nodes import cluster as make
+from starts import Load
+
+RELEASED = os.environ.get("EVERSPAN_RELEASED_BIN", "")
+
+pytestmark = [
+    pytest.mark.everspan,
+    pytest.mark.skipif(not RELEASED, reason="EVERSPAN_RELEASED_BIN names no binary"),
+]
+
+
+def assert_same_rows(cluster: Cluster) -> None:
+    compared = json.loads(run(cluster, "verify", "--json"))
+    assert {tuple(shard["same"]) for shard in compared} == {(1, 2, 3)}, compared
+
+
+@pytest.fixture(params=[{1}, {2, 3}], ids=["one-released", "two-released"])
+def mixed(request: pytest.FixtureRequest, tmp_path: pathlib.Path) -> Iterator[Cluster]:
+    """A cluster of both builds that divides queues at once, and soon forgets its log."""
+    environment = FORGETFUL | {"EVERSPAN_QUEUES_PARTITION_TASKS_PER_SECOND": str(BUSY)}
+    own = make(tmp_path, environment=environment)
+    for number in request.param:
+        own.nodes[number - 1].release = pathlib.Path(RELEASED)
+    try:
+        own.start()
+        yield own
+        assert_same_rows(own)
+    finally:
+        own.stop()
+
+
+async def test_an_upgrade_can_be_undone_until_its_last_node(tmp_path: pathlib.Path) -> None:
+    """No call fails meanwhile, and all workflows end as they should."""
+    cluster, released = make(tmp_path), pathlib.Path(RELEASED)
+    first, second, third = cluster.nodes
+    for node in cluster.nodes:
+        node.release = released
+    try:
+        cluster.start()
+        spoken, _ = protocol(cluster)
+        load = Load([])
+        there_and_back = [(first, None), (second, None), (first, released), (second, released)]
+        for node, release in [*there_and_back, (first, None), (second, None), (third, None)]:
+            assert protocol(cluster)[0] == spoken
+            load.clients = [await Client.connect(n.address) for n in cluster.others(node)]
+            node.release = release
+            async with load.running():
+                await asyncio.to_thread(again, cluster, node, {})
+        newest = protocol(cluster)[1][0]
+        until(lambda: protocol(cluster) == (newest, [newest] * 3), lambda: str(protocol(cluster)))
+        assert len(load.started) >= 28
+        await load.finish(load.clients[0])
+        assert_same_rows(cluster)
+    finally:
+        cluster.stop()
+
+
+async def test_each_node_serves_a_busy_queue(mixed: Cluster) -> None:
+    queue = str(uuid.uuid4())
+    clients = [await Client.connect(node.address) for node in mixed.nodes]
+    for polling, starting in itertools.product(clients, clients):
+        async with worker(polling, queue):
+            counted = [
+                starting.execute_workflow(Count.run, 3, id=str(uuid.uuid4()), task_queue=queue)
+                for _ in range(10)
+            ]
+            assert await asyncio.wait_for(asyncio.gather(*counted), 60) == [3] * 10
+    for client in clients:
+        query = f"TaskQueue = '{queue}' AND ExecutionStatus = 'Completed'"
+        assert (await client.count_workflows(query)).count == 90
+        assert len({found.id async for found in client.list_workflows(query, page_size=7)}) == 90
+
+
+async def test_each_node_copies_rows_from_the_others(mixed: Cluster) -> None:
+    ids: list[str] = []
+    for node in mixed.nodes:
+        node.kill9()
+        await asyncio.to_thread(mixed.await_leaders)
+        ids += await fill(mixed.others(node)[0], 600)
+        await let_go(mixed.others(node))
+        await asyncio.to_thread(mixed.start)
+        await asyncio.to_thread(mixed.await_settled, dict.fromkeys([1, 2, 3], mixed.shards))
+        assert times(node, "copied the rows") > 0
+        client = await Client.connect(node.address)
+        assert {found.id async for found in client.list_workflows()} == set(ids)
+
+
+async def test_workflows_talk_while_shards_split_and_merge(mixed: Cluster) -> None:
+    client = await Client.connect(mixed.nodes[0].address)
+    async with Worker(client, task_queue="talk", workflows=[Talk]):
+        handles = [
+            await client.start_workflow(Talk.run, f"{n ^ 1}", id=f"{n}", task_queue="talk")
+            for n in range(20)
+        ]
+        for handle in handles[::2]:
+            await handle.signal(Talk.say, 1)
+        assert "8 shards have slots" in await asyncio.to_thread(run, mixed, "split")
+        assert "4 shards have slots" in await asyncio.to_thread(run, mixed, "merge")
+        for handle in handles:
+            await handle.signal(Talk.end)
+        heard = [await handle.result() for handle in handles]
+    assert all(abs(heard[n] - heard[n ^ 1]) == 1 for n in range(20)), heard
