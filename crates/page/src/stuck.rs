@@ -1,11 +1,18 @@
-//! Sentences about executions that wait for somebody.
+//! Why executions wait for somebody, as sentences and as a list.
+
+use std::collections::HashSet;
 
 use everspan_gateway::{StuckCause, StuckGroup};
+use everspan_types::Time;
+use maud::{Markup, html};
 
-use crate::{paths::Address, pieces::line::Sentence};
+use crate::{
+    paths::Address,
+    pieces::{line::Sentence, mark::Mark, text, time},
+};
 
 /// The cause of a group in a sentence.
-pub(crate) fn line(group: &StuckGroup) -> Sentence {
+fn line(group: &StuckGroup) -> Sentence {
     let fails = |line: Sentence| match group.detail.as_str() {
         "" => line.plain(" fails"),
         why => line.plain(format!(" fails: {why}")),
@@ -21,7 +28,7 @@ pub(crate) fn line(group: &StuckGroup) -> Sentence {
 }
 
 /// The same with a link to the queue that lacks a worker.
-pub(crate) fn linked(namespace: &str, group: &StuckGroup) -> Sentence {
+fn linked(namespace: &str, group: &StuckGroup) -> Sentence {
     match group.cause {
         StuckCause::NoWorker => no_worker(namespace, &group.subject),
         _ => line(group),
@@ -34,10 +41,44 @@ pub(crate) fn no_worker(namespace: &str, queue: &str) -> Sentence {
     Sentence::new("No worker polls queue ").link(queue, to)
 }
 
+/// The stuck executions by cause. The whole line leads to them.
+pub(crate) fn reasons(namespace: &str, groups: &[StuckGroup], now: Time) -> Markup {
+    let all: u64 = groups.iter().map(|group| group.count).sum();
+    let causes: HashSet<String> = groups.iter().map(|group| line(group).text()).collect();
+    let for_reasons = match causes.len() {
+        1 => "for one reason".into(),
+        n => format!("for {} reasons", text::word(n)),
+    };
+    html! {
+        div #why {
+            @if all > 0 {
+                h2.why {
+                    span.wait { (text::number(all)) @if all == 1 { " is" } @else { " are" } " stuck," }
+                    " " (for_reasons)
+                }
+                ul.reasons {
+                    @for group in groups {
+                        @let title = line(group).text();
+                        @let to = Address::within(namespace, &["workflows"]).with("query", &group.filter);
+                        li {
+                            (Mark::Stuck.silent())
+                            p { (linked(namespace, group)) }
+                            b.n { (text::number(group.count)) }
+                            span."n soft" { "for " (time::took(now.since(group.since))) }
+                            a.go href=(to.with("title", &title).get())
+                                aria-label={ "Show these " (group.count) } {
+                                svg."i soft" aria-hidden="true" { use href="#go" {} }
+                            }
+                        }
+                    }
+                }
+            }
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
-    use everspan_types::Time;
-
     use super::*;
 
     #[test]
@@ -55,5 +96,24 @@ mod tests {
         assert_eq!(text(StuckCause::ActivityFails, "refused"), "mail fails: refused");
         assert_eq!(text(StuckCause::CodeFails, ""), "Workflow code of mail fails");
         assert_eq!(text(StuckCause::NoLeader, ""), "Shard mail has no leader");
+    }
+
+    #[test]
+    fn reasons_are_absent_if_nothing_is_stuck() {
+        assert_eq!(reasons("shop", &[], Time::ZERO).into_string(), "<div id=\"why\"></div>");
+        let group = StuckGroup {
+            cause: StuckCause::NoWorker,
+            subject: "mail".into(),
+            detail: String::new(),
+            count: 212,
+            since: Time::ZERO,
+            filter: "TaskQueue = 'mail'".into(),
+        };
+        let html = reasons("shop", &[group], Time::from_millis(4_270_000)).into_string();
+        assert!(html.contains("212 are stuck,") && html.contains("for one reason"), "{html}");
+        assert!(html.contains("for 1 h 11 min"));
+        assert!(html.contains(
+            "query=TaskQueue%20%3D%20%27mail%27&amp;title=No%20worker%20polls%20queue%20mail"
+        ));
     }
 }

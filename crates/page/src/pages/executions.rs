@@ -1,6 +1,6 @@
-//! What runs, what is stuck, and why: the list of a namespace's executions, and those that match a filter.
+//! The list of a namespace's executions, and of those that match a filter.
 
-use std::{collections::HashSet, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use actix_web::{HttpRequest, HttpResponse, web};
 use everspan_gateway::StuckGroup;
@@ -236,7 +236,7 @@ impl Executions {
             (title, _) => title,
         };
         let counts = counts.as_deref();
-        let reasons = parts.keep("why", reasons(&self.namespace, stuck, visit.now));
+        let reasons = parts.keep("why", stuck::reasons(&self.namespace, stuck, visit.now));
         let newer = parts.keep("newer", self.newer(found));
         let tabs = parts.keep("states", self.tabs(counts, stuck));
         let rows: Vec<Markup> =
@@ -529,46 +529,9 @@ impl Executions {
     }
 }
 
-/// The stuck executions by cause. The whole line leads to them.
-fn reasons(namespace: &str, groups: &[StuckGroup], now: Time) -> Markup {
-    let all: u64 = groups.iter().map(|group| group.count).sum();
-    let causes: HashSet<String> = groups.iter().map(|group| stuck::line(group).text()).collect();
-    let for_reasons = match causes.len() {
-        1 => "for one reason".into(),
-        n => format!("for {} reasons", text::word(n)),
-    };
-    html! {
-        div #why {
-            @if all > 0 {
-                h2.why {
-                    span.wait { (text::number(all)) @if all == 1 { " is" } @else { " are" } " stuck," }
-                    " " (for_reasons)
-                }
-                ul.reasons {
-                    @for group in groups {
-                        @let title = stuck::line(group).text();
-                        @let to = Address::within(namespace, &["workflows"]).with("query", &group.filter);
-                        li {
-                            (Mark::Stuck.silent())
-                            p { (stuck::linked(namespace, group)) }
-                            b.n { (text::number(group.count)) }
-                            span."n soft" { "for " (time::took(now.since(group.since))) }
-                            a.go href=(to.with("title", &title).get())
-                                aria-label={ "Show these " (group.count) } {
-                                svg."i soft" aria-hidden="true" { use href="#go" {} }
-                            }
-                        }
-                    }
-                }
-            }
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use everspan_gateway::StuckCause;
 
     fn page(query: &str, asked: ListParameters) -> Executions {
         let search = Search { text: query.into(), ..Search::default() };
@@ -617,24 +580,5 @@ mod tests {
         assert!(html.0.contains("href=\"/ui/shop/workflows/a%2Fb/r1\""), "{}", html.0);
         assert!(html.0.contains("&lt;b&gt;") && !html.0.contains("<b>&lt;"));
         assert_eq!(parts.0[0].0, "r-r1");
-    }
-
-    #[test]
-    fn reasons_are_absent_if_nothing_is_stuck() {
-        assert_eq!(reasons("shop", &[], Time::ZERO).into_string(), "<div id=\"why\"></div>");
-        let group = StuckGroup {
-            cause: StuckCause::NoWorker,
-            subject: "mail".into(),
-            detail: String::new(),
-            count: 212,
-            since: Time::ZERO,
-            filter: "TaskQueue = 'mail'".into(),
-        };
-        let html = reasons("shop", &[group], Time::from_millis(4_270_000)).into_string();
-        assert!(html.contains("212 are stuck,") && html.contains("for one reason"), "{html}");
-        assert!(html.contains("for 1 h 11 min"));
-        assert!(html.contains(
-            "query=TaskQueue%20%3D%20%27mail%27&amp;title=No%20worker%20polls%20queue%20mail"
-        ));
     }
 }
