@@ -27,6 +27,7 @@ use tokio::{
     time::{Instant, Interval, MissedTickBehavior, interval_at},
 };
 use tokio_util::codec::{FramedRead, FramedWrite, LengthDelimitedCodec};
+use tracing::warn;
 
 use crate::{cuts::NodeStream, messages::MESSAGE_MAX};
 
@@ -111,7 +112,9 @@ impl PeerLine {
     pub(crate) fn moved_here(mut self) -> io::Result<Self> {
         let unread = self.reader.read_buffer_mut().split();
         let mut stream = self.reader.into_inner().unsplit(self.writer.into_inner());
-        stream.move_here()?;
+        stream
+            .move_here()
+            .inspect_err(|error| warn!(%error, "a connection between nodes cannot be kept"))?;
         let mut line = Self::over(stream);
         line.reader.read_buffer_mut().extend_from_slice(&unread);
         Ok(line)
