@@ -1,38 +1,25 @@
 //! A backup in one file, as browsers save it.
 //!
-//! The file begins with [`BEGIN`]. Frames follow. Each holds a length and a CRC-32 (32 bits each, little-endian), and then
-//! a deflated [`BackupPart`]. The parts are those of the answer to `Backup`, in its order, so the last one has the
-//! description.
+//! The file begins with [`BEGIN`]. [Frames](crate::backup_frame) follow, each with a [`BackupPart`]. The parts are those
+//! of the answer to `Backup`, in its order, so the last one has the description.
 
-use std::io::{self, Read, Write};
+use std::io::{self, Read};
 
-use flate2::{Compression, read::ZlibDecoder, write::ZlibEncoder};
 use prost::Message;
 
-use crate::{BackupPart, PART_BYTES_MAX};
+use crate::{BackupPart, backup_frame::BackupFrame};
 
 /// First bytes of the file, with the version of its format.
 pub const BEGIN: &[u8] = b"everspan backup 1\n";
 /// Extension of its name.
 pub const EXTENSION: &str = "backup";
-/// Bytes of a frame before its content.
-const HEAD: usize = 8;
-/// The fastest compression that adapts to the data. Level 1 has fixed codes, and makes larger files.
-pub const COMPRESSION: Compression = Compression::new(2);
 
 /// Encodes a part for the file.
 ///
 /// # Errors
 /// If the part is too large for a frame.
 pub fn frame(part: &BackupPart) -> io::Result<Vec<u8>> {
-    let mut deflated = ZlibEncoder::new(vec![0; HEAD], COMPRESSION);
-    deflated.write_all(&part.encode_to_vec())?;
-    let mut frame = deflated.finish()?;
-    let length = u32::try_from(frame.len() - HEAD).map_err(io::Error::other)?;
-    let sum = crc32fast::hash(&frame[HEAD..]);
-    frame[..4].copy_from_slice(&length.to_le_bytes());
-    frame[4..HEAD].copy_from_slice(&sum.to_le_bytes());
-    Ok(frame)
+    BackupFrame::new(&part.encode_to_vec()).map(BackupFrame::into_bytes)
 }
 
 /// Reads the parts of a file.
@@ -68,30 +55,12 @@ impl<R: Read> BackupParts<R> {
     /// # Errors
     /// If the file is damaged, or ends within a part.
     pub fn next_part(&mut self) -> io::Result<Option<BackupPart>> {
-        let mut head = Vec::with_capacity(HEAD);
-        self.file.by_ref().take(HEAD as u64).read_to_end(&mut head)?;
-        if head.is_empty() {
+        let Some(frame) = BackupFrame::read(&mut self.file, self.at)? else {
             return Ok(None);
-        }
-        let damaged = |what: &str| io::Error::other(format!("at byte {}: {what}", self.at));
-        let [length, sum] = match head.as_slice() {
-            [a, b, c, d, e, f, g, h] => {
-                [[*a, *b, *c, *d], [*e, *f, *g, *h]].map(u32::from_le_bytes)
-            }
-            _ => return Err(damaged("the file ends too early")),
         };
-        let mut deflated = Vec::new();
-        self.file.by_ref().take(length.into()).read_to_end(&mut deflated)?;
-        if deflated.len() != length as usize {
-            return Err(damaged("the file ends too early"));
-        }
-        if crc32fast::hash(&deflated) != sum {
-            return Err(damaged("wrong checksum"));
-        }
-        let mut part = Vec::new();
-        ZlibDecoder::new(&deflated[..]).take(PART_BYTES_MAX as u64).read_to_end(&mut part)?;
-        let part = BackupPart::decode(&part[..]).map_err(|e| damaged(&e.to_string()))?;
-        self.at += (HEAD + deflated.len()) as u64;
+        let part = BackupPart::decode(&frame.content()?[..])
+            .map_err(|e| io::Error::other(format!("at byte {}: {e}", self.at)))?;
+        self.at += frame.into_bytes().len() as u64;
         Ok(Some(part))
     }
 }

@@ -11,6 +11,7 @@
 //! the limits of namespaces and what is stuck. The protobuf source lists the errors.
 
 pub mod backup_file;
+pub mod backup_frame;
 mod derived;
 
 use everspan_types::rpc::Needs;

@@ -6,21 +6,20 @@
 //! DIR/shard-1 …    the rows of a shard
 //! ```
 //!
-//! All files but the first consist of frames. A frame holds a length and a CRC-32 (32 bits each,
-//! little-endian), and then a deflated, encoded batch of rows. The batches, applied in order, give the rows.
+//! All files but the first consist of [frames](everspan_admin::backup_frame), each with an encoded batch of rows. The
+//! batches, applied in order, give the rows.
 //! The writer uses a directory beside the final place, and renames it once everything is on disk.
 
 use std::{
     collections::BTreeMap,
     fs::{self, DirBuilder, File, OpenOptions},
-    io::{self, BufReader, Read, Write},
+    io::{self, BufReader, Write},
     os::unix::fs::{DirBuilderExt, OpenOptionsExt},
     path::{Path, PathBuf},
 };
 
 use bytes::Bytes;
-use everspan_admin::{BackupInfo, BackupPart, PART_BYTES_MAX, backup_file::COMPRESSION};
-use flate2::{read::ZlibDecoder, write::ZlibEncoder};
+use everspan_admin::{BackupInfo, BackupPart, backup_frame::BackupFrame};
 use serde::{Deserialize, Serialize};
 
 use super::one_file::OneFile;
@@ -169,13 +168,7 @@ impl BackupWriter {
         if part.rows.is_empty() {
             return Ok(());
         }
-        let mut deflated = ZlibEncoder::new(vec![0; 8], COMPRESSION);
-        deflated.write_all(&part.rows)?;
-        let mut frame = deflated.finish()?;
-        let length = u32::try_from(frame.len() - 8).map_err(io::Error::other)?;
-        let sum = crc32fast::hash(&frame[8..]);
-        frame[..4].copy_from_slice(&length.to_le_bytes());
-        frame[4..8].copy_from_slice(&sum.to_le_bytes());
+        let frame = BackupFrame::new(&part.rows)?.into_bytes();
         let known = self.parts.get_mut(&part.shard);
         let (known, all) = known
             .ok_or_else(|| io::Error::other("a shard's rows arrived before its first part"))?;
@@ -339,28 +332,12 @@ impl BackupReader {
             )));
         }
         let (mut file, mut all, mut at) = (BufReader::new(file), crc32fast::Hasher::new(), 0);
-        while at < part.bytes {
-            let bad = |what: &str| io::Error::other(format!("at byte {at}: {what}"));
-            let mut head = [0; 8];
-            file.read_exact(&mut head)?;
-            let [length, sum] = [&head[..4], &head[4..]]
-                .map(|raw| raw.try_into().map(u32::from_le_bytes).unwrap_or_default());
-            if u64::from(length) > part.bytes - at {
-                return Err(bad("impossible length"));
-            }
-            let mut deflated = vec![0; length as usize];
-            file.read_exact(&mut deflated)?;
-            if crc32fast::hash(&deflated) != sum {
-                return Err(bad("wrong checksum"));
-            }
-            let mut rows = Vec::new();
-            let most = PART_BYTES_MAX as u64;
-            ZlibDecoder::new(&deflated[..]).take(most).read_to_end(&mut rows)?;
-            all.update(&head);
-            all.update(&deflated);
-            let length = 8 + u64::from(length);
+        while let Some(frame) = BackupFrame::read(&mut file, at)? {
+            let rows = Bytes::from(frame.content()?);
+            let frame = frame.into_bytes();
+            all.update(&frame);
+            let length = frame.len() as u64;
             at += length;
-            let rows = Bytes::from(rows);
             if !take(BackupPart { shard: part.shard, rows, ..BackupPart::default() }, length) {
                 return Ok(false);
             }
