@@ -15,6 +15,9 @@ use crate::{Result, binaries, cargo, run};
 /// it.
 const WORKLOADS: &str = include_str!("../../benches/training.txt");
 
+/// Free memory for a link that optimises all crates as one unit. The compiler takes nearly 8 GB.
+const FAT_LTO_GB: u64 = 10;
+
 /// The programs for a trained build on this machine.
 pub(crate) struct Toolchain {
     host: String,
@@ -62,7 +65,14 @@ impl Toolchain {
         run(Command::new(&self.profdata).arg("merge").arg("-o").arg(&profile).arg(&counts))?;
         fs::remove_dir_all(&counts).map_err(failed)?;
 
-        run(&mut self.build(&format!("-Cprofile-use={}", profile.display())))?;
+        let mut second = self.build(&format!("-Cprofile-use={}", profile.display()));
+        let read = |path| fs::read_to_string(path).unwrap_or_default();
+        if fits_fat_lto(&read("/proc/meminfo"), &read("/sys/fs/cgroup/memory.max")) {
+            second.args(["--", "-Clto=fat"]);
+        } else {
+            eprintln!("less than {FAT_LTO_GB} GB of memory are free, so the link uses thin LTO");
+        }
+        run(&mut second)?;
         let trained = work.join("everspan");
         fs::copy(&built, &trained).map_err(failed)?;
         eprintln!("built {}", trained.display());
@@ -83,6 +93,14 @@ impl Toolchain {
     }
 }
 
+/// True if the machine has [`FAT_LTO_GB`] free, and its container, if any, may use them.
+fn fits_fat_lto(meminfo: &str, container_limit: &str) -> bool {
+    let free = meminfo.lines().find_map(|line| line.strip_prefix("MemAvailable:"));
+    let free_kb = free.and_then(|free| free.trim_end_matches("kB").trim().parse::<u64>().ok());
+    let limit = container_limit.trim().parse().unwrap_or(u64::MAX);
+    free_kb.is_some_and(|free_kb| limit.min(free_kb * 1024) >= FAT_LTO_GB * 1_000_000_000)
+}
+
 /// What `rustc --print` says.
 fn rustc(what: &str) -> Result<String> {
     let program = env::var_os("RUSTC").unwrap_or_else(|| "rustc".into());
@@ -92,4 +110,19 @@ fn rustc(what: &str) -> Result<String> {
         return Err(format!("rustc --print {what}: {}", String::from_utf8_lossy(&said.stderr)));
     }
     Ok(String::from_utf8_lossy(&said.stdout).trim().to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn fat_lto_needs_memory_in_the_machine_and_in_the_container() {
+        let free = |kb: u64| format!("MemTotal:       32000000 kB\nMemAvailable:   {kb} kB\n");
+        assert!(fits_fat_lto(&free(15_000_000), ""));
+        assert!(fits_fat_lto(&free(15_000_000), "max\n"));
+        assert!(!fits_fat_lto(&free(15_000_000), "8589934592\n"));
+        assert!(!fits_fat_lto(&free(7_500_000), "max\n"));
+        assert!(!fits_fat_lto("", "max\n"));
+    }
 }
