@@ -46,9 +46,9 @@ impl BackupFrame {
             [a, b, c, d, e, f, g, h] => [[a, b, c, d], [e, f, g, h]].map(u32::from_le_bytes),
             _ => return Err(damaged("the file ends too early")),
         };
-        // The length may be damaged, so it reserves no memory.
+        // The length may be damaged, so memory grows only with the bytes that are there.
         if file.take(length.into()).read_to_end(&mut frame)? != length as usize {
-            return Err(damaged("the file ends too early"));
+            return Err(damaged("the file ends too early, or the length of a frame is damaged"));
         }
         if crc32fast::hash(&frame[HEAD..]) != sum {
             return Err(damaged("wrong checksum"));
