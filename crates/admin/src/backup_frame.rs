@@ -59,10 +59,14 @@ impl BackupFrame {
     /// Inflates the content.
     ///
     /// # Errors
-    /// If it is not deflated.
+    /// If it is not deflated, or larger than [`PART_BYTES_MAX`].
     pub fn content(&self) -> io::Result<Vec<u8>> {
         let mut content = Vec::new();
-        ZlibDecoder::new(&self.0[HEAD..]).take(PART_BYTES_MAX as u64).read_to_end(&mut content)?;
+        let most = PART_BYTES_MAX as u64 + 1;
+        if ZlibDecoder::new(&self.0[HEAD..]).take(most).read_to_end(&mut content)? > PART_BYTES_MAX
+        {
+            return Err(io::Error::other(format!("a frame has more than {PART_BYTES_MAX} bytes")));
+        }
         Ok(content)
     }
 
@@ -70,5 +74,19 @@ impl BackupFrame {
     #[must_use]
     pub fn into_bytes(self) -> Vec<u8> {
         self.0
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+
+    use super::*;
+
+    #[test]
+    fn content_beyond_the_limit_is_an_error_and_not_cut_off() {
+        let read = |bytes| BackupFrame::new(&vec![0; bytes]).unwrap().content().map(|c| c.len());
+        assert_eq!(read(PART_BYTES_MAX).unwrap(), PART_BYTES_MAX);
+        assert!(read(PART_BYTES_MAX + 1).unwrap_err().to_string().contains("more than"));
     }
 }
