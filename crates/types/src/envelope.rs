@@ -3,7 +3,7 @@
 
 use std::cell::Cell;
 
-use bincode::error::EncodeError;
+use bincode::{enc::write::Writer, error::EncodeError};
 use serde::{Serialize, de::DeserializeOwned};
 
 /// Why bytes are not a valid record.
@@ -37,8 +37,7 @@ pub enum EnvelopeError {
 }
 
 const HEADER: usize = 5;
-/// Fewest and most bytes that a thread keeps for its next record.
-const SCRATCH_MIN: usize = 1 << 10;
+/// Most bytes that a thread keeps for its next record.
 const SCRATCH_MAX: usize = 64 << 10;
 
 thread_local! {
@@ -59,24 +58,29 @@ fn config() -> impl bincode::config::Config {
 #[must_use]
 pub fn encode<T: Serialize>(version: u8, value: &T) -> Vec<u8> {
     let mut out = SCRATCH.take();
-    if out.is_empty() {
-        out.resize(SCRATCH_MIN, 0);
+    out.clear();
+    out.resize(HEADER, 0);
+    if bincode::serde::encode_into_writer(value, RecordWriter(&mut out), config()).is_err() {
+        unreachable!("plain structs always serialise into memory");
     }
-    let end = loop {
-        match bincode::serde::encode_into_slice(value, &mut out[HEADER..], config()) {
-            Ok(length) => break HEADER + length,
-            Err(EncodeError::UnexpectedEnd) => out.resize(out.len() * 2, 0),
-            Err(_) => unreachable!("plain structs always serialise into memory"),
-        }
-    };
     out[0] = version;
-    let crc = crc32fast::hash(&out[HEADER..end]);
+    let crc = crc32fast::hash(&out[HEADER..]);
     out[1..HEADER].copy_from_slice(&crc.to_le_bytes());
-    let record = out[..end].to_vec();
-    if out.len() <= SCRATCH_MAX {
+    let record = out.clone();
+    if out.capacity() <= SCRATCH_MAX {
         SCRATCH.set(out);
     }
     record
+}
+
+struct RecordWriter<'a>(&'a mut Vec<u8>);
+
+impl Writer for RecordWriter<'_> {
+    #[inline]
+    fn write(&mut self, bytes: &[u8]) -> Result<(), EncodeError> {
+        self.0.extend_from_slice(bytes);
+        Ok(())
+    }
 }
 
 /// Decodes a record of format version `version`.
@@ -97,4 +101,30 @@ pub fn decode<T: DeserializeOwned>(version: u8, raw: &[u8]) -> Result<T, Envelop
         return Err(EnvelopeError::Body("trailing bytes".into()));
     }
     Ok(value)
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+
+    use super::*;
+
+    /// Counts how often it is serialised. A message of the API would be encoded each time.
+    struct CountedBytes(Bytes, Cell<usize>);
+
+    impl Serialize for CountedBytes {
+        fn serialize<S: serde::Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+            self.1.set(self.1.get() + 1);
+            self.0.serialize(to)
+        }
+    }
+
+    #[test]
+    fn a_record_of_any_size_is_serialised_once() {
+        for length in [2 << 20, 5_000, 3, SCRATCH_MAX, 0] {
+            let value = CountedBytes(vec![7; length].into(), Cell::new(0));
+            assert_eq!(decode(1, &encode(1, &value)), Ok(value.0));
+            assert_eq!(value.1.get(), 1, "{length} bytes");
+        }
+    }
 }
