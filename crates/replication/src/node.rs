@@ -14,7 +14,7 @@ use raft::{
     eraftpb::{Entry, Message, MessageType},
 };
 use raft_engine::{
-    Config as EngineConfig, Engine, ReadableSize, RecoveryMode,
+    Config as EngineConfig, Engine, LogBatch, ReadableSize, RecoveryMode,
     env::{DefaultFileSystem, FileSystem},
 };
 use slog::o;
@@ -133,6 +133,8 @@ pub struct RaftNode<F: FileSystem = DefaultFileSystem> {
     pub(crate) compactions: BTreeMap<u64, u64>,
     /// Error of the last write, if it failed. Its content is kept for a retry. `Unsynced` is permanent.
     pub(crate) stalled: Option<Error>,
+    /// The empty batch of the last write, if that succeeded. The next write uses its memory.
+    pub(crate) spare_batch: Option<LogBatch>,
     /// Bytes written since the last purge.
     pub(crate) written_bytes: u64,
     /// Messages to peers, by group.
@@ -217,6 +219,7 @@ impl<F: FileSystem> RaftNode<F> {
             compactions: BTreeMap::new(),
             confirms: BTreeMap::new(),
             stalled: None,
+            spare_batch: None,
             written_bytes: 0,
             outbox: Vec::new(),
             notes: Vec::new(),

@@ -10,7 +10,7 @@ use raft::{
     StateRole,
     eraftpb::{Entry, EntryType, HardState, Message},
 };
-use raft_engine::{Command, Engine, LogBatch, env::FileSystem};
+use raft_engine::{Command, Engine, env::FileSystem};
 
 use crate::{
     Error, LogEvent, RaftNode, Result,
@@ -121,7 +121,7 @@ impl<F: FileSystem> RaftNode<F> {
     /// Writes one batch with one sync. Every write is synced before the next begins, and `inspect` relies on
     /// that.
     pub(crate) fn write(&mut self) -> Result<()> {
-        let mut batch = LogBatch::default();
+        let mut batch = self.spare_batch.take().unwrap_or_default();
         let mut count = 0;
         for (id, ready) in &self.unwritten {
             count += ready.entries().len();
@@ -158,10 +158,12 @@ impl<F: FileSystem> RaftNode<F> {
             batch.add_command(*id, Command::Compact { index: *index });
         }
         if batch.is_empty() {
+            self.spare_batch = Some(batch);
             return Ok(());
         }
         let began = Instant::now();
         let size = self.guarded(|engine| engine.write(&mut batch, true))?;
+        self.spare_batch = Some(batch);
         self.written_bytes += size as u64;
         self.compactions.clear();
         self.reconfigured.clear();
