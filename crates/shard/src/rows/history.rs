@@ -68,7 +68,7 @@ pub(crate) fn read(
         let batches = table.scan(&start, &end, wanted, false).map_err(unreadable)?;
         let read_before = events.len();
         for (key, raw) in &batches {
-            for event in events_in(key, raw)? {
+            for event in events_in(first_event(key)?, raw) {
                 let (event_id, raw) = event?;
                 if event_id < at {
                     continue;
@@ -108,7 +108,7 @@ pub(crate) fn whole_rows(
         if keys::first_event(&key) != Some(first) {
             return Ok(None);
         }
-        for event in events_in(&key, &raw)? {
+        for event in events_in(first, &raw) {
             next = event?.0 + 1;
         }
         rows.push((first, raw));
@@ -156,7 +156,12 @@ pub(crate) fn event(table: &Table, run: RunId, id: i64) -> Result<HistoryEvent> 
 
 /// Decodes the event with this ID from a history row, if it is there. Skips the events before it.
 pub(crate) fn event_in(key: &[u8], raw: &Bytes, id: i64) -> Result<Option<HistoryEvent>> {
-    for event in events_in(key, raw)? {
+    event_in_batch(first_event(key)?, raw, id)
+}
+
+/// Like [`event_in`], for a batch that begins with event `first`.
+pub(crate) fn event_in_batch(first: i64, raw: &Bytes, id: i64) -> Result<Option<HistoryEvent>> {
+    for event in events_in(first, raw) {
         let (event_id, raw) = event?;
         if event_id == id {
             return Ok(Some(decode_event(raw)?).filter(|event| event.event_id == id));
@@ -166,13 +171,9 @@ pub(crate) fn event_in(key: &[u8], raw: &Bytes, id: i64) -> Result<Option<Histor
 }
 
 /// The events of a history row with their IDs, still encoded. Reading a page costs no more than its own events.
-fn events_in(
-    key: &[u8],
-    raw: &Bytes,
-) -> Result<impl Iterator<Item = Result<(i64, Bytes)>> + use<>> {
-    let first = keys::first_event(key).ok_or_else(|| damaged("its key"))?;
+fn events_in(first: i64, raw: &Bytes) -> impl Iterator<Item = Result<(i64, Bytes)>> + use<> {
     let mut rest = raw.clone();
-    Ok((first..).map_while(move |event_id| {
+    (first..).map_while(move |event_id| {
         if rest.is_empty() {
             return None;
         }
@@ -181,7 +182,11 @@ fn events_in(
             rest.clear();
         }
         Some(event)
-    }))
+    })
+}
+
+fn first_event(key: &[u8]) -> Result<i64> {
+    keys::first_event(key).ok_or_else(|| damaged("its key"))
 }
 
 /// Takes the next encoded event from the rest of a row.

@@ -9,7 +9,7 @@ use bytes::{Bytes, BytesMut};
 use everspan_proto::history::HistoryEvent;
 use everspan_types::Result;
 
-use crate::rows::history::decode_batch;
+use crate::rows::history::event_in_batch;
 
 /// Most bytes cached per run.
 const BYTES_MAX: usize = 32 << 10;
@@ -79,10 +79,10 @@ impl RecentEvents {
     /// An event, if it is in the cache.
     pub(crate) fn event(&self, id: i64) -> Result<Option<HistoryEvent>> {
         let after = self.batches.partition_point(|(first, _)| *first <= id);
-        let Some((_, batch)) = after.checked_sub(1).and_then(|at| self.batches.get(at)) else {
+        let Some((first, batch)) = after.checked_sub(1).and_then(|at| self.batches.get(at)) else {
             return Ok(None);
         };
-        Ok(decode_batch(batch)?.into_iter().find(|event| event.event_id == id))
+        event_in_batch(*first, batch, id)
     }
 
     /// The encoded events from `first` on, if the cache has them and a batch begins with `first`.
@@ -104,6 +104,7 @@ mod tests {
     use prost::Message;
 
     use super::*;
+    use crate::rows::history::decode_batch;
 
     fn batch(first: i64, end: i64, size: usize) -> Bytes {
         let event = |event_id| HistoryEvent {
