@@ -102,16 +102,13 @@ impl Turn<'_> {
         if self.state.buffered.is_empty() {
             return;
         }
-        let (mut first, mut closes) = (Vec::new(), Vec::new());
-        for BufferedEvent(event) in self.state.buffered.values() {
-            let list = if is_close(event) { &mut closes } else { &mut first };
-            list.push(event.clone());
-        }
-        self.state.buffered.clear();
+        let mut order: Vec<_> =
+            self.state.buffered.iter().map(|(n, event)| (is_close(&event.0), *n)).collect();
+        order.sort_unstable();
         self.state.info.buffered_bytes = 0;
-        first.append(&mut closes);
         let mut started: HashMap<i64, i64> = HashMap::new();
-        for mut event in first {
+        for (_, n) in order {
+            let Some(BufferedEvent(mut event)) = self.state.buffered.remove(&n) else { continue };
             if let Some((scheduled, id)) = close_ids(&mut event)
                 && let Some(started_id) = started.get(&scheduled)
             {
