@@ -44,6 +44,8 @@ impl State {
         if is_known || info.reset_points.len() >= RESET_POINTS_MAX {
             return;
         }
+        // Most runs have one, and a vector would reserve room for four.
+        info.reset_points.reserve_exact(1);
         info.reset_points.push(ResetPoint {
             run_id: info.run_id.to_string(),
             build_id,

@@ -77,31 +77,43 @@ pub trait Entry: Clone + Serialize {
 pub struct Tracked<K, V> {
     /// Boxed, since a map reserves room for eleven entries at once, and most runs have one or none.
     entries: BTreeMap<K, Box<V>>,
+    /// None while the map is empty and untouched, as most maps of a run always are.
+    index: Option<Box<EntryIndex<K, V>>>,
+    has_savepoint: bool,
+}
+
+/// What a [`Tracked`] map knows about its entries.
+#[derive(Clone, Debug)]
+struct EntryIndex<K, V> {
     /// True for keys that have a row. An entry that came and went since the last write has none.
     touched: BTreeMap<K, bool>,
     /// Deadlines of the untouched entries.
     deadlines: Deadlines<K>,
     /// Keys of the entries that were unfinished at the last write.
     unfinished: BTreeSet<K>,
-    savepoint: Option<MapSavepoint<K, V>>,
+    /// The entries that changed since the savepoint, as they were then.
+    saved: BTreeMap<K, SavedEntry<V>>,
 }
 
-/// Data to undo the changes since a savepoint.
 #[derive(Clone, Debug)]
-struct MapSavepoint<K, V> {
-    /// Old values of the changed entries; none for new entries.
-    entries: BTreeMap<K, Option<Box<V>>>,
-    touched: BTreeMap<K, bool>,
+struct SavedEntry<V> {
+    value: Option<Box<V>>,
+    was_touched: bool,
 }
 
 impl<K, V> Default for Tracked<K, V> {
     fn default() -> Self {
+        Self { entries: BTreeMap::new(), index: None, has_savepoint: false }
+    }
+}
+
+impl<K, V> Default for EntryIndex<K, V> {
+    fn default() -> Self {
         Self {
-            entries: BTreeMap::new(),
             touched: BTreeMap::new(),
             deadlines: Deadlines::default(),
             unfinished: BTreeSet::new(),
-            savepoint: None,
+            saved: BTreeMap::new(),
         }
     }
 }
@@ -124,14 +136,15 @@ impl<K: Ord + Clone, V: Entry> Tracked<K, V> {
 
     /// Marks an entry as changed, before the change.
     fn touch(&mut self, key: &K) {
-        if let Some(savepoint) = &mut self.savepoint
-            && !savepoint.entries.contains_key(key)
-        {
-            savepoint.entries.insert(key.clone(), self.entries.get(key).cloned());
+        let index = self.index.get_or_insert_default();
+        let was_touched = index.touched.contains_key(key);
+        if self.has_savepoint && !index.saved.contains_key(key) {
+            let value = self.entries.get(key).cloned();
+            index.saved.insert(key.clone(), SavedEntry { value, was_touched });
         }
-        if !self.touched.contains_key(key) {
+        if !was_touched {
             // All untouched entries have rows.
-            self.touched.insert(key.clone(), self.entries.contains_key(key));
+            index.touched.insert(key.clone(), self.entries.contains_key(key));
         }
     }
 
@@ -164,9 +177,10 @@ impl<K: Ord + Clone, V: Entry> Tracked<K, V> {
 
     /// Adds an entry read from the store.
     pub fn load(&mut self, key: K, value: V) {
-        self.deadlines.set(&key, value.deadline());
+        let index = self.index.get_or_insert_default();
+        index.deadlines.set(&key, value.deadline());
         if value.is_unfinished() {
-            self.unfinished.insert(key.clone());
+            index.unfinished.insert(key.clone());
         }
         self.entries.insert(key, Box::new(value));
     }
@@ -222,32 +236,36 @@ impl<K: Ord + Clone, V: Entry> Tracked<K, V> {
 
     /// The entries that changed since the last write, and still exist.
     pub fn changed(&self) -> impl Iterator<Item = &V> {
-        self.touched.keys().filter_map(|key| self.get(key))
+        self.index.iter().flat_map(|index| index.touched.keys()).filter_map(|key| self.get(key))
     }
 
     /// The unfinished entries, in no particular order. It does not look at the others.
     pub fn unfinished(&self) -> impl Iterator<Item = &V> {
-        let others = self.unfinished.iter().filter(|key| !self.touched.contains_key(key));
-        let candidates = self.touched.keys().chain(others).filter_map(|key| self.get(key));
-        candidates.filter(|entry| entry.is_unfinished())
+        let candidates = self.index.iter().flat_map(|index| {
+            let others = index.unfinished.iter().filter(|key| !index.touched.contains_key(key));
+            index.touched.keys().chain(others)
+        });
+        candidates.filter_map(|key| self.get(key)).filter(|entry| entry.is_unfinished())
     }
 
     /// The earliest deadline of all entries.
     pub fn first_deadline(&self) -> Option<Time> {
-        let touched = self.touched.keys().filter_map(|key| self.entries.get(key)?.deadline());
-        let mut others = self.deadlines.iter().filter(|(_, key)| !self.touched.contains_key(key));
+        let index = self.index.as_ref()?;
+        let touched = index.touched.keys().filter_map(|key| self.entries.get(key)?.deadline());
+        let mut others = index.deadlines.iter().filter(|(_, key)| !index.touched.contains_key(key));
         touched.chain(others.next().map(|(at, _)| *at)).min()
     }
 
     /// Keys of the entries whose deadline has passed at `now`, in order.
     pub fn due(&self, now: Time) -> Vec<K> {
+        let Some(index) = &self.index else { return Vec::new() };
         let is_due = |key: &&K| {
             let deadline = self.get(*key).and_then(Entry::deadline);
             deadline.is_some_and(|at| at <= now)
         };
-        let touched = self.touched.keys().filter(is_due);
-        let others = self.deadlines.iter().take_while(|(at, _)| *at <= now).map(|(_, key)| key);
-        let others = others.filter(|key| !self.touched.contains_key(key));
+        let touched = index.touched.keys().filter(is_due);
+        let others = index.deadlines.iter().take_while(|(at, _)| *at <= now).map(|(_, key)| key);
+        let others = others.filter(|key| !index.touched.contains_key(key));
         let mut due: Vec<K> = touched.chain(others).cloned().collect();
         due.sort_unstable();
         due
@@ -260,42 +278,52 @@ impl<K: Ord + Clone, V: Entry> Tracked<K, V> {
         key: impl Fn(&K) -> B,
         rows: &mut Vec<Row>,
     ) {
-        for (k, has_row) in std::mem::take(&mut self.touched) {
+        let Some(index) = &mut self.index else { return };
+        for (k, has_row) in std::mem::take(&mut index.touched) {
             let entry = self.entries.get(&k).map(Box::as_ref);
-            self.deadlines.set(&k, entry.and_then(Entry::deadline));
+            index.deadlines.set(&k, entry.and_then(Entry::deadline));
             if entry.is_some_and(Entry::is_unfinished) {
-                self.unfinished.insert(k.clone());
+                index.unfinished.insert(k.clone());
             } else {
-                self.unfinished.remove(&k);
+                index.unfinished.remove(&k);
             }
             if entry.is_none() && !has_row {
                 continue;
             }
             rows.push((row_key(kind, key(&k).as_ref()), entry.map(|v| encode(VERSION, v))));
         }
+        if self.entries.is_empty() {
+            self.index = None;
+        }
     }
 
     /// Starts to remember changes.
     pub(crate) fn set_savepoint(&mut self) {
-        let (entries, touched) = (BTreeMap::new(), self.touched.clone());
-        self.savepoint = Some(MapSavepoint { entries, touched });
+        self.release_savepoint();
+        self.has_savepoint = true;
     }
 
     /// Keeps the changes since the savepoint.
     pub(crate) fn release_savepoint(&mut self) {
-        self.savepoint = None;
+        self.has_savepoint = false;
+        if let Some(index) = &mut self.index {
+            index.saved.clear();
+        }
     }
 
     /// Undoes the changes since the savepoint.
     pub(crate) fn roll_back(&mut self) {
-        let Some(savepoint) = self.savepoint.take() else { return };
-        for (key, value) in savepoint.entries {
+        self.has_savepoint = false;
+        let Some(index) = &mut self.index else { return };
+        for (key, SavedEntry { value, was_touched }) in std::mem::take(&mut index.saved) {
+            if !was_touched {
+                index.touched.remove(&key);
+            }
             match value {
                 Some(value) => drop(self.entries.insert(key, value)),
                 None => drop(self.entries.remove(&key)),
             }
         }
-        self.touched = savepoint.touched;
     }
 }
 
@@ -344,6 +372,10 @@ mod tests {
     }
 
     type Map = Tracked<Key, Due>;
+
+    fn touched_keys(map: &Map) -> BTreeMap<Key, bool> {
+        map.index.as_ref().map(|index| index.touched.clone()).unwrap_or_default()
+    }
 
     fn take_rows(map: &mut Map) -> Vec<Row> {
         let mut rows = Vec::new();
@@ -407,11 +439,12 @@ mod tests {
                             ([&[0][..], &key.0.to_be_bytes()].concat(), encode(VERSION, due))
                         });
                         prop_assert_eq!(&stored, &rows.collect());
+                        prop_assert_eq!(map.index.is_none(), map.is_empty());
                     }
                     Step::Write => {}
                     Step::SetSavepoint => {
                         map.set_savepoint();
-                        saved = Some((map.entries.clone(), map.touched.clone()));
+                        saved = Some((map.entries.clone(), touched_keys(&map)));
                     }
                     Step::Release => {
                         map.release_savepoint();
@@ -421,7 +454,7 @@ mod tests {
                         map.roll_back();
                         if let Some((entries, touched)) = saved.take() {
                             prop_assert_eq!(&map.entries, &entries);
-                            prop_assert_eq!(&map.touched, &touched);
+                            prop_assert_eq!(touched_keys(&map), touched);
                         }
                     }
                 }
