@@ -35,6 +35,13 @@ const FILES: [&str; 6] = [
 const OPENAPI: [&str; 2] = ["openapiv2.json", "openapiv3.yaml"];
 /// What only a server for tests speaks: it has descriptors of its own.
 const TESTS: &str = "temporal.api.testservice.v1";
+/// Attributes of events that are boxed. Each event has room for the largest attributes that are not.
+const LARGE_ATTRIBUTES: [&str; 4] = [
+    "start_child_workflow_execution_initiated_event_attributes",
+    "workflow_execution_continued_as_new_event_attributes",
+    "workflow_execution_started_event_attributes",
+    "workflow_execution_update_rejected_event_attributes",
+];
 
 /// `FileDescriptorSet.file`.
 const FILE: u32 = 1;
@@ -80,6 +87,9 @@ fn main() -> Result<(), Error> {
 
     let mut config = tonic_prost_build::Config::new();
     config.bytes(["."]).enable_type_names().include_file("api.rs");
+    for field in LARGE_ATTRIBUTES {
+        config.boxed(format!(".temporal.api.history.v1.HistoryEvent.attributes.{field}"));
+    }
     tonic_prost_build::configure()
         .build_client(true)
         .build_server(true)

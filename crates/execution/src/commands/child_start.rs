@@ -50,7 +50,7 @@ pub(super) fn apply(
     let (time_skipping_config, time_skipping) = turn.time_skipping_of_child();
     let id = turn.write_with(
         EventType::StartChildWorkflowExecutionInitiated,
-        Attributes::StartChildWorkflowExecutionInitiatedEventAttributes(
+        Attributes::StartChildWorkflowExecutionInitiatedEventAttributes(Box::new(
             StartChildWorkflowExecutionInitiatedEventAttributes {
                 namespace: request.namespace.clone(),
                 namespace_id: turn.state.info.namespace.to_string(),
@@ -76,7 +76,7 @@ pub(super) fn apply(
                 time_skipping_config: time_skipping_config.clone(),
                 time_skipping_state_propagation: time_skipping,
             },
-        ),
+        )),
         summary,
     );
     let queue = request.task_queue.as_ref().map_or("", |queue| queue.name.as_str());

@@ -39,7 +39,7 @@ pub(super) fn apply(
     turn.withdraw_all();
     turn.write_with(
         EventType::WorkflowExecutionContinuedAsNew,
-        Attributes::WorkflowExecutionContinuedAsNewEventAttributes(
+        Attributes::WorkflowExecutionContinuedAsNewEventAttributes(Box::new(
             #[allow(deprecated)]
             WorkflowExecutionContinuedAsNewEventAttributes {
                 new_execution_run_id: run_id.to_string(),
@@ -59,7 +59,7 @@ pub(super) fn apply(
                 inherit_build_id: a.inherit_build_id,
                 initial_versioning_behavior: a.initial_versioning_behavior,
             },
-        ),
+        )),
         summary,
     );
     Ok(())

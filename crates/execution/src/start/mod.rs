@@ -192,7 +192,7 @@ pub fn start(ctx: Ctx<'_>, start: Start<'_>) -> Result<(State, Transition)> {
         event_type: EventType::WorkflowExecutionStarted as i32,
         user_metadata: request.user_metadata.clone(),
         links: request.links.clone(),
-        attributes: Some(Attributes::WorkflowExecutionStartedEventAttributes(attributes)),
+        attributes: Some(Attributes::WorkflowExecutionStartedEventAttributes(Box::new(attributes))),
         ..HistoryEvent::default()
     });
     if let Some(signal) = start.signal {

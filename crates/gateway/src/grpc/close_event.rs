@@ -23,7 +23,9 @@ pub(super) fn lead_on(history: Option<&mut History>) {
         event_type: EventType::WorkflowExecutionContinuedAsNew as i32,
         version: last.version,
         task_id: last.task_id,
-        attributes: Some(Attributes::WorkflowExecutionContinuedAsNewEventAttributes(attributes)),
+        attributes: Some(Attributes::WorkflowExecutionContinuedAsNewEventAttributes(Box::new(
+            attributes,
+        ))),
         ..HistoryEvent::default()
     };
 }

@@ -204,7 +204,7 @@ mod tests {
             event(
                 1,
                 EventType::WorkflowExecutionStarted,
-                Attributes::WorkflowExecutionStartedEventAttributes(started),
+                Attributes::WorkflowExecutionStartedEventAttributes(Box::new(started)),
             ),
             event(
                 2,

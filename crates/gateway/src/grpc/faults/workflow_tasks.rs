@@ -198,7 +198,7 @@ impl FaultInjector {
         last.set_event_type(EventType::WorkflowExecutionContinuedAsNew);
         let next = ContinuedAsNew { new_execution_run_id: next.run_id, ..Default::default() };
         last.attributes =
-            Some(EventAttributes::WorkflowExecutionContinuedAsNewEventAttributes(next));
+            Some(EventAttributes::WorkflowExecutionContinuedAsNewEventAttributes(Box::new(next)));
         response.encode_to_vec().into()
     }
 }

@@ -6,8 +6,8 @@ use everspan_execution::import::ImportedRun;
 use everspan_proto::{
     enums::EventType,
     history::{
-        WorkflowExecutionCompletedEventAttributes, WorkflowExecutionStartedEventAttributes,
-        WorkflowTaskScheduledEventAttributes, history_event::Attributes,
+        WorkflowExecutionCompletedEventAttributes, WorkflowTaskScheduledEventAttributes,
+        history_event::Attributes,
     },
     workflowservice as api,
 };
@@ -36,9 +36,7 @@ fn events(is_completed: bool) -> Vec<HistoryEvent> {
         attributes: Some(attributes),
         ..HistoryEvent::default()
     };
-    let started = Attributes::WorkflowExecutionStartedEventAttributes(
-        WorkflowExecutionStartedEventAttributes::default(),
-    );
+    let started = Attributes::WorkflowExecutionStartedEventAttributes(Box::default());
     let scheduled = Attributes::WorkflowTaskScheduledEventAttributes(
         WorkflowTaskScheduledEventAttributes::default(),
     );
