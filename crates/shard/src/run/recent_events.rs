@@ -92,7 +92,7 @@ impl RecentEvents {
         if batches.len() == 1 {
             return batches.next().cloned();
         }
-        let mut all = BytesMut::with_capacity(self.bytes);
+        let mut all = BytesMut::with_capacity(batches.clone().map(Bytes::len).sum());
         batches.for_each(|batch| all.extend_from_slice(batch));
         Some(all.freeze())
     }
@@ -143,6 +143,16 @@ mod tests {
         for (id, found) in [(3, None), (4, Some(4)), (7, Some(7)), (8, Some(8)), (9, None)] {
             assert_eq!(recent.event(id).unwrap().map(|event| event.event_id), found);
         }
+    }
+
+    #[test]
+    fn the_newest_events_take_no_room_for_older_ones() {
+        let mut recent = RecentEvents::default();
+        add(&mut recent, 1, 2, BYTES_MAX / 2);
+        add(&mut recent, 2, 3, 0);
+        add(&mut recent, 3, 4, 0);
+        let newest = recent.encoded_from(2).unwrap().try_into_mut().unwrap();
+        assert_eq!(newest.capacity(), newest.len());
     }
 
     #[test]
