@@ -1,8 +1,8 @@
-//! The signal that ends the gRPC port.
+//! The signal that ends a port.
 
 use tokio::sync::watch;
 
-/// Tells everything that would keep the gRPC port open that it stops. Clones get the same signal.
+/// Tells everything that would keep a port open that it stops. Clones get the same signal.
 #[derive(Clone, Debug)]
 pub(crate) struct StopSignal(watch::Receiver<bool>);
 

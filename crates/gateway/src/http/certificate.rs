@@ -11,7 +11,7 @@ use actix_web::{
 use everspan_listen::Tls;
 use futures::future::Either;
 
-use super::pages;
+use super::pages::HealthCheck;
 use crate::caller::Certificate;
 
 /// Calls the service if the client showed a certificate, needs none, or only checks the node's health.
@@ -25,7 +25,7 @@ where
 {
     let is_missing = request.conn_data::<Certificate>().is_none();
     match tls.filter(|tls| is_missing && tls.needs_certificate()) {
-        Some(tls) if !pages::is_health_check(request.path()) => {
+        Some(tls) if HealthCheck::at(request.path()).is_none() => {
             tls.note_no_certificate();
             let refusal = HttpResponse::Forbidden()
                 .force_close()

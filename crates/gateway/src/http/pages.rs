@@ -14,8 +14,34 @@ use prometheus::{Encoder, TextEncoder};
 use super::request::who;
 use crate::Frontend;
 
-/// Whether the process runs, and whether the node takes calls.
-const PAGES: [&str; 2] = ["/healthz", "/readyz"];
+/// The answer of a process that runs.
+pub(super) const ALIVE: &str = "ok\n";
+/// The answer of a node that takes no calls.
+pub(super) const UNREADY: &str = "starting or stopping\n";
+
+/// What a supervisor asks.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum HealthCheck {
+    /// Whether the process runs.
+    Liveness,
+    /// Whether the node takes calls.
+    Readiness,
+}
+
+impl HealthCheck {
+    /// The check with this path, if there is one.
+    pub(super) fn at(path: &str) -> Option<Self> {
+        let path = path.strip_suffix('/').unwrap_or(path);
+        [Self::Liveness, Self::Readiness].into_iter().find(|check| check.path() == path)
+    }
+
+    fn path(self) -> &'static str {
+        match self {
+            Self::Liveness => "/healthz",
+            Self::Readiness => "/readyz",
+        }
+    }
+}
 
 /// True if the node takes calls. Clones share it.
 #[derive(Clone, Debug, Default)]
@@ -27,23 +53,17 @@ impl Readiness {
     }
 }
 
-/// True if a path is that of a health check.
-pub(super) fn is_health_check(path: &str) -> bool {
-    PAGES.contains(&path.strip_suffix('/').unwrap_or(path))
-}
-
 /// Adds the health checks.
 pub(super) fn add_health(app: &mut web::ServiceConfig, readiness: &Readiness) {
-    let [healthz, readyz] = PAGES;
-    page(app, healthz, || async { HttpResponse::Ok().body("ok\n") });
+    page(app, HealthCheck::Liveness.path(), || async { HttpResponse::Ok().body(ALIVE) });
     let readiness = readiness.clone();
-    page(app, readyz, move || {
+    page(app, HealthCheck::Readiness.path(), move || {
         let is_ready = readiness.0.load(Ordering::Acquire);
         async move {
             if is_ready {
                 HttpResponse::Ok().body("ready\n")
             } else {
-                HttpResponse::ServiceUnavailable().body("starting or stopping\n")
+                HttpResponse::ServiceUnavailable().body(UNREADY)
             }
         }
     });
