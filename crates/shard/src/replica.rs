@@ -114,6 +114,8 @@ pub struct Replica<D: Driver> {
     armed: Time,
     last_checkpoint: Duration,
     is_writing: bool,
+    /// True if the last checkpoint was not written.
+    has_checkpoint_failed: bool,
     /// True if the next step of counting namespace usage is scheduled.
     is_counting: bool,
     stopping: Option<D::Caller>,
@@ -153,6 +155,7 @@ impl<D: Driver> Replica<D> {
             armed: Time::MAX,
             last_checkpoint: counted,
             is_writing: false,
+            has_checkpoint_failed: false,
             is_counting: false,
             stopping: None,
             closing: None,
@@ -171,12 +174,15 @@ impl<D: Driver> Replica<D> {
         }
         match input {
             Input::Ask(ask, caller) => self.ask(at, ask, caller),
-            Input::News(events) => events.into_iter().for_each(|event| self.news(at, event)),
+            Input::News(events) => {
+                events.into_iter().for_each(|event| self.news(at, event));
+                self.checkpoint_if_large(at);
+            }
             Input::Give { slots, to } => self.order_giving(at, slots, to),
             Input::NodesChanged => self.offer_soft(),
             Input::Delivered { to, term, taken } => self.delivered(at, to, term, taken),
             Input::Fetched { number, page, others } => self.take_rows(number, page, &others),
-            Input::CheckpointDone { outcome, took } => self.end_checkpoint(outcome, took),
+            Input::CheckpointDone { outcome, took } => self.end_checkpoint(at, outcome, took),
             Input::Stop(caller) => self.stop(at, caller),
             Input::Close(caller) => self.close(at, caller),
             Input::Own(own) => self.own(at, own),

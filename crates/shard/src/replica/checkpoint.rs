@@ -40,6 +40,15 @@ impl<D: Driver> Replica<D> {
         self.act(Action::Checkpoint(checkpoint));
     }
 
+    /// Does not wait for the next tick, since large payloads can fill the table before it. After a failure, only
+    /// ticks try again.
+    pub(super) fn checkpoint_if_large(&mut self, at: &ReplicaContext<'_, D>) {
+        let is_large = self.shard.table.memory_bytes() >= self.rules.checkpoint_bytes;
+        if is_large && !self.has_checkpoint_failed {
+            self.checkpoint_if_due(at);
+        }
+    }
+
     fn finish_stop(&mut self) {
         if let Some(caller) = self.stopping.take() {
             self.act(Action::Answer(caller, Ok(Answer::Done(()))));
@@ -48,6 +57,7 @@ impl<D: Driver> Replica<D> {
 
     pub(super) fn end_checkpoint(
         &mut self,
+        at: &ReplicaContext<'_, D>,
         outcome: std::result::Result<(), String>,
         took: Duration,
     ) {
@@ -56,6 +66,7 @@ impl<D: Driver> Replica<D> {
             return self.end(caller);
         }
         self.shard.table.end_checkpoint(outcome.is_ok());
+        self.has_checkpoint_failed = outcome.is_err();
         match outcome {
             Ok(()) => {
                 if let Some(histogram) = metrics::CHECKPOINT_SECONDS.as_ref() {
@@ -67,8 +78,12 @@ impl<D: Driver> Replica<D> {
                 error!(shard = %self.shard.id, %error, "checkpoint failed; it will be tried again");
             }
         }
+        let is_stopping = self.stopping.is_some();
         self.finish_stop();
         self.end_copy();
+        if !is_stopping {
+            self.checkpoint_if_large(at);
+        }
     }
 
     /// Refuses new requests and writes out all committed rows.

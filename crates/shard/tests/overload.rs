@@ -1,0 +1,154 @@
+//! Tests a shard that gets changes faster than its checkpoints write them.
+
+#![allow(clippy::unwrap_used)]
+
+use std::{sync::Arc, time::Duration};
+
+use everspan_proto::{
+    common::{Payload, Payloads, WorkflowType},
+    taskqueue::TaskQueue,
+    workflowservice::StartWorkflowExecutionRequest,
+};
+use everspan_replication::{LogAction, LogEvent};
+use everspan_shard::{
+    Replica, ReplicaOptions, Shard, ShardMap,
+    call::{Request, ShardCall},
+    message::{Action, Ask, Driver, Input, ReplicaContext, SelfMessage},
+};
+use everspan_storage::{Checkpoint, MemStore, Table};
+use everspan_types::{Error, Limits, NamespaceId, ShardId, Time};
+use uuid::Uuid;
+
+const TABLE_BYTES_MAX: usize = 1 << 20;
+const LARGE: usize = 100 << 10;
+
+struct PatientCallers;
+
+impl Driver for PatientCallers {
+    type Caller = ();
+
+    fn is_gone(&self, (): &()) -> bool {
+        false
+    }
+
+    fn fresh_id(&self) -> Uuid {
+        Uuid::now_v7()
+    }
+}
+
+/// A leader whose log commits at once, and whose checkpoints wait for the test.
+struct SlowLeader {
+    replica: Replica<PatientCallers>,
+    store: Arc<MemStore>,
+    checkpoint: Option<Checkpoint>,
+    index: u64,
+}
+
+impl SlowLeader {
+    fn new(checkpoint_bytes: usize) -> Self {
+        let store = Arc::<MemStore>::default();
+        let table = Table::open(ShardId(1), store.clone()).unwrap();
+        let shard =
+            Shard::new(ShardId(1), table, Arc::new(Limits::default()), ShardMap::founded(1));
+        let options = ReplicaOptions {
+            me: 1,
+            is_alone: true,
+            checkpoint_every: Duration::from_secs(60),
+            checkpoint_bytes,
+            table_bytes_max: TABLE_BYTES_MAX,
+            idle_ticks: 10,
+            page_bytes: 1 << 20,
+            records_at_once: 100,
+            rows_at_once: 100,
+        };
+        let replica = Replica::new(shard, options, Duration::ZERO);
+        let mut leader = Self { replica, store, checkpoint: None, index: 0 };
+        leader.handle(Input::News(vec![LogEvent::Leader { term: 1 }]));
+        leader
+    }
+
+    /// Returns the message of a refusal, if the input leads to one.
+    fn handle(&mut self, input: Input<()>) -> Option<String> {
+        let at = ReplicaContext {
+            now: Time::from_millis(1_000),
+            counted: Duration::ZERO,
+            stalled: None,
+            is_crowded: false,
+            leader: 1,
+            driver: &PatientCallers,
+        };
+        let mut refusal = None;
+        for action in self.replica.handle(&at, input) {
+            match action {
+                Action::Log(LogAction::Propose { term, seq, data }) => {
+                    self.index += 1;
+                    let (index, seq) = (self.index, Some(seq));
+                    self.handle(Input::News(vec![LogEvent::Committed { index, term, seq, data }]));
+                }
+                Action::Checkpoint(checkpoint) => self.checkpoint = Some(checkpoint),
+                Action::Answer((), Err(Error::ResourceExhausted { message, .. })) => {
+                    refusal = Some(message);
+                }
+                Action::Answer((), Err(other)) => panic!("{other}"),
+                _ => {}
+            }
+        }
+        refusal
+    }
+
+    fn start(&mut self, payload_bytes: usize) -> Option<String> {
+        let workflow_id = self.index.to_string();
+        let payload = Payload { data: vec![7; payload_bytes].into(), ..Payload::default() };
+        let call = StartWorkflowExecutionRequest {
+            workflow_id: workflow_id.clone(),
+            workflow_type: Some(WorkflowType { name: "W".into() }),
+            task_queue: Some(TaskQueue { name: "q".into(), ..TaskQueue::default() }),
+            input: Some(Payloads { payloads: vec![payload] }),
+            ..Default::default()
+        }
+        .into_call();
+        let (namespace, deadline) = (NamespaceId(Uuid::nil()), Time::from_millis(9_000));
+        let request = Request { namespace, workflow_id, call, deadline };
+        self.handle(Input::Ask(Ask::Call(request), ()))
+    }
+
+    /// Starts workflows until one is refused. Returns how many were not, and the message.
+    fn fill(&mut self, payload_bytes: usize) -> (usize, String) {
+        (0..1_000).find_map(|taken| Some((taken, self.start(payload_bytes)?))).unwrap()
+    }
+
+    fn write_checkpoints(&mut self) {
+        while let Some(checkpoint) = self.checkpoint.take() {
+            checkpoint.write(&*self.store, usize::MAX).unwrap();
+            self.handle(Input::CheckpointDone { outcome: Ok(()), took: Duration::ZERO });
+        }
+    }
+}
+
+#[test]
+fn checkpoints_of_many_bytes_wait_for_no_tick() {
+    let mut leader = SlowLeader::new(TABLE_BYTES_MAX / 8);
+    leader.start(LARGE);
+    assert!(leader.checkpoint.is_none());
+    leader.start(LARGE);
+    assert!(leader.checkpoint.is_some());
+    leader.fill(LARGE);
+    leader.write_checkpoints();
+    assert_eq!(leader.replica.shard.table.memory_bytes(), 0);
+}
+
+#[test]
+fn a_failed_checkpoint_is_tried_again_at_the_next_tick() {
+    let mut leader = SlowLeader::new(LARGE / 2);
+    leader.start(LARGE);
+    leader.checkpoint.take().unwrap();
+    let outcome = Err("the disk is full".into());
+    leader.handle(Input::CheckpointDone { outcome, took: Duration::ZERO });
+    assert_eq!(leader.start(LARGE), None);
+    assert!(leader.checkpoint.is_none());
+    leader.handle(Input::Own(SelfMessage::Tick));
+    leader.write_checkpoints();
+    assert_eq!(leader.replica.shard.table.memory_bytes(), 0);
+    leader.start(LARGE);
+    assert!(leader.checkpoint.is_some());
+}
