@@ -64,6 +64,11 @@ macro_rules! calls {
                 match self { $(Call::$name(r) => r.encode_to_vec().into(),)* }
             }
 
+            /// Size of the encoded request, in bytes.
+            pub(crate) fn encoded_len(&self) -> usize {
+                match self { $(Call::$name(r) => r.encoded_len(),)* }
+            }
+
             /// Decodes a request by the RPC's name.
             ///
             /// # Errors

@@ -20,6 +20,7 @@ pub(crate) mod lease;
 pub(crate) mod lists;
 pub mod message;
 pub(crate) mod pipeline;
+mod refusals;
 mod skipping;
 mod slot_transfer;
 mod stuck;

@@ -21,6 +21,9 @@ use uuid::Uuid;
 
 const TABLE_BYTES_MAX: usize = 1 << 20;
 const LARGE: usize = 100 << 10;
+const SMALL: usize = 1 << 10;
+const OVERLOADED: &str = "shard 1 is overloaded";
+const OVERLOADED_WITH_LARGE: &str = "shard 1 is overloaded with large payloads";
 
 struct PatientCallers;
 
@@ -123,6 +126,32 @@ impl SlowLeader {
             self.handle(Input::CheckpointDone { outcome: Ok(()), took: Duration::ZERO });
         }
     }
+}
+
+#[test]
+fn large_payloads_leave_room_for_small_calls() {
+    let mut leader = SlowLeader::new(TABLE_BYTES_MAX / 8);
+    assert_eq!(leader.fill(LARGE), (6, OVERLOADED_WITH_LARGE.into()));
+    let (small, message) = leader.fill(SMALL);
+    assert!(small > 100, "{small}");
+    assert_eq!(message, OVERLOADED);
+    leader.write_checkpoints();
+    assert_eq!(leader.start(LARGE), None);
+}
+
+#[test]
+fn small_rows_do_not_lock_large_payloads_out() {
+    let mut leader = SlowLeader::new(TABLE_BYTES_MAX / 8);
+    while leader.replica.shard.table.memory_bytes() < TABLE_BYTES_MAX * 3 / 4 {
+        assert_eq!(leader.start(SMALL), None);
+    }
+    assert_eq!(leader.fill(LARGE), (3, OVERLOADED.into()));
+}
+
+#[test]
+fn large_payloads_may_wait_for_a_large_checkpoint() {
+    let mut leader = SlowLeader::new(TABLE_BYTES_MAX);
+    assert_eq!(leader.fill(LARGE), (11, OVERLOADED.into()));
 }
 
 #[test]

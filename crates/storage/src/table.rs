@@ -5,6 +5,7 @@ mod ends;
 mod key_filter;
 mod lookups;
 mod scan;
+mod size;
 mod staged;
 
 use std::{
@@ -19,8 +20,15 @@ use everspan_types::ShardId;
 pub use self::{
     checkpoint::Checkpoint,
     ends::{GroupLength, past},
+    size::LARGE_ROW_BYTES,
 };
-use self::{checkpoint::FrozenRows, ends::StoredEnds, lookups::Lookups, staged::StagedRows};
+use self::{
+    checkpoint::FrozenRows,
+    ends::StoredEnds,
+    lookups::Lookups,
+    size::{LayerSize, cost},
+    staged::StagedRows,
+};
 use crate::{Batch, Error, Result, Store};
 
 type Layer = BTreeMap<Bytes, Option<Bytes>>;
@@ -29,8 +37,6 @@ type Layer = BTreeMap<Bytes, Option<Bytes>>;
 const APPLIED: &[u8] = &[0];
 /// Key of the index and term of the last restored snapshot.
 const RESTORED: &[u8] = &[0, 1];
-/// Approximate memory overhead of a row, in bytes.
-const ROW_OVERHEAD: usize = 64;
 
 /// One shard's view of its rows. Its keys do not include the shard.
 #[derive(Debug)]
@@ -39,7 +45,7 @@ pub struct Table {
     store: Arc<dyn Store>,
     staged: StagedRows,
     committed: Layer,
-    committed_bytes: usize,
+    committed_size: LayerSize,
     frozen: Option<FrozenRows>,
     applied: u64,
     durable: u64,
@@ -60,10 +66,6 @@ fn prefixed(shard: ShardId, key: &[u8]) -> Bytes {
     full.extend_from_slice(&shard.0.to_be_bytes());
     full.extend_from_slice(key);
     full.freeze()
-}
-
-fn cost(key: &Bytes, value: &Option<Bytes>) -> usize {
-    key.len() + value.as_ref().map_or(0, Bytes::len) + ROW_OVERHEAD
 }
 
 /// Rows deleted in one write.
@@ -114,7 +116,7 @@ impl Table {
             store,
             staged: StagedRows::default(),
             committed: Layer::new(),
-            committed_bytes: 0,
+            committed_size: LayerSize::default(),
             frozen: None,
             applied,
             durable: applied,
@@ -209,7 +211,13 @@ impl Table {
     /// Approximate size of the rows in memory, in bytes.
     #[must_use]
     pub fn memory_bytes(&self) -> usize {
-        self.committed_bytes + self.frozen.as_ref().map_or(0, |f| f.bytes)
+        self.committed_size.bytes + self.frozen.as_ref().map_or(0, |f| f.size.bytes)
+    }
+
+    /// The part of [`Table::memory_bytes`] in rows of [`LARGE_ROW_BYTES`] or more.
+    #[must_use]
+    pub fn large_bytes(&self) -> usize {
+        self.committed_size.large_bytes + self.frozen.as_ref().map_or(0, |f| f.size.large_bytes)
     }
 
     /// The newest value under `key`.
@@ -317,14 +325,14 @@ impl Table {
         if value.is_none() && self.is_beyond_stored(&key) {
             // Only this layer had the row, if any.
             if let Some(old) = self.committed.remove(&key) {
-                self.committed_bytes -= cost(&key, &old);
+                self.committed_size.remove_row(cost(&key, &old));
             }
             return;
         }
-        self.committed_bytes += cost(&key, &value);
+        self.committed_size.add_row(cost(&key, &value));
         let size = cost(&key, &None);
         if let Some(old) = self.committed.insert(key, value) {
-            self.committed_bytes -= size + old.map_or(0, |v| v.len());
+            self.committed_size.remove_row(size + old.map_or(0, |v| v.len()));
         }
     }
 }

@@ -395,7 +395,8 @@ settings! {
         /// Size of a shard's changes in memory, in bytes, that starts an early checkpoint.
         checkpoint_bytes: usize = 16 << 20, in 64 * KIB..=64 * GIB;
         /// Size of a shard's changes in memory, in bytes, at which it refuses calls with RESOURCE_EXHAUSTED
-        /// until a checkpoint has written enough of them.
+        /// until a checkpoint has written enough of them. It refuses requests of 16 KiB or more sooner: when
+        /// large changes take half of this size, or twice `checkpoint_bytes` if that is more.
         table_bytes_max: usize = 128 << 20, in MIB..=64 * GIB;
         /// Size of one file of the log, in bytes.
         log_file_bytes: u64 = 64 << 20, in MIB..=4 * GIB;

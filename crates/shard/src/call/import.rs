@@ -35,6 +35,13 @@ pub enum ImportStep {
     Discard,
 }
 
+impl ImportStep {
+    /// Size of the events that it adds, in bytes.
+    pub(crate) fn history_bytes(&self) -> usize {
+        if let Self::Events { history, .. } = self { history.len() } else { 0 }
+    }
+}
+
 /// A call to take a run over from another server.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct ImportCall {

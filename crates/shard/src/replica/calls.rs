@@ -1,7 +1,6 @@
 //! Routes calls from their callers to runs, and starts tasks.
 
 use everspan_broker::StartError;
-use everspan_proto::enums::{ResourceExhaustedCause, ResourceExhaustedScope};
 use everspan_types::{Error, NamespaceId, Offer, Poller, Result, RunId, TaskRef};
 use tracing::error;
 
@@ -17,9 +16,6 @@ use crate::{
     slots::Ownership,
     usage::admission::StartEffect,
 };
-
-/// Most calls in a shard at a time. More are refused.
-const CALLS_MAX: usize = 100_000;
 
 /// Parameters of a run that a call starts now.
 pub(super) fn starting<D: Driver>(
@@ -37,75 +33,6 @@ pub(super) fn starting<D: Driver>(
 }
 
 impl<D: Driver> Replica<D> {
-    /// Why the shard takes no calls now, if so.
-    pub(super) fn refusal(&self, at: &ReplicaContext<'_, D>) -> Option<Error> {
-        self.refusal_of_changes(at).or_else(|| self.shard.refusal_while_filling())
-    }
-
-    /// Why the shard takes no changes now, if so.
-    pub(crate) fn refusal_of_changes(&self, at: &ReplicaContext<'_, D>) -> Option<Error> {
-        // Checked first, since a log that needs a restart also loses the leadership.
-        if let Some(reason) = &at.stalled {
-            if !self.rules.is_alone {
-                // Another replica takes over.
-                return Some(Error::Moved { shard: self.shard.id, leader: 0 });
-            }
-            return Some(Error::unavailable(format!(
-                "shard {} cannot write its log: {reason}",
-                self.shard.id
-            )));
-        }
-        if !self.takes_changes() {
-            return Some(self.elsewhere(at));
-        }
-        if self.callers.len() >= CALLS_MAX
-            || self.shard.table.memory_bytes() >= self.rules.table_bytes_max
-            || at.is_crowded
-        {
-            return Some(Error::ResourceExhausted {
-                cause: ResourceExhaustedCause::SystemOverloaded,
-                scope: ResourceExhaustedScope::System,
-                message: format!("shard {} is overloaded", self.shard.id),
-            });
-        }
-        None
-    }
-
-    /// Checks whether the shard can answer reads now. Committed rows stay readable while the log
-    /// cannot be written, unless the answer would have to wait for a write.
-    ///
-    /// # Errors
-    /// The reason if it cannot.
-    pub(super) fn readable(&self, at: &ReplicaContext<'_, D>) -> Result<()> {
-        let is_leading = self.term().is_some();
-        if let Some(error) = self.shard.refusal_while_filling().filter(|_| is_leading) {
-            return Err(error);
-        }
-        if is_leading && self.rules.is_alone && self.pipeline.is_idle() {
-            return Ok(());
-        }
-        if let Some(reason) = &at.stalled {
-            let shard = self.shard.id;
-            if !self.rules.is_alone {
-                // The state of the other replicas is unknown, and one of them takes over.
-                return Err(Error::Moved { shard, leader: 0 });
-            }
-            let what = format!("shard {shard} cannot write its changes: {reason}");
-            return Err(Error::unavailable(what));
-        }
-        if is_leading { Ok(()) } else { Err(self.elsewhere(at)) }
-    }
-
-    /// The error of a replica that does not lead.
-    pub(super) fn elsewhere(&self, at: &ReplicaContext<'_, D>) -> Error {
-        let shard = self.shard.id;
-        if self.rules.is_alone {
-            return Error::unavailable(format!("shard {shard} is starting"));
-        }
-        let leader = if at.leader == self.rules.me { 0 } else { at.leader };
-        Error::Moved { shard, leader }
-    }
-
     pub(super) fn admit(&mut self, caller: D::Caller) -> CallId {
         self.last_call += 1;
         let id = CallId(self.last_call);
@@ -114,8 +41,11 @@ impl<D: Driver> Replica<D> {
     }
 
     pub(super) fn call(&mut self, at: &ReplicaContext<'_, D>, request: Request, caller: D::Caller) {
-        let refusal =
-            if request.call.is_read() { self.readable(at).err() } else { self.refusal(at) };
+        let refusal = if request.call.is_read() {
+            self.readable(at).err()
+        } else {
+            self.refusal_of_request(at, || request.call.encoded_len())
+        };
         if let Some(error) = refusal {
             return self.act(Action::Answer(caller, Err(error)));
         }

@@ -23,7 +23,7 @@ impl<D: Driver> Replica<D> {
         call: ImportCall,
         caller: D::Caller,
     ) {
-        if let Some(error) = self.refusal(at) {
+        if let Some(error) = self.refusal_of_request(at, || call.step.history_bytes()) {
             return self.act(Action::Answer(caller, Err(error)));
         }
         let id = self.admit(caller);

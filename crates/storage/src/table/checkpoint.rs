@@ -6,9 +6,10 @@ use bytes::Bytes;
 use everspan_types::ShardId;
 
 use super::{
-    APPLIED, Layer, Table, cost,
+    APPLIED, Layer, Table,
     lookups::{Lookups, StoredKeys},
     prefixed,
+    size::{LayerSize, cost},
 };
 use crate::{Result, Store};
 
@@ -22,7 +23,7 @@ const KEYS_READ: usize = 4;
 pub(super) struct FrozenRows {
     pub(super) rows: Arc<Layer>,
     applied: u64,
-    pub(super) bytes: usize,
+    pub(super) size: LayerSize,
 }
 
 /// Checkpoints: they write committed rows to the store.
@@ -129,11 +130,11 @@ impl Table {
         }
         self.checkpoints.0 += 1;
         let rows = Arc::new(std::mem::take(&mut self.committed));
-        let bytes = std::mem::take(&mut self.committed_bytes);
-        self.frozen = Some(FrozenRows { rows: rows.clone(), applied: self.applied, bytes });
+        let size = std::mem::take(&mut self.committed_size);
+        self.frozen = Some(FrozenRows { rows: rows.clone(), applied: self.applied, size });
         self.ends.iter().for_each(|ends| ends.include(&rows));
         let keys = self.lookups.as_ref().map(Lookups::keys);
-        Some(Checkpoint { shard: self.shard, rows, applied: self.applied, bytes, keys })
+        Some(Checkpoint { shard: self.shard, rows, applied: self.applied, bytes: size.bytes, keys })
     }
 
     /// Ends the current checkpoint. If it was not written, its rows wait for the next one.
@@ -148,7 +149,7 @@ impl Table {
         }
         let newer = std::mem::take(&mut self.committed);
         self.committed = Arc::unwrap_or_clone(frozen.rows);
-        self.committed_bytes = frozen.bytes;
+        self.committed_size = frozen.size;
         for (key, value) in newer {
             self.put(key, value);
         }

@@ -31,11 +31,10 @@ fn step() -> impl Strategy<Value = TableStep> {
     ]
 }
 
-/// Keys of two bytes, so that prefixes and neighbours occur.
+/// Keys of two bytes, so that prefixes and neighbours occur. One value in eight is large.
 fn batch(ops: &[(u8, Option<u8>)]) -> Batch {
-    let ops = ops
-        .iter()
-        .map(|(k, v)| (Bytes::from(vec![1 + k / 4, k % 4]), v.map(|v| Bytes::from(vec![v]))));
+    let value = |v: u8| Bytes::from(vec![v; if v < 32 { LARGE_ROW_BYTES } else { 1 }]);
+    let ops = ops.iter().map(|(k, v)| (Bytes::from(vec![1 + k / 4, k % 4]), v.map(value)));
     Batch { ops: ops.collect() }
 }
 
@@ -120,7 +119,11 @@ proptest! {
                 prop_assert_eq!(table.get(&key).unwrap(), model.get(&key[..]).cloned());
             }
             let bytes: usize = table.committed.iter().map(|(k, v)| cost(k, v)).sum();
-            prop_assert_eq!(table.committed_bytes, bytes);
+            prop_assert_eq!(table.committed_size.bytes, bytes);
+            let frozen = table.frozen.iter().flat_map(|frozen| frozen.rows.iter());
+            let costs = table.committed.iter().chain(frozen).map(|(k, v)| cost(k, v));
+            let large: usize = costs.filter(|cost| *cost >= LARGE_ROW_BYTES).sum();
+            prop_assert_eq!(table.large_bytes(), large);
             let all: Vec<_> = model.into_iter().collect();
             prop_assert_eq!(&table.scan(&[1], &[9], 99, false).unwrap(), &all);
             let mut back = all.clone();

@@ -1,0 +1,111 @@
+//! When a replica refuses calls: it does not lead, cannot write, or is overloaded.
+
+use everspan_proto::enums::{ResourceExhaustedCause, ResourceExhaustedScope};
+use everspan_storage::LARGE_ROW_BYTES;
+use everspan_types::{Error, Result};
+
+use crate::replica::{
+    Replica, ReplicaOptions,
+    message::{Driver, ReplicaContext},
+};
+
+/// Most calls in a shard at a time. More are refused.
+const CALLS_MAX: usize = 100_000;
+
+impl ReplicaOptions {
+    /// Bytes of large rows in memory at which the shard refuses large requests. A disk that keeps up leaves the rows
+    /// of two checkpoints there at most.
+    fn large_bytes_max(&self) -> usize {
+        (self.table_bytes_max / 2).max(self.checkpoint_bytes.saturating_mul(2))
+    }
+}
+
+fn overloaded(message: String) -> Error {
+    Error::ResourceExhausted {
+        cause: ResourceExhaustedCause::SystemOverloaded,
+        scope: ResourceExhaustedScope::System,
+        message,
+    }
+}
+
+impl<D: Driver> Replica<D> {
+    /// Why the shard does not take a request of so many `bytes` now, if so. Large requests are refused first.
+    /// Otherwise one client could fill the table, and stop all other workflows of the shard.
+    pub(super) fn refusal_of_request(
+        &self,
+        at: &ReplicaContext<'_, D>,
+        bytes: impl FnOnce() -> usize,
+    ) -> Option<Error> {
+        self.refusal(at).or_else(|| {
+            let is_full = self.shard.table.large_bytes() >= self.rules.large_bytes_max();
+            (is_full && bytes() >= LARGE_ROW_BYTES).then(|| {
+                overloaded(format!("shard {} is overloaded with large payloads", self.shard.id))
+            })
+        })
+    }
+
+    /// Why the shard takes no calls now, if so.
+    pub(super) fn refusal(&self, at: &ReplicaContext<'_, D>) -> Option<Error> {
+        self.refusal_of_changes(at).or_else(|| self.shard.refusal_while_filling())
+    }
+
+    /// Why the shard takes no changes now, if so.
+    pub(crate) fn refusal_of_changes(&self, at: &ReplicaContext<'_, D>) -> Option<Error> {
+        // Checked first, since a log that needs a restart also loses the leadership.
+        if let Some(reason) = &at.stalled {
+            if !self.rules.is_alone {
+                // Another replica takes over.
+                return Some(Error::Moved { shard: self.shard.id, leader: 0 });
+            }
+            return Some(Error::unavailable(format!(
+                "shard {} cannot write its log: {reason}",
+                self.shard.id
+            )));
+        }
+        if !self.takes_changes() {
+            return Some(self.elsewhere(at));
+        }
+        if self.callers.len() >= CALLS_MAX
+            || self.shard.table.memory_bytes() >= self.rules.table_bytes_max
+            || at.is_crowded
+        {
+            return Some(overloaded(format!("shard {} is overloaded", self.shard.id)));
+        }
+        None
+    }
+
+    /// Checks whether the shard can answer reads now. Committed rows stay readable while the log
+    /// cannot be written, unless the answer would have to wait for a write.
+    ///
+    /// # Errors
+    /// The reason if it cannot.
+    pub(super) fn readable(&self, at: &ReplicaContext<'_, D>) -> Result<()> {
+        let is_leading = self.term().is_some();
+        if let Some(error) = self.shard.refusal_while_filling().filter(|_| is_leading) {
+            return Err(error);
+        }
+        if is_leading && self.rules.is_alone && self.pipeline.is_idle() {
+            return Ok(());
+        }
+        if let Some(reason) = &at.stalled {
+            let shard = self.shard.id;
+            if !self.rules.is_alone {
+                // The state of the other replicas is unknown, and one of them takes over.
+                return Err(Error::Moved { shard, leader: 0 });
+            }
+            let what = format!("shard {shard} cannot write its changes: {reason}");
+            return Err(Error::unavailable(what));
+        }
+        if is_leading { Ok(()) } else { Err(self.elsewhere(at)) }
+    }
+
+    /// The error of a replica that does not lead.
+    pub(super) fn elsewhere(&self, at: &ReplicaContext<'_, D>) -> Error {
+        let shard = self.shard.id;
+        if self.rules.is_alone {
+            return Error::unavailable(format!("shard {shard} is starting"));
+        }
+        let leader = if at.leader == self.rules.me { 0 } else { at.leader };
+        Error::Moved { shard, leader }
+    }
+}
