@@ -8,6 +8,7 @@ import pathlib
 import subprocess
 import time
 import uuid
+from datetime import timedelta
 from typing import Any, Iterator
 
 import pytest
@@ -43,6 +44,16 @@ def has(node: Node) -> tuple[int, int]:
     """Open executions and bytes of history, as a node knows."""
     [found] = limits(node, "list", "--namespace", "default")
     return found["open"], found["stored_bytes"]
+
+
+def start_request() -> api.StartWorkflowExecutionRequest:
+    return api.StartWorkflowExecutionRequest(
+        namespace="default",
+        workflow_id=str(uuid.uuid4()),
+        request_id=str(uuid.uuid4()),
+        workflow_type={"name": "Any"},
+        task_queue={"name": "nobody"},
+    )
 
 
 async def starts(clients: list[Client], patience: float = 30) -> list[str]:
@@ -125,6 +136,47 @@ async def test_a_limit_is_the_clusters(cluster: Cluster) -> None:
         await client.start_workflow("Any", id=str(uuid.uuid4()), task_queue="nobody")
 
 
+async def test_a_limit_holds_while_leaders_change(tmp_path: pathlib.Path) -> None:
+    """Between two leaders of a shard, no node has its executions in its own sums."""
+    cluster = make(tmp_path)
+    cluster.start()
+    try:
+        [client, *_] = await connect(cluster)
+        for n in range(40):
+            await client.start_workflow("Any", id=f"w{n}", task_queue="nobody")
+        await await_sums(cluster, 40)
+        limit(cluster.nodes[0], "--open", "40")
+        for node in cluster.nodes:
+            await eventually(lambda: limits(node, "list")[0]["in_force"]["open"] == 40, "the limit")
+        gone = cluster.leader_of_most()
+        others = [await Client.connect(node.address) for node in cluster.others(gone)]
+        statuses: list[RPCStatusCode] = []
+
+        async def insist(client: Client) -> None:
+            while True:
+                try:
+                    await client.workflow_service.start_workflow_execution(
+                        start_request(), timeout=timedelta(seconds=0.2)
+                    )
+                    statuses.append(RPCStatusCode.OK)
+                except RPCError as error:
+                    statuses.append(error.status)
+
+        callers = [asyncio.create_task(insist(client)) for client in others for _ in "ab"]
+        try:
+            gone.kill9()
+            await asyncio.to_thread(cluster.await_leaders)
+            await asyncio.to_thread(cluster.start)
+            await eventually(lambda: gone.metric("everspan_shard_actors") > 0, "a hand-over", 60)
+        finally:
+            for caller in callers:
+                caller.cancel()
+        assert RPCStatusCode.RESOURCE_EXHAUSTED in statuses
+        assert statuses.count(RPCStatusCode.OK) == 0
+    finally:
+        cluster.stop()
+
+
 async def test_starts_are_counted_together(cluster: Cluster) -> None:
     """However many nodes a tenant calls, it starts no more than its limit allows."""
     rate = 10
@@ -139,15 +191,8 @@ async def test_starts_are_counted_together(cluster: Cluster) -> None:
     async def flood(client: Client) -> None:
         nonlocal accepted, denied
         while accepted < 6 * rate:
-            request = api.StartWorkflowExecutionRequest(
-                namespace="default",
-                workflow_id=str(uuid.uuid4()),
-                request_id=str(uuid.uuid4()),
-                workflow_type={"name": "Any"},
-                task_queue={"name": "nobody"},
-            )
             try:
-                await client.workflow_service.start_workflow_execution(request)
+                await client.workflow_service.start_workflow_execution(start_request())
                 accepted += 1
             except RPCError as error:
                 assert "may start 10 executions a second" in error.message, error

@@ -2,6 +2,7 @@
 //! a node knows of all shards.
 
 pub(crate) mod admission;
+mod floors;
 pub(crate) mod load;
 pub(crate) mod sums;
 pub(crate) mod tally;

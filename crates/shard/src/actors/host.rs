@@ -203,7 +203,10 @@ impl Host {
                     };
                     (self.checkpointer)(checkpoint, Box::new(done));
                 }
-                Action::Learn(leader) => self.routes.learn(self.id(), leader),
+                Action::Learn(leader) => {
+                    self.tally.note_leader_change();
+                    self.routes.learn(self.id(), leader);
+                }
                 Action::Usage(namespace, change) => self.tally.add(namespace, change),
                 Action::Load(execution) => {
                     let number = execution.number();

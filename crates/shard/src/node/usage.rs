@@ -22,18 +22,23 @@ impl Shards {
         &self.machinery().options.tally
     }
 
-    /// Polls the other nodes for their sums. Never returns.
+    /// Polls the other nodes for their sums. Returns when the node stops.
     pub async fn follow_usage(self) {
+        let peers = self.routes().peers();
+        let mut views = peers.watch();
         loop {
             self.note_share();
-            let peers = self.routes().peers();
-            let view = peers.view();
+            let view = views.borrow_and_update().clone();
             self.tally().sums.lock().keep(|node| view.has(node));
             if peers.protocol() >= NAMESPACE_LIMITS {
                 let others = view.nodes().filter(|node| *node != peers.me());
                 futures::future::join_all(others.map(|node| self.hear_usage_of(node))).await;
             }
-            tokio::time::sleep(ASK_EVERY).await;
+            self.tally().sums.lock().end_exchange(everspan_clock::counted());
+            // A node that has just started may lead a shard before the next regular exchange.
+            if let Ok(Err(_)) = tokio::time::timeout(ASK_EVERY, views.changed()).await {
+                return;
+            }
         }
     }
 

@@ -1,11 +1,16 @@
 //! Usage of each namespace over all shards. Each node adds up the shards that it leads and asks the
 //! other nodes for their sums. Pure.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use everspan_types::{NamespaceId, OWN_NAMESPACE, Usage};
 use foldhash::HashMap;
 use serde::{Deserialize, Serialize};
+
+use crate::usage::floors::Floors;
 
 /// Most sums in one reply.
 const PAGE: usize = 10_000;
@@ -54,8 +59,25 @@ pub(crate) struct Sums {
     /// Grows with each reply. So a namespace that changes constantly is reported once per reply.
     round: u64,
     others: BTreeMap<u64, (SumsPosition, HashMap<NamespaceId, Usage>)>,
-    /// Sums over all nodes.
-    totals: HashMap<NamespaceId, Usage>,
+    totals: Totals,
+}
+
+/// Sums over all nodes.
+#[derive(Debug, Default)]
+struct Totals {
+    by_namespace: HashMap<NamespaceId, Usage>,
+    floors: Floors,
+}
+
+impl Totals {
+    fn add(&mut self, namespace: NamespaceId, change: Usage) {
+        let total = self.by_namespace.entry(namespace).or_default();
+        self.floors.note_total(namespace, *total);
+        *total += change;
+        if total.is_none() {
+            self.by_namespace.remove(&namespace);
+        }
+    }
 }
 
 impl Sums {
@@ -68,7 +90,7 @@ impl Sums {
             life,
             round: 1,
             others: BTreeMap::new(),
-            totals: HashMap::default(),
+            totals: Totals::default(),
         }
     }
 
@@ -84,7 +106,7 @@ impl Sums {
             own.round = self.round;
         }
         self.empty = self.empty + usize::from(is_empty) - usize::from(was_empty);
-        add_to(&mut self.totals, namespace, change);
+        self.totals.add(namespace, change);
         if self.empty > EMPTY_MAX {
             self.forget_empty();
         }
@@ -106,7 +128,14 @@ impl Sums {
 
     /// The usage of a namespace in the whole cluster, as far as this node knows.
     pub(crate) fn total(&self, namespace: NamespaceId) -> Usage {
-        self.totals.get(&namespace).copied().unwrap_or_default()
+        let total = self.totals.by_namespace.get(&namespace).copied().unwrap_or_default();
+        self.totals.floors.raise(namespace, total)
+    }
+
+    /// Notes that a shard has another leader, or none. Totals do not fall for a while: see
+    /// [`Floors`].
+    pub(crate) fn note_leader_change(&mut self) {
+        self.totals.floors.note_leader_change(&self.totals.by_namespace);
     }
 
     /// The usage of namespaces on the shards that this node leads.
@@ -157,11 +186,16 @@ impl Sums {
             };
             let mut change = -before.unwrap_or_default();
             change += usage;
-            add_to(&mut self.totals, namespace, change);
+            self.totals.add(namespace, change);
         }
     }
 
-    /// Drops the sums of nodes that are gone. Their shards have new leaders, or none.
+    /// Notes that this node has asked all others for their sums. `now` is of the boot-time clock.
+    pub(crate) fn end_exchange(&mut self, now: Duration) {
+        self.totals.floors.note_exchange(now);
+    }
+
+    /// Drops the sums of nodes that are gone.
     pub(crate) fn keep(&mut self, is_there: impl Fn(u64) -> bool) {
         let gone: Vec<u64> = self.others.keys().copied().filter(|node| !is_there(*node)).collect();
         gone.into_iter().for_each(|node| self.forget(node));
@@ -169,17 +203,11 @@ impl Sums {
 
     fn forget(&mut self, node: u64) {
         let Some((_, sums)) = self.others.remove(&node) else { return };
+        // The shards of this node have new leaders, or none.
+        self.note_leader_change();
         for (namespace, usage) in sums {
-            add_to(&mut self.totals, namespace, -usage);
+            self.totals.add(namespace, -usage);
         }
-    }
-}
-
-fn add_to(totals: &mut HashMap<NamespaceId, Usage>, namespace: NamespaceId, change: Usage) {
-    let total = totals.entry(namespace).or_default();
-    *total += change;
-    if total.is_none() {
-        totals.remove(&namespace);
     }
 }
 
@@ -226,8 +254,28 @@ mod tests {
         again.add(id(3), usage(1, 1));
         hear(&mut one, 2, &mut again);
         assert_eq!((one.total(id(1)), one.total(id(3))), (usage(2, 20), usage(1, 1)));
+        one.end_exchange(Duration::ZERO);
         one.keep(|node| node != 2);
+        assert_eq!(one.total(id(3)), usage(1, 1), "until its shards can have new leaders");
+        one.end_exchange(Duration::from_secs(5));
         assert_eq!((one.total(id(1)), one.total(id(3))), (usage(2, 20), Usage::default()));
+    }
+
+    #[test]
+    fn a_shard_counts_while_it_is_handed_over() {
+        let (mut one, mut two) = (Sums::new(7), Sums::new(8));
+        one.end_exchange(Duration::ZERO);
+        one.add(id(1), usage(9, 90));
+        one.note_leader_change();
+        one.add(id(1), usage(-4, -40));
+        assert_eq!(one.total(id(1)), usage(9, 90));
+        two.add(id(1), usage(4, 40));
+        hear(&mut one, 2, &mut two);
+        assert_eq!(one.total(id(1)), usage(9, 90), "and only once");
+        one.add(id(1), usage(-2, 5));
+        assert_eq!(one.total(id(1)), usage(9, 95));
+        one.end_exchange(Duration::from_secs(5));
+        assert_eq!(one.total(id(1)), usage(7, 95));
     }
 
     #[test]

@@ -60,6 +60,10 @@ impl Tally {
         self.sums.lock().add(namespace, change);
     }
 
+    pub(crate) fn note_leader_change(&self) {
+        self.sums.lock().note_leader_change();
+    }
+
     pub(crate) fn since(&self, place: SumsPosition) -> SumsPage {
         self.sums.lock().since(place)
     }

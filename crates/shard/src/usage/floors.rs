@@ -1,0 +1,114 @@
+//! Keeps the usage of namespaces from falling while shards change their leaders. Pure.
+//!
+//! A shard is in the sums of its leader only. So it is missing from a node's totals from the end of
+//! one leader until the node hears the next one.
+
+use std::time::Duration;
+
+use everspan_types::{NamespaceId, Usage};
+use foldhash::HashMap;
+
+/// How long floors stay after a change of a leader: enough for an election, and for hearing its
+/// winner.
+const STAY: Duration = Duration::from_secs(5);
+/// How long they stay if leaders keep changing. Floors also hide that executions have closed.
+const STAY_MAX: Duration = Duration::from_secs(15);
+
+/// The totals of namespaces from before a change of leaders.
+#[derive(Debug, Default)]
+pub(super) struct Floors {
+    /// When the last exchange of sums ended; none if a leader has changed since. Until the next
+    /// exchange, a total may then have a shard twice. A node without a cluster has no exchanges.
+    exchanged: Option<Duration>,
+    /// When the floors began, and when they end.
+    span: Option<(Duration, Duration)>,
+    /// Only of the namespaces whose totals have changed since they began.
+    totals: HashMap<NamespaceId, Usage>,
+}
+
+impl Floors {
+    /// Begins floors, or prolongs them and raises them to the totals.
+    pub(super) fn note_leader_change(&mut self, totals: &HashMap<NamespaceId, Usage>) {
+        let Some(now) = self.exchanged.take() else { return };
+        let began = self.span.map_or(now, |(began, _)| began);
+        self.span = Some((began, (now + STAY).min(began + STAY_MAX)));
+        for (namespace, floor) in &mut self.totals {
+            *floor = higher(*floor, totals.get(namespace).copied().unwrap_or_default());
+        }
+    }
+
+    /// Ends the floors if their time is over.
+    pub(super) fn note_exchange(&mut self, now: Duration) {
+        self.exchanged = Some(now);
+        if self.span.take_if(|(_, end)| *end <= now).is_some() {
+            self.totals = HashMap::default();
+        }
+    }
+
+    /// Call it with a namespace's total before each change of it.
+    pub(super) fn note_total(&mut self, namespace: NamespaceId, total: Usage) {
+        if self.span.is_some() {
+            self.totals.entry(namespace).or_insert(total);
+        }
+    }
+
+    /// A namespace's total, or its floor if that is higher.
+    pub(super) fn raise(&self, namespace: NamespaceId, total: Usage) -> Usage {
+        self.totals.get(&namespace).map_or(total, |floor| higher(*floor, total))
+    }
+}
+
+fn higher(one: Usage, other: Usage) -> Usage {
+    Usage { open: one.open.max(other.open), bytes: one.bytes.max(other.bytes) }
+}
+
+#[cfg(test)]
+mod tests {
+    use uuid::Uuid;
+
+    use super::*;
+
+    const NAMESPACE: NamespaceId = NamespaceId(Uuid::from_u128(1));
+    const BEFORE: Usage = Usage { open: 9, bytes: 90 };
+
+    fn has_floor(floors: &Floors) -> bool {
+        floors.raise(NAMESPACE, Usage::default()) == BEFORE
+    }
+
+    #[test]
+    fn floors_end_although_leaders_keep_changing() {
+        let mut floors = Floors::default();
+        floors.note_exchange(Duration::ZERO);
+        floors.note_leader_change(&HashMap::default());
+        floors.note_total(NAMESPACE, BEFORE);
+        for second in 1..=STAY_MAX.as_secs() {
+            assert!(has_floor(&floors));
+            floors.note_leader_change(&HashMap::default());
+            floors.note_exchange(Duration::from_secs(second));
+        }
+        assert!(!has_floor(&floors));
+    }
+
+    #[test]
+    fn floors_rise_only_to_totals_after_an_exchange() {
+        let mut floors = Floors::default();
+        floors.note_exchange(Duration::ZERO);
+        floors.note_leader_change(&HashMap::default());
+        floors.note_total(NAMESPACE, Usage::default());
+        let totals = [(NAMESPACE, BEFORE)].into_iter().collect();
+        floors.note_leader_change(&totals);
+        assert!(!has_floor(&floors));
+        floors.note_exchange(Duration::from_secs(1));
+        floors.note_leader_change(&totals);
+        assert!(has_floor(&floors));
+    }
+
+    /// No exchange would ever end them.
+    #[test]
+    fn a_node_without_a_cluster_has_no_floors() {
+        let mut floors = Floors::default();
+        floors.note_leader_change(&HashMap::default());
+        floors.note_total(NAMESPACE, BEFORE);
+        assert!(!has_floor(&floors));
+    }
+}
