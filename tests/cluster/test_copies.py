@@ -11,6 +11,7 @@ from collections.abc import Iterator
 import pytest
 from temporalio.client import Client
 
+from helpers import eventually
 from nodes import Cluster, Node, until
 from nodes import cluster as make
 
@@ -51,13 +52,22 @@ async def fill(node: Node, count: int) -> list[str]:
     return ids
 
 
-async def let_go(nodes: list[Node]) -> None:
-    """Waits until the logs hold no more for others than they are to."""
+async def let_go(nodes: list[Node]) -> list[str]:
+    """Waits until the logs hold no more for others than they are to.
 
-    def are_small() -> bool:
-        return all(n.metric("everspan_log_memory_bytes") <= LAG_BYTES_MAX for n in nodes)
+    Their sizes are up to a second old. So it starts workflows until each is new; their IDs."""
 
-    await asyncio.to_thread(until, are_small, lambda: "the logs let nothing go")
+    def sizes() -> list[float]:
+        return [node.metric("everspan_log_memory_bytes") for node in nodes]
+
+    before, ids = sizes(), []
+
+    async def are_small() -> bool:
+        ids.extend(await fill(nodes[0], 1))
+        return all(old != new <= LAG_BYTES_MAX for old, new in zip(before, sizes(), strict=True))
+
+    await eventually(are_small, "logs that let entries go", 60, every=0.2)
+    return ids
 
 
 @pytest.mark.parametrize("crash", [False, True])
@@ -68,7 +78,7 @@ async def test_a_node_that_was_away_copies_rows(forgetful: Cluster, crash: bool)
     ids = await fill(first, 20)
     third.kill9()
     ids += await fill(first, 600)
-    await let_go([first, second])
+    ids += await let_go([first, second])
     third.spawn()
     if crash:
         began = lambda: times(third, "copying rows from another node") > 0  # noqa: E731

@@ -102,7 +102,7 @@ async def test_each_node_copies_rows_from_the_others(mixed: Cluster) -> None:
         node.kill9()
         await asyncio.to_thread(mixed.await_leaders)
         ids += await fill(mixed.others(node)[0], 600)
-        await let_go(mixed.others(node))
+        ids += await let_go(mixed.others(node))
         await asyncio.to_thread(mixed.start)
         await asyncio.to_thread(mixed.await_settled, dict.fromkeys([1, 2, 3], mixed.shards))
         assert times(node, "copied the rows") > 0
