@@ -118,13 +118,15 @@ class Process(Server):
     environment: dict[str, str] = field(default_factory=dict)
     # What the tests themselves show, if the server wants TLS.
     tls: grpc.ChannelCredentials | None = None
+    # The binary of another release, instead of the tested one.
+    release: pathlib.Path | None = None
     _child: subprocess.Popen[bytes] | None = None
 
     def command(self) -> list[str]:
         """What is run."""
         assert self.http is not None
         return [
-            str(binary()),
+            str(self.release or binary()),
             "dev",
             "--port",
             self.address.rsplit(":", 1)[1],

@@ -56,8 +56,6 @@ class Node(harness.Process):
     config: pathlib.Path = pathlib.Path()
     # What the command begins with: a network namespace.
     prefix: list[str] = field(default_factory=list)
-    # The binary of another release, instead of the tested one.
-    release: pathlib.Path | None = None
 
     def command(self) -> list[str]:
         """What is run."""

@@ -22,6 +22,7 @@ from test_partitions import BUSY, Count, worker
 from test_split import Talk, run
 from test_upgrade import again, protocol
 
+import harness
 from nodes import Cluster, until
 from nodes import cluster as make
 from starts import Load
@@ -78,6 +79,25 @@ async def test_an_upgrade_can_be_undone_until_its_last_node(tmp_path: pathlib.Pa
         assert_same_rows(cluster)
     finally:
         cluster.stop()
+
+
+async def test_a_single_node_counts_what_the_release_changed(tmp_path: pathlib.Path) -> None:
+    """The release changes executions, but not the sums that this build stored for counts."""
+    own = harness.process(tmp_path, tmp_path / "data")
+    for turn, release in enumerate([None, pathlib.Path(RELEASED), None, None], start=1):
+        own.release = release
+        own.start()
+        try:
+            client = await Client.connect(own.address)
+            for n in range(8):
+                handle = await client.start_workflow("Any", id=f"{turn}-{n}", task_queue="nobody")
+                if n < 3:
+                    await handle.terminate()
+            counted = await client.count_workflows("GROUP BY ExecutionStatus")
+            by_status = {group.group_values[0]: group.count for group in counted.groups}
+            assert by_status == {"Running": 5 * turn, "Terminated": 3 * turn}
+        finally:
+            own.kill9()
 
 
 async def test_each_node_serves_a_busy_queue(mixed: Cluster) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import collections
 import json
 import os
 import pathlib
@@ -33,6 +34,14 @@ def unpack(commit: str, to: pathlib.Path) -> dict[str, Any]:
     return json.loads((HERE / f"{commit}.json").read_text())
 
 
+async def assert_counts(client: Client) -> None:
+    """Releases stored no sums for counts, so shards add them up."""
+    listed = collections.Counter([run.workflow_type async for run in client.list_workflows()])
+    assert (await client.count_workflows()).count == listed.total() > 0
+    for kind, number in listed.items():
+        assert (await client.count_workflows(f"WorkflowType = '{kind}'")).count == number
+
+
 @pytest.mark.parametrize("commit", RELEASES)
 @pytest.mark.parametrize("engine", ["auto", "sqlite"])
 async def test_released(commit: str, engine: str, tmp_path: pathlib.Path) -> None:
@@ -50,6 +59,7 @@ async def test_released(commit: str, engine: str, tmp_path: pathlib.Path) -> Non
         assert rows.exists() == wants_sqlite, own.tail()
         assert not list((tmp_path / "data").glob("store.*")), "nothing is left of the move"
         await asyncio.wait_for(go_on(client), 60)
+        await assert_counts(client)
     finally:
         own.kill9()
 
@@ -65,5 +75,6 @@ async def test_released_backup(commit: str, tmp_path: pathlib.Path) -> None:
         client = await Client.connect(own.address)
         assert await look(client) == wanted
         await asyncio.wait_for(go_on(client), 60)
+        await assert_counts(client)
     finally:
         own.kill9()

@@ -3,7 +3,7 @@
 //! ```text
 //! everspan.json   format version, node, number of shards; written once
 //! everspan.joined exists once the node has taken part in its cluster; holds the cluster's ID
-//! everspan.lock   locked while a process uses the directory; holds its process ID and a UUID: see [`DataDir::era`]
+//! everspan.lock   locked while a process uses the directory; holds its process ID and its [`Eras`]
 //! everspan.ephemeral  there if the directory goes with that process
 //! log/            the Raft log of all shards
 //! store/          the database, which receives checkpoints
@@ -154,6 +154,15 @@ pub struct Identity {
     pub membership: Option<Membership>,
 }
 
+/// For each kind of sums in shards, a UUID that changes when a release without them has used the directory.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Eras {
+    /// Of the usage of namespaces.
+    pub usage: Uuid,
+    /// Of the numbers of runs by type and status.
+    pub lists: Uuid,
+}
+
 /// A data directory that this process has locked.
 #[derive(Debug)]
 pub struct DataDir {
@@ -161,7 +170,7 @@ pub struct DataDir {
     identity: Identity,
     /// Holds the lock. The system releases it however the process ends.
     lock: File,
-    era: Uuid,
+    eras: Eras,
     /// Removes an ephemeral directory.
     temporary: Option<tempfile::TempDir>,
 }
@@ -212,7 +221,7 @@ impl DataDir {
             return Err(Error::Foreign { dir: path.to_owned() });
         }
         privacy::restrict(path);
-        let (lock, era) = lock(path, ENDING_MAX, || {
+        let (lock, eras) = lock(path, ENDING_MAX, || {
             info!(dir = %path.display(), "another process uses the data directory; waiting for it to end");
         })?;
         let identity = match fs::read(path.join(IDENTITY)) {
@@ -230,7 +239,7 @@ impl DataDir {
             }
             Err(e) => return Err(failed("read everspan.json in it")(e)),
         };
-        Ok(Self { path: path.to_owned(), identity, lock, era, temporary })
+        Ok(Self { path: path.to_owned(), identity, lock, eras, temporary })
     }
 
     /// Assigns the directory to a node, permanently.
@@ -308,11 +317,10 @@ impl DataDir {
         &self.identity
     }
 
-    /// A UUID that changes when an earlier release has used the directory. Such a release does not maintain
-    /// the usage sums of namespaces.
+    /// Eras of the sums in the directory.
     #[must_use]
-    pub fn era(&self) -> Uuid {
-        self.era
+    pub fn eras(&self) -> Eras {
+        self.eras
     }
 
     /// True if the directory is deleted when the process ends.
@@ -362,8 +370,8 @@ fn unfinished(name: &str) -> String {
 }
 
 /// Locks a directory. Another process that uses it gets the time `wait` to end, and `waits` is called if
-/// there is one. Also returns [`DataDir::era`].
-fn lock(path: &Path, wait: Duration, waits: impl FnOnce()) -> Result<(File, Uuid), Error> {
+/// there is one. Also returns the eras in the file.
+fn lock(path: &Path, wait: Duration, waits: impl FnOnce()) -> Result<(File, Eras), Error> {
     let failed = |action: &str| {
         let (dir, action) = (path.to_owned(), action.to_owned());
         move |e: io::Error| Error::Io { dir, action, reason: e.to_string() }
@@ -396,14 +404,15 @@ fn lock(path: &Path, wait: Duration, waits: impl FnOnce()) -> Result<(File, Uuid
         }
         Err(TryLockError::Error(e)) => return Err(failed("lock it")(e)),
     }
-    // Earlier releases write only their process ID. A new era begins after them.
-    let era = said.next().and_then(|era| era.parse().ok()).unwrap_or_else(Uuid::new_v4);
-    let says = format!("{}\n{era}\n", std::process::id());
+    // Each release writes only the eras of the sums that it maintains.
+    let mut era = || said.next().and_then(|era| era.parse().ok()).unwrap_or_else(Uuid::new_v4);
+    let eras = Eras { usage: era(), lists: era() };
+    let says = format!("{}\n{}\n{}\n", std::process::id(), eras.usage, eras.lists);
     file.set_len(0)
         .and_then(|()| file.rewind())
         .and_then(|()| file.write_all(says.as_bytes()))
         .map_err(failed("write to it"))?;
-    Ok((file, era))
+    Ok((file, eras))
 }
 
 fn read_identity(path: &Path, raw: &[u8], shards: Option<u32>) -> Result<Identity, Error> {
@@ -507,13 +516,16 @@ mod tests {
     #[test]
     fn an_era_ends_with_an_earlier_release() {
         let dir = tempfile::tempdir().unwrap();
-        let era = || DataDir::open(dir.path(), None).unwrap().era();
-        let first = era();
-        assert_eq!(era(), first);
+        let eras = || DataDir::open(dir.path(), None).unwrap().eras();
+        let first = eras();
+        assert_eq!(eras(), first);
+        fs::write(dir.path().join(LOCK), format!("4711\n{}\n", first.usage)).unwrap();
+        let second = eras();
+        assert!(second.usage == first.usage && second.lists != first.lists);
         fs::write(dir.path().join(LOCK), "4711\n").unwrap();
-        let second = era();
-        assert_ne!(second, first);
-        assert_eq!(era(), second);
+        let third = eras();
+        assert!(third.usage != second.usage && third.lists != second.lists);
+        assert_eq!(eras(), third);
     }
 
     #[test]

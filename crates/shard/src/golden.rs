@@ -30,6 +30,7 @@ use crate::{
         history::Token,
         keys::{self, Backlog, Current},
         letter::Letter,
+        summed::{SummedRecords, SumsExtent},
     },
     shard::{
         backlog::QueueBacklog,
@@ -173,6 +174,32 @@ fn golden_usage() {
         let namespace = namespace.map_err(|e| EnvelopeError::Body(e.to_string()))?;
         let extents = [CountedRuns::from_bytes(&rows[1].1)?, CountedRuns::from_bytes(&rows[2].1)?];
         Ok::<_, EnvelopeError>((namespace, usage::sum_from_bytes(&rows[0].1)?, extents))
+    });
+}
+
+/// The sum of a type of runs in a division, and the records that the sums include.
+#[test]
+fn golden_list_sums() {
+    let division = ("TemporalNamespaceDivision".to_owned(), visibility::Value::Keyword("x".into()));
+    let record = visibility::Record {
+        namespace: NAMESPACE,
+        workflow_type: "Order".into(),
+        search_attributes: [division].into(),
+        ..Default::default()
+    };
+    let mut sum = visibility::Sum::default();
+    sum.add(2, 400);
+    sum.add(1, 3);
+    let extents = [SummedRecords::UpTo(b"key".to_vec()), SummedRecords::All]
+        .map(|records| SumsExtent { era: Uuid::from_u128(3), records });
+    let row = sum.to_row().unwrap_or_default().to_vec();
+    let mut rows: Rows = vec![(visibility::Sum::key(keys::LIST_SUMS, &record), row)];
+    rows.extend(extents.iter().map(|extent| (keys::SUMMED.to_vec(), extent.to_bytes())));
+    kind("list-sums", rows[0].1[0]).check(&(sum, extents), &rows, |rows| {
+        let sum = visibility::Sum::from_row(&rows[0].1);
+        let sum = sum.map_err(|e| EnvelopeError::Body(e.to_string()))?;
+        let extents = [SumsExtent::from_bytes(&rows[1].1)?, SumsExtent::from_bytes(&rows[2].1)?];
+        Ok::<_, EnvelopeError>((sum, extents))
     });
 }
 

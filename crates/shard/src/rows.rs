@@ -4,6 +4,7 @@ pub(crate) mod history;
 pub(crate) mod keys;
 pub(crate) mod letter;
 pub(crate) mod list_record;
+pub(crate) mod summed;
 
 use everspan_types::Error;
 

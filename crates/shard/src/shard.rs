@@ -3,6 +3,7 @@
 pub(crate) mod backlog;
 mod events;
 pub(crate) mod filling;
+mod list_sums;
 mod lists;
 pub(crate) mod outbox;
 mod posting;
@@ -25,12 +26,13 @@ use bytes::Bytes;
 use everspan_execution::nexus::Endpoints;
 use everspan_storage::Table;
 use everspan_types::{Limits, Result, Routing, ShardId};
+use uuid::Uuid;
 
 use crate::{
     rows::{keys, unreadable},
     run::completion_pages::Budget,
     shard::{
-        backlog::Counts, filling::FillProgress, lists::ListSums, outbox::Mail,
+        backlog::Counts, filling::FillProgress, list_sums::ListSums, outbox::Mail,
         protocol::SpokenProtocol, retention::Retention, rules::WorkflowRules, runs::OpenRuns,
         slots::OwnSlots, stuck::StuckRuns, usage::Ledger, wakes::Wakes,
     },
@@ -71,6 +73,7 @@ pub struct Shard {
     pub(crate) backlog_counts: Counts,
     pub(crate) stuck: StuckRuns,
     pub(crate) lists: ListSums,
+    list_era: Uuid,
     /// Memory used by pages of workflow task completions.
     pub(crate) completion_bytes: Budget,
 }
@@ -105,6 +108,7 @@ impl Shard {
             backlog_counts: Counts::default(),
             stuck: StuckRuns::default(),
             lists: ListSums::default(),
+            list_era: Uuid::nil(),
             completion_bytes: Budget::default(),
         }
     }
@@ -169,6 +173,6 @@ impl Shard {
     pub fn forget_proposed(&mut self) {
         self.table.discard_staged();
         self.wakes = Wakes::default();
-        self.lists.clear();
+        self.lists = ListSums::default();
     }
 }

@@ -37,9 +37,9 @@ use uuid::Uuid;
 
 /// Rows that one workflow writes into the log, by the first byte of their keys.
 const LOGGED: &[(char, usize)] =
-    &[('c', 2), ('h', 6), ('n', 2), ('q', 6), ('r', 10), ('t', 3), ('u', 6), ('v', 16)];
+    &[('c', 2), ('h', 6), ('l', 2), ('n', 2), ('q', 6), ('r', 10), ('t', 3), ('u', 6), ('v', 16)];
 /// Rows that the database writes or deletes for it, if it ends between two checkpoints.
-const STORED: usize = 24;
+const STORED: usize = 25;
 /// Allocations of its shard, and of this test for the calls.
 const ALLOCATIONS: u64 = 465;
 /// Ticks after which an open run leaves memory.

@@ -31,12 +31,14 @@ impl One {
         let mut shard = Shard::new(ShardId(id), table, Arc::new(Limits::default()), map.clone());
         shard.load_slots().unwrap();
         shard.load_usage();
+        shard.load_list_sums();
         Self { shard, changes: 0 }
     }
 
     fn commit(&mut self, mut outcome: Outcome) {
         self.shard.count_open_runs(&mut outcome.batch);
         self.shard.count_usage(&mut outcome.batch);
+        self.shard.add_up_lists(&mut outcome.batch);
         self.changes += 1;
         self.shard.table.stage(self.changes, outcome.batch);
         self.shard.table.commit(self.changes, self.changes);
@@ -59,13 +61,15 @@ impl One {
     fn open(&self) -> i64 {
         let (stored, real) = self.shard.compare_usage().unwrap();
         assert_eq!(stored, real);
+        assert!(self.shard.has_counted_all());
+        assert_eq!(self.shard.wrong_sums().unwrap(), []);
         stored.values().map(|usage| usage.open).sum()
     }
 
     /// Number of rows that belong to runs.
     fn rows(&self) -> usize {
         let rows = self.shard.table.scan(&[1], &[u8::MAX], usize::MAX, false).unwrap();
-        rows.iter().filter(|(key, _)| b"crhtqv".contains(&key[0])).count()
+        rows.iter().filter(|(key, _)| b"crhtqvl".contains(&key[0])).count()
     }
 }
 

@@ -19,7 +19,10 @@ use everspan_shard::{
     call::{Call, ShardCall},
 };
 use everspan_storage::{MemStore, Table};
-use everspan_types::{Limits, NamespaceId, RunId, ShardId, Time, Usage};
+use everspan_types::{
+    Limits, NamespaceId, RunId, ShardId, Time, Usage,
+    wire::{PROTOCOL, PROTOCOL_OLDEST},
+};
 use everspan_visibility::{CountCursor, Counts, Query};
 use proptest::prelude::*;
 use uuid::Uuid;
@@ -39,8 +42,6 @@ enum Step {
     Lose(u8),
     /// The next step of counting.
     Count,
-    /// The next step of counting the runs in lists.
-    CountLists(u8),
 }
 
 struct Life {
@@ -67,16 +68,21 @@ impl Life {
         let (id, is_on) = (ShardId(1), is_on.clone());
         let table = Table::open(id, Arc::new(MemStore::default())).unwrap();
         let shard = Shard::new(id, table, Arc::new(Limits::default()), ShardMap::founded(1));
-        let admission = Admission::new(move || is_on.load(Ordering::Relaxed), |_, _, _| Ok(()));
-        let mut shard = shard.with_admission(admission);
+        let protocol =
+            move || if is_on.load(Ordering::Relaxed) { PROTOCOL } else { PROTOCOL_OLDEST };
+        let spoken = protocol.clone();
+        let admission = Admission::new(move || spoken() == PROTOCOL, |_, _, _| Ok(()));
+        let mut shard = shard.with_admission(admission).with_protocol(protocol);
         shard.load_usage();
+        shard.load_list_sums();
         Self { shard, changes: 0, runs: 0, told: Usage::default(), keeps_sums: true }
     }
 
     /// Another release uses the data from now on.
     fn change_release(self, era: u128, keeps_sums: bool) -> Self {
         let admission = Admission::default().since(Uuid::from_u128(era));
-        let mut life = Self { shard: self.shard.with_admission(admission), keeps_sums, ..self };
+        let shard = self.shard.with_admission(admission).with_list_era(Uuid::from_u128(era));
+        let mut life = Self { shard, keeps_sums, ..self };
         life.lead();
         life
     }
@@ -85,11 +91,11 @@ impl Life {
         let mut batch = outcome.batch;
         if self.keeps_sums {
             self.shard.count_usage(&mut batch);
+            self.shard.add_up_lists(&mut batch);
         }
         for (_, change) in self.shard.take_usage_news() {
             self.told += change;
         }
-        self.shard.add_up_lists(&batch);
         self.changes += 1;
         self.shard.table.stage(self.changes, batch);
         if is_committed {
@@ -100,7 +106,7 @@ impl Life {
     fn start(&mut self, of: u8, is_committed: bool) {
         let call = api::StartWorkflowExecutionRequest {
             workflow_id: id(of),
-            workflow_type: Some(WorkflowType { name: "W".into() }),
+            workflow_type: Some(WorkflowType { name: format!("W{}", of % 2) }),
             task_queue: Some(TaskQueue { name: "q".into(), ..TaskQueue::default() }),
             ..Default::default()
         }
@@ -128,6 +134,7 @@ impl Life {
     fn lead(&mut self) {
         self.shard.forget_proposed();
         self.shard.load_usage();
+        self.shard.load_list_sums();
         for (_, change) in self.shard.take_usage_news() {
             self.told += change;
         }
@@ -183,15 +190,15 @@ impl Life {
                 self.lead();
             }
             Step::Count => drop(self.count()),
-            Step::CountLists(of) => self.count_lists(of),
         }
     }
 
-    /// The next step of counting the runs in the lists of a namespace.
-    fn count_lists(&mut self, of: u8) {
-        let (query, mut counts) = (Query::everything(), Counts::new());
-        let from = (CountCursor::default(), 1);
-        self.shard.count_part(namespace(of), &query, from, &mut counts).unwrap();
+    /// A count is right after one step, although that may read only one row of the index.
+    fn check_count(&self, namespace: NamespaceId) {
+        let query = Query::parse("GROUP BY ExecutionStatus", &|_| None).unwrap();
+        let (from, mut counts) = ((CountCursor::default(), 1), Counts::new());
+        assert!(self.shard.count_part(namespace, &query, from, &mut counts).unwrap().is_none());
+        assert_eq!(counts, self.shard.count(namespace, &query).unwrap());
     }
 
     fn check(&self) {
@@ -201,6 +208,7 @@ impl Life {
         stored.into_values().for_each(|usage| sum += usage);
         assert_eq!(self.told, sum);
         assert_eq!(self.shard.wrong_sums().unwrap(), []);
+        (0..3).for_each(|of| self.check_count(namespace(of)));
     }
 }
 
@@ -211,7 +219,6 @@ fn step() -> impl Strategy<Value = Step> {
         4 => of.prop_map(Step::Signal),
         2 => of.prop_map(Step::Terminate),
         2 => of.prop_map(Step::Delete),
-        4 => of.prop_map(Step::CountLists),
         1 => Just(Step::Restart),
         1 => of.prop_map(Step::Lose),
         2 => Just(Step::Count),
@@ -238,6 +245,7 @@ proptest! {
         let mut life = Life::new(&is_on);
         before.into_iter().for_each(|step| life.take(step));
         prop_assert!(life.shard.compare_usage().unwrap().0.is_empty(), "others could not read it");
+        prop_assert!(life.shard.table.scan(b"L", b"M", 1, false).unwrap().is_empty(), "nor keep it");
         is_on.store(true, Ordering::Relaxed);
         after.into_iter().for_each(|step| life.take(step));
         while !life.count() {}
@@ -260,6 +268,7 @@ fn runs_are_counted_again_after_a_time_with_an_earlier_release() {
     steps(&mut life, 2..6);
     let (stored, real) = life.shard.compare_usage().unwrap();
     assert_ne!(stored, real);
+    assert_ne!(life.shard.wrong_sums().unwrap(), []);
     let mut life = life.change_release(2, true);
     while !life.count() {}
     life.check();
@@ -286,16 +295,19 @@ fn many_runs_are_counted_while_they_change() {
         let (_, outcome) = life.shard.start(starting, &call).unwrap();
         life.write(outcome, true);
     };
-    (1..=500).for_each(|n| start(&mut life, n * 10));
+    (1..=1_200).for_each(|n| start(&mut life, n * 10));
     is_on.store(true, Ordering::Relaxed);
     let mut steps = 0;
     while !life.count() {
         // Changes runs before and after the position of the count.
         steps += 1;
+        if steps % 4 == 0 {
+            life.lead();
+        }
         start(&mut life, steps * 10 + 1);
-        start(&mut life, 4_000 + steps * 10 + 1);
+        start(&mut life, 10_000 + steps * 10 + 1);
     }
     assert!(steps > 5, "calls have their turn in between");
     life.check();
-    assert_eq!(life.told.open, 500 + 2 * i64::try_from(steps).unwrap());
+    assert_eq!(life.told.open, 1_200 + 2 * i64::try_from(steps).unwrap());
 }

@@ -1,29 +1,11 @@
 //! Checks the usage of namespaces: a shard's stored sums equal those of its runs, and those that its node
-//! was told. Checks the numbers of runs that a leader keeps for counts.
+//! was told. Checks the numbers of runs that a shard stores for counts.
 
 use std::collections::BTreeMap;
 
 use everspan_types::{NamespaceId, Usage};
-use everspan_visibility::{CountCursor, Counts, Query};
 
-use crate::{
-    shard::ShardShell,
-    world::{NAMESPACE, Simulation},
-};
-
-/// Index rows that a leader counts at once.
-const ROWS: usize = 200;
-
-impl ShardShell {
-    /// Counts some more runs, so that the leader keeps their numbers and has to follow all later changes.
-    pub(crate) fn count_runs(&mut self) {
-        if self.replica.term().is_some() {
-            let (query, from) = (Query::everything(), (CountCursor::default(), ROWS));
-            // If rows cannot be read now, the next call begins again.
-            let _ = self.replica.shard.count_part(NAMESPACE, &query, from, &mut Counts::new());
-        }
-    }
-}
+use crate::{shard::ShardShell, world::Simulation};
 
 impl Simulation {
     /// True if all shards have counted the usage of their namespaces.

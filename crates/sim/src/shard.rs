@@ -212,11 +212,7 @@ impl ShardShell {
         };
         let player = self.player(cx, matches!(input, Input::Own(SelfMessage::Wake)));
         let at = self.moment(post, cx, &player);
-        let is_tick = matches!(input, Input::Own(SelfMessage::Tick));
         let actions = self.replica.handle(&at, input);
-        if is_tick {
-            self.count_runs();
-        }
         if let Some(number) = change.and_then(|batch| cut_of(&batch)) {
             self.note_cut(cx, number);
         }

@@ -15,7 +15,7 @@
 //! | 5 | activities and Nexus operations without a workflow may have callbacks, [`STANDALONE_CALLBACKS`]; clocks of single runs, [`TIME_SKIPPING`] |
 //! | 6 | API keys, [`API_KEYS`]; the server has an endpoint of its own, [`SYSTEM_ENDPOINT`]; batch operations trigger workflow rules, [`RULE_JOBS`] |
 //! | 7 | limits of single namespaces, [`NAMESPACE_LIMITS`]; activities without a workflow note the SDK of their worker, [`WORKER_SDKS`] |
-//! | 8 | callbacks wait by their whole target, [`CALLBACK_TARGETS`]; runs come over from other servers, [`IMPORTS`]; shards report what is stuck, [`STUCK_REPORTS`], and how much they have to do, [`SHARD_LOADS`]; nodes list task queues, [`QUEUE_LISTS`]; requests that attached to a run have rows, [`ATTACHED_REQUESTS`]; streams between nodes need no HTTP/2, [`LINES`]; partitions of task queues go to the leaders of their shards, [`PARTITION_LAYOUTS`] |
+//! | 8 | callbacks wait by their whole target, [`CALLBACK_TARGETS`]; runs come over from other servers, [`IMPORTS`]; shards report what is stuck, [`STUCK_REPORTS`], and how much they have to do, [`SHARD_LOADS`]; nodes list task queues, [`QUEUE_LISTS`]; requests that attached to a run have rows, [`ATTACHED_REQUESTS`]; streams between nodes need no HTTP/2, [`LINES`]; partitions of task queues go to the leaders of their shards, [`PARTITION_LAYOUTS`]; shards have sums of their lists, [`LIST_SUMS`] |
 
 use bytes::Bytes;
 use serde::{Serialize, de::DeserializeOwned};
@@ -76,6 +76,8 @@ pub const QUEUE_LISTS: u8 = 8;
 pub const LINES: u8 = 8;
 /// First protocol in which the plan of a task queue may name the shards and the node of each partition.
 pub const PARTITION_LAYOUTS: u8 = 8;
+/// First protocol in which shards have rows with the numbers of their runs by type and status.
+pub const LIST_SUMS: u8 = 8;
 /// Format version of the envelope, in every protocol.
 const FORM: u8 = 2;
 

@@ -96,6 +96,14 @@ pub struct CountCursor {
     position: SearchPosition,
 }
 
+impl CountCursor {
+    /// True if nothing is counted yet.
+    #[must_use]
+    pub fn is_at_start(&self) -> bool {
+        self.indexes == 0 && self.position.after.is_none()
+    }
+}
+
 /// Adds to a count from a position on, and reads about `looks` index rows, or fewer records. Returns where to continue
 /// if that was not enough. Runs that close between two parts may count twice.
 ///

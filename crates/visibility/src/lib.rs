@@ -3,7 +3,7 @@
 //! What lives here:
 //! - [`Record`] is the entry of a run in lists, and [`change`] updates its rows.
 //! - [`Query`] is the filter language. [`list`] and [`count`] run a query on ordered rows.
-//! - [`Sums`] has the numbers that most counts ask for, without rows.
+//! - [`Sum`] has the numbers that most counts ask for. [`count_sums`] reads them instead of records.
 //! - [`WorkerQuery`] is the filter of workers.
 //!
 //! What may not: I/O, clocks. The shard writes the rows in the same batch as the change to the run. So lists
@@ -57,6 +57,6 @@ pub use parse::{QUERY_BYTES_MAX, Query};
 pub use record::Record;
 pub use rows::{change, rows};
 pub use rules::{RuleQuery, RuleSubject};
-pub use sums::{Summand, Sums};
+pub use sums::{Sum, count_sums, is_record_key, record_key, records_after};
 pub use value::{Value, attributes, is_valid};
 pub use workers::WorkerQuery;

@@ -116,7 +116,7 @@ impl Query {
         }
     }
 
-    /// True if the query only has conditions on what [`crate::Sums`] tell apart.
+    /// True if the query only has conditions on what [`crate::Sum`]s tell apart.
     #[must_use]
     pub fn has_sums(&self) -> bool {
         let is_summed = |test: &Test| match &test.field {

@@ -12,6 +12,9 @@ pub(crate) const SORT: usize = 32;
 /// A position in the order of lists.
 pub(crate) type Sort = [u8; SORT];
 
+/// Follows the namespace in the key of a record. It sorts after the same byte of index rows.
+pub(crate) const RECORD: u8 = b'p';
+
 /// Tags of the indexed attributes.
 pub(crate) const WORKFLOW_ID: u8 = 1;
 pub(crate) const WORKFLOW_TYPE: u8 = 2;
@@ -52,7 +55,7 @@ fn inverted(time: Time) -> u64 {
 
 /// The key of a record, before SORT.
 pub(crate) fn primary(prefix: &[u8], namespace: NamespaceId) -> Vec<u8> {
-    key_start(prefix, namespace, b'p', SORT)
+    key_start(prefix, namespace, RECORD, SORT)
 }
 
 /// The start of a key of this kind, with room for exactly `rest` more bytes. A full vector becomes a row's key

@@ -1,142 +1,153 @@
-//! Numbers of a namespace's records by status, type and namespace division. They follow each change of a record, so most
-//! counts need no rows.
+//! Numbers of a namespace's records by type, namespace division and status. They have rows of their own, so most counts
+//! read no records.
+//!
+//! ```text
+//! PREFIX NAMESPACE LENGTH DIVISION TYPE ─▶ Sum      LENGTH: 32 bits; 0 without a division, else its bytes + 1
+//! ```
 
-use std::collections::HashMap;
-
-use everspan_types::Result;
+use bytes::Bytes;
+use everspan_types::{Error, NamespaceId, Result, decode, encode};
+use serde::{Deserialize, Serialize};
+use uuid::Uuid;
 
 use crate::{
-    Counts, Query, Record, Value,
-    attribute::{DIVISION, STATUSES},
-    index::{CHUNK, Cursor, Search, SearchPosition, walk},
-    rows::{self, Sort},
+    Counts, Record, Rows, Search, Value,
+    attribute::DIVISION,
+    rows::{self, SORT},
 };
 
-/// Most pairs of a type and a division, at some 200 bytes each. A namespace with more has no sums.
-const KINDS_MAX: usize = 10_000;
-/// Number of [`STATUSES`].
-const STATUS_COUNT: usize = 9;
+const VERSION: u8 = 1;
+/// Most sums that a count reads. It reads the index of a namespace with more, since it can do that in steps.
+const SUMS_MAX: usize = 10_000;
+/// Bytes of a namespace in a key.
+const NAMESPACE: usize = size_of::<Uuid>();
 
-/// What sums need to know of a record.
-#[derive(Clone, Debug)]
-pub struct Summand {
-    sort: Sort,
-    kind: (String, Option<String>),
-    status: i32,
-}
+/// Numbers of the records of one type and division, by status.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Sum(Vec<(i32, i64)>);
 
-impl Summand {
-    /// The part of a record in the sums.
+impl Sum {
+    /// The key of the sum that includes a record.
     #[must_use]
-    pub fn of(record: &Record) -> Self {
-        let division = match record.search_attributes.get(DIVISION) {
-            Some(Value::Keyword(name)) => Some(name.clone()),
-            _ => None,
+    pub fn key(prefix: &[u8], record: &Record) -> Vec<u8> {
+        let (length, division) = match record.search_attributes.get(DIVISION) {
+            Some(Value::Keyword(name)) => (name.len() as u32 + 1, name.as_bytes()),
+            _ => (0, &[][..]),
         };
-        let kind = (record.workflow_type.clone(), division);
-        Self { sort: rows::sort(record), kind, status: record.status }
+        let (namespace, kind) = (record.namespace.0.as_bytes(), record.workflow_type.as_bytes());
+        [prefix, namespace, &length.to_be_bytes(), division, kind].concat()
     }
-}
 
-/// The records that sums include.
-#[derive(Clone, Copy, Debug, PartialEq)]
-enum Extent {
-    /// Those up to this position in the order of lists.
-    UpTo(Option<Cursor>),
-    All,
-    /// None: they have too many types.
-    None,
-}
-
-/// Numbers of a namespace's records.
-#[derive(Clone, Debug, PartialEq)]
-pub struct Sums {
-    extent: Extent,
-    /// By type and division, then by status.
-    numbers: HashMap<(String, Option<String>), [i64; STATUS_COUNT]>,
-}
-
-impl Default for Sums {
-    /// Sums that include no record yet.
-    fn default() -> Self {
-        Self { extent: Extent::UpTo(None), numbers: HashMap::new() }
-    }
-}
-
-impl Sums {
-    /// Adds a new record or removes an old one. It does nothing if the sums do not include its position yet.
-    pub fn change(&mut self, summand: Summand, is_new: bool) {
-        let is_included = match self.extent {
-            Extent::UpTo(last) => last.is_some_and(|Cursor(last)| summand.sort <= last),
-            Extent::All => true,
-            Extent::None => false,
-        };
-        if is_included {
-            self.add(summand, if is_new { 1 } else { -1 });
+    /// Changes the number of records with a status.
+    pub fn add(&mut self, status: i32, change: i64) {
+        match self.0.binary_search_by_key(&status, |(status, _)| *status) {
+            Ok(at) => self.0[at].1 += change,
+            Err(at) => self.0.insert(at, (status, change)),
         }
+        self.0.retain(|(_, number)| *number != 0);
     }
 
-    fn add(&mut self, Summand { kind, status, .. }: Summand, change: i64) {
-        if !self.numbers.contains_key(&kind) {
-            if self.numbers.len() == KINDS_MAX {
-                return self.give_up();
-            }
-            self.numbers.insert(kind.clone(), [0; STATUS_COUNT]);
-        }
-        let Some(numbers) = self.numbers.get_mut(&kind) else { return };
-        let number = usize::try_from(status).ok().and_then(|status| numbers.get_mut(status));
-        let Some(number) = number else { return self.give_up() };
-        *number += change;
-        if numbers.iter().all(|number| *number == 0) {
-            self.numbers.remove(&kind);
-        }
+    /// The value of the sum's row; none if the sum includes no record.
+    #[must_use]
+    pub fn to_row(&self) -> Option<Bytes> {
+        (!self.0.is_empty()).then(|| encode(VERSION, self).into())
     }
 
-    fn give_up(&mut self) {
-        *self = Self { extent: Extent::None, numbers: HashMap::new() };
-    }
-
-    /// Includes the next records, and looks at a limited number of them. Returns true if none is left.
+    /// Reads the value of a row.
     ///
     /// # Errors
-    /// If rows are unreadable. The sums then begin again.
-    pub fn include(&mut self, search: Search<'_>, looks: usize) -> Result<bool> {
-        let Extent::UpTo(last) = self.extent else { return Ok(true) };
-        let everything = Query::everything();
-        let search = Search { query: &everything, ..search };
-        let position = walk(search, (SearchPosition::from(last), looks), CHUNK, |record| {
-            self.add(Summand::of(&record), 1);
-            self.extent != Extent::None
-        });
-        let position = position.inspect_err(|_| *self = Self::default())?;
-        if self.extent != Extent::None {
-            self.extent = position.map_or(Extent::All, |position| Extent::UpTo(position.after));
-        }
-        Ok(position.is_none())
+    /// If it is damaged.
+    pub fn from_row(raw: &[u8]) -> Result<Self> {
+        decode(VERSION, raw).map_err(|e| Error::internal(format!("a sum of lists: {e}")))
     }
+}
 
-    /// Counts the records of a query, by group if the query groups them. None if the sums do not include all records,
-    /// or do not tell the query's matches from others: see [`Query::has_sums`].
-    #[must_use]
-    pub fn count(&self, query: &Query) -> Option<Counts> {
-        if self.extent != Extent::All || !query.has_sums() {
-            return None;
-        }
-        let mut counts = Counts::new();
-        for ((workflow_type, division), numbers) in &self.numbers {
-            let division = division.clone().map(|name| (DIVISION.to_owned(), Value::Keyword(name)));
-            let mut record = Record {
-                workflow_type: workflow_type.clone(),
-                search_attributes: division.into_iter().collect(),
-                ..Record::default()
-            };
-            for (status, number) in STATUSES.zip(numbers) {
-                record.status = status;
-                if *number != 0 && query.matches(&record) {
-                    *counts.entry(query.group_of(&record)).or_default() += number;
-                }
+/// Counts the records of a query from the sums under the search's prefix. None if the namespace has too many sums, or
+/// they do not tell the query's matches from others: see [`crate::Query::has_sums`].
+///
+/// # Errors
+/// If rows are unreadable.
+pub fn count_sums(search: Search<'_>) -> Result<Option<Counts>> {
+    let Search { rows, prefix, namespace, query } = search;
+    if !query.has_sums() {
+        return Ok(None);
+    }
+    let start = [prefix, namespace.0.as_bytes()].concat();
+    // No division is so long that its length begins with this byte.
+    let end = [&start[..], &[u8::MAX]].concat();
+    let sums = rows.scan(&start, &end, SUMS_MAX + 1)?;
+    if sums.len() > SUMS_MAX {
+        return Ok(None);
+    }
+    let mut counts = Counts::new();
+    for (key, raw) in sums {
+        let record = sample_of(&key[start.len()..]);
+        let mut record = record.ok_or_else(|| Error::internal("the key of a sum is damaged"))?;
+        for (status, number) in Sum::from_row(&raw)?.0 {
+            record.status = status;
+            if query.matches(&record) {
+                *counts.entry(query.group_of(&record)).or_default() += number;
             }
         }
-        Some(counts)
     }
+    Ok(Some(counts))
+}
+
+/// A record with the type and division in a sum's key, after its namespace.
+fn sample_of(key: &[u8]) -> Option<Record> {
+    let text = |bytes: &[u8]| String::from_utf8(bytes.to_vec()).ok();
+    let (length, rest) = key.split_first_chunk()?;
+    let length = (u32::from_be_bytes(*length) as usize).checked_sub(1);
+    let (division, kind) = rest.split_at_checked(length.unwrap_or(0))?;
+    let mut record = Record { workflow_type: text(kind)?, ..Record::default() };
+    if length.is_some() {
+        record.search_attributes.insert(DIVISION.to_owned(), Value::Keyword(text(division)?));
+    }
+    Some(record)
+}
+
+/// The key of a record's own row.
+#[must_use]
+pub fn record_key(prefix: &[u8], record: &Record) -> Vec<u8> {
+    let mut key = rows::primary(prefix, record.namespace);
+    key.extend(rows::sort(record));
+    key
+}
+
+/// True for the key of a record's own row.
+#[must_use]
+pub fn is_record_key(prefix: &[u8], key: &[u8]) -> bool {
+    let rest = key.strip_prefix(prefix).and_then(|rest| rest.get(NAMESPACE..));
+    matches!(rest, Some([rows::RECORD, sort @ ..]) if sort.len() == SORT)
+}
+
+/// The next records of all namespaces in the order of their keys, after the one with this key. Fewer than `limit` if
+/// none is left.
+///
+/// # Errors
+/// If rows are unreadable.
+pub fn records_after(
+    rows: &dyn Rows,
+    prefix: &[u8],
+    after: &[u8],
+    limit: usize,
+) -> Result<Vec<Record>> {
+    let end = [prefix, &[u8::MAX; NAMESPACE + 1]].concat();
+    let mut from = [after.max(prefix), &[0]].concat();
+    let mut records = Vec::new();
+    while records.len() < limit
+        && let Some((key, _)) = rows.scan(&from, &end, 1)?.pop()
+    {
+        let namespace = key[prefix.len()..].first_chunk().copied().map(Uuid::from_bytes);
+        let namespace = namespace.ok_or_else(|| Error::internal("a key of lists is damaged"))?;
+        let first = rows::primary(prefix, NamespaceId(namespace));
+        let past = [prefix, namespace.as_bytes(), &[u8::MAX]].concat();
+        for (key, raw) in rows.scan(&first.max(from), &past, limit - records.len())? {
+            if is_record_key(prefix, &key) {
+                records.push(Record::from_bytes(&raw)?);
+            }
+        }
+        from = past;
+    }
+    Ok(records)
 }

@@ -1,4 +1,4 @@
-//! Compares sums with counts of all records, while records come, change and go.
+//! Compares sums with counts of all records.
 #![allow(clippy::unwrap_used)]
 
 #[allow(dead_code, reason = "other tests list pages")]
@@ -6,14 +6,16 @@ mod table;
 
 use std::collections::BTreeMap;
 
-use everspan_types::{RunId, Time};
-use everspan_visibility::{Query, Record, Summand, Sums, Value, count};
+use everspan_types::{NamespaceId, RunId, Time};
+use everspan_visibility::{
+    Counts, Query, Record, Search, Sum, Value, count, count_sums, record_key, records_after,
+};
 use proptest::{
     prelude::*,
     sample::select,
     test_runner::{Config, RngSeed},
 };
-use table::{NAMESPACE, Table, search};
+use table::{NAMESPACE, PREFIX, Table, search};
 use uuid::Uuid;
 
 const QUERIES: &[&str] = &[
@@ -35,7 +37,7 @@ fn record() -> impl Strategy<Value = Record> {
         select(vec!["a", "ab", "b"]),
         1i32..=8,
         times,
-        prop::option::weighted(0.2, select(vec!["x", "y"])),
+        prop::option::weighted(0.2, select(vec!["", "x", "xa", "y"])),
     )
         .prop_map(|(kind, status, (start, more), division)| {
             let is_open = status == 1 || status == 8;
@@ -55,9 +57,35 @@ fn record() -> impl Strategy<Value = Record> {
         })
 }
 
-/// A record that changes, or goes, and how many records the sums then include in addition.
-fn change() -> impl Strategy<Value = (u8, Option<Record>, usize)> {
-    (0u8..12, prop::option::weighted(0.8, record()), 0usize..3)
+const SUMS: &[u8] = b"l";
+
+/// A table with these records and their sums.
+fn table_of(records: &[Record]) -> Table {
+    let mut sums: BTreeMap<Vec<u8>, Sum> = BTreeMap::new();
+    for record in records {
+        sums.entry(Sum::key(SUMS, record)).or_default().add(record.status, 1);
+    }
+    let mut table = Table::of(records);
+    table.rows.extend(sums.into_iter().map(|(key, sum)| (key.into(), sum.to_row().unwrap())));
+    table
+}
+
+fn summed(table: &Table, text: &str) -> Option<Counts> {
+    let query = Query::parse(text, &|_| None).unwrap();
+    count_sums(Search { prefix: SUMS, ..search(table, &query) }).unwrap()
+}
+
+/// Records of different runs, some in the namespaces before and after the one that is counted.
+fn records() -> impl Strategy<Value = Vec<Record>> {
+    let namespaces = vec![0, NAMESPACE.0.as_u128(), NAMESPACE.0.as_u128(), u128::MAX];
+    prop::collection::vec((record(), select(namespaces)), 0..40).prop_map(|records| {
+        let placed = |(n, (record, namespace))| Record {
+            run_id: RunId(Uuid::from_u128(n)),
+            namespace: NamespaceId(Uuid::from_u128(namespace)),
+            ..record
+        };
+        (0..).zip(records).map(placed).collect()
+    })
 }
 
 proptest! {
@@ -69,51 +97,55 @@ proptest! {
     })]
 
     #[test]
-    fn sums_follow_all_changes(changes in prop::collection::vec(change(), 1..40)) {
-        let (mut table, mut sums) = (Table::default(), Sums::default());
-        let mut records: BTreeMap<u8, Record> = BTreeMap::new();
-        let everything = Query::everything();
-        for (run, new, looks) in changes {
-            let new = new.map(|new| Record { run_id: RunId(Uuid::from_u128(run.into())), ..new });
-            let old = records.remove(&run);
-            if old != new {
-                table.change(old.as_ref(), new.as_ref());
-            }
-            for (record, is_new) in [(&old, false), (&new, true)] {
-                record.iter().for_each(|record| sums.change(Summand::of(record), is_new));
-            }
-            records.extend(new.map(|new| (run, new)));
-            if looks > 0 {
-                sums.include(search(&table, &everything), looks).unwrap();
-            }
-        }
-        while !sums.include(search(&table, &everything), 2).unwrap() {}
+    fn sums_give_the_counts_of_records(records in records()) {
+        let table = table_of(&records);
         for text in QUERIES {
             let query = Query::parse(text, &|_| None).unwrap();
             let counted = count(search(&table, &query)).unwrap();
-            prop_assert_eq!(sums.count(&query), Some(counted), "{}", text);
+            prop_assert_eq!(summed(&table, text), Some(counted), "{}", text);
         }
     }
+
+    #[test]
+    fn steps_find_each_record_once(mut records in records(), limit in 1usize..9) {
+        let table = table_of(&records);
+        let (mut found, mut after) = (Vec::new(), Vec::new());
+        loop {
+            let step = records_after(&table, PREFIX, &after, limit).unwrap();
+            found.extend_from_slice(&step);
+            match step.last() {
+                Some(last) if step.len() == limit => after = record_key(PREFIX, last),
+                _ => break,
+            }
+        }
+        records.sort_by_key(|record| record_key(PREFIX, record));
+        prop_assert_eq!(found, records);
+    }
+}
+
+#[test]
+fn a_sum_without_records_has_no_row() {
+    let mut sum = Sum::default();
+    sum.add(1, 1);
+    assert!(sum.to_row().is_some());
+    sum.add(1, -1);
+    assert_eq!(sum.to_row(), None);
 }
 
 #[test]
 fn other_conditions_have_no_sums() {
-    let (table, everything) = (Table::default(), Query::everything());
-    let mut sums = Sums::default();
-    let parse = |text| Query::parse(text, &|_| None).unwrap();
-    assert_eq!(sums.count(&parse("")), None, "nothing is included yet");
-    assert!(sums.include(search(&table, &everything), 1).unwrap());
-    assert!(sums.count(&parse("")).is_some());
+    let table = Table::default();
+    assert_eq!(summed(&table, ""), Some(Counts::new()));
     for text in
         ["WorkflowId = 'a'", "ExecutionStatus = 'Running' AND StartTime > '2020-01-01T00:00:00Z'"]
     {
-        assert_eq!(sums.count(&parse(text)), None, "{text}");
+        assert_eq!(summed(&table, text), None, "{text}");
     }
 }
 
-/// Sums of runs that each have a type of their own would need as much memory as the runs.
+/// Sums of runs that each have a type of their own would hold up the shard for as long as all records.
 #[test]
-fn too_many_types_have_no_sums() {
+fn too_many_sums_are_not_read() {
     let record = |n: u32| Record {
         namespace: NAMESPACE,
         run_id: RunId(Uuid::from_u128(n.into())),
@@ -121,8 +153,5 @@ fn too_many_types_have_no_sums() {
         status: 1,
         ..Record::default()
     };
-    let table = Table::of(&(0..10_001).map(record).collect::<Vec<_>>());
-    let (mut sums, everything) = (Sums::default(), Query::everything());
-    assert!(sums.include(search(&table, &everything), usize::MAX).unwrap());
-    assert_eq!(sums.count(&everything), None);
+    assert_eq!(summed(&table_of(&(0..10_001).map(record).collect::<Vec<_>>()), ""), None);
 }

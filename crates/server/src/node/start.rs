@@ -31,7 +31,6 @@ use everspan_storage::{self as storage, Store, SwitchedStore};
 use everspan_types::{Limits, wire};
 use tonic::codec::CompressionEncoding;
 use tracing::{error, warn};
-use uuid::Uuid;
 
 use super::{
     Error, Node, state,
@@ -41,6 +40,7 @@ use crate::{
     Config, DataDir,
     admin::AdminService,
     cluster::{self, NodeServices},
+    data_dir::Eras,
     dirs,
     drills::DrillMember,
     faults, node_usage, rules, test_server, traces, versions,
@@ -380,6 +380,8 @@ impl StartContext<'_> {
         tell_routes(&routes, &meta.snapshot());
         let (namespaces, endpoints, others) = (meta.clone(), meta.clone(), peers.clone());
         let tally = Tally::default();
+        // In a cluster, the protocol version tells whether all nodes maintain the sums. That never changes back.
+        let eras = if config.cluster.is_set() { Eras::default() } else { self.data.eras() };
         let options = everspan_shard::ShardOptions {
             retention: Retention::new(move |id| namespaces.snapshot().kept_for(id)),
             endpoints: Endpoints::new(move |wanted| endpoint(&endpoints, &others, wanted)),
@@ -391,10 +393,9 @@ impl StartContext<'_> {
                 limits.clone(),
                 tally.clone(),
             )
-            // In a cluster, the protocol version tells whether all nodes maintain usage sums. That never
-            // changes back.
-            .since(if config.cluster.is_set() { Uuid::nil() } else { self.data.era() }),
+            .since(eras.usage),
             tally,
+            list_era: eras.lists,
             limits: limits.clone(),
             checkpoint_every: config.storage.checkpoint_interval_ms,
             checkpoint_bytes: config.storage.checkpoint_bytes,

@@ -141,7 +141,9 @@ fn rows_of(raw: &Bytes) -> Result<Batch> {
     if batch.ops.iter().any(|(key, _)| matches!(key.first(), None | Some(&(0 | u8::MAX)))) {
         return Err(bad("invalid key".into()));
     }
-    batch.ops.retain(|(key, _)| ![keys::CUT, keys::MARK, keys::FILLING].contains(&key.as_ref()));
+    // Sums of lists belong to an era of the old cluster, and may be outdated: the shard adds them up again.
+    let own = [keys::CUT, keys::MARK, keys::FILLING, keys::SUMMED];
+    batch.ops.retain(|(key, _)| !own.contains(&key.as_ref()) && !key.starts_with(keys::LIST_SUMS));
     Ok(batch)
 }
 

@@ -55,6 +55,8 @@ pub struct ShardOptions {
     /// Decides whether clients may start executions.
     pub admission: Admission,
     pub tally: Tally,
+    /// See [`Shard::with_list_era`].
+    pub list_era: uuid::Uuid,
 }
 
 /// Everything that the replicas on a node share.
@@ -152,6 +154,7 @@ impl Shards {
             .with_routing(options.routing.clone())
             .with_rules(options.rules.clone())
             .with_admission(options.admission.clone())
+            .with_list_era(options.list_era)
             .with_protocol(move || peers.protocol());
         let (tx, rx) = oneshot::channel();
         let addr = self.spawn(shard, tx).await?;

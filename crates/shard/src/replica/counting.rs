@@ -1,5 +1,6 @@
-//! Schedules the steps in which a shard counts the usage of its namespaces, and reports the sums to
-//! the node. The steps themselves are in [`crate::shard::usage`].
+//! Schedules the steps in which a shard counts the usage of its namespaces and adds up its lists,
+//! and reports the usage to the node. The steps themselves are in [`crate::shard::usage`] and
+//! `crate::shard::list_sums`.
 
 use std::time::Duration;
 

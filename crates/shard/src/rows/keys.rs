@@ -8,6 +8,8 @@
 //! | `t` | time, run | nothing: a wake-up of the run, or its deletion once closed |
 //! | `q` | queue, priority, lane, sequence, run, task | [`Backlog`]: a waiting task |
 //! | `v` | see `everspan_visibility` | list index |
+//! | `l` | see `everspan_visibility::Sum` | numbers of listed runs; since protocol 8 |
+//! | `L` | | which records these sums include |
 //! | `o` | receiving shard, sequence | an undelivered message: `execution::message` |
 //! | `O` | | sequence of the last message sent |
 //! | `i` | sending shard | sequence of the last message taken from it |
@@ -66,6 +68,12 @@ pub(crate) const BACKLOG: &[u8] = b"q";
 
 /// Prefix of the list index.
 pub(crate) const VISIBILITY: &[u8] = b"v";
+
+/// Prefix of the sums of lists.
+pub(crate) const LIST_SUMS: &[u8] = b"l";
+
+/// Key of the extent of these sums.
+pub(crate) const SUMMED: &[u8] = b"L";
 
 /// The length of the part of a key after which newer rows have greater keys: run IDs ascend, and so do the times
 /// of waiting tasks and the sequences of messages. None for other rows.
@@ -290,7 +298,7 @@ pub(crate) fn parse_queue(key: &[u8]) -> Option<QueueKey> {
     Some(QueueKey { namespace: parse_namespace(key)?, kind, name })
 }
 
-/// The namespace in the key of a row of the backlog or the list index.
+/// The namespace in the key of a row of the backlog, the list index or its sums.
 pub(crate) fn parse_namespace(key: &[u8]) -> Option<NamespaceId> {
     Some(NamespaceId(Uuid::from_slice(key.get(1..17)?).ok()?))
 }

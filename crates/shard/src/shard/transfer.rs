@@ -27,7 +27,7 @@ use crate::{
     outcome::{Effect, Outcome},
     rows::{keys, letter::Letter},
     run::Run,
-    shard::Shard,
+    shard::{Shard, list_sums::records_in},
     slots::{Ownership, SlotTransfer},
     usage,
 };
@@ -323,6 +323,7 @@ impl Shard {
                 giving.runs.pop();
             }
         }
+        let records = records_in(&rows)?;
         // Nothing fails from here on.
         for (key, _) in &rows.ops {
             out.batch.set(key.clone(), None);
@@ -336,7 +337,7 @@ impl Shard {
         self.open_runs.delta -= open_runs;
         self.backlog_counts.clear();
         self.stuck.clear();
-        self.lists.clear();
+        records.iter().for_each(|record| self.lists.note(Some(record), None));
         if !rows.is_empty() {
             let letter = Letter::Rows { rows: rows.encode(), open_runs };
             let sequence = self.send_letter(to, &letter, &mut out);
@@ -436,11 +437,12 @@ impl Shard {
     /// Takes over rows of runs whose slots are moving here.
     fn take_rows_of(&mut self, rows: &Bytes, open_runs: i64) -> Result<Outcome> {
         let batch = Batch::decode(rows).map_err(|e| Error::internal(format!("rows: {e}")))?;
+        let records = records_in(&batch)?;
         self.note_usage_of_rows(&batch)?;
         self.open_runs.delta += open_runs;
         self.backlog_counts.clear();
         self.stuck.clear();
-        self.lists.clear();
+        records.iter().for_each(|record| self.lists.note(None, Some(record)));
         // The index lacks these runs.
         self.slots.index = None;
         Ok(Outcome { batch, ..Outcome::default() })

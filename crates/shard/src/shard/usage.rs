@@ -217,13 +217,15 @@ impl Shard {
         self.usage.clear();
     }
 
-    /// True if all sums are read and all runs are counted.
+    /// True if all sums are read and all runs are counted, also those in lists.
     #[must_use]
     pub fn has_counted_all(&self) -> bool {
-        self.usage.extent == Some(CountedRuns::All) && self.usage.unread.is_none()
+        self.usage.extent == Some(CountedRuns::All)
+            && self.usage.unread.is_none()
+            && self.lists.are_complete()
     }
 
-    /// Does the next step of reading sums or counting runs.
+    /// Does the next step of reading sums or counting runs, and then of adding up the lists.
     ///
     /// # Errors
     /// If rows cannot be read. You can try again.
@@ -236,7 +238,7 @@ impl Shard {
             return self.read_sums();
         }
         match self.usage.extent {
-            Some(CountedRuns::All) => Ok(CountingStep::Done),
+            Some(CountedRuns::All) => self.sum_on(),
             Some(CountedRuns::UpTo(last)) => self.count_runs(last),
             None if self.admission.is_on() => self.begin_counting(),
             None => Ok(CountingStep::Later),
