@@ -205,6 +205,8 @@ impl Server {
             .arg(data.path().join("data"))
             // By default a namespace may list ten times a second.
             .env("EVERSPAN_LIMITS_VISIBILITY_REQUESTS_PER_SECOND_MAX", "0")
+            // Unlike SDKs, a bare client does not repeat a call that waited on a connection when it was retired.
+            .env("EVERSPAN_GRPC_CONNECTION_AGE_MS_MAX", "0")
             .envs(settings.iter().copied())
             .stdout(Stdio::null())
             .spawn()
