@@ -39,6 +39,11 @@ impl Error {
         matches!(self, Self::Call { code: Code::NotFound, .. })
     }
 
+    /// True if a run cannot come over because another one has its run ID.
+    pub(crate) fn is_run_id_taken(&self) -> bool {
+        matches!(self, Self::Call { code: Code::AlreadyExists, .. })
+    }
+
     /// True if the server lacks the call or this use of it, or keeps it from all of its users.
     pub(crate) fn is_unsupported(&self) -> bool {
         matches!(

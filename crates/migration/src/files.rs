@@ -45,6 +45,15 @@ pub enum OpenRun {
     Begin,
 }
 
+/// Which run ID a history from a file gets. A cluster has each run ID once.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum RunIdChoice {
+    /// The ID by which relatives know the run, or that of its copy.
+    Usual,
+    /// An ID that no other namespace derives.
+    OfNamespace,
+}
+
 /// Writes the histories of all runs that `query` names into a new directory. Returns how many.
 ///
 /// # Errors
@@ -116,6 +125,25 @@ pub async fn import_file(
     path: &Path,
     open: OpenRun,
 ) -> Result<WorkflowExecution> {
+    match import_as(to, namespace, path, open, RunIdChoice::Usual).await {
+        Err(error) if error.is_run_id_taken() => {
+            import_as(to, namespace, path, open, RunIdChoice::OfNamespace).await
+        }
+        imported => imported,
+    }
+    .map_err(|error| match error {
+        Error::File { .. } => error,
+        error => Error::file(path, error),
+    })
+}
+
+async fn import_as(
+    to: &Remote,
+    namespace: &str,
+    path: &Path,
+    open: OpenRun,
+    choice: RunIdChoice,
+) -> Result<WorkflowExecution> {
     let file = File::open(path).map_err(|e| Error::file(path, e))?;
     let (sender, mut events) = mpsc::channel::<HistoryEvent>(AHEAD);
     let reading = tokio::task::spawn_blocking(move || {
@@ -123,10 +151,10 @@ pub async fn import_file(
         read_events(BufReader::new(file), |event| sender.blocking_send(event).is_ok())
     });
     let target = Target { remote: to, namespace, source: "" };
-    let taken = take_events(target, &mut events, open).await;
+    let taken = take_events(target, &mut events, open, choice).await;
     drop(events);
     let read = reading.await.map_err(|e| Error::file(path, e))?;
-    let taken = taken.map_err(|e| Error::file(path, e))?;
+    let taken = taken?;
     read.map_err(|e| Error::file(path, e))?;
     let (run, here) = taken.ok_or_else(|| Error::file(path, "it has no events"))?;
     let is_open = !here.is_closed && here.stage() == ImportStage::Arriving;
@@ -144,10 +172,17 @@ async fn take_events(
     target: Target<'_>,
     events: &mut mpsc::Receiver<HistoryEvent>,
     open: OpenRun,
+    choice: RunIdChoice,
 ) -> Result<Option<(WorkflowExecution, ImportedRun)>> {
     let Some(first) = events.recv().await else { return Ok(None) };
-    let run = named(&first, open)?;
+    let usual = named(&first, open)?;
+    // An earlier import may have taken the other ID, although the usual one is free again.
+    let mut run = in_namespace(&usual, target.namespace);
     let mut here = target.order(&run, ImportOrder::Look).await?;
+    if !here.is_here && choice == RunIdChoice::Usual {
+        run = usual;
+        here = target.order(&run, ImportOrder::Look).await?;
+    }
     if here.is_here && here.stage() != ImportStage::Arriving {
         return Ok(Some((run, here)));
     }
@@ -183,6 +218,13 @@ fn named(first: &HistoryEvent, open: OpenRun) -> Result<WorkflowExecution> {
         id => id.to_owned(),
     };
     Ok(WorkflowExecution { workflow_id, run_id: run_id.to_string() })
+}
+
+/// The run that a history becomes if another namespace or workflow has its usual run ID.
+fn in_namespace(usual: &WorkflowExecution, namespace: &str) -> WorkflowExecution {
+    let name = format!("{}:{namespace}{}", namespace.len(), usual.workflow_id);
+    let run_id = Uuid::new_v5(&usual.run_id.parse().unwrap_or_default(), name.as_bytes());
+    WorkflowExecution { workflow_id: usual.workflow_id.clone(), run_id: run_id.to_string() }
 }
 
 #[cfg(test)]

@@ -331,6 +331,7 @@ fn golden_shard_questions() {
         .and([None, Some(namespace)].map(|namespace| ShardQuestion::Stuck { shard, namespace }))
         .and([ShardQuestion::Loads])
         .and([ShardQuestion::Backlogs { shard, namespace }])
+        .and([ShardQuestion::IsRunIdTaken { shard, run: import_steps()[0].run.clone() }])
         .check(env!("CARGO_MANIFEST_DIR"), "shard-questions");
 }
 
@@ -395,5 +396,6 @@ fn golden_shard_answers() {
         .and([Ok::<_, Error>(stuck)])
         .and([Ok::<_, Error>(vec![ShardLoad { shard: SHARD, calls_per_second: 0.5, open: 3 }])])
         .and([Ok::<_, Error>(vec![backlog])])
+        .and([Ok::<_, Error>((Slots { start: 5, end: 90 }, true))])
         .check(env!("CARGO_MANIFEST_DIR"), "shard-answers");
 }

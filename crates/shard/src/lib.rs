@@ -46,6 +46,7 @@ mod replica;
 mod routes;
 mod rows;
 mod run;
+mod run_key;
 mod shard;
 mod slots;
 mod usage;
@@ -78,6 +79,7 @@ pub use replica::{
 pub use routes::{Routes, leader_search, slot_search::SlotSearch};
 pub use rows::letter::Letter;
 pub use run::Run;
+pub use run_key::RunKey;
 pub use shard::{
     Shard,
     backlog::QueueBacklog,

@@ -18,6 +18,7 @@ mod import;
 mod leadership;
 pub(crate) mod lease;
 pub(crate) mod lists;
+mod loaded_runs;
 pub mod message;
 pub(crate) mod pipeline;
 mod refusals;
@@ -31,7 +32,7 @@ use std::{collections::HashMap, time::Duration};
 
 use everspan_replication::{LogAction, LogEvent};
 use everspan_storage::{Batch, RowCopy, TableCopy};
-use everspan_types::{Error, RunId, Time};
+use everspan_types::{Error, Time};
 use tracing::info;
 
 use crate::{
@@ -40,9 +41,9 @@ use crate::{
     replica::{
         changes::{LeaseWaiter, PendingRead},
         delivery::Inbox,
-        execution::LoadedRun,
         leadership::Role,
         lease::Lease,
+        loaded_runs::LoadedRuns,
         message::{Action, Answer, Ask, Driver, Input, ReplicaContext, RunInput, SelfMessage},
         pipeline::Pipeline,
         slot_transfer::SlotGiver,
@@ -90,7 +91,7 @@ pub struct Replica<D: Driver> {
     role: Role<D::Caller>,
     /// True once the replica has led, or has reported that it cannot.
     has_led: bool,
-    runs: Map<RunId, LoadedRun>,
+    runs: LoadedRuns,
     last_execution: u64,
     callers: Map<CallId, D::Caller>,
     last_call: u64,
@@ -135,7 +136,7 @@ impl<D: Driver> Replica<D> {
             rules,
             role: Role::Following,
             has_led: false,
-            runs: Map::default(),
+            runs: LoadedRuns::default(),
             last_execution: 0,
             callers: Map::default(),
             last_call: 0,
@@ -199,7 +200,7 @@ impl<D: Driver> Replica<D> {
             Ask::Call(request) => return self.call(at, request, caller),
             Ask::Start { offer, poller } => return self.start_task(at, offer, poller, caller),
             Ask::StickyUnavailable(offer) => {
-                self.sticky_unavailable(offer);
+                self.sticky_unavailable(at, offer);
                 Ok(Answer::Done(()))
             }
             Ask::Backlog(ask) => match self
@@ -216,6 +217,7 @@ impl<D: Driver> Replica<D> {
                 counts.map(Answer::BacklogCounts)
             }
             Ask::Import(call) => return self.import(at, call, caller),
+            Ask::IsRunIdTaken(run) => return self.check_run_id(at, &run, caller),
             Ask::Deliver(delivery) => return self.deliver(at, delivery, caller),
             Ask::List(list) => return self.list(at, list, caller),
             Ask::Count(count) => return self.count(at, count, caller),
@@ -351,9 +353,9 @@ impl<D: Driver> Replica<D> {
         self.tick += 1;
         self.feeds.forget_idle(at.counted);
         let (tick, idle_ticks) = (self.tick, self.rules.idle_ticks);
-        for (run, loaded) in &self.runs {
+        for (run, loaded) in self.runs.iter() {
             if loaded.is_unused(tick, idle_ticks) {
-                let (run, number, input) = (*run, loaded.number, RunInput::Passivate);
+                let (number, input) = (loaded.number, RunInput::Passivate);
                 self.actions.push(Action::Tell { run, number, input });
             }
         }

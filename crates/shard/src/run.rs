@@ -22,6 +22,7 @@ use crate::{
         recent_events::RecentEvents,
         waiters::{Describer, HistoryWaiter, UpdateWaiter, Watcher},
     },
+    run_key::RunKey,
     usage,
 };
 
@@ -73,6 +74,10 @@ impl Run {
     #[must_use]
     pub fn id(&self) -> RunId {
         self.state.info.run_id
+    }
+
+    pub(crate) fn key(&self) -> RunKey<'_> {
+        RunKey::of(&self.state.info)
     }
 
     /// The workflow ID, which all runs of a chain share.

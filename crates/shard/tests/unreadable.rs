@@ -17,7 +17,7 @@ use everspan_proto::{
     workflowservice as api,
 };
 use everspan_shard::{
-    CallId, Shard, ShardMap, StartParams,
+    CallId, RunKey, Shard, ShardMap, StartParams,
     call::{Call, ShardCall},
 };
 use everspan_storage::{Batch, Error, MemStore, Ops, Result, Store, Table};
@@ -116,7 +116,8 @@ fn what_is_known_is_woken_and_the_rest_is_looked_for_later() {
 #[test]
 fn a_wake_up_that_fails_keeps_its_row() {
     let (store, mut shard) = shard();
-    let mut run = shard.load(NAMESPACE, "w", RUN).unwrap();
+    let mut run =
+        shard.load(RunKey { namespace: NAMESPACE, workflow_id: "w", run_id: RUN }).unwrap();
     let now = NOW + Duration::from_secs(11);
     assert_eq!(shard.take_due(now, 9), Ok(vec![RUN]));
     store.is_broken.store(true, Ordering::Relaxed);

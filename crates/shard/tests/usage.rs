@@ -15,7 +15,7 @@ use everspan_proto::{
     workflowservice as api,
 };
 use everspan_shard::{
-    Admission, CallId, CallRoute, CountingStep, Outcome, Shard, ShardMap, StartParams,
+    Admission, CallId, CallRoute, CountingStep, Outcome, RunKey, Shard, ShardMap, StartParams,
     call::{Call, ShardCall},
 };
 use everspan_storage::{MemStore, Table};
@@ -126,7 +126,7 @@ impl Life {
     fn call(&mut self, of: u8, call: Call) {
         let (namespace, id) = (namespace(of), id(of));
         let Ok(CallRoute::Run(run)) = self.shard.route(namespace, &id, &call) else { return };
-        let mut run = self.shard.load(namespace, &id, run).unwrap();
+        let mut run = self.shard.load(RunKey { namespace, workflow_id: &id, run_id: run }).unwrap();
         let outcome = run.handle(&mut self.shard, NOW, CallId(2), call, NOW);
         self.write(outcome, true);
     }

@@ -155,13 +155,16 @@ impl Simulation {
                 self.sched.after(wait, SimEvent::Client(client));
             }
             Issuer::Keeper(keeper) => self.kept(keeper),
-            Issuer::Worker(..) | Issuer::Closer => {}
+            Issuer::Worker(..) | Issuer::Closer | Issuer::Stranger => {}
         }
     }
 
     pub(crate) fn client(&mut self, client: usize) {
         if self.is_calm {
             return;
+        }
+        if self.sched.rng.chance(15) {
+            self.guess();
         }
         let Self { sched, record, setup, .. } = self;
         let meddles = setup.meddles && sched.rng.chance(15);

@@ -14,6 +14,7 @@ use crate::{
     check_messages, check_order, check_schedules, check_tasks, check_versions,
     histories::{Histories, Run, SCHEDULER, closes_activity, closing, time},
     record::{CallRecord, Observations},
+    stranger,
     workload::AcknowledgedCall,
 };
 
@@ -51,6 +52,7 @@ pub(crate) fn check(record: &Observations, histories: &Histories) -> Vec<String>
     check_schedules::check(record, histories, &mut wrong);
     check_tasks::check(record, histories, &mut wrong);
     check_versions::check(record, histories, &mut wrong);
+    stranger::check(record, &mut wrong);
     one_open_run(record, histories, &mut wrong);
     once(histories, &mut wrong);
     wrong

@@ -59,6 +59,7 @@ mod setup;
 mod shard;
 mod slots;
 mod store;
+mod stranger;
 mod successors;
 mod trace;
 mod updates;

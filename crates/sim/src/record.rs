@@ -43,6 +43,8 @@ pub(crate) enum Issuer {
     Worker(usize, u64),
     /// Ends idle runs after the faults.
     Closer,
+    /// Names runs that are not its own.
+    Stranger,
 }
 
 /// An answer that left a node.

@@ -70,10 +70,12 @@ pub enum Mutation {
     CountHeldTasks,
     /// A shard that moves several times needs a quorum of all nodes that ever had it.
     CountAllMoves,
+    /// A call finds a loaded run by its run ID alone.
+    FindByRunId,
 }
 
 /// All planted bugs.
-pub const MUTATIONS: [Mutation; 30] = [
+pub const MUTATIONS: [Mutation; 31] = [
     Mutation::EffectsBeforeCommit,
     Mutation::ReadsBeforeCommit,
     Mutation::ForgetDedupe,
@@ -104,6 +106,7 @@ pub const MUTATIONS: [Mutation; 30] = [
     Mutation::ForgetShows,
     Mutation::CountHeldTasks,
     Mutation::CountAllMoves,
+    Mutation::FindByRunId,
 ];
 
 /// The parameters of one seed.

@@ -94,6 +94,7 @@ impl Driver for SimReplicaDriver {
             ReplicaBug::ForgetTimers => Mutation::ForgetTimers,
             ReplicaBug::KeepUsage => Mutation::KeepUsage,
             ReplicaBug::ForgetWorkflowIds => Mutation::ForgetWorkflowIds,
+            ReplicaBug::FindByRunId => Mutation::FindByRunId,
         };
         // One start in five is enough for the checker to notice.
         let is_now = bug != ReplicaBug::ForgetStart || self.dice.borrow_mut().chance(20);

@@ -117,5 +117,6 @@ fn bugs_that_were_put_in_are_found() {
         (Mutation::ForgetShows, 500),
         (Mutation::CountHeldTasks, 1_000),
         (Mutation::CountAllMoves, 1_000),
+        (Mutation::FindByRunId, 200),
     ]);
 }

@@ -2,8 +2,10 @@
 
 use bytes::Bytes;
 use everspan_execution::{State, import::ImportedRun, state::import::ImportStage};
-use everspan_types::RunId;
+use everspan_types::{Error, RunId};
 use serde::{Deserialize, Serialize};
+
+use crate::run_key::RunKey;
 
 /// A step of an import. Each can be repeated.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -36,6 +38,11 @@ pub enum ImportStep {
 }
 
 impl ImportStep {
+    /// True if it has the first events.
+    pub(crate) fn creates_run(&self) -> bool {
+        matches!(self, Self::Events { first_event_id: 1, .. })
+    }
+
     /// Size of the events that it adds, in bytes.
     pub(crate) fn history_bytes(&self) -> usize {
         if let Self::Events { history, .. } = self { history.len() } else { 0 }
@@ -47,6 +54,17 @@ impl ImportStep {
 pub struct ImportCall {
     pub run: ImportedRun,
     pub step: ImportStep,
+}
+
+pub(crate) fn key_of(run: &ImportedRun) -> RunKey<'_> {
+    RunKey { namespace: run.namespace, workflow_id: &run.workflow_id, run_id: run.run_id }
+}
+
+/// The error if a run cannot come over because another one has its ID.
+pub(crate) fn run_id_taken(run: RunId) -> Error {
+    Error::AlreadyExists(format!(
+        "a run of another namespace or workflow ID has the run ID {run} here"
+    ))
 }
 
 /// How far an import is.

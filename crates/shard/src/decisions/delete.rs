@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use everspan_execution::{TaskChange, nexus::delivery::waiting_deliveries};
 use everspan_storage::Batch;
-use everspan_types::{Error, Result, Time, Usage};
+use everspan_types::{Result, Time, Usage};
 use everspan_visibility as visibility;
 
 use crate::{
@@ -71,11 +71,7 @@ impl Run {
         }
         self.record = None;
         shard.set_wake(self.id(), self.state.info.wake_at.take(), None, &mut out.batch);
-        let missing = Error::not_found(format!(
-            "workflow execution not found for workflow ID \"{}\" and run ID \"{}\"",
-            self.workflow_id(),
-            self.id()
-        ));
+        let missing = self.key().not_found();
         for call in self.waiting() {
             out.effects.push(Effect::Reply(call, Err(missing.clone())));
         }

@@ -56,9 +56,11 @@ impl Run {
         }
         let before = Uuid::parse_str(&info.continued_run_id).ok().map(RunId);
         if let (Call::ResetWorkflowExecution(r), Some(before)) = (call, before) {
-            let first = shard.head(info.first_run_id)?.and_then(|head| head.reset_to);
+            let first =
+                shard.head(self.key().with_run(info.first_run_id))?.and_then(|head| head.reset_to);
             for run in [Some(before), first.map(|to| to.run_id)].into_iter().flatten() {
-                let id = shard.head(run)?.map(|head| head.reset_request_id).unwrap_or_default();
+                let head = shard.head(self.key().with_run(run))?;
+                let id = head.map(|head| head.reset_request_id).unwrap_or_default();
                 if !id.is_empty() && id == r.request_id {
                     return Ok(Some(crate::decisions::reset::reply(run)));
                 }
@@ -70,7 +72,7 @@ impl Run {
         }
         let Some(key) = known_as(call) else { return Ok(None) };
         for run in before.into_iter().chain([info.first_run_id]) {
-            if !shard.has_done(run, &key)? {
+            if !shard.has_done(self.key().with_run(run), &key)? {
                 continue;
             }
             return Ok(Some(match call {
@@ -106,7 +108,7 @@ impl Run {
         if r.on_conflict_options.is_none() {
             return Ok(None);
         }
-        let Some(head) = shard.head(before)? else { return Ok(None) };
+        let Some(head) = shard.head(self.key().with_run(before))? else { return Ok(None) };
         if !shard.has_attached(&head, &r.request_id)? {
             return Ok(None);
         }

@@ -20,6 +20,7 @@ use crate::{
     outcome::Outcome,
     rows::{history, keys},
     run::Run,
+    run_key::RunKey,
     shard::Shard,
 };
 
@@ -45,7 +46,7 @@ impl Run {
         let mut other = if base_id == info.run_id {
             None
         } else {
-            Some(shard.load(info.namespace, &info.workflow_id, base_id)?)
+            Some(shard.load(self.key().with_run(base_id))?)
         };
         let base = other.as_ref().map_or(&self.state, |run| &run.state);
         // Checked first, since the request may be invalid in the run that it created.
@@ -56,7 +57,7 @@ impl Run {
         // The run of that reset may already have successors.
         if let Some(to) = &base.info.reset_to
             && !r.request_id.is_empty()
-            && let Ok(begun) = shard.load(info.namespace, &info.workflow_id, to.run_id)
+            && let Ok(begun) = shard.load(self.key().with_run(to.run_id))
             && begun.state.info.reset_request_id == r.request_id
         {
             return Ok(Some(reply(to.run_id)));
@@ -89,7 +90,7 @@ impl Run {
         let (mut after, last) = if excludes_all(&excluded(r)) {
             (Vec::new(), None)
         } else {
-            shard.history_after(base_id, from)?
+            shard.history_after(self.key().with_run(base_id), from)?
         };
 
         let is_of_other_chain = base.info.first_run_id != self.state.info.first_run_id;
@@ -177,8 +178,12 @@ impl Shard {
 
     /// Events to reapply: those of a run from event `from` on, and those of its continue-as-new
     /// successors. Also returns the last of these runs.
-    fn history_after(&self, base: RunId, from: i64) -> Result<(Vec<HistoryEvent>, Option<RunId>)> {
-        let (mut events, mut run, mut next) = (Vec::new(), base, from);
+    fn history_after(
+        &self,
+        base: RunKey<'_>,
+        from: i64,
+    ) -> Result<(Vec<HistoryEvent>, Option<RunId>)> {
+        let (mut events, mut run, mut next) = (Vec::new(), base.run_id, from);
         for _ in 0..CHAIN_MAX {
             let mut follower = None;
             loop {
@@ -194,8 +199,8 @@ impl Shard {
                 events.extend(page);
             }
             let Some(id) = follower else { return Ok((events, Some(run))) };
-            if self.scan(&keys::run(id), &keys::past(&keys::run(id)), 1)?.is_empty() {
-                // The run was deleted, so the chain ends here.
+            if self.head(base.with_run(id))?.is_none() {
+                // The run was deleted or never imported, so the chain ends here.
                 return Ok((events, Some(run)));
             }
             (run, next) = (id, 1);

@@ -359,7 +359,7 @@ impl Shards {
 
     /// Asks all shards. Asks again if slots moved meanwhile, since two shards or none may have
     /// reported them.
-    async fn ask_all_slots<T>(
+    pub(super) async fn ask_all_slots<T>(
         &self,
         here: &Ask,
         question: impl Fn(ShardId) -> ShardQuestion,

@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
-use everspan_types::{Error, Result};
+use everspan_execution::{import::ImportedRun, state::import::ImportStage};
+use everspan_types::{Error, Result, wire};
 
 use crate::{
-    call::import::{ImportCall, ImportProgress},
+    call::import::{ImportCall, ImportProgress, ImportStep, run_id_taken},
     node::{client::Shards, wire::ShardQuestion},
     replica::message::Ask,
     routes::slot_search::SlotSearch,
@@ -18,8 +19,38 @@ impl Shards {
     /// Does a step of taking a run over from another server. Each step can be repeated.
     ///
     /// # Errors
-    /// The shard's error, or `UNAVAILABLE` if it has no leader.
+    /// The shard's error, or `UNAVAILABLE` if it has no leader. `ALREADY_EXISTS` if another run has the run's ID, on
+    /// any shard: a merge may bring the two together.
     pub async fn import(&self, call: ImportCall) -> Result<ImportProgress> {
+        if !call.step.creates_run() {
+            return self.import_step(call).await;
+        }
+        let run = call.run.clone();
+        self.check_run_id(&run).await?;
+        let progress = self.import_step(call).await?;
+        if progress.stage == Some(ImportStage::Arriving) {
+            // Of two simultaneous imports, at least one sees the other now.
+            let checked = self.check_run_id(&run).await;
+            if checked.is_err() {
+                self.import_step(ImportCall { run, step: ImportStep::Discard }).await?;
+            }
+            checked?;
+        }
+        Ok(progress)
+    }
+
+    /// Checks that no shard has another run with this run's ID.
+    async fn check_run_id(&self, run: &ImportedRun) -> Result<()> {
+        if self.routes().peers().protocol() < wire::UNIQUE_RUN_IDS {
+            return Ok(());
+        }
+        let question = |shard| ShardQuestion::IsRunIdTaken { shard, run: run.clone() };
+        let taken: Vec<bool> =
+            self.ask_all_slots(&Ask::IsRunIdTaken(run.clone()), question).await?;
+        if taken.contains(&true) { Err(run_id_taken(run.run_id)) } else { Ok(()) }
+    }
+
+    async fn import_step(&self, call: ImportCall) -> Result<ImportProgress> {
         let until = tokio::time::Instant::now() + STEP_MAX;
         let mut search = SlotSearch::new(until);
         let routes = self.routes();

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use everspan_broker::BacklogRequest;
+use everspan_execution::import::ImportedRun;
 use everspan_types::{
     Error, NamespaceId, Offer, Poller, QueueKey, Result, Sdk, ShardId, Time, wire,
 };
@@ -142,6 +143,11 @@ pub(crate) enum ShardQuestion {
         shard: ShardId,
         namespace: NamespaceId,
     },
+    /// Whether another run has this run's ID: a `bool` with the shard's slots. Since [`wire::UNIQUE_RUN_IDS`].
+    IsRunIdTaken {
+        shard: ShardId,
+        run: ImportedRun,
+    },
 }
 
 impl ShardQuestion {
@@ -193,6 +199,7 @@ impl ShardQuestion {
             ShardQuestion::Cut { shard, number } => (shard, Ask::Cut { number }),
             ShardQuestion::Fill { shard, step } => (shard, Ask::Fill(step)),
             ShardQuestion::Import { shard, call } => (shard, Ask::Import(call)),
+            ShardQuestion::IsRunIdTaken { shard, run } => (shard, Ask::IsRunIdTaken(run)),
             ShardQuestion::Taken { .. }
             | ShardQuestion::Standings
             | ShardQuestion::Loads
@@ -214,6 +221,7 @@ pub(crate) fn answer_bytes(answer: Result<Answer>) -> Bytes {
         Ok(Answer::Backlog(page)) => bytes(page),
         Ok(Answer::BacklogCounts(counts)) => bytes(counts),
         Ok(Answer::Imported(progress)) => bytes(progress),
+        Ok(Answer::RunIdTaken(taken)) => bytes(taken),
         Ok(Answer::Taken(receipt)) => bytes(receipt),
         Ok(Answer::Listed(page)) => bytes(page),
         Ok(Answer::Counted(counts)) => bytes(counts),

@@ -1,7 +1,7 @@
 //! Routes calls from their callers to runs, and starts tasks.
 
 use everspan_broker::StartError;
-use everspan_types::{Error, NamespaceId, Offer, Poller, Result, RunId, TaskRef};
+use everspan_types::{Error, Offer, Poller, Result, RunId, TaskRef};
 use tracing::error;
 
 use crate::{
@@ -10,8 +10,10 @@ use crate::{
     outcome::Outcome,
     replica::{
         Replica,
-        message::{Action, Answer, Driver, ReplicaContext, RunInput},
+        loaded_runs::RunHandle,
+        message::{Action, Answer, Driver, ReplicaBug, ReplicaContext, RunInput},
     },
+    run_key::RunKey,
     shard::route::CallRoute,
     slots::Ownership,
     usage::admission::StartEffect,
@@ -63,9 +65,9 @@ impl<D: Driver> Replica<D> {
             }
         }
         let refused = match self.shard.route(namespace, &request.workflow_id, &request.call) {
-            Ok(CallRoute::Run(run)) => self
-                .load(run, namespace, &request.workflow_id)
-                .map(|()| self.tell(run, RunInput::Call(id, request))),
+            Ok(CallRoute::Run(run_id)) => self
+                .load(at, RunKey { namespace, workflow_id: &request.workflow_id, run_id })
+                .map(|run| self.tell(run, RunInput::Call(id, request))),
             Ok(CallRoute::Start) => self.start(at, id, &request),
             Err(error) => Err(error),
         };
@@ -97,17 +99,23 @@ impl<D: Driver> Replica<D> {
     }
 
     /// Loads a run into its own mailbox, unless it is loaded.
+    ///
+    /// # Errors
+    /// `NOT_FOUND` if no run has this key.
     pub(super) fn load(
         &mut self,
-        run: RunId,
-        namespace: NamespaceId,
-        workflow_id: &str,
-    ) -> Result<()> {
-        if !self.runs.contains_key(&run) {
-            let loaded = self.shard.load(namespace, workflow_id, run)?;
-            self.load_run(loaded);
+        at: &ReplicaContext<'_, D>,
+        key: RunKey<'_>,
+    ) -> Result<RunHandle> {
+        let loaded = match at.driver.has(ReplicaBug::FindByRunId) {
+            true => self.runs.find_any(key.run_id),
+            false => self.runs.find(key),
+        };
+        if let Some(run) = loaded {
+            return Ok(run);
         }
-        Ok(())
+        let run = self.shard.load(key)?;
+        self.load_run(run).ok_or_else(|| Error::unavailable("leadership of the shard was lost"))
     }
 
     pub(super) fn start_task(
@@ -117,11 +125,13 @@ impl<D: Driver> Replica<D> {
         poller: Poller,
         caller: D::Caller,
     ) {
-        if let Err(error) = self.task_of(at, &offer) {
-            return self.act(Action::Answer(caller, Ok(Answer::Started(Err(error)))));
+        match self.task_of(at, &offer) {
+            Ok(run) => {
+                let id = self.admit(caller);
+                self.tell(run, RunInput::Start { id, task: offer.task, poller });
+            }
+            Err(error) => self.act(Action::Answer(caller, Ok(Answer::Started(Err(error))))),
         }
-        let id = self.admit(caller);
-        self.tell(offer.run_id, RunInput::Start { id, task: offer.task, poller });
     }
 
     /// Loads the run of a task, unless it is loaded.
@@ -129,7 +139,7 @@ impl<D: Driver> Replica<D> {
         &mut self,
         at: &ReplicaContext<'_, D>,
         offer: &Offer,
-    ) -> std::result::Result<(), StartError> {
+    ) -> std::result::Result<RunHandle, StartError> {
         if let Some(error) = self.refusal(at) {
             return Err(StartError::Unavailable(error.to_string()));
         }
@@ -141,11 +151,12 @@ impl<D: Driver> Replica<D> {
             }
             Ownership::There(_, shard) => return Err(StartError::Elsewhere(shard)),
         }
-        if matches!(offer.task, TaskRef::Query { .. }) && !self.runs.contains_key(&offer.run_id) {
+        let key = RunKey { namespace, workflow_id, run_id: offer.run_id };
+        if matches!(offer.task, TaskRef::Query { .. }) && self.runs.find(key).is_none() {
             // The task was only in memory and is gone.
             return Err(StartError::Stale);
         }
-        self.load(offer.run_id, namespace, workflow_id).map_err(|error| match error {
+        self.load(at, key).map_err(|error| match error {
             Error::NotFound(_) => StartError::Stale,
             error => {
                 error!(shard = %self.shard.id, workflow_id, run_id = %offer.run_id, %error,
@@ -155,13 +166,13 @@ impl<D: Driver> Replica<D> {
         })
     }
 
-    pub(super) fn sticky_unavailable(&mut self, offer: Offer) {
+    pub(super) fn sticky_unavailable(&mut self, at: &ReplicaContext<'_, D>, offer: Offer) {
         let (namespace, workflow_id) = (offer.namespace(), &offer.workflow_id);
         if self.term().is_some()
             && self.shard.ownership(namespace, workflow_id) == Ownership::Here
-            && self.load(offer.run_id, namespace, workflow_id).is_ok()
+            && let Ok(run) = self.load(at, RunKey { namespace, workflow_id, run_id: offer.run_id })
         {
-            self.tell(offer.run_id, RunInput::StickyUnavailable(offer.task));
+            self.tell(run, RunInput::StickyUnavailable(offer.task));
         }
     }
 }
@@ -173,7 +184,7 @@ mod tests {
     use everspan_proto::workflowservice::SignalWorkflowExecutionRequest;
     use everspan_replication::LogEvent;
     use everspan_storage::{Batch, MemStore, Table};
-    use everspan_types::{Limits, ShardId, Slots, Time};
+    use everspan_types::{Limits, NamespaceId, ShardId, Slots, Time};
     use uuid::Uuid;
 
     use super::*;

@@ -17,6 +17,7 @@ use crate::{
         },
     },
     rows::letter::Letter,
+    run_key::RunKey,
     shard::{
         Shard,
         outbox::{Delivery, Outbox, Receipt},
@@ -155,9 +156,10 @@ impl<D: Driver> Replica<D> {
         message: Message,
     ) {
         let taken = match self.shard.route_message(&message) {
-            Ok(Some(CallRoute::Run(run))) => {
-                match self.load(run, message.namespace, &message.workflow_id) {
-                    Ok(()) => {
+            Ok(Some(CallRoute::Run(run_id))) => {
+                let (namespace, workflow_id) = (message.namespace, &message.workflow_id);
+                match self.load(at, RunKey { namespace, workflow_id, run_id }) {
+                    Ok(run) => {
                         self.inbox.is_busy = true;
                         let message = Box::new(message);
                         return self.tell(run, RunInput::Receive { from, sequence, message });

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use everspan_execution::message::Message;
-use everspan_types::{Error, RunId, ShardId, Slots, Time, slot};
+use everspan_types::{Error, ShardId, Slots, Time, slot};
 
 use crate::{
     call::{CallId, Request, import::ImportProgress, named_run::reset_base},
@@ -12,6 +12,7 @@ use crate::{
     replica::{
         Replica,
         calls::starting,
+        loaded_runs::{LoadedRun, RunHandle},
         message::{
             Action, Driver, ReceiveOutcome, ReplicaBug, ReplicaContext, RunInput, RunOutput,
             RunTimer, SelfMessage,
@@ -24,28 +25,6 @@ use crate::{
 
 /// How often calls without a caller are dropped.
 const PRUNE_EVERY: Duration = Duration::from_secs(10);
-/// Ticks without input after which a closed run leaves memory. Its client has the result by then.
-const CLOSED_TICKS: u64 = 2;
-
-/// The replica's state of a loaded run.
-#[derive(Debug)]
-pub(crate) struct LoadedRun {
-    /// Number of the run's current [`Execution`].
-    pub(super) number: u64,
-    /// Inputs sent but not handled yet.
-    pub(super) pending: usize,
-    /// The tick of the last input.
-    pub(super) last_used: u64,
-    is_closed: bool,
-}
-
-impl LoadedRun {
-    /// True if the run has had no input for so long that it may leave memory. An open run waits `idle_ticks`.
-    pub(super) fn is_unused(&self, tick: u64, idle_ticks: u64) -> bool {
-        let patience = if self.is_closed { idle_ticks.min(CLOSED_TICKS) } else { idle_ticks };
-        tick - self.last_used >= patience
-    }
-}
 
 /// A loaded run. The driver keeps it with its mailbox and passes it to [`Replica::turn`].
 #[derive(Debug)]
@@ -97,41 +76,39 @@ impl Execution {
 }
 
 impl<D: Driver> Replica<D> {
-    /// Gives a run its own mailbox.
-    pub(super) fn load_run(&mut self, run: Run) {
-        // Without the leadership, the run would get no inputs.
-        let Some(term) = self.term() else { return };
+    /// Gives a run its own mailbox. None without the leadership, since the run would get no inputs.
+    pub(super) fn load_run(&mut self, run: Run) -> Option<RunHandle> {
+        let term = self.term()?;
         self.last_execution += 1;
-        let (number, last_used) = (self.last_execution, self.tick);
-        let is_closed = !run.state.is_running();
-        self.runs.insert(run.id(), LoadedRun { number, pending: 0, last_used, is_closed });
+        let number = self.last_execution;
+        let handle = self.runs.insert(run.key(), number, self.tick, !run.state.is_running());
         metrics::add(&metrics::EXECUTION_ACTORS, 1);
         let execution = Execution { run, number, term: Some(term), timer: None, left: None };
         self.act(Action::Load(Box::new(execution)));
+        Some(handle)
     }
 
     /// Sends an input to a loaded run.
-    pub(super) fn tell(&mut self, run: RunId, input: RunInput) {
-        let Some(loaded) = self.runs.get_mut(&run) else { return };
+    pub(super) fn tell(&mut self, run: RunHandle, input: RunInput) {
+        let Some(loaded) = self.runs.get_mut(run) else { return };
         loaded.pending += 1;
         loaded.last_used = self.tick;
         let number = loaded.number;
-        self.act(Action::Tell { run, number, input });
+        self.act(Action::Tell { run: run.run_id(), number, input });
     }
 
     /// Makes loaded runs repeat offers that have no row. This does not keep a run in memory.
     pub(super) fn offer_soft(&mut self) {
-        for (run, loaded) in &mut self.runs {
+        for (run, loaded) in self.runs.iter_mut() {
             loaded.pending += 1;
-            let (run, number, input) = (*run, loaded.number, RunInput::OfferSoft);
+            let (number, input) = (loaded.number, RunInput::OfferSoft);
             self.actions.push(Action::Tell { run, number, input });
         }
     }
 
     /// The state of a loaded run, if this is its current execution.
     fn loaded(&mut self, execution: &Execution) -> Option<&mut LoadedRun> {
-        let loaded = self.runs.get_mut(&execution.run.id())?;
-        (loaded.number == execution.number).then_some(loaded)
+        self.runs.of_execution(execution.run.id(), execution.number)
     }
 
     /// Handles an input of a loaded run. Inputs must come in order.
@@ -258,7 +235,7 @@ impl<D: Driver> Replica<D> {
         let Request { call, deadline, .. } = request;
         let base = reset_base(&call).filter(|base| *base != run.id());
         let outcome = run.handle(&mut self.shard, at.now, id, call, deadline);
-        if let Some(base) = base {
+        if let Some(base) = base.and_then(|base| self.runs.find(run.key().with_run(base))) {
             // The call also changed the row of the base run. The change is staged before that run
             // reads it.
             self.tell(base, RunInput::Refresh);
@@ -344,7 +321,7 @@ impl<D: Driver> Replica<D> {
         }
         if let Some(loaded) = self.loaded(execution) {
             execution.left = Some(loaded.pending);
-            self.runs.remove(&execution.run.id());
+            self.runs.remove(execution.run.id());
         }
         execution.left.unwrap_or(0) == 0
     }
@@ -355,7 +332,7 @@ impl<D: Driver> Replica<D> {
         if is_busy || !execution.run.is_idle() {
             return false;
         }
-        self.runs.remove(&execution.run.id());
+        self.runs.remove(execution.run.id());
         true
     }
 
@@ -372,7 +349,7 @@ impl<D: Driver> Replica<D> {
         let effects: Vec<Effect> = execution.run.waiting().into_iter().map(refuse).collect();
         execution.run.forget(|_| true);
         self.submit(at, Outcome { effects, ..Outcome::default() });
-        self.runs.remove(&execution.run.id());
+        self.runs.remove(execution.run.id());
         true
     }
 }

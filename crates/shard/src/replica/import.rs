@@ -1,16 +1,17 @@
 //! Routes the steps of an import to their run.
 
-use everspan_types::{Error, Result, RunId};
+use everspan_execution::import::ImportedRun;
+use everspan_types::{Error, Result};
 
 use crate::{
     call::{
         CallId,
-        import::{ImportCall, ImportProgress, ImportStep},
+        import::{ImportCall, ImportProgress, key_of, run_id_taken},
     },
     outcome::{Effect, Outcome},
     replica::{
         Replica,
-        message::{Action, Driver, ReplicaContext, RunInput},
+        message::{Action, Answer, Driver, ReplicaContext, RunInput},
     },
     slots::Ownership,
 };
@@ -39,21 +40,26 @@ impl<D: Driver> Replica<D> {
         id: CallId,
         call: ImportCall,
     ) -> Result<()> {
-        let of = &call.run;
-        let (run, namespace) = (of.run_id, of.namespace);
-        match self.shard.ownership(namespace, &of.workflow_id) {
+        let key = key_of(&call.run);
+        match self.shard.ownership(key.namespace, key.workflow_id) {
             Ownership::Here => {}
             Ownership::Leaving => {
                 return Err(Error::unavailable("the workflow's slot is moving to another shard"));
             }
             Ownership::There(slots, shard) => return Err(Error::Elsewhere { slots, shard }),
         }
-        if self.is_known(run)? {
-            self.load(run, namespace, &of.workflow_id)?;
-            self.tell(run, RunInput::Import(id, call.step));
-            return Ok(());
+        match self.load(at, key) {
+            Ok(run) => {
+                self.tell(run, RunInput::Import(id, call.step));
+                return Ok(());
+            }
+            Err(Error::NotFound(_)) => {}
+            Err(error) => return Err(error),
         }
-        if matches!(&call.step, ImportStep::Events { first_event_id: 1, .. }) {
+        if call.step.creates_run() {
+            if self.shard.is_run_id_taken(key)? {
+                return Err(run_id_taken(key.run_id));
+            }
             let (run, outcome) = self.shard.begin_import(id, &call)?;
             self.submit(at, outcome);
             self.load_run(run);
@@ -64,7 +70,19 @@ impl<D: Driver> Replica<D> {
         Ok(())
     }
 
-    fn is_known(&self, run: RunId) -> Result<bool> {
-        Ok(self.runs.contains_key(&run) || self.shard.load_any(run)?.is_some())
+    /// Answers whether a run of another namespace or workflow ID has the ID of a run that comes over.
+    pub(super) fn check_run_id(
+        &mut self,
+        at: &ReplicaContext<'_, D>,
+        run: &ImportedRun,
+        caller: D::Caller,
+    ) {
+        match self.readable(at).and_then(|()| self.shard.is_run_id_taken(key_of(run))) {
+            Ok(is_taken) => {
+                let answer = Answer::RunIdTaken((self.shard.holding().slots, is_taken));
+                self.answer_after_pending(at, caller, answer);
+            }
+            Err(error) => self.act(Action::Answer(caller, Err(error))),
+        }
     }
 }

@@ -225,7 +225,7 @@ impl<D: Driver> Replica<D> {
             self.shard.forget_usage();
             self.tell_usage();
         }
-        for (run, loaded) in std::mem::take(&mut self.runs) {
+        for (run, loaded) in std::mem::take(&mut self.runs).iter() {
             let (number, input) = (loaded.number, RunInput::Abandon);
             self.act(Action::Tell { run, number, input });
         }

@@ -4,7 +4,7 @@ use std::{fmt::Debug, time::Duration};
 
 use bytes::Bytes;
 use everspan_broker::{BacklogCounts, BacklogPage, BacklogRequest, StartError};
-use everspan_execution::message::Message;
+use everspan_execution::{import::ImportedRun, message::Message};
 use everspan_replication::{LogAction, LogEvent};
 use everspan_storage::{Checkpoint, Fetch, Page};
 use everspan_types::{
@@ -100,6 +100,8 @@ pub enum ReplicaBug {
     KeepUsage,
     /// A new leader takes workflow IDs for unused whose latest run is in the database alone.
     ForgetWorkflowIds,
+    /// A loaded run is found by its run ID alone.
+    FindByRunId,
 }
 
 /// A replica's view of its node when it takes an input.
@@ -138,6 +140,8 @@ pub enum Ask {
     CountBacklog(QueueKey),
     /// Do a step of taking a run over from another server: [`Answer::Imported`].
     Import(ImportCall),
+    /// Whether another run has this run's ID: [`Answer::RunIdTaken`].
+    IsRunIdTaken(ImportedRun),
     /// Take messages of another shard: [`Answer::Taken`].
     Deliver(Delivery),
     /// A page of a list: [`Answer::Listed`].
@@ -197,6 +201,8 @@ pub enum Answer {
     BacklogCounts(BacklogCounts),
     /// How far an import is.
     Imported(ImportProgress),
+    /// Whether another run has the ID, and the shard's slots.
+    RunIdTaken((Slots, bool)),
     /// How many messages took effect.
     Taken(Receipt),
     /// A page, and the shard's slots.
@@ -246,6 +252,7 @@ from_answer! {
     Backlog: BacklogPage;
     BacklogCounts: BacklogCounts;
     Imported: ImportProgress;
+    RunIdTaken: (Slots, bool);
     Taken: Receipt;
     Listed: (Slots, visibility::ListPage);
     Counted: (Slots, visibility::Counts);

@@ -17,7 +17,7 @@ impl<D: Driver> Replica<D> {
         self.takes_changes()
             && self.is_settled()
             && self.outbox.lanes().is_empty()
-            && self.runs.values().all(|loaded| loaded.pending == 0)
+            && self.runs.iter().all(|(_, loaded)| loaded.pending == 0)
     }
 
     /// True if a call and its caller still wait.

@@ -194,7 +194,7 @@ impl<D: Driver> Replica<D> {
     /// loaded runs to leave memory.
     fn is_quiet(&mut self, at: &ReplicaContext<'_, D>, quiet: &mut QuietSlots) -> bool {
         let runs = self.shard.quiet_runs().into_iter();
-        let loaded = runs.filter_map(|run| Some((run, self.runs.get(&run)?.number)));
+        let loaded = runs.filter_map(|run| Some((run, self.runs.number(run)?)));
         let loaded: Vec<_> = loaded.collect();
         if !loaded.is_empty() {
             // A run with pending input stays loaded, so it is asked again later.

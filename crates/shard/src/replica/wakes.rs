@@ -1,10 +1,12 @@
 //! Wakes runs and schedules when their time comes.
 
+use everspan_types::RunId;
 use tracing::error;
 
 use crate::{
     replica::{
         Replica,
+        loaded_runs::RunHandle,
         message::{Action, Driver, ReplicaContext, RunInput},
     },
     slots::Ownership,
@@ -32,25 +34,28 @@ impl<D: Driver> Replica<D> {
             }
         };
         for run in due {
-            if !self.runs.contains_key(&run) {
-                let loaded = match self.shard.load_any(run) {
-                    Ok(Some(loaded)) => loaded,
-                    Ok(None) => continue,
-                    Err(error) => {
-                        error!(run_id = %run, %error, "a run with a due wake-up cannot be read");
-                        self.shard.wake_later(run, at.now);
-                        continue;
-                    }
-                };
-                let info = &loaded.state().info;
-                if self.shard.ownership(info.namespace, &info.workflow_id) != Ownership::Here {
-                    // The run is woken once its slot has moved or stays.
-                    continue;
-                }
-                self.load_run(loaded);
+            if let Some(run) = self.runs.find_any(run).or_else(|| self.load_due(at, run)) {
+                self.tell(run, RunInput::Wake);
             }
-            self.tell(run, RunInput::Wake);
         }
+    }
+
+    /// Loads a run whose wake-up is due, if it can be woken now.
+    fn load_due(&mut self, at: &ReplicaContext<'_, D>, run: RunId) -> Option<RunHandle> {
+        let loaded = match self.shard.load_any(run) {
+            Ok(loaded) => loaded?,
+            Err(error) => {
+                error!(run_id = %run, %error, "a run with a due wake-up cannot be read");
+                self.shard.wake_later(run, at.now);
+                return None;
+            }
+        };
+        let info = &loaded.state().info;
+        if self.shard.ownership(info.namespace, &info.workflow_id) != Ownership::Here {
+            // The run is woken once its slot has moved or stays.
+            return None;
+        }
+        self.load_run(loaded)
     }
 
     /// Sets the timer for the first wake-up.

@@ -11,7 +11,8 @@ use crate::{
         named_run::{base_of, named_run},
         start::terminates,
     },
-    rows::keys::{self, Current},
+    rows::keys::Current,
+    run_key::RunKey,
     shard::Shard,
 };
 
@@ -46,12 +47,15 @@ impl Shard {
             current.check_standalone_reuse(&start)?;
             return Ok(CallRoute::Start);
         }
+        let key = |run_id| RunKey { namespace, workflow_id, run_id };
         match (call, current) {
             (Call::StartWorkflowExecution(r), Some(current)) => {
                 if current.is_of_request(&r.request_id) {
                     return Ok(CallRoute::Run(current.run_id));
                 }
-                if let Some(first) = self.first_begun_by(&current, &r.request_id)? {
+                if let Some(first) =
+                    self.first_begun_by(key(current.run_id), &current, &r.request_id)?
+                {
                     return Ok(CallRoute::Run(first));
                 }
                 if current.is_running() {
@@ -61,7 +65,7 @@ impl Shard {
                 Ok(CallRoute::Start)
             }
             (Call::SignalWithStartWorkflowExecution(r), Some(current)) => {
-                if let Some(run) = self.signaled_by(&current, &r.request_id)? {
+                if let Some(run) = self.signaled_by(key(current.run_id), &current, &r.request_id)? {
                     return Ok(CallRoute::Run(run));
                 }
                 if current.is_running() {
@@ -76,16 +80,17 @@ impl Shard {
             }
             (Call::ExecuteMultiOperation(r), Some(current)) => {
                 let start = multi_operation::start_of(r)?;
-                if let Some(first) = self.first_begun_by(&current, &start.request_id)?
+                if let Some(first) =
+                    self.first_begun_by(key(current.run_id), &current, &start.request_id)?
                     && (!current.is_running()
                         || terminates(start)
-                        || self.has_completed(first, multi_operation::update_id(r))?)
+                        || self.has_completed(key(first), multi_operation::update_id(r))?)
                 {
                     return Ok(CallRoute::Run(first));
                 }
                 if current.is_running()
                     || current.start_request_id == start.request_id
-                    || self.has_completed(current.run_id, multi_operation::update_id(r))?
+                    || self.has_completed(key(current.run_id), multi_operation::update_id(r))?
                 {
                     return Ok(CallRoute::Run(current.run_id));
                 }
@@ -116,26 +121,17 @@ impl Shard {
     }
 
     /// True if a run has completed an update.
-    fn has_completed(&self, run: RunId, update_id: &str) -> Result<bool> {
-        let raw = self.get(&keys::run_row(run, &State::update_row(update_id)))?;
+    fn has_completed(&self, run: RunKey<'_>, update_id: &str) -> Result<bool> {
+        let raw = self.run_row(run, &State::update_row(update_id))?;
         let record = raw.map(|raw| UpdateRecord::from_bytes(&raw)).transpose();
-        let record = record.map_err(|e| Error::internal(format!("update of run {run}: {e}")))?;
+        let record =
+            record.map_err(|e| Error::internal(format!("update of run {}: {e}", run.run_id)))?;
         Ok(record.is_some_and(|u| u.completed_event_id > 0))
     }
 
     /// True if a run took a signal with this ID, or handled the request with this [`RequestKind::key`].
-    pub(crate) fn has_done(&self, run: RunId, key: &str) -> Result<bool> {
-        Ok(self.get(&keys::run_row(run, &State::request_row(key)))?.is_some())
-    }
-
-    /// The head row of a run, if the run exists.
-    pub(crate) fn head(&self, run: RunId) -> Result<Option<Info>> {
-        let row = State::head_row();
-        let raw = self.get(&keys::run_row(run, &row))?;
-        raw.map(|raw| {
-            State::head_of(&row, &raw).map_err(|e| Error::internal(format!("run {run}: {e}")))
-        })
-        .transpose()
+    pub(crate) fn has_done(&self, run: RunKey<'_>, request: &str) -> Result<bool> {
+        Ok(self.run_row(run, &State::request_row(request))?.is_some())
     }
 
     /// True if a start with this request ID attached to the run with this head row.
@@ -143,18 +139,22 @@ impl Shard {
         if head.attached_requests.contains_key(request_id) {
             return Ok(true);
         }
-        let row = State::attached_request_row(request_id);
-        Ok(self.get(&keys::run_row(head.run_id, &row))?.is_some())
+        Ok(self.run_row(RunKey::of(head), &State::attached_request_row(request_id))?.is_some())
     }
 
     /// The first run of the latest run's chain, if this same request started it and it is not the
     /// latest.
-    fn first_begun_by(&self, current: &Current, request_id: &str) -> Result<Option<RunId>> {
+    fn first_begun_by(
+        &self,
+        latest: RunKey<'_>,
+        current: &Current,
+        request_id: &str,
+    ) -> Result<Option<RunId>> {
         let first = current.first_run_id;
         if request_id.is_empty() || first == current.run_id {
             return Ok(None);
         }
-        let Some(head) = self.head(first)? else { return Ok(None) };
+        let Some(head) = self.head(latest.with_run(first))? else { return Ok(None) };
         let is_known =
             head.start_request_id == request_id || self.has_attached(&head, request_id)?;
         Ok(is_known.then_some(first))
@@ -162,14 +162,19 @@ impl Shard {
 
     /// The run that already took the signal of this signal-with-start: a closed latest run, or the
     /// first run of its chain. An open run checks this itself.
-    fn signaled_by(&self, current: &Current, request_id: &str) -> Result<Option<RunId>> {
+    fn signaled_by(
+        &self,
+        latest: RunKey<'_>,
+        current: &Current,
+        request_id: &str,
+    ) -> Result<Option<RunId>> {
         if request_id.is_empty() {
             return Ok(None);
         }
-        let latest = (!current.is_running()).then_some(current.run_id);
+        let closed = (!current.is_running()).then_some(current.run_id);
         let first = (current.first_run_id != current.run_id).then_some(current.first_run_id);
-        for run in latest.into_iter().chain(first) {
-            if self.has_done(run, request_id)? {
+        for run in closed.into_iter().chain(first) {
+            if self.has_done(latest.with_run(run), request_id)? {
                 return Ok(Some(run));
             }
         }

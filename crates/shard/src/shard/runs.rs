@@ -2,10 +2,7 @@
 //! open ones.
 
 use bytes::Bytes;
-use everspan_execution::{
-    State,
-    standalone::{StandaloneKind, unknown},
-};
+use everspan_execution::{State, state::Info};
 use everspan_proto::enums::WorkflowExecutionStatus as Status;
 use everspan_storage::Batch;
 use everspan_types::{Error, NamespaceId, Result, RunId};
@@ -13,6 +10,7 @@ use everspan_types::{Error, NamespaceId, Result, RunId};
 use crate::{
     rows::keys::{self, Current},
     run::Run,
+    run_key::RunKey,
     shard::Shard,
 };
 
@@ -89,25 +87,45 @@ impl Shard {
     /// Reads a run.
     ///
     /// # Errors
-    /// `NOT_FOUND` if there is none, or it is of another workflow.
-    pub fn load(&self, namespace: NamespaceId, workflow_id: &str, run: RunId) -> Result<Run> {
-        let missing = || {
-            if StandaloneKind::of(workflow_id).is_some() {
-                return unknown(workflow_id);
-            }
-            Error::not_found(format!(
-                "workflow execution not found for workflow ID \"{workflow_id}\" and run ID \
-                 \"{run}\""
-            ))
-        };
-        let run = self.load_any(run)?.ok_or_else(missing)?;
-        if run.state.info.namespace != namespace || run.state.info.workflow_id != workflow_id {
-            return Err(missing());
-        }
-        Ok(run)
+    /// `NOT_FOUND` if no run has this key.
+    pub fn load(&self, key: RunKey<'_>) -> Result<Run> {
+        self.find(key)?.ok_or_else(|| key.not_found())
     }
 
-    /// Reads a run by its ID alone, as wake-ups need it.
+    /// Reads a run, if one has this key.
+    pub(crate) fn find(&self, key: RunKey<'_>) -> Result<Option<Run>> {
+        Ok(self.load_any(key.run_id)?.filter(|run| run.key() == key))
+    }
+
+    /// The head row of a run, if one has this key.
+    pub(crate) fn head(&self, key: RunKey<'_>) -> Result<Option<Info>> {
+        Ok(self.any_head(key.run_id)?.filter(|head| RunKey::of(head) == key))
+    }
+
+    /// True if a run of another namespace or workflow ID has the run ID of this key. A shard has room for only one
+    /// of the two.
+    pub(crate) fn is_run_id_taken(&self, key: RunKey<'_>) -> Result<bool> {
+        Ok(self.any_head(key.run_id)?.is_some_and(|head| RunKey::of(&head) != key))
+    }
+
+    /// The head row of a run by its ID alone; see [`Shard::load_any`].
+    pub(super) fn any_head(&self, run: RunId) -> Result<Option<Info>> {
+        let row = State::head_row();
+        let raw = self.get(&keys::run_row(run, &row))?;
+        raw.map(|raw| {
+            State::head_of(&row, &raw).map_err(|e| Error::internal(format!("run {run}: {e}")))
+        })
+        .transpose()
+    }
+
+    /// A row of a run, if one has this key.
+    pub(crate) fn run_row(&self, key: RunKey<'_>, row: &[u8]) -> Result<Option<Bytes>> {
+        let Some(raw) = self.get(&keys::run_row(key.run_id, row))? else { return Ok(None) };
+        Ok(self.head(key)?.map(|_| raw))
+    }
+
+    /// Reads a run by its ID alone. The ID must come from the key of one of this shard's rows, such as a wake-up,
+    /// and never from a call, a message or an event.
     ///
     /// # Errors
     /// If its rows are damaged.

@@ -437,6 +437,7 @@ impl Shard {
     /// Takes over rows of runs whose slots are moving here.
     fn take_rows_of(&mut self, rows: &Bytes, open_runs: i64) -> Result<Outcome> {
         let batch = Batch::decode(rows).map_err(|e| Error::internal(format!("rows: {e}")))?;
+        self.check_run_ids(&batch)?;
         let records = records_in(&batch)?;
         self.note_usage_of_rows(&batch)?;
         self.open_runs.delta += open_runs;
@@ -446,6 +447,23 @@ impl Shard {
         // The index lacks these runs.
         self.slots.index = None;
         Ok(Outcome { batch, ..Outcome::default() })
+    }
+
+    /// Checks that arriving rows replace no run. Earlier releases imported one run ID into several namespaces.
+    fn check_run_ids(&self, rows: &Batch) -> Result<()> {
+        let of_runs = rows.ops.iter().filter(|(key, _)| matches!(key.first(), Some(b'r' | b'h')));
+        let runs: BTreeSet<RunId> = of_runs.filter_map(|(key, _)| keys::parse_run(key)).collect();
+        for run in runs {
+            // The head row of an arriving run is in its last letter.
+            if let Some(own) = self.any_head(run)? {
+                return Err(Error::internal(format!(
+                    "a run that moves to this shard has the same run ID as another, {run}: delete that run of \
+                     workflow {:?} in namespace {:?}",
+                    own.workflow_id, own.namespace_name
+                )));
+            }
+        }
+        Ok(())
     }
 
     /// Makes this shard the owner of slots whose rows have all arrived.

@@ -1,0 +1,62 @@
+//! A second tenant that guesses. It repeats calls of the first tenant that name a run, by its ID or by a token, but in
+//! its own namespace. The first tenant makes the same mistake with the ID of another workflow.
+
+use std::time::Duration;
+
+use everspan_types::{Error, NamespaceId};
+use uuid::Uuid;
+
+use crate::{
+    calls::{RetryBudget, new_op},
+    record::{CallRecord, Issuer, Observations},
+    workload::{CallKind, nothing},
+    world::Simulation,
+};
+
+const OTHER_NAMESPACE: NamespaceId = NamespaceId(Uuid::from_u128(0x0b));
+/// Latest calls from which the stranger picks. Their runs are often in memory.
+const RECENT: usize = 20;
+
+const GUESS: CallKind = CallKind { name: "guess", weight: 0, make: None, check: nothing };
+
+impl Simulation {
+    /// Sends a recent call to a namespace or workflow ID that does not have its run.
+    pub(crate) fn guess(&mut self) {
+        let Self { sched, record, .. } = self;
+        let is_usable =
+            |op: &&CallRecord| op.issuer != Issuer::Stranger && op.request.call.names_run();
+        let recent: Vec<&CallRecord> =
+            record.ops.iter().rev().take(RECENT).filter(is_usable).collect();
+        let Some(mut request) = sched.rng.pick(&recent).map(|op| op.request.clone()) else {
+            return;
+        };
+        if sched.rng.chance(70) {
+            request.namespace = OTHER_NAMESPACE;
+        } else {
+            request.workflow_id = format!("stranger{}", sched.rng.below(4));
+        }
+        let budget = RetryBudget { wait: Duration::from_secs(5), attempts_max: 1 };
+        let op = new_op(record, &GUESS, Issuer::Stranger, "", budget, |_| request.call.clone());
+        record.ops[op].request = request;
+        self.send(op);
+    }
+}
+
+/// A guess finds nothing, if the shard can answer at all.
+pub(crate) fn check(record: &Observations, wrong: &mut Vec<String>) {
+    for op in record.ops.iter().filter(|op| op.issuer == Issuer::Stranger) {
+        for left in &op.left {
+            let tells_nothing = matches!(
+                left.result,
+                Err(Error::NotFound(_)
+                    | Error::Unavailable(_)
+                    | Error::Moved { .. }
+                    | Error::ResourceExhausted { .. })
+            );
+            if !tells_nothing {
+                let (name, rpc, answer) = (&op.name, op.request.call.name(), left.result.as_ref());
+                wrong.push(format!("{name} ({rpc}) reached a run of others: {:?}", answer.err()));
+            }
+        }
+    }
+}
