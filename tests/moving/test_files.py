@@ -6,7 +6,8 @@ import pathlib
 import subprocess
 
 import pytest
-from temporalio.client import WorkflowExecutionStatus, WorkflowHistory
+from temporalio.api.workflowservice.v1 import RegisterNamespaceRequest
+from temporalio.client import Client, WorkflowExecutionStatus, WorkflowHistory
 from temporalio.service import RPCError
 from temporalio.worker import Replayer, UnsandboxedWorkflowRunner
 from test_moving import clients, workers
@@ -96,3 +97,31 @@ def test_what_is_no_history_is_named(pair: Pair, tmp_path: pathlib.Path) -> None
         file.write_text(text)
         said = everspan("import", file, "--to", pair.new.address, fails=True)
         assert why in said and "bad.json" in said, said
+
+
+@pytest.mark.parametrize("flags", [[], ["--begin"]])
+async def test_each_namespace_gets_a_run_of_its_own_from_one_file(
+    pair: Pair, name: str, tmp_path: pathlib.Path, flags: list[str]
+) -> None:
+    _, new = await clients(pair)
+    original = await new.start_workflow(Waits.run, id=name, task_queue="nobody")
+    file = tmp_path / "one.json"
+    everspan("export", "--address", pair.new.address, "--workflow-id", name, file)
+    run_ids = {original.result_run_id}
+    # More namespaces than shards, so some of the runs share one.
+    for number in range(10):
+        there = await Client.connect(pair.new.address, namespace=f"{name}-{number}")
+        await there.workflow_service.register_namespace(
+            RegisterNamespaceRequest(
+                namespace=there.namespace, workflow_execution_retention_period={"seconds": 86400}
+            )
+        )
+        command = ["import", file, "--to", pair.new.address, "-n", there.namespace, *flags]
+        _, run_id = everspan(*command).split()
+        assert everspan(*command).split() == [name, run_id], "a second import adds nothing"
+        assert [run.run_id async for run in there.list_workflows()] == [run_id]
+        if flags:
+            await there.get_workflow_handle(name, run_id=run_id).terminate()
+        run_ids.add(run_id)
+    assert len(run_ids) == 11
+    assert (await original.describe()).status == WorkflowExecutionStatus.RUNNING

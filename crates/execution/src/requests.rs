@@ -13,6 +13,8 @@ const KNOWN_MAX: usize = 1_000;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RequestKind {
     Cancel,
+    /// Has no request ID. A node that may repeat it makes one up.
+    Terminate,
     Pause,
     Unpause,
     PauseActivity,
@@ -28,6 +30,7 @@ impl RequestKind {
     fn prefix(self) -> &'static str {
         match self {
             RequestKind::Cancel => "cancel/",
+            RequestKind::Terminate => "terminate/",
             RequestKind::Pause => "pause/",
             RequestKind::Unpause => "unpause/",
             RequestKind::PauseActivity => "pause-activity/",
@@ -45,8 +48,30 @@ impl RequestKind {
 }
 
 impl State {
+    /// True if the run completed this request.
+    #[must_use]
+    pub fn has_request(&self, kind: RequestKind, request_id: &str) -> bool {
+        !request_id.is_empty() && self.signal_requests.contains(&kind.key(request_id))
+    }
+
+    /// True if this request canceled or terminated a standalone execution.
+    #[must_use]
+    pub fn has_end_request(&self, request_id: &str) -> bool {
+        let mut known =
+            self.endings().into_iter().flat_map(|e| e.cancel.iter().chain(&e.terminate));
+        known.any(|known| known.request_id == request_id)
+    }
+
+    /// True if this request updated or patched a schedule.
+    #[must_use]
+    pub fn has_schedule_request(&self, request_id: &str) -> bool {
+        self.schedule
+            .as_ref()
+            .is_some_and(|s| s.progress.requests.iter().any(|id| id == request_id))
+    }
+
     /// Records a completed request. Requests without an ID are never repetitions.
-    pub(crate) fn note_request(&mut self, kind: RequestKind, request_id: &str) {
+    pub fn note_request(&mut self, kind: RequestKind, request_id: &str) {
         if request_id.is_empty() {
             return;
         }
@@ -66,8 +91,7 @@ impl Turn<'_> {
     /// True if the request was completed before. Then nothing is written, not even a task for a waiting
     /// update.
     pub(crate) fn is_repeated(&mut self, kind: RequestKind, request_id: &str) -> bool {
-        let is_known =
-            !request_id.is_empty() && self.state.signal_requests.contains(&kind.key(request_id));
+        let is_known = self.state.has_request(kind, request_id);
         self.is_soft |= is_known;
         is_known
     }

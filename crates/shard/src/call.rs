@@ -2,6 +2,7 @@
 //! wrapped in one enum each so that they fit one mailbox. Both enums come from the table of RPCs,
 //! [`everspan_types::rpcs!`].
 
+pub(crate) mod attempt;
 pub(crate) mod import;
 pub(crate) mod multi_operation;
 pub(crate) mod named_run;
@@ -16,7 +17,7 @@ use everspan_types::{
 };
 use prost::Message;
 
-use crate::call::start::TERMINATE_IF_RUNNING;
+use crate::call::{attempt::Attempt, start::TERMINATE_IF_RUNNING};
 
 /// A request message that a shard answers.
 pub trait ShardCall: ExecutionRequest {
@@ -88,7 +89,7 @@ macro_rules! calls {
                 match self { $(Call::$name(r) => r.waits(),)* }
             }
 
-            fn request_id(&self) -> &str {
+            pub(crate) fn request_id(&self) -> &str {
                 match self { $(Call::$name(r) => r.request_id(),)* }
             }
 
@@ -171,7 +172,7 @@ impl Call {
 
     /// Gives the call a request ID, if it can have one and has none. A repeated call is recognized
     /// by it.
-    pub fn identify(&mut self, id: impl FnOnce() -> String) {
+    fn identify(&mut self, id: impl FnOnce() -> String) {
         if let Some(given) = self.request_id_mut()
             && given.is_empty()
         {
@@ -181,8 +182,7 @@ impl Call {
 
     /// True if the call may be repeated when its result is unknown: it changes nothing, or has a
     /// request ID.
-    #[must_use]
-    pub fn is_repeatable(&self) -> bool {
+    fn is_repeatable(&self) -> bool {
         match self {
             Call::SignalWithStartWorkflowExecution(r) => {
                 use WorkflowIdConflictPolicy::TerminateExisting;
@@ -194,6 +194,8 @@ impl Call {
                     return false;
                 }
             }
+            // Its answer has the options of that moment, which a later call may have changed.
+            Call::UpdateActivityExecutionOptions(_) => return false,
             // Its start and its update have an ID each.
             Call::ExecuteMultiOperation(r) => return multi_operation::is_known_again(r),
             _ => {}
@@ -218,6 +220,8 @@ pub struct Request {
     pub call: Call,
     /// When the caller stops waiting. Long polls are answered before that.
     pub deadline: Time,
+    /// Set by [`Request::identify`].
+    pub attempt: Option<Attempt>,
 }
 
 #[cfg(test)]

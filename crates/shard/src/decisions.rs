@@ -14,6 +14,7 @@ mod offers;
 mod operations;
 mod receive;
 mod repeated_call;
+mod repetition;
 mod reports;
 mod reset;
 mod retention;

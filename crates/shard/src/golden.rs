@@ -18,7 +18,7 @@ use everspan_visibility as visibility;
 use uuid::Uuid;
 
 use crate::{
-    ReplicaStanding,
+    Attempt, ReplicaStanding,
     backup::{change_feed::Changes, restore::Fill},
     call::{
         Call, Request,
@@ -280,7 +280,9 @@ fn golden_shard_questions() {
         workflow_id: "order".into(),
         call: Call::TerminateWorkflowExecution(Box::default()),
         deadline: now + std::time::Duration::from_secs(1),
+        attempt: None,
     };
+    let attempt = Attempt { call: id, lost: 2, timeout: std::time::Duration::from_secs(3) };
     let kinds = |name: &str| (name == "Color").then_some(visibility::AttributeType::Keyword);
     let text = "Color IN ('red', 'blue') AND (RunId = 'a' OR StartTime > '2026-01-01T00:00:00Z') \
                 AND WorkflowId STARTS_WITH 'o' AND CloseTime IS NULL";
@@ -332,6 +334,7 @@ fn golden_shard_questions() {
         .and([ShardQuestion::Loads])
         .and([ShardQuestion::Backlogs { shard, namespace }])
         .and([ShardQuestion::IsRunIdTaken { shard, run: import_steps()[0].run.clone() }])
+        .and([ShardQuestion::Attempt(SentCall::new(shard, &request, now), attempt)])
         .check(env!("CARGO_MANIFEST_DIR"), "shard-questions");
 }
 

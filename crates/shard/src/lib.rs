@@ -58,6 +58,7 @@ pub use backup::{
 };
 pub use call::{
     CallId,
+    attempt::Attempt,
     import::{ImportCall, ImportProgress, ImportStep},
     named_run::reset_base,
 };

@@ -4,6 +4,7 @@
 //! Each loaded run has its own mailbox, so a busy run does not block the others. The driver keeps
 //! the run's [`Execution`] there and passes it to [`Replica::turn`] with each input.
 
+mod attempts;
 mod backlogs;
 mod backups;
 mod calls;
@@ -39,6 +40,7 @@ use crate::{
     backup::change_feed::Feeds,
     call::CallId,
     replica::{
+        attempts::LatestAttempts,
         changes::{LeaseWaiter, PendingRead},
         delivery::Inbox,
         leadership::Role,
@@ -95,6 +97,7 @@ pub struct Replica<D: Driver> {
     last_execution: u64,
     callers: Map<CallId, D::Caller>,
     last_call: u64,
+    attempts: LatestAttempts,
     last_fetch: u64,
     pipeline: Pipeline<PendingRead<D::Caller>>,
     lease: Lease<LeaseWaiter<D::Caller>>,
@@ -140,6 +143,7 @@ impl<D: Driver> Replica<D> {
             last_execution: 0,
             callers: Map::default(),
             last_call: 0,
+            attempts: LatestAttempts::default(),
             last_fetch: 0,
             pipeline: Pipeline::default(),
             lease,

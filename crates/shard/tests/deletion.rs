@@ -71,8 +71,10 @@ impl Life {
         Ok(())
     }
 
+    /// Without the time of a slot's last deletion, which is of no run.
     fn rows(&self) -> usize {
-        self.shard.table.scan(&[0], &[u8::MAX], usize::MAX, false).unwrap().len()
+        let rows = self.shard.table.scan(&[0], &[u8::MAX], usize::MAX, false).unwrap();
+        rows.iter().filter(|(key, _)| !key.starts_with(b"d")).count()
     }
 }
 

@@ -111,7 +111,7 @@ impl SlowLeader {
         }
         .into_call();
         let (namespace, deadline) = (NamespaceId(Uuid::nil()), Time::from_millis(9_000));
-        let request = Request { namespace, workflow_id, call, deadline };
+        let request = Request { namespace, workflow_id, call, deadline, attempt: None };
         self.handle(Input::Ask(Ask::Call(request), ()))
     }
 

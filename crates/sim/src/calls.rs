@@ -37,6 +37,7 @@ pub(crate) fn new_op(
         workflow_id: workflow_id.to_owned(),
         call: make(&name),
         deadline: Time::MAX,
+        attempt: None,
     };
     record.ops.push(CallRecord {
         kind,
@@ -46,6 +47,7 @@ pub(crate) fn new_op(
         wait,
         attempts: 0,
         attempts_max,
+        is_duplicated: false,
         first_sent: None,
         sent: Vec::new(),
         left: Vec::new(),
@@ -60,6 +62,9 @@ impl Simulation {
             if self.is_calm { (0, 0) } else { (self.setup.loss, self.setup.duplication) };
         let is_poll = matches!(packet, Packet::Poll { .. });
         if !is_poll && self.sched.rng.chance(duplication) {
+            if let Packet::Call { attempt, .. } = &packet {
+                self.record.ops[attempt.op].is_duplicated = true;
+            }
             if let Packet::Call { request, .. } = &packet
                 && let Call::RecordActivityTaskHeartbeat(r) = &request.call
             {

@@ -11,7 +11,7 @@ use everspan_proto::{
 use everspan_types::Error;
 
 use crate::{
-    check_messages, check_order, check_schedules, check_tasks, check_versions,
+    check_messages, check_order, check_repetitions, check_schedules, check_tasks, check_versions,
     histories::{Histories, Run, SCHEDULER, closes_activity, closing, time},
     record::{CallRecord, Observations},
     stranger,
@@ -49,6 +49,7 @@ pub(crate) fn check(record: &Observations, histories: &Histories) -> Vec<String>
     }
     check_messages::check(record, histories, &mut wrong);
     check_order::check(record, histories, &mut wrong);
+    check_repetitions::check(record, histories, &mut wrong);
     check_schedules::check(record, histories, &mut wrong);
     check_tasks::check(record, histories, &mut wrong);
     check_versions::check(record, histories, &mut wrong);

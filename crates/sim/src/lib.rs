@@ -29,6 +29,7 @@ mod changes;
 mod check;
 mod check_messages;
 mod check_order;
+mod check_repetitions;
 mod check_schedules;
 mod check_tasks;
 mod check_usage;

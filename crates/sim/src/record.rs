@@ -71,6 +71,8 @@ pub(crate) struct CallRecord {
     /// Attempts made so far.
     pub(crate) attempts: u32,
     pub(crate) attempts_max: u32,
+    /// True if the network delivered an attempt twice.
+    pub(crate) is_duplicated: bool,
     /// True time of the first attempt.
     pub(crate) first_sent: Option<Time>,
     /// True time of each attempt.

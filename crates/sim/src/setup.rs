@@ -72,10 +72,14 @@ pub enum Mutation {
     CountAllMoves,
     /// A call finds a loaded run by its run ID alone.
     FindByRunId,
+    /// A call that a node repeats goes to the latest run, although an earlier one handled it.
+    RepeatOnLatestRun,
+    /// A termination that a node repeats takes another caller's for its own.
+    AnyTermination,
 }
 
 /// All planted bugs.
-pub const MUTATIONS: [Mutation; 31] = [
+pub const MUTATIONS: [Mutation; 33] = [
     Mutation::EffectsBeforeCommit,
     Mutation::ReadsBeforeCommit,
     Mutation::ForgetDedupe,
@@ -107,6 +111,8 @@ pub const MUTATIONS: [Mutation; 31] = [
     Mutation::CountHeldTasks,
     Mutation::CountAllMoves,
     Mutation::FindByRunId,
+    Mutation::RepeatOnLatestRun,
+    Mutation::AnyTermination,
 ];
 
 /// The parameters of one seed.
@@ -215,6 +221,12 @@ impl Setup {
                 setup.skew = Duration::ZERO;
                 setup.think_ms = setup.think_ms.min(300);
                 setup.fault_every_ms = setup.fault_every_ms.min(4_000);
+            }
+            Some(Mutation::RepeatOnLatestRun | Mutation::AnyTermination) => {
+                // Many answers between nodes are lost, while runs of one ID follow each other quickly.
+                (setup.nodes, setup.link_loss, setup.duplication) = (3, 100, 0);
+                (setup.clients, setup.workflow_ids, setup.think_ms) = (4, 1, 100);
+                setup.meddles = false;
             }
             Some(Mutation::LeaveEarly | Mutation::CountAllMoves) => {
                 setup.nodes = 5;

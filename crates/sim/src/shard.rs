@@ -95,6 +95,8 @@ impl Driver for SimReplicaDriver {
             ReplicaBug::KeepUsage => Mutation::KeepUsage,
             ReplicaBug::ForgetWorkflowIds => Mutation::ForgetWorkflowIds,
             ReplicaBug::FindByRunId => Mutation::FindByRunId,
+            ReplicaBug::RepeatOnLatestRun => Mutation::RepeatOnLatestRun,
+            ReplicaBug::AnyTermination => Mutation::AnyTermination,
         };
         // One start in five is enough for the checker to notice.
         let is_now = bug != ReplicaBug::ForgetStart || self.dice.borrow_mut().chance(20);

@@ -118,5 +118,7 @@ fn bugs_that_were_put_in_are_found() {
         (Mutation::CountHeldTasks, 1_000),
         (Mutation::CountAllMoves, 1_000),
         (Mutation::FindByRunId, 200),
+        (Mutation::RepeatOnLatestRun, 1_000),
+        (Mutation::AnyTermination, 2_000),
     ]);
 }

@@ -78,7 +78,7 @@ pub enum RequestId {
 pub enum RpcEffect {
     /// It changes nothing.
     Reads,
-    /// It changes something, and is idempotent.
+    /// It changes something, and a late repetition does no harm.
     Idempotent,
     /// It changes something.
     Changes,

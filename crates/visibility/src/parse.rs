@@ -59,6 +59,13 @@ impl Query {
         Query { filter, grouping, names_division: true, checksum: checksum("*") }
     }
 
+    /// Matches the runs of a workflow ID, also in a namespace division.
+    #[must_use]
+    pub fn runs_of(workflow_id: &str) -> Query {
+        let is_id = Op::Compare(Comparison::Equal, Constant::Text(workflow_id.to_owned()));
+        Query { names_division: true, ..Query::all_of(vec![Test::new(Field::WorkflowId, is_id)]) }
+    }
+
     /// A query whose conditions must all hold.
     pub(crate) fn all_of(tests: Vec<Test>) -> Query {
         let filter = Some(Expr::And(tests.into_iter().map(Expr::Test).collect()));

@@ -102,6 +102,25 @@ impl Frontend {
         Ok(response)
     }
 
+    pub(crate) async fn terminate_workflow_execution(
+        &self,
+        cx: CallContext,
+        mut r: api::TerminateWorkflowExecutionRequest,
+    ) -> Result<api::TerminateWorkflowExecutionResponse> {
+        if r.reason.is_empty() {
+            // As in the Temporal server.
+            r.reason = "terminated by user via frontend".into();
+        }
+        if r.identity.is_empty() {
+            r.identity = "frontend-service".into();
+        }
+        let workflow_id = validate::execution(r.workflow_execution.as_ref())?.to_owned();
+        follow_chain(r.workflow_execution.as_mut(), &r.first_execution_run_id);
+        validate::links(&r.links)?;
+        let namespace = self.namespace(&r.namespace)?;
+        self.ask(&cx, &namespace, &workflow_id, r).await
+    }
+
     pub(crate) async fn request_cancel_workflow_execution(
         &self,
         cx: CallContext,
@@ -158,7 +177,7 @@ impl Frontend {
 
 /// Redirects a request to the latest run of a chain, if it names the chain's first run. Ignores the run ID beside
 /// it, because SDKs send the run that they started as both.
-pub(super) fn follow_chain(execution: Option<&mut WorkflowExecution>, first_run_id: &str) {
+fn follow_chain(execution: Option<&mut WorkflowExecution>, first_run_id: &str) {
     if let Some(execution) = execution.filter(|_| !first_run_id.is_empty()) {
         execution.run_id.clear();
     }

@@ -29,7 +29,6 @@ mod stuck;
 mod system;
 mod task_queues;
 mod tasks;
-mod termination;
 mod time_skipping;
 mod updates;
 mod visibility;
@@ -315,6 +314,7 @@ impl Frontend {
             workflow_id: workflow_id.into(),
             call: call.into_call(),
             deadline: cx.deadline,
+            attempt: None,
         };
         let reply = self.inner.shards.call(request);
         async { C::from_reply(reply.await?) }

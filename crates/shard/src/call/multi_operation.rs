@@ -68,6 +68,16 @@ pub(crate) fn is_known_again(r: &ExecuteMultiOperationRequest) -> bool {
     start_of(r).is_ok_and(is_known) && !update_id(r).is_empty()
 }
 
+/// The part of a reply that is about the start.
+pub(crate) fn start_reply_of(
+    r: &mut api::ExecuteMultiOperationResponse,
+) -> Option<&mut StartWorkflowExecutionResponse> {
+    r.responses.iter_mut().find_map(|part| match &mut part.response {
+        Some(Response::StartWorkflow(start)) => Some(start),
+        _ => None,
+    })
+}
+
 pub(crate) fn reply(
     start: StartWorkflowExecutionResponse,
     update: UpdateWorkflowExecutionResponse,

@@ -8,6 +8,7 @@ use everspan_visibility as visibility;
 
 use crate::{
     call::Reply,
+    decisions::repetition::note_deletion,
     outcome::{Effect, Outcome},
     rows::keys,
     run::Run,
@@ -33,6 +34,7 @@ impl Run {
             })?;
         }
         self.purge(shard, out)?;
+        note_deletion(now, &self.state.info, &mut out.batch);
         Ok(Some(Reply::DeleteWorkflowExecution(Box::default())))
     }
 

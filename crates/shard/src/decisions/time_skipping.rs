@@ -85,6 +85,7 @@ impl Run {
                 workflow_id: info.workflow_id.clone(),
                 call: Call::PollWorkflowExecutionTimeSkipping(Box::new(request)),
                 deadline,
+                attempt: None,
             }
         })
     }

@@ -232,6 +232,7 @@ impl Run {
             workflow_id: info.workflow_id.clone(),
             call: Call::ExecuteMultiOperation(multi.request.clone()),
             deadline: waiter.deadline,
+            attempt: None,
         })
     }
 

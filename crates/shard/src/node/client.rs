@@ -23,7 +23,7 @@ use uuid::Uuid;
 
 use crate::{
     actors::{Caller, ShardActor},
-    call::{Reply, Request},
+    call::{Reply, Request, attempt::Attempt},
     node::{
         checkpoints::Checkpoints,
         members::LeavingReplicas,
@@ -236,8 +236,9 @@ impl Shards {
     pub async fn call(&self, request: Request) -> Result<Reply> {
         let until = instant(request.deadline);
         let mut request = request;
-        if !self.inner.routes.peers().is_alone() {
-            request.call.identify(|| Uuid::new_v4().to_string());
+        let peers = self.inner.routes.peers();
+        if !peers.is_alone() || !request.call.is_answered_at_once() {
+            request.identify(now(), peers.protocol(), Uuid::new_v4);
         }
         let mut search = SlotSearch::new(until);
         loop {
@@ -260,7 +261,7 @@ impl Shards {
     async fn call_shard(
         &self,
         shard: ShardId,
-        request: Request,
+        mut request: Request,
         until: tokio::time::Instant,
     ) -> (Result<Reply>, Option<Request>) {
         if self.inner.routes.peers().is_alone() && request.call.is_answered_at_once() {
@@ -268,7 +269,9 @@ impl Shards {
         }
         // The request may be needed again after the shard has used it: for the next leader if this
         // one is lost, or because the run leaves the shard while the call waits.
-        let answer = self.call_with_copy(shard, &request, until).await;
+        let attempt = Mutex::new(request.attempt);
+        let answer = self.call_with_copy(shard, &request, &attempt, until).await;
+        request.attempt = attempt.into_inner();
         (answer, Some(request))
     }
 
@@ -298,24 +301,35 @@ impl Shards {
         &self,
         shard: ShardId,
         request: &Request,
+        next_attempt: &Mutex<Option<Attempt>>,
         until: tokio::time::Instant,
     ) -> Result<Reply> {
         let routes = &self.inner.routes;
         let me = routes.peers().me();
-        let ask = |node| async move {
+        let send = |node, attempt| async move {
             if node == me {
-                let answer = self.here(shard, Ask::Call(request.clone()));
+                let answer = self.here(shard, Ask::Call(Request { attempt, ..request.clone() }));
                 let answer = tokio::time::timeout_at(until, answer).await;
                 return answer.unwrap_or_else(|_| Err(late()));
             }
             let now = now();
-            let question = ShardQuestion::Call(SentCall::new(shard, request, now));
+            let call = SentCall::new(shard, request, now);
+            let question = match attempt {
+                Some(attempt) => ShardQuestion::Attempt(call, attempt),
+                None => ShardQuestion::Call(call),
+            };
             let wait = request.deadline.since(now);
             let asked = routes.ask(node, shard, &question, wait);
             let body: Bytes = asked.instrument(remote_span(node)).await?;
             Reply::from_bytes(request.call.name(), body)
         };
-        routes.find(shard, until, request.call.is_repeatable(), ask).await
+        let ask = |node| async move {
+            let attempt = *next_attempt.lock();
+            let answer = send(node, attempt).await;
+            *next_attempt.lock() = attempt.map(|attempt| attempt.after(request, &answer));
+            answer
+        };
+        routes.find(shard, until, request.is_repeatable(), ask).await
     }
 
     /// A page of a list over all shards.

@@ -15,7 +15,7 @@ use uuid::Uuid;
 
 use crate::{
     backup::restore::Fill,
-    call::{Call, Request, import::ImportCall},
+    call::{Call, Request, attempt::Attempt, import::ImportCall},
     replica::{
         lists::{CountCall, ListCall},
         message::{Answer, Ask},
@@ -148,6 +148,8 @@ pub(crate) enum ShardQuestion {
         shard: ShardId,
         run: ImportedRun,
     },
+    /// Like `Call`, for a call that the node repeats if the answer is lost. Since [`wire::ATTEMPTS`].
+    Attempt(SentCall, Attempt),
 }
 
 impl ShardQuestion {
@@ -167,6 +169,9 @@ impl ShardQuestion {
     pub(crate) fn ask(self, now: Time) -> Result<(ShardId, Ask)> {
         Ok(match self {
             ShardQuestion::Call(sent) => (sent.shard, Ask::Call(sent.request(now)?)),
+            ShardQuestion::Attempt(sent, attempt) => {
+                (sent.shard, Ask::Call(Request { attempt: Some(attempt), ..sent.request(now)? }))
+            }
             ShardQuestion::Start { offer, poller } => (offer.shard, Ask::Start { offer, poller }),
             ShardQuestion::StartBy { offer, poller, sdk } => {
                 (offer.shard, Ask::Start { offer, poller: Poller { sdk, ..poller } })
@@ -265,7 +270,7 @@ impl SentCall {
         let Self { namespace, workflow_id, name, body, wait, .. } = self;
         let call = Call::from_bytes(&name, body)?;
         let deadline = Time::from_nanos(now.as_nanos().saturating_add(wait));
-        Ok(Request { namespace, workflow_id, call, deadline })
+        Ok(Request { namespace, workflow_id, call, deadline, attempt: None })
     }
 }
 

@@ -10,6 +10,7 @@ use crate::{
     outcome::Outcome,
     replica::{
         Replica,
+        attempts::refusal_of_attempt,
         loaded_runs::RunHandle,
         message::{Action, Answer, Driver, ReplicaBug, ReplicaContext, RunInput},
     },
@@ -49,7 +50,7 @@ impl<D: Driver> Replica<D> {
             self.refusal_of_request(at, || request.call.encoded_len())
         };
         if let Some(error) = refusal {
-            return self.act(Action::Answer(caller, Err(error)));
+            return self.act(Action::Answer(caller, Err(refusal_of_attempt(&request, error))));
         }
         let id = self.admit(caller);
         self.route(at, id, request);
@@ -61,10 +62,14 @@ impl<D: Driver> Replica<D> {
             Ownership::Here => {}
             Ownership::Leaving => return self.giver.wait(id, request),
             Ownership::There(slots, shard) => {
-                return self.send_elsewhere(at, id, request, Error::Elsewhere { slots, shard });
+                let checked = request
+                    .repeated_since()
+                    .map_or(Ok(()), |since| self.shard.check_no_deletion(&request, since));
+                let error = checked.err().unwrap_or(Error::Elsewhere { slots, shard });
+                return self.send_elsewhere(at, id, request, error);
             }
         }
-        let refused = match self.shard.route(namespace, &request.workflow_id, &request.call) {
+        let refused = match self.route_attempt(at, &request) {
             Ok(CallRoute::Run(run_id)) => self
                 .load(at, RunKey { namespace, workflow_id: &request.workflow_id, run_id })
                 .map(|run| self.tell(run, RunInput::Call(id, request))),
@@ -254,6 +259,7 @@ mod tests {
             workflow_id: "w".into(),
             call: SignalWorkflowExecutionRequest::default().into_call(),
             deadline: Time::from_millis(9_000),
+            attempt: None,
         };
         let actions = replica.handle(&at, Input::Ask(Ask::Call(request.clone()), None));
         let answers = actions.into_iter().filter_map(|action| match action {

@@ -224,6 +224,9 @@ impl<D: Driver> Replica<D> {
         id: CallId,
         request: Request,
     ) -> Option<Outcome> {
+        if request.repeated_since().is_some() && self.has_handled(at, run, &request) {
+            return Some(run.answer_again(&mut self.shard, at.now, id, request));
+        }
         if run.is_replaced_by(&request.call) {
             return self.replace(at, run, id, &request);
         }
@@ -232,9 +235,8 @@ impl<D: Driver> Replica<D> {
             self.act(Action::TellSelf(SelfMessage::Route(id, request)));
             return None;
         }
-        let Request { call, deadline, .. } = request;
-        let base = reset_base(&call).filter(|base| *base != run.id());
-        let outcome = run.handle(&mut self.shard, at.now, id, call, deadline);
+        let base = reset_base(&request.call).filter(|base| *base != run.id());
+        let outcome = run.handle_attempt(&mut self.shard, at.now, id, request);
         if let Some(base) = base.and_then(|base| self.runs.find(run.key().with_run(base))) {
             // The call also changed the row of the base run. The change is staged before that run
             // reads it.

@@ -102,6 +102,10 @@ pub enum ReplicaBug {
     ForgetWorkflowIds,
     /// A loaded run is found by its run ID alone.
     FindByRunId,
+    /// A repeated call goes to the latest run, although an earlier one handled it.
+    RepeatOnLatestRun,
+    /// A repeated termination takes another caller's for its own.
+    AnyTermination,
 }
 
 /// A replica's view of its node when it takes an input.

@@ -6,7 +6,7 @@ use std::{ops::Add, time::Duration};
 use everspan_peers::{Nodes, SearchLimit};
 use everspan_types::{Error, Result, ShardId};
 
-use crate::routes::Routes;
+use crate::{call::attempt::is_unknown_outcome, routes::Routes};
 
 /// How long to search for a leader, after the last one was lost, before the caller gets an error.
 pub const SEARCH_MAX: Duration = Duration::from_secs(8);
@@ -104,7 +104,7 @@ fn read<A>(
         }
         // Also applies if `target` is this node: it leads but cannot write.
         Err(Error::Moved { .. }) => ((Some(known) == target).then_some(0), false),
-        Err(Error::Unavailable(_)) => (None, !repeats),
+        Err(error @ Error::Unavailable(_)) => (None, !repeats || is_unknown_outcome(error)),
         // The node leads until another one takes over.
         Err(Error::Damaged(_)) => (None, false),
         // Keep the leader that answered. This node knows by itself when it leads.

@@ -19,6 +19,7 @@
 //! | `u` | namespace | its open executions and bytes of history; since protocol 7 |
 //! | `U` | | which runs these sums include |
 //! | `s` | | the shard's slots, unless they are the founding ones |
+//! | `d` | slot | when a run of the slot was last deleted before its retention ended, in nanoseconds |
 //! | `b` | | number of the last cut for a backup, 64 bits |
 //! | `f` | | progress of filling the shard with a backup |
 //!
@@ -189,6 +190,10 @@ pub(crate) fn current(namespace: NamespaceId, workflow_id: &str) -> Vec<u8> {
     key.extend(namespace.0.as_bytes());
     key.extend(workflow_id.as_bytes());
     key
+}
+
+pub(crate) fn last_deletion(slot: u16) -> Vec<u8> {
+    [&b"d"[..], &slot.to_be_bytes()].concat()
 }
 
 pub(crate) fn run(run: RunId) -> Vec<u8> {

@@ -10,8 +10,9 @@ use everspan_shard::{
     leader_search::{BACKLOG_SEARCH_MAX, LeaderSearch, SEARCH_MAX, SearchStep},
     message::{self, Ask, Input},
 };
-use everspan_types::{Error, ShardId, Slots, Time};
+use everspan_types::{Error, ShardId, Slots, Time, wire::PROTOCOL};
 use everspan_visibility::{Query, merge_pages};
+use uuid::Uuid;
 
 use super::{
     ANSWER_MAX, LeaderQuestion, NodeReply, PendingList, PendingQuestion, Purpose, Question,
@@ -35,10 +36,8 @@ impl Mailboxes {
         attempt: Attempt,
         mut request: Request,
     ) {
-        if !self.nodes.is_alone() {
-            let id = cx.sched.rng.next();
-            request.call.identify(|| format!("given{id}"));
-        }
+        let id = Uuid::from_u64_pair(cx.sched.rng.next(), cx.sched.rng.next());
+        request.identify(cx.now(), PROTOCOL, || id);
         let deadline = cx.sched.now + request.deadline.since(cx.now());
         self.call_owner(cx, attempt, request, SlotSearch::new(deadline));
     }
@@ -53,7 +52,7 @@ impl Mailboxes {
         let shard = self.map.of(request.namespace, &request.workflow_id);
         let now = cx.sched.now;
         let deadline = now + request.deadline.since(cx.now());
-        let repeats = request.call.is_repeatable();
+        let repeats = request.is_repeatable();
         let asking = LeaderQuestion {
             shard,
             asked: Ask::Call(request),
@@ -187,6 +186,9 @@ impl Mailboxes {
         mut asking: Box<LeaderQuestion>,
         outcome: ReplyResult,
     ) {
+        if let Ask::Call(request) = &mut asking.asked {
+            request.attempt = request.attempt.map(|attempt| attempt.after(request, &outcome));
+        }
         if asking.is_direct {
             let is_started = match &outcome {
                 Ok(NodeReply::Shard(answer)) => {

@@ -39,7 +39,7 @@ macro_rules! rpcs {
             PauseActivity:                                workflowservice, Works,     Workflow(execution),                       LateId(request_id),         Changes,    Never,                   Other, Write(namespace);
             UnpauseActivity:                              workflowservice, Works,     Workflow(execution),                       NoId,                       Changes,    Never,                   Other, Write(namespace);
             ResetActivity:                                workflowservice, Works,     Workflow(execution),                       NoId,                       Changes,    Never,                   Other, Write(namespace);
-            UpdateActivityOptions:                        workflowservice, Works,     Workflow(execution),                       NoId,                       Idempotent, Never,                   Other, Write(namespace);
+            UpdateActivityOptions:                        workflowservice, Works,     Workflow(execution),                       NoId,                       Changes,    Never,                   Other, Write(namespace);
             UpdateWorkflowExecutionOptions:               workflowservice, Works,     Workflow(workflow_execution),              NoId,                       Changes,    Never,                   Other, Write(namespace);
             PauseWorkflowExecution:                       workflowservice, Works,     Workflow(workflow_id, run_id),             LateId(request_id),         Changes,    Never,                   Other, Write(namespace);
             UnpauseWorkflowExecution:                     workflowservice, Works,     Workflow(workflow_id, run_id),             LateId(request_id),         Changes,    Never,                   Other, Write(namespace);

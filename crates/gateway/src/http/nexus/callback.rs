@@ -135,6 +135,7 @@ async fn complete(
         workflow_id: token.workflow_id,
         call: call.into_call(),
         deadline: now() + TIME_MAX,
+        attempt: None,
     };
     frontend.shards().call(request).await.map(drop).map_err(|e| told(&e))
 }

@@ -1,0 +1,77 @@
+//! Attempts of a call that a node repeats by itself, because a shard's answer was lost.
+//!
+//! The caller must get the answer to the first attempt that took effect. So the node tells the shard that it repeats
+//! the call, and the shard looks for that effect first; see [`crate::decisions::repetition`].
+
+use std::time::Duration;
+
+use everspan_types::{Error, Result, Time, rpc::RpcEffect, wire};
+use serde::{Deserialize, Serialize};
+use uuid::Uuid;
+
+use crate::call::{Call, Request};
+
+const UNKNOWN_OUTCOME: &str = "the shard's answer was lost, and the call may have taken effect";
+
+/// One attempt of a call that changes something.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Attempt {
+    /// The same in all attempts that one node makes for one call of a client.
+    pub call: Uuid,
+    /// Earlier attempts whose outcome is unknown.
+    pub lost: u32,
+    /// From the first attempt to the call's deadline. A duration, since clocks differ between nodes.
+    pub timeout: Duration,
+}
+
+impl Attempt {
+    /// The next attempt of a request, after this one got an answer.
+    #[must_use]
+    pub fn after<T>(self, request: &Request, answer: &Result<T>) -> Self {
+        let may_have_run = match answer {
+            Err(Error::Unavailable(_)) => true,
+            // A call that waits is also sent elsewhere after its effect, if its run leaves the replica meanwhile.
+            Err(Error::Moved { .. } | Error::Elsewhere { .. }) => request.call.waits(),
+            _ => false,
+        };
+        Self { lost: self.lost.saturating_add(may_have_run.into()), ..self }
+    }
+}
+
+/// The error if a shard cannot tell whether an earlier attempt took effect. A further attempt would not help.
+pub(crate) fn unknown_outcome() -> Error {
+    Error::unavailable(UNKNOWN_OUTCOME)
+}
+
+pub(crate) fn is_unknown_outcome(error: &Error) -> bool {
+    matches!(error, Error::Unavailable(reason) if reason == UNKNOWN_OUTCOME)
+}
+
+impl Request {
+    /// Prepares a client's call for a node that may have to repeat it. `protocol` is the one that all nodes speak.
+    pub fn identify(&mut self, now: Time, protocol: u8, fresh_id: impl FnOnce() -> Uuid) {
+        let rpc = self.call.rpc();
+        if rpc.effect != RpcEffect::Changes {
+            return;
+        }
+        let call = fresh_id();
+        self.call.identify(|| call.to_string());
+        let is_recognized =
+            self.call.is_repeatable() || matches!(self.call, Call::TerminateWorkflowExecution(_));
+        if is_recognized && protocol >= wire::ATTEMPTS {
+            self.attempt = Some(Attempt { call, lost: 0, timeout: self.deadline.since(now) });
+        }
+    }
+
+    /// True if a node may send the request again when its outcome is unknown.
+    #[must_use]
+    pub fn is_repeatable(&self) -> bool {
+        self.attempt.is_some() || self.call.is_repeatable()
+    }
+
+    /// When the first attempt was sent, if an earlier attempt may have taken effect.
+    pub(crate) fn repeated_since(&self) -> Option<Time> {
+        let attempt = self.attempt.filter(|attempt| attempt.lost > 0)?;
+        Some(self.deadline - attempt.timeout)
+    }
+}

@@ -1,0 +1,229 @@
+//! Gives a call that a node repeats the answer of its first attempt.
+//!
+//! The workflow ID may have other runs by then. So the shard searches the recent runs for the one that handled the
+//! call. If there is none, no attempt took effect, and this one is handled as a new call. A deleted run cannot be
+//! searched: after a deletion, the shard may have to say that it does not know.
+//!
+//! First attempts pay nothing for this. [`super::repeated_call`] has the cheaper checks for calls that a client
+//! repeats, which look like first attempts.
+
+use std::time::Duration;
+
+use everspan_execution::{requests::RequestKind, state::Info};
+use everspan_proto::enums::WorkflowExecutionStatus as Status;
+use everspan_storage::Batch;
+use everspan_types::{Error, Result, RunId, Time, slot};
+use everspan_visibility::Query;
+
+use crate::{
+    call::{
+        Call, CallId, Reply, Request, attempt::unknown_outcome, multi_operation,
+        named_run::named_run,
+    },
+    outcome::{Effect, Outcome},
+    rows::keys,
+    run::{Run, waiters::UpdateCall},
+    run_key::RunKey,
+    shard::Shard,
+};
+
+/// How far the clock of an earlier leader may have been behind this one's.
+const SKEW_MAX: Duration = Duration::from_secs(120);
+/// Most runs of a workflow ID that are searched.
+const RUNS_MAX: usize = 64;
+
+impl Shard {
+    /// The run that handled an earlier attempt of a request. The first one was sent at `since`. None if no attempt
+    /// took effect here.
+    ///
+    /// # Errors
+    /// `UNAVAILABLE` if the shard cannot tell.
+    pub(crate) fn find_handler(&self, request: &Request, since: Time) -> Result<Option<RunId>> {
+        let (runs, mut is_certain) = self.recent_runs(request, since)?;
+        let (namespace, workflow_id) = (request.namespace, &*request.workflow_id);
+        // The oldest comes first, since a reset copies requests into a later run.
+        for run_id in runs.into_iter().rev() {
+            let run = self.find(RunKey { namespace, workflow_id, run_id })?;
+            let Some(run) = run.filter(|run| run.has_handled(request)) else { continue };
+            // Callers may use one update ID for each of several runs.
+            let closed = run.state.info.close_time.map(|at| run.state.wall_clock(at));
+            if update_id(&request.call).is_some()
+                && !request.call.names_run()
+                && closed.is_some_and(|at| at < since)
+            {
+                is_certain = false;
+                continue;
+            }
+            return Ok(Some(run_id));
+        }
+        if !is_certain {
+            return Err(unknown_outcome());
+        }
+        self.check_no_deletion(request, since).map(|()| None)
+    }
+
+    /// The runs that an earlier attempt may have reached, latest first. False if there are more.
+    fn recent_runs(&self, request: &Request, since: Time) -> Result<(Vec<RunId>, bool)> {
+        if let Some(run) = named_run(&request.call)? {
+            return Ok((vec![run], true));
+        }
+        let query = Query::runs_of(&request.workflow_id);
+        let (mut runs, mut after) = (Vec::new(), None);
+        loop {
+            let page = self.list(request.namespace, &query, after.as_ref(), RUNS_MAX / 8)?;
+            for record in page.records {
+                let closed = record.close_time.unwrap_or(Time::MAX);
+                if closed < since - SKEW_MAX {
+                    return Ok((runs, true));
+                }
+                if runs.len() == RUNS_MAX {
+                    // So many runs leave no room for differing clocks.
+                    return Ok((runs, closed < since));
+                }
+                runs.push(record.run_id);
+            }
+            after = page.next;
+            if after.is_none() {
+                return Ok((runs, true));
+            }
+        }
+    }
+
+    /// Checks that no run of the request's slot was deleted since its first attempt. The row stays with this shard
+    /// when the slot moves, and a node repeats a call here first.
+    pub(crate) fn check_no_deletion(&self, request: &Request, since: Time) -> Result<()> {
+        let key = keys::last_deletion(slot(request.namespace, &request.workflow_id));
+        let Some(raw) = self.get(&key)? else { return Ok(()) };
+        let nanos = raw.as_ref().try_into().map(u64::from_be_bytes);
+        let at = nanos.map_err(|_| Error::internal("the time of a deletion is not readable"))?;
+        if Time::from_nanos(at) < since - SKEW_MAX { Ok(()) } else { Err(unknown_outcome()) }
+    }
+}
+
+/// Records that a run is deleted before its retention has ended.
+pub(crate) fn note_deletion(now: Time, info: &Info, batch: &mut Batch) {
+    let key = keys::last_deletion(slot(info.namespace, &info.workflow_id));
+    batch.put(key, now.as_nanos().to_be_bytes().to_vec());
+}
+
+fn update_id(call: &Call) -> Option<&str> {
+    match call {
+        Call::UpdateWorkflowExecution(_) => Some(call.request_id()),
+        Call::ExecuteMultiOperation(r) => Some(multi_operation::update_id(r)),
+        _ => None,
+    }
+}
+
+impl Run {
+    /// True if an attempt of this request changed the run. Each call that nodes repeat needs a branch here, and a
+    /// case in `tests/repetitions.rs`.
+    pub(crate) fn has_handled(&self, request: &Request) -> bool {
+        let (state, call) = (&self.state, &request.call);
+        let id = call.request_id();
+        let has_update = |id| state.updates.get(id).is_some_and(|update| update.is_accepted());
+        match call {
+            Call::StartWorkflowExecution(_)
+            | Call::SignalWithStartWorkflowExecution(_)
+            | Call::StartActivityExecution(_)
+            | Call::StartNexusOperationExecution(_) => self.is_started_by(call),
+            Call::ExecuteMultiOperation(r) => {
+                self.is_created_by(call) || has_update(multi_operation::update_id(r))
+            }
+            Call::SignalWorkflowExecution(r) => state.signal_requests.contains(&r.request_id),
+            Call::UpdateWorkflowExecution(_) => has_update(id),
+            Call::RequestCancelWorkflowExecution(_) => state.has_request(RequestKind::Cancel, id),
+            Call::TerminateWorkflowExecution(_) => request.attempt.is_some_and(|attempt| {
+                state.has_request(RequestKind::Terminate, &attempt.call.to_string())
+            }),
+            Call::CreateSchedule(_) => self.is_created_by(call),
+            Call::UpdateSchedule(_) | Call::PatchSchedule(_) => state.has_schedule_request(id),
+            Call::RequestCancelActivityExecution(_)
+            | Call::TerminateActivityExecution(_)
+            | Call::RequestCancelNexusOperationExecution(_)
+            | Call::TerminateNexusOperationExecution(_) => state.has_end_request(id),
+            Call::PauseActivityExecution(_) => state.has_request(RequestKind::PauseActivity, id),
+            Call::UnpauseActivityExecution(_) => {
+                state.has_request(RequestKind::UnpauseActivity, id)
+            }
+            Call::ResetActivityExecution(_) => state.has_request(RequestKind::ResetActivity, id),
+            _ => false,
+        }
+    }
+
+    /// True if this call began the run, and did not only find it open.
+    fn is_created_by(&self, call: &Call) -> bool {
+        let id = match call {
+            Call::ExecuteMultiOperation(r) => {
+                multi_operation::start_of(r).map_or("", |start| &start.request_id)
+            }
+            call => call.request_id(),
+        };
+        !id.is_empty() && id == self.state.info.start_request_id
+    }
+
+    /// Handles an attempt of a call that the run has not handled yet.
+    pub(crate) fn handle_attempt(
+        &mut self,
+        shard: &mut Shard,
+        now: Time,
+        id: CallId,
+        request: Request,
+    ) -> Outcome {
+        let Request { call, deadline, attempt, .. } = request;
+        let terminates =
+            self.state.is_running() && matches!(call, Call::TerminateWorkflowExecution(_));
+        let mut out = self.handle(shard, now, id, call, deadline);
+        if let Some(attempt) = attempt
+            && terminates
+            && !self.state.is_running()
+            && !self.is_deleted
+        {
+            self.state.note_request(RequestKind::Terminate, &attempt.call.to_string());
+            self.record_rows(shard, &mut out);
+        }
+        out
+    }
+
+    /// Answers a call that the run [has handled](Run::has_handled), as it did the first time.
+    pub(crate) fn answer_again(
+        &mut self,
+        shard: &mut Shard,
+        now: Time,
+        id: CallId,
+        request: Request,
+    ) -> Outcome {
+        if matches!(request.call, Call::TerminateWorkflowExecution(_)) {
+            return Outcome::reply(id, Ok(Reply::TerminateWorkflowExecution(Box::default())));
+        }
+        let started = self.is_created_by(&request.call);
+        let mut out = self.handle(shard, now, id, request.call, request.deadline);
+        for effect in &mut out.effects {
+            if let Effect::Reply(call, Ok(reply)) = effect
+                && *call == id
+            {
+                as_first_reply(reply, started);
+            }
+        }
+        for waiter in self.update_waiters.iter_mut().filter(|waiter| waiter.call == id) {
+            if let UpdateCall::Multi(multi) = &mut waiter.ask {
+                multi.start.started = started;
+            }
+        }
+        out
+    }
+}
+
+/// Makes the reply to a repeated start tell what the first attempt did, not how the run is now.
+fn as_first_reply(reply: &mut Reply, started: bool) {
+    let start = match reply {
+        Reply::StartWorkflowExecution(r) => Some(&mut **r),
+        Reply::ExecuteMultiOperation(r) => multi_operation::start_reply_of(r),
+        Reply::SignalWithStartWorkflowExecution(r) => return r.started = started,
+        Reply::StartActivityExecution(r) => return r.started = started,
+        Reply::StartNexusOperationExecution(r) => return r.started = started,
+        _ => None,
+    };
+    if let Some(start) = start {
+        (start.started, start.status) = (started, Status::Running as i32);
+    }
+}

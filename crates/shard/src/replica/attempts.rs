@@ -1,0 +1,96 @@
+//! Routes calls that their nodes repeat, and stops attempts that a later one has overtaken.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use everspan_proto::enums::WorkflowExecutionStatus as Status;
+use everspan_types::{Error, Result};
+use uuid::Uuid;
+
+use crate::{
+    call::{
+        Call, Request,
+        attempt::{Attempt, unknown_outcome},
+    },
+    replica::{
+        Replica,
+        message::{Driver, ReplicaBug, ReplicaContext},
+    },
+    run::Run,
+    shard::route::CallRoute,
+};
+
+/// Most repeated calls that a replica remembers.
+const CALLS_MAX: usize = 4_096;
+
+/// The latest attempts of repeated calls. An earlier attempt may still be on its way. It must not take effect after
+/// the caller was told otherwise.
+#[derive(Debug, Default)]
+pub(super) struct LatestAttempts {
+    lost: BTreeMap<Uuid, u32>,
+    /// The calls, oldest first.
+    order: VecDeque<Uuid>,
+}
+
+impl LatestAttempts {
+    /// Records an attempt. Returns false if a later one of the same call came before it.
+    fn admit(&mut self, attempt: Attempt) -> bool {
+        if let Some(latest) = self.lost.get_mut(&attempt.call) {
+            *latest = attempt.lost.max(*latest);
+            return *latest == attempt.lost;
+        }
+        if attempt.lost > 0 {
+            if self.order.len() == CALLS_MAX
+                && let Some(oldest) = self.order.pop_front()
+            {
+                self.lost.remove(&oldest);
+            }
+            self.lost.insert(attempt.call, attempt.lost);
+            self.order.push_back(attempt.call);
+        }
+        true
+    }
+}
+
+/// The answer to a call that the shard does not take now. A refusal says that nothing happened, which is not known
+/// of a repeated call.
+pub(super) fn refusal_of_attempt(request: &Request, refusal: Error) -> Error {
+    match refusal {
+        Error::ResourceExhausted { .. } if request.repeated_since().is_some() => unknown_outcome(),
+        refusal => refusal,
+    }
+}
+
+impl<D: Driver> Replica<D> {
+    /// Finds the run for a call whose slot is here. A repeated call goes to the run that handled it.
+    pub(super) fn route_attempt(
+        &mut self,
+        at: &ReplicaContext<'_, D>,
+        request: &Request,
+    ) -> Result<CallRoute> {
+        if request.attempt.is_some_and(|attempt| !self.attempts.admit(attempt)) {
+            return Err(unknown_outcome());
+        }
+        if let Some(since) = request.repeated_since()
+            && !at.driver.has(ReplicaBug::RepeatOnLatestRun)
+            && let Some(run) = self.shard.find_handler(request, since)?
+        {
+            return Ok(CallRoute::Run(run));
+        }
+        self.shard.route(request.namespace, &request.workflow_id, &request.call)
+    }
+
+    /// True if an earlier attempt of the request changed the run.
+    pub(super) fn has_handled(
+        &self,
+        at: &ReplicaContext<'_, D>,
+        run: &Run,
+        request: &Request,
+    ) -> bool {
+        if at.driver.has(ReplicaBug::AnyTermination)
+            && matches!(request.call, Call::TerminateWorkflowExecution(_))
+        {
+            return run.state.info.status == Status::Terminated as i32;
+        }
+        run.has_handled(request)
+    }
+}
