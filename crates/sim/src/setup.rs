@@ -76,10 +76,12 @@ pub enum Mutation {
     RepeatOnLatestRun,
     /// A termination that a node repeats takes another caller's for its own.
     AnyTermination,
+    /// A worker's answer to a query without history counts, although the run has changed since.
+    TrustCaches,
 }
 
 /// All planted bugs.
-pub const MUTATIONS: [Mutation; 33] = [
+pub const MUTATIONS: [Mutation; 34] = [
     Mutation::EffectsBeforeCommit,
     Mutation::ReadsBeforeCommit,
     Mutation::ForgetDedupe,
@@ -113,6 +115,7 @@ pub const MUTATIONS: [Mutation; 33] = [
     Mutation::FindByRunId,
     Mutation::RepeatOnLatestRun,
     Mutation::AnyTermination,
+    Mutation::TrustCaches,
 ];
 
 /// The parameters of one seed.

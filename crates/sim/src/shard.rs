@@ -97,6 +97,7 @@ impl Driver for SimReplicaDriver {
             ReplicaBug::FindByRunId => Mutation::FindByRunId,
             ReplicaBug::RepeatOnLatestRun => Mutation::RepeatOnLatestRun,
             ReplicaBug::AnyTermination => Mutation::AnyTermination,
+            ReplicaBug::TrustCaches => Mutation::TrustCaches,
         };
         // One start in five is enough for the checker to notice.
         let is_now = bug != ReplicaBug::ForgetStart || self.dice.borrow_mut().chance(20);

@@ -59,6 +59,10 @@ pub(crate) struct Workers {
     /// Tokens of Nexus requests that are answered once their workflow has started, by workflow ID.
     pub(crate) beginning: BTreeMap<String, Bytes>,
     beats: u64,
+    /// The latest workflow task of each run that workers know to be completed: its started event.
+    completed: BTreeMap<String, i64>,
+    /// The same at the time of each query that came without history, by its token.
+    sticky_queries: BTreeMap<Bytes, (String, i64)>,
 }
 
 impl Workers {
@@ -168,7 +172,7 @@ impl Workers {
     }
 
     fn take_query(
-        &self,
+        &mut self,
         desk: &mut WorkerContext<'_>,
         worker: usize,
         task: &api::PollWorkflowTaskQueueResponse,
@@ -181,6 +185,10 @@ impl Workers {
         let args = task.query.as_ref().and_then(|q| q.query_args.clone());
         let task_token = task.task_token.clone();
         debug_assert!(QueryToken::from_bytes(&task_token).is_ok());
+        if task.history.as_ref().is_none_or(|history| history.events.is_empty()) {
+            let moment = (execution.run_id, task.previous_started_event_id);
+            self.sticky_queries.insert(task_token.clone(), moment);
+        }
         let id = execution.workflow_id;
         desk.respond(self.by(worker), &calls::ANSWER_QUERY, &id, wait, |_| {
             Call::RespondQueryTaskCompleted(Box::new(api::RespondQueryTaskCompletedRequest {
@@ -200,6 +208,8 @@ impl Workers {
     ) {
         let execution = task.workflow_execution.clone().unwrap_or_default();
         let events = task.history.as_ref().map_or(&[][..], |h| &h.events);
+        let completed = self.completed.entry(execution.run_id.clone()).or_default();
+        *completed = task.previous_started_event_id.max(*completed);
         let by = self.by(worker);
         let sticky_queue = self.sticky_queue(worker);
         let state = &mut self.workers[worker];
@@ -380,12 +390,19 @@ impl Workers {
         }
     }
 
-    /// Turns an activity's completion into a cancellation, if that was requested meanwhile.
+    /// Changes a call just before it leaves. An activity's completion becomes a cancellation, if that was requested
+    /// meanwhile. A query without history gets a wrong answer if the history that the worker reads now is a later one.
     pub(crate) fn reconsider(
         &self,
         name: &str,
         request: &mut Request,
     ) -> Option<&'static CallKind> {
+        if let Call::RespondQueryTaskCompleted(r) = &mut request.call
+            && let Some((run, completed)) = self.sticky_queries.get(&r.task_token)
+            && self.completed.get(run).is_some_and(|latest| latest > completed)
+        {
+            r.query_result = payload::text("a state that never existed");
+        }
         let Call::RespondActivityTaskCompleted(r) = &request.call else { return None };
         if !self.told_to_stop.contains(&r.task_token.to_vec()) {
             return None;

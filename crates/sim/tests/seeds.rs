@@ -120,5 +120,6 @@ fn bugs_that_were_put_in_are_found() {
         (Mutation::FindByRunId, 200),
         (Mutation::RepeatOnLatestRun, 1_000),
         (Mutation::AnyTermination, 2_000),
+        (Mutation::TrustCaches, 2_000),
     ]);
 }

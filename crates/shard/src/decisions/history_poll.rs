@@ -52,9 +52,9 @@ impl Run {
             token.to = end;
             token.is_running = is_running;
         }
-        if !is_first && !has_read_all && !r.wait_new_event {
+        if !is_first && !has_read_all && !r.wait_new_event && token.is_running {
             // A worker's speculative task may have been written since the first page. The history
-            // is incomplete without it.
+            // is incomplete without it. A query's history stays that of one moment.
             token.to = token.to.max(end);
         }
         let has_news = if close_only { !is_running } else { token.from < token.to };
@@ -94,7 +94,7 @@ impl Run {
         let mut events = shard.events(self.id(), token.from..token.to, limit)?;
         let from = events.last().map_or(token.from, |e| e.event_id + 1);
         let has_more = from < token.to;
-        if !has_more && token.from < token.to {
+        if !has_more && token.from < token.to && token.is_running {
             events.extend(execution::transient_events(&self.state, false));
         }
         let goes_on = has_more || (wait && token.is_running);

@@ -74,7 +74,7 @@ impl Run {
         cx: CallCx<'_>,
         r: api::RespondQueryTaskCompletedRequest,
     ) -> CallResult {
-        self.answer_query(&r, cx.out).map(Some)
+        self.answer_query(cx, &r).map(Some)
     }
 
     pub(crate) fn respond_activity_task_completed(

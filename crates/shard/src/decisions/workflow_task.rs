@@ -25,7 +25,7 @@ use crate::{
     rows::history::{self, Token},
     run::{
         Run,
-        query::{QUERIES_MAX, QueryPlace},
+        query::{QUERIES_MAX, Query, QueryPlace, RunMoment},
     },
     shard::Shard,
 };
@@ -57,6 +57,10 @@ impl Run {
             self.change_knowing(shard, now, out, started, |t| t.complete_workflow_task(&token, r))?;
         // Maps have no fixed order, but decisions must be deterministic.
         let mut answers: Vec<_> = r.query_results.iter().collect();
+        if done.reply.is_err() && !r.messages.is_empty() {
+            // The answers show updates that this task failed to record.
+            answers.clear();
+        }
         answers.sort_unstable_by_key(|(id, _)| *id);
         for (id, result) in answers {
             let Some(query) = query_of(id).and_then(|id| self.queries.open.remove(&id)) else {
@@ -221,11 +225,11 @@ impl Run {
         }
         let has_completed_task = info.previous_started_event_id > 0;
         if !is_running && !has_completed_task {
-            return Err(Error::WorkflowNotReady(
-                "Workflow execution closed before WorkflowTaskStarted event".into(),
-            ));
+            return Err(closed_before_first_task());
         }
-        if !has_completed_task && info.first_task_at.is_some_and(|at| deadline < at) {
+        // An update ends a start delay with a task of its own.
+        let is_delayed = !has_completed_task && info.workflow_task.is_none();
+        if is_delayed && info.first_task_at.is_some_and(|at| deadline < at) {
             return Err(Error::WorkflowNotReady("Workflow task is not scheduled yet.".into()));
         }
         if info.workflow_task_attempt >= QUERY_ATTEMPT_MAX {
@@ -241,13 +245,37 @@ impl Run {
                     .into(),
             });
         }
-        let query = r.query.clone().unwrap_or_default();
-        let is_quiet = !is_running || info.workflow_task.is_none();
-        let query_id = self.queries.add(now, id, query, QueryPlace::Buffered);
-        if has_completed_task && is_quiet {
+        self.add_query(shard, now, Query::new(id, r.query.clone().unwrap_or_default()), out);
+        Ok(None)
+    }
+
+    /// True if the workflow has seen all events that it will see without new ones. A query can go alone then.
+    fn is_quiet(&self) -> bool {
+        let info = &self.state.info;
+        info.previous_started_event_id > 0
+            && (!self.state.is_running() || info.workflow_task.is_none())
+    }
+
+    fn add_query(&mut self, shard: &Shard, now: Time, query: Query, out: &mut Outcome) {
+        let query_id = self.queries.add(now, query);
+        if self.is_quiet() {
             self.offer_query(shard, now, query_id, out);
         }
-        Ok(None)
+    }
+
+    /// Ends the wait of queries for a workflow task, if the run has closed without one.
+    pub(crate) fn release_queries(&mut self, shard: &Shard, now: Time, out: &mut Outcome) {
+        if self.queries.open.is_empty() || self.state.is_running() {
+            return;
+        }
+        self.queries.shift(QueryPlace::Attached, QueryPlace::Buffered);
+        for id in self.queries.at(QueryPlace::Buffered) {
+            if self.is_quiet() {
+                self.offer_query(shard, now, id, out);
+            } else if let Some(query) = self.queries.open.remove(&id) {
+                out.effects.push(Effect::Reply(query.call, Err(closed_before_first_task())));
+            }
+        }
     }
 
     /// Offers a query alone. It goes to the sticky queue if there is one and its worker's version
@@ -255,7 +283,8 @@ impl Run {
     fn offer_query(&mut self, shard: &Shard, now: Time, query_id: u64, out: &mut Outcome) {
         let info = &self.state.info;
         let stays = self.state.is_running() && self.state.stays(&shard.routing);
-        let sticky = info.sticky.clone().filter(|_| stays);
+        let avoids_cache = self.queries.open.get(&query_id).is_some_and(|q| q.avoids_cache);
+        let sticky = info.sticky.clone().filter(|_| stays && !avoids_cache);
         let sticky_until = sticky.as_ref().map(|s| now + s.schedule_to_start);
         let queue = sticky.map_or_else(|| self.state.waiting_queue(), |s| s.queue);
         self.push_query_offer(shard, query_id, queue, sticky_until, out);
@@ -353,8 +382,14 @@ impl Run {
         poller: &Poller,
     ) -> Result<StartedTask> {
         let stale = || Error::not_found("query task not found, or already expired");
-        let query = self.queries.open.get(&query_id).ok_or_else(stale)?;
+        let is_quiet = self.is_quiet();
+        let query = self.queries.open.get_mut(&query_id).ok_or_else(stale)?;
         let QueryPlace::Direct { sticky_until } = query.place else { return Err(stale()) };
+        if !is_quiet {
+            // The history has a part of the next workflow task now: its signals, but not its updates.
+            query.place = QueryPlace::Buffered;
+            return Err(stale());
+        }
         let query = query.query.clone();
         let info = &self.state.info;
         let token = QueryToken {
@@ -392,7 +427,8 @@ impl Run {
             ..Default::default()
         };
         if let Some(query) = self.queries.open.get_mut(&query_id) {
-            query.place = QueryPlace::Taken;
+            let at = RunMoment::of(&self.state.info);
+            query.place = QueryPlace::Taken { at, has_history: !is_sticky };
         }
         Ok(StartedTask::Workflow(Box::new(response.into())))
     }
@@ -400,9 +436,10 @@ impl Run {
     /// Handles a worker's response to a query that was sent alone.
     pub(crate) fn answer_query(
         &mut self,
+        cx: CallCx<'_>,
         r: &api::RespondQueryTaskCompletedRequest,
-        out: &mut Outcome,
     ) -> Result<Reply> {
+        let CallCx { shard, now, out, .. } = cx;
         let token = QueryToken::from_bytes(&r.task_token)?;
         let query = self
             .queries
@@ -415,9 +452,22 @@ impl Run {
             error_message: r.error_message.clone(),
             failure: r.failure.clone(),
         };
-        out.effects.push(Effect::Reply(query.call, query_reply(&result)));
+        // A worker whose cache is ahead of the query's history may fail the query for that reason.
+        let has_answer = result.result_type() == QueryResultType::Answered;
+        let is_outdated = matches!(query.place, QueryPlace::Taken { at, has_history }
+            if at != RunMoment::of(&self.state.info) && !(has_history && has_answer));
+        if is_outdated {
+            let again = Query { avoids_cache: true, ..Query::new(query.call, query.query) };
+            self.add_query(shard, now, again, out);
+        } else {
+            out.effects.push(Effect::Reply(query.call, query_reply(&result)));
+        }
         Ok(Reply::RespondQueryTaskCompleted(Box::default()))
     }
+}
+
+fn closed_before_first_task() -> Error {
+    Error::WorkflowNotReady("Workflow execution closed before WorkflowTaskStarted event".into())
 }
 
 /// The reply to a client, from a worker's query result.

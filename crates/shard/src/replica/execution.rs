@@ -167,7 +167,8 @@ impl<D: Driver> Replica<D> {
         if execution.run.is_deleted() {
             return self.refuse(at, input);
         }
-        if let Some(outcome) = self.decide(at, &mut execution.run, input) {
+        if let Some(mut outcome) = self.decide(at, &mut execution.run, input) {
+            execution.run.release_queries(&self.shard, at.now, &mut outcome);
             self.submit(at, outcome);
         }
     }
@@ -235,6 +236,9 @@ impl<D: Driver> Replica<D> {
             self.act(Action::TellSelf(SelfMessage::Route(id, request)));
             return None;
         }
+        if at.driver.has(ReplicaBug::TrustCaches) {
+            run.queries.trust_caches();
+        }
         let base = reset_base(&request.call).filter(|base| *base != run.id());
         let outcome = run.handle_attempt(&mut self.shard, at.now, id, request);
         if let Some(base) = base.and_then(|base| self.runs.find(run.key().with_run(base))) {
@@ -257,7 +261,8 @@ impl<D: Driver> Replica<D> {
         let replaced = admitted
             .and_then(|()| run.replace(&mut self.shard, starting(at, id, request), &request.call));
         match replaced {
-            Ok((new, outcome)) => {
+            Ok((new, mut outcome)) => {
+                run.release_queries(&self.shard, at.now, &mut outcome);
                 self.submit(at, outcome);
                 self.load_run(new);
                 None

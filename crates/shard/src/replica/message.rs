@@ -106,6 +106,8 @@ pub enum ReplicaBug {
     RepeatOnLatestRun,
     /// A repeated termination takes another caller's for its own.
     AnyTermination,
+    /// A worker's answer to a query without history counts, although the run has changed since.
+    TrustCaches,
 }
 
 /// A replica's view of its node when it takes an input.

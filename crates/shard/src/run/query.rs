@@ -4,9 +4,14 @@
 //! If the run has no workflow task pending, the query goes to a worker alone
 //! ([`QueryPlace::Direct`]). Otherwise new events may be on their way that the reply must reflect.
 //! Then the query waits for the next workflow task and goes with it.
+//!
+//! A worker that gets a query on its sticky queue gets no history with it. It answers from its cache, or reads the
+//! history itself. If the run has changed by then, the worker may mix two moments: the Go SDK applies later signals,
+//! and skips later updates. So such an answer counts only if the run is still at the same [`RunMoment`].
 
 use std::collections::BTreeMap;
 
+use everspan_execution::state::Info;
 use everspan_proto::query::WorkflowQuery;
 use everspan_types::Time;
 
@@ -21,6 +26,27 @@ pub(crate) struct Query {
     pub(crate) call: CallId,
     pub(crate) query: WorkflowQuery,
     pub(crate) place: QueryPlace,
+    /// True if an answer came too late before. The query then carries the history, which cannot get outdated.
+    pub(crate) avoids_cache: bool,
+}
+
+impl Query {
+    pub(crate) fn new(call: CallId, query: WorkflowQuery) -> Self {
+        Self { call, query, place: QueryPlace::Buffered, avoids_cache: false }
+    }
+}
+
+/// Changes with each event and each workflow task of a run, including tasks that leave no events.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) struct RunMoment {
+    next_event_id: i64,
+    workflow_task_stamp: u32,
+}
+
+impl RunMoment {
+    pub(crate) fn of(info: &Info) -> Self {
+        Self { next_event_id: info.next_event_id, workflow_task_stamp: info.workflow_task_stamp }
+    }
 }
 
 /// Where a query is.
@@ -33,7 +59,7 @@ pub(crate) enum QueryPlace {
     /// Offered alone. `sticky_until` is when it leaves the sticky queue.
     Direct { sticky_until: Option<Time> },
     /// With a worker, without a workflow task.
-    Taken,
+    Taken { at: RunMoment, has_history: bool },
 }
 
 /// The queries of a run.
@@ -46,16 +72,19 @@ pub(crate) struct Queries {
 impl Queries {
     /// Adds a query. Its ID is never reused, even after the run was loaded again, since a worker
     /// may still answer a lost query.
-    pub(crate) fn add(
-        &mut self,
-        now: Time,
-        call: CallId,
-        query: WorkflowQuery,
-        place: QueryPlace,
-    ) -> u64 {
+    pub(crate) fn add(&mut self, now: Time, query: Query) -> u64 {
         self.last_id = now.as_nanos().max(self.last_id + 1);
-        self.open.insert(self.last_id, Query { call, query, place });
+        self.open.insert(self.last_id, query);
         self.last_id
+    }
+
+    /// Counts every answer, however late. Only a planted bug does that.
+    pub(crate) fn trust_caches(&mut self) {
+        for query in self.open.values_mut() {
+            if let QueryPlace::Taken { has_history, .. } = &mut query.place {
+                *has_history = true;
+            }
+        }
     }
 
     /// IDs of the queries at `place`.
@@ -90,7 +119,7 @@ mod tests {
     fn ids_are_not_used_again_once_the_run_was_loaded_anew() {
         let add = |queries: &mut Queries, millis| {
             let now = Time::from_millis(millis);
-            queries.add(now, CallId(1), WorkflowQuery::default(), QueryPlace::Buffered)
+            queries.add(now, Query::new(CallId(1), WorkflowQuery::default()))
         };
         let mut before = Queries::default();
         let ids = [add(&mut before, 10), add(&mut before, 10), add(&mut before, 11)];
