@@ -3,6 +3,7 @@
 
 pub mod message;
 mod partitions;
+mod stopped_workers;
 
 use std::{
     cmp::Reverse,
@@ -14,7 +15,10 @@ use std::{
 
 use everspan_types::{NamespaceId, Offer, Poller, QueueKey, ShardId, TaskKind, Time, plain_queue};
 
-use self::message::{Action, Input, Moment, News};
+use self::{
+    message::{Action, Input, Moment, News},
+    stopped_workers::StoppedWorkers,
+};
 use crate::{
     backlog::{BACKLOG_PAGE, BacklogRequest},
     brokers::StartError,
@@ -36,10 +40,6 @@ const HOUSEKEEPING: u64 = 5;
 const COUNTED_MAX: usize = 100;
 /// Most queues in a list.
 const LISTED_MAX: usize = 10_000;
-/// How long polls of a worker that shut down are refused. As in the Temporal server.
-const SHUT_DOWN_MEMORY: Duration = Duration::from_secs(30);
-/// Most workers remembered after they shut down. As in the Temporal server.
-const SHUT_DOWN_MAX: usize = 10_000;
 
 #[derive(Debug)]
 struct Slot {
@@ -74,7 +74,7 @@ pub struct Broker<C, S = RandomState> {
     ticks: BinaryHeap<Reverse<(Time, Arc<PartitionKey>)>>,
     /// When the driver sends the next [`Input::Tick`].
     armed: Option<Time>,
-    shut_down: HashMap<String, Time>,
+    stopped: StoppedWorkers,
     measured: Time,
     measurements: u64,
     /// Side effects of the current input.
@@ -92,7 +92,7 @@ impl<C, S: BuildHasher + Default> Broker<C, S> {
             polls: HashMap::default(),
             ticks: BinaryHeap::new(),
             armed: None,
-            shut_down: HashMap::new(),
+            stopped: StoppedWorkers::default(),
             measured: now,
             measurements: 0,
             actions: Vec::new(),
@@ -170,8 +170,9 @@ impl<C, S: BuildHasher + Default> Broker<C, S> {
                 for key in keys {
                     self.with_known(at, &key, |q, _| q.shut_down(&worker_instance_key, &identity));
                 }
-                if self.shut_down.len() < SHUT_DOWN_MAX && !worker_instance_key.is_empty() {
-                    self.shut_down.insert(worker_instance_key, at.now + SHUT_DOWN_MEMORY);
+                // A worker's queues are all of one namespace.
+                if let Some(queue) = queues.first() {
+                    self.stopped.insert(at.now, queue.namespace, worker_instance_key);
                 }
             }
             News::Stops => {
@@ -254,8 +255,7 @@ impl<C, S: BuildHasher + Default> Broker<C, S> {
         wait: Duration,
         caller: C,
     ) {
-        let key = &poller.worker_instance_key;
-        if self.shut_down.get(key).is_some_and(|until| *until > at.now) {
+        if self.stopped.contains(at.now, partition.queue.namespace, &poller.worker_instance_key) {
             return self.actions.push(Action::Answer(caller, PollReply::Empty));
         }
         if let Some(number) = at.driver.plans().instead(partition) {
@@ -438,7 +438,7 @@ impl<C, S: BuildHasher + Default> Broker<C, S> {
 
     /// Drops idle queues and updates the metrics of waiting tasks.
     fn keep_house(&mut self, at: Moment<'_>) {
-        self.shut_down.retain(|_, until| *until > at.now);
+        self.stopped.expire(at.now);
         self.tend(at);
         let mut uncounted = Vec::new();
         self.slots.retain(|key, slot| {
