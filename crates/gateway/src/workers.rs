@@ -15,7 +15,8 @@ use serde::{Deserialize, Serialize};
 const TTL: Duration = Duration::from_secs(5 * 60);
 /// Interval at which such workers are removed, as in the Temporal server.
 const SWEEP: Duration = Duration::from_secs(60);
-/// Most workers in all namespaces. Without room for its heartbeat, a worker is not listed.
+/// Most workers in all namespaces. When room is short, the namespace with the largest share has workers that are not
+/// listed.
 const WORKERS_MAX: usize = 100_000;
 /// Largest total size of the latest heartbeats, in bytes.
 const BYTES_MAX: usize = 256 << 20;
@@ -29,10 +30,24 @@ struct Worker {
     last_seen: Time,
 }
 
+/// The workers of a namespace, by instance key.
+#[derive(Debug, Default)]
+struct NamespaceWorkers {
+    by_key: BTreeMap<String, Worker>,
+    bytes: usize,
+}
+
+impl NamespaceWorkers {
+    /// Its share of the bound that it is nearer to, in bytes.
+    fn share(&self) -> usize {
+        self.bytes.max(self.by_key.len() * (BYTES_MAX / WORKERS_MAX))
+    }
+}
+
 /// The workers of all namespaces on a node.
 #[derive(Debug, Default)]
 pub(crate) struct WorkerRegistry {
-    namespaces: HashMap<NamespaceId, BTreeMap<String, Worker>>,
+    namespaces: HashMap<NamespaceId, NamespaceWorkers>,
     count: usize,
     bytes: usize,
     swept: Time,
@@ -54,21 +69,40 @@ impl WorkerRegistry {
         heartbeats: Vec<WorkerHeartbeat>,
     ) {
         self.sweep(now);
-        let workers = self.namespaces.entry(namespace).or_default();
         for heartbeat in heartbeats {
             let key = heartbeat.worker_instance_key.clone();
-            if let Some(old) = workers.remove(&key) {
-                self.count -= 1;
-                self.bytes -= old.bytes;
-            }
+            self.remove(namespace, &key);
             let bytes = heartbeat.encoded_len();
-            let has_room = self.count < WORKERS_MAX && self.bytes + bytes <= BYTES_MAX;
-            if heartbeat.status() != WorkerStatus::Shutdown && has_room {
-                workers.insert(key, Worker { heartbeat, bytes, last_seen: now });
+            if heartbeat.status() != WorkerStatus::Shutdown && self.make_room(namespace, bytes) {
+                let workers = self.namespaces.entry(namespace).or_default();
+                workers.by_key.insert(key, Worker { heartbeat, bytes, last_seen: now });
+                workers.bytes += bytes;
                 self.count += 1;
                 self.bytes += bytes;
             }
         }
+    }
+
+    fn remove(&mut self, namespace: NamespaceId, key: &str) {
+        let Some(workers) = self.namespaces.get_mut(&namespace) else { return };
+        let Some(old) = workers.by_key.remove(key) else { return };
+        workers.bytes -= old.bytes;
+        self.count -= 1;
+        self.bytes -= old.bytes;
+    }
+
+    /// Removes workers of namespaces with a larger share until a heartbeat fits. False if it does not.
+    fn make_room(&mut self, namespace: NamespaceId, bytes: usize) -> bool {
+        while self.count >= WORKERS_MAX || self.bytes + bytes > BYTES_MAX {
+            let own = self.namespaces.get(&namespace).map_or(0, NamespaceWorkers::share) + bytes;
+            let largest = self.namespaces.iter().max_by_key(|(_, workers)| workers.share());
+            let Some((id, workers)) = largest.filter(|(_, workers)| workers.share() > own) else {
+                return false;
+            };
+            let Some(key) = workers.by_key.keys().next_back().cloned() else { return false };
+            self.remove(*id, &key);
+        }
+        true
     }
 
     fn sweep(&mut self, now: Time) {
@@ -77,11 +111,11 @@ impl WorkerRegistry {
         }
         self.swept = now;
         for workers in self.namespaces.values_mut() {
-            workers.retain(|_, w| now.since(w.last_seen) <= TTL);
+            workers.by_key.retain(|_, w| now.since(w.last_seen) <= TTL);
+            workers.bytes = workers.by_key.values().map(|worker| worker.bytes).sum();
         }
-        self.count = self.namespaces.values().map(BTreeMap::len).sum();
-        let all = self.namespaces.values().flat_map(BTreeMap::values);
-        self.bytes = all.map(|worker| worker.bytes).sum();
+        self.count = self.namespaces.values().map(|workers| workers.by_key.len()).sum();
+        self.bytes = self.namespaces.values().map(|workers| workers.bytes).sum();
     }
 
     fn matching<'a>(
@@ -91,7 +125,7 @@ impl WorkerRegistry {
         query: &'a WorkerQuery,
         with_system: bool,
     ) -> impl Iterator<Item = &'a WorkerHeartbeat> {
-        let workers = self.namespaces.get(&namespace).into_iter().flat_map(BTreeMap::values);
+        let workers = self.namespaces.get(&namespace).into_iter().flat_map(|w| w.by_key.values());
         workers
             .filter(move |w| now.since(w.last_seen) <= TTL)
             .map(|w| &w.heartbeat)
@@ -156,7 +190,7 @@ impl WorkerRegistry {
     ) -> Result<WorkerHeartbeat> {
         self.namespaces
             .get(&namespace)
-            .and_then(|workers| workers.get(worker_instance_key))
+            .and_then(|workers| workers.by_key.get(worker_instance_key))
             .filter(|w| now.since(w.last_seen) <= TTL)
             .map(|w| w.heartbeat.clone())
             .ok_or_else(|| Error::not_found(format!("Worker {worker_instance_key} not found")))
@@ -183,6 +217,18 @@ mod tests {
             status: WorkerStatus::Running as i32,
             ..Default::default()
         }
+    }
+
+    #[test]
+    fn one_namespace_does_not_take_the_room_of_another() {
+        let (mut registry, other) = (WorkerRegistry::default(), NamespaceId(Uuid::from_u128(1)));
+        let all = WorkerQuery::parse("").unwrap();
+        let many = || (0..=WORKERS_MAX).map(|n| worker(&n.to_string(), "q")).collect();
+        registry.record(T0, NAMESPACE, many());
+        registry.record(T0, other, vec![worker("a", "q"), worker("b", "q")]);
+        registry.record(T0, NAMESPACE, many());
+        assert_eq!(registry.count(T0, other, &all, true), 2);
+        assert_eq!(registry.count(T0, NAMESPACE, &all, true), WORKERS_MAX - 2);
     }
 
     #[test]
