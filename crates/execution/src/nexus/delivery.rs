@@ -100,7 +100,7 @@ impl Turn<'_> {
     ) -> Result<()> {
         let phase = self.state.deliveries.get(&n).map(|delivery| &delivery.request.phase);
         if !matches!(phase, Some(Phase::Taken { stamp: s, .. }) if *s == stamp) {
-            return Err(Error::not_found("Nexus task not found or already expired"));
+            return Err(super::task_not_found());
         }
         match answer {
             HandlerReply::Error(failure) => self.delivery_failed(n, &failure),

@@ -26,7 +26,7 @@ pub use crate::{
 pub use blocked::BlockReason;
 pub use failure::handler_error;
 pub(crate) use failure::no_answer;
-pub use outcome::{CompletionResult, HandlerReply};
+pub use outcome::{CompletionResult, HandlerReply, task_not_found};
 pub use request::NexusTask;
 
 /// How long a handler has to answer a request. As in the Temporal server.

@@ -14,7 +14,7 @@ use everspan_proto::{
     update::outcome::Value,
     workflowservice::RespondNexusTaskCompletedRequest,
 };
-use everspan_types::{Error, NexusToken, Result, Time};
+use everspan_types::{Error, NexusToken, OWN_NAMESPACE, Result, Time};
 use prost::Message;
 
 use super::{
@@ -115,26 +115,37 @@ impl Completion {
     }
 }
 
+/// The answer to a worker whose reply no request waits for.
+#[must_use]
+pub fn task_not_found() -> Error {
+    Error::not_found("Nexus task not found or already expired")
+}
+
 impl Turn<'_> {
     /// Handles a handler's reply. The token comes from the request.
     ///
     /// # Errors
     /// `NOT_FOUND` if the run has closed, or the operation waits for the reply to another request. A reply
-    /// for a closed operation is ignored.
+    /// for a closed operation is ignored, unless a worker of another namespace sends it: that one may have made
+    /// the token up, and must not learn that the run exists.
     pub fn answer_nexus(&mut self, token: &NexusToken, answer: HandlerReply) -> Result<()> {
         let (id, stamp) = (token.scheduled_event_id, token.stamp);
         if let Some(callback) = callback_of(id) {
+            // Only the server's own workers deliver callbacks.
+            if token.of_worker != OWN_NAMESPACE {
+                return Err(task_not_found());
+            }
             return self.answer_delivery(callback, stamp, answer);
         }
-        let gone = || Error::not_found("Nexus task not found or already expired");
+        let is_foreign = ![self.state.info.namespace, OWN_NAMESPACE].contains(&token.of_worker);
         if !self.state.is_running() {
             // It is not the handler's fault that the operation has ended; see below.
-            self.is_soft = self.state.is_standalone();
-            return if self.is_soft { Ok(()) } else { Err(gone()) };
+            self.is_soft = self.state.is_standalone() && !is_foreign;
+            return if self.is_soft { Ok(()) } else { Err(task_not_found()) };
         }
         let Some(operation) = self.state.nexus.get(&id) else {
             // The completion came before the reply to the start request, or the operation timed out.
-            return Ok(());
+            return if is_foreign { Err(task_not_found()) } else { Ok(()) };
         };
         let is_awaited = |phase: &Phase| {
             // Workers of another namespace may know the token, but do not own the request.
@@ -142,7 +153,7 @@ impl Turn<'_> {
                 if *s == stamp && *of_worker == token.of_worker)
         };
         if !operation.request().is_some_and(|request| is_awaited(&request.phase)) {
-            return Err(gone());
+            return Err(task_not_found());
         }
         let is_start = operation.started_time.is_none();
         match answer {

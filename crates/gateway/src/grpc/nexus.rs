@@ -1,13 +1,14 @@
 //! RPCs for Nexus endpoints, and for the tasks of their workers.
 
-use everspan_execution::convert::cut_causes;
-use everspan_meta::{Endpoint, EndpointSpec, Namespace, Snapshot};
+use everspan_execution::{convert::cut_causes, nexus::task_not_found};
+use everspan_meta::{Endpoint, EndpointSpec, Snapshot};
 use everspan_outbound::PolicyError;
 use everspan_proto::{
     common::Payload,
     nexus_api::{self, endpoint_target, response, start_operation_response as outcome},
     operatorservice as operator, workflowservice as api,
 };
+use everspan_shard::call::ShardCall;
 use everspan_types::{
     Error, NexusToken, OWN_NAMESPACE, Poller, Result, StartedTask, TaskKind, rpc::Needs,
 };
@@ -284,12 +285,25 @@ impl Frontend {
         }
     }
 
-    /// The caller's namespace and workflow ID, from the token of a worker's answer. The worker's namespace must
-    /// match the token.
-    fn caller(&self, name: &str, raw: &[u8]) -> Result<(std::sync::Arc<Namespace>, String)> {
-        let token = NexusToken::from_bytes(raw)?;
-        self.token_namespace(name, token.of_worker)?;
-        Ok((self.token_namespace("", token.namespace)?, token.workflow_id))
+    /// Sends a worker's answer to the execution with the operation. The worker's namespace must match the token.
+    ///
+    /// The execution may be in any namespace, and workers can make up tokens. So a worker of another namespace does
+    /// not learn which part of the token names nothing.
+    async fn answer_operation<C: ShardCall>(
+        &self,
+        cx: &CallContext,
+        token: NexusToken,
+        call: C,
+    ) -> Result<C::Response> {
+        let own = self.token_namespace(call.namespace(), token.of_worker)?;
+        if token.namespace == own.id {
+            return self.ask(cx, &own, token.workflow_id, call).await;
+        }
+        let namespace = self.token_namespace("", token.namespace).map_err(|_| task_not_found())?;
+        self.ask(cx, &namespace, token.workflow_id, call).await.map_err(|error| match error {
+            Error::NotFound(_) | Error::FailedPrecondition(_) => task_not_found(),
+            error => error,
+        })
     }
 
     /// The token of a call from outside the cluster, which belongs to no execution. The worker's namespace must
@@ -341,8 +355,7 @@ impl Frontend {
             self.calls().respond(self.peers(), &token, Ok(r.response.unwrap_or_default())).await?;
             return Ok(api::RespondNexusTaskCompletedResponse::default());
         }
-        let (namespace, workflow_id) = self.caller(&r.namespace, &r.task_token)?;
-        self.ask(&cx, &namespace, &workflow_id, r).await
+        self.answer_operation(&cx, NexusToken::from_bytes(&r.task_token)?, r).await
     }
 
     pub(crate) async fn respond_nexus_task_failed(
@@ -370,7 +383,6 @@ impl Frontend {
             self.calls().respond(self.peers(), &token, Err(r.failure.unwrap_or_default())).await?;
             return Ok(api::RespondNexusTaskFailedResponse::default());
         }
-        let (namespace, workflow_id) = self.caller(&r.namespace, &r.task_token)?;
-        self.ask(&cx, &namespace, &workflow_id, r).await
+        self.answer_operation(&cx, NexusToken::from_bytes(&r.task_token)?, r).await
     }
 }

@@ -15,7 +15,7 @@ use bytes::Bytes;
 use everspan_broker::{
     BacklogCounts, BacklogPage, BacklogRequest, Brokers, StartError, TaskSource,
 };
-use everspan_execution::nexus::handler_error;
+use everspan_execution::nexus::{handler_error, task_not_found};
 use everspan_meta::MetaHandle;
 use everspan_peers::{AskError, Peers, Topic};
 use everspan_proto::{
@@ -25,8 +25,8 @@ use everspan_proto::{
 };
 use everspan_shard::ShardTasks;
 use everspan_types::{
-    Error, NexusToken, OWN_NAMESPACE, Offer, Poller, Priority, QueueKey, Result, RunId, ShardId,
-    StartedTask, TaskRef, wire,
+    Error, NamespaceId, NexusToken, OWN_NAMESPACE, Offer, Poller, Priority, QueueKey, Result,
+    RunId, ShardId, StartedTask, TaskRef, wire,
 };
 use prost::Message;
 use tokio::{sync::oneshot, time::Instant};
@@ -47,6 +47,23 @@ const ASK_AGAIN: Duration = Duration::from_millis(50);
 
 /// A worker's response, or the handler's error.
 pub(crate) type HandlerResult = std::result::Result<Response, Failure>;
+
+/// Bytes at the end of a call's ID that are those of its namespace's ID.
+const OF_NAMESPACE: std::ops::RangeFrom<usize> = 10..;
+
+/// A new ID for a call to the workers of a namespace. Nodes pass on only the ID with a worker's response, so the ID
+/// itself says whose workers may respond.
+fn call_id(namespace: NamespaceId) -> RunId {
+    let mut bytes = Uuid::new_v4().into_bytes();
+    bytes[OF_NAMESPACE].copy_from_slice(&namespace.0.as_bytes()[OF_NAMESPACE]);
+    RunId(uuid::Builder::from_custom_bytes(bytes).into_uuid())
+}
+
+/// True if the workers of a namespace may respond to a call. IDs of earlier releases are random, and name no namespace.
+fn is_call_for(id: RunId, namespace: NamespaceId) -> bool {
+    id.0.get_version() == Some(uuid::Version::Random)
+        || id.0.as_bytes()[OF_NAMESPACE] == namespace.0.as_bytes()[OF_NAMESPACE]
+}
 
 struct WaitingCall {
     task: PollNexusTaskQueueResponse,
@@ -147,7 +164,7 @@ impl Calls {
         request: Request,
         time: Duration,
     ) -> std::result::Result<HandlerResult, Failure> {
-        let id = RunId(Uuid::new_v4());
+        let id = call_id(queue.namespace);
         let token = NexusToken {
             of_worker: queue.namespace,
             namespace: OWN_NAMESPACE,
@@ -203,16 +220,18 @@ impl Calls {
     /// Passes a worker's response to the external caller, who may wait on another node.
     ///
     /// # Errors
-    /// `NOT_FOUND` if the caller no longer waits.
+    /// `NOT_FOUND` if the caller no longer waits, or called another namespace.
     pub(crate) async fn respond(
         &self,
         peers: &Peers,
         token: &NexusToken,
         answered: HandlerResult,
     ) -> Result<()> {
-        let gone = || Error::not_found("Nexus task not found or already expired");
-        let node: u64 = token.workflow_id.parse().map_err(|_| gone())?;
+        let node: u64 = token.workflow_id.parse().map_err(|_| task_not_found())?;
         let id = token.run_id;
+        if !is_call_for(id, token.of_worker) {
+            return Err(task_not_found());
+        }
         let is_there = if node == peers.me() {
             self.answer(id, answered)
         } else {
@@ -222,7 +241,7 @@ impl Calls {
             };
             ask(peers, node, question).await.unwrap_or_default()
         };
-        if is_there { Ok(()) } else { Err(gone()) }
+        if is_there { Ok(()) } else { Err(task_not_found()) }
     }
 }
 
@@ -343,6 +362,14 @@ mod tests {
         assert!(calls.answer(id, Ok(Response::default())));
         assert_eq!(answered.try_recv().unwrap(), Ok(Response::default()));
         assert!(!calls.answer(id, Ok(Response::default())), "it was answered");
+    }
+
+    #[test]
+    fn a_call_is_for_the_workers_of_one_namespace() {
+        let [a, b] = [1, 2].map(|n| NamespaceId(Uuid::from_u128(n)));
+        assert!(is_call_for(call_id(a), a) && !is_call_for(call_id(a), b));
+        assert_ne!(call_id(a), call_id(a));
+        assert!(is_call_for(RunId(Uuid::new_v4()), a), "a node of an earlier release has it");
     }
 
     #[test]

@@ -91,7 +91,14 @@ impl Run {
             return Ok(shard.receive_for_nobody(message));
         }
         let mut out = Outcome::default();
-        if self.state.stands_still() && !self.begin_for_message(shard, now, &mut out)? {
+        // Any namespace can send a completion. Only one that the run waits for may begin it.
+        let is_stray = |state: &execution::State| match &message.body {
+            Body::Complete(done) => state.nexus.values().all(|o| o.request_id != done.request_id),
+            _ => false,
+        };
+        if self.state.stands_still()
+            && (is_stray(&self.state) || !self.begin_for_message(shard, now, &mut out)?)
+        {
             return Ok(shard.receive_for_nobody(message));
         }
         let id = message.sender.initiated_event_id;

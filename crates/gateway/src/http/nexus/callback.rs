@@ -24,7 +24,7 @@ use everspan_proto::{
     workflowservice::RespondNexusTaskCompletedRequest,
 };
 use everspan_shard::call::{Request, ShardCall};
-use everspan_types::{CallbackToken, OWN_NAMESPACE, RunId, Time, rpc::Request as _};
+use everspan_types::{CallbackToken, Error, OWN_NAMESPACE, RunId, Time, rpc::Request as _};
 use http::HeaderMap;
 use tonic::Code;
 use uuid::Uuid;
@@ -78,6 +78,12 @@ pub(crate) async fn callback(
     }
 }
 
+/// The one answer to a token that names no open operation. Anybody can make up tokens, so it does not say whether
+/// the namespace or the execution exists.
+fn not_found() -> Failure {
+    handler_error("NOT_FOUND", "operation not found")
+}
+
 /// Checks that a completion has the token of an operation. It is the sender's only credential.
 fn admit(
     frontend: &Frontend,
@@ -85,13 +91,11 @@ fn admit(
     header: &HeaderMap,
     entry: &mut PendingRecord,
 ) -> Result<CallbackToken, Failure> {
-    let invalid = || bad("invalid callback token");
-    let token = CallbackToken::from_text(get(header, TOKEN_HEADER)).map_err(|_| invalid())?;
+    let token = CallbackToken::from_text(get(header, TOKEN_HEADER));
+    let token = token.map_err(|_| bad("invalid callback token"))?;
     let known = frontend.meta().snapshot().by_id.get(&token.namespace).cloned();
-    let known = known.ok_or_else(|| handler_error("NOT_FOUND", "namespace not found"))?;
-    if namespace.is_some_and(|name| name != known.name) {
-        return Err(invalid());
-    }
+    let known = known.filter(|known| namespace.is_none_or(|name| name == known.name));
+    let known = known.ok_or_else(not_found)?;
     entry.set_about(CallSubject {
         namespace: known.name.clone(),
         execution: id_of(&token.workflow_id).to_owned(),
@@ -137,7 +141,10 @@ async fn complete(
         deadline: now() + TIME_MAX,
         attempt: None,
     };
-    frontend.shards().call(request).await.map(drop).map_err(|e| told(&e))
+    frontend.shards().call(request).await.map(drop).map_err(|error| match error {
+        Error::NotFound(_) => not_found(),
+        error => told(&error),
+    })
 }
 
 /// Converts a completion request to the message that a workflow of this cluster would send when it closes.
