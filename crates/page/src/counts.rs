@@ -7,6 +7,8 @@ use std::{
     time::{Duration, Instant},
 };
 
+use everspan_types::rpc::Needs;
+
 use crate::{listing::ExecutionKind, visit::Visit};
 
 /// How long a count is fresh at least.
@@ -39,8 +41,7 @@ struct KnownCount {
     until: Instant,
 }
 
-/// Counts that pages asked for. Readers get them only after the server answered a list of the same namespace, so nobody
-/// sees numbers of a namespace that they may not read.
+/// Counts that pages asked for. Readers share them, so [`counts`] checks the reader's role.
 #[derive(Debug, Default)]
 pub(crate) struct CountCache(Mutex<HashMap<CountQuery, KnownCount>>);
 
@@ -81,6 +82,10 @@ impl CountCache {
 /// Numbers of executions by status. An older count comes at once while a newer one is on its way; `None` if there is none
 /// yet.
 pub(crate) async fn counts(visit: &Visit, query: CountQuery) -> Option<Arc<StatusCounts>> {
+    // A count that is refused would also delay the next one of those who may read the namespace.
+    if !visit.may(Needs::Read, Some(&query.namespace)) {
+        return None;
+    }
     let (cache, began) = (&visit.site.counts, Instant::now());
     if cache.begin(&query, began) {
         let counting = actix_rt::spawn({

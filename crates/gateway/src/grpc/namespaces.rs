@@ -123,14 +123,15 @@ impl Frontend {
         Ok(api::DeprecateNamespaceResponse::default())
     }
 
-    /// This request names no namespace. The response has the attributes that every namespace has.
+    /// This request names no namespace. The response has the attributes of all that the caller may read.
     pub(crate) async fn get_search_attributes(
         &self,
-        _: CallContext,
+        cx: CallContext,
         _: api::GetSearchAttributesRequest,
     ) -> Result<api::GetSearchAttributesResponse> {
         let snapshot = self.inner.meta.snapshot_if_led().await?;
-        let custom = snapshot.by_name.values().flat_map(|n| n.attributes.clone());
+        let shown = snapshot.by_name.values().filter(|n| cx.who.may(Needs::Read, Some(&n.name)));
+        let custom = shown.flat_map(|n| n.attributes.clone());
         let keys = custom.chain(system_attributes()).collect();
         Ok(api::GetSearchAttributesResponse { keys })
     }

@@ -18,7 +18,8 @@ use everspan_proto::{
 };
 use everspan_shard::call::ShardCall;
 use everspan_types::{
-    Error, NamespaceId, QueryToken, QueueKey, Result, TaskKind, TaskToken, rpc::Request,
+    Error, NamespaceId, QueryToken, QueueKey, Result, TaskKind, TaskToken,
+    rpc::{Needs, Request},
     wire::COMPLETION_PAGES,
 };
 use tonic::Code;
@@ -42,16 +43,14 @@ impl Frontend {
     /// The namespace of a token. It must match the request's namespace, if there is one.
     pub(super) fn token_namespace(&self, name: &str, id: NamespaceId) -> Result<Arc<Namespace>> {
         let snapshot = self.inner.meta.snapshot();
-        let of_token = snapshot
-            .by_id
-            .get(&id)
-            .cloned()
-            .ok_or_else(|| Error::NamespaceNotFound(id.to_string()))?;
+        // This comes first, so that the caller does not learn whether the other namespace exists.
         if !name.is_empty() && snapshot.namespace(name)?.id != id {
             return Err(Error::invalid(
                 "Operation requested with a token from a different namespace.",
             ));
         }
+        let of_token = snapshot.by_id.get(&id).cloned();
+        let of_token = of_token.ok_or_else(|| Error::NamespaceNotFound(id.to_string()))?;
         of_token.check(false)?;
         self.charge(&of_token)?;
         Ok(of_token)
@@ -142,7 +141,7 @@ impl Frontend {
         let own = token.and_then(|token| snapshot.by_id.get(&token.namespace));
         let mut denied = None;
         for command in commands {
-            // The run refuses a different namespace. A missing one is refused here.
+            // The run refuses a different namespace. Only a worker that may see it learns that it is missing.
             #[allow(deprecated)]
             let named = match &command.attributes {
                 Some(Attributes::StartChildWorkflowExecutionCommandAttributes(a)) => &a.namespace,
@@ -154,7 +153,7 @@ impl Frontend {
                 }
                 _ => "",
             };
-            if !named.is_empty() {
+            if !named.is_empty() && who.may(Needs::ReadOrWorker, Some(named)) {
                 snapshot.namespace(named)?;
             }
             if let Some(Attributes::ScheduleNexusOperationCommandAttributes(a)) =

@@ -227,15 +227,17 @@ pub(crate) fn check(
 ) -> Result<()> {
     let (name, id) = match scope {
         _ if matches!(who, CallerIdentity::Anyone) => return Ok(()),
-        Scope::System => return who.check(rpc.needs, None),
+        // Without a namespace, a request with a task token goes to the token's, which may be any.
+        Scope::System | Scope::Namespace { name: "", id: "" } => return who.check(rpc.needs, None),
         Scope::Namespace { name, id } => (name, id),
     };
-    if !name.is_empty() || id.is_empty() {
+    if !name.is_empty() {
         return who.check(rpc.needs, Some(name));
     }
-    // Only callers with access to all namespaces learn that this one does not exist.
+    // A refusal tells neither the namespace's name nor whether it exists.
     let id = Uuid::parse_str(id).ok().map(NamespaceId);
     let snapshot = meta.snapshot();
     let found = id.and_then(|id| snapshot.by_id.get(&id));
-    who.check(rpc.needs, found.map(|namespace| namespace.name.as_str()))
+    let allowed = found.is_some_and(|namespace| who.may(rpc.needs, Some(&namespace.name)));
+    if allowed { Ok(()) } else { who.check(rpc.needs, None) }
 }
