@@ -1,0 +1,107 @@
+"""Commands of operators: tenants cannot give them, and imports stay in their namespace."""
+
+from __future__ import annotations
+
+import pathlib
+from typing import Any
+
+import pytest
+from temporalio.api.history.v1 import History
+from test_wall_messages import by_callback
+
+from rpc_cases import DENIED, KINDS
+from surface import ADMIN_COMMANDS, admin_methods
+from tenant import Answer, Tenant, World
+from things import Ids, Things
+from wall import Case, check, kinds_in, rewritten
+
+pytestmark = pytest.mark.everspan
+
+
+@pytest.mark.parametrize("name", ADMIN_COMMANDS)
+def test_admin_command(world: World, name: str) -> None:
+    """Each is refused, also about the caller's things. One that tenants may give needs a case."""
+    method = admin_methods(world.channel)[name]
+    kinds = KINDS | {"id": "key_id"}
+
+    def fields(ids: Ids) -> dict[str, Any]:
+        texts = [
+            f for f in method.input_type.fields if f.type == f.TYPE_STRING and not f.is_repeated
+        ]
+        return {field.name: ids[kinds[field.name]] for field in texts if field.name in kinds}
+
+    def send(tenant: Tenant, ids: Ids) -> Answer:
+        answer = tenant.by_grpc(method, fields(ids))
+        assert answer.code == "PERMISSION_DENIED" and "in all namespaces" in answer.text
+        return answer
+
+    check(world, Case(name, kinds_in(fields), Things.started, {"gRPC": send}, False, DENIED))
+
+
+@pytest.mark.parametrize("flags", [[], ["--begin"]], ids=["copy", "begun"])
+@pytest.mark.parametrize("is_loaded", [True, False], ids=["loaded", "not-loaded"])
+def test_one_file_in_several_namespaces(
+    world: World, tmp_path: pathlib.Path, flags: list[str], is_loaded: bool
+) -> None:
+    """Each namespace gets a run of its own. What happens to it reaches no other."""
+    original, file = Things(world.a), tmp_path / "order.json"
+    # The file goes to others, so it has no secret.
+    original.started(workflow_type={"name": "Order"}, input=None, identity="")
+    name, before = original.ids["workflow_id"], original.state()
+    exported = world.run("export", *world.node(world.a.key), "-n", world.a.name, "-w", name, file)
+    assert exported.returncode == 0, exported.stderr
+    to = ["--to", world.server.address, "--to-tls=false", "--to-api-key", world.operator.key]
+    copies = []
+    for tenant in (world.b, world.new_tenant(), world.new_tenant()):
+        if not is_loaded:
+            world.unload()
+        imported = world.run("import", file, *to, "-n", tenant.name, *flags)
+        assert imported.returncode == 0, imported.stderr
+        copy = Things(tenant)
+        copy.ids["workflow_id"], copy.ids["run_id"] = imported.stdout.split()
+        listed = tenant.call("ListWorkflowExecutions", query=f"WorkflowId = '{name}'").executions
+        assert [row.execution.run_id for row in listed] == [copy.ids["run_id"]]
+        copies.append((copy, copy.history()))
+    for copy, history in copies:
+        assert copy.history() == history
+        if flags:
+            copy.signal()
+            copy.call("TerminateWorkflowExecution", workflow_execution=copy.execution)
+            assert len(copy.history()) == len(history) + 2
+        copy.call("DeleteWorkflowExecution", workflow_execution=copy.execution)
+    assert original.state() == before
+
+
+def import_step(world: World, namespace: str, ids: Ids, **step: Any) -> Answer:
+    named = {"namespace": namespace, "workflow_id": ids["workflow_id"], "run_id": ids["run_id"]}
+    return world.operator.by_grpc(admin_methods(world.channel)["ImportRun"], named | step)
+
+
+def test_orders_of_an_import_do_not_reach_another_run(world: World) -> None:
+    """An operator's import names the run ID of a run in another namespace."""
+    orders = admin_methods(world.channel)["ImportRun"].input_type.fields_by_name["order"].enum_type
+    for order in orders.values:
+
+        def send(tenant: Tenant, ids: Ids) -> Answer:
+            return import_step(world, tenant.name, ids, order=order.number)
+
+        kinds, refusals = {"workflow_id", "run_id"}, {"FAILED_PRECONDITION"}
+        check(world, Case(order.name, kinds, Things.started, {"gRPC": send}, own_codes=refusals))
+
+
+def test_a_made_up_callback_does_not_begin_a_run_that_is_coming_over(world: World) -> None:
+    """It would then run on both servers."""
+    elsewhere, pattern, arriving = Things(world.a), Things(world.b), Things(world.a)
+    elsewhere.started()
+    pattern.workflow_operation()
+    history = History(events=elsewhere.history()).SerializeToString()
+    description = elsewhere.describe().SerializeToString()
+    changes = {elsewhere.tag: arriving.tag, elsewhere.ids["run_id"]: arriving.ids["run_id"]}
+    history, description = (rewritten(raw, changes) for raw in (history, description))
+    import_step(world, world.a.name, arriving.ids, events={"first_event_id": 1, "history": history})
+    ready = import_step(world, world.a.name, arriving.ids, description={"description": description})
+    assert "READY" in ready.text, ready
+    changes = {pattern.tag: arriving.tag, pattern.ids["run_id"]: arriving.ids["run_id"]}
+    token = rewritten(pattern.ids["callback_token"], changes | {world.b.id: world.a.id})
+    assert by_callback(world.b, {"callback_token": token}).code == "FAILED"
+    assert import_step(world, world.a.name, arriving.ids, order="IMPORT_ORDER_LOOK") == ready
