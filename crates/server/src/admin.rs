@@ -59,6 +59,7 @@ pub(crate) fn status(error: Error) -> Status {
     match error {
         Error::InvalidArgument(what) => Status::invalid_argument(what),
         Error::NotFound(what) => Status::not_found(what),
+        Error::AlreadyExists(what) => Status::already_exists(what),
         Error::NamespaceNotFound(_) => Status::not_found(error.to_string()),
         Error::Unimplemented(what) => Status::unimplemented(what),
         Error::FailedPrecondition(what) => Status::failed_precondition(what),
