@@ -9,7 +9,7 @@ import pytest
 from temporalio.api.history.v1 import History
 from test_wall_messages import by_callback
 
-from rpc_cases import DENIED, KINDS
+from rpc_cases import CASES, DENIED, KINDS
 from surface import ADMIN_COMMANDS, admin_methods
 from tenant import Answer, Tenant, World
 from things import Ids, Things
@@ -52,14 +52,15 @@ def test_one_file_in_several_namespaces(
     assert exported.returncode == 0, exported.stderr
     to = ["--to", world.server.address, "--to-tls=false", "--to-api-key", world.operator.key]
     copies = []
-    for tenant in (world.b, world.new_tenant(), world.new_tenant()):
+    tenants = [world.b, world.new_tenant(), world.new_tenant()]
+    for tenant in tenants:
         if not is_loaded:
             world.unload()
         imported = world.run("import", file, *to, "-n", tenant.name, *flags)
+        listed = tenant.call("ListWorkflowExecutions", query=f"WorkflowId = '{name}'").executions
         assert imported.returncode == 0, imported.stderr
         copy = Things(tenant)
         copy.ids["workflow_id"], copy.ids["run_id"] = imported.stdout.split()
-        listed = tenant.call("ListWorkflowExecutions", query=f"WorkflowId = '{name}'").executions
         assert [row.execution.run_id for row in listed] == [copy.ids["run_id"]]
         copies.append((copy, copy.history()))
     for copy, history in copies:
@@ -69,6 +70,11 @@ def test_one_file_in_several_namespaces(
             copy.call("TerminateWorkflowExecution", workflow_execution=copy.execution)
             assert len(copy.history()) == len(history) + 2
         copy.call("DeleteWorkflowExecution", workflow_execution=copy.execution)
+    for tenant in tenants:
+        for rpc in ("SignalWorkflowExecution", "TerminateWorkflowExecution"):
+            [case] = CASES[rpc]
+            answer = case.ways["gRPC"](tenant, original.ids | {"namespace": tenant.name})
+            assert answer and answer.code == "NOT_FOUND"
     assert original.state() == before
 
 

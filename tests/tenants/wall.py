@@ -191,7 +191,8 @@ class Attempt:
         own = self.own
         ids = guess(own.ids, other)
         answer = way(self.world.b, ids)
-        has_own = any(ids[kind] == own.ids[kind] for kind in self.case.kinds - NAMESPACES)
+        named = self.case.kinds - NAMESPACES
+        has_own = any(ids[kind] == own.ids[kind] or own.tag in str(ids[kind]) for kind in named)
         if answer and answer.is_ok and self.case.changes and has_own:
             own.close()
             self.own = self.case.things(self.world.b)
@@ -240,8 +241,11 @@ def invalid_requests(world: World, case: Case) -> list[str]:
     """The ways in which a request about the caller's own things does not get through."""
     faults = []
     things = None
+    # A namespace has a hundred deployments at most.
+    tenant = world.new_tenant() if "deployment" in case.kinds else world.b
     for name, way in case.ways.items():
-        tenant = world.new_tenant() if case.ends_namespace else world.b
+        if case.ends_namespace:
+            tenant = world.new_tenant()
         if things is None or case.changes:
             things = case.things(tenant)
         ids = things.ids
