@@ -315,6 +315,18 @@ async def test_describe_enhanced(client: Client, name: str) -> None:
     await client.get_workflow_handle(name).terminate()
 
 
+@pytest.mark.everspan
+async def test_versions_are_described_under_the_names_asked_for(client: Client, name: str) -> None:
+    """Callers look their own text up in the answer, whatever delimiters it has."""
+    parts = ["1", "1.0", "a:b", "v1.2:3", "x/y"]
+    asked = parts + [f"{a}{delimiter}{b}" for a in parts for delimiter in ".:" for b in parts]
+    request = api.DescribeTaskQueueRequest(
+        namespace="default", task_queue=queue_of(name), api_mode=1, versions={"build_ids": asked}
+    )
+    described = await client.workflow_service.describe_task_queue(request)
+    assert set(described.versions_info) == set(asked)
+
+
 def raw(address: str) -> service.WorkflowServiceStub:
     return service.WorkflowServiceStub(grpc.insecure_channel(address))
 

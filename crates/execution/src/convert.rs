@@ -39,6 +39,11 @@ pub fn keyword(word: &str) -> Payload {
 #[must_use]
 pub fn keyword_list(words: &[String]) -> Payload {
     let quoted: Vec<String> = words.iter().map(|word| json_string(word)).collect();
+    json_list(&quoted)
+}
+
+/// The same of words that are JSON strings already.
+pub(crate) fn json_list(quoted: &[String]) -> Payload {
     attribute(b"KeywordList", format!("[{}]", quoted.join(",")))
 }
 

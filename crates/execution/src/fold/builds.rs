@@ -1,12 +1,11 @@
 //! The builds of the workers that completed a run's workflow tasks. They provide reset points and a search
 //! attribute.
 
-use bytes::Bytes;
 use everspan_proto::{common::Payload, enums::VersioningBehavior};
 use everspan_types::Time;
 
 use crate::{
-    convert::keyword_list,
+    convert::{json_list, json_string},
     state::{ResetPoint, State},
 };
 
@@ -59,21 +58,22 @@ impl State {
     /// Adds the version of a pinned run to `BuildIds`, then the builds from workers that use the older
     /// versioning.
     pub(super) fn note_versioned_builds(&mut self, build_id: Option<&String>) {
-        let pinned = self.pinned().map(|version| format!("pinned:{version}"));
+        let pinned = self.pinned().map(|version| json_string(&format!("pinned:{version}")));
         let fields = &mut self.info.search_attributes.indexed_fields;
-        let known = fields.get("BuildIds").and_then(|p| std::str::from_utf8(&p.data).ok());
-        let known = known.unwrap_or_default().split('"').filter(|n| n.starts_with("unversioned:"));
-        let mut names: Vec<String> = pinned.into_iter().chain(known.map(str::to_owned)).collect();
-        let new = build_id.map(|build_id| format!("unversioned:{build_id}"));
+        let known = quoted_names(fields.get("BuildIds"));
+        let known = known.into_iter().filter(|name| name.starts_with("\"unversioned:"));
+        let mut names: Vec<String> = pinned.into_iter().chain(known).collect();
+        let new = build_id.map(|build_id| json_string(&format!("unversioned:{build_id}")));
         names.extend(new.filter(|new| !names.contains(new)));
-        while names.len() > 1 && names.iter().map(String::len).sum::<usize>() > BUILD_IDS_BYTES_MAX
-        {
+        let unquoted_bytes =
+            |names: &[String]| names.iter().map(|name| name.len() - 2).sum::<usize>();
+        while names.len() > 1 && unquoted_bytes(&names) > BUILD_IDS_BYTES_MAX {
             names.remove(1);
         }
         if names.is_empty() {
             fields.remove("BuildIds");
         } else {
-            fields.insert("BuildIds".into(), keyword_list(&names));
+            fields.insert("BuildIds".into(), json_list(&names));
         }
     }
 
@@ -90,40 +90,47 @@ impl State {
     fn note_build_attribute(&mut self, build_id: &str) {
         let fields = &mut self.info.search_attributes.indexed_fields;
         // A caller may have set any value. Replace it if it is not a list.
-        let known = fields.get("BuildIds").and_then(|p| std::str::from_utf8(&p.data).ok());
-        let known = known.and_then(|text| text.strip_prefix('[')?.strip_suffix(']'));
-        let mut names = known.unwrap_or_default().to_owned();
+        let mut names = quoted_names(fields.get("BuildIds"));
         let own = (!build_id.is_empty()).then(|| format!("unversioned:{build_id}"));
         let mut is_new = false;
         for name in [Some("unversioned".to_owned()), own].into_iter().flatten() {
-            let quoted = format!("{name:?}");
-            if names.contains(&quoted) || names.len() + quoted.len() > BUILD_IDS_BYTES_MAX {
-                continue;
+            let quoted = json_string(&name);
+            let with_commas: usize = names.iter().map(|name| name.len() + 1).sum();
+            let bytes = with_commas.saturating_sub(1) + quoted.len();
+            if !names.contains(&quoted) && bytes <= BUILD_IDS_BYTES_MAX {
+                names.push(quoted);
+                is_new = true;
             }
-            is_new = true;
-            if !names.is_empty() {
-                names.push(',');
-            }
-            names.push_str(&quoted);
         }
-        if !is_new {
-            return;
+        if is_new {
+            fields.insert("BuildIds".into(), json_list(&names));
         }
-        let payload = Payload {
-            metadata: [
-                ("encoding".to_owned(), Bytes::from_static(b"json/plain")),
-                ("type".to_owned(), Bytes::from_static(b"KeywordList")),
-            ]
-            .into(),
-            data: format!("[{names}]").into(),
-            ..Payload::default()
-        };
-        fields.insert("BuildIds".into(), payload);
     }
+}
+
+/// The strings of a JSON list, each with its quotes and escapes. A build ID may have any character.
+fn quoted_names(list: Option<&Payload>) -> Vec<String> {
+    let text = list.and_then(|list| std::str::from_utf8(&list.data).ok());
+    let text = text.filter(|text| text.starts_with('[')).unwrap_or_default();
+    let (mut names, mut start, mut bytes) = (Vec::new(), None, text.bytes().enumerate());
+    while let Some((at, byte)) = bytes.next() {
+        match (byte, start) {
+            (b'\\', Some(_)) => drop(bytes.next()),
+            (b'"', None) => start = Some(at),
+            (b'"', Some(first)) => {
+                names.push(text[first..=at].to_owned());
+                start = None;
+            }
+            _ => {}
+        }
+    }
+    names
 }
 
 #[cfg(test)]
 mod tests {
+    use bytes::Bytes;
+
     use super::*;
 
     fn noted(before: Option<&'static [u8]>, builds: &[&str]) -> String {
@@ -145,6 +152,19 @@ mod tests {
         let two = r#"["unversioned","unversioned:a","unversioned:b"]"#;
         assert_eq!(noted(None, &["a", "b", "a"]), two);
         assert_eq!(noted(None, &["", &"long".repeat(1_000)]), r#"["unversioned"]"#);
+    }
+
+    #[test]
+    fn build_ids_stay_whole_whatever_their_characters() {
+        let odd = ["1.0", "a:b", "say \"unversioned:x\"", "c:\\", "a,b]", "e\u{301}", "\u{1}"];
+        let mut state = State::default();
+        for build in odd.iter().chain(&odd) {
+            state.note_build(4, (*build).to_owned(), true, "", Time::ZERO);
+        }
+        state.note_versioned_builds(None);
+        let wanted = odd.map(|build| format!("unversioned:{build}"));
+        let fields = &state.info.search_attributes.indexed_fields;
+        assert_eq!(fields["BuildIds"], crate::convert::keyword_list(&wanted));
     }
 
     #[test]

@@ -343,7 +343,8 @@ impl Frontend {
                 types_info,
                 task_reachability: reachability as i32,
             };
-            versions_info.insert(version.map_or(build_id, |v| v.to_string()), info);
+            // Callers look for the text that they sent. A build ID such as `1.0` only looks like a version.
+            versions_info.insert(build_id, info);
         }
         Ok(api::DescribeTaskQueueResponse { versions_info, ..Default::default() })
     }
