@@ -211,6 +211,12 @@ class Process(Server):
         """Whether the process is there."""
         return self._child is not None and self._child.poll() is None
 
+    @property
+    def pid(self) -> int:
+        """The ID of the process."""
+        assert self._child is not None
+        return self._child.pid
+
     def tail(self, lines: int = 40) -> str:
         """The end of its log."""
         if not self.log.is_file():

@@ -52,6 +52,8 @@ tests:
       - {series: 'everspan_limited_calls_total{job="everspan", instance="a", namespace="payments", limit="starts"}', values: 0+120x30}
       - {series: 'everspan_task_backlog{job="everspan", instance="a", namespace="payments", queue="cards", kind="activity"}', values: 7x30}
       - {series: 'everspan_stuck_executions{job="everspan", instance="a", namespace="payments", cause="no_worker"}', values: 7x30}
+      - {series: 'everspan_cut_off{job="everspan", instance="a", namespace="payments", list="stuck"}', values: 1x30}
+      - {series: 'everspan_uncounted_shards{job="everspan", instance="a", list="backlog"}', values: 8x30}
       - {series: 'everspan_rpc_in_flight{job="everspan", instance="a", method="PollActivityTaskQueue"}', values: 16000x30}
       - {series: 'process_open_fds{job="everspan", instance="a"}', values: 900x30}
       - {series: 'process_max_fds{job="everspan", instance="a"}', values: 1000x30}
@@ -68,12 +70,14 @@ tests:
           - {labels: '{alertname="EverspanExecutionsStuck"}', value: 1}
           - {labels: '{alertname="EverspanInternalErrors"}', value: 1}
           - {labels: '{alertname="EverspanLargeWorkflows"}', value: 1}
+          - {labels: '{alertname="EverspanListCutOff"}', value: 1}
           - {labels: '{alertname="EverspanLogStalled"}', value: 1}
           - {labels: '{alertname="EverspanManyOpenFiles"}', value: 1}
           - {labels: '{alertname="EverspanManyPolls"}', value: 1}
           - {labels: '{alertname="EverspanNamespaceOverLimit"}', value: 1}
           - {labels: '{alertname="EverspanNodeDown"}', value: 1}
           - {labels: '{alertname="EverspanReplicaLags"}', value: 1}
+          - {labels: '{alertname="EverspanShardsUncounted"}', value: 1}
           - {labels: '{alertname="EverspanShardsWithoutLeader"}', value: 1}
           - {labels: '{alertname="EverspanSlowCheckpoints"}', value: 1}
           - {labels: '{alertname="EverspanSlowSyncs"}', value: 1}
@@ -89,11 +93,26 @@ tests:
         alertname: EverspanTasksWait
         exp_alerts:
           - exp_labels:
-              {severity: warning, job: everspan, instance: a, namespace: payments, queue: cards, kind: activity}
+              {severity: warning, job: everspan, namespace: payments, queue: cards, kind: activity}
             exp_annotations:
-              summary: 7 activity tasks or more have waited in queue cards of namespace payments for 15 minutes
+              summary: 7 activity tasks wait in queue cards of namespace payments, which has not been empty for 15 minutes
       - eval_time: 25m
         alertname: EverspanSlowSyncs
         exp_alerts:
           - exp_labels: {severity: warning, job: everspan, instance: a}
             exp_annotations: {summary: A sync on node a takes 20ms on average}
+
+  - name: figures move to another node, and a queue gets its first task
+    interval: 1m
+    input_series:
+      - {series: 'everspan_task_backlog{job="everspan", instance="a", queue="old"}', values: 7x9 stale}
+      - {series: 'everspan_task_backlog{job="everspan", instance="b", queue="old"}', values: _x11 7x20}
+      - {series: 'everspan_task_backlog{job="everspan", instance="b", queue="new"}', values: _x15 1x15}
+      - {series: 'everspan_stuck_executions{job="everspan", instance="a", cause="no_worker"}', values: 7x9 stale}
+      - {series: 'everspan_stuck_executions{job="everspan", instance="b", cause="no_worker"}', values: _x11 7x20}
+    promql_expr_test:
+      - eval_time: 17m
+        expr: count by (alertname, queue) (ALERTS{alertstate="firing"})
+        exp_samples:
+          - {labels: '{alertname="EverspanExecutionsStuck"}', value: 1}
+          - {labels: '{alertname="EverspanTasksWait", queue="old"}', value: 1}

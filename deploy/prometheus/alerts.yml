@@ -102,19 +102,35 @@ groups:
           summary: "Namespace {{ $labels.namespace }} is over its limit of {{ $labels.limit }}"
 
       - alert: EverspanTasksWait
-        expr: min_over_time(everspan_task_backlog[15m]) > 0
+        # The series move to another node with the lead of the meta group. The window bridges the gap.
+        expr: max by (job, namespace, namespace_id, queue, kind) (min_over_time(everspan_task_backlog[2m])) > 0
+        for: 15m
         labels: {severity: warning}
         annotations:
           summary: >-
-            {{ $value }} {{ $labels.kind }} tasks or more have waited in queue {{ $labels.queue }} of namespace
-            {{ $labels.namespace }} for 15 minutes
+            {{ $value }} {{ $labels.kind }} tasks wait in queue {{ $labels.queue }} of namespace
+            {{ $labels.namespace }}, which has not been empty for 15 minutes
 
       - alert: EverspanExecutionsStuck
-        expr: sum by (job, namespace, cause) (everspan_stuck_executions) > 0
+        expr: max by (job, namespace, cause) (last_over_time(everspan_stuck_executions[2m])) > 0
         for: 15m
         labels: {severity: warning}
         annotations:
           summary: "{{ $value }} executions of namespace {{ $labels.namespace }} are stuck: {{ $labels.cause }}"
+
+      - alert: EverspanListCutOff
+        expr: max by (job, namespace, list) (last_over_time(everspan_cut_off[2m])) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "Namespace {{ $labels.namespace }} exceeds the bound of a list: {{ $labels.list }}"
+
+      - alert: EverspanShardsUncounted
+        expr: max by (job, list) (everspan_uncounted_shards) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value }} shards do not report their figures: {{ $labels.list }}"
 
       - alert: EverspanManyPolls
         expr: everspan_rpc_in_flight{method=~"Poll(Workflow|Activity)TaskQueue"} > 15000

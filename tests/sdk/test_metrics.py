@@ -89,6 +89,11 @@ async def test_what_is_counted(durable_server, name: str) -> None:
         end()
         await asyncio.to_thread(durable_server.start)
         assert read(durable_server)["everspan_open_executions"] == 3
+    await eventually(backlog, "the backlog after a restart")
+    # An alert would miss the first count of a counter that begins with it.
+    now = read(durable_server)
+    assert now["everspan_damaged_rows_total"] == now["everspan_audit_lines_missing_total"] == 0
+    assert now['everspan_size_warnings_total{kind="blob"}'] == 0
     client = await Client.connect(durable_server.address)
     for handle in waiting:
         await client.get_workflow_handle(handle.id).terminate()

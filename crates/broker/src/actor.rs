@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use actix::{Actor, AsyncContext, Context, Handler, SpawnHandle};
 use everspan_clock::unskipped as now;
-use everspan_types::{NamespaceId, QueueKey, ShardId, Time};
+use everspan_types::{NamespaceId, QueueKey, ShardId, Time, wire};
 use tokio::sync::oneshot;
 
 use crate::{
@@ -73,6 +73,11 @@ impl Driver for NodeDriver {
 
     fn is_here(&self, partition: &PartitionKey) -> bool {
         self.dispatcher.is_here(partition, self.thread)
+    }
+
+    fn reports_backlog(&self) -> bool {
+        let peers = &self.dispatcher.owners.nodes;
+        !peers.is_alone() && peers.protocol() < wire::SURVEYS
     }
 
     fn leaders(&self) -> Option<ShardLeaders> {

@@ -26,7 +26,7 @@ use crate::{
     metrics,
     partition::{Partition, PartitionEffects},
     plans::PartitionKey,
-    polled::PolledQueue,
+    polled::{POLLED_QUEUES_MAX, PolledQueue},
     queue::{self, Queue, QueueStatus, StartOutcome},
     scale::{PartitionLimits, Scale},
     wire::PollReply,
@@ -38,8 +38,6 @@ pub const MEASURE: Duration = Duration::from_secs(1);
 const HOUSEKEEPING: u64 = 5;
 /// Most queues whose tasks each housekeeping counts in all shards.
 const COUNTED_MAX: usize = 100;
-/// Most queues in a list.
-const LISTED_MAX: usize = 10_000;
 
 #[derive(Debug)]
 struct Slot {
@@ -75,6 +73,8 @@ pub struct Broker<C, S = RandomState> {
     /// When the driver sends the next [`Input::Tick`].
     armed: Option<Time>,
     stopped: StoppedWorkers,
+    /// What this broker has added to the gauge of queues.
+    gauged: i64,
     measured: Time,
     measurements: u64,
     /// Side effects of the current input.
@@ -93,6 +93,7 @@ impl<C, S: BuildHasher + Default> Broker<C, S> {
             ticks: BinaryHeap::new(),
             armed: None,
             stopped: StoppedWorkers::default(),
+            gauged: 0,
             measured: now,
             measurements: 0,
             actions: Vec::new(),
@@ -223,7 +224,7 @@ impl<C, S: BuildHasher + Default> Broker<C, S> {
             PolledQueue::new(key.queue.clone(), &slot.partition.queue.status(now))
         });
         // A description opens a queue, too.
-        known.filter(|queue| !queue.is_quiet()).take(LISTED_MAX).collect()
+        known.filter(|queue| !queue.is_quiet()).take(POLLED_QUEUES_MAX).collect()
     }
 
     fn keys(&self) -> Vec<Arc<PartitionKey>> {
@@ -441,10 +442,14 @@ impl<C, S: BuildHasher + Default> Broker<C, S> {
         self.stopped.expire(at.now);
         self.tend(at);
         let mut uncounted = Vec::new();
+        let reports = at.driver.reports_backlog();
+        if let Some(gauge) = metrics::BACKLOG.as_ref().filter(|_| !reports) {
+            gauge.reset();
+        }
         self.slots.retain(|key, slot| {
             let partition = &slot.partition;
             let is_kept = partition.of() > 1 || !partition.queue.is_idle(at.now);
-            if key.number > 0 || !slot.has_metric && partition.of() == 1 {
+            if !reports || key.number > 0 || !slot.has_metric && partition.of() == 1 {
                 // The first partition reports for the whole queue.
             } else if !is_kept {
                 remove_gauge(&key.queue);
@@ -457,7 +462,9 @@ impl<C, S: BuildHasher + Default> Broker<C, S> {
         });
         self.actions.extend(uncounted.into_iter().take(COUNTED_MAX).map(Action::Count));
         if let Some(gauge) = metrics::QUEUES.as_ref() {
-            gauge.set(i64::try_from(self.slots.len()).unwrap_or(i64::MAX));
+            // The brokers of a node share the gauge.
+            let queues = i64::try_from(self.slots.len()).unwrap_or(i64::MAX);
+            gauge.add(queues - std::mem::replace(&mut self.gauged, queues));
         }
     }
 }

@@ -32,7 +32,7 @@ pub(crate) static POLLS_LENT: LazyLock<Option<IntCounterVec>> = LazyLock::new(||
     register_int_counter_vec!("everspan_polls_lent_total", help, &["kind"]).ok()
 });
 
-/// Waiting tasks by queue, without sticky queues.
+/// Waiting tasks by queue, without sticky queues. Empty once all nodes speak [`everspan_types::wire::SURVEYS`].
 pub(crate) static BACKLOG: LazyLock<Option<IntGaugeVec>> = LazyLock::new(|| {
     let help = "Tasks waiting for a worker, by queue";
     register_int_gauge_vec!("everspan_task_backlog", help, &["namespace_id", "queue", "kind"]).ok()
@@ -60,7 +60,8 @@ pub fn count_eager(kind: TaskKind, tasks: usize) {
 }
 
 /// The kind's label in metrics.
-pub(crate) fn kind_label(kind: TaskKind) -> &'static str {
+#[must_use]
+pub fn kind_label(kind: TaskKind) -> &'static str {
     match kind {
         TaskKind::Workflow => "workflow",
         TaskKind::Activity => "activity",

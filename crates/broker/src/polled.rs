@@ -5,6 +5,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::queue::QueueStatus;
 
+/// Most queues of a namespace that a broker lists. A list of so many may lack some.
+pub const POLLED_QUEUES_MAX: usize = 10_000;
+
 /// A queue, or one of its partitions.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct PolledQueue {
@@ -48,7 +51,7 @@ mod tests {
     use super::*;
     use crate::{
         Broker, PartitionLimits, PollReply, QueueConfig, ShardLeaders,
-        broker::message::{Driver, Input, Moment},
+        broker::message::{Action, Driver, Input, Moment, News},
         plans::{PartitionKey, Plans},
         tests::{RATE_MAX, T0, offer},
     };
@@ -76,6 +79,28 @@ mod tests {
 
         fn leaders(&self) -> Option<ShardLeaders> {
             None
+        }
+    }
+
+    #[test]
+    fn a_shutdown_refuses_no_poll_of_another_namespace() {
+        let limits = PartitionLimits { max: 1, tasks_per_second: 1e9 };
+        let mut broker: Broker<()> = Broker::new(T0, RATE_MAX, limits);
+        let at = Moment { now: T0, driver: &OneNode::default() };
+        let queue = |n| QueueKey {
+            namespace: NamespaceId(uuid::Uuid::from_u128(n)),
+            kind: TaskKind::Workflow,
+            name: "orders".into(),
+        };
+        let (queues, worker_instance_key, identity) = (vec![queue(1)], "key".into(), String::new());
+        broker.handle(at, Input::News(News::ShutDown { queues, worker_instance_key, identity }));
+        for (namespace, is_refused) in [(1, true), (2, false)] {
+            let partition = PartitionKey { queue: queue(namespace), number: 0 };
+            let poller = Poller { worker_instance_key: "key".into(), ..Poller::default() };
+            let wait = Duration::from_secs(60);
+            let actions =
+                broker.handle(at, Input::Poll { partition, poll_id: 1, poller, wait, caller: () });
+            assert_eq!(actions.iter().any(|a| matches!(a, Action::Answer(..))), is_refused);
         }
     }
 

@@ -94,7 +94,7 @@ impl Frontend {
     pub(crate) fn metrics(&self) -> Vec<MetricFamily> {
         self.note_usage();
         let snapshot = self.meta().snapshot();
-        let mut families = prometheus::gather();
+        let mut families = metrics::gather_with(self.measured_metrics());
         metrics::name_namespaces(&mut families, |id| {
             let namespace = snapshot.by_id.get(&NamespaceId(id.parse().ok()?))?;
             Some(namespace.name.clone())

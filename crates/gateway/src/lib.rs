@@ -31,6 +31,7 @@ mod connections;
 mod descriptors;
 mod dispatch;
 mod errors;
+mod figures;
 mod grpc;
 mod guard;
 mod health;
@@ -60,7 +61,7 @@ pub use everspan_access::IdentityClaims;
 pub use everspan_visibility::is_system_attribute;
 pub use grpc::{
     Backend, Frontend, ListedQueue, MetaQueueConfigs, QueueListing, Services, StuckCause,
-    StuckGroup,
+    StuckGroup, StuckListing,
 };
 pub use guard::{Access, AdminKey, KeySource};
 pub use http::{StartingPort, Transcoder, message_from_json};

@@ -1,4 +1,4 @@
-//! RPC counts, errors and latencies by method.
+//! The gateway's metrics: RPCs by method, namespaces, and the figures of the whole cluster.
 
 use std::{
     collections::{BTreeMap, HashSet},
@@ -6,14 +6,18 @@ use std::{
     time::Duration,
 };
 
-use everspan_types::{LimitKind, Usage};
+use everspan_broker::kind_label;
+use everspan_types::{LimitKind, QueueKey, Time, Usage};
 
 use prometheus::{
-    Histogram, HistogramVec, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, exponential_buckets,
-    histogram_opts,
+    Histogram, HistogramVec, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Opts,
+    core::Collector,
+    exponential_buckets, histogram_opts,
     proto::{LabelPair, MetricFamily},
     register_histogram_vec, register_int_counter, register_int_counter_vec, register_int_gauge_vec,
 };
+
+use crate::figures::OTHERS;
 
 static REQUESTS: LazyLock<Option<IntCounterVec>> = LazyLock::new(|| {
     register_int_counter_vec!("everspan_rpc_requests_total", "RPCs answered", &["method"]).ok()
@@ -63,11 +67,6 @@ static STORED: LazyLock<Option<IntGaugeVec>> = LazyLock::new(|| {
     register_int_gauge_vec!("everspan_namespace_stored_bytes", help, &["namespace"]).ok()
 });
 
-static STUCK: LazyLock<Option<IntGaugeVec>> = LazyLock::new(|| {
-    let help = "Stuck executions of the whole cluster, on the node that leads the meta group";
-    register_int_gauge_vec!("everspan_stuck_executions", help, &["namespace", "cause"]).ok()
-});
-
 static FAULTS: LazyLock<Option<IntCounterVec>> = LazyLock::new(|| {
     let help = "Faults that this server for tests injected into the calls and tasks of its clients";
     register_int_counter_vec!("everspan_injected_faults_total", help, &["fault"]).ok()
@@ -82,8 +81,6 @@ pub(crate) fn injected(fault: &str, count: u64) {
 
 /// Most namespaces that have metrics of their own.
 const NAMESPACES_MAX: usize = 200;
-/// Label under which all other namespaces are summed.
-const OTHERS: &str = "(others)";
 
 /// Counts a call that was refused because its namespace exceeds a limit.
 pub(crate) fn limited(namespace: &str, kind: LimitKind) {
@@ -128,32 +125,75 @@ pub(crate) fn note_usage(mut all: Vec<(String, Usage)>) {
     }
 }
 
-/// Sets the numbers of stuck executions by namespace and cause. The namespaces with most of them get their own labels.
-pub(crate) fn note_stuck(sums: BTreeMap<(&str, &'static str), u64>) {
-    type StuckLabels = (String, &'static str);
-    static NAMED: LazyLock<Mutex<HashSet<StuckLabels>>> = LazyLock::new(Mutex::default);
-    let Some(stuck) = STUCK.as_ref() else { return };
-    let mut sums: Vec<_> = sums.into_iter().collect();
-    sums.sort_by_key(|(_, count)| std::cmp::Reverse(*count));
-    let mut namespaces = HashSet::new();
-    let mut now: BTreeMap<StuckLabels, u64> = BTreeMap::new();
-    for ((namespace, cause), count) in sums {
-        let is_named = namespaces.contains(namespace)
-            || (namespaces.len() < NAMESPACES_MAX && namespaces.insert(namespace));
-        let name = if is_named { namespace } else { OTHERS };
-        *now.entry((name.to_owned(), cause)).or_default() += count;
+/// All registered metrics, and `more`, which replace those of the same name.
+pub(crate) fn gather_with(more: Vec<MetricFamily>) -> Vec<MetricFamily> {
+    // An alert misses the first count of a counter that was absent.
+    LazyLock::force(&AUDIT_MISSING);
+    let mut families = prometheus::gather();
+    families.retain(|known| more.iter().all(|new| new.name() != known.name()));
+    families.extend(more);
+    families
+}
+
+/// A gauge with exactly these series, for one scrape. Series with the same labels are summed. None without any.
+fn gauge<S: AsRef<str> + std::fmt::Debug, const N: usize>(
+    (name, help): (&str, &str),
+    labels: [&str; N],
+    series: impl IntoIterator<Item = ([S; N], u64)>,
+) -> Option<MetricFamily> {
+    let gauge = IntGaugeVec::new(Opts::new(name, help), &labels).ok()?;
+    for (values, value) in series {
+        gauge.with_label_values(&values).add(i64::try_from(value).unwrap_or(i64::MAX));
     }
-    let mut named = NAMED.lock().unwrap_or_else(PoisonError::into_inner);
-    for (namespace, cause) in named.iter().filter(|labels| !now.contains_key(*labels)) {
-        // An earlier call created this label.
-        let _ = stuck.remove_label_values(&[namespace.as_str(), *cause]);
+    gauge.collect().pop().filter(|family| !family.get_metric().is_empty())
+}
+
+/// Series by namespace and one more label. The namespaces with the largest values get their own labels.
+fn by_namespace<'a>(mut series: Vec<(&'a str, &'a str, u64)>) -> BTreeMap<[&'a str; 2], u64> {
+    series.sort_by_key(|(.., value)| std::cmp::Reverse(*value));
+    let (mut named, mut sums) = (HashSet::new(), BTreeMap::new());
+    for (namespace, label, value) in series {
+        let is_named =
+            named.contains(namespace) || (named.len() < NAMESPACES_MAX && named.insert(namespace));
+        *sums.entry([if is_named { namespace } else { OTHERS }, label]).or_default() += value;
     }
-    for ((namespace, cause), count) in &now {
-        stuck
-            .with_label_values(&[namespace.as_str(), *cause])
-            .set(i64::try_from(*count).unwrap_or(i64::MAX));
-    }
-    *named = now.into_keys().collect();
+    sums
+}
+
+/// Waiting tasks by queue.
+pub(crate) fn backlog<'a>(
+    queues: impl Iterator<Item = (&'a QueueKey, &'a u64)>,
+) -> Option<MetricFamily> {
+    let help =
+        "Tasks of the whole cluster that wait for a worker, on the node that leads the meta group";
+    let labels = |queue: &QueueKey| {
+        [queue.namespace.to_string(), queue.name.clone(), kind_label(queue.kind).to_owned()]
+    };
+    let series = queues.map(|(queue, tasks)| (labels(queue), *tasks));
+    gauge(("everspan_task_backlog", help), ["namespace_id", "queue", "kind"], series)
+}
+
+/// Stuck executions by namespace and cause.
+pub(crate) fn stuck(series: Vec<(&str, &str, u64)>) -> Option<MetricFamily> {
+    let help = "Stuck executions of the whole cluster, on the node that leads the meta group";
+    gauge(("everspan_stuck_executions", help), ["namespace", "cause"], by_namespace(series))
+}
+
+/// For each list, the namespaces of which a bound cut something off.
+pub(crate) fn cut_off(lists: &[(&str, Vec<&str>)]) -> Option<MetricFamily> {
+    let help = "1 if a bound cuts off some of a namespace's queues, stuck executions or workers";
+    let series = lists.iter().flat_map(|(list, cut)| cut.iter().map(|name| (*name, *list, 1)));
+    gauge(("everspan_cut_off", help), ["namespace", "list"], by_namespace(series.collect()))
+}
+
+/// For each list, how many shards did not answer in its last round, and when that began.
+pub(crate) fn rounds(rounds: &[(&str, usize, Time)]) -> impl Iterator<Item = MetricFamily> {
+    let help = "Shards that did not answer the last count of waiting tasks or of stuck executions";
+    let series = rounds.iter().map(|(list, silent, _)| ([*list], *silent as u64));
+    let silent = gauge(("everspan_uncounted_shards", help), ["list"], series);
+    let help = "When the last count of waiting tasks or of stuck executions began";
+    let series = rounds.iter().map(|(list, _, asked)| ([*list], asked.since(Time::ZERO).as_secs()));
+    silent.into_iter().chain(gauge(("everspan_count_timestamp_seconds", help), ["list"], series))
 }
 
 /// Adds the label `namespace` to all series that have a `namespace_id`. They are not registered with the name,

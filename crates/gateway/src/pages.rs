@@ -17,7 +17,7 @@ use tonic::{Status, body::Body};
 use tower::Service;
 
 use crate::{
-    QueueListing, Sender, Services, StuckGroup,
+    QueueListing, Sender, Services, StuckListing,
     caller::{CallerIdentity, Certificate},
     errors,
     guard::Gate,
@@ -154,11 +154,11 @@ impl Services {
         self.frontend.grpc_address()
     }
 
-    /// The groups of a namespace's stuck executions, the largest first. Empty if the sender may not see the namespace, or
+    /// The stuck executions of a namespace. Empty if the sender may not see the namespace, or
     /// nobody knows now. Reads no executions.
-    pub async fn stuck(&self, sender: &Sender, namespace: &str) -> Vec<StuckGroup> {
+    pub async fn stuck(&self, sender: &Sender, namespace: &str) -> StuckListing {
         if !sender.may(Needs::Read, Some(namespace)) {
-            return Vec::new();
+            return StuckListing::default();
         }
         self.frontend.stuck(namespace).await.unwrap_or_default()
     }

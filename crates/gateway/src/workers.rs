@@ -1,7 +1,7 @@
 //! Registry of workers that send heartbeats, in memory only.
 
 use std::{
-    collections::{BTreeMap, HashMap},
+    collections::{BTreeMap, BTreeSet, HashMap},
     time::Duration,
 };
 
@@ -15,8 +15,7 @@ use serde::{Deserialize, Serialize};
 const TTL: Duration = Duration::from_secs(5 * 60);
 /// Interval at which such workers are removed, as in the Temporal server.
 const SWEEP: Duration = Duration::from_secs(60);
-/// Most workers in all namespaces. When room is short, the namespace with the largest share has workers that are not
-/// listed.
+/// Most workers in all namespaces. Beyond this bound and the next, the namespace that has most loses workers.
 const WORKERS_MAX: usize = 100_000;
 /// Largest total size of the latest heartbeats, in bytes.
 const BYTES_MAX: usize = 256 << 20;
@@ -30,17 +29,18 @@ struct Worker {
     last_seen: Time,
 }
 
-/// The workers of a namespace, by instance key.
 #[derive(Debug, Default)]
 struct NamespaceWorkers {
     by_key: BTreeMap<String, Worker>,
     bytes: usize,
+    /// When a worker last lost its place, or found none.
+    cut_at: Option<Time>,
 }
 
 impl NamespaceWorkers {
-    /// Its share of the bound that it is nearer to, in bytes.
-    fn share(&self) -> usize {
-        self.bytes.max(self.by_key.len() * (BYTES_MAX / WORKERS_MAX))
+    /// True if a worker that may still run is missing.
+    fn is_cut(&self, now: Time) -> bool {
+        self.cut_at.is_some_and(|at| now.since(at) <= TTL)
     }
 }
 
@@ -72,37 +72,45 @@ impl WorkerRegistry {
         for heartbeat in heartbeats {
             let key = heartbeat.worker_instance_key.clone();
             self.remove(namespace, &key);
-            let bytes = heartbeat.encoded_len();
-            if heartbeat.status() != WorkerStatus::Shutdown && self.make_room(namespace, bytes) {
-                let workers = self.namespaces.entry(namespace).or_default();
-                workers.by_key.insert(key, Worker { heartbeat, bytes, last_seen: now });
-                workers.bytes += bytes;
-                self.count += 1;
-                self.bytes += bytes;
+            if heartbeat.status() == WorkerStatus::Shutdown {
+                continue;
             }
+            let bytes = heartbeat.encoded_len();
+            let workers = self.namespaces.entry(namespace).or_default();
+            workers.by_key.insert(key, Worker { heartbeat, bytes, last_seen: now });
+            workers.bytes += bytes;
+            self.count += 1;
+            self.bytes += bytes;
+            while self.cut_one(now).is_some() {}
         }
     }
 
     fn remove(&mut self, namespace: NamespaceId, key: &str) {
         let Some(workers) = self.namespaces.get_mut(&namespace) else { return };
-        let Some(old) = workers.by_key.remove(key) else { return };
-        workers.bytes -= old.bytes;
-        self.count -= 1;
-        self.bytes -= old.bytes;
+        if let Some(old) = workers.by_key.remove(key) {
+            workers.bytes -= old.bytes;
+            self.count -= 1;
+            self.bytes -= old.bytes;
+        }
     }
 
-    /// Removes workers of namespaces with a larger share until a heartbeat fits. False if it does not.
-    fn make_room(&mut self, namespace: NamespaceId, bytes: usize) -> bool {
-        while self.count >= WORKERS_MAX || self.bytes + bytes > BYTES_MAX {
-            let own = self.namespaces.get(&namespace).map_or(0, NamespaceWorkers::share) + bytes;
-            let largest = self.namespaces.iter().max_by_key(|(_, workers)| workers.share());
-            let Some((id, workers)) = largest.filter(|(_, workers)| workers.share() > own) else {
-                return false;
-            };
-            let Some(key) = workers.by_key.keys().next_back().cloned() else { return false };
-            self.remove(*id, &key);
-        }
-        true
+    /// If a bound is exceeded, removes a worker of the namespace that takes most of it.
+    fn cut_one(&mut self, now: Time) -> Option<()> {
+        let size: fn(&NamespaceWorkers) -> usize = match () {
+            () if self.count > WORKERS_MAX => |workers| workers.by_key.len(),
+            () if self.bytes > BYTES_MAX => |workers| workers.bytes,
+            () => return None,
+        };
+        let (namespace, workers) = self.namespaces.iter_mut().max_by_key(|(_, all)| size(all))?;
+        workers.cut_at = Some(now);
+        let (namespace, key) = (*namespace, workers.by_key.last_key_value()?.0.clone());
+        self.remove(namespace, &key);
+        Some(())
+    }
+
+    /// The namespaces whose lists lack workers.
+    pub(crate) fn cut(&self, now: Time) -> BTreeSet<NamespaceId> {
+        self.namespaces.iter().filter(|(_, all)| all.is_cut(now)).map(|(id, _)| *id).collect()
     }
 
     fn sweep(&mut self, now: Time) {
@@ -110,10 +118,11 @@ impl WorkerRegistry {
             return;
         }
         self.swept = now;
-        for workers in self.namespaces.values_mut() {
+        self.namespaces.retain(|_, workers| {
             workers.by_key.retain(|_, w| now.since(w.last_seen) <= TTL);
             workers.bytes = workers.by_key.values().map(|worker| worker.bytes).sum();
-        }
+            !workers.by_key.is_empty() || workers.is_cut(now)
+        });
         self.count = self.namespaces.values().map(|workers| workers.by_key.len()).sum();
         self.bytes = self.namespaces.values().map(|workers| workers.bytes).sum();
     }
@@ -125,7 +134,8 @@ impl WorkerRegistry {
         query: &'a WorkerQuery,
         with_system: bool,
     ) -> impl Iterator<Item = &'a WorkerHeartbeat> {
-        let workers = self.namespaces.get(&namespace).into_iter().flat_map(|w| w.by_key.values());
+        let workers =
+            self.namespaces.get(&namespace).into_iter().flat_map(|all| all.by_key.values());
         workers
             .filter(move |w| now.since(w.last_seen) <= TTL)
             .map(|w| &w.heartbeat)
@@ -220,15 +230,21 @@ mod tests {
     }
 
     #[test]
-    fn one_namespace_does_not_take_the_room_of_another() {
-        let (mut registry, other) = (WorkerRegistry::default(), NamespaceId(Uuid::from_u128(1)));
-        let all = WorkerQuery::parse("").unwrap();
-        let many = || (0..=WORKERS_MAX).map(|n| worker(&n.to_string(), "q")).collect();
-        registry.record(T0, NAMESPACE, many());
-        registry.record(T0, other, vec![worker("a", "q"), worker("b", "q")]);
-        registry.record(T0, NAMESPACE, many());
-        assert_eq!(registry.count(T0, other, &all, true), 2);
-        assert_eq!(registry.count(T0, NAMESPACE, &all, true), WORKERS_MAX - 2);
+    fn a_namespace_that_fills_the_registry_keeps_no_other_out() {
+        let (next, all) = (NamespaceId(Uuid::max()), WorkerQuery::parse("").unwrap());
+        let large = "x".repeat(BYTES_MAX / 64);
+        for (count, queue) in [(WORKERS_MAX, "q"), (64, &large)] {
+            let mut registry = WorkerRegistry::default();
+            for n in 0..count {
+                registry.record(T0, NAMESPACE, vec![worker(&n.to_string(), queue)]);
+            }
+            registry.record(T0, next, ["a", "b"].map(|key| worker(key, queue)).into());
+            registry.record(T0, NAMESPACE, vec![worker("one more", queue)]);
+            assert_eq!(registry.count(T0, next, &all, false), 2);
+            assert!(registry.count <= WORKERS_MAX && registry.bytes <= BYTES_MAX);
+            assert_eq!(registry.cut(T0), BTreeSet::from([NAMESPACE]));
+            assert!(registry.cut(T0 + 2 * TTL).is_empty());
+        }
     }
 
     #[test]

@@ -183,7 +183,7 @@ impl Frame {
         if !namespaces.contains(&namespace) {
             namespaces.insert(0, namespace.clone());
         }
-        let groups = soon(visit.stuck(&namespace)).await;
+        let groups = soon(visit.stuck(&namespace)).await.groups;
         let stuck = groups.iter().map(|group| group.count).sum();
         let unpolled = groups.iter().filter(|group| group.cause == StuckCause::NoWorker);
         let unpolled = unpolled.count() as u64;

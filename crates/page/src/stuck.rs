@@ -2,7 +2,7 @@
 
 use std::collections::HashSet;
 
-use everspan_gateway::{StuckCause, StuckGroup};
+use everspan_gateway::{StuckCause, StuckGroup, StuckListing};
 use everspan_types::Time;
 use maud::{Markup, html};
 
@@ -10,6 +10,9 @@ use crate::{
     paths::Address,
     pieces::{line::Sentence, mark::Mark, text, time},
 };
+
+/// Most causes with a line of their own.
+const LINES_MAX: usize = 100;
 
 /// The cause of a group in a sentence.
 fn line(group: &StuckGroup) -> Sentence {
@@ -42,7 +45,9 @@ pub(crate) fn no_worker(namespace: &str, queue: &str) -> Sentence {
 }
 
 /// The stuck executions by cause. The whole line leads to them.
-pub(crate) fn reasons(namespace: &str, groups: &[StuckGroup], now: Time) -> Markup {
+pub(crate) fn reasons(namespace: &str, stuck: &StuckListing, now: Time) -> Markup {
+    let StuckListing { groups, is_cut } = stuck;
+    let (shown, others) = groups.split_at(groups.len().min(LINES_MAX));
     let all: u64 = groups.iter().map(|group| group.count).sum();
     let causes: HashSet<String> = groups.iter().map(|group| line(group).text()).collect();
     let for_reasons = match causes.len() {
@@ -57,7 +62,7 @@ pub(crate) fn reasons(namespace: &str, groups: &[StuckGroup], now: Time) -> Mark
                     " " (for_reasons)
                 }
                 ul.reasons {
-                    @for group in groups {
+                    @for group in shown {
                         @let title = line(group).text();
                         @let to = Address::within(namespace, &["workflows"]).with("query", &group.filter);
                         li {
@@ -72,6 +77,10 @@ pub(crate) fn reasons(namespace: &str, groups: &[StuckGroup], now: Time) -> Mark
                         }
                     }
                 }
+                @if !others.is_empty() { p.soft { "And " (text::many(others.len(), "smaller cause")) } }
+            }
+            @if *is_cut {
+                p.soft { "More may be stuck: this namespace has more queues or causes than the server looks at" }
             }
         }
     }
@@ -100,7 +109,11 @@ mod tests {
 
     #[test]
     fn reasons_are_absent_if_nothing_is_stuck() {
-        assert_eq!(reasons("shop", &[], Time::ZERO).into_string(), "<div id=\"why\"></div>");
+        let empty = |is_cut| {
+            reasons("shop", &StuckListing { groups: Vec::new(), is_cut }, Time::ZERO).into_string()
+        };
+        assert_eq!(empty(false), "<div id=\"why\"></div>");
+        assert!(empty(true).contains("More may be stuck"));
         let group = StuckGroup {
             cause: StuckCause::NoWorker,
             subject: "mail".into(),
@@ -109,7 +122,12 @@ mod tests {
             since: Time::ZERO,
             filter: "TaskQueue = 'mail'".into(),
         };
-        let html = reasons("shop", &[group], Time::from_millis(4_270_000)).into_string();
+        let html = reasons(
+            "shop",
+            &StuckListing { groups: vec![group], is_cut: false },
+            Time::from_millis(4_270_000),
+        )
+        .into_string();
         assert!(html.contains("212 are stuck,") && html.contains("for one reason"), "{html}");
         assert!(html.contains("for 1 h 11 min"));
         assert!(html.contains(

@@ -9,7 +9,7 @@ use actix_web::{
 };
 use everspan_gateway::{
     IdentityClaims, LocalChannel, LocalServices, QueueListing, ReaderCredentials, Rpcs, Sender,
-    Services, StuckGroup,
+    Services, StuckListing,
 };
 use everspan_types::{
     Time,
@@ -78,8 +78,8 @@ fn host_name(host: &str) -> &str {
 }
 
 impl Visit {
-    /// The groups of a namespace's stuck executions, the largest first.
-    pub(crate) async fn stuck(&self, namespace: &str) -> Vec<StuckGroup> {
+    /// The stuck executions of a namespace.
+    pub(crate) async fn stuck(&self, namespace: &str) -> StuckListing {
         self.services.stuck(&self.sender, namespace).await
     }
 

@@ -10,8 +10,11 @@ use crate::{
     output::{cells, say, table},
 };
 
-/// Exit code if something is stuck. 1 stands for a failed command, and 2 for wrong flags.
+/// Exit code if something is stuck, or may be. 1 stands for a failed command, and 2 for wrong flags.
 const STUCK: u8 = 3;
+/// Ends an answer that a bound has cut.
+const CUT: &str =
+    "More may be stuck: the namespace has more queues or causes than the server looks at\n";
 
 /// Runs the command.
 ///
@@ -30,13 +33,14 @@ async fn command(args: &StuckArgs) -> Result<ExitCode, String> {
     } else {
         say(&listed(&found));
     }
-    Ok(if found.groups.is_empty() { ExitCode::SUCCESS } else { ExitCode::from(STUCK) })
+    let is_fine = found.groups.is_empty() && !found.is_cut;
+    Ok(if is_fine { ExitCode::SUCCESS } else { ExitCode::from(STUCK) })
 }
 
 /// One line for each cause.
 fn listed(found: &StuckExecutions) -> String {
     if found.groups.is_empty() {
-        return "Nothing is stuck\n".into();
+        return if found.is_cut { CUT } else { "Nothing is stuck\n" }.into();
     }
     let mut rows = vec![cells(["EXECUTIONS", "SINCE", "CAUSE", "FILTER"])];
     rows.extend(found.groups.iter().map(|group| {
@@ -48,7 +52,7 @@ fn listed(found: &StuckExecutions) -> String {
     if found.others > 0 {
         rows.push(cells([&found.others.to_string(), "", "Other causes"]));
     }
-    table(&rows)
+    table(&rows) + if found.is_cut { CUT } else { "" }
 }
 
 fn sentence(group: &StuckGroup) -> String {
@@ -84,7 +88,7 @@ mod tests {
             group("code_fails", "", 13),
             group("no_leader", "", 0),
         ];
-        let text = listed(&StuckExecutions { groups, others: 4 });
+        let text = listed(&StuckExecutions { groups, others: 4, is_cut: false });
         let lines: Vec<&str> = text.lines().skip(1).collect();
         assert_eq!(
             lines,
@@ -97,5 +101,6 @@ mod tests {
             ]
         );
         assert_eq!(listed(&StuckExecutions::default()), "Nothing is stuck\n");
+        assert_eq!(listed(&StuckExecutions { is_cut: true, ..StuckExecutions::default() }), CUT);
     }
 }

@@ -33,10 +33,10 @@ use crate::{
         summed::{SummedRecords, SumsExtent},
     },
     shard::{
-        backlog::QueueBacklog,
         filling::FillProgress,
         outbox::{Delivery, Receipt},
-        stuck::{FailingRuns, StuckReport, WaitingRuns},
+        queue_sums::{BacklogSurvey, QueueBacklog, WaitingRuns},
+        stuck::{FailingRuns, StuckReport, StuckSurvey},
     },
     slots::{PostingMap, SlotRecord, SlotTransfer},
     usage::{self, CountedRuns, load::ShardLoad, sums},
@@ -335,6 +335,8 @@ fn golden_shard_questions() {
         .and([ShardQuestion::Backlogs { shard, namespace }])
         .and([ShardQuestion::IsRunIdTaken { shard, run: import_steps()[0].run.clone() }])
         .and([ShardQuestion::Attempt(SentCall::new(shard, &request, now), attempt)])
+        .and([ShardQuestion::SurveyStuck { shard, namespace: Some(namespace) }])
+        .and([ShardQuestion::SurveyBacklogs { shard, namespace: None }])
         .check(env!("CARGO_MANIFEST_DIR"), "shard-questions");
 }
 
@@ -371,6 +373,9 @@ fn golden_shard_answers() {
     let waiting = vec![WaitingRuns { queue: queue(), runs: 4, since }];
     let backlog = QueueBacklog { queue: queue(), tasks: 4, oldest: Some(since) };
     let stuck = StuckReport { failing: failing.into(), waiting };
+    let stuck_survey = StuckSurvey { report: stuck.clone(), cut: [NAMESPACE].into() };
+    let others = [((NAMESPACE, queue().kind), 5)].into();
+    let backlog_survey = BacklogSurvey { queues: vec![backlog.clone()], others };
     let started = [
         Ok(StartedTask::Workflow(Box::default())),
         Ok(StartedTask::Activity(Box::default())),
@@ -400,5 +405,7 @@ fn golden_shard_answers() {
         .and([Ok::<_, Error>(vec![ShardLoad { shard: SHARD, calls_per_second: 0.5, open: 3 }])])
         .and([Ok::<_, Error>(vec![backlog])])
         .and([Ok::<_, Error>((Slots { start: 5, end: 90 }, true))])
+        .and([Ok::<_, Error>(stuck_survey)])
+        .and([Ok::<_, Error>(backlog_survey)])
         .check(env!("CARGO_MANIFEST_DIR"), "shard-answers");
 }

@@ -83,12 +83,12 @@ pub use run::Run;
 pub use run_key::RunKey;
 pub use shard::{
     Shard,
-    backlog::QueueBacklog,
     outbox::{Delivery, Outbox, Receipt},
+    queue_sums::{BacklogSurvey, QueueBacklog, WaitingRuns},
     retention::Retention,
     route::CallRoute,
     rules::WorkflowRules,
-    stuck::{FailingRuns, StuckReport, WaitingRuns},
+    stuck::{FailingRuns, StuckReport, StuckSurvey},
     transfer::TransferStep,
     usage::CountingStep,
 };

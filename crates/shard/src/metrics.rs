@@ -47,6 +47,20 @@ pub(crate) fn warned(kind: &str) {
     }
 }
 
+/// Registers the metrics that alerts read. An alert misses a gauge that is absent, and the first count of a counter that
+/// was.
+pub(crate) fn register() {
+    for gauge in [&OPEN_EXECUTIONS, &EXECUTION_ACTORS, &SHARD_ACTORS] {
+        LazyLock::force(gauge);
+    }
+    LazyLock::force(&DAMAGED_ROWS);
+    if let Some(counter) = SIZE_WARNINGS.as_ref() {
+        for kind in ["history_events", "history_bytes", "blob", "memo"] {
+            counter.with_label_values(&[kind]);
+        }
+    }
+}
+
 /// Adds to a gauge. The gauge is missing if its name was already registered.
 pub(crate) fn add(gauge: &LazyLock<Option<IntGauge>>, n: i64) {
     if let Some(gauge) = gauge.as_ref() {

@@ -8,6 +8,7 @@ mod lists;
 pub(crate) mod outbox;
 mod posting;
 pub(crate) mod protocol;
+pub(crate) mod queue_sums;
 pub(crate) mod renewal;
 pub(crate) mod retention;
 pub(crate) mod route;
@@ -33,8 +34,9 @@ use crate::{
     run::completion_pages::Budget,
     shard::{
         backlog::Counts, filling::FillProgress, list_sums::ListSums, outbox::Mail,
-        protocol::SpokenProtocol, retention::Retention, rules::WorkflowRules, runs::OpenRuns,
-        slots::OwnSlots, stuck::StuckRuns, usage::Ledger, wakes::Wakes,
+        protocol::SpokenProtocol, queue_sums::QueueSums, retention::Retention,
+        rules::WorkflowRules, runs::OpenRuns, slots::OwnSlots, stuck::StuckRuns, usage::Ledger,
+        wakes::Wakes,
     },
     slots::ShardMap,
     usage::admission::Admission,
@@ -70,7 +72,8 @@ pub struct Shard {
     pub(crate) admission: Admission,
     pub(crate) protocol: SpokenProtocol,
     pub(crate) usage: Ledger,
-    pub(crate) backlog_counts: Counts,
+    backlog_counts: Counts,
+    queue_sums: QueueSums,
     pub(crate) stuck: StuckRuns,
     pub(crate) lists: ListSums,
     list_era: Uuid,
@@ -106,6 +109,7 @@ impl Shard {
             protocol: SpokenProtocol::default(),
             usage: Ledger::default(),
             backlog_counts: Counts::default(),
+            queue_sums: QueueSums::default(),
             stuck: StuckRuns::default(),
             lists: ListSums::default(),
             list_era: Uuid::nil(),

@@ -59,7 +59,7 @@ impl Life {
 
     fn report(&mut self) -> StuckReport {
         let find = || self.shard.stuck(self.now, Some(NAMESPACE)).unwrap();
-        std::iter::repeat_with(find).take(9).flatten().next().unwrap()
+        std::iter::repeat_with(find).take(9).flatten().next().unwrap().report
     }
 }
 
@@ -118,8 +118,8 @@ fn tasks_that_wait_for_long_are_reported_with_their_queue() {
 fn queues_are_listed_with_the_tasks_that_wait_in_them() {
     let mut life = begin();
     let listed = |life: &mut Life| {
-        let find = || life.shard.backlogs(NAMESPACE).unwrap();
-        std::iter::repeat_with(find).take(9).flatten().next().unwrap()
+        let find = || life.shard.backlogs(life.now, Some(NAMESPACE)).unwrap();
+        std::iter::repeat_with(find).take(9).flatten().next().unwrap().queues
     };
     let all = listed(&mut life);
     let [cards] = &all[..] else { panic!("{all:?}") };

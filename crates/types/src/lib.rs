@@ -7,6 +7,7 @@
 
 mod envelope;
 mod error;
+mod fair;
 pub mod golden;
 mod id;
 mod limits;
@@ -28,6 +29,7 @@ pub const TRACE_TARGET: &str = "everspan_trace";
 
 pub use envelope::{EnvelopeError, decode, encode};
 pub use error::{Error, Result};
+pub use fair::FairShare;
 pub use id::{NamespaceId, OWN_NAMESPACE, RunId, SLOTS, ShardId, slot};
 pub use limits::{LimitKind, Limits};
 pub use placed::{REPLICAS, ShardPlacement, founding};

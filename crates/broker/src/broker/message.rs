@@ -26,6 +26,12 @@ pub trait Driver {
     /// See [`crate::Owners::leaders`].
     fn leaders(&self) -> Option<ShardLeaders>;
 
+    /// True while nodes of earlier releases are there. Each broker then reports the waiting tasks of its queues, as theirs
+    /// do. Otherwise one node counts them in the shards.
+    fn reports_backlog(&self) -> bool {
+        false
+    }
+
     /// True if a test planted this bug.
     fn has(&self, _bug: Bug) -> bool {
         false

@@ -9,6 +9,7 @@ mod eager;
 mod executions;
 mod faults;
 mod late_values;
+mod measure;
 mod message;
 mod methods;
 mod namespaces;
@@ -59,7 +60,7 @@ pub(crate) use methods::{Method, find as find_method};
 pub use queue_lists::{ListedQueue, QueueListing};
 pub(crate) use serve::CallContext;
 pub use service::Services;
-pub use stuck::{StuckCause, StuckGroup};
+pub use stuck::{StuckCause, StuckGroup, StuckListing};
 pub use task_queues::MetaQueueConfigs;
 
 use self::eager::StatedLimits;
@@ -95,6 +96,7 @@ pub(crate) struct FrontendState {
     spans: CallSpans,
     /// Workers that send heartbeats.
     pub(crate) workers: Mutex<WorkerRegistry>,
+    measured: Mutex<measure::Measured>,
     /// Rate limits that workers set for task queues.
     stated_limits: StatedLimits,
     /// Address of the gRPC port.
@@ -171,6 +173,7 @@ impl Frontend {
             poll_max,
             spans,
             workers: Mutex::default(),
+            measured: Mutex::default(),
             stated_limits: StatedLimits::default(),
             address: OnceLock::new(),
             faults: faults.map(FaultInjector::new),

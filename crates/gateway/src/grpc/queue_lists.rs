@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
-use everspan_broker::PolledQueue;
+use everspan_broker::{POLLED_QUEUES_MAX, PolledQueue};
 use everspan_clock::now;
 use everspan_shard::QueueBacklog;
 use everspan_types::{QueueKey, RESERVED_QUEUE, Result, TaskKind, Time, plain_queue};
@@ -37,6 +37,8 @@ pub struct QueueListing {
     pub queues: Vec<ListedQueue>,
     /// How many shards did not answer. The figures lack the tasks that wait there.
     pub silent_shards: usize,
+    /// True if the namespace has more queues than a list holds. Some are missing then, or lack tasks or workers.
+    pub is_cut: bool,
 }
 
 impl Frontend {
@@ -49,10 +51,13 @@ impl Frontend {
     pub async fn task_queues(&self, namespace: &str) -> Result<QueueListing> {
         let id = self.meta().snapshot().namespace(namespace)?.id;
         let (answers, polled) =
-            futures::try_join!(self.shards().backlogs(id), self.brokers().polled(id))?;
+            futures::try_join!(self.shards().backlogs(Some(id)), self.brokers().polled(id))?;
         let silent_shards = answers.iter().filter(|(_, backlogs)| backlogs.is_none()).count();
+        let surveys: Vec<_> = answers.into_iter().filter_map(|(_, survey)| survey).collect();
+        let is_cut = polled.len() >= POLLED_QUEUES_MAX
+            || surveys.iter().any(|survey| !survey.others.is_empty());
         let backlogs: Vec<QueueBacklog> =
-            answers.into_iter().filter_map(|(_, backlogs)| backlogs).flatten().collect();
+            surveys.into_iter().flat_map(|survey| survey.queues).collect();
         let is_polled: HashMap<&QueueKey, bool> =
             polled.iter().map(|p| (&p.queue, p.last_poll.is_some_and(is_recent))).collect();
         let (now, wait_max) = (now(), self.limits().unpolled_task_wait_max);
@@ -61,7 +66,7 @@ impl Frontend {
             let has_worker = |queue: &QueueKey| is_polled.get(queue) == Some(&true);
             is_late && !self.polled_for(&backlog.queue).iter().any(has_worker)
         };
-        Ok(QueueListing { queues: listed(&backlogs, &polled, is_unpolled), silent_shards })
+        Ok(QueueListing { queues: listed(&backlogs, &polled, is_unpolled), silent_shards, is_cut })
     }
 }
 

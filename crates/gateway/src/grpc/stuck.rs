@@ -2,26 +2,22 @@
 
 use std::{
     cmp::Reverse,
-    collections::{BTreeMap, HashSet, btree_map::Entry},
+    collections::{BTreeMap, BTreeSet, HashMap, HashSet, btree_map::Entry},
     time::Duration,
 };
 
 use everspan_clock::{now, unskipped};
 use everspan_execution::{FailingPart, state::failing};
-use everspan_shard::StuckReport;
-use everspan_types::{NamespaceId, QueueKey, Result, Time, Version, plain_queue};
+use everspan_shard::{StuckReport, StuckSurvey};
+use everspan_types::{FairShare, NamespaceId, QueueKey, Result, Time, Version, plain_queue};
 use futures::future::join_all;
-use tracing::debug;
 
 use super::Frontend;
-use crate::metrics;
 
 /// An idle worker polls again within a minute. One that did not for longer is gone, or has no room for a task.
 const POLL_MAX: Duration = Duration::from_secs(90);
 /// Most queues whose pollers are looked up at a time.
 const QUEUES_MAX: usize = 1_000;
-/// How often the metric is updated.
-const MEASURE_EVERY: Duration = Duration::from_secs(10);
 
 /// Why executions are stuck.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -65,30 +61,28 @@ pub struct StuckGroup {
     pub filter: String,
 }
 
+/// The stuck executions of a namespace.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct StuckListing {
+    /// The largest first. Shards without a leader come last.
+    pub groups: Vec<StuckGroup>,
+    /// True if the namespace has more queues or causes than the server looks at. More executions may be stuck.
+    pub is_cut: bool,
+}
+
 /// The groups of each namespace, the largest first.
-type StuckGroups = BTreeMap<NamespaceId, Vec<StuckGroup>>;
+pub(super) type StuckGroups = BTreeMap<NamespaceId, Vec<StuckGroup>>;
 
 impl Frontend {
-    /// The groups of a namespace's stuck executions, the largest first. Costs a question to each shard, which reads no
+    /// The stuck executions of a namespace. Costs a question to each shard, which reads no
     /// executions for it.
     ///
     /// # Errors
     /// `NOT_FOUND` if there is no such namespace, and those of [`everspan_shard::Shards::stuck`].
-    pub async fn stuck(&self, namespace: &str) -> Result<Vec<StuckGroup>> {
+    pub async fn stuck(&self, namespace: &str) -> Result<StuckListing> {
         let id = self.meta().snapshot().namespace(namespace)?.id;
-        let (mut groups, unled) = self.stuck_groups(Some(id)).await?;
-        let mut groups = groups.remove(&id).unwrap_or_default();
-        groups.extend(unled);
-        Ok(groups)
-    }
-
-    /// The groups, and one for each shard without a leader.
-    async fn stuck_groups(
-        &self,
-        namespace: Option<NamespaceId>,
-    ) -> Result<(StuckGroups, Vec<StuckGroup>)> {
         let (mut reports, mut unled) = (Vec::new(), Vec::new());
-        for (shard, report) in self.shards().stuck(namespace).await? {
+        for (shard, report) in self.shards().stuck(Some(id)).await? {
             match report {
                 Some(report) => reports.push(report),
                 None => unled.push(StuckGroup {
@@ -101,14 +95,27 @@ impl Frontend {
                 }),
             }
         }
-        let queues = reports.iter().flat_map(|report| &report.waiting).map(|w| w.queue.clone());
-        let queues: HashSet<QueueKey> = queues.collect();
-        let asked = queues.into_iter().take(QUEUES_MAX).map(|queue| async move {
+        let (mut groups, cut) = self.stuck_groups(reports).await;
+        let mut groups = groups.remove(&id).unwrap_or_default();
+        groups.extend(unled);
+        Ok(StuckListing { groups, is_cut: cut.contains(&id) })
+    }
+
+    /// The groups in the reports of shards, and the namespaces of which a bound cut something off.
+    pub(super) async fn stuck_groups(
+        &self,
+        surveys: Vec<StuckSurvey>,
+    ) -> (StuckGroups, BTreeSet<NamespaceId>) {
+        let (reports, cuts): (Vec<_>, Vec<_>) =
+            surveys.into_iter().map(|survey| (survey.report, survey.cut)).unzip();
+        let FairShare { kept, cut } = late_queues(&reports);
+        let cut = cuts.into_iter().flatten().chain(cut.iter().map(|q| q.namespace)).collect();
+        let asked = kept.into_iter().map(|queue| async move {
             let is_polled = self.is_polled(&queue).await;
             (!is_polled).then_some(queue)
         });
         let unpolled = join_all(asked).await.into_iter().flatten().collect();
-        Ok((grouped(reports, &unpolled), unled))
+        (grouped(reports, &unpolled), cut)
     }
 
     /// True if a worker polls for the tasks of a queue, or if nobody knows.
@@ -134,35 +141,19 @@ impl Frontend {
         };
         versions.map(|version| QueueKey { name: name(version), ..queue.clone() }).collect()
     }
+}
 
-    /// Keeps the metric of stuck executions up to date while this node leads the meta group. So one node reports those of
-    /// the whole cluster. Never returns.
-    pub async fn measure_stuck(self) {
-        loop {
-            let found = match self.meta().leads() {
-                true => self.stuck_groups(None).await.map(|(groups, _)| groups),
-                false => Ok(StuckGroups::new()),
-            };
-            match found {
-                Ok(groups) => self.note_stuck(&groups),
-                // The next round tries again, and the last numbers stay.
-                Err(error) => debug!(%error, "stuck executions cannot be counted now"),
-            }
-            tokio::time::sleep(MEASURE_EVERY).await;
-        }
+/// The queues whose pollers are looked up: of each namespace, those whose tasks have waited longest.
+fn late_queues(reports: &[StuckReport]) -> FairShare<QueueKey> {
+    let mut oldest: HashMap<&QueueKey, Time> = HashMap::new();
+    for waiting in reports.iter().flat_map(|report| &report.waiting) {
+        let since = oldest.entry(&waiting.queue).or_insert(waiting.since);
+        *since = waiting.since.min(*since);
     }
-
-    fn note_stuck(&self, groups: &StuckGroups) {
-        let snapshot = self.meta().snapshot();
-        let mut sums: BTreeMap<(&str, &'static str), u64> = BTreeMap::new();
-        for (id, groups) in groups {
-            let Some(namespace) = snapshot.by_id.get(id) else { continue };
-            for group in groups {
-                *sums.entry((&namespace.name, group.cause.name())).or_default() += group.count;
-            }
-        }
-        metrics::note_stuck(sums);
-    }
+    let mut queues: Vec<_> = oldest.into_iter().map(|(queue, since)| (since, queue)).collect();
+    queues.sort_unstable();
+    let queues = queues.into_iter().map(|(_, queue)| queue.clone()).collect();
+    FairShare::of(queues, QUEUES_MAX, |queue| queue.namespace)
 }
 
 /// True if the worker of this poll may still be there. Brokers use real time for polls.

@@ -44,7 +44,7 @@ fn list_info(h: &WorkerHeartbeat) -> WorkerListInfo {
 }
 
 impl Frontend {
-    fn workers(&self) -> MutexGuard<'_, WorkerRegistry> {
+    pub(super) fn workers(&self) -> MutexGuard<'_, WorkerRegistry> {
         // Entries are independent, so a panic leaves the registry usable.
         self.inner.workers.lock().unwrap_or_else(PoisonError::into_inner)
     }

@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use actix_web::{HttpRequest, HttpResponse, web};
-use everspan_gateway::StuckGroup;
+use everspan_gateway::{StuckGroup, StuckListing};
 use everspan_types::Time;
 use futures::future;
 use maud::{Markup, html};
@@ -149,7 +149,7 @@ impl View for Executions {
             ExecutionKind::Workflow if self.search.text.is_empty() => {
                 visit.stuck(&self.namespace).await
             }
-            _ => Vec::new(),
+            _ => StuckListing::default(),
         };
         let screen = self.draw(visit, &found, counts, &stuck);
         self.known = Some(found);
@@ -227,7 +227,7 @@ impl Executions {
         visit: &Visit,
         found: &Found,
         counts: Option<Arc<StatusCounts>>,
-        stuck: &[StuckGroup],
+        stuck: &StuckListing,
     ) -> Screen {
         let mut parts = Parts::default();
         let title = match (self.asked.title.as_str(), self.search.text.is_empty()) {
@@ -238,7 +238,7 @@ impl Executions {
         let counts = counts.as_deref();
         let reasons = parts.keep("why", stuck::reasons(&self.namespace, stuck, visit.now));
         let newer = parts.keep("newer", self.newer(found));
-        let tabs = parts.keep("states", self.tabs(counts, stuck));
+        let tabs = parts.keep("states", self.tabs(counts, &stuck.groups));
         let rows: Vec<Markup> =
             found.rows.iter().map(|row| self.row(row, visit.now, &mut parts)).collect();
         let pages = self.pages(found, counts, visit.now);

@@ -133,7 +133,7 @@ impl View for QueuePage {
             visit.call(&heartbeats),
         )?;
         let whole = all.queues.into_iter().find(|queue| queue.name == self.name);
-        let whole =
+        let mut whole =
             whole.unwrap_or_else(|| ListedQueue { name: self.name.clone(), ..Default::default() });
         let kinds = KIND_TYPES.map(|(kind, _)| kind).into_iter();
         let kinds = kinds.zip([workflows, activities, nexus]).map(|(kind, described)| {
@@ -141,6 +141,13 @@ impl View for QueuePage {
             KindOfTasks { kind, figures, described }
         });
         let kinds: Vec<KindOfTasks> = kinds.collect();
+        if all.is_cut {
+            // The list may lack this queue, or some of its tasks.
+            whole.tasks = kinds.iter().map(|kind| kind.figures.tasks).sum();
+            whole.oldest = kinds.iter().filter_map(|kind| kind.figures.oldest).min();
+            whole.workers =
+                kinds.iter().map(|kind| kind.figures.workers).fold(whole.workers, usize::max);
+        }
         self.find_waiting(visit, whole.tasks > 0).await;
         #[allow(deprecated, reason = "the list without it does not tell what workers do")]
         let beats = workers.workers_info.into_iter().filter_map(|info| info.worker_heartbeat);
@@ -346,6 +353,9 @@ impl QueuePage {
                     @if !shows_all { a."link small" href=(all) { "All " (text::number(workers.len() as u64)) } }
                 }
                 @if let Some(versions) = versions { (self.routing(versions)) }
+                @if workers.len() >= WORKERS.1.unsigned_abs() as usize {
+                    p.soft { "More workers may poll it than this list holds" }
+                }
                 @if workers.is_empty() {
                     p.soft { "None has polled it in the last five minutes" }
                 } @else {

@@ -202,14 +202,14 @@ impl View for QueueList {
 
 impl QueueList {
     fn draw(&mut self, listing: QueueListing, now: Time) -> Screen {
-        let QueueListing { queues: all, silent_shards } = listing;
+        let QueueListing { queues: all, silent_shards, is_cut } = listing;
         let total = all.len();
         let is_empty = total == 0 && silent_shards == 0;
         let known = all.into_iter().map(|queue| (state(&queue, now), queue));
         let mut known: Vec<(QueueState, ListedQueue)> = known.collect();
         known.sort_by(|(a, x), (b, y)| (a.need, &x.name).cmp(&(b.need, &y.name)));
         let mut parts = Parts::default();
-        let why = parts.keep("why", why(&known, silent_shards));
+        let why = parts.keep("why", why(&known, silent_shards, is_cut));
         let wanted = self.asked.query.trim().to_lowercase();
         known.retain(|(_, queue)| queue.name.to_lowercase().contains(&wanted));
         let matches = known.len();
@@ -303,7 +303,7 @@ impl QueueList {
 }
 
 /// How many queues need workers. Nothing if none does.
-fn why(queues: &[(QueueState, ListedQueue)], silent_shards: usize) -> Markup {
+fn why(queues: &[(QueueState, ListedQueue)], silent_shards: usize, is_cut: bool) -> Markup {
     let count = |need| queues.iter().filter(|(state, _)| state.need == need).count();
     let (bare, behind) = (count(QueueNeed::Worker), count(QueueNeed::MoreWorkers));
     let number = |count: usize| text::number(count as u64);
@@ -313,6 +313,9 @@ fn why(queues: &[(QueueState, ListedQueue)], silent_shards: usize) -> Markup {
                 h2.why {
                     "The tasks of " span.wait { (text::many(silent_shards, "shard")) } " are missing here: no leader answers"
                 }
+            }
+            @if is_cut {
+                p.soft { "This namespace has more queues than the list holds. Some are missing, or lack tasks and workers" }
             }
             @if bare > 0 {
                 h2.why {
@@ -373,8 +376,10 @@ mod tests {
     #[test]
     fn those_that_need_workers_come_first() {
         let names = |order: &mut QueueList, queues| {
-            let html =
-                order.draw(QueueListing { queues, silent_shards: 0 }, NOW).main.into_string();
+            let html = order
+                .draw(QueueListing { queues, silent_shards: 0, is_cut: false }, NOW)
+                .main
+                .into_string();
             let links = html.split("/queues/").skip(1).filter_map(|rest| rest.split('"').next());
             links.map(str::to_owned).collect::<Vec<_>>()
         };
@@ -387,12 +392,15 @@ mod tests {
             order: RowOrder::default(),
         };
         assert_eq!(names(&mut list, vec![fine(), behind()]), ["reports", "a%2Fb"]);
-        let listing = QueueListing { queues: vec![fine(), behind()], silent_shards: 0 };
+        let listing =
+            QueueListing { queues: vec![fine(), behind()], silent_shards: 0, is_cut: false };
         let html = list.draw(listing, NOW).main.into_string();
         assert!(
             html.contains("1 queue</span> falls behind") && !html.contains("missing"),
             "{html}"
         );
+        let cut = QueueListing { queues: vec![fine(), behind()], silent_shards: 0, is_cut: true };
+        assert!(list.draw(cut, NOW).main.into_string().contains("Some are missing"));
         // It catches up, and keeps its place.
         let fast = named("reports", queue(2, 0, 0, (0.0, 0.0)));
         assert_eq!(names(&mut list, vec![fine(), fast]), ["reports", "a%2Fb"]);

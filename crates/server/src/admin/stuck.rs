@@ -1,13 +1,13 @@
 //! Stuck executions, as the admin service shows them.
 
 use everspan_admin::{StuckExecutions, StuckGroup as Shown};
-use everspan_gateway::{StuckCause, StuckGroup};
+use everspan_gateway::{StuckCause, StuckGroup, StuckListing};
 
 /// Most causes in an answer, besides shards without a leader.
 const GROUPS_MAX: usize = 100;
 
 /// The answer with these groups, the largest of which come first.
-pub(super) fn message(groups: Vec<StuckGroup>) -> StuckExecutions {
+pub(super) fn message(StuckListing { groups, is_cut }: StuckListing) -> StuckExecutions {
     let (unled, mut groups): (Vec<_>, Vec<_>) =
         groups.into_iter().partition(|group| group.cause == StuckCause::NoLeader);
     let others = groups.split_off(groups.len().min(GROUPS_MAX));
@@ -25,6 +25,7 @@ pub(super) fn message(groups: Vec<StuckGroup>) -> StuckExecutions {
     StuckExecutions {
         others: others.iter().map(|group| group.count).sum(),
         groups: groups.into_iter().chain(unled).map(shown).collect(),
+        is_cut,
     }
 }
 
@@ -44,7 +45,8 @@ mod tests {
             since: Time::from_millis(1_700_000_000_000),
             filter: String::new(),
         };
-        let told = message((0..=102).rev().map(group).collect());
+        let told =
+            message(StuckListing { groups: (0..=102).rev().map(group).collect(), is_cut: false });
         assert_eq!((told.groups.len(), told.others), (101, 3));
         let last = &told.groups[100];
         assert_eq!((last.cause.as_str(), last.since.as_str()), ("no_leader", ""));

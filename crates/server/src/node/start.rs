@@ -537,7 +537,7 @@ impl StartContext<'_> {
         let measured = frontend.clone();
         let starting = async move {
             let gateway = Gateway::start(frontend, &options, others, port).await?;
-            tokio::spawn(measured.measure_stuck());
+            tokio::spawn(measured.measure());
             let rpcs = gateway.services().clone();
             let jobs = Jobs::start(JobContext {
                 rpcs,

@@ -153,18 +153,14 @@ impl Run {
         let info = &self.state.info;
         match change {
             TaskChange::Add(task) | TaskChange::Keep(task) => {
-                let value = keys::Backlog::encode(&info.workflow_id, task);
-                batch.put(keys::backlog(info.run_id, task), value);
-                shard.backlog_counts.added(info.run_id, task);
+                shard.put_task((info.run_id, &info.workflow_id), task, batch);
                 if matches!(change, TaskChange::Add(_)) {
                     offers.add(self.offer(shard, task));
                 }
             }
             TaskChange::Remove(task) => {
-                let key = keys::backlog(info.run_id, task);
-                shard.backlog_counts.removed(info.run_id, task);
+                shard.delete_task(info.run_id, task, batch);
                 offers.withdraw(|| self.offer(shard, task));
-                batch.set(key, None);
             }
         }
     }

@@ -14,6 +14,7 @@ use crate::{
         wire::{ShardQuestion, answer_bytes},
     },
     replica::message::{Ask, Input},
+    shard::{queue_sums::BacklogSurvey, stuck::StuckSurvey},
 };
 
 impl Shards {
@@ -51,6 +52,15 @@ impl Shards {
                     addr.do_send(Input::Ask(Ask::StickyUnavailable(offer), Caller::Nobody));
                 }
                 wire::to_bytes(&Ok::<_, Error>(()))
+            }
+            ShardQuestion::Stuck { shard, namespace } => {
+                let survey = self.here::<StuckSurvey>(shard, Ask::Stuck(namespace)).await;
+                wire::to_bytes(&survey.map(|survey| survey.report))
+            }
+            ShardQuestion::Backlogs { shard, namespace } => {
+                let survey =
+                    self.here::<BacklogSurvey>(shard, Ask::Backlogs(Some(namespace))).await;
+                wire::to_bytes(&survey.map(|survey| survey.queues))
             }
             question => {
                 let answer = match question.ask(now()) {

@@ -85,6 +85,7 @@ impl Shards {
     /// # Errors
     /// If a shard's rows or log cannot be read.
     pub async fn start(count: u32, routes: Routes, machinery: Machinery) -> Result<Shards> {
+        crate::metrics::register();
         let tasks = machinery.tasks.clone();
         let checkpoints = Checkpoints::start(
             machinery.store.clone(),

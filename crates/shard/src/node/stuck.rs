@@ -4,16 +4,20 @@ use std::time::Duration;
 
 use everspan_types::{
     Error, NamespaceId, Result, ShardId,
-    wire::{QUEUE_LISTS, STUCK_REPORTS},
+    wire::{QUEUE_LISTS, STUCK_REPORTS, SURVEYS},
 };
 use futures::future::try_join_all;
 use serde::de::DeserializeOwned;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout_at};
+use tracing::debug;
 
 use crate::{
     node::{client::Shards, questions::ANSWER_MAX, wire::ShardQuestion},
     replica::message::{Ask, FromAnswer},
-    shard::{backlog::QueueBacklog, stuck::StuckReport},
+    shard::{
+        queue_sums::{BacklogSurvey, QueueBacklog},
+        stuck::{StuckReport, StuckSurvey},
+    },
 };
 
 /// How long to look for the leader of a shard. Readers want to know that it has none.
@@ -27,53 +31,81 @@ impl Shards {
     pub async fn stuck(
         &self,
         namespace: Option<NamespaceId>,
-    ) -> Result<Vec<(ShardId, Option<StuckReport>)>> {
+    ) -> Result<Vec<(ShardId, Option<StuckSurvey>)>> {
         self.check_protocol(STUCK_REPORTS, "does not know what is stuck")?;
+        let ask = Ask::Stuck(namespace);
+        if self.speaks(SURVEYS) {
+            let question = |shard| ShardQuestion::SurveyStuck { shard, namespace };
+            return self.ask_leaders::<_, StuckSurvey>(&ask, question).await;
+        }
         let question = |shard| ShardQuestion::Stuck { shard, namespace };
-        self.ask_leaders(&Ask::Stuck(namespace), question).await
+        self.ask_leaders::<_, StuckReport>(&ask, question).await
     }
 
-    /// The queues of a namespace in which tasks wait, by shard. None stands for a shard whose leader does not answer.
+    /// The waiting tasks of a namespace, or of all, by shard: see [`crate::Shard::backlogs`]. None stands for a shard whose
+    /// leader does not answer.
     ///
     /// # Errors
     /// `FAILED_PRECONDITION` while nodes of earlier releases are there. `INTERNAL` if a shard cannot read its rows.
     pub async fn backlogs(
         &self,
-        namespace: NamespaceId,
-    ) -> Result<Vec<(ShardId, Option<Vec<QueueBacklog>>)>> {
-        self.check_protocol(QUEUE_LISTS, "cannot list task queues")?;
-        let question = |shard| ShardQuestion::Backlogs { shard, namespace };
-        self.ask_leaders(&Ask::Backlogs(namespace), question).await
+        namespace: Option<NamespaceId>,
+    ) -> Result<Vec<(ShardId, Option<BacklogSurvey>)>> {
+        let ask = Ask::Backlogs(namespace);
+        if let Some(namespace) = namespace.filter(|_| !self.speaks(SURVEYS)) {
+            self.check_protocol(QUEUE_LISTS, "cannot list task queues")?;
+            let question = |shard| ShardQuestion::Backlogs { shard, namespace };
+            return self.ask_leaders::<_, Vec<QueueBacklog>>(&ask, question).await;
+        }
+        self.check_protocol(SURVEYS, "cannot count the tasks of all queues")?;
+        let question = |shard| ShardQuestion::SurveyBacklogs { shard, namespace };
+        self.ask_leaders::<_, BacklogSurvey>(&ask, question).await
+    }
+
+    fn speaks(&self, protocol: u8) -> bool {
+        let peers = self.routes().peers();
+        peers.is_alone() || peers.protocol() >= protocol
     }
 
     /// Refuses a question that nodes of earlier releases do not know.
     fn check_protocol(&self, since: u8, what: &str) -> Result<()> {
-        let peers = self.routes().peers();
-        if !peers.is_alone() && peers.protocol() < since {
+        if !self.speaks(since) {
             let reason = format!("some nodes are of an earlier release, which {what}");
             return Err(Error::FailedPrecondition(reason));
         }
         Ok(())
     }
 
-    async fn ask_leaders<T: FromAnswer + DeserializeOwned>(
+    /// Asks all shards. Other nodes answer with a `W`. A question about all namespaces is for metrics: a shard that fails
+    /// or is slow only counts as silent there, so that the figures of the others stay current.
+    async fn ask_leaders<T: FromAnswer + From<W>, W: DeserializeOwned>(
         &self,
         here: &Ask,
         question: impl Fn(ShardId) -> ShardQuestion,
     ) -> Result<Vec<(ShardId, Option<T>)>> {
         let (routes, question) = (self.routes(), &question);
+        let is_of_all = matches!(here, Ask::Stuck(None) | Ask::Backlogs(None));
         let me = routes.peers().me();
         let asked = routes.shards().map(|shard| async move {
             let ask = move |node| async move {
                 if node == me {
                     return self.here::<T>(shard, here.clone()).await;
                 }
-                routes.ask(node, shard, &question(shard), ANSWER_MAX).await
+                routes.ask::<W>(node, shard, &question(shard), ANSWER_MAX).await.map(T::from)
             };
             let until = Instant::now() + ANSWER_MAX;
-            match routes.find_within(UNLED_MAX, shard, until, true, ask).await {
+            let found = routes.find_within(UNLED_MAX, shard, until, true, ask);
+            let found = match is_of_all {
+                true => timeout_at(until, found).await.unwrap_or(Err(Error::unavailable("slow"))),
+                false => found.await,
+            };
+            match found {
                 Ok(answer) => Ok((shard, Some(answer))),
                 Err(Error::Unavailable(_)) => Ok((shard, None)),
+                Err(error) if is_of_all => {
+                    debug!(%shard, %error, "a shard cannot tell what waits in it");
+                    Ok((shard, None))
+                }
                 Err(error) => Err(error),
             }
         });

@@ -150,6 +150,16 @@ pub(crate) enum ShardQuestion {
     },
     /// Like `Call`, for a call that the node repeats if the answer is lost. Since [`wire::ATTEMPTS`].
     Attempt(SentCall, Attempt),
+    /// Like `Stuck`, with what bounds cut off: a `StuckSurvey`. Since [`wire::SURVEYS`].
+    SurveyStuck {
+        shard: ShardId,
+        namespace: Option<NamespaceId>,
+    },
+    /// The waiting tasks of a namespace, or of all: a `BacklogSurvey`. Since [`wire::SURVEYS`].
+    SurveyBacklogs {
+        shard: ShardId,
+        namespace: Option<NamespaceId>,
+    },
 }
 
 impl ShardQuestion {
@@ -194,8 +204,10 @@ impl ShardQuestion {
                 let query = Arc::new(query);
                 (shard, Ask::Count(CountCall { namespace, query, part: None }))
             }
-            ShardQuestion::Stuck { shard, namespace } => (shard, Ask::Stuck(namespace)),
-            ShardQuestion::Backlogs { shard, namespace } => (shard, Ask::Backlogs(namespace)),
+            ShardQuestion::Stuck { shard, namespace }
+            | ShardQuestion::SurveyStuck { shard, namespace } => (shard, Ask::Stuck(namespace)),
+            ShardQuestion::Backlogs { shard, namespace } => (shard, Ask::Backlogs(Some(namespace))),
+            ShardQuestion::SurveyBacklogs { shard, namespace } => (shard, Ask::Backlogs(namespace)),
             ShardQuestion::Mark { shard, from } => (shard, Ask::Mark { from }),
             ShardQuestion::Sum { shard, index } => (shard, Ask::Sum { index }),
             ShardQuestion::Slots { shard } => (shard, Ask::Slots),

@@ -1,7 +1,7 @@
 //! Lists the queues in which tasks of a shard wait. The first question counts the tasks in steps, and other inputs are
 //! handled in between.
 
-use everspan_types::NamespaceId;
+use everspan_types::{NamespaceId, Time};
 
 use crate::replica::{
     Replica,
@@ -13,15 +13,16 @@ impl<D: Driver> Replica<D> {
     pub(super) fn list_backlogs(
         &mut self,
         at: &ReplicaContext<'_, D>,
-        namespace: NamespaceId,
+        namespace: Option<NamespaceId>,
+        asked: Time,
         caller: D::Caller,
     ) {
         if at.driver.is_gone(&caller) {
             return;
         }
-        let backlogs = self.readable(at).and_then(|()| self.shard.backlogs(namespace));
+        let backlogs = self.readable(at).and_then(|()| self.shard.backlogs(asked, namespace));
         self.act(match backlogs {
-            Ok(None) => Action::TellSelf(SelfMessage::Backlogs(namespace, caller)),
+            Ok(None) => Action::TellSelf(SelfMessage::Backlogs(namespace, asked, caller)),
             Ok(Some(backlogs)) => Action::Answer(caller, Ok(Answer::Backlogs(backlogs))),
             Err(error) => Action::Answer(caller, Err(error)),
         });

@@ -96,7 +96,7 @@ impl<D: Driver> Replica<D> {
             error!(shard = %self.shard.id, %error, "open runs cannot be counted");
         }
         metrics::add(&metrics::OPEN_EXECUTIONS, self.shard.open_runs() - counted);
-        self.shard.stuck.clear();
+        self.shard.forget_waiting();
         self.shard.load_list_sums();
         self.shard.load_usage();
         self.tell_usage();
@@ -234,8 +234,7 @@ impl<D: Driver> Replica<D> {
         } else if !at.driver.has(ReplicaBug::KeepStaged) {
             self.shard.forget_proposed();
         }
-        self.shard.backlog_counts.clear();
-        self.shard.stuck.clear();
+        self.shard.forget_waiting();
         self.forget_marks();
         self.fail_all(at, error);
     }

@@ -26,9 +26,9 @@ use crate::{
         verify::RowSum,
     },
     shard::{
-        backlog::QueueBacklog,
         outbox::{Delivery, Receipt},
-        stuck::StuckReport,
+        queue_sums::BacklogSurvey,
+        stuck::StuckSurvey,
     },
 };
 
@@ -156,8 +156,8 @@ pub enum Ask {
     Count(CountCall),
     /// The stuck runs of a namespace, or of all: [`Answer::Stuck`].
     Stuck(Option<NamespaceId>),
-    /// The queues of a namespace in which tasks wait: [`Answer::Backlogs`].
-    Backlogs(NamespaceId),
+    /// The waiting tasks of a namespace by queue, or of all: [`Answer::Backlogs`].
+    Backlogs(Option<NamespaceId>),
     /// Rows for another replica, as of this log index or a later one: [`Answer::Rows`].
     Rows {
         index: u64,
@@ -216,9 +216,9 @@ pub enum Answer {
     /// Counts, and the shard's slots.
     Counted((Slots, visibility::Counts)),
     /// Stuck runs.
-    Stuck(StuckReport),
+    Stuck(StuckSurvey),
     /// Queues with waiting tasks.
-    Backlogs(Vec<QueueBacklog>),
+    Backlogs(BacklogSurvey),
     /// A page of rows.
     Rows(Page),
     /// Checksum of some rows.
@@ -262,8 +262,8 @@ from_answer! {
     Taken: Receipt;
     Listed: (Slots, visibility::ListPage);
     Counted: (Slots, visibility::Counts);
-    Stuck: StuckReport;
-    Backlogs: Vec<QueueBacklog>;
+    Stuck: StuckSurvey;
+    Backlogs: BacklogSurvey;
     Rows: Page;
     Sum: RowSum;
     Slots: Slots;
@@ -323,10 +323,10 @@ pub enum SelfMessage<C> {
     List(ListCall, C),
     /// Continue a count.
     Count(CountCall, C),
-    /// Continue to find stuck runs.
-    Stuck(Option<NamespaceId>, C),
-    /// Continue to count waiting tasks.
-    Backlogs(NamespaceId, C),
+    /// Continue to find stuck runs, for a question of this time.
+    Stuck(Option<NamespaceId>, Time, C),
+    /// Continue to count waiting tasks, for a question of this time.
+    Backlogs(Option<NamespaceId>, Time, C),
     /// Send messages to these shards.
     Send(Vec<ShardId>),
     /// The run's result for the current incoming message.

@@ -1,7 +1,7 @@
 //! Reports the stuck runs of a shard. After a change of the leader, it first finds them in steps, and handles other inputs
 //! in between.
 
-use everspan_types::NamespaceId;
+use everspan_types::{NamespaceId, Time};
 
 use crate::replica::{
     Replica,
@@ -14,14 +14,15 @@ impl<D: Driver> Replica<D> {
         &mut self,
         at: &ReplicaContext<'_, D>,
         namespace: Option<NamespaceId>,
+        asked: Time,
         caller: D::Caller,
     ) {
         if at.driver.is_gone(&caller) {
             return;
         }
-        let report = self.readable(at).and_then(|()| self.shard.stuck(at.now, namespace));
+        let report = self.readable(at).and_then(|()| self.shard.stuck(asked, namespace));
         self.act(match report {
-            Ok(None) => Action::TellSelf(SelfMessage::Stuck(namespace, caller)),
+            Ok(None) => Action::TellSelf(SelfMessage::Stuck(namespace, asked, caller)),
             Ok(Some(report)) => Action::Answer(caller, Ok(Answer::Stuck(report))),
             Err(error) => Action::Answer(caller, Err(error)),
         });

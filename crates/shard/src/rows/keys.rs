@@ -82,11 +82,8 @@ pub(crate) fn group_length(key: &[u8]) -> Option<usize> {
     match *key.first()? {
         b'r' | b'h' => Some(1),
         b'o' => Some(5),
-        b'q' => {
-            let name = u64::from_be_bytes(key.get(18..26)?.try_into().ok()?);
-            // The queue, the priority and the lane.
-            usize::try_from(name).ok()?.checked_add(26 + 3)
-        }
+        // The queue, the priority and the lane.
+        b'q' => queue_length(key)?.checked_add(3),
         _ => None,
     }
 }
@@ -178,6 +175,10 @@ impl Backlog {
     pub(crate) fn encode(workflow_id: &str, task: &PendingTask) -> Vec<u8> {
         // The same fields, without copies of them.
         encode(VERSION, &(workflow_id, &task.priority, task.sticky, &task.task))
+    }
+    /// True if a row is of a task in a sticky queue.
+    pub(crate) fn is_sticky(raw: &[u8]) -> bool {
+        Self::from_bytes(raw).is_ok_and(|task| task.sticky)
     }
     pub(crate) fn from_bytes(raw: &[u8]) -> Result<Self, EnvelopeError> {
         decode(VERSION, raw)
@@ -282,6 +283,16 @@ fn queue_key(namespace: NamespaceId, kind: TaskKind, name: &str, room: usize) ->
     key.extend((name.len() as u64).to_be_bytes());
     key.extend(name.as_bytes());
     key
+}
+
+fn queue_length(key: &[u8]) -> Option<usize> {
+    let name = u64::from_be_bytes(key.get(18..26)?.try_into().ok()?);
+    usize::try_from(name).ok()?.checked_add(26)
+}
+
+/// The part of a backlog key that names its queue.
+pub(crate) fn queue_prefix(key: &[u8]) -> Option<&[u8]> {
+    key.get(..queue_length(key)?)
 }
 
 /// The queue of a task.

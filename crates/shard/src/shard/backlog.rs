@@ -5,32 +5,20 @@ use std::collections::HashMap;
 use bytes::Bytes;
 use everspan_broker::{BacklogCounts, BacklogPage, BacklogPosition, BacklogRequest, Lane};
 use everspan_execution::PendingTask;
-use everspan_types::{Error, NamespaceId, Offer, PRIORITY_LAST, QueueKey, Result, RunId, Time};
-use serde::{Deserialize, Serialize};
+use everspan_storage::Batch;
+use everspan_types::{Offer, PRIORITY_LAST, QueueKey, Result, RunId, TaskKind, Time};
 
 use crate::{
     rows::keys::{self, Backlog},
-    shard::{Shard, sources::Source},
+    shard::{Shard, queue_sums::QueueSums, sources::Source},
 };
 
 /// Lanes visited by one read. The survey continues after them.
 const LANES_MAX: usize = 256;
 /// Rows counted in one step. Calls wait meanwhile.
-const COUNT_STEP: usize = 10_000;
+pub(super) const COUNT_STEP: usize = 10_000;
 /// Most queues with a maintained count.
 const COUNTED_QUEUES_MAX: usize = 1_000;
-/// Most queues in a list. All of them have a maintained count.
-const LISTED_QUEUES_MAX: usize = COUNTED_QUEUES_MAX / 2;
-
-/// The tasks of a shard that wait in one queue.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct QueueBacklog {
-    pub queue: QueueKey,
-    /// How many there are.
-    pub tasks: u64,
-    /// When the oldest one was scheduled.
-    pub oldest: Option<Time>,
-}
 
 /// The count of one queue. It includes the rows before `upto`, or all rows.
 #[derive(Debug, Default)]
@@ -53,41 +41,86 @@ impl Count {
 /// Counts of the requested queues, updated as rows come and go.
 #[derive(Debug, Default)]
 pub(crate) struct Counts {
-    queues: HashMap<QueueKey, Count>,
+    /// By the prefix of their rows.
+    queues: HashMap<Vec<u8>, Count>,
 }
 
 impl Counts {
-    /// Counts a new row.
-    pub(crate) fn added(&mut self, run: RunId, task: &PendingTask) {
-        if let Some(count) = self.slot_of(run, task) {
-            *count += 1;
-        }
-    }
-
-    /// Counts a deleted row.
-    pub(crate) fn removed(&mut self, run: RunId, task: &PendingTask) {
-        if let Some(count) = self.slot_of(run, task) {
-            *count = count.saturating_sub(1);
-        }
-    }
-
-    /// The count that includes a task's row, if its queue is counted.
-    fn slot_of(&mut self, run: RunId, task: &PendingTask) -> Option<&mut u64> {
+    /// The count that includes a row, if its queue is counted.
+    fn slot_of(&mut self, key: &[u8]) -> Option<&mut u64> {
         if self.queues.is_empty() {
             return None;
         }
-        let count = self.queues.get_mut(&keys::queue_of(task))?;
-        let place = keys::place(run, task);
+        let prefix = keys::queue_prefix(key)?;
+        let count = self.queues.get_mut(prefix)?;
+        let place = keys::parse_backlog(prefix, key)?;
         count.has(&place).then(|| count.slot(place.lane.priority))
     }
 
-    /// Drops all counts, since rows changed without notice.
-    pub(crate) fn clear(&mut self) {
-        self.queues.clear();
+    /// Drops the half of the counts that is cheapest to make again. So questions about many short queues do not undo the
+    /// count of a long one.
+    fn make_room(&mut self) {
+        let mut all: Vec<(Vec<u8>, Count)> = self.queues.drain().collect();
+        all.sort_by_key(|(_, count)| count.counts.iter().sum::<u64>());
+        self.queues.extend(all.split_off(all.len() / 2));
     }
 }
 
 impl Shard {
+    /// Adds the row of a task that now waits to a batch.
+    pub(crate) fn put_task(
+        &mut self,
+        (run, workflow_id): (RunId, &str),
+        task: &PendingTask,
+        batch: &mut Batch,
+    ) {
+        let key = keys::backlog(run, task);
+        self.note_task_row(&key, task.sticky, true);
+        batch.put(key, Backlog::encode(workflow_id, task));
+    }
+
+    /// Deletes the row of a task that waits no longer.
+    pub(crate) fn delete_task(&mut self, run: RunId, task: &PendingTask, batch: &mut Batch) {
+        let key = keys::backlog(run, task);
+        // A speculative workflow task has no row, and was never counted.
+        let has_row = task.kind != TaskKind::Workflow
+            || task.sticky
+            || match batch.ops.iter().rfind(|(known, _)| *known == key) {
+                Some((_, value)) => value.is_some(),
+                None => !matches!(self.get(&key), Ok(None)),
+            };
+        if has_row {
+            self.note_task_row(&key, task.sticky, false);
+        }
+        batch.set(key, None);
+    }
+
+    /// Counts the tasks among rows that come from another shard, or go there.
+    pub(super) fn note_task_rows(&mut self, rows: &Batch, is_added: bool) {
+        for (key, value) in rows.ops.iter().filter(|(key, _)| key.starts_with(keys::BACKLOG)) {
+            if let Some(value) = value {
+                self.note_task_row(key, Backlog::is_sticky(value), is_added);
+            }
+        }
+    }
+
+    fn note_task_row(&mut self, key: &[u8], is_sticky: bool, is_added: bool) {
+        if let Some(count) = self.backlog_counts.slot_of(key) {
+            *count = if is_added { *count + 1 } else { count.saturating_sub(1) };
+        }
+        // Tasks of a sticky queue soon move to the normal one.
+        if !is_sticky {
+            self.queue_sums.note(key, is_added);
+        }
+    }
+
+    /// Drops all that the leader knows of waiting tasks and stuck runs, since rows changed without notice.
+    pub(crate) fn forget_waiting(&mut self) {
+        self.backlog_counts = Counts::default();
+        self.queue_sums = QueueSums::default();
+        self.stuck.clear();
+    }
+
     /// Reads a page of a queue's backlog for its broker.
     ///
     /// # Errors
@@ -182,13 +215,11 @@ impl Shard {
     /// # Errors
     /// If rows cannot be read.
     pub fn count_backlog(&mut self, queue: &QueueKey) -> Result<BacklogCounts> {
-        if self.backlog_counts.queues.len() >= COUNTED_QUEUES_MAX
-            && !self.backlog_counts.queues.contains_key(queue)
-        {
-            self.backlog_counts.clear();
-        }
-        let mut count = self.backlog_counts.queues.remove(queue).unwrap_or_default();
         let prefix = keys::queue(queue);
+        let mut count = self.backlog_counts.queues.remove(&prefix).unwrap_or_default();
+        if self.backlog_counts.queues.len() >= COUNTED_QUEUES_MAX {
+            self.backlog_counts.make_room();
+        }
         if !count.is_complete {
             let from = count.upto.unwrap_or(BacklogPosition::FIRST);
             let start = keys::backlog_place(&prefix, &from);
@@ -211,40 +242,8 @@ impl Shard {
         if count.is_complete {
             answer.oldest = self.oldest(&prefix)?;
         }
-        self.backlog_counts.queues.insert(queue.clone(), count);
+        self.backlog_counts.queues.insert(prefix, count);
         Ok(answer)
-    }
-
-    /// The queues of a namespace in which tasks wait, without sticky ones. Returns none while the tasks are not all counted:
-    /// call it again. Each call counts a part of them.
-    ///
-    /// # Errors
-    /// If rows cannot be read.
-    pub fn backlogs(&mut self, namespace: NamespaceId) -> Result<Option<Vec<QueueBacklog>>> {
-        let mut start = keys::of_namespace(keys::BACKLOG, namespace);
-        let end = keys::past(&start);
-        let (mut found, mut counted) = (Vec::new(), 0);
-        while found.len() < LISTED_QUEUES_MAX
-            && let Some((key, task)) = self.scan(&start, &end, 1)?.pop()
-        {
-            let queue = keys::parse_queue(&key)
-                .ok_or_else(|| Error::internal("the key of a waiting task is damaged"))?;
-            start = keys::past(&keys::queue(&queue));
-            // Tasks of a sticky queue soon move to the normal one.
-            if Backlog::from_bytes(&task).is_ok_and(|task| task.sticky) {
-                continue;
-            }
-            let known = self.backlog_counts.queues.get(&queue);
-            let was_complete = known.is_some_and(|count| count.is_complete);
-            let counts = self.count_backlog(&queue)?;
-            counted += if was_complete { 0 } else { counts.total() };
-            if !counts.is_complete || counted > COUNT_STEP as u64 {
-                return Ok(None);
-            }
-            let (tasks, oldest) = (counts.total(), counts.oldest.into_iter().flatten().min());
-            found.push(QueueBacklog { queue, tasks, oldest });
-        }
-        Ok(Some(found))
     }
 
     /// The creation time of the oldest task of each priority. It is among the first tasks of the
@@ -278,8 +277,8 @@ fn past_lane(lane: Lane) -> Option<BacklogPosition> {
 mod tests {
     use std::sync::Arc;
 
-    use everspan_storage::{Batch, MemStore, Table};
-    use everspan_types::{Limits, NamespaceId, Priority, ShardId, TaskKind, TaskRef};
+    use everspan_storage::{MemStore, Table};
+    use everspan_types::{Limits, NamespaceId, Priority, ShardId, TaskRef};
     use uuid::Uuid;
 
     use super::*;
@@ -387,6 +386,18 @@ mod tests {
     }
 
     #[test]
+    fn questions_about_other_queues_do_not_undo_a_long_count() {
+        let tasks: Vec<PendingTask> = (0..=COUNT_STEP as u64).map(|n| task(n, 3, "")).collect();
+        let mut shard = shard(&tasks);
+        assert!(!shard.count_backlog(&queue()).unwrap().is_complete);
+        for n in 0..3 * COUNTED_QUEUES_MAX {
+            shard.count_backlog(&QueueKey { name: n.to_string(), ..queue() }).unwrap();
+        }
+        assert!(shard.count_backlog(&queue()).unwrap().is_complete);
+        assert!(shard.backlog_counts.queues.len() <= COUNTED_QUEUES_MAX);
+    }
+
+    #[test]
     fn counts_are_right_while_they_are_made_and_follow_changes() {
         let count = COUNT_STEP as u64 + 500;
         let tasks: Vec<PendingTask> = (1..=count).map(|n| task(n, (n % 2 + 2) as u8, "")).collect();
@@ -395,14 +406,12 @@ mod tests {
         assert!(!part.is_complete);
         let change = |shard: &mut Shard, task: &PendingTask, is_added: bool| {
             let mut batch = Batch::default();
-            let key = keys::backlog(run(), task);
-            batch.set(key, is_added.then(Bytes::new));
-            shard.table.apply(2, batch);
             if is_added {
-                shard.backlog_counts.added(run(), task);
+                shard.put_task((run(), "workflow"), task, &mut batch);
             } else {
-                shard.backlog_counts.removed(run(), task);
+                shard.delete_task(run(), task, &mut batch);
             }
+            shard.table.apply(2, batch);
         };
         // One change before the current position of the count, and one after it.
         change(&mut shard, &task(2, 2, ""), false);

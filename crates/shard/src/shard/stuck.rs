@@ -2,21 +2,21 @@
 //! long.
 //!
 //! The leader keeps the failing runs in memory, and follows their changes. A new leader finds them in the list index
-//! when it is first asked, without a look at the others. The tasks are in the backlog, whose rows are in the order of
-//! queues. Only brokers know whether somebody polls a queue.
+//! when it is first asked, without a look at the others. [`super::queue_sums`] knows the tasks that wait.
+//! Only brokers know whether somebody polls a queue.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 
-use everspan_execution::{FailingPart, State, stuck_reasons, waiting_tasks};
+use everspan_execution::{FailingPart, State, StuckReason, stuck_reasons, waiting_tasks};
 use everspan_types::{
-    Error, NamespaceId, OWN_NAMESPACE, QueueKey, Result, RunId, TaskKind, Time, plain_queue,
+    FairShare, NamespaceId, QueueKey, Result, RunId, TaskKind, Time, plain_queue,
 };
 use everspan_visibility as visibility;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    rows::keys::{self, Backlog},
-    shard::Shard,
+    rows::keys,
+    shard::{Shard, queue_sums::WaitingRuns},
 };
 
 /// Finds the runs that may keep failing, also those without a workflow.
@@ -29,12 +29,10 @@ const FAILING: &str = "(EverspanReportedProblems = 'category=ActivityFailed' \
 const RUNS_STEP: usize = 64;
 /// Most failing runs in memory, at some 200 bytes each. Further ones are not counted.
 const RUNS_MAX: usize = 100_000;
+/// Failing runs of each namespace that are counted even beyond that bound.
+const RUNS_OF_EACH: usize = 1_000;
 /// Most reasons in a report.
 const REASONS_MAX: usize = 1_000;
-/// Most queues that a report looks at, and most in which tasks have waited for long.
-const QUEUES_MAX: (usize, usize) = (2_000, 100);
-/// Tasks of a queue whose runs are counted one by one. The count of a longer backlog is an estimate.
-const TASKS_READ: usize = 256;
 /// Tasks of a queue from which on a list reads the runs instead of the backlog.
 const TASKS_LISTED: usize = 1_024;
 
@@ -53,22 +51,26 @@ pub struct FailingRuns {
     pub since: Time,
 }
 
-/// Runs with tasks that have waited in a queue for long.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct WaitingRuns {
-    pub queue: QueueKey,
-    /// How many there are.
-    pub runs: u64,
-    /// Since when the first task waits.
-    pub since: Time,
-}
-
 /// What a shard knows of its stuck runs.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct StuckReport {
     pub failing: Vec<FailingRuns>,
     /// Whether somebody polls these queues is for the reader to find out.
     pub waiting: Vec<WaitingRuns>,
+}
+
+/// A report, and what it lacks.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct StuckSurvey {
+    pub report: StuckReport,
+    /// The namespaces of which a bound cut something off. They may have more stuck runs.
+    pub cut: BTreeSet<NamespaceId>,
+}
+
+impl From<StuckReport> for StuckSurvey {
+    fn from(report: StuckReport) -> Self {
+        Self { report, cut: BTreeSet::new() }
+    }
 }
 
 type ReasonKey = (NamespaceId, FailingPart, String);
@@ -95,6 +97,10 @@ enum StuckSearch {
 pub(crate) struct StuckRuns {
     runs: HashMap<RunId, Vec<(Time, ReasonKey)>>,
     reasons: BTreeMap<ReasonKey, ReasonGroup>,
+    /// How many of the runs each namespace has.
+    counts: HashMap<NamespaceId, usize>,
+    /// The namespaces with runs that found no room.
+    cut: BTreeSet<NamespaceId>,
     search: StuckSearch,
 }
 
@@ -104,16 +110,25 @@ impl StuckRuns {
         if matches!(self.search, StuckSearch::NotBegun) {
             return;
         }
-        let (run, namespace) = (state.info.run_id, state.info.namespace);
-        let found = stuck_reasons(state);
+        self.note_reasons(state.info.namespace, state.info.run_id, stuck_reasons(state));
+    }
+
+    fn note_reasons(&mut self, namespace: NamespaceId, run: RunId, found: Vec<StuckReason>) {
         let before = self.runs.remove(&run).unwrap_or_default();
+        if before.is_empty() && found.is_empty() {
+            return;
+        }
+        let others = self.counts.remove(&namespace).unwrap_or(0);
+        let others = others.saturating_sub(usize::from(!before.is_empty()));
         for (since, key) in &before {
             if let Some(group) = self.reasons.get_mut(key) {
                 group.runs.remove(&(*since, run));
             }
         }
         let mut now = Vec::new();
-        if self.runs.len() < RUNS_MAX {
+        if before.is_empty() && self.runs.len() >= RUNS_MAX && others >= RUNS_OF_EACH {
+            self.cut.insert(namespace);
+        } else {
             for reason in found {
                 let key = (namespace, reason.part, reason.name);
                 // Each workflow task has a time of its own, though they fail for the same reason.
@@ -130,6 +145,8 @@ impl StuckRuns {
                 self.reasons.remove(key);
             }
         }
+        let count = others + usize::from(!now.is_empty());
+        self.counts.extend((count > 0).then_some((namespace, count)));
         if !now.is_empty() {
             self.runs.insert(run, now);
         }
@@ -140,7 +157,14 @@ impl StuckRuns {
         *self = Self::default();
     }
 
-    fn failing(&self, namespace: Option<NamespaceId>) -> Vec<FailingRuns> {
+    /// True if a namespace lacks runs although many of its others have recovered.
+    fn has_room_again(&self) -> bool {
+        let has_few = |id| self.counts.get(id).is_none_or(|count| *count < RUNS_OF_EACH / 2);
+        !self.cut.is_empty() && self.runs.len() < RUNS_MAX / 2 || self.cut.iter().any(has_few)
+    }
+
+    /// The reasons, and the namespaces that have more.
+    fn failing(&self, namespace: Option<NamespaceId>) -> (Vec<FailingRuns>, BTreeSet<NamespaceId>) {
         let meant = self.reasons.iter().filter(|((of, ..), _)| namespace.is_none_or(|n| n == *of));
         let failing = meant.filter_map(|((namespace, part, name), group)| {
             Some(FailingRuns {
@@ -154,27 +178,34 @@ impl StuckRuns {
         });
         let mut failing: Vec<FailingRuns> = failing.collect();
         failing.sort_by_key(|reason| std::cmp::Reverse(reason.runs));
-        failing.truncate(REASONS_MAX);
-        failing
+        let FairShare { kept, cut } =
+            FairShare::of(failing, REASONS_MAX, |reason| reason.namespace);
+        let uncounted = self.cut.iter().copied().filter(|of| namespace.is_none_or(|n| n == *of));
+        (kept, cut.iter().map(|reason| reason.namespace).chain(uncounted).collect())
     }
 }
 
 impl Shard {
-    /// The stuck runs of a namespace, or of all. Returns none while those of an earlier leader are not all found: call it
-    /// again. Each call does one step.
+    /// The stuck runs of a namespace, or of all. Returns none while rows remain to be read: call it again with the same
+    /// time `asked`. Each call does one step.
     ///
     /// # Errors
     /// If rows cannot be read.
     pub fn stuck(
         &mut self,
-        now: Time,
+        asked: Time,
         namespace: Option<NamespaceId>,
-    ) -> Result<Option<StuckReport>> {
+    ) -> Result<Option<StuckSurvey>> {
+        if self.stuck.has_room_again() {
+            self.stuck.clear();
+        }
         if !self.find_failing()? {
             return Ok(None);
         }
-        let waiting = self.long_waits(now, namespace)?;
-        Ok(Some(StuckReport { failing: self.stuck.failing(namespace), waiting }))
+        let Some((waiting, mut cut)) = self.long_waits(asked, namespace)? else { return Ok(None) };
+        let (failing, uncounted) = self.stuck.failing(namespace);
+        cut.extend(uncounted);
+        Ok(Some(StuckSurvey { report: StuckReport { failing, waiting }, cut }))
     }
 
     /// Finds the next failing runs. Returns true if all are found.
@@ -190,7 +221,7 @@ impl Shard {
         };
         let query = visibility::Query::parse(FAILING, &|_| None)?;
         let page = self.list(namespace, &query, after.as_ref(), RUNS_STEP)?;
-        let next = match page.next {
+        let next = match page.next.filter(|_| !self.stuck.cut.contains(&namespace)) {
             Some(last) => Some((namespace, Some(last))),
             None => self.next_namespace(Some(namespace))?.map(|next| (next, None)),
         };
@@ -216,62 +247,12 @@ impl Shard {
         Ok(first.and_then(|(key, _)| keys::parse_namespace(&key)))
     }
 
-    /// The queues in which tasks have waited for longer than an idle worker would let them.
-    fn long_waits(
-        &mut self,
-        now: Time,
-        namespace: Option<NamespaceId>,
-    ) -> Result<Vec<WaitingRuns>> {
-        let prefix = keys::BACKLOG;
-        let mut start =
-            namespace.map_or_else(|| prefix.to_vec(), |of| keys::of_namespace(prefix, of));
-        let end = keys::past(&start);
-        let (looked_at_max, found_max) = QUEUES_MAX;
-        let (mut found, mut counted) = (Vec::new(), HashSet::new());
-        for _ in 0..looked_at_max {
-            let Some((key, task)) = self.scan(&start, &end, 1)?.pop() else { break };
-            let queue = keys::parse_queue(&key)
-                .ok_or_else(|| Error::internal("the key of a waiting task is damaged"))?;
-            let prefix = keys::queue(&queue);
-            start = keys::past(&prefix);
-            // Tasks of a sticky queue soon move to the normal one. The server polls its own queues.
-            let is_sticky = Backlog::from_bytes(&task).is_ok_and(|task| task.sticky);
-            if is_sticky || queue.namespace == OWN_NAMESPACE {
-                continue;
-            }
-            let oldest = self.oldest(&prefix)?.into_iter().flatten().min();
-            let wait_max = self.limits.unpolled_task_wait_max;
-            if let Some(since) = oldest.filter(|since| now.since(*since) >= wait_max) {
-                let runs = self.count_waiting(&queue, &mut counted)?;
-                found.push(WaitingRuns { queue, runs, since });
-                if found.len() == found_max {
-                    break;
-                }
-            }
-        }
-        Ok(found)
-    }
-
-    /// Counts the runs with tasks in a queue, except those in `counted`. So a run that waits for a workflow task and for
-    /// an activity counts once.
-    fn count_waiting(
-        &mut self,
-        queue: &QueueKey,
-        counted: &mut HashSet<(String, RunId)>,
-    ) -> Result<u64> {
-        let name = plain_queue(&queue.name);
-        let (runs, read) = self.runs_in(queue, TASKS_READ)?;
-        let runs = runs.into_iter().filter(|run| counted.insert((name.to_owned(), *run))).count();
-        let runs = runs as u64;
-        if read < TASKS_READ {
-            return Ok(runs);
-        }
-        let (read, total) = (read as u64, self.count_backlog(queue)?.total());
-        Ok(runs.saturating_mul(total.max(read)) / read)
-    }
-
     /// The runs of the first tasks in a queue, and how many tasks were read.
-    fn runs_in(&self, queue: &QueueKey, limit: usize) -> Result<(BTreeSet<RunId>, usize)> {
+    pub(super) fn runs_in(
+        &self,
+        queue: &QueueKey,
+        limit: usize,
+    ) -> Result<(BTreeSet<RunId>, usize)> {
         let prefix = keys::queue(queue);
         let rows = self.scan(&prefix, &keys::past(&prefix), limit)?;
         let places = rows.iter().filter_map(|(key, _)| keys::parse_backlog(&prefix, key));
@@ -308,5 +289,33 @@ impl Shard {
         let run = self.load_any(run)?.filter(|run| run.state().is_running());
         let tasks = run.map(|run| waiting_tasks(run.state())).unwrap_or_default();
         Ok(tasks.iter().map(|task| plain_queue(&task.queue).to_owned()).collect())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use uuid::Uuid;
+
+    use super::*;
+
+    #[test]
+    fn a_namespace_with_too_many_runs_and_reasons_hides_no_other() {
+        let [crowded, next] = [1, 2].map(|n| NamespaceId(Uuid::from_u128(n)));
+        let run = |n: usize| RunId(Uuid::from_u128(n as u128));
+        let fails = |name: String| {
+            let (part, detail, since) = (FailingPart::Activity, String::new(), Time::ZERO);
+            vec![StuckReason { part, name, detail, since }]
+        };
+        let mut stuck = StuckRuns::default();
+        for n in 0..=RUNS_MAX {
+            stuck.note_reasons(crowded, run(n), fails((n % (2 * REASONS_MAX)).to_string()));
+        }
+        stuck.note_reasons(next, run(2 * RUNS_MAX), fails("pay".into()));
+        let (failing, cut) = stuck.failing(None);
+        assert_eq!((failing.len(), cut), (REASONS_MAX, BTreeSet::from([crowded])));
+        assert!(failing.iter().any(|reason| (reason.namespace, reason.runs) == (next, 1)));
+        assert!(stuck.failing(Some(next)).1.is_empty() && !stuck.has_room_again());
+        (0..=RUNS_MAX / 2 + 1).for_each(|n| stuck.note_reasons(crowded, run(n), Vec::new()));
+        assert!(stuck.has_room_again());
     }
 }

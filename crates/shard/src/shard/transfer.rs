@@ -335,7 +335,7 @@ impl Shard {
             open_runs += usage.open;
         }
         self.open_runs.delta -= open_runs;
-        self.backlog_counts.clear();
+        self.note_task_rows(&rows, false);
         self.stuck.clear();
         records.iter().for_each(|record| self.lists.note(Some(record), None));
         if !rows.is_empty() {
@@ -441,7 +441,7 @@ impl Shard {
         let records = records_in(&batch)?;
         self.note_usage_of_rows(&batch)?;
         self.open_runs.delta += open_runs;
-        self.backlog_counts.clear();
+        self.note_task_rows(&batch, true);
         self.stuck.clear();
         records.iter().for_each(|record| self.lists.note(None, Some(record)));
         // The index lacks these runs.

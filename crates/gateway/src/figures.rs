@@ -1,0 +1,148 @@
+//! Figures of the whole cluster for metrics: waiting tasks by queue, and stuck executions. Pure: rounds of the shards'
+//! reports come in, and series come out.
+
+use std::{
+    cmp::Reverse,
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+
+use everspan_shard::BacklogSurvey;
+use everspan_types::{FairShare, NamespaceId, QueueKey, ShardId, Time, plain_queue};
+
+/// Most queues with a series of their own.
+const SERIES_MAX: usize = 10_000;
+/// How long a queue keeps its series, with 0, after its last task.
+const EMPTY_MAX: Duration = Duration::from_secs(24 * 60 * 60);
+/// Label under which everything beyond a bound is summed.
+pub(crate) const OTHERS: &str = "(others)";
+
+/// The result of one round of questions to all shards.
+#[derive(Debug)]
+pub(crate) struct Figures<K> {
+    pub(crate) series: BTreeMap<K, u64>,
+    /// The namespaces of which a bound cut something off.
+    pub(crate) cut: BTreeSet<NamespaceId>,
+    /// How many shards did not answer.
+    pub(crate) silent_shards: usize,
+    /// When the round began.
+    pub(crate) asked: Time,
+}
+
+/// The latest report of each shard. Tasks go on waiting while their shard does not answer, so its report stays.
+#[derive(Debug, Default)]
+pub(crate) struct LatestReports<T>(BTreeMap<ShardId, T>);
+
+impl<T> LatestReports<T> {
+    /// Takes the answers of all shards that exist. Returns how many are missing.
+    pub(crate) fn update(&mut self, answers: Vec<(ShardId, Option<T>)>) -> usize {
+        let silent = answers.iter().filter(|(_, report)| report.is_none()).count();
+        let mut before = std::mem::take(&mut self.0);
+        let latest = |(shard, report): (ShardId, Option<T>)| {
+            Some((shard, report.or_else(|| before.remove(&shard))?))
+        };
+        self.0 = answers.into_iter().filter_map(latest).collect();
+        silent
+    }
+
+    pub(crate) fn all(&self) -> impl Iterator<Item = &T> {
+        self.0.values()
+    }
+}
+
+/// Sums up the waiting tasks of all shards by the plain names of their queues.
+#[derive(Debug, Default)]
+pub(crate) struct BacklogFigures {
+    reports: LatestReports<BacklogSurvey>,
+    /// The queues that have a series, and when a shard last named each.
+    named: BTreeMap<QueueKey, Time>,
+}
+
+impl BacklogFigures {
+    pub(crate) fn update(
+        &mut self,
+        asked: Time,
+        answers: Vec<(ShardId, Option<BacklogSurvey>)>,
+    ) -> Figures<QueueKey> {
+        let silent_shards = self.reports.update(answers);
+        let known = std::mem::take(&mut self.named).into_iter();
+        let known = known.filter(|(_, named)| asked.since(*named) < EMPTY_MAX);
+        let mut queues: BTreeMap<QueueKey, (u64, Time)> =
+            known.map(|(queue, named)| (queue, (0, named))).collect();
+        let mut others = BTreeMap::new();
+        for report in self.reports.all() {
+            for backlog in &report.queues {
+                let name = plain_queue(&backlog.queue.name).to_owned();
+                let sum = queues.entry(QueueKey { name, ..backlog.queue }).or_default();
+                *sum = (sum.0 + backlog.tasks, asked);
+            }
+            for (of, tasks) in &report.others {
+                *others.entry(*of).or_insert(0) += tasks;
+            }
+        }
+        let mut queues: Vec<_> = queues.into_iter().collect();
+        queues.sort_by_key(|(_, sum)| Reverse(*sum));
+        let FairShare { kept, cut } =
+            FairShare::of(queues, SERIES_MAX, |(queue, _)| queue.namespace);
+        for (queue, (tasks, _)) in cut.into_iter().filter(|(_, (tasks, _))| *tasks > 0) {
+            *others.entry((queue.namespace, queue.kind)).or_insert(0) += tasks;
+        }
+        self.named = kept.iter().map(|(queue, (_, named))| (queue.clone(), *named)).collect();
+        let mut series: BTreeMap<QueueKey, u64> =
+            kept.into_iter().map(|(queue, (tasks, _))| (queue, tasks)).collect();
+        let cut = others.keys().map(|(namespace, _)| *namespace).collect();
+        for ((namespace, kind), tasks) in others {
+            *series.entry(QueueKey { namespace, kind, name: OTHERS.into() }).or_default() += tasks;
+        }
+        Figures { series, cut, silent_shards, asked }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use everspan_shard::QueueBacklog;
+    use everspan_types::{TaskKind, Version};
+    use uuid::Uuid;
+
+    use super::*;
+
+    const T0: Time = Time::from_millis(1_700_000_000_000);
+
+    fn queue(namespace: u128, name: &str) -> QueueKey {
+        let namespace = NamespaceId(Uuid::from_u128(namespace));
+        QueueKey { namespace, kind: TaskKind::Activity, name: name.into() }
+    }
+
+    fn survey(queues: impl IntoIterator<Item = (QueueKey, u64)>) -> Option<BacklogSurvey> {
+        let backlog = |(queue, tasks)| QueueBacklog { queue, tasks, oldest: None };
+        Some(queues.into_iter().map(backlog).collect::<Vec<_>>().into())
+    }
+
+    #[test]
+    fn a_queue_keeps_its_series_through_silent_shards_and_its_last_task() {
+        let (mut figures, mail) = (BacklogFigures::default(), queue(1, "mail"));
+        let version = Version { deployment: "shop".into(), build_id: "1.0".into() };
+        let mut round = |at, one, two| {
+            let found = figures.update(at, vec![(ShardId(1), one), (ShardId(2), two)]);
+            assert!(found.series.len() <= 1 && found.cut.is_empty());
+            (found.series.get(&queue(1, "mail")).copied(), found.silent_shards)
+        };
+        let pinned = survey([(queue(1, &version.queue("mail")), 4)]);
+        assert_eq!(round(T0, survey([(mail, 3)]), pinned), (Some(7), 0));
+        assert_eq!(round(T0, survey([]), None), (Some(4), 1));
+        assert_eq!(round(T0 + EMPTY_MAX / 2, survey([]), survey([])), (Some(0), 0));
+        assert_eq!(round(T0 + EMPTY_MAX, survey([]), survey([])), (None, 0));
+    }
+
+    #[test]
+    fn a_crowded_namespace_takes_no_series_from_another() {
+        let crowd = (0..SERIES_MAX + 5).map(|n| (queue(1, &n.to_string()), 2));
+        let answers =
+            vec![(ShardId(1), survey(crowd)), (ShardId(2), survey([(queue(2, "mail"), 1)]))];
+        let found = BacklogFigures::default().update(T0, answers);
+        assert_eq!(found.series[&queue(2, "mail")], 1);
+        assert_eq!(found.series[&queue(1, OTHERS)], 12);
+        assert_eq!(found.series.len(), SERIES_MAX + 1);
+        assert_eq!(found.cut, BTreeSet::from([queue(1, "").namespace]));
+    }
+}

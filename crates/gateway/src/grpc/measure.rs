@@ -1,0 +1,136 @@
+//! Keeps the figures of the whole cluster up to date while this node leads the meta group. So one node reports them.
+//!
+//! They come from the shards' rows, not from what brokers have seen. A restart, a failover or a restore loses nothing.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::{MutexGuard, PoisonError},
+    time::Duration,
+};
+
+use everspan_clock::unskipped;
+use everspan_shard::StuckSurvey;
+use everspan_types::{NamespaceId, OWN_NAMESPACE, QueueKey, Result};
+use prometheus::proto::MetricFamily;
+use tokio::time::sleep;
+use tracing::debug;
+
+use super::{Frontend, stuck::StuckCause};
+use crate::{
+    figures::{BacklogFigures, Figures, LatestReports},
+    metrics,
+};
+
+/// Pause between two counts of waiting tasks.
+const BACKLOG_EVERY: Duration = Duration::from_secs(5);
+/// Pause between two counts of stuck executions.
+const STUCK_EVERY: Duration = Duration::from_secs(10);
+/// What each queue in a shard's report adds to the pause. So many queues on many shards cost no more than a few
+/// percent of a core.
+const PAUSE_PER_QUEUE: Duration = Duration::from_micros(50);
+
+/// The latest figures.
+#[derive(Debug, Default)]
+pub(crate) struct Measured {
+    backlog: Option<Figures<QueueKey>>,
+    stuck: Option<Figures<(NamespaceId, StuckCause)>>,
+}
+
+impl Frontend {
+    fn measured(&self) -> MutexGuard<'_, Measured> {
+        // Each field is replaced whole.
+        self.inner.measured.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Measures for ever.
+    pub async fn measure(self) {
+        futures::join!(self.measure_backlog(), self.measure_stuck());
+    }
+
+    async fn measure_backlog(&self) {
+        let mut figures = BacklogFigures::default();
+        loop {
+            let (asked, mut pause) = (unskipped(), BACKLOG_EVERY);
+            let answers = match self.meta().leads() {
+                // While nodes of earlier releases are there, this fails, and brokers report their queues.
+                true => self.shards().backlogs(None).await.ok(),
+                false => None,
+            };
+            if let Some(answers) = answers {
+                let surveys = answers.iter().filter_map(|(_, survey)| survey.as_ref());
+                let queues: usize = surveys.map(|survey| survey.queues.len()).sum();
+                pause += PAUSE_PER_QUEUE * u32::try_from(queues).unwrap_or(u32::MAX);
+                let found = figures.update(asked, answers);
+                self.measured().backlog = Some(found);
+            } else {
+                figures = BacklogFigures::default();
+                self.measured().backlog = None;
+            }
+            sleep(pause).await;
+        }
+    }
+
+    async fn measure_stuck(&self) {
+        let mut reports = LatestReports::default();
+        loop {
+            let found = match self.meta().leads() {
+                true => self.count_stuck(&mut reports).await.map(Some),
+                false => Ok(None),
+            };
+            let found = found.inspect_err(|error| debug!(%error, "nobody knows what is stuck"));
+            let found = found.ok().flatten();
+            // A node that takes the meta group over reports soon.
+            let pause = if found.is_some() { STUCK_EVERY } else { BACKLOG_EVERY };
+            if found.is_none() {
+                reports = LatestReports::default();
+            }
+            self.measured().stuck = found;
+            sleep(pause).await;
+        }
+    }
+
+    async fn count_stuck(
+        &self,
+        reports: &mut LatestReports<StuckSurvey>,
+    ) -> Result<Figures<(NamespaceId, StuckCause)>> {
+        let asked = unskipped();
+        let silent_shards = reports.update(self.shards().stuck(None).await?);
+        let (groups, cut) = self.stuck_groups(reports.all().cloned().collect()).await;
+        let mut series = BTreeMap::new();
+        for (namespace, groups) in groups {
+            for group in groups {
+                *series.entry((namespace, group.cause)).or_default() += group.count;
+            }
+        }
+        Ok(Figures { series, cut, silent_shards, asked })
+    }
+
+    /// The metrics of the latest figures, and of what bounds have cut off.
+    pub(crate) fn measured_metrics(&self) -> Vec<MetricFamily> {
+        let snapshot = self.meta().snapshot();
+        let name = |id: &NamespaceId| Some(snapshot.by_id.get(id)?.name.as_str());
+        let names = |ids: &BTreeSet<NamespaceId>| ids.iter().filter_map(name).collect::<Vec<_>>();
+        let mut cut = vec![("workers", names(&self.workers().cut(unskipped())))];
+        let (mut families, mut rounds) = (Vec::new(), Vec::new());
+        let measured = self.measured();
+        // The next leader may already report.
+        let leads = self.meta().leads();
+        if let Some(backlog) = measured.backlog.as_ref().filter(|_| leads) {
+            let exists = |id| id == OWN_NAMESPACE || name(&id).is_some();
+            let series = backlog.series.iter().filter(|(queue, _)| exists(queue.namespace));
+            families.extend(metrics::backlog(series));
+            cut.push(("backlog", names(&backlog.cut)));
+            rounds.push(("backlog", backlog.silent_shards, backlog.asked));
+        }
+        if let Some(stuck) = measured.stuck.as_ref().filter(|_| leads) {
+            let series = stuck.series.iter();
+            let series = series.filter_map(|((id, cause), n)| Some((name(id)?, cause.name(), *n)));
+            families.extend(metrics::stuck(series.collect()));
+            cut.push(("stuck", names(&stuck.cut)));
+            rounds.push(("stuck", stuck.silent_shards, stuck.asked));
+        }
+        families.extend(metrics::cut_off(&cut));
+        families.extend(metrics::rounds(&rounds));
+        families
+    }
+}

@@ -1,0 +1,368 @@
+"""Each gauge that an alert reads is right after an hour of silence, a split, a failover, a restart
+and a restore. The gauges come from the alerts' rules, so a new one fails until it has a case."""
+
+from __future__ import annotations
+
+import json
+import os
+import pathlib
+import re
+import resource
+import struct
+import subprocess
+import time
+import uuid
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass
+from typing import Any
+
+import grpc
+import pytest
+import requests
+from temporalio.api.enums.v1 import CommandType
+from temporalio.api.workflowservice.v1 import request_response_pb2 as api
+from temporalio.api.workflowservice.v1.service_pb2_grpc import WorkflowServiceStub
+
+import harness
+from certificates import node_files
+from nodes import PATIENCE, Cluster, Node, until
+from nodes import cluster as make
+
+pytestmark = pytest.mark.everspan
+
+HOUR = 3_600
+# More than the server looks at for stuck executions.
+ABANDONED_QUEUES = 1_100
+
+Labels = dict[str, str]
+
+
+def gauges_of_alerts() -> list[str]:
+    """All metrics in the rules, except counters and histograms."""
+    rules = (harness.ROOT / "deploy" / "prometheus" / "alerts.yml").read_text()
+    named = set(re.findall(r"\b(?:everspan|process)_\w+", rules))
+    manual = (harness.ROOT / "docs" / "metrics.md").read_text()
+    others = re.findall(r"^\| `(\w+)` \| (?:counter|histogram) ", manual, re.MULTILINE)
+    return sorted(name for name in named if re.sub("_(bucket|sum|count)$", "", name) not in others)
+
+
+def samples(nodes: list[Node], name: str) -> list[tuple[Labels, float]]:
+    """The series of a metric on some nodes."""
+    pages = (requests.get(f"http://{node.http}/metrics", timeout=PATIENCE).text for node in nodes)
+    found = re.findall(rf"^{name}(?:\{{(.*)\}})? (\S+)$", "".join(pages), re.MULTILINE)
+    return [(dict(re.findall(r'(\w+)="([^"]*)"', labels)), float(n)) for labels, n in found]
+
+
+def series(nodes: list[Node], name: str, *labels: str) -> list[tuple[Any, ...]]:
+    """The same as sorted rows: the values of these labels, and the number."""
+    return sorted((*(of[label] for label in labels), n) for of, n in samples(nodes, name))
+
+
+def becomes(look: Callable[[], Any], wanted: Any) -> None:
+    """Waits until something is as it should be."""
+    until(lambda: look() == wanted, lambda: f"{look()!r:.2000} instead of {wanted!r:.2000}")
+
+
+def start(service: WorkflowServiceStub, namespace: str, queue: str) -> None:
+    """Starts a workflow."""
+    request = api.StartWorkflowExecutionRequest(
+        namespace=namespace, workflow_id=str(uuid.uuid4()), request_id=str(uuid.uuid4())
+    )
+    request.workflow_type.name, request.task_queue.name = "Order", queue
+    service.StartWorkflowExecution(request, timeout=PATIENCE)
+
+
+def schedule(service: WorkflowServiceStub, namespace: str, queues: list[str]) -> None:
+    """Has one workflow schedule an activity in each of the queues. Its third try is in a week."""
+    start(service, namespace, "drained")
+    poll = api.PollWorkflowTaskQueueRequest(namespace=namespace, task_queue={"name": "drained"})
+    token = service.PollWorkflowTaskQueue(poll, timeout=PATIENCE).task_token
+    done = api.RespondWorkflowTaskCompletedRequest(namespace=namespace, task_token=token)
+    for number, queue in enumerate(queues):
+        command = done.commands.add(command_type=CommandType.COMMAND_TYPE_SCHEDULE_ACTIVITY_TASK)
+        activity = command.schedule_activity_task_command_attributes
+        activity.activity_id, activity.activity_type.name = str(number), "Pay"
+        activity.task_queue.name = queue
+        activity.start_to_close_timeout.FromSeconds(HOUR)
+        activity.retry_policy.initial_interval.FromMilliseconds(1)
+        activity.retry_policy.backoff_coefficient = 1e12
+        activity.retry_policy.maximum_interval.FromSeconds(7 * 24 * HOUR)
+    service.RespondWorkflowTaskCompleted(done, timeout=PATIENCE)
+
+
+@dataclass
+class Site:
+    """A cluster with work that waits in two namespaces, and no workers."""
+
+    cluster: Cluster
+    directory: pathlib.Path
+    environment: dict[str, str]
+    certified: float
+    # Shards meet the abandoned queues of `crowded` first.
+    crowded: str = ""
+    shop: str = ""
+    ahead: int = 0
+
+    @property
+    def nodes(self) -> list[Node]:
+        """Those that run."""
+        return self.cluster.running
+
+    def now(self) -> float:
+        """The time of the nodes."""
+        return time.time() + self.ahead
+
+    def command(self, *arguments: str) -> None:
+        """Runs `everspan cluster`."""
+        done = self.cluster.command(*arguments)
+        assert done.returncode == 0, done.stderr
+
+    def await_count(self, *lists: str) -> None:
+        """Waits for figures that are newer than everything so far."""
+        since = self.now()
+
+        def newer() -> set[str]:
+            times = series(self.nodes, "everspan_count_timestamp_seconds", "list")
+            return {name for name, at in times if at >= since and name in lists}
+
+        becomes(newer, set(lists))
+
+    def fill(self) -> None:
+        """Leaves work behind."""
+        with grpc.insecure_channel(self.nodes[0].address) as channel:
+            service, ids = WorkflowServiceStub(channel), {}
+            for name in ("one", "two"):
+                new = api.RegisterNamespaceRequest(namespace=name)
+                new.workflow_execution_retention_period.FromSeconds(72 * HOUR)
+                service.RegisterNamespace(new, timeout=PATIENCE)
+                known = service.DescribeNamespace(api.DescribeNamespaceRequest(namespace=name))
+                ids[known.namespace_info.id] = name
+            self.crowded, self.shop = (ids[key] for key in sorted(ids))
+            schedule(service, self.crowded, [f"host-{n}" for n in range(ABANDONED_QUEUES)])
+            for _ in range(40):
+                start(service, self.shop, "orders")
+            schedule(service, self.shop, ["cards"] * 200 + ["broken"])
+            poll = api.PollActivityTaskQueueRequest(
+                namespace=self.shop, task_queue={"name": "broken"}
+            )
+            for _ in range(2):
+                token = service.PollActivityTaskQueue(poll, timeout=PATIENCE).task_token
+                failed = api.RespondActivityTaskFailedRequest(namespace=self.shop, task_token=token)
+                failed.failure.application_failure_info.type = "Refused"
+                service.RespondActivityTaskFailed(failed, timeout=PATIENCE)
+
+
+def silence(site: Site) -> None:
+    """An hour passes, by the clock that timers, brokers and certificates use."""
+    site.await_count("backlog")
+    site.ahead += HOUR
+    with open(site.environment["CLOCK_AHEAD"], "r+b") as file:
+        file.write(struct.pack("q", site.ahead))
+
+
+def split(site: Site) -> None:
+    """Waiting tasks move to a new shard."""
+    site.command("split", "--shard", "2")
+    site.cluster.shards += 1
+
+
+def failover(site: Site) -> None:
+    """The node that reports the figures of the cluster dies."""
+    site.await_count("backlog")
+    [reporter] = (node for node in site.nodes if samples([node], "everspan_task_backlog"))
+    reporter.kill9()
+    site.cluster.await_leaders()
+
+
+def restart(site: Site) -> None:
+    """All nodes die, and start again."""
+    site.cluster.stop()
+    site.cluster.start()
+
+
+def restore(site: Site) -> None:
+    """A new cluster takes a backup, after it has counted that nothing waits in it."""
+    backup, directory = str(site.directory / "backup"), site.directory / "restored"
+    site.command("backup", "--to", backup)
+    site.cluster.stop()
+    directory.mkdir()
+    shards, site.cluster = site.cluster.shards, make(directory, environment=site.environment)
+    site.cluster.start()
+    site.await_count("backlog")
+    site.command("restore", "--from", backup)
+    site.cluster.shards = shards
+
+
+@pytest.fixture(scope="module")
+def filled(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
+    """The site, before anything happens to it."""
+    directory = tmp_path_factory.mktemp("gauges")
+    library, ahead = directory / "clock_ahead.so", directory / "ahead"
+    source = pathlib.Path(__file__).with_name("clock_ahead.c")
+    subprocess.run(["cc", "-shared", "-fPIC", "-o", library, source, "-ldl"], check=True)
+    ahead.write_bytes(bytes(8))
+    environment = {
+        "LD_PRELOAD": str(library),
+        "CLOCK_AHEAD": str(ahead),
+        "EVERSPAN_CLUSTER_TLS": str(node_files(directory / "tls")),
+        "EVERSPAN_LIMITS_UNPOLLED_TASK_WAIT_MS_MAX": "0",
+    }
+    site = Site(make(directory, environment=environment), directory, environment, time.time())
+    try:
+        site.cluster.start()
+        site.fill()
+        yield site
+    finally:
+        site.cluster.stop()
+
+
+@pytest.fixture(scope="module", params=[silence, split, failover, restart, restore])
+def site(filled: Site, request: pytest.FixtureRequest) -> Site:
+    """The site after each of the events in turn."""
+    request.param(filled)
+    filled.await_count("backlog", "stuck")
+    return filled
+
+
+def task_backlog(site: Site, name: str) -> None:
+    """Each queue in which tasks wait has one series in the whole cluster."""
+    wanted = [(site.crowded, f"host-{n}", "activity", 1) for n in range(ABANDONED_QUEUES)]
+    wanted += [(site.shop, "orders", "workflow", 40), (site.shop, "cards", "activity", 200)]
+    labels = ("namespace", "queue", "kind")
+    becomes(lambda: [row for row in series(site.nodes, name, *labels) if row[-1]], sorted(wanted))
+
+
+def stuck_executions(site: Site, name: str) -> None:
+    """The abandoned queues of one namespace hide nothing of the other."""
+    wanted = [
+        # It counts once for each queue that the server looks at.
+        (site.crowded, "no_worker", 998),
+        (site.shop, "no_worker", 41),
+        (site.shop, "activity_fails", 1),
+    ]
+    becomes(lambda: series(site.nodes, name, "namespace", "cause"), sorted(wanted))
+
+
+def cut_off(site: Site, name: str) -> None:
+    """Metric and command say whose answer lacks something."""
+    becomes(lambda: series(site.nodes, name, "namespace", "list"), [(site.crowded, "stuck", 1)])
+    command = [str(harness.binary()), "stuck", "--json", "--address", site.nodes[0].address]
+    for namespace in (site.crowded, site.shop):
+        done = subprocess.run([*command, "--namespace", namespace], capture_output=True, text=True)
+        assert done.returncode == 3, done.stderr
+        assert json.loads(done.stdout)["is_cut"] == (namespace == site.crowded)
+
+
+def uncounted_shards(site: Site, name: str) -> None:
+    """All shards answer."""
+    becomes(lambda: series(site.nodes, name, "list"), [("backlog", 0), ("stuck", 0)])
+
+
+def shard_actors(site: Site, name: str) -> None:
+    """Each node has the gauge, also one that leads nothing."""
+
+    def led() -> tuple[int, float]:
+        found = samples(site.nodes, name)
+        return len(found), sum(count for _, count in found)
+
+    becomes(led, (len(site.nodes), site.cluster.shards))
+
+
+def log_stalled(site: Site, name: str) -> None:
+    """Each node can write."""
+    assert series(site.nodes, name) == [(0,)] * len(site.nodes)
+
+
+def log_memory_bytes(site: Site, name: str) -> None:
+    """No node holds more than the little that was written."""
+    assert [held < 8e6 for _, held in samples(site.nodes, name)] == [True] * len(site.nodes)
+
+
+def certificate_days_left(site: Site, name: str) -> None:
+    """The certificate was made for two days."""
+    left = pytest.approx(2 - (site.now() - site.certified) / (24 * HOUR), abs=0.01)
+    becomes(lambda: series(site.nodes, name, "side"), [("nodes", left)] * len(site.nodes))
+
+
+def rpc_in_flight(site: Site, name: str) -> None:
+    """Polls count while they wait, and no longer."""
+    method = "PollActivityTaskQueue"
+
+    def waiting() -> float:
+        return sum(count for of, count in series(site.nodes, name, "method") if of == method)
+
+    poll = api.PollActivityTaskQueueRequest(namespace=site.shop, task_queue={"name": "idle"})
+    with grpc.insecure_channel(site.nodes[0].address) as channel:
+        call = getattr(WorkflowServiceStub(channel), method)
+        polls = [call.future(poll, timeout=PATIENCE) for _ in range(3)]
+        becomes(waiting, len(polls))
+    becomes(waiting, 0)
+
+
+def open_fds(site: Site, name: str) -> None:
+    """As the kernel counts them. The scrape itself opens a few."""
+    for node in site.nodes:
+        becomes(lambda n=node: abs(n.metric(name) - len(os.listdir(f"/proc/{n.pid}/fd"))) < 5, True)
+
+
+def max_fds(site: Site, name: str) -> None:
+    """The limit of the process."""
+    for node in site.nodes:
+        assert node.metric(name) == resource.prlimit(node.pid, resource.RLIMIT_NOFILE)[0]
+
+
+CASES: dict[str, Callable[[Site, str], None]] = {
+    "everspan_certificate_days_left": certificate_days_left,
+    "everspan_cut_off": cut_off,
+    "everspan_log_memory_bytes": log_memory_bytes,
+    "everspan_log_stalled": log_stalled,
+    "everspan_rpc_in_flight": rpc_in_flight,
+    "everspan_shard_actors": shard_actors,
+    "everspan_stuck_executions": stuck_executions,
+    "everspan_task_backlog": task_backlog,
+    "everspan_uncounted_shards": uncounted_shards,
+    "process_max_fds": max_fds,
+    "process_open_fds": open_fds,
+}
+
+
+@pytest.mark.parametrize("gauge", gauges_of_alerts())
+def test_the_gauge_is_right(site: Site, gauge: str) -> None:
+    """Nobody polls, describes or starts anything to make it so."""
+    assert gauge in CASES, "an alert reads this gauge: add a case for it"
+    CASES[gauge](site, gauge)
+
+
+def test_each_case_is_of_an_alert() -> None:
+    """So the rules are really read."""
+    assert sorted(CASES) == gauges_of_alerts()
+
+
+def test_counting_wakes_no_shard(filled: Site) -> None:
+    """Shards sleep on while tasks wait in them."""
+    nodes, shards = filled.nodes, filled.cluster.shards
+
+    def asleep() -> bool:
+        return all(node.metric("everspan_replicas_asleep") >= shards for node in nodes)
+
+    becomes(asleep, True)
+    proposals = series(nodes, "everspan_proposals_total")
+    filled.await_count("backlog")
+    assert asleep() and series(nodes, "everspan_proposals_total") == proposals
+
+
+def test_brokers_report_until_all_nodes_are_upgraded(tmp_path: pathlib.Path) -> None:
+    """Nodes of the last release report their own queues, so the others do the same."""
+    older = {"EVERSPAN_CLUSTER_PROTOCOL_MAX": "8", "EVERSPAN_LIMITS_UNPOLLED_TASK_WAIT_MS_MAX": "0"}
+    cluster = make(tmp_path, environment=older)
+    queues = [f"queue-{n}" for n in range(9)]
+    try:
+        cluster.start()
+        with grpc.insecure_channel(cluster.nodes[0].address) as channel:
+            for queue in queues:
+                start(WorkflowServiceStub(channel), "default", queue)
+        wanted = [(queue, 1) for queue in queues]
+        becomes(lambda: series(cluster.nodes, "everspan_task_backlog", "queue"), wanted)
+        becomes(lambda: series(cluster.nodes, "everspan_stuck_executions"), [(len(queues),)])
+    finally:
+        cluster.stop()
