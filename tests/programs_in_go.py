@@ -45,7 +45,7 @@ def built(
             timeout=BUILD_TIMEOUT,
         )
     if done.returncode != 0:
-        pytest.skip(f"{name} cannot be built: {done.stdout[-2000:]}")
+        pytest.fail(f"{name} cannot be built: {done.stdout[-2000:]}", pytrace=False)
     return program
 
 
