@@ -11,8 +11,8 @@ x-node: &node
     context: ..
     dockerfile: deploy/Dockerfile
   restart: always
-  # Longer than node.shutdown_timeout_ms and the last checkpoint.
-  stop_grace_period: 60s
+  # Longer than cluster.stop_wait_ms_max, node.shutdown_timeout_ms and the last checkpoint together.
+  stop_grace_period: 90s
   healthcheck:
     test: ["CMD", "/usr/local/bin/everspan", "cluster", "status"]
     interval: 10s

@@ -169,15 +169,15 @@ class Process(Server):
                 pytest.fail(f"not ready in {READY_TIMEOUT} s:\n{self.tail()}", pytrace=False)
             time.sleep(0.05)
 
-    def stop(self) -> None:
+    def stop(self, timeout: float = STOP_TIMEOUT) -> None:
         """Stops the server as an operator does, and checks that it ends well."""
         assert self._child is not None
         self._child.send_signal(signal.SIGTERM)
         try:
-            code = self._child.wait(STOP_TIMEOUT)
+            code = self._child.wait(timeout)
         except subprocess.TimeoutExpired:
             self.kill9()
-            pytest.fail(f"SIGTERM did not end it in {STOP_TIMEOUT} s:\n{self.tail()}")
+            pytest.fail(f"SIGTERM did not end it in {timeout} s:\n{self.tail()}")
         self._child = None
         assert code == 0, f"SIGTERM ended it with {code}:\n{self.tail()}"
 

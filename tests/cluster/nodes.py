@@ -16,6 +16,8 @@ import requests
 import harness
 
 PATIENCE = 60.0
+# The default of `cluster.stop_wait_ms_max`, in seconds.
+STOP_WAIT = 30.0
 
 
 def until(is_so: Callable[[], bool], what: Callable[[], str]) -> None:
@@ -67,6 +69,17 @@ class Node(harness.Process):
         """Its data directory."""
         assert self.data_dir is not None
         return self.data_dir
+
+    def stop(self, timeout: float = STOP_WAIT + harness.STOP_TIMEOUT) -> None:
+        """Stops it as an operator does. It waits for a while if the others need it."""
+        super().stop(timeout)
+
+    def is_ready(self) -> bool:
+        """Whether `/readyz` says so."""
+        try:
+            return requests.get(f"http://{self.http}/readyz", timeout=10).status_code == 200
+        except requests.ConnectionError:
+            return False
 
     def pause(self) -> None:
         """Stops its clock, as a machine without time to spare would."""

@@ -92,7 +92,7 @@ async def test_damaged_rows_are_answered_by_others_and_copied(tmp_path: pathlib.
 async def test_the_cluster_s_own_rows_are_copied_anew(tmp_path: pathlib.Path) -> None:
     """A node whose rows about nodes and namespaces are damaged starts all the same, and copies them
     from the others, also after a restart of the whole cluster."""
-    cluster = make(tmp_path)
+    cluster = make(tmp_path, environment={"EVERSPAN_CLUSTER_STOP_WAIT_MS_MAX": "0"})
     cluster.start()
     try:
         node, *others = cluster.nodes

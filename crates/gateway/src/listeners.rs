@@ -162,7 +162,7 @@ impl Gateway {
         }
         let serving = tokio::spawn(accepting);
         let http = http_server.addr();
-        http_server.set_ready(true);
+        http_server.set_ready(options.is_ready);
         Ok(Self { grpc, http, stop, serving, services, health, http_server })
     }
 
@@ -182,6 +182,11 @@ impl Gateway {
     #[must_use]
     pub fn services(&self) -> &Services {
         &self.services
+    }
+
+    /// Sets what `/readyz` says. Calls are served either way.
+    pub fn set_ready(&self, is_ready: bool) {
+        self.http_server.set_ready(is_ready);
     }
 
     /// Reports NOT_SERVING, so that no new work arrives, and ends long polls.

@@ -31,4 +31,6 @@ pub struct Options {
     pub pages: Option<HttpRoutes>,
     /// Number of HTTP threads.
     pub http_threads: usize,
+    /// What `/readyz` says until [`crate::Gateway::set_ready`].
+    pub is_ready: bool,
 }

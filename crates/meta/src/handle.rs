@@ -3,7 +3,7 @@
 mod cluster;
 mod registry;
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use arc_swap::ArcSwap;
 use bytes::Bytes;
@@ -173,6 +173,32 @@ impl MetaHandle {
         let standings = standings.await.unwrap_or_default();
         let own = standings.into_iter().find(|standing| standing.group == GROUP);
         own.map(|standing| standing.votes).unwrap_or_default()
+    }
+
+    /// Waits until this node sees all changes that the leader has now.
+    ///
+    /// # Errors
+    /// `UNAVAILABLE` without a leader, or if this node does not get them in a few seconds.
+    pub async fn catch_up(&self) -> Result<()> {
+        // The cluster is founded, so this changes nothing. The leader of any release answers with its index.
+        let cluster_id = self.snapshot().cluster_id;
+        let index = self.decide(Change::Found(cluster_id)).await?;
+        let mut standing = self.standing.clone();
+        let seen = standing.wait_for(|now| now.applied >= index);
+        match tokio::time::timeout(SEEN_MAX, seen).await {
+            Ok(Ok(_)) => Ok(()),
+            _ => Err(Error::unavailable("this node lacks changes of the meta group")),
+        }
+    }
+
+    /// Those of `nodes` that see all changes which this node sees, except this node.
+    pub async fn caught_up_of(&self, nodes: &BTreeSet<u64>) -> BTreeSet<u64> {
+        let question = wire::to_bytes(&MetaQuestion::See(self.standing.borrow().applied));
+        let asked = nodes.iter().filter(|node| **node != self.peers.me()).map(async |node| {
+            let answer = self.peers.ask(*node, Topic::Meta, question.clone(), SEEN_MAX).await;
+            answer.is_ok().then_some(*node)
+        });
+        futures::future::join_all(asked).await.into_iter().flatten().collect()
     }
 
     /// Registers this node with the cluster, before it opens its own replica. `founded` lists the nodes that

@@ -185,7 +185,8 @@ impl peers_server::Peers for Handler {
             self.peers.meet(request.get_ref());
         }
         let is_stranger = !self.peers.knows(node);
-        Ok(Response::new(Hello { is_stranger, ..self.peers.hello() }))
+        let misses_asker = !self.peers.view().has(node);
+        Ok(Response::new(Hello { is_stranger, misses_asker, ..self.peers.hello() }))
     }
 
     async fn log(

@@ -44,8 +44,8 @@ mod stubs {
 
 pub use cuts::{Cut, CutSwitch};
 pub use handler::{RawAnswer, Service};
-pub use links::{LineRuntimes, PeerOptions, Peers};
-pub use messages::{NodeUsage, Topic};
+pub use links::{LineRuntimes, PeerOptions, Peers, presence::Presence};
+pub use messages::{NodeUsage, StopStage, Topic};
 pub use nodes::{FixedNodes, Nodes, PlantedBug};
 pub use patience::SearchLimit;
 pub use questions::AskError;

@@ -33,7 +33,7 @@ use crate::{
     cuts::CutSwitch,
     messages::{
         CLUSTER, Envelope, FOUNDED, Hello, Introduction, LineKind, MESSAGE_MAX, NODE, NodeUsage,
-        PROTOCOL_HEADER, SPEAKS, Topic,
+        PROTOCOL_HEADER, SPEAKS, StopStage, Topic,
     },
     questions::{AskError, QuestionSender},
     stubs::peers_client::PeersClient,
@@ -42,6 +42,7 @@ use crate::{
 };
 
 mod greeting;
+pub(crate) mod presence;
 mod streams;
 
 use streams::{LogQueue, StreamDialer};
@@ -110,6 +111,7 @@ struct PeersInner {
     founded: Mutex<String>,
     is_old: bool,
     usage: Mutex<Option<NodeUsage>>,
+    stop: Mutex<StopStage>,
     speaks: u8,
     /// See [`Peers::protocol`].
     protocol: AtomicU8,
@@ -199,6 +201,7 @@ impl Peers {
             founded: Mutex::default(),
             is_old: false,
             usage: Mutex::default(),
+            stop: Mutex::default(),
             speaks: PROTOCOL,
             protocol: AtomicU8::new(PROTOCOL),
             watch: Mutex::new(PeerTable::new(me, [])),
@@ -248,6 +251,7 @@ impl Peers {
             founded: Mutex::new(founded.unwrap_or_default()),
             is_old,
             usage: Mutex::default(),
+            stop: Mutex::default(),
             speaks,
             protocol: AtomicU8::new(PROTOCOL_OLDEST),
             watch: Mutex::new(PeerTable::new(me, [])),

@@ -135,6 +135,22 @@ pub(crate) struct Hello {
     /// Missing from earlier releases, and while a node starts.
     #[prost(message, optional, tag = "13")]
     pub(crate) usage: Option<NodeUsage>,
+    #[prost(enumeration = "StopStage", tag = "14")]
+    pub(crate) stop: i32,
+    /// In an answer: true if the asking node is missing from the view of the answering one.
+    #[prost(bool, tag = "15")]
+    pub(crate) misses_asker: bool,
+}
+
+/// How far a node is with its stop. Earlier releases always say that they stay.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, prost::Enumeration)]
+#[repr(i32)]
+pub enum StopStage {
+    Stays = 0,
+    /// It was told to stop, and works on until the others can do without it.
+    Waits = 1,
+    /// It may stop at any moment.
+    Leaves = 2,
 }
 
 /// What a node uses of its machine.

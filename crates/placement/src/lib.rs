@@ -5,7 +5,8 @@
 //!   balance the load.
 //! - `look.rs` turns the nodes' reports into facts for the plan and updates for the meta group.
 //! - `orders.rs` decides on an operator's commands.
-//! - [`Placement`] is a thin shell around them (`driver.rs`, `operator.rs`).
+//! - `restart.rs` decides when a starting node has caught up, and when a stopping one may go.
+//! - [`Placement`] is a thin shell around them (`driver.rs`, `operator.rs`, `waits.rs`).
 //!
 //! What may not: copying replicas and slots, which the shards do; choosing the members of the meta group, which
 //! that group does.
@@ -26,6 +27,8 @@ mod look;
 mod operator;
 mod orders;
 mod plan;
+mod restart;
+mod waits;
 
 pub use driver::{Placement, tell_routes, tell_slots};
 pub use facts::{NodeFacts, PlacementAction, ShardFacts};

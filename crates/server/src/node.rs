@@ -12,8 +12,8 @@ use everspan_gateway::Gateway;
 use everspan_jobs::Jobs;
 use everspan_meta::GROUP as META_GROUP;
 use everspan_peers::{PeerListener, Peers};
+use everspan_placement::Placement;
 use everspan_replication::Runner;
-use everspan_shard::Shards;
 use everspan_storage::Store;
 use tracing::warn;
 
@@ -46,11 +46,12 @@ pub struct Node {
     /// Listener for other nodes; `None` without a cluster.
     listening: Option<PeerListener>,
     brokers: Brokers,
-    shards: Shards,
+    placement: Placement,
     log: Runner,
     database: Arc<dyn Store>,
     threads: NodeThreads,
     shutdown_timeout: Duration,
+    stop_wait_max: Duration,
     /// Number of nodes in the cluster when this one started, except those being removed.
     nodes_up: usize,
 }
@@ -129,14 +130,30 @@ impl Node {
         self.gateway.http()
     }
 
+    /// Waits until the node's replicas have caught up, and reports from then on that it is ready. The node serves
+    /// calls before that.
+    pub(crate) async fn become_ready(&self) {
+        self.placement.await_caught_up().await;
+        self.gateway.set_ready(true);
+    }
+
+    /// Reports that the node is no longer ready, and serves until the others can do without it (for
+    /// `cluster.stop_wait_ms_max` at most).
+    pub(crate) async fn await_dispensable(&self) {
+        self.gateway.set_ready(false);
+        self.placement.await_dispensable(self.stop_wait_max).await;
+    }
+
     /// Stops accepting calls, waits for running ones (for `node.shutdown_timeout_ms` at most), and writes all
     /// committed rows to the store.
     ///
     /// # Errors
     /// If some rows could not be written. The log still has them.
     pub async fn shutdown(self) -> Result<(), Error> {
-        let Self { gateway, jobs, drills, peers, listening, brokers, shards, log, threads, .. } =
-            self;
+        let Self {
+            gateway, jobs, drills, peers, listening, brokers, placement, log, threads, ..
+        } = self;
+        let shards = placement.shards;
         let shutdown_timeout = self.shutdown_timeout;
         let (leaving, groups) = (shards.clone(), log.handle());
         let stopped = run_on(&threads.grpc, async move {

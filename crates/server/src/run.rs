@@ -384,14 +384,14 @@ fn unusable(error: node::Error, data: &DataDir) -> Error {
     }
 }
 
-/// Starts a node, reports that it is ready, and stops it at the first signal. `daemon` has the flags of
+/// Starts a node, calls `serving` once it takes calls, and stops it at the first signal. `daemon` has the flags of
 /// `everspan server`. `faults` are injected into the calls of clients and workers.
 fn serve(
     config: &Config,
     mut data: DataDir,
     daemon: Option<&ServerArgs>,
     faults: Option<FaultPlan>,
-    ready: impl FnOnce(&Node, &DataDir),
+    serving: impl FnOnce(&Node, &DataDir),
 ) -> Result<(), Error> {
     data.take(cluster::membership(config).as_ref())?;
     let open_files_max = everspan_listen::raise_open_files();
@@ -413,19 +413,26 @@ fn serve(
                 () = input.ends() => return Ok(()),
             };
             panics::serving();
-            info!(
-                grpc = %node.grpc_address(),
-                http = %node.http_address(),
-                data_dir = %data.path().display(),
-                shards = data.identity().shards,
-                open_files_max,
-                version = env!("CARGO_PKG_VERSION"),
-                "ready"
-            );
-            ready(&node, &data);
-            let mut drill = None;
+            let becomes_ready = async {
+                node.become_ready().await;
+                info!(
+                    grpc = %node.grpc_address(),
+                    http = %node.http_address(),
+                    data_dir = %data.path().display(),
+                    shards = data.identity().shards,
+                    open_files_max,
+                    version = env!("CARGO_PKG_VERSION"),
+                    "ready"
+                );
+                std::future::pending().await
+            };
+            serving(&node, &data);
+            // A drill is to hurt, and the end of the input stops all nodes.
+            let (mut drill, mut waits) = (None, false);
             tokio::select! {
-                () = signals.first() => {}
+                biased;
+                () = becomes_ready => {}
+                () = signals.first() => waits = true,
                 () = input.ends() => info!("standard input ended: stopping"),
                 stopped_by = drills::stop_ordered() => drill = Some(stopped_by),
                 reason = node.is_unfit() => {
@@ -434,8 +441,14 @@ fn serve(
                     std::process::exit(1);
                 }
             }
+            let stop = async {
+                if waits {
+                    node.await_dispensable().await;
+                }
+                node.shutdown().await
+            };
             tokio::select! {
-                stopped = node.shutdown() => stopped?,
+                stopped = stop => stopped?,
                 code = signals.second() => {
                     data.discard();
                     std::process::exit(code);

@@ -16,7 +16,7 @@ use crate::Frontend;
 
 /// The answer of a process that runs.
 pub(super) const ALIVE: &str = "ok\n";
-/// The answer of a node that takes no calls.
+/// The answer of a node that is not ready.
 pub(super) const UNREADY: &str = "starting or stopping\n";
 
 /// What a supervisor asks.
@@ -24,7 +24,7 @@ pub(super) const UNREADY: &str = "starting or stopping\n";
 pub(super) enum HealthCheck {
     /// Whether the process runs.
     Liveness,
-    /// Whether the node takes calls.
+    /// Whether the node has caught up, and does not stop.
     Readiness,
 }
 
@@ -43,7 +43,7 @@ impl HealthCheck {
     }
 }
 
-/// True if the node takes calls. Clones share it.
+/// True if the node is ready. Clones share it.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Readiness(Arc<AtomicBool>);
 

@@ -57,6 +57,8 @@ impl Peers {
             speaks: self.inner.speaks.into(),
             is_breakable: self.inner.cuts.is_some(),
             usage: *self.inner.usage.lock(),
+            stop: (*self.inner.stop.lock()).into(),
+            misses_asker: false,
         }
     }
 

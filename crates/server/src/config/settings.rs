@@ -311,6 +311,9 @@ settings! {
         /// How long a node may be absent, in milliseconds, before the cluster copies its replicas to other
         /// nodes, if there are enough.
         replace_after_ms: Duration = Duration::from_secs(600), in 1_000..=24 * HOUR_MS;
+        /// How long a node works on after SIGTERM or SIGINT, in milliseconds, while shards would lose their majority
+        /// without it. Its supervisor has to wait this long, and node.shutdown_timeout_ms more. 0: it stops at once.
+        stop_wait_ms_max: Duration = Duration::from_secs(30), in 0..=HOUR_MS;
         /// Newest protocol that the node speaks with other nodes. 0: the newest that this release knows. All
         /// nodes use the newest protocol that every node speaks. From then on, no node can return to a release
         /// without it. To be able to return during a trial of a new release, set the protocol that

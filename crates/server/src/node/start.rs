@@ -149,11 +149,10 @@ impl Node {
         let limits = Arc::new(config.limits());
         let (brokers, placement) = start.open_shards(&joined, &limits).await?;
         start.follow_cluster(&brokers, &placement).await?;
-        let shards = placement.shards.clone();
         let drills = DrillMember::new(placement.clone(), joined.log.handle());
         let _ = start.parts.drills.set(drills.clone());
         let (gateway, jobs) =
-            start.serve(&brokers, placement, limits, (drills.clone(), faults)).await?;
+            start.serve(&brokers, placement.clone(), limits, (drills.clone(), faults)).await?;
         let JoinedCluster { network, log, database, nodes_up, .. } = joined;
         Ok(Self {
             gateway,
@@ -162,11 +161,12 @@ impl Node {
             peers: network.peers,
             listening: network.listening,
             brokers,
-            shards,
+            placement,
             log,
             database,
             threads: start.threads,
             shutdown_timeout: config.node.shutdown_timeout_ms,
+            stop_wait_max: config.cluster.stop_wait_ms_max,
             nodes_up,
         })
     }
@@ -530,6 +530,7 @@ impl StartContext<'_> {
             body_bytes_max: http.body_bytes_max,
             pages: http.page.then(|| self.page()),
             http_threads: self.threads.counts.http,
+            is_ready: !cluster.is_set(),
         };
         let port = self.ports.http.clone();
         let (brokers, drainage_interval) = (brokers.clone(), queues.drainage_interval_ms);

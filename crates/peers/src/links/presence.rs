@@ -1,0 +1,42 @@
+//! What other nodes say about themselves at this moment. A node that starts or stops cannot rely on the last
+//! heartbeat.
+
+use std::collections::BTreeMap;
+
+use super::{Peers, TIMEOUT};
+use crate::messages::StopStage;
+
+/// A node's answer to [`Peers::presences`].
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Presence {
+    /// True if it takes new work: see [`Peers::open`].
+    pub takes_work: bool,
+    pub stop: StopStage,
+    /// True if the asking node is missing from its view. Earlier releases do not tell.
+    pub misses_me: bool,
+}
+
+impl Peers {
+    /// Tells other nodes how far this one is with its stop.
+    pub fn set_stop_stage(&self, stage: StopStage) {
+        *self.inner.stop.lock() = stage;
+    }
+
+    /// Asks all reachable nodes that know this one. `None` stands for a node that does not answer in time.
+    pub async fn presences(&self) -> BTreeMap<u64, Option<Presence>> {
+        let others = self.standings().into_iter().filter(|(_, status)| !status.is_stranger);
+        let asked = others.map(|(node, _)| async move { (node, self.presence(node).await) });
+        futures::future::join_all(asked).await.into_iter().collect()
+    }
+
+    async fn presence(&self, node: u64) -> Option<Presence> {
+        let mut client = self.link(node, |link| link.freight.clone()).ok()?;
+        let answer = tokio::time::timeout(TIMEOUT, client.hello(self.head(self.hello()))).await;
+        let hello = answer.ok()?.ok()?.into_inner();
+        (hello.node == node).then(|| Presence {
+            takes_work: !hello.is_closed,
+            stop: hello.stop(),
+            misses_me: hello.misses_asker,
+        })
+    }
+}

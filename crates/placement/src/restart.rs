@@ -1,0 +1,179 @@
+//! When a node that starts has caught up, and when the others can do without a node that stops. Pure.
+//!
+//! Together, the two keep the majority of every group while a supervisor restarts one node after the other. Each
+//! is enough by itself, so an upgrade is also safe if the other end is of an earlier release.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::{Duration, Instant},
+};
+
+use everspan_peers::{Presence, StopStage};
+use everspan_shard::ReplicaStanding;
+use everspan_types::ShardId;
+
+use crate::look::{Standings, leaders};
+
+/// How long it counts that a replica had caught up. A leader forgets once a second which replicas answer, so it
+/// may never report all of them at the same moment.
+const CLOSE_LASTS: Duration = Duration::from_secs(2);
+/// How long a stopping node still expects a node to stay that fell silent. A busy node misses heartbeats.
+const STAY_LASTS: Duration = Duration::from_secs(3);
+
+/// What the nodes answered in one round.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct RestartReport {
+    pub(crate) me: u64,
+    pub(crate) standings: Standings,
+    /// The other reachable nodes; `None` for those that did not answer.
+    pub(crate) presences: BTreeMap<u64, Option<Presence>>,
+}
+
+/// The meta group, as a stopping node sees it.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct MetaReport {
+    pub(crate) voters: BTreeSet<u64>,
+    /// The other nodes that have all changes which this one has.
+    pub(crate) caught_up: BTreeSet<u64>,
+}
+
+/// What a node waits for.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Obstacles {
+    /// The shards that hold it up; 0 is the meta group.
+    pub(crate) shards: BTreeSet<ShardId>,
+    /// The nodes that are absent or behind.
+    pub(crate) nodes: BTreeSet<u64>,
+}
+
+impl Obstacles {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.shards.is_empty() && self.nodes.is_empty()
+    }
+}
+
+/// What a node remembers between the rounds of one wait.
+#[derive(Debug, Default)]
+pub(crate) struct RestartMemory {
+    /// What each shard had committed when its leader first answered. A replica has caught up once it has that
+    /// much, and is close to its leader.
+    goals: BTreeMap<ShardId, u64>,
+    /// When each replica was last seen to have caught up.
+    caught_up: BTreeMap<(ShardId, u64), Instant>,
+    /// When each node was last reachable without an intention to stop.
+    staying: BTreeMap<u64, Instant>,
+}
+
+type Replicas<'a> = BTreeMap<(ShardId, u64), &'a ReplicaStanding>;
+
+impl RestartMemory {
+    /// What a starting node waits for: its replicas that vote and lag, and nodes that do not reach it yet.
+    ///
+    /// A shard whose other replicas are gone does not count. It would keep the node from serving all other shards.
+    pub(crate) fn before_ready(&mut self, now: Instant, report: &RestartReport) -> Obstacles {
+        let replicas = self.note(now, report);
+        let leaders = leaders(&report.standings);
+        let lags = |(shard, voters): &(ShardId, &BTreeSet<u64>)| {
+            let can_vote = |node| replicas.get(&(*shard, node)).is_some_and(|s| s.can_write);
+            let works = leaders.contains_key(shard) || is_majority(voters, can_vote);
+            works && !self.caught_up.contains_key(&(*shard, report.me))
+        };
+        let shards = own_shards(report).into_iter().filter(lags).map(|(shard, _)| shard).collect();
+        let misses_me = |presence: &Option<Presence>| presence.is_none_or(|p| p.misses_me);
+        let mut nodes: BTreeSet<u64> =
+            report.presences.iter().filter(|(_, p)| misses_me(p)).map(|(node, _)| *node).collect();
+        if !report.standings.contains_key(&report.me) {
+            nodes.insert(report.me);
+        }
+        Obstacles { shards, nodes }
+    }
+
+    /// What a stopping node waits for: the groups that have a majority with it, and none without it.
+    ///
+    /// Nodes that stop too do not make a majority, so a whole cluster stops at once. If only some nodes stop, the
+    /// one with the highest number goes first.
+    pub(crate) fn before_stop(
+        &mut self,
+        now: Instant,
+        report: &RestartReport,
+        meta: &MetaReport,
+    ) -> Obstacles {
+        let (me, replicas) = (report.me, self.note(now, report));
+        let mut obstacles = Obstacles::default();
+        // A node that cannot write is in no majority.
+        if !report.standings.get(&me).is_some_and(|own| own.iter().all(|s| s.can_write)) {
+            return obstacles;
+        }
+        let remains = |node: u64| {
+            let presence = report.presences.get(&node).copied().flatten();
+            presence.is_some_and(|presence| match presence.stop {
+                StopStage::Stays => presence.takes_work,
+                StopStage::Waits => presence.takes_work && node < me,
+                StopStage::Leaves => false,
+            })
+        };
+        let mut check = |shard, voters: &BTreeSet<u64>, has_caught_up: &dyn Fn(u64) -> bool| {
+            let helps = |node| node != me && remains(node) && has_caught_up(node);
+            let is_needed = !is_majority(voters, helps)
+                && is_majority(voters, |node| node == me || self.staying.contains_key(&node))
+                // Of one or two replicas, none can ever be spared.
+                && is_majority(voters, |node| node != me);
+            if is_needed {
+                obstacles.shards.insert(shard);
+                obstacles.nodes.extend(voters.iter().filter(|node| **node != me && !helps(**node)));
+            }
+        };
+        if meta.voters.contains(&me) {
+            check(ShardId(0), &meta.voters, &|node| meta.caught_up.contains(&node));
+        }
+        for (shard, voters) in own_shards(report) {
+            check(shard, voters, &|node| {
+                self.caught_up.contains_key(&(shard, node))
+                    && replicas.get(&(shard, node)).is_some_and(|replica| replica.is_fit())
+            });
+        }
+        obstacles
+    }
+
+    /// Remembers a report, and returns its replicas by shard and node.
+    fn note<'a>(&mut self, now: Instant, report: &'a RestartReport) -> Replicas<'a> {
+        let nodes = report.standings.iter();
+        let replicas: Replicas<'a> =
+            nodes.flat_map(|(node, all)| all.iter().map(|s| ((s.shard, *node), s))).collect();
+        self.caught_up.retain(|_, at| now.saturating_duration_since(*at) < CLOSE_LASTS);
+        for (shard, (_, leader)) in leaders(&report.standings) {
+            let goal = self.goals.entry(shard).or_insert(leader.committed);
+            // A shard that was renewed counts from the start.
+            *goal = leader.committed.min(*goal);
+            for node in &leader.close {
+                if replicas.get(&(shard, *node)).is_some_and(|replica| replica.committed >= *goal) {
+                    self.caught_up.insert((shard, *node), now);
+                }
+            }
+        }
+        self.staying.retain(|_, at| now.saturating_duration_since(*at) < STAY_LASTS);
+        for (node, presence) in &report.presences {
+            match presence.map(|presence| presence.stop) {
+                Some(StopStage::Waits | StopStage::Leaves) => self.staying.remove(node),
+                Some(StopStage::Stays) | None => self.staying.insert(*node, now),
+            };
+        }
+        replicas
+    }
+}
+
+/// The shards in which the asking node votes, with their voters. The leader knows them best.
+fn own_shards(report: &RestartReport) -> BTreeMap<ShardId, &BTreeSet<u64>> {
+    let own = report.standings.get(&report.me).into_iter().flatten();
+    let led = leaders(&report.standings).into_values().map(|(_, leader)| leader);
+    let mut shards: BTreeMap<_, _> = own.chain(led).map(|s| (s.shard, &s.voters)).collect();
+    shards.retain(|_, voters| voters.contains(&report.me));
+    shards
+}
+
+fn is_majority(voters: &BTreeSet<u64>, counts: impl Fn(u64) -> bool) -> bool {
+    voters.iter().filter(|node| counts(**node)).count() * 2 > voters.len()
+}
+
+#[cfg(test)]
+mod tests;

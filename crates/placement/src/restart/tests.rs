@@ -1,0 +1,172 @@
+use super::*;
+
+const SHARD: ShardId = ShardId(1);
+const COMMITTED: u64 = 1_000;
+
+/// What a node of a test does.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum State {
+    Gone,
+    /// It serves, and lacks entries.
+    Lags,
+    Serves,
+    Waits,
+    Leaves,
+}
+use State::{Gone, Lags, Leaves, Serves, Waits};
+
+/// What node `me` hears of one shard on nodes 1, 2 and so on. The first node that has all entries leads.
+fn report(me: u64, states: &[State]) -> RestartReport {
+    let nodes = || (1..).zip(states.iter().copied());
+    let close: BTreeSet<u64> =
+        nodes().filter(|(_, state)| ![Gone, Lags].contains(state)).map(|(node, _)| node).collect();
+    let leader = close.first().copied().unwrap_or(0);
+    let mut report = RestartReport { me, ..RestartReport::default() };
+    for (node, state) in nodes().filter(|(_, state)| *state != Gone) {
+        let standing = ReplicaStanding {
+            shard: SHARD,
+            leader,
+            term: 1,
+            committed: if state == Lags { 1 } else { COMMITTED },
+            voters: nodes().map(|(node, _)| node).collect(),
+            learners: BTreeSet::new(),
+            is_settled: node == leader,
+            close: if node == leader { close.clone() } else { BTreeSet::new() },
+            can_write: true,
+            is_damaged: false,
+            slots: None,
+        };
+        report.standings.insert(node, vec![standing]);
+        let stop = match state {
+            Waits => StopStage::Waits,
+            Leaves => StopStage::Leaves,
+            Gone | Lags | Serves => StopStage::Stays,
+        };
+        if node != me {
+            report
+                .presences
+                .insert(node, Some(Presence { takes_work: true, stop, misses_me: false }));
+        }
+    }
+    report
+}
+
+fn change(report: &mut RestartReport, node: u64, change: impl Fn(&mut ReplicaStanding)) {
+    report.standings.get_mut(&node).into_iter().flatten().for_each(change);
+}
+
+fn may_stop(report: &RestartReport) -> bool {
+    RestartMemory::default().before_stop(Instant::now(), report, &MetaReport::default()).is_empty()
+}
+
+fn is_ready(report: &RestartReport) -> bool {
+    RestartMemory::default().before_ready(Instant::now(), report).is_empty()
+}
+
+/// All combinations of `states` on `count` nodes.
+fn clusters(count: u32, states: &[State]) -> impl Iterator<Item = Vec<State>> {
+    let base = states.len();
+    (0..base.pow(count))
+        .map(move |n| (0..count).map(|at| states[n / base.pow(at) % base]).collect())
+}
+
+#[test]
+fn nodes_that_stop_together_leave_a_majority_or_all_go() {
+    for states in [3, 5].into_iter().flat_map(|n| clusters(n, &[Gone, Lags, Serves, Waits, Leaves]))
+    {
+        let count = |wanted: &[State]| states.iter().filter(|state| wanted.contains(state)).count();
+        let nodes = || (1..).zip(states.iter().copied());
+        let go = nodes().filter(|(me, state)| *state == Leaves && may_stop(&report(*me, &states)));
+        let (go, most) = (go.count(), states.len() / 2 + 1);
+        if count(&[Serves, Lags]) + 1 < most {
+            assert_eq!(go, count(&[Leaves]), "no wait would keep a majority: {states:?}");
+        } else if count(&[Serves]) >= most {
+            assert_eq!(go, count(&[Leaves]), "the others are enough: {states:?}");
+        } else if go > 0 {
+            assert!(count(&[Serves, Waits, Leaves]) - go >= most, "{states:?}");
+        }
+    }
+}
+
+#[test]
+fn of_two_nodes_that_wait_one_goes() {
+    let states = [Waits, Serves, Waits];
+    assert!(may_stop(&report(3, &states)));
+    assert!(!may_stop(&report(1, &states)));
+}
+
+#[test]
+fn a_stopping_node_names_what_it_waits_for() {
+    for other in [Gone, Lags] {
+        let heard = report(2, &[Serves, Leaves, other]);
+        let found =
+            RestartMemory::default().before_stop(Instant::now(), &heard, &MetaReport::default());
+        assert_eq!(found, Obstacles { shards: [SHARD].into(), nodes: [3].into() });
+    }
+    let heard = report(2, &[Serves, Leaves, Serves]);
+    let meta = MetaReport { voters: [1, 2, 3].into(), caught_up: [3].into() };
+    let found = RestartMemory::default().before_stop(Instant::now(), &heard, &meta);
+    assert_eq!(found, Obstacles { shards: [ShardId(0)].into(), nodes: [1].into() });
+}
+
+#[test]
+fn one_or_two_replicas_are_never_waited_for() {
+    assert!(may_stop(&report(1, &[Leaves])));
+    assert!(may_stop(&report(1, &[Leaves, Serves])));
+}
+
+#[test]
+fn a_replica_that_is_unfit_or_starts_does_not_help() {
+    let whole = report(1, &[Leaves, Serves, Serves]);
+    assert!(may_stop(&whole));
+    let (mut full, mut damaged, mut starting) = (whole.clone(), whole.clone(), whole);
+    change(&mut full, 3, |replica| replica.can_write = false);
+    change(&mut damaged, 3, |replica| replica.is_damaged = true);
+    starting.presences.insert(3, Some(Presence::default()));
+    assert!(![&full, &damaged, &starting].into_iter().any(may_stop));
+    change(&mut full, 1, |replica| replica.can_write = false);
+    assert!(may_stop(&full), "it does not help itself");
+}
+
+#[test]
+fn a_moment_of_silence_does_not_end_the_wait() {
+    let (mut memory, now, meta) = (RestartMemory::default(), Instant::now(), MetaReport::default());
+    assert!(!memory.before_stop(now, &report(1, &[Leaves, Serves, Gone]), &meta).is_empty());
+    let alone = report(1, &[Waits, Gone, Gone]);
+    assert!(!memory.before_stop(now + STAY_LASTS / 2, &alone, &meta).is_empty());
+    assert!(memory.before_stop(now + STAY_LASTS, &alone, &meta).is_empty());
+}
+
+#[test]
+fn a_node_is_ready_once_it_has_what_was_committed_when_it_began() {
+    assert!(!is_ready(&report(3, &[Serves, Serves, Lags])));
+    let (mut memory, now) = (RestartMemory::default(), Instant::now());
+    let mut heard = report(3, &[Serves, Serves, Serves]);
+    change(&mut heard, 3, |replica| replica.committed = COMMITTED - 1);
+    assert_eq!(memory.before_ready(now, &heard).shards, [SHARD].into());
+    // The leader is always a little ahead.
+    change(&mut heard, 1, |replica| replica.committed = COMMITTED + 50);
+    change(&mut heard, 3, |replica| replica.committed = COMMITTED);
+    assert!(memory.before_ready(now, &heard).is_empty());
+    change(&mut heard, 1, |replica| replica.close = [1].into());
+    assert!(memory.before_ready(now + CLOSE_LASTS / 2, &heard).is_empty());
+    assert!(!memory.before_ready(now + CLOSE_LASTS, &heard).is_empty());
+}
+
+#[test]
+fn a_node_is_not_ready_before_the_others_reach_it() {
+    for presence in [None, Some(Presence { misses_me: true, ..Presence::default() })] {
+        let mut heard = report(3, &[Serves, Serves, Serves]);
+        heard.presences.insert(2, presence);
+        assert!(!is_ready(&heard));
+    }
+}
+
+#[test]
+fn only_shards_that_can_work_and_count_on_the_node_delay_it() {
+    assert!(!is_ready(&report(3, &[Gone, Lags, Lags])), "they elect a leader");
+    assert!(is_ready(&report(3, &[Gone, Gone, Lags])));
+    let mut learns = report(3, &[Serves, Serves, Lags]);
+    change(&mut learns, 1, |replica| replica.voters = [1, 2].into());
+    assert!(is_ready(&learns));
+}

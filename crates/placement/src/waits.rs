@@ -1,0 +1,144 @@
+//! The waits of a node that starts or stops: it asks the other nodes, until [`crate::restart`] finds no obstacle.
+
+use std::time::{Duration, Instant};
+
+use everspan_peers::StopStage;
+use tokio::time::{sleep, timeout};
+use tracing::{info, warn};
+
+use crate::{
+    driver::Placement,
+    restart::{MetaReport, Obstacles, RestartMemory, RestartReport},
+};
+
+/// Interval between two rounds of questions.
+const ROUND: Duration = Duration::from_millis(100);
+/// Timeout for this node's own log, whose disk may hang.
+const LOG_MAX: Duration = Duration::from_secs(3);
+/// Time after which a wait is worth a log message, and the interval between further ones.
+const REMIND_FIRST: Duration = Duration::from_secs(1);
+const REMIND: Duration = Duration::from_secs(10);
+/// Most shards that a log message names.
+const SHARDS_SHOWN_MAX: usize = 16;
+
+/// When the next log message about a wait is due.
+struct Reminder(Instant);
+
+impl Reminder {
+    fn new() -> Self {
+        Self(Instant::now() + REMIND_FIRST)
+    }
+
+    fn is_due(&mut self) -> bool {
+        let is_due = Instant::now() >= self.0;
+        if is_due {
+            self.0 = Instant::now() + REMIND;
+        }
+        is_due
+    }
+}
+
+/// The shards of a log message.
+fn shown(obstacles: &Obstacles) -> String {
+    let shards = obstacles.shards.iter().take(SHARDS_SHOWN_MAX);
+    let names = shards.map(|shard| if shard.0 == 0 { "meta".into() } else { shard.to_string() });
+    let names = names.collect::<Vec<String>>().join(",");
+    match obstacles.shards.len().saturating_sub(SHARDS_SHOWN_MAX) {
+        0 => names,
+        more => format!("{names} and {more} more"),
+    }
+}
+
+impl Placement {
+    /// Waits until this node's replicas have caught up, and the other nodes reach it. That never happens without
+    /// most of the meta group.
+    pub async fn await_caught_up(&self) {
+        if self.peers.is_alone() {
+            return;
+        }
+        let mut reminder = Reminder::new();
+        while let Err(reason) = self.meta.catch_up().await {
+            if reminder.is_due() {
+                info!(%reason, "not ready yet: waiting for the meta group");
+            }
+            sleep(ROUND).await;
+        }
+        let mut memory = RestartMemory::default();
+        loop {
+            let report = self.restart_report().await;
+            let obstacles = memory.before_ready(Instant::now(), &report);
+            if obstacles.is_empty() {
+                return;
+            }
+            if reminder.is_due() {
+                info!(
+                    shards = shown(&obstacles),
+                    nodes = ?obstacles.nodes,
+                    "not ready yet: waiting until these shards have caught up here, and these nodes reach this one"
+                );
+            }
+            sleep(ROUND).await;
+        }
+    }
+
+    /// Waits until no group loses its majority if this node stops, for `at_most`. The node works as usual
+    /// meanwhile. It has to stop afterwards, because the others no longer count on it.
+    pub async fn await_dispensable(&self, at_most: Duration) {
+        let mut last = Obstacles::default();
+        let is_waiting = !self.peers.is_alone() && !at_most.is_zero();
+        if is_waiting && timeout(at_most, self.take_turn(at_most, &mut last)).await.is_err() {
+            warn!(
+                shards = shown(&last),
+                nodes = ?last.nodes,
+                "stopping after cluster.stop_wait_ms_max, although shards may lose their majority"
+            );
+        }
+        self.peers.set_stop_stage(StopStage::Leaves);
+    }
+
+    /// A node says that it leaves before it asks the others. So of two that decide at the same time, at least one
+    /// hears of the other.
+    async fn take_turn(&self, at_most: Duration, last: &mut Obstacles) {
+        let (mut memory, mut reminder) = (RestartMemory::default(), Reminder::new());
+        let mut stage = StopStage::Leaves;
+        self.peers.set_stop_stage(stage);
+        loop {
+            let (report, meta) = tokio::join!(self.restart_report(), self.meta_report());
+            *last = memory.before_stop(Instant::now(), &report, &meta);
+            if last.is_empty() && stage == StopStage::Leaves {
+                return;
+            }
+            stage = if last.is_empty() { StopStage::Leaves } else { StopStage::Waits };
+            self.peers.set_stop_stage(stage);
+            if stage == StopStage::Waits {
+                if reminder.is_due() {
+                    info!(
+                        shards = shown(last),
+                        nodes = ?last.nodes,
+                        wait_ms_max = at_most.as_millis(),
+                        "not stopping yet: these shards would lose their majority; waiting until these nodes are \
+                         back and have caught up"
+                    );
+                }
+                sleep(ROUND).await;
+            }
+        }
+    }
+
+    async fn restart_report(&self) -> RestartReport {
+        let me = self.peers.me();
+        let (own, mut standings, presences) = tokio::join!(
+            timeout(LOG_MAX, self.shards.standings_here()),
+            self.shards.standings(self.peers.standings().into_keys()),
+            self.peers.presences(),
+        );
+        standings.extend(own.ok().map(|own| (me, own)));
+        RestartReport { me, standings, presences }
+    }
+
+    async fn meta_report(&self) -> MetaReport {
+        let votes = timeout(LOG_MAX, self.meta.votes()).await.unwrap_or_default();
+        let voters = &votes.now | &votes.before;
+        MetaReport { caught_up: self.meta.caught_up_of(&voters).await, voters }
+    }
+}
