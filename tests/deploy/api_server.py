@@ -1,4 +1,4 @@
-"""As much of a Kubernetes API server as `helm template` asks: one stateful set, and all kinds."""
+"""As much of a Kubernetes API server as `helm template` asks: all kinds, and some objects."""
 
 from __future__ import annotations
 
@@ -13,15 +13,19 @@ import harness
 
 # The kinds of the chart's manifests, by the path of their API.
 KINDS = {
-    "/api/v1": {"ConfigMap": "configmaps", "Service": "services"},
+    "/api/v1": {
+        "ConfigMap": "configmaps",
+        "PersistentVolumeClaim": "persistentvolumeclaims",
+        "Service": "services",
+    },
     "/apis/apps/v1": {"StatefulSet": "statefulsets"},
-    "/apis/batch/v1": {"Job": "jobs"},
+    "/apis/batch/v1": {"CronJob": "cronjobs", "Job": "jobs"},
     "/apis/networking.k8s.io/v1": {"NetworkPolicy": "networkpolicies"},
     "/apis/policy/v1": {"PodDisruptionBudget": "poddisruptionbudgets"},
 }
 
 
-def answers(replicas: int) -> dict[str, Any]:
+def answers(installed: list[Any]) -> dict[str, Any]:
     """What the server says at each path."""
     groups = [path.removeprefix("/apis/") for path in KINDS if path != "/api/v1"]
     versions = {
@@ -38,12 +42,6 @@ def answers(replicas: int) -> dict[str, Any]:
                 for group, own in versions.items()
             ],
         },
-        "/apis/apps/v1/namespaces/default/statefulsets/everspan": {
-            "kind": "StatefulSet",
-            "apiVersion": "apps/v1",
-            "metadata": {"name": "everspan", "namespace": "default"},
-            "spec": {"replicas": replicas},
-        },
     }
     for path, kinds in KINDS.items():
         found[path] = {
@@ -55,13 +53,19 @@ def answers(replicas: int) -> dict[str, Any]:
                 for kind, name in kinds.items()
             ],
         }
+        for kind, plural in kinds.items():
+            place = f"{path}/namespaces/default/{plural}"
+            items = [manifest for manifest in installed if manifest["kind"] == kind]
+            version = found[path]["groupVersion"]
+            found[place] = {"kind": f"{kind}List", "apiVersion": version, "items": items}
+            found |= {f"{place}/{item['metadata']['name']}": item for item in items}
     return found
 
 
 @contextmanager
-def api_server(replicas: int) -> Iterator[str]:
-    """A server whose stateful set `everspan` has so many replicas; its address."""
-    table = answers(replicas)
+def api_server(installed: dict[str, Any]) -> Iterator[tuple[str, ...]]:
+    """A server that has these manifests; the flags with which `helm` asks it."""
+    table = answers(list(installed.values()))
 
     class Handler(http.server.BaseHTTPRequestHandler):
         def do_GET(self) -> None:
@@ -80,9 +84,10 @@ def api_server(replicas: int) -> Iterator[str]:
 
     port = harness.free_port()
     server = http.server.ThreadingHTTPServer(("127.0.0.1", port), Handler)
-    threading.Thread(target=server.serve_forever, daemon=True).start()
+    threading.Thread(target=server.serve_forever, args=[0.01], daemon=True).start()
     try:
-        yield f"http://127.0.0.1:{port}"
+        address = f"http://127.0.0.1:{port}"
+        yield "--dry-run=server", "--disable-openapi-validation", "--kube-apiserver", address
     finally:
         server.shutdown()
         server.server_close()

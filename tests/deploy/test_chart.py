@@ -173,9 +173,8 @@ def test_backups_are_named_by_their_time_and_old_ones_go(
 
 def test_nodes_are_drained_before_their_pods_go(chart: Chart) -> None:
     """Helm finds five pods, and is to leave three."""
-    with api_server(replicas=5) as address:
-        ask = ("--dry-run=server", "--is-upgrade", "--disable-openapi-validation")
-        ask = (*ask, "--kube-apiserver", address)
+    with api_server(chart.render({"nodes": 5})) as flags:
+        ask = ("--is-upgrade", *flags)
         job = chart.render({"nodes": 3, "adminKeySecret": "admin"}, *ask)["Job/everspan-drain"]
         assert job["metadata"]["annotations"]["helm.sh/hook"] == "pre-upgrade"
         containers = job["spec"]["template"]["spec"]["containers"]

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import json
 import pathlib
+import re
 import shutil
 from fnmatch import fnmatch
 from typing import Any
@@ -97,7 +98,6 @@ async def test_three_pods_are_updated_one_by_one(chart: Chart, tmp_path: pathlib
                 pod.spawn()
                 await asyncio.to_thread(pod.await_ready)
                 service.ready.append(pod)
-                await asyncio.to_thread(until, lambda p=pod: is_whole(p), pod.tail)
         assert len(load.started) > 20
         await load.finish(client)
     finally:
@@ -151,8 +151,13 @@ def test_nodes_find_each_other_by_names_in_their_certificate(chart: Chart) -> No
 
 
 def test_a_stopping_pod_has_time(chart: Chart) -> None:
-    """More than the pause before it, the calls in progress, and the rest of a stop take."""
-    spec = chart.render({"settings": {"node": {"shutdown_timeout_ms": 60_000}}})
-    pod = spec["StatefulSet/everspan"]["spec"]["template"]["spec"]
-    pause = pod["containers"][0]["lifecycle"]["preStop"]["sleep"]["seconds"]
-    assert pod["terminationGracePeriodSeconds"] >= pause + 60 + harness.STOP_TIMEOUT
+    """More than the pause before it, its waits for nodes and calls, and the rest of a stop take."""
+    reference = (harness.ROOT / "config" / "everspan.toml").read_text()
+    defaults = re.findall(r"^#(?:stop_wait_ms_max|shutdown_timeout_ms) = (\d+)$", reference, re.M)
+    assert len(defaults) == 2
+    longer = {"node": {"shutdown_timeout_ms": 60_000}, "cluster": {"stop_wait_ms_max": 300_000}}
+    for settings, waits in (({}, sum(map(int, defaults)) / 1_000), (longer, 360)):
+        spec = chart.render({"settings": settings})
+        pod = spec["StatefulSet/everspan"]["spec"]["template"]["spec"]
+        pause = pod["containers"][0]["lifecycle"]["preStop"]["sleep"]["seconds"]
+        assert pod["terminationGracePeriodSeconds"] >= pause + waits + harness.STOP_TIMEOUT

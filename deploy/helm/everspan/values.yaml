@@ -65,13 +65,14 @@ service:
   type: ClusterIP
   annotations: {}
 
-# Seconds for which a pod must be ready before an update stops the next one. Meanwhile the node catches up, and the
-# others find it at its new address: name servers remember the old one for up to 30 s.
-minReadySeconds: 40
+# Seconds for which a pod must be ready before an update stops the next one, for example to watch a new release. The
+# nodes need no such pause. Kubernetes 1.31 to 1.33 ignore it.
+minReadySeconds: 0
 
 storage:
   # Use local SSDs: every change waits for a sync.
   className: ""
+  # After a change, `helm upgrade` prints the command that grows the volumes.
   size: 20Gi
 
 # There is no limit for the processor: a node starts a thread for each core that it may use.

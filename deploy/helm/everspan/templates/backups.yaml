@@ -87,12 +87,13 @@ spec:
           {{- include "everspan.backupVolumes" (dict "root" . "claim" $claim) | nindent 10 }}
 ---
 {{- end }}
-{{- if .Values.restore }}
+{{- $job := (include "everspan.restore" . | fromJson).job }}
+{{- if $job }}
 # It tries again until the new cluster serves, and does nothing if the cluster has this backup already.
 apiVersion: batch/v1
 kind: Job
 metadata:
-  name: {{ $name }}-restore
+  name: {{ $job }}
   labels:
     {{- include "everspan.labels" . | nindent 4 }}
 spec:

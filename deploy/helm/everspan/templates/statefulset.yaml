@@ -1,12 +1,20 @@
 {{- $name := include "everspan.name" . }}
 {{- $clients := include "everspan.clientsSecret" . }}
 {{- $scheme := ternary "HTTPS" "HTTP" (not (empty $clients)) }}
+{{- $claim := include "everspan.installedClaim" . | fromJson }}
+{{- if and $claim (ne (dig "storageClassName" "" $claim) (.Values.storage.className | default "")) }}
+{{- fail (printf "storage.className: the installed release has %q, and Kubernetes cannot change the class of a volume" (dig "storageClassName" "" $claim)) }}
+{{- end }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
   name: {{ $name }}
   labels:
     {{- include "everspan.labels" . | nindent 4 }}
+  {{- if (include "everspan.restore" . | fromJson).done }}
+  annotations:
+    everspan/restored: {{ .Values.restore | quote }}
+  {{- end }}
 spec:
   serviceName: {{ $name }}-peers
   replicas: {{ .Values.nodes }}
@@ -32,8 +40,10 @@ spec:
       # Kubernetes would set variables such as EVERSPAN_GRPC_PORT, which look like settings.
       enableServiceLinks: false
       automountServiceAccountToken: false
-      # 5 s of preStop, 3 s to hand over leaders, the calls in progress, and the last checkpoint.
-      terminationGracePeriodSeconds: {{ add 60 (div (dig "node" "shutdown_timeout_ms" 10000 .Values.settings | int) 1000) }}
+      # 5 s of preStop, the wait for other nodes, 3 s to hand over leaders, the calls in progress, the last checkpoint.
+      {{- $wait := dig "cluster" "stop_wait_ms_max" 30000 .Values.settings | int }}
+      {{- $calls := dig "node" "shutdown_timeout_ms" 10000 .Values.settings | int }}
+      terminationGracePeriodSeconds: {{ add 60 (div (add $wait $calls) 1000) }}
       securityContext:
         {{- toYaml .Values.podSecurityContext | nindent 8 }}
       {{- with .Values.imagePullSecrets }}
@@ -81,7 +91,7 @@ spec:
             - {name: grpc, containerPort: 7233}
             - {name: http, containerPort: 7243}
             - {name: peers, containerPort: 7253}
-          # A node that waits for others is alive, and not ready. These pages ask for no credentials.
+          # A node that waits for others or catches up is alive, and not ready. These pages ask for no credentials.
           startupProbe:
             httpGet: {path: /healthz, port: http, scheme: {{ $scheme }}}
             periodSeconds: 2
@@ -156,4 +166,4 @@ spec:
         {{- end }}
         resources:
           requests:
-            storage: {{ .Values.storage.size }}
+            storage: {{ include "everspan.claimSize" . }}
