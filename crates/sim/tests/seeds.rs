@@ -13,15 +13,18 @@ use everspan_sim::{Mutation, Report, run};
 
 /// Number of seeds, if time allows. `EVERSPAN_SIM_SEEDS` overrides it.
 const SEEDS: u64 = 3_000;
-/// Seconds after which no new seed starts. `EVERSPAN_SIM_SECONDS` overrides it.
+/// Number of seeds that run however long they take, unless fewer are asked for. CI may not ask for fewer.
+const SEEDS_MIN: u64 = 1_000;
+/// Seconds after which no seed beyond those starts. `EVERSPAN_SIM_SECONDS` overrides it.
 const SECONDS: u64 = 180;
 
 fn number(variable: &str, default: u64) -> u64 {
-    env::var(variable).ok().and_then(|v| v.parse().ok()).unwrap_or(default)
+    let parse = |text: String| text.parse().unwrap_or_else(|_| panic!("{variable} is no number"));
+    env::var(variable).map_or(default, parse)
 }
 
-/// Runs seeds from `first` on all cores, until one fails or `seconds` have passed. Returns the number of
-/// seeds, and the first failure.
+/// Runs seeds from `first` on all cores, until one fails, or `seconds` have passed and [`SEEDS_MIN`] are done.
+/// Returns the number of seeds, and the first failure.
 fn search(
     first: u64,
     count: u64,
@@ -33,7 +36,8 @@ fn search(
     let work = || {
         loop {
             let n = next.fetch_add(1, Ordering::Relaxed);
-            if n >= count || n > stop.load(Ordering::Relaxed) || began.elapsed() >= limit {
+            let is_late = n >= SEEDS_MIN && began.elapsed() >= limit;
+            if n >= count || n > stop.load(Ordering::Relaxed) || is_late {
                 return None;
             }
             let report = run(first + n, mutation, false);
@@ -64,6 +68,9 @@ fn seeds_pass() {
             report.seed, report.violations, report.seed
         );
     }
+    let is_ci = env::var("CI").is_ok_and(|ci| ci == "1" || ci.eq_ignore_ascii_case("true"));
+    let wanted = if is_ci { SEEDS_MIN } else { seeds.clamp(1, SEEDS_MIN) };
+    assert!(done >= wanted, "only {done} seeds ran, of at least {wanted}");
 }
 
 #[test]
