@@ -1,5 +1,6 @@
 """Nodes of this build beside nodes of the last release, whose binary EVERSPAN_RELEASED_BIN names.
 
+`.ci/released` builds that binary.
 `test_upgrade.py` only has this build speak older protocols, so it cannot notice that both ends
 changed alike.
 """
@@ -19,6 +20,7 @@ from temporalio.client import Client
 from temporalio.worker import Worker
 from test_copies import FORGETFUL, fill, let_go, times
 from test_partitions import BUSY, Count, worker
+from test_restarts import roll, stop_together
 from test_split import Talk, run
 from test_upgrade import again, protocol
 
@@ -77,6 +79,24 @@ async def test_an_upgrade_can_be_undone_until_its_last_node(tmp_path: pathlib.Pa
         assert len(load.started) >= 28
         await load.finish(load.clients[0])
         assert_same_rows(cluster)
+    finally:
+        cluster.stop()
+
+
+async def test_no_pause_is_needed_between_two_nodes(tmp_path: pathlib.Path) -> None:
+    """On the way up, new nodes are ready late enough. On the way back, they stop late enough."""
+    cluster, released = make(tmp_path, environment=FORGETFUL), pathlib.Path(RELEASED)
+    first, second, third = cluster.nodes
+    for node in cluster.nodes:
+        node.release = released
+    try:
+        cluster.start()
+        await asyncio.to_thread(cluster.await_settled, dict.fromkeys([1, 2, 3], cluster.shards))
+        await roll(cluster, [(third, None), (second, None), (third, released), (second, released)])
+        await asyncio.to_thread(cluster.await_settled, dict.fromkeys([1, 2, 3], cluster.shards))
+        await roll(cluster, [(first, None)])
+        assert_same_rows(cluster)
+        await asyncio.to_thread(stop_together, cluster)
     finally:
         cluster.stop()
 
