@@ -1,6 +1,6 @@
 //! ID tokens: what an identity provider says of somebody who signs in there.
 
-use crate::{AccessError, Keys, Tokens, token::bad};
+use crate::{AccessError, Keys, Tokens, token::{bad, is_for}};
 
 /// What an ID token has to say, so that it answers one sign-in.
 #[derive(Clone, Copy, Debug)]
@@ -17,13 +17,7 @@ impl IdentityClaims<'_> {
     ///
     /// # Errors
     /// If the token is invalid, or answers another sign-in.
-    pub fn check(&self, token: &str, keys: &Keys, now: f64) -> Result<(), AccessError> {
-        let tokens = Tokens {
-            claim: String::new(),
-            audiences: vec![self.client.to_owned()],
-            issuers: vec![self.issuer.to_owned()],
-            pattern: None,
-        };
+    pub fn check(&self, token: &str, tokens: &Tokens, keys: &Keys, now: f64) -> Result<(), AccessError> {
         let (claims, _) = tokens.verified(token, keys, now).map_err(|error| match error {
             AccessError::Untimely { what, seconds } => bad(format!(
                 "{what}, although it is new: the clocks of this server and of the provider differ by {seconds:.0} s \
@@ -32,6 +26,12 @@ impl IdentityClaims<'_> {
             other => other,
         })?;
         let text = |claim: &str| claims.get(claim).and_then(|value| value.as_str());
+        if text("iss") != Some(self.issuer) {
+            return Err(bad("the token is from another issuer than openid.issuer"));
+        }
+        if !is_for(&claims, self.client) {
+            return Err(bad("the token is for another audience than openid.client_id"));
+        }
         if text("nonce") != Some(self.nonce) {
             return Err(bad("the token answers another sign-in (nonce)"));
         }

@@ -17,12 +17,14 @@ pub mod api_key;
 mod certificate;
 mod crypto;
 mod identity;
+mod issuer;
 mod role;
 mod subject;
 mod token;
 
 pub use certificate::{CertificateSubject, Grant};
 pub use identity::IdentityClaims;
+pub use issuer::{Issuers, KeySetOrigin};
 pub use role::{AuthMethod, Caller, Permissions, Roles};
 pub use token::{Keys, PermissionPattern, Tokens, VerifiedCaller};
 
@@ -45,4 +47,15 @@ pub enum AccessError {
     /// The token's key is unknown. It may be newer than the loaded keys.
     #[error("the token is signed with an unknown key")]
     UnknownKey,
+    /// No key with the token's key ID verifies it. Another issuer may have a new key with this ID.
+    #[error("{0}")]
+    WrongKey(&'static str),
+}
+
+impl AccessError {
+    /// True if keys that are newer than the loaded ones may verify the token.
+    #[must_use]
+    pub fn wants_new_keys(&self) -> bool {
+        matches!(self, Self::UnknownKey | Self::WrongKey(_))
+    }
 }

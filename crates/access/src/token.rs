@@ -11,7 +11,7 @@ use jsonwebtoken::{
 use regex_lite::Regex;
 use serde_json::{Map, Value};
 
-use crate::{AccessError, AuthMethod, Caller, Permissions, Roles, crypto};
+use crate::{AccessError, AuthMethod, Caller, Issuers, Permissions, Roles, crypto, issuer::Signer};
 
 /// Longest token that is accepted.
 const TOKEN_BYTES_MAX: usize = 16 << 10;
@@ -20,9 +20,20 @@ const LEEWAY: f64 = 30.0;
 /// Most keys of a set.
 const KEYS_MAX: usize = 1_000;
 
-/// Keys of identity providers that verify tokens, by key ID.
+/// Keys of identity providers that verify tokens, by key ID. Each provider chooses its own IDs, so several keys may
+/// have the same.
 #[derive(Clone, Default)]
-pub struct Keys(HashMap<String, (DecodingKey, Vec<Algorithm>)>);
+pub struct Keys(HashMap<String, Vec<TokenKey>>);
+
+#[derive(Clone)]
+struct TokenKey {
+    key: DecodingKey,
+    algorithms: Vec<Algorithm>,
+    /// Position of its key set in the settings.
+    set: usize,
+    /// Entra ID says in its key sets whose tokens a key signs.
+    issuer: Option<String>,
+}
 
 impl fmt::Debug for Keys {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -32,23 +43,24 @@ impl fmt::Debug for Keys {
 
 impl Keys {
     /// Adds the keys of a JWKS document. Skips keys that sign no tokens, and keys with an unsupported
-    /// algorithm.
+    /// algorithm. `set` is the document's position among those of [`Issuers::new`].
     ///
     /// # Errors
     /// If it is not such a document, or has no usable key.
-    pub fn add(&mut self, document: &[u8]) -> Result<(), String> {
+    pub fn add(&mut self, set: usize, document: &[u8]) -> Result<(), String> {
         let document = text::read(document)?;
         let document: Value =
             serde_json::from_str(&document).map_err(|e| format!("it is not JSON: {e}"))?;
         let keys = document.get("keys").and_then(Value::as_array);
         let keys = keys.ok_or("it is not a JSON Web Key Set: it has no list \"keys\"")?;
         let usable = keys.iter().take(KEYS_MAX).filter_map(|key| {
+            let issuer = key.get("issuer").and_then(Value::as_str).map(str::to_owned);
             let key: Jwk = serde_json::from_value(key.clone()).ok()?;
             let is_for_others =
                 key.common.public_key_use.as_ref().is_some_and(|of| *of != PublicKeyUse::Signature);
             let algorithms = algorithms(&key)?;
             let id = key.common.key_id.clone().filter(|_| !is_for_others)?;
-            Some((id, (DecodingKey::from_jwk(&key).ok()?, algorithms)))
+            Some((id, TokenKey { key: DecodingKey::from_jwk(&key).ok()?, algorithms, set, issuer }))
         });
         let usable: Vec<_> = usable.collect();
         if usable.is_empty() && !keys.is_empty() {
@@ -58,7 +70,9 @@ impl Keys {
                     .into(),
             );
         }
-        self.0.extend(usable);
+        for (id, key) in usable {
+            self.0.entry(id).or_default().push(key);
+        }
         Ok(())
     }
 }
@@ -94,8 +108,9 @@ pub struct Tokens {
     pub claim: String,
     /// Accepted audiences; any if this is empty.
     pub audiences: Vec<String>,
-    /// Accepted issuers; any with a known key if this is empty.
-    pub issuers: Vec<String>,
+    pub issuers: Issuers,
+    /// ID of the page's client at the identity provider, if people sign in there.
+    pub client: Option<String>,
     /// The format of permissions, if it is not `NAMESPACE:role`.
     pub pattern: Option<PermissionPattern>,
 }
@@ -140,6 +155,7 @@ impl Tokens {
     /// If the token is invalid.
     pub fn check(&self, token: &str, keys: &Keys, now: f64) -> Result<VerifiedCaller, AccessError> {
         let (claims, until) = self.verified(token, keys, now)?;
+        self.check_audience(&claims)?;
         // The example in the Temporal server's documentation has no subject.
         let name = ["sub", "iss"].into_iter().find_map(|claim| claims.get(claim)?.as_str());
         let name =
@@ -149,7 +165,7 @@ impl Tokens {
         Ok((Caller { name, method: AuthMethod::Jwt, permissions, why_none }, until))
     }
 
-    /// Verifies a token, and returns its claims and when it expires.
+    /// Verifies a token except for its audience, and returns its claims and when it expires.
     pub(crate) fn verified(
         &self,
         token: &str,
@@ -162,9 +178,7 @@ impl Tokens {
         }
         let header = decode_header(token).map_err(|e| refusal(&e))?;
         let id = header.kid.ok_or_else(|| bad("the token does not name its key (kid)"))?;
-        let (key, algorithms) = keys.0.get(&id).ok_or(AccessError::UnknownKey)?;
-        let claims = decode::<Map<String, Value>>(token, key, &self.validation(algorithms));
-        let claims = claims.map_err(|e| refusal(&e))?.claims;
+        let claims = self.signed(token, keys.0.get(&id).ok_or(AccessError::UnknownKey)?)?;
         let time = |claim| match claims.get(claim) {
             None | Some(Value::Null) => Ok(None),
             Some(time) => {
@@ -188,23 +202,48 @@ impl Tokens {
         Ok((claims, until))
     }
 
-    fn validation(&self, algorithms: &[Algorithm]) -> Validation {
-        let mut validation = Validation::new(Algorithm::RS256);
-        validation.algorithms = algorithms.to_vec();
-        // `check` compares the times, with the caller's clock.
-        validation.validate_exp = false;
-        let mut required = Vec::new();
-        validation.validate_aud = !self.audiences.is_empty();
-        if validation.validate_aud {
-            validation.set_audience(&self.audiences);
-            required.push("aud");
+    /// The claims of a token, if one of these keys verifies it and may vouch for its issuer.
+    fn signed(&self, token: &str, keys: &[TokenKey]) -> Result<Map<String, Value>, AccessError> {
+        let (mut claims, mut signers) = (Map::new(), Vec::new());
+        let mut refused = AccessError::UnknownKey;
+        for key in keys {
+            match decode(token, &key.key, &signature_only(&key.algorithms)) {
+                Ok(found) => {
+                    claims = found.claims;
+                    signers.push(key);
+                }
+                Err(error) => refused = refusal(&error),
+            }
         }
-        if !self.issuers.is_empty() {
-            validation.set_issuer(&self.issuers);
-            required.push("iss");
+        let issuer = claims.get("iss").and_then(Value::as_str);
+        let all_sets: Vec<usize> = signers.iter().map(|key| key.set).collect();
+        for key in signers {
+            let by = Signer { set: key.set, issuer: key.issuer.as_deref(), all_sets: &all_sets };
+            match self.issuers.check(issuer, by) {
+                Ok(()) => return Ok(claims),
+                Err(error) => refused = error,
+            }
         }
-        validation.set_required_spec_claims(&required);
-        validation
+        Err(refused)
+    }
+
+    fn check_audience(&self, claims: &Map<String, Value>) -> Result<(), AccessError> {
+        let text = |claim| claims.get(claim).and_then(Value::as_str);
+        // Keycloak leaves the client that asked for an access token out of its `aud`. Other clients may ask for tokens
+        // to other services, so only the page's own counts.
+        let is_of_page = |audience: &str| {
+            self.client.as_deref() == Some(audience)
+                && text("azp") == Some(audience)
+                && text("iss").is_some_and(|issuer| self.issuers.is_provider(issuer))
+        };
+        let mut audiences = self.audiences.iter();
+        if self.audiences.is_empty() || audiences.any(|one| is_for(claims, one) || is_of_page(one)) {
+            return Ok(());
+        }
+        Err(bad(match claims.get("aud") {
+            None => "the token has no audience (aud)",
+            Some(_) => "the token is for another audience than those in auth.jwt_audiences",
+        }))
     }
 
     /// The permissions in a claim, or why there are none. The claim is a list, or a text with spaces between the
@@ -255,6 +294,24 @@ impl Tokens {
     }
 }
 
+/// The library checks the signature alone. Times are compared with the caller's clock.
+fn signature_only(algorithms: &[Algorithm]) -> Validation {
+    let mut validation = Validation::new(Algorithm::RS256);
+    validation.algorithms = algorithms.to_vec();
+    validation.validate_exp = false;
+    validation.validate_aud = false;
+    validation.required_spec_claims.clear();
+    validation
+}
+
+/// True if the claim `aud` has this audience.
+pub(crate) fn is_for(claims: &Map<String, Value>, audience: &str) -> bool {
+    match claims.get("aud") {
+        Some(Value::Array(all)) => all.iter().any(|one| one == audience),
+        one => one.is_some_and(|one| one == audience),
+    }
+}
+
 /// Finds a claim by its name, or by a path such as `resource_access.temporal.roles`. Names may contain dots, too.
 fn find_claim<'c>(claims: &'c Map<String, Value>, path: &str) -> Option<&'c Value> {
     claims.get(path).or_else(|| {
@@ -269,19 +326,13 @@ pub(crate) fn bad(reason: impl Into<String>) -> AccessError {
 
 /// The library's error, without any content of the token.
 fn refusal(error: &Error) -> AccessError {
-    bad(match error.kind() {
-        ErrorKind::InvalidSignature => "the signature of the token is wrong",
-        ErrorKind::InvalidAlgorithm | ErrorKind::InvalidAlgorithmName => {
-            "the token is signed by an algorithm that is not the one of its key"
-        }
-        ErrorKind::InvalidAudience => "the token is for another audience",
-        ErrorKind::InvalidIssuer => "the token is from another issuer",
-        ErrorKind::MissingRequiredClaim(claim) if claim == "aud" => {
-            "the token has no audience (aud)"
-        }
-        ErrorKind::MissingRequiredClaim(_) => "the token has no issuer (iss)",
-        _ => "the token cannot be read",
-    })
+    match error.kind() {
+        ErrorKind::InvalidSignature => AccessError::WrongKey("the signature of the token is wrong"),
+        ErrorKind::InvalidAlgorithm | ErrorKind::InvalidAlgorithmName => AccessError::WrongKey(
+            "the token is signed by an algorithm that is not the one of its key",
+        ),
+        _ => bad("the token cannot be read"),
+    }
 }
 
 #[cfg(test)]

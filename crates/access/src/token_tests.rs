@@ -7,7 +7,7 @@ use ring::{
 use serde_json::json;
 
 use super::*;
-use crate::IdentityClaims;
+use crate::{IdentityClaims, KeySetOrigin};
 
 const NOW: f64 = 1_800_000_000.0;
 
@@ -47,7 +47,7 @@ impl Provider {
 
     fn keys(&self) -> Keys {
         let mut keys = Keys::default();
-        keys.add(json!({ "keys": [self.key("one")] }).to_string().as_bytes()).unwrap();
+        keys.add(0, json!({ "keys": [self.key("one")] }).to_string().as_bytes()).unwrap();
         keys
     }
 
@@ -65,7 +65,7 @@ impl Provider {
 
 fn tokens() -> Tokens {
     let claim = "permissions".to_owned();
-    Tokens { claim, audiences: Vec::new(), issuers: Vec::new(), pattern: None }
+    Tokens { claim, audiences: Vec::new(), issuers: Issuers::default(), client: None, pattern: None }
 }
 
 fn why(outcome: Result<VerifiedCaller, AccessError>) -> String {
@@ -141,19 +141,171 @@ fn audience_and_issuer_are_checked_where_they_are_set() {
     let provider = Provider::new();
     let strict = Tokens {
         audiences: vec!["here".into(), "there".into()],
-        issuers: vec!["https://idp.example.com/".into()],
+        issuers: Issuers::new(vec!["https://idp.example.com/".into()], None, &[]),
         ..tokens()
     };
     let check = |claims: &Value| strict.check(&provider.token(claims), &provider.keys(), NOW);
     let issuer = "https://idp.example.com/";
     assert!(check(&json!({ "sub": "me", "aud": ["x", "there"], "iss": issuer })).is_ok());
     for (claims, reason) in [
-        (json!({ "sub": "me", "aud": "x", "iss": issuer }), "the token is for another audience"),
+        (json!({ "sub": "me", "aud": "x", "iss": issuer }), "the token is for another audience than those in auth.jwt_audiences"),
         (json!({ "sub": "me", "iss": issuer }), "the token has no audience (aud)"),
-        (json!({ "sub": "me", "aud": "here", "iss": "x" }), "the token is from another issuer"),
+        (json!({ "sub": "me", "aud": "here", "iss": "x" }), "the token is from another issuer: \"x\" is not in auth.jwt_issuers"),
         (json!({ "sub": "me", "aud": "here" }), "the token has no issuer (iss)"),
     ] {
         assert_eq!(why(check(&claims)), reason);
+    }
+}
+
+const A: &str = "https://idp.test/realms/a";
+const A_KEYS: &str = "https://idp.test/realms/a/certs";
+/// Its name begins like the first one's.
+const B: &str = "https://idp.test/realms/ab";
+const B_KEYS: &str = "https://idp.test/realms/ab/certs";
+const OURS: &str = "https://login.microsoftonline.com/ours/v2.0";
+const OURS_V1: &str = "https://sts.windows.net/ours/";
+const OURS_KEYS: &str = "https://login.microsoftonline.com/ours/discovery/v2.0/keys";
+const THEIRS: &str = "https://login.microsoftonline.com/theirs/v2.0";
+const THEIRS_KEYS: &str = "https://login.microsoftonline.com/theirs/discovery/v2.0/keys";
+const COMMON: &str = "https://login.microsoftonline.com/{tenantid}/v2.0";
+const FILE: &str = "";
+/// The empty one stands for a token without an issuer.
+const EVERYONE: &[&str] = &[A, B, OURS, OURS_V1, THEIRS, ""];
+
+/// A key set with one key, and the issuers for which that key must vouch. All keys have the same ID.
+#[derive(Clone, Copy, Debug)]
+struct KeySetCase {
+    address: &'static str,
+    /// In the settings.
+    named: Option<&'static str>,
+    /// In the key.
+    issuer: Option<&'static str>,
+    /// Key sets with the same number have the same key.
+    key: usize,
+    vouches: &'static [&'static str],
+}
+
+fn set(address: &'static str, key: usize, vouches: &'static [&'static str]) -> KeySetCase {
+    KeySetCase { address, named: None, issuer: None, key, vouches }
+}
+
+impl KeySetCase {
+    fn named(self, issuer: &'static str) -> Self {
+        Self { named: Some(issuer), ..self }
+    }
+
+    fn of(self, issuer: &'static str) -> Self {
+        Self { issuer: Some(issuer), ..self }
+    }
+}
+
+/// Signs a token of every issuer with every key, for the key sets in both orders. Returns how many are open.
+#[track_caller]
+fn vouch(listed: &[&str], provider: Option<&str>, sets: &[KeySetCase]) -> usize {
+    let signers = [Provider::new(), Provider::new()];
+    let mut open = 0;
+    for sets in [sets.to_vec(), sets.iter().rev().copied().collect()] {
+        let (mut keys, mut origins) = (Keys::default(), Vec::new());
+        for (n, set) in sets.iter().enumerate() {
+            let mut key = signers[set.key].key("one");
+            key["issuer"] = set.issuer.into();
+            keys.add(n, json!({ "keys": [key] }).to_string().as_bytes()).unwrap();
+            let address = (set.address != FILE).then(|| set.address.to_owned());
+            origins.push(KeySetOrigin { address, issuer: set.named.map(str::to_owned) });
+        }
+        let listed = listed.iter().map(|issuer| (*issuer).to_owned()).collect();
+        let issuers = Issuers::new(listed, provider.map(str::to_owned), &origins);
+        open = (0..sets.len()).filter(|set| issuers.is_open(*set)).count();
+        let tokens = Tokens { issuers, ..tokens() };
+        for set in &sets {
+            for issuer in EVERYONE {
+                let claims = json!({ "sub": "me", "iss": (!issuer.is_empty()).then_some(issuer) });
+                let found = tokens.check(&signers[set.key].token(&claims), &keys, NOW);
+                assert_eq!(found.is_ok(), set.vouches.contains(issuer), "{issuer} {set:?} {found:?}");
+                if found.is_err() && !issuer.is_empty() {
+                    assert!(why(found).contains("auth.jwt_"), "a refusal says what to set");
+                }
+            }
+        }
+    }
+    open
+}
+
+#[test]
+fn each_setting_names_issuers() {
+    assert_eq!(vouch(&[A], None, &[set(FILE, 0, &[A])]), 0);
+    assert_eq!(vouch(&[], Some(A), &[set(FILE, 0, &[A])]), 0);
+    assert_eq!(vouch(&[], Some("https://idp.test/realms/a/"), &[set(A_KEYS, 0, &[A])]), 0);
+    assert_eq!(vouch(&[], None, &[set(FILE, 0, &[A]).named(A)]), 0);
+    assert_eq!(vouch(&[B], Some(A), &[set(FILE, 0, &[A, B])]), 0);
+}
+
+#[test]
+fn keys_for_which_no_issuer_is_named_vouch_for_all() {
+    assert_eq!(vouch(&[], None, &[set(A_KEYS, 0, EVERYONE), set(FILE, 1, EVERYONE)]), 2);
+    // People sign in with one provider, and workers have tokens of another.
+    for workers in [FILE, B_KEYS] {
+        assert_eq!(vouch(&[], Some(A), &[set(A_KEYS, 0, &[A]), set(workers, 1, EVERYONE)]), 1);
+    }
+    assert_eq!(vouch(&[], Some(A), &[set(A_KEYS, 0, &[A]), set(FILE, 0, &[A])]), 1);
+}
+
+#[test]
+fn a_key_vouches_for_its_own_issuer() {
+    vouch(&[A, B], None, &[set(A_KEYS, 0, &[A]), set(B_KEYS, 1, &[B])]);
+    vouch(&[B], Some(A), &[set(A_KEYS, 0, &[A]), set(FILE, 1, &[A, B])]);
+    vouch(&[], Some(A), &[set(A_KEYS, 0, &[A]), set(FILE, 1, &[B]).named(B)]);
+    vouch(&[A, B], None, &[set(FILE, 0, &[A]).of(A), set(FILE, 1, &[B]).of(B)]);
+    vouch(&[], None, &[set(FILE, 0, &[A]).of(A)]);
+    // Two names of one provider.
+    vouch(&[A, B], None, &[set(A_KEYS, 0, &[A, B])]);
+    vouch(&[], None, &[set(FILE, 0, &[A, B]).named(A), set(FILE, 0, &[A, B]).of(A).named(B)]);
+}
+
+#[test]
+fn tenants_of_entra_count_only_if_they_are_named() {
+    const US: &[&str] = &[OURS, OURS_V1];
+    const BOTH: &[&str] = &[OURS, OURS_V1, THEIRS];
+    for address in [OURS_KEYS, FILE] {
+        for issuer in [None, Some(OURS), Some(COMMON)] {
+            let entra = |vouches| KeySetCase { issuer, ..set(address, 0, vouches) };
+            assert_eq!(vouch(&[], Some(OURS), &[entra(US)]), 0);
+            vouch(&[OURS_V1], None, &[entra(&[OURS_V1])]);
+            vouch(&[THEIRS], Some(OURS), &[entra(BOTH)]);
+            vouch(&[], Some(OURS), &[entra(BOTH), set(THEIRS_KEYS, 0, BOTH).of(THEIRS)]);
+        }
+    }
+    const NOT_THEIRS: &[&str] = &[A, B, OURS, OURS_V1, ""];
+    vouch(&[], Some(OURS), &[set(FILE, 0, NOT_THEIRS), set(FILE, 1, NOT_THEIRS)]);
+    vouch(&[], None, &[set(FILE, 0, BOTH).of(COMMON)]);
+}
+
+#[test]
+fn a_key_of_another_issuer_with_the_same_id_may_be_new() {
+    let token = Provider::new().token(&json!({ "sub": "me" }));
+    assert!(tokens().check(&token, &Provider::new().keys(), NOW).unwrap_err().wants_new_keys());
+}
+
+#[test]
+fn an_access_token_of_the_page_s_client_is_for_that_client() {
+    let provider = Provider::new();
+    let is_good = |audience: &str, issuer: &str, client: &str| {
+        let tokens = Tokens {
+            audiences: vec![audience.into()],
+            issuers: Issuers::new(vec![B.into()], Some(A.into()), &[]),
+            client: Some("page".into()),
+            ..tokens()
+        };
+        let claims = json!({ "sub": "me", "iss": issuer, "aud": "account", "azp": client });
+        tokens.check(&provider.token(&claims), &provider.keys(), NOW).is_ok()
+    };
+    for audience in ["page", "api"] {
+        for issuer in [A, B] {
+            for client in ["page", "api"] {
+                let wanted = (audience, issuer, client) == ("page", A, "page");
+                assert_eq!(is_good(audience, issuer, client), wanted, "{audience} {issuer} {client}");
+            }
+        }
     }
 }
 
@@ -166,16 +318,16 @@ fn an_id_token_answers_one_sign_in() {
         });
         claims.as_object_mut().unwrap().extend(change.as_object().unwrap().clone());
         let wanted = IdentityClaims { issuer: "https://idp.test", client: "page", nonce: "n" };
-        let checked = wanted.check(&provider.token(&claims), &provider.keys(), NOW);
+        let checked = wanted.check(&provider.token(&claims), &tokens(), &provider.keys(), NOW);
         checked.map_or_else(|error| error.to_string(), |()| String::new())
     };
     assert_eq!(check(&json!({ "azp": "page" })), "");
     for (change, reason) in [
         (json!({ "nonce": "m" }), "the token answers another sign-in (nonce)"),
         (json!({ "nonce": null }), "the token answers another sign-in (nonce)"),
-        (json!({ "aud": "other" }), "the token is for another audience"),
+        (json!({ "aud": "other" }), "the token is for another audience than openid.client_id"),
         (json!({ "azp": "other" }), "the token is for another client (azp)"),
-        (json!({ "iss": "https://other.test" }), "the token is from another issuer"),
+        (json!({ "iss": "https://other.test" }), "the token is from another issuer than openid.issuer"),
     ] {
         assert_eq!(check(&change), reason);
     }
@@ -238,7 +390,7 @@ fn permissions_are_found_where_providers_put_them() {
 fn a_key_set_may_be_saved_with_a_mark() {
     let provider = Provider::new();
     let document = format!("\u{feff}{}", json!({ "keys": [provider.key("one")] }));
-    assert_eq!(Keys::default().add(document.as_bytes()), Ok(()));
+    assert_eq!(Keys::default().add(0, document.as_bytes()), Ok(()));
 }
 
 #[test]
@@ -246,7 +398,7 @@ fn a_key_set_has_the_keys_that_sign_tokens() {
     let provider = Provider::new();
     let add = |keys: &[Value]| {
         let mut found = Keys::default();
-        found.add(json!({ "keys": keys }).to_string().as_bytes()).map(|()| found)
+        found.add(0, json!({ "keys": keys }).to_string().as_bytes()).map(|()| found)
     };
     let with = |name: &str, value: &str| {
         let mut key = provider.key("one");
@@ -259,5 +411,5 @@ fn a_key_set_has_the_keys_that_sign_tokens() {
     for unusable in [with("use", "enc"), with("alg", "RS256"), with("crv", "P-521"), secret] {
         assert!(add(&[unusable]).is_err());
     }
-    assert!(add(&[]).is_ok() && Keys::default().add(b"{}").is_err());
+    assert!(add(&[]).is_ok() && Keys::default().add(0, b"{}").is_err());
 }

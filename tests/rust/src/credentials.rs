@@ -2,7 +2,7 @@
 
 use std::sync::LazyLock;
 
-use everspan_access::{AccessError, CertificateSubject, Grant, Keys, Tokens, api_key::ApiKey};
+use everspan_access::{AccessError, CertificateSubject, Grant, Issuers, Keys, Tokens, api_key::ApiKey};
 use everspan_types::rpc::Needs;
 
 /// A key set with a key of each kind.
@@ -17,7 +17,7 @@ pub const GRANT: &str = "/O=Acme/CN=worker -> payments:worker system:read";
 
 fn tokens() -> Tokens {
     let claim = "permissions".to_owned();
-    Tokens { claim, audiences: Vec::new(), issuers: Vec::new(), pattern: None }
+    Tokens { claim, audiences: Vec::new(), issuers: Issuers::default(), client: None, pattern: None }
 }
 
 /// Checks that any credentials are refused with a reason, and grant nothing.
@@ -27,18 +27,18 @@ fn tokens() -> Tokens {
 pub fn credentials(raw: &[u8]) {
     static KEYS: LazyLock<Keys> = LazyLock::new(|| {
         let mut keys = Keys::default();
-        assert_eq!(keys.add(KEY_SET.as_bytes()), Ok(()));
+        assert_eq!(keys.add(0, KEY_SET.as_bytes()), Ok(()));
         keys
     });
     let text = String::from_utf8_lossy(raw);
     let found = tokens().check(&text, &KEYS, 1.0);
-    assert!(matches!(found, Err(AccessError::Bad(_) | AccessError::UnknownKey)), "{found:?}");
+    assert!(matches!(found, Err(AccessError::Bad(_) | AccessError::UnknownKey | AccessError::WrongKey(_))), "{found:?}");
     if let Some(key) = ApiKey::read(&text) {
         assert_eq!(key.reveal(), text);
         assert!(!format!("{key:?}").contains(key.reveal()));
     }
     let mut keys = Keys::default();
-    if keys.add(raw).is_ok() {
+    if keys.add(0, raw).is_ok() {
         let found = tokens().check(TOKEN, &keys, 1.0);
         assert!(found.is_err(), "{found:?}");
     }

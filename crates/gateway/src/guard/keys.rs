@@ -10,7 +10,7 @@ use std::{
 
 use arc_swap::ArcSwap;
 use bytes::Bytes;
-use everspan_access::Keys;
+use everspan_access::{KeySetOrigin, Keys};
 use everspan_listen::Permits;
 use everspan_outbound::get_document;
 use tokio::{
@@ -31,15 +31,69 @@ const WAITING_MAX: usize = 10_000;
 /// Minimum time between fetches for unknown keys, because any caller can name one.
 const FETCHES_APART: Duration = Duration::from_secs(5);
 
-/// Location of a JSON Web Key Set.
+/// Stands between a key set and its issuer in the settings.
+const ARROW: &str = " -> ";
+
+/// A JSON Web Key Set in the settings: `LOCATION`, or `LOCATION -> ISSUER`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct KeySource {
+    location: KeyLocation,
+    issuer: Option<String>,
+}
+
+impl FromStr for KeySource {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let (location, issuer) = match text.split_once(ARROW.trim_end()) {
+            Some((_, issuer)) if issuer.trim().is_empty() => {
+                return Err("it names no issuer after the arrow".into());
+            }
+            Some((location, issuer)) => (location.trim(), Some(issuer.trim().to_owned())),
+            None => (text, None),
+        };
+        Ok(Self { location: location.parse()?, issuer })
+    }
+}
+
+impl KeySource {
+    /// The whole entry, as in the configuration.
+    #[must_use]
+    pub fn reveal(&self) -> String {
+        let issuer = self.issuer.as_ref().map(|issuer| format!("{ARROW}{issuer}"));
+        self.location.reveal() + &issuer.unwrap_or_default()
+    }
+
+    /// The entry without the URL's secret parts: user, password and query.
+    #[must_use]
+    pub fn without_secrets(&self) -> Self {
+        Self { location: self.location.without_secrets(), issuer: self.issuer.clone() }
+    }
+
+    /// What it says about the owner of its keys.
+    #[must_use]
+    pub fn origin(&self) -> KeySetOrigin {
+        let is_address = matches!(self.location, KeyLocation::Address(_));
+        let address = is_address.then(|| self.location.to_string());
+        KeySetOrigin { address, issuer: self.issuer.clone() }
+    }
+}
+
+/// For logs and errors, so without secrets.
+impl fmt::Display for KeySource {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.without_secrets().reveal())
+    }
+}
+
 #[derive(Clone, PartialEq, Eq)]
-pub enum KeySource {
+enum KeyLocation {
     File(PathBuf),
     /// An HTTP or HTTPS URL.
     Address(Url),
 }
 
-impl FromStr for KeySource {
+impl FromStr for KeyLocation {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
@@ -60,19 +114,15 @@ impl FromStr for KeySource {
     }
 }
 
-impl KeySource {
-    /// The whole location, as in the configuration.
-    #[must_use]
-    pub fn reveal(&self) -> String {
+impl KeyLocation {
+    fn reveal(&self) -> String {
         match self {
             Self::File(path) => path.display().to_string(),
             Self::Address(url) => url.to_string(),
         }
     }
 
-    /// The location without the URL's secret parts: user, password and query.
-    #[must_use]
-    pub fn without_secrets(&self) -> Self {
+    fn without_secrets(&self) -> Self {
         let mut source = self.clone();
         if let Self::Address(url) = &mut source {
             url.set_query(None);
@@ -84,13 +134,13 @@ impl KeySource {
 }
 
 /// For logs and errors, so without secrets.
-impl fmt::Display for KeySource {
+impl fmt::Display for KeyLocation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.without_secrets().reveal())
     }
 }
 
-impl fmt::Debug for KeySource {
+impl fmt::Debug for KeyLocation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Display::fmt(self, f)
     }
@@ -98,7 +148,7 @@ impl fmt::Debug for KeySource {
 
 /// A key source with its latest document.
 struct WatchedSource {
-    source: KeySource,
+    source: KeyLocation,
     document: Bytes,
     /// Latest error. It is logged once.
     trouble: String,
@@ -106,22 +156,22 @@ struct WatchedSource {
 
 impl WatchedSource {
     fn new(source: KeySource) -> Self {
-        Self { source, document: Bytes::new(), trouble: String::new() }
+        Self { source: source.location, document: Bytes::new(), trouble: String::new() }
     }
 
     fn is_address(&self) -> bool {
-        matches!(self.source, KeySource::Address(_))
+        matches!(self.source, KeyLocation::Address(_))
     }
 
     async fn fetch(&self) -> Result<Bytes, String> {
         match &self.source {
-            KeySource::File(path) => {
+            KeyLocation::File(path) => {
                 let path = path.clone();
                 let read = tokio::task::spawn_blocking(move || std::fs::read(path));
                 let read = read.await.map_err(|e| e.to_string())?;
                 read.map(Bytes::from).map_err(|e| e.to_string())
             }
-            KeySource::Address(url) => get_document(url, DOCUMENT_BYTES_MAX, FETCH_MAX).await,
+            KeyLocation::Address(url) => get_document(url, DOCUMENT_BYTES_MAX, FETCH_MAX).await,
         }
     }
 
@@ -131,7 +181,7 @@ impl WatchedSource {
         if document == self.document {
             return Ok(false);
         }
-        Keys::default().add(&document)?;
+        Keys::default().add(0, &document)?;
         self.document = document;
         Ok(true)
     }
@@ -172,6 +222,7 @@ impl KeyRing {
         if !followed.is_empty() {
             this.look(&mut followed, true).await;
             this.merge(&followed);
+            this.note_fetch(&followed);
             tokio::spawn(this.clone().follow(followed, refresh));
         }
         Ok(this)
@@ -210,6 +261,9 @@ impl KeyRing {
                 self.merge(&followed);
                 info!(keys = ?self.current(), "the keys of tokens have changed");
             }
+            if is_due {
+                self.note_fetch(&followed);
+            }
         }
     }
 
@@ -230,18 +284,22 @@ impl KeyRing {
                 }
             }
         }
-        if is_due && followed.iter().any(WatchedSource::is_address) {
+        is_new
+    }
+
+    /// Wakes the calls that wait for a fetch. Its keys must be in use by now.
+    fn note_fetch(&self, followed: &[WatchedSource]) {
+        if followed.iter().any(WatchedSource::is_address) {
             *self.fetched.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
             self.fetches.send_modify(|count| *count += 1);
         }
-        is_new
     }
 
     fn merge(&self, followed: &[WatchedSource]) {
         let mut keys = Keys::default();
-        for one in followed.iter().filter(|one| !one.document.is_empty()) {
+        for (set, one) in followed.iter().enumerate().filter(|(_, one)| !one.document.is_empty()) {
             // The document was parsed before.
-            let _ = keys.add(&one.document);
+            let _ = keys.add(set, &one.document);
         }
         self.keys.store(Arc::new(keys));
     }
@@ -255,7 +313,7 @@ mod tests {
     #[test]
     fn sources_are_files_and_addresses() {
         let file = |text: &str| match text.parse() {
-            Ok(KeySource::File(path)) => path.to_string_lossy().into_owned(),
+            Ok(KeyLocation::File(path)) => path.to_string_lossy().into_owned(),
             other => panic!("{other:?}"),
         };
         assert_eq!(file("/etc/keys.json"), "/etc/keys.json");
@@ -263,18 +321,19 @@ mod tests {
         assert_eq!(file("file:///etc/keys.json"), "/etc/keys.json");
         let address: KeySource = "https://idp.example.com/jwks".parse().unwrap();
         assert_eq!(address.to_string(), "https://idp.example.com/jwks");
-        for bad in ["", "ftp://a/b", "file://elsewhere/keys.json"] {
+        for bad in ["", "ftp://a/b", "file://elsewhere/keys.json", "a ->", " -> b"] {
             assert!(bad.parse::<KeySource>().is_err(), "{bad}");
         }
     }
 
     #[test]
     fn only_the_configuration_has_the_secrets_of_an_address() {
-        let text = "https://me:hidden@idp.example.com/jwks?key=hidden";
-        let address: KeySource = text.parse().unwrap();
-        assert_eq!(address.reveal(), text);
-        for shown in [address.to_string(), format!("{address:?}")] {
-            assert_eq!(shown, "https://idp.example.com/jwks");
+        for issuer in ["", " -> https://idp.example.com/"] {
+            let text = format!("https://me:hidden@idp.example.com/jwks?key=hidden{issuer}");
+            let source: KeySource = text.parse().unwrap();
+            assert_eq!(source.reveal(), text);
+            assert_eq!(source.to_string(), format!("https://idp.example.com/jwks{issuer}"));
+            assert!(!format!("{source:?} {:?}", source.origin()).contains("hidden"));
         }
     }
 }

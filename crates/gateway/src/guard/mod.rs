@@ -28,6 +28,7 @@ use everspan_types::{
     NamespaceId, Result,
     rpc::{Rpc, Scope},
 };
+use tracing::warn;
 use uuid::Uuid;
 
 use crate::caller::{CallerIdentity, Certificate};
@@ -100,6 +101,11 @@ impl Guard {
     /// If a key file cannot be used.
     pub(crate) async fn start(access: Access, meta: MetaHandle) -> Result<Self, String> {
         let keys = KeyRing::start(access.keys.clone(), access.keys_refresh).await?;
+        for (set, source) in access.keys.iter().enumerate() {
+            if access.tokens.issuers.is_open(set) {
+                warn!(%source, "these keys vouch for tokens of any issuer: name yours in auth.jwt_issuers");
+            }
+        }
         if let Some(key) = access.admin_key.clone() {
             tokio::spawn(key.follow());
         }
@@ -138,9 +144,11 @@ impl Guard {
         claims: IdentityClaims<'_>,
     ) -> Result<(), AccessError> {
         let Some(inner) = &self.0 else { return Ok(()) };
-        let check = || claims.check(token, &inner.keys.current(), now());
+        let check = || claims.check(token, &inner.access.tokens, &inner.keys.current(), now());
         let found = check();
-        let Err(AccessError::UnknownKey) = found else { return found };
+        if !found.as_ref().is_err_and(AccessError::wants_new_keys) {
+ return found;
+ }
         inner.keys.renew().await;
         check()
     }
@@ -170,7 +178,9 @@ impl GuardState {
             return Err(bad("this server takes no tokens"));
         }
         let found = self.by_token(secret, hash);
-        let Err(AccessError::UnknownKey) = found else { return found };
+        if !found.as_ref().is_err_and(AccessError::wants_new_keys) {
+ return found;
+ }
         self.keys.renew().await;
         self.by_token(secret, hash)
     }

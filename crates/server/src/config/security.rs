@@ -1,7 +1,7 @@
 //! Interprets the sections `[tls]`, `[auth]` and `[openid]`.
 
-use everspan_access::Tokens;
-use everspan_gateway::{Access, AdminKey, AuditOptions};
+use everspan_access::{Issuers, Tokens};
+use everspan_gateway::{Access, AdminKey, AuditOptions, KeySource};
 use everspan_listen::{Address, TlsFiles};
 use everspan_openid::{ClientSecret, IdentityProvider, ProviderOptions};
 
@@ -22,17 +22,20 @@ impl Auth {
     ///
     /// # Errors
     /// If the file with the admin key is invalid or unreadable.
-    pub fn access(&self) -> Result<Option<Access>, String> {
+    pub fn access(&self, openid: &OpenId) -> Result<Option<Access>, String> {
         if !self.is_on() {
             return Ok(None);
         }
         let admin_key = self.admin_key_file.path().map(|path| AdminKey::read(path.to_owned()));
         let admin_key = admin_key.transpose().map_err(|e| format!("auth.admin_key_file: {e}"))?;
+        let provider = openid.issuer.get().map(ToString::to_string);
+        let sets: Vec<_> = self.jwt_keys.iter().map(KeySource::origin).collect();
         Ok(Some(Access {
             tokens: Tokens {
                 claim: self.jwt_permissions_claim.clone(),
                 audiences: self.jwt_audiences.clone(),
-                issuers: self.jwt_issuers.clone(),
+                client: provider.is_some().then(|| openid.client_id.clone()),
+                issuers: Issuers::new(self.jwt_issuers.clone(), provider, &sets),
                 pattern: self.jwt_permissions_pattern.get().cloned(),
             },
             keys: self.jwt_keys.clone(),

@@ -203,13 +203,15 @@ settings! {
         /// Where the keys are that sign tokens (JWT): files, or addresses such as
         /// "https://idp.example.com/.well-known/jwks.json". Each is a JSON Web Key Set. The node reaches addresses
         /// with HTTPS through the proxy in HTTPS_PROXY, if there is one and NO_PROXY does not exclude them.
+        /// "FILE_OR_ADDRESS -> ISSUER" accepts the tokens of that issuer, and no others with these keys.
         jwt_keys: Vec<KeySource> = Vec::new();
         /// How often the node fetches the keys at addresses, in milliseconds. It also does when a token has an
         /// unknown key, and takes new files within seconds.
         jwt_keys_refresh_ms: Duration = Duration::from_secs(300), in 1_000..=24 * HOUR_MS;
         /// Audiences of the tokens that the node accepts. Empty: any.
         jwt_audiences: Vec<String> = Vec::new();
-        /// Issuers of the tokens that the node accepts. Empty: everyone whose key it has.
+        /// Issuers of the tokens that the node accepts, beside openid.issuer and those that jwt_keys names. If no setting
+        /// names one, it accepts everyone whose key it has, and warns at its start.
         jwt_issuers: Vec<String> = Vec::new();
         /// Claim with the permissions: a list, or a text with spaces between them. For a claim within another one, write
         /// the way to it, such as "resource_access.temporal.roles".
@@ -238,7 +240,7 @@ settings! {
     openid: OpenId {
         /// The provider's name in its tokens, a URL such as "https://idp.example.com/realms/acme". The node finds
         /// everything else below it, at "/.well-known/openid-configuration". Without this setting, people sign in with
-        /// keys and tokens.
+        /// keys and tokens. With it, the provider's keys vouch for no issuer that the settings do not name.
         issuer: WebUrl = WebUrl::default();
         /// ID of the client that the provider has for the page. Its redirect address is "/ui/sign-in-callback", and
         /// "/ui/sign-in" after a sign-out.

@@ -68,7 +68,7 @@ impl ClientPorts {
         check_addresses(config)?;
         let tls = config.tls.files().map(|files| Tls::read(files, TlsSide::Clients)).transpose();
         let tls = tls.map_err(|reason| Error::Listen(format!("TLS for clients: {reason}")))?;
-        let access = config.auth.access().map_err(Error::Listen)?;
+        let access = config.auth.access(&config.openid).map_err(Error::Listen)?;
         let provider = config.openid.provider().map_err(Error::Listen)?;
         let address = &config.http.address;
         let http = StartingPort::open(address, tls.as_ref())
