@@ -1,6 +1,9 @@
 //! ID tokens: what an identity provider says of somebody who signs in there.
 
-use crate::{AccessError, Keys, Tokens, token::{bad, is_for}};
+use crate::{
+    AccessError, Keys, Tokens,
+    token::{bad, is_for},
+};
 
 /// What an ID token has to say, so that it answers one sign-in.
 #[derive(Clone, Copy, Debug)]
@@ -17,7 +20,13 @@ impl IdentityClaims<'_> {
     ///
     /// # Errors
     /// If the token is invalid, or answers another sign-in.
-    pub fn check(&self, token: &str, tokens: &Tokens, keys: &Keys, now: f64) -> Result<(), AccessError> {
+    pub fn check(
+        &self,
+        token: &str,
+        tokens: &Tokens,
+        keys: &Keys,
+        now: f64,
+    ) -> Result<(), AccessError> {
         let (claims, _) = tokens.verified(token, keys, now).map_err(|error| match error {
             AccessError::Untimely { what, seconds } => bad(format!(
                 "{what}, although it is new: the clocks of this server and of the provider differ by {seconds:.0} s \

@@ -237,7 +237,8 @@ impl Tokens {
                 && text("iss").is_some_and(|issuer| self.issuers.is_provider(issuer))
         };
         let mut audiences = self.audiences.iter();
-        if self.audiences.is_empty() || audiences.any(|one| is_for(claims, one) || is_of_page(one)) {
+        if self.audiences.is_empty() || audiences.any(|one| is_for(claims, one) || is_of_page(one))
+        {
             return Ok(());
         }
         Err(bad(match claims.get("aud") {

@@ -65,7 +65,13 @@ impl Provider {
 
 fn tokens() -> Tokens {
     let claim = "permissions".to_owned();
-    Tokens { claim, audiences: Vec::new(), issuers: Issuers::default(), client: None, pattern: None }
+    Tokens {
+        claim,
+        audiences: Vec::new(),
+        issuers: Issuers::default(),
+        client: None,
+        pattern: None,
+    }
 }
 
 fn why(outcome: Result<VerifiedCaller, AccessError>) -> String {
@@ -148,9 +154,15 @@ fn audience_and_issuer_are_checked_where_they_are_set() {
     let issuer = "https://idp.example.com/";
     assert!(check(&json!({ "sub": "me", "aud": ["x", "there"], "iss": issuer })).is_ok());
     for (claims, reason) in [
-        (json!({ "sub": "me", "aud": "x", "iss": issuer }), "the token is for another audience than those in auth.jwt_audiences"),
+        (
+            json!({ "sub": "me", "aud": "x", "iss": issuer }),
+            "the token is for another audience than those in auth.jwt_audiences",
+        ),
         (json!({ "sub": "me", "iss": issuer }), "the token has no audience (aud)"),
-        (json!({ "sub": "me", "aud": "here", "iss": "x" }), "the token is from another issuer: \"x\" is not in auth.jwt_issuers"),
+        (
+            json!({ "sub": "me", "aud": "here", "iss": "x" }),
+            "the token is from another issuer: \"x\" is not in auth.jwt_issuers",
+        ),
         (json!({ "sub": "me", "aud": "here" }), "the token has no issuer (iss)"),
     ] {
         assert_eq!(why(check(&claims)), reason);
@@ -221,7 +233,11 @@ fn vouch(listed: &[&str], provider: Option<&str>, sets: &[KeySetCase]) -> usize 
             for issuer in EVERYONE {
                 let claims = json!({ "sub": "me", "iss": (!issuer.is_empty()).then_some(issuer) });
                 let found = tokens.check(&signers[set.key].token(&claims), &keys, NOW);
-                assert_eq!(found.is_ok(), set.vouches.contains(issuer), "{issuer} {set:?} {found:?}");
+                assert_eq!(
+                    found.is_ok(),
+                    set.vouches.contains(issuer),
+                    "{issuer} {set:?} {found:?}"
+                );
                 if found.is_err() && !issuer.is_empty() {
                     assert!(why(found).contains("auth.jwt_"), "a refusal says what to set");
                 }
@@ -272,9 +288,10 @@ fn tenants_of_entra_count_only_if_they_are_named() {
             assert_eq!(vouch(&[], Some(OURS), &[entra(US)]), 0);
             vouch(&[OURS_V1], None, &[entra(&[OURS_V1])]);
             vouch(&[THEIRS], Some(OURS), &[entra(BOTH)]);
-            vouch(&[], Some(OURS), &[entra(BOTH), set(THEIRS_KEYS, 0, BOTH).of(THEIRS)]);
         }
     }
+    // Workers have tokens of a second tenant, whose address is in the settings.
+    vouch(&[], Some(OURS), &[set(OURS_KEYS, 0, BOTH), set(THEIRS_KEYS, 0, BOTH).of(THEIRS)]);
     const NOT_THEIRS: &[&str] = &[A, B, OURS, OURS_V1, ""];
     vouch(&[], Some(OURS), &[set(FILE, 0, NOT_THEIRS), set(FILE, 1, NOT_THEIRS)]);
     vouch(&[], None, &[set(FILE, 0, BOTH).of(COMMON)]);
@@ -303,7 +320,11 @@ fn an_access_token_of_the_page_s_client_is_for_that_client() {
         for issuer in [A, B] {
             for client in ["page", "api"] {
                 let wanted = (audience, issuer, client) == ("page", A, "page");
-                assert_eq!(is_good(audience, issuer, client), wanted, "{audience} {issuer} {client}");
+                assert_eq!(
+                    is_good(audience, issuer, client),
+                    wanted,
+                    "{audience} {issuer} {client}"
+                );
             }
         }
     }
@@ -327,7 +348,10 @@ fn an_id_token_answers_one_sign_in() {
         (json!({ "nonce": null }), "the token answers another sign-in (nonce)"),
         (json!({ "aud": "other" }), "the token is for another audience than openid.client_id"),
         (json!({ "azp": "other" }), "the token is for another client (azp)"),
-        (json!({ "iss": "https://other.test" }), "the token is from another issuer than openid.issuer"),
+        (
+            json!({ "iss": "https://other.test" }),
+            "the token is from another issuer than openid.issuer",
+        ),
     ] {
         assert_eq!(check(&change), reason);
     }

@@ -2,7 +2,9 @@
 
 use std::sync::LazyLock;
 
-use everspan_access::{AccessError, CertificateSubject, Grant, Issuers, Keys, Tokens, api_key::ApiKey};
+use everspan_access::{
+    AccessError, CertificateSubject, Grant, Issuers, Keys, Tokens, api_key::ApiKey,
+};
 use everspan_types::rpc::Needs;
 
 /// A key set with a key of each kind.
@@ -17,7 +19,13 @@ pub const GRANT: &str = "/O=Acme/CN=worker -> payments:worker system:read";
 
 fn tokens() -> Tokens {
     let claim = "permissions".to_owned();
-    Tokens { claim, audiences: Vec::new(), issuers: Issuers::default(), client: None, pattern: None }
+    Tokens {
+        claim,
+        audiences: Vec::new(),
+        issuers: Issuers::default(),
+        client: None,
+        pattern: None,
+    }
 }
 
 /// Checks that any credentials are refused with a reason, and grant nothing.
@@ -32,7 +40,13 @@ pub fn credentials(raw: &[u8]) {
     });
     let text = String::from_utf8_lossy(raw);
     let found = tokens().check(&text, &KEYS, 1.0);
-    assert!(matches!(found, Err(AccessError::Bad(_) | AccessError::UnknownKey | AccessError::WrongKey(_))), "{found:?}");
+    assert!(
+        matches!(
+            found,
+            Err(AccessError::Bad(_) | AccessError::UnknownKey | AccessError::WrongKey(_))
+        ),
+        "{found:?}"
+    );
     if let Some(key) = ApiKey::read(&text) {
         assert_eq!(key.reveal(), text);
         assert!(!format!("{key:?}").contains(key.reveal()));

@@ -147,8 +147,8 @@ impl Guard {
         let check = || claims.check(token, &inner.access.tokens, &inner.keys.current(), now());
         let found = check();
         if !found.as_ref().is_err_and(AccessError::wants_new_keys) {
- return found;
- }
+            return found;
+        }
         inner.keys.renew().await;
         check()
     }
@@ -179,8 +179,8 @@ impl GuardState {
         }
         let found = self.by_token(secret, hash);
         if !found.as_ref().is_err_and(AccessError::wants_new_keys) {
- return found;
- }
+            return found;
+        }
         self.keys.renew().await;
         self.by_token(secret, hash)
     }

@@ -1,0 +1,97 @@
+"""A token counts only from an issuer that a setting names, and with a key of that issuer."""
+
+from __future__ import annotations
+
+import contextlib
+import pathlib
+from typing import Iterator
+
+import requests
+from identity import Provider
+
+from harness import Process, process
+from nodes import until
+
+WARNING = "these keys vouch for tokens of any issuer: name yours in auth.jwt_issuers"
+WORKERS = "https://workers.test"
+
+
+def provider(directory: pathlib.Path) -> tuple[Provider, pathlib.Path]:
+    """A provider, and a file with its key. All of them give their key the same ID."""
+    own = Provider(directory / "default")
+    own.rotate()
+    (directory / "keys.json").write_bytes(own.key_set())
+    return own, directory / "keys.json"
+
+
+@contextlib.contextmanager
+def serving(directory: pathlib.Path, **settings: str) -> Iterator[Process]:
+    """A server with these settings."""
+    server = process(directory)
+    server.environment = {f"EVERSPAN_{name.upper()}": value for name, value in settings.items()}
+    server.start()
+    try:
+        yield server
+    finally:
+        server.stop()
+
+
+def refusal(server: Process, signer: Provider, issuer: str) -> str:
+    """Why the server refuses a token; empty if it accepts it."""
+    headers = {"authorization": f"Bearer {signer.token('system:admin', iss=issuer)}"}
+    answer = requests.get(f"http://{server.http}/api/v1/namespaces", headers=headers, timeout=20)
+    assert answer.status_code in (200, 403), answer.text
+    return "" if answer.ok else answer.json()["message"]
+
+
+def warnings(server: Process) -> list[str]:
+    """The lines of the log about keys that vouch for everyone."""
+    return [line for line in server.log.read_text().splitlines() if WARNING in line]
+
+
+def test_another_tenant_of_the_provider_is_refused(tmp_path: pathlib.Path) -> None:
+    """One key signs for all tenants, as at Entra ID. Nobody signs in, so nobody asks the issuer."""
+    entra, keys = provider(tmp_path)
+    ours, theirs = "https://entra.test/ours/v2.0", "https://entra.test/theirs/v2.0"
+    settings = {"auth_jwt_keys": str(keys), "openid_issuer": ours, "openid_client_id": "page"}
+    with serving(tmp_path, **settings) as server:
+        assert refusal(server, entra, ours) == ""
+        assert f'"{theirs}" is not in auth.jwt_issuers' in refusal(server, entra, theirs)
+        assert warnings(server) == []
+
+
+def test_workers_of_a_second_issuer(tmp_path: pathlib.Path) -> None:
+    """They work with a warning until a setting names their issuer."""
+    (people, _), (workers, keys) = provider(tmp_path / "people"), provider(tmp_path / "workers")
+    address = people.serve()
+    issuer = address.removesuffix("/jwks.json")
+    page = {"openid_issuer": issuer, "openid_client_id": "page"}
+    everyone = [issuer, WORKERS, "https://other.test"]
+    both = f"{address},{keys}"
+    cases = [
+        # Settings; for whom the keys of people and of workers vouch; the entries with a warning.
+        ({"auth_jwt_keys": both}, everyone, everyone, [address, keys]),
+        ({"auth_jwt_keys": both} | page, [issuer], everyone, [keys]),
+        ({"auth_jwt_keys": both, "auth_jwt_issuers": WORKERS} | page, [issuer], everyone[:2], []),
+        ({"auth_jwt_keys": f"{both} -> {WORKERS}"} | page, [issuer], [WORKERS], []),
+    ]
+    for number, (settings, of_people, of_workers, warned) in enumerate(cases):
+        (tmp_path / str(number)).mkdir()
+        with serving(tmp_path / str(number), **settings) as server:
+            for signer, wanted in [(people, of_people), (workers, of_workers)]:
+                refusals = {name: refusal(server, signer, name) for name in everyone}
+                assert [name for name, why in refusals.items() if not why] == wanted, settings
+                assert all("auth.jwt_" in why for why in refusals.values() if why), refusals
+            lines = warnings(server)
+            assert len(lines) == len(warned), lines
+            assert all(str(source) in line for source, line in zip(warned, lines, strict=True))
+    people.close()
+
+
+def test_a_new_key_has_the_id_of_another_issuer_s(tmp_path: pathlib.Path) -> None:
+    """The server fetches it, although it knows a key with this ID."""
+    (_, keys), late = provider(tmp_path / "first"), Provider(tmp_path / "default")
+    with serving(tmp_path, auth_jwt_keys=f"{late.serve()},{keys}") as server:
+        late.rotate()
+        until(lambda: refusal(server, late, WORKERS) == "", server.tail)
+    late.close()
