@@ -36,6 +36,11 @@ class Issuer:
     refusal: tuple[int, str] | None = None
     lifetime: int = LIFETIME
     renewed: int = 0
+    # How often a refresh token came again. Auth0 ends the sign-in then.
+    reused: int = 0
+    refresh_bytes: int = 32
+    # The ID token of the latest sign-out, if it had one.
+    hint: str | None = None
     # Codes with what was asked for them; refresh tokens with their account.
     codes: dict[str, dict[str, str]] = field(default_factory=dict)
     refreshes: dict[str, str] = field(default_factory=dict)
@@ -98,7 +103,7 @@ class Issuer:
         claims = common | self.accounts[account]
         identity = claims | {"aud": CLIENT, "nonce": nonce} | self.identity
         access = claims | {"aud": "temporal"} | self.access
-        refresh = secrets.token_urlsafe()
+        refresh = secrets.token_urlsafe(self.refresh_bytes)
         self.refreshes[refresh] = account
         return {
             "token_type": "Bearer",
@@ -119,6 +124,7 @@ class Issuer:
             # Each token counts once.
             account = self.refreshes.pop(asked["refresh_token"], None)
             if account is None:
+                self.reused += 1
                 return 400, {"error": "invalid_grant", "error_description": "it was used before"}
             self.renewed += 1
             return 200, self.tokens(account, None)
@@ -179,7 +185,7 @@ def handler(issuer: Issuer) -> type[http.server.BaseHTTPRequestHandler]:
                 cookie = f"idp={session}; Path=/; HttpOnly"
                 self.lead(issuer.code(asked["account"], asked), set_cookie=cookie)
             elif url.path == "/logout":
-                assert asked["id_token_hint"].count(".") == 2
+                issuer.hint = asked.get("id_token_hint")
                 issuer.sessions.pop(self.session(), None)
                 self.lead(asked["post_logout_redirect_uri"])
             else:

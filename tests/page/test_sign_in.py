@@ -2,19 +2,16 @@
 
 from __future__ import annotations
 
-import contextlib
-import http.client
-import http.server
 import json
 import re
 import socket
 import subprocess
-import threading
 from pathlib import Path
 from typing import Any, Iterator
 
 import pytest
 import requests
+from balancer import proxy
 from issuer import CLIENT, LIFETIME, SECRET, Issuer
 from playwright.sync_api import Browser, BrowserContext, Page, expect
 
@@ -53,7 +50,8 @@ def guarded(issuer: Issuer, tmp_path_factory: pytest.TempPathFactory) -> Iterato
     directory = tmp_path_factory.mktemp("guarded")
     own = process(directory)
     own.environment = issuer.environment(directory) | {
-        "EVERSPAN_AUDIT_FILE": str(directory / "audit.log")
+        "EVERSPAN_AUDIT_FILE": str(directory / "audit.log"),
+        "EVERSPAN_AUTH_JWT_AUDIENCES": f"{CLIENT},temporal",
     }
     own.start()
     yield own
@@ -122,6 +120,7 @@ def test_somebody_signs_in_and_out(
 
     tab.get_by_role("button", name="Sign out").click()
     expect(tab.get_by_role("link", name=CONTINUE)).to_be_visible()
+    assert issuer.hint == key["value"]
     assert not issuer.sessions and not cookies(context, "everspan-key")
     assert not cookies(context, "everspan-renewal") and not cookies(context, "everspan-identity")
 
@@ -141,9 +140,16 @@ def test_a_role_allows_what_it_does_elsewhere(context: BrowserContext) -> None:
     assert len(cookies(context, "everspan-key")) == 1
 
 
-def test_the_access_token_may_have_the_permissions(issuer: Issuer, context: BrowserContext) -> None:
-    """As Keycloak and Auth0 have it."""
-    issuer.identity = {"permissions": None}
+@pytest.mark.parametrize(
+    "access",
+    [{"aud": "temporal"}, {"aud": "account", "azp": CLIENT}],
+    ids=["Auth0 names the API", "Keycloak leaves the client out"],
+)
+def test_the_access_token_may_have_the_permissions(
+    issuer: Issuer, context: BrowserContext, access: dict[str, str]
+) -> None:
+    """The ID token has none there."""
+    issuer.identity, issuer.access = {"permissions": None}, access
     tab = context.new_page()
     enter(tab, "ada")
     expect(tab.locator("#health")).to_contain_text("ada")
@@ -155,6 +161,7 @@ def test_the_access_token_may_have_the_permissions(issuer: Issuer, context: Brow
         ("nobody", {}, "did not let you in: you, or its rules, said no (No consent)"),
         ("dora", {}, 'Its ID token: the claim "permissions" of the token has no permission'),
         ("ada", {"identity": {"aud": "other"}}, "the token is for another audience"),
+        ("ada", {"identity": {"iss": "https://other.test"}}, "is not in auth.jwt_issuers"),
         ("ada", {"identity": {"nonce": "other"}}, "the token answers another sign-in"),
         ("ada", {"identity": {"exp": 1_700_000_000}}, "the clocks of this server and of the"),
         ("ada", {"identity": {"nbf": 4_000_000_000}}, "the token is not valid yet"),
@@ -274,46 +281,6 @@ def test_a_provider_that_is_away(tmp_path: Path, browser: Browser) -> None:
     context.close()
     server.stop()
     held.close()
-
-
-@contextlib.contextmanager
-def proxy(prefix: str, ports: list[int]) -> Iterator[str]:
-    """One address for several nodes, which get requests in turn, without the prefix."""
-    turns = iter(range(1_000_000))
-
-    class Handler(http.server.BaseHTTPRequestHandler):
-        def pass_on(self) -> None:
-            if not self.path.startswith(f"{prefix}/"):
-                self.send_error(404)
-                return
-            if "text/event-stream" in self.headers.get("accept", ""):
-                self.send_error(503)
-                return
-            body = self.rfile.read(int(self.headers.get("content-length", 0)))
-            node = http.client.HTTPConnection("127.0.0.1", ports[next(turns) % len(ports)])
-            path = self.path.removeprefix(prefix)
-            node.request(self.command, path, body, dict(self.headers.items()))
-            answer = node.getresponse()
-            text = answer.read()
-            self.send_response(answer.status)
-            for name, value in answer.getheaders():
-                if name.lower() not in {"content-length", "transfer-encoding", "connection"}:
-                    self.send_header(name, value)
-            self.send_header("content-length", str(len(text)))
-            self.end_headers()
-            self.wfile.write(text)
-            node.close()
-
-        do_GET = do_POST = pass_on
-
-        def log_message(self, *_: Any) -> None:
-            pass
-
-    server = http.server.ThreadingHTTPServer(("127.0.0.1", 0), Handler)
-    threading.Thread(target=server.serve_forever, daemon=True).start()
-    yield f"http://127.0.0.1:{server.server_port}{prefix}"
-    server.shutdown()
-    server.server_close()
 
 
 def test_nodes_behind_one_address(issuer: Issuer, tmp_path: Path, browser: Browser) -> None:

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 
 use crate::SignInError;
 
@@ -62,8 +62,8 @@ impl CodeAnswer {
     }
 }
 
-/// The tokens of somebody who signed in.
-#[derive(Clone, PartialEq, Eq, Deserialize)]
+/// The tokens of somebody who signed in. Nodes send them to each other, so the fields never change.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ProviderTokens {
     /// Says who it is. A renewal may come without one.
     #[serde(rename = "id_token")]

@@ -140,17 +140,22 @@ impl IdentityProvider {
     /// # Errors
     /// [`SignInError::Over`] if the provider wants the reader to sign in again.
     pub async fn renew(&self, refresh: &str) -> Result<ProviderTokens, SignInError> {
-        let fields = [("grant_type", "refresh_token"), ("refresh_token", refresh)];
-        let renew = async { self.ask(&self.discovery().await?, &fields).await };
-        self.0.renewals.once(refresh, renew).await
+        let (this, refresh) = (self.clone(), refresh.to_owned());
+        // The provider uses the token up even if this tab closes, so the answer must reach the next one.
+        let renewed = tokio::spawn(async move {
+            let fields = [("grant_type", "refresh_token"), ("refresh_token", refresh.as_str())];
+            let renew = async { this.ask(&this.discovery().await?, &fields).await };
+            this.0.renewals.once(&refresh, renew).await
+        });
+        renewed.await.map_err(|e| SignInError::Unavailable(e.to_string()))?
     }
 
     /// Address at which the reader signs out from the provider, and from which the browser comes back to `after`. `None`
-    /// if the provider offers none.
-    pub async fn sign_out_address(&self, identity: &str, after: &str) -> Option<Url> {
+    /// if the provider offers none. Without the ID token, a provider asks the reader first.
+    pub async fn sign_out_address(&self, identity: Option<&str>, after: &str) -> Option<Url> {
         let mut url = self.discovery().await.ok()?.end_session?;
         url.query_pairs_mut()
-            .append_pair("id_token_hint", identity)
+            .extend_pairs(identity.map(|token| ("id_token_hint", token)))
             .append_pair("client_id", self.client_id())
             .append_pair("post_logout_redirect_uri", after);
         Some(url)
@@ -204,22 +209,20 @@ impl IdentityProvider {
         let secret = tokio::task::spawn_blocking(move || source.read()).await;
         let secret = secret.map_err(|e| SignInError::Settings(e.to_string()))?;
         let secret = secret.map_err(SignInError::Settings)?;
-        let mut form = form_urlencoded::Serializer::new(String::new());
-        form.extend_pairs(fields);
+        let mut fields = fields.to_vec();
         let mut header =
             HeaderMap::from_iter([(ACCEPT, HeaderValue::from_static("application/json"))]);
-        match secret {
+        match &secret {
             Some(secret) if !found.has_secret_in_form => {
-                header.insert(AUTHORIZATION, basic(client_id, &secret)?);
+                header.insert(AUTHORIZATION, basic(client_id, secret)?);
             }
             secret => {
-                form.append_pair("client_id", client_id);
-                if let Some(secret) = secret {
-                    form.append_pair("client_secret", &secret);
-                }
+                fields.push(("client_id", client_id));
+                fields.extend(secret.as_deref().map(|secret| ("client_secret", secret)));
             }
         }
-        let answer = post_form(&found.token, header, form.finish(), ANSWER_BYTES_MAX, ANSWER_MAX);
+        let form = form_urlencoded::Serializer::new(String::new()).extend_pairs(fields).finish();
+        let answer = post_form(&found.token, header, form, ANSWER_BYTES_MAX, ANSWER_MAX);
         let answer = answer.await.map_err(|e| SignInError::Unavailable(e.to_string()))?;
         ProviderTokens::read(answer.status().as_u16(), answer.body())
     }

@@ -25,6 +25,13 @@ pub(crate) struct Renewals(Mutex<HashMap<Vec<u8>, (Instant, RenewalAnswer)>>);
 
 type RenewalAnswer = Arc<OnceCell<ProviderTokens>>;
 
+/// A hash by which all nodes choose the same one to renew a token.
+#[must_use]
+pub fn renewal_hash(token: &str) -> u32 {
+    let hash = digest(&SHA256, token.as_bytes());
+    hash.as_ref().first_chunk().map_or(0, |first| u32::from_be_bytes(*first))
+}
+
 impl Renewals {
     fn answer(&self, token: &str) -> RenewalAnswer {
         let now = Instant::now();

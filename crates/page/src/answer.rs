@@ -46,9 +46,10 @@ fn begun(visit: &Visit, status: StatusCode) -> HttpResponseBuilder {
 /// Adds cookies to an answer.
 pub(crate) fn with_cookies(
     mut answer: HttpResponse,
-    cookies: impl IntoIterator<Item = HeaderValue>,
+    cookies: impl IntoIterator<Item = String>,
 ) -> HttpResponse {
-    cookies.into_iter().for_each(|cookie| answer.headers_mut().append(header::SET_COOKIE, cookie));
+    let cookies = cookies.into_iter().filter_map(|cookie| HeaderValue::try_from(cookie).ok());
+    cookies.for_each(|cookie| answer.headers_mut().append(header::SET_COOKIE, cookie));
     answer
 }
 

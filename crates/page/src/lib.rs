@@ -23,8 +23,10 @@ mod counts;
 mod filter;
 mod forgery;
 mod frame;
+mod handover;
 mod listing;
 mod live;
+mod nodes;
 mod pages;
 mod paths;
 mod pieces;
@@ -43,6 +45,8 @@ use everspan_gateway::HttpRoutes;
 use everspan_openid::IdentityProvider;
 use url::Url;
 
+pub use nodes::PageNodes;
+
 /// What the page needs to know of its server.
 #[derive(Clone, Debug)]
 pub struct PageOptions {
@@ -54,6 +58,8 @@ pub struct PageOptions {
     pub public_url: Option<Url>,
     /// Where readers can sign in without a key.
     pub provider: Option<IdentityProvider>,
+    /// The pages of the other nodes.
+    pub nodes: PageNodes,
     /// Number of events at which the server terminates a run.
     pub history_events_max: i64,
     /// Largest form that the page accepts, in bytes.

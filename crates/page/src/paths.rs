@@ -19,6 +19,8 @@ pub(crate) const SIGN_IN_START: &str = "/ui/sign-in-start";
 pub(crate) const SIGN_IN_CALLBACK: &str = "/ui/sign-in-callback";
 /// Gives a reader a new token.
 pub(crate) const SIGN_IN_RENEW: &str = "/ui/sign-in-renew";
+/// Gives a browser the next cookies of its session.
+pub(crate) const SIGN_IN_COOKIES: &str = "/ui/sign-in-cookies";
 /// Signs a reader out.
 pub(crate) const SIGN_OUT: &str = "/ui/sign-out";
 

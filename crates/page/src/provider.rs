@@ -69,8 +69,7 @@ pub(crate) fn outer(visit: &Visit, request: &HttpRequest, page: &str) -> String 
 /// Chooses the token with which the reader calls RPCs from now on. The server judges it as it does those of workers and
 /// commands, so that the reader has the same rights everywhere.
 ///
-/// Most providers put permissions into the ID token. Keycloak and Auth0 put them into the access token, which is for
-/// another audience.
+/// Most providers put permissions into the ID token. Keycloak and Auth0 put them into the access token.
 ///
 /// # Errors
 /// Why neither is of use, for the reader.

@@ -4,15 +4,24 @@
 //!
 //! Somebody who signs in with an identity provider has more of them. Each is sent only to the one path that needs it.
 
-use actix_web::{
-    HttpRequest,
-    http::header::{self, HeaderValue},
+use actix_web::{HttpRequest, http::header};
+use uuid::Uuid;
+
+use crate::{
+    handover,
+    paths::{ROOT, SIGN_IN_CALLBACK, SIGN_IN_COOKIES, SIGN_IN_RENEW, SIGN_OUT, encoded, seen},
 };
 
-use crate::paths::{ROOT, SIGN_IN_CALLBACK, SIGN_IN_RENEW, SIGN_OUT, encoded, seen};
-
+/// Usual length of a long value's cookies. One of them fits into a step of a handover.
+pub(crate) const PART_BYTES: usize = 3_000;
 /// Longest value of one cookie. Browsers drop cookies of over 4,096 bytes.
 const PART_BYTES_MAX: usize = 3_800;
+/// Most bytes of tokens that a sign-out sends. nginx refuses a request with 8 kB of cookies.
+const SIGN_OUT_BYTES_MAX: usize = 7_500;
+/// Stands for an ID token that is the reader's key, too.
+const SAME_AS_KEY: &str = "key";
+/// Stands for an ID token that was too long to keep.
+const LEFT_OUT: &str = "none";
 /// Most cookies for one value.
 const PARTS_MAX: usize = 4;
 /// How long a sign-in with the provider may take, in seconds.
@@ -52,15 +61,13 @@ impl Kept {
 
     /// The value in a request.
     pub(crate) fn of(self, request: &HttpRequest) -> Option<String> {
-        let headers = request.headers().get_all(header::COOKIE);
-        let headers: Vec<&str> = headers.filter_map(|value| value.to_str().ok()).collect();
-        find(&headers, self.name())
+        sent(request, self.name())
     }
 
     /// Keeps a value, or forgets the former one.
-    pub(crate) fn set(self, value: Option<&str>, is_secure: bool) -> Vec<HeaderValue> {
+    pub(crate) fn set(self, value: Option<&str>, is_secure: bool) -> Vec<String> {
         let value = encoded(value.unwrap_or_default());
-        let mut parts = value.as_bytes().chunks(PART_BYTES_MAX);
+        let mut parts = value.as_bytes().chunks(value.len().div_ceil(PARTS_MAX).max(PART_BYTES));
         let count = if self == Self::Form { 1 } else { PARTS_MAX };
         let header = |n| {
             let part = parts.next().map(String::from_utf8_lossy);
@@ -82,10 +89,15 @@ fn part_name(name: &str, n: usize) -> String {
     if n == 0 { name.to_owned() } else { format!("{name}-{n}") }
 }
 
-fn cookie(name: &str, value: &str, path: &str, more: &str, is_secure: bool) -> HeaderValue {
+fn cookie(name: &str, value: &str, path: &str, more: &str, is_secure: bool) -> String {
     let secure = if is_secure { "; Secure" } else { "" };
-    let text = format!("{name}={value}; Path={}; HttpOnly; {more}{secure}", seen(path));
-    HeaderValue::from_str(&text).unwrap_or_else(|_| HeaderValue::from_static(""))
+    format!("{name}={value}; Path={}; HttpOnly; {more}{secure}", seen(path))
+}
+
+fn sent(request: &HttpRequest, name: &str) -> Option<String> {
+    let headers = request.headers().get_all(header::COOKIE);
+    let headers: Vec<&str> = headers.filter_map(|value| value.to_str().ok()).collect();
+    find(&headers, name)
 }
 
 /// Finds a value in the cookies of a request. Long ones are in several.
@@ -108,7 +120,7 @@ fn begun_name(state: &str) -> String {
 
 /// Keeps what a sign-in needs when the provider sends the browser back, or forgets it. Browsers send only cookies with
 /// `SameSite=Lax` when another site leads here.
-pub(crate) fn set_begun(state: &str, text: Option<&str>, is_secure: bool) -> HeaderValue {
+pub(crate) fn set_begun(state: &str, text: Option<&str>, is_secure: bool) -> String {
     let age = if text.is_some() { SIGN_IN_MAX } else { 0 };
     let value = encoded(text.unwrap_or_default());
     let more = format!("SameSite=Lax; Max-Age={age}");
@@ -117,9 +129,34 @@ pub(crate) fn set_begun(state: &str, text: Option<&str>, is_secure: bool) -> Hea
 
 /// What the browser kept of the sign-in with this state.
 pub(crate) fn begun(request: &HttpRequest, state: &str) -> Option<String> {
-    let headers = request.headers().get_all(header::COOKIE);
-    let headers: Vec<&str> = headers.filter_map(|value| value.to_str().ok()).collect();
-    find(&headers, &begun_name(state))
+    sent(request, &begun_name(state))
+}
+
+fn handover_name(id: u32) -> String {
+    format!("everspan-handover-{id}")
+}
+
+/// Keeps the secret of a handover, or forgets it. The provider's redirect may have led here, hence `SameSite=Lax`.
+pub(crate) fn set_handover(id: u32, secret: Option<Uuid>, is_secure: bool) -> String {
+    let age = if secret.is_some() { handover::KEPT.as_secs() } else { 0 };
+    let value = secret.map(|secret| secret.simple().to_string()).unwrap_or_default();
+    let more = format!("SameSite=Lax; Max-Age={age}");
+    cookie(&handover_name(id), &value, SIGN_IN_COOKIES, &more, is_secure)
+}
+
+/// The secret of a handover, if it began in this browser.
+pub(crate) fn handover(request: &HttpRequest, id: u32) -> Option<Uuid> {
+    sent(request, &handover_name(id))?.parse().ok()
+}
+
+/// For a reader who signed in with the provider: the ID token, if the browser could keep it.
+pub(crate) fn identity(request: &HttpRequest) -> Option<Option<String>> {
+    let kept = Kept::Identity.of(request)?;
+    Some(match kept.as_str() {
+        SAME_AS_KEY => Kept::Key.of(request),
+        LEFT_OUT => None,
+        _ => Some(kept),
+    })
 }
 
 /// True if the browser reached this server with TLS, here or at a proxy.
@@ -136,21 +173,33 @@ pub(crate) struct ReaderSession<'s> {
 }
 
 impl ReaderSession<'_> {
+    /// The refresh token comes last. Until a browser has all of the new key, its other tabs then ask for the same
+    /// renewal, and get the same cookies.
     fn values(&self) -> [(Kept, Option<&str>); 3] {
         let Self { key, renewal, identity } = *self;
-        [(Kept::Key, key), (Kept::Renewal, renewal), (Kept::Identity, identity)]
+        [(Kept::Key, key), (Kept::Identity, identity), (Kept::Renewal, renewal)]
             .map(|(kept, value)| (kept, value.filter(|value| Kept::fits(value))))
     }
 
-    /// Signs the reader in, or out if nothing is there.
-    pub(crate) fn begin(&self, is_secure: bool) -> Vec<HeaderValue> {
-        self.values().iter().flat_map(|(kept, value)| kept.set(*value, is_secure)).collect()
+    /// Without the ID token, if a proxy would refuse the sign-out for it. [`identity`] reads what stands for it.
+    pub(crate) fn shortened(self) -> Self {
+        let identity = self.identity.map(|identity| match self.key.unwrap_or_default() {
+            key if key.len() + identity.len() <= SIGN_OUT_BYTES_MAX => identity,
+            key if key == identity => SAME_AS_KEY,
+            _ => LEFT_OUT,
+        });
+        Self { identity, ..self }
     }
 
-    /// Replaces what is there, and keeps the rest.
-    pub(crate) fn renew(&self, is_secure: bool) -> Vec<HeaderValue> {
+    /// The cookies of each value that sign the reader in, or out if nothing is there.
+    pub(crate) fn begin(&self, is_secure: bool) -> Vec<Vec<String>> {
+        self.values().iter().map(|(kept, value)| kept.set(*value, is_secure)).collect()
+    }
+
+    /// Like [`Self::begin`], but keeps the values that are not there.
+    pub(crate) fn renew(&self, is_secure: bool) -> Vec<Vec<String>> {
         let values = self.values().into_iter().filter(|(_, value)| value.is_some());
-        values.flat_map(|(kept, value)| kept.set(value, is_secure)).collect()
+        values.map(|(kept, value)| kept.set(value, is_secure)).collect()
     }
 }
 
@@ -170,17 +219,18 @@ mod tests {
 
     #[test]
     fn scripts_and_other_sites_get_no_cookie() {
-        let text = |value: &HeaderValue| value.to_str().unwrap().to_owned();
         let signed_in = ReaderSession { key: Some("k; Path=/"), ..ReaderSession::default() };
         assert_eq!(
-            text(&signed_in.begin(true)[0]),
+            signed_in.begin(true)[0][0],
             "everspan-key=k%3B%20Path%3D%2F; Path=/ui; HttpOnly; SameSite=Strict; Secure"
         );
         let nobody = ReaderSession::default();
-        assert!(nobody.begin(false).iter().all(|value| text(value).ends_with("; Max-Age=0")));
+        assert!(nobody.begin(false).concat().iter().all(|value| value.ends_with("; Max-Age=0")));
         assert!(nobody.renew(false).is_empty());
-        assert!(signed_in.renew(false).iter().all(|value| text(value).starts_with("everspan-key")));
-        let begun = text(&set_begun("0123456789", Some("a b"), false));
+        assert!(
+            signed_in.renew(false).concat().iter().all(|value| value.starts_with("everspan-key"))
+        );
+        let begun = set_begun("0123456789", Some("a b"), false);
         assert_eq!(
             begun,
             "everspan-begun-01234567=a%20b; Path=/ui/sign-in-callback; HttpOnly; SameSite=Lax; Max-Age=3600"
@@ -189,10 +239,9 @@ mod tests {
 
     #[test]
     fn long_tokens_take_several_cookies() {
-        let token = "0123456789".repeat(1_000);
+        let token = "0123456789".repeat(800);
         let set = Kept::Key.set(Some(&token), false);
-        let sent: Vec<&str> =
-            set.iter().map(|value| value.to_str().unwrap().split(';').next().unwrap()).collect();
+        let sent: Vec<&str> = set.iter().map(|value| value.split(';').next().unwrap()).collect();
         assert!(set.iter().all(|value| value.len() < 4_096));
         assert_eq!(sent.last(), Some(&"everspan-key-3="), "what a longer one left is forgotten");
         assert_eq!(find(&sent, Kept::Key.name()), Some(token));

@@ -145,6 +145,11 @@ impl Visit {
         is_welcome.then(|| Self { sender, now: everspan_clock::now(), ..self.clone() })
     }
 
+    /// Why the server would not accept a key or a token, if it would not.
+    pub(crate) async fn refusal_of(&self, token: &str) -> Option<String> {
+        self.services.sender_with(&ReaderCredentials::of_token(token)).await.refusal()
+    }
+
     /// Why a token would not let anybody do anything here; `None` if it would.
     pub(crate) async fn why_useless(&self, token: &str) -> Option<String> {
         let sender = self.services.sender_with(&ReaderCredentials::of_token(token)).await;

@@ -27,11 +27,13 @@ pub enum Topic {
     Frontend,
     /// Drills, in which nodes fail on kind. Earlier releases refuse this topic.
     Drills,
+    /// Sign-ins to the web page. Earlier releases refuse this topic.
+    Page,
 }
 
 impl Topic {
-    const ALL: [Topic; 5] =
-        [Topic::Shards, Topic::Brokers, Topic::Meta, Topic::Frontend, Topic::Drills];
+    const ALL: [Topic; 6] =
+        [Topic::Shards, Topic::Brokers, Topic::Meta, Topic::Frontend, Topic::Drills, Topic::Page];
 
     pub(crate) fn of(number: u32) -> Option<Self> {
         Self::ALL.into_iter().find(|topic| topic.number() == number)
@@ -44,6 +46,7 @@ impl Topic {
             Topic::Meta => 3,
             Topic::Frontend => 4,
             Topic::Drills => 5,
+            Topic::Page => 6,
         }
     }
 }

@@ -22,6 +22,7 @@ use everspan_broker::Brokers;
 use everspan_gateway::Frontend;
 use everspan_listen::{Tls, TlsFiles, TlsSide};
 use everspan_meta::MetaHandle;
+use everspan_page::PageNodes;
 use everspan_peers::{PeerOptions, Peers, RawAnswer, Service, Topic};
 use everspan_replication::Handle;
 use everspan_shard::Shards;
@@ -107,6 +108,7 @@ pub(crate) struct NodeServices {
     pub(crate) brokers: Arc<OnceLock<Brokers>>,
     pub(crate) frontend: Arc<OnceLock<Frontend>>,
     pub(crate) drills: Arc<OnceLock<DrillMember>>,
+    pub(crate) page: Arc<OnceLock<PageNodes>>,
 }
 
 impl Service for NodeServices {
@@ -126,6 +128,7 @@ impl Service for NodeServices {
             }
             Topic::Meta => answer(&self.meta, |part| async move { part.answer(question).await }),
             Topic::Frontend => answer(&self.frontend, |part| async move { part.answer(&question) }),
+            Topic::Page => answer(&self.page, |part| async move { part.answer(question).await }),
             Topic::Drills => answer(&self.drills, |part| async move { part.answer(&question) }),
         }
     }

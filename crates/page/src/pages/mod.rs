@@ -6,6 +6,7 @@ mod attributes;
 mod batches;
 mod change;
 mod cluster;
+mod cookies;
 mod deployment;
 mod deployment_orders;
 mod deployments;
@@ -44,6 +45,7 @@ pub(crate) fn mount(config: &mut web::ServiceConfig) {
     home::mount(config);
     sign_in::mount(config);
     openid::mount(config);
+    cookies::mount(config);
     start::mount(config);
     batches::mount(config);
     cluster::mount(config);

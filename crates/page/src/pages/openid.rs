@@ -8,9 +8,10 @@ use actix_web::{
 use everspan_gateway::IdentityClaims;
 use everspan_openid::{CodeAnswer, IdentityProvider, SignIn, SignInError};
 
-use super::sign_in::SignInPage;
+use super::{cookies, sign_in::SignInPage};
 use crate::{
     answer,
+    handover::Destination,
     paths::{self, SIGN_IN, SIGN_IN_CALLBACK, SIGN_IN_RENEW, SIGN_IN_START},
     problem::Problem,
     provider,
@@ -18,7 +19,7 @@ use crate::{
     visit::Visit,
 };
 
-/// Longest address to return to. The cookie with it must not be too long.
+/// Longest address to return to, encoded. The cookie with it must not be too long.
 const RETURN_BYTES_MAX: usize = 2_000;
 
 pub(super) fn mount(config: &mut web::ServiceConfig) {
@@ -46,12 +47,6 @@ fn refused(visit: &Visit, to: &str, error: &SignInError) -> HttpResponse {
     answer::plain(visit, &page.screen(visit, status))
 }
 
-/// The refusal of somebody whom the provider knows.
-fn not_allowed(visit: &Visit, to: &str, reason: &str) -> HttpResponse {
-    let page = SignInPage { to, refused: reason, is_known: true };
-    answer::plain(visit, &page.screen(visit, StatusCode::FORBIDDEN))
-}
-
 async fn start(request: HttpRequest, asked: web::Query<ReturnAddress>) -> HttpResponse {
     let visit = match Visit::of_anyone(&request).await {
         Ok(visit) => visit,
@@ -61,7 +56,7 @@ async fn start(request: HttpRequest, asked: web::Query<ReturnAddress>) -> HttpRe
         return answer::redirect(&paths::seen(SIGN_IN));
     };
     let mut to = paths::own(&asked.to);
-    if to.len() > RETURN_BYTES_MAX {
+    if paths::encoded(&to).len() > RETURN_BYTES_MAX {
         to = paths::seen("/");
     }
     match identities.begin(&provider::outer(&visit, &request, SIGN_IN_CALLBACK), &to).await {
@@ -114,19 +109,19 @@ async fn enter(
         IdentityClaims { issuer: &issuer, client: identities.client_id(), nonce: &begun.nonce() };
     visit.check_identity(identity, claims).await.map_err(SignInError::Token)?;
     let identity = Some(identity.as_str());
-    let (session, response) = match provider::choose(visit, &tokens).await {
+    let (session, destination) = match provider::choose(visit, &tokens).await {
         Ok(key) => {
             let session =
                 ReaderSession { key: Some(key), renewal: tokens.refresh.as_deref(), identity };
-            (session, answer::lead(visit, &paths::own(begun.to())))
+            (session, Destination::Page(paths::own(begun.to())))
         }
         // With the ID token, the reader can sign out there, and choose another account.
         Err(reason) => {
             let session = ReaderSession { identity, ..ReaderSession::default() };
-            (session, not_allowed(visit, begun.to(), &reason))
+            (session, Destination::NotAllowed { to: begun.to().to_owned(), reason })
         }
     };
-    Ok(answer::with_cookies(response, session.begin(visit.is_secure)))
+    Ok(cookies::hand_over(visit, session, destination))
 }
 
 async fn renew(request: HttpRequest, asked: web::Query<ReturnAddress>) -> HttpResponse {
@@ -144,7 +139,7 @@ async fn renew(request: HttpRequest, asked: web::Query<ReturnAddress>) -> HttpRe
     else {
         return provider::sign_in_again(&request, &to);
     };
-    match identities.renew(&token).await {
+    match visit.site.options.nodes.renew(identities, &token).await {
         Ok(tokens) => match provider::choose(&visit, &tokens).await {
             Ok(key) => {
                 let session = ReaderSession {
@@ -152,10 +147,10 @@ async fn renew(request: HttpRequest, asked: web::Query<ReturnAddress>) -> HttpRe
                     renewal: tokens.refresh.as_deref(),
                     identity: tokens.identity.as_deref(),
                 };
-                answer::with_cookies(answer::same_request(&to), session.renew(visit.is_secure))
+                cookies::hand_over(&visit, session, Destination::Repeat(to))
             }
             Err(_) if provider::is_stream(&request) => answer::stream_is_over(),
-            Err(reason) => not_allowed(&visit, &to, &reason),
+            Err(reason) => cookies::arrive(&visit, Destination::NotAllowed { to, reason }),
         },
         Err(error @ (SignInError::Unavailable(_) | SignInError::Busy)) => {
             let title = "Your session cannot be renewed at this moment";

@@ -3,13 +3,15 @@
 use actix_web::{HttpRequest, HttpResponse, http::StatusCode, web};
 use maud::{Markup, html};
 
+use super::cookies;
 use crate::{
     answer,
     frame::{Place, Screen},
+    handover::Destination,
     paths::{self, Address, SIGN_IN, SIGN_IN_START, SIGN_OUT},
     pieces::form,
     provider,
-    session::{Kept, ReaderSession},
+    session::{self, Kept, ReaderSession},
     visit::{Change, FormBody, Visit},
 };
 
@@ -112,14 +114,21 @@ async fn enter(request: HttpRequest, body: FormBody) -> HttpResponse {
         Err(answer) => return answer,
     };
     let (key, to) = (sent.word("key"), sent.get("to"));
-    if !Kept::fits(key) {
-        let refused = "This token is too long for a browser's cookies. Use an API key.";
+    let refused = if !Kept::fits(key) {
+        Some("This token is too long for a browser's cookies. Use an API key.".to_owned())
+    } else if key.len() > session::PART_BYTES {
+        // Strangers must not crowd out the handovers of others.
+        visit.refusal_of(key).await
+    } else {
+        None
+    };
+    if let Some(refused) = &refused {
         let page = SignInPage { to, refused, is_known: false };
         return answer::plain(&visit, &page.screen(&visit, StatusCode::OK));
     }
     let next = Address::at(SIGN_IN).with("to", to).with("tried", "yes").get();
     let session = ReaderSession { key: Some(key), ..ReaderSession::default() };
-    answer::with_cookies(answer::redirect(&next), session.begin(visit.is_secure))
+    cookies::hand_over(&visit, session, Destination::Redirect(next))
 }
 
 async fn leave(request: HttpRequest, body: FormBody) -> HttpResponse {
@@ -132,11 +141,11 @@ async fn leave(request: HttpRequest, body: FormBody) -> HttpResponse {
         Ok(change) => change,
         Err(answer) => return answer,
     };
-    let identity = Kept::Identity.of(&request);
+    let identity = session::identity(&request);
     let there = match (&visit.site.options.provider, identity) {
         (Some(identities), Some(identity)) => {
             let after = provider::outer(&visit, &request, SIGN_IN);
-            identities.sign_out_address(&identity, &after).await
+            identities.sign_out_address(identity.as_deref(), &after).await
         }
         _ => None,
     };
@@ -144,7 +153,7 @@ async fn leave(request: HttpRequest, body: FormBody) -> HttpResponse {
         Some(there) => answer::lead(&visit, there.as_str()),
         None => answer::redirect(&paths::seen(SIGN_IN)),
     };
-    answer::with_cookies(answer, ReaderSession::default().begin(visit.is_secure))
+    answer::with_cookies(answer, ReaderSession::default().begin(visit.is_secure).concat())
 }
 
 #[cfg(test)]

@@ -22,7 +22,7 @@ use everspan_listen::{Tls, TlsSide};
 use everspan_meta::{AttributeTypes, GROUP as META_GROUP, MemberState, MetaHandle};
 use everspan_openid::IdentityProvider;
 use everspan_outbound::{HttpClient, Policy};
-use everspan_page::PageOptions;
+use everspan_page::{PageNodes, PageOptions};
 use everspan_peers::{LineRuntimes, PeerListener, Peers};
 use everspan_placement::{Placement, tell_routes, tell_slots};
 use everspan_replication::{Config as LogConfig, RaftNode as Log, Runner, TICK};
@@ -460,13 +460,16 @@ impl StartContext<'_> {
     }
 
     /// The web page.
-    fn page(&self) -> HttpRoutes {
+    fn page(&self, peers: Peers) -> HttpRoutes {
         let Config { cluster, http, limits, .. } = self.config;
+        let nodes =
+            self.parts.page.get_or_init(|| PageNodes::new(peers, self.ports.provider.clone()));
         everspan_page::routes(PageOptions {
             cluster_name: cluster.name.as_str().to_owned(),
             codec: http.codec_url.get().cloned(),
             public_url: http.public_url.get().cloned(),
             provider: self.ports.provider.clone(),
+            nodes: nodes.clone(),
             history_events_max: limits.history_events_max,
             form_bytes_max: http.body_bytes_max,
         })
@@ -490,7 +493,7 @@ impl StartContext<'_> {
             shards: shards.clone(),
             brokers: brokers.clone(),
             meta: meta.clone(),
-            peers,
+            peers: peers.clone(),
             limits: limits.clone(),
             shard_count: founded,
             policy: client.policy().clone(),
@@ -528,7 +531,7 @@ impl StartContext<'_> {
             http_idle_max: http.idle_ms_max,
             message_bytes_max: grpc.message_bytes_max,
             body_bytes_max: http.body_bytes_max,
-            pages: http.page.then(|| self.page()),
+            pages: http.page.then(|| self.page(peers)),
             http_threads: self.threads.counts.http,
             is_ready: !cluster.is_set(),
         };

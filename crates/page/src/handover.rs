@@ -1,0 +1,166 @@
+//! Cookies that are too large for one answer, on their way to a browser.
+//!
+//! nginx answers 502 if the headers of an answer exceed 4 kB, and the tokens of one sign-in often do. So the node keeps
+//! the cookies for a moment, and the browser fetches them by following redirects.
+
+use std::{
+    collections::VecDeque,
+    fmt,
+    sync::{Mutex, PoisonError},
+    time::Duration,
+};
+
+use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
+use uuid::Uuid;
+
+/// Most bytes of cookies in a redirect to the next step. The rest of 4 kB is for its other headers.
+const STEP_BYTES_MAX: usize = 3_500;
+/// Most bytes of cookies and of the address in the last answer, which may have all headers of a page.
+const LAST_BYTES_MAX: usize = 3_000;
+/// What a header adds to its value.
+const HEADER_BYTES: usize = "set-cookie: \r\n".len();
+/// How long a browser may take for all steps.
+pub(crate) const KEPT: Duration = Duration::from_secs(60);
+/// Most handovers under way. One more replaces the oldest.
+const HANDOVERS_MAX: usize = 1_000;
+
+/// What follows once the browser has all cookies. Nodes send it to each other.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Destination {
+    /// The request to this address that needed a renewal, with its method and body.
+    Repeat(String),
+    /// A page, after a sign-in with the provider.
+    Page(String),
+    /// A page, after a form.
+    Redirect(String),
+    /// The sign-in page, which says why the reader may do nothing.
+    NotAllowed { to: String, reason: String },
+}
+
+impl Destination {
+    fn header_bytes(&self) -> usize {
+        match self {
+            Self::Repeat(to) | Self::Redirect(to) => to.len(),
+            Self::Page(_) | Self::NotAllowed { .. } => 0,
+        }
+    }
+}
+
+/// One answer of a handover. Nodes send it to each other.
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct HandoverStep {
+    /// Values of `Set-Cookie`.
+    pub(crate) cookies: Vec<String>,
+    /// The last step has it.
+    pub(crate) destination: Option<Destination>,
+}
+
+fn bytes(cookies: &[String]) -> usize {
+    cookies.iter().map(|cookie| HEADER_BYTES + cookie.len()).sum()
+}
+
+/// Divides cookies among answers, in order. Each of `values` has the cookies of one value, which stay together if they
+/// can.
+pub(crate) fn steps(values: Vec<Vec<String>>, destination: Destination) -> Vec<HandoverStep> {
+    let groups = values.into_iter().flat_map(|value| match bytes(&value) <= STEP_BYTES_MAX {
+        true => vec![value],
+        false => value.into_iter().map(|cookie| vec![cookie]).collect(),
+    });
+    let (mut steps, mut last) = (Vec::new(), HandoverStep::default());
+    for group in groups {
+        if !last.cookies.is_empty() && bytes(&last.cookies) + bytes(&group) > STEP_BYTES_MAX {
+            steps.push(std::mem::take(&mut last));
+        }
+        last.cookies.extend(group);
+    }
+    if bytes(&last.cookies) + destination.header_bytes() > LAST_BYTES_MAX {
+        steps.push(std::mem::take(&mut last));
+    }
+    steps.push(HandoverStep { destination: Some(destination), ..last });
+    steps
+}
+
+/// The handovers that this node has begun, the oldest first.
+#[derive(Default)]
+pub(crate) struct Handovers(Mutex<VecDeque<Handover>>);
+
+struct Handover {
+    secret: Uuid,
+    since: Instant,
+    steps: Vec<HandoverStep>,
+}
+
+impl fmt::Debug for Handovers {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Handovers")
+    }
+}
+
+impl Handovers {
+    /// Keeps steps, and returns the secret with which a browser gets them.
+    pub(crate) fn keep(&self, now: Instant, steps: Vec<HandoverStep>) -> Uuid {
+        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        all.retain(|one| now < one.since + KEPT);
+        if all.len() >= HANDOVERS_MAX {
+            all.pop_front();
+        }
+        let secret = Uuid::new_v4();
+        all.push_back(Handover { secret, since: now, steps });
+        secret
+    }
+
+    /// One step. The last one ends its handover.
+    pub(crate) fn step(&self, now: Instant, secret: Uuid, number: u8) -> Option<HandoverStep> {
+        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let at = all.iter().position(|one| one.secret == secret && now < one.since + KEPT)?;
+        let step = all.get(at)?.steps.get(usize::from(number))?.clone();
+        if step.destination.is_some() {
+            all.remove(at);
+        }
+        Some(step)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::session::ReaderSession;
+
+    #[test]
+    fn each_answer_fits_whatever_the_tokens_are() {
+        let sizes = [0, 40, 900, 1_500, 2_600, 3_000, 3_001, 5_000, 9_000, 12_000];
+        let tokens = sizes.map(|size| "x".repeat(size));
+        let tokens = || tokens.iter().map(|token| Some(token.as_str()).filter(|t| !t.is_empty()));
+        for (key, renewal) in tokens().flat_map(|key| tokens().map(move |other| (key, other))) {
+            for (identity, to) in tokens().flat_map(|identity| [(identity, 1), (identity, 2_500)]) {
+                let values = ReaderSession { key, renewal, identity }.begin(true);
+                let destination = Destination::Repeat("/".repeat(to));
+                let mut steps = steps(values.clone(), destination.clone());
+                let sent = steps.iter().flat_map(|step| &step.cookies);
+                assert!(sent.eq(values.iter().flatten()));
+                assert!(steps.len() <= 16, "browsers follow 20 redirects");
+                let last = steps.pop().unwrap_or_default();
+                assert_eq!(last.destination, Some(destination));
+                assert!(bytes(&last.cookies) + to <= LAST_BYTES_MAX);
+                for step in steps {
+                    assert!(step.destination.is_none() && bytes(&step.cookies) <= STEP_BYTES_MAX);
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn a_handover_ends_with_its_last_step_or_its_time() {
+        let (handovers, now) = (Handovers::default(), Instant::now());
+        let two = || steps(vec![vec!["x".repeat(3_200)]], Destination::Page("/".into()));
+        let has = |now, secret, number| handovers.step(now, secret, number).is_some();
+        let secret = handovers.keep(now, two());
+        assert!(
+            !has(now, Uuid::new_v4(), 0) && !has(now, secret, 2) && !has(now + KEPT, secret, 0)
+        );
+        assert!(has(now, secret, 0) && has(now, secret, 1) && !has(now, secret, 0));
+        let secrets: Vec<Uuid> = (0..=HANDOVERS_MAX).map(|_| handovers.keep(now, two())).collect();
+        assert!(!has(now, secrets[0], 0) && has(now, secrets[1], 0));
+    }
+}

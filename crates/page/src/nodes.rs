@@ -1,0 +1,150 @@
+//! What the pages of a cluster's nodes ask each other, since each request of a browser may reach another node.
+
+use std::{sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use everspan_openid::{IdentityProvider, ProviderTokens, SignInError};
+use everspan_peers::{AskError, Peers, RawAnswer, Topic};
+use everspan_types::wire;
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use tokio::time::Instant;
+use uuid::Uuid;
+
+use crate::handover::{HandoverStep, Handovers};
+
+/// Longest wait for another node. It may have to ask the identity provider twice, for 10 s each.
+const ANSWER_MAX: Duration = Duration::from_secs(25);
+
+/// Used since protocol 9: see [`wire::SIGN_INS`].
+#[derive(Serialize, Deserialize)]
+enum PageQuestion {
+    /// Renews a refresh token. The answer is a `Result<ProviderTokens, SignInError>`.
+    Renew(String),
+    /// Asks for a step of the handover with this secret. The answer is an `Option<HandoverStep>`.
+    Step(Uuid, u8),
+}
+
+/// The sign-ins of this node, and the way to those of the others. Cloning is cheap.
+#[derive(Clone, Debug)]
+pub struct PageNodes {
+    peers: Peers,
+    provider: Option<IdentityProvider>,
+    handovers: Arc<Handovers>,
+}
+
+impl PageNodes {
+    /// `provider` is that of [`crate::PageOptions`].
+    #[must_use]
+    pub fn new(peers: Peers, provider: Option<IdentityProvider>) -> Self {
+        Self { peers, provider, handovers: Arc::default() }
+    }
+
+    /// Answers another node's question.
+    ///
+    /// # Errors
+    /// If the question is malformed, or this node has no identity provider.
+    pub async fn answer(&self, question: Bytes) -> RawAnswer {
+        Ok(match wire::from_bytes(&question).map_err(|e| e.to_string())? {
+            PageQuestion::Renew(refresh) => {
+                let provider = self.provider.as_ref().ok_or("it has no identity provider")?;
+                wire::to_bytes(&provider.renew(&refresh).await)
+            }
+            PageQuestion::Step(secret, number) => {
+                wire::to_bytes(&self.handovers.step(Instant::now(), secret, number))
+            }
+        })
+    }
+
+    /// False while a node of an earlier release may get the browser's next request.
+    pub(crate) fn are_current(&self) -> bool {
+        self.peers.is_alone() || self.peers.protocol() >= wire::SIGN_INS
+    }
+
+    /// Renews a session at the one node that owns its refresh token, so that the provider sees the token once.
+    pub(crate) async fn renew(
+        &self,
+        provider: &IdentityProvider,
+        refresh: &str,
+    ) -> Result<ProviderTokens, SignInError> {
+        let (view, hash) = (self.peers.view(), everspan_openid::renewal_hash(refresh));
+        let owners = (0..).map_while(|part| view.owner_of_part(hash, part)).take(view.count());
+        for node in owners.take_while(|node| self.are_current() && *node != self.peers.me()) {
+            match self.ask(node, &PageQuestion::Renew(refresh.to_owned())).await {
+                Ok(renewed) => return renewed,
+                // Other nodes turn to the same next owner.
+                Err(AskError::NotAsked(_)) => {}
+                // The token may be used up, and only that node has the new one.
+                Err(AskError::Unknown(reason)) => return Err(SignInError::Unavailable(reason)),
+            }
+        }
+        provider.renew(refresh).await
+    }
+
+    /// Keeps the steps of a handover here. Returns this node's ID, and the secret with which a browser gets them.
+    pub(crate) fn keep(&self, steps: Vec<HandoverStep>) -> (u64, Uuid) {
+        (self.peers.me(), self.handovers.keep(Instant::now(), steps))
+    }
+
+    /// A step of a handover, from the node that keeps it.
+    pub(crate) async fn step(&self, node: u64, secret: Uuid, number: u8) -> Option<HandoverStep> {
+        if node == self.peers.me() {
+            return self.handovers.step(Instant::now(), secret, number);
+        }
+        self.ask(node, &PageQuestion::Step(secret, number)).await.ok()?
+    }
+
+    async fn ask<T: DeserializeOwned>(
+        &self,
+        node: u64,
+        question: &PageQuestion,
+    ) -> Result<T, AskError> {
+        let answer =
+            self.peers.ask(node, Topic::Page, wire::to_bytes(question), ANSWER_MAX).await?;
+        wire::from_bytes(&answer).map_err(|e| AskError::Unknown(e.to_string()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use everspan_types::golden::MessageSamples;
+
+    use super::*;
+    use crate::handover::Destination;
+
+    /// The encoding that all releases use.
+    #[test]
+    fn golden_page_questions() {
+        let questions =
+            [PageQuestion::Renew("r".into()), PageQuestion::Step(Uuid::from_u128(1), 2)];
+        MessageSamples::default()
+            .and(questions)
+            .check(env!("CARGO_MANIFEST_DIR"), "page-questions");
+    }
+
+    #[test]
+    fn golden_page_answers() {
+        let text = || "text".to_owned();
+        let tokens =
+            ProviderTokens { identity: Some("i".into()), access: Some("a".into()), refresh: None };
+        let errors = [
+            SignInError::Unavailable(text()),
+            SignInError::Settings(text()),
+            SignInError::Denied(text()),
+            SignInError::Token(text()),
+            SignInError::Over(text()),
+            SignInError::Busy,
+        ];
+        let destinations = [
+            None,
+            Some(Destination::Repeat(text())),
+            Some(Destination::Page(text())),
+            Some(Destination::Redirect(text())),
+            Some(Destination::NotAllowed { to: "/".into(), reason: text() }),
+        ];
+        let step = |destination| Some(HandoverStep { cookies: vec![text()], destination });
+        MessageSamples::default()
+            .and([Ok(tokens)].into_iter().chain(errors.map(Err)))
+            .and([None].into_iter().chain(destinations.map(step)))
+            .check(env!("CARGO_MANIFEST_DIR"), "page-answers");
+    }
+}

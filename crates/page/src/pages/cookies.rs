@@ -1,0 +1,106 @@
+//! Gives a browser its session, in as many answers as proxies need. Tokens reach a browser in no other way.
+
+use actix_web::{HttpRequest, HttpResponse, http::StatusCode, web};
+use everspan_openid::SignInError;
+use uuid::Uuid;
+
+use super::sign_in::SignInPage;
+use crate::{
+    answer,
+    handover::{self, Destination, HandoverStep},
+    paths::{Address, SIGN_IN_COOKIES},
+    session::{self, Kept, ReaderSession},
+    visit::Visit,
+};
+
+pub(super) fn mount(config: &mut web::ServiceConfig) {
+    // Forms come by here, too.
+    config.route(SIGN_IN_COOKIES, web::to(next));
+}
+
+/// Where a browser is in a handover. Proxies log addresses, so the secret is in a cookie.
+#[derive(Debug, Default, serde::Deserialize)]
+#[serde(default)]
+struct HandoverPosition {
+    /// Names that cookie. Each tab may have its own.
+    id: u32,
+    node: u64,
+    step: u8,
+}
+
+impl HandoverPosition {
+    fn following(&self) -> String {
+        Address::at(SIGN_IN_COOKIES)
+            .with("id", &self.id.to_string())
+            .with("node", &self.node.to_string())
+            .with("step", &self.step.saturating_add(1).to_string())
+            .get()
+    }
+}
+
+/// Renews the reader's session for [`Destination::Repeat`], and otherwise replaces it.
+pub(super) fn hand_over(
+    visit: &Visit,
+    session: ReaderSession<'_>,
+    destination: Destination,
+) -> HttpResponse {
+    let (nodes, is_secure) = (&visit.site.options.nodes, visit.is_secure);
+    let is_renewal = matches!(destination, Destination::Repeat(_));
+    let session = if nodes.are_current() { session.shortened() } else { session };
+    let values = if is_renewal { session.renew(is_secure) } else { session.begin(is_secure) };
+    let steps = handover::steps(values.clone(), destination.clone());
+    let first = match steps.as_slice() {
+        [first, _, ..] if nodes.are_current() => first.cookies.clone(),
+        _ => return answer::with_cookies(arrive(visit, destination), values.concat()),
+    };
+    let (node, secret) = nodes.keep(steps);
+    let position = HandoverPosition { id: Uuid::new_v4().as_fields().0, node, step: 0 };
+    let mut cookies = vec![session::set_handover(position.id, Some(secret), is_secure)];
+    let to = position.following();
+    let answer = if is_renewal {
+        answer::same_request(&to)
+    } else {
+        // If the handover breaks off, the former reader's refresh token must not renew this session.
+        cookies.extend(Kept::Renewal.set(None, is_secure).into_iter().take(1));
+        answer::redirect(&to)
+    };
+    answer::with_cookies(answer, cookies.into_iter().chain(first))
+}
+
+async fn next(request: HttpRequest, position: web::Query<HandoverPosition>) -> HttpResponse {
+    let visit = match Visit::of_anyone(&request).await {
+        Ok(visit) => visit,
+        Err(answer) => return answer,
+    };
+    let step = match session::handover(&request, position.id) {
+        Some(secret) => visit.site.options.nodes.step(position.node, secret, position.step).await,
+        None => None,
+    };
+    let Some(HandoverStep { mut cookies, destination }) = step else {
+        let why = "its node has stopped, or it did not begin in this browser just now";
+        let refused = SignInError::Over(why.to_owned()).to_string();
+        let page = SignInPage { to: "", refused: &refused, is_known: false };
+        return answer::plain(&visit, &page.screen(&visit, StatusCode::FORBIDDEN));
+    };
+    let answer = match destination {
+        Some(destination) => {
+            cookies.push(session::set_handover(position.id, None, visit.is_secure));
+            arrive(&visit, destination)
+        }
+        None => answer::same_request(&position.following()),
+    };
+    answer::with_cookies(answer, cookies)
+}
+
+/// The answer at the end of a handover.
+pub(super) fn arrive(visit: &Visit, destination: Destination) -> HttpResponse {
+    match destination {
+        Destination::Repeat(to) => answer::same_request(&to),
+        Destination::Page(to) => answer::lead(visit, &to),
+        Destination::Redirect(to) => answer::redirect(&to),
+        Destination::NotAllowed { to, reason } => {
+            let page = SignInPage { to: &to, refused: &reason, is_known: true };
+            answer::plain(visit, &page.screen(visit, StatusCode::FORBIDDEN))
+        }
+    }
+}
