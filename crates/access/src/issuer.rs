@@ -2,7 +2,7 @@
 //!
 //! A good signature does not say whose token it is: Entra ID signs the tokens of all its customers with the same keys.
 
-use crate::{AccessError, token::bad};
+use crate::AccessError;
 
 /// Hosts in the issuers of Entra ID. A tenant has several names, for tokens of version 1 and 2.
 const ENTRA_HOSTS: [&str; 5] = [
@@ -95,7 +95,7 @@ impl Issuers {
         let shown: String = name.chars().take(SHOWN_MAX).collect();
         let is_named = issuer.is_some_and(|issuer| self.is_named(issuer));
         if !is_named && !self.accepts_unnamed(name, by) {
-            return Err(bad(match issuer {
+            return Err(AccessError::Bad(match issuer {
                 Some(_) => format!(
                     "the token is from another issuer: {shown:?} is not in auth.jwt_issuers"
                 ),
@@ -104,8 +104,10 @@ impl Issuers {
         }
         match self.other_owner(name, is_named, by) {
             None => Ok(()),
-            Some(_) if issuer.is_none() => Err(bad("the token has no issuer (iss)")),
-            Some(owner) => Err(bad(format!(
+            Some(_) if issuer.is_none() => {
+                Err(AccessError::Bad("the token has no issuer (iss)".to_owned()))
+            }
+            Some(owner) => Err(AccessError::Bad(format!(
                 "the token of {shown:?} is signed with a key of {owner:?}: if they share keys, add \
                  \"KEYS -> {shown}\" to auth.jwt_keys"
             ))),

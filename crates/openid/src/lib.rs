@@ -25,8 +25,8 @@ pub use provider::{IdentityProvider, ProviderOptions};
 pub use renewals::renewal_hash;
 pub use sign_in::SignIn;
 
-/// Why a sign-in failed. Messages are for the reader, and contain no secrets. Nodes send it to each other, so new variants
-/// come last.
+/// Why a sign-in failed. Messages are for the reader, and contain no secrets. Nodes send it to each other, so new
+/// variants come last.
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize, thiserror::Error)]
 pub enum SignInError {
     /// The provider cannot be reached, or does not work. It may later.

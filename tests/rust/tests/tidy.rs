@@ -71,7 +71,7 @@ const ALLOWED: [(&str, &[&str]); 26] = [
             "visibility",
         ],
     ),
-    ("page", &["admin", "clock", "gateway", "openid", "proto", "types"]),
+    ("page", &["admin", "clock", "gateway", "openid", "peers", "proto", "types"]),
     (
         "jobs",
         &[
