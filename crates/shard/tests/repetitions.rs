@@ -6,7 +6,7 @@ mod leader;
 
 use std::{collections::BTreeSet, time::Duration};
 
-use everspan_execution::standalone::StandaloneKind;
+use everspan_execution::{schedule::WORKFLOW_ID_PREFIX, standalone::StandaloneKind};
 use everspan_proto::{
     common::{ActivityType, WorkflowType},
     enums::{UpdateWorkflowExecutionLifecycleStage as Stage, WorkflowIdConflictPolicy},
@@ -36,6 +36,7 @@ fn workflow_id(subject: RpcSubject) -> String {
     match subject {
         RpcSubject::Activity => StandaloneKind::Activity.workflow_id("w"),
         RpcSubject::Operation => StandaloneKind::Operation.workflow_id("w"),
+        RpcSubject::Schedule => format!("{WORKFLOW_ID_PREFIX}w"),
         _ => "w".into(),
     }
 }

@@ -10,7 +10,9 @@
 use std::time::Duration;
 
 use everspan_execution::{requests::RequestKind, state::Info};
-use everspan_proto::enums::WorkflowExecutionStatus as Status;
+use everspan_proto::{
+    enums::WorkflowExecutionStatus as Status, workflowservice::StartWorkflowExecutionResponse,
+};
 use everspan_storage::Batch;
 use everspan_types::{Error, Result, RunId, Time, slot};
 use everspan_visibility::Query;
@@ -206,7 +208,7 @@ impl Run {
         }
         for waiter in self.update_waiters.iter_mut().filter(|waiter| waiter.call == id) {
             if let UpdateCall::Multi(multi) = &mut waiter.ask {
-                multi.start.started = started;
+                as_first_start(&mut multi.start, started);
             }
         }
         out
@@ -215,15 +217,23 @@ impl Run {
 
 /// Makes the reply to a repeated start tell what the first attempt did, not how the run is now.
 fn as_first_reply(reply: &mut Reply, started: bool) {
-    let start = match reply {
-        Reply::StartWorkflowExecution(r) => Some(&mut **r),
-        Reply::ExecuteMultiOperation(r) => multi_operation::start_reply_of(r),
-        Reply::SignalWithStartWorkflowExecution(r) => return r.started = started,
-        Reply::StartActivityExecution(r) => return r.started = started,
-        Reply::StartNexusOperationExecution(r) => return r.started = started,
-        _ => None,
-    };
-    if let Some(start) = start {
-        (start.started, start.status) = (started, Status::Running as i32);
+    match reply {
+        Reply::StartWorkflowExecution(r) => as_first_start(r, started),
+        Reply::ExecuteMultiOperation(r) => {
+            if let Some(start) = multi_operation::start_reply_of(r) {
+                as_first_start(start, started);
+            }
+        }
+        Reply::SignalWithStartWorkflowExecution(r) => r.started = started,
+        Reply::StartActivityExecution(r) => r.started = started,
+        Reply::StartNexusOperationExecution(r) => r.started = started,
+        _ => {}
+    }
+}
+
+fn as_first_start(start: &mut StartWorkflowExecutionResponse, started: bool) {
+    (start.started, start.status) = (started, Status::Running as i32);
+    if started {
+        start.first_execution_run_id.clone_from(&start.run_id);
     }
 }
