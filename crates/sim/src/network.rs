@@ -38,6 +38,8 @@ pub(crate) struct Network {
     slow: BTreeMap<(u64, u64), (Time, Duration)>,
     /// Lost messages, of a thousand.
     pub(crate) loss: u32,
+    /// Answers to clients' calls that are lost besides, of a hundred.
+    pub(crate) answer_loss: u32,
     /// Duplicated messages between logs, of a hundred.
     pub(crate) duplication: u32,
 }
@@ -74,6 +76,12 @@ impl NodeContext<'_> {
         let (loss, duplication) = (network.loss, network.duplication);
         let late = network.slow.get(&(from, to)).filter(|(until, _)| *until > now);
         let late = late.map_or(Duration::ZERO, |(_, by)| *by);
+        let loss = match &wire {
+            PeerMessage::Answer(asker, _) if asker.attempt.is_some() => {
+                loss + 10 * network.answer_loss
+            }
+            _ => loss,
+        };
         if network.is_cut(from, to, now) || self.sched.rng.below(1_000) < loss as usize {
             // The node that waits for the answer notices later that the connection broke.
             let wait = self.sched.rng.millis(1, NOTICED_MAX_MS);

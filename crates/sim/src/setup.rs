@@ -130,6 +130,8 @@ pub(crate) struct Setup {
     pub(crate) lag_bytes_max: usize,
     /// Lost messages between nodes, of a thousand.
     pub(crate) link_loss: u32,
+    /// Answers to clients' calls that are lost between nodes besides, of a hundred.
+    pub(crate) answer_loss: u32,
     /// Duplicated messages between logs, of a hundred.
     pub(crate) link_duplication: u32,
     /// Shards that own slots from the start.
@@ -227,7 +229,9 @@ impl Setup {
             }
             Some(Mutation::RepeatOnLatestRun | Mutation::AnyTermination) => {
                 // Many answers between nodes are lost, while runs of one ID follow each other quickly.
-                (setup.nodes, setup.link_loss, setup.duplication) = (3, 100, 0);
+                (setup.nodes, setup.answer_loss, setup.link_loss) = (3, 50, 0);
+                (setup.loss, setup.duplication, setup.hiccup_every) = (0, 0, 0);
+                setup.fault_every_ms = 60_000;
                 (setup.clients, setup.workflow_ids, setup.think_ms) = (4, 1, 100);
                 setup.meddles = false;
             }
@@ -256,6 +260,10 @@ impl Setup {
                     setup.think_ms = setup.think_ms.min(200);
                     setup.partitions = PartitionLimits { max: 8, tasks_per_second: 1.0 };
                     setup.queue_rate = Some(1.0);
+                }
+                if mutation == Mutation::TrustCaches {
+                    (setup.clients, setup.workflow_ids, setup.think_ms) = (4, 1, 1_000);
+                    setup.fault_every_ms = 60_000;
                 }
                 if mutation == Mutation::RepeatPatches {
                     setup.keepers = 2;
@@ -292,6 +300,7 @@ impl Setup {
                 [usize::from(nodes > 1 && rng.chance(25))],
             lag_bytes_max: [4 << 10, 64 << 10, 256 << 20][rng.below(3)],
             link_loss: [0, 0, 1, 20][rng.below(4)],
+            answer_loss: [0, 0, 20][rng.below(3)],
             link_duplication: [0, 5][rng.below(2)],
             shards: 1 + rng.below(3) as u32,
             limits: Arc::new(limits),

@@ -126,6 +126,7 @@ fn simulate(seed: u64, mutation: Option<Mutation>, keeps_lines: bool) -> Report 
     };
     sched.trace.hide(machines.iter().map(Machine::directory).collect());
     sched.network.loss = setup.link_loss;
+    sched.network.answer_loss = setup.answer_loss;
     sched.network.duplication = setup.link_duplication;
     let workers = Workers::new(&setup, &mut sched);
     let mut record = Observations::new(setup.loss, setup.skew);
