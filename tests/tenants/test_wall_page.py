@@ -18,7 +18,11 @@ from wall import Attempt, Case, assert_holds, check_unloaded, invalid_requests, 
 pytestmark = pytest.mark.everspan
 
 FORM = {"content-type": "application/x-www-form-urlencoded", "cookie": "everspan-form=t"}
-MOMENT = re.compile(r'data-live="\d+"|name="seen" value="[^"]*"|<time.*?</time>|"n end">[^<]*')
+# What changes with time: clocks, durations, and the number of stuck executions.
+MOMENT = re.compile(
+    r'data-live="\d+"|name="seen" value="[^"]*"|<time.*?</time>|"n end">[^<]*'
+    r'|<span class="n \w+">\d+</span>'
+)
 # The kind of identifier that follows a segment of a path.
 AFTER = {
     "ui": "namespace",
@@ -116,7 +120,7 @@ def send(verb: str, route: str, client: Client, ids: Ids) -> Answer | None:
     text = answer.text.replace("</span><span>", "")
     client.unmarked(text.encode())
     is_refused = verb == "POST" and answer.code == "200"
-    return Answer("the form again" if is_refused else answer.code, MOMENT.sub("_", text))
+    return Answer("the form again" if is_refused else answer.code, MOMENT.sub("", text))
 
 
 def case_of(verb: str, route: str) -> Case:

@@ -268,9 +268,7 @@ class Things:
         self.accept_nexus_task()
         named = {"operation_id": self.ids["operation_id"]}
         self.looks.append(
-            lambda: (
-                self.call("DescribeNexusOperationExecution", **named).info.state_transition_count
-            )
+            lambda: self.call("DescribeNexusOperationExecution", **named).info.cancellation_info
         )
 
     def workflow_operation_task(self) -> None:
