@@ -10,7 +10,7 @@ import pytest
 import pytest_asyncio
 from google.protobuf.duration_pb2 import Duration
 from temporalio import workflow
-from temporalio.api.enums.v1 import NamespaceState
+from temporalio.api.enums.v1 import NamespaceState, ReplicationState
 from temporalio.api.errordetails.v1 import NamespaceNotFoundFailure
 from temporalio.api.operatorservice.v1 import DeleteNamespaceRequest
 from temporalio.api.workflowservice.v1 import (
@@ -76,6 +76,20 @@ async def test_register_and_describe(client: Client, namespace: str) -> None:
     assert found.config.workflow_execution_retention_ttl.seconds == 3 * DAY
     by_id = await client.workflow_service.describe_namespace(DescribeNamespaceRequest(id=info.id))
     assert by_id.namespace_info.name == namespace
+
+
+async def test_replication_is_normal(client: Client, namespace: str) -> None:
+    """Every answer about a namespace says so, and one cluster hands nothing over."""
+    service = client.workflow_service
+    update = UpdateNamespaceRequest(namespace=namespace, update_info={"description": "other"})
+    listed = await service.list_namespaces(ListNamespacesRequest(page_size=1000))
+    answers = [await describe(client, namespace), await service.update_namespace(update)]
+    answers += [one for one in listed.namespaces if one.namespace_info.name == namespace]
+    states = [answer.replication_config.state for answer in answers]
+    assert states == [ReplicationState.REPLICATION_STATE_NORMAL] * 3
+    update.replication_config.state = ReplicationState.REPLICATION_STATE_HANDOVER
+    with pytest.raises(RPCError, match="Handover can only be set for global namespace"):
+        await service.update_namespace(update)
 
 
 async def test_default_is_there(client: Client) -> None:

@@ -1,7 +1,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use everspan_proto::{
-    enums::{ArchivalState, NamespaceState},
+    enums::{ArchivalState, NamespaceState, ReplicationState},
     namespace::{NamespaceConfig, NamespaceInfo, namespace_info},
     replication::{ClusterReplicationConfig, NamespaceReplicationConfig},
     workflowservice as api,
@@ -123,6 +123,9 @@ impl Namespace {
                 "replication between clusters is not implemented by Everspan".into(),
             ));
         }
+        if r.replication_config.as_ref().is_some_and(|c| c.state() == ReplicationState::Handover) {
+            return Err(Error::invalid("Handover can only be set for global namespace"));
+        }
         let mut new = self.clone();
         if let Some(info) = &r.update_info {
             if !info.description.is_empty() {
@@ -226,7 +229,7 @@ fn replication() -> NamespaceReplicationConfig {
             cluster_name: CLUSTER.into(),
             ..Default::default()
         }],
-        ..Default::default()
+        state: ReplicationState::Normal as i32,
     }
 }
 
