@@ -207,7 +207,7 @@ async def test_updates(client: Client, name: str) -> None:
 @pytest.mark.everspan
 @pytest.mark.parametrize("where", ["request", "callback", "both"])
 async def test_activities(client: Client, name: str, where: str) -> None:
-    """An activity's description names who started it."""
+    """An activity's description has each link where the request had it."""
     caller = Link(
         nexus_operation=Link.NexusOperation(namespace="default", operation_id="o", run_id="r")
     )
@@ -225,4 +225,6 @@ async def test_activities(client: Client, name: str, where: str) -> None:
     await client.workflow_service.start_activity_execution(request)
     describe = DescribeActivityExecutionRequest(namespace="default", activity_id=name)
     described = await client.workflow_service.describe_activity_execution(describe)
-    assert list(described.info.links) == [caller]
+    assert list(described.info.links) == list(request.links)
+    shown = [list(one.info.callback.links) for one in described.callbacks]
+    assert shown == [list(one.links) for one in request.completion_callbacks]

@@ -10,7 +10,7 @@ use everspan_proto::{
         },
     },
     enums::EventType,
-    history::{HistoryEvent, history_event::Attributes},
+    history::HistoryEvent,
     nexus_api as nexus,
 };
 use url::Url;
@@ -139,16 +139,10 @@ pub(crate) fn with_callbacks(mut own: Vec<Link>, callbacks: &[Callback]) -> Vec<
     own
 }
 
-/// The links of all events and callbacks of a standalone activity.
+/// The links of an execution without a workflow. Those of a callback stay with the callback.
 #[must_use]
 pub(crate) fn of_history(events: &[HistoryEvent]) -> Vec<Link> {
-    let own = events.iter().flat_map(|event| event.links.clone()).collect();
-    events.iter().fold(own, |links, event| match &event.attributes {
-        Some(Attributes::WorkflowExecutionOptionsUpdatedEventAttributes(a)) => {
-            with_callbacks(links, &a.attached_completion_callbacks)
-        }
-        _ => links,
-    })
+    events.iter().flat_map(|event| event.links.clone()).collect()
 }
 
 /// A link to an event of a run.

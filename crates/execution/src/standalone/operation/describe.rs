@@ -19,6 +19,7 @@ use everspan_types::Time;
 
 use crate::{
     convert::proto_duration,
+    nexus::link,
     outcome::{OperationOutcome, operation_outcome},
     standalone::LongPollToken,
     standalone_id::id_of,
@@ -80,7 +81,7 @@ pub fn describe(
     let mut info = describe_info(state, now);
     info.nexus_header = scheduled.map(|a| a.nexus_header.clone()).unwrap_or_default();
     info.user_metadata = events.first().and_then(|event| event.user_metadata.clone());
-    info.links = events.iter().flat_map(|event| event.links.clone()).collect();
+    info.links = link::of_history(events);
     let outcome = events.last().filter(|_| request.include_outcome);
     let seen = LongPollToken { run_id: state.info.run_id, transitions: state.info.transitions };
     DescribeNexusOperationExecutionResponse {
