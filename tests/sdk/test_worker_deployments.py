@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import itertools
 from typing import Any
 
 import pytest
@@ -11,7 +12,7 @@ from temporalio.api.common.v1 import Payload
 from temporalio.api.deployment.v1 import WorkerDeploymentVersion as VersionName
 from temporalio.api.enums.v1 import EventType, TaskQueueType
 from temporalio.api.taskqueue.v1 import TaskQueue
-from temporalio.api.workflow.v1 import WorkflowExecutionOptions
+from temporalio.api.workflow.v1 import VersioningOverride, WorkflowExecutionOptions
 from temporalio.api.workflowservice.v1 import request_response_pb2 as api
 from temporalio.client import Client, WorkflowExecutionStatus, WorkflowHandle
 from temporalio.common import (
@@ -34,7 +35,7 @@ from deployments import (
     versioning,
 )
 from harness import process
-from helpers import events, eventually, execution, working
+from helpers import events, eventually, execution, payloads, working
 
 # Long enough for a task to come that must not come.
 A_WHILE = 0.5
@@ -239,6 +240,55 @@ async def test_overrides(shop: Shop) -> None:
         await upgraded.signal("step", "tell")
         await upgraded.signal("step", "end")
         assert (await upgraded.result())[-1] == "2"
+
+
+@pytest.mark.everspan
+async def test_overrides_in_the_fields_of_two_releases(shop: Shop) -> None:
+    """The earlier fields stand in for each current one that an SDK leaves out."""
+    whole = VersioningOverride.PinnedOverride(
+        behavior=VersioningOverride.PINNED_OVERRIDE_BEHAVIOR_PINNED, version=shop.version("2")
+    )
+    earlier = {"behavior": PINNED.value, "pinned_version": f"{shop.name}.2"}
+
+    async def start(workflow_id: str, override: VersioningOverride | None) -> None:
+        request = api.StartWorkflowExecutionRequest(
+            namespace="default",
+            workflow_id=workflow_id,
+            workflow_type={"name": "VersionsMoves"},
+            input=await payloads([]),
+            task_queue={"name": shop.name},
+            versioning_override=override,
+        )
+        await shop.service.start_workflow_execution(request)
+
+    async def update(workflow_id: str, override: VersioningOverride) -> None:
+        await start(workflow_id, None)
+        request = api.UpdateWorkflowExecutionOptionsRequest(
+            namespace="default",
+            workflow_execution={"workflow_id": workflow_id},
+            workflow_execution_options={"versioning_override": override},
+            update_mask=FieldMask(paths=["versioning_override"]),
+        )
+        await shop.service.update_workflow_execution_options(request)
+
+    async with shop.workers("1"), shop.workers("2"):
+        await shop.current("1")
+        ways = itertools.product([start, update], *[[False, True]] * 2)
+        for n, (pin, has_behavior, has_version) in enumerate(ways):
+            override = VersioningOverride(**earlier)
+            override.pinned.behavior = whole.behavior if has_behavior else 0
+            if has_version:
+                override.pinned.version.CopyFrom(whole.version)
+            await pin(f"{shop.name}-{n}", override)
+            handle = shop.client.get_workflow_handle(f"{shop.name}-{n}")
+            assert (await versioning(handle)).versioning_override.pinned == whole, override
+            await handle.signal("step", "tell")
+            await handle.signal("step", "end")
+            assert await handle.result() == ["2"], override
+        alone = VersioningOverride(pinned={"version": whole.version})
+        await refused(
+            start(shop.name, alone), RPCStatusCode.INVALID_ARGUMENT, "must specify pinned"
+        )
 
 
 async def test_conflict_tokens_keep_two_callers_apart(shop: Shop) -> None:

@@ -205,28 +205,36 @@ pub fn camel(name: &str, prefix: &str) -> String {
         .collect()
 }
 
-/// Converts an override to the current fields. This form is stored and shown.
+/// Converts an override to the current fields. This form is stored and shown. Some SDKs fill the fields of two
+/// releases of the API, and leave out a current one. The earlier fields stand in for it, if they pin too.
 #[allow(deprecated)]
 pub(crate) fn normal_override(given: &VersioningOverride) -> VersioningOverride {
-    let old = || match given.behavior() {
+    let old = match given.behavior() {
         VersioningBehavior::AutoUpgrade => Some(Override::AutoUpgrade(true)),
         VersioningBehavior::Pinned => {
             let of_deployment = given.deployment.as_ref().map(|d| Version {
                 deployment: d.series_name.clone(),
                 build_id: d.build_id.clone(),
             });
-            let version = of_deployment.or_else(|| Version::from_text(&given.pinned_version))?;
+            let version = of_deployment.or_else(|| Version::from_text(&given.pinned_version));
             Some(Override::Pinned(PinnedOverride {
                 behavior: PinnedOverrideBehavior::Pinned as i32,
-                version: Some(version.to_proto()),
+                version: version.map(|version| version.to_proto()),
             }))
         }
         VersioningBehavior::Unspecified => None,
     };
-    VersioningOverride {
-        r#override: given.r#override.clone().or_else(old),
-        ..VersioningOverride::default()
-    }
+    let normal = match (given.r#override.clone(), old) {
+        (Some(Override::Pinned(new)), Some(Override::Pinned(old))) => {
+            Some(Override::Pinned(PinnedOverride {
+                behavior: if new.behavior == 0 { old.behavior } else { new.behavior },
+                version: new.version.or(old.version),
+            }))
+        }
+        (None, Some(Override::Pinned(PinnedOverride { version: None, .. }))) => None,
+        (new, old) => new.or(old),
+    };
+    VersioningOverride { r#override: normal, ..VersioningOverride::default() }
 }
 
 /// Truncates a failure that is stored between attempts to `limit` bytes: first type and message, then the

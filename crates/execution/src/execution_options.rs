@@ -93,10 +93,9 @@ impl OptionsUpdate {
     /// Fills in the version if the override pins the run to its current one.
     fn complete(&mut self, state: &State) -> Result<()> {
         let given = self.given.versioning_override.as_mut();
-        let Some(Override::Pinned(pinned)) = given.and_then(|given| given.r#override.as_mut())
-        else {
-            return Ok(());
-        };
+        let Some(given) = given.filter(|given| given.r#override.is_some()) else { return Ok(()) };
+        *given = normal_override(given);
+        let Some(Override::Pinned(pinned)) = &mut given.r#override else { return Ok(()) };
         if pinned.version.is_some() || pinned.behavior == 0 {
             return Ok(());
         }

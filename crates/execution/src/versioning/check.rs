@@ -7,6 +7,8 @@ use everspan_proto::{
 };
 use everspan_types::{Error, Result, Version};
 
+use crate::convert::normal_override;
+
 /// Checks an override for a run on a task queue. `has` tells which worker versions the queue has.
 ///
 /// # Errors
@@ -25,7 +27,7 @@ pub fn check(
         ))),
     };
     let named = |version: &WorkerDeploymentVersion| known(&Version::from_proto(version));
-    match &given.r#override {
+    match given.r#override.as_ref().and(normal_override(given).r#override.as_ref()) {
         Some(Override::AutoUpgrade(true)) => return Ok(()),
         Some(Override::AutoUpgrade(false)) => {
             return Err(Error::invalid("auto-upgrade override must be true"));
