@@ -9,7 +9,7 @@ use everspan_proto::{
         execute_multi_operation_response::response::Response,
     },
 };
-use everspan_types::{TaskRef, TaskToken};
+use everspan_types::{TaskRef, TaskToken, Time, checksum};
 use prost::{DecodeError, Message};
 use serde::{Deserialize, Serialize};
 
@@ -144,7 +144,7 @@ pub fn acknowledged(
         }
         "RespondActivityTaskCompleted" => {
             let r = api::RespondActivityTaskCompletedRequest::decode(request)?;
-            if let Some((id, run, event, _)) = activity(&r.task_token) {
+            if let Some((id, run, event)) = activity(&r.task_token) {
                 note(&r.namespace, &id, &run, Promise::ActivityCompleted(event));
             }
         }
@@ -153,8 +153,8 @@ pub fn acknowledged(
                 api::PollActivityTaskQueueRequest,
                 api::PollActivityTaskQueueResponse,
             >(request, answer)?;
-            if let Some((id, run, event, stamp)) = activity(&a.task_token) {
-                note(&r.namespace, &id, &run, Promise::ActivityGiven(event, stamp));
+            if let Some((id, run, event)) = activity(&a.task_token) {
+                note(&r.namespace, &id, &run, Promise::ActivityGiven(event, attempt(&a)));
             }
         }
         "RespondWorkflowTaskCompleted" => {
@@ -163,8 +163,8 @@ pub fn acknowledged(
                 api::RespondWorkflowTaskCompletedResponse,
             >(request, answer)?;
             for task in a.activity_tasks {
-                if let Some((id, run, event, stamp)) = activity(&task.task_token) {
-                    note(&r.namespace, &id, &run, Promise::ActivityGiven(event, stamp));
+                if let Some((id, run, event)) = activity(&task.task_token) {
+                    note(&r.namespace, &id, &run, Promise::ActivityGiven(event, attempt(&task)));
                 }
             }
         }
@@ -198,14 +198,17 @@ fn updated(answer: api::UpdateWorkflowExecutionResponse) -> Option<(Promise, Wor
     Some((promise, update.workflow_execution?))
 }
 
-/// Workflow ID, run, scheduled event and stamp of a workflow's activity.
-fn activity(token: &[u8]) -> Option<(String, String, i64, u32)> {
+/// Tells the attempts of an activity apart, also after a reset. Tokens cannot: each start has another one.
+fn attempt(task: &api::PollActivityTaskQueueResponse) -> u32 {
+    checksum(&(task.attempt, task.current_attempt_scheduled_time.as_ref().map(Time::from_proto)))
+}
+
+/// Workflow ID, run and scheduled event of a workflow's activity.
+fn activity(token: &[u8]) -> Option<(String, String, i64)> {
     let TaskToken { workflow_id, run_id, task, .. } = TaskToken::from_bytes(token).ok()?;
     match task {
-        TaskRef::Activity { scheduled_event_id, stamp }
-            if !workflow_id.starts_with(OF_THE_SERVER) =>
-        {
-            Some((workflow_id, run_id.to_string(), scheduled_event_id, stamp))
+        TaskRef::Activity { scheduled_event_id, .. } if !workflow_id.starts_with(OF_THE_SERVER) => {
+            Some((workflow_id, run_id.to_string(), scheduled_event_id))
         }
         _ => None,
     }
@@ -270,17 +273,18 @@ mod tests {
 
     #[test]
     fn a_worker_gets_attempts_of_activities() {
-        let token = |workflow_id: &str| {
+        let task = |workflow_id: &str, stamp, attempt| {
             let token = TaskToken {
                 namespace: NamespaceId(Default::default()),
                 workflow_id: workflow_id.into(),
                 run_id: RunId(Default::default()),
-                task: TaskRef::Activity { scheduled_event_id: 5, stamp: 2 },
-                attempt: 1,
+                task: TaskRef::Activity { scheduled_event_id: 5, stamp },
+                attempt,
                 started_event_id: 0,
             };
             api::PollActivityTaskQueueResponse {
                 task_token: token.to_bytes(),
+                attempt,
                 ..Default::default()
             }
         };
@@ -288,8 +292,11 @@ mod tests {
             let request = api::PollActivityTaskQueueRequest::default();
             promises("PollActivityTaskQueue", &request, &answer)
         };
-        assert_eq!(said(token("order")), [Promise::ActivityGiven(5, 2)]);
-        assert_eq!(said(token("temporal-sys-activity:a")), [], "it has no workflow");
+        let first = said(task("order", 7, 1));
+        assert!(matches!(first[..], [Promise::ActivityGiven(5, _)]), "{first:?}");
+        assert_eq!(said(task("order", 8, 1)), first, "a second start of the same attempt");
+        assert_ne!(said(task("order", 7, 2)), first);
+        assert_eq!(said(task("temporal-sys-activity:a", 7, 1)), [], "it has no workflow");
         assert_eq!(said(Default::default()), [], "the poll was in vain");
     }
 }

@@ -68,9 +68,9 @@ impl Life {
     /// A worker takes the only request and answers it.
     fn answer(&mut self, answer: HandlerReply) {
         let task = waiting_deliveries(&self.state).next().unwrap();
-        let TaskRef::Nexus { stamp, .. } = task.task else { panic!() };
+        let TaskRef::Nexus { mut stamp, .. } = task.task else { panic!() };
         let taken = self.turn(|turn| {
-            turn.start_delivery(0, stamp, &Poller::default()).unwrap();
+            stamp = turn.start_delivery(0, stamp, &Poller::default()).unwrap();
         });
         assert_eq!(taken, [TaskChange::Remove(task)], "its row in the backlog is found");
         let token = NexusToken {

@@ -257,6 +257,11 @@ fn only_the_poll_that_took_a_task_is_told_of_it_again() {
     let again = life.turn(|t| t.start_activity(id, stamp, &poll("c"))).unwrap();
     assert_eq!(taken.activity.attempt, again.activity.attempt);
     assert!(life.turn(|t| t.start_activity(id, stamp, &poll("d"))).is_err());
+    // The start has a stamp of its own, but only for this offer.
+    assert!(life.turn(|t| t.start_activity(id, stamp + 1, &poll("c"))).is_err());
+    // An earlier release stored the offer's stamp.
+    life.state.activities.get_mut(&id).unwrap().started.as_mut().unwrap().stamp = stamp;
+    life.turn(|t| t.start_activity(id, stamp, &poll("c"))).unwrap();
 }
 
 #[test]

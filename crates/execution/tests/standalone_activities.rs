@@ -50,7 +50,8 @@ impl Life {
         assert!(self.is_offered(), "nobody is to have it");
         let stamp = self.state.the_activity().unwrap().stamp;
         let poller = Poller { identity: "worker".into(), ..Poller::default() };
-        self.change(|turn| turn.start_activity(SCHEDULED_EVENT_ID, stamp, &poller)).unwrap();
+        let taken = self.change(|turn| turn.start_activity(SCHEDULED_EVENT_ID, stamp, &poller));
+        let stamp = taken.unwrap().activity.started.unwrap().stamp;
         let info = &self.state.info;
         TaskToken {
             namespace: info.namespace,

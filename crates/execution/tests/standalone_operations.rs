@@ -93,7 +93,8 @@ impl Life {
         assert!(self.is_offered(), "nobody is to have it");
         let stamp = self.state.the_operation().unwrap().stamp;
         let poller = Poller::default();
-        self.change(|turn| turn.start_nexus_task(SCHEDULED_EVENT_ID, stamp, &poller)).unwrap();
+        let taken = self.change(|turn| turn.start_nexus_task(SCHEDULED_EVENT_ID, stamp, &poller));
+        let stamp = taken.unwrap().stamp;
         let info = &self.state.info;
         NexusToken {
             of_worker: info.namespace,

@@ -63,6 +63,7 @@ fn tasks_hold_the_time_until_they_are_done() {
     let (id, stamp) =
         state.activities.values().map(|a| (a.scheduled_event_id, a.stamp)).next().unwrap();
     change(&mut state, NOW, |t| t.start_activity(id, stamp, &Poller::default()).map(drop));
+    let stamp = state.activities.get(&id).unwrap().started.as_ref().unwrap().stamp;
     let started = BTreeMap::from([((id, stamp), "q".to_owned())]);
     assert_eq!(InFlightTasks::of(&state), InFlightTasks { started, ..InFlightTasks::default() });
 

@@ -73,6 +73,13 @@ pub fn encode<T: Serialize>(version: u8, value: &T) -> Vec<u8> {
     record
 }
 
+/// A checksum of a value. Every release computes the same.
+#[must_use]
+pub fn checksum<T: Serialize>(value: &T) -> u32 {
+    let record = encode(0, value);
+    u32::from_le_bytes([record[1], record[2], record[3], record[4]])
+}
+
 struct RecordWriter<'a>(&'a mut Vec<u8>);
 
 impl Writer for RecordWriter<'_> {

@@ -27,7 +27,7 @@ pub mod wire;
 /// Target of the spans that make traces. The log's filter switches them off where there are no traces.
 pub const TRACE_TARGET: &str = "everspan_trace";
 
-pub use envelope::{EnvelopeError, decode, encode};
+pub use envelope::{EnvelopeError, checksum, decode, encode};
 pub use error::{Error, Result};
 pub use fair::FairShare;
 pub use id::{NamespaceId, OWN_NAMESPACE, RunId, SLOTS, ShardId, slot};

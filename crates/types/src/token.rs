@@ -14,7 +14,7 @@ pub struct TaskToken {
     pub workflow_id: String,
     /// The execution's run.
     pub run_id: RunId,
-    /// The task that was started.
+    /// The task, with the stamp of its start in place of that of its offer.
     pub task: TaskRef,
     /// The attempt, from 1.
     pub attempt: i32,
@@ -49,7 +49,7 @@ pub struct NexusToken {
     pub run_id: RunId,
     /// The event that scheduled the operation.
     pub scheduled_event_id: i64,
-    /// The number of the operation's request.
+    /// The stamp of the request's start.
     pub stamp: u32,
 }
 

@@ -29,7 +29,7 @@ use crate::{
     errors::closed,
     retry::is_retryable,
     state::{Activity, ActivityStarted},
-    turn::{Turn, is_same_poll},
+    turn::{Turn, is_same_poll, start_stamp, took_offer},
 };
 
 /// Identifies an activity in a call.
@@ -75,8 +75,9 @@ impl Turn<'_> {
     ) -> Result<ActivityTask> {
         let stale = || Error::not_found("Activity task not found.");
         let activity = self.state.activities.get(&scheduled_event_id).ok_or_else(stale)?;
-        let is_again =
-            |s: &ActivityStarted| s.stamp == stamp && is_same_poll(&s.request_id, poller);
+        let is_again = |s: &ActivityStarted| {
+            is_same_poll(&s.request_id, poller) && took_offer(s.stamp, s.time, &s.request_id, stamp)
+        };
         if self.state.is_running() && activity.started.as_ref().is_some_and(is_again) {
             return Ok(ActivityTask { activity: activity.clone() });
         }
@@ -104,7 +105,7 @@ impl Turn<'_> {
             time: now,
             identity: poller.identity.clone(),
             request_id: poller.request_id.clone(),
-            stamp,
+            stamp: start_stamp(stamp, now, &poller.request_id),
             worker_version: started_by(poller),
         });
         activity.last_worker_identity.clone_from(&poller.identity);

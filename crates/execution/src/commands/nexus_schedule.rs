@@ -87,7 +87,7 @@ pub(super) fn apply(
         start_to_close_timeout: given(timeouts.start_to_close, &a.start_to_close_timeout),
         nexus_header,
         workflow_task_completed_event_id: by.completed_event_id,
-        request_id: request_id(info, by.poll, number),
+        request_id: request_id(info, by.poll, number, turn.ctx.now),
     };
     let id = turn.write_with(
         EventType::NexusOperationScheduled,

@@ -21,8 +21,8 @@ use super::{
 use crate::{
     convert::truncate_failure,
     endpoints::{Endpoint, EndpointQuery},
-    state::{State, callback::Delivery, nexus::Phase},
-    turn::{TaskChange, Turn, delivery_task, is_same_poll, url_of},
+    state::{State, nexus::Phase},
+    turn::{TaskChange, Turn, delivery_task, is_same_poll, start_stamp, url_of},
 };
 
 /// The task queue of callbacks, in [`OWN_NAMESPACE`].
@@ -66,16 +66,16 @@ impl Turn<'_> {
         self.tasks.extend(task.map(TaskChange::Add));
     }
 
-    /// Hands a callback request to one of the server's workers.
+    /// Hands a callback request to one of the server's workers. Returns the stamp for the worker's token.
     ///
     /// # Errors
     /// `NOT_FOUND` if the offer is stale.
-    pub fn start_delivery(&mut self, n: u64, stamp: u32, poller: &Poller) -> Result<Delivery> {
+    pub fn start_delivery(&mut self, n: u64, stamp: u32, poller: &Poller) -> Result<u32> {
         let stale = || Error::not_found("Nexus task not found.");
         let delivery = self.state.deliveries.get(&n).filter(|d| d.stamp == stamp);
         let delivery = delivery.ok_or_else(stale)?;
         match &delivery.request.phase {
-            Phase::Taken { poll, .. } if is_same_poll(poll, poller) => return Ok(delivery.clone()),
+            Phase::Taken { poll, stamp, .. } if is_same_poll(poll, poller) => return Ok(*stamp),
             Phase::Offered { .. } => {}
             _ => return Err(stale()),
         }
@@ -83,9 +83,10 @@ impl Turn<'_> {
         self.tasks.extend(task.map(TaskChange::Remove));
         let until = self.wall_clock() + REQUEST_MAX;
         let poll = poller.request_id.clone();
+        let stamp = start_stamp(stamp, self.ctx.now, &poll);
         let delivery = self.state.deliveries.get_mut(&n).ok_or_else(stale)?;
         delivery.request.phase = Phase::Taken { until, stamp, poll, of_worker: OWN_NAMESPACE };
-        Ok(delivery.clone())
+        Ok(stamp)
     }
 
     /// Handles the result of a callback request.

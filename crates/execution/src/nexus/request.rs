@@ -21,7 +21,7 @@ use crate::{
     convert::truncate_failure,
     endpoints::{Endpoint, EndpointQuery},
     state::nexus::{Operation, Phase},
-    turn::{TaskChange, Turn, is_same_poll, nexus_task},
+    turn::{TaskChange, Turn, is_same_poll, nexus_task, start_stamp},
 };
 
 /// Delay before the second attempt. It doubles with each attempt.
@@ -38,6 +38,8 @@ pub struct NexusTask {
     pub operation: Operation,
     /// The worker's namespace.
     pub of_worker: NamespaceId,
+    /// The stamp for the worker's token.
+    pub stamp: u32,
     /// How long the worker has to answer.
     pub timeout: Duration,
     /// Remaining time of the operation, if it is limited.
@@ -115,15 +117,19 @@ impl Turn<'_> {
         let now = self.ctx.now;
         let operation = self.state.nexus.get(&id).filter(|_| self.state.is_running());
         let operation = operation.filter(|o| o.stamp == stamp).ok_or_else(stale)?;
-        let (until, of_worker) = match operation.request().map(|request| &request.phase) {
-            Some(Phase::Taken { until, poll, of_worker, .. }) if is_same_poll(poll, poller) => {
-                (*until, *of_worker)
+        let (until, of_worker, stamp) = match operation.request().map(|request| &request.phase) {
+            Some(Phase::Taken { until, poll, of_worker, stamp }) if is_same_poll(poll, poller) => {
+                (*until, *of_worker, *stamp)
             }
             Some(Phase::Offered { endpoint, .. }) => {
                 let of_worker = endpoint.namespace;
                 let end = operation.timeouts().map(|(at, _)| at).min().unwrap_or(Time::MAX);
                 self.withdraw_nexus(id);
-                ((now + REQUEST_MAX).min(end), of_worker)
+                (
+                    (now + REQUEST_MAX).min(end),
+                    of_worker,
+                    start_stamp(stamp, now, &poller.request_id),
+                )
             }
             _ => return Err(stale()),
         };
@@ -140,6 +146,7 @@ impl Turn<'_> {
         Ok(NexusTask {
             operation,
             of_worker,
+            stamp,
             timeout: until.since(now),
             operation_timeout: of_whole.into_iter().flatten().min(),
         })

@@ -2,6 +2,7 @@
 
 use std::{collections::HashMap, time::Duration};
 
+use everspan_types::Time;
 use uuid::Uuid;
 
 use crate::state::Info;
@@ -73,8 +74,9 @@ fn cap(timeout: &mut Duration, max: Duration, is_set: bool) {
 
 /// The request ID of one of the run's operations. A client that has it can complete the operation, so
 /// handlers of other operations must not be able to derive it. Therefore it depends on the poll for the task,
-/// if any, and the start request of the first run. Only the callers know these.
-pub(crate) fn request_id(info: &Info, poll: &str, number: u64) -> String {
-    let secret = format!("{poll} {} {number}", info.start_request_id);
+/// if any, and the start request of the first run. Only the callers know these. It also depends on the time,
+/// because `number` repeats after a restore, and a task may come without a poll.
+pub(crate) fn request_id(info: &Info, poll: &str, number: u64, now: Time) -> String {
+    let secret = format!("{poll} {} {number} {}", info.start_request_id, now.as_nanos());
     Uuid::new_v5(&info.run_id.0, secret.as_bytes()).to_string()
 }

@@ -90,8 +90,7 @@ pub struct ActivityStarted {
     pub identity: String,
     /// Request ID of the poll.
     pub request_id: String,
-    /// [`Activity::stamp`] at the start of the attempt. Tokens carry it, and stay valid when options change
-    /// later.
+    /// Tells this start from all others. Tokens carry it, and stay valid when options change later.
     pub stamp: u32,
     /// Worker version stamp of the poll.
     #[serde(with = "proto_serde::option")]

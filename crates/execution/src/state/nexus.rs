@@ -83,7 +83,7 @@ pub enum Phase {
     Taken {
         /// Deadline of the answer.
         until: Time,
-        /// [`Operation::stamp`] at the start.
+        /// Tells this start from all others. Tokens carry it.
         stamp: u32,
         /// Request ID of the poll.
         poll: String,

@@ -2,6 +2,7 @@
 //! messages. Its result is a [`Transition`]. The features decide what to write.
 
 mod nexus;
+mod start_stamp;
 mod tasks;
 mod write;
 
@@ -17,6 +18,7 @@ pub use self::{
 };
 pub(crate) use self::{
     nexus::{delivery_task, nexus_task, url_of},
+    start_stamp::{start_stamp, took_offer},
     tasks::is_same_poll,
     write::is_close,
 };

@@ -21,7 +21,7 @@ use self::events::{scheduled_attributes, started_attributes};
 use crate::{
     errors::closed,
     state::WorkflowTask,
-    turn::{Turn, is_same_poll},
+    turn::{Turn, is_same_poll, start_stamp, took_offer},
     versioning::Upgrade,
 };
 
@@ -114,8 +114,11 @@ impl Turn<'_> {
     pub fn start_workflow_task(&mut self, stamp: u32, poller: &Poller) -> Result<()> {
         let stale = || Error::not_found("Workflow task not found.");
         let task = self.state.info.workflow_task.as_ref().ok_or_else(stale)?;
-        let is_again = task.is_started() && is_same_poll(&task.request_id, poller);
-        if self.state.is_running() && is_again && task.stamp == stamp {
+        let is_again = is_same_poll(&task.request_id, poller)
+            && task
+                .started_time
+                .is_some_and(|at| took_offer(task.stamp, at, &task.request_id, stamp));
+        if self.state.is_running() && is_again {
             self.is_soft = task.is_speculative;
             return Ok(());
         }
@@ -153,6 +156,11 @@ impl Turn<'_> {
         let Some(mut task) = self.state.info.workflow_task.take() else { return };
         let now = self.ctx.now;
         let reasons = self.continue_as_new_reasons();
+        let stamp = start_stamp(task.stamp, now, request_id);
+        if self.speculative_stamp == Some(task.stamp) {
+            self.speculative_stamp = Some(stamp);
+        }
+        task.stamp = stamp;
         task.started_time = Some(now);
         task.identity = identity.to_owned();
         task.request_id = request_id.to_owned();

@@ -55,7 +55,7 @@ impl Run {
         // Reads before the change, so a failed read leaves the operation as it was.
         let event = shard.event(self.id(), id)?;
         let taken = self.change(shard, now, out, |t| t.start_nexus_task(id, stamp, poller))?;
-        self.nexus_task(now, stamp, &event, &taken)
+        self.nexus_task(now, &event, &taken)
     }
 
     /// Handles the completion of an operation that an external endpoint started. It arrives as a
@@ -103,7 +103,7 @@ impl Run {
         let stale = || Error::not_found("Nexus task not found.");
         let event_id = self.state().deliveries.get(&n).ok_or_else(stale)?.event_id;
         let event = shard.event(self.id(), event_id)?;
-        self.change(shard, now, out, |turn| turn.start_delivery(n, stamp, poller))?;
+        let stamp = self.change(shard, now, out, |turn| turn.start_delivery(n, stamp, poller))?;
         let callback =
             self.state().callbacks.get(&n).and_then(|known| known.callback.variant.clone());
         let completion = self.state().completion(n, &event).ok_or_else(stale)?;
@@ -153,7 +153,6 @@ impl Run {
     fn nexus_task(
         &self,
         now: Time,
-        stamp: u32,
         event: &HistoryEvent,
         taken: &NexusTask,
     ) -> Result<StartedTask> {
@@ -208,7 +207,7 @@ impl Run {
             workflow_id,
             run_id,
             scheduled_event_id,
-            stamp,
+            stamp: taken.stamp,
         };
         Ok(StartedTask::Nexus(Box::new(PollNexusTaskQueueResponse {
             task_token: token.to_bytes(),

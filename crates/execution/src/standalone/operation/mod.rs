@@ -89,7 +89,7 @@ pub fn start(
         start_to_close_timeout: request.start_to_close_timeout,
         nexus_header: request.nexus_header.clone(),
         workflow_task_completed_event_id: 0,
-        request_id: request_id(&state.info, "", SCHEDULED_EVENT_ID.unsigned_abs()),
+        request_id: request_id(&state.info, "", SCHEDULED_EVENT_ID.unsigned_abs(), ctx.now),
     };
     let mut turn = Turn::new(&mut state, ctx);
     turn.write_event(HistoryEvent {

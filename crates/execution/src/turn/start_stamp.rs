@@ -1,0 +1,23 @@
+//! The stamp by which a task's token names one start of that task, and no other.
+//!
+//! Event IDs, attempts and the stamps of offers are counters. They repeat when data goes back in time: after a
+//! restore, after `recover`, or in a copy of a data directory. So whatever hands a task to a worker stores a
+//! [`start_stamp`], and the token has the same. A start that the data still has keeps its token. The token of a
+//! start that was lost fits no other, except by a chance of one in 2³¹.
+//!
+//! The stamp takes the place of the offer's, in rows and tokens. Earlier releases compare the two as well.
+
+use everspan_types::{Time, checksum};
+
+/// Set in every stamp of a start. The counters in tokens of earlier releases never reach it.
+const IS_START: u32 = 1 << 31;
+
+/// The stamp of a start, from that of the offer, the time, and the request ID of the poll.
+pub(crate) fn start_stamp(offer: u32, at: Time, poll: &str) -> u32 {
+    checksum(&(offer, at, poll)) | IS_START
+}
+
+/// True if a start with this stamp, time and poll took the offer. Earlier releases stored the offer's own stamp.
+pub(crate) fn took_offer(stamp: u32, at: Time, poll: &str, offer: u32) -> bool {
+    stamp == start_stamp(offer, at, poll) || stamp == offer
+}
