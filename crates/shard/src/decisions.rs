@@ -2,6 +2,7 @@
 //! the time and the run's shard, and return an `Outcome`.
 
 mod activity;
+mod bookmarks;
 pub(crate) mod calls;
 mod change;
 mod delete;

@@ -27,6 +27,7 @@ use crate::{
     node::wire::{SentCall, SentDelivery, ShardQuestion},
     replica::verify::RowSum,
     rows::{
+        bookmark::{Bookmark, SeenRun},
         history::Token,
         keys::{self, Backlog, Current},
         letter::Letter,
@@ -217,6 +218,18 @@ fn golden_history_tokens() {
     let sample = Token { run_id: RUN, from: 5, to: 300, is_running: true };
     let rows = vec![(Vec::new(), sample.to_bytes().to_vec())];
     kind("history-token", rows[0].1[0]).check(&sample, &rows, |rows| Token::from_bytes(&rows[0].1));
+}
+
+#[test]
+fn golden_bookmarks() {
+    let position = Token { run_id: RUN, from: 5, to: 300, is_running: true };
+    let last_event_time = Time::from_millis(1_700_000_000_000);
+    let seen = SeenRun { last_event_id: 299, last_event_time, standalone: 7 };
+    let sample = Bookmark { position: position.to_bytes(), seen: Some(seen) };
+    let rows = vec![(Vec::new(), sample.to_bytes().to_vec())];
+    kind("bookmark", rows[0].1[0]).check(&(position, Some(seen)), &rows, |rows| {
+        Token::from_bytes(&rows[0].1).map(|token| (token, Bookmark::from_bytes(&rows[0].1).seen))
+    });
 }
 
 const SHARD: ShardId = ShardId(7);

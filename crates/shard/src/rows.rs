@@ -1,5 +1,6 @@
 //! What a shard stores: the keys of its rows, and the records in them.
 
+pub(crate) mod bookmark;
 pub(crate) mod history;
 pub(crate) mod keys;
 pub(crate) mod letter;

@@ -132,7 +132,8 @@ impl Run {
         r: &api::DescribeActivityExecutionRequest,
     ) -> Result<Reply> {
         let events = self.all_events(shard, batch)?;
-        let described = activity::describe(&self.state, &events, now, r);
+        let mut described = activity::describe(&self.state, &events, now, r);
+        described.long_poll_token = self.bookmark(shard, batch, described.long_poll_token)?;
         Ok(Reply::DescribeActivityExecution(Box::new(described)))
     }
 

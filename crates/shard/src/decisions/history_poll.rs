@@ -5,12 +5,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use everspan_execution::{self as execution, Transition};
 use everspan_proto::{enums::HistoryEventFilterType, history::History, workflowservice as api};
+use everspan_storage::Batch;
 use everspan_types::{Error, Result, Time, rpc::Request};
 
 use crate::{
     call::{CallId, Reply},
     outcome::{Effect, Outcome},
-    rows::history::Token,
+    rows::{bookmark::Bookmark, history::Token},
     run::{Run, waiters::HistoryWaiter},
     shard::Shard,
 };
@@ -44,6 +45,10 @@ impl Run {
                 return Err(Error::invalid(
                     "RunId in the request does not match the NextPageToken.",
                 ));
+            }
+            // A client that waits for the result has read nothing, and may wait on after a restore.
+            if !close_only {
+                self.check_same_history(shard, &r.next_page_token, &token)?;
             }
             token
         };
@@ -80,6 +85,19 @@ impl Run {
         self.page(shard, token, limit, r.wait_new_event).map(Some)
     }
 
+    /// Refuses a reader whose earlier pages are of a history that the run no longer has.
+    fn check_same_history(&self, shard: &Shard, raw: &[u8], token: &Token) -> Result<()> {
+        let seen = Bookmark::from_bytes(raw).seen;
+        let continues = seen.map_or(Ok(true), |seen| self.continues(shard, seen))?;
+        if continues && token.to <= self.state.info.next_event_id {
+            return Ok(());
+        }
+        Err(Error::invalid(
+            "NextPageToken belongs to events that the server has lost, as by the restore of a \
+             backup. Read the history again from its first page.",
+        ))
+    }
+
     /// The last event of a closed run; an empty reply for an open one.
     fn close_event(&self, shard: &Shard) -> Result<Reply> {
         let events = if self.state.is_running() {
@@ -99,7 +117,7 @@ impl Run {
         }
         let goes_on = has_more || (wait && token.is_running);
         let next = if goes_on { Token { from, ..token }.to_bytes() } else { Bytes::new() };
-        Ok(reply(events, next))
+        Ok(reply(events, self.bookmark(shard, &Batch::default(), next)?))
     }
 
     pub(crate) fn get_history_reverse(
@@ -112,7 +130,9 @@ impl Run {
             let to = self.state.info.next_event_id;
             Token { run_id: self.id(), from: 1, to, is_running: false }
         } else {
-            Token::from_bytes(&r.next_page_token)?
+            let token = Token::from_bytes(&r.next_page_token)?;
+            self.check_same_history(shard, &r.next_page_token, &token)?;
+            token
         };
         // The newest events come first. A page that was cut for its size lacks them, so a shorter range before the
         // same end is read.
@@ -129,8 +149,9 @@ impl Run {
         };
         let reached = events.first().map_or(1, |e| e.event_id);
         events.reverse();
-        let next_page_token =
+        let next =
             if reached > 1 { Token { to: reached, ..token }.to_bytes() } else { Bytes::new() };
+        let next_page_token = self.bookmark(shard, &Batch::default(), next)?;
         Ok(Reply::GetWorkflowExecutionHistoryReverse(Box::new(
             api::GetWorkflowExecutionHistoryReverseResponse {
                 history: Some(History { events }),
@@ -157,11 +178,12 @@ impl Run {
                 waiter.token.to = end;
                 waiter.token.is_running = is_running;
                 let ids = waiter.token.from..end;
-                shard.events_with(&out.batch, self.id(), ids, waiter.limit).map(|events| {
+                shard.events_with(&out.batch, self.id(), ids, waiter.limit).and_then(|events| {
                     let from = events.last().map_or(waiter.token.from, |e| e.event_id + 1);
                     let goes_on = from < end || is_running;
                     let next = Token { from, ..waiter.token };
-                    reply(events, if goes_on { next.to_bytes() } else { Bytes::new() })
+                    let next = if goes_on { next.to_bytes() } else { Bytes::new() };
+                    Ok(reply(events, self.bookmark(shard, &out.batch, next)?))
                 })
             };
             out.effects.push(Effect::Reply(waiter.call, reply));
@@ -170,15 +192,15 @@ impl Run {
 
     /// Answers readers whose wait is over with no events, and with a token to continue if they
     /// asked for one.
-    pub(crate) fn expire_waiters(&mut self, now: Time, out: &mut Outcome) {
+    pub(crate) fn expire_waiters(&mut self, shard: &Shard, now: Time, out: &mut Outcome) {
         let (due, rest) = std::mem::take(&mut self.waiters)
             .into_iter()
             .partition(|w: &HistoryWaiter| w.deadline <= now);
         self.waiters = rest;
         for waiter in due {
             let next = if waiter.goes_on { waiter.token.to_bytes() } else { Bytes::new() };
-            let answer = reply(Vec::new(), next);
-            out.effects.push(Effect::Reply(waiter.call, Ok(answer)));
+            let answer = self.bookmark(shard, &out.batch, next).map(|next| reply(Vec::new(), next));
+            out.effects.push(Effect::Reply(waiter.call, answer));
         }
     }
 }

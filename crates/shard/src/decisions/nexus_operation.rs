@@ -72,7 +72,8 @@ impl Run {
         r: &api::DescribeNexusOperationExecutionRequest,
     ) -> Result<Reply> {
         let events = self.all_events(shard, batch)?;
-        let described = operation::describe(&self.state, &events, now, r);
+        let mut described = operation::describe(&self.state, &events, now, r);
+        described.long_poll_token = self.bookmark(shard, batch, described.long_poll_token)?;
         Ok(Reply::DescribeNexusOperationExecution(Box::new(described)))
     }
 

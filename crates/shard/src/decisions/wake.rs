@@ -43,7 +43,7 @@ impl Run {
         }
         self.answer_describers(now, &mut out);
         self.answer_watchers(shard, now, &mut out);
-        self.expire_waiters(now, &mut out);
+        self.expire_waiters(shard, now, &mut out);
         self.expire_update_waiters(shard, now, &mut out);
         self.expire_sticky_queries(shard, now, &mut out);
         out

@@ -12,6 +12,7 @@ use crate::{
         history_poll::{LONG_POLL_MARGIN, LONG_POLL_MAX},
     },
     outcome::{Effect, Outcome},
+    rows::bookmark::Bookmark,
     run::{Run, waiters::Watcher},
     shard::Shard,
 };
@@ -49,10 +50,14 @@ impl Run {
         (asks, target): (&Call, Option<Time>),
     ) -> Result<Option<Reply>> {
         match asks {
-            Call::DescribeActivityExecution(r) if self.has_news(&r.long_poll_token)? => {
+            Call::DescribeActivityExecution(r)
+                if self.has_news(shard, batch, &r.long_poll_token)? =>
+            {
                 self.description_of_activity(shard, batch, now, r).map(Some)
             }
-            Call::DescribeNexusOperationExecution(r) if self.has_news(&r.long_poll_token)? => {
+            Call::DescribeNexusOperationExecution(r)
+                if self.has_news(shard, batch, &r.long_poll_token)? =>
+            {
                 self.description_of_operation(shard, batch, now, r).map(Some)
             }
             Call::PollActivityExecution(_) => self.outcome_of_activity(shard, batch),
@@ -62,16 +67,21 @@ impl Run {
         }
     }
 
-    /// True if the execution changed since the client's `token`. Always true without a token.
-    fn has_news(&self, token: &[u8]) -> Result<bool> {
+    /// True if the execution is other than the client has seen. After a restore, it may be older. Always true
+    /// without a token.
+    fn has_news(&self, shard: &Shard, batch: &Batch, token: &[u8]) -> Result<bool> {
         if token.is_empty() {
             return Ok(true);
         }
-        let seen = LongPollToken::from_bytes(token)?;
-        if seen.run_id != self.id() {
+        let Bookmark { position, seen } = Bookmark::from_bytes(token);
+        let position = LongPollToken::from_bytes(&position)?;
+        if position.run_id != self.id() {
             return Err(Error::invalid("long poll token does not match execution"));
         }
-        Ok(!self.state.is_running() || self.state.info.transitions > seen.transitions)
+        if !self.state.is_running() || self.state.info.transitions != position.transitions {
+            return Ok(true);
+        }
+        seen.map_or(Ok(false), |seen| Ok(self.seen(shard, batch)? != seen))
     }
 
     /// Answers clients whose event happened or whose wait is over. The latter ask again.

@@ -12,7 +12,7 @@ use everspan_types::{Error, Result, RunId, decode, encode};
 use prost::Message;
 use serde::{Deserialize, Serialize};
 
-use crate::rows::{keys, unreadable};
+use crate::rows::{bookmark::Bookmark, keys, unreadable};
 
 /// A row with more bytes than this ends before the next event that schedules a task. So that event
 /// can be read without thousands of others.
@@ -41,10 +41,13 @@ impl Token {
         encode(1, self).into()
     }
 
+    /// Reads a position, alone or in a [`Bookmark`].
+    ///
     /// # Errors
     /// `INVALID_ARGUMENT` if the bytes are not a valid token.
     pub(crate) fn from_bytes(raw: &[u8]) -> Result<Self> {
-        decode(1, raw).map_err(|_| Error::invalid("Invalid NextPageToken."))
+        decode(1, &Bookmark::from_bytes(raw).position)
+            .map_err(|_| Error::invalid("Invalid NextPageToken."))
     }
 }
 

@@ -1,0 +1,56 @@
+//! Gives readers their bookmarks, and compares those that they bring with the run.
+
+use bytes::Bytes;
+use everspan_storage::Batch;
+use everspan_types::{Result, Time, checksum, wire::BOOKMARKS};
+
+use crate::{
+    rows::bookmark::{Bookmark, SeenRun},
+    run::Run,
+    shard::Shard,
+};
+
+impl Run {
+    /// The token for a reader at `position`; empty if that is. `batch` is about to be written.
+    pub(crate) fn bookmark(&self, shard: &Shard, batch: &Batch, position: Bytes) -> Result<Bytes> {
+        if position.is_empty() || shard.protocol.get() < BOOKMARKS {
+            return Ok(position);
+        }
+        Ok(Bookmark { position, seen: Some(self.seen(shard, batch)?) }.to_bytes())
+    }
+
+    /// What a reader sees now.
+    pub(crate) fn seen(&self, shard: &Shard, batch: &Batch) -> Result<SeenRun> {
+        let state = &self.state;
+        let last_event_id = state.info.next_event_id - 1;
+        let standalone = state.is_standalone().then(|| {
+            let activity = state.the_activity().map(|a| {
+                let started = a.started.as_ref().map(|started| started.stamp);
+                let waits = (a.stamp, a.attempt_scheduled_time, a.paused.is_some());
+                (waits, started, a.last_heartbeat_time, a.cancel_requested)
+            });
+            let request = state.the_operation().and_then(|operation| operation.request());
+            checksum(&(activity, request.map(|request| &request.phase)))
+        });
+        Ok(SeenRun {
+            last_event_id,
+            last_event_time: self.event_time(shard, batch, last_event_id)?,
+            standalone: standalone.unwrap_or_default(),
+        })
+    }
+
+    /// True if the history begins with the events that it had when a reader saw it.
+    pub(crate) fn continues(&self, shard: &Shard, seen: SeenRun) -> Result<bool> {
+        let id = seen.last_event_id;
+        Ok((1..self.state.info.next_event_id).contains(&id)
+            && self.event_time(shard, &Batch::default(), id)? == seen.last_event_time)
+    }
+
+    fn event_time(&self, shard: &Shard, batch: &Batch, id: i64) -> Result<Time> {
+        let event = match self.recent_events.event(id)? {
+            Some(event) => event,
+            None => shard.event_with(batch, self.id(), id)?,
+        };
+        Ok(event.event_time.as_ref().map(Time::from_proto).unwrap_or_default())
+    }
+}

@@ -1,0 +1,44 @@
+//! The token of a client that reads a run in several calls: pages of its history, or changes of its description.
+//!
+//! A position counts events or changes, and these numbers repeat after a restore. So a bookmark also says what
+//! the run was like when the client got it. The run then notices a client that comes from a past that it lacks.
+
+use bytes::Bytes;
+use everspan_types::{Time, decode, encode};
+use serde::{Deserialize, Serialize};
+
+/// A position alone is version 1 of the token.
+const VERSION: u8 = 2;
+
+/// A reader's position, and what it has seen.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Bookmark {
+    /// A token of version 1.
+    pub(crate) position: Bytes,
+    /// None in tokens from before [`everspan_types::wire::BOOKMARKS`], and for the pages of a workflow task.
+    pub(crate) seen: Option<SeenRun>,
+}
+
+/// A run at one moment.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct SeenRun {
+    pub(crate) last_event_id: i64,
+    pub(crate) last_event_time: Time,
+    /// A checksum of the activity or Nexus operation without a workflow, which also changes without events.
+    pub(crate) standalone: u32,
+}
+
+impl Bookmark {
+    pub(crate) fn to_bytes(&self) -> Bytes {
+        match self.seen {
+            Some(_) => encode(VERSION, self).into(),
+            None => self.position.clone(),
+        }
+    }
+
+    /// Any other bytes count as a position, whose reader refuses invalid ones.
+    pub(crate) fn from_bytes(raw: &[u8]) -> Self {
+        decode(VERSION, raw)
+            .unwrap_or_else(|_| Self { position: Bytes::copy_from_slice(raw), seen: None })
+    }
+}
