@@ -32,7 +32,9 @@ from temporalio.api.workflowservice.v1 import (
     PollActivityTaskQueueRequest,
 )
 from temporalio.api.workflowservice.v1.service_pb2_grpc import WorkflowServiceStub
-from temporalio.common import WorkerDeploymentVersion
+from temporalio.client import WorkflowFailureError
+from temporalio.common import RetryPolicy, WorkerDeploymentVersion
+from temporalio.service import RPCError
 from temporalio.testing import WorkflowEnvironment
 from temporalio.worker import WorkerDeploymentConfig
 
@@ -288,3 +290,49 @@ async def test_what_a_client_did_ends_with_it(env: WorkflowEnvironment, name: st
         sleep.cancel()
         await service.UnlockTimeSkipping(unlock)
         await eventually(is_locked, "time is locked")
+
+
+@workflow.defn
+class Naps:
+    @workflow.run
+    async def run(self) -> None:
+        await workflow.execute_activity(
+            "naps", start_to_close_timeout=DAY, retry_policy=RetryPolicy(maximum_attempts=1)
+        )
+
+
+@pytest.mark.parametrize("end", ["terminate", "cancel", "result"])
+async def test_an_abandoned_activity_skips_no_time(
+    env: WorkflowEnvironment, name: str, end: str
+) -> None:
+    """It sleeps on the test's clock, and its attempt ends: with its workflow, or by its timeout."""
+    is_asleep = asyncio.Event()
+
+    @activity.defn(name="naps")
+    async def naps() -> None:
+        sleep = asyncio.ensure_future(env.sleep(30 * DAY))
+        # No call tells that a sleep has begun. This one follows it on the same connection.
+        await asyncio.sleep(0)
+        await env.get_current_time()
+        is_asleep.set()
+        await sleep
+
+    async with working(env.client, name, [Naps, Sleeps], [naps]):
+        before = await env.get_current_time()
+        handle = await env.client.start_workflow(Naps.run, id=name, task_queue=name)
+        await asyncio.wait_for(is_asleep.wait(), MOMENT)
+        with contextlib.suppress(WorkflowFailureError):
+            await getattr(handle, end)()
+
+        async def is_closed() -> bool:
+            return (await handle.describe()).close_time is not None
+
+        await eventually(is_closed, "the workflow closes")
+        with pytest.raises(RPCError, match="(?i)deadline|timeout"):
+            until_time_passes = SleepRequest(duration={"seconds": 600})
+            await env.client.test_service.sleep(until_time_passes, timeout=timedelta(seconds=1))
+        # The test's own calls still skip time, and no more than they need.
+        await env.sleep(HOUR)
+        await env.client.execute_workflow(Sleeps.run, 1, id=f"{name}-next", task_queue=name)
+        wanted = 2 * HOUR + (DAY if end == "result" else timedelta())
+        assert wanted <= await env.get_current_time() - before < wanted + HOUR

@@ -17,6 +17,9 @@
 //! true: more callers released time than there are locks, one of them called after the activity began, and
 //! the activity does not end soon.
 //!
+//! An attempt may end while its activity sleeps on: it times out, or its workflow closes. That sleep then releases
+//! no lock. It is taken for the activity's if another caller has released time, or has changed an execution meanwhile.
+//!
 //! Only the shard knows what else is in progress.
 
 mod attempts;

@@ -5,7 +5,10 @@ use everspan_clock::{
     counted,
     skipping::{self, AttemptId, ConnectionId},
 };
-use everspan_types::{TaskRef, TaskToken};
+use everspan_types::{
+    TaskRef, TaskToken,
+    rpc::{Needs, Rpc, RpcEffect, RpcSubject},
+};
 
 tokio::task_local! {
     /// The connection of the call that this task serves.
@@ -29,6 +32,19 @@ pub(crate) fn note_given(token: &[u8]) {
     let Some(connection) = connection() else { return };
     if let Some(attempt) = attempt(token) {
         skipping::note(|skipping| skipping.note_given(attempt, connection));
+    }
+}
+
+/// Records a call that shows who is awake: a worker that ends an activity, or a client that changes an execution.
+pub(crate) fn note_call(rpc: &Rpc, token: Option<&[u8]>) {
+    if !skipping::can_skip() || rpc.effect != RpcEffect::Changes {
+        return;
+    }
+    if rpc.subject == RpcSubject::AnyActivity {
+        let attempt = token.and_then(attempt);
+        skipping::note(|skipping| skipping.note_report(attempt));
+    } else if rpc.needs == Needs::Write {
+        skipping::note(|skipping| skipping.note_change(counted()));
     }
 }
 

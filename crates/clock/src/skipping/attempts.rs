@@ -24,6 +24,8 @@ struct Attempt {
     worker: Option<ConnectionId>,
     /// True if the worker's connection has ended.
     is_lost: bool,
+    /// True if its worker has answered.
+    is_reported: bool,
 }
 
 /// Callers that released time beyond the number of locks.
@@ -45,8 +47,14 @@ impl Attempts {
         self.0.is_empty()
     }
 
-    /// Sets the attempts of a run's activities that workers have.
-    pub(super) fn set(&mut self, run: RunId, now: Duration, ids: &[(i64, u32)]) {
+    /// Sets the attempts of a run's activities that workers have. Returns those that ended although their workers
+    /// are still at them, and when they began.
+    pub(super) fn set(
+        &mut self,
+        run: RunId,
+        now: Duration,
+        ids: &[(i64, u32)],
+    ) -> Vec<(AttemptId, Duration)> {
         let of_run = (run, i64::MIN, 0)..=(run, i64::MAX, u32::MAX);
         let over: Vec<AttemptId> = self
             .0
@@ -54,12 +62,23 @@ impl Attempts {
             .map(|(id, _)| *id)
             .filter(|(_, event, stamp)| !ids.contains(&(*event, *stamp)))
             .collect();
-        for id in over {
-            self.0.remove(&id);
-        }
+        let abandoned = over
+            .iter()
+            .filter_map(|id| self.0.remove_entry(id))
+            .filter(|(_, attempt)| !attempt.is_lost && !attempt.is_reported)
+            .map(|(id, attempt)| (id, attempt.began))
+            .collect();
         for (event, stamp) in ids {
-            let attempt = Attempt { began: now, worker: None, is_lost: false };
+            let attempt = Attempt { began: now, worker: None, is_lost: false, is_reported: false };
             self.0.entry((run, *event, *stamp)).or_insert(attempt);
+        }
+        abandoned
+    }
+
+    /// Records that the worker of an attempt has answered. Without an ID, it may be any of them.
+    pub(super) fn report(&mut self, id: Option<AttemptId>) {
+        for (_, attempt) in self.0.iter_mut().filter(|(own, _)| id.is_none_or(|id| id == **own)) {
+            attempt.is_reported = true;
         }
     }
 

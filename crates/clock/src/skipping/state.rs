@@ -50,6 +50,10 @@ pub struct Skipping {
     /// When each sleeper released time, if it did.
     sleepers: BTreeMap<Sleeper, Option<Duration>>,
     last_sleeper: u64,
+    /// Sleepers that are taken for activities whose attempts have ended. They release no lock.
+    abandoned: BTreeMap<Sleeper, AttemptId>,
+    /// When a client last changed an execution.
+    changed: Option<Duration>,
     /// Clients that wait for results.
     waits: usize,
     /// When a caller last woke or got its result, and continued its work.
@@ -136,6 +140,7 @@ impl Skipping {
 
     /// Ends a caller's sleep.
     pub fn end_sleep(&mut self, sleeper: Sleeper, now: Duration) {
+        self.abandoned.remove(&sleeper);
         if self.sleepers.remove(&sleeper).is_some() {
             self.resumed = now;
         }
@@ -144,7 +149,7 @@ impl Skipping {
     /// Wakes callers whose time has come. Call this before anything else, so that no lock is late.
     pub fn wake(&mut self, now: Time, counted: Duration) {
         while let Some(first) = self.sleepers.first_entry().filter(|s| s.key().0 <= now) {
-            first.remove();
+            self.abandoned.remove(&first.remove_entry().0);
             self.resumed = counted;
         }
     }
@@ -162,7 +167,35 @@ impl Skipping {
 
     /// Sets the attempts of a run's activities that workers have, by event and stamp.
     pub fn set_attempts(&mut self, run: RunId, now: Duration, ids: &[(i64, u32)]) {
-        self.attempts.set(run, now, ids);
+        let mut ended = self.attempts.set(run, now, ids);
+        // The latest attempt has the fewest sleepers to choose from.
+        ended.sort_by_key(|(_, began)| Reverse(*began));
+        for (attempt, began) in ended {
+            if let Some(sleeper) = self.sleeper_of(began) {
+                self.abandoned.insert(sleeper, attempt);
+            }
+        }
+    }
+
+    /// The sleeper that is taken for an activity which began at `began`, because the test is elsewhere. Of several,
+    /// it is the first to wake: if that is the test after all, the others release time for long enough.
+    fn sleeper_of(&self, began: Duration) -> Option<Sleeper> {
+        let has_surplus = self.releases() > self.locks as usize;
+        let fits = |since: Duration| since >= began && (has_surplus || self.changed >= Some(since));
+        let mut free = self.sleepers.iter().filter(|(s, _)| !self.abandoned.contains_key(s));
+        free.find(|(_, since)| since.is_some_and(fits)).map(|(sleeper, _)| *sleeper)
+    }
+
+    /// Records that a worker has answered for an attempt, or for an activity that it names by ID. So that activity
+    /// does not sleep.
+    pub fn note_report(&mut self, attempt: Option<AttemptId>) {
+        self.attempts.report(attempt);
+        self.abandoned.retain(|_, own| Some(*own) != attempt);
+    }
+
+    /// Records that a client changes an execution. So that client does not sleep.
+    pub fn note_change(&mut self, now: Duration) {
+        self.changed = Some(now);
     }
 
     /// Records the connection of the worker that got an attempt.
@@ -201,7 +234,12 @@ impl Skipping {
     /// True if there are more locks than callers that released one.
     #[must_use]
     pub fn is_locked(&self) -> bool {
-        self.locks as usize > self.unlocks.count() + self.sleeps_unlocked().count()
+        self.locks as usize > self.releases()
+    }
+
+    /// How many callers have released a lock.
+    fn releases(&self) -> usize {
+        self.unlocks.count() + self.sleeps_unlocked().count() - self.abandoned.len()
     }
 
     /// When each sleeping caller released time.
@@ -218,10 +256,11 @@ impl Skipping {
         let mut callers: Vec<Duration> =
             self.unlocks.in_force().chain(self.sleeps_unlocked()).collect();
         callers.sort_by_key(|at| Reverse(*at));
-        // The first ones released the locks.
-        let Some(spare) = callers.len().checked_sub(self.locks as usize) else {
+        if callers.len() - self.abandoned.len() < self.locks as usize {
             return SkipDecision::Stays;
-        };
+        }
+        // The first ones released the locks.
+        let spare = callers.len() - self.locks as usize;
         let wakes = self.sleepers.first_key_value().map(|(sleeper, _)| sleeper.0);
         let Some(at) = due.into_iter().chain(wakes).min().filter(|at| *at > now) else {
             return SkipDecision::Stays;

@@ -123,6 +123,72 @@ fn an_activity_holds_time_unless_it_sleeps_itself() {
     assert_eq!(skipping.look(ms(90_010), 1), SkipDecision::Goes(at(9)));
 }
 
+/// An activity that began at 10 ms, and somebody who sleeps since 20 ms.
+fn with_sleeper() -> Skipping {
+    let mut skipping = locked();
+    skipping.set_attempts(RUN, ms(10), &[(5, 1)]);
+    skipping.sleep(at(20), ms(20), true).unwrap();
+    skipping
+}
+
+#[test]
+fn the_sleep_of_an_abandoned_activity_releases_no_lock() {
+    // The test terminates the workflow.
+    let mut skipping = with_sleeper();
+    skipping.note_change(ms(30));
+    skipping.set_attempts(RUN, ms(40), &[]);
+    assert_eq!(skipping.look(ms(60_000), 0), SkipDecision::Locked);
+    skipping.unlock(ms(60_000), None).unwrap();
+    assert_eq!(skipping.look(ms(60_000), 0), SkipDecision::Stays, "the test is about to wait");
+    assert_eq!(skipping.look(ms(60_010), 1), SkipDecision::Goes(at(9)));
+    skipping.wake(at(20), ms(60_020));
+    assert!(!skipping.is_locked(), "the test's own call counts");
+
+    // The attempt times out while the test awaits the result.
+    let mut skipping = with_sleeper();
+    skipping.unlock(ms(30), None).unwrap();
+    skipping.set_attempts(RUN, ms(40), &[]);
+    skipping.lock(None);
+    assert_eq!(skipping.look(ms(50), 0), SkipDecision::Locked);
+}
+
+#[test]
+fn the_sleep_of_a_test_outlasts_activities() {
+    type Steps = fn(&mut Skipping);
+    let cases: [(&str, Steps, Steps); 5] = [
+        ("nobody else acts", |_| {}, |_| {}),
+        ("the change came before the sleep", |s| s.note_change(ms(15)), |_| {}),
+        (
+            "the worker answers",
+            |s| {
+                s.note_change(ms(30));
+                s.note_report(Some((RUN, 5, 1)));
+            },
+            |_| {},
+        ),
+        (
+            "somebody answers by ID",
+            |s| {
+                s.note_change(ms(30));
+                s.note_report(None);
+            },
+            |_| {},
+        ),
+        (
+            "the worker answers late",
+            |s| s.note_change(ms(30)),
+            |s| s.note_report(Some((RUN, 5, 1))),
+        ),
+    ];
+    for (case, before, after) in cases {
+        let mut skipping = with_sleeper();
+        before(&mut skipping);
+        skipping.set_attempts(RUN, ms(40), &[]);
+        after(&mut skipping);
+        assert_eq!(skipping.look(ms(50), 0), SkipDecision::Goes(at(9)), "{case}");
+    }
+}
+
 #[test]
 fn an_activity_may_await_a_result() {
     let mut skipping = Skipping::new(0);
