@@ -188,6 +188,8 @@ pub trait Request: prost::Message + Default + 'static {
     fn scope(&self) -> Scope<'_>;
     /// The ID and the run of the execution that it names. Each is empty if it is missing or invalid.
     fn named(&self) -> (String, String);
+    /// The token, if the RPC names its execution by one.
+    fn task_token(&self) -> Option<&[u8]>;
     /// The ID that stays the same when the call is repeated; empty if there is none.
     fn request_id(&self) -> &str;
     /// The field for that ID, if the server may fill it in.
@@ -338,6 +340,15 @@ macro_rules! named {
     };
 }
 
+macro_rules! task_token {
+    ($of:expr; $field:ident as $token:ident) => {
+        Some(&$of.$field[..])
+    };
+    ($of:expr; $($other:tt)*) => {
+        None
+    };
+}
+
 macro_rules! names {
     ($of:expr;) => {
         Default::default()
@@ -384,6 +395,9 @@ macro_rules! rows {
             }
             fn named(&self) -> (String, String) {
                 names!(self; $($($names)+)?)
+            }
+            fn task_token(&self) -> Option<&[u8]> {
+                task_token!(self; $($($names)+)?)
             }
             fn request_id(&self) -> &str {
                 text!(self; $($($field)+)?)

@@ -17,8 +17,10 @@ use everspan_types::{
 use futures::{TryFutureExt, future};
 use prost::{DecodeError, Message, Name};
 
-use super::{CallContext, Frontend, message::FramedMessage};
-use crate::{audit::CallSubject, caller::CallerIdentity, guard, metrics::RpcMetrics};
+use super::{CallContext, Frontend, message::FramedMessage, refusals::RefusalContext};
+use crate::{
+    audit::CallSubject, call_tracking, caller::CallerIdentity, guard, metrics::RpcMetrics,
+};
 
 /// A call with a decoded request.
 pub(crate) struct DecodedCall<'f> {
@@ -74,7 +76,10 @@ where
     if let Err(refused) = guard::check(who, R::RPC, request.scope(), frontend.meta()) {
         return Ok(DecodedCall { waits, about, answer: Box::pin(future::ready(Err(refused))) });
     }
+    call_tracking::note_call(R::RPC, request.task_token());
+    let refusal = RefusalContext::of(&request, frontend.meta());
     let answer = answer(request).map_ok(|response| FramedMessage::encode(&response));
+    let answer = answer.map_err(|error| refusal.explain(error, frontend.meta()));
     Ok(DecodedCall { waits, about, answer: Box::pin(answer) })
 }
 

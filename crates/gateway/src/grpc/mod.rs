@@ -20,6 +20,7 @@ mod operations;
 mod polls;
 mod queries;
 mod queue_lists;
+mod refusals;
 mod rules;
 mod scaling_groups;
 mod schedules;

@@ -1,0 +1,57 @@
+"""The server's table of RPCs, for tests that cover every RPC of some kind."""
+
+from __future__ import annotations
+
+import re
+from dataclasses import dataclass
+
+from google.protobuf.descriptor import MethodDescriptor
+from temporalio.api.operatorservice.v1 import service_pb2 as operator
+from temporalio.api.workflowservice.v1 import service_pb2 as workflow
+
+from harness import ROOT
+
+SERVICES = {
+    "workflowservice": workflow.DESCRIPTOR.services_by_name["WorkflowService"],
+    "operatorservice": operator.DESCRIPTOR.services_by_name["OperatorService"],
+}
+
+
+@dataclass(frozen=True)
+class Row:
+    """An RPC. `crates/types/src/rpc.rs` explains the columns."""
+
+    method: MethodDescriptor
+    works: bool
+    # The kind of execution that it is about.
+    subject: str
+    # The type of its task token; empty if it has none.
+    token: str
+    is_in_namespace: bool
+
+    @property
+    def name(self) -> str:
+        return self.method.name
+
+    @property
+    def path(self) -> str:
+        return f"/{self.method.containing_service.full_name}/{self.name}"
+
+
+def _rows() -> list[Row]:
+    table = (ROOT / "crates/types/src/rpc/table.rs").read_text()
+    found = re.findall(r"^ +(\w+): +(\w+service), +(\w+), +(\w+)(.*);$", table, re.MULTILINE)
+    assert len(found) == sum(len(service.methods) for service in SERVICES.values())
+    return [
+        Row(
+            method=SERVICES[service].methods_by_name[name],
+            works=state != "NotYet",
+            subject=subject,
+            token="".join(re.findall(r"task_token as (\w+)", rest)),
+            is_in_namespace=rest.endswith(")"),
+        )
+        for name, service, state, subject, rest in found
+    ]
+
+
+ROWS = _rows()
