@@ -125,7 +125,7 @@ async fn command(args: &ClusterArgs) -> Result<(), String> {
             let (manifest, is_new) = cli::restore(client, from, args.json).await?;
             show(args, &manifest.info, || {
                 let what = if is_new { "restored" } else { "had already been restored here" };
-                format!("{what}: {}", cli::described(from, &manifest))
+                format!("{what}: {}{}", cli::described(from, &manifest), cli::RESTART_WORKERS)
             })
         }
         ClusterCommand::Rebalance => {

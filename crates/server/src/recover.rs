@@ -13,7 +13,8 @@ const WARNING: &str = "\
 The lost nodes must never return: destroy their data directories. Otherwise two halves of one cluster
 would both take calls. The last acknowledged changes before the loss may be gone: starts, signals,
 results of activities. Workers may get tasks again although their results were acknowledged. Stop all
-remaining nodes, and run this command on each of them with the same list. Only then start them again.";
+remaining nodes, and run this command on each of them with the same list. Only then start them again.
+Restart all workers too: they may have cached workflows with changes that are gone.";
 
 /// Finds the shards without a majority among the remaining nodes. If the user accepts the loss, it lets
 /// these shards continue with the remaining replicas.

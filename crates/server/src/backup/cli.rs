@@ -103,6 +103,10 @@ pub(crate) fn check(from: &Path) -> Result<Manifest, String> {
     Ok(reader.manifest)
 }
 
+/// The user reads this after a restore. The server cannot make a worker forget a workflow.
+pub(crate) const RESTART_WORKERS: &str = "Restart every worker before it reaches this cluster: a \
+    cached workflow would go on from events that the backup lacks.\n";
+
 /// Fills a new cluster from a backup. Returns false if it already had this backup.
 ///
 /// # Errors
