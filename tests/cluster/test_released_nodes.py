@@ -102,7 +102,7 @@ async def test_no_pause_is_needed_between_two_nodes(tmp_path: pathlib.Path) -> N
 
 
 async def test_a_single_node_counts_what_the_release_changed(tmp_path: pathlib.Path) -> None:
-    """The release changes executions, but not the sums that this build stored for counts."""
+    """The release changes executions, but not the sums and the index that this build stored."""
     own = harness.process(tmp_path, tmp_path / "data")
     for turn, release in enumerate([None, pathlib.Path(RELEASED), None, None], start=1):
         own.release = release
@@ -116,6 +116,8 @@ async def test_a_single_node_counts_what_the_release_changed(tmp_path: pathlib.P
             counted = await client.count_workflows("GROUP BY ExecutionStatus")
             by_status = {group.group_values[0]: group.count for group in counted.groups}
             assert by_status == {"Running": 5 * turn, "Terminated": 3 * turn}
+            early = "StartTime < '2200-01-01T00:00:00Z'"
+            assert (await client.count_workflows(early)).count == 8 * turn
         finally:
             own.kill9()
 

@@ -15,6 +15,7 @@ import pytest
 from temporalio.client import Client
 
 import harness
+from ancestry import assert_found_by_ancestors_and_start
 from released import HERE, go_on, look
 
 pytestmark = pytest.mark.skipif(
@@ -35,11 +36,12 @@ def unpack(commit: str, to: pathlib.Path) -> dict[str, Any]:
 
 
 async def assert_counts(client: Client) -> None:
-    """Releases stored no sums for counts, so shards add them up."""
+    """Releases stored no sums for counts and no index of parents, so shards derive them."""
     listed = collections.Counter([run.workflow_type async for run in client.list_workflows()])
     assert (await client.count_workflows()).count == listed.total() > 0
     for kind, number in listed.items():
         assert (await client.count_workflows(f"WorkflowType = '{kind}'")).count == number
+    await assert_found_by_ancestors_and_start(client)
 
 
 @pytest.mark.parametrize("commit", RELEASES)

@@ -154,13 +154,15 @@ pub struct Identity {
     pub membership: Option<Membership>,
 }
 
-/// For each kind of sums in shards, a UUID that changes when a release without them has used the directory.
+/// For each kind of derived rows in shards, a UUID that changes when a release without them has used the directory.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Eras {
     /// Of the usage of namespaces.
     pub usage: Uuid,
     /// Of the numbers of runs by type and status.
     pub lists: Uuid,
+    /// Of the index of parents, roots and start times.
+    pub extra_index: Uuid,
 }
 
 /// A data directory that this process has locked.
@@ -404,10 +406,11 @@ fn lock(path: &Path, wait: Duration, waits: impl FnOnce()) -> Result<(File, Eras
         }
         Err(TryLockError::Error(e)) => return Err(failed("lock it")(e)),
     }
-    // Each release writes only the eras of the sums that it maintains.
+    // Each release writes only the eras of the rows that it maintains.
     let mut era = || said.next().and_then(|era| era.parse().ok()).unwrap_or_else(Uuid::new_v4);
-    let eras = Eras { usage: era(), lists: era() };
-    let says = format!("{}\n{}\n{}\n", std::process::id(), eras.usage, eras.lists);
+    let eras = Eras { usage: era(), lists: era(), extra_index: era() };
+    let Eras { usage, lists, extra_index } = eras;
+    let says = format!("{}\n{usage}\n{lists}\n{extra_index}\n", std::process::id());
     file.set_len(0)
         .and_then(|()| file.rewind())
         .and_then(|()| file.write_all(says.as_bytes()))
@@ -519,6 +522,9 @@ mod tests {
         let eras = || DataDir::open(dir.path(), None).unwrap().eras();
         let first = eras();
         assert_eq!(eras(), first);
+        fs::write(dir.path().join(LOCK), format!("4711\n{}\n{}\n", first.usage, first.lists))
+            .unwrap();
+        assert!(eras().lists == first.lists && eras().extra_index != first.extra_index);
         fs::write(dir.path().join(LOCK), format!("4711\n{}\n", first.usage)).unwrap();
         let second = eras();
         assert!(second.usage == first.usage && second.lists != first.lists);

@@ -28,10 +28,10 @@ use crate::{
     replica::verify::RowSum,
     rows::{
         bookmark::{Bookmark, SeenRun},
+        extent::{ExtentRow, IncludedRecords},
         history::Token,
         keys::{self, Backlog, Current},
         letter::Letter,
-        summed::{SummedRecords, SumsExtent},
     },
     shard::{
         filling::FillProgress,
@@ -191,15 +191,15 @@ fn golden_list_sums() {
     let mut sum = visibility::Sum::default();
     sum.add(2, 400);
     sum.add(1, 3);
-    let extents = [SummedRecords::UpTo(b"key".to_vec()), SummedRecords::All]
-        .map(|records| SumsExtent { era: Uuid::from_u128(3), records });
+    let extents = [IncludedRecords::UpTo(b"key".to_vec()), IncludedRecords::All]
+        .map(|records| ExtentRow { era: Uuid::from_u128(3), records });
     let row = sum.to_row().unwrap_or_default().to_vec();
     let mut rows: Rows = vec![(visibility::Sum::key(keys::LIST_SUMS, &record), row)];
     rows.extend(extents.iter().map(|extent| (keys::SUMMED.to_vec(), extent.to_bytes())));
     kind("list-sums", rows[0].1[0]).check(&(sum, extents), &rows, |rows| {
         let sum = visibility::Sum::from_row(&rows[0].1);
         let sum = sum.map_err(|e| EnvelopeError::Body(e.to_string()))?;
-        let extents = [SumsExtent::from_bytes(&rows[1].1)?, SumsExtent::from_bytes(&rows[2].1)?];
+        let extents = [ExtentRow::from_bytes(&rows[1].1)?, ExtentRow::from_bytes(&rows[2].1)?];
         Ok::<_, EnvelopeError>((sum, extents))
     });
 }

@@ -78,11 +78,12 @@ pub use replica::{
     verify::RowSum,
 };
 pub use routes::{Routes, leader_search, slot_search::SlotSearch};
-pub use rows::letter::Letter;
+pub use rows::{keys::is_extra_index, letter::Letter};
 pub use run::Run;
 pub use run_key::RunKey;
 pub use shard::{
     Shard,
+    derived::ListEras,
     outbox::{Delivery, Outbox, Receipt},
     queue_sums::{BacklogSurvey, QueueBacklog, WaitingRuns},
     retention::Retention,

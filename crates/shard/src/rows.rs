@@ -1,11 +1,11 @@
 //! What a shard stores: the keys of its rows, and the records in them.
 
 pub(crate) mod bookmark;
+pub(crate) mod extent;
 pub(crate) mod history;
 pub(crate) mod keys;
 pub(crate) mod letter;
 pub(crate) mod list_record;
-pub(crate) mod summed;
 
 use everspan_types::Error;
 

@@ -1,6 +1,7 @@
 //! The pure shard: its rows, and what its leader keeps in memory of them.
 
 pub(crate) mod backlog;
+pub(crate) mod derived;
 mod events;
 pub(crate) mod filling;
 mod list_sums;
@@ -27,15 +28,23 @@ use bytes::Bytes;
 use everspan_execution::nexus::Endpoints;
 use everspan_storage::Table;
 use everspan_types::{Limits, Result, Routing, ShardId};
-use uuid::Uuid;
 
 use crate::{
     rows::{keys, unreadable},
     run::completion_pages::Budget,
     shard::{
-        backlog::Counts, filling::FillProgress, list_sums::ListSums, outbox::Mail,
-        protocol::SpokenProtocol, queue_sums::QueueSums, retention::Retention,
-        rules::WorkflowRules, runs::OpenRuns, slots::OwnSlots, stuck::StuckRuns, usage::Ledger,
+        backlog::Counts,
+        derived::{DerivedRows, ListEras},
+        filling::FillProgress,
+        outbox::Mail,
+        protocol::SpokenProtocol,
+        queue_sums::QueueSums,
+        retention::Retention,
+        rules::WorkflowRules,
+        runs::OpenRuns,
+        slots::OwnSlots,
+        stuck::StuckRuns,
+        usage::Ledger,
         wakes::Wakes,
     },
     slots::ShardMap,
@@ -75,8 +84,8 @@ pub struct Shard {
     backlog_counts: Counts,
     queue_sums: QueueSums,
     pub(crate) stuck: StuckRuns,
-    pub(crate) lists: ListSums,
-    list_era: Uuid,
+    pub(crate) lists: DerivedRows,
+    list_eras: ListEras,
     /// Memory used by pages of workflow task completions.
     pub(crate) completion_bytes: Budget,
 }
@@ -111,8 +120,8 @@ impl Shard {
             backlog_counts: Counts::default(),
             queue_sums: QueueSums::default(),
             stuck: StuckRuns::default(),
-            lists: ListSums::default(),
-            list_era: Uuid::nil(),
+            lists: DerivedRows::default(),
+            list_eras: ListEras::default(),
             completion_bytes: Budget::default(),
         }
     }
@@ -177,6 +186,6 @@ impl Shard {
     pub fn forget_proposed(&mut self) {
         self.table.discard_staged();
         self.wakes = Wakes::default();
-        self.lists = ListSums::default();
+        self.lists = DerivedRows::default();
     }
 }

@@ -36,10 +36,20 @@ use parking_lot::Mutex;
 use uuid::Uuid;
 
 /// Rows that one workflow writes into the log, by the first byte of their keys.
-const LOGGED: &[(char, usize)] =
-    &[('c', 2), ('h', 6), ('l', 2), ('n', 2), ('q', 6), ('r', 10), ('t', 3), ('u', 6), ('v', 16)];
+const LOGGED: &[(char, usize)] = &[
+    ('c', 2),
+    ('h', 6),
+    ('l', 2),
+    ('n', 2),
+    ('q', 6),
+    ('r', 10),
+    ('t', 3),
+    ('u', 6),
+    ('v', 16),
+    ('x', 1),
+];
 /// Rows that the database writes or deletes for it, if it ends between two checkpoints.
-const STORED: usize = 25;
+const STORED: usize = 26;
 /// Allocations of its shard, and of this test for the calls.
 const ALLOCATIONS: u64 = 465;
 /// Ticks after which an open run leaves memory.

@@ -31,14 +31,14 @@ impl One {
         let mut shard = Shard::new(ShardId(id), table, Arc::new(Limits::default()), map.clone());
         shard.load_slots().unwrap();
         shard.load_usage();
-        shard.load_list_sums();
+        shard.load_derived_rows();
         Self { shard, changes: 0 }
     }
 
     fn commit(&mut self, mut outcome: Outcome) {
         self.shard.count_open_runs(&mut outcome.batch);
         self.shard.count_usage(&mut outcome.batch);
-        self.shard.add_up_lists(&mut outcome.batch);
+        self.shard.add_derived_rows(&mut outcome.batch);
         self.changes += 1;
         self.shard.table.stage(self.changes, outcome.batch);
         self.shard.table.commit(self.changes, self.changes);
@@ -63,6 +63,7 @@ impl One {
         assert_eq!(stored, real);
         assert!(self.shard.has_counted_all());
         assert_eq!(self.shard.wrong_sums().unwrap(), []);
+        assert!(self.shard.wrong_index_rows().unwrap().is_empty());
         stored.values().map(|usage| usage.open).sum()
     }
 

@@ -1,4 +1,4 @@
-//! Tests that the sums of namespaces and of lists stay exact through every change of executions. The
+//! Tests that the sums of namespaces and the rows derived from lists stay exact through every change of executions. The
 //! simulation checks the same at the end of each seed, with resets, children, and slots that move
 //! while nodes crash.
 
@@ -15,7 +15,8 @@ use everspan_proto::{
     workflowservice as api,
 };
 use everspan_shard::{
-    Admission, CallId, CallRoute, CountingStep, Outcome, RunKey, Shard, ShardMap, StartParams,
+    Admission, CallId, CallRoute, CountingStep, ListEras, Outcome, RunKey, Shard, ShardMap,
+    StartParams,
     call::{Call, ShardCall},
 };
 use everspan_storage::{MemStore, Table};
@@ -74,14 +75,15 @@ impl Life {
         let admission = Admission::new(move || spoken() == PROTOCOL, |_, _, _| Ok(()));
         let mut shard = shard.with_admission(admission).with_protocol(protocol);
         shard.load_usage();
-        shard.load_list_sums();
+        shard.load_derived_rows();
         Self { shard, changes: 0, runs: 0, told: Usage::default(), keeps_sums: true }
     }
 
     /// Another release uses the data from now on.
     fn change_release(self, era: u128, keeps_sums: bool) -> Self {
         let admission = Admission::default().since(Uuid::from_u128(era));
-        let shard = self.shard.with_admission(admission).with_list_era(Uuid::from_u128(era));
+        let eras = ListEras { sums: Uuid::from_u128(era), extra_index: Uuid::from_u128(era) };
+        let shard = self.shard.with_admission(admission).with_list_eras(eras);
         let mut life = Self { shard, keeps_sums, ..self };
         life.lead();
         life
@@ -91,7 +93,7 @@ impl Life {
         let mut batch = outcome.batch;
         if self.keeps_sums {
             self.shard.count_usage(&mut batch);
-            self.shard.add_up_lists(&mut batch);
+            self.shard.add_derived_rows(&mut batch);
         }
         for (_, change) in self.shard.take_usage_news() {
             self.told += change;
@@ -134,7 +136,7 @@ impl Life {
     fn lead(&mut self) {
         self.shard.forget_proposed();
         self.shard.load_usage();
-        self.shard.load_list_sums();
+        self.shard.load_derived_rows();
         for (_, change) in self.shard.take_usage_news() {
             self.told += change;
         }
@@ -201,6 +203,15 @@ impl Life {
         assert_eq!(counts, self.shard.count(namespace, &query).unwrap());
     }
 
+    /// Filters on the start are right, however much of their index is there.
+    fn check_starts(&self, namespace: NamespaceId) {
+        let [all, early] = ["", "StartTime < '2000-01-01T00:00:00Z'"].map(|filter| {
+            let query = Query::parse(filter, &|_| None).unwrap();
+            (self.shard.list(namespace, &query, None, 99), self.shard.count(namespace, &query))
+        });
+        assert_eq!(all, early);
+    }
+
     fn check(&self) {
         let (stored, real) = self.shard.compare_usage().unwrap();
         assert_eq!(stored, real);
@@ -208,7 +219,9 @@ impl Life {
         stored.into_values().for_each(|usage| sum += usage);
         assert_eq!(self.told, sum);
         assert_eq!(self.shard.wrong_sums().unwrap(), []);
+        assert!(self.shard.wrong_index_rows().unwrap().is_empty());
         (0..3).for_each(|of| self.check_count(namespace(of)));
+        (0..3).for_each(|of| self.check_starts(namespace(of)));
     }
 }
 
@@ -246,8 +259,13 @@ proptest! {
         before.into_iter().for_each(|step| life.take(step));
         prop_assert!(life.shard.compare_usage().unwrap().0.is_empty(), "others could not read it");
         prop_assert!(life.shard.table.scan(b"L", b"M", 1, false).unwrap().is_empty(), "nor keep it");
+        prop_assert!(life.shard.table.scan(b"X", b"Y", 1, false).unwrap().is_empty());
+        prop_assert!(life.shard.table.scan(b"x", b"y", 1, false).unwrap().is_empty());
         is_on.store(true, Ordering::Relaxed);
-        after.into_iter().for_each(|step| life.take(step));
+        for step in after {
+            life.take(step);
+            (0..3).for_each(|of| life.check_starts(namespace(of)));
+        }
         while !life.count() {}
         prop_assert!(life.shard.has_counted_all());
         life.check();
@@ -266,9 +284,11 @@ fn runs_are_counted_again_after_a_time_with_an_earlier_release() {
     life.check();
     let mut life = life.change_release(1, false);
     steps(&mut life, 2..6);
+    life.take(Step::Terminate(2));
     let (stored, real) = life.shard.compare_usage().unwrap();
     assert_ne!(stored, real);
     assert_ne!(life.shard.wrong_sums().unwrap(), []);
+    assert!(!life.shard.wrong_index_rows().unwrap().is_empty());
     let mut life = life.change_release(2, true);
     while !life.count() {}
     life.check();

@@ -40,6 +40,10 @@ impl Simulation {
                 Ok(_) => {}
                 Err(error) => faults.push(format!("usage of shard {shard}: {error}")),
             }
+            match shell.replica.shard.wrong_index_rows() {
+                Ok(wrong) if wrong.is_empty() => {}
+                wrong => faults.push(format!("the index of shard {shard} is wrong: {wrong:?}")),
+            }
             match shell.replica.shard.wrong_sums() {
                 Ok(wrong) if wrong.is_empty() => {}
                 wrong => {

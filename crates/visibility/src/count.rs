@@ -1,6 +1,6 @@
 //! Counts of runs, by group if the query groups them.
 
-use std::{collections::BTreeMap, fmt};
+use std::{cmp::Ordering, collections::BTreeMap, fmt};
 
 use everspan_proto::{
     common::Payload,
@@ -16,11 +16,14 @@ use crate::{
     attribute::{DIVISION, status_name},
     index::{CHUNK, Cursor, Search, SearchPosition, Stream, following, walk},
     parse::Grouping,
-    rows,
+    plan::{NEVER, OPEN, Window},
+    rows::{self, DURATION, HIDDEN, STATUS},
 };
 
 /// Index rows that are counted in the time of a look at a record.
 const ROWS_PER_LOOK: usize = 8;
+/// Conditions that are checked in the time that an index row takes.
+const TESTS_PER_ROW: usize = 8;
 
 /// What groups the runs of a count.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -90,17 +93,19 @@ pub fn count(search: Search<'_>) -> Result<Counts> {
 /// The position of a count that continues later.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct CountCursor {
-    /// The number of indexes counted completely.
-    indexes: usize,
-    /// How far the next index is counted.
+    /// The number of the first index that is not counted completely.
+    index: usize,
+    /// How far that index is counted.
     position: SearchPosition,
+    /// True if the count uses the extra index.
+    has_extra: bool,
 }
 
 impl CountCursor {
     /// True if nothing is counted yet.
     #[must_use]
     pub fn is_at_start(&self) -> bool {
-        self.indexes == 0 && self.position.after.is_none()
+        self.index == 0 && self.position.after.is_none()
     }
 }
 
@@ -114,53 +119,85 @@ pub fn count_part(
     (from, mut looks): (CountCursor, usize),
     counts: &mut Counts,
 ) -> Result<Option<CountCursor>> {
-    let Search { rows, prefix, namespace, query } = search;
-    let by_status = |status: i32| {
-        let group = query.group_of(&Record { status, ..Record::default() });
-        (rows::STATUS, status.to_be_bytes().to_vec(), group)
+    // The extra index may become complete between two parts. The position would mean something else with it.
+    let extra_prefix = search.extra_prefix.filter(|_| from.has_extra || from.is_at_start());
+    let (search, has_extra) = (Search { extra_prefix, ..search }, extra_prefix.is_some());
+    let query = search.query;
+    let Some(indexes) = counted_indexes(search)? else {
+        let from = (from.position, (looks / ROWS_PER_LOOK).max(1));
+        let end = walk(search, from, CHUNK, |record| {
+            *counts.entry(query.group_of(&record)).or_default() += 1;
+            true
+        })?;
+        return Ok(end.map(|position| CountCursor { index: 0, position, has_extra }));
     };
-    // For these queries, index rows are enough to count.
-    let (indexes, counts_hidden): (Vec<_>, bool) = match (query.statuses(), query.exact()) {
-        (Some(statuses), _) => (statuses.into_iter().map(by_status).collect(), false),
-        (None, Some(values)) => {
-            let values = values.into_iter().map(|(tag, value)| (tag, value, None));
-            (values.collect(), query.names_division)
-        }
-        (None, None) => {
-            let from = (from.position, (looks / ROWS_PER_LOOK).max(1));
-            let end = walk(search, from, CHUNK, |record| {
-                *counts.entry(query.group_of(&record)).or_default() += 1;
-                true
-            })?;
-            return Ok(end.map(|position| CountCursor { indexes: 0, position }));
-        }
-    };
-    let window = query.plan().window;
-    let mut position = from.position;
-    for (n, (tag, value, group)) in indexes.into_iter().enumerate().skip(from.indexes) {
-        let base = rows::index(prefix, namespace, tag, &value);
-        let mut stream = Stream::new(rows, base, window, CHUNK);
-        let (mut next, mut sum) = (position.next(), 0);
-        position = SearchPosition::default();
+    // Rows of these queries tell the status and the start of their run. Those of other queries all match.
+    let is_checked = query.is_about_start();
+    let looks_per_row = 1 + query.tests().len() / TESTS_PER_ROW;
+    let mut sample = Record::default();
+    for CountedIndex { number, mut stream, status } in indexes {
+        let mut next = match number.cmp(&from.index) {
+            Ordering::Less => continue,
+            Ordering::Equal => from.position.next(),
+            Ordering::Greater => SearchPosition::default().next(),
+        };
         while let Some(from) = next
             && let Some(sort) = stream.seek(&from)?
         {
-            sum += i64::from(counts_hidden || stream.value().is_empty());
-            looks = looks.saturating_sub(1);
+            let value = stream.value();
+            sample.status = status.unwrap_or_else(|| rows::status_in(&value));
+            sample.start_time = rows::time_of(rows::start_in(&sort));
+            if (query.names_division || value != HIDDEN) && (!is_checked || query.matches(&sample))
+            {
+                *counts.entry(query.group_of(&sample)).or_default() += 1;
+            }
+            looks = looks.saturating_sub(looks_per_row);
             if looks == 0 {
-                position = Some(Cursor(sort)).into();
-                break;
+                let position = Some(Cursor(sort)).into();
+                return Ok(Some(CountCursor { index: number, position, has_extra }));
             }
             next = following(sort);
         }
-        if sum > 0 {
-            *counts.entry(group).or_default() += sum;
-        }
-        if position.after.is_some() {
-            return Ok(Some(CountCursor { indexes: n, position }));
-        }
     }
     Ok(None)
+}
+
+/// Index rows that a count reads instead of records.
+struct CountedIndex<'a> {
+    /// Ascends, and is the same in all parts of a count.
+    number: usize,
+    stream: Stream<'a>,
+    /// The status of all of its runs, if they have one.
+    status: Option<i32>,
+}
+
+/// The index rows that are enough to count a query. None if the count needs records.
+fn counted_indexes(search: Search<'_>) -> Result<Option<Vec<CountedIndex<'_>>>> {
+    let (query, plan, has_extra) = (search.query, search.plan(), search.extra_prefix.is_some());
+    let by_status = |window: Window| {
+        move |(number, status): (usize, i32)| {
+            let stream = search.stream(STATUS, &status.to_be_bytes(), window, CHUNK);
+            CountedIndex { number, stream, status: Some(status) }
+        }
+    };
+    if let Some(statuses) = query.statuses() {
+        return Ok(Some(statuses.into_iter().enumerate().map(by_status(plan.window)).collect()));
+    }
+    if has_extra && query.is_about_start() {
+        let open = by_status(Window { closed: NEVER, ..plan.window });
+        let closed = search.durations(&plan)?.into_iter().map(|(class, window)| CountedIndex {
+            number: OPEN.len() + usize::from(class),
+            stream: search.stream(DURATION, &[class], window, CHUNK),
+            status: None,
+        });
+        return Ok(Some(OPEN.into_iter().enumerate().map(open).chain(closed).collect()));
+    }
+    let by_value = |(number, (tag, value)): (usize, (u8, Vec<u8>))| CountedIndex {
+        number,
+        stream: search.stream(tag, &value, plan.window, CHUNK),
+        status: None,
+    };
+    Ok(query.exact(has_extra).map(|values| values.into_iter().enumerate().map(by_value).collect()))
 }
 
 /// Merges the counts of several shards.

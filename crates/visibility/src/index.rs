@@ -12,9 +12,10 @@ use everspan_types::{Error, NamespaceId, Result, RunId};
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    Query, Record,
-    plan::{IndexSet, Plan, Span, Window},
-    rows::{self, HIDDEN, SORT, Sort},
+    AttributeType, Query, Record,
+    plan::{IndexSet, NEVER, OPEN, Plan, Span, Window},
+    rows::{self, DURATION, HIDDEN, SORT, STATUS, Sort},
+    starts,
 };
 
 /// Most rows read at a time from one stream.
@@ -31,6 +32,10 @@ const PREFIX_ROWS_MAX: usize = 16_384;
 const STEPS_PER_LOOK: usize = 8;
 /// Steps in the index that take as long as reading the state of a run.
 const STEPS_PER_RUN: usize = 24;
+/// Conditions that are checked in the time of a step in the index.
+const TESTS_PER_STEP: usize = 8;
+/// Bytes of a record that a condition on a Text searches in the time of a step in the index.
+const TEXT_BYTES_PER_STEP: usize = 32;
 
 /// Ordered rows, as a shard has them.
 pub trait Rows {
@@ -85,8 +90,33 @@ pub struct Search<'a> {
     pub rows: &'a dyn Rows,
     /// The prefix of the rows' keys.
     pub prefix: &'a [u8],
+    /// The prefix of the extra index, if it has all records: see [`crate::extra_rows`].
+    pub extra_prefix: Option<&'a [u8]>,
     pub namespace: NamespaceId,
     pub query: &'a Query,
+}
+
+impl<'a> Search<'a> {
+    pub(crate) fn plan(&self) -> Plan {
+        self.query.plan(self.extra_prefix.is_some())
+    }
+
+    /// The prefix of the index rows with a tag. A plan has tags of the extra index only if there is one.
+    fn prefix_of(&self, tag: u8) -> &'a [u8] {
+        self.extra_prefix.filter(|_| rows::is_extra(tag)).unwrap_or(self.prefix)
+    }
+
+    /// The index rows of a value within a window.
+    pub(crate) fn stream(&self, tag: u8, value: &[u8], window: Window, chunk: usize) -> Stream<'a> {
+        let base = rows::index(self.prefix_of(tag), self.namespace, tag, value);
+        Stream::new(self.rows, base, window, chunk)
+    }
+
+    /// The classes of durations that closed runs have, each with the window of those that started in the plan's span.
+    pub(crate) fn durations(&self, plan: &Plan) -> Result<Vec<(u8, Window)>> {
+        let classes = starts::classes(self.rows, self.prefix_of(DURATION), self.namespace)?;
+        Ok(classes.into_iter().map(|n| (n, starts::window(n, plan.started, plan.window))).collect())
+    }
 }
 
 impl fmt::Debug for Search<'_> {
@@ -137,7 +167,7 @@ pub(crate) struct Stream<'a> {
 }
 
 impl<'a> Stream<'a> {
-    pub(crate) fn new(rows: &'a dyn Rows, base: Vec<u8>, window: Window, chunk: usize) -> Self {
+    fn new(rows: &'a dyn Rows, base: Vec<u8>, window: Window, chunk: usize) -> Self {
         let within = |part: [u8; 16], more: &[u8]| [&base, &part[..], more].concat();
         // Greater than every key with this start.
         let last = [0xFF; SORT];
@@ -325,32 +355,56 @@ fn meet(sets: &mut [Merged<'_>], mut from: Sort, steps: &mut usize) -> Result<Me
 
 /// The index rows of each condition that has some. Empty if the records themselves have to be read.
 fn sets_of<'a>(
-    Search { rows, prefix, namespace, .. }: Search<'a>,
-    Plan { sets: planned, window }: &Plan,
+    search: Search<'a>,
+    plan: &Plan,
     wanted: usize,
     position: &mut SearchPosition,
 ) -> Result<Vec<Merged<'a>>> {
-    let mut sets = Vec::with_capacity(planned.len());
-    for set in planned {
+    let chunk = |streams: usize| (wanted.min(CHUNK) / streams.max(1)).max(CHUNK_MIN);
+    let mut sets = Vec::with_capacity(plan.sets.len());
+    for set in &plan.sets {
         match set {
             IndexSet::Values(values) => {
-                let chunk = (wanted.min(CHUNK) / values.len().max(1)).max(CHUNK_MIN);
-                let base =
-                    |(tag, value): &(u8, Vec<u8>)| rows::index(prefix, namespace, *tag, value);
-                let streams = values.iter().map(|v| Stream::new(rows, base(v), *window, chunk));
+                let chunk = chunk(values.len());
+                let streams = values
+                    .iter()
+                    .map(|(tag, value)| search.stream(*tag, value, plan.window, chunk));
                 sets.push(Merged::new(streams.collect()));
             }
-            IndexSet::Prefix(..) if position.has_long_prefix => {}
-            IndexSet::Prefix(tag, value) => {
-                let base = rows::index_from(prefix, namespace, *tag, value);
-                match prefixed(rows, &base)? {
-                    Some(stream) => sets.push(Merged::new(vec![stream])),
+            IndexSet::Prefixes(_) if position.has_long_prefix => {}
+            IndexSet::Prefixes(prefixes) => {
+                let streams = prefixes.iter().map(|(tag, value)| {
+                    let prefix = search.prefix_of(*tag);
+                    prefixed(search.rows, &rows::index_from(prefix, search.namespace, *tag, value))
+                });
+                match streams.collect::<Result<Option<_>>>()? {
+                    Some(streams) => sets.push(Merged::new(streams)),
                     None => position.has_long_prefix = true,
                 }
+            }
+            IndexSet::Starts => {
+                let durations = search.durations(plan)?;
+                let (chunk, open) =
+                    (chunk(durations.len()), Window { closed: NEVER, ..plan.window });
+                let open =
+                    OPEN.map(|status| search.stream(STATUS, &status.to_be_bytes(), open, chunk));
+                let closed = |(class, window)| search.stream(DURATION, &[class], window, chunk);
+                sets.push(Merged::new(durations.into_iter().map(closed).chain(open).collect()));
             }
         }
     }
     Ok(sets)
+}
+
+/// Returns the steps that a look at a record takes with this query. So a part of a search takes about the same time with
+/// any filter.
+fn look_steps(query: &Query) -> impl Fn(&Record) -> usize {
+    let tests = query.tests();
+    let texts = tests.iter().filter(|test| test.field.kind() == AttributeType::Text).count();
+    let fixed = STEPS_PER_LOOK + tests.len() / TESTS_PER_STEP;
+    move |record| {
+        if texts == 0 { fixed } else { fixed + texts * record.size() / TEXT_BYTES_PER_STEP }
+    }
 }
 
 /// Visits matching records in order until `visit` returns false, or until the search has looked at about `looks`
@@ -361,8 +415,8 @@ pub(crate) fn walk(
     wanted: usize,
     mut visit: impl FnMut(Record) -> bool,
 ) -> Result<Option<SearchPosition>> {
-    let Search { rows, prefix, namespace, query } = search;
-    let (plan, names_queues) = (query.plan(), query.names_queues());
+    let Search { rows, prefix, namespace, query, .. } = search;
+    let (plan, names_queues, look_steps) = (search.plan(), query.names_queues(), look_steps(query));
     let primary = rows::primary(prefix, namespace);
     let mut sets = sets_of(search, &plan, wanted, &mut position)?;
     let has_records = sets.is_empty();
@@ -382,7 +436,8 @@ pub(crate) fn walk(
             Meeting::End => return Ok(None),
         };
         let value = sets[0].value();
-        if has_records || query.names_division || value != HIDDEN {
+        let is_shown = has_records || query.names_division || value != HIDDEN;
+        if is_shown && plan.started.contains(rows::start_in(&sort)) {
             let raw = if has_records {
                 value
             } else {
@@ -399,12 +454,12 @@ pub(crate) fn walk(
                 true => query.matches_waiting(&record, &queues),
                 false => query.matches(&record),
             };
+            steps = steps.saturating_sub(look_steps(&record));
             if is_match && !visit(record) {
                 return Ok(None);
             }
-            steps = steps.saturating_sub(STEPS_PER_LOOK);
         } else {
-            steps = steps.saturating_sub(1);
+            steps = steps.saturating_sub(if has_records { STEPS_PER_LOOK } else { 1 });
         }
         if steps == 0 {
             position.after = Some(Cursor(sort));

@@ -12,6 +12,7 @@
 //! ```text
 //! v NAMESPACE p SORT            ─▶ Record        every run, in the order of lists
 //! v NAMESPACE i ATTR VALUE SORT ─▶ (nothing)     one row for each indexed attribute
+//! x NAMESPACE i ATTR VALUE SORT ─▶ (nothing)     the extra index: parents, roots, and start times of closed runs
 //!
 //! text ─ lex ─ syntax ─ parse ─▶ Query ─ plan ─▶ rows to read ─ index ─▶ page, count
 //!                                  └──── eval (does a record match?) ────┘
@@ -38,6 +39,7 @@ mod plan;
 mod record;
 mod rows;
 mod rules;
+mod starts;
 mod sums;
 mod syntax;
 mod time;
@@ -52,11 +54,13 @@ pub use count::{CountCursor, CountGroup, Counts, count, count_part, count_respon
 pub use division::Division;
 pub use index::{Cursor, Rows, Search, SearchPosition};
 pub use legacy::{closed_query, open_query};
-pub use page::{ListPage, PageToken, list, list_part, merge_pages, page_of, page_until};
+pub use page::{
+    ListPage, PageToken, lagging_pages, list, list_part, merge_pages, page_of, page_until,
+};
 pub use parse::{QUERY_BYTES_MAX, Query};
 pub use record::Record;
-pub use rows::{change, rows};
+pub use rows::{change, closed_keys, closed_run, extra_change, extra_rows, rows};
 pub use rules::{RuleQuery, RuleSubject};
 pub use sums::{Sum, count_sums, is_record_key, record_key, records_after};
-pub use value::{Value, attributes, is_valid};
+pub use value::{Value, attributes, is_valid, keeps_type};
 pub use workers::WorkerQuery;

@@ -111,6 +111,17 @@ fn cut(mut records: Vec<Record>, limit: usize, next: Option<Cursor>) -> ListPage
     ListPage { records, next: last.or(next) }
 }
 
+/// The numbers of the pages whose search must go on before [`merge_pages`] has a record or the end of the list. Such a
+/// page is empty, and ends before the first record of the others.
+#[must_use]
+pub fn lagging_pages(pages: &[ListPage]) -> Vec<usize> {
+    let first = pages.iter().filter_map(|page| page.records.first()).map(rows::sort).min();
+    let lags = |page: &ListPage| {
+        page.next.is_some_and(|Cursor(end)| first.is_none_or(|first| end < first))
+    };
+    (0..pages.len()).filter(|n| lags(&pages[*n])).collect()
+}
+
 /// Merges the pages of several shards, for the same query, cursor and limit.
 #[must_use]
 pub fn merge_pages(pages: Vec<ListPage>, limit: usize) -> ListPage {

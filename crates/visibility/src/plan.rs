@@ -4,7 +4,7 @@
 //! Without such a condition, it reads the records themselves. Either way, the query's status and times limit the range
 //! of rows.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, slice::from_ref};
 
 use uuid::Uuid;
 
@@ -13,7 +13,10 @@ use crate::{
     attribute::{DIVISION, Field, STATUSES},
     eval::{Comparison, Constant, Expr, Op, Test},
     parse::Grouping,
-    rows::{self, KEYWORD, RUN_ID, STATUS, WORKFLOW_ID, WORKFLOW_TYPE},
+    rows::{
+        self, KEYWORD, PARENT_RUN_ID, PARENT_WORKFLOW_ID, ROOT_RUN_ID, ROOT_WORKFLOW_ID, RUN_ID,
+        STATUS, WORKFLOW_ID, WORKFLOW_TYPE,
+    },
     waiting,
 };
 
@@ -30,8 +33,10 @@ type IndexValues = BTreeSet<(u8, Vec<u8>)>;
 pub(crate) enum IndexSet {
     /// Rows with any of these values.
     Values(IndexValues),
-    /// Rows with this tag, and values with this prefix.
-    Prefix(u8, Vec<u8>),
+    /// Rows whose values have any of these prefixes.
+    Prefixes(IndexValues),
+    /// Rows of the runs that started in the plan's span: see [`crate::starts`].
+    Starts,
 }
 
 /// Times in microseconds, both ends included.
@@ -41,7 +46,7 @@ pub(crate) struct Span(pub(crate) i64, pub(crate) i64);
 const ALWAYS: Span = Span(i64::MIN, i64::MAX);
 
 impl Span {
-    fn and(self, other: Span) -> Span {
+    pub(crate) fn and(self, other: Span) -> Span {
         Span(self.0.max(other.0), self.1.min(other.1))
     }
 
@@ -55,13 +60,17 @@ impl Span {
         Span(self.0.min(other.0), self.1.max(other.1))
     }
 
+    pub(crate) fn contains(self, time: i64) -> bool {
+        (self.0..=self.1).contains(&time)
+    }
+
     /// True if the span is before the epoch, or ends before it starts.
     pub(crate) fn is_empty(self) -> bool {
         self.0 > self.1 || self.1 < 0
     }
 }
 
-const NEVER: Span = Span(i64::MAX, i64::MIN);
+pub(crate) const NEVER: Span = Span(i64::MAX, i64::MIN);
 
 /// The part of the order of lists that contains the matches.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -77,26 +86,37 @@ pub(crate) struct Plan {
     /// The matches are in all of these sets. Without any, read the records.
     pub(crate) sets: Vec<IndexSet>,
     pub(crate) window: Window,
+    /// Contains the start times of all matches.
+    pub(crate) started: Span,
 }
 
 impl Query {
-    pub(crate) fn plan(&self) -> Plan {
+    /// `has_extra` is true if the plan may use the extra index.
+    pub(crate) fn plan(&self, has_extra: bool) -> Plan {
         let all = Window { open: ALWAYS, closed: ALWAYS };
         let window = self.filter.as_ref().map_or(all, window);
-        let mut ranked = self.filter.as_ref().map(sets).unwrap_or_default();
+        let started = self.filter.as_ref().map_or(ALWAYS, started);
+        let mut ranked = self.filter.as_ref().map(|f| sets(f, has_extra)).unwrap_or_default();
         ranked.retain(|(_, set)| !is_whole(set, window));
+        // The window alone limits the starts of open runs.
+        if has_extra && started != ALWAYS && !window.closed.is_empty() {
+            ranked.push((BY_START, IndexSet::Starts));
+        }
         ranked.sort_by_key(|(rank, _)| *rank);
         let has_one = ranked.first().is_some_and(|(rank, _)| *rank == BY_RUN_ID);
         ranked.truncate(if has_one { 1 } else { SETS_MAX });
-        Plan { sets: ranked.into_iter().map(|(_, set)| set).collect(), window }
+        Plan { sets: ranked.into_iter().map(|(_, set)| set).collect(), window, started }
     }
 
     /// The index values whose rows match the query exactly, if there are any. Counts then need no records.
-    pub(crate) fn exact(&self) -> Option<IndexValues> {
+    pub(crate) fn exact(&self, has_extra: bool) -> Option<IndexValues> {
         let Some(Expr::Test(test)) = &self.filter else { return None };
         // A run has one value of each, and its index row has the same text that a filter compares.
-        let is_one = matches!(test.field, Field::WorkflowId | Field::WorkflowType);
-        match test_set(test) {
+        let is_one = matches!(
+            test.field,
+            Field::WorkflowId | Field::WorkflowType | Field::ParentWorkflowId | Field::ParentRunId
+        );
+        match test_set(test, has_extra) {
             Some((_, IndexSet::Values(values))) if is_one && self.grouping == Grouping::None => {
                 Some(values)
             }
@@ -114,6 +134,15 @@ impl Query {
             Some(filter) => is_about_status(filter)
                 .then(|| STATUSES.filter(|status| holds_for_status(filter, *status)).collect()),
         }
+    }
+
+    /// True if the query has conditions on the start time, and no others but on the status. The index of start times
+    /// then tells which runs match.
+    pub(crate) fn is_about_start(&self) -> bool {
+        let tests = self.tests();
+        !self.names_division
+            && tests.iter().any(|test| test.field == Field::StartTime)
+            && tests.iter().all(|test| matches!(test.field, Field::StartTime | Field::Status))
     }
 
     /// True if the query only has conditions on what [`crate::Sum`]s tell apart.
@@ -162,20 +191,21 @@ fn holds_for_status(expr: &Expr, status: i32) -> bool {
 /// The expected number of rows in a set. Lower is better.
 type Rank = u8;
 const BY_RUN_ID: Rank = 0;
+const BY_START: Rank = 6;
 const BY_STATUS: Rank = 7;
 
 /// The sets that each contain all matches of a condition.
-fn sets(expr: &Expr) -> Vec<(Rank, IndexSet)> {
+fn sets(expr: &Expr, has_extra: bool) -> Vec<(Rank, IndexSet)> {
     match expr {
         expr if is_about_status(expr) => vec![status_set(&[expr])],
         Expr::And(all) => {
             let (statuses, others): (Vec<_>, Vec<_>) =
                 all.iter().partition(|part| is_about_status(part));
             let status = (!statuses.is_empty()).then(|| status_set(&statuses));
-            others.into_iter().flat_map(sets).chain(status).collect()
+            others.into_iter().flat_map(|part| sets(part, has_extra)).chain(status).collect()
         }
-        Expr::Or(all) => either(all).into_iter().collect(),
-        Expr::Test(test) => test_set(test).into_iter().collect(),
+        Expr::Or(all) => either(all, has_extra).into_iter().collect(),
+        Expr::Test(test) => test_set(test, has_extra).into_iter().collect(),
     }
 }
 
@@ -186,12 +216,12 @@ fn status_set(conditions: &[&Expr]) -> (Rank, IndexSet) {
 }
 
 /// The runs for which any condition holds, if an index serves each of them.
-fn either(all: &[Expr]) -> Option<(Rank, IndexSet)> {
+fn either(all: &[Expr], has_extra: bool) -> Option<(Rank, IndexSet)> {
     let (mut highest, mut merged) = (0, IndexValues::new());
     for part in all {
-        let values = sets(part).into_iter().filter_map(|(rank, set)| match set {
+        let values = sets(part, has_extra).into_iter().filter_map(|(rank, set)| match set {
             IndexSet::Values(values) => Some((rank, values)),
-            IndexSet::Prefix(..) => None,
+            IndexSet::Prefixes(_) | IndexSet::Starts => None,
         });
         let (rank, values) = values.min_by_key(|(rank, _)| *rank)?;
         highest = highest.max(rank);
@@ -203,35 +233,45 @@ fn either(all: &[Expr]) -> Option<(Rank, IndexSet)> {
     Some((highest, IndexSet::Values(merged)))
 }
 
-fn test_set(test: &Test) -> Option<(Rank, IndexSet)> {
+fn test_set(test: &Test, has_extra: bool) -> Option<(Rank, IndexSet)> {
     if test.is_negated || waiting::named_queues(test).is_some() {
         return None;
     }
-    let (tag, rank) = match &test.field {
-        Field::RunId => (RUN_ID, BY_RUN_ID),
-        Field::WorkflowId => (WORKFLOW_ID, 1),
-        Field::Attribute(_, AttributeType::Keyword | AttributeType::KeywordList) => (KEYWORD, 2),
-        Field::WorkflowType => (WORKFLOW_TYPE, 5),
+    let (tags, rank): (&[u8], Rank) = match &test.field {
+        Field::RunId => (&[RUN_ID], BY_RUN_ID),
+        Field::WorkflowId => (&[WORKFLOW_ID], 1),
+        Field::Attribute(_, AttributeType::Keyword | AttributeType::KeywordList) => (&[KEYWORD], 2),
+        Field::ParentWorkflowId => (&[PARENT_WORKFLOW_ID], 2),
+        Field::ParentRunId => (&[PARENT_RUN_ID], 2),
+        // A run without a parent is its own root.
+        Field::RootWorkflowId => (&[ROOT_WORKFLOW_ID, WORKFLOW_ID], 2),
+        Field::RootRunId => (&[ROOT_RUN_ID, RUN_ID], 2),
+        Field::WorkflowType => (&[WORKFLOW_TYPE], 5),
         _ => return None,
     };
-    let value = |text: &str| match &test.field {
+    if !has_extra && tags.iter().copied().any(rows::is_extra) {
+        return None;
+    }
+    let value = |tag: u8, text: &str| match &test.field {
         // A text that is not a run ID matches nothing.
-        Field::RunId => Some(Uuid::parse_str(text).ok()?.into_bytes().to_vec()),
-        Field::Attribute(name, _) => Some(rows::keyword(name, text)),
-        _ => Some(text.as_bytes().to_vec()),
+        _ if tag == RUN_ID => Some((tag, Uuid::parse_str(text).ok()?.into_bytes().to_vec())),
+        Field::Attribute(name, _) => Some((tag, rows::keyword(name, text))),
+        _ => Some((tag, text.as_bytes().to_vec())),
     };
-    let values = |texts: &[&str]| {
-        let values: BTreeSet<_> =
-            texts.iter().filter_map(|text| Some((tag, value(text)?))).collect();
-        (values.len() <= MERGED_MAX).then_some((rank, IndexSet::Values(values)))
+    let values = |texts: &[String]| {
+        let of_text = |text| tags.iter().filter_map(move |tag| value(*tag, text));
+        let values: IndexValues = texts.iter().map(String::as_str).flat_map(of_text).collect();
+        (values.len() <= MERGED_MAX).then_some(values)
     };
     match &test.op {
-        Op::Compare(Comparison::Equal, Constant::Text(text)) => values(&[text]),
-        Op::InTexts(all) => values(&all.iter().map(String::as_str).collect::<Vec<_>>()),
+        Op::Compare(Comparison::Equal, Constant::Text(text)) => {
+            Some((rank, IndexSet::Values(values(from_ref(text))?)))
+        }
+        Op::InTexts(all) => Some((rank, IndexSet::Values(values(all)?))),
         // A shorter prefix matches more rows. Run IDs have no text in their keys, so a prefix does not work for
         // them.
-        Op::StartsWith(prefix) if tag != RUN_ID && !prefix.is_empty() => {
-            Some((rank + 1, IndexSet::Prefix(tag, value(prefix)?)))
+        Op::StartsWith(prefix) if !tags.contains(&RUN_ID) && !prefix.is_empty() => {
+            Some((rank + 1, IndexSet::Prefixes(values(from_ref(prefix))?)))
         }
         _ => None,
     }
@@ -239,6 +279,8 @@ fn test_set(test: &Test) -> Option<(Rank, IndexSet)> {
 
 const RUNNING: i32 = 1;
 const PAUSED: i32 = 8;
+/// The statuses that open runs may have.
+pub(crate) const OPEN: [i32; 3] = [0, RUNNING, PAUSED];
 /// The statuses of closed runs.
 const CLOSED: std::ops::RangeInclusive<i32> = 2..=7;
 
@@ -247,6 +289,16 @@ fn is_open(status: i32) -> Option<bool> {
     match status {
         0 => None,
         s => Some(s == RUNNING || s == PAUSED),
+    }
+}
+
+/// A span that includes the start times of all runs for which a condition holds.
+fn started(expr: &Expr) -> Span {
+    match expr {
+        Expr::And(parts) => parts.iter().map(started).fold(ALWAYS, Span::and),
+        Expr::Or(parts) => parts.iter().map(started).fold(NEVER, Span::or),
+        Expr::Test(test) if test.field == Field::StartTime => span(test),
+        Expr::Test(_) => ALWAYS,
     }
 }
 

@@ -1,9 +1,12 @@
 //! The index rows of a record.
 
+use std::ops::Range;
+
 use bytes::Bytes;
 use everspan_types::{NamespaceId, RunId, Time};
+use uuid::Uuid;
 
-use crate::{Record, Value, attribute::DIVISION, eval::micros_of};
+use crate::{Record, Value, attribute::DIVISION, eval::micros_of, starts};
 
 /// Size of SORT in bytes: inverted close time (zero if open), inverted start time, both in microseconds, and
 /// the run ID.
@@ -22,10 +25,30 @@ pub(crate) const STATUS: u8 = 3;
 pub(crate) const RUN_ID: u8 = 4;
 /// All keyword attributes share this tag. Their name is part of the value.
 pub(crate) const KEYWORD: u8 = 5;
+/// Tags of the extra index. Only runs with a parent have rows with the first four.
+pub(crate) const PARENT_WORKFLOW_ID: u8 = 6;
+pub(crate) const PARENT_RUN_ID: u8 = 7;
+pub(crate) const ROOT_WORKFLOW_ID: u8 = 8;
+pub(crate) const ROOT_RUN_ID: u8 = 9;
+/// Closed runs by the class of their duration: see [`starts`].
+pub(crate) const DURATION: u8 = 10;
+
+/// True if rows with this tag are in the extra index.
+pub(crate) fn is_extra(tag: u8) -> bool {
+    tag >= PARENT_WORKFLOW_ID
+}
 
 /// The value of index rows for runs in a namespace division. It lets counts skip these runs without reading
-/// records. Other index rows have no value.
+/// records. Other index rows have no value, except those with the tag [`DURATION`].
 pub(crate) const HIDDEN: &[u8] = &[1];
+/// The values of the other rows with the tag [`DURATION`], by status. Counts by start and status need no records.
+static STATUS_VALUES: [[u8; 2]; 9] =
+    [[0, 0], [0, 1], [0, 2], [0, 3], [0, 4], [0, 5], [0, 6], [0, 7], [0, 8]];
+
+/// The status in the value of a row with the tag [`DURATION`].
+pub(crate) fn status_in(value: &[u8]) -> i32 {
+    value.get(1).copied().map_or(0, i32::from)
+}
 
 /// Ends the value in the key of an index row.
 const VALUE_END: [u8; 2] = [0, 1];
@@ -51,6 +74,35 @@ fn sort_of(close: Option<Time>, start: Time, run: RunId) -> Sort {
 
 fn inverted(time: Time) -> u64 {
     !micros_of(time).cast_unsigned()
+}
+
+/// The time at an offset of a position, in microseconds.
+fn micros_in(sort: &Sort, offset: usize) -> i64 {
+    (!u64::from_be_bytes(std::array::from_fn(|i| sort[offset + i]))).cast_signed()
+}
+
+/// When the run at a position started, in microseconds.
+pub(crate) fn start_in(sort: &Sort) -> i64 {
+    micros_in(sort, 8)
+}
+
+/// An instant in microseconds.
+pub(crate) fn time_of(micros: i64) -> Time {
+    Time::from_nanos(u64::try_from(micros).unwrap_or(0).saturating_mul(1_000))
+}
+
+/// The keys of the records of a namespace's closed runs. The last one is of the run that closed first.
+#[must_use]
+pub fn closed_keys(prefix: &[u8], namespace: NamespaceId) -> Range<Vec<u8>> {
+    let start = [&primary(prefix, namespace)[..], &1u64.to_be_bytes()].concat();
+    start..key_start(prefix, namespace, RECORD + 1, 0)
+}
+
+/// The close time and the run in one of these keys. The time is rounded down to microseconds.
+#[must_use]
+pub fn closed_run(key: &[u8]) -> Option<(Time, RunId)> {
+    let sort: &Sort = key.last_chunk()?;
+    Some((time_of(micros_in(sort, 0)), RunId(Uuid::from_bytes(*sort.last_chunk()?))))
 }
 
 /// The key of a record, before SORT.
@@ -100,8 +152,7 @@ pub(crate) fn keyword(name: &str, value: &str) -> Vec<u8> {
     key
 }
 
-/// All rows of a record, with keys that start with `prefix`. To add an index, add an `add` here and an access
-/// path in the planner.
+/// The rows of a record that every release writes, with keys that start with `prefix`.
 #[must_use]
 pub fn rows(prefix: &[u8], record: &Record) -> Vec<(Bytes, Bytes)> {
     let sort = sort(record);
@@ -136,6 +187,32 @@ pub fn rows(prefix: &[u8], record: &Record) -> Vec<(Bytes, Bytes)> {
     rows
 }
 
+/// The rows of a record in the extra index, which earlier releases do not write. An open run without a parent has none.
+#[must_use]
+pub fn extra_rows(prefix: &[u8], record: &Record) -> Vec<(Bytes, Bytes)> {
+    let sort = sort(record);
+    let is_hidden = record.search_attributes.contains_key(DIVISION);
+    let row = |tag: u8, value: &[u8], shown: &'static [u8]| {
+        let mut key = index(prefix, record.namespace, tag, value);
+        key.extend(sort);
+        (Bytes::from(key), Bytes::from_static(if is_hidden { HIDDEN } else { shown }))
+    };
+    let ancestors = [
+        (PARENT_WORKFLOW_ID, &record.parent_workflow_id),
+        (PARENT_RUN_ID, &record.parent_run_id),
+        (ROOT_WORKFLOW_ID, &record.root_workflow_id),
+        (ROOT_RUN_ID, &record.root_run_id),
+    ];
+    let ancestors =
+        ancestors.into_iter().filter_map(|(tag, id)| Some(row(tag, id.as_ref()?.as_bytes(), &[])));
+    let duration = record.close_time.map(|_| {
+        let class = starts::class_of(micros_in(&sort, 0) - start_in(&sort));
+        let status = usize::try_from(record.status).ok().and_then(|n| STATUS_VALUES.get(n));
+        row(DURATION, &[class], status.unwrap_or(&STATUS_VALUES[0]))
+    });
+    ancestors.chain(duration).collect()
+}
+
 /// The puts and deletes that change the rows of `old` to those of `new`. Unchanged rows are not written.
 #[must_use]
 pub fn change(
@@ -143,11 +220,30 @@ pub fn change(
     old: Option<&Record>,
     new: Option<&Record>,
 ) -> Vec<(Bytes, Option<Bytes>)> {
-    let old = old.map(|r| rows(prefix, r)).unwrap_or_default();
-    let new = new.map(|r| rows(prefix, r)).unwrap_or_default();
+    let rows = |record: Option<&Record>| record.map(|r| rows(prefix, r)).unwrap_or_default();
+    let mut ops = Vec::new();
+    add_difference(&rows(old), rows(new), &mut ops);
+    ops
+}
+
+/// Like [`change`], for the extra index. Appends to `ops`.
+pub fn extra_change(
+    prefix: &[u8],
+    old: Option<&Record>,
+    new: Option<&Record>,
+    ops: &mut Vec<(Bytes, Option<Bytes>)>,
+) {
+    let rows = |record: Option<&Record>| record.map(|r| extra_rows(prefix, r)).unwrap_or_default();
+    add_difference(&rows(old), rows(new), ops);
+}
+
+fn add_difference(
+    old: &[(Bytes, Bytes)],
+    new: Vec<(Bytes, Bytes)>,
+    ops: &mut Vec<(Bytes, Option<Bytes>)>,
+) {
     let gone = old.iter().filter(|(key, _)| !new.iter().any(|(k, _)| k == key));
-    let mut ops = Vec::with_capacity(old.len() + new.len());
+    ops.reserve(old.len() + new.len());
     ops.extend(gone.map(|(key, _)| (key.clone(), None)));
     ops.extend(new.into_iter().filter(|row| !old.contains(row)).map(|(k, v)| (k, Some(v))));
-    ops
 }

@@ -68,7 +68,7 @@ impl Sum {
 /// # Errors
 /// If rows are unreadable.
 pub fn count_sums(search: Search<'_>) -> Result<Option<Counts>> {
-    let Search { rows, prefix, namespace, query } = search;
+    let Search { rows, prefix, namespace, query, .. } = search;
     if !query.has_sums() {
         return Ok(None);
     }

@@ -48,6 +48,21 @@ impl Value {
         }
     }
 
+    /// The value as filters see it if its attribute has this type. None if they see no value.
+    #[must_use]
+    #[allow(clippy::cast_precision_loss)]
+    pub fn as_kind(&self, kind: AttributeType) -> Option<Value> {
+        match (kind, self) {
+            _ if kind == self.kind() => Some(self.clone()),
+            (AttributeType::Text, Value::Keyword(text)) => Some(Value::Text(text.clone())),
+            (AttributeType::KeywordList, Value::Keyword(text)) => {
+                Some(Value::KeywordList(vec![text.clone()]))
+            }
+            (AttributeType::Double, Value::Int(n)) => Some(Value::Double(*n as f64)),
+            _ => None,
+        }
+    }
+
     /// The value in the API's form: JSON, with the type in the metadata.
     #[must_use]
     pub fn to_payload(&self) -> Payload {
@@ -78,13 +93,15 @@ impl Value {
     #[must_use]
     pub fn from_payload(name: &str, payload: &Payload) -> Option<Value> {
         let json: Json = serde_json::from_slice(&payload.data).ok()?;
-        let named = || {
-            let kind = payload.metadata.get("type")?;
-            AttributeType::from_name(std::str::from_utf8(kind).ok()?)
-        };
+        let named = || named_type(payload);
         let kind = attribute::predefined(name).or_else(named).or_else(|| guess(&json))?;
         from_json(kind, json)
     }
+}
+
+/// The type in a payload's metadata.
+fn named_type(payload: &Payload) -> Option<AttributeType> {
+    AttributeType::from_name(std::str::from_utf8(payload.metadata.get("type")?).ok()?)
 }
 
 fn guess(json: &Json) -> Option<AttributeType> {
@@ -142,6 +159,16 @@ pub fn is_valid(payload: &Payload) -> bool {
         && Value::from_payload("", payload).is_some()
 }
 
+/// True if a payload may keep the type in its metadata, although its attribute has the type `registered`. A record takes
+/// the type from the payload, so filters must find the same value with either.
+#[must_use]
+pub fn keeps_type(name: &str, payload: &Payload, registered: AttributeType) -> bool {
+    let Some(given) = named_type(payload) else { return false };
+    let Ok(json) = serde_json::from_slice::<Json>(&payload.data) else { return true };
+    let read = from_json(attribute::predefined(name).unwrap_or(given), json.clone());
+    read.and_then(|value| value.as_kind(registered)) == from_json(registered, json)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -174,6 +201,29 @@ mod tests {
             assert_eq!(Value::from_payload("x", &value.to_payload()), Some(value));
         }
         assert_eq!(Value::Double(3.0).to_payload().data.as_ref(), b"3");
+    }
+
+    /// Whatever type a payload keeps, filters find its value.
+    #[test]
+    fn a_type_stays_if_filters_see_the_same() {
+        use AttributeType as T;
+        let kinds = [T::Keyword, T::Text, T::KeywordList, T::Int, T::Double, T::Bool, T::Datetime];
+        let values = ["\"a\"", "[\"a\"]", "1", "1.5", "true", "\"2026-01-02T03:04:05Z\""];
+        let mut kept = std::collections::BTreeSet::new();
+        for (registered, given) in kinds.into_iter().flat_map(|a| kinds.map(|b| (a, b))) {
+            for data in
+                values.into_iter().filter(|data| is_valid(&payload(registered.name(), data)))
+            {
+                let keeps = keeps_type("x", &payload(given.name(), data), registered);
+                assert!(keeps || given != registered);
+                kept.extend(
+                    (keeps && given != registered).then_some((registered.name(), given.name())),
+                );
+            }
+        }
+        let wanted = [("Double", "Int"), ("KeywordList", "Keyword"), ("Text", "Keyword")];
+        assert_eq!(kept, wanted.into());
+        assert!(!keeps_type("x", &payload("Nonsense", "1"), T::Int));
     }
 
     #[test]

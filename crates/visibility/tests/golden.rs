@@ -9,9 +9,12 @@ use everspan_types::{
     NamespaceId, Result, RunId, Time,
     golden::{MessageSamples, RecordKind, Rows as GoldenRows},
 };
-use everspan_visibility::{ListPage, PageToken, Query, Record, Rows, Search, Value, list, rows};
+use everspan_visibility::{
+    ListPage, PageToken, Query, Record, Rows, Search, Value, extra_rows, list, rows,
+};
 use uuid::Uuid;
 
+const EXTRA: &[u8] = b"x";
 const PREFIX: &[u8] = b"v";
 const NAMESPACE: NamespaceId = NamespaceId(Uuid::from_u128(1));
 
@@ -67,7 +70,30 @@ fn table(rows: &GoldenRows) -> Table {
 
 fn all(table: &Table, limit: usize) -> Result<everspan_visibility::ListPage> {
     let query = Query::parse("", &|_| None)?;
-    list(Search { rows: table, prefix: PREFIX, namespace: NAMESPACE, query: &query }, None, limit)
+    list(search(table, &query), None, limit)
+}
+
+fn search<'a>(rows: &'a Table, query: &'a Query) -> Search<'a> {
+    Search { rows, prefix: PREFIX, extra_prefix: Some(EXTRA), namespace: NAMESPACE, query }
+}
+
+/// The rows have no version of their own. The first one is a record.
+#[test]
+fn golden_extra_index() {
+    let sample = vec![record(2, Some(Time::from_millis(3_000_000)))];
+    let all = rows(PREFIX, &sample[0]).into_iter().take(1).chain(extra_rows(EXTRA, &sample[0]));
+    let rows: GoldenRows = all.map(|(k, v)| (k.to_vec(), v.to_vec())).collect();
+    let kind = RecordKind {
+        manifest_dir: env!("CARGO_MANIFEST_DIR"),
+        name: "list-extra-index",
+        version: rows[0].1[0],
+    };
+    let filter =
+        "ParentRunId = 'parent-run' AND RootWorkflowId = 'root' AND StartTime < 9000000000";
+    kind.check(&sample, &rows, |rows| {
+        let query = Query::parse(filter, &|_| None)?;
+        list(search(&table(rows), &query), None, 10).map(|page| page.records)
+    });
 }
 
 /// The answers of shards on other nodes.

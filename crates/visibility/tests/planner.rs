@@ -16,15 +16,16 @@ use everspan_proto::{
 };
 use everspan_types::{Error, NamespaceId, RunId, Time};
 use everspan_visibility::{
-    AttributeType, CountGroup, Counts, ListPage, PageToken, Query, Record, Value, closed_query,
-    count, count_response, list, merge_counts, merge_pages, open_query,
+    AttributeType, CountCursor, CountGroup, Counts, ListPage, PageToken, Query, Record, Search,
+    Value, closed_query, count, count_part, count_response, extra_rows, lagging_pages, list,
+    list_part, merge_counts, merge_pages, open_query, page_of, page_until, rows,
 };
 use proptest::{
     prelude::*,
     sample::select,
     test_runner::{Config, RngSeed},
 };
-use table::{NAMESPACE, PREFIX, Table, search};
+use table::{EXTRA, NAMESPACE, PREFIX, Table, search};
 use uuid::Uuid;
 
 fn custom(name: &str) -> Option<AttributeType> {
@@ -78,13 +79,17 @@ fn value() -> impl Strategy<Value = (String, Value)> {
     ]
 }
 
+fn run_id(n: u8) -> String {
+    Uuid::from_u128(u128::from(n)).to_string()
+}
+
 fn record() -> impl Strategy<Value = Record> {
     (
         (any::<u8>(), 0u8..20, select(IDS), select(IDS), select(vec!["q", "r"])),
         (1i32..=8, TIMES, TIMES, TIMES, 0i64..4),
         prop::collection::btree_map("[ab]", Just(()), 0..1),
         prop::collection::vec(value(), 0..4),
-        prop::option::of(select(IDS)),
+        prop::option::of((select(IDS), select(IDS), 0u8..4, 0u8..4)),
     )
         .prop_map(
             |((run, other, id, kind, queue), (status, start, delay, close, n), _, sa, up)| {
@@ -102,7 +107,10 @@ fn record() -> impl Strategy<Value = Record> {
                     history_length: n,
                     history_size_bytes: n * 10,
                     state_transition_count: n,
-                    parent_workflow_id: up.map(Into::into),
+                    parent_workflow_id: up.map(|(parent, ..)| parent.into()),
+                    root_workflow_id: up.map(|(_, root, ..)| root.into()),
+                    parent_run_id: up.map(|(_, _, parent, _)| run_id(parent)),
+                    root_run_id: up.map(|(.., root)| run_id(root)),
                     search_attributes: sa.into_iter().collect(),
                     ..Record::default()
                 }
@@ -126,8 +134,16 @@ fn test() -> impl Strategy<Value = String> {
     let order = || select(vec!["=", "!=", "<", "<=", ">", ">="]);
     let is_in = || select(vec!["IN", "NOT IN"]);
     let between = || select(vec!["BETWEEN", "NOT BETWEEN"]);
-    let keyword =
-        || select(vec!["WorkflowId", "WorkflowType", "MyKeyword", "TaskQueue", "ParentWorkflowId"]);
+    let keyword = || {
+        select(vec![
+            "WorkflowId",
+            "WorkflowType",
+            "MyKeyword",
+            "TaskQueue",
+            "ParentWorkflowId",
+            "RootWorkflowId",
+        ])
+    };
     let at = || TIMES.prop_map(|n| time(n).as_nanos());
     let times = || select(vec!["StartTime", "CloseTime", "ExecutionTime", "MyDatetime"]);
     let numbers = || select(vec!["HistoryLength", "StateTransitionCount", "MyInt", "MyDouble"]);
@@ -158,6 +174,8 @@ fn test() -> impl Strategy<Value = String> {
         2 => (numbers(), order(), number()).prop_map(|(f, o, v)| format!("{f} {o} {v}")),
         1 => (order(), 0u32..5000).prop_map(|(o, v)| format!("ExecutionDuration {o} {v}")),
         1 => (order(), any::<bool>()).prop_map(|(o, v)| format!("MyBool {o} {v}")),
+        2 => (select(vec!["ParentRunId", "RootRunId"]), select(vec!["=", "!=", "STARTS_WITH"]), 0u8..9)
+            .prop_map(|(f, o, v)| format!("{f} {o} '{}'", run_id(v))),
         1 => (order(), any::<u8>()).prop_map(|(o, v)| {
             format!("RunId {o} '{}'", Uuid::from_u128(u128::from(v)))
         }),
@@ -179,6 +197,11 @@ fn filter() -> impl Strategy<Value = String> {
     prop_oneof![1 => Just(String::new()), 15 => some]
 }
 
+/// Microseconds of any order of magnitude.
+fn micros() -> impl Strategy<Value = u64> {
+    (any::<u64>(), 12u32..64).prop_map(|(bits, shift)| bits >> shift)
+}
+
 fn config(cases: u32) -> Config {
     Config { cases, failure_persistence: None, rng_seed: RngSeed::Fixed(11), ..Config::default() }
 }
@@ -197,7 +220,12 @@ proptest! {
         let wanted = naive(&records, &query);
         prop_assert_eq!(&table.pages(&query, &sizes), &wanted, "{}", filter);
 
+        // A shard that has no extra index yet.
+        let plain = Search { extra_prefix: None, ..search(&table, &query) };
+        prop_assert_eq!(&list(plain, None, 99).unwrap().records, &wanted, "{}", filter);
+
         let counts = count(search(&table, &query)).unwrap();
+        prop_assert_eq!(&count(plain).unwrap(), &counts, "{}", filter);
         prop_assert_eq!(counts.values().sum::<i64>(), wanted.len() as i64, "{}", filter);
         let grouped = parse(&format!("{filter} GROUP BY ExecutionStatus"));
         let mut by_status = Counts::new();
@@ -224,7 +252,7 @@ proptest! {
             table.change(last.as_ref(), state.as_ref());
             last = state;
         }
-        let wanted = last.iter().flat_map(|r| everspan_visibility::rows(PREFIX, r)).collect();
+        let wanted = last.iter().flat_map(|r| [rows(PREFIX, r), extra_rows(EXTRA, r)].concat()).collect();
         prop_assert_eq!(table.rows, wanted);
     }
 
@@ -258,6 +286,75 @@ proptest! {
         let counts = tables.iter().map(|t| count(search(t, &query)).unwrap());
         let sum = merge_counts(counts.collect());
         prop_assert_eq!(sum.values().sum::<i64>(), wanted.len() as i64);
+    }
+
+    /// Shards end their searches early, each after its own number of records.
+    #[test]
+    fn a_page_is_empty_only_at_the_end(
+        records in records(60),
+        filter in filter(),
+        limit in 1usize..9,
+        looks in prop::collection::vec(1usize..9, 1..4),
+    ) {
+        let query = parse(&filter);
+        let tables: Vec<_> = records.chunks(60 / looks.len()).map(Table::of).collect();
+        let ask = |shard: usize, after: Option<_>| {
+            let (search, mut found) = (search(&tables[shard], &query), Vec::new());
+            match list_part(search, (after.into(), looks[shard]), limit, &mut found).unwrap() {
+                Some(position) => page_until(found, limit, &position),
+                None => page_of(found, limit),
+            }
+        };
+        let (mut all, mut after) = (Vec::new(), None);
+        loop {
+            let mut pages: Vec<_> = (0..tables.len()).map(|shard| ask(shard, after)).collect();
+            while let Some(shard) = lagging_pages(&pages).pop() {
+                pages[shard] = ask(shard, pages[shard].next);
+            }
+            let page = merge_pages(pages, limit);
+            prop_assert!(!page.records.is_empty() || page.next.is_none(), "{}", filter);
+            all.extend(page.records);
+            after = page.next;
+            if after.is_none() {
+                break;
+            }
+        }
+        prop_assert_eq!(all, naive(&records, &query), "{}", filter);
+    }
+
+    /// Runs last from no time to centuries. A count may begin before the extra index is complete.
+    #[test]
+    fn starts_are_found_whatever_the_duration(
+        runs in prop::collection::vec((micros(), prop::option::of(micros()), 2i32..5), 1..30),
+        ends in any::<[prop::sample::Index; 2]>(),
+        status in select(vec!["", "AND ExecutionStatus != 'Failed'", "AND TaskQueue = ''"]),
+        parts_without in 0usize..3,
+    ) {
+        let at = |micros: u64| Time::from_nanos(micros * 1_000);
+        let record = |(n, (start, duration, status)): (u128, (u64, Option<u64>, i32))| Record {
+            namespace: NAMESPACE,
+            run_id: RunId(Uuid::from_u128(n)),
+            status: if duration.is_some() { status } else { 1 },
+            start_time: at(start),
+            close_time: duration.map(|duration| at(start + duration)),
+            ..Record::default()
+        };
+        let records: Vec<_> = (0..).zip(runs).map(record).collect();
+        let [from, to] = ends.map(|end| end.get(&records).start_time.as_nanos());
+        let table = Table::of(&records);
+        for span in [format!("BETWEEN {from} AND {to}"), format!("< {to}"), format!(">= {from}")] {
+            let query = parse(&format!("StartTime {span} {status}"));
+            let wanted = naive(&records, &query);
+            prop_assert_eq!(&table.pages(&query, &[4]), &wanted);
+            let (mut counts, mut from) = (Counts::new(), CountCursor::default());
+            for part in 0.. {
+                let extra_prefix = (part >= parts_without).then_some(EXTRA);
+                let search = Search { extra_prefix, ..search(&table, &query) };
+                let Some(next) = count_part(search, (from, 3), &mut counts).unwrap() else { break };
+                from = next;
+            }
+            prop_assert_eq!(counts.values().sum::<i64>(), wanted.len() as i64);
+        }
     }
 
     /// Runs that do not change must be listed exactly once while others close between pages.
@@ -337,7 +434,7 @@ fn few_rows_are_read() {
         ("ExecutionStatus = 'Running' OR WorkflowId = 'w7'", 11, 22),
         ("CloseTime IS NULL", 10, 10),
         ("CloseTime > '1970-01-01T00:00:00.995Z'", 5, 6),
-        ("StartTime >= '1970-01-01T00:00:00.995Z'", 5, 6),
+        ("StartTime >= '1970-01-01T00:00:00.995Z'", 5, 12),
         ("StartTime < '1970-01-01T00:00:00.1Z' AND ExecutionStatus = 'Running'", 1, 2),
         ("StartTime < '1960-01-01T00:00:00Z'", 0, 0),
     ] {
@@ -354,6 +451,72 @@ fn few_rows_are_read() {
         assert_eq!(page.records.len(), 10);
         assert!(table.reads.get() <= 30, "{filter}: {} reads", table.reads.get());
     }
+}
+
+/// A run starts each minute, and lasts a millisecond, an hour, or until all end together. Every other run is a child
+/// of the one before it.
+#[test]
+fn ancestors_and_starts_are_found_without_a_scan() {
+    let minute = |n: u64| Time::from_millis(n * 60_000);
+    let id = |n: u64| Uuid::from_u128(u128::from(n));
+    let record = |n: u64| {
+        let parent = (n % 2 == 1).then(|| n - 1);
+        let closes = [Time::from_millis(n * 60_000 + 1), minute(n + 60), minute(6_001)];
+        Record {
+            namespace: NAMESPACE,
+            workflow_id: format!("w{n}"),
+            run_id: RunId(id(n)),
+            status: 2,
+            start_time: minute(n),
+            close_time: Some(closes[n as usize % 3]),
+            parent_workflow_id: parent.map(|n| format!("w{n}")),
+            parent_run_id: parent.map(|n| id(n).to_string()),
+            root_workflow_id: parent.map(|n| format!("w{n}")),
+            root_run_id: parent.map(|n| id(n).to_string()),
+            ..Record::default()
+        }
+    };
+    let table = Table::of(&(0..6_000).map(record).collect::<Vec<_>>());
+    let at = |n| minute(n).as_nanos();
+    for (filter, results, reads_max) in [
+        ("ParentWorkflowId = 'w8'".to_owned(), 1, 2),
+        (format!("ParentRunId = '{}'", id(8)), 1, 2),
+        ("RootWorkflowId = 'w8'".to_owned(), 2, 4),
+        ("RootWorkflowId STARTS_WITH 'w599'".to_owned(), 10, 30),
+        (format!("RootRunId IN ('{}', '{}')", id(8), id(9)), 2, 6),
+        (format!("RootRunId = '{}' OR ParentWorkflowId = 'w2'", id(8)), 3, 6),
+        // One read for each class of durations, and the other runs of a class that closed at the same time.
+        (format!("StartTime < {}", at(10)), 10, 500),
+        (format!("StartTime BETWEEN {} AND {}", at(3_000), at(3_009)), 10, 500),
+        (format!("StartTime >= {}", at(5_990)), 10, 500),
+    ] {
+        let query = parse(&filter);
+        assert_eq!(table.pages(&query, &[100]).len() as i64, results, "{filter}");
+        let listed = table.reads.replace(0);
+        assert_eq!(count(search(&table, &query)).unwrap()[&None], results, "{filter}");
+        let counted = table.reads.replace(0);
+        assert!(listed.max(counted) <= reads_max, "{filter}: {listed} and {counted} reads");
+    }
+}
+
+#[test]
+fn a_costly_filter_looks_at_fewer_records_in_a_part() {
+    let mut records = many();
+    for record in &mut records {
+        record.search_attributes.insert("MyText".into(), Value::Text("word ".repeat(400)));
+    }
+    let table = Table::of(&records);
+    let parts = |filter: &str| {
+        let (query, mut from) = (parse(filter), None.into());
+        let mut part = || {
+            list_part(search(&table, &query), (from, 500), 10, &mut Vec::new())
+                .unwrap()
+                .map(|next| from = next)
+        };
+        std::iter::from_fn(&mut part).count()
+    };
+    assert_eq!(parts("TaskQueue = 'none'"), 2);
+    assert!(parts(&["MyText = 'none'"; 5].join(" OR ")) > 50);
 }
 
 #[test]

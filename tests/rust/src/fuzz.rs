@@ -276,7 +276,14 @@ struct Listed(BTreeMap<Bytes, Bytes>);
 
 impl Listed {
     fn of(records: &[Record]) -> Self {
-        Self(records.iter().flat_map(|record| rows(b"v", record)).collect())
+        Self(
+            records
+                .iter()
+                .flat_map(|record| {
+                    [rows(b"v", record), everspan_visibility::extra_rows(b"x", record)].concat()
+                })
+                .collect(),
+        )
     }
 }
 
@@ -313,7 +320,13 @@ fn read_list(listed: &Listed, token: Option<&PageToken>, text: &str) {
         Err(error) => return invalid(&error),
     };
     let matches = query.matches(&record());
-    let search = Search { rows: listed, prefix: b"v", namespace: NAMESPACE, query: &query };
+    let search = Search {
+        rows: listed,
+        prefix: b"v",
+        extra_prefix: Some(b"x"),
+        namespace: NAMESPACE,
+        query: &query,
+    };
     let page = list(search, token.map(|t| &t.cursor), 10);
     if let (None, Ok(page)) = (token, page) {
         // The query planner and the filter must agree.

@@ -99,6 +99,7 @@ impl Copier {
     }
 
     async fn send_rows(&mut self, rows: &mut Batch) -> Result<()> {
+        rows.ops.retain(|(key, _)| !everspan_shard::is_extra_index(key));
         if rows.is_empty() {
             return Ok(());
         }

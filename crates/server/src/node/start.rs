@@ -26,7 +26,7 @@ use everspan_page::{PageNodes, PageOptions};
 use everspan_peers::{LineRuntimes, PeerListener, Peers};
 use everspan_placement::{Placement, tell_routes, tell_slots};
 use everspan_replication::{Config as LogConfig, RaftNode as Log, Runner, TICK};
-use everspan_shard::{Machinery, Retention, Routes, ShardTasks, Shards, Tally};
+use everspan_shard::{ListEras, Machinery, Retention, Routes, ShardTasks, Shards, Tally};
 use everspan_storage::{self as storage, Store, SwitchedStore};
 use everspan_types::{Limits, wire};
 use tonic::codec::CompressionEncoding;
@@ -395,7 +395,7 @@ impl StartContext<'_> {
             )
             .since(eras.usage),
             tally,
-            list_era: eras.lists,
+            list_eras: ListEras { sums: eras.lists, extra_index: eras.extra_index },
             limits: limits.clone(),
             checkpoint_every: config.storage.checkpoint_interval_ms,
             checkpoint_bytes: config.storage.checkpoint_bytes,

@@ -141,9 +141,10 @@ fn rows_of(raw: &Bytes) -> Result<Batch> {
     if batch.ops.iter().any(|(key, _)| matches!(key.first(), None | Some(&(0 | u8::MAX)))) {
         return Err(bad("invalid key".into()));
     }
-    // Sums of lists belong to an era of the old cluster, and may be outdated: the shard adds them up again.
+    // Rows derived from lists belong to an era of the old cluster, and may be outdated: the shard derives them again.
     let own = [keys::CUT, keys::MARK, keys::FILLING, keys::SUMMED];
     batch.ops.retain(|(key, _)| !own.contains(&key.as_ref()) && !key.starts_with(keys::LIST_SUMS));
+    batch.ops.retain(|(key, _)| !keys::is_extra_index(key));
     Ok(batch)
 }
 

@@ -18,6 +18,7 @@ use crate::{
     routes::Routes,
     shard::{
         Shard,
+        derived::ListEras,
         renewal::{first_rows, is_new},
         retention::Retention,
         rules::WorkflowRules,
@@ -55,8 +56,8 @@ pub struct ShardOptions {
     /// Decides whether clients may start executions.
     pub admission: Admission,
     pub tally: Tally,
-    /// See [`Shard::with_list_era`].
-    pub list_era: uuid::Uuid,
+    /// See [`Shard::with_list_eras`].
+    pub list_eras: ListEras,
 }
 
 /// Everything that the replicas on a node share.
@@ -155,7 +156,7 @@ impl Shards {
             .with_routing(options.routing.clone())
             .with_rules(options.rules.clone())
             .with_admission(options.admission.clone())
-            .with_list_era(options.list_era)
+            .with_list_eras(options.list_eras)
             .with_protocol(move || peers.protocol());
         let (tx, rx) = oneshot::channel();
         let addr = self.spawn(shard, tx).await?;

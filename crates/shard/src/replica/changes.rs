@@ -65,7 +65,7 @@ impl<D: Driver> Replica<D> {
         let open_runs = self.shard.open_runs();
         self.shard.count_open_runs(&mut outcome.batch);
         self.shard.count_usage(&mut outcome.batch);
-        self.shard.add_up_lists(&mut outcome.batch);
+        self.shard.add_derived_rows(&mut outcome.batch);
         self.tell_usage();
         // A sum that could not be read is counted again.
         self.go_on_counting();

@@ -1,6 +1,6 @@
-//! Schedules the steps in which a shard counts the usage of its namespaces and adds up its lists,
+//! Schedules the steps in which a shard counts the usage of its namespaces and derives rows from its lists,
 //! and reports the usage to the node. The steps themselves are in [`crate::shard::usage`] and
-//! `crate::shard::list_sums`.
+//! `crate::shard::derived`.
 
 use std::time::Duration;
 
@@ -39,6 +39,10 @@ impl<D: Driver> Replica<D> {
         if !self.takes_changes() {
             // The next leader continues.
             return;
+        }
+        if self.shard.table.memory_bytes() > self.rules.table_bytes_max / 2 {
+            // These rows can wait for a checkpoint. A full table would refuse calls.
+            return self.count_after(SOON);
         }
         let wait = match self.shard.count_on() {
             Ok(CountingStep::Done) => None,

@@ -97,7 +97,7 @@ impl<D: Driver> Replica<D> {
         }
         metrics::add(&metrics::OPEN_EXECUTIONS, self.shard.open_runs() - counted);
         self.shard.forget_waiting();
-        self.shard.load_list_sums();
+        self.shard.load_derived_rows();
         self.shard.load_usage();
         self.tell_usage();
         self.go_on_counting();

@@ -10,6 +10,8 @@
 //! | `v` | see `everspan_visibility` | list index |
 //! | `l` | see `everspan_visibility::Sum` | numbers of listed runs; since protocol 8 |
 //! | `L` | | which records these sums include |
+//! | `x` | see `everspan_visibility` | list index of parents, roots and start times; since protocol 9 |
+//! | `X` | | which records this index includes |
 //! | `o` | receiving shard, sequence | an undelivered message: `execution::message` |
 //! | `O` | | sequence of the last message sent |
 //! | `i` | sending shard | sequence of the last message taken from it |
@@ -75,6 +77,19 @@ pub(crate) const LIST_SUMS: &[u8] = b"l";
 
 /// Key of the extent of these sums.
 pub(crate) const SUMMED: &[u8] = b"L";
+
+/// Prefix of the extra index of lists.
+pub(crate) const EXTRA_INDEX: &[u8] = b"x";
+
+/// Key of the extent of this index.
+pub(crate) const INDEXED: &[u8] = b"X";
+
+/// True for rows of the extra index of lists. Backups leave them out: an earlier release would restore them, and then
+/// not maintain them.
+#[must_use]
+pub fn is_extra_index(key: &[u8]) -> bool {
+    key.starts_with(EXTRA_INDEX) || key == INDEXED
+}
 
 /// The length of the part of a key after which newer rows have greater keys: run IDs ascend, and so do the times
 /// of waiting tasks and the sequences of messages. None for other rows.

@@ -48,9 +48,10 @@ impl Shard {
         from: (visibility::CountCursor, usize),
         counts: &mut visibility::Counts,
     ) -> Result<Option<visibility::CountCursor>> {
-        if self.lists.are_complete() && from.0.is_at_start() {
+        if self.lists.summed.is_complete() && from.0.is_at_start() {
+            let rows = Rows(self);
             let sums =
-                visibility::Search { rows: &Rows(self), prefix: keys::LIST_SUMS, namespace, query };
+                visibility::Search { prefix: keys::LIST_SUMS, ..search(&rows, namespace, query) };
             if let Some(counted) = visibility::count_sums(sums)? {
                 *counts = counted;
                 return Ok(None);
@@ -91,7 +92,8 @@ fn search<'a>(
     namespace: NamespaceId,
     query: &'a visibility::Query,
 ) -> visibility::Search<'a> {
-    visibility::Search { rows, prefix: keys::VISIBILITY, namespace, query }
+    let extra_prefix = rows.0.lists.indexed.is_complete().then_some(keys::EXTRA_INDEX);
+    visibility::Search { rows, prefix: keys::VISIBILITY, extra_prefix, namespace, query }
 }
 
 /// The list index's access to the shard's rows.

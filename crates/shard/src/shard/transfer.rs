@@ -27,7 +27,7 @@ use crate::{
     outcome::{Effect, Outcome},
     rows::{keys, letter::Letter},
     run::Run,
-    shard::{Shard, list_sums::records_in},
+    shard::{Shard, derived::records_in},
     slots::{Ownership, SlotTransfer},
     usage,
 };

@@ -225,7 +225,7 @@ impl Shard {
             && self.lists.are_complete()
     }
 
-    /// Does the next step of reading sums or counting runs, and then of adding up the lists.
+    /// Does the next step of reading sums or counting runs, and then of deriving rows from the lists.
     ///
     /// # Errors
     /// If rows cannot be read. You can try again.
@@ -238,7 +238,7 @@ impl Shard {
             return self.read_sums();
         }
         match self.usage.extent {
-            Some(CountedRuns::All) => self.sum_on(),
+            Some(CountedRuns::All) => self.derive_on(),
             Some(CountedRuns::UpTo(last)) => self.count_runs(last),
             None if self.admission.is_on() => self.begin_counting(),
             None => Ok(CountingStep::Later),

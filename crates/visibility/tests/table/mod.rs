@@ -4,10 +4,13 @@ use std::{cell::Cell, collections::BTreeMap, ops::Bound};
 
 use bytes::Bytes;
 use everspan_types::{NamespaceId, Result};
-use everspan_visibility::{Cursor, PageToken, Query, Record, Rows, Search, change, list};
+use everspan_visibility::{
+    Cursor, PageToken, Query, Record, Rows, Search, change, extra_change, list,
+};
 use uuid::Uuid;
 
 pub(crate) const PREFIX: &[u8] = b"v";
+pub(crate) const EXTRA: &[u8] = b"x";
 pub(crate) const NAMESPACE: NamespaceId = NamespaceId(Uuid::from_u128(7));
 
 #[derive(Default)]
@@ -43,7 +46,9 @@ impl Table {
     }
 
     pub(crate) fn change(&mut self, old: Option<&Record>, new: Option<&Record>) {
-        for (key, value) in change(PREFIX, old, new) {
+        let mut ops = change(PREFIX, old, new);
+        extra_change(EXTRA, old, new, &mut ops);
+        for (key, value) in ops {
             match value {
                 Some(value) => assert_ne!(self.rows.insert(key, value.clone()), Some(value)),
                 None => assert!(self.rows.remove(&key).is_some()),
@@ -68,5 +73,5 @@ impl Table {
 
 /// Searches a table for a query.
 pub(crate) fn search<'a>(rows: &'a Table, query: &'a Query) -> Search<'a> {
-    Search { rows, prefix: PREFIX, namespace: NAMESPACE, query }
+    Search { rows, prefix: PREFIX, extra_prefix: Some(EXTRA), namespace: NAMESPACE, query }
 }

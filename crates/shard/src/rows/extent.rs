@@ -1,4 +1,4 @@
-//! The row that tells which list records a shard's sums include.
+//! The row that tells which list records a shard's sums include, or its extra index.
 
 use everspan_types::{EnvelopeError, decode, encode};
 use serde::{Deserialize, Serialize};
@@ -6,22 +6,22 @@ use uuid::Uuid;
 
 const VERSION: u8 = 1;
 
-/// The records that the sums of lists include.
+/// The records that derived rows include.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum SummedRecords {
+pub(crate) enum IncludedRecords {
     /// Those up to the one with this key.
     UpTo(Vec<u8>),
     All,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct SumsExtent {
-    /// See [`crate::Shard::with_list_era`]. In a cluster, it is always nil.
+pub(crate) struct ExtentRow {
+    /// See [`crate::Shard::with_list_eras`]. In a cluster, it is always nil.
     pub(crate) era: Uuid,
-    pub(crate) records: SummedRecords,
+    pub(crate) records: IncludedRecords,
 }
 
-impl SumsExtent {
+impl ExtentRow {
     pub(crate) fn to_bytes(&self) -> Vec<u8> {
         encode(VERSION, self)
     }

@@ -1,0 +1,296 @@
+//! Rows that a shard derives from its list records: the sums, and the extra index.
+//!
+//! A change of a record writes them in the same batch. They never leave the shard: the shard that
+//! gets a record derives them itself.
+//!
+//! Earlier releases and backups have no such rows. The leader then derives them in steps, in the
+//! order of the records' keys, and ignores changes of records that it has not reached. Lists and
+//! counts do without them until it is done.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use everspan_storage::Batch;
+use everspan_types::{Error, Result, wire};
+use everspan_visibility::{self as visibility, Record};
+use tracing::{error, info};
+use uuid::Uuid;
+
+use crate::{
+    outcome::Outcome,
+    rows::{
+        extent::{ExtentRow, IncludedRecords},
+        keys,
+    },
+    shard::{Shard, list_sums::ListSums, lists::Rows, usage::CountingStep},
+};
+
+/// Records added, or invalid rows deleted, in one step. Calls wait meanwhile.
+const STEP: usize = 500;
+
+/// The era of each kind of derived rows: see [`Shard::with_list_eras`].
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct ListEras {
+    pub sums: Uuid,
+    pub extra_index: Uuid,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum DerivedKind {
+    Sums,
+    ExtraIndex,
+}
+
+impl DerivedKind {
+    const ALL: [Self; 2] = [Self::Sums, Self::ExtraIndex];
+
+    fn prefix(self) -> &'static [u8] {
+        match self {
+            Self::Sums => keys::LIST_SUMS,
+            Self::ExtraIndex => keys::EXTRA_INDEX,
+        }
+    }
+
+    fn extent_key(self) -> &'static [u8] {
+        match self {
+            Self::Sums => keys::SUMMED,
+            Self::ExtraIndex => keys::INDEXED,
+        }
+    }
+
+    /// The first protocol whose nodes all maintain these rows.
+    fn protocol(self) -> u8 {
+        match self {
+            Self::Sums => wire::LIST_SUMS,
+            Self::ExtraIndex => wire::EXTRA_INDEX,
+        }
+    }
+
+    fn era(self, eras: ListEras) -> Uuid {
+        match self {
+            Self::Sums => eras.sums,
+            Self::ExtraIndex => eras.extra_index,
+        }
+    }
+}
+
+/// The records that one kind of rows includes.
+#[derive(Debug, Default)]
+pub(super) struct Extent {
+    /// None if the rows are invalid.
+    records: Option<IncludedRecords>,
+    /// True if the next change of a record must write the extent.
+    is_due: bool,
+}
+
+impl Extent {
+    pub(super) fn includes(&self, record: &Record) -> bool {
+        match &self.records {
+            Some(IncludedRecords::All) => true,
+            Some(IncludedRecords::UpTo(last)) => {
+                visibility::record_key(keys::VISIBILITY, record) <= *last
+            }
+            None => false,
+        }
+    }
+
+    pub(super) fn is_valid(&self) -> bool {
+        self.records.is_some()
+    }
+
+    pub(super) fn is_complete(&self) -> bool {
+        self.records == Some(IncludedRecords::All)
+    }
+}
+
+/// The derived rows of a shard, on its leader.
+#[derive(Debug, Default)]
+pub(crate) struct DerivedRows {
+    pub(super) summed: Extent,
+    pub(super) sums: ListSums,
+    pub(super) indexed: Extent,
+    /// Changes of the extra index by the current decision.
+    index_changes: Vec<(Bytes, Option<Bytes>)>,
+    /// True if the current decision changes a record.
+    has_changes: bool,
+}
+
+impl DerivedRows {
+    /// Notes that a record replaces another one. [`Shard::add_derived_rows`] then writes the changes.
+    pub(crate) fn note(&mut self, old: Option<&Record>, new: Option<&Record>) {
+        self.has_changes = true;
+        for kind in DerivedKind::ALL {
+            let extent = self.extent(kind);
+            let [old, new] = [old, new].map(|record| record.filter(|r| extent.includes(r)));
+            self.derive(kind, old, new);
+        }
+    }
+
+    fn derive(&mut self, kind: DerivedKind, old: Option<&Record>, new: Option<&Record>) {
+        match kind {
+            DerivedKind::Sums => self.sums.note(old, new),
+            DerivedKind::ExtraIndex => {
+                visibility::extra_change(keys::EXTRA_INDEX, old, new, &mut self.index_changes);
+            }
+        }
+    }
+
+    fn extent(&mut self, kind: DerivedKind) -> &mut Extent {
+        match kind {
+            DerivedKind::Sums => &mut self.summed,
+            DerivedKind::ExtraIndex => &mut self.indexed,
+        }
+    }
+
+    /// True if all kinds of rows include all records.
+    pub(crate) fn are_complete(&self) -> bool {
+        self.summed.is_complete() && self.indexed.is_complete()
+    }
+}
+
+/// The list records among rows that move to another shard.
+pub(super) fn records_in(rows: &Batch) -> Result<Vec<Record>> {
+    let own = rows.ops.iter().filter(|(key, _)| visibility::is_record_key(keys::VISIBILITY, key));
+    own.filter_map(|(_, raw)| raw.as_deref()).map(Record::from_bytes).collect()
+}
+
+impl Shard {
+    /// Sets the eras of derived rows; the shard derives rows of another era again. A node without a
+    /// cluster begins a new era after an earlier release has used its data, since that release
+    /// changes records but not these rows.
+    #[must_use]
+    pub fn with_list_eras(self, list_eras: ListEras) -> Self {
+        Self { list_eras, ..self }
+    }
+
+    /// Finds out which records the derived rows include. Call it when the shard becomes leader.
+    pub fn load_derived_rows(&mut self) {
+        self.lists = DerivedRows::default();
+        DerivedKind::ALL.into_iter().for_each(|kind| self.load_extent(kind));
+    }
+
+    fn load_extent(&mut self, kind: DerivedKind) {
+        match self.stored_extent(kind) {
+            Ok(extent) => *self.lists.extent(kind) = extent,
+            Err(error) => self.give_derived_rows_up(kind, &error),
+        }
+    }
+
+    fn stored_extent(&self, kind: DerivedKind) -> Result<Extent> {
+        if let Some(raw) = self.get(kind.extent_key())? {
+            let damaged = |e| Error::internal(format!("which records are in {kind:?}: {e}"));
+            let ExtentRow { era, records } = ExtentRow::from_bytes(&raw).map_err(damaged)?;
+            let records = (era == kind.era(self.list_eras)).then_some(records);
+            return Ok(Extent { records, is_due: false });
+        }
+        let is_empty = |prefix: &[u8]| Ok(self.scan(prefix, &keys::past(prefix), 1)?.is_empty());
+        // A backup is restored only into a shard without rows. So the first record writes the extent.
+        let is_new = self.protocol.get() >= kind.protocol()
+            && is_empty(keys::VISIBILITY)?
+            && is_empty(kind.prefix())?;
+        Ok(Extent { records: is_new.then_some(IncludedRecords::All), is_due: is_new })
+    }
+
+    /// Drops rows that cannot be read. The next change records that, and the shard derives them
+    /// again.
+    fn give_derived_rows_up(&mut self, kind: DerivedKind, error: &Error) {
+        match kind {
+            DerivedKind::Sums => {
+                error!(shard = %self.id, %error, "the sums of lists cannot be read; the shard adds them up again");
+                self.lists.sums = ListSums::default();
+            }
+            DerivedKind::ExtraIndex => {
+                error!(shard = %self.id, %error, "an index of lists cannot be read; the shard builds it again");
+            }
+        }
+        *self.lists.extent(kind) = Extent { records: None, is_due: true };
+    }
+
+    /// Adds the changes of derived rows to a decision's rows. Call it with the rows of every
+    /// decision, in order; a refusal has no rows.
+    pub fn add_derived_rows(&mut self, batch: &mut Batch) {
+        let has_changes = std::mem::take(&mut self.lists.has_changes);
+        if batch.is_empty() {
+            self.lists.sums.forget_changes();
+            return self.lists.index_changes.clear();
+        }
+        batch.ops.append(&mut self.lists.index_changes);
+        if let Err(error) = self.write_changed_sums(batch) {
+            self.give_derived_rows_up(DerivedKind::Sums, &error);
+        }
+        for kind in DerivedKind::ALL {
+            let extent = self.lists.extent(kind);
+            if extent.is_due && (has_changes || !extent.is_valid()) {
+                self.write_extent(kind, batch);
+            }
+        }
+    }
+
+    fn write_extent(&mut self, kind: DerivedKind, batch: &mut Batch) {
+        let (era, extent) = (kind.era(self.list_eras), self.lists.extent(kind));
+        extent.is_due = false;
+        let row = |records| Bytes::from(ExtentRow { era, records }.to_bytes());
+        batch.set(kind.extent_key(), extent.records.clone().map(row));
+    }
+
+    /// Does the next step of deriving rows from the records.
+    pub(super) fn derive_on(&mut self) -> Result<CountingStep> {
+        for kind in DerivedKind::ALL {
+            match self.derive_some(kind)? {
+                CountingStep::Done => {}
+                step => return Ok(step),
+            }
+        }
+        Ok(CountingStep::Done)
+    }
+
+    fn derive_some(&mut self, kind: DerivedKind) -> Result<CountingStep> {
+        if matches!(self.lists.extent(kind), Extent { records: None, is_due: false }) {
+            // Other nodes may have been upgraded since the shard began to lead.
+            self.load_extent(kind);
+        }
+        let mut out = Outcome::default();
+        let reached = match self.lists.extent(kind).records.clone() {
+            Some(IncludedRecords::All) => return Ok(CountingStep::Done),
+            Some(IncludedRecords::UpTo(last)) => {
+                let records =
+                    visibility::records_after(&Rows(self), keys::VISIBILITY, &last, STEP)?;
+                records.iter().for_each(|record| self.lists.derive(kind, None, Some(record)));
+                let last = records.last().filter(|_| records.len() == STEP);
+                let last = last.map(|record| visibility::record_key(keys::VISIBILITY, record));
+                Some(last.map_or(IncludedRecords::All, IncludedRecords::UpTo))
+            }
+            None if self.protocol.get() < kind.protocol() => return Ok(CountingStep::Later),
+            None => {
+                let invalid = self.scan(kind.prefix(), &keys::past(kind.prefix()), STEP)?;
+                let is_clear = invalid.len() < STEP;
+                out.batch.ops.extend(invalid.into_iter().map(|(key, _)| (key, None)));
+                is_clear.then(|| IncludedRecords::UpTo(Vec::new()))
+            }
+        };
+        if kind == DerivedKind::ExtraIndex && reached == Some(IncludedRecords::All) {
+            info!(shard = %self.id, "the shard has indexed parents, roots and start times");
+        }
+        self.lists.extent(kind).records = reached;
+        self.write_extent(kind, &mut out.batch);
+        Ok(CountingStep::Write(Box::new(out)))
+    }
+
+    /// Keys of the extra index that are missing or left over, or have a wrong value. For checks: it
+    /// reads every record.
+    ///
+    /// # Errors
+    /// If rows cannot be read.
+    pub fn wrong_index_rows(&self) -> Result<Vec<Bytes>> {
+        if !self.lists.indexed.is_valid() {
+            return Ok(Vec::new());
+        }
+        let records = visibility::records_after(&Rows(self), keys::VISIBILITY, &[], usize::MAX)?;
+        let included = records.iter().filter(|record| self.lists.indexed.includes(record));
+        let real: BTreeSet<_> =
+            included.flat_map(|record| visibility::extra_rows(keys::EXTRA_INDEX, record)).collect();
+        let stored = self.scan(keys::EXTRA_INDEX, &keys::past(keys::EXTRA_INDEX), usize::MAX)?;
+        let stored = BTreeSet::from_iter(stored);
+        Ok(real.symmetric_difference(&stored).map(|(key, _)| key.clone()).collect())
+    }
+}

@@ -1,0 +1,79 @@
+"""Filters by parent, root and start are right while shards build their index, and afterwards."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import pathlib
+
+import pytest
+from temporalio.client import Client
+from test_split import run
+from test_upgrade import again
+
+import harness
+from ancestry import assert_found_by_ancestors_and_start, start_families
+from nodes import Cluster, until
+from nodes import cluster as make
+
+pytestmark = pytest.mark.everspan
+
+# Without the last release's binary, this build speaks that release's protocol.
+RELEASED = os.environ.get("EVERSPAN_RELEASED_BIN", "")
+OLD = {} if RELEASED else {"EVERSPAN_CLUSTER_PROTOCOL_MAX": "8"}
+INDEXED = "the shard has indexed parents, roots and start times"
+
+
+def indexed(cluster: Cluster) -> int:
+    return sum(node.messages().count(INDEXED) for node in cluster.nodes)
+
+
+async def test_the_index_comes_with_the_last_node(tmp_path: pathlib.Path) -> None:
+    """It then follows splits, merges and a failover, and a restored cluster builds it again."""
+    cluster = make(tmp_path, environment=OLD)
+    for node in cluster.nodes:
+        node.release = pathlib.Path(RELEASED) if RELEASED else None
+
+    async def change_and_check(turn: str) -> None:
+        await start_families(await Client.connect(cluster.running[0].address), turn)
+        await assert_found_by_ancestors_and_start(await Client.connect(cluster.running[-1].address))
+
+    restored = harness.process(tmp_path, tmp_path / "restored")
+    restored.environment = {"EVERSPAN_SHARDS_COUNT": "4"}
+    try:
+        cluster.start()
+        await start_families(await Client.connect(cluster.nodes[0].address), "before")
+        for node in reversed(cluster.nodes):
+            assert indexed(cluster) == 0
+            node.release = None
+            await asyncio.to_thread(
+                again, cluster, node, node.environment | {"EVERSPAN_CLUSTER_PROTOCOL_MAX": "0"}
+            )
+            await change_and_check(f"upgraded-{node.number}")
+        until(lambda: indexed(cluster) >= 4, lambda: f"{indexed(cluster)} shards have the index")
+        await change_and_check("indexed")
+        run(cluster, "backup", "--to", str(tmp_path / "backup"))
+        for command in ("split", "merge"):
+            run(cluster, command)
+            await change_and_check(command)
+        assert run(cluster, "verify").count("the same on 1,2,3\n") >= 4
+        cluster.leader_of_most().kill9()
+        await change_and_check("failover")
+        cluster.stop()
+
+        restored.start()
+        restore = ["--address", restored.address, "restore", "--from", tmp_path / "backup"]
+        assert (
+            await (
+                await asyncio.create_subprocess_exec(harness.binary(), "cluster", *restore)
+            ).wait()
+            == 0
+        )
+        client = await Client.connect(restored.address)
+        await assert_found_by_ancestors_and_start(client)
+        until(lambda: restored.log.read_text().count(INDEXED) == 4, restored.tail)
+        await assert_found_by_ancestors_and_start(client)
+    finally:
+        cluster.stop()
+        if restored.running:
+            restored.kill9()
