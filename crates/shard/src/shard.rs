@@ -7,6 +7,7 @@ pub(crate) mod filling;
 mod list_sums;
 mod lists;
 pub(crate) mod outbox;
+mod overdue;
 mod posting;
 pub(crate) mod protocol;
 pub(crate) mod queue_sums;

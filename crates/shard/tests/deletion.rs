@@ -2,7 +2,13 @@
 
 #![allow(clippy::unwrap_used)]
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::Duration,
+};
 
 use everspan_proto::{
     common::{TimeSkippingConfig, WorkflowExecution, WorkflowType},
@@ -15,12 +21,15 @@ use everspan_shard::{
 };
 use everspan_storage::{MemStore, Table};
 use everspan_types::{Limits, NamespaceId, Result, RunId, ShardId, Time};
+use everspan_visibility::Query;
 use uuid::Uuid;
 
 const NAMESPACE: NamespaceId = NamespaceId(Uuid::from_u128(1));
 const RUN: RunId = RunId(Uuid::from_u128(2));
 const NOW: Time = Time::from_millis(1_000);
 const KEPT: Duration = Duration::from_secs(3_600);
+const MINUTE: Duration = Duration::from_secs(60);
+const MONTH: Duration = Duration::from_secs(30 * 86_400);
 
 struct Life {
     shard: Shard,
@@ -111,8 +120,12 @@ fn a_closed_run_goes_when_its_retention_has_passed() {
 /// By its own clock it closed a year later, but its retention is in real time.
 #[test]
 fn so_does_one_that_skipped_time() {
+    goes_when_its_retention_has_passed(skipping_a_year());
+}
+
+fn skipping_a_year() -> api::StartWorkflowExecutionRequest {
     let (enabled, max_session_skip_count) = (true, 9);
-    goes_when_its_retention_has_passed(api::StartWorkflowExecutionRequest {
+    api::StartWorkflowExecutionRequest {
         workflow_start_delay: Some(prost_types::Duration { seconds: 365 * 86_400, nanos: 0 }),
         time_skipping_config: Some(TimeSkippingConfig {
             enabled,
@@ -120,7 +133,7 @@ fn so_does_one_that_skipped_time() {
             ..TimeSkippingConfig::default()
         }),
         ..Default::default()
-    });
+    }
 }
 
 fn goes_when_its_retention_has_passed(request: api::StartWorkflowExecutionRequest) {
@@ -150,6 +163,101 @@ fn a_longer_retention_counts_though_it_came_after_the_close() {
     assert!(!run.is_deleted());
     let out = run.wake(&mut life.shard, NOW + KEPT * 2);
     life.write(out).unwrap();
+    assert_eq!(life.rows(), 0);
+}
+
+impl Life {
+    /// Wakes what is due, like a leader that has just begun.
+    fn lead(&mut self, from: Time, until: Time) {
+        self.shard.table.commit(self.sequence, self.sequence);
+        self.shard.forget_proposed();
+        self.pass(from, until);
+    }
+
+    fn pass(&mut self, mut now: Time, until: Time) {
+        while now <= until {
+            let mut due = self.shard.take_due(now, 1_000).unwrap();
+            due.extend(self.shard.take_overdue(now));
+            for run in due {
+                let Some(mut run) = self.shard.load_any(run).unwrap() else { continue };
+                let out = run.wake(&mut self.shard, now);
+                self.write(out).unwrap();
+            }
+            now = self.shard.next_wake().max(now + Duration::from_millis(1));
+        }
+    }
+
+    /// Starts and terminates a run.
+    fn close(
+        &mut self,
+        namespace: NamespaceId,
+        number: u128,
+        request: api::StartWorkflowExecutionRequest,
+    ) {
+        let call: Call = api::StartWorkflowExecutionRequest {
+            workflow_id: number.to_string(),
+            workflow_type: Some(WorkflowType { name: "W".into() }),
+            task_queue: Some(TaskQueue { name: "q".into(), ..TaskQueue::default() }),
+            ..request
+        }
+        .into_call();
+        let params = StartParams { namespace, ..starting(RunId(Uuid::from_u128(number))) };
+        let (mut run, out) = self.shard.start(params, &call).unwrap();
+        self.write(out).unwrap();
+        self.handle(&mut run, terminate()).unwrap();
+    }
+
+    fn runs(&self, namespace: NamespaceId) -> usize {
+        self.shard.list(namespace, &Query::everything(), None, 1_000).unwrap().records.len()
+    }
+
+    /// All namespaces keep runs for a month, but [`NAMESPACE`] for as many seconds as the result says.
+    fn with_changing_retention() -> (Self, Arc<AtomicU64>) {
+        let (mut life, seconds) = (Self::new(), Arc::new(AtomicU64::new(MONTH.as_secs())));
+        let own = seconds.clone();
+        life.shard = life.shard.with_retention(Retention::new(move |namespace| {
+            let own = Duration::from_secs(own.load(Ordering::Relaxed));
+            Some(if namespace == NAMESPACE { own } else { MONTH })
+        }));
+        (life, seconds)
+    }
+}
+
+#[test]
+fn a_shorter_retention_counts_though_it_came_after_the_close() {
+    let other = |n| NamespaceId(Uuid::from_u128(n * 2));
+    // The change comes before or after the new end, and the same leader or another one sees it.
+    for (changed, is_new_leader) in
+        [KEPT / 2, KEPT * 2].into_iter().flat_map(|at| [(at, false), (at, true)])
+    {
+        let (mut life, seconds) = Life::with_changing_retention();
+        life.lead(NOW, NOW + MINUTE);
+        // More namespaces and more runs than one step takes.
+        (0..70).for_each(|n| life.close(other(n), 1_000 + n, Default::default()));
+        (1..=150).for_each(|n| life.close(NAMESPACE, n, Default::default()));
+        life.pass(NOW + MINUTE, NOW + changed);
+        seconds.store(KEPT.as_secs(), Ordering::Relaxed);
+        if is_new_leader {
+            life.lead(NOW + changed, NOW + changed);
+        }
+        let end = NOW + changed.max(KEPT);
+        life.pass(NOW + changed, end - Duration::from_millis(1));
+        assert_eq!(life.runs(NAMESPACE), 150);
+        life.pass(end, end + MINUTE + Duration::from_secs(1));
+        assert_eq!(life.runs(NAMESPACE), 0);
+        assert!((0..70).all(|n| life.runs(other(n)) == 1));
+    }
+}
+
+#[test]
+fn a_shorter_retention_counts_for_a_run_that_skipped_time() {
+    let (mut life, seconds) = Life::with_changing_retention();
+    life.close(NAMESPACE, 1, skipping_a_year());
+    let day = KEPT * 24;
+    life.lead(NOW, NOW + day * 2);
+    assert_eq!(life.runs(NAMESPACE), 1);
+    seconds.store(KEPT.as_secs(), Ordering::Relaxed);
+    life.pass(NOW + day * 2, NOW + day * 3);
     assert_eq!(life.rows(), 0);
 }
 

@@ -184,7 +184,8 @@ impl Run {
             }
         } else {
             let next = execution::nexus::delivery::next_delivery(&self.state);
-            self.expires_at(shard).into_iter().chain(next).min()
+            shard.note_retained(self.state.info.namespace);
+            self.retention_wake(shard, look_again).into_iter().chain(next).min()
         };
         if wanted != stored {
             shard.set_wake(self.id(), stored, wanted, batch);

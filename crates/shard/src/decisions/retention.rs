@@ -1,14 +1,36 @@
 //! How long closed runs are kept.
 
+use std::time::Duration;
+
 use everspan_execution::nexus::delivery::next_delivery;
 use everspan_types::Time;
 
 use crate::{outcome::Outcome, run::Run, shard::Shard};
 
+/// How often a closed run that skipped time looks whether its retention became shorter. Lists have
+/// its close by its own clock, so the shard's search for overdue runs would find it too late.
+const OWN_CLOCK_LOOK: Duration = Duration::from_secs(24 * 3_600);
+
 impl Run {
     /// When a closed run will be deleted, by the current retention.
     pub(crate) fn expires_at(&self, shard: &Shard) -> Option<Time> {
         Some(self.state.retained_since()? + shard.retention.of(self.state.info.namespace)?)
+    }
+
+    /// When a closed run must wake for its retention. `woken` is the time of a wake-up that it
+    /// handles now.
+    pub(crate) fn retention_wake(&self, shard: &Shard, woken: Option<Time>) -> Option<Time> {
+        let expires = self.expires_at(shard)?;
+        if self.state.time_skipping.skipped.is_zero() {
+            return Some(expires);
+        }
+        Some(expires.min(woken.or(self.state.retained_since())? + OWN_CLOCK_LOOK))
+    }
+
+    /// True if a closed run would wake after the end of its retention, or never.
+    pub(crate) fn wakes_too_late(&self, shard: &Shard) -> bool {
+        let is_late = |expires| self.state.info.wake_at.is_none_or(|at| at > expires);
+        !self.is_deleted && self.expires_at(shard).is_some_and(is_late)
     }
 
     /// Handles the wake-up of a closed run. Deletes the run if its retention is over. Otherwise
@@ -34,7 +56,7 @@ impl Run {
                 }
             }
             _ => {
-                self.record_wake(shard, None, &mut out.batch);
+                self.record_wake(shard, Some(now), &mut out.batch);
                 self.record_rows(shard, out);
             }
         }

@@ -38,7 +38,7 @@ impl Run {
             });
             debug_assert!(woken.is_ok(), "waking cannot fail");
             self.after_workflow_task_change();
-        } else if is_woken && !self.state.is_running() {
+        } else if !self.state.is_running() && (is_woken || self.wakes_too_late(shard)) {
             self.wake_closed(shard, now, &mut out);
         }
         self.answer_describers(now, &mut out);

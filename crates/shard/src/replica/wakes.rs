@@ -27,12 +27,15 @@ impl<D: Driver> Replica<D> {
         if !self.wakes_runs() {
             return;
         }
-        let due = match self.shard.take_due(at.now, WAKES_AT_ONCE) {
+        let mut due = match self.shard.take_due(at.now, WAKES_AT_ONCE) {
             Ok(due) => due,
             Err(error) => {
                 return error!(shard = %self.shard.id, %error, "wake-ups cannot be read");
             }
         };
+        if due.len() < WAKES_AT_ONCE {
+            due.extend(self.shard.take_overdue(at.now));
+        }
         for run in due {
             if let Some(run) = self.runs.find_any(run).or_else(|| self.load_due(at, run)) {
                 self.tell(run, RunInput::Wake);

@@ -5,9 +5,12 @@ use std::{collections::BTreeSet, time::Duration};
 
 use bytes::Bytes;
 use everspan_storage::Batch;
-use everspan_types::{Result, RunId, Time};
+use everspan_types::{NamespaceId, Result, RunId, Time};
 
-use crate::{rows::keys, shard::Shard};
+use crate::{
+    rows::keys,
+    shard::{Shard, overdue::OverdueSearch},
+};
 
 /// Later wake-ups stay in the store until they are this close.
 const HORIZON: Duration = Duration::from_secs(60);
@@ -25,6 +28,7 @@ pub(crate) struct Wakes {
     horizon: Time,
     /// After a read error: when to read the wake-ups past the horizon again.
     refill_from: Time,
+    pub(super) overdue: OverdueSearch,
 }
 
 impl Shard {
@@ -113,7 +117,13 @@ impl Shard {
     #[must_use]
     pub fn next_wake(&self) -> Time {
         let refill = (self.wakes.horizon - HORIZON / 2).max(self.wakes.refill_from);
-        self.wakes.near.first().map_or(refill, |(at, _)| (*at).min(refill))
+        let first = self.wakes.near.first().map(|(at, _)| *at);
+        first.into_iter().chain(self.wakes.overdue.next_step()).fold(refill, Time::min)
+    }
+
+    /// Notes that a closed run of a namespace gets its wake-up by the current retention.
+    pub(crate) fn note_retained(&mut self, namespace: NamespaceId) {
+        self.wakes.overdue.note(namespace, self.retention.of(namespace));
     }
 
     /// Reads the wake-ups again, for runs that arrived or were skipped.

@@ -1,0 +1,158 @@
+//! Finds closed runs that have outlived their retention.
+//!
+//! A closed run wakes at the end of the retention that its namespace had at the close. If the
+//! retention is shorter by now, that is too late. So the leader looks at the oldest closed runs of
+//! each namespace in rounds, and wakes those whose time is over. It stores nothing for that: any
+//! leader finds them, whichever release closed them.
+
+use std::{collections::BTreeMap, ops::Bound, time::Duration};
+
+use bytes::Bytes;
+use everspan_types::{Error, NamespaceId, Result, RunId, Time};
+use everspan_visibility as visibility;
+use tracing::error;
+
+use crate::{
+    rows::{keys, unreadable},
+    shard::Shard,
+};
+
+/// Shortest time between two rounds. The first one waits as long, since a node that has just
+/// started may not know the current retentions yet. A round has no timer of its own: the shard
+/// wakes this often to read wake-ups.
+const ROUND: Duration = Duration::from_secs(30);
+/// Delay between the steps of a round. It leaves most of the time to calls.
+const STEP_DELAY: Duration = Duration::from_millis(20);
+/// Rows read in one step, and about the most runs that it wakes.
+const STEP_ROWS: usize = 64;
+/// Records of a namespace that are read before the next one has its turn.
+const TURN_ROWS: usize = 16;
+
+/// The search for overdue runs, on a shard's leader.
+#[derive(Debug, Default)]
+pub(super) struct OverdueSearch {
+    /// The namespaces that may have closed runs here.
+    namespaces: BTreeMap<NamespaceId, ClosedRuns>,
+    /// True once `namespaces` has all of them.
+    has_all: bool,
+    /// None before the shard first wakes.
+    next_step: Option<Time>,
+    /// The namespace that had the last turn; none between rounds.
+    last: Option<NamespaceId>,
+    /// True if a namespace had more overdue runs than its turn took.
+    has_more: bool,
+}
+
+/// What the search knows of a namespace's closed runs.
+#[derive(Clone, Debug, Default)]
+struct ClosedRuns {
+    /// The retention for which the rest holds.
+    retention: Option<Duration>,
+    /// The record of the last run that was woken. Older runs that are still here came by an import,
+    /// and their wake-ups are right now.
+    passed: Option<Bytes>,
+    /// No other run is overdue before this time.
+    due: Time,
+}
+
+impl OverdueSearch {
+    /// Notes that a closed run of a namespace got its wake-up by this retention.
+    pub(super) fn note(&mut self, namespace: NamespaceId, retention: Option<Duration>) {
+        self.closed_runs(namespace, retention);
+    }
+
+    fn closed_runs(&mut self, of: NamespaceId, retention: Option<Duration>) -> &mut ClosedRuns {
+        let known = self.namespaces.entry(of).or_default();
+        if known.retention != retention {
+            *known = ClosedRuns { retention, ..ClosedRuns::default() };
+        }
+        known
+    }
+
+    /// When the next step is due, while a round is under way.
+    pub(super) fn next_step(&self) -> Option<Time> {
+        self.next_step.filter(|_| self.last.is_some() || self.has_more)
+    }
+}
+
+impl Shard {
+    /// Does the next step of the search if it is due. Returns the runs to wake.
+    pub fn take_overdue(&mut self, now: Time) -> Vec<RunId> {
+        let mut runs = Vec::new();
+        if now < *self.wakes.overdue.next_step.get_or_insert(now + ROUND) {
+            return runs;
+        }
+        let is_under_way = self.find_overdue(now, &mut runs).unwrap_or_else(|error| {
+            error!(shard = %self.id, %error, "closed runs cannot be read for their retention");
+            false
+        });
+        let delay = if is_under_way { STEP_DELAY } else { ROUND };
+        self.wakes.overdue.next_step = Some(now + delay);
+        runs
+    }
+
+    /// Gives namespaces their turns. Returns true if more is left to do now.
+    fn find_overdue(&mut self, now: Time, runs: &mut Vec<RunId>) -> Result<bool> {
+        let mut rows = 0;
+        while rows < STEP_ROWS {
+            let search = &self.wakes.overdue;
+            let next = if search.has_all {
+                let after = search.last.map_or(Bound::Unbounded, Bound::Excluded);
+                search.namespaces.range((after, Bound::Unbounded)).next().map(|(id, _)| *id)
+            } else {
+                rows += 1;
+                self.next_listed_namespace(search.last)?
+            };
+            self.wakes.overdue.last = next;
+            if let Some(namespace) = next {
+                rows += self.find_overdue_of(namespace, now, runs)?;
+                continue;
+            }
+            self.wakes.overdue.has_all = true;
+            if !std::mem::take(&mut self.wakes.overdue.has_more) {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    fn next_listed_namespace(&self, after: Option<NamespaceId>) -> Result<Option<NamespaceId>> {
+        let prefix = keys::VISIBILITY;
+        let start = after.map_or(prefix.to_vec(), |id| keys::past(&keys::of_namespace(prefix, id)));
+        let first = self.scan(&start, &keys::past(prefix), 1)?.pop();
+        Ok(first.and_then(|(key, _)| keys::parse_namespace(&key)))
+    }
+
+    /// The turn of one namespace. Returns the number of rows that it cost.
+    fn find_overdue_of(
+        &mut self,
+        namespace: NamespaceId,
+        now: Time,
+        runs: &mut Vec<RunId>,
+    ) -> Result<usize> {
+        let retention = self.retention.of(namespace);
+        let known = self.wakes.overdue.closed_runs(namespace, retention);
+        let Some(retention) = retention.filter(|_| known.due <= now) else { return Ok(0) };
+        let closed = visibility::closed_keys(keys::VISIBILITY, namespace);
+        let end = known.passed.as_deref().unwrap_or(&closed.end);
+        let oldest = self.table.scan(&closed.start, end, TURN_ROWS, true).map_err(unreadable)?;
+        if oldest.is_empty() && known.passed.is_none() {
+            self.wakes.overdue.namespaces.remove(&namespace);
+            return Ok(1);
+        }
+        known.due = if oldest.len() == TURN_ROWS { now } else { now + retention };
+        for (key, _) in &oldest {
+            let (closed, run) = visibility::closed_run(key)
+                .ok_or_else(|| Error::internal("a key of lists is damaged"))?;
+            if closed + retention > now {
+                // The close of a run with a clock of its own may be far ahead.
+                known.due = closed.min(now) + retention;
+                break;
+            }
+            runs.push(run);
+            known.passed = Some(key.clone());
+        }
+        self.wakes.overdue.has_more |= known.due <= now;
+        Ok(1 + oldest.len())
+    }
+}
