@@ -330,7 +330,8 @@ pub(crate) fn policies(reuse: &mut i32, conflict: &mut i32, signals: bool) -> Re
     Ok(())
 }
 
-/// Checks the names and values of search attributes, and adds each one's type to its metadata.
+/// Checks the names and values of search attributes, and adds each one's type to its metadata. A type
+/// that the client gave stays if it suits, since SDKs compare typed attributes by it.
 pub(crate) fn search_attributes(
     attributes: &mut SearchAttributes,
     namespace: &Namespace,
@@ -353,7 +354,9 @@ pub(crate) fn search_attributes(
                 namespace.name
             ));
         };
-        payload.metadata.insert("type".into(), kind.into());
+        let registered = everspan_visibility::AttributeType::from_name(kind);
+        let keeps = registered.is_some_and(|r| everspan_visibility::keeps_type(name, payload, r));
+        let given = payload.metadata.insert("type".into(), kind.into()).filter(|_| keeps);
         let is_unset = payload.metadata.get("encoding").is_some_and(|e| e == "binary/null")
             || payload.data.is_empty()
             || payload.data.as_ref() == b"null"
@@ -367,6 +370,7 @@ pub(crate) fn search_attributes(
                 "invalid value for search attribute {name} of type {kind}: {value}"
             ));
         }
+        payload.metadata.extend(given.map(|kind| ("type".into(), kind)));
     }
     for (name, payload) in &attributes.indexed_fields {
         let size = payload.data.len();
