@@ -16,6 +16,7 @@ from datetime import datetime, timedelta, timezone
 import grpc
 import pytest
 import pytest_asyncio
+import test_list_pages as lists
 from google.protobuf.duration_pb2 import Duration
 from google.protobuf.empty_pb2 import Empty
 from google.protobuf.timestamp_pb2 import Timestamp
@@ -45,6 +46,7 @@ from temporalio.testing import WorkflowEnvironment
 from temporalio.worker import UnsandboxedWorkflowRunner, Worker
 
 import harness
+from helpers import eventually
 
 pytestmark = pytest.mark.everspan
 
@@ -300,6 +302,39 @@ async def test_an_update_waits_through_skipped_time(env: WorkflowEnvironment, na
         nap = await handle.start_update(Sleeps.nap, 8 * 3600.0, wait_for_stage=accepted)
         await env.sleep(9 * HOUR)
         assert await asyncio.wait_for(nap.result(), MOMENT) == "rested"
+
+
+async def test_a_shorter_retention_counts_for_what_closed_before(env: WorkflowEnvironment) -> None:
+    """For each kind of execution. What closed later stays until its own time is over."""
+    address = env.client.service_client.config.target_host
+    tenant = await lists.Tenant.new(harness.Server(address), "shortened")
+
+    async def keep(days: int) -> None:
+        kept = {"workflow_execution_retention_ttl": {"seconds": days * 86_400}}
+        await tenant.call("UpdateNamespace", config=kept)
+
+    async def close_each(name: str) -> None:
+        await lists.close(tenant, name, True)
+        await lists.start_activity(tenant, name, True)
+        await tenant.call("TerminateActivityExecution", activity_id=name)
+        await lists.start_operation(tenant, name, True)
+        await tenant.call("TerminateNexusOperationExecution", operation_id=name)
+
+    async def are_left(*names: str) -> bool:
+        kinds = ("Workflow", "Activity", "NexusOperation")
+        found = [await lists.read(tenant, f"List{kind}Executions") for kind in kinds]
+        return found == [list(names)] * len(kinds)
+
+    await keep(30)
+    await close_each("wanted-1")
+    await env.sleep(72 * HOUR)
+    await close_each("wanted-2")
+    assert await are_left("wanted-1", "wanted-2")
+    await keep(2)
+    await env.sleep(HOUR)
+    await eventually(lambda: are_left("wanted-2"), "the older ones are gone", every=0.4)
+    await env.sleep(48 * HOUR)
+    await eventually(are_left, "all are gone", every=0.4)
 
 
 async def test_retention_passes_where_it_was_asked_for(env: WorkflowEnvironment, name: str) -> None:

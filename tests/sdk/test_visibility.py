@@ -18,6 +18,7 @@ from temporalio.api.filter.v1 import (
     WorkflowExecutionFilter,
     WorkflowTypeFilter,
 )
+from temporalio.api.operatorservice.v1 import AddSearchAttributesRequest
 from temporalio.api.workflowservice.v1 import (
     CountWorkflowExecutionsRequest,
     DeleteWorkflowExecutionRequest,
@@ -29,10 +30,11 @@ from temporalio.api.workflowservice.v1 import (
     StartBatchOperationRequest,
 )
 from temporalio.client import Client, WorkflowExecutionStatus, WorkflowFailureError
+from temporalio.common import SearchAttributeKey, SearchAttributePair, TypedSearchAttributes
 from temporalio.exceptions import ApplicationError
 from temporalio.service import RPCError, RPCStatusCode
 
-from helpers import eventually, working
+from helpers import events, eventually, working
 
 # A namespace may list and count ten times a second.
 PAUSE = 0.3
@@ -308,6 +310,24 @@ async def test_lists_of_open_and_closed_runs(client: Client, name: str) -> None:
     )
     assert {e.execution.workflow_id for e in scanned.executions} == {open_id, done_id}
     await opened.terminate()
+
+
+async def test_a_value_keeps_the_type_that_its_client_gave(client: Client, name: str) -> None:
+    """Java's SDK compares typed attributes by it. Filters and lists go by the registered type."""
+    text = {"EverspanText": IndexedValueType.INDEXED_VALUE_TYPE_TEXT}
+    request = AddSearchAttributesRequest(namespace="default", search_attributes=text)
+    await client.operator_service.add_search_attributes(request)
+    pair = SearchAttributePair(SearchAttributeKey.for_keyword("EverspanText"), "two words")
+    handle = await client.start_workflow(
+        "Any", id=name, task_queue=name, search_attributes=TypedSearchAttributes([pair])
+    )
+    started = (await events(handle))[0].workflow_execution_started_event_attributes
+    assert started.search_attributes.indexed_fields["EverspanText"].metadata["type"] == b"Keyword"
+    query = f"WorkflowId = '{name}' AND EverspanText = 'words'"
+    await listed(client, query, [name])
+    [row] = [run.raw_info async for run in client.list_workflows(query)]
+    assert row.search_attributes.indexed_fields["EverspanText"].metadata["type"] == b"Text"
+    await handle.terminate()
 
 
 async def test_search_attributes_there_are(client: Client) -> None:

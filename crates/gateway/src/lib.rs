@@ -44,6 +44,7 @@ pub mod nexus;
 mod observer;
 mod options;
 mod pages;
+mod paging;
 mod questions;
 mod quotas;
 mod rpcs;

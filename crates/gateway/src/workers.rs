@@ -10,6 +10,9 @@ use everspan_types::{Error, NamespaceId, RESERVED_QUEUE, Result, Time};
 use everspan_visibility::WorkerQuery;
 use prost::Message;
 use serde::{Deserialize, Serialize};
+use serde_json::json;
+
+use crate::paging::take_page;
 
 /// Time without a heartbeat after which a worker is removed, as in the Temporal server.
 const TTL: Duration = Duration::from_secs(5 * 60);
@@ -162,19 +165,13 @@ impl WorkerRegistry {
             let bad = |_| Error::invalid("invalid next_page_token");
             Some(serde_json::from_slice::<PageToken>(token).map_err(bad)?.last)
         };
-        let mut rest = self
+        let rest = self
             .matching(now, namespace, query, with_system)
             .filter(|h| after.as_ref().is_none_or(|after| h.worker_instance_key > *after));
         let limit = if size == 0 { usize::MAX } else { size };
-        let all: Vec<WorkerHeartbeat> = rest.by_ref().take(limit).cloned().collect();
-        let token = match (all.last(), rest.next()) {
-            (Some(last), Some(_)) => {
-                let token = PageToken { last: last.worker_instance_key.clone() };
-                serde_json::to_vec(&token).map_err(|e| Error::internal(e.to_string()))?
-            }
-            _ => Vec::new(),
-        };
-        Ok((all, token))
+        Ok(take_page(rest.cloned(), limit, |last| {
+            json!(PageToken { last: last.worker_instance_key.clone() }).to_string().into()
+        }))
     }
 
     /// Counts the workers of a namespace.

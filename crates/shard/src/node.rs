@@ -7,6 +7,7 @@ pub(crate) mod client;
 mod clock_jumps;
 pub(crate) mod comparison;
 mod import;
+mod lists;
 mod load;
 pub(crate) mod members;
 pub(crate) mod opening;

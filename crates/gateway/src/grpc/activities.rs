@@ -210,12 +210,12 @@ impl Frontend {
 
     pub(crate) async fn list_activity_executions(
         &self,
-        _: CallContext,
+        cx: CallContext,
         r: api::ListActivityExecutionsRequest,
     ) -> Result<api::ListActivityExecutionsResponse> {
         let asked = (r.namespace.as_str(), r.query.as_str());
         let (found, next_page_token) =
-            self.page_within(&LISTS, asked, r.page_size, &r.next_page_token).await?;
+            self.page_within(&cx, &LISTS, asked, r.page_size, &r.next_page_token).await?;
         let executions = found.into_iter().map(entry).collect();
         Ok(api::ListActivityExecutionsResponse { executions, next_page_token })
     }

@@ -11,10 +11,11 @@ use everspan_proto::{
 };
 use everspan_types::{Error, Result, Time};
 use serde::{Deserialize, Serialize};
+use serde_json::json;
 use uuid::Uuid;
 
 use super::{CallContext, Frontend, activities::activity_query};
-use crate::{batch, validate};
+use crate::{batch, paging::take_page, validate};
 
 /// Sort key of a job in a list: running jobs first, then those that closed last. Also the page token.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -184,12 +185,8 @@ impl Frontend {
         let mut jobs: Vec<_> = own.map(|(name, job)| (JobPosition::of(name, job), job)).collect();
         jobs.retain(|(place, _)| after.as_ref().is_none_or(|after| place > after));
         jobs.sort_by(|(a, _), (b, _)| a.cmp(b));
-        let next_page_token = match jobs.get(size - 1) {
-            Some((last, _)) if jobs.len() > size => {
-                serde_json::to_vec(last).map_err(|e| Error::internal(e.to_string()))?
-            }
-            _ => Vec::new(),
-        };
+        let (jobs, next_page_token) =
+            take_page(jobs.into_iter(), size, |(last, _)| json!(last).to_string().into());
         let info = |(place, job): (JobPosition, &BatchJob)| BatchOperationInfo {
             job_id: place.2,
             state: state(job) as i32,
@@ -198,7 +195,7 @@ impl Frontend {
             operation_type: kind(job).0 as i32,
         };
         Ok(api::ListBatchOperationsResponse {
-            operation_info: jobs.into_iter().take(size).map(info).collect(),
+            operation_info: jobs.into_iter().map(info).collect(),
             next_page_token: next_page_token.into(),
         })
     }

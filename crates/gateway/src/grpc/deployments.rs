@@ -22,7 +22,7 @@ use super::{
     CallContext, Frontend, scaling_groups,
     task_queues::{self, sum, task_kind},
 };
-use crate::validate;
+use crate::{paging::take_page, validate};
 
 /// Longest time to query a version's pollers, for all its queues together.
 const ASK_MAX: Duration = Duration::from_secs(5);
@@ -268,14 +268,11 @@ impl Frontend {
             .map_err(|_| Error::invalid("invalid next page token"))?;
         let snapshot = self.inner.meta.snapshot();
         let is_left = |(name, _): &(&str, _)| after.is_empty() || *name > after;
-        let mut rest = snapshot.deployments_of(namespace.id).filter(is_left).peekable();
-        let mut page = Vec::new();
-        while let Some((name, deployment)) = rest.next_if(|_| page.len() < size) {
-            page.push(deployment.summary(name));
-        }
-        let last = page.last().filter(|_| rest.peek().is_some());
+        let left = snapshot.deployments_of(namespace.id).filter(is_left);
+        let left = left.map(|(name, deployment)| deployment.summary(name));
+        let (page, next) = take_page(left, size, |last| last.name.clone().into());
         Ok(api::ListWorkerDeploymentsResponse {
-            next_page_token: last.map(|last| last.name.clone().into()).unwrap_or_default(),
+            next_page_token: next.into(),
             worker_deployments: page,
         })
     }

@@ -13,6 +13,7 @@ use everspan_types::{Error, NamespaceId, Result, rpc::Needs};
 use uuid::Uuid;
 
 use super::{CallContext, Frontend};
+use crate::paging::take_page;
 
 /// Default page size.
 const PAGE_DEFAULT: usize = 100;
@@ -92,12 +93,8 @@ impl Frontend {
                 && n.state != NamespaceLifecycle::Deleted
                 && cx.who.may(Needs::ReadOrWorker, Some(name))
         };
-        let mut rest = snapshot.by_name.iter().filter(is_listed);
-        let page: Vec<_> = rest.by_ref().take(size).collect();
-        let next = match (page.last(), rest.next()) {
-            (Some((name, _)), Some(_)) => (*name).clone().into_bytes(),
-            _ => Vec::new(),
-        };
+        let left = snapshot.by_name.iter().filter(is_listed);
+        let (page, next) = take_page(left, size, |(name, _)| name.as_bytes().to_vec());
         Ok(api::ListNamespacesResponse {
             namespaces: page.into_iter().map(|(_, n)| self.described(n)).collect(),
             next_page_token: next.into(),

@@ -20,6 +20,7 @@ use super::{CallContext, Frontend};
 use crate::{
     caller::CallerIdentity,
     nexus::{failure, protocol::OPERATION_TOKEN_MAX},
+    paging::take_page,
     validate,
 };
 
@@ -255,12 +256,12 @@ impl Frontend {
             Some(Uuid::from_slice(&r.next_page_token).map_err(bad)?)
         };
         let rest = snapshot.endpoints.values();
-        let mut rest = rest.filter(|e| after.is_none_or(|id| e.id > id) && is_shown(e));
-        let page: Vec<&Endpoint> = rest.by_ref().take(size).collect();
-        let next = page.last().filter(|_| rest.next().is_some()).map(|e| e.id.as_bytes().to_vec());
+        let rest = rest.filter(|e| after.is_none_or(|id| e.id > id) && is_shown(e));
+        let rest = rest.filter_map(|e| Some((e.id, snapshot.describe_endpoint(e)?)));
+        let (page, next) = take_page(rest, size, |(id, _)| id.as_bytes().to_vec());
         Ok(operator::ListNexusEndpointsResponse {
-            endpoints: page.into_iter().filter_map(|e| snapshot.describe_endpoint(e)).collect(),
-            next_page_token: next.unwrap_or_default().into(),
+            endpoints: page.into_iter().map(|(_, endpoint)| endpoint).collect(),
+            next_page_token: next.into(),
         })
     }
 

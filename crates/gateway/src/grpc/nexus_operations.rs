@@ -186,12 +186,12 @@ impl Frontend {
 
     pub(crate) async fn list_nexus_operation_executions(
         &self,
-        _: CallContext,
+        cx: CallContext,
         r: api::ListNexusOperationExecutionsRequest,
     ) -> Result<api::ListNexusOperationExecutionsResponse> {
         let asked = (r.namespace.as_str(), r.query.as_str());
         let (found, next_page_token) =
-            self.page_within(&LISTS, asked, r.page_size, &r.next_page_token).await?;
+            self.page_within(&cx, &LISTS, asked, r.page_size, &r.next_page_token).await?;
         let operations = found.into_iter().map(entry).collect();
         Ok(api::ListNexusOperationExecutionsResponse { operations, next_page_token })
     }

@@ -107,7 +107,7 @@ impl Frontend {
         let namespace = self.namespace(&r.namespace)?;
         let query = schedules(&namespace, &r.query)?;
         let (found, next_page_token) =
-            self.page(&namespace, query, r.maximum_page_size, &r.next_page_token).await?;
+            self.page(&cx, &namespace, query, r.maximum_page_size, &r.next_page_token).await?;
         let schedules = found.into_iter().map(|found| entry(found, namespace.id, cx.now)).collect();
         Ok(api::ListSchedulesResponse { schedules, next_page_token })
     }

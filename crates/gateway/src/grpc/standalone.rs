@@ -66,6 +66,7 @@ impl Frontend {
     /// Lists a page of a division's executions. Also returns the next page token.
     pub(super) async fn page_within(
         &self,
+        cx: &CallContext,
         division: &Division<'_>,
         (namespace, filter): (&str, &str),
         size: i32,
@@ -73,7 +74,7 @@ impl Frontend {
     ) -> Result<(Vec<WorkflowExecutionInfo>, Bytes)> {
         let namespace = self.namespace(namespace)?;
         let query = query_within(division, &namespace, filter)?;
-        self.page(&namespace, query, size, token).await
+        self.page(cx, &namespace, query, size, token).await
     }
 
     /// Counts the executions of a division that match a filter.

@@ -1,6 +1,6 @@
 //! RPCs that list and count workflows.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use everspan_meta::Namespace;
@@ -12,18 +12,38 @@ use everspan_visibility::{
 
 use super::{CallContext, Frontend};
 
+/// Time before the end of a call at which its search gives up, so that the client hears why.
+const SEARCH_MARGIN: Duration = Duration::from_millis(5);
+
+/// The type of a namespace's custom search attribute.
+fn custom_type(namespace: &Namespace, name: &str) -> Option<AttributeType> {
+    AttributeType::from_name(crate::validate::type_name(*namespace.attributes.get(name)?)?)
+}
+
+/// A run in the API's form. Its search attributes have their registered types, whichever its clients gave.
+fn info(mut record: Record, namespace: &Namespace) -> WorkflowExecutionInfo {
+    for (name, value) in &mut record.search_attributes {
+        let other = custom_type(namespace, name).filter(|kind| *kind != value.kind());
+        if let Some(registered) = other.and_then(|kind| value.as_kind(kind)) {
+            *value = registered;
+        }
+    }
+    record.to_info()
+}
+
 impl Frontend {
     /// Parses a filter for a namespace's runs.
     pub(crate) fn parse(&self, namespace: &Namespace, text: &str) -> Result<Query> {
-        Query::parse(text, &|name| {
-            let kind = crate::validate::type_name(*namespace.attributes.get(name)?)?;
-            AttributeType::from_name(kind)
-        })
+        Query::parse(text, &|name| custom_type(namespace, name))
     }
 
     /// Lists a page of runs. Also returns the next page token, which is empty at the end.
+    ///
+    /// # Errors
+    /// `DEADLINE_EXCEEDED` if the search reaches neither a match nor the end of the list in time.
     pub(crate) async fn page(
         &self,
+        cx: &CallContext,
         namespace: &Namespace,
         query: Query,
         size: i32,
@@ -41,33 +61,39 @@ impl Frontend {
             }
             Some(token.cursor)
         };
-        let page = self.inner.shards.list(namespace.id, Arc::new(query), after, size).await?;
+        let page = self.inner.shards.list(namespace.id, Arc::new(query), after, size);
+        let page = tokio::time::timeout(cx.wait().saturating_sub(SEARCH_MARGIN), page).await;
+        let page = page.map_err(|_| {
+            let why = "context deadline exceeded: the search has found no match yet; narrow the \
+                       filter, or allow more time";
+            Error::DeadlineExceeded(why.into())
+        })??;
         let next = page.next.map(|cursor| PageToken { query: checksum, cursor }.to_bytes());
-        let infos = page.records.iter().map(Record::to_info).collect();
+        let infos = page.records.into_iter().map(|record| info(record, namespace)).collect();
         Ok((infos, next.unwrap_or_default()))
     }
 
     pub(crate) async fn list_workflow_executions(
         &self,
-        _: CallContext,
+        cx: CallContext,
         r: api::ListWorkflowExecutionsRequest,
     ) -> Result<api::ListWorkflowExecutionsResponse> {
         let namespace = self.namespace(&r.namespace)?;
         let query = self.parse(&namespace, &r.query)?;
         let (executions, next_page_token) =
-            self.page(&namespace, query, r.page_size, &r.next_page_token).await?;
+            self.page(&cx, &namespace, query, r.page_size, &r.next_page_token).await?;
         Ok(api::ListWorkflowExecutionsResponse { executions, next_page_token })
     }
 
     pub(crate) async fn scan_workflow_executions(
         &self,
-        _: CallContext,
+        cx: CallContext,
         r: api::ScanWorkflowExecutionsRequest,
     ) -> Result<api::ScanWorkflowExecutionsResponse> {
         let namespace = self.namespace(&r.namespace)?;
         let query = self.parse(&namespace, &r.query)?;
         let (executions, next_page_token) =
-            self.page(&namespace, query, r.page_size, &r.next_page_token).await?;
+            self.page(&cx, &namespace, query, r.page_size, &r.next_page_token).await?;
         Ok(api::ScanWorkflowExecutionsResponse { executions, next_page_token })
     }
 
@@ -83,23 +109,24 @@ impl Frontend {
 
     pub(crate) async fn list_open_workflow_executions(
         &self,
-        _: CallContext,
+        cx: CallContext,
         r: api::ListOpenWorkflowExecutionsRequest,
     ) -> Result<api::ListOpenWorkflowExecutionsResponse> {
         let namespace = self.namespace(&r.namespace)?;
-        let (executions, next_page_token) =
-            self.page(&namespace, open_query(&r)?, r.maximum_page_size, &r.next_page_token).await?;
+        let (executions, next_page_token) = self
+            .page(&cx, &namespace, open_query(&r)?, r.maximum_page_size, &r.next_page_token)
+            .await?;
         Ok(api::ListOpenWorkflowExecutionsResponse { executions, next_page_token })
     }
 
     pub(crate) async fn list_closed_workflow_executions(
         &self,
-        _: CallContext,
+        cx: CallContext,
         r: api::ListClosedWorkflowExecutionsRequest,
     ) -> Result<api::ListClosedWorkflowExecutionsResponse> {
         let namespace = self.namespace(&r.namespace)?;
         let (executions, next_page_token) = self
-            .page(&namespace, closed_query(&r)?, r.maximum_page_size, &r.next_page_token)
+            .page(&cx, &namespace, closed_query(&r)?, r.maximum_page_size, &r.next_page_token)
             .await?;
         Ok(api::ListClosedWorkflowExecutionsResponse { executions, next_page_token })
     }

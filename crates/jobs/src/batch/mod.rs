@@ -17,20 +17,20 @@ mod operation;
 mod reset;
 mod targets;
 
-use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use std::{collections::BTreeSet, pin::pin, sync::Arc, time::Duration};
 
 use everspan_clock::now;
 use everspan_gateway::Rpcs;
-use everspan_meta::{BatchJob, BatchName, BatchOrder, MetaHandle};
+use everspan_meta::{BatchCursor, BatchJob, BatchName, BatchOrder, MetaHandle};
 use everspan_types::{Error, Limits};
 use tokio::task::{JoinError, JoinSet};
-use tonic::Code;
+use tonic::{Code, Status};
 use tracing::{debug, info, warn};
 
 use self::{
     job::{AttemptOutcome, Job, JobStep, Pace},
     operation::{operate, outcome},
-    targets::find,
+    targets::{TargetPage, find},
 };
 use crate::metrics;
 
@@ -104,6 +104,24 @@ impl<R: Rpcs + Clone> BatchRunner<R> {
         }
     }
 
+    /// Waits for a page of a job's executions. None if the job is no longer wanted before it comes.
+    async fn find_while_wanted(
+        &self,
+        name: &BatchName,
+        order: &BatchOrder,
+        place: &BatchCursor,
+    ) -> Option<Result<TargetPage, Status>> {
+        let mut found = pin!(find(&self.rpcs, order, place));
+        loop {
+            if let Ok(found) = tokio::time::timeout(LOOK, &mut found).await {
+                return Some(found);
+            }
+            if !matches!(self.state_of(name, order), JobState::Wanted) {
+                return None;
+            }
+        }
+    }
+
     /// Runs a job until it ends or moves to another node.
     async fn run_job(self, name: BatchName, known: BatchJob) -> BatchName {
         let BatchJob { order, progress } = known;
@@ -126,14 +144,15 @@ impl<R: Rpcs + Clone> BatchRunner<R> {
                 JobState::Gone => return name,
             }
             match job.next(now()) {
-                JobStep::Find(place) => match find(&self.rpcs, &order, &place).await {
-                    Ok(page) => job.found(now(), page.targets, page.next, page.total),
-                    Err(error) if error.code() == Code::InvalidArgument => {
+                JobStep::Find(place) => match self.find_while_wanted(&name, &order, &place).await {
+                    None => job.not_found(now()),
+                    Some(Ok(page)) => job.found(now(), page.targets, page.next, page.total),
+                    Some(Err(error)) if error.code() == Code::InvalidArgument => {
                         let error = error.message();
                         warn!(job_id, error, "a batch operation failed: its request is not valid");
                         job.fail(now());
                     }
-                    Err(error) => {
+                    Some(Err(error)) => {
                         let error = error.message();
                         info!(job_id, error, "a batch operation's executions cannot be listed now");
                         job.not_found(now());

@@ -22,8 +22,10 @@ use super::{job::AttemptOutcome, operation::outcome};
 
 /// Number of executions on a page.
 const PAGE: usize = 100;
-/// Timeout for a list, a count or a description.
+/// Timeout for a count or a description.
 const LOOKUP_MAX: Duration = Duration::from_secs(60);
+/// Timeout for a page. Its search may read all executions of the namespace, and would begin again after a timeout.
+const SEARCH_MAX: Duration = Duration::from_secs(24 * 3_600);
 
 /// Executions of a batch operation.
 pub(super) struct TargetPage {
@@ -68,6 +70,7 @@ pub(super) async fn find<R: Rpcs>(
         BatchCursor::Page(token) => token.clone(),
         _ => bytes::Bytes::new(),
     };
+    let server = Sender::server(SEARCH_MAX);
     let page_size = i32::try_from(PAGE).unwrap_or(i32::MAX);
     let (targets, next) = if is_for_activities {
         let list =

@@ -248,19 +248,8 @@ impl Executions {
             (self.bar(""))
             div.bar { (tabs) label."tick push" { input type="checkbox" id="exact"; "Exact times" } }
             (newer)
-            @if rows.is_empty() && found.next.is_empty() {
+            @if rows.is_empty() {
                 (self.nothing(counts))
-            } @else if rows.is_empty() {
-                section {
-                    div.note {
-                        p { b { "No match so far" } }
-                        p.soft {
-                            "No index serves this filter, so the server reads the executions in turns. \
-                             \u{201c}Older\u{201d} searches on."
-                        }
-                    }
-                }
-                (pages)
             } @else {
                 table."list runs" {
                     thead {

@@ -37,6 +37,8 @@ const WORKERS: (usize, i32) = (10, 1_000);
 const WAITING: i32 = 10;
 /// How often these are listed again. A namespace allows few lists a second.
 const LIST_EVERY: Duration = Duration::from_secs(10);
+/// How long the page waits for that list. A search for one kind may read all open executions if another kind waits.
+const SEARCH_WAIT: Duration = Duration::from_secs(2);
 
 /// The kinds of tasks, as the API calls them.
 pub(super) const KIND_TYPES: [(TaskKind, TaskQueueType); 3] = [
@@ -260,8 +262,9 @@ impl QueuePage {
         );
         let until = Instant::now() + LIST_EVERY;
         for kind in KINDS {
-            let found = kind.list(visit, (&self.namespace, &filter), WAITING, "").await;
-            let rows = found.unwrap_or_default().rows;
+            let found = kind.list(visit, (&self.namespace, &filter), WAITING, "");
+            let found = tokio::time::timeout(SEARCH_WAIT, found).await;
+            let rows = found.ok().and_then(Result::ok).unwrap_or_default().rows;
             if !rows.is_empty() {
                 self.waiting = Some(WaitingList { kind, filter, rows, until });
                 return;

@@ -1,10 +1,6 @@
 //! Access to all shards from one node.
 
-use std::{
-    collections::BTreeMap,
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use actix::Addr;
 use bytes::Bytes;
@@ -12,11 +8,9 @@ use everspan_clock::{now, skipping::can_skip};
 use everspan_replication::Handle;
 use everspan_storage::Store;
 use everspan_types::{
-    Error, NamespaceId, QueueKey, Result, ShardId, SlotMap, SlotMove, Slots, TRACE_TARGET, Time,
+    Error, NamespaceId, QueueKey, Result, ShardId, SlotMap, SlotMove, TRACE_TARGET, Time,
 };
-use everspan_visibility as visibility;
 use parking_lot::{Mutex, RwLock};
-use serde::de::DeserializeOwned;
 use tokio::sync::{oneshot, watch};
 use tracing::{Instrument, Span, info_span};
 use uuid::Uuid;
@@ -26,28 +20,20 @@ use crate::{
     call::{Reply, Request, attempt::Attempt},
     node::{
         checkpoints::Checkpoints,
+        lists::SearchTurns,
         members::LeavingReplicas,
         opening::Machinery,
-        questions::ANSWER_MAX,
         started_tasks::StartedTasks,
         wire::{SentCall, ShardQuestion},
     },
-    replica::{
-        lists::{CountCall, ListCall},
-        message::{Answer, Ask, FromAnswer, Input},
-    },
-    routes::{
-        Routes,
-        slot_search::{SLOTS_MOVE, SlotSearch},
-    },
+    replica::message::{Answer, Ask, FromAnswer, Input},
+    routes::{Routes, slot_search::SlotSearch},
     slots::ShardMap,
     usage::load::LoadMeter,
 };
 
 /// How long other nodes may take to see a change that this one already saw.
 const SETTLE: Duration = Duration::from_millis(300);
-/// Timeout of a count on another node, which may read millions of records. A caller that gives up ends it sooner.
-const COUNT_MAX: Duration = Duration::from_secs(3_600);
 
 /// The shards of the cluster: replicas on this node, and routes to the others. Cloning is cheap;
 /// any thread may use it.
@@ -72,6 +58,7 @@ struct ShardsInner {
     taken: Mutex<StartedTasks>,
     /// The load of each replica on this node, while it leads.
     meters: Mutex<BTreeMap<ShardId, Arc<LoadMeter>>>,
+    search_turns: SearchTurns,
 }
 
 impl std::fmt::Debug for Shards {
@@ -132,6 +119,7 @@ impl Shards {
             told_members: Mutex::default(),
             taken: Mutex::default(),
             meters: Mutex::default(),
+            search_turns: SearchTurns::default(),
         };
         Self { inner: Arc::new(inner) }
     }
@@ -211,6 +199,10 @@ impl Shards {
 
     pub(crate) fn meters(&self) -> &Mutex<BTreeMap<ShardId, Arc<LoadMeter>>> {
         &self.inner.meters
+    }
+
+    pub(crate) fn search_turns(&self) -> &SearchTurns {
+        &self.inner.search_turns
     }
 
     /// The replicas on this node.
@@ -330,90 +322,6 @@ impl Shards {
             answer
         };
         routes.find(shard, until, request.is_repeatable(), ask).await
-    }
-
-    /// A page of a list over all shards.
-    ///
-    /// # Errors
-    /// If any shard cannot answer.
-    pub async fn list(
-        &self,
-        namespace: NamespaceId,
-        query: Arc<visibility::Query>,
-        after: Option<visibility::Cursor>,
-        limit: usize,
-    ) -> Result<visibility::ListPage> {
-        let list = ListCall { namespace, query, after, limit, part: None };
-        let question = |shard| ShardQuestion::List {
-            shard,
-            namespace,
-            query: (*list.query).clone(),
-            after: list.after,
-            limit: limit as u64,
-        };
-        let pages = self.ask_all_slots(&Ask::List(list.clone()), question).await?;
-        Ok(visibility::merge_pages(pages, limit))
-    }
-
-    /// Counts runs over all shards.
-    ///
-    /// # Errors
-    /// If any shard cannot answer.
-    pub async fn count(
-        &self,
-        namespace: NamespaceId,
-        query: Arc<visibility::Query>,
-    ) -> Result<visibility::Counts> {
-        let count = CountCall { namespace, query, part: None };
-        let question =
-            |shard| ShardQuestion::Count { shard, namespace, query: (*count.query).clone() };
-        let counts = self.ask_all_slots(&Ask::Count(count.clone()), question).await?;
-        Ok(visibility::merge_counts(counts))
-    }
-
-    /// Asks all shards. Asks again if slots moved meanwhile, since two shards or none may have
-    /// reported them.
-    pub(super) async fn ask_all_slots<T>(
-        &self,
-        here: &Ask,
-        question: impl Fn(ShardId) -> ShardQuestion,
-    ) -> Result<Vec<T>>
-    where
-        (Slots, T): FromAnswer + DeserializeOwned,
-    {
-        let until = Instant::now() + ANSWER_MAX;
-        loop {
-            let answers: Vec<(Slots, T)> = self.ask_all(here, &question).await?;
-            if Slots::are_all(answers.iter().map(|(slots, _)| *slots)) {
-                return Ok(answers.into_iter().map(|(_, answer)| answer).collect());
-            }
-            if Instant::now() >= until {
-                return Err(Error::unavailable("slots are moving between shards"));
-            }
-            tokio::time::sleep(SLOTS_MOVE).await;
-        }
-    }
-
-    async fn ask_all<T: FromAnswer + DeserializeOwned>(
-        &self,
-        here: &Ask,
-        question: impl Fn(ShardId) -> ShardQuestion,
-    ) -> Result<Vec<T>> {
-        let routes = &self.inner.routes;
-        let me = routes.peers().me();
-        let question = &question;
-        let wait = if matches!(here, Ask::Count(_)) { COUNT_MAX } else { ANSWER_MAX };
-        let asked = routes.shards().map(|shard| {
-            let ask = move |node| async move {
-                if node == me {
-                    self.here(shard, here.clone()).await
-                } else {
-                    routes.ask(node, shard, &question(shard), wait).await
-                }
-            };
-            routes.find(shard, tokio::time::Instant::now() + wait, true, ask)
-        });
-        futures::future::try_join_all(asked).await
     }
 
     /// Offers tasks again as nodes and their brokers come and go. Never returns.

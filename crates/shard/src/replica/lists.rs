@@ -2,7 +2,7 @@
 //! between.
 //!
 //! A filter that no index serves may match few of many runs. So a search ends after [`SEARCH_MAX`].
-//! The page has the runs found until then, and the next page continues there.
+//! The page has the runs found until then, and the node that asked continues there.
 
 use std::{sync::Arc, time::Duration};
 
@@ -14,7 +14,8 @@ use crate::replica::{
     message::{Action, Answer, Driver, ReplicaContext, SelfMessage},
 };
 
-/// Longest search for a page of a list. The page may then be short, or empty.
+/// Longest search for a page of a list. The page may then be short, or empty: see
+/// [`crate::Shards::list`].
 const SEARCH_MAX: Duration = Duration::from_millis(500);
 
 /// A request for a page of a list from one shard.
