@@ -15,7 +15,6 @@ use crate::{
     AttributeType, Query, Record,
     plan::{IndexSet, NEVER, OPEN, Plan, Span, Window},
     rows::{self, DURATION, HIDDEN, SORT, STATUS, Sort},
-    starts,
 };
 
 /// Most rows read at a time from one stream.
@@ -114,8 +113,8 @@ impl<'a> Search<'a> {
 
     /// The classes of durations that closed runs have, each with the window of those that started in the plan's span.
     pub(crate) fn durations(&self, plan: &Plan) -> Result<Vec<(u8, Window)>> {
-        let classes = starts::classes(self.rows, self.prefix_of(DURATION), self.namespace)?;
-        Ok(classes.into_iter().map(|n| (n, starts::window(n, plan.started, plan.window))).collect())
+        let classes = duration_classes(self.rows, self.prefix_of(DURATION), self.namespace)?;
+        Ok(classes.into_iter().map(|n| (n, plan.window_of_class(n))).collect())
     }
 }
 
@@ -268,6 +267,21 @@ fn inverted(span: Span) -> Option<(u64, u64)> {
     }
     let invert = |micros: i64| !u64::try_from(micros).unwrap_or(0);
     Some((invert(span.1), invert(span.0)))
+}
+
+/// The classes of durations in which a namespace has runs, ascending.
+fn duration_classes(rows: &dyn Rows, prefix: &[u8], namespace: NamespaceId) -> Result<Vec<u8>> {
+    let start = rows::index_from(prefix, namespace, DURATION, &[]);
+    let end = rows::index_from(prefix, namespace, DURATION + 1, &[]);
+    let (mut classes, mut next) = (Vec::new(), Some(0));
+    while let Some(from) = next
+        && let Some((key, _)) = rows.scan(&[&start[..], &[from]].concat(), &end, 1)?.pop()
+        && let Some(class) = key.get(start.len())
+    {
+        classes.push(*class);
+        next = class.checked_add(1);
+    }
+    Ok(classes)
 }
 
 /// Index rows of all values with a prefix, sorted in the order of lists. None if there are too many.

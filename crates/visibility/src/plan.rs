@@ -17,6 +17,7 @@ use crate::{
         self, KEYWORD, PARENT_RUN_ID, PARENT_WORKFLOW_ID, ROOT_RUN_ID, ROOT_WORKFLOW_ID, RUN_ID,
         STATUS, WORKFLOW_ID, WORKFLOW_TYPE,
     },
+    starts::shortest,
     waiting,
 };
 
@@ -46,7 +47,7 @@ pub(crate) struct Span(pub(crate) i64, pub(crate) i64);
 const ALWAYS: Span = Span(i64::MIN, i64::MAX);
 
 impl Span {
-    pub(crate) fn and(self, other: Span) -> Span {
+    fn and(self, other: Span) -> Span {
         Span(self.0.max(other.0), self.1.min(other.1))
     }
 
@@ -88,6 +89,18 @@ pub(crate) struct Plan {
     pub(crate) window: Window,
     /// Contains the start times of all matches.
     pub(crate) started: Span,
+}
+
+impl Plan {
+    /// The part of the window that has the matches among the runs of a class of durations.
+    pub(crate) fn window_of_class(&self, class: u8) -> Window {
+        let latest = match class.checked_add(1) {
+            Some(next) => self.started.1.saturating_add(shortest(next) - 1),
+            None => i64::MAX,
+        };
+        let closed = Span(self.started.0.saturating_add(shortest(class)), latest);
+        Window { open: NEVER, closed: closed.and(self.window.closed) }
+    }
 }
 
 impl Query {
