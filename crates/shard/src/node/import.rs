@@ -44,9 +44,11 @@ impl Shards {
         if self.routes().peers().protocol() < wire::UNIQUE_RUN_IDS {
             return Ok(());
         }
-        let question = |shard| ShardQuestion::IsRunIdTaken { shard, run: run.clone() };
-        let taken: Vec<bool> =
-            self.ask_all_slots(&Ask::IsRunIdTaken(run.clone()), question).await?;
+        let ask = |shard| {
+            let question = move || ShardQuestion::IsRunIdTaken { shard, run: run.clone() };
+            self.read(shard, STEP_MAX, Ask::IsRunIdTaken(run.clone()), question)
+        };
+        let (_, taken): (_, Vec<bool>) = self.ask_all_slots(ask).await?;
         if taken.contains(&true) { Err(run_id_taken(run.run_id)) } else { Ok(()) }
     }
 

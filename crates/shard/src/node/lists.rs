@@ -130,7 +130,7 @@ impl Shards {
     }
 
     /// Reads from the leader of a shard, on this node or another one.
-    async fn read<T: FromAnswer + DeserializeOwned>(
+    pub(super) async fn read<T: FromAnswer + DeserializeOwned>(
         &self,
         shard: ShardId,
         wait: Duration,
