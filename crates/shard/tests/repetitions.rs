@@ -339,3 +339,20 @@ fn more_runs_than_a_shard_searches_leave_the_outcome_unknown() {
     let late = leader.first_attempt(api::SignalWorkflowExecutionRequest::default().into_call());
     assert!(leader.send(repeated(&late)).is_ok(), "those runs closed before it was sent");
 }
+
+#[test]
+fn a_start_that_its_client_repeats_finds_its_run_among_earlier_ones() {
+    for subject in [RpcSubject::Workflow, RpcSubject::Activity, RpcSubject::Operation] {
+        for ends_latest in [false, true] {
+            let mut leader = prepared(vec![create(subject, "first")]);
+            (0..16).for_each(|_| leader.replace(subject));
+            if ends_latest {
+                leader.send(leader.first_attempt(terminate(subject, "last"))).unwrap();
+            }
+            let changes = leader.changes;
+            let again = leader.send(leader.first_attempt(create(subject, "first")));
+            assert!(again.is_ok(), "{subject:?}: {again:?}");
+            assert_eq!(leader.changes, changes, "{subject:?}");
+        }
+    }
+}

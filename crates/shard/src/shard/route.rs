@@ -4,6 +4,7 @@ use everspan_execution::{
     State, message::Message, standalone::unknown, state::Info, state::update::UpdateRecord,
 };
 use everspan_types::{Error, NamespaceId, Result, RunId, rpc::RpcSubject};
+use everspan_visibility::Query;
 
 use crate::{
     call::{
@@ -15,6 +16,9 @@ use crate::{
     run_key::RunKey,
     shard::Shard,
 };
+
+/// Runs before the latest one in which a start looks for its own request ID. Each start of a used workflow ID reads them.
+const EARLIER_RUNS_MAX: usize = 16;
 
 /// Where a call goes.
 #[derive(Debug, PartialEq)]
@@ -40,6 +44,12 @@ impl Shard {
             return Ok(CallRoute::Run(run));
         }
         let current = self.current(namespace, workflow_id)?;
+        let key = |run_id| RunKey { namespace, workflow_id, run_id };
+        if let Some(current) = &current
+            && let Some(earlier) = self.started_earlier(key(current.run_id), current, call)?
+        {
+            return Ok(CallRoute::Run(earlier));
+        }
         if let (Some(start), Some(current)) = (call.standalone_start(), &current) {
             if current.is_running() || current.is_of_request(start.request_id) {
                 return Ok(CallRoute::Run(current.run_id));
@@ -47,7 +57,6 @@ impl Shard {
             current.check_standalone_reuse(&start)?;
             return Ok(CallRoute::Start);
         }
-        let key = |run_id| RunKey { namespace, workflow_id, run_id };
         match (call, current) {
             (Call::StartWorkflowExecution(r), Some(current)) => {
                 if current.is_of_request(&r.request_id) {
@@ -118,6 +127,30 @@ impl Shard {
             }
             (_, None) => Err(unknown(workflow_id)),
         }
+    }
+
+    /// The run that this same start began, if it is one of the last few before the latest. A client repeats a start
+    /// whose answer it did not get, and others may have ended and replaced its run meanwhile.
+    fn started_earlier(
+        &self,
+        latest: RunKey<'_>,
+        current: &Current,
+        call: &Call,
+    ) -> Result<Option<RunId>> {
+        let id = call.request_id();
+        let is_start =
+            matches!(call, Call::StartWorkflowExecution(_)) || call.standalone_start().is_some();
+        if !is_start || id.is_empty() || current.is_of_request(id) {
+            return Ok(None);
+        }
+        let query = Query::runs_of(latest.workflow_id);
+        let runs = self.list(latest.namespace, &query, None, 1 + EARLIER_RUNS_MAX)?.records;
+        for run in runs.iter().map(|record| record.run_id).filter(|run| *run != latest.run_id) {
+            if self.head(latest.with_run(run))?.is_some_and(|head| head.start_request_id == id) {
+                return Ok(Some(run));
+            }
+        }
+        Ok(None)
     }
 
     /// True if a run has completed an update.
