@@ -160,7 +160,9 @@ pub(crate) struct Observations {
     /// Attempts of activities that workers received.
     pub(crate) attempts: BTreeSet<(ActivityKey, i32)>,
     beats: BTreeMap<ActivityKey, HeartbeatProgress>,
-    tokens: BTreeSet<Vec<u8>>,
+    /// Workflow tasks that workers received: run, started event, attempt, and when it was scheduled.
+    workflow_tasks: BTreeSet<(String, i64, i32, Option<Time>)>,
+    nexus_tokens: BTreeSet<Vec<u8>>,
     /// Runs that clients know, by workflow ID.
     pub(crate) known_runs: BTreeMap<String, Vec<String>>,
     /// Workflows whose activities a client may have reset. Their attempts start at 1 again.
@@ -443,7 +445,7 @@ impl Observations {
             Some(StartedTask::Nexus(task)) => {
                 sched.log(|| format!("a Nexus request to {}", poll.poller));
                 // Each attempt is a task of its own, unless the answer to its poll was lost.
-                if !self.tokens.insert(task.task_token.to_vec()) {
+                if !self.nexus_tokens.insert(task.task_token.to_vec()) {
                     self.fail("a Nexus request was handed out twice");
                 }
             }
@@ -492,7 +494,14 @@ impl Observations {
                 task.started_event_id
             ));
         }
-        if !self.tokens.insert(task.task_token.to_vec()) {
+        // Each start has another token. A task that leaves no events is told from the next by its time.
+        let scheduled = task.scheduled_time.as_ref().map(Time::from_proto);
+        if !self.workflow_tasks.insert((
+            run.clone(),
+            task.started_event_id,
+            task.attempt,
+            scheduled,
+        )) {
             self.fail(format!(
                 "workflow task {} of run {run} was handed out twice",
                 task.started_event_id
