@@ -13,6 +13,7 @@ mod nexus_operation;
 mod nexus_task;
 mod offers;
 mod operations;
+mod query;
 mod receive;
 mod repeated_call;
 mod repetition;
