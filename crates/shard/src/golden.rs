@@ -180,6 +180,15 @@ fn golden_usage() {
 
 /// The sum of a type of runs in a division, and the records that the sums include.
 #[test]
+fn golden_last_deletion() {
+    let at = Time::from_millis(9);
+    let rows: Rows = vec![(keys::last_deletion(300), keys::deletion_time(at))];
+    kind("last-deletion", 1).check(&Some(at), &rows, |rows| {
+        Ok::<_, EnvelopeError>(keys::parse_deletion_time(&rows[0].1))
+    });
+}
+
+#[test]
 fn golden_list_sums() {
     let division = ("TemporalNamespaceDivision".to_owned(), visibility::Value::Keyword("x".into()));
     let record = visibility::Record {

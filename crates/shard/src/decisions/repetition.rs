@@ -96,16 +96,16 @@ impl Shard {
     pub(crate) fn check_no_deletion(&self, request: &Request, since: Time) -> Result<()> {
         let key = keys::last_deletion(slot(request.namespace, &request.workflow_id));
         let Some(raw) = self.get(&key)? else { return Ok(()) };
-        let nanos = raw.as_ref().try_into().map(u64::from_be_bytes);
-        let at = nanos.map_err(|_| Error::internal("the time of a deletion is not readable"))?;
-        if Time::from_nanos(at) < since - SKEW_MAX { Ok(()) } else { Err(unknown_outcome()) }
+        let at = keys::parse_deletion_time(&raw)
+            .ok_or_else(|| Error::internal("the time of a deletion is not readable"))?;
+        if at < since - SKEW_MAX { Ok(()) } else { Err(unknown_outcome()) }
     }
 }
 
 /// Records that a run is deleted before its retention has ended.
 pub(crate) fn note_deletion(now: Time, info: &Info, batch: &mut Batch) {
     let key = keys::last_deletion(slot(info.namespace, &info.workflow_id));
-    batch.put(key, now.as_nanos().to_be_bytes().to_vec());
+    batch.put(key, keys::deletion_time(now));
 }
 
 fn update_id(call: &Call) -> Option<&str> {

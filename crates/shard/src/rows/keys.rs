@@ -212,6 +212,15 @@ pub(crate) fn last_deletion(slot: u16) -> Vec<u8> {
     [&b"d"[..], &slot.to_be_bytes()].concat()
 }
 
+/// The value under [`last_deletion`].
+pub(crate) fn deletion_time(at: Time) -> Vec<u8> {
+    at.as_nanos().to_be_bytes().to_vec()
+}
+
+pub(crate) fn parse_deletion_time(raw: &[u8]) -> Option<Time> {
+    Some(Time::from_nanos(u64::from_be_bytes(raw.try_into().ok()?)))
+}
+
 pub(crate) fn run(run: RunId) -> Vec<u8> {
     run_row(run, &[])
 }
