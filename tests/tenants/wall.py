@@ -80,6 +80,10 @@ def rewritten(value: Any, changes: dict[str, str], count: int = -1) -> Any:
             value = value.replace(old, new)
         return value
     has_checksum = value == sealed(value)
+    # A reader's bookmark begins with another token, after the byte of its length.
+    end = 6 + value[5] if has_checksum and len(value) > 5 else 0
+    if (position := value[6:end]) and position == sealed(position):
+        return sealed(value[:6] + rewritten(position, changes, count) + value[end:])
     for old, new in changes.items():
         value = value.replace(old.encode(), new.encode(), count)
         if len(old) == 36:
