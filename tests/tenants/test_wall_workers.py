@@ -80,15 +80,15 @@ def test_a_call_from_outside_is_answered_by_its_namespace(world: World) -> None:
         assert call.result().text == f'"{a.secret}"'
 
 
-def nexus_token(pattern: Things, target: Things, event_id: int, stamp: int) -> bytes:
-    """A token of the pattern's worker for any event of another run."""
+def nexus_token(pattern: Things, target: Things, event_id: int, stamp: int | None) -> bytes:
+    """A token of the pattern's worker for any event of another run. None keeps its stamp."""
     ours, theirs = pattern.tenant.id, target.tenant.id
     changes = {pattern.tag: target.tag, pattern.ids["run_id"]: target.ids["run_id"], ours: theirs}
     token = rewritten(rewritten(pattern.ids["task_token"], changes), {theirs: ours}, 1)
     # The run ID is followed by the event, as a zigzag number, and by the stamp.
     end = token.index(bytes.fromhex(target.ids["run_id"].replace("-", ""))) + 16
-    numbers = bytes([event_id * 2 if event_id >= 0 else -event_id * 2 - 1, stamp])
-    return sealed(token[:end] + numbers + token[end + 2 :])
+    event = bytes([event_id * 2 if event_id >= 0 else -event_id * 2 - 1])
+    return sealed(token[:end] + event + (token[end + 1 :] if stamp is None else bytes([stamp])))
 
 
 def test_a_made_up_nexus_token_tells_nothing_and_ends_no_callback(world: World) -> None:
@@ -103,7 +103,7 @@ def test_a_made_up_nexus_token_tells_nothing_and_ends_no_callback(world: World) 
     outside = Outside(hold)
     pattern, running, closed, ended = (Things(t) for t in (world.b, world.a, world.a, world.a))
     pattern.workflow_operation_task()
-    assert nexus_token(pattern, pattern, 5, 1) == pattern.ids["task_token"]
+    assert nexus_token(pattern, pattern, 5, None) == pattern.ids["task_token"]
     running.workflow()
     ended.operation()
     ended.call("TerminateNexusOperationExecution", operation_id=ended.ids["operation_id"])
@@ -113,7 +113,7 @@ def test_a_made_up_nexus_token_tells_nothing_and_ends_no_callback(world: World) 
         assert arrived.wait(TIMEOUT)
         for target in (closed, running, Things(world.a)):
             for event_id in range(-2, 7):
-                for stamp in range(3):
+                for stamp in (None, 0, 1, 2):
                     token = nexus_token(pattern, target, event_id, stamp)
                     assert answer_nexus_task(world.b, token) == NO_TASK, (event_id, stamp)
         of_ended = rewritten(ended.ids["task_token"], {world.a.id: world.b.id}, 1)
