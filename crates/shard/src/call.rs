@@ -17,7 +17,7 @@ use everspan_types::{
 };
 use prost::Message;
 
-use crate::call::{attempt::Attempt, start::TERMINATE_IF_RUNNING};
+use crate::call::{attempt::CallAttempt, start::TERMINATE_IF_RUNNING};
 
 /// A request message that a shard answers.
 pub trait ShardCall: ExecutionRequest {
@@ -221,7 +221,7 @@ pub struct Request {
     /// When the caller stops waiting. Long polls are answered before that.
     pub deadline: Time,
     /// Set by [`Request::identify`].
-    pub attempt: Option<Attempt>,
+    pub attempt: Option<CallAttempt>,
 }
 
 #[cfg(test)]

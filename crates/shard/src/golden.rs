@@ -18,7 +18,7 @@ use everspan_visibility as visibility;
 use uuid::Uuid;
 
 use crate::{
-    Attempt, ReplicaStanding,
+    CallAttempt, ReplicaStanding,
     backup::{change_feed::Changes, restore::Fill},
     call::{
         Call, Request,
@@ -304,7 +304,7 @@ fn golden_shard_questions() {
         deadline: now + std::time::Duration::from_secs(1),
         attempt: None,
     };
-    let attempt = Attempt { call: id, lost: 2, timeout: std::time::Duration::from_secs(3) };
+    let attempt = CallAttempt { call: id, lost: 2, timeout: std::time::Duration::from_secs(3) };
     let kinds = |name: &str| (name == "Color").then_some(visibility::AttributeType::Keyword);
     let text = "Color IN ('red', 'blue') AND (RunId = 'a' OR StartTime > '2026-01-01T00:00:00Z') \
                 AND WorkflowId STARTS_WITH 'o' AND CloseTime IS NULL";

@@ -58,7 +58,7 @@ pub use backup::{
 };
 pub use call::{
     CallId,
-    attempt::Attempt,
+    attempt::CallAttempt,
     import::{ImportCall, ImportProgress, ImportStep},
     named_run::reset_base,
 };

@@ -15,7 +15,7 @@ const UNKNOWN_OUTCOME: &str = "the shard's answer was lost, and the call may hav
 
 /// One attempt of a call that changes something.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Attempt {
+pub struct CallAttempt {
     /// The same in all attempts that one node makes for one call of a client.
     pub call: Uuid,
     /// Earlier attempts whose outcome is unknown.
@@ -24,7 +24,7 @@ pub struct Attempt {
     pub timeout: Duration,
 }
 
-impl Attempt {
+impl CallAttempt {
     /// The next attempt of a request, after this one got an answer.
     #[must_use]
     pub fn after<T>(self, request: &Request, answer: &Result<T>) -> Self {
@@ -59,7 +59,7 @@ impl Request {
         let is_recognized =
             self.call.is_repeatable() || matches!(self.call, Call::TerminateWorkflowExecution(_));
         if is_recognized && protocol >= wire::ATTEMPTS {
-            self.attempt = Some(Attempt { call, lost: 0, timeout: self.deadline.since(now) });
+            self.attempt = Some(CallAttempt { call, lost: 0, timeout: self.deadline.since(now) });
         }
     }
 

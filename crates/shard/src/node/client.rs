@@ -17,7 +17,7 @@ use uuid::Uuid;
 
 use crate::{
     actors::{Caller, ShardActor},
-    call::{Reply, Request, attempt::Attempt},
+    call::{Reply, Request, attempt::CallAttempt},
     node::{
         checkpoints::Checkpoints,
         lists::SearchTurns,
@@ -293,7 +293,7 @@ impl Shards {
         &self,
         shard: ShardId,
         request: &Request,
-        next_attempt: &Mutex<Option<Attempt>>,
+        next_attempt: &Mutex<Option<CallAttempt>>,
         until: tokio::time::Instant,
     ) -> Result<Reply> {
         let routes = &self.inner.routes;

@@ -15,7 +15,7 @@ use uuid::Uuid;
 
 use crate::{
     backup::restore::Fill,
-    call::{Call, Request, attempt::Attempt, import::ImportCall},
+    call::{Call, Request, attempt::CallAttempt, import::ImportCall},
     replica::{
         lists::{CountCall, ListCall},
         message::{Answer, Ask},
@@ -149,7 +149,7 @@ pub(crate) enum ShardQuestion {
         run: ImportedRun,
     },
     /// Like `Call`, for a call that the node repeats if the answer is lost. Since [`wire::ATTEMPTS`].
-    Attempt(SentCall, Attempt),
+    Attempt(SentCall, CallAttempt),
     /// Like `Stuck`, with what bounds cut off: a `StuckSurvey`. Since [`wire::SURVEYS`].
     SurveyStuck {
         shard: ShardId,

@@ -9,7 +9,7 @@ use uuid::Uuid;
 use crate::{
     call::{
         Call, Request,
-        attempt::{Attempt, unknown_outcome},
+        attempt::{CallAttempt, unknown_outcome},
     },
     replica::{
         Replica,
@@ -33,7 +33,7 @@ pub(super) struct LatestAttempts {
 
 impl LatestAttempts {
     /// Records an attempt. Returns false if a later one of the same call came before it.
-    fn admit(&mut self, attempt: Attempt) -> bool {
+    fn admit(&mut self, attempt: CallAttempt) -> bool {
         if let Some(latest) = self.lost.get_mut(&attempt.call) {
             *latest = attempt.lost.max(*latest);
             return *latest == attempt.lost;
