@@ -15,7 +15,9 @@ use everspan_proto::{
     history::{HistoryEvent, history_event::Attributes as Event},
     workflowservice as api,
 };
-use everspan_types::{Poller, QueueRoute, Routing, StartedTask, TaskRef, Version, VersionTarget};
+use everspan_types::{
+    Poller, QueueRoute, Routing, StartedTask, TaskRef, TaskToken, Version, VersionTarget,
+};
 
 /// A worker with a version, or with an old-style build ID.
 struct Worker {
@@ -112,7 +114,7 @@ fn given(
     };
     let mut eager = life.call(request).unwrap().activity_tasks;
     assert_eq!(eager.len(), usize::from(is_eager));
-    let task = eager.pop().unwrap_or_else(|| {
+    let mut task = eager.pop().unwrap_or_else(|| {
         let offer = life.offers.last().unwrap().clone();
         assert!(matches!(offer.task, TaskRef::Activity { .. }), "{offer:?}");
         match life.take(&offer.task, &worker.poller()).unwrap() {
@@ -131,6 +133,12 @@ fn given(
     if let Some(Event::ActivityTaskStartedEventAttributes(a)) = &mut started.attributes {
         assert!(!std::mem::take(&mut a.request_id).is_empty(), "every start is known by one");
     }
+    // Each start has a stamp of its own.
+    let mut token = TaskToken::from_bytes(&task.task_token).unwrap();
+    if let TaskRef::Activity { stamp, .. } = &mut token.task {
+        *stamp = 0;
+    }
+    task.task_token = token.to_bytes();
     (task, started)
 }
 
