@@ -65,6 +65,7 @@ impl Turn<'_> {
         };
         info.history_bytes += i64::try_from(history.len()).unwrap_or(i64::MAX);
         Transition {
+            had_speculative_task: self.had_speculative_task,
             events: self.events,
             history,
             tasks: self.tasks,

@@ -60,6 +60,8 @@ pub struct Transition {
     pub next: Option<Box<NextRun>>,
     /// True if only in-memory state changed. Nothing is stored then, and tasks are offered without a row.
     pub is_soft: bool,
+    /// True if the run had a speculative workflow task before. Such a task has no row, so a removal may find none.
+    pub had_speculative_task: bool,
     /// Results of updates, in order.
     pub updates: Vec<UpdateChange>,
     /// When to wake the run although no deadline of its own passes: workers that it waits for may have come.
@@ -84,6 +86,8 @@ pub struct Turn<'a> {
     pub(crate) is_soft: bool,
     /// The speculative task that existed before this change.
     pub(crate) speculative_stamp: Option<u32>,
+    /// See [`Transition::had_speculative_task`].
+    pub(crate) had_speculative_task: bool,
     pub(crate) was_running: bool,
 }
 
@@ -110,6 +114,7 @@ impl<'a> Turn<'a> {
             updates: Vec::new(),
             is_soft: false,
             speculative_stamp,
+            had_speculative_task: speculative_stamp.is_some(),
             was_running,
         }
     }

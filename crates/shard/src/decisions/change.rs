@@ -94,7 +94,7 @@ impl Run {
                 out.batch.put(keys::history(run_id, first_event_id), events);
             }
         }
-        self.record_tasks(shard, &t.tasks, out);
+        self.record_tasks(shard, &t.tasks, t.had_speculative_task, out);
         for message in &t.messages {
             shard.post(message, out);
         }
@@ -134,11 +134,12 @@ impl Run {
         &self,
         shard: &mut Shard,
         changes: &[TaskChange],
+        had_speculative_task: bool,
         out: &mut Outcome,
     ) {
         let mut offers = Offers::after(&out.effects);
         for change in changes {
-            self.record_task(shard, change, &mut out.batch, &mut offers);
+            self.record_task(shard, change, had_speculative_task, &mut out.batch, &mut offers);
         }
         offers.put(out);
     }
@@ -147,6 +148,7 @@ impl Run {
         &self,
         shard: &mut Shard,
         change: &TaskChange,
+        had_speculative_task: bool,
         batch: &mut Batch,
         offers: &mut Offers,
     ) {
@@ -159,7 +161,11 @@ impl Run {
                 }
             }
             TaskChange::Remove(task) => {
-                shard.delete_task(info.run_id, task, batch);
+                if had_speculative_task {
+                    shard.delete_task_if_stored(info.run_id, task, batch);
+                } else {
+                    shard.delete_task(info.run_id, task, batch);
+                }
                 offers.withdraw(|| self.offer(shard, task));
             }
         }

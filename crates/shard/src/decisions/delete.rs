@@ -58,7 +58,7 @@ impl Run {
         // This also drops undelivered callbacks.
         let waiting: Vec<TaskChange> =
             waiting_deliveries(&self.state).map(TaskChange::Remove).collect();
-        self.record_tasks(shard, &waiting, out);
+        self.record_tasks(shard, &waiting, false, out);
         let info = &self.state.info;
         let current = shard.current(info.namespace, &info.workflow_id)?;
         let is_own = |key: &Bytes| prefixes.iter().any(|p| key.starts_with(p));

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use everspan_broker::{BacklogCounts, BacklogPage, BacklogPosition, BacklogRequest, Lane};
 use everspan_execution::PendingTask;
 use everspan_storage::Batch;
-use everspan_types::{Offer, PRIORITY_LAST, QueueKey, Result, RunId, TaskKind, Time};
+use everspan_types::{Offer, PRIORITY_LAST, QueueKey, Result, RunId, Time};
 
 use crate::{
     rows::keys::{self, Backlog},
@@ -82,17 +82,25 @@ impl Shard {
     /// Deletes the row of a task that waits no longer.
     pub(crate) fn delete_task(&mut self, run: RunId, task: &PendingTask, batch: &mut Batch) {
         let key = keys::backlog(run, task);
-        // A speculative workflow task has no row, and was never counted.
-        let has_row = task.kind != TaskKind::Workflow
-            || task.sticky
-            || match batch.ops.iter().rfind(|(known, _)| *known == key) {
-                Some((_, value)) => value.is_some(),
-                None => !matches!(self.get(&key), Ok(None)),
-            };
-        if has_row {
-            self.note_task_row(&key, task.sticky, false);
-        }
+        self.note_task_row(&key, task.sticky, false);
         batch.set(key, None);
+    }
+
+    /// Like [`Shard::delete_task`], for a task that may be speculative. That one has no row, and was never counted.
+    pub(crate) fn delete_task_if_stored(
+        &mut self,
+        run: RunId,
+        task: &PendingTask,
+        batch: &mut Batch,
+    ) {
+        let key = keys::backlog(run, task);
+        let has_row = match batch.ops.iter().rfind(|(known, _)| *known == key) {
+            Some((_, value)) => value.is_some(),
+            None => !matches!(self.get(&key), Ok(None)),
+        };
+        if has_row {
+            self.delete_task(run, task, batch);
+        }
     }
 
     /// Counts the tasks among rows that come from another shard, or go there.
@@ -278,7 +286,7 @@ mod tests {
     use std::sync::Arc;
 
     use everspan_storage::{MemStore, Table};
-    use everspan_types::{Limits, NamespaceId, Priority, ShardId, TaskRef};
+    use everspan_types::{Limits, NamespaceId, Priority, ShardId, TaskKind, TaskRef};
     use uuid::Uuid;
 
     use super::*;

@@ -124,8 +124,8 @@ fn a_task_that_never_had_a_row_is_not_subtracted() {
     let mut batch = Batch::default();
     shard.put_task((stored, "w"), &task, &mut batch);
     shard.put_task((eager, "w"), &task, &mut batch);
-    shard.delete_task(eager, &task, &mut batch);
-    shard.delete_task(speculative, &task, &mut batch);
+    shard.delete_task_if_stored(eager, &task, &mut batch);
+    shard.delete_task_if_stored(speculative, &task, &mut batch);
     write(&mut shard, batch, true);
     assert_eq!(tasks(&mut shard, LATER), [1]);
     shard.delete_task(stored, &task, &mut Batch::default());
