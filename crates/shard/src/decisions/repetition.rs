@@ -194,8 +194,16 @@ impl Run {
         id: CallId,
         request: Request,
     ) -> Outcome {
-        if matches!(request.call, Call::TerminateWorkflowExecution(_)) {
-            return Outcome::reply(id, Ok(Reply::TerminateWorkflowExecution(Box::default())));
+        let plain = match request.call {
+            Call::TerminateWorkflowExecution(_) => {
+                Some(Reply::TerminateWorkflowExecution(Box::default()))
+            }
+            Call::UpdateSchedule(_) => Some(Reply::UpdateSchedule(Box::default())),
+            Call::PatchSchedule(_) => Some(Reply::PatchSchedule(Box::default())),
+            _ => None,
+        };
+        if let Some(reply) = plain {
+            return Outcome::reply(id, Ok(reply));
         }
         let started = self.is_created_by(&request.call);
         let mut out = self.handle(shard, now, id, request.call, request.deadline);
