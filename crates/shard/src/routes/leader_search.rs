@@ -78,10 +78,15 @@ impl<T: Copy + Ord + Add<Duration, Output = T>> LeaderSearch<T> {
         }
         let pause = self.pause;
         self.pause = (pause * 2).min(PAUSES.1);
-        if now + pause < self.patience.refused(now).min(self.until) {
+        let end = self.patience.refused(now);
+        if now + pause < end.min(self.until) {
             return SearchStep::AskAgain(pause);
         }
         SearchStep::Done(match answer {
+            // Only the caller's time is over. Another replica may be about to take over.
+            Err(Error::Damaged(row)) if self.until < end => Err(Error::unavailable(format!(
+                "shard {shard} has damaged rows on its leader, and no other leader yet: {row}"
+            ))),
             // A leader that cannot answer gives the reason.
             Err(error @ (Error::Unavailable(_) | Error::Damaged(_))) => Err(error),
             _ => Err(Error::unavailable(format!("shard {shard} has no leader now"))),
@@ -182,6 +187,17 @@ mod tests {
         assert!(matches!(next, SearchStep::AskAgain(_)));
         search.ask(at(41_000), &routes, SHARD);
         assert_eq!(search.heard(at(59_000), &routes, SHARD, Ok(())), SearchStep::Done(Ok(())));
+    }
+
+    #[test]
+    fn damage_is_the_answer_only_if_no_other_replica_took_over_in_time() {
+        let answer = |until, now| {
+            let mut search = LeaderSearch::new(at(0), SEARCH_MAX, at(until), true);
+            search.ask(at(now), &routes(), SHARD);
+            search.heard(at(now), &routes(), SHARD, Err::<(), _>(Error::Damaged("a row".into())))
+        };
+        assert!(matches!(answer(300, 299), SearchStep::Done(Err(Error::Unavailable(_)))));
+        assert!(matches!(answer(60_000, 8_000), SearchStep::Done(Err(Error::Damaged(_)))));
     }
 
     #[test]
