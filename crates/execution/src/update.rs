@@ -95,7 +95,8 @@ impl Turn<'_> {
             self.is_soft = true;
             return Ok(());
         }
-        if self.state.info.workflow_task_attempt >= ATTEMPT_MAX {
+        // A known update has taken effect, or still may. A refusal would tell its caller otherwise.
+        if !is_known && self.state.info.workflow_task_attempt >= ATTEMPT_MAX {
             return Err(Error::WorkflowNotReady(
                 "Unable to perform workflow execution update due to Workflow Task in failed state."
                     .into(),

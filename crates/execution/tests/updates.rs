@@ -258,3 +258,14 @@ fn an_update_that_nobody_waits_for_is_forgotten() {
     assert!(life.state.registry.get("wanted").is_some());
     assert!(life.state.registry.get("unwanted").is_none());
 }
+
+#[test]
+fn a_failing_workflow_refuses_only_new_updates() {
+    let mut life = Life::idle(Limits::default());
+    life.update("done");
+    life.ask("waits").unwrap();
+    life.state.info.workflow_task_attempt = 3;
+    assert!(life.ask("done").is_ok());
+    assert!(life.ask("waits").is_ok());
+    assert!(life.ask("new").is_err());
+}
