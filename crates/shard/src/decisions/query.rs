@@ -96,9 +96,9 @@ impl Run {
         }
     }
 
-    /// Ends the wait of queries for a workflow task, if the run has closed without one.
+    /// Ends the wait of queries for a workflow task, if none is to come.
     pub(crate) fn release_queries(&mut self, shard: &Shard, now: Time, out: &mut Outcome) {
-        if self.queries.open.is_empty() || self.state.is_running() {
+        if self.queries.open.is_empty() || (self.state.is_running() && !self.is_quiet()) {
             return;
         }
         self.queries.shift(QueryPlace::Attached, QueryPlace::Buffered);
