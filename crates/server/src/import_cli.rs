@@ -1,14 +1,13 @@
 //! `everspan import` and `everspan export`: workflows and histories to and from other servers.
 
 mod args;
+mod files;
 mod tell;
 
-use std::path::PathBuf;
-
-use everspan_migration::{Migration, Remote, Report, Selection, files};
-use everspan_proto::common::WorkflowExecution;
+use everspan_migration::{Migration, Remote, Report, Selection};
 
 pub use args::{ExportArgs, ImportArgs};
+pub(crate) use files::export;
 
 use crate::{connect, output::say};
 use tell::{Progress, told};
@@ -26,7 +25,7 @@ pub(crate) fn import(args: &ImportArgs) -> Result<(), String> {
     connect::run(async {
         match &args.from.address {
             Some(_) => migrate(args).await,
-            None => import_files(args).await,
+            None => files::import(args).await,
         }
     })
 }
@@ -90,65 +89,4 @@ fn again(args: &ImportArgs) -> &'static str {
         true => "nothing has changed",
         false => "repeat the command: it goes on where it stood",
     }
-}
-
-async fn import_files(args: &ImportArgs) -> Result<(), String> {
-    let to = args.to.node("--to")?.access(0).await?;
-    let namespace = args.namespace.first().map_or(NAMESPACE, String::as_str);
-    let remote = Remote::new(to, namespace);
-    let open = if args.begin { files::OpenRun::Begin } else { files::OpenRun::Copy };
-    let mut errors = Vec::new();
-    for path in &all_files(&args.files)? {
-        match files::import_file(&remote, namespace, path, open).await {
-            Ok(run) => say(&format!("{}  {}\n", run.workflow_id, run.run_id)),
-            Err(error) => errors.push(error.to_string()),
-        }
-    }
-    if errors.is_empty() { Ok(()) } else { Err(errors.join("\n")) }
-}
-
-/// The files that a command names, and those in the directories that it names.
-fn all_files(named: &[PathBuf]) -> Result<Vec<PathBuf>, String> {
-    let mut files = Vec::new();
-    for path in named {
-        if !path.is_dir() {
-            files.push(path.clone());
-            continue;
-        }
-        let failed = |e: std::io::Error| format!("{}: {e}", path.display());
-        let mut inside = Vec::new();
-        for entry in std::fs::read_dir(path).map_err(failed)? {
-            inside.push(entry.map_err(failed)?.path());
-        }
-        inside.retain(|path| path.extension().is_some_and(|end| end == "json"));
-        inside.sort();
-        files.extend(inside);
-    }
-    Ok(files)
-}
-
-/// Runs `everspan export`.
-///
-/// # Errors
-/// The message for the user.
-pub(crate) fn export(args: &ExportArgs) -> Result<(), String> {
-    connect::run(async {
-        let remote = Remote::new(args.node.access(args.rate).await?, &args.namespace);
-        let failed = |e: everspan_migration::Error| e.to_string();
-        if let Some(workflow_id) = &args.workflow_id {
-            let run = WorkflowExecution {
-                workflow_id: workflow_id.clone(),
-                run_id: args.run_id.clone().unwrap_or_default(),
-            };
-            return files::export_run(&remote, &args.namespace, &run, &args.to)
-                .await
-                .map_err(failed);
-        }
-        let progress = Progress::new(false);
-        let query = args.query.clone().unwrap_or_default();
-        let tell = |count| progress.line(|| format!("{count} histories"));
-        let count = files::export(&remote, &args.namespace, &query, &args.to, tell).await;
-        say(&format!("{} histories in {}\n", count.map_err(failed)?, args.to.display()));
-        Ok(())
-    })
 }
