@@ -1,8 +1,13 @@
 //! Checks whether an event of another server can follow the events before it.
 
-use everspan_proto::history::{HistoryEvent, history_event::Attributes};
+use everspan_proto::{
+    enums::EventType,
+    history::{HistoryEvent, history_event::Attributes},
+};
 
 use crate::{fold::closing_status, state::State};
+
+const UNKNOWN: &str = "this release does not know events of this type";
 
 /// Returns why the event cannot be taken, if so.
 pub(super) fn refusal(state: &State, event: &HistoryEvent) -> Option<String> {
@@ -10,8 +15,12 @@ pub(super) fn refusal(state: &State, event: &HistoryEvent) -> Option<String> {
     if event.event_id != next {
         return Some(format!("event {next} is missing before it"));
     }
+    if state.info.close_time.is_none() && is_opaque(state, event) {
+        return None;
+    }
     let Some(attributes) = &event.attributes else {
-        return Some("this release does not know events of this type".into());
+        let is_known = event.event_type() != EventType::Unspecified;
+        return Some(if is_known { "it has no attributes" } else { UNKNOWN }.into());
     };
     let is_first = matches!(attributes, Attributes::WorkflowExecutionStartedEventAttributes(_));
     if is_first != (next == 1) {
@@ -23,7 +32,23 @@ pub(super) fn refusal(state: &State, event: &HistoryEvent) -> Option<String> {
     if closing_status(event.event_type()).is_some() != closes(attributes) {
         return Some("its type and its attributes differ".into());
     }
-    unsupported(attributes).map(str::to_owned).or_else(|| dangling(state, attributes))
+    // Most runs from files never begin. The command checks those that do.
+    let lacking = unsupported(attributes).filter(|_| !state.is_from_file());
+    lacking.map(str::to_owned).or_else(|| dangling(state, attributes))
+}
+
+/// True for an event of an unknown type in a file. It is stored, and has no effect.
+pub(super) fn is_opaque(state: &State, event: &HistoryEvent) -> bool {
+    state.is_from_file() && event.event_id > 1 && event.event_type() == EventType::Unspecified
+}
+
+/// Returns why a run with this event can be read here but cannot go on, if so.
+#[must_use]
+pub fn obstacle_to_begin(event: &HistoryEvent) -> Option<&'static str> {
+    if event.event_type() == EventType::Unspecified {
+        return (!event.worker_may_ignore).then_some(UNKNOWN);
+    }
+    unsupported(event.attributes.as_ref()?)
 }
 
 /// Returns the feature of the event that this server lacks, if any.

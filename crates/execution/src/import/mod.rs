@@ -26,6 +26,8 @@ use everspan_types::{Error, Limits, NamespaceId, Result, RunId, Time};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
+pub use self::check::obstacle_to_begin;
+
 use crate::{
     convert::duration,
     fold,
@@ -119,10 +121,15 @@ impl State {
             return Err(Error::invalid(format!("event {} ({kind}): {reason}", event.event_id)));
         }
         let time = event.event_time.as_ref().map_or(Time::ZERO, Time::from_proto);
-        fold::apply(self, event);
+        let is_opaque = check::is_opaque(self, event);
+        if !is_opaque {
+            fold::apply(self, event);
+        }
         self.info.next_event_id = event.event_id + 1;
         self.info.last_task_id = event.task_id.max(self.info.last_task_id);
-        self.note_import(event, time);
+        if !is_opaque {
+            self.note_import(event, time);
+        }
         Ok(())
     }
 

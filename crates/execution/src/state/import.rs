@@ -52,6 +52,36 @@ impl State {
         }
     }
 
+    /// True if the run's history came from a file.
+    #[must_use]
+    pub fn is_from_file(&self) -> bool {
+        self.import.as_ref().is_some_and(|import| import.source.is_empty())
+    }
+
+    /// True if the run only shows a file: it is a copy, or was closed when it came.
+    #[must_use]
+    pub fn only_shows_file(&self) -> bool {
+        self.is_from_file()
+            && match self.import.as_ref().map(|import| import.stage) {
+                Some(ImportStage::Copy) => true,
+                Some(ImportStage::Begun { next_event_id, .. }) => {
+                    self.info.close_time.is_some() && self.info.next_event_id == next_event_id
+                }
+                _ => false,
+            }
+    }
+
+    /// True if this run came after another one of its workflow ID. The order is total. Coarse clocks give several
+    /// runs of a chain the same start time.
+    #[must_use]
+    pub fn is_later_than(&self, other: &Self) -> bool {
+        let rank = |Self { info, .. }: &Self| {
+            let is_last = info.new_run_id.is_empty();
+            (info.start_time, is_last, info.close_time.is_none(), info.close_time, info.run_id)
+        };
+        rank(self) > rank(other)
+    }
+
     /// True if the run has not begun on this server.
     #[must_use]
     pub fn stands_still(&self) -> bool {

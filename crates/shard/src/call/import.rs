@@ -18,7 +18,7 @@ pub enum ImportStep {
         /// An encoded `History`.
         history: Bytes,
         /// True if the run is closed on the other server. It then does not become the latest run of its workflow ID
-        /// if there is one.
+        /// if there is one. Also true for files, whose last step decides that.
         is_closed: bool,
     },
     /// The history is complete.
@@ -33,7 +33,7 @@ pub enum ImportStep {
     Begin,
     /// Stops a run that has begun and not gone on.
     Return,
-    /// Deletes a run that has not begun.
+    /// Deletes a run that has not begun, or a closed one from a file.
     Discard,
 }
 

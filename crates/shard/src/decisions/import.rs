@@ -20,11 +20,22 @@ use crate::{
         import::{ImportCall, ImportProgress, ImportStep},
     },
     outcome::{Effect, Outcome},
-    rows::{history, keys},
+    rows::{
+        history,
+        keys::{self, Current},
+    },
     run::Run,
+    run_key::RunKey,
     shard::Shard,
     usage,
 };
+
+fn id_in_use(workflow_id: &str, open: &Current) -> Error {
+    Error::FailedPrecondition(format!(
+        "the workflow ID {workflow_id:?} has the open run {} here",
+        open.run_id
+    ))
+}
 
 impl Shard {
     /// Creates a run from its first events.
@@ -39,10 +50,7 @@ impl Shard {
         };
         let current = self.current(of.namespace, &of.workflow_id)?;
         if let Some(open) = current.as_ref().filter(|c| c.is_running() && !is_closed) {
-            return Err(Error::FailedPrecondition(format!(
-                "the workflow ID {:?} has the open run {} here",
-                of.workflow_id, open.run_id
-            )));
+            return Err(id_in_use(&of.workflow_id, open));
         }
         let mut run = Run::new(State::importing(of.clone()));
         let mut out = Outcome::default();
@@ -97,7 +105,9 @@ impl Run {
         let info = &self.state.info;
         let current = shard.current(info.namespace, &info.workflow_id)?;
         let is_latest = match current {
-            Some(current) => current.run_id == info.run_id,
+            Some(current) => {
+                current.run_id == info.run_id || self.succeeds(shard, &current, step)?
+            }
             None => !matches!(step, ImportStep::Events { .. }),
         };
         match step {
@@ -118,7 +128,7 @@ impl Run {
             ImportStep::Begin => self.begin_import(shard, now, out)?,
             ImportStep::Return => self.change(shard, now, out, |turn| turn.return_import())?,
             ImportStep::Discard => {
-                if !self.state.stands_still() {
+                if !self.state.stands_still() && !self.state.only_shows_file() {
                     return Err(Error::FailedPrecondition("the run has begun here".into()));
                 }
                 return self.purge(shard, out);
@@ -126,6 +136,32 @@ impl Run {
         }
         self.record_import(shard, is_latest, out);
         Ok(())
+    }
+
+    /// True if this step makes a run from a file the latest of its workflow ID, in place of `current`. That happens
+    /// only once its history is complete, so a failed import changes nothing. Files may come in any order.
+    ///
+    /// # Errors
+    /// `FAILED_PRECONDITION` if the run is to begin, and `current` is open.
+    fn succeeds(&self, shard: &Shard, current: &Current, step: &ImportStep) -> Result<bool> {
+        let state = &self.state;
+        if !state.is_from_file() || !state.stands_still() {
+            return Ok(false);
+        }
+        match step {
+            ImportStep::Complete { .. } if state.info.close_time.is_none() => {
+                match current.is_running() {
+                    true => Err(id_in_use(self.workflow_id(), current)),
+                    false => Ok(true),
+                }
+            }
+            ImportStep::Keep => {
+                let other = shard.find(RunKey { run_id: current.run_id, ..self.key() })?;
+                Ok(other
+                    .is_some_and(|o| o.state.only_shows_file() && state.is_later_than(&o.state)))
+            }
+            _ => Ok(false),
+        }
     }
 
     /// Lets the run begin.
