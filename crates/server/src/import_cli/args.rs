@@ -140,7 +140,7 @@ pub struct ExportArgs {
     #[command(flatten)]
     pub node: NodeArgs,
     /// Namespace
-    #[arg(long, short = 'n', value_name = "NAME", default_value = super::NAMESPACE)]
+    #[arg(long, short = 'n', value_name = "NAME", default_value = super::NAMESPACE, env = "TEMPORAL_NAMESPACE")]
     pub namespace: String,
     /// Write the history of this workflow
     #[arg(long, short = 'w', value_name = "ID", conflicts_with = "query")]

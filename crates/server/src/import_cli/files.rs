@@ -1,47 +1,65 @@
 //! Histories to and from files.
 
-use std::path::PathBuf;
+use std::{
+    io::Write,
+    path::{Path, PathBuf},
+};
 
-use everspan_migration::{Remote, files};
+use everspan_migration::{
+    Remote,
+    files::{self, ExportOutcome, OpenRun},
+};
 use everspan_proto::common::WorkflowExecution;
 
 use super::{ExportArgs, ImportArgs, NAMESPACE, tell::Progress};
 use crate::{connect, output::say};
+
+/// Prints a line to standard error, since scripts read the output.
+fn warn(line: &str) {
+    // A closed pipe does not stop the command.
+    let _ = writeln!(std::io::stderr(), "{line}");
+}
 
 /// Imports the files that the command names.
 pub(super) async fn import(args: &ImportArgs) -> Result<(), String> {
     let to = args.to.node("--to")?.access(0).await?;
     let namespace = args.namespace.first().map_or(NAMESPACE, String::as_str);
     let remote = Remote::new(to, namespace);
-    let open = if args.begin { files::OpenRun::Begin } else { files::OpenRun::Copy };
-    let mut errors = Vec::new();
-    for path in &all_files(&args.files)? {
-        match files::import_file(&remote, namespace, path, open).await {
-            Ok(run) => say(&format!("{}  {}\n", run.workflow_id, run.run_id)),
-            Err(error) => errors.push(error.to_string()),
+    let open = if args.begin { OpenRun::Begin } else { OpenRun::Copy };
+    let (mut paths, mut errors) = (Vec::new(), Vec::new());
+    for named in &args.files {
+        match files_of(named) {
+            Ok(found) => paths.extend(found),
+            Err(error) => errors.push(format!("{}: {error}", named.display())),
         }
     }
+    files::import(&remote, namespace, &paths, open, |path, result| match result {
+        Ok(file) => {
+            say(&format!("{}  {}\n", file.run.workflow_id, file.run.run_id));
+            file.notes.iter().for_each(|note| warn(&format!("{}: {note}", path.display())));
+        }
+        Err(error) => errors.push(error.to_string()),
+    })
+    .await;
     if errors.is_empty() { Ok(()) } else { Err(errors.join("\n")) }
 }
 
-/// The files that a command names, and those in the directories that it names.
-fn all_files(named: &[PathBuf]) -> Result<Vec<PathBuf>, String> {
-    let mut files = Vec::new();
-    for path in named {
-        if !path.is_dir() {
-            files.push(path.clone());
-            continue;
-        }
-        let failed = |e: std::io::Error| format!("{}: {e}", path.display());
-        let mut inside = Vec::new();
-        for entry in std::fs::read_dir(path).map_err(failed)? {
-            inside.push(entry.map_err(failed)?.path());
-        }
-        inside.retain(|path| path.extension().is_some_and(|end| end == "json"));
-        inside.sort();
-        files.extend(inside);
+/// The file itself, or the JSON files in a directory.
+fn files_of(named: &Path) -> std::io::Result<Vec<PathBuf>> {
+    if !named.is_dir() {
+        return Ok(vec![named.to_owned()]);
     }
-    Ok(files)
+    let entries = std::fs::read_dir(named)?.map(|entry| Ok(entry?.path()));
+    let all: Vec<PathBuf> = entries.collect::<std::io::Result<_>>()?;
+    let is_json =
+        |path: &&PathBuf| path.extension().is_some_and(|e| e.eq_ignore_ascii_case("json"));
+    let mut found: Vec<PathBuf> = all.iter().filter(is_json).cloned().collect();
+    // An empty directory is the export of no workflows.
+    if found.is_empty() && !all.is_empty() {
+        return Err(std::io::Error::other("none of its files ends in .json"));
+    }
+    found.sort();
+    Ok(found)
 }
 
 /// Runs `everspan export`.
@@ -51,21 +69,38 @@ fn all_files(named: &[PathBuf]) -> Result<Vec<PathBuf>, String> {
 pub(crate) fn export(args: &ExportArgs) -> Result<(), String> {
     connect::run(async {
         let remote = Remote::new(args.node.access(args.rate).await?, &args.namespace);
-        let failed = |e: everspan_migration::Error| e.to_string();
-        if let Some(workflow_id) = &args.workflow_id {
-            let run = WorkflowExecution {
-                workflow_id: workflow_id.clone(),
-                run_id: args.run_id.clone().unwrap_or_default(),
-            };
-            return files::export_run(&remote, &args.namespace, &run, &args.to)
-                .await
-                .map_err(failed);
-        }
-        let progress = Progress::new(false);
-        let query = args.query.clone().unwrap_or_default();
-        let tell = |count| progress.line(|| format!("{count} histories"));
-        let count = files::export(&remote, &args.namespace, &query, &args.to, tell).await;
-        say(&format!("{} histories in {}\n", count.map_err(failed)?, args.to.display()));
-        Ok(())
+        let Some(workflow_id) = args.workflow_id.clone() else {
+            return export_all(&remote, args).await;
+        };
+        let run =
+            WorkflowExecution { workflow_id, run_id: args.run_id.clone().unwrap_or_default() };
+        files::export_run(&remote, &args.namespace, &run, &args.to).await.map_err(|e| e.to_string())
     })
+}
+
+async fn export_all(remote: &Remote, args: &ExportArgs) -> Result<(), String> {
+    let progress = Progress::new(false);
+    let (mut written, mut failed) = (0_u64, 0_u64);
+    let tell = |run: &WorkflowExecution, outcome| {
+        let skip = |why: &str| warn(&format!("{} ({}): {why}", run.workflow_id, run.run_id));
+        match outcome {
+            ExportOutcome::Written => written += 1,
+            ExportOutcome::Deleted => skip("it was deleted meanwhile"),
+            ExportOutcome::Failed(error) => {
+                failed += 1;
+                skip(&error.to_string());
+            }
+        }
+        progress.line(|| format!("{written} histories"));
+    };
+    let query = args.query.as_deref().unwrap_or_default();
+    files::export(remote, &args.namespace, query, &args.to, tell)
+        .await
+        .map_err(|e| e.to_string())?;
+    say(&format!("{written} histories in {}\n", args.to.display()));
+    match failed {
+        0 => Ok(()),
+        1 => Err("1 history was not written".into()),
+        _ => Err(format!("{failed} histories were not written")),
+    }
 }

@@ -1,0 +1,157 @@
+//! Imports the files of one command. The result does not depend on their order.
+
+use std::{
+    cmp::Reverse,
+    collections::{BTreeMap, HashMap},
+    fs::File,
+    io::Read,
+    path::{Path, PathBuf},
+};
+
+use everspan_proto::common::WorkflowExecution;
+use prost::Message;
+
+use super::{
+    arrival::Arrival,
+    identity::{OpenRun, RunIdentity},
+    json::{FileHistory, read_history},
+};
+use crate::{
+    error::{Error, Result},
+    remote::Remote,
+    target::Target,
+};
+
+/// Size of the largest file. The largest history of a server with default limits has a tenth of it.
+const FILE_BYTES_MAX: u64 = 2 << 30;
+/// Encoded size of the histories that wait in memory for their turn. Further files are read twice.
+const KEPT_BYTES_MAX: usize = 8 << 20;
+
+/// The run that has the history of a file.
+#[derive(Debug)]
+pub struct ImportedFile {
+    pub run: WorkflowExecution,
+    /// What was dropped, changed or replaced, for the user.
+    pub notes: Vec<String>,
+}
+
+/// A file that has been read once.
+#[derive(Debug)]
+struct SurveyedFile<'p> {
+    /// Its position in the command.
+    index: usize,
+    path: &'p Path,
+    identity: RunIdentity,
+    length: usize,
+    history: Option<FileHistory>,
+}
+
+/// Brings the histories of files to a namespace of this server. `tell` gets the result of each file, in the order of
+/// `paths`. A file that fails changes nothing, and does not stop the others.
+pub async fn import(
+    to: &Remote,
+    namespace: &str,
+    paths: &[PathBuf],
+    open: OpenRun,
+    mut tell: impl FnMut(&Path, Result<ImportedFile>),
+) {
+    let (mut waiting, mut next) = (BTreeMap::new(), 0);
+    let mut report = |index: usize, result: Result<ImportedFile, String>| {
+        waiting.insert(index, result);
+        while let Some((result, path)) = waiting.remove(&next).zip(paths.get(next)) {
+            tell(path, result.map_err(|reason| Error::file(path, reason)));
+            next += 1;
+        }
+    };
+    let (mut files, mut kept_bytes) = (Vec::new(), 0);
+    for (index, path) in paths.iter().enumerate() {
+        match survey(index, path, &mut kept_bytes) {
+            Ok(file) => files.push(file),
+            Err(reason) => report(index, Err(reason)),
+        }
+    }
+    let target = Target { remote: to, namespace, source: "" };
+    let mut outage: Option<String> = None;
+    for (file, obstacle) in in_order(files) {
+        let index = file.index;
+        let result = match &outage {
+            Some(reason) => Err(reason.clone()),
+            None => import_file(target, file, open, obstacle).await.map_err(|error| {
+                outage = error.is_of_all().then(|| error.to_string());
+                error.to_string()
+            }),
+        };
+        report(index, result);
+    }
+}
+
+fn read(path: &Path) -> Result<(RunIdentity, FileHistory), String> {
+    let mut raw = Vec::new();
+    let read = File::open(path).and_then(|file| file.take(FILE_BYTES_MAX).read_to_end(&mut raw));
+    if read.map_err(|e| e.to_string())? as u64 == FILE_BYTES_MAX {
+        return Err(format!("it has {} GiB or more", FILE_BYTES_MAX >> 30));
+    }
+    let history = read_history(&raw)?;
+    let identity = RunIdentity::of(&history.events, &history.workflow_id)?;
+    match (1..).zip(&history.events).find(|(id, event)| event.event_id != *id) {
+        Some((id, event)) => Err(format!("it has event {} in place of event {id}", event.event_id)),
+        None => Ok((identity, history)),
+    }
+}
+
+fn survey<'p>(
+    index: usize,
+    path: &'p Path,
+    kept_bytes: &mut usize,
+) -> Result<SurveyedFile<'p>, String> {
+    let (identity, history) = read(path)?;
+    let length = history.events.len();
+    // A pipe cannot be read twice.
+    let is_kept = *kept_bytes < KEPT_BYTES_MAX || !path.is_file();
+    *kept_bytes += history.events.iter().map(Message::encoded_len).sum::<usize>();
+    Ok(SurveyedFile { index, path, identity, length, history: is_kept.then_some(history) })
+}
+
+/// Puts the longest file of each run first, so that no run begins from an earlier one. Tells for each file why its
+/// run must not begin, if so.
+fn in_order(files: Vec<SurveyedFile<'_>>) -> Vec<(SurveyedFile<'_>, Option<String>)> {
+    let mut workflows: HashMap<String, Vec<SurveyedFile<'_>>> = HashMap::new();
+    for file in files {
+        workflows.entry(file.identity.workflow_id.clone()).or_default().push(file);
+    }
+    let mut workflows: Vec<_> = workflows.into_values().collect();
+    workflows.sort_by_key(|files| files.first().map(|file| file.index));
+    let mut ordered = Vec::new();
+    for mut files in workflows {
+        files.sort_by_key(|file| {
+            (Reverse(file.identity.began_at), Reverse(file.length), file.identity.run_id, file.path)
+        });
+        let obstacle = |SurveyedFile { identity: run, .. }: &SurveyedFile<'_>| {
+            let is_later = |other: &RunIdentity| {
+                other.run_id != run.run_id
+                    && (other.began_at > run.began_at || other.previous == Some(run.run_id))
+            };
+            let later = files.iter().find(|file| !run.is_closed && is_later(&file.identity))?;
+            Some(format!("{} has a later run of its workflow", later.path.display()))
+        };
+        let obstacles: Vec<_> = files.iter().map(obstacle).collect();
+        ordered.extend(files.into_iter().zip(obstacles));
+    }
+    ordered
+}
+
+async fn import_file(
+    target: Target<'_>,
+    file: SurveyedFile<'_>,
+    open: OpenRun,
+    obstacle: Option<String>,
+) -> Result<ImportedFile> {
+    let (identity, FileHistory { events, mut notes, .. }) = match file.history {
+        Some(history) => (file.identity, history),
+        None => read(file.path).map_err(Error::Invalid)?,
+    };
+    let arrival =
+        Arrival { target, identity: &identity, events: &events, open, obstacle, notes: &mut notes };
+    let run = arrival.run().await?;
+    Ok(ImportedFile { run, notes })
+}
