@@ -209,8 +209,13 @@ impl Arrival<'_> {
         }
     }
 
+    /// Removes what arrived of a run if a step failed.
     async fn discard_if_failed(&self, run: &WorkflowExecution, done: Result<()>) -> Result<()> {
-        if done.as_ref().is_err_and(|error| !error.is_of_all()) {
+        if done.as_ref().is_err_and(|error| !error.is_of_all())
+            && let Ok(here) = self.target.order(run, ImportOrder::Look).await
+            // Another command may have completed it.
+            && matches!(here.stage(), ImportStage::Arriving | ImportStage::Ready)
+        {
             // The first error tells more. If this call fails too, the next import of the file removes the run.
             let _ = self.target.order(run, ImportOrder::Discard).await;
         }

@@ -22,7 +22,7 @@ use crate::{
     target::Target,
 };
 
-/// Size of the largest file. The largest history of a server with default limits has a tenth of it.
+/// Size of the largest file. A file is read whole.
 const FILE_BYTES_MAX: u64 = 2 << 30;
 /// Encoded size of the histories that wait in memory for their turn. Further files are read twice.
 const KEPT_BYTES_MAX: usize = 8 << 20;

@@ -77,10 +77,12 @@ impl Run {
         shard: &mut Shard,
         now: Time,
         id: CallId,
-        step: &ImportStep,
+        call: &ImportCall,
     ) -> Outcome {
         let mut out = Outcome::default();
-        match self.do_import(shard, now, step, &mut out) {
+        let done =
+            self.check_source(call).and_then(|()| self.do_import(shard, now, &call.step, &mut out));
+        match done {
             Ok(()) if self.is_deleted => {
                 out.effects.push(Effect::Imported(id, Ok(ImportProgress::missing())));
             }
@@ -93,6 +95,18 @@ impl Run {
             }
         }
         out
+    }
+
+    /// Keeps files away from a run that moves here: the other server may have ended it already.
+    fn check_source(&self, call: &ImportCall) -> Result<()> {
+        let is_change_by_file = call.run.source.is_empty() && call.step != ImportStep::Look;
+        match self.state.import.as_ref().filter(|i| is_change_by_file && !i.source.is_empty()) {
+            Some(import) => Err(Error::FailedPrecondition(format!(
+                "the run comes from {}, so a file cannot change it",
+                import.source
+            ))),
+            None => Ok(()),
+        }
     }
 
     fn do_import(

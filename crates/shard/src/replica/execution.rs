@@ -204,7 +204,7 @@ impl<D: Driver> Replica<D> {
             RunInput::StickyUnavailable(task) => {
                 run.sticky_unavailable(&mut self.shard, now, &task)
             }
-            RunInput::Import(id, step) => run.import(&mut self.shard, now, id, &step),
+            RunInput::Import(id, call) => run.import(&mut self.shard, now, id, &call),
             RunInput::Wake | RunInput::Timer => run.wake(&mut self.shard, now),
             RunInput::OfferSoft => run.offer_soft(&mut self.shard, now),
             RunInput::Refresh => {

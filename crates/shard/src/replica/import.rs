@@ -50,7 +50,7 @@ impl<D: Driver> Replica<D> {
         }
         match self.load(at, key) {
             Ok(run) => {
-                self.tell(run, RunInput::Import(id, call.step));
+                self.tell(run, RunInput::Import(id, Box::new(call)));
                 return Ok(());
             }
             Err(Error::NotFound(_)) => {}

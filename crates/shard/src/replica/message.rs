@@ -18,7 +18,7 @@ use crate::{
     backup::{change_feed::Changes, restore::Fill},
     call::{
         CallId, Reply, Request,
-        import::{ImportCall, ImportProgress, ImportStep},
+        import::{ImportCall, ImportProgress},
     },
     replica::{
         execution::Execution,
@@ -391,7 +391,7 @@ pub enum RunInput {
         poller: Poller,
     },
     /// A step of the run's import.
-    Import(CallId, ImportStep),
+    Import(CallId, Box<ImportCall>),
     /// No worker takes the task from its sticky queue.
     StickyUnavailable(TaskRef),
     /// One of its timers may be due.

@@ -25,6 +25,8 @@ struct Importing {
     shard: Shard,
     run: Option<Run>,
     changes: u64,
+    /// Of the next calls; empty for a file.
+    source: &'static str,
 }
 
 fn events(is_completed: bool) -> Vec<HistoryEvent> {
@@ -58,13 +60,13 @@ fn part(first: usize, events: &[HistoryEvent], is_closed: bool) -> ImportStep {
     ImportStep::Events { first_event_id: i64::try_from(first).unwrap(), history, is_closed }
 }
 
-fn call(run: u128, step: ImportStep) -> ImportCall {
+fn call(run: u128, source: &str, step: ImportStep) -> ImportCall {
     let run = ImportedRun {
         namespace: NamespaceId(Uuid::from_u128(1)),
         namespace_name: "default".into(),
         workflow_id: "order".into(),
         run_id: RunId(Uuid::from_u128(run)),
-        source: "old:7233".into(),
+        source: source.into(),
     };
     ImportCall { run, step }
 }
@@ -75,7 +77,7 @@ impl Importing {
         let shard =
             Shard::new(ShardId(1), table, Arc::new(Limits::default()), ShardMap::founded(1));
         let shard = shard.with_retention(Retention::constant(Duration::from_secs(3_600)));
-        Self { shard, run: None, changes: 0 }
+        Self { shard, run: None, changes: 0, source: "old:7233" }
     }
 
     fn commit(&mut self, mut out: Outcome) -> Result<ImportProgress> {
@@ -91,19 +93,25 @@ impl Importing {
     }
 
     fn begin(&mut self, run: u128, step: ImportStep) -> Result<ImportProgress> {
-        let (run, out) = self.shard.begin_import(CALL, &call(run, step))?;
+        let (run, out) = self.shard.begin_import(CALL, &call(run, self.source, step))?;
         self.run = Some(run);
         self.commit(out)
     }
 
     fn step(&mut self, step: ImportStep) -> Result<ImportProgress> {
         let run = self.run.as_mut().unwrap();
-        let out = run.import(&mut self.shard, NOW, CALL, &step);
+        let call = call(run.id().0.as_u128(), self.source, step);
+        let out = run.import(&mut self.shard, NOW, CALL, &call);
         self.commit(out)
     }
 
     fn refusal(&mut self, call: impl ShardCall) -> Option<Error> {
         self.run.as_ref().unwrap().check_begun(&call.into_call()).err()
+    }
+
+    fn latest(&self) -> Option<u128> {
+        let current = self.shard.current(NamespaceId(Uuid::from_u128(1)), "order").unwrap();
+        current.map(|current| current.run_id.0.as_u128())
     }
 
     fn rows(&self, prefix: &[u8]) -> usize {
@@ -173,4 +181,45 @@ fn an_event_that_does_not_fit_is_named() {
     let why = "event 3 (WORKFLOW_EXECUTION_COMPLETED): event 2 is missing before it";
     assert_eq!(refused, Err(Error::invalid(why)));
     assert_eq!(importing.shard.open_runs(), 0);
+}
+
+#[test]
+fn the_latest_run_from_files_is_the_same_in_any_order() {
+    for order in [[1, 2, 3], [1, 3, 2], [2, 1, 3], [2, 3, 1], [3, 1, 2], [3, 2, 1]] {
+        let mut importing = Importing { source: "", ..Importing::new() };
+        for second in order {
+            let mut events = events(second < 3);
+            events[0].event_time = Some((NOW + Duration::from_secs(second)).to_proto());
+            importing.begin(u128::from(9 - second), part(1, &events, true)).unwrap();
+            importing.step(ImportStep::Keep).unwrap();
+        }
+        assert_eq!(importing.latest(), Some(6), "{order:?}");
+    }
+}
+
+#[test]
+fn a_run_from_a_file_takes_the_workflow_id_once_it_is_complete() {
+    let complete = || ImportStep::Complete { description: Bytes::new(), parent_run_id: None };
+    let mut importing = Importing { source: "", ..Importing::new() };
+    importing.begin(7, part(1, &events(true), true)).unwrap();
+    importing.step(ImportStep::Keep).unwrap();
+    importing.begin(8, part(1, &events(false), true)).unwrap();
+    importing.step(ImportStep::Discard).unwrap();
+    assert_eq!(importing.latest(), Some(7));
+    importing.begin(8, part(1, &events(false), true)).unwrap();
+    importing.step(complete()).unwrap();
+    importing.begin(9, part(1, &events(false), true)).unwrap();
+    assert!(matches!(importing.step(complete()), Err(Error::FailedPrecondition(_))));
+    assert_eq!(importing.latest(), Some(8));
+}
+
+#[test]
+fn a_file_does_not_change_a_run_that_moves() {
+    let mut importing = Importing::new();
+    let arrived = importing.begin(7, part(1, &events(false), false)).unwrap();
+    importing.source = "";
+    for step in [part(3, &events(true), true), ImportStep::Keep, ImportStep::Discard] {
+        assert!(matches!(importing.step(step), Err(Error::FailedPrecondition(_))));
+    }
+    assert_eq!(importing.step(ImportStep::Look), Ok(arrived));
 }
