@@ -2,17 +2,22 @@
 
 from __future__ import annotations
 
+import asyncio
 import pathlib
 import subprocess
+import uuid
 
 import pytest
-from temporalio.api.workflowservice.v1 import RegisterNamespaceRequest
+from temporalio.api.workflowservice.v1 import (
+    DeleteWorkflowExecutionRequest,
+    RegisterNamespaceRequest,
+)
 from temporalio.client import Client, WorkflowExecutionStatus, WorkflowHistory
 from temporalio.service import RPCError
 from temporalio.worker import Replayer, UnsandboxedWorkflowRunner
 from test_moving import clients, workers
 
-from harness import binary
+from harness import Server, binary
 from helpers import await_event, events, eventually
 from movable import QUEUE, WORKFLOWS, Acts, Waits
 from pair import Pair
@@ -23,8 +28,25 @@ def everspan(*arguments: str | pathlib.Path, fails: bool = False) -> str:
     done = subprocess.run(
         [str(binary()), *map(str, arguments)], capture_output=True, text=True, timeout=60
     )
-    assert (done.returncode != 0) == fails, done.stderr
+    assert done.returncode == int(fails), done.stderr
     return done.stdout + done.stderr
+
+
+def bring(to: Client, *arguments: str | pathlib.Path, fails: bool = False) -> str:
+    """Imports files to a client's namespace."""
+    address = to.service_client.config.target_host
+    return everspan("import", *arguments, "--to", address, "-n", to.namespace, fails=fails)
+
+
+async def namespace(server: Server) -> Client:
+    """The client of a new namespace."""
+    client = await Client.connect(server.address, namespace=f"files-{uuid.uuid4()}")
+    await client.workflow_service.register_namespace(
+        RegisterNamespaceRequest(
+            namespace=client.namespace, workflow_execution_retention_period={"seconds": 86400}
+        )
+    )
+    return client
 
 
 async def test_a_file_is_replayed_and_looked_at(
@@ -109,13 +131,8 @@ async def test_each_namespace_gets_a_run_of_its_own_from_one_file(
     everspan("export", "--address", pair.new.address, "--workflow-id", name, file)
     run_ids = {original.result_run_id}
     # More namespaces than shards, so some of the runs share one.
-    for number in range(10):
-        there = await Client.connect(pair.new.address, namespace=f"{name}-{number}")
-        await there.workflow_service.register_namespace(
-            RegisterNamespaceRequest(
-                namespace=there.namespace, workflow_execution_retention_period={"seconds": 86400}
-            )
-        )
+    for _ in range(10):
+        there = await namespace(pair.new)
         command = ["import", file, "--to", pair.new.address, "-n", there.namespace, *flags]
         _, run_id = everspan(*command).split()
         assert everspan(*command).split() == [name, run_id], "a second import adds nothing"
@@ -125,3 +142,37 @@ async def test_each_namespace_gets_a_run_of_its_own_from_one_file(
         run_ids.add(run_id)
     assert len(run_ids) == 11
     assert (await original.describe()).status == WorkflowExecutionStatus.RUNNING
+
+
+async def test_an_export_takes_any_id_and_the_namespace_of_the_environment(
+    pair: Pair, tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    client = await namespace(pair.new)
+    ids = ["..", "a/b", *(letter * 200 for letter in "aä注𠮷")]
+    for workflow_id in ids:
+        await client.start_workflow(Waits.run, id=workflow_id, task_queue=QUEUE)
+    monkeypatch.setenv("TEMPORAL_NAMESPACE", client.namespace)
+    everspan("export", "--address", pair.new.address, tmp_path)
+    everspan("export", "--address", pair.new.address, "-w", "none", tmp_path / "n.json", fails=True)
+    assert len(list(tmp_path.iterdir())) == len(ids)
+
+
+async def test_an_export_goes_on_after_a_deleted_run(pair: Pair, tmp_path: pathlib.Path) -> None:
+    client = await namespace(pair.new)
+    for number in range(6):
+        await client.start_workflow(Waits.run, id=f"order-{number}", task_queue=QUEUE)
+    *_, last_but_one, _ = [run.id async for run in client.list_workflows()]
+    command = ["export", "--address", pair.new.address, "-n", client.namespace, "--rate", "1"]
+    exporting = asyncio.create_task(asyncio.to_thread(everspan, *command, tmp_path))
+
+    async def has_listed() -> bool:
+        return any(tmp_path.iterdir())
+
+    await eventually(has_listed, "the first file")
+    await client.workflow_service.delete_workflow_execution(
+        DeleteWorkflowExecutionRequest(
+            namespace=client.namespace, workflow_execution={"workflow_id": last_but_one}
+        )
+    )
+    assert "deleted meanwhile" in await exporting
+    assert [file.suffix for file in tmp_path.iterdir()] == [".json"] * 5
