@@ -28,9 +28,14 @@ pub(super) struct FieldReader {
 }
 
 impl FieldReader {
-    /// The reader with which the file has to be read again, if any.
-    pub(super) fn for_second_pass(&self) -> Option<Self> {
-        self.payloads.for_second_pass().map(|payloads| Self { payloads, ..Self::default() })
+    /// A reader for a file whose payloads are shorthands.
+    pub(super) fn preferring_shorthand() -> Self {
+        Self { payloads: PayloadReader::preferring_shorthand(), ..Self::default() }
+    }
+
+    /// True if a payload so far could only be a shorthand.
+    pub(super) fn has_shorthand(&self) -> bool {
+        self.payloads.has_shorthand()
     }
 
     /// How the messages differ from the file, for the user.

@@ -58,11 +58,16 @@ pub(super) fn read_history(raw: &[u8]) -> Result<FileHistory, String> {
     })?;
     let (listed, workflow_id) = unwrap_events(whole)?;
     let mut reader = FieldReader::default();
-    let mut events = read_events(&mut reader, &listed)?;
-    if let Some(again) = reader.for_second_pass() {
-        reader = again;
-        events = read_events(&mut reader, &listed)?;
+    let mut read = read_events(&mut reader, &listed);
+    if read.is_err() || reader.has_shorthand() {
+        // The value of a shorthand may look like a payload. Only the other payloads of the file tell.
+        let mut second = FieldReader::preferring_shorthand();
+        let again = read_events(&mut second, &listed);
+        if second.has_shorthand() {
+            (reader, read) = (second, again);
+        }
     }
+    let mut events = read?;
     if events.first().zip(events.last()).is_some_and(|(a, z)| a.event_id > z.event_id) {
         events.reverse();
     }

@@ -47,11 +47,10 @@ pub(super) fn base64(raw: &RawValue) -> Option<Bytes> {
 /// Reads the payloads of one file.
 #[derive(Debug, Default)]
 pub(super) struct PayloadReader {
-    /// True if the file is known to have shorthands.
-    is_shorthand: bool,
+    /// True if each object that could be a shorthand, such as `{"data": "abcd"}`, is read as one.
+    prefers_shorthand: bool,
+    /// True if a payload could only be a shorthand.
     has_shorthand: bool,
-    /// True if an object was read as a payload that could be a shorthand, too, such as `{"data": "abcd"}`.
-    has_doubt: bool,
     /// Number of payloads that were not encoded.
     rebuilt: usize,
     /// Members of the last payload that this release does not know.
@@ -59,10 +58,12 @@ pub(super) struct PayloadReader {
 }
 
 impl PayloadReader {
-    /// The reader with which the file has to be read again, if it turned out to have shorthands.
-    pub(super) fn for_second_pass(&self) -> Option<Self> {
-        (self.has_shorthand && self.has_doubt)
-            .then(|| Self { is_shorthand: true, ..Self::default() })
+    pub(super) fn preferring_shorthand() -> Self {
+        Self { prefers_shorthand: true, ..Self::default() }
+    }
+
+    pub(super) fn has_shorthand(&self) -> bool {
+        self.has_shorthand
     }
 
     pub(super) fn note(&self) -> Option<String> {
@@ -91,11 +92,15 @@ impl PayloadReader {
     /// # Errors
     /// If the file does not tell its bytes.
     pub(super) fn one(&mut self, raw: &RawValue) -> Result<Payload, String> {
-        self.read(raw, self.is_shorthand)
+        self.read(raw, self.prefers_shorthand)
     }
 
-    fn read(&mut self, raw: &RawValue, is_shorthand: bool) -> Result<Payload, String> {
-        let Some(members) = parse::<Object<'_>>(raw) else { return Ok(self.shorthand(raw, None)) };
+    fn read(&mut self, raw: &RawValue, prefers_shorthand: bool) -> Result<Payload, String> {
+        let Some(members) = parse::<Object<'_>>(raw) else {
+            // Any form may have null for a missing payload.
+            self.has_shorthand |= raw.get() != "null";
+            return Ok(self.shorthand(raw, None));
+        };
         let metadata: Object<'_> = member(&members, "metadata").and_then(parse).unwrap_or_default();
         let encoding = member(&metadata, "encoding");
         let is_known = |name: &str| matches!(name, "metadata" | "data") || EXTERNAL.contains(&name);
@@ -104,19 +109,17 @@ impl PayloadReader {
         let is_encoded = encoding
             .and_then(base64)
             .is_some_and(|name| !name.is_empty() && name.iter().all(u8::is_ascii_graphic));
-        let payload = if is_shorthand {
+        self.has_shorthand |= encoding.is_none() && !unknown.is_empty();
+        let payload = if prefers_shorthand {
             encoded(&members, &metadata).filter(|_| is_encoded && unknown.is_empty())
         } else if is_encoded {
-            self.has_doubt |= !unknown.is_empty();
             Some(encoded(&members, &metadata).ok_or("a payload is only partly in base64")?)
         } else if let Some(encoding) =
             encoding.and_then(parse::<String>).filter(|e| e.contains('/'))
         {
-            self.has_doubt = true;
             self.rebuilt += 1;
             Some(readable(&members, &metadata, &encoding)?)
         } else {
-            self.has_doubt = true;
             encoded(&members, &metadata).filter(|_| unknown.is_empty())
         };
         let Some(payload) = payload else { return Ok(self.shorthand(raw, Some(members))) };
@@ -125,7 +128,6 @@ impl PayloadReader {
     }
 
     fn shorthand(&mut self, raw: &RawValue, members: Option<Object<'_>>) -> Payload {
-        self.has_shorthand = true;
         self.rebuilt += 1;
         let mut members = members.unwrap_or_default();
         let (metadata, data) = match members.remove(MESSAGE_TYPE).and_then(parse::<String>) {
