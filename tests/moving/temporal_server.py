@@ -1,0 +1,69 @@
+"""The real Temporal server, as the `temporal` command starts it."""
+
+from __future__ import annotations
+
+import os
+import pathlib
+import subprocess
+import time
+
+import grpc
+import pytest
+from temporalio.api.workflowservice.v1 import CountWorkflowExecutionsRequest
+from temporalio.api.workflowservice.v1.service_pb2_grpc import WorkflowServiceStub
+
+from harness import READY_TIMEOUT, free_port
+from programs_in_go import installed
+
+
+def temporal_command() -> pathlib.Path:
+    """The command that EVERSPAN_CLI names. Without it, `go install` makes one with server 1.31."""
+    named = os.environ.get("EVERSPAN_CLI")
+    if named:
+        return pathlib.Path(named)
+    return installed("temporal-cli-1.7", "github.com/temporalio/cli/cmd/temporal", "v1.7.0")
+
+
+class TemporalServer:
+    """A server on free ports, with its state in memory and its log in `directory`.
+
+    `flags` are those of `temporal server start-dev`.
+    """
+
+    def __init__(self, directory: pathlib.Path, *flags: str) -> None:
+        self.address = f"127.0.0.1:{free_port()}"
+        self.log = directory / "temporal.log"
+        self.flags = flags
+        self._child: subprocess.Popen[bytes] | None = None
+
+    def start(self) -> None:
+        """Starts it, and waits until the namespace `default` answers."""
+        host, port = self.address.split(":")
+        command = [str(temporal_command()), "server", "start-dev", "--headless"]
+        command += ["--ip", host, "--port", port]
+        command += ["--http-port", str(free_port()), "--metrics-port", str(free_port())]
+        with self.log.open("ab") as log:
+            self._child = subprocess.Popen([*command, *self.flags], stdout=log, stderr=log)
+        deadline = time.monotonic() + READY_TIMEOUT
+        while not self._answers():
+            if self._child.poll() is not None or time.monotonic() > deadline:
+                self.stop()
+                log_end = self.log.read_text(errors="replace")[-4_000:]
+                pytest.fail(f"the Temporal server did not start:\n{log_end}", pytrace=False)
+            time.sleep(0.1)
+
+    def stop(self) -> None:
+        """Kills it, if it runs."""
+        if self._child is not None:
+            self._child.kill()
+            self._child.wait()
+            self._child = None
+
+    def _answers(self) -> bool:
+        request = CountWorkflowExecutionsRequest(namespace="default")
+        with grpc.insecure_channel(self.address) as channel:
+            try:
+                WorkflowServiceStub(channel).CountWorkflowExecutions(request, timeout=5)
+            except grpc.RpcError:
+                return False
+        return True
