@@ -25,7 +25,7 @@ const SHOWN: [&str; 14] = [
 ];
 
 /// The role that each method needs, in all namespaces.
-const NEEDS: [(&str, &str); 23] = [
+const NEEDS: [(&str, &str); 24] = [
     ("Backup", "Admin"),
     ("CreateApiKey", "Admin"),
     ("DrainNode", "Admin"),
@@ -34,6 +34,7 @@ const NEEDS: [(&str, &str); 23] = [
     ("GetCluster", "Read"),
     ("GetNewNode", "Admin"),
     ("ImportRun", "Admin"),
+    ("ImportSchedule", "Admin"),
     ("ListApiKeys", "Admin"),
     ("ListNamespaceLimits", "Read"),
     ("ListStuck", "Read"),

@@ -178,6 +178,11 @@ impl Turn<'_> {
         })
     }
 
+    /// Notes the schedule that started this workflow on another server.
+    pub fn watch_for(&mut self, schedule: Parent) {
+        self.state.info.scheduled_by = Some(schedule);
+    }
+
     /// Ends this workflow, so that its schedule can start the next one.
     ///
     /// # Errors

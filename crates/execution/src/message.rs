@@ -189,6 +189,12 @@ pub enum Body {
         #[serde(with = "proto_serde")]
         time_skipping: TimeSkippingStatePropagation,
     },
+    /// The sender, a schedule, started this workflow on another server, and waits for its end. Sent since protocol
+    /// 10: see [`everspan_types::wire::SCHEDULE_IMPORTS`].
+    WatchScheduled {
+        /// First run of the workflow.
+        first_run_id: RunId,
+    },
 }
 
 impl Message {
@@ -225,6 +231,7 @@ impl Message {
             Body::CompleteAnswer { .. } => "CompleteAnswer",
             Body::StartVersionedChild { .. } => "StartVersionedChild",
             Body::StartChildAhead { .. } => "StartChildAhead",
+            Body::WatchScheduled { .. } => "WatchScheduled",
         }
     }
 
@@ -269,7 +276,8 @@ impl Message {
     }
 
     /// Builds a message back to the sender.
-    fn answer(&self, body: Body) -> Message {
+    #[must_use]
+    pub fn answer(&self, body: Body) -> Message {
         let from = &self.sender;
         Message {
             namespace: from.namespace,
@@ -329,6 +337,7 @@ impl Message {
                 failed: CancelCause::ExternalWorkflowExecutionNotFound as i32,
             })),
             Body::Complete(ref done) => Some(self.completion_answer(done, false)),
+            Body::WatchScheduled { .. } => Some(self.not_started()),
             _ => None,
         }
     }

@@ -15,12 +15,12 @@ use std::{
 use everspan_admin::{
     Admin, AllNamespaceLimits, ApiKeys, BackupPart, BackupRequest, Cluster, CreateApiKeyRequest,
     CreatedApiKey, Done, DrainNodeRequest, EndDrillRequest, EndFaultRequest, GetClusterRequest,
-    GetNewNodeRequest, ImportRunRequest, ImportedRun, ListApiKeysRequest,
-    ListNamespaceLimitsRequest, ListStuckRequest, MergeShardsRequest, NamespaceLimits, NewNode,
-    Node, RebalanceRequest, Rebalanced, RemoveNodeRequest, RenewShardRequest, Restored,
-    RevokeApiKeyRequest, SetNamespaceLimitsRequest, Shard, SlotMove as Move, SplitShardsRequest,
-    StartDrillRequest, StartFaultRequest, StuckExecutions, TransferLeaderRequest, Verified,
-    VerifyRowsRequest,
+    GetNewNodeRequest, ImportRunRequest, ImportScheduleRequest, ImportedRun, ImportedSchedule,
+    ListApiKeysRequest, ListNamespaceLimitsRequest, ListStuckRequest, MergeShardsRequest,
+    NamespaceLimits, NewNode, Node, RebalanceRequest, Rebalanced, RemoveNodeRequest,
+    RenewShardRequest, Restored, RevokeApiKeyRequest, SetNamespaceLimitsRequest, Shard,
+    SlotMove as Move, SplitShardsRequest, StartDrillRequest, StartFaultRequest, StuckExecutions,
+    TransferLeaderRequest, Verified, VerifyRowsRequest,
 };
 use everspan_gateway::Frontend;
 use everspan_meta::{Member, MemberState};
@@ -380,6 +380,13 @@ impl Admin for AdminService {
         request: Request<ImportRunRequest>,
     ) -> Result<Response<ImportedRun>, Status> {
         import::step(self, request.into_inner()).await.map(Response::new).map_err(status)
+    }
+
+    async fn import_schedule(
+        &self,
+        request: Request<ImportScheduleRequest>,
+    ) -> Result<Response<ImportedSchedule>, Status> {
+        import::schedule_step(self, request.into_inner()).await.map(Response::new).map_err(status)
     }
 
     async fn list_stuck(

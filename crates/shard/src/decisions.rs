@@ -22,6 +22,7 @@ mod reset;
 mod retention;
 mod rules;
 mod schedule;
+mod schedule_import;
 mod standalone;
 pub(crate) mod start;
 mod tasks;

@@ -59,7 +59,7 @@ pub use backup::{
 pub use call::{
     CallId,
     attempt::CallAttempt,
-    import::{ImportCall, ImportProgress, ImportStep},
+    import::{ImportCall, ImportProgress, ImportStep, ScheduleImportCall},
     named_run::reset_base,
 };
 pub use decisions::start::StartParams;

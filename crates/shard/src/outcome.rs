@@ -1,5 +1,6 @@
 //! The outcome of a shard's decision: rows to replicate, and effects that follow their commit.
 
+use everspan_execution::schedule::ScheduleSnapshot;
 use everspan_storage::Batch;
 use everspan_types::{Error, Offer, Result, ShardId, StartedTask};
 
@@ -17,6 +18,8 @@ pub enum Effect {
     Task(CallId, Result<StartedTask>),
     /// Answer a step of an import.
     Imported(CallId, Result<ImportProgress>),
+    /// Answer a step of a schedule's import.
+    ScheduleImported(CallId, Result<Option<Box<ScheduleSnapshot>>>),
     /// Offer a task to its queue's broker.
     Offer(Offer),
     /// Deliver the messages to this shard, up to this sequence.

@@ -221,6 +221,7 @@ impl<D: Driver> Replica<D> {
                 counts.map(Answer::BacklogCounts)
             }
             Ask::Import(call) => return self.import(at, call, caller),
+            Ask::ImportSchedule(call) => return self.import_schedule(at, call, caller),
             Ask::IsRunIdTaken(run) => return self.check_run_id(at, &run, caller),
             Ask::Deliver(delivery) => return self.deliver(at, delivery, caller),
             Ask::List(list) => return self.list(at, list, caller),

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use everspan_calendar::{SEARCH_MAX, Spec, fill_defaults};
 use everspan_proto::{
     common::{Memo, Payload, WorkflowExecution},
-    schedule::{self as api, ScheduleActionResult, ScheduleInfo, ScheduleListInfo},
+    schedule::{self as api, ScheduleActionResult, ScheduleInfo, ScheduleListInfo, ScheduleState},
     workflowservice::{DescribeScheduleResponse, ListScheduleMatchingTimesRequest},
 };
 use everspan_types::{Error, NamespaceId, Result, Time};
@@ -26,6 +26,8 @@ const LISTED_SPECS_MAX: usize = 10;
 const LISTED_SEARCH_MAX: u32 = SEARCH_MAX / 1_000;
 /// Most times in one response.
 const TIMES_MAX: usize = 1_000;
+/// Notes of a schedule that stands still.
+const ON_ITS_WAY: &str = "on its way between two servers: everspan import has not finished";
 
 fn missing() -> Error {
     Error::not_found("schedule not found")
@@ -38,8 +40,31 @@ fn missing() -> Error {
 pub fn describe(state: &State, now: Time) -> Result<DescribeScheduleResponse> {
     let schedule = state.schedule.as_deref().ok_or_else(missing)?;
     let (info, p) = (&state.info, &schedule.progress);
-    let mut shown = api::Schedule { state: Some(p.state.clone()), ..schedule.definition.clone() };
+    let mut shown =
+        api::Schedule { state: Some(shown_state(schedule)), ..schedule.definition.clone() };
     fill_defaults(shown.spec.get_or_insert_default());
+    Ok(DescribeScheduleResponse {
+        schedule: Some(shown),
+        info: Some(described(info, schedule, now)),
+        memo: Some(info.memo.clone()).filter(|memo| !memo.fields.is_empty()),
+        search_attributes: Some(info.search_attributes.clone())
+            .filter(|attributes| !attributes.indexed_fields.is_empty()),
+        conflict_token: p.conflict_token.to_be_bytes().to_vec().into(),
+    })
+}
+
+/// The state that clients see. A schedule that stands still looks paused.
+fn shown_state(schedule: &Schedule) -> ScheduleState {
+    let state = schedule.progress.state.clone();
+    if !schedule.stands_still() {
+        return state;
+    }
+    ScheduleState { paused: true, notes: ON_ITS_WAY.to_owned(), ..state }
+}
+
+#[allow(deprecated)]
+pub(super) fn described(info: &Info, schedule: &Schedule, now: Time) -> ScheduleInfo {
+    let p = &schedule.progress;
     // A paused schedule takes no times. Times that pass meanwhile are not future actions.
     let from = if p.state.paused { p.reached.max(now) } else { p.reached };
     let error = match schedule.spec {
@@ -47,8 +72,7 @@ pub fn describe(state: &State, now: Time) -> Result<DescribeScheduleResponse> {
         None => "the schedule's spec cannot be read".to_owned(),
     };
     let running = p.running.iter().map(|r| execution(&r.workflow_id, r.run_id));
-    #[allow(deprecated)]
-    let described = ScheduleInfo {
+    ScheduleInfo {
         action_count: p.actions,
         missed_catchup_window: p.missed,
         overlap_skipped: p.skipped,
@@ -61,15 +85,7 @@ pub fn describe(state: &State, now: Time) -> Result<DescribeScheduleResponse> {
         update_time: p.updated.map(Time::to_proto),
         invalid_schedule_error: error,
         state_size_bytes: 0,
-    };
-    Ok(DescribeScheduleResponse {
-        schedule: Some(shown),
-        info: Some(described),
-        memo: Some(info.memo.clone()).filter(|memo| !memo.fields.is_empty()),
-        search_attributes: Some(info.search_attributes.clone())
-            .filter(|attributes| !attributes.indexed_fields.is_empty()),
-        conflict_token: p.conflict_token.to_be_bytes().to_vec().into(),
-    })
+    }
 }
 
 /// The memo of a schedule in lists: its own fields, and the list entry under [`LIST_INFO`].
@@ -83,11 +99,12 @@ pub fn list_memo(info: &Info, schedule: &Schedule) -> Memo {
     spec.interval.truncate(LISTED_SPECS_MAX);
     fill_defaults(&mut spec);
     let recent = p.recent.iter().skip(p.recent.len().saturating_sub(LISTED_MAX));
+    let ScheduleState { notes, paused, .. } = shown_state(schedule);
     let listed = ScheduleListInfo {
         spec: Some(spec),
         workflow_type: schedule.action().and_then(|action| action.workflow_type.clone()),
-        notes: p.state.notes.clone(),
-        paused: p.state.paused,
+        notes,
+        paused,
         recent_actions: recent.map(taken).collect(),
         future_action_times: schedule.future(info, p.reached, LISTED_MAX),
         ..ScheduleListInfo::default()

@@ -14,8 +14,10 @@
 
 mod changes;
 mod describe;
+mod import;
 mod news;
 mod overlap;
+mod snapshot;
 mod turn;
 
 use std::time::Duration;
@@ -31,6 +33,8 @@ use everspan_types::{Error, NamespaceId, Result, RunId, Time};
 
 pub use self::{
     describe::{describe, list_memo, matching_times, renew_listed},
+    import::{ClosedWorkflow, ScheduleStep},
+    snapshot::ScheduleSnapshot,
     turn::{ScheduleEffects, ScheduleTurn},
 };
 
@@ -141,9 +145,11 @@ pub fn create(
             ..ScheduleProgress::default()
         },
         last: LastOutcome::default(),
+        origin: None,
         spec: None,
         is_definition_stored: false,
         is_last_stored: false,
+        is_origin_stored: true,
     };
     schedule.define(request.schedule.clone().unwrap_or_default());
     State { info, schedule: Some(Box::new(schedule)), ..State::default() }
@@ -207,6 +213,20 @@ impl Schedule {
         policies.catchup_window = Some(proto_duration(window.max(CATCHUP_MIN)));
         self.definition = schedule;
         self.is_definition_stored = false;
+    }
+
+    /// Seed of the jitter.
+    fn seed(&self, info: &Info) -> String {
+        match &self.origin {
+            Some(origin) => origin.seed.clone(),
+            None => turn::seed(info.namespace, id_of(info)),
+        }
+    }
+
+    /// How late an action is at `now`, without the time in which the schedule stood still.
+    fn lateness(&self, due: Time, now: Time) -> Duration {
+        let origin = self.origin.as_ref().filter(|origin| due <= origin.begun);
+        origin.map_or(now, |origin| origin.stopped).since(due)
     }
 
     fn policies(&self) -> SchedulePolicies {

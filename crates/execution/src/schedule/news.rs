@@ -40,10 +40,12 @@ impl ScheduleTurn<'_> {
         }
     }
 
-    /// Handles an action whose workflow ID is in use. It counts as skipped.
+    /// Handles an action whose workflow ID is in use, which counts as skipped. Or a workflow from another server
+    /// that is not here.
     pub fn not_started(&mut self, number: i64) {
         let progress = &mut self.schedule.progress;
         progress.skipped += i64::from(progress.starting.remove(&number).is_some());
+        progress.running.retain(|running| running.number != number);
     }
 
     /// Handles the close of the last run of an action's workflow.

@@ -104,6 +104,9 @@ impl<'a> ScheduleTurn<'a> {
 
     /// Runs due actions. Returns when the next ones are due.
     pub(super) fn take_due(&mut self) -> Option<Time> {
+        if self.schedule.stands_still() {
+            return None;
+        }
         let next = self.take_times();
         let more = loop {
             let more = self.take_backfills();
@@ -146,12 +149,13 @@ impl<'a> ScheduleTurn<'a> {
             if let Some(again) = self.is_enough() {
                 return Some(again);
             }
+            let lateness = self.schedule.lateness(due.next, self.now);
             let progress = &mut self.schedule.progress;
             progress.reached = due.next;
             if progress.updated.is_some_and(|updated| due.next < updated) {
                 continue;
             }
-            if self.now.since(due.next) > window {
+            if lateness > window {
                 progress.missed += 1;
                 continue;
             }
@@ -361,7 +365,7 @@ impl<'a> ScheduleTurn<'a> {
         }
     }
 
-    fn send(&mut self, number: i64, workflow_id: String, body: Body) {
+    pub(super) fn send(&mut self, number: i64, workflow_id: String, body: Body) {
         let info = &self.info;
         let sender = Parent {
             namespace: info.namespace,
@@ -381,7 +385,7 @@ impl<'a> ScheduleTurn<'a> {
             || !p.backfills.is_empty()
             || !p.starting.is_empty()
             || !p.running.is_empty();
-        if p.state.paused || next.is_some() || has_work {
+        if p.state.paused || next.is_some() || has_work || self.schedule.stands_still() {
             return None;
         }
         let last = p.recent.last().map_or(p.created, |taken| taken.started);
@@ -399,7 +403,7 @@ impl Schedule {
         left: &mut u32,
     ) -> Result<Option<DueTime>, String> {
         let Some(spec) = &self.spec else { return Ok(None) };
-        spec.next_within(&seed(info.namespace, id_of(info)), after, left).map_err(|e| e.to_string())
+        spec.next_within(&self.seed(info), after, left).map_err(|e| e.to_string())
     }
 }
 

@@ -22,10 +22,48 @@ pub struct Schedule {
     pub(crate) definition: api::Schedule,
     pub(crate) progress: ScheduleProgress,
     pub(crate) last: LastOutcome,
+    /// None for a schedule that never moved.
+    pub(crate) origin: Option<ScheduleOrigin>,
     /// The definition's spec; none if this release cannot read it.
     pub(crate) spec: Option<Spec>,
     pub(crate) is_definition_stored: bool,
     pub(crate) is_last_stored: bool,
+    pub(crate) is_origin_stored: bool,
+}
+
+/// What a schedule keeps of its move. Since [`everspan_types::wire::SCHEDULE_IMPORTS`].
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct ScheduleOrigin {
+    pub(crate) import: ScheduleImport,
+    /// Seed of the jitter on the first server.
+    pub(crate) seed: String,
+    /// The schedule stood still between these two times. That does not count against the catch-up window.
+    pub(crate) stopped: Time,
+    pub(crate) begun: Time,
+}
+
+/// How far the move of a schedule is.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ScheduleImport {
+    pub stage: ScheduleStage,
+    /// ID of the namespace on the other server.
+    pub source: String,
+    /// The run of the Temporal server's scheduler workflow that began with the state that moved; may be empty.
+    pub held_run: String,
+}
+
+/// A stage of a schedule's move. The schedule acts only in `Begun`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ScheduleStage {
+    /// The original may still be active.
+    Copied,
+    /// The original is paused, but may still start triggered actions and backfills.
+    Held,
+    /// The original starts nothing.
+    Ready,
+    Begun,
+    /// It goes back to the other server.
+    Returning,
 }
 
 /// The part that changes with every action.
@@ -62,23 +100,25 @@ pub(crate) struct ScheduleProgress {
 
 /// An action that is due.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub(crate) struct DueAction {
+pub struct DueAction {
     /// Time from the spec.
-    pub(crate) nominal: Time,
+    pub nominal: Time,
     /// Time with jitter.
-    pub(crate) actual: Time,
+    pub actual: Time,
     /// A `ScheduleOverlapPolicy`; 0 for the schedule's policy when the action starts.
-    pub(crate) policy: i32,
+    pub policy: i32,
     /// True if a client asked for the action. It then also runs on a paused schedule.
-    pub(crate) is_manual: bool,
+    pub is_manual: bool,
 }
 
 /// A range of times to run again, whether or not their actions ran before.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Backfill {
-    pub(crate) after: Time,
-    pub(crate) end: Time,
-    pub(crate) policy: i32,
+pub struct Backfill {
+    /// The range begins after this time.
+    pub after: Time,
+    pub end: Time,
+    /// As [`DueAction::policy`].
+    pub policy: i32,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -121,22 +161,29 @@ pub(crate) struct RecentAction {
 
 /// Results of earlier workflows for the next one.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub(crate) struct LastOutcome {
+pub struct LastOutcome {
     #[serde(with = "proto_serde::option")]
-    pub(crate) result: Option<Payloads>,
+    pub result: Option<Payloads>,
     #[serde(with = "proto_serde::option")]
-    pub(crate) failure: Option<Failure>,
+    pub failure: Option<Failure>,
 }
 
 const DEFINITION: u8 = 0;
 const PROGRESS: u8 = 1;
 const LAST: u8 = 2;
+const ORIGIN: u8 = 3;
 
 impl Schedule {
     /// Time of the next wake-up.
     #[must_use]
     pub fn wake_at(&self) -> Option<Time> {
         self.progress.wake_at
+    }
+
+    /// True if the schedule is on its way between two servers.
+    #[must_use]
+    pub fn stands_still(&self) -> bool {
+        self.origin.as_ref().is_some_and(|origin| origin.import.stage != ScheduleStage::Begun)
     }
 
     /// Appends the changed rows. Their keys begin with `kind`.
@@ -148,6 +195,11 @@ impl Schedule {
         }
         if !std::mem::replace(&mut self.is_last_stored, true) {
             rows.push((vec![kind, LAST], Some(encode(VERSION, &self.last))));
+        }
+        if let Some(origin) = &self.origin
+            && !std::mem::replace(&mut self.is_origin_stored, true)
+        {
+            rows.push((vec![kind, ORIGIN], Some(encode(VERSION, origin))));
         }
     }
 
@@ -162,9 +214,11 @@ impl Schedule {
                 definition: api::Schedule::default(),
                 progress: ScheduleProgress::default(),
                 last: LastOutcome::default(),
+                origin: None,
                 spec: None,
                 is_definition_stored: true,
                 is_last_stored: true,
+                is_origin_stored: true,
             })
         });
         match key {
@@ -175,6 +229,7 @@ impl Schedule {
             }
             [PROGRESS] => schedule.progress = decode(VERSION, value)?,
             [LAST] => schedule.last = decode(VERSION, value)?,
+            [ORIGIN] => schedule.origin = Some(decode(VERSION, value)?),
             _ => return Err(EnvelopeError::Body("unexpected key".into())),
         }
         Ok(())

@@ -4,7 +4,10 @@ use std::sync::Arc;
 
 use everspan_execution::{
     convert::normal_queue,
-    schedule::{DIVISION, LIST_INFO, WORKFLOW_ID_PREFIX, canonical, renew_listed, start_of},
+    schedule::{
+        DIVISION, LIST_INFO, ScheduleSnapshot, ScheduleStep, WORKFLOW_ID_PREFIX, canonical,
+        renew_listed, start_of,
+    },
 };
 use everspan_meta::Namespace;
 use everspan_proto::{
@@ -16,6 +19,7 @@ use everspan_proto::{
     workflow::{NewWorkflowExecutionInfo, WorkflowExecutionInfo},
     workflowservice as api,
 };
+use everspan_shard::ScheduleImportCall;
 use everspan_types::{Error, NamespaceId, Result, Time};
 use everspan_visibility::{AttributeType, Query};
 use prost::Message;
@@ -121,6 +125,37 @@ impl Frontend {
         let query = Arc::new(schedules(&namespace, &r.query)?);
         let counts = self.inner.shards.count(namespace.id, query).await?;
         Ok(api::CountSchedulesResponse { count: counts.values().sum(), groups: Vec::new() })
+    }
+
+    /// Does a step of taking a schedule over from another server, and returns the schedule, if there is one.
+    ///
+    /// # Errors
+    /// `NOT_FOUND` for an unknown namespace, `INVALID_ARGUMENT` for a schedule that a client could not create, and
+    /// those of the schedule's shard.
+    pub async fn import_schedule(
+        &self,
+        namespace: &str,
+        schedule_id: String,
+        mut step: ScheduleStep,
+    ) -> Result<Option<Box<ScheduleSnapshot>>> {
+        let namespace = self.meta().snapshot().namespace(namespace)?;
+        namespace.check(matches!(step, ScheduleStep::Put(_)))?;
+        if schedule_id.is_empty() {
+            return Err(Error::invalid("the request has no schedule ID"));
+        }
+        validate::workflow_id(&execution(&schedule_id), self.limits())?;
+        if let ScheduleStep::Put(snapshot) = &mut step {
+            let ScheduleSnapshot { schedule, memo, search_attributes, .. } = &mut **snapshot;
+            self.check_schedule(schedule, Some(memo), &namespace, everspan_clock::now())?;
+            check_attributes(Some(search_attributes), &namespace)?;
+        }
+        let call = ScheduleImportCall {
+            namespace: namespace.id,
+            namespace_name: namespace.name.clone(),
+            schedule_id,
+            step,
+        };
+        self.shards().import_schedule(call).await
     }
 
     fn check_patch(&self, patch: &SchedulePatch) -> Result<()> {

@@ -1,9 +1,10 @@
-//! Steps of taking runs over from other servers, as the admin service gets them.
+//! Steps of taking runs and schedules over from other servers, as the admin service gets them.
 
 use everspan_admin::{
-    ImportOrder, ImportRunRequest, ImportStage as Stage, ImportStep as Requested, ImportedRun,
+    ImportOrder, ImportRunRequest, ImportScheduleRequest, ImportStage as Stage,
+    ImportStep as Requested, ImportedRun, ImportedSchedule,
 };
-use everspan_execution::{import, state::import::ImportStage};
+use everspan_execution::{import, schedule::ScheduleStep, state::import::ImportStage};
 use everspan_shard::{ImportCall, ImportProgress, ImportStep};
 use everspan_types::{Error, Result, RunId, wire};
 
@@ -83,4 +84,26 @@ pub(super) async fn step(service: &AdminService, request: ImportRunRequest) -> R
     };
     let call = ImportCall { run, step: requested(step)? };
     placement.shards.import(call).await.map(|progress| told(&progress))
+}
+
+/// Does the step of a schedule.
+///
+/// # Errors
+/// `FAILED_PRECONDITION` until all nodes know such steps, and those of [`everspan_gateway::Frontend::import_schedule`].
+pub(super) async fn schedule_step(
+    service: &AdminService,
+    request: ImportScheduleRequest,
+) -> Result<ImportedSchedule> {
+    if service.placement.peers.protocol() < wire::SCHEDULE_IMPORTS {
+        return Err(Error::FailedPrecondition(
+            "schedules can come over once all nodes of the cluster have this release".into(),
+        ));
+    }
+    let ImportScheduleRequest { namespace, schedule_id, step } = request;
+    let step = ScheduleStep::from_bytes(&step)
+        .map_err(|error| Error::invalid(format!("the step cannot be read: {error}")))?;
+    let found = service.frontend.import_schedule(&namespace, schedule_id, step).await?;
+    Ok(ImportedSchedule {
+        snapshot: found.map(|found| found.to_bytes().into()).unwrap_or_default(),
+    })
 }

@@ -1,8 +1,13 @@
-//! The steps in which a run from another server arrives.
+//! The steps in which a run or a schedule from another server arrives.
 
 use bytes::Bytes;
-use everspan_execution::{State, import::ImportedRun, state::import::ImportStage};
-use everspan_types::{Error, RunId};
+use everspan_execution::{
+    State,
+    import::ImportedRun,
+    schedule::{ScheduleStep, WORKFLOW_ID_PREFIX},
+    state::import::ImportStage,
+};
+use everspan_types::{Error, NamespaceId, RunId};
 use serde::{Deserialize, Serialize};
 
 use crate::run_key::RunKey;
@@ -54,6 +59,21 @@ impl ImportStep {
 pub struct ImportCall {
     pub run: ImportedRun,
     pub step: ImportStep,
+}
+
+/// A call to take a schedule over from another server.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct ScheduleImportCall {
+    pub namespace: NamespaceId,
+    pub namespace_name: String,
+    pub schedule_id: String,
+    pub step: ScheduleStep,
+}
+
+impl ScheduleImportCall {
+    pub(crate) fn workflow_id(&self) -> String {
+        format!("{WORKFLOW_ID_PREFIX}{}", self.schedule_id)
+    }
 }
 
 pub(crate) fn key_of(run: &ImportedRun) -> RunKey<'_> {

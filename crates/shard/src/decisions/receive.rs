@@ -90,6 +90,9 @@ impl Run {
         if self.state.is_standalone() && !is_of_nexus {
             return Ok(shard.receive_for_nobody(message));
         }
+        if let Body::WatchScheduled { first_run_id } = message.body {
+            return self.watch_for_schedule(shard, now, message, first_run_id);
+        }
         let mut out = Outcome::default();
         // Any namespace can send a completion. Only one that the run waits for may begin it.
         let is_stray = |state: &execution::State| match &message.body {
@@ -162,7 +165,8 @@ impl Run {
             | Body::Cancel { .. }
             | Body::Complete(_)
             | Body::Terminate { .. }
-            | Body::EndScheduled { .. } => {}
+            | Body::EndScheduled { .. }
+            | Body::WatchScheduled { .. } => {}
         }
         let sender = &message.sender;
         let taken = self.change(shard, now, &mut out, |t| match &message.body {

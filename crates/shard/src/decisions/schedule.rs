@@ -5,6 +5,7 @@ use std::time::Duration;
 use everspan_execution::{
     message::{Body, Message},
     schedule::{self, ScheduleTurn},
+    state::schedule::Schedule,
 };
 use everspan_proto::{enums::WorkflowExecutionStatus as Status, workflowservice as api};
 use everspan_types::{Error, NamespaceId, Result, RunId, Time};
@@ -117,11 +118,23 @@ impl Run {
         Err(self.schedule_exists())
     }
 
+    /// Checks that the schedule does not stand still. Clients wait, and try again.
+    fn check_acts(&self) -> Result<()> {
+        if self.state.schedule.as_deref().is_some_and(Schedule::stands_still) {
+            let id = schedule::id_of(&self.state.info);
+            return Err(Error::unavailable(format!(
+                "the schedule {id:?} is on its way between two servers"
+            )));
+        }
+        Ok(())
+    }
+
     pub(crate) fn update_schedule(
         &mut self,
         cx: CallCx<'_>,
         r: api::UpdateScheduleRequest,
     ) -> CallResult {
+        self.check_acts()?;
         self.change_schedule(cx.shard, cx.now, cx.out, |turn| turn.update(&r))?;
         Ok(Some(Reply::UpdateSchedule(Box::default())))
     }
@@ -131,6 +144,7 @@ impl Run {
         cx: CallCx<'_>,
         r: api::PatchScheduleRequest,
     ) -> CallResult {
+        self.check_acts()?;
         self.change_schedule(cx.shard, cx.now, cx.out, |turn| {
             turn.patch(&r);
             Ok(())
@@ -192,7 +206,7 @@ impl Run {
     }
 
     /// Changes the schedule and adds the resulting rows and effects to `out`.
-    fn change_schedule(
+    pub(super) fn change_schedule(
         &mut self,
         shard: &mut Shard,
         now: Time,

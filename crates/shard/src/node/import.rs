@@ -2,13 +2,16 @@
 
 use std::time::Duration;
 
-use everspan_execution::{import::ImportedRun, state::import::ImportStage};
-use everspan_types::{Error, Result, wire};
+use everspan_execution::{
+    import::ImportedRun, schedule::ScheduleSnapshot, state::import::ImportStage,
+};
+use everspan_types::{Error, NamespaceId, Result, ShardId, wire};
+use serde::de::DeserializeOwned;
 
 use crate::{
-    call::import::{ImportCall, ImportProgress, ImportStep, run_id_taken},
+    call::import::{ImportCall, ImportProgress, ImportStep, ScheduleImportCall, run_id_taken},
     node::{client::Shards, wire::ShardQuestion},
-    replica::message::Ask,
+    replica::message::{Ask, FromAnswer},
     routes::slot_search::SlotSearch,
 };
 
@@ -53,19 +56,45 @@ impl Shards {
     }
 
     async fn import_step(&self, call: ImportCall) -> Result<ImportProgress> {
+        let question = |shard| ShardQuestion::Import { shard, call: call.clone() };
+        let ImportedRun { namespace, workflow_id, .. } = &call.run;
+        self.ask_owner(*namespace, workflow_id, || Ask::Import(call.clone()), question).await
+    }
+
+    /// Does a step of taking a schedule over from another server, and returns the schedule, if there is one. Each step
+    /// can be repeated.
+    ///
+    /// # Errors
+    /// The shard's error, or `UNAVAILABLE` if it has no leader.
+    pub async fn import_schedule(
+        &self,
+        call: ScheduleImportCall,
+    ) -> Result<Option<Box<ScheduleSnapshot>>> {
+        let question = |shard| ShardQuestion::ImportSchedule { shard, call: call.clone() };
+        let ask = || Ask::ImportSchedule(call.clone());
+        self.ask_owner(call.namespace, &call.workflow_id(), ask, question).await
+    }
+
+    /// Asks the leader of the shard that owns a workflow ID.
+    async fn ask_owner<T: FromAnswer + DeserializeOwned>(
+        &self,
+        namespace: NamespaceId,
+        workflow_id: &str,
+        local: impl Fn() -> Ask,
+        question: impl Fn(ShardId) -> ShardQuestion,
+    ) -> Result<T> {
         let until = tokio::time::Instant::now() + STEP_MAX;
         let mut search = SlotSearch::new(until);
         let routes = self.routes();
         let me = routes.peers().me();
-        let call = &call;
+        let (local, question) = (&local, &question);
         loop {
-            let shard = self.of(call.run.namespace, &call.run.workflow_id);
+            let shard = self.of(namespace, workflow_id);
             let ask = |node| async move {
                 if node == me {
-                    return self.here(shard, Ask::Import(call.clone())).await;
+                    return self.here(shard, local()).await;
                 }
-                let question = ShardQuestion::Import { shard, call: call.clone() };
-                routes.ask(node, shard, &question, STEP_MAX).await
+                routes.ask(node, shard, &question(shard), STEP_MAX).await
             };
             let answer = routes.find(shard, until, true, ask).await;
             let Err(Error::Elsewhere { slots, shard: owner }) = answer else { return answer };

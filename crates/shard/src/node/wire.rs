@@ -15,7 +15,11 @@ use uuid::Uuid;
 
 use crate::{
     backup::restore::Fill,
-    call::{Call, Request, attempt::CallAttempt, import::ImportCall},
+    call::{
+        Call, Request,
+        attempt::CallAttempt,
+        import::{ImportCall, ScheduleImportCall},
+    },
     replica::{
         lists::{CountCall, ListCall},
         message::{Answer, Ask},
@@ -160,6 +164,12 @@ pub(crate) enum ShardQuestion {
         shard: ShardId,
         namespace: Option<NamespaceId>,
     },
+    /// Does a step of taking a schedule over from another server: its `ScheduleSnapshot`, if any. Since
+    /// [`wire::SCHEDULE_IMPORTS`].
+    ImportSchedule {
+        shard: ShardId,
+        call: ScheduleImportCall,
+    },
 }
 
 impl ShardQuestion {
@@ -216,6 +226,7 @@ impl ShardQuestion {
             ShardQuestion::Cut { shard, number } => (shard, Ask::Cut { number }),
             ShardQuestion::Fill { shard, step } => (shard, Ask::Fill(step)),
             ShardQuestion::Import { shard, call } => (shard, Ask::Import(call)),
+            ShardQuestion::ImportSchedule { shard, call } => (shard, Ask::ImportSchedule(call)),
             ShardQuestion::IsRunIdTaken { shard, run } => (shard, Ask::IsRunIdTaken(run)),
             ShardQuestion::Taken { .. }
             | ShardQuestion::Standings
@@ -238,6 +249,7 @@ pub(crate) fn answer_bytes(answer: Result<Answer>) -> Bytes {
         Ok(Answer::Backlog(page)) => bytes(page),
         Ok(Answer::BacklogCounts(counts)) => bytes(counts),
         Ok(Answer::Imported(progress)) => bytes(progress),
+        Ok(Answer::Schedule(found)) => bytes(found),
         Ok(Answer::RunIdTaken(taken)) => bytes(taken),
         Ok(Answer::Taken(receipt)) => bytes(receipt),
         Ok(Answer::Listed(page)) => bytes(page),

@@ -220,6 +220,7 @@ impl<D: Driver> Replica<D> {
             match effect {
                 Effect::Reply(id, reply) => self.answer(id, reply.map(Answer::Reply)),
                 Effect::Imported(id, progress) => self.answer(id, progress.map(Answer::Imported)),
+                Effect::ScheduleImported(id, found) => self.answer(id, found.map(Answer::Schedule)),
                 Effect::Task(id, task) => {
                     let task = task.map_err(|e| match e {
                         Error::Unavailable(reason) | Error::Damaged(reason) => {

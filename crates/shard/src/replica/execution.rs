@@ -205,6 +205,9 @@ impl<D: Driver> Replica<D> {
                 run.sticky_unavailable(&mut self.shard, now, &task)
             }
             RunInput::Import(id, call) => run.import(&mut self.shard, now, id, &call),
+            RunInput::ImportSchedule(id, step) => {
+                run.import_schedule(&mut self.shard, now, id, &step)
+            }
             RunInput::Wake | RunInput::Timer => run.wake(&mut self.shard, now),
             RunInput::OfferSoft => run.offer_soft(&mut self.shard, now),
             RunInput::Refresh => {
@@ -284,6 +287,11 @@ impl<D: Driver> Replica<D> {
             }
             RunInput::Import(id, _) => {
                 let effects = vec![Effect::Imported(id, Ok(ImportProgress::missing()))];
+                self.submit(at, Outcome { effects, ..Outcome::default() });
+            }
+            RunInput::ImportSchedule(id, _) => {
+                let again = Error::unavailable("the schedule was just deleted");
+                let effects = vec![Effect::ScheduleImported(id, Err(again))];
                 self.submit(at, Outcome { effects, ..Outcome::default() });
             }
             RunInput::Receive { .. } => {

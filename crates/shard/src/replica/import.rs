@@ -1,18 +1,19 @@
-//! Routes the steps of an import to their run.
+//! Routes the steps of an import to their run or schedule.
 
-use everspan_execution::import::ImportedRun;
-use everspan_types::{Error, Result};
+use everspan_execution::{import::ImportedRun, schedule::ScheduleStep};
+use everspan_types::{Error, NamespaceId, Result, RunId};
 
 use crate::{
     call::{
         CallId,
-        import::{ImportCall, ImportProgress, key_of, run_id_taken},
+        import::{ImportCall, ImportProgress, ScheduleImportCall, key_of, run_id_taken},
     },
     outcome::{Effect, Outcome},
     replica::{
         Replica,
         message::{Action, Answer, Driver, ReplicaContext, RunInput},
     },
+    run_key::RunKey,
     slots::Ownership,
 };
 
@@ -41,13 +42,7 @@ impl<D: Driver> Replica<D> {
         call: ImportCall,
     ) -> Result<()> {
         let key = key_of(&call.run);
-        match self.shard.ownership(key.namespace, key.workflow_id) {
-            Ownership::Here => {}
-            Ownership::Leaving => {
-                return Err(Error::unavailable("the workflow's slot is moving to another shard"));
-            }
-            Ownership::There(slots, shard) => return Err(Error::Elsewhere { slots, shard }),
-        }
+        self.check_owns(key.namespace, key.workflow_id)?;
         match self.load(at, key) {
             Ok(run) => {
                 self.tell(run, RunInput::Import(id, Box::new(call)));
@@ -68,6 +63,57 @@ impl<D: Driver> Replica<D> {
         let effects = vec![Effect::Imported(id, Ok(ImportProgress::missing()))];
         self.submit(at, Outcome { effects, ..Outcome::default() });
         Ok(())
+    }
+
+    /// Takes a step of a schedule's import.
+    pub(super) fn import_schedule(
+        &mut self,
+        at: &ReplicaContext<'_, D>,
+        call: ScheduleImportCall,
+        caller: D::Caller,
+    ) {
+        if let Some(error) = self.refusal_of_request(at, || call.step.to_bytes().len()) {
+            return self.act(Action::Answer(caller, Err(error)));
+        }
+        let id = self.admit(caller);
+        if let Err(error) = self.route_schedule_import(at, id, call) {
+            let effects = vec![Effect::ScheduleImported(id, Err(error))];
+            self.submit(at, Outcome { effects, ..Outcome::default() });
+        }
+    }
+
+    fn route_schedule_import(
+        &mut self,
+        at: &ReplicaContext<'_, D>,
+        id: CallId,
+        call: ScheduleImportCall,
+    ) -> Result<()> {
+        let (namespace, workflow_id) = (call.namespace, &call.workflow_id());
+        self.check_owns(namespace, workflow_id)?;
+        let current = self.shard.current(namespace, workflow_id)?;
+        if let Some(open) = current.filter(|current| current.is_running()) {
+            let run = self.load(at, RunKey { namespace, workflow_id, run_id: open.run_id })?;
+            self.tell(run, RunInput::ImportSchedule(id, call.step));
+        } else if let ScheduleStep::Put(snapshot) = &call.step {
+            let new_run = RunId(at.driver.fresh_id());
+            let (run, outcome) = self.shard.put_schedule(at.now, id, new_run, &call, snapshot)?;
+            self.submit(at, outcome);
+            self.load_run(run);
+        } else {
+            let effects = vec![Effect::ScheduleImported(id, Ok(None))];
+            self.submit(at, Outcome { effects, ..Outcome::default() });
+        }
+        Ok(())
+    }
+
+    fn check_owns(&self, namespace: NamespaceId, workflow_id: &str) -> Result<()> {
+        match self.shard.ownership(namespace, workflow_id) {
+            Ownership::Here => Ok(()),
+            Ownership::Leaving => {
+                Err(Error::unavailable("the workflow's slot is moving to another shard"))
+            }
+            Ownership::There(slots, shard) => Err(Error::Elsewhere { slots, shard }),
+        }
     }
 
     /// Answers whether a run of another namespace or workflow ID has the ID of a run that comes over.

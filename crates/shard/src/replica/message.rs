@@ -4,7 +4,11 @@ use std::{fmt::Debug, time::Duration};
 
 use bytes::Bytes;
 use everspan_broker::{BacklogCounts, BacklogPage, BacklogRequest, StartError};
-use everspan_execution::{import::ImportedRun, message::Message};
+use everspan_execution::{
+    import::ImportedRun,
+    message::Message,
+    schedule::{ScheduleSnapshot, ScheduleStep},
+};
 use everspan_replication::{LogAction, LogEvent};
 use everspan_storage::{Checkpoint, Fetch, Page};
 use everspan_types::{
@@ -18,7 +22,7 @@ use crate::{
     backup::{change_feed::Changes, restore::Fill},
     call::{
         CallId, Reply, Request,
-        import::{ImportCall, ImportProgress},
+        import::{ImportCall, ImportProgress, ScheduleImportCall},
     },
     replica::{
         execution::Execution,
@@ -146,6 +150,8 @@ pub enum Ask {
     CountBacklog(QueueKey),
     /// Do a step of taking a run over from another server: [`Answer::Imported`].
     Import(ImportCall),
+    /// Do a step of taking a schedule over from another server: [`Answer::Schedule`].
+    ImportSchedule(ScheduleImportCall),
     /// Whether another run has this run's ID: [`Answer::RunIdTaken`].
     IsRunIdTaken(ImportedRun),
     /// Take messages of another shard: [`Answer::Taken`].
@@ -207,6 +213,8 @@ pub enum Answer {
     BacklogCounts(BacklogCounts),
     /// How far an import is.
     Imported(ImportProgress),
+    /// The schedule after a step of its import, if there is one.
+    Schedule(Option<Box<ScheduleSnapshot>>),
     /// Whether another run has the ID, and the shard's slots.
     RunIdTaken((Slots, bool)),
     /// How many messages took effect.
@@ -258,6 +266,7 @@ from_answer! {
     Backlog: BacklogPage;
     BacklogCounts: BacklogCounts;
     Imported: ImportProgress;
+    Schedule: Option<Box<ScheduleSnapshot>>;
     RunIdTaken: (Slots, bool);
     Taken: Receipt;
     Listed: (Slots, visibility::ListPage);
@@ -392,6 +401,8 @@ pub enum RunInput {
     },
     /// A step of the run's import.
     Import(CallId, Box<ImportCall>),
+    /// A step of the schedule's import.
+    ImportSchedule(CallId, ScheduleStep),
     /// No worker takes the task from its sticky queue.
     StickyUnavailable(TaskRef),
     /// One of its timers may be due.

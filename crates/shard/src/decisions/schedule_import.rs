@@ -1,0 +1,107 @@
+//! Takes schedules over from other servers, and lets them watch the workflows that they started there. What each step
+//! does to the state is in `everspan_execution::schedule`.
+
+use everspan_execution::{
+    message::{Body, Message},
+    schedule::{self, ScheduleSnapshot, ScheduleStep},
+    state::schedule::Schedule,
+};
+use everspan_proto::workflowservice::CreateScheduleRequest;
+use everspan_types::{Error, Result, RunId, Time};
+
+use crate::{
+    call::{CallId, import::ScheduleImportCall},
+    outcome::{Effect, Outcome},
+    run::Run,
+    shard::Shard,
+};
+
+impl Shard {
+    /// Creates a schedule that stands still.
+    pub(crate) fn put_schedule(
+        &mut self,
+        now: Time,
+        id: CallId,
+        new_run: RunId,
+        call: &ScheduleImportCall,
+        snapshot: &ScheduleSnapshot,
+    ) -> Result<(Run, Outcome)> {
+        let request = CreateScheduleRequest {
+            namespace: call.namespace_name.clone(),
+            schedule_id: call.schedule_id.clone(),
+            request_id: new_run.to_string(),
+            ..CreateScheduleRequest::default()
+        };
+        let mut state = schedule::create(now, call.namespace, new_run, &request);
+        // A snapshot that is refused must leave no trace in the shard's counts.
+        schedule::ScheduleTurn::new(&mut state, now)
+            .map_or(Ok(()), |mut turn| turn.put(snapshot))?;
+        let (mut run, mut out) = (Run::new(state), Outcome::default());
+        self.record_start(&run.state, &mut out.batch);
+        run.change_schedule(self, now, &mut out, |_| Ok(()))?;
+        out.effects.push(Effect::ScheduleImported(id, Ok(run.snapshot(now))));
+        Ok((run, out))
+    }
+}
+
+impl Run {
+    /// Does a step of the schedule's import.
+    pub(crate) fn import_schedule(
+        &mut self,
+        shard: &mut Shard,
+        now: Time,
+        id: CallId,
+        step: &ScheduleStep,
+    ) -> Outcome {
+        let mut out = Outcome::default();
+        let stands_still = self.state.schedule.as_deref().is_some_and(Schedule::stands_still);
+        let done = match step {
+            ScheduleStep::Look => Ok(()),
+            ScheduleStep::Put(_) if !stands_still => Err(Error::AlreadyExists(format!(
+                "the schedule ID {:?} is in use",
+                schedule::id_of(&self.state.info)
+            ))),
+            ScheduleStep::Put(snapshot) => {
+                self.change_schedule(shard, now, &mut out, |turn| turn.put(snapshot))
+            }
+            ScheduleStep::Begin(closed) => {
+                self.change_schedule(shard, now, &mut out, |turn| turn.begin_import(closed))
+            }
+            ScheduleStep::Return => self.change_schedule(shard, now, &mut out, |turn| {
+                turn.return_import();
+                Ok(())
+            }),
+        };
+        out.effects.push(Effect::ScheduleImported(id, done.map(|()| self.snapshot(now))));
+        out
+    }
+
+    fn snapshot(&self, now: Time) -> Option<Box<ScheduleSnapshot>> {
+        ScheduleSnapshot::of(&self.state, now).filter(|_| !self.is_deleted).map(Box::new)
+    }
+
+    /// Lets the sender of a message, a schedule, learn of this workflow's end.
+    pub(crate) fn watch_for_schedule(
+        &mut self,
+        shard: &mut Shard,
+        now: Time,
+        message: &Message,
+        first_run_id: RunId,
+    ) -> Result<Outcome> {
+        if self.state.info.first_run_id != first_run_id || self.state.stands_still() {
+            return Ok(shard.receive_for_nobody(message));
+        }
+        let mut out = Outcome::default();
+        if self.state.is_running() {
+            self.change(shard, now, &mut out, |turn| {
+                turn.watch_for(message.sender.clone());
+                Ok(())
+            })?;
+        } else {
+            let event = Box::new(self.event(shard, self.state.info.next_event_id - 1)?);
+            let closed = Body::ChildClosed { first_run_id, run_id: self.id(), event };
+            shard.post(&message.answer(closed), &mut out);
+        }
+        Ok(out)
+    }
+}
