@@ -1,0 +1,242 @@
+//! Gives schedules back to the old server, with the workflows that they watch and the actions that they owe.
+
+use everspan_execution::{
+    schedule::{ScheduleSnapshot, ScheduleStep},
+    state::schedule::ScheduleStage as Stage,
+};
+use everspan_proto::{schedule::SchedulePatch, workflowservice as api};
+use uuid::Uuid;
+
+use super::{
+    HeldSchedules, IDENTITY, has_moved,
+    owed::OwedActions,
+    release::{WorkflowFate, closed},
+    scheduler::SchedulerRun,
+    stage_of, state_of,
+};
+use crate::{
+    error::{Error, Result},
+    movement::{Migration, Selection},
+    report::Report,
+};
+
+impl Migration {
+    /// Gives the schedules back, unless there is a query. Call it before the workflows return: it returns the
+    /// schedules that stay here, whose workflows have to stay too.
+    pub(crate) async fn return_schedules(
+        &self,
+        selection: &Selection,
+        report: &mut Report,
+    ) -> Result<HeldSchedules> {
+        let new = self.new_schedules();
+        if selection.query.trim().is_empty() {
+            let source = self.old_schedules().namespace_id().await?;
+            for id in self.all_schedule_ids().await? {
+                match self.return_schedule(&id, &source, &mut report.returned).await {
+                    Err(error) if error.is_of_all() => return Err(error),
+                    Err(error) => report.refuse_schedule(&id, error.to_string()),
+                    Ok(is_back) => {
+                        report.settings.extend(is_back.then(|| format!("schedule {id}")))
+                    }
+                }
+            }
+        }
+        let mut staying = HeldSchedules::default();
+        for id in new.ids().await? {
+            staying.watch(&id, &new.describe(&id).await?.unwrap_or_default());
+        }
+        Ok(staying)
+    }
+
+    /// Returns false if the schedule did not come from the old server. `returned` counts its workflows.
+    async fn return_schedule(&self, id: &str, source: &str, returned: &mut u64) -> Result<bool> {
+        let (old, new) = (self.old_schedules(), self.new_schedules());
+        let there = old.describe(id).await?;
+        let Some(copy) = new.look(id).await? else {
+            if there.is_none_or(|there| state_of(&there).notes != self.moved_notes()) {
+                return Ok(false);
+            }
+            if new.describe(id).await?.is_some() {
+                return Err(Error::Invalid(format!(
+                    "upgrade all nodes of {} first",
+                    self.to.address()
+                )));
+            }
+            let unpause = SchedulePatch { unpause: "returned".into(), ..Default::default() };
+            return old.patch(id, unpause, Uuid::new_v4()).await.map(|()| true);
+        };
+        // An earlier release moved schedules without a trace here.
+        let is_returning = stage_of(&copy, "") == Some(Stage::Returning);
+        match (there.as_ref().map(has_moved), stage_of(&copy, source)) {
+            (None | Some(false), Some(Stage::Copied)) => {
+                return new.delete(id).await.map(|()| true);
+            }
+            (None | Some(true), Some(Stage::Copied | Stage::Held)) => {
+                self.make_ready(id, source, copy).await?;
+            }
+            (Some(true), _) | (Some(false), Some(Stage::Returning)) => {}
+            (Some(false), None) if is_returning => {}
+            (_, None) => return Ok(false),
+            (None, _) => return Err(old.deleted()),
+            (Some(false), _) => {
+                return Err(Error::Invalid("both servers have it: delete one of them".into()));
+            }
+        }
+        self.hand_back(id, returned).await.map(|()| true)
+    }
+
+    /// Stops a copy, lets its original go on, and deletes the copy.
+    pub(super) async fn hand_back(&self, id: &str, returned: &mut u64) -> Result<()> {
+        let (old, new) = (self.old_schedules(), self.new_schedules());
+        new.change(id, &ScheduleStep::Return).await?;
+        let copy = new.settled(id).await?;
+        let original = old.look(id).await?;
+        let held_run = match copy.import.as_ref().filter(|import| !import.held_run.is_empty()) {
+            Some(import) => old.scheduler(id, &import.held_run).await?,
+            None => None,
+        };
+        let running = &copy.info.running_workflows;
+        let held_run = held_run.filter(|held| {
+            running.iter().all(|run| held.snapshot.info.running_workflows.contains(run))
+        });
+        let can_watch = original.is_some() || held_run.is_some();
+        if let Err(error) = self.return_watched(&copy, can_watch, returned).await {
+            let fates = self.fates(&copy).await?;
+            if fates
+                .iter()
+                .all(|f| matches!(f, WorkflowFate::OpenHere(_) | WorkflowFate::Closed(_)))
+            {
+                new.change(id, &ScheduleStep::Begin(closed(&fates))).await?;
+            }
+            return Err(error);
+        }
+        match original {
+            Some(original) => self.resume_on_everspan(id, copy, original).await?,
+            None => self.resume_by_patches(id, &copy, held_run).await?,
+        }
+        new.delete(id).await
+    }
+
+    /// Gives back the workflows that a schedule watches. `can_watch` tells if the original can learn of them again.
+    async fn return_watched(
+        &self,
+        copy: &ScheduleSnapshot,
+        can_watch: bool,
+        returned: &mut u64,
+    ) -> Result<()> {
+        for fate in self.fates(copy).await? {
+            let (WorkflowFate::OpenHere(run) | WorkflowFate::Underway(run)) = fate else {
+                continue;
+            };
+            let why = match can_watch {
+                true => match self.give_back(&run, &HeldSchedules::default()).await {
+                    Ok(true) => {
+                        *returned += 1;
+                        continue;
+                    }
+                    Ok(false) => "it began here".to_owned(),
+                    Err(error) if error.is_of_all() => return Err(error),
+                    Err(error) => error.to_string(),
+                },
+                false => "the old server would not count it".to_owned(),
+            };
+            let id = run.workflow_id;
+            return Err(Error::Invalid(format!(
+                "it stays until its workflow {id:?} has ended, which cannot go back: {why}"
+            )));
+        }
+        Ok(())
+    }
+
+    /// Moves the state into the original, as it came.
+    async fn resume_on_everspan(
+        &self,
+        id: &str,
+        copy: ScheduleSnapshot,
+        original: ScheduleSnapshot,
+    ) -> Result<()> {
+        let old = self.old_schedules();
+        let stands_still = original.import.is_some_and(|import| import.stage != Stage::Begun);
+        if !stands_still && !old.describe(id).await?.as_ref().is_some_and(has_moved) {
+            return Ok(());
+        }
+        let closed = closed(&self.fates(&copy).await?);
+        let import = old.change(id, &ScheduleStep::Return).await?.import;
+        old.put(id, ScheduleSnapshot { import, ..copy }, Stage::Ready).await?;
+        old.change(id, &ScheduleStep::Begin(closed)).await.map(drop)
+    }
+
+    /// Gives the original its definition, and asks it for the actions that it lacks. Each call is made once.
+    async fn resume_by_patches(
+        &self,
+        id: &str,
+        copy: &ScheduleSnapshot,
+        held_run: Option<SchedulerRun>,
+    ) -> Result<()> {
+        let old = self.old_schedules();
+        let is_paused = old.describe(id).await?.as_ref().is_some_and(has_moved);
+        let kept = self.restore_buffer(id, copy, held_run, is_paused).await?;
+        let owed = OwedActions { copy, kept: &kept };
+        let request_id = |what: &str| {
+            let name = format!("{id}/{}/{what}", copy.taken.as_nanos());
+            Uuid::new_v5(&Uuid::NAMESPACE_OID, name.as_bytes())
+        };
+        if is_paused {
+            // Unlike a patch, an update leaves its time in the description.
+            let request = api::UpdateScheduleRequest {
+                namespace: self.namespace.clone(),
+                schedule_id: id.to_owned(),
+                schedule: Some(owed.definition()),
+                identity: IDENTITY.into(),
+                request_id: request_id("update").to_string(),
+                ..Default::default()
+            };
+            self.from.update_schedule(request).await?;
+        }
+        let there = old.describe_when(id, "update it", |there| !has_moved(there)).await?;
+        for (number, patch) in owed.patches(&there.info.unwrap_or_default()).into_iter().enumerate()
+        {
+            old.patch(id, patch, request_id(&number.to_string())).await?;
+            // Of two patches that wait, the Temporal server takes only the last. A description waits for its turn.
+            old.describe(id).await?;
+        }
+        Ok(())
+    }
+
+    /// Lets the original watch the workflows that run there, and returns the actions that it has then.
+    async fn restore_buffer(
+        &self,
+        id: &str,
+        copy: &ScheduleSnapshot,
+        held_run: Option<SchedulerRun>,
+        is_paused: bool,
+    ) -> Result<ScheduleSnapshot> {
+        let old = self.old_schedules();
+        let fates = self.fates(copy).await?;
+        let has_open = fates.iter().any(|fate| matches!(fate, WorkflowFate::OpenThere(_)));
+        if let Some(held) = held_run {
+            let is_reset =
+                |run: SchedulerRun| run.original_run_id == held.run_id && run.run_id != held.run_id;
+            if old.scheduler(id, "").await?.is_some_and(is_reset) {
+                return Ok(held.snapshot);
+            }
+            if has_open && is_paused {
+                // It has seen the workflow's end. No other call makes it count a workflow again.
+                old.rewind_scheduler(id, &held.run_id).await?;
+                return Ok(held.snapshot);
+            }
+        }
+        let mut kept = ScheduleSnapshot::default();
+        if is_paused {
+            let size = |there: &api::DescribeScheduleResponse| {
+                there.info.as_ref().map_or(0, |info| usize::try_from(info.buffer_size).unwrap_or(0))
+            };
+            let is_settled = |there: &_| has_open || size(there) == 0;
+            let there = old.describe_when(id, "drop its buffer", is_settled).await?;
+            let buffered = copy.buffer.iter().filter(|due| !due.is_manual).cloned();
+            kept.buffer =
+                buffered.chain(copy.actions_after(copy.reached)).take(size(&there)).collect();
+        }
+        Ok(kept)
+    }
+}

@@ -1,0 +1,142 @@
+//! Lets the copies of schedules act, once their workflows are here.
+
+use everspan_admin::{ImportOrder, ImportStage};
+use everspan_execution::schedule::{ClosedWorkflow, ScheduleSnapshot, ScheduleStep};
+use everspan_proto::{
+    common::WorkflowExecution, enums::WorkflowExecutionStatus as Status, history::HistoryEvent,
+    workflowservice::DescribeWorkflowExecutionResponse,
+};
+use futures::{StreamExt, stream};
+
+use super::{AT_ONCE, HeldSchedules, found};
+use crate::{
+    error::{Error, Result},
+    family::Source,
+    histories,
+    movement::Migration,
+    remote::Remote,
+    report::Report,
+};
+
+/// What has become of a workflow that a schedule watches. Each has the latest run.
+#[derive(Debug)]
+pub(super) enum WorkflowFate {
+    OpenThere(WorkflowExecution),
+    /// It has ended on the old server, and has not begun here.
+    Underway(WorkflowExecution),
+    OpenHere(WorkflowExecution),
+    Closed(Box<ClosedWorkflow>),
+}
+
+pub(super) fn is_open(described: &DescribeWorkflowExecutionResponse) -> bool {
+    let info = described.workflow_execution_info.as_ref();
+    info.is_some_and(|info| matches!(info.status(), Status::Running | Status::Paused))
+}
+
+/// The workflows that have closed.
+pub(super) fn closed(fates: &[WorkflowFate]) -> Vec<ClosedWorkflow> {
+    let closed = |fate: &WorkflowFate| match fate {
+        WorkflowFate::Closed(closed) => Some((**closed).clone()),
+        _ => None,
+    };
+    fates.iter().filter_map(closed).collect()
+}
+
+impl Migration {
+    /// Lets the held schedules act. One whose workflow has stayed on the old server goes on there.
+    pub(crate) async fn release_schedules(
+        &self,
+        held: HeldSchedules,
+        report: &mut Report,
+    ) -> Result<()> {
+        let releases =
+            held.waiting.into_iter().map(|id| async move { (self.release(&id).await, id) });
+        let mut releases = stream::iter(releases).buffered(AT_ONCE);
+        while let Some((released, id)) = releases.next().await {
+            match released {
+                Err(error) if error.is_of_all() => return Err(error),
+                Err(error) => {
+                    report.settings.retain(|made| *made != format!("schedule {id}"));
+                    report.refuse_schedule(&id, error.to_string());
+                }
+                Ok(()) => {}
+            }
+        }
+        Ok(())
+    }
+
+    async fn release(&self, id: &str) -> Result<()> {
+        let new = self.new_schedules();
+        let fates = self.fates(&new.change(id, &ScheduleStep::Look).await?).await?;
+        for fate in &fates {
+            let reason = match fate {
+                WorkflowFate::OpenHere(_) | WorkflowFate::Closed(_) => continue,
+                WorkflowFate::OpenThere(run) => {
+                    self.hand_back(id, &mut 0).await?;
+                    format!("its workflow {:?} did not move, so it goes on there", run.workflow_id)
+                }
+                WorkflowFate::Underway(run) => format!(
+                    "it waits for its workflow {:?} on neither server: repeat the command",
+                    run.workflow_id
+                ),
+            };
+            return Err(Error::Invalid(reason));
+        }
+        new.change(id, &ScheduleStep::Begin(closed(&fates))).await.map(drop)
+    }
+
+    /// What has become of the workflows that a schedule watches.
+    pub(super) async fn fates(&self, copy: &ScheduleSnapshot) -> Result<Vec<WorkflowFate>> {
+        let mut fates = Vec::new();
+        for first in &copy.info.running_workflows {
+            fates.push(self.fate(copy, first).await?);
+        }
+        Ok(fates)
+    }
+
+    async fn fate(
+        &self,
+        copy: &ScheduleSnapshot,
+        first: &WorkflowExecution,
+    ) -> Result<WorkflowFate> {
+        let there = self.latest_run(&self.from, first).await?;
+        let closed = match (there, self.latest_run(&self.to, first).await?) {
+            (Some((run, true)), _) => return Ok(WorkflowFate::OpenThere(run)),
+            (there, Some((run, true))) => {
+                let stage = self.target().order(&run, ImportOrder::Look).await?.stage();
+                if !matches!(stage, ImportStage::Arriving | ImportStage::Ready) {
+                    return Ok(WorkflowFate::OpenHere(run));
+                }
+                match there {
+                    Some((last, _)) if last != run => Some((&self.from, last)),
+                    _ => return Ok(WorkflowFate::Underway(run)),
+                }
+            }
+            (_, Some((run, false))) => Some((&self.to, run)),
+            (there, None) => there.map(|(run, _)| (&self.from, run)),
+        };
+        let event = match closed {
+            Some((remote, run)) => histories::close_event(remote, &self.namespace, &run).await?,
+            None => None,
+        };
+        let gone =
+            || HistoryEvent { event_time: Some(copy.taken.to_proto()), ..Default::default() };
+        let (workflow_id, event) = (first.workflow_id.clone(), event.unwrap_or_else(gone));
+        Ok(WorkflowFate::Closed(Box::new(ClosedWorkflow { workflow_id, event })))
+    }
+
+    /// The latest run of the workflow that began with `first`, and whether it is open.
+    async fn latest_run(
+        &self,
+        remote: &Remote,
+        first: &WorkflowExecution,
+    ) -> Result<Option<(WorkflowExecution, bool)>> {
+        let server = Source { remote, namespace: &self.namespace };
+        let described = found(server.describe(&first.workflow_id, "").await)?.unwrap_or_default();
+        let is_open = is_open(&described);
+        let info = described.workflow_execution_info.unwrap_or_default();
+        // Older servers do not tell the first run.
+        let is_of_chain = info.first_run_id.is_empty() || info.first_run_id == first.run_id;
+        Ok(info.execution.filter(|_| is_of_chain).map(|run| (run, is_open)))
+    }
+}
