@@ -34,4 +34,4 @@ mod undo;
 pub use error::Error;
 pub use movement::{Migration, Selection};
 pub use remote::{Access, Remote};
-pub use report::{Report, RunReport};
+pub use report::{Report, RunReport, ScheduleReport};

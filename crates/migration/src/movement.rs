@@ -20,6 +20,7 @@ use crate::{
     obstacles,
     remote::Remote,
     report::Report,
+    schedules::HeldSchedules,
     steps::{Here, Standing, Step, There, next_step},
     target::Target,
 };
@@ -113,22 +114,20 @@ impl Migration {
     /// # Errors
     /// If a server does not answer, or refuses the caller. The command can be repeated.
     pub async fn run(&self, selection: &Selection, tell: impl Fn(&Report)) -> Result<Report> {
-        let mut settings = self.settings(false).await?;
-        let is_whole = selection.query.trim().is_empty();
-        if is_whole {
-            self.hold_schedules(false, &mut settings).await?;
-        }
-        let report = Report { namespace: self.namespace.clone(), settings, ..Report::default() };
+        let settings = self.settings(false).await?;
+        let mut report =
+            Report { namespace: self.namespace.clone(), settings, ..Report::default() };
+        let held = self.hold_schedules(selection, false, &mut report).await?;
         let report = Mutex::new(report);
         let pending = format!("TemporalNamespaceDivision = '{DIVISION}'");
         for _ in 0..PASSES_MAX {
             let before = report.lock().runs;
             // Each pass finds the refused runs again: here if they have ended on the old server, or else there.
             report.lock().forget_refusals();
-            self.move_listed(&self.to, &pending, &report, &tell).await?;
+            self.move_listed(&self.to, &pending, &held, &report, &tell).await?;
             for status in ["Running", "Paused"] {
                 let query = open_query(&selection.query, status);
-                match self.move_listed(&self.from, &query, &report, &tell).await {
+                match self.move_listed(&self.from, &query, &held, &report, &tell).await {
                     // Older servers do not know this status.
                     Err(error) if status == "Paused" && error.is_unsupported() => {}
                     moved => moved?,
@@ -143,10 +142,12 @@ impl Migration {
         if selection.closed {
             self.copy_closed(&selection.query, &report, &tell).await?;
         }
-        if is_whole {
-            self.release_schedules().await?;
+        let mut report = report.into_inner();
+        self.release_schedules(held, &mut report).await?;
+        if selection.query.trim().is_empty() {
+            self.verify_schedules(&mut report).await?;
         }
-        Ok(report.into_inner())
+        Ok(report)
     }
 
     /// Moves the families of all runs in a list.
@@ -154,6 +155,7 @@ impl Migration {
         &self,
         list: &Remote,
         query: &str,
+        held: &HeldSchedules,
         report: &Mutex<Report>,
         tell: &impl Fn(&Report),
     ) -> Result<()> {
@@ -161,7 +163,7 @@ impl Migration {
         let claimed = Mutex::new(BTreeSet::new());
         loop {
             let (runs, next) = Self::list(list, &self.namespace, query, token).await?;
-            let moves = runs.into_iter().map(|run| self.move_one(run, &claimed, report));
+            let moves = runs.into_iter().map(|run| self.move_one(run, held, &claimed, report));
             let mut moves = stream::iter(moves).buffer_unordered(AT_ONCE);
             while let Some(moved) = moves.next().await {
                 moved?;
@@ -179,6 +181,7 @@ impl Migration {
     async fn move_one(
         &self,
         run: WorkflowExecution,
+        held: &HeldSchedules,
         claimed: &Mutex<BTreeSet<String>>,
         report: &Mutex<Report>,
     ) -> Result<()> {
@@ -195,7 +198,7 @@ impl Migration {
             let family = self.source().family_of(top).await?;
             let open = family.iter().filter(|member| member.there == There::Open);
             refused.extend(open.map(|member| member.execution.clone()).filter(|one| *one != run));
-            let begun = self.move_family(family).await;
+            let begun = self.move_family(family, held).await;
             if begun.is_ok() || refused.len() == 1 {
                 claimed.lock().remove(&id);
             }
@@ -243,7 +246,7 @@ impl Migration {
         Ok(())
     }
 
-    async fn move_family(&self, family: Vec<Member>) -> Result<BegunRuns> {
+    async fn move_family(&self, family: Vec<Member>, held: &HeldSchedules) -> Result<BegunRuns> {
         let mut runs = Vec::new();
         self.join(&mut runs, family).await?;
         if let Some(run) = runs.iter().find(|run| run.here.stage() == ImportStage::Copy) {
@@ -253,7 +256,7 @@ impl Migration {
             )));
         }
         let has_ended = runs.iter().any(|run| run.member.there == There::Ended);
-        if !has_ended && let Err(error) = self.check_family(&mut runs).await {
+        if !has_ended && let Err(error) = self.check_family(&mut runs, held).await {
             self.discard(&runs).await?;
             return Err(error);
         }
@@ -292,7 +295,7 @@ impl Migration {
     }
 
     /// Checks that a family can move, and that none of its children is starting now.
-    async fn check_family(&self, runs: &mut [MovingRun]) -> Result<()> {
+    async fn check_family(&self, runs: &mut [MovingRun], held: &HeldSchedules) -> Result<()> {
         for run in runs {
             let mut tries = 0;
             while let Some(what) = obstacles::in_progress(&run.member.description) {
@@ -304,7 +307,10 @@ impl Migration {
                 let Member { execution, parent, .. } = run.member.clone();
                 run.member = self.source().look(&execution, parent).await?;
             }
-            if let Some(why) = obstacles::obstacle(&run.member.description) {
+            let description = &run.member.description;
+            if let Some(why) =
+                obstacles::obstacle(description).or_else(|| held.obstacle(description))
+            {
                 let id = &run.member.execution.workflow_id;
                 return Err(Error::Invalid(format!("the workflow {id:?} cannot move: {why}")));
             }

@@ -24,6 +24,7 @@ use crate::{
     movement::{Migration, Selection, closed_query, open_query},
     obstacles,
     report::{QueueReport, Report},
+    schedules::HeldSchedules,
     steps::There,
 };
 
@@ -39,6 +40,7 @@ struct Findings {
     report: Report,
     /// Runs that are counted. Each takes 16 bytes.
     known: HashSet<Uuid>,
+    held: HeldSchedules,
 }
 
 impl Migration {
@@ -48,12 +50,11 @@ impl Migration {
     /// If a server does not answer, or refuses the caller.
     pub async fn plan(&self, selection: &Selection, tell: impl Fn(&Report)) -> Result<Report> {
         let begin = Instant::now();
-        let mut settings = self.settings(true).await?;
-        if selection.query.trim().is_empty() {
-            self.hold_schedules(true, &mut settings).await?;
-        }
-        let report = Report { namespace: self.namespace.clone(), settings, ..Report::default() };
-        let findings = Mutex::new(Findings { report, known: HashSet::new() });
+        let settings = self.settings(true).await?;
+        let mut report =
+            Report { namespace: self.namespace.clone(), settings, ..Report::default() };
+        let held = self.hold_schedules(selection, true, &mut report).await?;
+        let findings = Mutex::new(Findings { report, known: HashSet::new(), held });
         for status in ["Running", "Paused"] {
             let query = open_query(&selection.query, status);
             match self.plan_listed(&query, &findings, &tell).await {
@@ -108,6 +109,9 @@ impl Migration {
         let mut sizes = Vec::new();
         let mut refusal: Option<(String, String)> = None;
         for member in &family {
+            if let Some(why) = findings.lock().held.obstacle(&member.description) {
+                refusal.get_or_insert((member.execution.workflow_id.clone(), why));
+            }
             match self.examine(member).await {
                 Err(error) if error.is_of_all() => return Err(error),
                 Err(error) => {
@@ -118,7 +122,7 @@ impl Migration {
             }
         }
         let mut findings = findings.lock();
-        let Findings { report, known } = &mut *findings;
+        let Findings { report, known, .. } = &mut *findings;
         // Another run of the family may have been read at the same time.
         if !known.insert(id) {
             return Ok(());

@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use everspan_admin::{AdminClient, ImportRunRequest, ImportedRun};
+use everspan_admin::{
+    AdminClient, ImportRunRequest, ImportScheduleRequest, ImportedRun, ImportedSchedule,
+};
 use everspan_proto::{
     operatorservice::{self as operator, operator_service_client::OperatorServiceClient},
     workflowservice::{self as api, workflow_service_client::WorkflowServiceClient},
@@ -153,6 +155,10 @@ impl Remote {
         workflows.patch_schedule(api::PatchScheduleRequest) -> api::PatchScheduleResponse;
         workflows.update_schedule(api::UpdateScheduleRequest) -> api::UpdateScheduleResponse;
         workflows.delete_schedule(api::DeleteScheduleRequest) -> api::DeleteScheduleResponse;
+        workflows.list_schedule_matching_times(api::ListScheduleMatchingTimesRequest)
+            -> api::ListScheduleMatchingTimesResponse;
+        workflows.signal_workflow_execution(api::SignalWorkflowExecutionRequest)
+            -> api::SignalWorkflowExecutionResponse;
         workflows.describe_task_queue(api::DescribeTaskQueueRequest)
             -> api::DescribeTaskQueueResponse;
         operators.list_search_attributes(operator::ListSearchAttributesRequest)
@@ -164,5 +170,6 @@ impl Remote {
         operators.create_nexus_endpoint(operator::CreateNexusEndpointRequest)
             -> operator::CreateNexusEndpointResponse;
         admin.import_run(ImportRunRequest) -> ImportedRun;
+        admin.import_schedule(ImportScheduleRequest) -> ImportedSchedule;
     }
 }

@@ -18,6 +18,13 @@ pub struct RunReport {
     pub reason: String,
 }
 
+/// A schedule that did not move, or differs between the servers.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct ScheduleReport {
+    pub schedule_id: String,
+    pub reason: String,
+}
+
 /// Runs that wait on a task queue.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct QueueReport {
@@ -57,9 +64,23 @@ pub struct Report {
     pub has_new_starts: bool,
     /// How long the move takes at the given rate, by estimate.
     pub seconds: u64,
+    /// Schedules that cannot move, or did not.
+    pub refused_schedules: Vec<ScheduleReport>,
+    /// Schedules in which the comparison of both servers found a fault.
+    pub schedule_faults: Vec<ScheduleReport>,
+    /// Number of schedules in which it found none.
+    pub verified_schedules: u64,
 }
 
 impl Report {
+    pub(crate) fn refuse_schedule(&mut self, schedule_id: &str, reason: String) {
+        self.refused_schedules.push(ScheduleReport { schedule_id: schedule_id.to_owned(), reason });
+    }
+
+    pub(crate) fn fault_schedule(&mut self, schedule_id: &str, reason: String) {
+        self.schedule_faults.push(ScheduleReport { schedule_id: schedule_id.to_owned(), reason });
+    }
+
     pub(crate) fn forget_refusals(&mut self) {
         self.refused = 0;
         self.refusals.clear();

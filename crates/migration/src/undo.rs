@@ -12,6 +12,7 @@ use crate::{
     error::{Error, Result},
     movement::{Migration, Selection},
     report::Report,
+    schedules::HeldSchedules,
     steps::There,
 };
 
@@ -22,9 +23,7 @@ impl Migration {
     /// If a server does not answer, or refuses the caller. The command can be repeated.
     pub async fn undo(&self, selection: &Selection, tell: impl Fn(&Report)) -> Result<Report> {
         let mut report = Report { namespace: self.namespace.clone(), ..Report::default() };
-        if selection.query.trim().is_empty() {
-            report.settings = self.return_schedules().await?;
-        }
+        let held = self.return_schedules(selection, &mut report).await?;
         let pending = format!("TemporalNamespaceDivision = '{DIVISION}'");
         let ended = match selection.query.trim() {
             "" => "ExecutionStatus = 'Terminated'".to_owned(),
@@ -35,7 +34,7 @@ impl Migration {
             loop {
                 let (runs, next) = Self::list(list, &self.namespace, &query, token).await?;
                 for run in runs {
-                    match self.give_back(&run).await {
+                    match self.give_back(&run, &held).await {
                         Err(error) if error.is_of_all() => return Err(error),
                         Err(error) => {
                             report.refuse(&run.workflow_id, &run.run_id, error.to_string());
@@ -54,7 +53,11 @@ impl Migration {
     }
 
     /// Gives a run back. Returns false if it did not come from the old server.
-    async fn give_back(&self, run: &WorkflowExecution) -> Result<bool> {
+    pub(crate) async fn give_back(
+        &self,
+        run: &WorkflowExecution,
+        held: &HeldSchedules,
+    ) -> Result<bool> {
         let here = self.target().order(run, ImportOrder::Look).await?;
         let is_imported =
             matches!(here.stage(), ImportStage::Arriving | ImportStage::Ready | ImportStage::Begun);
@@ -63,6 +66,9 @@ impl Migration {
         }
         let member = self.source().look(run, None).await?;
         if member.there == There::Ended {
+            if let Some(why) = held.obstacle(&member.description) {
+                return Err(Error::Invalid(why));
+            }
             self.resume(run, here, member.description).await?;
         }
         // The other server has it again, or it never ended there.

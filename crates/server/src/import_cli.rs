@@ -71,16 +71,28 @@ async fn migrate(args: &ImportArgs) -> Result<(), String> {
     if args.json {
         say(&(serde_json::to_string_pretty(&reports).map_err(|e| e.to_string())? + "\n"));
     } else {
-        reports.iter().for_each(|report| say(&told(report, args.plan)));
+        for report in &reports {
+            say(&told(report, args.plan));
+            schedules(report)
+                .for_each(|one| say(&format!("schedule {}: {}\n", one.schedule_id, one.reason)));
+        }
     }
     let refused: u64 = reports.iter().map(|report| report.refused).sum();
     match refused {
         0 if reports.iter().any(|report| report.has_new_starts) => Err(NEW_STARTS.into()),
+        0 if !args.plan && reports.iter().any(|report| schedules(report).next().is_some()) => {
+            Err("not all schedules have moved".into())
+        }
         0 => Ok(()),
         _ if args.plan => Ok(()),
         1 => Err("1 workflow did not move".into()),
         _ => Err(format!("{refused} workflows did not move")),
     }
+}
+
+/// The schedules that need attention.
+fn schedules(report: &Report) -> impl Iterator<Item = &everspan_migration::ScheduleReport> {
+    report.refused_schedules.iter().chain(&report.schedule_faults)
 }
 
 /// What to do after an error.
