@@ -7,6 +7,7 @@ use everspan_execution::{
     FailingPart, PendingTask,
     import::ImportedRun,
     message::{Body, Message},
+    schedule::{ScheduleSnapshot, ScheduleStep},
     state::{Parent, import::ImportStage},
 };
 use everspan_types::{
@@ -22,7 +23,7 @@ use crate::{
     backup::{change_feed::Changes, restore::Fill},
     call::{
         Call, Request,
-        import::{ImportCall, ImportProgress, ImportStep},
+        import::{ImportCall, ImportProgress, ImportStep, ScheduleImportCall},
     },
     node::wire::{SentCall, SentDelivery, ShardQuestion},
     replica::verify::RowSum,
@@ -359,6 +360,15 @@ fn golden_shard_questions() {
         .and([ShardQuestion::Attempt(SentCall::new(shard, &request, now), attempt)])
         .and([ShardQuestion::SurveyStuck { shard, namespace: Some(namespace) }])
         .and([ShardQuestion::SurveyBacklogs { shard, namespace: None }])
+        .and([ShardQuestion::ImportSchedule {
+            shard,
+            call: ScheduleImportCall {
+                namespace,
+                namespace_name: "default".into(),
+                schedule_id: "orders".into(),
+                step: ScheduleStep::Return,
+            },
+        }])
         .check(env!("CARGO_MANIFEST_DIR"), "shard-questions");
 }
 
@@ -429,5 +439,6 @@ fn golden_shard_answers() {
         .and([Ok::<_, Error>((Slots { start: 5, end: 90 }, true))])
         .and([Ok::<_, Error>(stuck_survey)])
         .and([Ok::<_, Error>(backlog_survey)])
+        .and([None, Some(Box::<ScheduleSnapshot>::default())].map(Ok::<_, Error>))
         .check(env!("CARGO_MANIFEST_DIR"), "shard-answers");
 }
