@@ -18,7 +18,7 @@ use prost_types::Timestamp;
 use tokio::time::sleep;
 use uuid::Uuid;
 
-use super::{IDENTITY, found, release::WorkflowFate};
+use super::{IDENTITY, found, release::has_open_there};
 use crate::{error::Result, movement::Migration};
 
 /// Longer than the time between two starts of a scheduler that does not know of its deletion yet.
@@ -79,7 +79,7 @@ impl Migration {
         if policies.any(|policy| overlaps(copy, policy)) {
             return Ok(false);
         }
-        Ok(self.fates(copy).await?.iter().any(|fate| matches!(fate, WorkflowFate::OpenThere(_))))
+        Ok(has_open_there(&self.fates(copy).await?))
     }
 
     async fn advance_backfills(&self, copy: &mut ScheduleSnapshot) -> Result<()> {

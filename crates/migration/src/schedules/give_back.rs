@@ -10,7 +10,7 @@ use uuid::Uuid;
 use super::{
     HeldSchedules, IDENTITY, has_moved,
     owed::OwedActions,
-    release::{WorkflowFate, closed},
+    release::{WorkflowFate, closed, has_open_there},
     scheduler::SchedulerRun,
     stage_of, state_of,
 };
@@ -212,8 +212,7 @@ impl Migration {
         is_paused: bool,
     ) -> Result<ScheduleSnapshot> {
         let old = self.old_schedules();
-        let fates = self.fates(copy).await?;
-        let has_open = fates.iter().any(|fate| matches!(fate, WorkflowFate::OpenThere(_)));
+        let has_open = has_open_there(&self.fates(copy).await?);
         if let Some(held) = held_run {
             let is_reset =
                 |run: SchedulerRun| run.original_run_id == held.run_id && run.run_id != held.run_id;

@@ -20,6 +20,7 @@ use super::{
     empty::has_manual_work,
     found, has_moved,
     read::{Reading, nominal_of},
+    release::{has_open_there, is_open},
     seam, stage_of,
 };
 use crate::{
@@ -110,8 +111,15 @@ impl Migration {
         };
         let stage = copy.as_ref().and_then(|copy| stage_of(copy, source));
         let copy = match (has_moved, stage, copy) {
-            (_, Some(Stage::Returning), _) => {
-                return Err(Error::Invalid("it is on its way back: repeat --undo first".into()));
+            (_, Some(Stage::Returning), Some(copy)) => {
+                if is_plan
+                    || (has_moved == Some(true) && !has_open_there(&self.fates(&copy).await?))
+                {
+                    return Ok(true);
+                }
+                // The original has a part of the state again, so it gets the rest, and moves afresh.
+                self.hand_back(id, &mut 0).await?;
+                return Box::pin(self.hold_schedule(id, source, false)).await;
             }
             (Some(false), _, None) | (Some(false), Some(Stage::Copied), _) => {
                 let reading = old.read(id, source, is_plan).await?;
@@ -150,7 +158,6 @@ impl Migration {
         }
         for run in &reading.snapshot.info.running_workflows {
             let described = found(self.source().describe(&run.workflow_id, "").await)?;
-            let is_open = |described: &_| super::release::is_open(described);
             if let Some(why) = described.filter(is_open).as_ref().and_then(obstacles::obstacle) {
                 let id = &run.workflow_id;
                 return Err(Error::Invalid(format!("its workflow {id:?} cannot move: {why}")));

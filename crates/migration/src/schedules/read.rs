@@ -7,8 +7,8 @@ use everspan_execution::{
     state::schedule::{LastOutcome, ScheduleImport, ScheduleStage},
 };
 use everspan_proto::{
-    common::WorkflowExecution, enums::ScheduleOverlapPolicy as Policy,
-    history::history_event::Attributes, workflowservice as api,
+    enums::ScheduleOverlapPolicy as Policy, history::history_event::Attributes,
+    workflowservice as api,
 };
 use everspan_types::Time;
 
@@ -78,7 +78,7 @@ impl Schedules<'_> {
         }
         let recent = snapshot.info.recent_actions.iter().rev();
         for run in recent.filter_map(|action| action.start_workflow_result.clone()) {
-            let latest = WorkflowExecution { run_id: String::new(), ..run };
+            let Some((latest, false)) = self.latest_run(&run).await? else { continue };
             let closed = found(histories::close_event(self.remote, self.namespace, &latest).await)?;
             match closed.flatten().and_then(|event| event.attributes) {
                 Some(Attributes::WorkflowExecutionCompletedEventAttributes(completed)) => {

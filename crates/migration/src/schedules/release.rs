@@ -8,13 +8,12 @@ use everspan_proto::{
 };
 use futures::{StreamExt, stream};
 
-use super::{AT_ONCE, HeldSchedules, found};
+use super::{AT_ONCE, HeldSchedules, Schedules, found};
 use crate::{
     error::{Error, Result},
     family::Source,
     histories,
     movement::Migration,
-    remote::Remote,
     report::Report,
 };
 
@@ -31,6 +30,11 @@ pub(super) enum WorkflowFate {
 pub(super) fn is_open(described: &DescribeWorkflowExecutionResponse) -> bool {
     let info = described.workflow_execution_info.as_ref();
     info.is_some_and(|info| matches!(info.status(), Status::Running | Status::Paused))
+}
+
+/// True if one of the workflows runs on the old server.
+pub(super) fn has_open_there(fates: &[WorkflowFate]) -> bool {
+    fates.iter().any(|fate| matches!(fate, WorkflowFate::OpenThere(_)))
 }
 
 /// The workflows that have closed.
@@ -76,7 +80,7 @@ impl Migration {
                     format!("its workflow {:?} did not move, so it goes on there", run.workflow_id)
                 }
                 WorkflowFate::Underway(run) => format!(
-                    "it waits for its workflow {:?} on neither server: repeat the command",
+                    "it stands still until its workflow {:?} has begun here: repeat the command",
                     run.workflow_id
                 ),
             };
@@ -99,8 +103,8 @@ impl Migration {
         copy: &ScheduleSnapshot,
         first: &WorkflowExecution,
     ) -> Result<WorkflowFate> {
-        let there = self.latest_run(&self.from, first).await?;
-        let closed = match (there, self.latest_run(&self.to, first).await?) {
+        let there = self.old_schedules().latest_run(first).await?;
+        let closed = match (there, self.new_schedules().latest_run(first).await?) {
             (Some((run, true)), _) => return Ok(WorkflowFate::OpenThere(run)),
             (there, Some((run, true))) => {
                 let stage = self.target().order(&run, ImportOrder::Look).await?.stage();
@@ -124,14 +128,15 @@ impl Migration {
         let (workflow_id, event) = (first.workflow_id.clone(), event.unwrap_or_else(gone));
         Ok(WorkflowFate::Closed(Box::new(ClosedWorkflow { workflow_id, event })))
     }
+}
 
+impl Schedules<'_> {
     /// The latest run of the workflow that began with `first`, and whether it is open.
-    async fn latest_run(
+    pub(super) async fn latest_run(
         &self,
-        remote: &Remote,
         first: &WorkflowExecution,
     ) -> Result<Option<(WorkflowExecution, bool)>> {
-        let server = Source { remote, namespace: &self.namespace };
+        let server = Source { remote: self.remote, namespace: self.namespace };
         let described = found(server.describe(&first.workflow_id, "").await)?.unwrap_or_default();
         let is_open = is_open(&described);
         let info = described.workflow_execution_info.unwrap_or_default();

@@ -11,7 +11,7 @@ use everspan_types::Time;
 use futures::{StreamExt, stream};
 use prost_types::Timestamp;
 
-use super::{AT_ONCE, Schedules, has_moved};
+use super::{AT_ONCE, Schedules, has_moved, read::now};
 use crate::{
     error::{Error, Result},
     movement::Migration,
@@ -68,7 +68,7 @@ impl Migration {
         if let Some(what) = difference(&there, &here) {
             return fault(&format!("its {what} is not the same"));
         }
-        let start = super::read::now();
+        let start = now();
         let end =
             info.future_action_times.last().map_or(start + HORIZON, Time::from_proto).max(start);
         let (before, after) = (old.times(id, start, end).await?, new.times(id, start, end).await?);
