@@ -1,87 +1,481 @@
-"""A schedule misses no time, wherever its move is interrupted."""
+"""A schedule loses no action and repeats none, wherever its move or its undo is interrupted."""
 
 from __future__ import annotations
 
 import asyncio
 import subprocess
+from collections.abc import AsyncIterator, Callable, Iterator
+from contextlib import asynccontextmanager, suppress
+from dataclasses import dataclass
 from datetime import datetime, timedelta, timezone
+from typing import Any
 
 import pytest
 from google.protobuf.duration_pb2 import Duration
+from temporalio import workflow
 from temporalio.api.workflowservice.v1 import RegisterNamespaceRequest
 from temporalio.client import (
     Client,
     Schedule,
     ScheduleActionStartWorkflow,
+    ScheduleBackfill,
+    ScheduleHandle,
     ScheduleIntervalSpec,
-    ScheduleOverlapPolicy,
     SchedulePolicy,
     ScheduleSpec,
     ScheduleState,
 )
+from temporalio.client import ScheduleOverlapPolicy as Overlap
+from temporalio.service import RPCError
+from temporalio.worker import UnsandboxedWorkflowRunner, Worker
 from test_settings import connect
 
 from harness import Server
 from helpers import eventually
-from movable import Waits
 from pair import COMMAND_MAX, Pair
-from relay import relay
+from relay import Answered, Unauthorized, relay
+from temporal_server import TemporalServer
 
-# The calls that change a schedule, in their order.
-STEPS = ["copy", "pause", "activate", "backfill", "notes"]
-CHANGES = {"CreateSchedule", "PatchSchedule", "UpdateSchedule"}
-
-
-def kill_after(step: str, pair: Pair, namespace: str) -> None:
-    """Begins a move, and kills the command before it learns that a step is done."""
-    steps = iter(STEPS)
-
-    def answered(rpc: str, _: bytes) -> None:
-        if rpc in CHANGES and next(steps) == step:
-            command.kill()
-
-    with relay(pair.old.address, answered) as old, relay(pair.new.address, answered) as new:
-        relayed = Pair(Server(old), Server(new))
-        command = subprocess.Popen(relayed.command("--namespace", namespace, "--rate", "10"))
-        assert command.wait(COMMAND_MAX) < 0, f"the command never came to the step {step}"
+SECOND, DAY = timedelta(seconds=1), timedelta(days=1)
 
 
-@pytest.mark.parametrize("step", STEPS)
-async def test_each_second_has_one_workflow(pair: Pair, name: str, step: str) -> None:
-    default = await Client.connect(pair.old.address)
-    await default.workflow_service.register_namespace(
-        RegisterNamespaceRequest(
-            namespace=name, workflow_execution_retention_period=Duration(seconds=86_400)
+@workflow.defn
+class Tick:
+    """Counts its predecessors."""
+
+    @workflow.run
+    async def run(self) -> int:
+        return (workflow.get_last_completion_result(int) or 0) + 1
+
+
+@pytest.fixture(scope="module")
+def temporal(pair: Pair, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Pair]:
+    """The real Temporal server as the old one."""
+    server = TemporalServer(tmp_path_factory.mktemp("temporal"))
+    server.start()
+    try:
+        yield Pair(Server(server.address), pair.new)
+    finally:
+        server.stop()
+
+
+@dataclass
+class Move:
+    """A namespace with the schedule `ticks`, and the command for it."""
+
+    pair: Pair
+    namespace: str
+    old: Client
+    new: Client
+
+    @property
+    def there(self) -> ScheduleHandle:
+        return self.old.get_schedule_handle("ticks")
+
+    @property
+    def here(self) -> ScheduleHandle:
+        return self.new.get_schedule_handle("ticks")
+
+    async def create(
+        self,
+        every: timedelta,
+        overlap: Overlap,
+        jitter: timedelta | None = None,
+        **state: Any,
+    ) -> None:
+        schedule = Schedule(
+            action=ScheduleActionStartWorkflow(Tick.run, id="tick", task_queue="ticks"),
+            spec=ScheduleSpec(intervals=[ScheduleIntervalSpec(every=every)], jitter=jitter),
+            policy=SchedulePolicy(overlap=overlap),
+            state=ScheduleState(note="mine", **state),
         )
-    )
-    old = await connect(pair.old.address, name)
-    schedule = Schedule(
-        action=ScheduleActionStartWorkflow(Waits.run, id="tick", task_queue="nobody"),
-        spec=ScheduleSpec(intervals=[ScheduleIntervalSpec(every=timedelta(seconds=1))]),
-        policy=SchedulePolicy(overlap=ScheduleOverlapPolicy.ALLOW_ALL),
-        state=ScheduleState(note="every second"),
-    )
-    there = await old.create_schedule("ticks", schedule)
+        await self.old.create_schedule("ticks", schedule)
 
-    async def times(client: Client) -> list[datetime]:
-        ids = [run.id async for run in client.list_workflows("WorkflowType = 'Waits'")]
-        return sorted(datetime.strptime(id, "tick-%Y-%m-%dT%H:%M:%S%z") for id in ids)
+        async def is_listed() -> bool:
+            return bool([one async for one in await self.old.list_schedules()])
 
-    first, *_ = await eventually(lambda: times(old), "a first workflow")
-    await asyncio.to_thread(kill_after, step, pair, name)
-    missed = datetime.now(timezone.utc) + timedelta(seconds=2)
-    await eventually(lambda: datetime.now(timezone.utc) > missed, "two times that pass")
-    pair.run("--namespace", name)
-    new = await connect(pair.new.address, name)
+        await eventually(is_listed, "the schedule in the list")
+        if every == SECOND and not schedule.state.paused:
+            await eventually(lambda: times(self.old), "a first workflow")
 
-    async def is_whole() -> bool:
-        found = await times(new)
-        seconds = [first + timedelta(seconds=count) for count in range(len(found))]
-        return found[-1] > missed and found == seconds
+    async def backfill(self, days: int, overlap: Overlap) -> list[datetime]:
+        """Asks a daily schedule for some days long ago, and waits for the first. Returns them."""
+        first = datetime(2020, 1, 1, tzinfo=timezone.utc)
+        last = first + (days - 1) * DAY
+        await self.there.backfill(ScheduleBackfill(first - SECOND, last, overlap))
+        await eventually(lambda: times(self.old), "a first workflow")
+        return [first + count * DAY for count in range(days)]
 
-    await eventually(is_whole, "a workflow for each second", every=0.2)
-    here = new.get_schedule_handle("ticks")
-    state = (await here.describe()).schedule.state
-    assert (state.note, state.paused) == ("every second", False)
-    assert (await there.describe()).schedule.state.paused
-    await here.delete()
+    async def run(self, *flags: str, fails: bool = False) -> dict[str, Any]:
+        flags = ("--namespace", self.namespace, *flags)
+        return await asyncio.to_thread(self.pair.run, *flags, fails=fails)
+
+    async def relayed(self, answered: Callable[[Callable[[], None]], Answered], *flags: str) -> int:
+        """Runs the command through relays. `answered` gets a function that kills it."""
+
+        def run() -> int:
+            hook = answered(lambda: command.kill())
+            with (
+                relay(self.pair.old.address, hook) as old,
+                relay(self.pair.new.address, hook) as new,
+            ):
+                line = Pair(Server(old), Server(new)).command("--namespace", self.namespace, *flags)
+                command = subprocess.Popen(line)
+                return command.wait(COMMAND_MAX)
+
+        return await asyncio.to_thread(run)
+
+    async def kill_after(self, rpc: str, count: int, *flags: str) -> None:
+        """Kills the command before it gets the answer to its `count`th call of `rpc`."""
+
+        def answered(kill: Callable[[], None]) -> Answered:
+            calls = iter(range(1, 1_000))
+            return lambda name, _: kill() if name == rpc and next(calls) == count else None
+
+        assert await self.relayed(answered, *flags) < 0, (
+            f"the command made no call {count} of {rpc}"
+        )
+
+    async def completed(self) -> list[datetime]:
+        """The times of the workflows that completed, on either server."""
+        both = [await times(client, "Completed") for client in (self.old, self.new)]
+        return sorted(both[0] + both[1])
+
+    async def work_off(self, client: Client, wanted: list[datetime]) -> None:
+        """Checks that the schedule runs these times once each, and no others."""
+        handle = client.get_schedule_handle("ticks")
+
+        async def is_done() -> bool:
+            running = (await handle.describe()).info.running_actions
+            return not running and len(await self.completed()) >= len(wanted)
+
+        async with working(client):
+            await eventually(is_done, f"{len(wanted)} workflows", timeout=90, every=0.3)
+        assert await self.completed() == wanted
+        for one in (self.old, self.new):
+            await eventually(lambda one=one: has_none_running(one), "no other workflow")
+
+    async def is_gapless(self, client: Client) -> None:
+        """Checks that each second until now gets one workflow."""
+        end = datetime.now(timezone.utc) + 2 * SECOND
+
+        async def is_whole() -> bool:
+            found = await self.completed()
+            until_end = [time for time in found if time <= end]
+            seconds = [found[0] + count * SECOND for count in range(len(until_end))]
+            return bool(found) and until_end == seconds and until_end[-1] > end - SECOND
+
+        async with working(client):
+            await eventually(is_whole, "one workflow for each second", timeout=60, every=0.3)
+
+
+@asynccontextmanager
+async def moving(pair: Pair, namespace: str) -> AsyncIterator[Move]:
+    clients = []
+    for server in (pair.old, pair.new):
+        default = await Client.connect(server.address)
+        request = RegisterNamespaceRequest(
+            namespace=namespace, workflow_execution_retention_period=Duration(seconds=86_400)
+        )
+        await default.workflow_service.register_namespace(request)
+        clients.append(await connect(server.address, namespace))
+    try:
+        yield Move(pair, namespace, *clients)
+    finally:
+        for client in clients:
+            with suppress(RPCError):
+                await client.get_schedule_handle("ticks").delete()
+
+
+@pytest.fixture(params=["temporal", "everspan"])
+async def move(
+    request: pytest.FixtureRequest, pair: Pair, temporal: Pair, name: str
+) -> AsyncIterator[Move]:
+    """A move from each kind of server."""
+    async with moving(temporal if request.param == "temporal" else pair, name) as made:
+        yield made
+
+
+from_temporal = pytest.mark.parametrize("move", ["temporal"], indirect=True)
+
+
+def working(client: Client) -> Worker:
+    runner = UnsandboxedWorkflowRunner()
+    return Worker(client, task_queue="ticks", workflows=[Tick], workflow_runner=runner)
+
+
+async def times(client: Client, status: str = "Running") -> list[datetime]:
+    runs = client.list_workflows(f"WorkflowType = 'Tick' AND ExecutionStatus = '{status}'")
+    return sorted([datetime.strptime(run.id, "tick-%Y-%m-%dT%H:%M:%S%z") async for run in runs])
+
+
+async def has_none_running(client: Client) -> bool:
+    return not await times(client)
+
+
+async def pass_seconds(count: int) -> None:
+    end = datetime.now(timezone.utc) + count * SECOND
+    await eventually(lambda: datetime.now(timezone.utc) > end, "times that pass")
+
+
+async def skips_two(handle: ScheduleHandle) -> None:
+    """Waits until a schedule has skipped two more times."""
+    before = (await handle.describe()).info.num_actions_skipped_overlap
+
+    async def has_skipped() -> bool:
+        return (await handle.describe()).info.num_actions_skipped_overlap >= before + 2
+
+    await eventually(has_skipped, "two skipped times", every=0.3)
+
+
+async def test_a_schedule_keeps_its_jitter(move: Move) -> None:
+    await move.create(DAY, Overlap.SKIP, jitter=DAY / 2)
+    before = (await move.there.describe()).info.next_action_times
+    report = await move.run()
+    here = await move.here.describe()
+    assert here.info.next_action_times == before
+    assert (here.schedule.state.note, here.schedule.state.paused) == ("mine", False)
+    assert (await move.there.describe()).schedule.state.paused
+    assert (report["verified_schedules"], report["schedule_faults"]) == (1, [])
+
+
+async def test_the_comparison_finds_other_times(move: Move) -> None:
+    await move.create(DAY, Overlap.SKIP, jitter=DAY / 2)
+    await move.run()
+    schedule = (await move.here.describe()).schedule
+    await move.here.delete()
+    await move.new.create_schedule("ticks", schedule)
+    [fault] = (await move.run(fails=True))["schedule_faults"]
+    assert fault["schedule_id"] == "ticks" and "next actions differ" in fault["reason"]
+
+
+@pytest.mark.parametrize(
+    ("overlap", "call"),
+    [
+        (Overlap.ALLOW_ALL, ("ImportSchedule", 2)),
+        (Overlap.ALLOW_ALL, ("PatchSchedule", 1)),
+        (Overlap.BUFFER_ALL, ("PatchSchedule", 1)),
+        (Overlap.BUFFER_ALL, ("TerminateWorkflowExecution", 1)),
+    ],
+)
+async def test_each_second_has_one_workflow(
+    move: Move, overlap: Overlap, call: tuple[str, int]
+) -> None:
+    await move.create(SECOND, overlap, jitter=SECOND)
+    await pass_seconds(2)
+    await move.kill_after(*call)
+    await pass_seconds(2)
+    await move.run()
+    await move.is_gapless(move.new)
+
+
+async def test_a_buffer_that_the_paused_schedule_drops_is_not_lost(move: Move) -> None:
+    await move.create(SECOND, Overlap.BUFFER_ALL)
+    await pass_seconds(4)
+    await move.kill_after("PatchSchedule", 1)
+    async with working(move.old):
+        await eventually(lambda: has_none_running(move.old), "the end of the first workflow")
+    await move.run()
+    await move.is_gapless(move.new)
+
+
+async def test_a_moved_workflow_counts_for_the_overlap_policy(move: Move) -> None:
+    await move.create(SECOND, Overlap.SKIP)
+    [first] = await times(move.old)
+    await move.run()
+    await skips_two(move.here)
+    assert await times(move.new) == [first]
+    skipped = datetime.now(timezone.utc)
+
+    async def has_two() -> bool:
+        return len(await move.completed()) >= 2
+
+    async with working(move.new):
+        await eventually(has_two, "the next workflow")
+    second = (await move.completed())[1]
+    assert second > skipped - SECOND
+    assert await move.new.get_workflow_handle(f"tick-{second:%Y-%m-%dT%H:%M:%SZ}").result() == 2
+
+
+@pytest.mark.parametrize("overlap", [Overlap.TERMINATE_OTHER, Overlap.CANCEL_OTHER])
+@from_temporal
+async def test_a_moved_workflow_makes_room(move: Move, overlap: Overlap) -> None:
+    await move.create(DAY, overlap)
+    await move.backfill(1, overlap)
+    await move.run()
+    await move.here.trigger()
+    moved = move.new.get_workflow_handle("tick-2020-01-01T00:00:00Z")
+
+    async def is_told() -> bool:
+        return "by schedule overlap policy" in (await moved.fetch_history()).to_json()
+
+    await eventually(is_told, "the order to end")
+
+
+@pytest.mark.parametrize(
+    "call", [None, ("PatchSchedule", 1), ("DeleteSchedule", 1), ("CreateSchedule", 1)]
+)
+async def test_a_backfill_runs_once(move: Move, call: tuple[str, int] | None) -> None:
+    await move.create(DAY, Overlap.BUFFER_ALL)
+    days = await move.backfill(45, Overlap.BUFFER_ALL)
+    if call:
+        await move.kill_after(*call)
+    await move.run()
+    assert await times(move.new) == days[:1]
+    await move.work_off(move.new, days)
+    assert await move.new.get_workflow_handle("tick-2020-02-14T00:00:00Z").result() == 45
+
+
+@from_temporal
+async def test_a_backfill_that_is_starting_workflows_runs_once(move: Move) -> None:
+    await move.create(DAY, Overlap.SKIP)
+    days = await move.backfill(200, Overlap.ALLOW_ALL)
+    await move.run()
+    assert (await move.old.count_workflows("WorkflowType = 'Tick'")).count < len(days)
+    await move.run()
+    async with working(move.new):
+
+        async def has_all() -> bool:
+            return len(await move.completed()) >= len(days)
+
+        await eventually(has_all, "all days", timeout=90, every=0.5)
+    assert await move.completed() == days
+    assert (await move.here.describe()).info.num_actions == len(days)
+
+
+@from_temporal
+async def test_a_schedule_with_a_hidden_buffer_stays_with_its_workflow(move: Move) -> None:
+    await move.create(DAY, Overlap.BUFFER_ALL)
+    days = await move.backfill(3, Overlap.BUFFER_ALL)
+
+    def hide(_: str, answer: bytes) -> None:
+        if b"StartScheduleArgs" in answer:
+            raise Unauthorized
+
+    with relay(move.pair.old.address, hide) as old:
+        move.pair = Pair(Server(old), move.pair.new)
+        for report in (await move.run("--plan"), await move.run(fails=True)):
+            [refused] = report["refused_schedules"]
+            assert "buffered actions" in refused["reason"]
+            assert (report["runs"], report["refused"]) == (0, 1)
+        assert not (await move.there.describe()).schedule.state.paused
+        await move.work_off(move.old, days)
+
+        async def can_move() -> bool:
+            return not (await move.run("--plan"))["refused_schedules"]
+
+        await eventually(can_move, "the end of the backfill", every=1)
+        assert (await move.run())["verified_schedules"] == 1
+    await move.here.backfill(ScheduleBackfill(days[-1] + SECOND, days[-1] + DAY))
+    await move.work_off(move.new, [*days, days[-1] + DAY])
+    assert await move.new.get_workflow_handle("tick-2020-01-04T00:00:00Z").result() == 4
+
+
+@pytest.mark.parametrize(("overlap", "moved"), [(Overlap.SKIP, 0), (Overlap.ALLOW_ALL, 1)])
+@from_temporal
+async def test_a_query_leaves_a_watched_workflow(move: Move, overlap: Overlap, moved: int) -> None:
+    await move.create(DAY, overlap)
+    await move.backfill(1, overlap)
+    query = ("--query", "WorkflowType = 'Tick'")
+    for report in (await move.run("--plan", *query), await move.run(*query, fails=not moved)):
+        assert (report["runs"], report["refused"]) == (moved, 1 - moved)
+
+
+async def test_a_schedule_goes_on_where_its_workflow_has_stayed(move: Move) -> None:
+    await move.create(DAY, Overlap.BUFFER_ALL)
+    days = await move.backfill(3, Overlap.BUFFER_ALL)
+    rival = await move.new.start_workflow("Rival", id="tick-2020-01-01T00:00:00Z", task_queue="no")
+    [refused] = (await move.run(fails=True))["refused_schedules"]
+    assert "did not move" in refused["reason"]
+    await rival.terminate()
+    assert not (await move.there.describe()).schedule.state.paused
+    await move.work_off(move.old, days)
+
+
+@pytest.mark.parametrize(
+    "call",
+    [
+        None,
+        ("ResetWorkflowExecution", 1),
+        ("ResetWorkflowExecution", 2),
+        ("UpdateSchedule", 1),
+        ("PatchSchedule", 1),
+    ],
+)
+@from_temporal
+async def test_undo_gives_the_buffer_back(move: Move, call: tuple[str, int] | None) -> None:
+    await move.create(SECOND, Overlap.BUFFER_ALL, jitter=SECOND)
+    await pass_seconds(3)
+    await move.run()
+    await pass_seconds(2)
+    if call:
+        await move.kill_after(*call, "--undo")
+        await pass_seconds(2)
+    await move.run("--undo")
+    assert len((await move.there.describe()).info.running_actions) == 1
+    assert not [one async for one in await move.new.list_schedules()]
+    await move.is_gapless(move.old)
+
+
+@pytest.mark.parametrize("call", [None, ("DeleteSchedule", 1)])
+async def test_undo_gives_a_backfill_back(move: Move, call: tuple[str, int] | None) -> None:
+    await move.create(DAY, Overlap.BUFFER_ALL)
+    days = await move.backfill(25, Overlap.BUFFER_ALL)
+    await (move.kill_after(*call) if call else move.run())
+    await move.run("--undo")
+    assert len((await move.there.describe()).info.running_actions) == 1
+    await move.work_off(move.old, days)
+
+
+@pytest.mark.parametrize(
+    "call", [("ImportSchedule", 2), ("ResetWorkflowExecution", 2), ("UpdateSchedule", 1)]
+)
+@from_temporal
+async def test_a_move_follows_an_interrupted_undo(move: Move, call: tuple[str, int]) -> None:
+    await move.create(SECOND, Overlap.BUFFER_ALL, jitter=SECOND)
+    await move.run()
+    await pass_seconds(2)
+    await move.kill_after(*call, "--undo")
+    await pass_seconds(2)
+    await move.run()
+    await move.is_gapless(move.new)
+
+
+async def test_undo_repeats_no_action_of_the_new_server(move: Move) -> None:
+    await move.create(SECOND, Overlap.ALLOW_ALL, jitter=SECOND, paused=True)
+    await move.run()
+    await move.here.unpause()
+    await move.is_gapless(move.new)
+    await move.run("--undo")
+    async with working(move.new):
+        await move.is_gapless(move.old)
+
+
+async def test_limited_actions_add_up(move: Move) -> None:
+    await move.create(SECOND, Overlap.BUFFER_ALL, limited_actions=True, remaining_actions=8)
+    await pass_seconds(2)
+    await move.run()
+    await pass_seconds(2)
+    await move.run("--undo")
+
+    async def is_spent() -> bool:
+        found = await move.there.describe()
+        is_idle = not found.schedule.state.remaining_actions and not found.info.running_actions
+        return is_idle and len(await move.completed()) >= 8
+
+    async with working(move.old):
+        await eventually(is_spent, "eight workflows", timeout=60, every=0.3)
+    found = await move.completed()
+    assert len(found) == len(set(found)) == 8
+
+
+@from_temporal
+async def test_a_schedule_stays_with_a_workflow_that_began_here(move: Move) -> None:
+    await move.create(SECOND, Overlap.SKIP, paused=True)
+    await move.run()
+    await move.here.unpause()
+    await eventually(lambda: times(move.new), "a first workflow")
+    [refused] = (await move.run("--undo", fails=True))["refused_schedules"]
+    assert "cannot go back" in refused["reason"]
+    await skips_two(move.here)
+    assert (await move.there.describe()).schedule.state.paused
