@@ -76,7 +76,7 @@ impl OwedActions<'_> {
     /// The actions of the spec: those in the buffer, then those that were due while neither server acted.
     fn of_spec<'a>(&'a self, there: &'a ScheduleInfo) -> impl Iterator<Item = DueAction> + 'a {
         let (copy, state) = (self.copy, self.copy.state());
-        // The remaining actions are set before the time of the update is known. Later times leave them for the next ones.
+        // The remaining actions are set before the time of the update is known. So later times get none.
         let resumed = there.update_time.as_ref().filter(|_| !state.limited_actions);
         let until = resumed.map_or(copy.taken, Time::from_proto);
         // An earlier Everspan runs an action itself whose jitter outlasts the update.

@@ -149,7 +149,7 @@ impl Schedules<'_> {
         Ok(first.and_then(|event| SchedulerRun::of(run.run_id, event)))
     }
 
-    /// Makes the schedule's workflow begin another run, which changes nothing else. None if the server does not allow it.
+    /// Makes the schedule's workflow begin another run, which changes nothing else. None if that is refused.
     pub(super) async fn renew_scheduler(&self, id: &str) -> Result<Option<SchedulerRun>> {
         let Some(before) = self.scheduler(id, "").await? else { return Ok(None) };
         let request = api::SignalWorkflowExecutionRequest {
