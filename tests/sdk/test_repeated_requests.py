@@ -463,3 +463,34 @@ async def test_a_repetition_changes_nothing(client: Client, name: str, method: s
             await subject.call("DeleteWorkflowRule", gone)
 
     await asyncio.gather(*(once(n) for n in range(TRIES if steps else 1)))
+
+
+@pytest.mark.parametrize("names_run", [False, True])
+@pytest.mark.parametrize("between", ["reset", "start"])
+async def test_a_reset_finds_its_run_after_another_replaced_it(
+    client: Client, name: str, between: str, names_run: bool
+) -> None:
+    """The repetition gives the first run ID, and leaves the latest run alone."""
+    subject = Subject(client, name, random.Random())
+    await subject.begin()
+    base = (await subject.described()).workflow_execution_info.execution
+
+    async def reset(request_id: str) -> str:
+        request = api.ResetWorkflowExecutionRequest(
+            namespace="default",
+            workflow_execution=base if names_run else WorkflowExecution(workflow_id=name),
+            workflow_task_finish_event_id=4,
+            request_id=request_id,
+        )
+        return (await subject.call("ResetWorkflowExecution", request)).run_id
+
+    first = await reset("asked")
+    if between == "reset":
+        assert await reset("other") != first
+    else:
+        await subject.close()
+        await subject.begin()
+    so = await subject.seen()
+    assert await reset("asked") == first
+    assert await subject.seen() == so
+    await subject.close()

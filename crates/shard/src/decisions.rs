@@ -16,6 +16,7 @@ mod operations;
 mod query;
 mod receive;
 mod repeated_call;
+mod repeated_update;
 mod repetition;
 mod reports;
 mod reset;

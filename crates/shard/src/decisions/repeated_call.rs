@@ -3,8 +3,8 @@
 //! A run knows the requests that it handled (`everspan_execution::requests`). But a call without a
 //! run ID goes to the latest run of its workflow ID. By then that may be another run: the first one
 //! continued as new, was retried, or was followed by its next cron run. So the shard also checks
-//! the run before the latest, and the first run of the chain. Only starts search other runs of the
-//! ID, in [`Shard::route`].
+//! the run before the latest, and the first run of the chain. Only starts and resets search other
+//! runs of the ID. Updates have rules of their own, in [`super::repeated_update`].
 
 use everspan_execution::requests::RequestKind;
 use everspan_proto::{

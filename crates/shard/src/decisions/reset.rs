@@ -42,6 +42,13 @@ impl Run {
         out: &mut Outcome,
     ) -> Result<Option<Reply>> {
         let info = &self.state.info;
+        // Other resets or starts may have replaced the run that this request began.
+        if !r.request_id.is_empty()
+            && let Some(begun) =
+                shard.find_earlier(self.key(), |head| head.reset_request_id == r.request_id)?
+        {
+            return Ok(Some(reply(begun)));
+        }
         let base_id = base_of(r)?.unwrap_or(info.run_id);
         let mut other = if base_id == info.run_id {
             None

@@ -59,11 +59,20 @@ impl Run {
         let request = update.and_then(|r| r.request.as_ref()).cloned();
         let wanted = stage(update.and_then(|r| r.wait_policy.as_ref()));
         let request = request.ok_or_else(|| Error::internal("no update in the request"))?;
-        self.change(shard, now, out, |t| t.admit_update(&request))?;
+        let earlier = update.map_or(Ok(None), |r| self.find_acceptor(shard, now, r))?;
+        if earlier.is_none() {
+            self.change(shard, now, out, |t| t.admit_update(&request))?;
+        }
         let update_id = request.meta.unwrap_or_default().update_id;
         let until = now + WAIT_MAX;
-        let waiter = UpdateWaiter { call: id, until, update_id, stage: wanted, ask, deadline };
-        self.wait_for_update(shard, waiter, out)
+        let mut waiter = UpdateWaiter { call: id, until, update_id, stage: wanted, ask, deadline };
+        let Some(earlier) = earlier else { return self.wait_for_update(shard, waiter, out) };
+        if let UpdateCall::Multi(multi) = &mut waiter.ask {
+            multi.start.run_id = earlier.id().to_string();
+        }
+        // That run is closed, so the update has its outcome.
+        let reached = earlier.update_reached(shard, out, &waiter.update_id);
+        earlier.update_reply(&waiter, reached).map(Some)
     }
 
     /// Waits for an update that was already sent.

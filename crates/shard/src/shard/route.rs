@@ -17,7 +17,8 @@ use crate::{
     shard::Shard,
 };
 
-/// Runs before the latest one in which a start looks for its own request ID. Each start of a used workflow ID reads them.
+/// Runs before the latest one in which a start or a reset looks for its own request ID. Each start of a used workflow ID
+/// reads them.
 const EARLIER_RUNS_MAX: usize = 16;
 
 /// Where a call goes.
@@ -143,10 +144,19 @@ impl Shard {
         if !is_start || id.is_empty() || current.is_of_request(id) {
             return Ok(None);
         }
+        self.find_earlier(latest, |head| head.start_request_id == id)
+    }
+
+    /// The first run whose head row is wanted, among the last few of a workflow ID besides `latest`.
+    pub(crate) fn find_earlier(
+        &self,
+        latest: RunKey<'_>,
+        is_wanted: impl Fn(&Info) -> bool,
+    ) -> Result<Option<RunId>> {
         let query = Query::runs_of(latest.workflow_id);
         let runs = self.list(latest.namespace, &query, None, 1 + EARLIER_RUNS_MAX)?.records;
         for run in runs.iter().map(|record| record.run_id).filter(|run| *run != latest.run_id) {
-            if self.head(latest.with_run(run))?.is_some_and(|head| head.start_request_id == id) {
+            if self.head(latest.with_run(run))?.is_some_and(|head| is_wanted(&head)) {
                 return Ok(Some(run));
             }
         }
@@ -155,11 +165,14 @@ impl Shard {
 
     /// True if a run has completed an update.
     fn has_completed(&self, run: RunKey<'_>, update_id: &str) -> Result<bool> {
-        let raw = self.run_row(run, &State::update_row(update_id))?;
+        Ok(self.update_record(run, update_id)?.is_some_and(|u| u.completed_event_id > 0))
+    }
+
+    /// What a run has stored of an update.
+    pub(crate) fn update_record(&self, run: RunKey<'_>, id: &str) -> Result<Option<UpdateRecord>> {
+        let raw = self.run_row(run, &State::update_row(id))?;
         let record = raw.map(|raw| UpdateRecord::from_bytes(&raw)).transpose();
-        let record =
-            record.map_err(|e| Error::internal(format!("update of run {}: {e}", run.run_id)))?;
-        Ok(record.is_some_and(|u| u.completed_event_id > 0))
+        record.map_err(|e| Error::internal(format!("update of run {}: {e}", run.run_id)))
     }
 
     /// True if a run took a signal with this ID, or handled the request with this [`RequestKind::key`].

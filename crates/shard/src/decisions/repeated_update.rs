@@ -1,0 +1,77 @@
+//! Recognizes an update that a client repeats after the run that accepted it continued as new.
+//!
+//! The API scopes update IDs to a run, so callers may use one ID in each run of a chain. To answer a new update with an
+//! old outcome would lose it. So only this counts as a repetition: the same ID, name and arguments, without a run ID,
+//! soon after continue-as-new. A retry or the next cron run begins afresh, and gets the update.
+
+use std::time::Duration;
+
+use everspan_execution::state::{Info, update::UpdateRecord};
+use everspan_proto::{
+    enums::WorkflowExecutionStatus as Status, history::history_event::Attributes, update::Request,
+    workflowservice::UpdateWorkflowExecutionRequest,
+};
+use everspan_types::{Result, RunId, Time};
+use uuid::Uuid;
+
+use crate::{run::Run, run_key::RunKey, shard::Shard};
+
+/// How long after continue-as-new a run's updates are recognized. SDKs give up their retries much sooner.
+const REPEATED_WITHIN: Duration = Duration::from_secs(10 * 60);
+/// Most runs that are searched. Each new update reads them, if they are recent.
+const RUNS_MAX: usize = 4;
+
+impl Run {
+    /// The earlier run of the chain that accepted this same update, unless this run knows its ID.
+    pub(crate) fn find_acceptor(
+        &self,
+        shard: &Shard,
+        now: Time,
+        r: &UpdateWorkflowExecutionRequest,
+    ) -> Result<Option<Run>> {
+        let Some(request) = &r.request else { return Ok(None) };
+        let id = request.meta.as_ref().map_or("", |meta| &meta.update_id);
+        let names_run = r.workflow_execution.as_ref().is_some_and(|e| !e.run_id.is_empty());
+        if names_run || self.state.update_status(id).is_some() {
+            return Ok(None);
+        }
+        let since = self.state.clock(now) - REPEATED_WITHIN;
+        let mut before = run_before(&self.state.info, since);
+        for _ in 0..RUNS_MAX {
+            let Some(key) = before.map(|run| self.key().with_run(run)) else { break };
+            let head = shard.head(key)?.filter(|head| head.status == Status::ContinuedAsNew as i32);
+            let Some(head) = head else { break };
+            if shard.has_accepted(key, id, request)? {
+                return shard.find(key);
+            }
+            before = run_before(&head, since);
+        }
+        Ok(None)
+    }
+}
+
+/// The run that this one followed, unless that was before `since`.
+fn run_before(info: &Info, since: Time) -> Option<RunId> {
+    let began = info.original_start_time.unwrap_or(info.start_time);
+    Uuid::parse_str(&info.continued_run_id).ok().filter(|_| began >= since).map(RunId)
+}
+
+impl Shard {
+    /// True if a run accepted an update with this ID, name and arguments.
+    fn has_accepted(&self, run: RunKey<'_>, id: &str, request: &Request) -> Result<bool> {
+        let record = self.update_record(run, id)?.filter(UpdateRecord::is_accepted);
+        let Some(record) = record else { return Ok(false) };
+        let event = self.event(run.run_id, record.accepted_event_id)?;
+        let Some(Attributes::WorkflowExecutionUpdateAcceptedEventAttributes(a)) = event.attributes
+        else {
+            return Ok(false);
+        };
+        // If a reset carried the update over, this event may lack its input. Then the ID decides.
+        let Some(first) = a.accepted_request.and_then(|first| first.input) else { return Ok(true) };
+        // Headers may differ between attempts, as those of traces do.
+        Ok(request
+            .input
+            .as_ref()
+            .is_some_and(|new| new.name == first.name && new.args == first.args))
+    }
+}
