@@ -13,6 +13,7 @@ from harness import Process, process
 from nodes import until
 
 WARNING = "these keys vouch for tokens of any issuer: name yours in auth.jwt_issuers"
+UNASSIGNED = "these keys may vouch for every named issuer: name theirs in auth.jwt_keys"
 WORKERS = "https://workers.test"
 
 
@@ -44,9 +45,9 @@ def refusal(server: Process, signer: Provider, issuer: str) -> str:
     return "" if answer.ok else answer.json()["message"]
 
 
-def warnings(server: Process) -> list[str]:
-    """The lines of the log about keys that vouch for everyone."""
-    return [line for line in server.log.read_text().splitlines() if WARNING in line]
+def warnings(server: Process, words: str = WARNING) -> list[str]:
+    """The lines of the log about keys that vouch for everyone, or with other words."""
+    return [line for line in server.log.read_text().splitlines() if words in line]
 
 
 def test_another_tenant_of_the_provider_is_refused(tmp_path: pathlib.Path) -> None:
@@ -86,6 +87,40 @@ def test_workers_of_a_second_issuer(tmp_path: pathlib.Path) -> None:
             assert len(lines) == len(warned), lines
             assert all(str(source) in line for source, line in zip(warned, lines, strict=True))
     people.close()
+
+
+def test_keys_of_no_named_issuer_get_a_warning(tmp_path: pathlib.Path) -> None:
+    """There is none if the keys can only be those of the one issuer."""
+    (_, first), (signer, second) = provider(tmp_path / "first"), provider(tmp_path / "second")
+    other = "https://other.test"
+    cases = [
+        # Keys; listed issuers; whether the second keys vouch for workers; entries with a warning.
+        (f"{first} -> {WORKERS},{second}", "", True, [second]),
+        (f"{first},{second}", f"{WORKERS},{other}", True, [first, second]),
+        (f"{first},{second}", WORKERS, True, []),
+        (f"{first} -> {WORKERS},{second} -> {other}", "", False, []),
+    ]
+    for number, (keys, listed, vouches, warned) in enumerate(cases):
+        (tmp_path / str(number)).mkdir()
+        settings = {"auth_jwt_keys": keys} | ({"auth_jwt_issuers": listed} if listed else {})
+        with serving(tmp_path / str(number), **settings) as server:
+            assert (refusal(server, signer, WORKERS) == "") == vouches, settings
+            lines = warnings(server, UNASSIGNED)
+            assert len(lines) == len(warned), lines
+            assert all(str(source) in line for source, line in zip(warned, lines, strict=True))
+
+
+def test_a_trailing_slash_counts_only_in_the_list(tmp_path: pathlib.Path) -> None:
+    """After an arrow, both forms name the same issuer."""
+    signer, keys = provider(tmp_path)
+    cases = [
+        ({"auth_jwt_keys": f"{keys} -> {WORKERS}"}, True),
+        ({"auth_jwt_keys": str(keys), "auth_jwt_issuers": WORKERS}, False),
+    ]
+    for number, (settings, accepts) in enumerate(cases):
+        (tmp_path / str(number)).mkdir()
+        with serving(tmp_path / str(number), **settings) as server:
+            assert (refusal(server, signer, f"{WORKERS}/") == "") == accepts, settings
 
 
 def test_a_new_key_has_the_id_of_another_issuer_s(tmp_path: pathlib.Path) -> None:

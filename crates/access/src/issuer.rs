@@ -84,6 +84,18 @@ impl Issuers {
             || self.sets.len() > 1 && matches!(self.owner(set), KeySetOwner::Unknown)
     }
 
+    /// True if the key set at this position belongs to no named issuer, and so may vouch for one whose keys it does not
+    /// have: the settings name several, or one that has other keys.
+    #[must_use]
+    pub fn is_unassigned(&self, set: usize) -> bool {
+        if !matches!(self.owner(set), KeySetOwner::Unknown) {
+            return false;
+        }
+        let mut named = self.listed.iter().chain(&self.provider);
+        let has_several = named.next().is_some_and(|one| named.any(|other| !is_same(one, other)));
+        has_several || self.sets.iter().any(|(_, owner)| !matches!(owner, KeySetOwner::Unknown))
+    }
+
     /// True if this is the issuer with which people sign in.
     pub(crate) fn is_provider(&self, issuer: &str) -> bool {
         self.provider.as_deref().is_some_and(|provider| is_same(provider, issuer))

@@ -104,6 +104,8 @@ impl Guard {
         for (set, source) in access.keys.iter().enumerate() {
             if access.tokens.issuers.is_open(set) {
                 warn!(%source, "these keys vouch for tokens of any issuer: name yours in auth.jwt_issuers");
+            } else if access.tokens.issuers.is_unassigned(set) {
+                warn!(%source, "these keys may vouch for every named issuer: name theirs in auth.jwt_keys");
             }
         }
         if let Some(key) = access.admin_key.clone() {
