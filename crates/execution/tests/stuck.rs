@@ -50,6 +50,16 @@ impl Work {
         self.change(|t| t.start_workflow_task(stamp, &Poller::default()));
     }
 
+    fn fail_workflow_task(&mut self) {
+        self.take_workflow_task();
+        let request = api::RespondWorkflowTaskFailedRequest {
+            cause: WorkflowTaskFailedCause::NonDeterministicError as i32,
+            ..Default::default()
+        };
+        let token = token(&self.state);
+        self.change(|t| t.respond_workflow_task_failed(&token, &request));
+    }
+
     fn schedule(&mut self, activities: &[&str]) {
         self.take_workflow_task();
         let command = |id: &&str| Command {
@@ -132,13 +142,7 @@ fn workflow_code_that_keeps_failing_is_a_reason() {
     let mut work = Work::begin();
     for _ in 0..5 {
         assert!(stuck_reasons(&work.state).is_empty());
-        work.take_workflow_task();
-        let request = api::RespondWorkflowTaskFailedRequest {
-            cause: WorkflowTaskFailedCause::NonDeterministicError as i32,
-            ..Default::default()
-        };
-        let token = token(&work.state);
-        work.change(|t| t.respond_workflow_task_failed(&token, &request));
+        work.fail_workflow_task();
     }
     let reason = StuckReason {
         part: FailingPart::WorkflowCode,
@@ -149,4 +153,21 @@ fn workflow_code_that_keeps_failing_is_a_reason() {
     assert_eq!(stuck_reasons(&work.state), [reason]);
     work.schedule(&[]);
     assert!(stuck_reasons(&work.state).is_empty());
+}
+
+#[test]
+fn failures_count_from_the_last_completed_task_whatever_comes_between() {
+    let mut work = Work::begin();
+    let signal = api::SignalWorkflowExecutionRequest::default();
+    for _ in 0..2 {
+        for _ in 0..5 {
+            assert!(stuck_reasons(&work.state).is_empty());
+            work.fail_workflow_task();
+            work.change(|t| t.signal((&signal).into()));
+        }
+        assert_eq!(stuck_reasons(&work.state).len(), 1);
+        work.schedule(&[]);
+        assert!(work.state.signal_requests.is_empty());
+        work.change(|t| t.signal((&signal).into()));
+    }
 }

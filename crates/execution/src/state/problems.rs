@@ -8,9 +8,12 @@ use crate::convert::{camel, keyword_list};
 
 /// Name of the search attribute.
 pub const ATTRIBUTE: &str = "TemporalReportedProblems";
-/// Failures in a row after which the attribute is set. This is the Temporal server's default. That server
-/// keeps counting when new events make the next task a first attempt again.
+/// Failures in a row after which the attribute is set. This is the Temporal server's default.
 const FAILURES: i32 = 5;
+/// Prefix of the marks that count the failures since the last completed task, up to [`FAILURES`]. The attempt cannot
+/// count them, since each new event makes it 1 again. The marks are stored like [requests](crate::requests), in rows
+/// that all releases read.
+const MARK: &str = "failed-workflow-task/";
 
 /// Why a workflow task failed.
 #[derive(Clone, Copy, Debug)]
@@ -35,10 +38,19 @@ impl Problem {
 }
 
 impl State {
+    /// Counts a failure of a workflow task.
+    pub(crate) fn count_problem(&mut self) {
+        let mut marks = (1..=FAILURES).map(mark);
+        if let Some(next) = marks.find(|mark| !self.signal_requests.contains(mark)) {
+            self.signal_requests.insert(next, ());
+        }
+    }
+
     /// Sets the attribute after enough failures in a row. The state already has the next attempt's number.
     pub(crate) fn report_problem(&mut self, problem: Problem) {
         let info = &mut self.info;
-        if info.workflow_task_attempt > FAILURES {
+        // Failures under an earlier release or on another server left no marks.
+        if self.signal_requests.contains(&mark(FAILURES)) || info.workflow_task_attempt > FAILURES {
             let payload = keyword_list(&problem.words());
             info.search_attributes.indexed_fields.insert(ATTRIBUTE.to_owned(), payload);
         }
@@ -51,8 +63,18 @@ impl State {
         Some(cause.trim_end_matches(['"', ']']))
     }
 
-    /// Clears the attribute after a completed workflow task.
+    /// Clears the attribute and the count after a completed workflow task.
     pub(crate) fn forget_problems(&mut self) {
         self.info.search_attributes.indexed_fields.remove(ATTRIBUTE);
+        let first = self.signal_requests.iter_from(MARK).next();
+        if first.is_some_and(|(key, ())| key.starts_with(MARK)) {
+            for number in 1..=FAILURES {
+                self.signal_requests.remove(&mark(number));
+            }
+        }
     }
+}
+
+fn mark(number: i32) -> String {
+    format!("{MARK}{number}")
 }

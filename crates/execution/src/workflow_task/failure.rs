@@ -85,6 +85,7 @@ impl Turn<'_> {
             info.workflow_task_attempt = 1;
         } else {
             info.workflow_task_attempt += 1;
+            self.state.count_problem();
         }
     }
 }
