@@ -93,8 +93,8 @@ impl Run {
             return Ok(());
         }
         Err(Error::invalid(
-            "NextPageToken belongs to events that the server has lost, as by the restore of a \
-             backup. Read the history again from its first page.",
+            "NextPageToken belongs to another run, or to events that the server has lost, as by the \
+             restore of a backup. Read the history again from its first page.",
         ))
     }
 

@@ -17,8 +17,8 @@ use crate::{
     shard::Shard,
 };
 
-/// Runs before the latest one in which a start or a reset looks for its own request ID. Each start of a used workflow ID
-/// reads them.
+/// Runs before the latest one in which a start or a reset looks for its own request ID. Each start of a used
+/// workflow ID reads them.
 const EARLIER_RUNS_MAX: usize = 16;
 
 /// Where a call goes.
