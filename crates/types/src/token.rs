@@ -23,6 +23,11 @@ pub struct TaskToken {
     pub started_event_id: i64,
 }
 
+impl TaskToken {
+    /// The stamp of an activity's start on the server that its run moved from. No start here has it.
+    pub const MOVED_STAMP: u32 = u32::MAX >> 1;
+}
+
 /// Identifies a query without a workflow task, for `RespondQueryTaskCompleted`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct QueryToken {

@@ -29,7 +29,7 @@ use crate::{
     errors::closed,
     retry::is_retryable,
     state::{Activity, ActivityStarted},
-    turn::{Turn, is_same_poll, start_stamp, took_offer},
+    turn::{Turn, is_same_poll, start_stamp, started_elsewhere, took_offer},
 };
 
 /// Identifies an activity in a call.
@@ -138,7 +138,10 @@ impl Turn<'_> {
                 };
                 let activity = self.state.activities.get(&scheduled_event_id).ok_or_else(gone)?;
                 let started = activity.started.as_ref().ok_or_else(gone)?;
-                if activity.attempt != token.attempt || started.stamp != stamp {
+                let is_moved = stamp == TaskToken::MOVED_STAMP
+                    && self.state.import.is_some()
+                    && started_elsewhere(started.stamp, &started.request_id);
+                if activity.attempt != token.attempt || (started.stamp != stamp && !is_moved) {
                     return Err(gone());
                 }
                 activity

@@ -113,7 +113,7 @@ impl Activity {
             Phase::Started | Phase::CancelRequested | Phase::PauseRequested
         );
         self.started = time(&pending.last_started_time).filter(|_| is_started).map(|time| {
-            // The worker reports to the other server. The attempt ends here with its timeout.
+            // The attempt ends here with its timeout, unless somebody shows the other server's token.
             ActivityStarted {
                 time,
                 identity: pending.last_worker_identity.clone(),

@@ -18,7 +18,7 @@ pub use self::{
 };
 pub(crate) use self::{
     nexus::{delivery_task, nexus_task, url_of},
-    start_stamp::{start_stamp, took_offer},
+    start_stamp::{start_stamp, started_elsewhere, took_offer},
     tasks::is_same_poll,
     write::is_close,
 };

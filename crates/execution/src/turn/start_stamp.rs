@@ -21,3 +21,8 @@ pub(crate) fn start_stamp(offer: u32, at: Time, poll: &str) -> u32 {
 pub(crate) fn took_offer(stamp: u32, at: Time, poll: &str, offer: u32) -> bool {
     stamp == start_stamp(offer, at, poll) || stamp == offer
 }
+
+/// True if a start with this stamp and poll came over with its run. No poll of this server made it.
+pub(crate) fn started_elsewhere(stamp: u32, poll: &str) -> bool {
+    stamp & IS_START == 0 && poll.is_empty()
+}

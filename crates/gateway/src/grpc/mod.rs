@@ -12,6 +12,7 @@ mod late_values;
 mod measure;
 mod message;
 mod methods;
+mod moved_tokens;
 mod namespaces;
 mod nexus;
 mod nexus_operations;

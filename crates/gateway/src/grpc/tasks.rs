@@ -35,7 +35,7 @@ const HEARTBEAT_TOO_LARGE: &str = "Heartbeat details exceed size limit.";
 
 impl Frontend {
     /// The namespace and the workflow ID in a task token.
-    fn task_owner(&self, name: &str, raw: &[u8]) -> Result<(Arc<Namespace>, String)> {
+    pub(super) fn task_owner(&self, name: &str, raw: &[u8]) -> Result<(Arc<Namespace>, String)> {
         let token = task_token(raw)?;
         Ok((self.token_namespace(name, token.namespace)?, token.workflow_id))
     }
@@ -248,14 +248,13 @@ impl Frontend {
         identity: &str,
         reason: &str,
     ) -> Result<()> {
-        let failed = api::RespondActivityTaskFailedRequest {
-            task_token: token.clone(),
+        let failed = |task_token| api::RespondActivityTaskFailedRequest {
+            task_token,
             failure: Some(server_failure(reason, true)),
             identity: identity.to_owned(),
             ..Default::default()
         };
-        let (namespace, workflow_id) = self.task_owner(namespace, token)?;
-        self.ask(cx, &namespace, workflow_id, failed).await.map(drop)
+        self.ask_by_activity_token(cx, namespace, token.clone(), failed).await.map(drop)
     }
 
     /// The same for an activity that is named by its ID.
@@ -293,8 +292,9 @@ impl Frontend {
                 ..Default::default()
             });
         }
-        let (namespace, workflow_id) = self.task_owner(&r.namespace, &r.task_token)?;
-        self.ask(&cx, &namespace, workflow_id, r).await
+        let (name, token) = (r.namespace.clone(), r.task_token.clone());
+        let call = |task_token| api::RecordActivityTaskHeartbeatRequest { task_token, ..r };
+        self.ask_by_activity_token(&cx, &name, token, call).await
     }
 
     pub(crate) async fn record_activity_task_heartbeat_by_id(
@@ -328,8 +328,9 @@ impl Frontend {
                 .await?;
             return Ok(api::RespondActivityTaskCompletedResponse::default());
         }
-        let (namespace, workflow_id) = self.task_owner(&r.namespace, &r.task_token)?;
-        self.ask(&cx, &namespace, workflow_id, r).await
+        let (name, token) = (r.namespace.clone(), r.task_token.clone());
+        let call = |task_token| api::RespondActivityTaskCompletedRequest { task_token, ..r };
+        self.ask_by_activity_token(&cx, &name, token, call).await
     }
 
     pub(crate) async fn respond_activity_task_completed_by_id(
@@ -360,8 +361,9 @@ impl Frontend {
             return Err(Error::invalid("Failure must have ApplicationFailureInfo."));
         }
         let failures = self.cut_failure(&mut r.failure, &mut r.last_heartbeat_details);
-        let (namespace, workflow_id) = self.task_owner(&r.namespace, &r.task_token)?;
-        self.ask(&cx, &namespace, workflow_id, r).await?;
+        let (name, token) = (r.namespace.clone(), r.task_token.clone());
+        let call = |task_token| api::RespondActivityTaskFailedRequest { task_token, ..r };
+        self.ask_by_activity_token(&cx, &name, token, call).await?;
         Ok(api::RespondActivityTaskFailedResponse { failures })
     }
 
@@ -414,8 +416,9 @@ impl Frontend {
             .await?;
             return Ok(api::RespondActivityTaskCanceledResponse::default());
         }
-        let (namespace, workflow_id) = self.task_owner(&r.namespace, &r.task_token)?;
-        self.ask(&cx, &namespace, workflow_id, r).await
+        let (name, token) = (r.namespace.clone(), r.task_token.clone());
+        let call = |task_token| api::RespondActivityTaskCanceledRequest { task_token, ..r };
+        self.ask_by_activity_token(&cx, &name, token, call).await
     }
 
     pub(crate) async fn respond_activity_task_canceled_by_id(
