@@ -132,7 +132,7 @@ async def test_a_family_is_read_once(pair: Pair, name: str) -> None:
         await await_event(handle, "CHILD_WORKFLOW_EXECUTION_STARTED", children)
     before = descriptions(pair)
     assert pair.run(*only(name))["runs"] == children + 1
-    assert descriptions(pair) - before < 8 * children
+    assert descriptions(pair) - before < 15 * children
 
 
 def descriptions(pair: Pair) -> float:

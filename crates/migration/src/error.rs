@@ -55,6 +55,20 @@ impl Error {
         )
     }
 
+    /// True if the call has had no effect, and never will.
+    pub(crate) fn is_definite(&self) -> bool {
+        match self {
+            Self::Call { code, .. } => matches!(
+                code,
+                Code::InvalidArgument
+                    | Code::NotFound
+                    | Code::FailedPrecondition
+                    | Code::PermissionDenied
+            ),
+            _ => true,
+        }
+    }
+
     /// True if the whole migration has to stop, since other runs would fail in the same way.
     pub(crate) fn is_of_all(&self) -> bool {
         matches!(
@@ -73,3 +87,11 @@ impl Error {
 
 /// A result of this crate.
 pub(crate) type Result<T, E = Error> = std::result::Result<T, E>;
+
+/// An answer, or none if the server does not have what the call names.
+pub(crate) fn found<T>(answer: Result<T>) -> Result<Option<T>> {
+    match answer {
+        Err(error) if error.is_not_found() => Ok(None),
+        answer => answer.map(Some),
+    }
+}

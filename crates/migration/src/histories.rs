@@ -4,13 +4,19 @@ use bytes::Bytes;
 use everspan_execution::import::begins_batch;
 use everspan_proto::{
     common::WorkflowExecution,
-    enums::HistoryEventFilterType,
-    history::{History, HistoryEvent, history_event::Attributes},
+    enums::{EncodingType, HistoryEventFilterType},
+    history::{
+        History, HistoryEvent, WorkflowExecutionStartedEventAttributes, history_event::Attributes,
+    },
     workflowservice as api,
 };
 use prost::Message;
 
-use crate::{error::Result, remote::Remote};
+use crate::{
+    error::{Error, Result},
+    remote::Remote,
+    unknown_fields::{self, Depth, UnknownFields},
+};
 
 /// Size of a part in bytes, unless a single event is larger. This server stores each part in one change.
 const PART_BYTES: usize = 1 << 20;
@@ -25,6 +31,9 @@ pub(crate) struct HistoryReader<'r> {
     execution: WorkflowExecution,
     /// None once all is read.
     token: Option<Bytes>,
+    has_events: bool,
+    /// What the events that were read had beyond this release's.
+    pub(crate) unknown_fields: UnknownFields,
 }
 
 impl<'r> HistoryReader<'r> {
@@ -33,7 +42,14 @@ impl<'r> HistoryReader<'r> {
         namespace: &'r str,
         execution: &WorkflowExecution,
     ) -> Self {
-        Self { remote, namespace, execution: execution.clone(), token: Some(Bytes::new()) }
+        Self {
+            remote,
+            namespace,
+            execution: execution.clone(),
+            token: Some(Bytes::new()),
+            has_events: false,
+            unknown_fields: UnknownFields::new(),
+        }
     }
 
     /// The next events; none at the end.
@@ -45,10 +61,77 @@ impl<'r> HistoryReader<'r> {
             next_page_token: token,
             ..Default::default()
         };
-        let page = self.remote.get_workflow_execution_history(request).await?;
-        self.token = Some(page.next_page_token).filter(|token| !token.is_empty());
-        let events = page.history.unwrap_or_default().events;
-        Ok(Some(if self.token.is_none() { without_transient(events) } else { events }))
+        let (events, token) = read_page(self.remote, request, &mut self.unknown_fields).await?;
+        self.token = Some(token).filter(|token| !token.is_empty());
+        self.has_events |= !events.is_empty();
+        match self.token {
+            Some(_) => Ok(Some(events)),
+            None if self.has_events => Ok(Some(without_transient(events))),
+            None => Err(Error::Invalid(format!("{} shows no event of it", self.remote.address()))),
+        }
+    }
+}
+
+/// The events of a page, and where the history goes on.
+async fn read_page(
+    remote: &Remote,
+    request: api::GetWorkflowExecutionHistoryRequest,
+    unknown: &mut UnknownFields,
+) -> Result<(Vec<HistoryEvent>, Bytes)> {
+    let (page, in_page) = remote.history_page(request).await?;
+    unknown.extend(in_page);
+    let mut events = page.history.unwrap_or_default().events;
+    // A Temporal server with `frontend.sendRawWorkflowHistory` sends the events as it stores them.
+    for blob in page.raw_history {
+        let history = History::decode(&blob.data[..]).ok();
+        let history = history.filter(|_| blob.encoding_type() == EncodingType::Proto3);
+        let history = history.ok_or_else(|| {
+            let (address, encoding) = (remote.address(), blob.encoding_type().as_str_name());
+            Error::Invalid(format!(
+                "{address} sends a raw history that does not decode ({encoding})"
+            ))
+        })?;
+        let name = "temporal.api.history.v1.History";
+        unknown.extend(unknown_fields::find(&history, &blob.data, name, Depth::Any));
+        events.extend(history.events);
+    }
+    Ok((events, page.next_page_token))
+}
+
+/// The events of a history that `is_wanted` accepts.
+pub(crate) async fn filtered(
+    remote: &Remote,
+    namespace: &str,
+    execution: &WorkflowExecution,
+    is_wanted: impl Fn(&HistoryEvent) -> bool,
+) -> Result<Vec<HistoryEvent>> {
+    let (mut reader, mut events) = (HistoryReader::new(remote, namespace, execution), Vec::new());
+    while let Some(page) = reader.next().await? {
+        events.extend(page.into_iter().filter(&is_wanted));
+    }
+    Ok(events)
+}
+
+/// The first few events of a history.
+pub(crate) async fn first_events(
+    remote: &Remote,
+    namespace: &str,
+    execution: &WorkflowExecution,
+) -> Result<Vec<HistoryEvent>> {
+    let request = api::GetWorkflowExecutionHistoryRequest {
+        namespace: namespace.to_owned(),
+        execution: Some(execution.clone()),
+        maximum_page_size: 1,
+        ..Default::default()
+    };
+    Ok(read_page(remote, request, &mut UnknownFields::new()).await?.0)
+}
+
+/// What a history that begins with these events tells of its start.
+pub(crate) fn started(events: &[HistoryEvent]) -> Option<&WorkflowExecutionStartedEventAttributes> {
+    match events.first()?.attributes.as_ref()? {
+        Attributes::WorkflowExecutionStartedEventAttributes(a) => Some(a),
+        _ => None,
     }
 }
 
@@ -101,8 +184,7 @@ pub(crate) async fn close_event(
         history_event_filter_type: HistoryEventFilterType::CloseEvent as i32,
         ..Default::default()
     };
-    let page = remote.get_workflow_execution_history(request).await?;
-    Ok(page.history.unwrap_or_default().events.pop())
+    Ok(read_page(remote, request, &mut UnknownFields::new()).await?.0.pop())
 }
 
 /// What happened to a run after its history was copied.

@@ -1,7 +1,11 @@
-//! Why a run cannot move, as far as the old server's description of it tells.
+//! Why a run cannot move, as far as the old server's description and history of it tell.
+
+use std::collections::BTreeMap;
 
 use everspan_proto::{
-    enums::ParentClosePolicy, workflow::PendingChildExecutionInfo,
+    enums::{ParentClosePolicy, PendingActivityState},
+    history::{HistoryEvent, history_event::Attributes},
+    workflow::{PendingActivityInfo, PendingChildExecutionInfo},
     workflowservice::DescribeWorkflowExecutionResponse,
 };
 
@@ -36,6 +40,68 @@ pub fn obstacle(description: &DescribeWorkflowExecutionResponse) -> Option<Strin
 pub fn in_progress(description: &DescribeWorkflowExecutionResponse) -> Option<String> {
     let child = description.pending_children.iter().find(|child| child.run_id.is_empty())?;
     Some(format!("its child {:?} is starting", child.workflow_id))
+}
+
+/// True if a worker has the activity, or somebody who completes it later.
+pub(crate) fn is_started(activity: &PendingActivityInfo) -> bool {
+    matches!(
+        activity.state(),
+        PendingActivityState::Started
+            | PendingActivityState::CancelRequested
+            | PendingActivityState::PauseRequested
+    )
+}
+
+pub(crate) fn started_activities(description: &DescribeWorkflowExecutionResponse) -> u64 {
+    description.pending_activities.iter().filter(|activity| is_started(activity)).count() as u64
+}
+
+/// The signals and requests to cancel that a run has sent to others, and that have no answer. If the run ends now,
+/// nobody knows whether they arrived.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Requests {
+    /// The workflow IDs of the receivers, by the ID of the event.
+    unanswered: BTreeMap<i64, String>,
+}
+
+impl Requests {
+    /// Takes the next event of the history.
+    pub(crate) fn note(&mut self, event: &HistoryEvent) {
+        let receiver = match &event.attributes {
+            Some(Attributes::SignalExternalWorkflowExecutionInitiatedEventAttributes(a)) => {
+                &a.workflow_execution
+            }
+            Some(Attributes::RequestCancelExternalWorkflowExecutionInitiatedEventAttributes(a)) => {
+                &a.workflow_execution
+            }
+            Some(answer) => {
+                self.unanswered.remove(&answered(answer));
+                return;
+            }
+            None => return,
+        };
+        self.unanswered.insert(event.event_id, receiver.clone().unwrap_or_default().workflow_id);
+    }
+
+    pub(crate) fn in_progress(&self) -> Option<String> {
+        let receiver = self.unanswered.values().next()?;
+        Some(format!("its message to {receiver:?} is on its way"))
+    }
+}
+
+/// ID of the event whose request this one answers, or 0.
+fn answered(attributes: &Attributes) -> i64 {
+    match attributes {
+        Attributes::ExternalWorkflowExecutionSignaledEventAttributes(a) => a.initiated_event_id,
+        Attributes::SignalExternalWorkflowExecutionFailedEventAttributes(a) => a.initiated_event_id,
+        Attributes::ExternalWorkflowExecutionCancelRequestedEventAttributes(a) => {
+            a.initiated_event_id
+        }
+        Attributes::RequestCancelExternalWorkflowExecutionFailedEventAttributes(a) => {
+            a.initiated_event_id
+        }
+        _ => 0,
+    }
 }
 
 #[cfg(test)]

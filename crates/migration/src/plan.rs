@@ -7,40 +7,36 @@ use std::{
 
 use everspan_execution::{State, import};
 use everspan_proto::{
-    common::WorkflowExecution,
-    enums::{PendingActivityState, TaskQueueType, WorkflowExecutionStatus as Status},
-    taskqueue::TaskQueue,
-    workflowservice as api,
+    common::WorkflowExecution, enums::TaskQueueType, taskqueue::TaskQueue, workflowservice as api,
 };
 use everspan_types::{Limits, NamespaceId, RunId};
-use futures::{StreamExt, stream};
 use parking_lot::Mutex;
 use uuid::Uuid;
 
 use crate::{
+    admission::about,
     error::{Error, Result},
-    family::Member,
     histories::{self, HistoryReader},
-    movement::{Migration, Selection, closed_query, open_query},
+    lists,
+    movement::{Migration, Selection},
     obstacles,
     report::{QueueReport, Report},
     schedules::HeldSchedules,
+    source::Member,
     steps::There,
+    twins::TwinAction,
 };
 
-/// Families read at the same time.
-const AT_ONCE: usize = 8;
 /// Most task queues in a report.
 const QUEUES_MAX: usize = 1_000;
 /// How much longer the move takes than the plan, as measured with short histories.
-const MOVE_FACTOR: u64 = 4;
+const MOVE_FACTOR: u64 = 5;
 
 /// What the plan found so far.
 struct Findings {
     report: Report,
     /// Runs that are counted. Each takes 16 bytes.
     known: HashSet<Uuid>,
-    held: HeldSchedules,
 }
 
 impl Migration {
@@ -54,14 +50,13 @@ impl Migration {
         let mut report =
             Report { namespace: self.namespace.clone(), settings, ..Report::default() };
         let held = self.hold_schedules(selection, true, &mut report).await?;
-        let findings = Mutex::new(Findings { report, known: HashSet::new(), held });
-        for status in ["Running", "Paused"] {
-            let query = open_query(&selection.query, status);
-            match self.plan_listed(&query, &findings, &tell).await {
-                Err(error) if status == "Paused" && error.is_unsupported() => {}
-                planned => planned?,
-            }
-        }
+        let findings = Mutex::new(Findings { report, known: HashSet::new() });
+        let plan_one = async |run: WorkflowExecution| {
+            self.plan_one(run, &held, &findings).await?;
+            tell(&findings.lock().report);
+            Ok(())
+        };
+        lists::for_each_open(&self.from, &self.namespace, &selection.query, &plan_one).await?;
         if selection.closed {
             findings.lock().report.closed = self.count_closed(&selection.query).await?;
         }
@@ -71,34 +66,17 @@ impl Migration {
         Ok(report)
     }
 
-    async fn plan_listed(
+    async fn plan_one(
         &self,
-        query: &str,
+        run: WorkflowExecution,
+        held: &HeldSchedules,
         findings: &Mutex<Findings>,
-        tell: &impl Fn(&Report),
     ) -> Result<()> {
-        let mut token = bytes::Bytes::new();
-        loop {
-            let (runs, next) = Self::list(&self.from, &self.namespace, query, token).await?;
-            let reads = runs.into_iter().map(|run| self.plan_one(run, findings));
-            let mut reads = stream::iter(reads).buffer_unordered(AT_ONCE);
-            while let Some(read) = reads.next().await {
-                read?;
-                tell(&findings.lock().report);
-            }
-            token = next;
-            if token.is_empty() {
-                return Ok(());
-            }
-        }
-    }
-
-    async fn plan_one(&self, run: WorkflowExecution, findings: &Mutex<Findings>) -> Result<()> {
         let id = run.run_id.parse().unwrap_or_default();
         if findings.lock().known.contains(&id) {
             return Ok(());
         }
-        let family = match self.source().family(&run).await {
+        let mut family = match self.source().family(&run).await {
             Err(error) if error.is_of_all() => return Err(error),
             Err(error) => {
                 findings.lock().report.refuse(&run.workflow_id, &run.run_id, error.to_string());
@@ -106,23 +84,13 @@ impl Migration {
             }
             Ok(family) => family,
         };
-        let mut sizes = Vec::new();
-        let mut refusal: Option<(String, String)> = None;
-        for member in &family {
-            if let Some(why) = findings.lock().held.obstacle(&member.description) {
-                refusal.get_or_insert((member.execution.workflow_id.clone(), why));
-            }
-            match self.examine(member).await {
-                Err(error) if error.is_of_all() => return Err(error),
-                Err(error) => {
-                    let id = member.execution.workflow_id.clone();
-                    refusal.get_or_insert((id, error.to_string()));
-                }
-                Ok(size) => sizes.push(size),
-            }
-        }
+        family.retain(|member| member.there == There::Open);
+        let examined = match self.examine_family(&family, held).await {
+            Err(error) if error.is_of_all() => return Err(error),
+            examined => examined,
+        };
         let mut findings = findings.lock();
-        let Findings { report, known, .. } = &mut *findings;
+        let Findings { report, known } = &mut *findings;
         // Another run of the family may have been read at the same time.
         if !known.insert(id) {
             return Ok(());
@@ -130,33 +98,50 @@ impl Migration {
         for member in &family {
             let execution = &member.execution;
             known.insert(execution.run_id.parse().unwrap_or_default());
-            if let Some((of, reason)) = &refusal {
-                let reason = match *of == execution.workflow_id {
-                    true => reason.clone(),
-                    false => format!("the related workflow {of:?} cannot move: {reason}"),
-                };
-                report.refuse(&execution.workflow_id, &execution.run_id, reason);
-            } else if member.there == There::Open {
-                note(report, member);
-                report.relatives += u64::from(execution.run_id != run.run_id);
+            match &examined {
+                Err(error) => {
+                    report.refuse(&execution.workflow_id, &execution.run_id, error.to_string());
+                }
+                Ok(Some(_)) => {
+                    note(report, member);
+                    report.relatives += u64::from(execution.run_id != run.run_id);
+                }
+                Ok(None) => {}
             }
         }
-        if refusal.is_none() {
-            report.events += sizes.iter().map(|(events, _)| events).sum::<u64>();
-            report.bytes += sizes.iter().map(|(_, bytes)| bytes).sum::<u64>();
+        match examined {
+            Ok(Some((events, bytes))) => {
+                report.events += events;
+                report.bytes += bytes;
+            }
+            Ok(None) => report.merged += 1,
+            Err(_) => {}
         }
         Ok(())
     }
 
+    /// Checks the open runs of a family. Returns their number of events and their size in bytes, or none for a twin
+    /// that would end.
+    async fn examine_family(
+        &self,
+        family: &[Member],
+        held: &HeldSchedules,
+    ) -> Result<Option<(u64, u64)>> {
+        self.check_obstacles(family.iter(), held)?;
+        let (mut events, mut bytes) = (0, 0);
+        for member in family {
+            let action = self.twin_action(member).await.map_err(|error| about(member, error))?;
+            if matches!(action, TwinAction::Merge | TwinAction::Drop) {
+                return Ok(None);
+            }
+            let size = self.examine(member).await.map_err(|error| about(member, error))?;
+            (events, bytes) = (events + size.0, bytes + size.1);
+        }
+        Ok(Some((events, bytes)))
+    }
+
     /// Reads and folds the history of a run. Returns its number of events, and its size in bytes.
-    async fn examine(&self, member: &Member) -> Result<(u64, u64)> {
-        if member.there != There::Open {
-            return Ok((0, 0));
-        }
-        if let Some(why) = obstacles::obstacle(&member.description) {
-            return Err(Error::Invalid(why));
-        }
-        self.check_is_free(&member.execution).await?;
+    pub(crate) async fn examine(&self, member: &Member) -> Result<(u64, u64)> {
         let run = import::ImportedRun {
             namespace: NamespaceId(Uuid::nil()),
             namespace_name: self.namespace.clone(),
@@ -171,41 +156,17 @@ impl Migration {
             let taken = state.import_events(&events, bytes, &limits);
             taken.map_err(|error| Error::Invalid(error.to_string()))?;
         }
+        self.check_known(&reader.unknown_fields)?;
         let info = &state.info;
         let count = |number: i64| u64::try_from(number).unwrap_or(0);
         Ok((count(info.next_event_id - 1), count(info.history_bytes)))
     }
 
-    /// Checks that no other open run has the workflow ID here.
-    async fn check_is_free(&self, execution: &WorkflowExecution) -> Result<()> {
-        let request = api::DescribeWorkflowExecutionRequest {
-            namespace: self.namespace.clone(),
-            execution: Some(WorkflowExecution {
-                workflow_id: execution.workflow_id.clone(),
-                run_id: String::new(),
-            }),
-        };
-        let found = match self.to.describe_workflow_execution(request).await {
-            // Neither may the namespace exist yet.
-            Err(error) if error.is_not_found() => return Ok(()),
-            found => found?.workflow_execution_info.unwrap_or_default(),
-        };
-        let run_id = found.execution.clone().unwrap_or_default().run_id;
-        let is_open = matches!(found.status(), Status::Running | Status::Paused);
-        if is_open && run_id != execution.run_id {
-            return Err(Error::Invalid(format!(
-                "{} has the open run {run_id} of this workflow ID",
-                self.to.address()
-            )));
-        }
-        Ok(())
-    }
-
     async fn count_closed(&self, query: &str) -> Result<u64> {
         let (mut count, mut token) = (0, bytes::Bytes::new());
         loop {
-            let query = closed_query(query);
-            let (runs, next) = Self::list(&self.from, &self.namespace, &query, token).await?;
+            let query = lists::closed(query);
+            let (runs, next) = lists::page(&self.from, &self.namespace, &query, token).await?;
             count += runs.len() as u64;
             token = next;
             if token.is_empty() {
@@ -235,18 +196,8 @@ impl Migration {
 /// Counts a run that can move.
 fn note(report: &mut Report, member: &Member) {
     report.runs += 1;
-    let activities = &member.description.pending_activities;
-    let started = activities.iter().filter(|activity| {
-        matches!(
-            activity.state(),
-            PendingActivityState::Started
-                | PendingActivityState::CancelRequested
-                | PendingActivityState::PauseRequested
-        )
-    });
-    report.started_activities += started.count() as u64;
-    let info = member.description.workflow_execution_info.as_ref();
-    let name = info.map(|info| info.task_queue.clone()).unwrap_or_default();
+    report.started_activities += obstacles::started_activities(&member.description);
+    let name = member.info().map(|info| info.task_queue.clone()).unwrap_or_default();
     if report.task_queues.len() < QUEUES_MAX || report.task_queues.contains_key(&name) {
         report.task_queues.entry(name).or_default().runs += 1;
     }

@@ -6,17 +6,28 @@ use everspan_admin::{
     AdminClient, ImportRunRequest, ImportScheduleRequest, ImportedRun, ImportedSchedule,
 };
 use everspan_proto::{
+    common::WorkflowExecution,
     operatorservice::{self as operator, operator_service_client::OperatorServiceClient},
     workflowservice::{self as api, workflow_service_client::WorkflowServiceClient},
 };
-use tokio::time::{Instant, sleep};
-use tonic::{Code, Request, Status, metadata::AsciiMetadataValue, transport::Channel};
+use prost::Message;
+use tokio::{
+    sync::OnceCell,
+    time::{Instant, sleep},
+};
+use tonic::{
+    Code, Request, Response, Status, client::Grpc, codegen::http::uri::PathAndQuery,
+    metadata::AsciiMetadataValue, transport::Channel,
+};
 
 use crate::{
     error::{Error, Result},
     pace::Pace,
+    raw_codec::RawCodec,
+    unknown_fields::{self, Depth, UnknownFields},
 };
 
+const PACKAGE: &str = "temporal.api.workflowservice.v1";
 /// How long calls to a busy or absent server are repeated.
 const PATIENCE: Duration = Duration::from_secs(60);
 /// First pause between two attempts. It doubles up to [`PAUSE_MAX`].
@@ -43,6 +54,7 @@ pub struct Remote {
     access: Access,
     /// Sent with each call: Temporal Cloud wants it from callers with an API key.
     namespace: Option<AsciiMetadataValue>,
+    namespace_id: OnceCell<String>,
     pace: Pace,
     workflows: WorkflowServiceClient<Channel>,
     operators: OperatorServiceClient<Channel>,
@@ -53,21 +65,10 @@ macro_rules! calls {
     ($($(#[$doc:meta])* $client:ident.$name:ident($request:ty) -> $response:ty;)*) => {$(
         $(#[$doc])*
         pub(crate) async fn $name(&self, request: $request) -> Result<$response> {
-            let mut pause = PAUSE;
-            let until = Instant::now() + PATIENCE;
-            loop {
-                self.pace.turn().await;
-                let answer = self.$client.clone().$name(self.dressed(request.clone())).await;
-                let status = match answer {
-                    Ok(response) => return Ok(response.into_inner()),
-                    Err(status) => with_connection_code(status),
-                };
-                if !is_passing(status.code()) || Instant::now() + pause >= until {
-                    return Err(Error::call(&self.access.address, stringify!($name), &status));
-                }
-                sleep(pause).await;
-                pause = (pause * 2).min(PAUSE_MAX);
-            }
+            self.repeat(stringify!($name), async || {
+                self.$client.clone().$name(self.dressed(request.clone())).await
+            })
+            .await
         }
     )*};
 }
@@ -96,6 +97,7 @@ impl Remote {
         let channel = || access.channel.clone();
         Self {
             namespace: namespace.parse().ok(),
+            namespace_id: OnceCell::new(),
             pace: Pace::new(access.rate),
             workflows: WorkflowServiceClient::new(channel()).max_decoding_message_size(usize::MAX),
             operators: OperatorServiceClient::new(channel()).max_decoding_message_size(usize::MAX),
@@ -129,6 +131,83 @@ impl Remote {
         request
     }
 
+    async fn repeat<T>(
+        &self,
+        call: &'static str,
+        attempt: impl AsyncFn() -> Result<Response<T>, Status>,
+    ) -> Result<T> {
+        let mut pause = PAUSE;
+        let until = Instant::now() + PATIENCE;
+        loop {
+            self.pace.turn().await;
+            let status = match attempt().await {
+                Ok(response) => return Ok(response.into_inner()),
+                Err(status) => with_connection_code(status),
+            };
+            if !is_passing(status.code()) || Instant::now() + pause >= until {
+                return Err(Error::call(&self.access.address, call, &status));
+            }
+            sleep(pause).await;
+            pause = (pause * 2).min(PAUSE_MAX);
+        }
+    }
+
+    /// Calls an RPC of the workflow service, and finds the fields of its answer that this release does not know.
+    async fn call_checked<T: Message + Default>(
+        &self,
+        (call, rpc): (&'static str, &str),
+        request: &impl Message,
+        depth: Depth,
+    ) -> Result<(T, UnknownFields)> {
+        let failed = |why: String| Error::call(&self.access.address, call, &Status::internal(why));
+        let path = PathAndQuery::try_from(format!("/{PACKAGE}.WorkflowService/{rpc}"));
+        let path = path.map_err(|error| failed(error.to_string()))?;
+        let attempt = async || {
+            let mut grpc =
+                Grpc::new(self.access.channel.clone()).max_decoding_message_size(usize::MAX);
+            grpc.ready().await.map_err(|error| Status::unavailable(error.to_string()))?;
+            grpc.unary(self.dressed(request.encode_to_vec()), path.clone(), RawCodec).await
+        };
+        let raw = self.repeat(call, attempt).await?;
+        let answer = T::decode(raw.clone()).map_err(|error| failed(error.to_string()))?;
+        let unknown =
+            unknown_fields::find(&answer, &raw, &format!("{PACKAGE}.{rpc}Response"), depth);
+        Ok((answer, unknown))
+    }
+
+    /// Describes a run. A new field at the top is a new kind of thing that the run may wait for. Those below it only
+    /// tell more of known things.
+    pub(crate) async fn description(
+        &self,
+        namespace: &str,
+        execution: &WorkflowExecution,
+    ) -> Result<(api::DescribeWorkflowExecutionResponse, UnknownFields)> {
+        let request = api::DescribeWorkflowExecutionRequest {
+            namespace: namespace.to_owned(),
+            execution: Some(execution.clone()),
+        };
+        let names = ("describe_workflow_execution", "DescribeWorkflowExecution");
+        self.call_checked(names, &request, Depth::Top).await
+    }
+
+    pub(crate) async fn history_page(
+        &self,
+        request: api::GetWorkflowExecutionHistoryRequest,
+    ) -> Result<(api::GetWorkflowExecutionHistoryResponse, UnknownFields)> {
+        let names = ("get_workflow_execution_history", "GetWorkflowExecutionHistory");
+        self.call_checked(names, &request, Depth::Any).await
+    }
+
+    /// ID of the namespace that the calls are about, which has the name `name`.
+    pub(crate) async fn namespace_id(&self, name: &str) -> Result<&str> {
+        let describe = async || {
+            let request =
+                api::DescribeNamespaceRequest { namespace: name.to_owned(), ..Default::default() };
+            Ok(self.describe_namespace(request).await?.namespace_info.unwrap_or_default().id)
+        };
+        self.namespace_id.get_or_try_init(describe).await.map(String::as_str)
+    }
+
     calls! {
         workflows.get_cluster_info(api::GetClusterInfoRequest) -> api::GetClusterInfoResponse;
         workflows.describe_namespace(api::DescribeNamespaceRequest)
@@ -140,8 +219,8 @@ impl Remote {
             -> api::ListWorkflowExecutionsResponse;
         workflows.describe_workflow_execution(api::DescribeWorkflowExecutionRequest)
             -> api::DescribeWorkflowExecutionResponse;
-        workflows.get_workflow_execution_history(api::GetWorkflowExecutionHistoryRequest)
-            -> api::GetWorkflowExecutionHistoryResponse;
+        workflows.request_cancel_workflow_execution(api::RequestCancelWorkflowExecutionRequest)
+            -> api::RequestCancelWorkflowExecutionResponse;
         workflows.get_workflow_execution_history_reverse(
             api::GetWorkflowExecutionHistoryReverseRequest
         ) -> api::GetWorkflowExecutionHistoryReverseResponse;

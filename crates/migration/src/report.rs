@@ -5,7 +5,10 @@ use std::{
     hash::{BuildHasher, BuildHasherDefault, DefaultHasher},
 };
 
+use everspan_proto::common::WorkflowExecution;
 use serde::Serialize;
+
+use crate::family_move::MovedFamily;
 
 /// Most runs that a report names. It counts all of them.
 const NAMED_MAX: usize = 1_000;
@@ -45,12 +48,15 @@ pub struct Report {
     pub relatives: u64,
     /// Closed runs that were or would be copied.
     pub closed: u64,
+    /// Twins that were or would be ended. Their signals go to the workflows that have moved.
+    pub merged: u64,
     /// Runs that went back to the old server.
     pub returned: u64,
     pub events: u64,
     /// Size of all histories.
     pub bytes: u64,
-    /// Activities that a worker of the old server has now. Their attempt ends here with its timeout.
+    /// Activities that a worker of the old server has now. Their attempt ends here with its timeout, unless somebody
+    /// completes it here.
     pub started_activities: u64,
     pub task_queues: BTreeMap<String, QueueReport>,
     /// Number of runs that cannot move, or did not.
@@ -64,6 +70,18 @@ pub struct Report {
     pub has_new_starts: bool,
     /// How long the move takes at the given rate, by estimate.
     pub seconds: u64,
+    /// Runs that a migration ended, and in which the comparison of both servers found no fault.
+    pub verified: u64,
+    /// Selected runs that the comparison found open on the old server alone.
+    pub remaining: u64,
+    /// Number of the faults that it found.
+    pub fault_count: u64,
+    /// The first of them.
+    pub faults: Vec<RunReport>,
+    /// Number of the things that the user should know, and that are no faults.
+    pub warning_count: u64,
+    /// The first of them.
+    pub warnings: Vec<RunReport>,
     /// Schedules that cannot move, or did not.
     pub refused_schedules: Vec<ScheduleReport>,
     /// Schedules in which the comparison of both servers found a fault.
@@ -81,6 +99,28 @@ impl Report {
         self.schedule_faults.push(ScheduleReport { schedule_id: schedule_id.to_owned(), reason });
     }
 
+    pub(crate) fn add_family(&mut self, moved: &MovedFamily) {
+        self.runs += moved.runs;
+        self.relatives += moved.runs.saturating_sub(1);
+        self.events += moved.events;
+        self.started_activities += moved.started_activities;
+        self.merged += moved.merged;
+    }
+
+    pub(crate) fn fault(&mut self, run: &WorkflowExecution, reason: String) {
+        self.fault_count += 1;
+        name(&mut self.faults, &run.workflow_id, &run.run_id, reason);
+    }
+
+    pub(crate) fn warn(&mut self, run: &WorkflowExecution, reason: String) {
+        self.warning_count += 1;
+        name(&mut self.warnings, &run.workflow_id, &run.run_id, reason);
+    }
+
+    pub(crate) fn is_refused(&self, run: &WorkflowExecution) -> bool {
+        self.refused_hashes.contains(&hash(&run.workflow_id, &run.run_id))
+    }
+
     pub(crate) fn forget_refusals(&mut self) {
         self.refused = 0;
         self.refusals.clear();
@@ -89,15 +129,21 @@ impl Report {
 
     pub(crate) fn refuse(&mut self, workflow_id: &str, run_id: &str, reason: String) {
         // A run that waits here is in the lists of both servers.
-        let hash = BuildHasherDefault::<DefaultHasher>::default().hash_one((workflow_id, run_id));
-        if !self.refused_hashes.insert(hash) {
-            return;
+        if self.refused_hashes.insert(hash(workflow_id, run_id)) {
+            self.refused += 1;
+            name(&mut self.refusals, workflow_id, run_id, reason);
         }
-        self.refused += 1;
-        if self.refusals.len() < NAMED_MAX {
-            let (workflow_id, run_id) = (workflow_id.to_owned(), run_id.to_owned());
-            self.refusals.push(RunReport { workflow_id, run_id, reason });
-        }
+    }
+}
+
+fn hash(workflow_id: &str, run_id: &str) -> u64 {
+    BuildHasherDefault::<DefaultHasher>::default().hash_one((workflow_id, run_id))
+}
+
+fn name(runs: &mut Vec<RunReport>, workflow_id: &str, run_id: &str, reason: String) {
+    if runs.len() < NAMED_MAX {
+        let (workflow_id, run_id) = (workflow_id.to_owned(), run_id.to_owned());
+        runs.push(RunReport { workflow_id, run_id, reason });
     }
 }
 

@@ -43,13 +43,15 @@ use tonic::Code;
 use uuid::Uuid;
 
 use crate::{
-    error::{Error, Result},
+    error::{Error, Result, found},
     movement::Migration,
     remote::Remote,
 };
 
 /// Begins the notes of a schedule that the migration paused on the old server. The new address follows.
 const MOVED: &str = "this schedule moved to ";
+const DELETED_HERE: &str = "it has left the old server, and the new one lacks it: \
+    delete it on the old server too, or unpause it there";
 const IDENTITY: &str = "everspan import";
 /// Schedules that are handled at the same time.
 const AT_ONCE: usize = 8;
@@ -82,8 +84,8 @@ impl HeldSchedules {
             self.staying.get(&serde_json::from_slice::<String>(&starter.data).ok()?)
         })?;
         Some(format!(
-            "its schedule {id:?} stays, and would lose sight of it: a schedule moves with its workflows, \
-             without --query"
+            "its schedule {id:?} stays, and would lose sight of it: a schedule stays with --query, or if \
+             the report names it"
         ))
     }
 
@@ -125,11 +127,7 @@ impl Migration {
 
 impl Schedules<'_> {
     async fn namespace_id(&self) -> Result<String> {
-        let request = api::DescribeNamespaceRequest {
-            namespace: self.namespace.to_owned(),
-            ..Default::default()
-        };
-        Ok(self.remote.describe_namespace(request).await?.namespace_info.unwrap_or_default().id)
+        Ok(self.remote.namespace_id(self.namespace).await?.to_owned())
     }
 
     /// All schedule IDs; none if the namespace does not exist yet.
@@ -237,14 +235,6 @@ async fn poll<T>(ask: impl AsyncFn() -> Result<Option<T>>) -> Result<Option<T>> 
         }
         sleep(pause).await;
         pause += POLL_PAUSE;
-    }
-}
-
-/// An answer, or none if the server does not have what the call names.
-fn found<T>(answer: Result<T>) -> Result<Option<T>> {
-    match answer {
-        Err(error) if error.is_not_found() => Ok(None),
-        answer => answer.map(Some),
     }
 }
 

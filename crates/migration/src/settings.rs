@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 
 use everspan_admin::ImportOrder;
 use everspan_proto::{
-    common::WorkflowExecution,
     enums::IndexedValueType,
     nexus_api::{EndpointSpec, endpoint_target::Variant},
     operatorservice as operator, workflowservice as api,
@@ -12,9 +11,10 @@ use everspan_proto::{
 use tonic::Code;
 
 use crate::{
-    error::{Error, Result},
+    error::{Error, Result, found},
     movement::Migration,
     remote::Remote,
+    source::execution,
 };
 
 /// The namespace of a Temporal server's own workflows.
@@ -84,7 +84,7 @@ impl Migration {
     /// If a server refuses the caller.
     pub async fn check_roles(&self) -> Result<()> {
         let (workflow_id, run_id) = NOBODY;
-        let nobody = WorkflowExecution { workflow_id: workflow_id.into(), run_id: run_id.into() };
+        let nobody = execution(workflow_id, run_id);
         let looked = self.target().order(&nobody, ImportOrder::Look).await.map(drop);
         let request = api::TerminateWorkflowExecutionRequest {
             namespace: self.namespace.clone(),
@@ -100,6 +100,19 @@ impl Migration {
             }
         }
         Ok(())
+    }
+
+    /// Checks that the caller may reset runs on the old server, before any is stopped here.
+    pub(crate) async fn check_may_reset(&self) -> Result<()> {
+        let (workflow_id, run_id) = NOBODY;
+        let request = api::ResetWorkflowExecutionRequest {
+            namespace: self.namespace.clone(),
+            workflow_execution: Some(execution(workflow_id, run_id)),
+            workflow_task_finish_event_id: 4,
+            request_id: run_id.into(),
+            ..Default::default()
+        };
+        found(self.from.reset_workflow_execution(request).await).map(drop)
     }
 
     async fn namespace_of(

@@ -1,6 +1,6 @@
 //! The order in which a family of runs moves: workflows that are parent and child of each other.
 //!
-//! All of them are copied first. Then they end on the old server, parents first: the end of a child would be news for
+//! All of them are checked, copied and checked again. Then they end on the old server, parents first: the end of a child would be news for
 //! its parent. Once all have ended, the rest of their histories follows, and they begin here.
 
 /// What the old server has of a run.
@@ -34,9 +34,23 @@ pub struct Standing {
     pub there: There,
 }
 
+/// Which checks a family has passed since it last changed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Checks {
+    None,
+    Admitted,
+    Confirmed,
+}
+
 /// The next thing to do, with the number of the run in its family.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Step {
+    /// Check that nothing keeps the family from moving.
+    Admit,
+    /// Check that the family is still what was copied.
+    Confirm,
+    /// Delete the copies: all runs have closed by themselves.
+    Discard,
     /// Copy the history that there is.
     Copy(usize),
     /// Replace the run by the one that follows it.
@@ -53,7 +67,7 @@ pub enum Step {
 
 /// Decides the next step of a family, whose parents come before their children.
 #[must_use]
-pub fn next_step(family: &[Standing]) -> Step {
+pub fn next_step(family: &[Standing], checks: Checks) -> Step {
     let find = |wanted: &dyn Fn(&Standing) -> bool| family.iter().position(wanted);
     let is_pending = |run: &Standing| matches!(run.here, Here::Arriving | Here::Ready);
     // A run that began here, closed and was deleted is missing, too. It must not begin again.
@@ -71,10 +85,22 @@ pub fn next_step(family: &[Standing]) -> Step {
     if let Some(run) = find(&|run| run.there == There::Continued && run.here != Here::Begun) {
         return Step::Follow(run);
     }
+    // Once a run has ended, the only way leads forward.
+    let can_stay = find(&|run| run.there == There::Ended).is_none();
+    let open = find(&|run| run.there == There::Open && run.here != Here::Begun);
+    if can_stay && open.is_none() {
+        return if find(&is_pending).is_some() { Step::Discard } else { Step::Done };
+    }
+    if can_stay && checks < Checks::Admitted {
+        return Step::Admit;
+    }
     if let Some(run) = find(&is_lacking) {
         return Step::Copy(run);
     }
-    if let Some(run) = find(&|run| run.there == There::Open && run.here != Here::Begun) {
+    if can_stay && checks < Checks::Confirmed {
+        return Step::Confirm;
+    }
+    if let Some(run) = open {
         return Step::End(run);
     }
     if let Some(run) = find(&|run| run.here == Here::Arriving) {
@@ -91,8 +117,11 @@ mod tests {
     use super::*;
 
     /// Does what a step says, as the servers would. Returns false if there was nothing to do.
-    fn walk(family: &mut [Standing]) -> bool {
-        match next_step(family) {
+    fn walk(family: &mut [Standing], checks: &mut Checks) -> bool {
+        match next_step(family, *checks) {
+            Step::Admit => *checks = Checks::Admitted,
+            Step::Confirm => *checks = Checks::Confirmed,
+            Step::Discard => family.iter_mut().for_each(|run| run.here = Here::Missing),
             Step::Copy(n) => family[n].here = Here::Arriving,
             Step::Follow(n) => family[n] = Standing { here: Here::Missing, there: There::Open },
             Step::End(n) => family[n].there = There::Ended,
@@ -114,11 +143,15 @@ mod tests {
         let new = Standing { here: Here::Missing, there: There::Open };
         for size in 1..5 {
             let mut family = vec![new; size];
-            let mut steps = 0;
-            while walk(&mut family) {
+            let (mut steps, mut checks) = (0, Checks::None);
+            while walk(&mut family, &mut checks) {
+                if family.iter().any(|run| run.there == There::Ended) {
+                    assert_eq!(checks, Checks::Confirmed);
+                    assert!(family.iter().all(|run| run.here != Here::Missing), "{family:?}");
+                }
                 check(&family);
                 steps += 1;
-                assert!(steps <= 4 * size, "it never ends: {family:?}");
+                assert!(steps <= 4 * size + 2, "it never ends: {family:?}");
             }
             assert!(family.iter().all(|run| run.here == Here::Begun), "{family:?}");
         }
@@ -129,17 +162,21 @@ mod tests {
         let new = Standing { here: Here::Missing, there: There::Open };
         for change in [There::Closed, There::Continued, There::Ended] {
             for at in 0..8 {
-                let mut family = vec![new; 3];
+                let (mut family, mut checks) = (vec![new; 3], Checks::None);
                 for step in 0..40 {
                     if step == at && family[2].there == There::Open {
                         family[2].there = change;
                     }
-                    if !walk(&mut family) {
+                    if !walk(&mut family, &mut checks) {
                         break;
                     }
                     check(&family);
                 }
-                assert_eq!(next_step(&family), Step::Done, "{change:?} at {at}: {family:?}");
+                assert_eq!(
+                    next_step(&family, checks),
+                    Step::Done,
+                    "{change:?} at {at}: {family:?}"
+                );
                 assert!(family[..2].iter().all(|run| run.here == Here::Begun), "{family:?}");
             }
         }
@@ -148,11 +185,11 @@ mod tests {
     #[test]
     fn what_ended_long_ago_does_not_come_back() {
         let gone = Standing { here: Here::Missing, there: There::Ended };
-        assert_eq!(next_step(&[gone]), Step::Done);
+        assert_eq!(next_step(&[gone], Checks::None), Step::Done);
         let begun = Standing { here: Here::Begun, there: There::Ended };
-        assert_eq!(next_step(&[begun, gone]), Step::Done);
+        assert_eq!(next_step(&[begun, gone], Checks::None), Step::Done);
         // A child that the copy missed, and that its parent's end terminated.
         let parent = Standing { here: Here::Arriving, there: There::Ended };
-        assert_eq!(next_step(&[parent, gone]), Step::Copy(1));
+        assert_eq!(next_step(&[parent, gone], Checks::None), Step::Copy(1));
     }
 }

@@ -1,169 +1,201 @@
 //! Gives runs back to the old server, as long as nothing has happened to them here.
 
 use bytes::Bytes;
-use everspan_admin::{ImportOrder, ImportStage, ImportedRun};
-use everspan_execution::state::import::DIVISION;
-use everspan_proto::{
-    common::WorkflowExecution, enums::EventType, history::HistoryEvent, workflowservice as api,
-};
+use everspan_admin::{ImportOrder, ImportStage};
+use everspan_proto::{common::WorkflowExecution, workflowservice as api};
+use parking_lot::Mutex;
+use tokio::time::Instant;
+use tonic::Code;
 use uuid::Uuid;
 
 use crate::{
-    error::{Error, Result},
+    error::{Error, Result, found},
+    lists,
     movement::{Migration, Selection},
     report::Report,
+    reset_point::{self, ResetPoint, Search},
     schedules::HeldSchedules,
+    source::{IDENTITY, Member},
     steps::There,
 };
 
+/// What became of a run that was to go back.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum GivenBack {
+    /// It did not come from the old server.
+    No,
+    /// Its copy is deleted. It never ended there, or an earlier command has reset it.
+    Discarded,
+    Reset(ResetPoint),
+}
+
 impl Migration {
-    /// Gives the selected runs back. Those that have gone on here stay.
+    /// Gives the selected runs back, and compares both servers. Those that cannot go back go on here.
     ///
     /// # Errors
     /// If a server does not answer, or refuses the caller. The command can be repeated.
     pub async fn undo(&self, selection: &Selection, tell: impl Fn(&Report)) -> Result<Report> {
+        if selection.depends_on_end() && !selection.query.contains("Terminated") {
+            return Err(Error::Invalid(
+                "the old server lists moved workflows as terminated: \
+                 leave their status and their end out of --query"
+                    .into(),
+            ));
+        }
+        let began = Instant::now();
+        self.check_may_reset().await?;
         let mut report = Report { namespace: self.namespace.clone(), ..Report::default() };
         let held = self.return_schedules(selection, &mut report).await?;
-        let pending = format!("TemporalNamespaceDivision = '{DIVISION}'");
-        let ended = match selection.query.trim() {
-            "" => "ExecutionStatus = 'Terminated'".to_owned(),
-            query => format!("({query}) AND ExecutionStatus = 'Terminated'"),
-        };
-        for (list, query) in [(&self.to, pending), (&self.from, ended)] {
-            let mut token = Bytes::new();
-            loop {
-                let (runs, next) = Self::list(list, &self.namespace, &query, token).await?;
-                for run in runs {
-                    match self.give_back(&run, &held).await {
-                        Err(error) if error.is_of_all() => return Err(error),
-                        Err(error) => {
-                            report.refuse(&run.workflow_id, &run.run_id, error.to_string());
-                        }
-                        Ok(is_back) => report.returned += u64::from(is_back),
+        let report = Mutex::new(report);
+        // One at a time, since relatives may have to begin here together.
+        let turn = tokio::sync::Mutex::new(());
+        let give_back = async |run: WorkflowExecution| {
+            let _turn = turn.lock().await;
+            if report.lock().is_refused(&run) {
+                return Ok(());
+            }
+            let given = self.give_back(&run, &held).await;
+            let mut report = report.lock();
+            match given {
+                Err(error) if error.is_of_all() => return Err(error),
+                Err(error) => report.refuse(&run.workflow_id, &run.run_id, error.to_string()),
+                Ok(GivenBack::No) => {}
+                Ok(GivenBack::Discarded) => report.returned += 1,
+                Ok(GivenBack::Reset(point)) => {
+                    report.returned += 1;
+                    if point.restarts_timer {
+                        report.warn(
+                            &run,
+                            "a timer or a timeout of it begins again on the old server".into(),
+                        );
                     }
-                    tell(&report);
-                }
-                token = next;
-                if token.is_empty() {
-                    break;
                 }
             }
-        }
-        Ok(report)
+            tell(&report);
+            Ok(())
+        };
+        let (from, namespace) = (&self.from, &self.namespace);
+        lists::for_each(&self.to, namespace, &lists::pending(), &give_back).await?;
+        self.await_lists(began).await;
+        // The lists of the old server lag: a run that has ended may be listed as open.
+        lists::for_each_open(from, namespace, &selection.query, &give_back).await?;
+        let ended = lists::with_status(&selection.query, "Terminated");
+        lists::for_each(from, namespace, &ended, &give_back).await?;
+        self.audit(selection, &report, &tell).await?;
+        Ok(report.into_inner())
     }
 
-    /// Gives a run back. Returns false if it did not come from the old server.
+    /// Gives a run back.
+    ///
+    /// # Errors
+    /// With the reason why it goes on here.
     pub(crate) async fn give_back(
         &self,
         run: &WorkflowExecution,
         held: &HeldSchedules,
-    ) -> Result<bool> {
-        let here = self.target().order(run, ImportOrder::Look).await?;
-        let is_imported =
-            matches!(here.stage(), ImportStage::Arriving | ImportStage::Ready | ImportStage::Begun);
-        if !is_imported {
-            return Ok(false);
+    ) -> Result<GivenBack> {
+        let stage = self.target().order(run, ImportOrder::Look).await?.stage();
+        if !matches!(stage, ImportStage::Arriving | ImportStage::Ready | ImportStage::Begun) {
+            return Ok(GivenBack::No);
         }
         let member = self.source().look(run, None).await?;
-        if member.there == There::Ended {
-            if let Some(why) = held.obstacle(&member.description) {
-                return Err(Error::Invalid(why));
+        let has_relatives = !member.description.pending_children.is_empty()
+            || self.source().top(run).await?.execution != *run;
+        let point = match member.there {
+            There::Ended if !has_relatives => self.reset_point(&member, held).await,
+            _ if has_relatives && self.has_ended_family(&member).await? => Err(Error::Invalid(
+                "it has a parent or children, whose relation the old server cannot restore".into(),
+            )),
+            _ => {
+                self.target().order(run, ImportOrder::Discard).await?;
+                return Ok(GivenBack::Discarded);
             }
-            self.resume(run, here, member.description).await?;
+        };
+        let reset = async {
+            let point = point?;
+            if stage == ImportStage::Begun {
+                // From now on, nothing can happen to it here.
+                match self.target().order(run, ImportOrder::Return).await {
+                    Err(Error::Call { code: Code::FailedPrecondition, message, .. }) => {
+                        return Err(Error::Invalid(message));
+                    }
+                    stopped => stopped?,
+                };
+            }
+            self.reset(run, point).await.map(|()| point)
+        };
+        match reset.await {
+            Ok(point) => {
+                self.target().order(run, ImportOrder::Discard).await?;
+                Ok(GivenBack::Reset(point))
+            }
+            // The reset may have happened. The next command finds out.
+            Err(error) if !error.is_definite() => Err(error),
+            Err(error) => {
+                if self.target().order(run, ImportOrder::Look).await?.stage() != ImportStage::Begun
+                {
+                    let family = self.source().family(run).await?;
+                    self.move_family(family, &HeldSchedules::default()).await?;
+                }
+                Err(Error::Invalid(format!("{error}; it stays here")))
+            }
         }
-        // The other server has it again, or it never ended there.
-        self.target().order(run, ImportOrder::Discard).await?;
-        Ok(true)
     }
 
-    /// Lets an ended run go on at the old server.
-    async fn resume(
-        &self,
-        run: &WorkflowExecution,
-        here: ImportedRun,
-        description: api::DescribeWorkflowExecutionResponse,
-    ) -> Result<()> {
-        if !description.pending_children.is_empty()
-            || description
-                .workflow_execution_info
-                .is_some_and(|info| info.parent_execution.is_some())
-        {
-            return Err(Error::Invalid(
-                "it has a parent or children, whose relation the old server cannot restore; it stays here".into(),
-            ));
+    async fn has_ended_family(&self, member: &Member) -> Result<bool> {
+        if member.there == There::Ended {
+            return Ok(true);
         }
-        if here.stage() == ImportStage::Begun {
-            // From now on, nothing can happen to it here.
-            self.target().order(run, ImportOrder::Return).await?;
-        }
-        let at = self.reset_point(run).await?;
+        let family = self.source().family(&member.execution).await?;
+        Ok(family.iter().any(|member| member.there == There::Ended))
+    }
+
+    async fn reset(&self, run: &WorkflowExecution, point: ResetPoint) -> Result<()> {
         let request = api::ResetWorkflowExecutionRequest {
             namespace: self.namespace.clone(),
             workflow_execution: Some(run.clone()),
             reason: format!("returned from {}", self.to.address()),
-            workflow_task_finish_event_id: at,
+            workflow_task_finish_event_id: point.event_id,
             // A repeated command must not reset it twice.
             request_id: Uuid::new_v5(&run.run_id.parse().unwrap_or_default(), b"undo").to_string(),
-            identity: "everspan import".into(),
+            identity: IDENTITY.into(),
             ..Default::default()
         };
-        self.from.reset_workflow_execution(request).await?;
-        Ok(())
+        self.from.reset_workflow_execution(request).await.map(drop)
     }
 
-    /// The latest event to which the old server can reset the run.
-    async fn reset_point(&self, run: &WorkflowExecution) -> Result<i64> {
-        let (mut token, mut later) = (Bytes::new(), None);
+    /// The event to which the old server can reset the run, so that nothing is lost or repeated.
+    async fn reset_point(&self, member: &Member, held: &HeldSchedules) -> Result<ResetPoint> {
+        let description = &member.description;
+        if let Some(why) = held.obstacle(description).or_else(|| reset_point::obstacle(description))
+        {
+            return Err(Error::Invalid(why));
+        }
+        let latest = found(self.source().look(&member.sibling(""), None).await)?;
+        if let Some(twin) = latest.filter(|latest| latest.there == There::Open) {
+            return Err(Error::Invalid(format!(
+                "its reset would terminate the run {} that began on the old server since",
+                twin.execution.run_id
+            )));
+        }
+        let (mut token, mut search) = (Bytes::new(), Search::new(description));
         loop {
             let request = api::GetWorkflowExecutionHistoryReverseRequest {
                 namespace: self.namespace.clone(),
-                execution: Some(run.clone()),
+                execution: Some(member.execution.clone()),
                 next_page_token: token,
                 ..Default::default()
             };
             let page = self.from.get_workflow_execution_history_reverse(request).await?;
             for event in page.history.unwrap_or_default().events {
-                if let Some(at) = resets_to(&event, later) {
-                    return Ok(at);
+                if let Some(point) = search.step_back(&event).map_err(Error::Invalid)? {
+                    return Ok(point);
                 }
-                later = Some(event.event_id);
             }
             token = page.next_page_token;
             if token.is_empty() {
-                return Err(Error::Invalid(
-                    "no workflow task has begun, so the old server cannot reset it; it stays here"
-                        .into(),
-                ));
+                return Err(Error::Invalid(reset_point::NO_TASK.into()));
             }
         }
-    }
-}
-
-/// The reset point that an event gives. `later` is the ID of the event after it.
-fn resets_to(event: &HistoryEvent, later: Option<i64>) -> Option<i64> {
-    match event.event_type() {
-        EventType::WorkflowTaskCompleted
-        | EventType::WorkflowTaskFailed
-        | EventType::WorkflowTaskTimedOut => Some(event.event_id),
-        // The run ended while a worker was about to get this task.
-        EventType::WorkflowTaskScheduled | EventType::WorkflowTaskStarted => later,
-        _ => None,
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_reset_loses_as_little_as_possible() {
-        let event = |event_id: i64, kind: EventType| HistoryEvent {
-            event_id,
-            event_type: kind as i32,
-            ..HistoryEvent::default()
-        };
-        assert_eq!(resets_to(&event(9, EventType::TimerStarted), Some(10)), None);
-        assert_eq!(resets_to(&event(8, EventType::WorkflowTaskCompleted), Some(9)), Some(8));
-        assert_eq!(resets_to(&event(8, EventType::WorkflowTaskScheduled), Some(9)), Some(9));
     }
 }

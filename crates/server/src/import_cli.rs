@@ -10,7 +10,8 @@ pub use args::{ExportArgs, ImportArgs};
 pub(crate) use files::export;
 
 use crate::{connect, output::say};
-use tell::{Progress, told};
+use args::Mode;
+use tell::{Progress, counted, told};
 
 /// Namespace of a command that names none.
 const NAMESPACE: &str = "default";
@@ -45,11 +46,13 @@ async fn migrate(args: &ImportArgs) -> Result<(), String> {
             from: Remote::new(from.clone(), &namespace),
             to: Remote::new(to.clone(), &namespace),
             namespace,
+            options: args.options(),
         })
         .collect();
+    let mode = args.mode();
     for migration in &migrations {
         migration.check_servers().await.map_err(|e| e.to_string())?;
-        if !args.plan {
+        if matches!(mode, Mode::Move | Mode::Undo) {
             migration.check_roles().await.map_err(|e| e.to_string())?;
         }
     }
@@ -59,46 +62,44 @@ async fn migrate(args: &ImportArgs) -> Result<(), String> {
     let mut reports: Vec<Report> = Vec::new();
     for migration in &migrations {
         let tell = |report: &Report| progress.tell(report);
-        let done = if args.plan {
-            migration.plan(&selection, tell).await
-        } else if args.undo {
-            migration.undo(&selection, tell).await
-        } else {
-            migration.run(&selection, tell).await
+        let done = match mode {
+            Mode::Plan => migration.plan(&selection, tell).await,
+            Mode::Move => migration.run(&selection, tell).await,
+            Mode::Verify => migration.verify(&selection, tell).await,
+            Mode::Undo => migration.undo(&selection, tell).await,
         };
-        reports.push(done.map_err(|e| format!("{e}\n{}", again(args)))?);
+        reports.push(done.map_err(|e| format!("{e}\n{}", again(mode)))?);
     }
     if args.json {
         say(&(serde_json::to_string_pretty(&reports).map_err(|e| e.to_string())? + "\n"));
     } else {
-        for report in &reports {
-            say(&told(report, args.plan));
-            schedules(report)
-                .for_each(|one| say(&format!("schedule {}: {}\n", one.schedule_id, one.reason)));
-        }
+        reports.iter().for_each(|report| say(&told(report, mode)));
     }
-    let refused: u64 = reports.iter().map(|report| report.refused).sum();
-    match refused {
-        0 if reports.iter().any(|report| report.has_new_starts) => Err(NEW_STARTS.into()),
-        0 if !args.plan && reports.iter().any(|report| schedules(report).next().is_some()) => {
-            Err("not all schedules have moved".into())
-        }
-        0 => Ok(()),
-        _ if args.plan => Ok(()),
-        1 => Err("1 workflow did not move".into()),
-        _ => Err(format!("{refused} workflows did not move")),
-    }
+    verdict(&reports, mode)
 }
 
-/// The schedules that need attention.
-fn schedules(report: &Report) -> impl Iterator<Item = &everspan_migration::ScheduleReport> {
-    report.refused_schedules.iter().chain(&report.schedule_faults)
+/// Fails unless all has moved, and the comparison of both servers has found no fault.
+fn verdict(reports: &[Report], mode: Mode) -> Result<(), String> {
+    let sum = |count: fn(&Report) -> u64| reports.iter().map(count).sum::<u64>();
+    let refused = sum(|report| report.refused);
+    let schedules = sum(|report| report.refused_schedules.len() as u64);
+    let faults = sum(|report| report.fault_count + report.schedule_faults.len() as u64);
+    let verb = if mode == Mode::Undo { "go back" } else { "move" };
+    let errors = [
+        (refused > 0).then(|| format!("{} did not {verb}", counted(refused, "workflow"))),
+        (schedules > 0).then(|| format!("{} did not {verb}", counted(schedules, "schedule"))),
+        (faults > 0)
+            .then(|| format!("the comparison of both servers found {}", counted(faults, "fault"))),
+        reports.iter().any(|report| report.has_new_starts).then(|| NEW_STARTS.to_owned()),
+    ];
+    let errors: Vec<String> = errors.into_iter().flatten().collect();
+    if errors.is_empty() || mode == Mode::Plan { Ok(()) } else { Err(errors.join("\n")) }
 }
 
 /// What to do after an error.
-fn again(args: &ImportArgs) -> &'static str {
-    match args.plan {
-        true => "nothing has changed",
-        false => "repeat the command: it goes on where it stood",
+fn again(mode: Mode) -> &'static str {
+    match mode {
+        Mode::Plan | Mode::Verify => "nothing has changed",
+        Mode::Move | Mode::Undo => "repeat the command: it goes on where it stood",
     }
 }

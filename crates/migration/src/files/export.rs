@@ -13,7 +13,7 @@ use super::json::write_event;
 use crate::{
     error::{Error, Result},
     histories::HistoryReader,
-    movement::Migration,
+    lists,
     remote::Remote,
 };
 
@@ -45,8 +45,8 @@ pub async fn export(
     std::fs::create_dir_all(to).map_err(|e| Error::file(to, e))?;
     let mut token = Bytes::new();
     loop {
-        let (runs, next) = Migration::list(from, namespace, query, token).await?;
-        for run in runs {
+        let (runs, next) = lists::page(from, namespace, query, token).await?;
+        for run in runs.into_iter().filter_map(|info| info.execution) {
             let outcome = match export_run(from, namespace, &run, &to.join(file_name(&run))).await {
                 Ok(()) => ExportOutcome::Written,
                 Err(error) if error.is_not_found() => ExportOutcome::Deleted,

@@ -4,11 +4,11 @@ use everspan_execution::{
     schedule::{ScheduleSnapshot, ScheduleStep},
     state::schedule::ScheduleStage as Stage,
 };
-use everspan_proto::{schedule::SchedulePatch, workflowservice as api};
+use everspan_proto::workflowservice as api;
 use uuid::Uuid;
 
 use super::{
-    HeldSchedules, IDENTITY, has_moved,
+    DELETED_HERE, HeldSchedules, IDENTITY, has_moved,
     owed::OwedActions,
     release::{WorkflowFate, closed, has_open_there},
     scheduler::SchedulerRun,
@@ -18,6 +18,7 @@ use crate::{
     error::{Error, Result},
     movement::{Migration, Selection},
     report::Report,
+    undo::GivenBack,
 };
 
 impl Migration {
@@ -62,8 +63,7 @@ impl Migration {
                     self.to.address()
                 )));
             }
-            let unpause = SchedulePatch { unpause: "returned".into(), ..Default::default() };
-            return old.patch(id, unpause, Uuid::new_v4()).await.map(|()| true);
+            return Err(Error::Invalid(DELETED_HERE.into()));
         };
         // An earlier release moved schedules without a trace here.
         let is_returning = stage_of(&copy, "") == Some(Stage::Returning);
@@ -130,11 +130,11 @@ impl Migration {
             };
             let why = match can_watch {
                 true => match self.give_back(&run, &HeldSchedules::default()).await {
-                    Ok(true) => {
+                    Ok(GivenBack::Discarded | GivenBack::Reset(_)) => {
                         *returned += 1;
                         continue;
                     }
-                    Ok(false) => "it began here".to_owned(),
+                    Ok(GivenBack::No) => "it began here".to_owned(),
                     Err(error) if error.is_of_all() => return Err(error),
                     Err(error) => error.to_string(),
                 },

@@ -11,10 +11,10 @@ use futures::{StreamExt, stream};
 use super::{AT_ONCE, HeldSchedules, Schedules, found};
 use crate::{
     error::{Error, Result},
-    family::Source,
     histories,
     movement::Migration,
     report::Report,
+    source::Source,
 };
 
 /// What has become of a workflow that a schedule watches. Each has the latest run.
@@ -50,11 +50,11 @@ impl Migration {
     /// Lets the held schedules act. One whose workflow has stayed on the old server goes on there.
     pub(crate) async fn release_schedules(
         &self,
-        held: HeldSchedules,
+        held: &HeldSchedules,
         report: &mut Report,
     ) -> Result<()> {
         let releases =
-            held.waiting.into_iter().map(|id| async move { (self.release(&id).await, id) });
+            held.waiting.iter().cloned().map(|id| async move { (self.release(&id).await, id) });
         let mut releases = stream::iter(releases).buffered(AT_ONCE);
         while let Some((released, id)) = releases.next().await {
             match released {

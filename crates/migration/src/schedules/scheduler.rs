@@ -19,7 +19,7 @@ use prost_types::Timestamp;
 use uuid::Uuid;
 
 use super::{IDENTITY, Schedules, found, poll};
-use crate::{error::Result, family::Source};
+use crate::{error::Result, histories, source::Source};
 
 const CONTINUE_SIGNAL: &str = "force-continue-as-new";
 const INPUT_TYPE: &[u8] = b"temporal.server.api.schedule.v1.StartScheduleArgs";
@@ -138,14 +138,8 @@ impl Schedules<'_> {
         let Some(run) = described.and_then(|run| run.workflow_execution_info?.execution) else {
             return Ok(None);
         };
-        let request = api::GetWorkflowExecutionHistoryRequest {
-            namespace: self.namespace.to_owned(),
-            execution: Some(run.clone()),
-            maximum_page_size: 1,
-            ..Default::default()
-        };
-        let page = shown(self.remote.get_workflow_execution_history(request).await)?;
-        let first = page.and_then(|page| page.history?.events.into_iter().next());
+        let events = shown(histories::first_events(self.remote, self.namespace, &run).await)?;
+        let first = events.and_then(|events| events.into_iter().next());
         Ok(first.and_then(|event| SchedulerRun::of(run.run_id, event)))
     }
 

@@ -11,25 +11,31 @@ use everspan_types::Time;
 use futures::{StreamExt, stream};
 use prost_types::Timestamp;
 
-use super::{AT_ONCE, Schedules, has_moved, read::now};
+use super::{AT_ONCE, DELETED_HERE, Schedules, has_moved, read::now};
 use crate::{
     error::{Error, Result},
     movement::Migration,
     report::Report,
+    verify::Purpose,
 };
 
 /// Next actions are compared for this long, if the new server shows none.
 const HORIZON: Duration = Duration::from_secs(366 * 24 * 3600);
 
 impl Migration {
-    /// Checks that each schedule of the old server acts here alone, and at the same times. It passes over those that
+    /// Checks that each schedule of the old server acts on one server, and at the same times. It passes over those that
     /// the report has refused.
-    pub(crate) async fn verify_schedules(&self, report: &mut Report) -> Result<()> {
+    pub(crate) async fn verify_schedules(
+        &self,
+        purpose: Purpose,
+        report: &mut Report,
+    ) -> Result<()> {
         let mut ids = self.all_schedule_ids().await?;
         for refused in &report.refused_schedules {
             ids.remove(&refused.schedule_id);
         }
-        let checks = ids.into_iter().map(|id| async move { (self.verify_schedule(&id).await, id) });
+        let checks =
+            ids.into_iter().map(|id| async move { (self.verify_schedule(&id, purpose).await, id) });
         let mut checks = stream::iter(checks).buffered(AT_ONCE);
         while let Some((checked, id)) = checks.next().await {
             match checked {
@@ -41,8 +47,8 @@ impl Migration {
         Ok(())
     }
 
-    /// Returns false for a schedule that only this server has, and a fault as an error.
-    async fn verify_schedule(&self, id: &str) -> Result<bool> {
+    /// Returns false for a schedule that only one server has, and a fault as an error.
+    async fn verify_schedule(&self, id: &str, purpose: Purpose) -> Result<bool> {
         let (old, new) = (self.old_schedules(), self.new_schedules());
         let fault = |reason: &str| Err(Error::Invalid(reason.to_owned()));
         let import = new.look(id).await?.and_then(|copy| copy.import);
@@ -54,9 +60,10 @@ impl Migration {
         let Some(there) = old.describe(id).await? else { return Ok(false) };
         let here = match (has_moved(&there), new.describe(id).await?) {
             (true, Some(here)) => here,
-            (true, None) => return fault("it has left the old server, and the new one lacks it"),
+            (true, None) => return fault(DELETED_HERE),
             (false, Some(_)) => return fault("both servers have it"),
-            (false, None) => return fault("it has not moved"),
+            (false, None) if purpose == Purpose::Move => return fault("it has not moved"),
+            (false, None) => return Ok(false),
         };
         let info = here.info.clone().unwrap_or_default();
         let changed = info.update_time.as_ref().map(Time::from_proto);

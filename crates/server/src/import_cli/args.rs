@@ -2,7 +2,8 @@
 
 use std::path::PathBuf;
 
-use clap::{Args, builder::BoolishValueParser};
+use clap::{Args, ValueEnum, builder::BoolishValueParser};
+use everspan_migration::{Options, TwinPolicy};
 
 use crate::connect::NodeArgs;
 
@@ -122,12 +123,63 @@ pub struct ImportArgs {
     /// Give workflows back to the old server, unless they have gone on here
     #[arg(long, requires = "from-address", conflicts_with_all = ["plan", "closed"])]
     pub undo: bool,
+    /// Change nothing: compare both servers, as every move does at its end
+    #[arg(long, requires = "from-address", conflicts_with_all = ["plan", "closed", "undo"])]
+    pub verify: bool,
+    /// What a run is that began on the old server after its workflow had moved [default: the command merges clear
+    /// repetitions, and refuses the others]
+    #[arg(long, value_name = "WHAT", requires = "from-address", conflicts_with = "undo")]
+    pub twins: Option<Twins>,
+    /// Move workflows without the fields of a newer server that this release does not know
+    #[arg(long, requires = "from-address")]
+    pub drop_unknown_fields: bool,
     /// Most calls to the old server per second; 0 is unlimited
     #[arg(long, value_name = "N", default_value_t = 200)]
     pub rate: u32,
     /// Print the report as JSON
     #[arg(long, requires = "from-address")]
     pub json: bool,
+}
+
+/// Values of `--twins`.
+#[derive(Clone, Copy, Debug, ValueEnum)]
+pub enum Twins {
+    /// A repetition: it ends, and its signals go to the workflow if that is open
+    End,
+    /// A new run, if the workflow has closed
+    Run,
+    /// A new run that terminates the workflow if that is open
+    Replace,
+}
+
+impl ImportArgs {
+    pub(super) fn options(&self) -> Options {
+        let twins = match self.twins {
+            None => TwinPolicy::Unspecified,
+            Some(Twins::End) => TwinPolicy::End,
+            Some(Twins::Run) => TwinPolicy::Run,
+            Some(Twins::Replace) => TwinPolicy::Replace,
+        };
+        Options { twins, drops_unknown_fields: self.drop_unknown_fields }
+    }
+
+    pub(super) fn mode(&self) -> Mode {
+        match (self.plan, self.verify, self.undo) {
+            (true, ..) => Mode::Plan,
+            (_, true, _) => Mode::Verify,
+            (.., true) => Mode::Undo,
+            _ => Mode::Move,
+        }
+    }
+}
+
+/// What an import from a server does.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Mode {
+    Plan,
+    Move,
+    Verify,
+    Undo,
 }
 
 /// Flags of `everspan export`.

@@ -6,13 +6,14 @@ use std::{
     time::{Duration, Instant},
 };
 
-use everspan_migration::Report;
+use everspan_migration::{Report, RunReport, ScheduleReport};
 
+use super::args::Mode;
 use crate::output::{cells, table};
 
 /// Interval between progress lines.
 const TOLD: Duration = Duration::from_secs(1);
-/// Most refusals that are listed. `--json` has more.
+/// Most runs or schedules in a list. `--json` has more.
 const LISTED_MAX: usize = 20;
 /// Most task queues that are listed.
 const QUEUES_MAX: usize = 50;
@@ -40,22 +41,30 @@ impl Progress {
 
     pub(super) fn tell(&self, report: &Report) {
         self.line(|| {
-            let Report { namespace, runs, closed, refused, .. } = report;
-            format!("{namespace}: {runs} open and {closed} closed workflows, {refused} refused")
+            let Report { namespace, runs, closed, refused, verified, .. } = report;
+            format!(
+                "{namespace}: {runs} open and {closed} closed workflows, {refused} refused, {verified} verified"
+            )
         });
     }
 }
 
 /// The report on one namespace.
-pub(super) fn told(report: &Report, is_plan: bool) -> String {
+pub(super) fn told(report: &Report, mode: Mode) -> String {
+    let is_plan = mode == Mode::Plan;
     let mut text = format!("Namespace {}\n", report.namespace);
     for setting in &report.settings {
-        text += &format!("  {} {setting}\n", if is_plan { "makes" } else { "made" });
+        let verb = match mode {
+            Mode::Plan => "makes",
+            Mode::Undo => "gave back",
+            Mode::Move | Mode::Verify => "made",
+        };
+        text += &format!("  {verb} {setting}\n");
     }
     let verb = if is_plan { "can move" } else { "moved" };
-    if report.returned > 0 {
+    if mode == Mode::Undo {
         text += &format!("  {} workflows are back on the old server\n", report.returned);
-    } else {
+    } else if mode != Mode::Verify {
         text += &format!("  {} open workflows {verb}", report.runs);
         if report.relatives > 0 {
             text += &format!(", {} of them as parents or children of others", report.relatives);
@@ -66,20 +75,65 @@ pub(super) fn told(report: &Report, is_plan: bool) -> String {
         let verb = if is_plan { "can be copied" } else { "copied" };
         text += &format!("  {} closed workflows {verb}\n", report.closed);
     }
-    if is_plan {
-        text += &plan(report);
+    if report.merged > 0 {
+        let verb = if is_plan { "would be" } else { "were" };
+        text +=
+            &format!("  {} repeated starts {verb} merged with their workflows\n", report.merged);
     }
+    text += &if is_plan { plan(report) } else { comparison(report) };
     if report.has_new_starts {
         text += "  new workflows kept beginning on the old server\n";
     }
-    if report.refused > 0 {
-        text += &format!("  {} workflows cannot move:\n", report.refused);
-        for run in report.refusals.iter().take(LISTED_MAX) {
-            text += &format!("    {} ({}): {}\n", run.workflow_id, run.run_id, run.reason);
+    let run = |run: &RunReport| format!("{} ({}): {}", run.workflow_id, run.run_id, run.reason);
+    let runs = |runs: &[RunReport]| runs.iter().map(run).collect::<Vec<_>>();
+    let schedules = |schedules: &[ScheduleReport]| {
+        let lines = schedules.iter().map(|one| format!("{}: {}", one.schedule_id, one.reason));
+        (schedules.len() as u64, lines.collect::<Vec<_>>())
+    };
+    let (staying, staying_schedules) = match mode {
+        Mode::Undo => ("workflows cannot go back", "schedules cannot go back"),
+        _ => ("workflows cannot move", "schedules cannot move"),
+    };
+    for (title, (count, lines)) in [
+        (staying, (report.refused, runs(&report.refusals))),
+        (staying_schedules, schedules(&report.refused_schedules)),
+        ("faults in workflows", (report.fault_count, runs(&report.faults))),
+        ("faults in schedules", schedules(&report.schedule_faults)),
+        ("warnings", (report.warning_count, runs(&report.warnings))),
+    ] {
+        if count > 0 {
+            text += &format!("  {count} {title}:\n");
         }
-        if report.refusals.len() > LISTED_MAX {
+        for line in lines.iter().take(LISTED_MAX) {
+            text += &format!("    {line}\n");
+        }
+        if lines.len() > LISTED_MAX {
             text += "    …and others: --json lists 1,000\n";
         }
+    }
+    text
+}
+
+/// A number with its noun.
+pub(super) fn counted(count: u64, noun: &str) -> String {
+    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
+}
+
+/// What only a command has that compares both servers.
+fn comparison(report: &Report) -> String {
+    let mut text = format!(
+        "  {} and {} verified on both servers\n",
+        counted(report.verified, "workflow"),
+        counted(report.verified_schedules, "schedule")
+    );
+    if report.remaining > 0 {
+        text += &format!("  {} open on the old server\n", counted(report.remaining, "workflow"));
+    }
+    if report.started_activities > 0 {
+        text += &format!(
+            "  {} activities were under way. They time out, unless somebody completes them at the new address\n",
+            report.started_activities
+        );
     }
     text
 }

@@ -1,0 +1,79 @@
+//! The checks that a family passes before anything of it ends.
+
+use crate::{
+    error::{Error, Result},
+    movement::Migration,
+    obstacles,
+    schedules::HeldSchedules,
+    source::Member,
+    steps::There,
+    twins::TwinAction,
+    unknown_fields::{self, UnknownFields},
+};
+
+impl Migration {
+    /// Checks that a family may come. Returns an action if its first member is a twin that ends instead.
+    pub(crate) async fn admit(
+        &self,
+        family: &[&Member],
+        held: &HeldSchedules,
+    ) -> Result<Option<TwinAction>> {
+        let open = || family.iter().copied().filter(|one| one.there == There::Open);
+        self.check_obstacles(open(), held)?;
+        let mut replacing = Vec::new();
+        for member in open() {
+            match self.twin_action(member).await.map_err(|error| about(member, error))? {
+                action @ (TwinAction::Merge | TwinAction::Drop) => return Ok(Some(action)),
+                TwinAction::Replace => replacing.push(member),
+                TwinAction::Move | TwinAction::Refuse(_) => {}
+            }
+        }
+        // A twin cannot be copied while the run that it replaces is open, so its history is checked without a copy.
+        for member in open().filter(|_| !replacing.is_empty()) {
+            self.examine(member).await.map_err(|error| about(member, error))?;
+        }
+        for twin in replacing {
+            self.replace_by_twin(twin).await?;
+        }
+        Ok(None)
+    }
+
+    /// Checks what the old server's descriptions tell of the open ones among these runs.
+    pub(crate) fn check_obstacles<'m>(
+        &self,
+        members: impl IntoIterator<Item = &'m Member>,
+        held: &HeldSchedules,
+    ) -> Result<()> {
+        for member in members.into_iter().filter(|member| member.there == There::Open) {
+            let description = &member.description;
+            let why = obstacles::obstacle(description)
+                .or_else(|| member.distant_relative.clone())
+                .or_else(|| held.obstacle(description));
+            why.map_or(Ok(()), |why| Err(Error::Invalid(why)))
+                .and_then(|()| self.check_known(&member.unknown_fields))
+                .map_err(|error| about(member, error))?;
+        }
+        Ok(())
+    }
+
+    pub(crate) fn check_known(&self, fields: &UnknownFields) -> Result<()> {
+        if fields.is_empty() || self.options.drops_unknown_fields {
+            return Ok(());
+        }
+        Err(Error::Invalid(format!(
+            "this release does not know {}: upgrade Everspan, or name --drop-unknown-fields",
+            unknown_fields::listed(fields)
+        )))
+    }
+}
+
+/// Names the member of a family that keeps all from moving.
+pub(crate) fn about(member: &Member, error: Error) -> Error {
+    match error {
+        Error::Invalid(why) => {
+            let id = &member.execution.workflow_id;
+            Error::Invalid(format!("the workflow {id:?} cannot move: {why}"))
+        }
+        error => error,
+    }
+}

@@ -1,0 +1,144 @@
+//! Decides whether a reset brings a terminated run back as it was, and to which event.
+//!
+//! A reset drops the events from a workflow task on, and a worker does that task again. The old server brings signals
+//! and updates back. Whatever else was dropped has to be harmless to repeat.
+
+use everspan_proto::{
+    enums::EventType,
+    history::{HistoryEvent, history_event::Attributes},
+    workflowservice::DescribeWorkflowExecutionResponse,
+};
+
+use crate::obstacles;
+
+pub(crate) const NO_TASK: &str = "no workflow task has begun, so the old server cannot reset it";
+/// Markers by which SDKs record the version of the code. Others hold the results of local activities and side effects.
+const VERSION_MARKERS: [&str; 2] = ["core_patch", "Version"];
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct ResetPoint {
+    pub(crate) event_id: i64,
+    /// True if a timer or a timeout of the workflow gets its whole duration again.
+    pub(crate) restarts_timer: bool,
+}
+
+/// Why a reset would repeat work, as far as the description of a run tells.
+pub(crate) fn obstacle(description: &DescribeWorkflowExecutionResponse) -> Option<String> {
+    let activity = description.pending_activities.iter().find(|activity| {
+        obstacles::is_started(activity) || activity.attempt > 1 || activity.paused
+    })?;
+    Some(format!("a reset would start its activity {:?} again", activity.activity_id))
+}
+
+/// A search for the reset point, from the last event backwards.
+#[derive(Debug, Default)]
+pub(crate) struct Search {
+    /// ID of the event after the next one to look at.
+    later: Option<i64>,
+    restarts_timer: bool,
+}
+
+impl Search {
+    pub(crate) fn new(description: &DescribeWorkflowExecutionResponse) -> Self {
+        let config = description.execution_config.clone().unwrap_or_default();
+        let timeouts = [config.workflow_execution_timeout, config.workflow_run_timeout];
+        let restarts_timer = timeouts.iter().flatten().any(|timeout| timeout.seconds > 0);
+        Self { later: None, restarts_timer }
+    }
+
+    /// Looks at the next event. Returns the reset point if that event gives one.
+    ///
+    /// # Errors
+    /// With the reason, if a reset cannot drop this event.
+    pub(crate) fn step_back(&mut self, event: &HistoryEvent) -> Result<Option<ResetPoint>, String> {
+        let later = self.later.replace(event.event_id);
+        let event_id = match event.event_type() {
+            EventType::WorkflowTaskCompleted
+            | EventType::WorkflowTaskFailed
+            | EventType::WorkflowTaskTimedOut => Some(event.event_id),
+            // The run ended while a worker was about to get this task.
+            EventType::WorkflowTaskScheduled | EventType::WorkflowTaskStarted => later,
+            EventType::WorkflowExecutionStarted => return Err(NO_TASK.into()),
+            EventType::TimerStarted => {
+                self.restarts_timer = true;
+                None
+            }
+            _ if can_drop(event) => None,
+            kind => {
+                let kind = kind.as_str_name().trim_start_matches("EVENT_TYPE_");
+                return Err(format!(
+                    "a reset would lose or repeat event {} ({kind})",
+                    event.event_id
+                ));
+            }
+        };
+        Ok(event_id.map(|event_id| ResetPoint { event_id, restarts_timer: self.restarts_timer }))
+    }
+}
+
+fn can_drop(event: &HistoryEvent) -> bool {
+    if let Some(Attributes::MarkerRecordedEventAttributes(a)) = &event.attributes {
+        return VERSION_MARKERS.contains(&a.marker_name.as_str());
+    }
+    matches!(
+        event.event_type(),
+        EventType::WorkflowExecutionTerminated
+            | EventType::WorkflowExecutionSignaled
+            | EventType::WorkflowExecutionUpdateAdmitted
+            | EventType::WorkflowExecutionUpdateAccepted
+            | EventType::WorkflowExecutionUpdateCompleted
+            | EventType::ActivityTaskScheduled
+            // Its time has passed, so the new run fires it at once.
+            | EventType::TimerFired
+            | EventType::TimerCanceled
+            | EventType::UpsertWorkflowSearchAttributes
+            | EventType::WorkflowPropertiesModified
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use EventType::*;
+
+    use super::*;
+
+    /// The reset point of a history that begins, has these events, and is terminated.
+    fn point(kinds: &[EventType]) -> Result<(i64, bool), String> {
+        let kinds = [&[WorkflowExecutionStarted], kinds, &[WorkflowExecutionTerminated]].concat();
+        let events = (1..).zip(kinds).map(|(event_id, kind)| HistoryEvent {
+            event_id,
+            event_type: kind as i32,
+            ..HistoryEvent::default()
+        });
+        let mut search = Search::default();
+        for event in events.collect::<Vec<_>>().iter().rev() {
+            if let Some(point) = search.step_back(event)? {
+                return Ok((point.event_id, point.restarts_timer));
+            }
+        }
+        unreachable!("the first event ends the search")
+    }
+
+    #[test]
+    fn a_reset_loses_as_little_as_possible() {
+        let task = [WorkflowTaskScheduled, WorkflowTaskStarted, WorkflowTaskCompleted];
+        assert_eq!(point(&task), Ok((4, false)));
+        assert_eq!(point(&[&task[..], &[TimerStarted]].concat()), Ok((4, true)));
+        assert_eq!(point(&[WorkflowTaskScheduled, WorkflowExecutionSignaled]), Ok((3, false)));
+    }
+
+    #[test]
+    fn what_a_reset_would_lose_or_repeat_is_named() {
+        assert_eq!(point(&[]), Err(NO_TASK.into()));
+        for kind in [
+            ActivityTaskCompleted,
+            MarkerRecorded,
+            SignalExternalWorkflowExecutionInitiated,
+            WorkflowExecutionCancelRequested,
+            WorkflowExecutionPaused,
+        ] {
+            let refusal = point(&[WorkflowTaskScheduled, kind]).unwrap_err();
+            assert!(refusal.contains("event 3"), "{kind:?}: {refusal}");
+        }
+    }
+}

@@ -1,0 +1,292 @@
+//! What the old server knows of a run: whether it is open, and what closed it.
+
+use everspan_proto::{
+    common::WorkflowExecution,
+    enums::WorkflowExecutionStatus as Status,
+    history::history_event::Attributes,
+    workflow::{PendingChildExecutionInfo, WorkflowExecutionInfo},
+    workflowservice as api,
+};
+
+use crate::{
+    error::{Result, found},
+    histories,
+    remote::Remote,
+    steps::There,
+    unknown_fields::UnknownFields,
+};
+
+/// Begin the reasons with which a migration ends a run. The new address follows.
+const MOVED: &str = "this workflow moved to ";
+const MERGED: &str = "this run's signals went to its workflow at ";
+const DROPPED: &str = "this run repeated the start of its workflow at ";
+/// Reason in the event when the server terminates a child, since its parent closed.
+const BY_PARENT: &str = "by parent close policy";
+/// Identity of the command in the histories of both servers.
+pub(crate) const IDENTITY: &str = "everspan import";
+
+/// The old server, and the namespace there.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Source<'r> {
+    pub(crate) remote: &'r Remote,
+    pub(crate) namespace: &'r str,
+}
+
+/// Why a run was terminated on the old server, if a migration may be the cause.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Ending {
+    /// It goes on at this address.
+    Moved(String),
+    /// It is a twin, and its signals went to the workflow that had moved.
+    Merged,
+    /// It is a twin of a workflow that has closed.
+    Dropped,
+    /// Its parent closed, and no migration did that.
+    ByParent,
+}
+
+impl Ending {
+    fn of(reason: &str) -> Option<Self> {
+        match reason.strip_prefix(MOVED) {
+            Some(address) => Some(Self::Moved(address.to_owned())),
+            None if reason.starts_with(MERGED) => Some(Self::Merged),
+            None if reason.starts_with(DROPPED) => Some(Self::Dropped),
+            None => (reason == BY_PARENT).then_some(Self::ByParent),
+        }
+    }
+
+    fn reason(&self, address: &str) -> String {
+        match self {
+            Self::Moved(address) => format!("{MOVED}{address}"),
+            Self::Merged => format!("{MERGED}{address}"),
+            Self::Dropped => format!("{DROPPED}{address}"),
+            Self::ByParent => BY_PARENT.to_owned(),
+        }
+    }
+}
+
+/// A run of a family on the old server.
+#[derive(Clone, Debug)]
+pub(crate) struct Member {
+    pub(crate) execution: WorkflowExecution,
+    /// Number of its parent in the family.
+    pub(crate) parent: Option<usize>,
+    pub(crate) there: There,
+    pub(crate) description: api::DescribeWorkflowExecutionResponse,
+    /// What the description has beyond this release's.
+    pub(crate) unknown_fields: UnknownFields,
+    /// The run that follows it, if it closed.
+    pub(crate) next_run: Option<String>,
+    /// True if a reset began that run.
+    pub(crate) is_reset: bool,
+    pub(crate) ending: Option<Ending>,
+    /// Names a parent or a child that cannot move with it.
+    pub(crate) distant_relative: Option<String>,
+}
+
+impl Member {
+    pub(crate) fn info(&self) -> Option<&WorkflowExecutionInfo> {
+        self.description.workflow_execution_info.as_ref()
+    }
+
+    /// The run that started it as a child.
+    pub(crate) fn named_parent(&self) -> Option<&WorkflowExecution> {
+        self.info()?.parent_execution.as_ref()
+    }
+
+    /// True if a migration ended it as a twin.
+    pub(crate) fn is_ended_twin(&self) -> bool {
+        matches!(self.ending, Some(Ending::Merged | Ending::Dropped))
+    }
+
+    /// Another run of its workflow ID. An empty `run_id` names the latest.
+    pub(crate) fn sibling(&self, run_id: &str) -> WorkflowExecution {
+        execution(&self.execution.workflow_id, run_id)
+    }
+
+    /// True if it is the child that a parent lists, or a later run of that child.
+    pub(crate) fn is_child(&self, child: &PendingChildExecutionInfo, of: &Self) -> bool {
+        let first = self.info().map_or("", |info| info.first_run_id.as_str());
+        child.workflow_id == self.execution.workflow_id
+            && match (child.run_id.as_str(), first) {
+                // The parent has not learned of the start.
+                ("", _) => self.named_parent() == Some(&of.execution),
+                (run_id, _) if run_id == self.execution.run_id => true,
+                // Older servers do not tell the first run.
+                (_, "") => self
+                    .named_parent()
+                    .is_some_and(|named| named.workflow_id == of.execution.workflow_id),
+                (run_id, first) => run_id == first,
+            }
+    }
+
+    /// Its entry for a child whose end it has not learned of.
+    pub(crate) fn pending_child(&self, child: &Self) -> Option<&PendingChildExecutionInfo> {
+        self.description.pending_children.iter().find(|pending| child.is_child(pending, self))
+    }
+}
+
+pub(crate) fn execution(workflow_id: &str, run_id: &str) -> WorkflowExecution {
+    WorkflowExecution { workflow_id: workflow_id.to_owned(), run_id: run_id.to_owned() }
+}
+
+pub(crate) fn is_open(status: Status) -> bool {
+    matches!(status, Status::Running | Status::Paused)
+}
+
+impl Source<'_> {
+    pub(crate) async fn describe(
+        &self,
+        workflow_id: &str,
+        run_id: &str,
+    ) -> Result<api::DescribeWorkflowExecutionResponse> {
+        let execution = execution(workflow_id, run_id);
+        Ok(self.remote.description(self.namespace, &execution).await?.0)
+    }
+
+    /// Looks at a run. `parent` is the number of its parent in the family.
+    pub(crate) async fn look(
+        &self,
+        execution: &WorkflowExecution,
+        parent: Option<usize>,
+    ) -> Result<Member> {
+        let mut member = Member { parent, ..self.look_alone(execution).await? };
+        // The end of a parent ends its children, and theirs.
+        let mut above: Option<Member> = None;
+        while above.as_ref().unwrap_or(&member).ending == Some(Ending::ByParent) {
+            above = self.waiting_parent(above.as_ref().unwrap_or(&member)).await?;
+            if above.is_none() {
+                break;
+            }
+        }
+        if let Some(ending @ Ending::Moved(_)) = above.and_then(|above| above.ending) {
+            member.ending = Some(ending);
+            if member.there == There::Closed {
+                member.there = There::Ended;
+            }
+        }
+        Ok(member)
+    }
+
+    /// True if a run closed by itself, and another one has its workflow ID now.
+    pub(crate) async fn is_superseded(&self, execution: &WorkflowExecution) -> Result<bool> {
+        let run = self.look(execution, None).await?;
+        Ok(match run.there {
+            There::Open | There::Ended => false,
+            There::Continued => true,
+            There::Closed => found(self.described(&run.sibling("")).await)?
+                .is_some_and(|latest| latest.execution != run.execution),
+        })
+    }
+
+    /// Looks at a run, without asking what closed its parent.
+    async fn look_alone(&self, execution: &WorkflowExecution) -> Result<Member> {
+        let mut member = self.described(execution).await?;
+        if member.there == There::Open {
+            return Ok(member);
+        }
+        let event = histories::close_event(self.remote, self.namespace, &member.execution).await?;
+        if let Some(Attributes::WorkflowExecutionTerminatedEventAttributes(a)) =
+            event.as_ref().and_then(|event| event.attributes.as_ref())
+        {
+            member.ending = Ending::of(&a.reason);
+        }
+        let reset = self.reset_run(&member).await?;
+        member.is_reset = reset.is_some();
+        member.next_run = reset.or(event.as_ref().and_then(histories::next_run).map(str::to_owned));
+        member.there = match member.ending {
+            _ if member.next_run.is_some() => There::Continued,
+            Some(Ending::Moved(_)) => There::Ended,
+            _ => There::Closed,
+        };
+        Ok(member)
+    }
+
+    /// A run as its description shows it: open or closed.
+    async fn described(&self, execution: &WorkflowExecution) -> Result<Member> {
+        let (description, unknown_fields) =
+            self.remote.description(self.namespace, execution).await?;
+        let info = description.workflow_execution_info.as_ref();
+        let is_open = info.is_some_and(|info| is_open(info.status()));
+        Ok(Member {
+            execution: info.and_then(|info| info.execution.as_ref()).unwrap_or(execution).clone(),
+            parent: None,
+            there: if is_open { There::Open } else { There::Closed },
+            description,
+            unknown_fields,
+            next_run: None,
+            is_reset: false,
+            ending: None,
+            distant_relative: None,
+        })
+    }
+
+    /// The run that a reset of a closed run began.
+    async fn reset_run(&self, member: &Member) -> Result<Option<String>> {
+        if let Some(extended) = &member.description.workflow_extended_info {
+            return Ok(Some(extended.reset_run_id.clone()).filter(|id| !id.is_empty()));
+        }
+        // Older servers, such as 1.24, do not name it. It has the first event of the run that was reset.
+        let Some(latest) = found(self.described(&member.sibling("")).await)? else {
+            return Ok(None);
+        };
+        if latest.execution == member.execution {
+            return Ok(None);
+        }
+        let original = async |run: &WorkflowExecution| {
+            let first = histories::first_events(self.remote, self.namespace, run).await?;
+            Result::<_>::Ok(histories::started(&first).map(|a| a.original_execution_run_id.clone()))
+        };
+        let is_reset = original(&member.execution).await? == original(&latest.execution).await?;
+        Ok(is_reset.then_some(latest.execution.run_id))
+    }
+
+    /// The run that waits for a child, or did when something else than itself closed it.
+    ///
+    /// The latest run of the parent's ID need not be that one: a client may have started another since.
+    pub(crate) async fn waiting_parent(&self, child: &Member) -> Result<Option<Member>> {
+        let Some(named) = child.named_parent() else { return Ok(None) };
+        if self.foreign_namespace_id(child).await?.is_some() {
+            return Ok(None);
+        }
+        let mut parent = found(self.look_alone(named).await)?;
+        let mut is_missing = parent.is_none();
+        while let Some(reset) = parent.take_if(|parent| parent.is_reset) {
+            let next = reset.sibling(&reset.next_run.clone().unwrap_or_default());
+            parent = found(self.look_alone(&next).await)?;
+            is_missing = parent.is_none();
+        }
+        // A run that was reset expires before the one that replaces it.
+        if is_missing {
+            parent = found(self.look_alone(&execution(&named.workflow_id, "")).await)?;
+        }
+        Ok(parent.filter(|parent| parent.pending_child(child).is_some()))
+    }
+
+    /// ID of the namespace of a child's parent, if that is another one.
+    pub(crate) async fn foreign_namespace_id(&self, child: &Member) -> Result<Option<String>> {
+        let id = child.info().map_or("", |info| info.parent_namespace_id.as_str());
+        if id.is_empty() || id == self.remote.namespace_id(self.namespace).await? {
+            return Ok(None);
+        }
+        Ok(Some(id.to_owned()))
+    }
+
+    /// Terminates a run, and looks at it again. It may have closed by itself, or with its parent. `address` is that of
+    /// this server.
+    pub(crate) async fn end(&self, run: &Member, ending: Ending, address: &str) -> Result<Member> {
+        let request = api::TerminateWorkflowExecutionRequest {
+            namespace: self.namespace.to_owned(),
+            workflow_execution: Some(run.execution.clone()),
+            reason: ending.reason(address),
+            identity: IDENTITY.into(),
+            ..Default::default()
+        };
+        if found(self.remote.terminate_workflow_execution(request).await)?.is_none() {
+            return self.look(&run.execution, run.parent).await;
+        }
+        let there = if matches!(ending, Ending::Moved(_)) { There::Ended } else { There::Closed };
+        let ended = self.described(&run.execution).await?;
+        Ok(Member { parent: run.parent, there, ending: Some(ending), ..ended })
+    }
+}

@@ -1,0 +1,155 @@
+//! Decides what becomes of a twin: a run on the old server whose workflow ID is in use here.
+//!
+//! The end of a run frees its ID on the old server. A client that repeats a start there, or signals with a start, then
+//! begins a second run where it would have reached the first. No history tells which ID policy the client named. So the
+//! command acts only where the usual policies agree, and otherwise asks.
+
+use everspan_types::Time;
+
+/// What the user says of twins.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum TwinPolicy {
+    #[default]
+    Unspecified,
+    /// They repeat a start.
+    End,
+    /// They are new runs, if the workflow has closed here.
+    Run,
+    /// They are new runs that terminate an open one.
+    Replace,
+}
+
+/// A run on the old server.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Twin {
+    pub(crate) start_time: Time,
+    /// True if a worker has completed one of its tasks.
+    pub(crate) has_run: bool,
+    /// True if it has the type and the input of the workflow here.
+    pub(crate) is_same_start: bool,
+    pub(crate) messages: Messages,
+}
+
+/// The signals and the request to cancel that a twin got.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Messages {
+    None,
+    /// The first came with the start.
+    WithStart,
+    Later,
+}
+
+/// The latest run of the workflow ID here.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Original {
+    Open,
+    Completed(Time),
+    /// It failed, timed out, or was cancelled or terminated.
+    Failed(Time),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum TwinAction {
+    /// It moves like any run.
+    Move,
+    /// Its messages go to the workflow here, and it ends.
+    Merge,
+    /// It ends.
+    Drop,
+    /// The workflow here is terminated, and the twin moves.
+    Replace,
+    /// It stays, for this reason.
+    Refuse(&'static str),
+}
+
+/// Decides on the twin of a workflow that came from the old server.
+pub(crate) fn decide(policy: TwinPolicy, twin: Twin, original: Original) -> TwinAction {
+    match (policy, original) {
+        (TwinPolicy::End, Original::Open) => TwinAction::Merge,
+        (TwinPolicy::End, _) => TwinAction::Drop,
+        (TwinPolicy::Replace, Original::Open) => TwinAction::Replace,
+        (_, Original::Open) if twin.has_run => TwinAction::Refuse(
+            "it began after its workflow had moved, and a worker has run it: \
+             --twins end terminates it, --twins replace terminates the one that moved",
+        ),
+        (_, Original::Open) if twin.is_same_start || twin.messages == Messages::WithStart => {
+            TwinAction::Merge
+        }
+        (_, Original::Open) => TwinAction::Refuse(
+            "it began with another type or input after its workflow had moved: \
+             --twins end terminates it, --twins replace terminates the one that moved",
+        ),
+        (TwinPolicy::Run | TwinPolicy::Replace, _) => TwinAction::Move,
+        (_, Original::Completed(at) | Original::Failed(at)) if twin.start_time <= at => {
+            match twin.is_same_start && twin.messages == Messages::None && !twin.has_run {
+                true => TwinAction::Drop,
+                false => TwinAction::Refuse(
+                    "it began while its workflow ran here, and that one has closed without it: \
+                     --twins run moves it as a new run, --twins end terminates it",
+                ),
+            }
+        }
+        (_, Original::Failed(_)) => TwinAction::Move,
+        (_, Original::Completed(_)) => TwinAction::Refuse(
+            "it began after its workflow had completed here, and may repeat it: \
+             --twins run moves it as a new run, --twins end terminates it",
+        ),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    fn cases() -> Vec<(Twin, Original)> {
+        let at = |seconds| Time::ZERO + Duration::from_secs(seconds);
+        let mut cases = Vec::new();
+        for bits in 0..8 {
+            for messages in [Messages::None, Messages::WithStart, Messages::Later] {
+                let (has_run, is_same_start) = (bits & 1 > 0, bits & 2 > 0);
+                let start_time = at(if bits & 4 > 0 { 1 } else { 3 });
+                let twin = Twin { start_time, has_run, is_same_start, messages };
+                let originals =
+                    [Original::Open, Original::Completed(at(2)), Original::Failed(at(2))];
+                cases.extend(originals.map(|original| (twin, original)));
+            }
+        }
+        cases
+    }
+
+    #[test]
+    fn nothing_is_lost_or_repeated_unless_the_user_says_so() {
+        for (twin, original) in cases() {
+            let is_right = match decide(TwinPolicy::Unspecified, twin, original) {
+                TwinAction::Move => {
+                    matches!(original, Original::Failed(at) if at < twin.start_time)
+                }
+                TwinAction::Merge => original == Original::Open && !twin.has_run,
+                TwinAction::Drop => twin.messages == Messages::None && twin.is_same_start,
+                TwinAction::Replace => false,
+                TwinAction::Refuse(why) => why.contains("--twins"),
+            };
+            assert!(is_right, "{twin:?}, {original:?}");
+        }
+    }
+
+    #[test]
+    fn each_refusal_names_flags_that_lift_it() {
+        let flags = [
+            ("--twins end", TwinPolicy::End),
+            ("--twins run", TwinPolicy::Run),
+            ("--twins replace", TwinPolicy::Replace),
+        ];
+        for (twin, original) in cases() {
+            let TwinAction::Refuse(why) = decide(TwinPolicy::Unspecified, twin, original) else {
+                continue;
+            };
+            for (_, policy) in flags.iter().filter(|(flag, _)| why.contains(flag)) {
+                let action = decide(*policy, twin, original);
+                assert!(!matches!(action, TwinAction::Refuse(_)), "{twin:?}, {original:?}");
+            }
+        }
+    }
+}

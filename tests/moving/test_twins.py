@@ -1,0 +1,146 @@
+"""Clients that still have the old address start a workflow there again after it has moved."""
+
+from __future__ import annotations
+
+import asyncio
+
+import pytest
+from temporalio.api.common.v1 import WorkflowExecution
+from temporalio.api.workflowservice.v1 import DeleteWorkflowExecutionRequest
+from temporalio.client import Client, WorkflowExecutionStatus
+from test_moving import clients, only, workers
+
+from harness import Server
+from helpers import eventually
+from movable import QUEUE, Waits
+from pair import Pair
+from relay import Unauthorized, relay
+
+
+async def signal_with_start(client: Client, name: str, word: str) -> None:
+    await client.start_workflow(
+        Waits.run, id=name, task_queue=QUEUE, start_signal="hear", start_signal_args=[word]
+    )
+
+
+async def moved(pair: Pair, name: str) -> tuple[Client, Client]:
+    """Moves a workflow that has heard "first"."""
+    old, new = await clients(pair)
+    await signal_with_start(old, name, "first")
+    assert pair.run(*only(name))["verified"] == 1
+    return old, new
+
+
+async def finish(client: Client, name: str) -> list[str]:
+    handle = client.get_workflow_handle(name)
+    async with workers(client):
+        await handle.signal("hear", "end")
+        return await handle.result()
+
+
+async def test_the_signals_of_a_twin_reach_its_workflow_once(pair: Pair, name: str) -> None:
+    old, new = await moved(pair, name)
+    for word in "second", "third":
+        await signal_with_start(old, name, word)
+
+    assert "repeat the move" in pair.run("--verify", *only(name), fails=True)["faults"][0]["reason"]
+    assert pair.plan(*only(name))["merged"] == 1
+    report = pair.run("--closed", *only(name))
+    assert (report["runs"], report["merged"], report["closed"]) == (0, 1, 0)
+    assert pair.run(*only(name))["verified"] == 2
+    assert await finish(new, name) == ["first", "second", "third", "end"]
+
+
+async def test_a_merge_goes_on_after_its_command_has_stopped(pair: Pair, name: str) -> None:
+    old, new = await moved(pair, name)
+    await signal_with_start(old, name, "second")
+    loop = asyncio.get_running_loop()
+    calls: list[str] = []
+
+    def at_new(rpc: str, _: bytes) -> None:
+        if rpc == "SignalWorkflowExecution" and not calls:
+            calls.append(rpc)
+            asyncio.run_coroutine_threadsafe(signal_with_start(old, name, "late"), loop).result()
+
+    def at_old(rpc: str, _: bytes) -> None:
+        if rpc == "TerminateWorkflowExecution":
+            raise Unauthorized
+
+    with relay(pair.old.address, at_old) as one, relay(pair.new.address, at_new) as other:
+        await asyncio.to_thread(Pair(Server(one), Server(other)).run, *only(name), fails=True)
+    twin = await old.get_workflow_handle(name).describe()
+    assert twin.status == WorkflowExecutionStatus.TERMINATED
+
+    pair.run(*only(name))
+    assert await finish(new, name) == ["first", "second", "late", "end"]
+
+
+async def test_a_repeated_start_does_not_run_again(pair: Pair, name: str) -> None:
+    old, new = await moved(pair, name)
+    await old.start_workflow(Waits.run, id=name, task_queue=QUEUE)
+    await finish(new, name)
+
+    assert pair.run(*only(name))["merged"] == 1
+    assert (await new.count_workflows(f"WorkflowId = '{name}'")).count == 1
+
+
+@pytest.mark.parametrize(("flag", "runs"), [("end", 1), ("run", 2)])
+async def test_the_user_says_what_a_later_start_is(
+    pair: Pair, name: str, flag: str, runs: int
+) -> None:
+    old, new = await moved(pair, name)
+    await finish(new, name)
+    await old.start_workflow(Waits.run, id=name, task_queue=QUEUE)
+
+    assert f"--twins {flag}" in pair.run(*only(name), fails=True)["refusals"][0]["reason"]
+    assert (await old.get_workflow_handle(name).describe()).close_time is None
+    pair.run("--twins", flag, *only(name))
+    assert (await new.count_workflows(f"WorkflowId = '{name}'")).count == runs
+
+
+async def test_a_twin_replaces_its_workflow_only_if_the_user_says_so(pair: Pair, name: str) -> None:
+    old, new = await moved(pair, name)
+    twin = await old.start_workflow("Other", id=name, task_queue="nobody")
+
+    assert "--twins replace" in pair.run(*only(name), fails=True)["refusals"][0]["reason"]
+    assert pair.run("--twins", "replace", *only(name))["runs"] == 1
+    assert (await new.get_workflow_handle(name).describe()).run_id == twin.result_run_id
+
+
+async def test_a_twin_that_has_run_is_a_fault(pair: Pair, name: str) -> None:
+    old, _ = await moved(pair, name)
+    await signal_with_start(old, name, "second")
+    await finish(old, name)
+
+    running = f"WorkflowId = '{name}' AND ExecutionStatus = 'Running'"
+    for query in only(name), ("--query", running):
+        faults = pair.run(*query, fails=True)["faults"]
+        assert any(f["workflow_id"] == name and "ran on the old" in f["reason"] for f in faults)
+    assert "status" in pair.run("--undo", "--query", running, fails=True)["error"]
+
+
+async def test_a_workflow_does_not_go_back_over_its_twin(pair: Pair, name: str) -> None:
+    old, new = await moved(pair, name)
+    await signal_with_start(old, name, "second")
+
+    report = pair.run("--undo", *only(name), fails=True)
+    assert "would terminate the run" in report["refusals"][0]["reason"]
+    pair.run(*only(name))
+    assert await finish(new, name) == ["first", "second", "end"]
+
+
+async def test_a_workflow_that_is_on_neither_server_is_a_fault(pair: Pair, name: str) -> None:
+    _, new = await moved(pair, name)
+    assert pair.run("--verify", *only(name))["verified"] == 1
+    await new.workflow_service.delete_workflow_execution(
+        DeleteWorkflowExecutionRequest(
+            namespace="default", workflow_execution=WorkflowExecution(workflow_id=name)
+        )
+    )
+
+    async def is_gone() -> bool:
+        return (await new.count_workflows(f"WorkflowId = '{name}'")).count == 0
+
+    await eventually(is_gone, "the workflow is deleted")
+    report = pair.run("--verify", *only(name), fails=True)
+    assert "is not here" in report["faults"][0]["reason"]
