@@ -1,0 +1,148 @@
+"""The namespaces of one run on one server, with their clients and workers."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Awaitable, Callable
+from datetime import timedelta
+
+from google.protobuf.duration_pb2 import Duration
+from temporalio.api.workflowservice.v1 import RegisterNamespaceRequest
+from temporalio.bridge.proto.workflow_activation import WorkflowActivation
+from temporalio.bridge.proto.workflow_completion import WorkflowActivationCompletion
+from temporalio.client import Client, WorkflowExecutionDescription, WorkflowExecutionStatus
+from temporalio.service import RPCError, RPCStatusCode
+from temporalio.worker import (
+    UnsandboxedWorkflowRunner,
+    Worker,
+    WorkflowInstance,
+    WorkflowInstanceDetails,
+)
+
+from generated.interpreter import Interpreter, Ledger
+from generated.program import is_far
+
+QUEUE = "generated"
+WAIT_MAX = 60.0
+
+
+class Violation(Exception):
+    """A run cannot go on as its script says."""
+
+
+async def until(what: str, lacking: Callable[[], Awaitable[object]]) -> None:
+    """Waits until nothing is lacking."""
+    deadline, pause = time.monotonic() + WAIT_MAX, 0.05
+    while lack := await lacking():
+        if time.monotonic() > deadline:
+            raise Violation(f"waited {WAIT_MAX} s for {what}: {lack}")
+        await asyncio.sleep(pause)
+        pause = min(pause * 1.5, 0.5)
+
+
+def is_open(run: WorkflowExecutionDescription | None) -> bool:
+    return run is not None and run.status == WorkflowExecutionStatus.RUNNING
+
+
+class FarChildren(UnsandboxedWorkflowRunner):
+    """Starts some children in the second namespace, for which the Python SDK has no option."""
+
+    def __init__(self, far_namespace: str) -> None:
+        super().__init__()
+        self.far_namespace = far_namespace
+
+    def create_instance(self, det: WorkflowInstanceDetails) -> WorkflowInstance:
+        instance = super().create_instance(det)
+        activate = instance.activate
+
+        def redirect(activation: WorkflowActivation) -> WorkflowActivationCompletion:
+            completion = activate(activation)
+            for command in completion.successful.commands:
+                if is_far(command.start_child_workflow_execution.workflow_id):
+                    command.start_child_workflow_execution.namespace = self.far_namespace
+            return completion
+
+        instance.activate = redirect
+        return instance
+
+
+class Site:
+    """`namespaces` has the first namespace, and the second one if the programs need it."""
+
+    def __init__(self, connected: Client, namespaces: list[str]) -> None:
+        self.address = connected.service_client.config.target_host
+        self.namespaces = namespaces
+        self.clients = [Client(connected.service_client, namespace=one) for one in namespaces]
+        self._workers: list[tuple[Worker, asyncio.Task[None]]] = []
+
+    def client(self, workflow_id: str) -> Client:
+        """The client for the namespace of a workflow."""
+        return self.clients[is_far(workflow_id)]
+
+    async def register(self) -> None:
+        """Makes the namespaces, and waits until the server uses them."""
+        for client in self.clients:
+            request = RegisterNamespaceRequest(
+                namespace=client.namespace,
+                workflow_execution_retention_period=Duration(seconds=86_400),
+            )
+            await client.workflow_service.register_namespace(request)
+
+        await until("the namespaces", self.unknown_namespaces)
+
+    async def unknown_namespaces(self) -> list[str]:
+        """The namespaces that the server does not serve yet."""
+        unknown = []
+        for client in self.clients:
+            try:
+                await client.count_workflows()
+            except RPCError as error:
+                if error.status != RPCStatusCode.NOT_FOUND:
+                    raise
+                unknown.append(client.namespace)
+        return unknown
+
+    async def describe(self, workflow_id: str) -> WorkflowExecutionDescription | None:
+        """The latest run of an ID, if the server has one."""
+        try:
+            return await self.client(workflow_id).get_workflow_handle(workflow_id).describe()
+        except RPCError as error:
+            if error.status != RPCStatusCode.NOT_FOUND:
+                raise
+            return None
+
+    async def open_runs(self, workflow_ids: list[str]) -> dict[str, WorkflowExecutionDescription]:
+        """The open runs of these IDs."""
+        runs = await asyncio.gather(*map(self.describe, workflow_ids))
+        return {run.id: run for run in runs if run and is_open(run)}
+
+    async def listed_runs(self) -> dict[str, str]:
+        """The run ID of each workflow that the server lists as open."""
+        query = "ExecutionStatus = 'Running'"
+        return {run.id: run.run_id for c in self.clients async for run in c.list_workflows(query)}
+
+    @property
+    def has_workers(self) -> bool:
+        return bool(self._workers)
+
+    def start_workers(self, ledger: Ledger) -> None:
+        """Without a cache, every workflow task replays the whole history."""
+        for client in self.clients:
+            worker = Worker(
+                client,
+                task_queue=QUEUE,
+                workflows=[Interpreter],
+                activities=[ledger.effect, ledger.fail_once, ledger.hand_out_token],
+                workflow_runner=FarChildren(self.namespaces[-1]),
+                max_cached_workflows=0,
+                graceful_shutdown_timeout=timedelta(seconds=WAIT_MAX),
+                # Else each worker reads all modules to make one up.
+                build_id="generated",
+            )
+            self._workers.append((worker, asyncio.create_task(worker.run())))
+
+    async def stop_workers(self) -> None:
+        """Lets the workers finish their tasks, if any run."""
+        workers, self._workers = self._workers, []
+        await asyncio.gather(*(wait for one, task in workers for wait in (one.shutdown(), task)))
