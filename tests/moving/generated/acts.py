@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, field
+from datetime import datetime, timedelta
 
 from generated.program import Program
 
@@ -57,6 +58,55 @@ ClientAct = Start | Signal | Answer | Update | End
 
 
 @dataclass
+class CreateSchedule:
+    """Creates the script's schedule on the old server. It has `limit` actions, or any number if
+    that is 0."""
+
+    overlap: str
+    every: timedelta
+    phase: timedelta
+    jitter: timedelta
+    has_gate: bool
+    limit: int
+
+
+@dataclass
+class Backfill:
+    """Asks for the actions of a past time."""
+
+    start: datetime
+    end: datetime
+
+
+@dataclass
+class DeleteSchedule:
+    """Deletes the schedule where it is active."""
+
+
+@dataclass
+class Release:
+    """Opens the gate of an action, counted from 0 among those that have begun."""
+
+    number: int
+
+
+@dataclass
+class AwaitSkip:
+    """Waits until the schedule skips one more action."""
+
+
+@dataclass
+class AwaitActions:
+    """Waits until `count` actions have begun. With `are_all`, also until the last has closed."""
+
+    count: int
+    are_all: bool = False
+
+
+ScheduleAct = CreateSchedule | Backfill | DeleteSchedule | Release | AwaitSkip | AwaitActions
+
+
+@dataclass
 class Stale:
     """An act of a client that still has the old address. If the old server refuses it, the client
     repeats it at the right address before the workers start."""
@@ -108,4 +158,4 @@ class Command:
     is_checked: bool = False
 
 
-Act = ClientAct | Stale | Await | StopWorkers | StartWorkers | Command
+Act = ClientAct | ScheduleAct | Stale | Await | StopWorkers | StartWorkers | Command

@@ -1,10 +1,10 @@
-"""The workflow that runs a program, its activities, and the ledger of their side effects."""
+"""The workflows of programs and schedules, and the ledger of their side effects."""
 
 from __future__ import annotations
 
 import asyncio
 from collections import Counter
-from datetime import timedelta
+from datetime import datetime, timedelta
 from typing import Any
 
 from temporalio import activity, workflow
@@ -16,6 +16,8 @@ from generated.program import Program, Step
 # An attempt is lost if a worker stops just as the server answers its poll.
 ATTEMPT_MAX = timedelta(seconds=20)
 ABANDON = workflow.HandlerUnfinishedPolicy.ABANDON
+# The workflow ID in a schedule. The server appends the time, without jitter.
+ACTION = "action"
 
 
 class Ledger:
@@ -49,6 +51,15 @@ class Ledger:
 def attempt_name(step: str, attempt: int) -> str:
     """The side effect of an attempt that hands out its token."""
     return f"{step} attempt {attempt}"
+
+
+def action_id(time: datetime) -> str:
+    """The ID of the workflow that a schedule starts for a time in UTC."""
+    return f"{ACTION}-{time:%Y-%m-%dT%H:%M:%SZ}"
+
+
+def action_time(workflow_id: str) -> datetime:
+    return datetime.fromisoformat(workflow_id.removeprefix(f"{ACTION}-"))
 
 
 def start_options(program: Program) -> dict[str, Any]:
@@ -133,11 +144,14 @@ class Interpreter:
             case "child":
                 assert step.child
                 await effect(step.name)
-                self.children[step.child.workflow_id] = await workflow.start_child_workflow(
+                child = await workflow.start_child_workflow(
                     Interpreter.run,
                     parent_close_policy=workflow.ParentClosePolicy[step.policy],
                     **start_options(step.child),
                 )
+                # Else asyncio logs the failure of a child that nobody joins.
+                child.add_done_callback(lambda ended: ended.cancelled() or ended.exception())
+                self.children[step.child.workflow_id] = child
             case "join":
                 await effect(step.name)
                 try:
@@ -162,3 +176,25 @@ class Interpreter:
         await workflow.wait_condition(lambda: name in self.opened)
         await effect(f"{name} done")
         return f"result of {name}"
+
+
+@workflow.defn
+class Action:
+    """What a schedule starts. Its side effects and its gate have the name of its ID."""
+
+    def __init__(self) -> None:
+        self.is_opened = False
+
+    @workflow.run
+    async def run(self, has_gate: bool) -> None:
+        name = workflow.info().workflow_id
+        begun = asyncio.create_task(effect(name))
+        try:
+            await workflow.wait_condition(lambda: begun.done() and (self.is_opened or not has_gate))
+        except asyncio.CancelledError:
+            await effect(f"{name} cancelled")
+            raise
+
+    @workflow.signal
+    def open(self, _gate: str) -> None:
+        self.is_opened = True

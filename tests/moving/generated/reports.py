@@ -17,15 +17,19 @@ async def check(
 ) -> None:
     """Raises a Violation if the command has left something that it should not, or kept quiet."""
     require(len(ending.reports) == len(importer.old.namespaces), "a namespace has no report")
+    workflow_ids = [*{*workflow_ids, *await importer.old.listed_runs()}]
     there = set(await importer.old.open_runs(workflow_ids))
     here = set(await importer.new.open_runs(workflow_ids))
     named = {refusal["workflow_id"] for refusal in ending.entries("refusals")}
     require(not there & here, f"open on both servers: {there & here}")
     require(not ending.entries("faults"), "the report has faults")
-    require((ending.code == 0) == (not named), f"exit code {ending.code} with refusals of {named}")
+    require(not ending.entries("schedule_faults"), "the report has faults of schedules")
+    refused = [*named, *ending.entries("refused_schedules")]
+    require((ending.code == 0) == (not refused), f"exit code {ending.code} with refusals {refused}")
     if command.is_undo:
         return
     require(there == named, f"{there} are left on the old server, and the report names {named}")
     require(there <= set(command.may_stay), f"{there - set(command.may_stay)} could have moved")
+    require(not ending.entries("refused_schedules"), "the schedule could have moved")
     if ending.code == 0:
         require((await importer.verify()).code == 0, "--verify disagrees with the move")

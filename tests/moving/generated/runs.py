@@ -10,10 +10,11 @@ from temporalio.api.enums.v1 import PendingActivityState
 from temporalio.client import WorkflowExecutionDescription
 
 from generated import reports
-from generated.acts import Act, Await, Command, Stale, StartWorkers, StopWorkers
+from generated.acts import Act, Await, Command, ScheduleAct, Stale, StartWorkers, StopWorkers
 from generated.clients import Clients
 from generated.importer import Importer
 from generated.interpreter import Ledger
+from generated.schedules import ScheduleClient
 from generated.scripts import Script
 from generated.sites import WAIT_MAX, Site, is_open, until
 from pair import COMMAND_MAX
@@ -31,11 +32,17 @@ class Run:
         self.sites = [old, new] if new else [old]
         self.ledger = Ledger()
         self.clients = Clients(self.sites, self.ledger)
+        self.schedule = ScheduleClient(self.clients)
         self.journal: list[str] = []
         self.importer = Importer(old, new, self.journal) if new else None
         # The new server has no namespace before the first command.
         self.clients.sites = [old]
         self._known = [old]
+
+    @property
+    def workflow_ids(self) -> list[str]:
+        """Those of the script, and those that its schedule has made up."""
+        return sorted({*self.script.workflow_ids, *self.schedule.actions})
 
     async def play(self) -> dict[str, object]:
         """Returns the outcome: results, answers, and the count of each side effect."""
@@ -50,12 +57,13 @@ class Run:
                 await asyncio.wait_for(self._do(act, number), ACT_MAX)
         ids = self.script.workflow_ids
         results = {f"result of {one}": await self.clients.result(one) for one in ids}
-        return {**results, **self.clients.answers, **self.ledger.effects}
+        effects = {self.schedule.comparable(name): n for name, n in self.ledger.effects.items()}
+        return {**results, **self.clients.answers, **effects}
 
     async def states(self) -> list[str]:
         """What each server says of each workflow, for people."""
         lines = []
-        for workflow_id in self.script.workflow_ids:
+        for workflow_id in self.workflow_ids:
             runs = await asyncio.gather(
                 *(asyncio.wait_for(site.describe(workflow_id), 5) for site in self.sites),
                 return_exceptions=True,
@@ -86,6 +94,8 @@ class Run:
                 await self._command(act)
             case Stale():
                 await self.clients.do_stale(act.act)
+            case _ if isinstance(act, ScheduleAct):
+                await self.schedule.do(act)
             case _:
                 await self.clients.do(act, number)
 
@@ -100,7 +110,7 @@ class Run:
             self.clients.sites = self._known = self.sites
         if command.is_checked:
             assert ending
-            await reports.check(self.importer, command, ending, self.script.workflow_ids)
+            await reports.check(self.importer, command, ending, self.workflow_ids)
 
     async def _stop_workers(self) -> None:
         await asyncio.gather(*(site.stop_workers() for site in self.sites))
@@ -116,7 +126,7 @@ class Run:
         """The workflows that have a task for a worker, or have not learnt of a child's end."""
         busy = []
         for site in self.clients.sites if any(site.has_workers for site in self.sites) else []:
-            runs = await site.open_runs(self.script.workflow_ids)
+            runs = await site.open_runs(self.workflow_ids)
             for workflow_id, run in runs.items():
                 raw = run.raw_description
                 has_activity = any(
@@ -131,6 +141,6 @@ class Run:
 
     async def _unlisted(self) -> set[tuple[str, str]]:
         """Where the list of open runs lags. People do not type as fast as this script."""
-        runs = await self.old.open_runs(self.script.workflow_ids)
+        runs = await self.old.open_runs(self.workflow_ids)
         listed = await self.old.listed_runs()
         return {(one, run.run_id) for one, run in runs.items()} - set(listed.items())

@@ -20,7 +20,7 @@ from temporalio.worker import (
     WorkflowInstanceDetails,
 )
 
-from generated.interpreter import Interpreter, Ledger
+from generated.interpreter import Action, Interpreter, Ledger
 from generated.program import is_far
 
 QUEUE = "generated"
@@ -127,15 +127,15 @@ class Site:
         return bool(self._workers)
 
     def start_workers(self, ledger: Ledger) -> None:
-        """Without a cache, every workflow task replays the whole history."""
+        """New workers replay each history, and so check what a move has made of it."""
         for client in self.clients:
             worker = Worker(
                 client,
                 task_queue=QUEUE,
-                workflows=[Interpreter],
+                workflows=[Interpreter, Action],
                 activities=[ledger.effect, ledger.fail_once, ledger.hand_out_token],
                 workflow_runner=FarChildren(self.namespaces[-1]),
-                max_cached_workflows=0,
+                sticky_queue_schedule_to_start_timeout=timedelta(seconds=1),
                 graceful_shutdown_timeout=timedelta(seconds=WAIT_MAX),
                 # Else each worker reads all modules to make one up.
                 build_id="generated",
