@@ -66,6 +66,10 @@ class Clients:
         try:
             if await self._send(act, self.old) == "rejected" and act.note:
                 self._refused.append(act)
+            # Temporal accepts the cancellation of a closed run, and forgets it.
+            if isinstance(act, End) and act.is_cancel:
+                if not await self._has_cancel_request(act.workflow_id):
+                    self._refused.append(act)
         except RPCError as error:
             if error.status != RPCStatusCode.NOT_FOUND:
                 raise
@@ -76,6 +80,10 @@ class Clients:
         refused, self._refused = self._refused, []
         for act in refused:
             await self._send(act, await self.holder(workflow_id_of(act)))
+
+    async def _has_cancel_request(self, workflow_id: str) -> bool:
+        run = await self.old.describe(workflow_id)
+        return run is not None and run.raw_description.workflow_extended_info.cancel_requested
 
     async def _send(self, act: ClientAct, site: Site) -> str | None:
         client = site.client(workflow_id_of(act))

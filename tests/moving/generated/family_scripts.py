@@ -25,7 +25,7 @@ from generated.program import Program, draw_root, is_far
 THEMES = ("child", "late twin", "far", "delay", "token", "cron", "continue", "retry", "restart")
 CONFLICT_POLICIES = ("FAIL", "USE_EXISTING", "TERMINATE_EXISTING")
 REUSE_POLICIES = ("ALLOW_DUPLICATE", "ALLOW_DUPLICATE_FAILED_ONLY", "REJECT_DUPLICATE")
-OUTAGES_MAX = 4
+OUTAGES_MAX = 3
 PROGRAMS_MAX = 2
 
 

@@ -31,5 +31,3 @@ async def check(
     require(there == named, f"{there} are left on the old server, and the report names {named}")
     require(there <= set(command.may_stay), f"{there - set(command.may_stay)} could have moved")
     require(not ending.entries("refused_schedules"), "the schedule could have moved")
-    if ending.code == 0:
-        require((await importer.verify()).code == 0, "--verify disagrees with the move")

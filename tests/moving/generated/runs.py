@@ -55,6 +55,9 @@ class Run:
             for number, act in enumerate(self.script.acts):
                 self.journal.append(f"{time.monotonic() - began:5.1f} s, act {number}: {act}")
                 await asyncio.wait_for(self._do(act, number), ACT_MAX)
+            if self.importer:
+                ending = await self.importer.verify()
+                reports.require(ending.code == 0, "--verify finds a fault at the end")
         ids = self.script.workflow_ids
         results = {f"result of {one}": await self.clients.result(one) for one in ids}
         effects = {self.schedule.comparable(name): n for name, n in self.ledger.effects.items()}

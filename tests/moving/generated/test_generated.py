@@ -29,6 +29,7 @@ AT_ONCE = 14
 OLD_SETTINGS = {
     "system.enableCrossNamespaceCommands": "true",
     # The rest only saves time.
+    "frontend.namespaceRPS.visibility": "1000",
     "history.workflowIdReuseMinimalInterval": '"0s"',
     "matching.numTaskqueueReadPartitions": "1",
     "matching.numTaskqueueWritePartitions": "1",
