@@ -9,16 +9,19 @@ from datetime import timedelta
 
 import pytest
 from temporalio import activity, workflow
+from temporalio.api.common.v1 import WorkflowExecution
 from temporalio.api.workflowservice.v1 import (
     GetWorkflowExecutionHistoryResponse,
+    PauseActivityRequest,
     RespondActivityTaskCompletedRequest,
+    UpdateActivityOptionsRequest,
 )
 from temporalio.client import Client
 from temporalio.service import RPCError, RPCStatusCode
 from test_moving import clients, only, workers
 
 from harness import Server, process
-from helpers import eventually, working
+from helpers import await_event, eventually, working
 from movable import QUEUE, Parent, Waits
 from pair import Pair
 from relay import relay
@@ -139,6 +142,30 @@ async def test_a_run_that_went_back_is_no_fault_as_a_closed_copy(pair: Pair, nam
 
     assert pair.run("--closed", *only(name))["closed"] == 1
     assert pair.run("--verify", *only(name))["verified"] == 2
+
+
+@pytest.mark.parametrize("change", ["none", "pause", "options"])
+async def test_a_workflow_goes_back_only_with_its_activity_as_it_was(
+    pair: Pair, name: str, change: str
+) -> None:
+    old, new = await clients(pair)
+    async with working(old, name, [Approval], []):
+        handle = await old.start_workflow(Approval.run, id=name, task_queue=name)
+        await await_event(handle, "ACTIVITY_TASK_SCHEDULED")
+    pair.run(*only(name))
+    named = {"namespace": "default", "execution": WorkflowExecution(workflow_id=name), "id": "1"}
+    if change == "pause":
+        await new.workflow_service.pause_activity(PauseActivityRequest(**named))
+    if change == "options":
+        request = UpdateActivityOptionsRequest(**named)
+        request.activity_options.task_queue.name = "elsewhere"
+        request.update_mask.paths.append("task_queue.name")
+        await new.workflow_service.update_activity_options(request)
+
+    report = pair.run("--undo", *only(name), fails=change != "none")
+    assert ['activity "1"' in one["reason"] for one in report["refusals"]] == (
+        [] if change == "none" else [True]
+    )
 
 
 async def test_a_field_of_a_newer_server_is_an_obstacle(pair: Pair, name: str) -> None:

@@ -38,6 +38,19 @@ async def finish(client: Client, name: str) -> list[str]:
         return await handle.result()
 
 
+async def delete(client: Client, name: str) -> None:
+    await client.workflow_service.delete_workflow_execution(
+        DeleteWorkflowExecutionRequest(
+            namespace="default", workflow_execution=WorkflowExecution(workflow_id=name)
+        )
+    )
+
+    async def is_gone() -> bool:
+        return (await client.count_workflows(f"WorkflowId = '{name}'")).count == 0
+
+    await eventually(is_gone, "the workflow is deleted")
+
+
 async def test_the_signals_of_a_twin_reach_its_workflow_once(pair: Pair, name: str) -> None:
     old, new = await moved(pair, name)
     for word in "second", "third":
@@ -112,6 +125,7 @@ async def test_a_twin_that_has_run_is_a_fault(pair: Pair, name: str) -> None:
     await signal_with_start(old, name, "second")
     await finish(old, name)
 
+    assert "has the twin" in pair.run("--undo", *only(name), fails=True)["refusals"][0]["reason"]
     running = f"WorkflowId = '{name}' AND ExecutionStatus = 'Running'"
     for query in only(name), ("--query", running):
         faults = pair.run(*query, fails=True)["faults"]
@@ -124,7 +138,7 @@ async def test_a_workflow_does_not_go_back_over_its_twin(pair: Pair, name: str) 
     await signal_with_start(old, name, "second")
 
     report = pair.run("--undo", *only(name), fails=True)
-    assert "would terminate the run" in report["refusals"][0]["reason"]
+    assert "has the twin" in report["refusals"][0]["reason"]
     pair.run(*only(name))
     assert await finish(new, name) == ["first", "second", "end"]
 
@@ -132,15 +146,17 @@ async def test_a_workflow_does_not_go_back_over_its_twin(pair: Pair, name: str) 
 async def test_a_workflow_that_is_on_neither_server_is_a_fault(pair: Pair, name: str) -> None:
     _, new = await moved(pair, name)
     assert pair.run("--verify", *only(name))["verified"] == 1
-    await new.workflow_service.delete_workflow_execution(
-        DeleteWorkflowExecutionRequest(
-            namespace="default", workflow_execution=WorkflowExecution(workflow_id=name)
-        )
-    )
-
-    async def is_gone() -> bool:
-        return (await new.count_workflows(f"WorkflowId = '{name}'")).count == 0
-
-    await eventually(is_gone, "the workflow is deleted")
+    await delete(new, name)
     report = pair.run("--verify", *only(name), fails=True)
     assert "is not here" in report["faults"][0]["reason"]
+
+
+async def test_a_signal_is_not_sent_again_if_its_run_is_deleted(pair: Pair, name: str) -> None:
+    old, new = await moved(pair, name)
+    await signal_with_start(old, name, "second")
+    pair.run(*only(name))
+    await delete(new, name)
+    await signal_with_start(new, name, "other")
+
+    assert "cannot be compared" in pair.run(*only(name), fails=True)["warnings"][0]["reason"]
+    assert await finish(new, name) == ["other", "end"]

@@ -1,6 +1,6 @@
 //! Finds twins, and merges them with the workflows that have moved. [`crate::twins`] decides when.
 
-use std::collections::HashSet;
+use std::{collections::HashSet, time::Duration};
 
 use everspan_proto::{
     common::WorkflowExecution,
@@ -21,6 +21,9 @@ use crate::{
     steps::There,
     twins::{self, Messages, Original, Twin, TwinAction},
 };
+
+/// How far the clocks of both servers may differ.
+const CLOCK_SKEW: Duration = Duration::from_secs(60);
 
 impl Migration {
     /// The latest run of a workflow ID here.
@@ -156,7 +159,7 @@ impl Migration {
 
     /// Sends the messages of a twin that its workflow here lacks, in their order.
     pub(crate) async fn forward_messages(&self, twin: &Member) -> Result<()> {
-        for event in self.missing_messages(twin).await? {
+        for event in self.missing_messages(twin).await?.unwrap_or_default() {
             let request_id = request_id(&twin.execution, &event);
             let (namespace, latest) = (self.namespace.clone(), Some(twin.sibling("")));
             match event.attributes {
@@ -191,18 +194,28 @@ impl Migration {
         Ok(())
     }
 
-    /// The messages of a twin that no history of its workflow ID has here.
-    pub(crate) async fn missing_messages(&self, twin: &Member) -> Result<Vec<HistoryEvent>> {
+    /// The messages of a twin that no history of its workflow ID has here. None if the run that would have them is
+    /// deleted.
+    pub(crate) async fn missing_messages(
+        &self,
+        twin: &Member,
+    ) -> Result<Option<Vec<HistoryEvent>>> {
         let namespace = &self.namespace;
         let mut messages =
             histories::filtered(&self.from, namespace, &twin.execution, is_message).await?;
         if messages.is_empty() {
-            return Ok(messages);
+            return Ok(Some(messages));
+        }
+        let runs = lists::all(&self.to, namespace, &runs_of(&twin.execution.workflow_id)).await?;
+        if let Some(ended) = twin.info().and_then(|info| info.close_time.as_ref())
+            && lacks_run_at(&runs, Time::from_proto(ended))
+        {
+            return Ok(None);
         }
         let began = time(twin.info().and_then(|info| info.start_time.as_ref()));
         let (mut requests, mut is_cancelled) = (HashSet::new(), false);
         // A run knows only the request IDs that it got itself, and the workflow may have continued as new.
-        for run in lists::all(&self.to, namespace, &runs_of(&twin.execution.workflow_id)).await? {
+        for run in runs {
             if run.close_time.is_some() && time(run.close_time.as_ref()) + CLOCK_SKEW < began {
                 continue;
             }
@@ -221,12 +234,20 @@ impl Migration {
             true => !requests.contains(&request_id(&twin.execution, event)),
             false => !is_cancelled,
         });
-        Ok(messages)
+        Ok(Some(messages))
     }
 }
 
-/// How far the clocks of both servers may differ.
-const CLOCK_SKEW: std::time::Duration = std::time::Duration::from_secs(60);
+/// True if a workflow ID has no run that was open at this time, although it has later ones or none at all.
+fn lacks_run_at(runs: &[WorkflowExecutionInfo], at: Time) -> bool {
+    let is_later = |run: &WorkflowExecutionInfo| time(run.start_time.as_ref()) > at;
+    (runs.is_empty() || runs.iter().any(is_later)) && !runs.iter().any(|run| was_open(run, at))
+}
+
+pub(crate) fn was_open(run: &WorkflowExecutionInfo, at: Time) -> bool {
+    time(run.start_time.as_ref()) <= at
+        && run.close_time.as_ref().is_none_or(|closed| at < Time::from_proto(closed))
+}
 
 pub(crate) fn time(timestamp: Option<&prost_types::Timestamp>) -> Time {
     timestamp.map_or(Time::ZERO, Time::from_proto)

@@ -4,8 +4,11 @@
 //! and updates back. Whatever else was dropped has to be harmless to repeat.
 
 use everspan_proto::{
+    activity::ActivityOptions,
+    common::RetryPolicy,
     enums::EventType,
-    history::{HistoryEvent, history_event::Attributes},
+    history::{ActivityTaskScheduledEventAttributes, HistoryEvent, history_event::Attributes},
+    taskqueue::TaskQueue,
     workflowservice::DescribeWorkflowExecutionResponse,
 };
 
@@ -18,7 +21,7 @@ const VERSION_MARKERS: [&str; 2] = ["core_patch", "Version"];
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct ResetPoint {
     pub(crate) event_id: i64,
-    /// True if a timer or a timeout of the workflow gets its whole duration again.
+    /// True if a timer or a timeout gets its whole duration again.
     pub(crate) restarts_timer: bool,
 }
 
@@ -28,6 +31,42 @@ pub(crate) fn obstacle(description: &DescribeWorkflowExecutionResponse) -> Optio
         obstacles::is_started(activity) || activity.attempt > 1 || activity.paused
     })?;
     Some(format!("a reset would start its activity {:?} again", activity.activity_id))
+}
+
+/// Names an activity whose options have changed since it was scheduled. A reset takes them from the history.
+pub(crate) fn changed_activity(
+    description: &DescribeWorkflowExecutionResponse,
+    scheduled: &[HistoryEvent],
+) -> Option<String> {
+    let changed = description.pending_activities.iter().find(|activity| {
+        let original = scheduled.iter().rev().find_map(|event| match &event.attributes {
+            Some(Attributes::ActivityTaskScheduledEventAttributes(a)) => {
+                Some(a).filter(|a| a.activity_id == activity.activity_id)
+            }
+            _ => None,
+        });
+        original.zip(activity.activity_options.as_ref()).is_some_and(|(a, b)| !has_options(a, b))
+    })?;
+    Some(format!("a reset would drop the new options of its activity {:?}", changed.activity_id))
+}
+
+fn has_options(a: &ActivityTaskScheduledEventAttributes, b: &ActivityOptions) -> bool {
+    let queue = |queue: &Option<TaskQueue>| queue.clone().unwrap_or_default().name;
+    let retries = |policy: &Option<RetryPolicy>| {
+        let policy = policy.clone().unwrap_or_default();
+        let intervals = [policy.initial_interval, policy.maximum_interval];
+        let intervals = intervals.map(Option::unwrap_or_default);
+        (intervals, policy.backoff_coefficient.to_bits(), policy.maximum_attempts)
+    };
+    let timeouts = [
+        (a.schedule_to_close_timeout, b.schedule_to_close_timeout),
+        (a.schedule_to_start_timeout, b.schedule_to_start_timeout),
+        (a.start_to_close_timeout, b.start_to_close_timeout),
+        (a.heartbeat_timeout, b.heartbeat_timeout),
+    ];
+    queue(&a.task_queue) == queue(&b.task_queue)
+        && retries(&a.retry_policy) == retries(&b.retry_policy)
+        && timeouts.iter().all(|(a, b)| a.unwrap_or_default() == b.unwrap_or_default())
 }
 
 /// A search for the reset point, from the last event backwards.
@@ -42,7 +81,9 @@ impl Search {
     pub(crate) fn new(description: &DescribeWorkflowExecutionResponse) -> Self {
         let config = description.execution_config.clone().unwrap_or_default();
         let timeouts = [config.workflow_execution_timeout, config.workflow_run_timeout];
-        let restarts_timer = timeouts.iter().flatten().any(|timeout| timeout.seconds > 0);
+        let options = description.pending_activities.iter().flat_map(|a| &a.activity_options);
+        let timeouts = timeouts.into_iter().chain(options.map(|a| a.schedule_to_close_timeout));
+        let restarts_timer = timeouts.flatten().any(|timeout| timeout.seconds > 0);
         Self { later: None, restarts_timer }
     }
 

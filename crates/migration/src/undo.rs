@@ -2,15 +2,15 @@
 
 use bytes::Bytes;
 use everspan_admin::{ImportOrder, ImportStage};
-use everspan_proto::{common::WorkflowExecution, workflowservice as api};
+use everspan_proto::{common::WorkflowExecution, enums::EventType, workflowservice as api};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 use tonic::Code;
 use uuid::Uuid;
 
 use crate::{
-    error::{Error, Result, found},
-    lists,
+    error::{Error, Result},
+    histories, lists,
     movement::{Migration, Selection},
     report::Report,
     reset_point::{self, ResetPoint, Search},
@@ -171,12 +171,22 @@ impl Migration {
         {
             return Err(Error::Invalid(why));
         }
-        let latest = found(self.source().look(&member.sibling(""), None).await)?;
-        if let Some(twin) = latest.filter(|latest| latest.there == There::Open) {
-            return Err(Error::Invalid(format!(
-                "its reset would terminate the run {} that began on the old server since",
-                twin.execution.run_id
-            )));
+        let latest = self.source().look(&member.sibling(""), None).await?.execution;
+        if latest != member.execution {
+            let twin = latest.run_id;
+            return Err(Error::Invalid(format!("it has the twin {twin} on the old server")));
+        }
+        if !description.pending_activities.is_empty() {
+            // A pause or new options leave no event, so the run does not count as gone on.
+            let (here, _) = self.to.description(&self.namespace, &member.execution).await?;
+            let scheduled =
+                histories::filtered(&self.to, &self.namespace, &member.execution, |e| {
+                    e.event_type() == EventType::ActivityTaskScheduled
+                })
+                .await?;
+            let why = reset_point::obstacle(&here)
+                .or_else(|| reset_point::changed_activity(&here, &scheduled));
+            why.map_or(Ok(()), |why| Err(Error::Invalid(why)))?;
         }
         let (mut token, mut search) = (Bytes::new(), Search::new(description));
         loop {

@@ -15,7 +15,7 @@ use crate::{
     family_move::standing_here,
     histories::{self, HistoryReader},
     lists,
-    merge::{is_message, is_signal, time},
+    merge::{is_message, is_signal, time, was_open},
     movement::Migration,
     obstacles::{self, Requests},
     source::{Ending, Member},
@@ -108,7 +108,11 @@ impl<T> Verification<'_, T> {
     async fn compare_merged(&self, twin: &Member) -> Result<Finding> {
         let mut tries = 0;
         loop {
-            let missing = self.migration.missing_messages(twin).await?.len();
+            let Some(missing) = self.migration.missing_messages(twin).await? else {
+                let why = "its signals cannot be compared: the run that got them is deleted";
+                return Ok(Finding::Warning(why.into()));
+            };
+            let missing = missing.len();
             if missing == 0 {
                 return Ok(Finding::Verified);
             }
@@ -206,11 +210,8 @@ impl<T> Verification<'_, T> {
         let mut findings = Vec::new();
         for twin in twins.into_iter().chain([latest]) {
             let began = time(twin.start_time.as_ref());
-            let overlaps = here.iter().any(|run| {
-                run.execution != twin.execution
-                    && time(run.start_time.as_ref()) <= began
-                    && run.close_time.as_ref().is_none_or(|closed| began < time(Some(closed)))
-            });
+            let overlaps =
+                here.iter().any(|run| run.execution != twin.execution && was_open(run, began));
             let run = twin.execution.unwrap_or_default();
             if twin.close_time.is_none() || began < ended || run == member.execution {
                 continue;
