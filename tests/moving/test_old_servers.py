@@ -21,7 +21,7 @@ from temporalio.service import RPCError, RPCStatusCode
 from test_moving import clients, only, workers
 
 from harness import Server, process
-from helpers import await_event, eventually, working
+from helpers import eventually, working
 from movable import QUEUE, Parent, Waits
 from pair import Pair
 from relay import relay
@@ -151,7 +151,11 @@ async def test_a_workflow_goes_back_only_with_its_activity_as_it_was(
     old, new = await clients(pair)
     async with working(old, name, [Approval], []):
         handle = await old.start_workflow(Approval.run, id=name, task_queue=name)
-        await await_event(handle, "ACTIVITY_TASK_SCHEDULED")
+
+        async def is_scheduled() -> bool:
+            return bool((await handle.describe()).raw_description.pending_activities)
+
+        await eventually(is_scheduled, "the activity is scheduled")
     pair.run(*only(name))
     named = {"namespace": "default", "execution": WorkflowExecution(workflow_id=name), "id": "1"}
     if change == "pause":

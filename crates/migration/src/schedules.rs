@@ -195,7 +195,7 @@ impl Schedules<'_> {
         let request = ImportScheduleRequest {
             namespace: self.namespace.to_owned(),
             schedule_id: id.to_owned(),
-            step: step.to_bytes().into(),
+            step: step.to_bytes(),
         };
         let answer = found(self.remote.import_schedule(request).await)?.unwrap_or_default();
         let snapshot = Some(answer.snapshot).filter(|raw| !raw.is_empty());

@@ -210,7 +210,8 @@ impl<'v, T: Fn(&Report)> Verification<'v, T> {
         let Some(top) = found(source.top(run).await)? else {
             // Its retention on the old server is over.
             let waits = matches!(self.here(run).await?, Here::Arriving | Here::Ready);
-            let why = "it waits here, and the old server does not have it".to_owned();
+            let why =
+                "it waits here, and the old server does not have it: delete it here".to_owned();
             return Ok(Vec::from_iter(waits.then(|| (run.clone(), Finding::Fault(why)))));
         };
         if !self.seen.lock().insert(key(&top.execution)) {

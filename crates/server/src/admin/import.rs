@@ -103,7 +103,5 @@ pub(super) async fn schedule_step(
     let step = ScheduleStep::from_bytes(&step)
         .map_err(|error| Error::invalid(format!("the step cannot be read: {error}")))?;
     let found = service.frontend.import_schedule(&namespace, schedule_id, step).await?;
-    Ok(ImportedSchedule {
-        snapshot: found.map(|found| found.to_bytes().into()).unwrap_or_default(),
-    })
+    Ok(ImportedSchedule { snapshot: found.map(|found| found.to_bytes()).unwrap_or_default() })
 }
