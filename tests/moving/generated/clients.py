@@ -16,11 +16,12 @@ COMMAND = "everspan import"
 
 
 class Clients:
-    """`sites` are the servers that clients know, the old one first."""
+    """The clients of one run."""
 
-    def __init__(self, sites: list[Site], ledger: Ledger) -> None:
-        self.old = sites[0]
-        self.sites = sites
+    def __init__(self, old: Site, ledger: Ledger) -> None:
+        self.old = old
+        # The servers on which they look for a workflow, the old one first.
+        self.sites = [old]
         self.ledger = ledger
         self.answers: dict[str, str] = {}
         self._refused: list[ClientAct] = []
@@ -71,7 +72,9 @@ class Clients:
                 if not await self._has_cancel_request(act.workflow_id):
                     self._refused.append(act)
         except RPCError as error:
-            if error.status != RPCStatusCode.NOT_FOUND:
+            # Temporal cannot read the task tokens of Everspan.
+            is_unread = isinstance(act, Answer) and error.status == RPCStatusCode.INVALID_ARGUMENT
+            if error.status != RPCStatusCode.NOT_FOUND and not is_unread:
                 raise
             self._refused.append(act)
 

@@ -31,12 +31,11 @@ class Run:
         self.old = old
         self.sites = [old, new] if new else [old]
         self.ledger = Ledger()
-        self.clients = Clients(self.sites, self.ledger)
+        self.clients = Clients(old, self.ledger)
         self.schedule = ScheduleClient(self.clients)
         self.journal: list[str] = []
         self.importer = Importer(old, new, self.journal) if new else None
         # The new server has no namespace before the first command.
-        self.clients.sites = [old]
         self._known = [old]
 
     @property
@@ -128,7 +127,7 @@ class Run:
     async def _busy(self) -> list[str]:
         """The workflows that have a task for a worker, or have not learnt of a child's end."""
         busy = []
-        for site in self.clients.sites if any(site.has_workers for site in self.sites) else []:
+        for site in (site for site in self.sites if site.has_workers):
             runs = await site.open_runs(self.workflow_ids)
             for workflow_id, run in runs.items():
                 raw = run.raw_description
