@@ -80,7 +80,7 @@ class Backfill:
 
 @dataclass
 class DeleteSchedule:
-    """Deletes the schedule where it is active."""
+    """Deletes the schedule on each server that has it."""
 
 
 @dataclass

@@ -62,7 +62,7 @@ class ScheduleClient:
                 # Temporal answers this once its scheduler has seen the backfill.
                 await handle.describe()
             case DeleteSchedule():
-                await (await self._handle()).delete()
+                await self._delete()
                 self.is_deleted = True
             case Release():
                 workflow_id = self.actions[act.number]
@@ -93,6 +93,13 @@ class ScheduleClient:
             return not [listed async for listed in await client.list_schedules()]
 
         await until("the list of schedules", is_unlisted)
+
+    async def _delete(self) -> None:
+        """Deletes the paused original too, or the command would report a lost schedule."""
+        original = self.clients.old.clients[0].get_schedule_handle(SCHEDULE)
+        if (await original.describe()).schedule.state.paused:
+            await (await self._handle()).delete()
+        await original.delete()
 
     async def _handle(self) -> ScheduleHandle:
         """No script pauses a schedule, so one that is paused on the old server has moved."""
