@@ -13,7 +13,7 @@ from temporalio.exceptions import ApplicationError, ChildWorkflowError
 
 from generated.program import Program, Step
 
-# An attempt is lost if a worker stops just as the server answers its poll.
+# An attempt is lost if its worker stops, or a busy Temporal takes a second to record its start.
 ATTEMPT_MAX = timedelta(seconds=20)
 ABANDON = workflow.HandlerUnfinishedPolicy.ABANDON
 # The workflow ID in a schedule. The server appends the time, without jitter.
@@ -33,7 +33,8 @@ class Ledger:
 
     @activity.defn
     async def fail_once(self, name: str) -> None:
-        if activity.info().attempt == 1:
+        # The first attempt may have been lost.
+        if activity.info().attempt == 1 or name not in self.effects:
             self.effects[name] += 1
             raise ApplicationError("the first attempt fails")
         self.effects[f"{name} again"] += 1

@@ -24,7 +24,8 @@ from generated.interpreter import Action, Interpreter, Ledger
 from generated.program import is_far
 
 QUEUE = "generated"
-WAIT_MAX = 60.0
+# Temporal's scheduler repeats a lost activity of its own after 65 seconds.
+WAIT_MAX = 100.0
 
 
 class Violation(Exception):

@@ -25,9 +25,11 @@ pytestmark = pytest.mark.everspan
 
 # Seeds on one pair of servers, and how many of them run at once.
 BATCH = 40
-AT_ONCE = 14
+AT_ONCE = 11
 OLD_SETTINGS = {
     "system.enableCrossNamespaceCommands": "true",
+    # A busy server loses attempts on their way through a task queue, and with them task tokens.
+    "system.enableActivityEagerExecution": "true",
     # The rest only saves time.
     "frontend.namespaceRPS.visibility": "1000",
     "history.workflowIdReuseMinimalInterval": '"0s"',
