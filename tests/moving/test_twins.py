@@ -160,3 +160,12 @@ async def test_a_signal_is_not_sent_again_if_its_run_is_deleted(pair: Pair, name
 
     assert "cannot be compared" in pair.run(*only(name), fails=True)["warnings"][0]["reason"]
     assert await finish(new, name) == ["other", "end"]
+
+
+async def test_the_flag_holds_only_for_the_twins_of_the_query(pair: Pair, name: str) -> None:
+    old, new = await moved(pair, name)
+    await old.start_workflow("Other", id=name, task_queue="nobody")
+
+    nothing = f"WorkflowId = 'other-{name}' AND ExecutionStatus = 'Running'"
+    assert pair.run("--twins", "replace", "--query", nothing, fails=True)["runs"] == 0
+    assert (await new.get_workflow_handle(name).describe()).workflow_type == "Waits"

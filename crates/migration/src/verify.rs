@@ -105,9 +105,7 @@ impl<'v, T: Fn(&Report)> Verification<'v, T> {
         self.compare_open_listed(selection, since).await?;
         let Migration { from, namespace, .. } = self.migration;
         let visit = async |run: WorkflowExecution| self.compare_family(run).await;
-        // Such a filter hides the runs that it has moved.
-        let query = if selection.depends_on_end() { "" } else { &selection.query };
-        let ended = lists::with_status(query, "Terminated");
+        let ended = lists::with_status(&selection.query, "Terminated");
         lists::for_each(from, namespace, &ended, &visit).await?;
         self.compare(others).await
     }
@@ -152,9 +150,17 @@ impl<'v, T: Fn(&Report)> Verification<'v, T> {
     }
 
     /// Reports what is still left over, and compares the schedules.
-    pub(crate) async fn finish(self, selection: &Selection) -> Result<()> {
+    pub(crate) async fn finish(mut self, selection: &Selection) -> Result<()> {
         for findings in std::mem::take(&mut *self.leftovers.lock()) {
             self.record(findings);
+        }
+        // Such a filter hides the runs that it has moved. So all are compared, now that nothing moves any more.
+        if selection.depends_on_end() {
+            self.purpose = Purpose::Audit;
+            let Migration { from, namespace, .. } = self.migration;
+            let visit = async |run: WorkflowExecution| self.compare_family(run).await;
+            lists::for_each(from, namespace, &lists::with_status("", "Terminated"), &visit).await?;
+            self.compare(Vec::new()).await?;
         }
         if selection.is_whole() {
             let mut report = self.report.lock().clone();
