@@ -17,6 +17,7 @@ from temporalio.api.workflowservice.v1 import (
     UpdateActivityOptionsRequest,
 )
 from temporalio.client import Client
+from temporalio.exceptions import FailureError
 from temporalio.service import RPCError, RPCStatusCode
 from test_moving import clients, only, workers
 
@@ -170,6 +171,39 @@ async def test_a_workflow_goes_back_only_with_its_activity_as_it_was(
     assert ['activity "1"' in one["reason"] for one in report["refusals"]] == (
         [] if change == "none" else [True]
     )
+
+
+@workflow.defn
+class Sender:
+    """Signals another workflow when it is told to, and says if that one was found."""
+
+    @workflow.run
+    async def run(self) -> None:
+        await workflow.wait_condition(lambda: False)
+
+    @workflow.update
+    async def send(self, receiver: str) -> bool:
+        try:
+            await workflow.get_external_workflow_handle(receiver).signal("hear", "word")
+        except FailureError:
+            return False
+        return True
+
+
+@pytest.mark.parametrize("first", ["sender", "receiver"])
+async def test_a_signal_across_the_servers_is_a_fault(pair: Pair, name: str, first: str) -> None:
+    old, new = await clients(pair)
+    await old.start_workflow(Sender.run, id=f"{name}-sender", task_queue=name)
+    await old.start_workflow(Waits.run, id=f"{name}-receiver", task_queue=QUEUE)
+    pair.run(*only(f"{name}-{first}"))
+    client = new if first == "sender" else old
+    async with working(client, name, [Sender], []):
+        sender = client.get_workflow_handle(f"{name}-sender")
+        for receiver in "receiver", "nobody":
+            assert not await sender.execute_update(Sender.send, f"{name}-{receiver}")
+
+    faults = pair.run(*only(name), fails=True)["faults"]
+    assert [f"{name}-receiver" in fault["reason"] for fault in faults] == [True]
 
 
 async def test_a_field_of_a_newer_server_is_an_obstacle(pair: Pair, name: str) -> None:

@@ -39,6 +39,13 @@ pub(super) enum Finding {
     Warning(String),
 }
 
+/// The server that wrote an event.
+#[derive(Clone, Copy, Debug)]
+enum Side {
+    Old,
+    New,
+}
+
 impl<T> Verification<'_, T> {
     pub(super) async fn here(&self, run: &WorkflowExecution) -> Result<Here> {
         let here = found(self.migration.target().order(run, ImportOrder::Look).await)?;
@@ -166,11 +173,13 @@ impl<T> Verification<'_, T> {
         let mut old = HistoryReader::new(from, namespace, &member.execution);
         let mut new = HistoryReader::new(to, namespace, &member.execution);
         let (mut copies, mut requests) = (Vec::new().into_iter(), Requests::default());
+        let mut findings = Vec::new();
         while let Some(page) = old.next().await? {
             let is_end =
                 |e: &&HistoryEvent| e.event_type() == EventType::WorkflowExecutionTerminated;
             for event in page.iter().filter(|event| !is_end(event)) {
                 requests.note(event);
+                findings.extend(self.lost_message(event, Side::Old).await?);
                 while copies.len() == 0
                     && let Some(page) = new.next().await?
                 {
@@ -182,13 +191,53 @@ impl<T> Verification<'_, T> {
                 }
             }
         }
+        let mut later = Some(copies.collect::<Vec<_>>());
+        while let Some(page) = later {
+            for event in &page {
+                findings.extend(self.lost_message(event, Side::New).await?);
+            }
+            later = new.next().await?;
+        }
         let dropped = (!old.unknown_fields.is_empty()).then(|| {
             format!("it has moved without {}", unknown_fields::listed(&old.unknown_fields))
         });
         let unsure = requests
             .in_progress()
             .map(|what| format!("it moved while {what}: check that this arrived once"));
-        Ok(dropped.into_iter().chain(unsure).map(Finding::Warning).collect())
+        findings.extend(dropped.into_iter().chain(unsure).map(Finding::Warning));
+        Ok(findings)
+    }
+
+    /// Finds out if an event tells of a message that failed because its receiver was on the other server.
+    async fn lost_message(&self, event: &HistoryEvent, side: Side) -> Result<Option<Finding>> {
+        let receiver = match &event.attributes {
+            Some(Attributes::SignalExternalWorkflowExecutionFailedEventAttributes(a)) => {
+                &a.workflow_execution
+            }
+            Some(Attributes::RequestCancelExternalWorkflowExecutionFailedEventAttributes(a)) => {
+                &a.workflow_execution
+            }
+            _ => &None,
+        };
+        let Some(receiver) = receiver.as_ref().filter(|run| !run.workflow_id.is_empty()) else {
+            return Ok(None);
+        };
+        let Some(there) = found(self.migration.source().look(receiver, None).await)? else {
+            return Ok(None);
+        };
+        let at = time(event.event_time.as_ref());
+        let was_there = there.info().is_some_and(|info| was_open(info, at));
+        let had_begun = there.info().is_some_and(|info| time(info.start_time.as_ref()) <= at);
+        let is_lost = match side {
+            Side::Old => there.there == There::Ended && had_begun && !was_there,
+            Side::New => was_there,
+        };
+        Ok(is_lost.then(|| {
+            Finding::Fault(format!(
+                "its message to {:?} failed in event {}, while that workflow was on the other server",
+                receiver.workflow_id, event.event_id
+            ))
+        }))
     }
 
     /// Finds the later runs on the old server that have closed there, and that did work or got signals.
