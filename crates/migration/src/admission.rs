@@ -2,7 +2,7 @@
 
 use crate::{
     error::{Error, Result},
-    movement::Migration,
+    migration::Migration,
     obstacles,
     schedules::HeldSchedules,
     source::Member,

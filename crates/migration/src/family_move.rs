@@ -3,7 +3,7 @@
 use std::collections::{BTreeSet, HashMap};
 
 use everspan_admin::{ImportDescription, ImportOrder, ImportStage, ImportStep, ImportedRun};
-use everspan_proto::{common::WorkflowExecution, enums::EventType, history::HistoryEvent};
+use everspan_proto::{enums::EventType, history::HistoryEvent};
 use prost::Message;
 use tokio::time::sleep;
 
@@ -11,11 +11,13 @@ use crate::{
     error::{Error, Result},
     family::{QUIET_PAUSE, QUIET_TRIES},
     histories::{self, HistoryReader, Tail},
-    movement::Migration,
+    migration::Migration,
     obstacles::{self, Requests},
+    report::MovedFamily,
     schedules::HeldSchedules,
     source::{Ending, Member},
     steps::{Checks, Here, Standing, Step, There, next_step},
+    target::standing_here,
     unknown_fields::UnknownFields,
 };
 
@@ -41,34 +43,12 @@ impl MovingRun {
     }
 }
 
-pub(crate) fn standing_here(run: &ImportedRun) -> Here {
-    match (run.is_here, run.stage()) {
-        (false, _) => Here::Missing,
-        (true, ImportStage::Arriving | ImportStage::Copy) => Here::Arriving,
-        (true, ImportStage::Ready) => Here::Ready,
-        (true, ImportStage::Begun | ImportStage::None) => Here::Begun,
-    }
-}
-
 fn members(runs: &[MovingRun]) -> Vec<&Member> {
     runs.iter().map(|run| &run.member).collect()
 }
 
 fn has_ended(runs: &[MovingRun]) -> bool {
     runs.iter().any(|run| run.member.there == There::Ended)
-}
-
-/// What became of a family.
-#[derive(Debug, Default)]
-pub(crate) struct MovedFamily {
-    /// Its first member.
-    pub(crate) top: Option<WorkflowExecution>,
-    /// Runs that began here.
-    pub(crate) runs: u64,
-    pub(crate) events: u64,
-    pub(crate) started_activities: u64,
-    /// Twins that were ended.
-    pub(crate) merged: u64,
 }
 
 /// A history that was copied.

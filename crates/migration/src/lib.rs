@@ -25,6 +25,7 @@ pub mod files;
 mod histories;
 mod lists;
 mod merge;
+mod migration;
 mod movement;
 pub mod obstacles;
 mod pace;
@@ -44,7 +45,7 @@ mod unknown_fields;
 mod verify;
 
 pub use error::Error;
-pub use movement::{Migration, Options, Selection};
+pub use migration::{Migration, Options, Selection};
 pub use remote::{Access, Remote};
 pub use report::{Report, RunReport, ScheduleReport};
 pub use twins::TwinPolicy;

@@ -16,7 +16,7 @@ use crate::{
     error::{Error, Result, found},
     histories,
     lists::{self, runs_of},
-    movement::Migration,
+    migration::Migration,
     source::{Ending, IDENTITY, Member, execution, is_open},
     steps::There,
     twins::{self, Messages, Original, Twin, TwinAction},

@@ -10,62 +10,19 @@ use tokio::time::Instant;
 
 use crate::{
     error::Result,
-    family_move::{MovedFamily, standing_here},
     lists,
-    remote::Remote,
-    report::Report,
+    migration::{Migration, Selection},
+    report::{MovedFamily, Purpose, Report},
     schedules::HeldSchedules,
-    source::Source,
     steps::{Here, There},
-    target::Target,
-    twins::TwinPolicy,
-    verify::{Purpose, Verification},
+    target::standing_here,
+    verify::Verification,
 };
 
 /// How often the command lists the runs that began meanwhile.
 const PASSES_MAX: usize = 10;
 /// How often it moves what the comparison of both servers finds left over.
 const ROUNDS_MAX: usize = 3;
-
-/// Which runs of a namespace move.
-#[derive(Clone, Debug, Default)]
-pub struct Selection {
-    /// A list filter; empty for all. Schedules move only with all workflows.
-    pub query: String,
-    /// True to copy closed runs, too.
-    pub closed: bool,
-}
-
-impl Selection {
-    pub(crate) fn is_whole(&self) -> bool {
-        self.query.trim().is_empty()
-    }
-
-    /// True if the filter asks for something that the end of a run changes.
-    pub(crate) fn depends_on_end(&self) -> bool {
-        let names = ["ExecutionStatus", "CloseTime", "ExecutionDuration"];
-        names.iter().any(|name| self.query.contains(name))
-    }
-}
-
-/// What the user allows where a migration would refuse.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct Options {
-    pub twins: TwinPolicy,
-    /// True to move runs without the fields that this release does not know.
-    pub drops_unknown_fields: bool,
-}
-
-/// A migration of one namespace between two servers.
-#[derive(Debug)]
-pub struct Migration {
-    /// The old server.
-    pub from: Remote,
-    /// This server.
-    pub to: Remote,
-    pub namespace: String,
-    pub options: Options,
-}
 
 /// What the families of one command share.
 struct Movement {
@@ -79,14 +36,6 @@ struct Movement {
 }
 
 impl Migration {
-    pub(crate) fn source(&self) -> Source<'_> {
-        Source { remote: &self.from, namespace: &self.namespace }
-    }
-
-    pub(crate) fn target(&self) -> Target<'_> {
-        Target { remote: &self.to, namespace: &self.namespace, source: self.from.address() }
-    }
-
     /// Moves all selected runs and the settings that they need, and compares both servers. `tell` gets the report now
     /// and then.
     ///

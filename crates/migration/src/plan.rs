@@ -18,7 +18,7 @@ use crate::{
     error::{Error, Result},
     histories::{self, HistoryReader},
     lists,
-    movement::{Migration, Selection},
+    migration::{Migration, Selection},
     obstacles,
     report::{QueueReport, Report},
     schedules::HeldSchedules,

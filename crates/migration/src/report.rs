@@ -8,8 +8,6 @@ use std::{
 use everspan_proto::common::WorkflowExecution;
 use serde::Serialize;
 
-use crate::family_move::MovedFamily;
-
 /// Most runs that a report names. It counts all of them.
 const NAMED_MAX: usize = 1_000;
 
@@ -34,6 +32,28 @@ pub struct QueueReport {
     pub runs: u64,
     /// True if workers still poll the queue on the old server.
     pub has_workers: bool,
+}
+
+/// What became of a family.
+#[derive(Debug, Default)]
+pub(crate) struct MovedFamily {
+    /// Its first member.
+    pub(crate) top: Option<WorkflowExecution>,
+    /// Runs that began here.
+    pub(crate) runs: u64,
+    pub(crate) events: u64,
+    pub(crate) started_activities: u64,
+    /// Twins that were ended.
+    pub(crate) merged: u64,
+}
+
+/// What came before the comparison.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Purpose {
+    /// A move: no selected run may be left on the old server, unless it was refused.
+    Move,
+    /// Anything else: a run may be on either server.
+    Audit,
 }
 
 /// The report on one namespace.

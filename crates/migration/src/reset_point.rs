@@ -19,7 +19,7 @@ pub(crate) const NO_TASK: &str = "no workflow task has begun, so the old server 
 const VERSION_MARKERS: [&str; 2] = ["core_patch", "Version"];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct ResetPoint {
+pub(crate) struct UndoPoint {
     pub(crate) event_id: i64,
     /// True if a timer or a timeout gets its whole duration again.
     pub(crate) restarts_timer: bool,
@@ -71,13 +71,13 @@ fn has_options(a: &ActivityTaskScheduledEventAttributes, b: &ActivityOptions) ->
 
 /// A search for the reset point, from the last event backwards.
 #[derive(Debug, Default)]
-pub(crate) struct Search {
+pub(crate) struct UndoPointSearch {
     /// ID of the event after the next one to look at.
     later: Option<i64>,
     restarts_timer: bool,
 }
 
-impl Search {
+impl UndoPointSearch {
     pub(crate) fn new(description: &DescribeWorkflowExecutionResponse) -> Self {
         let config = description.execution_config.clone().unwrap_or_default();
         let timeouts = [config.workflow_execution_timeout, config.workflow_run_timeout];
@@ -91,7 +91,7 @@ impl Search {
     ///
     /// # Errors
     /// With the reason, if a reset cannot drop this event.
-    pub(crate) fn step_back(&mut self, event: &HistoryEvent) -> Result<Option<ResetPoint>, String> {
+    pub(crate) fn step_back(&mut self, event: &HistoryEvent) -> Result<Option<UndoPoint>, String> {
         let later = self.later.replace(event.event_id);
         let event_id = match event.event_type() {
             EventType::WorkflowTaskCompleted
@@ -113,7 +113,7 @@ impl Search {
                 ));
             }
         };
-        Ok(event_id.map(|event_id| ResetPoint { event_id, restarts_timer: self.restarts_timer }))
+        Ok(event_id.map(|event_id| UndoPoint { event_id, restarts_timer: self.restarts_timer }))
     }
 }
 
@@ -151,7 +151,7 @@ mod tests {
             event_type: kind as i32,
             ..HistoryEvent::default()
         });
-        let mut search = Search::default();
+        let mut search = UndoPointSearch::default();
         for event in events.collect::<Vec<_>>().iter().rev() {
             if let Some(point) = search.step_back(event)? {
                 return Ok((point.event_id, point.restarts_timer));

@@ -44,7 +44,7 @@ use uuid::Uuid;
 
 use crate::{
     error::{Error, Result, found},
-    movement::Migration,
+    migration::Migration,
     remote::Remote,
 };
 

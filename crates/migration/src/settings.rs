@@ -12,7 +12,7 @@ use tonic::Code;
 
 use crate::{
     error::{Error, Result, found},
-    movement::Migration,
+    migration::Migration,
     remote::Remote,
     source::execution,
 };

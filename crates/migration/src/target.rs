@@ -1,12 +1,15 @@
 //! The steps of an import on this server.
 
-use everspan_admin::{ImportEvents, ImportOrder, ImportRunRequest, ImportStep, ImportedRun};
+use everspan_admin::{
+    ImportEvents, ImportOrder, ImportRunRequest, ImportStage, ImportStep, ImportedRun,
+};
 use everspan_proto::{common::WorkflowExecution, history::HistoryEvent};
 
 use crate::{
     error::{Error, Result},
     histories,
     remote::Remote,
+    steps::Here,
 };
 
 /// This server, and the namespace that the runs come to.
@@ -66,5 +69,14 @@ impl Target<'_> {
             }
         }
         Ok(here)
+    }
+}
+
+pub(crate) fn standing_here(run: &ImportedRun) -> Here {
+    match (run.is_here, run.stage()) {
+        (false, _) => Here::Missing,
+        (true, ImportStage::Arriving | ImportStage::Copy) => Here::Arriving,
+        (true, ImportStage::Ready) => Here::Ready,
+        (true, ImportStage::Begun | ImportStage::None) => Here::Begun,
     }
 }

@@ -11,9 +11,9 @@ use uuid::Uuid;
 use crate::{
     error::{Error, Result},
     histories, lists,
-    movement::{Migration, Selection},
+    migration::{Migration, Selection},
     report::Report,
-    reset_point::{self, ResetPoint, Search},
+    reset_point::{self, UndoPoint, UndoPointSearch},
     schedules::HeldSchedules,
     source::{IDENTITY, Member},
     steps::There,
@@ -26,7 +26,13 @@ pub(crate) enum GivenBack {
     No,
     /// Its copy is deleted. It never ended there, or an earlier command has reset it.
     Discarded,
-    Reset(ResetPoint),
+    Reset(UndoPoint),
+}
+
+impl GivenBack {
+    pub(crate) fn is_back(self) -> bool {
+        self != Self::No
+    }
 }
 
 impl Migration {
@@ -150,7 +156,7 @@ impl Migration {
         Ok(family.iter().any(|member| member.there == There::Ended))
     }
 
-    async fn reset(&self, run: &WorkflowExecution, point: ResetPoint) -> Result<()> {
+    async fn reset(&self, run: &WorkflowExecution, point: UndoPoint) -> Result<()> {
         let request = api::ResetWorkflowExecutionRequest {
             namespace: self.namespace.clone(),
             workflow_execution: Some(run.clone()),
@@ -165,7 +171,7 @@ impl Migration {
     }
 
     /// The event to which the old server can reset the run, so that nothing is lost or repeated.
-    async fn reset_point(&self, member: &Member, held: &HeldSchedules) -> Result<ResetPoint> {
+    async fn reset_point(&self, member: &Member, held: &HeldSchedules) -> Result<UndoPoint> {
         let description = &member.description;
         if let Some(why) = held.obstacle(description).or_else(|| reset_point::obstacle(description))
         {
@@ -188,7 +194,7 @@ impl Migration {
                 .or_else(|| reset_point::changed_activity(&here, &scheduled));
             why.map_or(Ok(()), |why| Err(Error::Invalid(why)))?;
         }
-        let (mut token, mut search) = (Bytes::new(), Search::new(description));
+        let (mut token, mut search) = (Bytes::new(), UndoPointSearch::new(description));
         loop {
             let request = api::GetWorkflowExecutionHistoryReverseRequest {
                 namespace: self.namespace.clone(),

@@ -13,23 +13,14 @@ use uuid::Uuid;
 use crate::{
     error::{Result, found},
     lists,
-    movement::{Migration, Selection},
-    report::Report,
+    migration::{Migration, Selection},
+    report::{Purpose, Report},
     steps::Here,
 };
 use findings::Finding;
 
 /// How long a Temporal server takes to list a new run.
 const LIST_LAG: Duration = Duration::from_secs(2);
-
-/// What came before the comparison.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Purpose {
-    /// A move: no selected run may be left on the old server, unless it was refused.
-    Move,
-    /// Anything else: a run may be on either server.
-    Audit,
-}
 
 /// The findings of a family, by its runs.
 type Findings = Vec<(WorkflowExecution, Finding)>;

@@ -19,7 +19,7 @@ use tokio::time::sleep;
 use uuid::Uuid;
 
 use super::{IDENTITY, found, release::has_open_there};
-use crate::{error::Result, movement::Migration};
+use crate::{error::Result, migration::Migration};
 
 /// Longer than the time between two starts of a scheduler that does not know of its deletion yet.
 const QUIET: Duration = Duration::from_secs(2);

@@ -16,9 +16,8 @@ use super::{
 };
 use crate::{
     error::{Error, Result},
-    movement::{Migration, Selection},
+    migration::{Migration, Selection},
     report::Report,
-    undo::GivenBack,
 };
 
 impl Migration {
@@ -130,11 +129,11 @@ impl Migration {
             };
             let why = match can_watch {
                 true => match self.give_back(&run, &HeldSchedules::default()).await {
-                    Ok(GivenBack::Discarded | GivenBack::Reset(_)) => {
+                    Ok(given) if given.is_back() => {
                         *returned += 1;
                         continue;
                     }
-                    Ok(GivenBack::No) => "it began here".to_owned(),
+                    Ok(_) => "it began here".to_owned(),
                     Err(error) if error.is_of_all() => return Err(error),
                     Err(error) => error.to_string(),
                 },

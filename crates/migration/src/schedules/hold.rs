@@ -25,7 +25,7 @@ use super::{
 };
 use crate::{
     error::{Error, Result},
-    movement::{Migration, Selection},
+    migration::{Migration, Selection},
     obstacles,
     report::Report,
 };

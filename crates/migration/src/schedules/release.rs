@@ -12,7 +12,7 @@ use super::{AT_ONCE, HeldSchedules, Schedules, found};
 use crate::{
     error::{Error, Result},
     histories,
-    movement::Migration,
+    migration::Migration,
     report::Report,
     source::Source,
 };

@@ -14,9 +14,8 @@ use prost_types::Timestamp;
 use super::{AT_ONCE, DELETED_HERE, Schedules, has_moved, read::now};
 use crate::{
     error::{Error, Result},
-    movement::Migration,
-    report::Report,
-    verify::Purpose,
+    migration::Migration,
+    report::{Purpose, Report},
 };
 
 /// Next actions are compared for this long, if the new server shows none.

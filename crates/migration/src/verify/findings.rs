@@ -8,18 +8,19 @@ use everspan_proto::{
 };
 use tokio::time::sleep;
 
-use super::{Purpose, Verification};
+use super::Verification;
 use crate::{
     error::{Error, Result, found},
     family::{QUIET_PAUSE, QUIET_TRIES},
-    family_move::standing_here,
     histories::{self, HistoryReader},
     lists,
     merge::{is_message, is_signal, time, was_open},
-    movement::Migration,
+    migration::Migration,
     obstacles::{self, Requests},
+    report::Purpose,
     source::{Ending, Member},
     steps::{Here, There},
+    target::standing_here,
     twins::TwinAction,
     unknown_fields,
 };

@@ -1,0 +1,53 @@
+//! The two servers of a migration, and what the user asks of it.
+
+use crate::{remote::Remote, source::Source, target::Target, twins::TwinPolicy};
+
+/// Which runs of a namespace move.
+#[derive(Clone, Debug, Default)]
+pub struct Selection {
+    /// A list filter; empty for all. Schedules move only with all workflows.
+    pub query: String,
+    /// True to copy closed runs, too.
+    pub closed: bool,
+}
+
+impl Selection {
+    pub(crate) fn is_whole(&self) -> bool {
+        self.query.trim().is_empty()
+    }
+
+    /// True if the filter asks for something that the end of a run changes.
+    pub(crate) fn depends_on_end(&self) -> bool {
+        let names = ["ExecutionStatus", "CloseTime", "ExecutionDuration"];
+        names.iter().any(|name| self.query.contains(name))
+    }
+}
+
+/// What the user allows where a migration would refuse.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Options {
+    pub twins: TwinPolicy,
+    /// True to move runs without the fields that this release does not know.
+    pub drops_unknown_fields: bool,
+}
+
+/// A migration of one namespace between two servers.
+#[derive(Debug)]
+pub struct Migration {
+    /// The old server.
+    pub from: Remote,
+    /// This server.
+    pub to: Remote,
+    pub namespace: String,
+    pub options: Options,
+}
+
+impl Migration {
+    pub(crate) fn source(&self) -> Source<'_> {
+        Source { remote: &self.from, namespace: &self.namespace }
+    }
+
+    pub(crate) fn target(&self) -> Target<'_> {
+        Target { remote: &self.to, namespace: &self.namespace, source: self.from.address() }
+    }
+}
