@@ -351,6 +351,11 @@ def test_counting_wakes_no_shard(filled: Site) -> None:
     assert asleep() and series(nodes, "everspan_proposals_total") == proposals
 
 
+def sees_all(node: Node) -> bool:
+    """True once a node has logged that it reaches all three."""
+    return '"reachable nodes","nodes":"[1, 2, 3]"' in node.log.read_text()
+
+
 def test_brokers_report_until_all_nodes_are_upgraded(tmp_path: pathlib.Path) -> None:
     """Nodes of the last release report their own queues, so the others do the same."""
     older = {"EVERSPAN_CLUSTER_PROTOCOL_MAX": "8", "EVERSPAN_LIMITS_UNPOLLED_TASK_WAIT_MS_MAX": "0"}
@@ -358,6 +363,9 @@ def test_brokers_report_until_all_nodes_are_upgraded(tmp_path: pathlib.Path) -> 
     queues = [f"queue-{n}" for n in range(9)]
     try:
         cluster.start()
+        # Queues change their node until all nodes see each other. Then, as in the last release,
+        # their gauges lack until the next task or poll.
+        becomes(lambda: all(sees_all(node) for node in cluster.nodes), True)
         with grpc.insecure_channel(cluster.nodes[0].address) as channel:
             for queue in queues:
                 start(WorkflowServiceStub(channel), "default", queue)
