@@ -72,7 +72,7 @@ class ScheduleClient:
                 before = await self._skipped()
 
                 async def has_not_skipped() -> bool:
-                    return await self._skipped() == before
+                    return await self._skipped() == before and not await self._is_spent()
 
                 await until("a skipped action", has_not_skipped)
             case AwaitActions():
@@ -108,6 +108,11 @@ class ScheduleClient:
 
     async def _skipped(self) -> int:
         return (await (await self._handle()).describe()).info.num_actions_skipped_overlap
+
+    async def _is_spent(self) -> bool:
+        """An undo returns a buffered action as a backfill, and takes it off the remaining ones."""
+        state = (await (await self._handle()).describe()).schedule.state
+        return state.limited_actions and not state.remaining_actions
 
     async def _lacking(self, act: AwaitActions) -> object:
         if len(self.actions) < act.count:
