@@ -24,6 +24,8 @@ from temporalio.client import (
     SchedulePolicy,
     ScheduleSpec,
     ScheduleState,
+    ScheduleUpdate,
+    ScheduleUpdateInput,
 )
 from temporalio.client import ScheduleOverlapPolicy as Overlap
 from temporalio.service import RPCError
@@ -479,3 +481,34 @@ async def test_a_schedule_stays_with_a_workflow_that_began_here(move: Move) -> N
     assert "cannot go back" in refused["reason"]
     await skips_two(move.here)
     assert (await move.there.describe()).schedule.state.paused
+
+
+async def test_an_update_during_the_move_comes_over(move: Move) -> None:
+    await move.create(DAY, Overlap.SKIP)
+    await move.kill_after("ImportSchedule", 3)
+
+    def weekly(found: ScheduleUpdateInput) -> ScheduleUpdate:
+        schedule = found.description.schedule
+        schedule.spec = ScheduleSpec(intervals=[ScheduleIntervalSpec(every=7 * DAY)])
+        return ScheduleUpdate(schedule)
+
+    await move.there.update(weekly)
+    wanted = (await move.there.describe()).info.next_action_times
+    assert (await move.run())["verified_schedules"] == 1
+    here = await move.here.describe()
+    assert here.info.next_action_times == wanted and wanted[1] - wanted[0] == 7 * DAY
+    assert (here.schedule.state.note, here.schedule.state.paused) == ("mine", False)
+
+
+async def test_a_schedule_that_is_unpaused_during_the_move_acts_once(move: Move) -> None:
+    await move.create(DAY, Overlap.SKIP)
+    await move.backfill(1, Overlap.SKIP)
+    loop = asyncio.get_running_loop()
+
+    def unpause(rpc: str, _: bytes) -> None:
+        if rpc == "TerminateWorkflowExecution":
+            asyncio.run_coroutine_threadsafe(move.there.unpause(), loop).result()
+
+    assert await move.relayed(lambda _: unpause) == 1
+    assert (await move.here.describe()).schedule.state.paused
+    assert not (await move.there.describe()).schedule.state.paused

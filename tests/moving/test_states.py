@@ -18,6 +18,7 @@ from temporalio.client import Client, WorkflowExecutionStatus, WorkflowHandle
 from temporalio.common import RetryPolicy
 from temporalio.service import RPCError, RPCStatusCode
 from test_moving import clients, only, same, settled, workers
+from test_twins import delete
 
 from deployments import Pinned, Shop
 from harness import Server
@@ -267,3 +268,23 @@ async def test_a_pinned_workflow_keeps_its_version(pair: Pair, name: str) -> Non
 async def has_seen_all(handle: WorkflowHandle) -> bool:
     """True if the last event is a completed workflow task."""
     return (await kinds(handle))[-1] == "WORKFLOW_TASK_COMPLETED"
+
+
+async def test_a_family_moves_back_once_its_earlier_runs_are_deleted(pair: Pair, name: str) -> None:
+    """Its new child must not leave alone: the parent would learn of that end."""
+    old, new = await clients(pair)
+    first = await old.start_workflow(Breeds.run, 1, id=name, task_queue=QUEUE)
+    pair.run(*only(name))
+    async with workers(new):
+        await new.get_workflow_handle(name).signal(Breeds.breed, f"{name}-child")
+        await await_event(new.get_workflow_handle(name), "CHILD_WORKFLOW_EXECUTION_STARTED")
+
+    back = Pair(pair.new, pair.old)
+    report = back.run(*only(name), fails=True)
+    assert report["runs"] == 0
+    assert f"delete the run {first.result_run_id}" in report["refusals"][0]["reason"]
+    await delete(old, name)
+    assert back.run(*only(name))["runs"] == 2
+    async with workers(old):
+        await old.get_workflow_handle(f"{name}-child").signal(Waits.hear, "end")
+        assert await old.get_workflow_handle(name).result() == 1

@@ -1,11 +1,11 @@
 //! The checks that a family passes before anything of it ends.
 
 use crate::{
-    error::{Error, Result},
+    error::{Error, Result, found},
     migration::Migration,
     obstacles,
     schedules::HeldSchedules,
-    source::Member,
+    source::{Ending, Member, Source},
     steps::There,
     twins::TwinAction,
     unknown_fields::{self, UnknownFields},
@@ -54,6 +54,20 @@ impl Migration {
                 .map_err(|error| about(member, error))?;
         }
         Ok(())
+    }
+
+    /// Explains a run that is open on the old server, although it has begun here.
+    pub(crate) async fn on_both_servers(&self, member: &Member) -> Result<String> {
+        let here = Source { remote: &self.to, namespace: &self.namespace };
+        let ending = found(here.look(&member.execution, None).await)?.and_then(|run| run.ending);
+        Ok(match ending {
+            Some(Ending::Moved(_)) => format!(
+                "it came from {0}, which still has its terminated run: delete the run {1} on {0}, and repeat the command",
+                self.to.address(),
+                member.execution.run_id
+            ),
+            _ => "it has begun here, and is open on the old server".into(),
+        })
     }
 
     pub(crate) fn check_known(&self, fields: &UnknownFields) -> Result<()> {

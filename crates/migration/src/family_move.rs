@@ -8,6 +8,7 @@ use prost::Message;
 use tokio::time::sleep;
 
 use crate::{
+    admission::about,
     error::{Error, Result},
     family::{QUIET_PAUSE, QUIET_TRIES},
     histories::{self, HistoryReader, Tail},
@@ -75,6 +76,16 @@ impl Migration {
                 "a copy of the run {} is here: delete it first",
                 run.member.execution.run_id
             )));
+        }
+        // The end of its relatives would be news for a run that stays open.
+        let on_both = Standing { here: Here::Begun, there: There::Open };
+        if let Some(run) = runs.iter().find(|run| run.standing(false) == on_both)
+            && !has_ended(&runs)
+            // The family may have moved since it was read.
+            && self.source().look(&run.member.execution, None).await?.there == There::Open
+        {
+            let why = self.on_both_servers(&run.member).await?;
+            return Err(about(&run.member, Error::Invalid(why)));
         }
         if let Some(twin) = runs.first().filter(|run| run.member.ending == Some(Ending::Merged)) {
             self.forward_messages(&twin.member).await?;

@@ -123,6 +123,22 @@ impl Migration {
     fn moved_notes(&self) -> String {
         format!("{MOVED}{}", self.to.address())
     }
+
+    /// For an original that a client took back before its copy began.
+    fn unpaused(&self) -> Error {
+        Error::Invalid(format!(
+            "it was unpaused or got another note during its move: delete its copy on {}, and repeat the command",
+            self.to.address()
+        ))
+    }
+
+    /// For an original that a client took back after its copy began.
+    fn on_both(&self) -> Error {
+        Error::Invalid(format!(
+            "both servers have it: delete one of them, or pause it on the old server with the note {:?}",
+            self.moved_notes()
+        ))
+    }
 }
 
 impl Schedules<'_> {

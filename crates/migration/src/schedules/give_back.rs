@@ -77,9 +77,7 @@ impl Migration {
             (Some(false), None) if is_returning => {}
             (_, None) => return Ok(false),
             (None, _) => return Err(old.deleted()),
-            (Some(false), _) => {
-                return Err(Error::Invalid("both servers have it: delete one of them".into()));
-            }
+            (Some(false), _) => return Err(self.on_both()),
         }
         self.hand_back(id, returned).await.map(|()| true)
     }

@@ -133,12 +133,8 @@ impl Migration {
                 old.describe_when(id, "pause it", super::has_moved).await?;
                 copy
             }
-            (Some(false), Some(Stage::Held | Stage::Ready), _) => {
-                let address = self.to.address();
-                return Err(Error::Invalid(format!(
-                    "it was unpaused during an interrupted move: delete its copy on {address}, and repeat the command"
-                )));
-            }
+            (Some(false), Some(Stage::Held | Stage::Ready), _) => return Err(self.unpaused()),
+            (Some(false), Some(Stage::Begun), _) => return Err(self.on_both()),
             (Some(false), ..) => {
                 let address = self.to.address();
                 return Err(Error::Invalid(format!(

@@ -1,14 +1,21 @@
 //! Lets the copies of schedules act, once their workflows are here.
 
 use everspan_admin::{ImportOrder, ImportStage};
-use everspan_execution::schedule::{ClosedWorkflow, ScheduleSnapshot, ScheduleStep};
-use everspan_proto::{
-    common::WorkflowExecution, enums::WorkflowExecutionStatus as Status, history::HistoryEvent,
-    workflowservice::DescribeWorkflowExecutionResponse,
+use everspan_execution::{
+    schedule::{ClosedWorkflow, ScheduleSnapshot, ScheduleStep},
+    state::schedule::ScheduleStage,
 };
+use everspan_proto::{
+    common::WorkflowExecution,
+    enums::WorkflowExecutionStatus as Status,
+    history::HistoryEvent,
+    schedule::{Schedule, ScheduleInfo, ScheduleState},
+    workflowservice::{DescribeScheduleResponse, DescribeWorkflowExecutionResponse},
+};
+use everspan_types::Time;
 use futures::{StreamExt, stream};
 
-use super::{AT_ONCE, HeldSchedules, Schedules, found};
+use super::{AT_ONCE, HeldSchedules, Schedules, found, has_moved, state_of};
 use crate::{
     error::{Error, Result},
     histories,
@@ -46,6 +53,31 @@ pub(super) fn closed(fates: &[WorkflowFate]) -> Vec<ClosedWorkflow> {
     fates.iter().filter_map(closed).collect()
 }
 
+/// The copy with the definition of its original, if a client has updated that since it was read.
+fn with_update(
+    copy: ScheduleSnapshot,
+    original: DescribeScheduleResponse,
+) -> Option<ScheduleSnapshot> {
+    let updated = original.info.as_ref()?.update_time;
+    let at = Time::from_proto(updated.as_ref()?);
+    if copy.info.update_time.as_ref().map(Time::from_proto) >= Some(at) {
+        return None;
+    }
+    let ScheduleState { paused, notes, .. } = copy.state();
+    let state = ScheduleState { paused, notes, ..state_of(&original) };
+    let schedule = Schedule { state: Some(state), ..original.schedule? };
+    // Another spec counts from the update on.
+    let reached = if schedule.spec == copy.schedule.spec { copy.reached } else { at };
+    Some(ScheduleSnapshot {
+        schedule,
+        reached,
+        memo: original.memo.unwrap_or_default(),
+        search_attributes: original.search_attributes.unwrap_or_default(),
+        info: ScheduleInfo { update_time: updated, ..copy.info },
+        ..copy
+    })
+}
+
 impl Migration {
     /// Lets the held schedules act. One whose workflow has stayed on the old server goes on there.
     pub(crate) async fn release_schedules(
@@ -71,7 +103,8 @@ impl Migration {
 
     async fn release(&self, id: &str) -> Result<()> {
         let new = self.new_schedules();
-        let fates = self.fates(&new.change(id, &ScheduleStep::Look).await?).await?;
+        let copy = new.change(id, &ScheduleStep::Look).await?;
+        let fates = self.fates(&copy).await?;
         for fate in &fates {
             let reason = match fate {
                 WorkflowFate::OpenHere(_) | WorkflowFate::Closed(_) => continue,
@@ -85,6 +118,14 @@ impl Migration {
                 ),
             };
             return Err(Error::Invalid(reason));
+        }
+        if let Some(original) = self.old_schedules().describe(id).await? {
+            if !has_moved(&original) {
+                return Err(self.unpaused());
+            }
+            if let Some(updated) = with_update(copy, original) {
+                new.put(id, updated, ScheduleStage::Ready).await?;
+            }
         }
         new.change(id, &ScheduleStep::Begin(closed(&fates))).await.map(drop)
     }

@@ -60,7 +60,7 @@ impl Migration {
         let here = match (has_moved(&there), new.describe(id).await?) {
             (true, Some(here)) => here,
             (true, None) => return fault(DELETED_HERE),
-            (false, Some(_)) => return fault("both servers have it"),
+            (false, Some(_)) => return Err(self.on_both()),
             (false, None) if purpose == Purpose::Move => return fault("it has not moved"),
             (false, None) => return Ok(false),
         };

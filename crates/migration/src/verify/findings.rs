@@ -62,7 +62,7 @@ impl<T> Verification<'_, T> {
         let fault = |why: &str| Finding::Fault(why.to_owned());
         let finding = match (member.there, &member.ending, here) {
             (There::Open, _, Here::Begun) => {
-                fault("it has begun here, and is open on the old server")
+                Finding::Fault(self.migration.on_both_servers(member).await?)
             }
             (There::Open, ..) if self.report.lock().is_refused(&member.execution) => {
                 Finding::Remaining
