@@ -203,3 +203,14 @@ async def test_a_bad_file_does_not_stop_the_others(pair: Pair, tmp_path: pathlib
     said = bring(there, *bad, early, fails=True)
     assert all(f"{path}: " in said for path in bad)
     assert await runs(there) == [("RUNNING", 3, True)]
+
+
+async def test_a_run_does_not_begin_from_a_file_that_its_copy_has_outgrown(
+    pair: Pair, tmp_path: pathlib.Path
+) -> None:
+    early, _, closed = await signaled(pair, tmp_path)
+    client = await namespace(pair.new)
+    bring(client, closed)
+    before = await runs(client)
+    assert "has gone on" in bring(client, early, "--begin", fails=True)
+    assert await runs(client) == before

@@ -485,7 +485,8 @@ async def test_a_schedule_stays_with_a_workflow_that_began_here(move: Move) -> N
 
 async def test_an_update_during_the_move_comes_over(move: Move) -> None:
     await move.create(DAY, Overlap.SKIP)
-    await move.kill_after("ImportSchedule", 3)
+    await move.backfill(1, Overlap.SKIP)
+    await move.kill_after("TerminateWorkflowExecution", 1)
 
     def weekly(found: ScheduleUpdateInput) -> ScheduleUpdate:
         schedule = found.description.schedule

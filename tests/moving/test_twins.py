@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+import pathlib
+import subprocess
 
 import pytest
 from temporalio.api.common.v1 import WorkflowExecution
@@ -10,7 +12,7 @@ from temporalio.api.workflowservice.v1 import DeleteWorkflowExecutionRequest
 from temporalio.client import Client, WorkflowExecutionStatus
 from test_moving import clients, only, workers
 
-from harness import Server
+from harness import Server, binary
 from helpers import eventually
 from movable import QUEUE, Waits
 from pair import Pair
@@ -41,7 +43,7 @@ async def finish(client: Client, name: str) -> list[str]:
 async def delete(client: Client, name: str) -> None:
     await client.workflow_service.delete_workflow_execution(
         DeleteWorkflowExecutionRequest(
-            namespace="default", workflow_execution=WorkflowExecution(workflow_id=name)
+            namespace=client.namespace, workflow_execution=WorkflowExecution(workflow_id=name)
         )
     )
 
@@ -169,3 +171,19 @@ async def test_the_flag_holds_only_for_the_twins_of_the_query(pair: Pair, name: 
     nothing = f"WorkflowId = 'other-{name}' AND ExecutionStatus = 'Running'"
     assert pair.run("--twins", "replace", "--query", nothing, fails=True)["runs"] == 0
     assert (await new.get_workflow_handle(name).describe()).workflow_type == "Waits"
+
+
+@pytest.mark.parametrize("flags", [(), ("--twins", "end")])
+async def test_a_workflow_is_no_twin_of_its_copy(
+    pair: Pair, name: str, tmp_path: pathlib.Path, flags: tuple[str, ...]
+) -> None:
+    """People look at a file before they move."""
+    old, new = await clients(pair)
+    await signal_with_start(old, name, "first")
+    file = tmp_path / "history.json"
+    file.write_text((await old.get_workflow_handle(name).fetch_history()).to_json())
+    subprocess.run([binary(), "import", file, "--to", pair.new.address], check=True)
+
+    report = pair.run(*only(name), *flags)
+    assert (report["runs"], report["merged"]) == (1, 0)
+    assert await finish(new, name) == ["first", "end"]

@@ -1,5 +1,7 @@
 //! The checks that a family passes before anything of it ends.
 
+use everspan_admin::ImportStage;
+
 use crate::{
     error::{Error, Result, found},
     migration::Migration,
@@ -54,6 +56,22 @@ impl Migration {
                 .map_err(|error| about(member, error))?;
         }
         Ok(())
+    }
+
+    /// Checks that no move to another server has ended one of these runs. Its copy here would run beside that one.
+    pub(crate) async fn check_destination(&self, runs: &[(&Member, ImportStage)]) -> Result<()> {
+        // This cluster may have been restored from a backup of that one.
+        if runs.iter().any(|(_, stage)| *stage == ImportStage::Begun) {
+            return Ok(());
+        }
+        let here = self.to.destination().await?;
+        match runs.iter().find_map(|(member, _)| Some((member, member.moved_elsewhere(here)?))) {
+            Some((member, to)) => Err(Error::Invalid(format!(
+                "the workflow {:?} has moved to {to}, which is another cluster: delete its copy on {}",
+                member.execution.workflow_id, here.address
+            ))),
+            None => Ok(()),
+        }
     }
 
     /// Explains a run that is open on the old server, although it has begun here.

@@ -48,6 +48,10 @@ fn members(runs: &[MovingRun]) -> Vec<&Member> {
     runs.iter().map(|run| &run.member).collect()
 }
 
+fn stages(runs: &[MovingRun]) -> Vec<(&Member, ImportStage)> {
+    runs.iter().map(|run| (&run.member, run.here.stage())).collect()
+}
+
 fn has_ended(runs: &[MovingRun]) -> bool {
     runs.iter().any(|run| run.member.there == There::Ended)
 }
@@ -92,9 +96,12 @@ impl Migration {
         }
         match self.do_steps(&mut runs, held).await {
             Err(error) if error.is_of_all() => Err(error),
-            Err(error) if has_ended(&runs) => Err(Error::Invalid(format!(
-                "it has ended on the old server and waits here: repeat the command ({error})"
-            ))),
+            Err(error) if has_ended(&runs) => {
+                self.check_destination(&stages(&runs)).await?;
+                Err(Error::Invalid(format!(
+                    "it has ended on the old server and waits here: repeat the command ({error})"
+                )))
+            }
             Err(error) => {
                 // All runs go on where they are.
                 self.discard(&runs).await?;
@@ -119,6 +126,9 @@ impl Migration {
             let standings: Vec<Standing> =
                 runs.iter().map(|run| run.standing(is_committed)).collect();
             let step = next_step(&standings, checks);
+            if step != Step::Done {
+                self.check_destination(&stages(runs)).await?;
+            }
             let mut has_changed = false;
             match step {
                 Step::Done => return Ok(moved),
@@ -264,11 +274,11 @@ impl Migration {
         if ended_parent(runs, at).is_none() {
             self.source().await_close_policy(&runs[at].member).await?;
         }
+        let ending = Ending::Moved(self.to.destination().await?.clone());
         let member = &mut runs[at].member;
         // Whatever the answer is, the run may have ended.
         member.there = There::Ended;
-        let address = self.to.address();
-        *member = self.source().end(member, Ending::Moved(address.to_owned()), address).await?;
+        *member = self.source().end(member, ending, self.to.address()).await?;
         Ok(())
     }
 

@@ -18,6 +18,7 @@
 //! command that was interrupted can be repeated, and a run never lives on both.
 
 mod admission;
+mod destination;
 mod error;
 mod family;
 mod family_move;

@@ -2,6 +2,7 @@
 
 use std::{collections::HashSet, time::Duration};
 
+use everspan_admin::{ImportOrder, ImportStage};
 use everspan_proto::{
     common::WorkflowExecution,
     enums::{EventType, WorkflowExecutionStatus as Status},
@@ -10,6 +11,7 @@ use everspan_proto::{
     workflowservice as api,
 };
 use everspan_types::Time;
+use tokio::time::Instant;
 use uuid::Uuid;
 
 use crate::{
@@ -41,7 +43,10 @@ impl Migration {
             return Ok(TwinAction::Move);
         };
         let latest = here.execution.clone().unwrap_or_default();
-        if latest == member.execution {
+        // The copy of a file leaves its workflow ID free.
+        if latest == member.execution
+            || self.target().order(&latest, ImportOrder::Look).await?.stage() == ImportStage::Copy
+        {
             return Ok(TwinAction::Move);
         }
         let closed = time(here.close_time.as_ref());
@@ -76,16 +81,25 @@ impl Migration {
         if let Some(there) = found(source.look(&latest, None).await)? {
             return Ok(there.there == There::Ended);
         }
-        // The lists of the old server lag.
-        if !here.first_run_id.is_empty()
-            && found(source.describe(&latest.workflow_id, &here.first_run_id).await)?.is_some()
-        {
+        if self.is_listed(&latest.workflow_id, |run| run.there == There::Ended).await? {
             return Ok(true);
         }
-        let query = lists::with_status(&runs_of(&latest.workflow_id), "Terminated");
+        let first = &here.first_run_id;
+        if first.is_empty() || found(source.describe(&latest.workflow_id, first).await)?.is_none() {
+            return Ok(false);
+        }
+        // Its chain began on the old server. It came from a file, or by a move that no list shows yet.
+        self.await_lists(Instant::now()).await;
+        self.is_listed(&latest.workflow_id, |run| matches!(run.ending, Some(Ending::Moved(_))))
+            .await
+    }
+
+    /// True if the old server lists a terminated run of a workflow ID that meets a condition.
+    async fn is_listed(&self, id: &str, is_wanted: impl Fn(&Member) -> bool) -> Result<bool> {
+        let query = lists::with_status(&runs_of(id), "Terminated");
         for run in lists::all(&self.from, &self.namespace, &query).await? {
             let run = run.execution.unwrap_or_default();
-            if found(source.look(&run, None).await)?.is_some_and(|run| run.there == There::Ended) {
+            if found(self.source().look(&run, None).await)?.as_ref().is_some_and(&is_wanted) {
                 return Ok(true);
             }
         }

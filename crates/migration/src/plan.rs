@@ -5,6 +5,7 @@ use std::{
     time::Instant,
 };
 
+use everspan_admin::ImportOrder;
 use everspan_execution::{State, import};
 use everspan_proto::{
     common::WorkflowExecution, enums::TaskQueueType, taskqueue::TaskQueue, workflowservice as api,
@@ -15,7 +16,7 @@ use uuid::Uuid;
 
 use crate::{
     admission::about,
-    error::{Error, Result},
+    error::{Error, Result, found},
     histories::{self, HistoryReader},
     lists,
     migration::{Migration, Selection},
@@ -23,7 +24,8 @@ use crate::{
     report::{QueueReport, Report},
     schedules::HeldSchedules,
     source::Member,
-    steps::There,
+    steps::{Here, There},
+    target::standing_here,
     twins::TwinAction,
 };
 
@@ -130,6 +132,10 @@ impl Migration {
         self.check_obstacles(family.iter(), held)?;
         let (mut events, mut bytes) = (0, 0);
         for member in family {
+            let here = found(self.target().order(&member.execution, ImportOrder::Look).await)?;
+            if here.is_some_and(|here| standing_here(&here) == Here::Begun) {
+                return Err(about(member, Error::Invalid(self.on_both_servers(member).await?)));
+            }
             let action = self.twin_action(member).await.map_err(|error| about(member, error))?;
             if matches!(action, TwinAction::Merge | TwinAction::Drop) {
                 return Ok(None);

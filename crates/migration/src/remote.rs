@@ -21,6 +21,7 @@ use tonic::{
 };
 
 use crate::{
+    destination::Destination,
     error::{Error, Result},
     pace::Pace,
     raw_codec::RawCodec,
@@ -55,6 +56,7 @@ pub struct Remote {
     /// Sent with each call: Temporal Cloud wants it from callers with an API key.
     namespace: Option<AsciiMetadataValue>,
     namespace_id: OnceCell<String>,
+    destination: OnceCell<Destination>,
     pace: Pace,
     workflows: WorkflowServiceClient<Channel>,
     operators: OperatorServiceClient<Channel>,
@@ -98,6 +100,7 @@ impl Remote {
         Self {
             namespace: namespace.parse().ok(),
             namespace_id: OnceCell::new(),
+            destination: OnceCell::new(),
             pace: Pace::new(access.rate),
             workflows: WorkflowServiceClient::new(channel()).max_decoding_message_size(usize::MAX),
             operators: OperatorServiceClient::new(channel()).max_decoding_message_size(usize::MAX),
@@ -206,6 +209,15 @@ impl Remote {
             Ok(self.describe_namespace(request).await?.namespace_info.unwrap_or_default().id)
         };
         self.namespace_id.get_or_try_init(describe).await.map(String::as_str)
+    }
+
+    /// This server, as a move to it is recorded.
+    pub(crate) async fn destination(&self) -> Result<&Destination> {
+        let describe = async || {
+            let info = self.get_cluster_info(api::GetClusterInfoRequest {}).await?;
+            Ok(Destination { address: self.address().into(), cluster_id: Some(info.cluster_id) })
+        };
+        self.destination.get_or_try_init(describe).await
     }
 
     calls! {

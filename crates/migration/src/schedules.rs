@@ -43,12 +43,13 @@ use tonic::Code;
 use uuid::Uuid;
 
 use crate::{
+    destination::Destination,
     error::{Error, Result, found},
     migration::Migration,
     remote::Remote,
 };
 
-/// Begins the notes of a schedule that the migration paused on the old server. The new address follows.
+/// Begins the notes of a schedule that the migration paused on the old server. Its [`Destination`] follows.
 const MOVED: &str = "this schedule moved to ";
 const DELETED_HERE: &str = "it has left the old server, and the new one lacks it: \
     delete it on the old server too, or unpause it there";
@@ -120,8 +121,30 @@ impl Migration {
     }
 
     /// The notes of a schedule that has left the old server.
-    fn moved_notes(&self) -> String {
-        format!("{MOVED}{}", self.to.address())
+    async fn moved_notes(&self) -> Result<String> {
+        Ok(format!("{MOVED}{}", self.to.destination().await?))
+    }
+
+    /// The original of a schedule, unless it has moved to another server and has no copy here.
+    ///
+    /// # Errors
+    /// If such a copy waits here, which would act beside the other one.
+    async fn original(&self, id: &str) -> Result<Option<api::DescribeScheduleResponse>> {
+        let here = self.to.destination().await?;
+        let there = self.old_schedules().describe(id).await?;
+        let Some(to) = there.as_ref().and_then(destination).filter(|to| to.differs_from(here))
+        else {
+            return Ok(there);
+        };
+        match self.new_schedules().look(id).await?.and_then(|copy| copy.import) {
+            None => Ok(None),
+            // This cluster was restored from a backup of that one.
+            Some(import) if import.stage == ScheduleStage::Begun => Ok(there),
+            Some(_) => Err(Error::Invalid(format!(
+                "it has moved to {to}, which is another cluster: delete it on {}",
+                here.address
+            ))),
+        }
     }
 
     /// For an original that a client took back before its copy began.
@@ -133,11 +156,11 @@ impl Migration {
     }
 
     /// For an original that a client took back after its copy began.
-    fn on_both(&self) -> Error {
-        Error::Invalid(format!(
+    async fn on_both<T>(&self) -> Result<T> {
+        Err(Error::Invalid(format!(
             "both servers have it: delete one of them, or pause it on the old server with the note {:?}",
-            self.moved_notes()
-        ))
+            self.moved_notes().await?
+        )))
     }
 }
 
@@ -263,10 +286,14 @@ fn state_of(found: &api::DescribeScheduleResponse) -> ScheduleState {
     found.schedule.as_ref().and_then(|schedule| schedule.state.clone()).unwrap_or_default()
 }
 
-/// True if a migration paused this schedule.
-fn has_moved(found: &api::DescribeScheduleResponse) -> bool {
+/// Where a schedule went, if a migration paused it.
+fn destination(found: &api::DescribeScheduleResponse) -> Option<Destination> {
     let state = state_of(found);
-    state.paused && state.notes.starts_with(MOVED)
+    state.notes.strip_prefix(MOVED).filter(|_| state.paused).map(Destination::parse)
+}
+
+fn has_moved(found: &api::DescribeScheduleResponse) -> bool {
+    destination(found).is_some()
 }
 
 /// The stage of a copy, if it came from the namespace with the ID `source`.

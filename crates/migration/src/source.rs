@@ -9,6 +9,7 @@ use everspan_proto::{
 };
 
 use crate::{
+    destination::Destination,
     error::{Result, found},
     histories,
     remote::Remote,
@@ -35,8 +36,8 @@ pub(crate) struct Source<'r> {
 /// Why a run was terminated on the old server, if a migration may be the cause.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Ending {
-    /// It goes on at this address.
-    Moved(String),
+    /// It goes on at another server.
+    Moved(Destination),
     /// It is a twin, and its signals went to the workflow that had moved.
     Merged,
     /// It is a twin of a workflow that has closed.
@@ -48,7 +49,7 @@ pub(crate) enum Ending {
 impl Ending {
     fn of(reason: &str) -> Option<Self> {
         match reason.strip_prefix(MOVED) {
-            Some(address) => Some(Self::Moved(address.to_owned())),
+            Some(to) => Some(Self::Moved(Destination::parse(to))),
             None if reason.starts_with(MERGED) => Some(Self::Merged),
             None if reason.starts_with(DROPPED) => Some(Self::Dropped),
             None => (reason == BY_PARENT).then_some(Self::ByParent),
@@ -57,7 +58,7 @@ impl Ending {
 
     fn reason(&self, address: &str) -> String {
         match self {
-            Self::Moved(address) => format!("{MOVED}{address}"),
+            Self::Moved(to) => format!("{MOVED}{to}"),
             Self::Merged => format!("{MERGED}{address}"),
             Self::Dropped => format!("{DROPPED}{address}"),
             Self::ByParent => BY_PARENT.to_owned(),
@@ -92,6 +93,16 @@ impl Member {
     /// The run that started it as a child.
     pub(crate) fn named_parent(&self) -> Option<&WorkflowExecution> {
         self.info()?.parent_execution.as_ref()
+    }
+
+    /// Where it went, if a move to another server than `here` has ended it.
+    pub(crate) fn moved_elsewhere(&self, here: &Destination) -> Option<&Destination> {
+        match &self.ending {
+            Some(Ending::Moved(to)) if self.there == There::Ended && to.differs_from(here) => {
+                Some(to)
+            }
+            _ => None,
+        }
     }
 
     /// True if a migration ended it as a twin.

@@ -105,6 +105,7 @@ impl Migration {
             return Ok(GivenBack::No);
         }
         let member = self.source().look(run, None).await?;
+        self.check_destination(&[(&member, stage)]).await?;
         let has_relatives = !member.description.pending_children.is_empty()
             || self.source().top(run).await?.execution != *run;
         let point = match member.there {

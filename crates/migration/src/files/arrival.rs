@@ -51,6 +51,12 @@ impl Arrival<'_> {
             let has_file = matches!(other.relation, Relation::Same | Relation::Earlier);
             match self.open {
                 OpenRun::Begin if is_in_file => obsolete = Some(other.run),
+                OpenRun::Begin if has_file && stored.is_none() && self.begins() => {
+                    return Err(Error::Invalid(format!(
+                        "its copy {} shows that the run has gone on: begin a later file, or delete the copy",
+                        other.run.run_id
+                    )));
+                }
                 OpenRun::Begin => {
                     self.notes
                         .push(format!("its copy {} has other events, and stays", other.run.run_id));

@@ -38,7 +38,8 @@ fn overlaps(snapshot: &ScheduleSnapshot, policy: i32) -> bool {
 impl Migration {
     /// Creates a schedule on the old server, paused and with nothing to do.
     pub(super) async fn create_empty(&self, id: &str, copy: &ScheduleSnapshot) -> Result<()> {
-        let state = ScheduleState { paused: true, notes: self.moved_notes(), ..copy.state() };
+        let notes = self.moved_notes().await?;
+        let state = ScheduleState { paused: true, notes, ..copy.state() };
         let request = api::CreateScheduleRequest {
             namespace: self.namespace.clone(),
             schedule_id: id.to_owned(),

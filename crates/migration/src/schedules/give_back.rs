@@ -8,11 +8,11 @@ use everspan_proto::workflowservice as api;
 use uuid::Uuid;
 
 use super::{
-    DELETED_HERE, HeldSchedules, IDENTITY, has_moved,
+    DELETED_HERE, HeldSchedules, IDENTITY, destination, has_moved,
     owed::OwedActions,
     release::{WorkflowFate, closed, has_open_there},
     scheduler::SchedulerRun,
-    stage_of, state_of,
+    stage_of,
 };
 use crate::{
     error::{Error, Result},
@@ -51,9 +51,10 @@ impl Migration {
     /// Returns false if the schedule did not come from the old server. `returned` counts its workflows.
     async fn return_schedule(&self, id: &str, source: &str, returned: &mut u64) -> Result<bool> {
         let (old, new) = (self.old_schedules(), self.new_schedules());
-        let there = old.describe(id).await?;
+        let there = self.original(id).await?;
         let Some(copy) = new.look(id).await? else {
-            if there.is_none_or(|there| state_of(&there).notes != self.moved_notes()) {
+            let here = self.to.destination().await?;
+            if !there.as_ref().and_then(destination).is_some_and(|to| to.is(here)) {
                 return Ok(false);
             }
             if new.describe(id).await?.is_some() {
@@ -77,7 +78,7 @@ impl Migration {
             (Some(false), None) if is_returning => {}
             (_, None) => return Ok(false),
             (None, _) => return Err(old.deleted()),
-            (Some(false), _) => return Err(self.on_both()),
+            (Some(false), _) => return self.on_both().await,
         }
         self.hand_back(id, returned).await.map(|()| true)
     }

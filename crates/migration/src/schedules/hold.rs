@@ -96,7 +96,7 @@ impl Migration {
     /// Brings a copy to the stage `Ready`. Returns false if the schedule needs no move.
     async fn hold_schedule(&self, id: &str, source: &str, is_plan: bool) -> Result<bool> {
         let (old, new) = (self.old_schedules(), self.new_schedules());
-        let there = old.describe(id).await?;
+        let there = self.original(id).await?;
         let has_moved = there.as_ref().map(has_moved);
         let copy = match new.step(id, &ScheduleStep::Look).await {
             Err(Error::Call { code: Code::Unimplemented | Code::FailedPrecondition, .. }) => {
@@ -128,13 +128,14 @@ impl Migration {
                     return Ok(true);
                 }
                 let copy = new.put(id, reading.snapshot, Stage::Copied).await?;
-                let pause = SchedulePatch { pause: self.moved_notes(), ..Default::default() };
+                let pause =
+                    SchedulePatch { pause: self.moved_notes().await?, ..Default::default() };
                 old.patch(id, pause, Uuid::new_v4()).await?;
                 old.describe_when(id, "pause it", super::has_moved).await?;
                 copy
             }
             (Some(false), Some(Stage::Held | Stage::Ready), _) => return Err(self.unpaused()),
-            (Some(false), Some(Stage::Begun), _) => return Err(self.on_both()),
+            (Some(false), Some(Stage::Begun), _) => return self.on_both().await,
             (Some(false), ..) => {
                 let address = self.to.address();
                 return Err(Error::Invalid(format!(

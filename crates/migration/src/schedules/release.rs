@@ -119,7 +119,7 @@ impl Migration {
             };
             return Err(Error::Invalid(reason));
         }
-        if let Some(original) = self.old_schedules().describe(id).await? {
+        if let Some(original) = self.original(id).await? {
             if !has_moved(&original) {
                 return Err(self.unpaused());
             }

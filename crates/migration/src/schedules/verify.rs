@@ -56,11 +56,11 @@ impl Migration {
                 "it stands still on the new server: repeat the command that was interrupted",
             );
         }
-        let Some(there) = old.describe(id).await? else { return Ok(false) };
+        let Some(there) = self.original(id).await? else { return Ok(false) };
         let here = match (has_moved(&there), new.describe(id).await?) {
             (true, Some(here)) => here,
             (true, None) => return fault(DELETED_HERE),
-            (false, Some(_)) => return Err(self.on_both()),
+            (false, Some(_)) => return self.on_both().await,
             (false, None) if purpose == Purpose::Move => return fault("it has not moved"),
             (false, None) => return Ok(false),
         };

@@ -59,6 +59,7 @@ impl<T> Verification<'_, T> {
             let run = self.migration.target().order(&member.execution, ImportOrder::Look).await?;
             Result::<_>::Ok(run.stage() == ImportStage::None)
         };
+        let destination = self.migration.to.destination().await?;
         let fault = |why: &str| Finding::Fault(why.to_owned());
         let finding = match (member.there, &member.ending, here) {
             (There::Open, _, Here::Begun) => {
@@ -67,12 +68,17 @@ impl<T> Verification<'_, T> {
             (There::Open, ..) if self.report.lock().is_refused(&member.execution) => {
                 Finding::Remaining
             }
+            (There::Ended, Some(Ending::Moved(to)), Here::Arriving | Here::Ready)
+                if to.differs_from(destination) =>
+            {
+                Finding::Fault(format!("it moved to {to}, and a copy waits here: delete that"))
+            }
             (_, _, Here::Arriving | Here::Ready) => {
                 Finding::Unfinished("its move was interrupted, and its copy stands still".into())
             }
             (There::Open, _, Here::Missing) => self.compare_open(member).await?,
             (There::Ended, _, Here::Begun) => return self.compare_moved(member).await,
-            (There::Ended, Some(Ending::Moved(to)), _) if to != self.migration.to.address() => {
+            (There::Ended, Some(Ending::Moved(to)), _) if !to.is(destination) => {
                 Finding::Warning(format!("it moved to {to}, and is not here"))
             }
             (There::Ended, ..) => fault("it has ended on the old server, and is not here"),

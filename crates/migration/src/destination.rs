@@ -1,0 +1,65 @@
+//! Where a workflow or a schedule went, as the old server records it.
+
+use std::fmt;
+
+const CLUSTER: &str = " (cluster ";
+
+/// The new server of a move.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Destination {
+    /// As the user named it.
+    pub(crate) address: String,
+    /// None in what release 0.3 wrote.
+    pub(crate) cluster_id: Option<String>,
+}
+
+impl Destination {
+    pub(crate) fn parse(text: &str) -> Self {
+        match text.strip_suffix(')').and_then(|text| text.split_once(CLUSTER)) {
+            Some((address, id)) => Self { address: address.into(), cluster_id: Some(id.into()) },
+            None => Self { address: text.into(), cluster_id: None },
+        }
+    }
+
+    /// True if both are the same server for certain. A cluster has many addresses, and a restore keeps the address.
+    pub(crate) fn is(&self, other: &Self) -> bool {
+        self.address == other.address
+            || self.cluster_id.is_some() && self.cluster_id == other.cluster_id
+    }
+
+    /// True if they are two servers for certain.
+    pub(crate) fn differs_from(&self, other: &Self) -> bool {
+        self.cluster_id.is_some() && other.cluster_id.is_some() && !self.is(other)
+    }
+}
+
+impl fmt::Display for Destination {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &self.cluster_id {
+            Some(id) => write!(f, "{}{CLUSTER}{id})", self.address),
+            None => f.write_str(&self.address),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_cluster_is_known_by_its_id_or_its_address() {
+        let here = Destination::parse("one:7233 (cluster a)");
+        for (text, is_same, differs) in [
+            ("one:7233 (cluster a)", true, false),
+            ("two:7233 (cluster a)", true, false),
+            ("one:7233 (cluster b)", true, false),
+            ("two:7233 (cluster b)", false, true),
+            ("one:7233", true, false),
+            ("two:7233", false, false),
+        ] {
+            let other = Destination::parse(text);
+            assert_eq!(other.to_string(), text);
+            assert_eq!((other.is(&here), other.differs_from(&here)), (is_same, differs), "{text}");
+        }
+    }
+}
