@@ -66,7 +66,7 @@ def table() -> dict[str, Rpc]:
 RPCS = table()
 ADMIN_COMMANDS = re.findall(
     r"^ *rpc (\w+)\(",
-    (ROOT / "crates/admin/proto/everspan/admin/v1/admin.proto").read_text(),
+    (ROOT / "crates/admin-api/proto/everspan/admin/v1/admin.proto").read_text(),
     re.MULTILINE,
 )
 
@@ -87,7 +87,7 @@ def page_templates() -> Iterator[tuple[str, list[str]]]:
 
     Where a loop fills in a segment, every word of the file is a candidate.
     """
-    sources = ROOT / "crates/page/src"
+    sources = ROOT / "crates/web/src"
     kinds_of_executions = (sources / "listing.rs").read_text()
     for file in sorted((sources / "pages").rglob("*.rs")):
         text = file.read_text()

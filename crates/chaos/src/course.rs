@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use everspan_admin::{Cluster, Node, Shard};
+use everspan_admin_api::{Cluster, Node, Shard};
 
 use crate::{
     draw::Draw,

@@ -5,7 +5,7 @@ use std::{
     time::Duration,
 };
 
-use everspan_admin::Cluster;
+use everspan_admin_api::Cluster;
 use serde::{Deserialize, Serialize};
 
 use crate::course::{is_whole, survives};

@@ -12,7 +12,7 @@ use std::{
     time::Duration,
 };
 
-use everspan_admin::{
+use everspan_admin_api::{
     Admin, AllNamespaceLimits, ApiKeys, BackupPart, BackupRequest, Cluster, CreateApiKeyRequest,
     CreatedApiKey, Done, DrainNodeRequest, EndDrillRequest, EndFaultRequest, GetClusterRequest,
     GetNewNodeRequest, ImportRunRequest, ImportScheduleRequest, ImportedRun, ImportedSchedule,

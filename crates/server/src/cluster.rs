@@ -22,11 +22,11 @@ use everspan_broker::Brokers;
 use everspan_gateway::Frontend;
 use everspan_listen::{Tls, TlsFiles, TlsSide};
 use everspan_meta::MetaHandle;
-use everspan_page::PageNodes;
 use everspan_peers::{PeerOptions, Peers, RawAnswer, Service, Topic};
 use everspan_replication::Handle;
 use everspan_shard::Shards;
 use everspan_types::Error;
+use everspan_web::PageNodes;
 use futures::{
     FutureExt,
     future::{self, BoxFuture},

@@ -10,7 +10,7 @@ use std::{
     time::Duration,
 };
 
-use everspan_admin::{
+use everspan_admin_api::{
     Cluster, DrainNodeRequest, GetClusterRequest, GetNewNodeRequest, MergeShardsRequest,
     RebalanceRequest, RemoveNodeRequest, RenewShardRequest, Shard, SplitShardsRequest,
     TransferLeaderRequest, VerifyRowsRequest,
@@ -420,7 +420,7 @@ fn show(
 
 #[cfg(test)]
 mod tests {
-    use everspan_admin::Node;
+    use everspan_admin_api::Node;
 
     use super::*;
 

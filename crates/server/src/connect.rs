@@ -9,9 +9,9 @@ use std::{
 };
 
 use clap::{Args, builder::BoolishValueParser};
-use everspan_admin::AdminClient;
+use everspan_admin_api::AdminClient;
+use everspan_import::Access;
 use everspan_listen::{Address, ClientTls, ClientTlsFiles, Stream, TlsFailure, TlsFailureKind};
-use everspan_migration::Access;
 use hyper_util::rt::TokioIo;
 use tokio::net::TcpStream;
 use tonic::{

@@ -1,7 +1,7 @@
 //! The flags by which servers for tests inject faults into the calls and tasks of clients and workers.
 
 use clap::Args;
-use everspan_faults::{FaultPlan, FaultRule};
+use everspan_worker_faults::{FaultPlan, FaultRule};
 
 /// Flags of servers for tests that inject faults. No other server has them, and no setting does the same.
 #[derive(Clone, Debug, Default, Args)]

@@ -11,7 +11,7 @@ use std::{
     time::Duration,
 };
 
-use everspan_admin::StartFaultRequest;
+use everspan_admin_api::StartFaultRequest;
 use everspan_clock::set_ahead;
 use everspan_gateway::CallObserver;
 use everspan_peers::{Cut, CutSwitch};

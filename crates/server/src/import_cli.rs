@@ -4,7 +4,7 @@ mod args;
 mod files;
 mod tell;
 
-use everspan_migration::{Migration, Remote, Report, Selection};
+use everspan_import::{Migration, Remote, Report, Selection};
 
 pub use args::{ExportArgs, ImportArgs};
 pub(crate) use files::export;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use everspan_admin::{ApiKey, CreateApiKeyRequest, ListApiKeysRequest, RevokeApiKeyRequest};
+use everspan_admin_api::{ApiKey, CreateApiKeyRequest, ListApiKeysRequest, RevokeApiKeyRequest};
 
 use crate::{
     cli::{KeysArgs, KeysCommand},

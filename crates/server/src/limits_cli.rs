@@ -2,7 +2,7 @@
 
 use std::str::FromStr;
 
-use everspan_admin::{
+use everspan_admin_api::{
     Limits, ListNamespaceLimitsRequest, NamespaceLimits, SetNamespaceLimitsRequest,
 };
 

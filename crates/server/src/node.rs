@@ -7,7 +7,6 @@ mod threads;
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use everspan_broker::Brokers;
-use everspan_faults::FaultPlan;
 use everspan_gateway::Gateway;
 use everspan_jobs::Jobs;
 use everspan_meta::GROUP as META_GROUP;
@@ -15,6 +14,7 @@ use everspan_peers::{PeerListener, Peers};
 use everspan_placement::Placement;
 use everspan_replication::Runner;
 use everspan_storage::Store;
+use everspan_worker_faults::FaultPlan;
 use tracing::warn;
 
 use crate::{Config, DataDir, cluster, drills::DrillMember};

@@ -20,7 +20,7 @@ const ROLES: [(Needs, &str); 7] = [
 pub fn table() -> String {
     let mut rows: BTreeMap<(usize, bool), Vec<String>> = BTreeMap::new();
     let api = RPCS.iter().map(|rpc| (rpc.needs, rpc.is_in_namespace, rpc.name.to_owned()));
-    let admin = everspan_admin::NEEDS.iter().map(|(path, needs)| {
+    let admin = everspan_admin_api::NEEDS.iter().map(|(path, needs)| {
         let name = path.rsplit('/').next().unwrap_or(path);
         (*needs, false, format!("Admin.{name}"))
     });

@@ -11,7 +11,7 @@ use std::{
 
 use clap::{CommandFactory, Parser};
 use everspan_chaos::ChaosReport;
-use everspan_faults::FaultPlan;
+use everspan_worker_faults::FaultPlan;
 use tracing::{error, info, warn};
 
 use crate::{

@@ -2,7 +2,7 @@
 
 use std::process::ExitCode;
 
-use everspan_admin::{ListStuckRequest, StuckExecutions, StuckGroup};
+use everspan_admin_api::{ListStuckRequest, StuckExecutions, StuckGroup};
 
 use crate::{
     cli::StuckArgs,

@@ -18,7 +18,7 @@ const CIRCLES: [(&str, &str); 6] = [
         "meta",
         "each part of the cluster's state defines its changes as methods of the whole `State`",
     ),
-    ("page", "a visit that is refused ends with a page, and each page needs its visit"),
+    ("web", "a visit that is refused ends with a page, and each page needs its visit"),
     ("replication", "the log hands its entries to the groups, and the groups write to the log"),
     ("server", "`cli` has the arguments of all commands, and names the commands"),
     ("sim", "each simulated part acts on the one `World`, which holds all parts"),

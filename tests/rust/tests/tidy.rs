@@ -17,122 +17,6 @@ use toml_edit::DocumentMut;
 /// Highest number of lines in a file.
 const LINES_MAX: usize = 900;
 
-/// Allowed dependencies between crates. `docs/architecture.md` has the same list, with reasons.
-const ALLOWED: [(&str, &[&str]); 26] = [
-    ("proto", &[]),
-    ("types", &["proto"]),
-    ("calendar", &["proto", "types"]),
-    ("access", &["types"]),
-    ("admin", &["types"]),
-    ("chaos", &["admin", "proto", "types"]),
-    ("clock", &["types"]),
-    ("faults", &[]),
-    ("storage", &["types"]),
-    ("execution", &["calendar", "proto", "types"]),
-    ("visibility", &["proto", "types"]),
-    ("replication", &["storage", "types"]),
-    ("listen", &["types"]),
-    ("outbound", &["listen"]),
-    ("openid", &["outbound", "types"]),
-    ("peers", &["listen", "types"]),
-    ("broker", &["clock", "peers", "proto", "types"]),
-    ("meta", &["peers", "proto", "replication", "storage", "types"]),
-    (
-        "shard",
-        &[
-            "broker",
-            "clock",
-            "execution",
-            "peers",
-            "proto",
-            "replication",
-            "storage",
-            "types",
-            "visibility",
-        ],
-    ),
-    ("migration", &["admin", "execution", "proto", "types"]),
-    ("placement", &["clock", "meta", "peers", "shard", "types"]),
-    (
-        "gateway",
-        &[
-            "access",
-            "broker",
-            "clock",
-            "execution",
-            "faults",
-            "listen",
-            "meta",
-            "outbound",
-            "peers",
-            "proto",
-            "shard",
-            "types",
-            "visibility",
-        ],
-    ),
-    ("page", &["admin", "clock", "gateway", "openid", "peers", "proto", "types"]),
-    (
-        "jobs",
-        &[
-            "broker",
-            "clock",
-            "execution",
-            "gateway",
-            "meta",
-            "outbound",
-            "proto",
-            "shard",
-            "types",
-            "visibility",
-        ],
-    ),
-    (
-        "sim",
-        &[
-            "broker",
-            "execution",
-            "meta",
-            "peers",
-            "placement",
-            "proto",
-            "replication",
-            "shard",
-            "storage",
-            "types",
-            "visibility",
-        ],
-    ),
-    (
-        "server",
-        &[
-            "access",
-            "admin",
-            "broker",
-            "chaos",
-            "clock",
-            "execution",
-            "faults",
-            "gateway",
-            "jobs",
-            "listen",
-            "meta",
-            "migration",
-            "openid",
-            "outbound",
-            "page",
-            "peers",
-            "placement",
-            "proto",
-            "replication",
-            "shard",
-            "storage",
-            "types",
-            "visibility",
-        ],
-    ),
-];
-
 fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").canonicalize().unwrap()
 }
@@ -223,31 +107,26 @@ fn code(cell: &str) -> Vec<String> {
     cell.split('`').skip(1).step_by(2).map(str::to_owned).collect()
 }
 
+/// The table of crates in `docs/architecture.md` is the rule.
 #[test]
 fn dependencies_go_one_way() {
-    let names: BTreeSet<String> = ALLOWED.iter().map(|(name, _)| (*name).to_owned()).collect();
-    assert_eq!(crates(), names, "ALLOWED in this file and crates/");
-    for (name, allowed) in ALLOWED {
+    let page = read("docs/architecture.md");
+    let (_, table) = page.split_once("\n## Crates\n").unwrap();
+    let table = rows(table.split("\n#").next().unwrap_or_default());
+    let mut above = BTreeSet::new();
+    for row in table.iter().skip(1) {
+        let (name, allowed) = (code(&row[0]).remove(0), code(&row[1]));
+        for other in &allowed {
+            assert!(above.contains(other), "{name} names {other}, which is not above it");
+        }
         for dependency in dependencies(&manifest(&format!("crates/{name}/Cargo.toml"))) {
             if let Some(other) = dependency.strip_prefix("everspan-") {
-                assert!(allowed.contains(&other), "{name} may not depend on {other}");
+                assert!(allowed.iter().any(|one| one == other), "{name} may not depend on {other}");
             }
         }
+        above.insert(name);
     }
-}
-
-#[test]
-fn the_architecture_page_says_who_may_depend_on_whom() {
-    let page = read("docs/architecture.md");
-    let table: BTreeMap<String, Vec<String>> = rows(&page)
-        .into_iter()
-        .filter(|row| row.len() == 3)
-        .filter_map(|row| Some((code(&row[0]).first()?.clone(), code(&row[1]))))
-        .collect();
-    for (name, allowed) in ALLOWED {
-        let said = table.get(name).unwrap_or_else(|| panic!("{name} is not in the table"));
-        assert_eq!(said, allowed, "{name}");
-    }
+    assert_eq!(crates(), above, "crates/, and the table in docs/architecture.md");
 }
 
 #[test]

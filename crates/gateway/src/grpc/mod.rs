@@ -45,7 +45,6 @@ use std::{
 
 use everspan_broker::Brokers;
 use everspan_execution::{schedule, standalone::StandaloneKind};
-use everspan_faults::FaultPlan;
 use everspan_meta::{MetaHandle, Namespace};
 use everspan_outbound::Policy;
 use everspan_peers::Peers;
@@ -54,6 +53,7 @@ use everspan_shard::{
     call::{Request, ShardCall},
 };
 use everspan_types::{Error, Limits, Result, rpc::RpcSubject, wire::OUTBOUND};
+use everspan_worker_faults::FaultPlan;
 use tokio::sync::watch;
 
 pub(crate) use faults::FaultInjector;

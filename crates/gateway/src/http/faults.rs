@@ -1,8 +1,8 @@
 //! `/faults`: tests read and change what the server injects. Only a server that may inject faults has this page.
 
 use actix_web::{HttpRequest, HttpResponse, web};
-use everspan_faults::{FaultPlan, FaultRule, FaultScope, FaultShares};
 use everspan_types::rpc::Needs;
+use everspan_worker_faults::{FaultPlan, FaultRule, FaultScope, FaultShares};
 use serde::{Deserialize, Serialize};
 
 use super::request::{BodyLimit, read_body, who};

@@ -5,7 +5,7 @@ use std::{
     time::Duration,
 };
 
-use everspan_admin::{Cluster, DrillAction, DrillProgress, StartDrillRequest};
+use everspan_admin_api::{Cluster, DrillAction, DrillProgress, StartDrillRequest};
 use everspan_chaos::{
     CallSums, Drill, DrillAnswer, DrillKind, DrillQuestion, is_whole, reason_to_end,
 };

@@ -1,6 +1,6 @@
 //! Steps of taking runs and schedules over from other servers, as the admin service gets them.
 
-use everspan_admin::{
+use everspan_admin_api::{
     ImportOrder, ImportRunRequest, ImportScheduleRequest, ImportStage as Stage,
     ImportStep as Requested, ImportedRun, ImportedSchedule,
 };

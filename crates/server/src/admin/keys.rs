@@ -6,7 +6,7 @@ use everspan_access::{
     Roles,
     api_key::{ApiKey as Secret, ID_BYTES, SECRET_BYTES},
 };
-use everspan_admin::{ApiKey, ApiKeys, CreateApiKeyRequest, CreatedApiKey};
+use everspan_admin_api::{ApiKey, ApiKeys, CreateApiKeyRequest, CreatedApiKey};
 use everspan_clock::now;
 use everspan_meta::{ApiKey as Stored, MetaHandle, Snapshot};
 use everspan_types::{Error, Result, Time};

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use everspan_admin::{
+use everspan_admin_api::{
     AllNamespaceLimits, Limits, ListNamespaceLimitsRequest, NamespaceLimits,
     SetNamespaceLimitsRequest,
 };

@@ -1,6 +1,6 @@
 //! Stuck executions, as the admin service shows them.
 
-use everspan_admin::{StuckExecutions, StuckGroup as Shown};
+use everspan_admin_api::{StuckExecutions, StuckGroup as Shown};
 use everspan_gateway::{StuckCause, StuckGroup, StuckListing};
 
 /// Most causes in an answer, besides shards without a leader.

@@ -7,7 +7,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use everspan_admin::{BackupPart, BackupRequest, PART_BYTES_MAX};
+use everspan_admin_api::{BackupPart, BackupRequest, PART_BYTES_MAX};
 use futures::stream;
 use tokio::sync::mpsc;
 use tonic::{Code, Status};

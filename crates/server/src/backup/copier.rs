@@ -6,7 +6,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use everspan_admin::BackupPart;
+use everspan_admin_api::BackupPart;
 use everspan_shard::{Routes, Shards, cut_of};
 use everspan_storage::Batch;
 use everspan_types::{Error, Result, ShardId};

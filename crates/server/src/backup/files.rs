@@ -6,7 +6,7 @@
 //! DIR/shard-1 …    the rows of a shard
 //! ```
 //!
-//! All files but the first consist of [frames](everspan_admin::backup_frame), each with an encoded batch of rows. The
+//! All files but the first consist of [frames](everspan_admin_api::backup_frame), each with an encoded batch of rows. The
 //! batches, applied in order, give the rows.
 //! The writer uses a directory beside the final place, and renames it once everything is on disk.
 
@@ -19,7 +19,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use everspan_admin::{BackupInfo, BackupPart, backup_frame::BackupFrame};
+use everspan_admin_api::{BackupInfo, BackupPart, backup_frame::BackupFrame};
 use serde::{Deserialize, Serialize};
 
 use super::one_file::OneFile;

@@ -1,8 +1,8 @@
-//! Reads a backup in one file, as the web page saves it. [`everspan_admin::backup_file`] has its form.
+//! Reads a backup in one file, as the web page saves it. [`everspan_admin_api::backup_file`] has its form.
 
 use std::{collections::BTreeMap, fs::File, io::BufReader, path::Path};
 
-use everspan_admin::{BackupInfo, BackupPart, backup_file::BackupParts};
+use everspan_admin_api::{BackupInfo, BackupPart, backup_file::BackupParts};
 
 use super::files::{BackupError, Manifest, Part};
 
@@ -84,7 +84,7 @@ impl OneFile {
 mod tests {
     #![allow(clippy::unwrap_used)]
 
-    use everspan_admin::backup_file::{BEGIN, frame};
+    use everspan_admin_api::backup_file::{BEGIN, frame};
 
     use super::*;
     use crate::backup::BackupReader;

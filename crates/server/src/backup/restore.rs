@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use everspan_admin::{BackupInfo, BackupPart, Restored};
+use everspan_admin_api::{BackupInfo, BackupPart, Restored};
 use everspan_meta::MemberState;
 use everspan_placement::Placement;
 use everspan_shard::{Fill, SHARDS_MAX};

@@ -4,7 +4,7 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use everspan_admin::{BackupInfo, BackupPart};
+use everspan_admin_api::{BackupInfo, BackupPart};
 use everspan_clock::now;
 use everspan_meta::Snapshot;
 use everspan_placement::Placement;

@@ -3,7 +3,7 @@
 use std::{net::SocketAddr, path::Path, time::Duration};
 
 use clap::Parser;
-use everspan_admin::{Cluster, GetClusterRequest};
+use everspan_admin_api::{Cluster, GetClusterRequest};
 use everspan_proto::workflowservice::workflow_service_client::WorkflowServiceClient;
 use tokio::time::timeout;
 

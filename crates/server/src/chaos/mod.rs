@@ -16,7 +16,7 @@ use std::{
 };
 
 use clap::Args;
-use everspan_admin::{
+use everspan_admin_api::{
     Cluster, EndFaultRequest, MergeShardsRequest, SplitShardsRequest, StartFaultRequest,
     TransferLeaderRequest,
 };

@@ -3,7 +3,7 @@
 use std::{pin::pin, time::Duration};
 
 use clap::{Args, ValueEnum};
-use everspan_admin::{DrillAction, DrillProgress, EndDrillRequest, StartDrillRequest};
+use everspan_admin_api::{DrillAction, DrillProgress, EndDrillRequest, StartDrillRequest};
 
 use super::told;
 use crate::{connect::Client, go_duration, output::say};

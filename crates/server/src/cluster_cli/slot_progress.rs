@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use everspan_admin::SlotMove;
+use everspan_admin_api::SlotMove;
 
 /// Remaining slots of each move, over several checks. The number only falls: a shard that does not answer in
 /// time seems to have no slots, and a finished move is in no list any more.

@@ -1,6 +1,6 @@
 //! The tables of `everspan cluster status`, `nodes` and `shards`.
 
-use everspan_admin::{Cluster, Shard};
+use everspan_admin_api::{Cluster, Shard};
 
 use crate::output::{cells, table};
 
@@ -162,7 +162,7 @@ pub(super) fn shards(cluster: &Cluster) -> String {
 
 #[cfg(test)]
 mod tests {
-    use everspan_admin::Node;
+    use everspan_admin_api::Node;
 
     use super::*;
 

@@ -15,7 +15,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use everspan_admin::{DrillAction, DrillProgress, KnownDrill};
+use everspan_admin_api::{DrillAction, DrillProgress, KnownDrill};
 use everspan_chaos::{Drill, DrillAnswer, DrillKind, DrillPart, DrillQuestion};
 use everspan_meta::GROUP as META_GROUP;
 use everspan_peers::{RawAnswer, Topic};

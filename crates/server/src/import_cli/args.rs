@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use clap::{Args, ValueEnum, builder::BoolishValueParser};
-use everspan_migration::{Options, TwinPolicy};
+use everspan_import::{Options, TwinPolicy};
 
 use crate::connect::NodeArgs;
 

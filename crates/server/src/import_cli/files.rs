@@ -5,7 +5,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use everspan_migration::{
+use everspan_import::{
     Remote,
     files::{self, ExportOutcome, OpenRun},
 };

@@ -6,7 +6,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use everspan_migration::{Report, RunReport, ScheduleReport};
+use everspan_import::{Report, RunReport, ScheduleReport};
 
 use super::args::Mode;
 use crate::output::{cells, table};

@@ -5,14 +5,13 @@ use std::{
     time::Duration,
 };
 
-use everspan_admin::{AdminServer, DESCRIPTORS, PART_BYTES_MAX};
+use everspan_admin_api::{AdminServer, DESCRIPTORS, PART_BYTES_MAX};
 use everspan_broker::{Brokers, PartitionLimits};
 use everspan_execution::nexus::{
     Endpoint, EndpointQuery, Endpoints,
     delivery::callbacks_endpoint,
     system::{SYSTEM_ENDPOINT, system_endpoint},
 };
-use everspan_faults::FaultPlan;
 use everspan_gateway::{
     Access, Backend, Calls, ExtraServices, Frontend, Gateway, GatewayTaskSource, HttpRoutes,
     MetaQueueConfigs, StartingPort,
@@ -22,13 +21,14 @@ use everspan_listen::{Tls, TlsSide};
 use everspan_meta::{AttributeTypes, GROUP as META_GROUP, MemberState, MetaHandle};
 use everspan_openid::IdentityProvider;
 use everspan_outbound::{HttpClient, Policy};
-use everspan_page::{PageNodes, PageOptions};
 use everspan_peers::{LineRuntimes, PeerListener, Peers};
 use everspan_placement::{Placement, tell_routes, tell_slots};
 use everspan_replication::{Config as LogConfig, RaftNode as Log, Runner, TICK};
 use everspan_shard::{ListEras, Machinery, Retention, Routes, ShardTasks, Shards, Tally};
 use everspan_storage::{self as storage, Store, SwitchedStore};
 use everspan_types::{Limits, wire};
+use everspan_web::{PageNodes, PageOptions};
+use everspan_worker_faults::FaultPlan;
 use tonic::codec::CompressionEncoding;
 use tracing::{error, warn};
 
@@ -464,7 +464,7 @@ impl StartContext<'_> {
         let Config { cluster, http, limits, .. } = self.config;
         let nodes =
             self.parts.page.get_or_init(|| PageNodes::new(peers, self.ports.provider.clone()));
-        everspan_page::routes(PageOptions {
+        everspan_web::routes(PageOptions {
             cluster_name: cluster.name.as_str().to_owned(),
             codec: http.codec_url.get().cloned(),
             public_url: http.public_url.get().cloned(),
@@ -517,7 +517,7 @@ impl StartContext<'_> {
         let others = ExtraServices {
             routes: tonic::service::Routes::default().add_service(admin),
             descriptors: DESCRIPTORS,
-            needs: everspan_admin::needs,
+            needs: everspan_admin_api::needs,
         };
         let _ = self.parts.frontend.set(frontend.clone());
         let options = everspan_gateway::Options {

@@ -5,9 +5,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use everspan_clock::now;
 use everspan_execution::{convert::timeout_failure, retry::RetryPolicy};
-use everspan_faults::{ActivityAttempt, InjectedFault, WorkflowKey};
 use everspan_proto::{enums::TimeoutType, workflowservice as api};
 use everspan_types::{TaskToken, Time, rpc::Request};
+use everspan_worker_faults::{ActivityAttempt, InjectedFault, WorkflowKey};
 use prost::Message;
 use tonic::Status;
 

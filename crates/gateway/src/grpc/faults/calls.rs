@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use everspan_faults::{CallFaults, InjectedFault, WorkflowKey};
 use everspan_proto::enums::{ResourceExhaustedCause, ResourceExhaustedScope};
 use everspan_types::{
     Error,
     rpc::{Request, RpcEffect, WaitMode},
 };
+use everspan_worker_faults::{CallFaults, InjectedFault, WorkflowKey};
 use tonic::Status;
 
 use super::{FaultInjector, InterceptedCall, named};

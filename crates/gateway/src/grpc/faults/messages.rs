@@ -6,12 +6,12 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use everspan_faults::{InjectedFault, MessageFaults, WorkflowKey};
 use everspan_proto::{
     common::WorkflowExecution, enums::UpdateWorkflowExecutionLifecycleStage as Stage,
     update::WaitPolicy, workflowservice as api,
 };
 use everspan_types::rpc::Request;
+use everspan_worker_faults::{InjectedFault, MessageFaults, WorkflowKey};
 use tonic::Status;
 use uuid::Uuid;
 

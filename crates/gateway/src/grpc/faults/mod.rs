@@ -23,11 +23,11 @@ use std::{
 };
 
 use bytes::Bytes;
-use everspan_faults::{Courses, FaultPlan, InjectedFault, WorkflowKey};
 use everspan_types::{
     Error, TaskToken,
     rpc::{Needs, Request},
 };
+use everspan_worker_faults::{Courses, FaultPlan, InjectedFault, WorkflowKey};
 use tonic::Status;
 
 use self::{activities::StruckAttempt, versions::PolledVersions};

@@ -10,9 +10,9 @@ use std::{
 };
 
 use bytes::Bytes;
-use everspan_faults::{InjectedFault, QueueVersions, WorkflowKey};
 use everspan_proto::{enums::TaskQueueKind, workflowservice as api};
 use everspan_types::Version;
+use everspan_worker_faults::{InjectedFault, QueueVersions, WorkflowKey};
 use prost::Message;
 use tonic::Status;
 

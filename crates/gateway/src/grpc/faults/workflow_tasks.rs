@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use everspan_execution::convert::timeout_failure;
-use everspan_faults::{InjectedFault, TaskFaults, WorkflowKey};
 use everspan_proto::{
     command::command::Attributes,
     common::WorkflowExecution,
@@ -17,6 +16,7 @@ use everspan_proto::{
     workflowservice as api,
 };
 use everspan_types::TaskToken;
+use everspan_worker_faults::{InjectedFault, TaskFaults, WorkflowKey};
 use prost::Message;
 use tonic::Status;
 use uuid::Uuid;

@@ -1,0 +1,111 @@
+//! The checks that a family passes before anything of it ends.
+
+use everspan_admin_api::ImportStage;
+
+use crate::{
+    error::{Error, Result, found},
+    migration::Migration,
+    obstacles,
+    schedules::HeldSchedules,
+    source::{Ending, Member, Source},
+    steps::There,
+    twins::TwinAction,
+    unknown_fields::{self, UnknownFields},
+};
+
+impl Migration {
+    /// Checks that a family may come. Returns an action if its first member is a twin that ends instead.
+    pub(crate) async fn admit(
+        &self,
+        family: &[&Member],
+        held: &HeldSchedules,
+    ) -> Result<Option<TwinAction>> {
+        let open = || family.iter().copied().filter(|one| one.there == There::Open);
+        self.check_obstacles(open(), held)?;
+        let mut replacing = Vec::new();
+        for member in open() {
+            match self.twin_action(member).await.map_err(|error| about(member, error))? {
+                action @ (TwinAction::Merge | TwinAction::Drop) => return Ok(Some(action)),
+                TwinAction::Replace => replacing.push(member),
+                TwinAction::Move | TwinAction::Refuse(_) => {}
+            }
+        }
+        // A twin cannot be copied while the run that it replaces is open, so its history is checked without a copy.
+        for member in open().filter(|_| !replacing.is_empty()) {
+            self.examine(member).await.map_err(|error| about(member, error))?;
+        }
+        for twin in replacing {
+            self.replace_by_twin(twin).await?;
+        }
+        Ok(None)
+    }
+
+    /// Checks what the old server's descriptions tell of the open ones among these runs.
+    pub(crate) fn check_obstacles<'m>(
+        &self,
+        members: impl IntoIterator<Item = &'m Member>,
+        held: &HeldSchedules,
+    ) -> Result<()> {
+        for member in members.into_iter().filter(|member| member.there == There::Open) {
+            let description = &member.description;
+            let why = obstacles::obstacle(description)
+                .or_else(|| member.distant_relative.clone())
+                .or_else(|| held.obstacle(description));
+            why.map_or(Ok(()), |why| Err(Error::Invalid(why)))
+                .and_then(|()| self.check_known(&member.unknown_fields))
+                .map_err(|error| about(member, error))?;
+        }
+        Ok(())
+    }
+
+    /// Checks that no move to another server has ended one of these runs. Its copy here would run beside that one.
+    pub(crate) async fn check_destination(&self, runs: &[(&Member, ImportStage)]) -> Result<()> {
+        // This cluster may have been restored from a backup of that one.
+        if runs.iter().any(|(_, stage)| *stage == ImportStage::Begun) {
+            return Ok(());
+        }
+        let here = self.to.destination().await?;
+        match runs.iter().find_map(|(member, _)| Some((member, member.moved_elsewhere(here)?))) {
+            Some((member, to)) => Err(Error::Invalid(format!(
+                "the workflow {:?} has moved to {to}, which is another cluster: delete its copy on {}",
+                member.execution.workflow_id, here.address
+            ))),
+            None => Ok(()),
+        }
+    }
+
+    /// Explains a run that is open on the old server, although it has begun here.
+    pub(crate) async fn on_both_servers(&self, member: &Member) -> Result<String> {
+        let here = Source { remote: &self.to, namespace: &self.namespace };
+        let ending = found(here.look(&member.execution, None).await)?.and_then(|run| run.ending);
+        Ok(match ending {
+            Some(Ending::Moved(_)) => format!(
+                "it came from {0}, which still has its terminated run: delete the run {1} on {0}, and repeat the command",
+                self.to.address(),
+                member.execution.run_id
+            ),
+            _ => "it has begun here, and is open on the old server".into(),
+        })
+    }
+
+    pub(crate) fn check_known(&self, fields: &UnknownFields) -> Result<()> {
+        if fields.is_empty() || self.options.drops_unknown_fields {
+            return Ok(());
+        }
+        Err(Error::Invalid(format!(
+            "this release does not know {}: upgrade Everspan, or name --drop-unknown-fields",
+            unknown_fields::listed(fields)
+        )))
+    }
+}
+
+/// Names the member of a family that keeps all from moving.
+pub(crate) fn about(member: &Member, error: Error) -> Error {
+    match error {
+        Error::Invalid(why) => {
+            let id = &member.execution.workflow_id;
+            Error::Invalid(format!("the workflow {id:?} cannot move: {why}"))
+        }
+        error => error,
+    }
+}

@@ -1,0 +1,359 @@
+//! Does the steps that move one family. [`crate::steps`] decides their order.
+
+use std::collections::{BTreeSet, HashMap};
+
+use everspan_admin_api::{ImportDescription, ImportOrder, ImportStage, ImportStep, ImportedRun};
+use everspan_proto::{enums::EventType, history::HistoryEvent};
+use prost::Message;
+use tokio::time::sleep;
+
+use crate::{
+    admission::about,
+    error::{Error, Result},
+    family::{QUIET_PAUSE, QUIET_TRIES},
+    histories::{self, HistoryReader, Tail},
+    migration::Migration,
+    obstacles::{self, Requests},
+    report::MovedFamily,
+    schedules::HeldSchedules,
+    source::{Ending, Member},
+    steps::{Checks, Here, Standing, Step, There, next_step},
+    target::standing_here,
+    unknown_fields::UnknownFields,
+};
+
+/// How often a family may change between its check and its end before it is refused.
+const CHANGES_MAX: usize = 5 * QUIET_TRIES;
+
+/// A run on both servers, while it moves.
+struct MovingRun {
+    member: Member,
+    here: ImportedRun,
+    /// What this command found as it copied the history. None for the copy of an earlier command.
+    requests: Option<Requests>,
+}
+
+impl MovingRun {
+    fn standing(&self, has_ended: bool) -> Standing {
+        let there = self.member.there;
+        let is_stale = self.requests.is_none() && there == There::Open && !has_ended;
+        match standing_here(&self.here) {
+            Here::Arriving if is_stale => Standing { here: Here::Missing, there },
+            here => Standing { here, there },
+        }
+    }
+}
+
+fn members(runs: &[MovingRun]) -> Vec<&Member> {
+    runs.iter().map(|run| &run.member).collect()
+}
+
+fn stages(runs: &[MovingRun]) -> Vec<(&Member, ImportStage)> {
+    runs.iter().map(|run| (&run.member, run.here.stage())).collect()
+}
+
+fn has_ended(runs: &[MovingRun]) -> bool {
+    runs.iter().any(|run| run.member.there == There::Ended)
+}
+
+/// A history that was copied.
+pub(crate) struct CopiedHistory {
+    here: ImportedRun,
+    requests: Requests,
+    pub(crate) unknown_fields: UnknownFields,
+}
+
+impl Migration {
+    /// Moves a family, or goes on where an earlier command stood.
+    ///
+    /// # Errors
+    /// With the reason why it stays on the old server, or waits here.
+    pub(crate) async fn move_family(
+        &self,
+        family: Vec<Member>,
+        held: &HeldSchedules,
+    ) -> Result<MovedFamily> {
+        let mut runs = Vec::new();
+        self.join(&mut runs, family).await?;
+        if let Some(run) = runs.iter().find(|run| run.here.stage() == ImportStage::Copy) {
+            return Err(Error::Invalid(format!(
+                "a copy of the run {} is here: delete it first",
+                run.member.execution.run_id
+            )));
+        }
+        // The end of its relatives would be news for a run that stays open.
+        let on_both = Standing { here: Here::Begun, there: There::Open };
+        if let Some(run) = runs.iter().find(|run| run.standing(false) == on_both)
+            && !has_ended(&runs)
+            // The family may have moved since it was read.
+            && self.source().look(&run.member.execution, None).await?.there == There::Open
+        {
+            let why = self.on_both_servers(&run.member).await?;
+            return Err(about(&run.member, Error::Invalid(why)));
+        }
+        if let Some(twin) = runs.first().filter(|run| run.member.ending == Some(Ending::Merged)) {
+            self.forward_messages(&twin.member).await?;
+        }
+        match self.do_steps(&mut runs, held).await {
+            Err(error) if error.is_of_all() => Err(error),
+            Err(error) if has_ended(&runs) => {
+                self.check_destination(&stages(&runs)).await?;
+                Err(Error::Invalid(format!(
+                    "it has ended on the old server and waits here: repeat the command ({error})"
+                )))
+            }
+            Err(error) => {
+                // All runs go on where they are.
+                self.discard(&runs).await?;
+                Err(error)
+            }
+            Ok(moved) => Ok(MovedFamily {
+                top: runs.first().map(|run| run.member.execution.clone()),
+                ..moved
+            }),
+        }
+    }
+
+    async fn do_steps(
+        &self,
+        runs: &mut Vec<MovingRun>,
+        held: &HeldSchedules,
+    ) -> Result<MovedFamily> {
+        let (mut moved, mut checks) = (MovedFamily::default(), Checks::None);
+        let (mut changes, mut pauses) = (0, 0);
+        loop {
+            let is_committed = has_ended(runs);
+            let standings: Vec<Standing> =
+                runs.iter().map(|run| run.standing(is_committed)).collect();
+            let step = next_step(&standings, checks);
+            if step != Step::Done {
+                self.check_destination(&stages(runs)).await?;
+            }
+            let mut has_changed = false;
+            match step {
+                Step::Done => return Ok(moved),
+                Step::Discard => return self.discard(runs).await.map(|()| moved),
+                Step::Admit => match self.admit(&members(runs), held).await? {
+                    Some(action) => {
+                        self.discard(runs).await?;
+                        moved.merged += u64::from(self.end_twin(&runs[0].member, action).await?);
+                        return Ok(moved);
+                    }
+                    None => checks = Checks::Admitted,
+                },
+                Step::Copy(at) => self.copy(&mut runs[at], is_committed).await?,
+                Step::Confirm => {
+                    has_changed = self.read_again(runs).await?;
+                    self.check_obstacles(members(runs), held)?;
+                    checks = Checks::Confirmed;
+                    if let Some(what) = in_progress(runs) {
+                        pauses += 1;
+                        if pauses > QUIET_TRIES {
+                            return Err(Error::Invalid(what));
+                        }
+                        sleep(QUIET_PAUSE).await;
+                        checks = Checks::Admitted;
+                    }
+                }
+                Step::Follow(at) => {
+                    self.follow(&mut runs[at]).await?;
+                    has_changed = true;
+                }
+                Step::End(at) => {
+                    self.end(runs, at).await?;
+                    has_changed = runs[at].member.there != There::Ended;
+                }
+                Step::Complete(at) => self.complete(runs, at).await?,
+                Step::Begin(at) => self.begin(&mut runs[at], &mut moved).await?,
+            }
+            if has_changed && !has_ended(runs) {
+                changes += 1;
+                if changes > CHANGES_MAX {
+                    return Err(Error::Invalid("it keeps changing: stop its workers".into()));
+                }
+                if step != Step::Confirm {
+                    self.read_again(runs).await?;
+                }
+                checks = Checks::None;
+            }
+        }
+    }
+
+    /// Adds members to a family, with what this server has of them.
+    async fn join(&self, runs: &mut Vec<MovingRun>, members: Vec<Member>) -> Result<()> {
+        for member in members {
+            let here = self.target().order(&member.execution, ImportOrder::Look).await?;
+            runs.push(MovingRun { member, here, requests: None });
+        }
+        Ok(())
+    }
+
+    /// Reads a family again. Returns true if it has other members now, or one has closed.
+    async fn read_again(&self, runs: &mut Vec<MovingRun>) -> Result<bool> {
+        let family = self.source().family(&runs[0].member.execution).await?;
+        let mut before: HashMap<String, MovingRun> =
+            runs.drain(..).map(|run| (run.member.execution.run_id.clone(), run)).collect();
+        let mut has_changed = false;
+        for member in family {
+            if let Some(run) = before.remove(&member.execution.run_id) {
+                has_changed |= run.member.there != member.there;
+                runs.push(MovingRun { member, ..run });
+            } else {
+                has_changed = true;
+                self.join(runs, vec![member]).await?;
+            }
+        }
+        let gone: Vec<MovingRun> = before.into_values().collect();
+        self.discard(&gone).await?;
+        Ok(has_changed || !gone.is_empty())
+    }
+
+    /// Deletes the copies of runs that go on where they are.
+    async fn discard(&self, runs: &[MovingRun]) -> Result<()> {
+        let waiting = |run: &&MovingRun| {
+            matches!(run.here.stage(), ImportStage::Arriving | ImportStage::Ready)
+        };
+        for run in runs.iter().filter(waiting) {
+            self.target().order(&run.member.execution, ImportOrder::Discard).await?;
+        }
+        Ok(())
+    }
+
+    async fn copy(&self, run: &mut MovingRun, is_committed: bool) -> Result<()> {
+        let copied = self.copy_history(&run.member, run.here).await;
+        let copied = match copied {
+            Err(error) if !error.is_of_all() => {
+                // A part of the history may have arrived.
+                run.here = self.target().order(&run.member.execution, ImportOrder::Look).await?;
+                return Err(error);
+            }
+            copied => copied?,
+        };
+        (run.here, run.requests) = (copied.here, Some(copied.requests));
+        if is_committed { Ok(()) } else { self.check_known(&copied.unknown_fields) }
+    }
+
+    /// Copies the events that are missing here. If the migration ended the run, that last event stays behind.
+    pub(crate) async fn copy_history(
+        &self,
+        member: &Member,
+        mut here: ImportedRun,
+    ) -> Result<CopiedHistory> {
+        let execution = &member.execution;
+        let is_closed = matches!(member.there, There::Closed | There::Continued);
+        let mut reader = HistoryReader::new(&self.from, &self.namespace, execution);
+        let (mut last, mut requests) = (Vec::new(), Requests::default());
+        while let Some(page) = reader.next().await? {
+            page.iter().for_each(|event| requests.note(event));
+            if !page.is_empty() {
+                let page = std::mem::replace(&mut last, page);
+                here = self.target().send(execution, here, page, is_closed).await?;
+            }
+        }
+        // An open run may have ended since it was described: with its parent, or by another command.
+        if !is_closed {
+            drop_end(&mut last);
+        }
+        here = self.target().send(execution, here, last, is_closed).await?;
+        Ok(CopiedHistory { here, requests, unknown_fields: reader.unknown_fields })
+    }
+
+    async fn follow(&self, run: &mut MovingRun) -> Result<()> {
+        if run.here.is_here {
+            self.target().order(&run.member.execution, ImportOrder::Discard).await?;
+        }
+        let next = run.member.sibling(&run.member.next_run.clone().unwrap_or_default());
+        run.member = self.source().look(&next, run.member.parent).await?;
+        run.here = self.target().order(&run.member.execution, ImportOrder::Look).await?;
+        run.requests = None;
+        Ok(())
+    }
+
+    /// Ends a run on the old server, with the new address as the reason.
+    async fn end(&self, runs: &mut [MovingRun], at: usize) -> Result<()> {
+        if ended_parent(runs, at).is_none() {
+            self.source().await_close_policy(&runs[at].member).await?;
+        }
+        let ending = Ending::Moved(self.to.destination().await?.clone());
+        let member = &mut runs[at].member;
+        // Whatever the answer is, the run may have ended.
+        member.there = There::Ended;
+        *member = self.source().end(member, ending, self.to.address()).await?;
+        Ok(())
+    }
+
+    /// Copies what happened to a run since it was copied, and what else the old server knows of it.
+    async fn complete(&self, runs: &mut Vec<MovingRun>, at: usize) -> Result<()> {
+        self.join_late_children(runs, at).await?;
+        let parent_run_id = ended_parent(runs, at).map(|parent| parent.execution.run_id.clone());
+        let MovingRun { member, here, .. } = &mut runs[at];
+        let execution = &member.execution;
+        let length = member.info().map_or(i64::MAX, |info| info.history_length);
+        let known = (here.next_event_id, here.last_task_id);
+        let tail = histories::tail(&self.from, &self.namespace, execution, known, length).await?;
+        if matches!(tail, Tail::Changed) {
+            *here = self.target().order(execution, ImportOrder::Discard).await?;
+        }
+        *here = match tail {
+            Tail::Events(mut events) => {
+                if member.there == There::Ended {
+                    drop_end(&mut events);
+                }
+                self.target().send(execution, *here, events, false).await?
+            }
+            Tail::Long | Tail::Changed => self.copy_history(member, *here).await?.here,
+        };
+        let description = ImportDescription {
+            description: member.description.encode_to_vec().into(),
+            parent_run_id: parent_run_id.unwrap_or_default(),
+        };
+        *here = self.target().import(execution, ImportStep::Description(description)).await?;
+        Ok(())
+    }
+
+    /// Adds the children that a run started after its family was read. Its end may have ended them, and then no list
+    /// of open runs has them.
+    async fn join_late_children(&self, runs: &mut Vec<MovingRun>, at: usize) -> Result<()> {
+        if runs[at].member.description.pending_children.is_empty() {
+            return Ok(());
+        }
+        let mut known: BTreeSet<String> =
+            runs.iter().map(|run| run.member.execution.workflow_id.clone()).collect();
+        let children = self.source().children(&mut runs[at].member, at, &mut known).await?;
+        self.join(runs, children).await
+    }
+
+    async fn begin(&self, run: &mut MovingRun, moved: &mut MovedFamily) -> Result<()> {
+        if run.member.there == There::Ended {
+            moved.runs += 1;
+            moved.events += u64::try_from(run.here.next_event_id - 1).unwrap_or(0);
+            moved.started_activities += obstacles::started_activities(&run.member.description);
+        }
+        run.here = self.target().order(&run.member.execution, ImportOrder::Begin).await?;
+        Ok(())
+    }
+}
+
+/// The parent of a member, if the migration ended it while it waited for that member.
+fn ended_parent(runs: &[MovingRun], at: usize) -> Option<&Member> {
+    let child = &runs[at].member;
+    let parent = &runs[child.parent?].member;
+    (parent.there == There::Ended && parent.pending_child(child).is_some()).then_some(parent)
+}
+
+/// What the old server is doing for a family now. The run that waits for it is copied again.
+fn in_progress(runs: &mut [MovingRun]) -> Option<String> {
+    let mut what = None;
+    for run in runs.iter_mut().filter(|run| run.member.there == There::Open) {
+        what = what.or_else(|| obstacles::in_progress(&run.member.description));
+        if let Some(requests) = run.requests.take_if(|requests| requests.in_progress().is_some()) {
+            what = requests.in_progress();
+        }
+    }
+    what
+}
+
+/// Drops the event with which the migration ended a run.
+fn drop_end(events: &mut Vec<HistoryEvent>) {
+    events.pop_if(|event| event.event_type() == EventType::WorkflowExecutionTerminated);
+}

@@ -1,0 +1,230 @@
+//! The calls that bring one history to the server. If they fail, the server is as it was.
+
+use everspan_admin_api::{ImportDescription, ImportOrder, ImportStage, ImportStep, ImportedRun};
+use everspan_execution::import::obstacle_to_begin;
+use everspan_proto::{common::WorkflowExecution, history::HistoryEvent, workflowservice as api};
+
+use super::{
+    decision::{FileAction, Relation, decide, relation},
+    identity::{OpenRun, RunIdentity},
+};
+use crate::{
+    error::{Error, Result},
+    histories::HistoryReader,
+    target::Target,
+};
+
+/// A history on its way to the server.
+#[derive(Debug)]
+pub(super) struct Arrival<'a> {
+    pub(super) target: Target<'a>,
+    pub(super) identity: &'a RunIdentity,
+    pub(super) events: &'a [HistoryEvent],
+    pub(super) open: OpenRun,
+    /// Why the run must not begin, if the other files tell so.
+    pub(super) obstacle: Option<String>,
+    /// What the user should know afterwards.
+    pub(super) notes: &'a mut Vec<String>,
+}
+
+/// The file's run, or its copy, as the server has it.
+#[derive(Debug)]
+struct StoredRun {
+    run: WorkflowExecution,
+    here: ImportedRun,
+    events: Vec<HistoryEvent>,
+    relation: Relation,
+}
+
+impl Arrival<'_> {
+    /// Returns the run that has the history afterwards.
+    pub(super) async fn run(mut self) -> Result<WorkflowExecution> {
+        let own = self.find(OpenRun::Begin).await?;
+        let copy = self.find(OpenRun::Copy).await?;
+        let (stored, other) = match self.open {
+            OpenRun::Begin => (own, copy),
+            OpenRun::Copy => (copy, own),
+        };
+        let mut obsolete = None;
+        if let Some(other) = other {
+            let is_in_file = matches!(other.relation, Relation::Same | Relation::Later);
+            let has_file = matches!(other.relation, Relation::Same | Relation::Earlier);
+            match self.open {
+                OpenRun::Begin if is_in_file => obsolete = Some(other.run),
+                OpenRun::Begin if has_file && stored.is_none() && self.begins() => {
+                    return Err(Error::Invalid(format!(
+                        "its copy {} shows that the run has gone on: begin a later file, or delete the copy",
+                        other.run.run_id
+                    )));
+                }
+                OpenRun::Begin => {
+                    self.notes
+                        .push(format!("its copy {} has other events, and stays", other.run.run_id));
+                }
+                OpenRun::Copy
+                    if stored.is_none() && has_file && other.here.stage() == ImportStage::Begun =>
+                {
+                    self.notes.push("made no copy: the run itself was imported before".into());
+                    return Ok(other.run);
+                }
+                OpenRun::Copy => {}
+            }
+        }
+        match stored {
+            Some(stored) => self.update(stored, obsolete.as_ref()).await,
+            None => self.create(obsolete.as_ref()).await,
+        }
+    }
+
+    /// True if the run is to begin.
+    fn begins(&self) -> bool {
+        self.open == OpenRun::Begin && !self.identity.is_closed
+    }
+
+    fn check_may_begin(&self) -> Result<()> {
+        let of_event = |event: &HistoryEvent| {
+            obstacle_to_begin(event).map(|why| format!("event {}: {why}", event.event_id))
+        };
+        let obstacle = self.obstacle.clone().or_else(|| self.events.iter().find_map(of_event));
+        match obstacle.filter(|_| self.begins()) {
+            Some(why) => Err(Error::Invalid(format!("it cannot begin: {why}"))),
+            None => Ok(()),
+        }
+    }
+
+    async fn find(&self, open: OpenRun) -> Result<Option<StoredRun>> {
+        let Target { remote, namespace, .. } = self.target;
+        // An earlier import may have taken the second ID, although the first one is free again.
+        for run in self.identity.executions(open, namespace).into_iter().rev() {
+            let here = self.target.order(&run, ImportOrder::Look).await?;
+            if !here.is_here {
+                continue;
+            }
+            let (mut reader, mut events) =
+                (HistoryReader::new(remote, namespace, &run), Vec::new());
+            while let Some(page) = reader.next().await? {
+                events.extend(page);
+            }
+            let relation = relation(self.events, &here, &events);
+            return Ok(Some(StoredRun { run, here, events, relation }));
+        }
+        Ok(None)
+    }
+
+    async fn create(&self, obsolete: Option<&WorkflowExecution>) -> Result<WorkflowExecution> {
+        self.check_may_begin()?;
+        let [usual, second] = self.identity.executions(self.open, self.target.namespace);
+        match self.put(&usual, self.events, self.begins(), obsolete).await {
+            Err(error) if error.is_run_id_taken() => {
+                self.put(&second, self.events, self.begins(), obsolete).await.map(|()| second)
+            }
+            done => done.map(|()| usual),
+        }
+    }
+
+    async fn update(
+        &mut self,
+        stored: StoredRun,
+        obsolete: Option<&WorkflowExecution>,
+    ) -> Result<WorkflowExecution> {
+        let StoredRun { run, here, events, relation } = stored;
+        let (stage, length) = (here.stage(), here.next_event_id - 1);
+        match decide(&here, relation, self.identity.is_closed) {
+            FileAction::Refuse(reason) => return Err(Error::Invalid(reason)),
+            FileAction::Leave => {
+                if relation == Relation::Earlier {
+                    self.notes
+                        .push(format!("the run is here already, with more events ({length})"));
+                }
+                // The user may want a copy beside a run that started on this server.
+                if let Some(copy) = obsolete.filter(|_| stage == ImportStage::Begun) {
+                    self.target.order(copy, ImportOrder::Discard).await?;
+                }
+            }
+            FileAction::Resume => {
+                self.check_may_begin()?;
+                let finished = self.finish(&run, self.begins(), obsolete).await;
+                self.discard_if_failed(&run, finished).await?;
+            }
+            FileAction::Replace => {
+                self.check_may_begin()?;
+                if stage == ImportStage::Begun {
+                    self.target.order(&run, ImportOrder::Return).await?;
+                }
+                self.target.order(&run, ImportOrder::Discard).await?;
+                let replaced = self.put(&run, self.events, self.begins(), obsolete).await;
+                if matches!(stage, ImportStage::Copy | ImportStage::Begun) {
+                    if replaced.as_ref().is_err_and(|error| !error.is_of_all()) {
+                        self.put(&run, &events, stage == ImportStage::Begun, None).await?;
+                    }
+                    self.notes.push(format!("replaced the run that was here with {length} events"));
+                }
+                replaced?;
+            }
+        }
+        Ok(run)
+    }
+
+    /// Creates a run in place of its `obsolete` copy.
+    async fn put(
+        &self,
+        run: &WorkflowExecution,
+        events: &[HistoryEvent],
+        begins: bool,
+        obsolete: Option<&WorkflowExecution>,
+    ) -> Result<()> {
+        let arrived = async {
+            // It takes the workflow ID only once all events are there.
+            self.target.send(run, ImportedRun::default(), events.to_vec(), true).await?;
+            self.finish(run, begins, obsolete).await
+        };
+        self.discard_if_failed(run, arrived.await).await
+    }
+
+    /// Does the steps after the last event.
+    async fn finish(
+        &self,
+        run: &WorkflowExecution,
+        begins: bool,
+        obsolete: Option<&WorkflowExecution>,
+    ) -> Result<()> {
+        if begins {
+            self.target.import(run, ImportStep::Description(ImportDescription::default())).await?;
+            self.check_is_latest(run).await?;
+        }
+        if let Some(copy) = obsolete {
+            self.target.order(copy, ImportOrder::Discard).await?;
+        }
+        self.target.order(run, if begins { ImportOrder::Begin } else { ImportOrder::Keep }).await?;
+        Ok(())
+    }
+
+    /// Nodes of earlier releases let a run begin that has not got its workflow ID.
+    async fn check_is_latest(&self, run: &WorkflowExecution) -> Result<()> {
+        let request = api::DescribeWorkflowExecutionRequest {
+            namespace: self.target.namespace.to_owned(),
+            execution: Some(WorkflowExecution { run_id: String::new(), ..run.clone() }),
+        };
+        let described = self.target.remote.describe_workflow_execution(request).await?;
+        match described.workflow_execution_info.and_then(|info| info.execution) {
+            Some(latest) if latest == *run => Ok(()),
+            _ => Err(Error::Invalid(format!(
+                "the workflow ID {:?} has another run here: delete it, or use the server's own release of this command",
+                run.workflow_id
+            ))),
+        }
+    }
+
+    /// Removes what arrived of a run if a step failed.
+    async fn discard_if_failed(&self, run: &WorkflowExecution, done: Result<()>) -> Result<()> {
+        if done.as_ref().is_err_and(|error| !error.is_of_all())
+            && let Ok(here) = self.target.order(run, ImportOrder::Look).await
+            // Another command may have completed it.
+            && matches!(here.stage(), ImportStage::Arriving | ImportStage::Ready)
+        {
+            // The first error tells more. If this call fails too, the next import of the file removes the run.
+            let _ = self.target.order(run, ImportOrder::Discard).await;
+        }
+        done
+    }
+}

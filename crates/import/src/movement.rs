@@ -1,0 +1,206 @@
+//! Moves the runs of a namespace.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use everspan_admin_api::{ImportOrder, ImportStage};
+use everspan_proto::common::WorkflowExecution;
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+use crate::{
+    error::Result,
+    lists,
+    migration::{Migration, Selection},
+    report::{MovedFamily, Purpose, Report},
+    schedules::HeldSchedules,
+    steps::{Here, There},
+    target::standing_here,
+    verify::Verification,
+};
+
+/// How often the command lists the runs that began meanwhile.
+const PASSES_MAX: usize = 10;
+/// How often it moves what the comparison of both servers finds left over.
+const ROUNDS_MAX: usize = 3;
+
+/// What the families of one command share.
+struct Movement {
+    held: HeldSchedules,
+    report: Mutex<Report>,
+    /// Workflow IDs of the first members of the families that are under way or were refused, so that their other
+    /// members do not read them again.
+    claimed: Mutex<BTreeSet<String>>,
+    /// The runs that a user's filter found. It may not find them once they have ended.
+    selected: Option<Mutex<Vec<WorkflowExecution>>>,
+}
+
+impl Migration {
+    /// Moves all selected runs and the settings that they need, and compares both servers. `tell` gets the report now
+    /// and then.
+    ///
+    /// # Errors
+    /// If a server does not answer, or refuses the caller. The command can be repeated.
+    pub async fn run(&self, selection: &Selection, tell: impl Fn(&Report)) -> Result<Report> {
+        let began = Instant::now();
+        let settings = self.settings(false).await?;
+        let mut report =
+            Report { namespace: self.namespace.clone(), settings, ..Report::default() };
+        let movement = Movement {
+            held: self.hold_schedules(selection, false, &mut report).await?,
+            report: Mutex::new(report),
+            claimed: Mutex::default(),
+            selected: (!selection.is_whole()).then(Mutex::default),
+        };
+        let move_one = async |run: WorkflowExecution| {
+            self.move_one(run, &movement).await?;
+            tell(&movement.report.lock());
+            Ok(())
+        };
+        // A copy that another run has superseded goes before its relatives ask for its workflow ID.
+        let settle = async |run: WorkflowExecution| match self.is_settled(&run).await {
+            Err(error) if error.is_of_all() => Err(error),
+            // Its move reports any other error.
+            _ => Ok(()),
+        };
+        lists::for_each(&self.to, &self.namespace, &lists::pending(), &settle).await?;
+        let report = &movement.report;
+        for _ in 0..PASSES_MAX {
+            let before = report.lock().runs;
+            // Each pass finds the refused runs again: here if they have ended on the old server, or else there.
+            report.lock().forget_refusals();
+            movement.claimed.lock().clear();
+            lists::for_each(&self.to, &self.namespace, &lists::pending(), &move_one).await?;
+            lists::for_each_open(&self.from, &self.namespace, &selection.query, &move_one).await?;
+            if report.lock().runs == before {
+                break;
+            }
+        }
+        let mut released = report.lock().clone();
+        self.release_schedules(&movement.held, &mut released).await?;
+        *report.lock() = released;
+
+        let verification = Verification::new(self, Purpose::Move, report, &tell);
+        let selected = movement.selected.as_ref().map(|runs| std::mem::take(&mut *runs.lock()));
+        verification.compare_listed(selection, selected.unwrap_or_default(), began).await?;
+        for _ in 0..ROUNDS_MAX {
+            let leftovers = verification.take_leftovers();
+            if leftovers.is_empty() {
+                break;
+            }
+            let began = Instant::now();
+            movement.claimed.lock().clear();
+            lists::visit_all(leftovers.clone(), &move_one).await?;
+            verification.compare(leftovers).await?;
+            verification.compare_open_listed(selection, began).await?;
+        }
+        verification.finish(selection).await?;
+        if selection.closed {
+            self.copy_closed(&selection.query, report, &tell).await?;
+        }
+        Ok(movement.report.into_inner())
+    }
+
+    /// Moves the family of a run, and reports what became of it.
+    async fn move_one(&self, run: WorkflowExecution, movement: &Movement) -> Result<()> {
+        let mut refused = vec![run.clone()];
+        let moved = async {
+            if self.is_settled(&run).await? {
+                return Ok(MovedFamily::default());
+            }
+            let top = self.source().top(&run).await?;
+            let id = top.execution.workflow_id.clone();
+            if !movement.claimed.lock().insert(id.clone()) {
+                return Ok(MovedFamily::default());
+            }
+            let family = self.source().family_of(top).await?;
+            let open = family.iter().filter(|member| member.there == There::Open);
+            refused.extend(open.map(|member| member.execution.clone()).filter(|one| *one != run));
+            let moved = self.move_family(family, &movement.held).await;
+            if moved.is_ok() || refused.len() == 1 {
+                movement.claimed.lock().remove(&id);
+            }
+            moved
+        };
+        let moved: Result<MovedFamily> = moved.await;
+        let mut report = movement.report.lock();
+        match moved {
+            Err(error) if error.is_of_all() => return Err(error),
+            Err(error) => {
+                for run in refused {
+                    report.refuse(&run.workflow_id, &run.run_id, error.to_string());
+                }
+            }
+            Ok(moved) => {
+                report.add_family(&moved);
+                if let Some(selected) = &movement.selected {
+                    selected.lock().extend(moved.top);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// True if a listed run needs no move. It may have begun here: lists of the old server lag, and relatives come before
+    /// their turn. Or it was copied by an interrupted command, and another run has followed it since.
+    async fn is_settled(&self, run: &WorkflowExecution) -> Result<bool> {
+        let here = self.target().order(run, ImportOrder::Look).await?;
+        if here.stage() == ImportStage::Arriving
+            && !here.is_closed
+            && self.source().is_superseded(run).await?
+        {
+            // The copy holds the workflow ID that the next run needs.
+            self.target().order(run, ImportOrder::Discard).await?;
+            return Ok(true);
+        }
+        Ok(standing_here(&here) == Here::Begun)
+    }
+
+    /// Copies closed runs, latest first.
+    async fn copy_closed(
+        &self,
+        query: &str,
+        report: &Mutex<Report>,
+        tell: &impl Fn(&Report),
+    ) -> Result<()> {
+        let query = lists::closed(query);
+        let mut token = Bytes::new();
+        loop {
+            let (runs, next) = lists::page(&self.from, &self.namespace, &query, token).await?;
+            // One after the other, so that the latest run of a workflow ID arrives first.
+            for run in runs.into_iter().filter_map(|info| info.execution) {
+                match self.copy_closed_run(&run).await {
+                    Err(error) if error.is_of_all() => return Err(error),
+                    Err(error) => {
+                        report.lock().refuse(&run.workflow_id, &run.run_id, error.to_string());
+                    }
+                    Ok(is_new) => report.lock().closed += u64::from(is_new),
+                }
+                tell(&report.lock());
+            }
+            token = next;
+            if token.is_empty() {
+                return Ok(());
+            }
+        }
+    }
+
+    async fn copy_closed_run(&self, run: &WorkflowExecution) -> Result<bool> {
+        let here = self.target().order(run, ImportOrder::Look).await?;
+        if here.is_here && here.stage() != ImportStage::Arriving {
+            return Ok(false);
+        }
+        let member = self.source().look(run, None).await?;
+        // The workflow goes on here, or did.
+        if member.there == There::Ended || member.is_ended_twin() {
+            return Ok(false);
+        }
+        let copied = self.copy_history(&member, here).await?;
+        if let Err(error) = self.check_known(&copied.unknown_fields) {
+            self.target().order(run, ImportOrder::Discard).await?;
+            return Err(error);
+        }
+        self.target().order(run, ImportOrder::Keep).await?;
+        Ok(true)
+    }
+}

@@ -1,0 +1,210 @@
+//! Tells what a migration would do. It reads everything and changes nothing.
+
+use std::{
+    collections::{BTreeMap, HashSet},
+    time::Instant,
+};
+
+use everspan_admin_api::ImportOrder;
+use everspan_execution::{State, import};
+use everspan_proto::{
+    common::WorkflowExecution, enums::TaskQueueType, taskqueue::TaskQueue, workflowservice as api,
+};
+use everspan_types::{Limits, NamespaceId, RunId};
+use parking_lot::Mutex;
+use uuid::Uuid;
+
+use crate::{
+    admission::about,
+    error::{Error, Result, found},
+    histories::{self, HistoryReader},
+    lists,
+    migration::{Migration, Selection},
+    obstacles,
+    report::{QueueReport, Report},
+    schedules::HeldSchedules,
+    source::Member,
+    steps::{Here, There},
+    target::standing_here,
+    twins::TwinAction,
+};
+
+/// Most task queues in a report.
+const QUEUES_MAX: usize = 1_000;
+/// How much longer the move takes than the plan, as measured with short histories.
+const MOVE_FACTOR: u64 = 5;
+
+/// What the plan found so far.
+struct Findings {
+    report: Report,
+    /// Runs that are counted. Each takes 16 bytes.
+    known: HashSet<Uuid>,
+}
+
+impl Migration {
+    /// Reads what a migration would move.
+    ///
+    /// # Errors
+    /// If a server does not answer, or refuses the caller.
+    pub async fn plan(&self, selection: &Selection, tell: impl Fn(&Report)) -> Result<Report> {
+        let begin = Instant::now();
+        let settings = self.settings(true).await?;
+        let mut report =
+            Report { namespace: self.namespace.clone(), settings, ..Report::default() };
+        let held = self.hold_schedules(selection, true, &mut report).await?;
+        let findings = Mutex::new(Findings { report, known: HashSet::new() });
+        let plan_one = async |run: WorkflowExecution| {
+            self.plan_one(run, &held, &findings).await?;
+            tell(&findings.lock().report);
+            Ok(())
+        };
+        lists::for_each_open(&self.from, &self.namespace, &selection.query, &plan_one).await?;
+        if selection.closed {
+            findings.lock().report.closed = self.count_closed(&selection.query).await?;
+        }
+        let mut report = findings.into_inner().report;
+        self.note_workers(&mut report.task_queues).await?;
+        report.seconds = begin.elapsed().as_secs().saturating_mul(MOVE_FACTOR) + 1;
+        Ok(report)
+    }
+
+    async fn plan_one(
+        &self,
+        run: WorkflowExecution,
+        held: &HeldSchedules,
+        findings: &Mutex<Findings>,
+    ) -> Result<()> {
+        let id = run.run_id.parse().unwrap_or_default();
+        if findings.lock().known.contains(&id) {
+            return Ok(());
+        }
+        let mut family = match self.source().family(&run).await {
+            Err(error) if error.is_of_all() => return Err(error),
+            Err(error) => {
+                findings.lock().report.refuse(&run.workflow_id, &run.run_id, error.to_string());
+                return Ok(());
+            }
+            Ok(family) => family,
+        };
+        family.retain(|member| member.there == There::Open);
+        let examined = match self.examine_family(&family, held).await {
+            Err(error) if error.is_of_all() => return Err(error),
+            examined => examined,
+        };
+        let mut findings = findings.lock();
+        let Findings { report, known } = &mut *findings;
+        // Another run of the family may have been read at the same time.
+        if !known.insert(id) {
+            return Ok(());
+        }
+        for member in &family {
+            let execution = &member.execution;
+            known.insert(execution.run_id.parse().unwrap_or_default());
+            match &examined {
+                Err(error) => {
+                    report.refuse(&execution.workflow_id, &execution.run_id, error.to_string());
+                }
+                Ok(Some(_)) => {
+                    note(report, member);
+                    report.relatives += u64::from(execution.run_id != run.run_id);
+                }
+                Ok(None) => {}
+            }
+        }
+        match examined {
+            Ok(Some((events, bytes))) => {
+                report.events += events;
+                report.bytes += bytes;
+            }
+            Ok(None) => report.merged += 1,
+            Err(_) => {}
+        }
+        Ok(())
+    }
+
+    /// Checks the open runs of a family. Returns their number of events and their size in bytes, or none for a twin
+    /// that would end.
+    async fn examine_family(
+        &self,
+        family: &[Member],
+        held: &HeldSchedules,
+    ) -> Result<Option<(u64, u64)>> {
+        self.check_obstacles(family.iter(), held)?;
+        let (mut events, mut bytes) = (0, 0);
+        for member in family {
+            let here = found(self.target().order(&member.execution, ImportOrder::Look).await)?;
+            if here.is_some_and(|here| standing_here(&here) == Here::Begun) {
+                return Err(about(member, Error::Invalid(self.on_both_servers(member).await?)));
+            }
+            let action = self.twin_action(member).await.map_err(|error| about(member, error))?;
+            if matches!(action, TwinAction::Merge | TwinAction::Drop) {
+                return Ok(None);
+            }
+            let size = self.examine(member).await.map_err(|error| about(member, error))?;
+            (events, bytes) = (events + size.0, bytes + size.1);
+        }
+        Ok(Some((events, bytes)))
+    }
+
+    /// Reads and folds the history of a run. Returns its number of events, and its size in bytes.
+    pub(crate) async fn examine(&self, member: &Member) -> Result<(u64, u64)> {
+        let run = import::ImportedRun {
+            namespace: NamespaceId(Uuid::nil()),
+            namespace_name: self.namespace.clone(),
+            workflow_id: member.execution.workflow_id.clone(),
+            run_id: RunId(member.execution.run_id.parse().unwrap_or_default()),
+            source: self.from.address().to_owned(),
+        };
+        let (mut state, limits) = (State::importing(run), Limits::default());
+        let mut reader = HistoryReader::new(&self.from, &self.namespace, &member.execution);
+        while let Some(events) = reader.next().await? {
+            let bytes = histories::encoded(events.clone()).len();
+            let taken = state.import_events(&events, bytes, &limits);
+            taken.map_err(|error| Error::Invalid(error.to_string()))?;
+        }
+        self.check_known(&reader.unknown_fields)?;
+        let info = &state.info;
+        let count = |number: i64| u64::try_from(number).unwrap_or(0);
+        Ok((count(info.next_event_id - 1), count(info.history_bytes)))
+    }
+
+    async fn count_closed(&self, query: &str) -> Result<u64> {
+        let (mut count, mut token) = (0, bytes::Bytes::new());
+        loop {
+            let query = lists::closed(query);
+            let (runs, next) = lists::page(&self.from, &self.namespace, &query, token).await?;
+            count += runs.len() as u64;
+            token = next;
+            if token.is_empty() {
+                return Ok(count);
+            }
+        }
+    }
+
+    /// Finds out which task queues still have workers on the old server.
+    async fn note_workers(&self, queues: &mut BTreeMap<String, QueueReport>) -> Result<()> {
+        for (name, queue) in queues.iter_mut() {
+            for kind in [TaskQueueType::Workflow, TaskQueueType::Activity] {
+                let request = api::DescribeTaskQueueRequest {
+                    namespace: self.namespace.clone(),
+                    task_queue: Some(TaskQueue { name: name.clone(), ..TaskQueue::default() }),
+                    task_queue_type: kind as i32,
+                    ..Default::default()
+                };
+                let found = self.from.describe_task_queue(request).await?;
+                queue.has_workers |= !found.pollers.is_empty();
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Counts a run that can move.
+fn note(report: &mut Report, member: &Member) {
+    report.runs += 1;
+    report.started_activities += obstacles::started_activities(&member.description);
+    let name = member.info().map(|info| info.task_queue.clone()).unwrap_or_default();
+    if report.task_queues.len() < QUEUES_MAX || report.task_queues.contains_key(&name) {
+        report.task_queues.entry(name).or_default().runs += 1;
+    }
+}

@@ -1,0 +1,266 @@
+//! Calls to one of the two servers, with its credentials, within its rate, and repeated while it is busy.
+
+use std::time::Duration;
+
+use everspan_admin_api::{
+    AdminClient, ImportRunRequest, ImportScheduleRequest, ImportedRun, ImportedSchedule,
+};
+use everspan_proto::{
+    common::WorkflowExecution,
+    operatorservice::{self as operator, operator_service_client::OperatorServiceClient},
+    workflowservice::{self as api, workflow_service_client::WorkflowServiceClient},
+};
+use prost::Message;
+use tokio::{
+    sync::OnceCell,
+    time::{Instant, sleep},
+};
+use tonic::{
+    Code, Request, Response, Status, client::Grpc, codegen::http::uri::PathAndQuery,
+    metadata::AsciiMetadataValue, transport::Channel,
+};
+
+use crate::{
+    destination::Destination,
+    error::{Error, Result},
+    pace::Pace,
+    raw_codec::RawCodec,
+    unknown_fields::{self, Depth, UnknownFields},
+};
+
+const PACKAGE: &str = "temporal.api.workflowservice.v1";
+/// How long calls to a busy or absent server are repeated.
+const PATIENCE: Duration = Duration::from_secs(60);
+/// First pause between two attempts. It doubles up to [`PAUSE_MAX`].
+const PAUSE: Duration = Duration::from_millis(100);
+const PAUSE_MAX: Duration = Duration::from_secs(5);
+/// Time limit of one attempt.
+const CALL_MAX: Duration = Duration::from_secs(30);
+
+/// A connection to a server, and what to show it.
+#[derive(Clone, Debug)]
+pub struct Access {
+    /// The address, for people.
+    pub address: String,
+    pub channel: Channel,
+    /// Value of the header `authorization`.
+    pub authorization: Option<AsciiMetadataValue>,
+    /// Most calls per second; 0 is unlimited.
+    pub rate: u32,
+}
+
+/// A server.
+#[derive(Debug)]
+pub struct Remote {
+    access: Access,
+    /// Sent with each call: Temporal Cloud wants it from callers with an API key.
+    namespace: Option<AsciiMetadataValue>,
+    namespace_id: OnceCell<String>,
+    destination: OnceCell<Destination>,
+    pace: Pace,
+    workflows: WorkflowServiceClient<Channel>,
+    operators: OperatorServiceClient<Channel>,
+    admin: AdminClient<Channel>,
+}
+
+macro_rules! calls {
+    ($($(#[$doc:meta])* $client:ident.$name:ident($request:ty) -> $response:ty;)*) => {$(
+        $(#[$doc])*
+        pub(crate) async fn $name(&self, request: $request) -> Result<$response> {
+            self.repeat(stringify!($name), async || {
+                self.$client.clone().$name(self.dressed(request.clone())).await
+            })
+            .await
+        }
+    )*};
+}
+
+/// A failure of the connection as UNAVAILABLE. The gRPC library gives it other codes, too. Servers end their connections
+/// every few minutes.
+fn with_connection_code(status: Status) -> Status {
+    match std::error::Error::source(&status) {
+        Some(_) => Status::unavailable(status.message()),
+        None => status,
+    }
+}
+
+/// True if the call may succeed later. All calls here can be repeated.
+fn is_passing(code: Code) -> bool {
+    matches!(
+        code,
+        Code::Unavailable | Code::ResourceExhausted | Code::DeadlineExceeded | Code::Aborted
+    )
+}
+
+impl Remote {
+    /// A server whose calls are about `namespace`.
+    #[must_use]
+    pub fn new(access: Access, namespace: &str) -> Self {
+        let channel = || access.channel.clone();
+        Self {
+            namespace: namespace.parse().ok(),
+            namespace_id: OnceCell::new(),
+            destination: OnceCell::new(),
+            pace: Pace::new(access.rate),
+            workflows: WorkflowServiceClient::new(channel()).max_decoding_message_size(usize::MAX),
+            operators: OperatorServiceClient::new(channel()).max_decoding_message_size(usize::MAX),
+            admin: AdminClient::new(channel()),
+            access,
+        }
+    }
+
+    /// The same server, for calls about another namespace.
+    #[must_use]
+    pub fn of(&self, namespace: &str) -> Self {
+        Self::new(self.access.clone(), namespace)
+    }
+
+    /// The address, for people.
+    #[must_use]
+    pub fn address(&self) -> &str {
+        &self.access.address
+    }
+
+    fn dressed<T>(&self, message: T) -> Request<T> {
+        let mut request = Request::new(message);
+        request.set_timeout(CALL_MAX);
+        let metadata = request.metadata_mut();
+        if let Some(value) = &self.access.authorization {
+            metadata.insert("authorization", value.clone());
+        }
+        if let Some(value) = &self.namespace {
+            metadata.insert("temporal-namespace", value.clone());
+        }
+        request
+    }
+
+    async fn repeat<T>(
+        &self,
+        call: &'static str,
+        attempt: impl AsyncFn() -> Result<Response<T>, Status>,
+    ) -> Result<T> {
+        let mut pause = PAUSE;
+        let until = Instant::now() + PATIENCE;
+        loop {
+            self.pace.turn().await;
+            let status = match attempt().await {
+                Ok(response) => return Ok(response.into_inner()),
+                Err(status) => with_connection_code(status),
+            };
+            if !is_passing(status.code()) || Instant::now() + pause >= until {
+                return Err(Error::call(&self.access.address, call, &status));
+            }
+            sleep(pause).await;
+            pause = (pause * 2).min(PAUSE_MAX);
+        }
+    }
+
+    /// Calls an RPC of the workflow service, and finds the fields of its answer that this release does not know.
+    async fn call_checked<T: Message + Default>(
+        &self,
+        (call, rpc): (&'static str, &str),
+        request: &impl Message,
+        depth: Depth,
+    ) -> Result<(T, UnknownFields)> {
+        let failed = |why: String| Error::call(&self.access.address, call, &Status::internal(why));
+        let path = PathAndQuery::try_from(format!("/{PACKAGE}.WorkflowService/{rpc}"));
+        let path = path.map_err(|error| failed(error.to_string()))?;
+        let attempt = async || {
+            let mut grpc =
+                Grpc::new(self.access.channel.clone()).max_decoding_message_size(usize::MAX);
+            grpc.ready().await.map_err(|error| Status::unavailable(error.to_string()))?;
+            grpc.unary(self.dressed(request.encode_to_vec()), path.clone(), RawCodec).await
+        };
+        let raw = self.repeat(call, attempt).await?;
+        let answer = T::decode(raw.clone()).map_err(|error| failed(error.to_string()))?;
+        let unknown =
+            unknown_fields::find(&answer, &raw, &format!("{PACKAGE}.{rpc}Response"), depth);
+        Ok((answer, unknown))
+    }
+
+    /// Describes a run. A new field at the top is a new kind of thing that the run may wait for. Those below it only
+    /// tell more of known things.
+    pub(crate) async fn description(
+        &self,
+        namespace: &str,
+        execution: &WorkflowExecution,
+    ) -> Result<(api::DescribeWorkflowExecutionResponse, UnknownFields)> {
+        let request = api::DescribeWorkflowExecutionRequest {
+            namespace: namespace.to_owned(),
+            execution: Some(execution.clone()),
+        };
+        let names = ("describe_workflow_execution", "DescribeWorkflowExecution");
+        self.call_checked(names, &request, Depth::Top).await
+    }
+
+    pub(crate) async fn history_page(
+        &self,
+        request: api::GetWorkflowExecutionHistoryRequest,
+    ) -> Result<(api::GetWorkflowExecutionHistoryResponse, UnknownFields)> {
+        let names = ("get_workflow_execution_history", "GetWorkflowExecutionHistory");
+        self.call_checked(names, &request, Depth::Any).await
+    }
+
+    /// ID of the namespace that the calls are about, which has the name `name`.
+    pub(crate) async fn namespace_id(&self, name: &str) -> Result<&str> {
+        let describe = async || {
+            let request =
+                api::DescribeNamespaceRequest { namespace: name.to_owned(), ..Default::default() };
+            Ok(self.describe_namespace(request).await?.namespace_info.unwrap_or_default().id)
+        };
+        self.namespace_id.get_or_try_init(describe).await.map(String::as_str)
+    }
+
+    /// This server, as a move to it is recorded.
+    pub(crate) async fn destination(&self) -> Result<&Destination> {
+        let describe = async || {
+            let info = self.get_cluster_info(api::GetClusterInfoRequest {}).await?;
+            Ok(Destination { address: self.address().into(), cluster_id: Some(info.cluster_id) })
+        };
+        self.destination.get_or_try_init(describe).await
+    }
+
+    calls! {
+        workflows.get_cluster_info(api::GetClusterInfoRequest) -> api::GetClusterInfoResponse;
+        workflows.describe_namespace(api::DescribeNamespaceRequest)
+            -> api::DescribeNamespaceResponse;
+        workflows.list_namespaces(api::ListNamespacesRequest) -> api::ListNamespacesResponse;
+        workflows.register_namespace(api::RegisterNamespaceRequest)
+            -> api::RegisterNamespaceResponse;
+        workflows.list_workflow_executions(api::ListWorkflowExecutionsRequest)
+            -> api::ListWorkflowExecutionsResponse;
+        workflows.describe_workflow_execution(api::DescribeWorkflowExecutionRequest)
+            -> api::DescribeWorkflowExecutionResponse;
+        workflows.request_cancel_workflow_execution(api::RequestCancelWorkflowExecutionRequest)
+            -> api::RequestCancelWorkflowExecutionResponse;
+        workflows.get_workflow_execution_history_reverse(
+            api::GetWorkflowExecutionHistoryReverseRequest
+        ) -> api::GetWorkflowExecutionHistoryReverseResponse;
+        workflows.terminate_workflow_execution(api::TerminateWorkflowExecutionRequest)
+            -> api::TerminateWorkflowExecutionResponse;
+        workflows.reset_workflow_execution(api::ResetWorkflowExecutionRequest)
+            -> api::ResetWorkflowExecutionResponse;
+        workflows.list_schedules(api::ListSchedulesRequest) -> api::ListSchedulesResponse;
+        workflows.describe_schedule(api::DescribeScheduleRequest) -> api::DescribeScheduleResponse;
+        workflows.create_schedule(api::CreateScheduleRequest) -> api::CreateScheduleResponse;
+        workflows.patch_schedule(api::PatchScheduleRequest) -> api::PatchScheduleResponse;
+        workflows.update_schedule(api::UpdateScheduleRequest) -> api::UpdateScheduleResponse;
+        workflows.delete_schedule(api::DeleteScheduleRequest) -> api::DeleteScheduleResponse;
+        workflows.list_schedule_matching_times(api::ListScheduleMatchingTimesRequest)
+            -> api::ListScheduleMatchingTimesResponse;
+        workflows.signal_workflow_execution(api::SignalWorkflowExecutionRequest)
+            -> api::SignalWorkflowExecutionResponse;
+        workflows.describe_task_queue(api::DescribeTaskQueueRequest)
+            -> api::DescribeTaskQueueResponse;
+        operators.list_search_attributes(operator::ListSearchAttributesRequest)
+            -> operator::ListSearchAttributesResponse;
+        operators.add_search_attributes(operator::AddSearchAttributesRequest)
+            -> operator::AddSearchAttributesResponse;
+        operators.list_nexus_endpoints(operator::ListNexusEndpointsRequest)
+            -> operator::ListNexusEndpointsResponse;
+        operators.create_nexus_endpoint(operator::CreateNexusEndpointRequest)
+            -> operator::CreateNexusEndpointResponse;
+        admin.import_run(ImportRunRequest) -> ImportedRun;
+        admin.import_schedule(ImportScheduleRequest) -> ImportedSchedule;
+    }
+}

@@ -1,0 +1,302 @@
+//! Schedules move with all that they know: the seed of their jitter, their buffer, and the workflows that they watch.
+//!
+//! ```text
+//!            old server                                       this server
+//! hold       read ──────────────────────────────────────────▶ Copied: the copy stands still
+//!            pause, read again ─ seam ──────────────────────▶ Held
+//!            drop its triggers and backfills, if it has any ▶ Ready
+//!            (the workflows move)
+//! release                                                     Begun: it runs what was due meanwhile
+//! give back  unpause, backfill what is owed ◀──────────────── Returning, then deleted
+//! ```
+//!
+//! The stage of the copy and the notes of the original tell a repeated command where it stood.
+
+mod empty;
+mod give_back;
+mod hold;
+mod owed;
+mod read;
+mod release;
+mod scheduler;
+mod seam;
+#[cfg(test)]
+mod tests;
+mod verify;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+
+use everspan_admin_api::ImportScheduleRequest;
+use everspan_execution::{
+    schedule::{ScheduleSnapshot, ScheduleStep},
+    state::schedule::{ScheduleImport, ScheduleStage},
+};
+use everspan_proto::{
+    schedule::{SchedulePatch, ScheduleState},
+    workflowservice as api,
+};
+use tokio::time::{Instant, sleep};
+use tonic::Code;
+use uuid::Uuid;
+
+use crate::{
+    destination::Destination,
+    error::{Error, Result, found},
+    migration::Migration,
+    remote::Remote,
+};
+
+/// Begins the notes of a schedule that the migration paused on the old server. Its [`Destination`] follows.
+const MOVED: &str = "this schedule moved to ";
+const DELETED_HERE: &str = "it has left the old server, and the new one lacks it: \
+    delete it on the old server too, or unpause it there";
+const IDENTITY: &str = "everspan import";
+/// Schedules that are handled at the same time.
+const AT_ONCE: usize = 8;
+/// How long a scheduler may take to carry out an order.
+const PATIENCE: Duration = Duration::from_secs(20);
+const POLL_PAUSE: Duration = Duration::from_millis(50);
+
+/// The schedules of a namespace while its workflows move.
+#[derive(Debug, Default)]
+pub(crate) struct HeldSchedules {
+    /// Schedules that wait for their workflows.
+    waiting: Vec<String>,
+    /// Schedules that stay, and keep all of their workflows.
+    staying: BTreeSet<String>,
+    /// Workflow IDs that a staying schedule watches, with the schedule's ID.
+    watched: BTreeMap<String, String>,
+}
+
+impl HeldSchedules {
+    /// Returns why a workflow must stay where it is, if so.
+    pub(crate) fn obstacle(
+        &self,
+        description: &api::DescribeWorkflowExecutionResponse,
+    ) -> Option<String> {
+        let info = description.workflow_execution_info.as_ref()?;
+        let watcher = info.execution.as_ref().and_then(|run| self.watched.get(&run.workflow_id));
+        let id = watcher.or_else(|| {
+            let starter =
+                info.search_attributes.as_ref()?.indexed_fields.get("TemporalScheduledById")?;
+            self.staying.get(&serde_json::from_slice::<String>(&starter.data).ok()?)
+        })?;
+        Some(format!(
+            "its schedule {id:?} stays, and would lose sight of it: a schedule stays with --query, or if \
+             the report names it"
+        ))
+    }
+
+    /// Notes the running workflows of a schedule that stays.
+    fn watch(&mut self, id: &str, found: &api::DescribeScheduleResponse) {
+        let running = found.info.iter().flat_map(|info| &info.running_workflows);
+        self.watched.extend(running.map(|run| (run.workflow_id.clone(), id.to_owned())));
+    }
+}
+
+/// The schedules of a namespace on one server.
+#[derive(Clone, Copy, Debug)]
+struct Schedules<'r> {
+    remote: &'r Remote,
+    namespace: &'r str,
+}
+
+impl Migration {
+    fn old_schedules(&self) -> Schedules<'_> {
+        Schedules { remote: &self.from, namespace: &self.namespace }
+    }
+
+    fn new_schedules(&self) -> Schedules<'_> {
+        Schedules { remote: &self.to, namespace: &self.namespace }
+    }
+
+    /// The schedule IDs of both servers. An interrupted command may have left a schedule on one alone.
+    async fn all_schedule_ids(&self) -> Result<BTreeSet<String>> {
+        let mut ids = self.old_schedules().ids().await?;
+        ids.extend(self.new_schedules().ids().await?);
+        Ok(ids)
+    }
+
+    /// The notes of a schedule that has left the old server.
+    async fn moved_notes(&self) -> Result<String> {
+        Ok(format!("{MOVED}{}", self.to.destination().await?))
+    }
+
+    /// The original of a schedule, unless it has moved to another server and has no copy here.
+    ///
+    /// # Errors
+    /// If such a copy waits here, which would act beside the other one.
+    async fn original(&self, id: &str) -> Result<Option<api::DescribeScheduleResponse>> {
+        let here = self.to.destination().await?;
+        let there = self.old_schedules().describe(id).await?;
+        let Some(to) = there.as_ref().and_then(destination).filter(|to| to.differs_from(here))
+        else {
+            return Ok(there);
+        };
+        match self.new_schedules().look(id).await?.and_then(|copy| copy.import) {
+            None => Ok(None),
+            // This cluster was restored from a backup of that one.
+            Some(import) if import.stage == ScheduleStage::Begun => Ok(there),
+            Some(_) => Err(Error::Invalid(format!(
+                "it has moved to {to}, which is another cluster: delete it on {}",
+                here.address
+            ))),
+        }
+    }
+
+    /// For an original that a client took back before its copy began.
+    fn unpaused(&self) -> Error {
+        Error::Invalid(format!(
+            "it was unpaused or got another note during its move: delete its copy on {}, and repeat the command",
+            self.to.address()
+        ))
+    }
+
+    /// For an original that a client took back after its copy began.
+    async fn on_both<T>(&self) -> Result<T> {
+        Err(Error::Invalid(format!(
+            "both servers have it: delete one of them, or pause it on the old server with the note {:?}",
+            self.moved_notes().await?
+        )))
+    }
+}
+
+impl Schedules<'_> {
+    async fn namespace_id(&self) -> Result<String> {
+        Ok(self.remote.namespace_id(self.namespace).await?.to_owned())
+    }
+
+    /// All schedule IDs; none if the namespace does not exist yet.
+    async fn ids(&self) -> Result<BTreeSet<String>> {
+        let (mut ids, mut token) = (BTreeSet::new(), bytes::Bytes::new());
+        loop {
+            let request = api::ListSchedulesRequest {
+                namespace: self.namespace.to_owned(),
+                maximum_page_size: 200,
+                next_page_token: token,
+                ..Default::default()
+            };
+            let page = found(self.remote.list_schedules(request).await)?.unwrap_or_default();
+            ids.extend(page.schedules.into_iter().map(|entry| entry.schedule_id));
+            token = page.next_page_token;
+            if token.is_empty() {
+                return Ok(ids);
+            }
+        }
+    }
+
+    async fn describe(&self, id: &str) -> Result<Option<api::DescribeScheduleResponse>> {
+        let request = api::DescribeScheduleRequest {
+            namespace: self.namespace.to_owned(),
+            schedule_id: id.to_owned(),
+        };
+        found(self.remote.describe_schedule(request).await)
+    }
+
+    /// Waits until the description of a schedule meets a condition. `what` names it.
+    async fn describe_when(
+        &self,
+        id: &str,
+        what: &str,
+        is_met: impl Fn(&api::DescribeScheduleResponse) -> bool,
+    ) -> Result<api::DescribeScheduleResponse> {
+        let met = poll(async || Ok(self.describe(id).await?.filter(&is_met))).await?;
+        met.ok_or_else(|| {
+            Error::Invalid(format!("{} did not {what}: repeat the command", self.remote.address()))
+        })
+    }
+
+    async fn patch(&self, id: &str, patch: SchedulePatch, request_id: Uuid) -> Result<()> {
+        let request = api::PatchScheduleRequest {
+            namespace: self.namespace.to_owned(),
+            schedule_id: id.to_owned(),
+            patch: Some(patch),
+            identity: IDENTITY.into(),
+            request_id: request_id.to_string(),
+        };
+        self.remote.patch_schedule(request).await.map(drop)
+    }
+
+    async fn delete(&self, id: &str) -> Result<()> {
+        let request = api::DeleteScheduleRequest {
+            namespace: self.namespace.to_owned(),
+            schedule_id: id.to_owned(),
+            identity: IDENTITY.into(),
+        };
+        found(self.remote.delete_schedule(request).await).map(drop)
+    }
+
+    /// Does a step of an import on an Everspan, and returns the schedule, if there is one.
+    async fn step(&self, id: &str, step: &ScheduleStep) -> Result<Option<ScheduleSnapshot>> {
+        let request = ImportScheduleRequest {
+            namespace: self.namespace.to_owned(),
+            schedule_id: id.to_owned(),
+            step: step.to_bytes(),
+        };
+        let answer = found(self.remote.import_schedule(request).await)?.unwrap_or_default();
+        let snapshot = Some(answer.snapshot).filter(|raw| !raw.is_empty());
+        snapshot.map(|raw| ScheduleSnapshot::from_bytes(&raw)).transpose().map_err(|error| {
+            Error::Invalid(format!("{} has a newer release: {error}", self.remote.address()))
+        })
+    }
+
+    /// Like [`Self::step`], for a schedule that must be there afterwards.
+    async fn change(&self, id: &str, step: &ScheduleStep) -> Result<ScheduleSnapshot> {
+        self.step(id, step).await?.ok_or_else(|| self.deleted())
+    }
+
+    /// Stores a copy that stands still at this stage.
+    async fn put(
+        &self,
+        id: &str,
+        mut snapshot: ScheduleSnapshot,
+        stage: ScheduleStage,
+    ) -> Result<ScheduleSnapshot> {
+        snapshot.import = snapshot.import.map(|import| ScheduleImport { stage, ..import });
+        self.change(id, &ScheduleStep::Put(Box::new(snapshot))).await
+    }
+
+    fn deleted(&self) -> Error {
+        Error::Invalid(format!("it was deleted on {}", self.remote.address()))
+    }
+}
+
+/// Asks until there is an answer, for [`PATIENCE`] at most.
+async fn poll<T>(ask: impl AsyncFn() -> Result<Option<T>>) -> Result<Option<T>> {
+    let (until, mut pause) = (Instant::now() + PATIENCE, POLL_PAUSE);
+    loop {
+        let answer = ask().await?;
+        if answer.is_some() || Instant::now() >= until {
+            return Ok(answer);
+        }
+        sleep(pause).await;
+        pause += POLL_PAUSE;
+    }
+}
+
+/// True if a server has no steps for schedules: it is no Everspan, an earlier release, or keeps them from the caller.
+fn lacks_steps(error: &Error) -> bool {
+    error.is_unsupported() || matches!(error, Error::Call { code: Code::FailedPrecondition, .. })
+}
+
+fn state_of(found: &api::DescribeScheduleResponse) -> ScheduleState {
+    found.schedule.as_ref().and_then(|schedule| schedule.state.clone()).unwrap_or_default()
+}
+
+/// Where a schedule went, if a migration paused it.
+fn destination(found: &api::DescribeScheduleResponse) -> Option<Destination> {
+    let state = state_of(found);
+    state.notes.strip_prefix(MOVED).filter(|_| state.paused).map(Destination::parse)
+}
+
+fn has_moved(found: &api::DescribeScheduleResponse) -> bool {
+    destination(found).is_some()
+}
+
+/// The stage of a copy, if it came from the namespace with the ID `source`.
+fn stage_of(copy: &ScheduleSnapshot, source: &str) -> Option<ScheduleStage> {
+    copy.import.as_ref().filter(|import| import.source == source).map(|import| import.stage)
+}

@@ -1,0 +1,82 @@
+//! The steps of an import on this server.
+
+use everspan_admin_api::{
+    ImportEvents, ImportOrder, ImportRunRequest, ImportStage, ImportStep, ImportedRun,
+};
+use everspan_proto::{common::WorkflowExecution, history::HistoryEvent};
+
+use crate::{
+    error::{Error, Result},
+    histories,
+    remote::Remote,
+    steps::Here,
+};
+
+/// This server, and the namespace that the runs come to.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Target<'r> {
+    pub(crate) remote: &'r Remote,
+    pub(crate) namespace: &'r str,
+    /// Address of the old server; empty for a file.
+    pub(crate) source: &'r str,
+}
+
+impl Target<'_> {
+    /// Does a step of a run's import.
+    pub(crate) async fn import(
+        &self,
+        execution: &WorkflowExecution,
+        step: ImportStep,
+    ) -> Result<ImportedRun> {
+        let request = ImportRunRequest {
+            namespace: self.namespace.to_owned(),
+            workflow_id: execution.workflow_id.clone(),
+            run_id: execution.run_id.clone(),
+            source: self.source.to_owned(),
+            step: Some(step),
+        };
+        self.remote.import_run(request).await
+    }
+
+    pub(crate) async fn order(
+        &self,
+        execution: &WorkflowExecution,
+        order: ImportOrder,
+    ) -> Result<ImportedRun> {
+        self.import(execution, ImportStep::Order(order.into())).await
+    }
+
+    /// Sends events, without those that are here. `is_closed` is also true for a copy.
+    pub(crate) async fn send(
+        &self,
+        execution: &WorkflowExecution,
+        mut here: ImportedRun,
+        mut events: Vec<HistoryEvent>,
+        is_closed: bool,
+    ) -> Result<ImportedRun> {
+        events.retain(|event| event.event_id >= here.next_event_id);
+        for part in histories::parts(events) {
+            let first_event_id = part.first().map_or(0, |event| event.event_id);
+            let next_event_id = part.last().map_or(0, |event| event.event_id + 1);
+            let history = histories::encoded(part);
+            let events = ImportEvents { first_event_id, history, is_closed };
+            here = self.import(execution, ImportStep::Events(events)).await?;
+            if here.next_event_id != next_event_id {
+                return Err(Error::Invalid(format!(
+                    "the history of {:?} has a gap: event {} is missing",
+                    execution.workflow_id, here.next_event_id
+                )));
+            }
+        }
+        Ok(here)
+    }
+}
+
+pub(crate) fn standing_here(run: &ImportedRun) -> Here {
+    match (run.is_here, run.stage()) {
+        (false, _) => Here::Missing,
+        (true, ImportStage::Arriving | ImportStage::Copy) => Here::Arriving,
+        (true, ImportStage::Ready) => Here::Ready,
+        (true, ImportStage::Begun | ImportStage::None) => Here::Begun,
+    }
+}

@@ -1,0 +1,218 @@
+//! Gives runs back to the old server, as long as nothing has happened to them here.
+
+use bytes::Bytes;
+use everspan_admin_api::{ImportOrder, ImportStage};
+use everspan_proto::{common::WorkflowExecution, enums::EventType, workflowservice as api};
+use parking_lot::Mutex;
+use tokio::time::Instant;
+use tonic::Code;
+use uuid::Uuid;
+
+use crate::{
+    error::{Error, Result},
+    histories, lists,
+    migration::{Migration, Selection},
+    report::Report,
+    reset_point::{self, UndoPoint, UndoPointSearch},
+    schedules::HeldSchedules,
+    source::{IDENTITY, Member},
+    steps::There,
+};
+
+/// What became of a run that was to go back.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum GivenBack {
+    /// It did not come from the old server.
+    No,
+    /// Its copy is deleted. It never ended there, or an earlier command has reset it.
+    Discarded,
+    Reset(UndoPoint),
+}
+
+impl GivenBack {
+    pub(crate) fn is_back(self) -> bool {
+        self != Self::No
+    }
+}
+
+impl Migration {
+    /// Gives the selected runs back, and compares both servers. Those that cannot go back go on here.
+    ///
+    /// # Errors
+    /// If a server does not answer, or refuses the caller. The command can be repeated.
+    pub async fn undo(&self, selection: &Selection, tell: impl Fn(&Report)) -> Result<Report> {
+        if selection.depends_on_end() && !selection.query.contains("Terminated") {
+            return Err(Error::Invalid(
+                "the old server lists moved workflows as terminated: \
+                 leave their status and their end out of --query"
+                    .into(),
+            ));
+        }
+        let began = Instant::now();
+        self.check_may_reset().await?;
+        let mut report = Report { namespace: self.namespace.clone(), ..Report::default() };
+        let held = self.return_schedules(selection, &mut report).await?;
+        let report = Mutex::new(report);
+        // One at a time, since relatives may have to begin here together.
+        let turn = tokio::sync::Mutex::new(());
+        let give_back = async |run: WorkflowExecution| {
+            let _turn = turn.lock().await;
+            if report.lock().is_refused(&run) {
+                return Ok(());
+            }
+            let given = self.give_back(&run, &held).await;
+            let mut report = report.lock();
+            match given {
+                Err(error) if error.is_of_all() => return Err(error),
+                Err(error) => report.refuse(&run.workflow_id, &run.run_id, error.to_string()),
+                Ok(GivenBack::No) => {}
+                Ok(GivenBack::Discarded) => report.returned += 1,
+                Ok(GivenBack::Reset(point)) => {
+                    report.returned += 1;
+                    if point.restarts_timer {
+                        report.warn(
+                            &run,
+                            "a timer or a timeout of it begins again on the old server".into(),
+                        );
+                    }
+                }
+            }
+            tell(&report);
+            Ok(())
+        };
+        let (from, namespace) = (&self.from, &self.namespace);
+        lists::for_each(&self.to, namespace, &lists::pending(), &give_back).await?;
+        self.await_lists(began).await;
+        // The lists of the old server lag: a run that has ended may be listed as open.
+        lists::for_each_open(from, namespace, &selection.query, &give_back).await?;
+        let ended = lists::with_status(&selection.query, "Terminated");
+        lists::for_each(from, namespace, &ended, &give_back).await?;
+        self.audit(selection, &report, &tell).await?;
+        Ok(report.into_inner())
+    }
+
+    /// Gives a run back.
+    ///
+    /// # Errors
+    /// With the reason why it goes on here.
+    pub(crate) async fn give_back(
+        &self,
+        run: &WorkflowExecution,
+        held: &HeldSchedules,
+    ) -> Result<GivenBack> {
+        let stage = self.target().order(run, ImportOrder::Look).await?.stage();
+        if !matches!(stage, ImportStage::Arriving | ImportStage::Ready | ImportStage::Begun) {
+            return Ok(GivenBack::No);
+        }
+        let member = self.source().look(run, None).await?;
+        self.check_destination(&[(&member, stage)]).await?;
+        let has_relatives = !member.description.pending_children.is_empty()
+            || self.source().top(run).await?.execution != *run;
+        let point = match member.there {
+            There::Ended if !has_relatives => self.reset_point(&member, held).await,
+            _ if has_relatives && self.has_ended_family(&member).await? => Err(Error::Invalid(
+                "it has a parent or children, whose relation the old server cannot restore".into(),
+            )),
+            _ => {
+                self.target().order(run, ImportOrder::Discard).await?;
+                return Ok(GivenBack::Discarded);
+            }
+        };
+        let reset = async {
+            let point = point?;
+            if stage == ImportStage::Begun {
+                // From now on, nothing can happen to it here.
+                match self.target().order(run, ImportOrder::Return).await {
+                    Err(Error::Call { code: Code::FailedPrecondition, message, .. }) => {
+                        return Err(Error::Invalid(message));
+                    }
+                    stopped => stopped?,
+                };
+            }
+            self.reset(run, point).await.map(|()| point)
+        };
+        match reset.await {
+            Ok(point) => {
+                self.target().order(run, ImportOrder::Discard).await?;
+                Ok(GivenBack::Reset(point))
+            }
+            // The reset may have happened. The next command finds out.
+            Err(error) if !error.is_definite() => Err(error),
+            Err(error) => {
+                if self.target().order(run, ImportOrder::Look).await?.stage() != ImportStage::Begun
+                {
+                    let family = self.source().family(run).await?;
+                    self.move_family(family, &HeldSchedules::default()).await?;
+                }
+                Err(Error::Invalid(format!("{error}; it stays here")))
+            }
+        }
+    }
+
+    async fn has_ended_family(&self, member: &Member) -> Result<bool> {
+        if member.there == There::Ended {
+            return Ok(true);
+        }
+        let family = self.source().family(&member.execution).await?;
+        Ok(family.iter().any(|member| member.there == There::Ended))
+    }
+
+    async fn reset(&self, run: &WorkflowExecution, point: UndoPoint) -> Result<()> {
+        let request = api::ResetWorkflowExecutionRequest {
+            namespace: self.namespace.clone(),
+            workflow_execution: Some(run.clone()),
+            reason: format!("returned from {}", self.to.address()),
+            workflow_task_finish_event_id: point.event_id,
+            // A repeated command must not reset it twice.
+            request_id: Uuid::new_v5(&run.run_id.parse().unwrap_or_default(), b"undo").to_string(),
+            identity: IDENTITY.into(),
+            ..Default::default()
+        };
+        self.from.reset_workflow_execution(request).await.map(drop)
+    }
+
+    /// The event to which the old server can reset the run, so that nothing is lost or repeated.
+    async fn reset_point(&self, member: &Member, held: &HeldSchedules) -> Result<UndoPoint> {
+        let description = &member.description;
+        if let Some(why) = held.obstacle(description).or_else(|| reset_point::obstacle(description))
+        {
+            return Err(Error::Invalid(why));
+        }
+        let latest = self.source().look(&member.sibling(""), None).await?.execution;
+        if latest != member.execution {
+            let twin = latest.run_id;
+            return Err(Error::Invalid(format!("it has the twin {twin} on the old server")));
+        }
+        if !description.pending_activities.is_empty() {
+            // A pause or new options leave no event, so the run does not count as gone on.
+            let (here, _) = self.to.description(&self.namespace, &member.execution).await?;
+            let scheduled =
+                histories::filtered(&self.to, &self.namespace, &member.execution, |e| {
+                    e.event_type() == EventType::ActivityTaskScheduled
+                })
+                .await?;
+            let why = reset_point::obstacle(&here)
+                .or_else(|| reset_point::changed_activity(&here, &scheduled));
+            why.map_or(Ok(()), |why| Err(Error::Invalid(why)))?;
+        }
+        let (mut token, mut search) = (Bytes::new(), UndoPointSearch::new(description));
+        loop {
+            let request = api::GetWorkflowExecutionHistoryReverseRequest {
+                namespace: self.namespace.clone(),
+                execution: Some(member.execution.clone()),
+                next_page_token: token,
+                ..Default::default()
+            };
+            let page = self.from.get_workflow_execution_history_reverse(request).await?;
+            for event in page.history.unwrap_or_default().events {
+                if let Some(point) = search.step_back(&event).map_err(Error::Invalid)? {
+                    return Ok(point);
+                }
+            }
+            token = page.next_page_token;
+            if token.is_empty() {
+                return Err(Error::Invalid(reset_point::NO_TASK.into()));
+            }
+        }
+    }
+}

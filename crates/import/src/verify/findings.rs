@@ -1,0 +1,302 @@
+//! Compares one run on both servers.
+
+use everspan_admin_api::{ImportOrder, ImportStage};
+use everspan_proto::{
+    common::WorkflowExecution,
+    enums::EventType,
+    history::{HistoryEvent, history_event::Attributes},
+};
+use tokio::time::sleep;
+
+use super::Verification;
+use crate::{
+    error::{Error, Result, found},
+    family::{QUIET_PAUSE, QUIET_TRIES},
+    histories::{self, HistoryReader},
+    lists,
+    merge::{is_message, is_signal, time, was_open},
+    migration::Migration,
+    obstacles::{self, Requests},
+    report::Purpose,
+    source::{Ending, Member},
+    steps::{Here, There},
+    target::standing_here,
+    twins::TwinAction,
+    unknown_fields,
+};
+
+/// What the comparison found in one run.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Finding {
+    /// It has moved whole, gone back, or been merged.
+    Verified,
+    /// It closed on the old server, and no migration did that.
+    Closed,
+    /// It is open on the old server alone.
+    Remaining,
+    /// A move mends this.
+    Unfinished(String),
+    Fault(String),
+    Warning(String),
+}
+
+/// The server that wrote an event.
+#[derive(Clone, Copy, Debug)]
+enum Side {
+    Old,
+    New,
+}
+
+impl<T> Verification<'_, T> {
+    pub(super) async fn here(&self, run: &WorkflowExecution) -> Result<Here> {
+        let here = found(self.migration.target().order(run, ImportOrder::Look).await)?;
+        Ok(here.as_ref().map_or(Here::Missing, standing_here))
+    }
+
+    pub(super) async fn findings(&self, member: &Member) -> Result<Vec<Finding>> {
+        let here = self.here(&member.execution).await?;
+        let is_copy = async || {
+            let run = self.migration.target().order(&member.execution, ImportOrder::Look).await?;
+            Result::<_>::Ok(run.stage() == ImportStage::None)
+        };
+        let destination = self.migration.to.destination().await?;
+        let fault = |why: &str| Finding::Fault(why.to_owned());
+        let finding = match (member.there, &member.ending, here) {
+            (There::Open, _, Here::Begun) => {
+                Finding::Fault(self.migration.on_both_servers(member).await?)
+            }
+            (There::Open, ..) if self.report.lock().is_refused(&member.execution) => {
+                Finding::Remaining
+            }
+            (There::Ended, Some(Ending::Moved(to)), Here::Arriving | Here::Ready)
+                if to.differs_from(destination) =>
+            {
+                Finding::Fault(format!("it moved to {to}, and a copy waits here: delete that"))
+            }
+            (_, _, Here::Arriving | Here::Ready) => {
+                Finding::Unfinished("its move was interrupted, and its copy stands still".into())
+            }
+            (There::Open, _, Here::Missing) => self.compare_open(member).await?,
+            (There::Ended, _, Here::Begun) => return self.compare_moved(member).await,
+            (There::Ended, Some(Ending::Moved(to)), _) if !to.is(destination) => {
+                Finding::Warning(format!("it moved to {to}, and is not here"))
+            }
+            (There::Ended, ..) => fault("it has ended on the old server, and is not here"),
+            (There::Continued, Some(Ending::Moved(_)), Here::Begun) if !is_copy().await? => fault(
+                "it has begun here, and a reset has begun it again on the old server: terminate one",
+            ),
+            (There::Continued, Some(Ending::Moved(_)), _) => self.compare_returned(member).await?,
+            (There::Closed, Some(Ending::Merged), _) => self.compare_merged(member).await?,
+            (There::Closed, Some(Ending::Dropped), _) => {
+                match self.events_there(&member.execution, is_message).await?.len() {
+                    0 => Finding::Verified,
+                    count => Finding::Warning(format!(
+                        "it was ended as a repetition, and no workflow got its {count} signals"
+                    )),
+                }
+            }
+            (There::Closed | There::Continued, ..) => Finding::Closed,
+        };
+        Ok(vec![finding])
+    }
+
+    async fn events_there(
+        &self,
+        run: &WorkflowExecution,
+        is_wanted: impl Fn(&HistoryEvent) -> bool,
+    ) -> Result<Vec<HistoryEvent>> {
+        histories::filtered(&self.migration.from, &self.migration.namespace, run, is_wanted).await
+    }
+
+    async fn compare_open(&self, member: &Member) -> Result<Finding> {
+        Ok(match self.migration.twin_action(member).await {
+            Ok(TwinAction::Move) => Finding::Remaining,
+            // Clients that still use the old address start twins without end.
+            Ok(_) | Err(Error::Invalid(_)) if self.purpose == Purpose::Move => Finding::Remaining,
+            Ok(_) => Finding::Unfinished("it began after its workflow had moved".into()),
+            Err(Error::Invalid(why)) => Finding::Fault(why),
+            Err(error) => return Err(error),
+        })
+    }
+
+    async fn compare_merged(&self, twin: &Member) -> Result<Finding> {
+        let mut tries = 0;
+        loop {
+            let Some(missing) = self.migration.missing_messages(twin).await? else {
+                let why = "its signals cannot be compared: the run that got them is deleted";
+                return Ok(Finding::Warning(why.into()));
+            };
+            let missing = missing.len();
+            if missing == 0 {
+                return Ok(Finding::Verified);
+            }
+            // A signal enters the history when the worker has finished its task.
+            tries += 1;
+            if tries > QUIET_TRIES {
+                let why = format!("{missing} of its signals are in no history here");
+                return Ok(Finding::Unfinished(why));
+            }
+            sleep(QUIET_PAUSE).await;
+        }
+    }
+
+    /// Compares a run that went back with the one that its reset began.
+    async fn compare_returned(&self, member: &Member) -> Result<Finding> {
+        let next = member.sibling(&member.next_run.clone().unwrap_or_default());
+        let signal = |event: &HistoryEvent| match &event.attributes {
+            Some(Attributes::WorkflowExecutionSignaledEventAttributes(a)) => {
+                Some((a.signal_name.clone(), a.input.clone()))
+            }
+            _ => None,
+        };
+        let before = self.events_there(&member.execution, is_signal).await?;
+        let Some(after) = found(self.events_there(&next, is_signal).await)? else {
+            return Ok(Finding::Verified);
+        };
+        self.later_runs.lock().push(next);
+        Ok(match before.iter().map(signal).eq(after.iter().take(before.len()).map(signal)) {
+            true => Finding::Verified,
+            false => {
+                Finding::Fault("the run that its reset began lacks some of its signals".into())
+            }
+        })
+    }
+
+    async fn compare_moved(&self, member: &Member) -> Result<Vec<Finding>> {
+        let mut findings = self.compare_histories(member).await?;
+        // Only a worker or a client that was faster than the command brings these about.
+        let late = obstacles::obstacle(&member.description).or(member.distant_relative.clone());
+        findings.extend(late.map(|why| Finding::Fault(format!("it has moved, although {why}"))));
+        findings.extend(self.closed_twins(member).await?);
+        if !findings.iter().any(|finding| matches!(finding, Finding::Fault(_))) {
+            findings.push(Finding::Verified);
+        }
+        Ok(findings)
+    }
+
+    /// Checks that the history here begins with that of the old server, but for the end.
+    async fn compare_histories(&self, member: &Member) -> Result<Vec<Finding>> {
+        let Migration { from, to, namespace, .. } = self.migration;
+        let mut old = HistoryReader::new(from, namespace, &member.execution);
+        let mut new = HistoryReader::new(to, namespace, &member.execution);
+        let (mut copies, mut requests) = (Vec::new().into_iter(), Requests::default());
+        let mut findings = Vec::new();
+        while let Some(page) = old.next().await? {
+            let is_end =
+                |e: &&HistoryEvent| e.event_type() == EventType::WorkflowExecutionTerminated;
+            for event in page.iter().filter(|event| !is_end(event)) {
+                requests.note(event);
+                findings.extend(self.lost_message(event, Side::Old).await?);
+                while copies.len() == 0
+                    && let Some(page) = new.next().await?
+                {
+                    copies = page.into_iter();
+                }
+                if !copies.next().is_some_and(|copy| is_same_event(event, &copy)) {
+                    let why = format!("its history here lacks event {}", event.event_id);
+                    return Ok(vec![Finding::Fault(why)]);
+                }
+            }
+        }
+        let mut later = Some(copies.collect::<Vec<_>>());
+        while let Some(page) = later {
+            for event in &page {
+                findings.extend(self.lost_message(event, Side::New).await?);
+            }
+            later = new.next().await?;
+        }
+        let dropped = (!old.unknown_fields.is_empty()).then(|| {
+            format!("it has moved without {}", unknown_fields::listed(&old.unknown_fields))
+        });
+        let unsure = requests
+            .in_progress()
+            .map(|what| format!("it moved while {what}: check that this arrived once"));
+        findings.extend(dropped.into_iter().chain(unsure).map(Finding::Warning));
+        Ok(findings)
+    }
+
+    /// Finds out if an event tells of a message that failed because its receiver was on the other server.
+    async fn lost_message(&self, event: &HistoryEvent, side: Side) -> Result<Option<Finding>> {
+        let receiver = match &event.attributes {
+            Some(Attributes::SignalExternalWorkflowExecutionFailedEventAttributes(a)) => {
+                &a.workflow_execution
+            }
+            Some(Attributes::RequestCancelExternalWorkflowExecutionFailedEventAttributes(a)) => {
+                &a.workflow_execution
+            }
+            _ => &None,
+        };
+        let Some(receiver) = receiver.as_ref().filter(|run| !run.workflow_id.is_empty()) else {
+            return Ok(None);
+        };
+        let Some(there) = found(self.migration.source().look(receiver, None).await)? else {
+            return Ok(None);
+        };
+        let at = time(event.event_time.as_ref());
+        let was_there = there.info().is_some_and(|info| was_open(info, at));
+        let had_begun = there.info().is_some_and(|info| time(info.start_time.as_ref()) <= at);
+        let is_lost = match side {
+            Side::Old => there.there == There::Ended && had_begun && !was_there,
+            Side::New => was_there,
+        };
+        Ok(is_lost.then(|| {
+            Finding::Fault(format!(
+                "its message to {:?} failed in event {}, while that workflow was on the other server",
+                receiver.workflow_id, event.event_id
+            ))
+        }))
+    }
+
+    /// Finds the later runs on the old server that have closed there, and that did work or got signals.
+    async fn closed_twins(&self, member: &Member) -> Result<Vec<Finding>> {
+        let Migration { from, to, namespace, .. } = self.migration;
+        let source = self.migration.source();
+        let latest = found(source.describe(&member.execution.workflow_id, "").await)?;
+        let latest = latest.and_then(|latest| latest.workflow_execution_info);
+        let Some(latest) = latest.filter(|info| info.execution.as_ref() != Some(&member.execution))
+        else {
+            return Ok(Vec::new());
+        };
+        self.later_runs.lock().extend(latest.execution.clone());
+        let query = lists::runs_of(&member.execution.workflow_id);
+        let here = lists::all(to, namespace, &query).await?;
+        let ended = time(member.info().and_then(|info| info.close_time.as_ref()));
+        let mut twins = lists::all(from, namespace, &query).await?;
+        twins.retain(|twin| twin.execution != latest.execution);
+        let mut findings = Vec::new();
+        for twin in twins.into_iter().chain([latest]) {
+            let began = time(twin.start_time.as_ref());
+            let overlaps =
+                here.iter().any(|run| run.execution != twin.execution && was_open(run, began));
+            let run = twin.execution.unwrap_or_default();
+            if twin.close_time.is_none() || began < ended || run == member.execution {
+                continue;
+            }
+            let Some(twin) = found(source.look(&run, None).await)? else { continue };
+            if !matches!(twin.ending, None | Some(Ending::ByParent)) {
+                continue;
+            }
+            let is_work = |event: &HistoryEvent| {
+                is_message(event) || event.event_type() == EventType::WorkflowTaskCompleted
+            };
+            let what = match self.events_there(&run, is_work).await? {
+                events if events.is_empty() => continue,
+                events if events.iter().all(is_message) => "closed with signals",
+                _ => "ran",
+            };
+            let what = format!("its twin {} {what} on the old server", run.run_id);
+            findings.push(match overlaps {
+                true => Finding::Fault(format!(
+                    "{what} while the workflow was open here: see to its work, then delete the twin there"
+                )),
+                false => Finding::Warning(format!("{what} after the workflow had closed here")),
+            });
+        }
+        Ok(findings)
+    }
+}
+
+fn is_same_event(event: &HistoryEvent, copy: &HistoryEvent) -> bool {
+    (event.event_id, event.event_type, &event.attributes)
+        == (copy.event_id, copy.event_type, &copy.attributes)
+}

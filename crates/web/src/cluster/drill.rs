@@ -1,0 +1,103 @@
+//! What a drill does, and what callers meet in it.
+
+use std::time::Duration;
+
+use everspan_admin_api::{Cluster, DrillAction, DrillProgress, KnownDrill};
+
+use super::replica::node_names;
+use crate::pieces::{line::Sentence, text, time};
+
+/// The drill that is on.
+pub(crate) fn current(cluster: &Cluster) -> Option<&KnownDrill> {
+    cluster.drill.as_ref().filter(|drill| drill.progress.as_ref().is_none_or(|p| !p.is_over))
+}
+
+/// True if a node is meant to be silent now, or is on its way back.
+pub(super) fn silences(cluster: &Cluster, node: u64) -> bool {
+    current(cluster)
+        .is_some_and(|drill| drill.action() != DrillAction::StepBack && drill.nodes.contains(&node))
+}
+
+/// What the drill that is on does.
+pub(super) fn line(drill: &KnownDrill) -> Sentence {
+    let (before, after) = match drill.action() {
+        _ if drill.seconds_left == 0 => ("A drill ends, and waits for ", ""),
+        DrillAction::StepBack => ("A drill keeps leaders away from ", ""),
+        DrillAction::CutOff => ("A drill cuts ", " off"),
+        DrillAction::Stop => ("A drill stops ", ""),
+    };
+    let calls = drill.progress.as_ref().map(|progress| format!(". {}", calls(progress)));
+    Sentence::new(before)
+        .strong(node_names(&drill.nodes))
+        .plain(after)
+        .plain(calls.unwrap_or_default())
+}
+
+/// How the last drill ended, and whether all went well. `None` unless the answering node has just watched over one.
+pub(crate) fn outcome(cluster: &Cluster) -> Option<(String, bool)> {
+    let last = cluster.drill.as_ref()?.progress.as_ref().filter(|progress| progress.is_over)?;
+    let how = match last.ended_because.as_str() {
+        "" => "came to its end".to_owned(),
+        reason => format!("ended before its time: {reason}"),
+    };
+    let missing = if last.is_whole { "" } else { ". Replicas were missing a minute later" };
+    let line = format!("The drill on {} {how}. {}{missing}", node_names(&last.nodes), calls(last));
+    Some((line, last.is_whole && last.ended_because.is_empty()))
+}
+
+fn calls(progress: &DrillProgress) -> String {
+    if progress.calls == 0 {
+        return "Nobody has called the other nodes".into();
+    }
+    let took = |micros: u64| time::took(Duration::from_millis(micros.div_ceil(1_000)));
+    format!(
+        "{} of {} failed; half took {} at most, the longest {}",
+        text::number(progress.failed),
+        text::many(usize::try_from(progress.calls).unwrap_or(usize::MAX), "call"),
+        took(progress.median_us),
+        took(progress.longest_us),
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cluster::{reasons, samples, urgent};
+
+    fn drilled(progress: DrillProgress) -> Cluster {
+        let action = DrillAction::CutOff.into();
+        let progress = Some(DrillProgress { nodes: vec![3], ..progress });
+        let drill = KnownDrill { action, nodes: vec![3], seconds_left: 43, progress };
+        let mut cluster = Cluster { drill: Some(drill), ..samples::cluster(1) };
+        cluster.nodes[2].is_there = false;
+        cluster
+    }
+
+    #[test]
+    fn nobody_is_told_to_replace_a_node_in_a_drill() {
+        let progress = DrillProgress {
+            calls: 120,
+            failed: 1,
+            median_us: 2_900,
+            longest_us: 1_640_000,
+            ..DrillProgress::default()
+        };
+        let cluster = drilled(progress);
+        let first = &reasons(&cluster)[0];
+        assert_eq!(
+            first.line.text(),
+            "A drill cuts node 3 off. 1 of 120 calls failed; half took 3 ms at most, the longest 1.6 s"
+        );
+        assert_eq!((first.time.as_str(), urgent(&cluster), outcome(&cluster)), {
+            ("43 s left", 0, None)
+        });
+    }
+
+    #[test]
+    fn a_node_that_does_not_come_back_needs_somebody() {
+        let cluster = drilled(DrillProgress { is_over: true, ..DrillProgress::default() });
+        let (line, is_well) = outcome(&cluster).unwrap_or_default();
+        assert!(line.ends_with("Replicas were missing a minute later") && !is_well, "{line}");
+        assert_eq!(urgent(&cluster), 1);
+    }
+}

@@ -1,0 +1,452 @@
+//! What of a cluster waits for somebody, and what moves by itself.
+
+use std::time::Duration;
+
+use everspan_admin_api::{Cluster, Node, Shard};
+
+use super::{
+    drill, members, needs,
+    replica::{incomplete, node_names},
+};
+use crate::pieces::{
+    line::{Sentence, names},
+    mark::Mark,
+    text, time,
+};
+
+/// Used part of a disk from which on somebody should know, in percent.
+const DISK_USED_MAX: u64 = 90;
+/// Most shards that have a line of their own for the same reason.
+const LINES_MAX: usize = 3;
+
+/// Where a reader can do something about a reason.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum NextStep {
+    /// Replace this node.
+    Replace(u64),
+    /// Remove this node.
+    Remove(u64),
+    AddNode,
+    EndDrill,
+    /// See the shards.
+    Shards,
+}
+
+/// Something that waits or moves.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct ClusterReason {
+    pub(crate) mark: Mark,
+    pub(crate) line: Sentence,
+    /// How much; may be empty.
+    pub(crate) much: String,
+    /// Since when, or how much is left; may be empty.
+    pub(crate) time: String,
+    pub(crate) next: Option<NextStep>,
+}
+
+impl ClusterReason {
+    fn new(mark: Mark, line: Sentence) -> Self {
+        Self { mark, line, much: String::new(), time: String::new(), next: None }
+    }
+
+    fn next(self, next: NextStep) -> Self {
+        Self { next: Some(next), ..self }
+    }
+}
+
+/// What stands above the reasons.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct ClusterHeadline {
+    /// Empty if nothing is well.
+    pub(crate) calm: String,
+    /// What waits for somebody; may be empty.
+    pub(crate) waits: String,
+}
+
+/// All reasons, the worst first.
+pub(crate) fn reasons(cluster: &Cluster) -> Vec<ClusterReason> {
+    let find = [
+        drills,
+        leaderless_shards,
+        silent_nodes,
+        full_disks,
+        open_nodes,
+        drains,
+        slot_moves,
+        copied_shards,
+        older_releases,
+    ];
+    find.iter().flat_map(|find| find(cluster)).collect()
+}
+
+/// The number of reasons that wait for somebody.
+pub(crate) fn urgent(cluster: &Cluster) -> usize {
+    reasons(cluster).iter().filter(|reason| reason.mark == Mark::Stuck).count()
+}
+
+/// The line above the reasons; `None` if there are none.
+pub(crate) fn headline(cluster: &Cluster) -> Option<ClusterHeadline> {
+    let reasons = reasons(cluster);
+    if reasons.is_empty() {
+        return None;
+    }
+    let word = |n: usize, one: &str, many: &str| match n {
+        0 => None,
+        1 => Some(format!("one {one}")),
+        n => Some(format!("{} {many}", text::word(n))),
+    };
+    let count = |is_meant: fn(&Node) -> bool| members(cluster).filter(|n| is_meant(n)).count();
+    let undrainable = drains(cluster).iter().filter(|drain| drain.mark == Mark::Stuck).count();
+    let (all, unled) = (cluster.shards.len(), leaderless(cluster).count());
+    let verb = if unled == 1 { "has" } else { "have" };
+    let unled =
+        (unled > 0).then(|| format!("{unled} of {} {verb} no leader", text::many(all, "shard")));
+    let calm = match (&unled, all) {
+        (Some(_), _) => "",
+        (None, 1) => "The shard has a leader",
+        (None, _) => "Every shard has a leader",
+    };
+    let waits: Vec<String> = [
+        unled,
+        word(silent(cluster).count(), "node does not answer", "nodes do not answer"),
+        word(count(is_full), "disk fills up", "disks fill up"),
+        word(
+            count(|node| node.is_open),
+            "node is open to everybody",
+            "nodes are open to everybody",
+        ),
+        word(undrainable, "drain has no room", "drains have no room"),
+    ]
+    .into_iter()
+    .flatten()
+    .collect();
+    let is_moving = reasons.iter().any(|reason| reason.mark == Mark::Works);
+    let more = match drill::current(cluster) {
+        _ if !waits.is_empty() || !is_moving => "",
+        Some(_) => ", and a drill is on",
+        None => ", and something moves",
+    };
+    Some(ClusterHeadline { calm: format!("{calm}{more}"), waits: listed(&waits, !calm.is_empty()) })
+}
+
+/// Clauses of a sentence: "a, b, and c". `goes_on` if others stand before them.
+fn listed(clauses: &[String], goes_on: bool) -> String {
+    match clauses {
+        [first @ .., last] if goes_on || !first.is_empty() => {
+            let first: String = first.iter().map(|clause| format!("{clause}, ")).collect();
+            format!("{first}and {last}")
+        }
+        all => all.concat(),
+    }
+}
+
+/// Shards whose executions nobody serves. A new shard has none until slots arrive.
+fn leaderless(cluster: &Cluster) -> impl Iterator<Item = &Shard> {
+    cluster.shards.iter().filter(|shard| shard.leader == 0 && shard.slots > 0)
+}
+
+/// Nodes that do not answer, and should.
+fn silent(cluster: &Cluster) -> impl Iterator<Item = &Node> {
+    members(cluster).filter(|node| !node.is_there && !drill::silences(cluster, node.id))
+}
+
+fn drills(cluster: &Cluster) -> Vec<ClusterReason> {
+    let Some(drill) = drill::current(cluster) else { return Vec::new() };
+    let reason = ClusterReason::new(Mark::Works, drill::line(drill));
+    if drill.seconds_left == 0 {
+        return vec![reason];
+    }
+    let time = format!("{} left", time::about(Duration::from_secs(drill.seconds_left)));
+    vec![ClusterReason { time, ..reason.next(NextStep::EndDrill) }]
+}
+
+/// True if the node's disk fills up.
+pub(crate) fn is_full(node: &Node) -> bool {
+    node.disk_used_percent().is_some_and(|used| used >= DISK_USED_MAX)
+}
+
+fn silent_nodes(cluster: &Cluster) -> Vec<ClusterReason> {
+    let line = |node: &Node| {
+        let shards = cluster.shards.iter().filter(|shard| needs(shard, node.id)).count();
+        let name = Sentence::default().strong(format!("Node {}", node.id));
+        let is_draining = node.state == "draining";
+        let (mark, line, next) = match (shards, is_draining) {
+            (0, true) => (
+                Mark::Waits,
+                name.plain(" is gone, and nothing needs it"),
+                NextStep::Remove(node.id),
+            ),
+            (0, false) => (
+                Mark::Stuck,
+                name.plain(" does not answer. It has no replicas"),
+                NextStep::Replace(node.id),
+            ),
+            (n, _) => {
+                let line =
+                    format!(" does not answer. It has replicas of {}", text::many(n, "shard"));
+                let more = if is_draining { ", which others copy" } else { "" };
+                (Mark::Stuck, name.plain(line).plain(more), NextStep::Replace(node.id))
+            }
+        };
+        let time = node
+            .silent_seconds
+            .map(|seconds| format!("for {}", time::about(Duration::from_secs(seconds))));
+        ClusterReason {
+            time: time.unwrap_or_default(),
+            ..ClusterReason::new(mark, line).next(next)
+        }
+    };
+    silent(cluster).map(line).collect()
+}
+
+fn leaderless_shards(cluster: &Cluster) -> Vec<ClusterReason> {
+    let unled: Vec<&Shard> = leaderless(cluster).collect();
+    if unled.len() > LINES_MAX {
+        let shards = Sentence::default().strong(text::many(unled.len(), "shard"));
+        let line = shards.plain(" have no leader. Their executions wait");
+        return vec![ClusterReason::new(Mark::Stuck, line).next(NextStep::Shards)];
+    }
+    let line = |shard: &Shard| {
+        let (_, silent) = incomplete(cluster, shard);
+        let all = shard.wanted.len();
+        let there = format!(
+            " has {} of {} replicas, and no leader. Its executions wait",
+            text::word(all.saturating_sub(silent.len())),
+            text::word(all)
+        );
+        let line = Sentence::default().strong(format!("Shard {}", shard.id)).plain(there);
+        ClusterReason::new(Mark::Stuck, line).next(NextStep::Shards)
+    };
+    unled.into_iter().map(line).collect()
+}
+
+fn full_disks(cluster: &Cluster) -> Vec<ClusterReason> {
+    let line = |node: &Node| {
+        let left = text::size(node.disk_free_bytes.unwrap_or(0));
+        let line = Sentence::default()
+            .strong(format!("Node {}", node.id))
+            .plain(format!(" has {left} left on its disk. A full disk takes no changes"));
+        let much = format!("{} %", node.disk_used_percent().unwrap_or(0));
+        ClusterReason { much, ..ClusterReason::new(Mark::Stuck, line).next(NextStep::AddNode) }
+    };
+    members(cluster).filter(|node| is_full(node)).map(line).collect()
+}
+
+fn open_nodes(cluster: &Cluster) -> Vec<ClusterReason> {
+    let open: Vec<u64> = members(cluster).filter(|node| node.is_open).map(|node| node.id).collect();
+    if open.is_empty() {
+        return Vec::new();
+    }
+    let verb = if open.len() == 1 { "asks" } else { "ask" };
+    let line = Sentence::new("Other machines can do anything on ")
+        .strong(node_names(&open))
+        .plain(format!(", which {verb} for no credentials"));
+    vec![ClusterReason::new(Mark::Stuck, line)]
+}
+
+fn drains(cluster: &Cluster) -> Vec<ClusterReason> {
+    let draining = members(cluster).filter(|node| node.state == "draining" && node.is_there);
+    let line = |node: &Node| {
+        let wanted = cluster.shards.iter().filter(|shard| needs(shard, node.id)).count();
+        let left = wanted.max(node.replicas as usize);
+        let name = Sentence::default().strong(format!("Node {}", node.id));
+        if left == 0 {
+            let line = name.plain(" has no replicas left. Stop it, then remove it");
+            return ClusterReason::new(Mark::Waits, line).next(NextStep::Remove(node.id));
+        }
+        let others = members(cluster).filter(|other| other.id != node.id && other.state == "up");
+        let copies = cluster.shards.iter().map(|shard| shard.wanted.len()).max().unwrap_or(0);
+        if others.count() < copies {
+            let line = name.plain(format!(
+                " cannot be drained: the {} of each shard need {} other nodes",
+                text::many(copies, "replica"),
+                text::word(copies)
+            ));
+            return ClusterReason::new(Mark::Stuck, line).next(NextStep::AddNode);
+        }
+        let line = name.plain(" is being drained");
+        let time = format!("{} left", text::number(left as u64));
+        ClusterReason { time, ..ClusterReason::new(Mark::Works, line).next(NextStep::Shards) }
+    };
+    draining.map(line).collect()
+}
+
+fn slot_moves(cluster: &Cluster) -> Vec<ClusterReason> {
+    let percent = |left: u32, all: u32| format!("{} %", (all - left.min(all)) * 100 / all.max(1));
+    if cluster.moves.len() > LINES_MAX {
+        let sum = |of: fn(&everspan_admin_api::SlotMove) -> u32| cluster.moves.iter().map(of).sum();
+        let line = Sentence::default()
+            .strong(text::many(cluster.moves.len(), "shard"))
+            .plain(" give slots to others");
+        let much = percent(sum(|slots| slots.left), sum(|slots| slots.count));
+        return vec![ClusterReason {
+            much,
+            ..ClusterReason::new(Mark::Works, line).next(NextStep::Shards)
+        }];
+    }
+    let line = |slots: &everspan_admin_api::SlotMove| {
+        let line = Sentence::default()
+            .strong(format!("Shard {}", slots.from))
+            .plain(format!(" gives {} to ", text::many(slots.count as usize, "slot")))
+            .strong(format!("shard {}", slots.to));
+        let much = percent(slots.left, slots.count);
+        ClusterReason { much, ..ClusterReason::new(Mark::Works, line).next(NextStep::Shards) }
+    };
+    cluster.moves.iter().map(line).collect()
+}
+
+/// Shards whose replicas are on their way, although all nodes answer.
+fn copied_shards(cluster: &Cluster) -> Vec<ClusterReason> {
+    let is_copied = |shard: &&Shard| {
+        let (copying, silent) = incomplete(cluster, shard);
+        shard.leader != 0 && silent.is_empty() && (!copying.is_empty() || !shard.is_settled)
+    };
+    let copied: Vec<&Shard> = cluster.shards.iter().filter(is_copied).collect();
+    if copied.len() > LINES_MAX {
+        let line = Sentence::new("Replicas of ")
+            .strong(text::many(copied.len(), "shard"))
+            .plain(" are being copied");
+        return vec![ClusterReason::new(Mark::Works, line).next(NextStep::Shards)];
+    }
+    let line = |shard: &Shard| {
+        let name = Sentence::default().strong(format!("Shard {}", shard.id));
+        let (copying, _) = incomplete(cluster, shard);
+        let line = match copying.as_slice() {
+            [] => name.plain(" changes its replicas"),
+            nodes => name
+                .plain(format!(
+                    " has {} of {} replicas. ",
+                    text::word(shard.wanted.len().saturating_sub(nodes.len())),
+                    text::word(shard.wanted.len())
+                ))
+                .plain(text::capital(&node_names(nodes)))
+                .plain(if nodes.len() == 1 { " copies it" } else { " copy it" }),
+        };
+        ClusterReason::new(Mark::Works, line).next(NextStep::Shards)
+    };
+    copied.into_iter().map(line).collect()
+}
+
+fn older_releases(cluster: &Cluster) -> Vec<ClusterReason> {
+    let newest = members(cluster).map(|node| node.protocol).max().unwrap_or(0);
+    let older = members(cluster).filter(|node| node.is_there && node.protocol < newest);
+    let older: Vec<String> = older.map(|node| format!("node {}", node.id)).collect();
+    if older.is_empty() || newest <= cluster.protocol {
+        return Vec::new();
+    }
+    let line = Sentence::new("The upgrade is not complete: ").and(names(&older));
+    let line =
+        line.plain(if older.len() == 1 { " runs" } else { " run" }).plain(" an older release");
+    vec![ClusterReason::new(Mark::Waits, line)]
+}
+
+#[cfg(test)]
+mod tests {
+    use everspan_admin_api::SlotMove;
+
+    use super::*;
+    use crate::cluster::samples::{cluster, node};
+
+    fn said(cluster: &Cluster) -> Vec<(Mark, String)> {
+        reasons(cluster).into_iter().map(|reason| (reason.mark, reason.line.text())).collect()
+    }
+
+    fn headlined(cluster: &Cluster) -> (String, String) {
+        let ClusterHeadline { calm, waits } = headline(cluster).unwrap_or_default();
+        (calm, waits)
+    }
+
+    #[test]
+    fn nothing_is_said_of_a_calm_cluster() {
+        assert_eq!((said(&cluster(4)), headline(&cluster(4))), (vec![], None));
+        assert_eq!(urgent(&cluster(4)), 0);
+    }
+
+    #[test]
+    fn a_silent_node_is_named_with_what_it_has() {
+        let mut one = cluster(4);
+        one.nodes[2] = Node { is_there: false, silent_seconds: Some(130), ..node(3) };
+        let reason = reasons(&one).remove(0);
+        assert_eq!(reason.line.text(), "Node 3 does not answer. It has replicas of 4 shards");
+        assert_eq!((reason.time.as_str(), reason.next), ("for 2 min", Some(NextStep::Replace(3))));
+        let headline = ("Every shard has a leader".into(), "and one node does not answer".into());
+        assert_eq!(headlined(&one), headline);
+        one.nodes[2].state = "draining".into();
+        one.shards.clear();
+        assert_eq!(said(&one), [(Mark::Waits, "Node 3 is gone, and nothing needs it".into())]);
+    }
+
+    #[test]
+    fn shards_without_a_leader_come_first() {
+        let mut one = cluster(2);
+        (one.nodes[1].is_there, one.nodes[2].is_there) = (false, false);
+        one.shards[1].leader = 0;
+        let wanted = "Shard 2 has one of three replicas, and no leader. Its executions wait";
+        assert_eq!(said(&one)[0], (Mark::Stuck, wanted.into()));
+        let waits = "1 of 2 shards has no leader, and two nodes do not answer";
+        assert_eq!(headlined(&one), (String::new(), waits.into()));
+        assert_eq!(urgent(&one), 3);
+        one.shards[1].slots = 0;
+        assert!(!headlined(&one).1.contains("leader"), "a new shard has nothing to serve");
+        let mut many = cluster(9);
+        many.shards.iter_mut().for_each(|shard| shard.leader = 0);
+        let wanted = "9 shards have no leader. Their executions wait";
+        assert_eq!(said(&many), [(Mark::Stuck, wanted.into())]);
+    }
+
+    #[test]
+    fn a_disk_that_fills_up_is_said_in_time() {
+        let mut one = cluster(1);
+        let disk = |free| Node { disk_bytes: Some(500), disk_free_bytes: Some(free), ..node(3) };
+        one.nodes[2] = disk(51);
+        assert_eq!(said(&one), []);
+        one.nodes[2] = disk(40);
+        assert_eq!(reasons(&one)[0].much, "92 %");
+        assert_eq!(headlined(&one).1, "and one disk fills up");
+        one.nodes[1].is_there = false;
+        assert_eq!(headlined(&one).1, "one node does not answer, and one disk fills up");
+    }
+
+    #[test]
+    fn a_drain_says_what_it_needs() {
+        let mut one = cluster(4);
+        one.nodes[0].state = "draining".into();
+        let wanted =
+            "Node 1 cannot be drained: the 3 replicas of each shard need three other nodes";
+        assert_eq!(said(&one), [(Mark::Stuck, wanted.into())]);
+        assert_eq!(headlined(&one).1, "and one drain has no room");
+        one.nodes.push(node(4));
+        assert_eq!(said(&one), [(Mark::Works, "Node 1 is being drained".into())]);
+        one.shards.iter_mut().for_each(|shard| {
+            (shard.leader, shard.wanted) = (2, vec![2, 3, 4]);
+            (shard.voters, shard.close) = (vec![2, 3, 4], vec![2, 3, 4]);
+        });
+        let wanted = "Node 1 has no replicas left. Stop it, then remove it";
+        assert_eq!(said(&one), [(Mark::Waits, wanted.into())]);
+    }
+
+    #[test]
+    fn moves_tell_how_far_they_are() {
+        let mut one = cluster(5);
+        let slots = |from| SlotMove { from, to: from + 9, count: 512, left: 194, first: 0 };
+        one.moves = vec![slots(5)];
+        let reason = reasons(&one).remove(0);
+        assert_eq!(reason.line.text(), "Shard 5 gives 512 slots to shard 14");
+        assert_eq!((reason.much.as_str(), reason.mark), ("62 %", Mark::Works));
+        assert_eq!(headlined(&one).0, "Every shard has a leader, and something moves");
+        one.moves = (1..=5).map(slots).collect();
+        assert_eq!(said(&one), [(Mark::Works, "5 shards give slots to others".into())]);
+        one.moves.clear();
+        one.shards[0].close = vec![1, 2];
+        let wanted = "Shard 1 has two of three replicas. Node 3 copies it";
+        assert_eq!(said(&one), [(Mark::Works, wanted.into())]);
+    }
+
+    #[test]
+    fn an_upgrade_is_not_complete_until_all_nodes_have_it() {
+        let mut one = cluster(1);
+        one.nodes[1].protocol = 9;
+        let wanted = "The upgrade is not complete: node 1 and node 3 run an older release";
+        assert_eq!(said(&one), [(Mark::Waits, wanted.into())]);
+    }
+}

@@ -1,0 +1,171 @@
+//! What nodes have of a shard.
+
+use everspan_admin_api::{Cluster, Node, Shard};
+
+use super::members;
+use crate::pieces::{line::Sentence, mark::Tone, text};
+
+/// What a node has of a shard.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Presence {
+    Nothing,
+    Leads,
+    Replica,
+    /// The replica is not complete.
+    Copies,
+    /// It should have a replica, and does not answer.
+    Silent,
+}
+
+impl Presence {
+    /// Words between the node and the shard.
+    pub(crate) fn words(self) -> &'static str {
+        match self {
+            Self::Nothing => "has nothing of",
+            Self::Leads => "leads",
+            Self::Replica => "has a replica of",
+            Self::Copies => "copies",
+            Self::Silent => "does not answer for",
+        }
+    }
+
+    /// The class of its cell.
+    pub(crate) fn class(self) -> &'static str {
+        match self {
+            Self::Nothing => "none",
+            Self::Leads => "leads",
+            Self::Replica => "",
+            Self::Copies => "learns",
+            Self::Silent => "silent",
+        }
+    }
+}
+
+/// What a node has of a shard, as the shard's leader tells.
+pub(crate) fn presence(node: &Node, shard: &Shard) -> Presence {
+    let id = &node.id;
+    let is_wanted = shard.wanted.contains(id);
+    if shard.leader == *id {
+        Presence::Leads
+    } else if !is_wanted && !shard.voters.contains(id) && !shard.learners.contains(id) {
+        Presence::Nothing
+    } else if !node.is_there {
+        Presence::Silent
+    } else if shard.leader == 0 || !is_wanted || shard.close.contains(id) {
+        // Without a leader, nobody knows how complete a replica is. One that is about to leave is complete enough.
+        Presence::Replica
+    } else {
+        Presence::Copies
+    }
+}
+
+/// Names of nodes in a sentence: "node 3", "nodes 2 and 3".
+pub(super) fn node_names(nodes: &[u64]) -> String {
+    let names: Vec<String> = nodes.iter().map(u64::to_string).collect();
+    match names.as_slice() {
+        [one] => format!("node {one}"),
+        [first @ .., last] => format!("nodes {} and {last}", first.join(", ")),
+        [] => "no node".into(),
+    }
+}
+
+/// The nodes that should have a complete replica of a shard, and have none. Those that answer come first.
+pub(super) fn incomplete(cluster: &Cluster, shard: &Shard) -> (Vec<u64>, Vec<u64>) {
+    let of = |wanted: Presence| {
+        members(cluster).filter(|node| presence(node, shard) == wanted).map(|n| n.id).collect()
+    };
+    (of(Presence::Copies), of(Presence::Silent))
+}
+
+/// What a shard does, or what it waits for.
+pub(crate) fn state(cluster: &Cluster, shard: &Shard) -> (Tone, Sentence) {
+    let (copying, silent) = incomplete(cluster, shard);
+    if shard.leader == 0 && shard.slots == 0 {
+        return (Tone::Now, Sentence::new("Begins"));
+    }
+    if shard.leader == 0 {
+        let there = shard.wanted.len().saturating_sub(silent.len());
+        let line = Sentence::new(format!(
+            "No leader: {} of {} replicas {}",
+            text::word(there),
+            text::word(shard.wanted.len()),
+            if there == 1 { "answers" } else { "answer" }
+        ));
+        return (Tone::Wait, line);
+    }
+    if !silent.is_empty() {
+        let verb = if silent.len() == 1 { "does" } else { "do" };
+        let line =
+            Sentence::new(format!("{} {verb} not answer", text::capital(&node_names(&silent))));
+        return (Tone::Wait, line);
+    }
+    let mut parts = Vec::new();
+    for slots in &cluster.moves {
+        if slots.from == shard.id {
+            parts.push(format!("gives slots to shard {}", slots.to));
+        } else if slots.to == shard.id {
+            parts.push(format!("takes slots of shard {}", slots.from));
+        }
+    }
+    if !copying.is_empty() {
+        let verb = if copying.len() == 1 { "copies" } else { "copy" };
+        parts.push(format!("{} still {verb} it", node_names(&copying)));
+    } else if !shard.is_settled {
+        parts.push("its replicas move".into());
+    }
+    match (parts.is_empty(), shard.slots) {
+        (false, _) => (Tone::Now, Sentence::new(text::capital(&parts.join("; ")))),
+        (true, 0) => (Tone::Soft, Sentence::new("Empty until the next split")),
+        (true, _) => (Tone::Soft, Sentence::new("Settled")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use everspan_admin_api::SlotMove;
+
+    use super::*;
+    use crate::cluster::samples::{cluster, node, shard};
+
+    #[test]
+    fn a_node_has_what_the_leader_tells() {
+        let one = Shard { close: vec![1, 2], learners: vec![4], ..shard(1) };
+        let silent = Node { is_there: false, ..node(3) };
+        let found = [node(1), node(2), node(3), node(4), node(5)].map(|node| presence(&node, &one));
+        assert_eq!(
+            found,
+            [
+                Presence::Leads,
+                Presence::Replica,
+                Presence::Copies,
+                Presence::Replica,
+                Presence::Nothing
+            ]
+        );
+        assert_eq!(presence(&silent, &one), Presence::Silent);
+        assert_eq!(presence(&node(3), &Shard { leader: 0, ..one }), Presence::Replica);
+    }
+
+    #[test]
+    fn a_shard_says_what_it_waits_for() {
+        let mut all = cluster(5);
+        let said = |all: &Cluster, n: usize| {
+            let (tone, line) = state(all, &all.shards[n]);
+            (tone, line.text())
+        };
+        assert_eq!(said(&all, 0), (Tone::Soft, "Settled".into()));
+        all.moves = vec![SlotMove { from: 1, to: 2, ..SlotMove::default() }];
+        all.shards[1].close = vec![1, 2];
+        assert_eq!(said(&all, 0), (Tone::Now, "Gives slots to shard 2".into()));
+        let taking = "Takes slots of shard 1; node 3 still copies it";
+        assert_eq!(said(&all, 1), (Tone::Now, taking.into()));
+        all.shards[2].slots = 0;
+        assert_eq!(said(&all, 2), (Tone::Soft, "Empty until the next split".into()));
+        all.nodes[2].is_there = false;
+        assert_eq!(said(&all, 3), (Tone::Wait, "Node 3 does not answer".into()));
+        all.nodes[1].is_there = false;
+        all.shards[3].leader = 0;
+        let unled = "No leader: one of three replicas answers";
+        assert_eq!(said(&all, 3), (Tone::Wait, unled.into()));
+    }
+}

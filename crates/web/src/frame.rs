@@ -1,0 +1,337 @@
+//! What all pages have around them: places, namespaces, and how the server is.
+
+use std::time::Duration;
+
+use actix_web::http::StatusCode;
+use everspan_admin_api::{Cluster, GetClusterRequest};
+use everspan_gateway::StuckCause;
+use everspan_proto::workflowservice as api;
+use everspan_types::rpc::Needs;
+use maud::{DOCTYPE, Markup, PreEscaped, html};
+
+use crate::{
+    assets,
+    cluster::{members, urgent},
+    paths::{self, Address},
+    pieces::{
+        form,
+        mark::{Mark, icon},
+        text,
+    },
+    visit::Visit,
+};
+
+/// Most namespaces in the list to choose from.
+const NAMESPACES_MAX: i32 = 200;
+/// How long a page waits for a part of its frame.
+const PART_WAIT: Duration = Duration::from_millis(300);
+const RELEASE: &str = env!("CARGO_PKG_VERSION");
+
+/// A place in the side bar. To add one, add a line to [`PLACES`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Place {
+    None,
+    Executions,
+    Schedules,
+    Queues,
+    Cluster,
+    Deployments,
+    Batches,
+    Rules,
+    Endpoints,
+    Attributes,
+    Namespaces,
+    Keys,
+}
+
+impl Place {
+    /// True if the reader's role allows the place.
+    fn is_open_to(self, visit: &Visit) -> bool {
+        match self {
+            Self::Cluster => visit.may(Needs::Read, None),
+            Self::Keys => visit.may(Needs::Admin, None),
+            _ => true,
+        }
+    }
+}
+
+/// A place with its icon, its name, and the segment of its address after the namespace. Those without an icon are under
+/// "More" on a telephone.
+const PLACES: &[(Place, &str, &str, &str)] = &[
+    (Place::Executions, "list", "Executions", "workflows"),
+    (Place::Schedules, "clock", "Schedules", "schedules"),
+    (Place::Queues, "queue", "Queues", "queues"),
+    (Place::Cluster, "nodes", "Cluster", "cluster"),
+    (Place::Deployments, "", "Deployments", "deployments"),
+    (Place::Batches, "", "Batch jobs", "batches"),
+    (Place::Rules, "", "Rules", "rules"),
+    (Place::Endpoints, "", "Nexus endpoints", "endpoints"),
+    (Place::Attributes, "", "Search attributes", "attributes"),
+    (Place::Namespaces, "", "Namespaces", "namespaces"),
+    (Place::Keys, "", "API keys", "keys"),
+];
+
+/// Parts of a page that may change while it is open: the ID of their element, and their HTML.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Parts(pub(crate) Vec<(String, Markup)>);
+
+impl Parts {
+    /// Notes a part, and gives it back for the page. Its element has this ID.
+    pub(crate) fn keep(&mut self, id: impl Into<String>, html: Markup) -> Markup {
+        let id = id.into();
+        debug_assert!(html.0.contains(&format!("id=\"{id}\"")), "{id} is not in {}", html.0);
+        self.0.push((id, html.clone()));
+        html
+    }
+}
+
+/// What a page shows within the frame.
+#[derive(Debug)]
+pub(crate) struct Screen {
+    pub(crate) title: String,
+    pub(crate) place: Place,
+    pub(crate) main: Markup,
+    pub(crate) parts: Parts,
+    /// Its form. If that changes, the browser loads the page again.
+    pub(crate) form: &'static str,
+    /// True if the page follows changes.
+    pub(crate) is_live: bool,
+    pub(crate) status: StatusCode,
+    /// Time after which the browser loads the page again.
+    pub(crate) refresh: Option<Duration>,
+}
+
+impl Screen {
+    pub(crate) fn new(title: &str, place: Place, main: Markup) -> Self {
+        Self {
+            title: title.to_owned(),
+            place,
+            main,
+            parts: Parts::default(),
+            form: "",
+            is_live: false,
+            status: StatusCode::OK,
+            refresh: None,
+        }
+    }
+
+    /// The page follows changes of these parts.
+    pub(crate) fn live(self, parts: Parts) -> Self {
+        Self { parts, is_live: true, ..self }
+    }
+}
+
+/// What the frame shows.
+#[derive(Debug)]
+pub(crate) struct Frame {
+    /// The namespace of the page, or the first one.
+    namespace: String,
+    namespaces: Vec<String>,
+    /// Missing if the reader may not see it.
+    cluster: Option<Cluster>,
+    stuck: u64,
+    /// Number of queues whose tasks no worker takes.
+    unpolled: u64,
+}
+
+/// The namespaces that a reader may see.
+pub(crate) async fn namespaces(visit: &Visit) -> Vec<String> {
+    let request = api::ListNamespacesRequest { page_size: NAMESPACES_MAX, ..Default::default() };
+    let answer = visit.call(&request).await.unwrap_or_default();
+    let names = answer.namespaces.into_iter().filter_map(|n| Some(n.namespace_info?.name));
+    let mut names: Vec<String> = names.collect();
+    names.sort_unstable();
+    names
+}
+
+/// The namespace that a reader sees first.
+pub(crate) fn first(namespaces: &[String]) -> String {
+    const DEFAULT: &str = "default";
+    let found = namespaces.iter().find(|name| *name == DEFAULT).or(namespaces.first());
+    found.map_or(DEFAULT, String::as_str).to_owned()
+}
+
+async fn cluster(visit: &Visit) -> Option<Cluster> {
+    if !visit.may(Needs::Read, None) {
+        return None;
+    }
+    let request = GetClusterRequest { allow_single_node: true };
+    visit.admin().get_cluster(request).await.ok().map(tonic::Response::into_inner)
+}
+
+/// How the server is, in a few words.
+fn health(cluster: &Cluster) -> (Mark, String) {
+    let all = members(cluster).count();
+    match members(cluster).filter(|node| node.is_there).count() {
+        1 if all == 1 => (Mark::Works, "This node answers".into()),
+        there if there == all => (Mark::Works, format!("{there} of {all} nodes answer")),
+        there => (Mark::Stuck, format!("{there} of {all} nodes answer")),
+    }
+}
+
+/// Waits for a part of the frame, but not for long: without most nodes, answers may take seconds.
+async fn soon<T: Default>(part: impl Future<Output = T>) -> T {
+    tokio::time::timeout(PART_WAIT, part).await.unwrap_or_default()
+}
+
+impl Frame {
+    /// Asks for what the frame shows. `namespace` is that of the page, if it has one.
+    pub(crate) async fn read(visit: &Visit, namespace: Option<&str>) -> Self {
+        let (mut namespaces, cluster) =
+            futures::join!(soon(namespaces(visit)), soon(cluster(visit)));
+        let namespace = namespace.map_or_else(|| first(&namespaces), str::to_owned);
+        if !namespaces.contains(&namespace) {
+            namespaces.insert(0, namespace.clone());
+        }
+        let groups = soon(visit.stuck(&namespace)).await.groups;
+        let stuck = groups.iter().map(|group| group.count).sum();
+        let unpolled = groups.iter().filter(|group| group.cause == StuckCause::NoWorker);
+        let unpolled = unpolled.count() as u64;
+        Self { namespace, namespaces, cluster, stuck, unpolled }
+    }
+
+    /// Number of things at a place that wait for somebody.
+    fn waits(&self, place: Place) -> u64 {
+        match place {
+            Place::Executions => self.stuck,
+            Place::Queues => self.unpolled,
+            Place::Cluster => self.cluster.as_ref().map_or(0, |cluster| urgent(cluster) as u64),
+            _ => 0,
+        }
+    }
+
+    fn places(&self, visit: &Visit, current: Place) -> Markup {
+        let item = |&(place, image, name, segment): &(Place, &str, &str, &str)| {
+            let address = Address::within(&self.namespace, &[segment]).get();
+            let here = (place == current).then_some("page");
+            let waits = self.waits(place);
+            html! {
+                li {
+                    a href=(address) aria-current=[here] {
+                        @if !image.is_empty() { (icon(image)) span { (name) } } @else { (name) }
+                        @if waits > 0 { span."n wait" { (text::number(waits)) } }
+                    }
+                }
+            }
+        };
+        let open = PLACES.iter().filter(|place| place.0.is_open_to(visit));
+        let (main, more): (Vec<_>, Vec<_>) = open.partition(|place| !place.1.is_empty());
+        html! {
+            nav aria-label="Places" {
+                ul {
+                    @for place in main { (item(place)) }
+                    li.more {
+                        button type="button" popovertarget="places" { (icon("dots")) span { "More" } }
+                    }
+                }
+                ul #places popover { @for place in more { (item(place)) } }
+            }
+        }
+    }
+
+    /// The foot of the side bar.
+    pub(crate) fn foot(&self, visit: &Visit) -> Markup {
+        html! {
+            div.health #health {
+                @if let Some((mark, text)) = self.cluster.as_ref().map(health) {
+                    a href=(Address::within(&self.namespace, &["cluster"]).get()) { (mark.silent()) (text) }
+                }
+                span { "Everspan " (RELEASE) }
+                @if let Some(reader) = visit.reader() {
+                    form method="post" action=(paths::seen(paths::SIGN_OUT)) {
+                        (form::token(&visit.form_token))
+                        span { (text::id(reader)) }
+                        button.link { "Sign out" }
+                    }
+                }
+            }
+        }
+    }
+
+    fn side(&self, visit: &Visit, current: Place) -> Markup {
+        let segment = PLACES.iter().find(|place| place.0 == current).map_or("workflows", |p| p.3);
+        html! {
+            header.side {
+                a.brand href=(paths::seen("/")) { svg aria-hidden="true" { use href="#span" {} } "Everspan" }
+                form action=(Address::server("namespace").get()) data-auto {
+                    label {
+                        span.hide { "Namespace" }
+                        select.field name="name" {
+                            @for name in &self.namespaces {
+                                option selected[*name == self.namespace] { (name) }
+                            }
+                        }
+                    }
+                    input type="hidden" name="place" value=(segment);
+                    noscript { button."button less" { "Go" } }
+                }
+                (self.places(visit, current))
+                (self.foot(visit))
+            }
+        }
+    }
+}
+
+fn head(title: &str) -> Markup {
+    html! {
+        head {
+            meta charset="utf-8";
+            meta name="viewport" content="width=device-width, initial-scale=1";
+            title { (title) " · Everspan" }
+            link rel="stylesheet" href=(assets::sheet());
+            link rel="icon" type="image/svg+xml" href=(assets::icon());
+            script src=(assets::script()) defer {}
+        }
+    }
+}
+
+/// A whole page.
+pub(crate) fn document(visit: &Visit, frame: &Frame, screen: &Screen) -> Markup {
+    let live = screen.is_live.then(|| visit.now.as_nanos() / 1_000_000);
+    let codec = visit.site.options.codec.as_ref().map(url::Url::as_str);
+    html! {
+        (DOCTYPE)
+        html lang="en" {
+            (head(&screen.title))
+            body data-live=[live] data-form=(screen.form) data-codec=[codec] data-namespace=(frame.namespace) {
+                (PreEscaped(assets::ICONS))
+                a.skip href="#main" { "Skip to the page" }
+                (frame.side(visit, screen.place))
+                main #main {
+                    p.strip #lost hidden { (Mark::Stuck.silent()) span {} }
+                    (screen.main)
+                }
+            }
+        }
+    }
+}
+
+/// A page without places.
+pub(crate) fn plain_document(_: &Visit, screen: &Screen) -> Markup {
+    html! {
+        (DOCTYPE)
+        html lang="en" {
+            (head(&screen.title))
+            body.plain { (PreEscaped(assets::ICONS)) main #main { (screen.main) } }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_default_namespace_comes_first() {
+        let names = |all: &[&str]| all.iter().map(|name| (*name).to_owned()).collect::<Vec<_>>();
+        assert_eq!(first(&names(&["billing", "default"])), "default");
+        assert_eq!(first(&names(&["billing", "shop"])), "billing");
+        assert_eq!(first(&[]), "default");
+    }
+
+    #[test]
+    fn places_have_segments_of_their_own() {
+        let segments: std::collections::BTreeSet<_> = PLACES.iter().map(|place| place.3).collect();
+        assert_eq!(segments.len(), PLACES.len());
+    }
+}

@@ -1,0 +1,135 @@
+//! The configuration of one more node, and the steps to start it. The cluster changes only once the node is there.
+
+use actix_web::{HttpRequest, HttpResponse, web};
+use everspan_admin_api::{GetNewNodeRequest, NewNode};
+use maud::{Markup, html};
+use tonic::{Code, Status};
+use url::Url;
+
+use super::SEGMENT;
+use crate::{
+    answer,
+    frame::{Frame, Place, Screen},
+    paths::{Address, ROOT},
+    pieces::{form::Field, text},
+    visit::{Visit, segments},
+};
+
+const PAGE: &str = "add-node";
+
+pub(super) fn mount(config: &mut web::ServiceConfig) {
+    config.route(&format!("{ROOT}/{{namespace}}/{SEGMENT}/{PAGE}"), web::get().to(show));
+}
+
+#[derive(Debug, Default, serde::Deserialize)]
+#[serde(default)]
+struct NodeParameters {
+    /// Where the other nodes will reach it.
+    address: String,
+    /// Not empty for the configuration as a file.
+    file: String,
+}
+
+/// Checks the address of a node.
+fn check(address: &str) -> Result<(), &'static str> {
+    let url = Url::parse(&format!("tcp://{address}"));
+    let is_plain = |url: &Url| {
+        url.host_str().is_some_and(|host| !host.is_empty())
+            && url.port().is_some_and(|port| port > 0)
+            && url.username().is_empty()
+            && url.password().is_none()
+            && url.path().is_empty()
+            && url.query().is_none()
+            && url.fragment().is_none()
+    };
+    if url.is_ok_and(|url| is_plain(&url)) {
+        return Ok(());
+    }
+    Err("Type a host and a port, such as node-4.example.com:7253")
+}
+
+async fn show(request: HttpRequest, asked: web::Query<NodeParameters>) -> HttpResponse {
+    let visit = match Visit::of(&request).await {
+        Ok(visit) => visit,
+        Err(answer) => return answer,
+    };
+    let [namespace] = segments(&request);
+    let new = match visit.admin().get_new_node(GetNewNodeRequest {}).await {
+        Ok(new) => new.into_inner(),
+        Err(status) if status.code() == Code::Unimplemented => {
+            let status = Status::failed_precondition(status.message());
+            return answer::problem(&visit, &namespace, status).await;
+        }
+        Err(status) => return answer::problem(&visit, &namespace, status).await,
+    };
+    let address = asked.address.trim();
+    let wrong = if address.is_empty() { "" } else { check(address).err().unwrap_or_default() };
+    let is_known = !address.is_empty() && wrong.is_empty();
+    if is_known && !asked.file.is_empty() {
+        let name = file_name(&new);
+        let text = new.configuration(address);
+        return answer::file(&visit, "application/toml; charset=utf-8", Some(&name), text);
+    }
+    let map = Address::within(&namespace, &[SEGMENT]).get();
+    let own = Address::within(&namespace, &[SEGMENT, PAGE]);
+    let main = html! {
+        div.first {
+            div.back { p { a.link href=(map) { "Cluster" } } }
+            form.ask action=(own.clone().get()) {
+                h1 { "Add node " (new.node) }
+                p { "It gets its share of replicas as soon as it runs. Nothing changes until then." }
+                (Field::new("address", "Where the other nodes will reach it")
+                    .value(address).placeholder("HOST:PORT").wrong(wrong).required())
+                p.acts {
+                    a.button href=(map) { "Leave it" }
+                    button."button main" { "Show its configuration" }
+                }
+            }
+            @if is_known { (steps(&new, address, &own.with("address", address).with("file", "yes").get())) }
+        }
+    };
+    let frame = Frame::read(&visit, Some(&namespace)).await;
+    answer::page(&visit, &frame, &Screen::new("Add a node", Place::Cluster, main))
+}
+
+fn file_name(new: &NewNode) -> String {
+    format!("node-{}.toml", new.node)
+}
+
+fn steps(new: &NewNode, address: &str, file: &str) -> Markup {
+    let (name, configuration) = (file_name(new), new.configuration(address));
+    let command = format!("everspan server --config {name}");
+    html! {
+        ol.steps {
+            li {
+                p { "On the new machine, save this as " b { (name) } ", or " a href=(file) { "download it" } ":" }
+                div.cmd { pre { (configuration) } (text::copy(&configuration, "configuration")) }
+            }
+            li {
+                p { "Add " code { "[grpc] address" } " and " code { "[http] address" } ", and what the other nodes set \
+                     besides, such as certificates." }
+            }
+            li {
+                p { "Start the node:" }
+                div.cmd { pre { (command) } (text::copy(&command, "command")) }
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_address_has_a_host_and_a_port() {
+        for good in ["10.0.0.4:7253", "node-4.example.com:7253", "[::1]:7253"] {
+            assert_eq!(check(good), Ok(()), "{good}");
+        }
+        for bad in
+            ["node-4", ":7253", "a b:1", "a:0", "a:99999", "http://a:1", "a:1/x", "u@a:1", "a:1\""]
+        {
+            assert!(check(bad).is_err(), "{bad}");
+        }
+    }
+}

@@ -1,0 +1,211 @@
+//! Compares the replicas of all shards. The page grows with the results, so it needs no script, and the work ends when
+//! the reader leaves.
+
+use std::collections::BTreeSet;
+
+use actix_web::{HttpRequest, HttpResponse, web};
+use everspan_admin_api::{Cluster, Verified, VerifyRowsRequest};
+use everspan_types::rpc::Needs;
+use futures::stream;
+use maud::{Markup, html};
+use tonic::Status;
+
+use super::{SEGMENT, map::look};
+use crate::{
+    answer,
+    frame::{Frame, Place, Screen},
+    pages::ask::{ChangeQuestion, Weight},
+    paths::{Address, ROOT},
+    pieces::{
+        mark::{Mark, Tone},
+        text,
+    },
+    problem,
+    visit::{Change, FormBody, Visit, segments},
+};
+
+const PAGE: &str = "compare";
+
+pub(super) fn mount(config: &mut web::ServiceConfig) {
+    let path = format!("{ROOT}/{{namespace}}/{SEGMENT}/{PAGE}");
+    config.service(web::resource(path).route(web::get().to(ask)).route(web::post().to(compare)));
+}
+
+/// The cluster, if its replicas can be compared.
+async fn comparable(visit: &Visit) -> Result<Cluster, Status> {
+    visit.check(Needs::Read, None)?;
+    match look(visit).await? {
+        cluster if cluster.is_single_node => {
+            Err(Status::failed_precondition("a single node has no replicas to compare"))
+        }
+        cluster => Ok(cluster),
+    }
+}
+
+async fn ask(request: HttpRequest) -> HttpResponse {
+    let visit = match Visit::of(&request).await {
+        Ok(visit) => visit,
+        Err(answer) => return answer,
+    };
+    let [namespace] = segments(&request);
+    let cluster = match comparable(&visit).await {
+        Ok(cluster) => cluster,
+        Err(status) => return answer::problem(&visit, &namespace, status).await,
+    };
+    let map = Address::within(&namespace, &[SEGMENT]).get();
+    let question = ChangeQuestion {
+        back: html! { p { a.link href=(map) { "Cluster" } } },
+        title: "Compare all replicas?",
+        text: html! {
+            p {
+                "Each row of " (text::many(cluster.shards.len(), "shard")) " is read on all nodes, while they serve. \
+                 It goes on for as long as you keep the page open."
+            }
+        },
+        refused: "",
+        to: &Address::within(&namespace, &[SEGMENT, PAGE]).get(),
+        fields: html! {},
+        leave: ("Leave it", &map),
+        button: "Compare",
+        weight: Weight::Usual,
+    };
+    question.answer(&visit, &namespace, Place::Cluster).await
+}
+
+/// What the comparison of a shard found.
+#[derive(Debug, Default)]
+struct Compared {
+    rows: u64,
+    differ: BTreeSet<u64>,
+    silent: BTreeSet<u64>,
+}
+
+impl Compared {
+    fn add(&mut self, page: &Verified) {
+        self.rows += page.rows;
+        self.differ.extend(&page.differ);
+        self.silent.extend(&page.silent);
+    }
+
+    /// What stands in the shard's row.
+    fn line(&self) -> (Mark, Tone, String) {
+        let nodes = |nodes: &BTreeSet<u64>| {
+            let names: Vec<String> = nodes.iter().map(u64::to_string).collect();
+            format!("{} {}", if nodes.len() == 1 { "node" } else { "nodes" }, names.join(", "))
+        };
+        if !self.differ.is_empty() {
+            let line = format!("Other rows on {}", nodes(&self.differ));
+            return (Mark::Failed, Tone::Fail, line);
+        }
+        if !self.silent.is_empty() {
+            let line = format!("Not compared on {}", nodes(&self.silent));
+            return (Mark::Stuck, Tone::Wait, line);
+        }
+        (Mark::Completed, Tone::Soft, "The same on all nodes".into())
+    }
+}
+
+async fn compare_shard(visit: &Visit, shard: u32) -> Result<Compared, Status> {
+    let (mut compared, mut from) = (Compared::default(), Vec::new());
+    loop {
+        let page = visit.admin().verify_rows(VerifyRowsRequest { shard, from }).await?.into_inner();
+        compared.add(&page);
+        if page.next.is_empty() {
+            return Ok(compared);
+        }
+        from = page.next;
+    }
+}
+
+fn row(shard: u32, found: &Result<Compared, Status>) -> Markup {
+    let (mark, tone, line) = match found {
+        Ok(compared) => compared.line(),
+        Err(status) => (Mark::Stuck, Tone::Wait, text::capital(problem::words(status))),
+    };
+    let rows = found.as_ref().map_or(0, |compared| compared.rows);
+    html! {
+        tr {
+            td.icon { (mark) }
+            td.lead { b { "Shard " (shard) } }
+            td class={ "sub " (tone.class()) } title=(line) { (line) }
+            td."n up" { (text::number(rows)) span.unit { " rows" } }
+        }
+    }
+}
+
+/// The last row, once all are compared.
+fn summary(different: usize) -> Markup {
+    let line = match different {
+        0 => "All replicas have the same rows, as far as they were compared.".to_owned(),
+        n => format!(
+            "Replicas of {} differ. Drain the node with the other rows: its replicas are then copied again elsewhere.",
+            text::many(n, "shard")
+        ),
+    };
+    let (mark, tone) = if different == 0 { (Mark::Completed, "") } else { (Mark::Failed, "fail") };
+    html! { tr.open #done { td.icon { (mark.silent()) } td class=(tone) colspan="3" { (line) } } }
+}
+
+async fn compare(request: HttpRequest, body: FormBody) -> HttpResponse {
+    let Change { visit, .. } = match Change::of(&request, body).await {
+        Ok(change) => change,
+        Err(answer) => return answer,
+    };
+    let [namespace] = segments(&request);
+    let cluster = match comparable(&visit).await {
+        Ok(cluster) => cluster,
+        Err(status) => return answer::problem(&visit, &namespace, status).await,
+    };
+    let map = Address::within(&namespace, &[SEGMENT]).get();
+    let main = html! {
+        div.head {
+            div {
+                p { a.link href=(map) { "Cluster" } }
+                h1 { "Compare all replicas" }
+                p { "A row comes for each of " (text::many(cluster.shards.len(), "shard")) }
+            }
+        }
+        table.list {
+            thead {
+                tr {
+                    th.icon { span.hide { "Result" } } th.id-2 { "Shard" } th { "Result" }
+                    th."number n" { "Rows" }
+                }
+            }
+            tbody { (answer::GROWS_HERE) }
+        }
+    };
+    let frame = Frame::read(&visit, Some(&namespace)).await;
+    let shards: Vec<u32> = cluster.shards.iter().map(|shard| shard.id).collect();
+    let rows = stream::unfold((visit.clone(), shards.into_iter(), Some(0)), next_row);
+    answer::growing(&visit, &frame, &Screen::new("Compare", Place::Cluster, main), rows)
+}
+
+/// Compares the next shard. After the last one comes the summary.
+async fn next_row(
+    (visit, mut shards, different): (Visit, std::vec::IntoIter<u32>, Option<usize>),
+) -> Option<(Markup, (Visit, std::vec::IntoIter<u32>, Option<usize>))> {
+    let mut different = different?;
+    let Some(shard) = shards.next() else {
+        return Some((summary(different), (visit, shards, None)));
+    };
+    let found = compare_shard(&visit, shard).await;
+    different += usize::from(found.as_ref().is_ok_and(|compared| !compared.differ.is_empty()));
+    Some((row(shard, &found), (visit, shards, Some(different))))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn rows_that_differ_weigh_most() {
+        let mut compared = Compared::default();
+        compared.add(&Verified { rows: 5, same: vec![1, 2, 3], ..Verified::default() });
+        assert_eq!(compared.line().2, "The same on all nodes");
+        compared.add(&Verified { rows: 2, silent: vec![3], ..Verified::default() });
+        assert_eq!(compared.line().2, "Not compared on node 3");
+        compared.add(&Verified { differ: vec![2, 3], ..Verified::default() });
+        assert_eq!((compared.line().2.as_str(), compared.rows), ("Other rows on nodes 2, 3", 7));
+    }
+}

@@ -1,0 +1,344 @@
+//! Draws the map: a row for each node, and a column for each shard. Positions have no unit, so the style sheet decides
+//! on the width.
+
+use std::time::Duration;
+
+use everspan_admin_api::{Cluster, Node, Shard, SlotMove};
+use maud::{Markup, html};
+
+use super::map::MapPage;
+use crate::{
+    cluster::{self, Presence, members, needs, presence},
+    pieces::{mark::icon, text, time},
+};
+
+/// Most columns of the map.
+const COLUMNS_MAX: usize = 32;
+/// Columns for which there is always room, so that cells keep their size.
+const COLUMNS_MIN: usize = 17;
+/// Most rows of the table.
+const ROWS_MAX: usize = 200;
+/// Width of all columns, and space between two, in the units of the arcs.
+const WIDTH: f64 = 540.0;
+const GAP: f64 = 4.0;
+
+/// The columns of the map.
+struct Columns<'c> {
+    shards: Vec<&'c Shard>,
+    /// Empty columns after them.
+    spare: usize,
+}
+
+impl<'c> Columns<'c> {
+    fn of(cluster: &'c Cluster) -> Self {
+        let shards = cluster::notable(cluster, COLUMNS_MAX);
+        let spare = COLUMNS_MIN.saturating_sub(shards.len());
+        Self { shards, spare }
+    }
+
+    fn class(&self) -> &'static str {
+        if self.shards.len() > COLUMNS_MIN { "cells many" } else { "cells" }
+    }
+
+    /// The middle of a shard's column.
+    fn middle(&self, shard: u32) -> Option<f64> {
+        let at = self.shards.iter().position(|known| known.id == shard)?;
+        let step = (WIDTH + GAP) / (self.shards.len() + self.spare) as f64;
+        Some(step.mul_add(at as f64, (step - GAP) / 2.0))
+    }
+
+    fn pad(&self) -> Markup {
+        html! { @for _ in 0..self.spare { span {} } }
+    }
+}
+
+/// The map.
+pub(super) fn map(page: &MapPage<'_>) -> Markup {
+    let cluster = page.cluster;
+    let columns = Columns::of(cluster);
+    let has = |wanted| {
+        let of = |node| columns.shards.iter().any(|shard| presence(node, shard) == wanted);
+        members(cluster).any(of)
+    };
+    html! {
+        section #map {
+            header {
+                h2 { "Nodes and shards" }
+                p."key soft" {
+                    i.leads {} "leads"
+                    @if !cluster.is_single_node { i {} "has a replica" }
+                    @if has(Presence::Copies) { i.learns {} "copies it" }
+                    @if has(Presence::Silent) { i.silent {} "does not answer" }
+                }
+            }
+            ol.map {
+                @if !cluster.moves.is_empty() { (arcs(&cluster.moves, &columns)) }
+                li.bare {
+                    span."soft n" {
+                        @if columns.shards.len() < cluster.shards.len() {
+                            (columns.shards.len()) " of " (text::many(cluster.shards.len(), "shard"))
+                            ": those that move, and the busiest"
+                        }
+                    }
+                    div class=(columns.class()) aria-hidden="true" {
+                        @for shard in &columns.shards { span { (shard.id) } }
+                        (columns.pad())
+                    }
+                }
+                @for node in members(cluster) { (row(page, node, &columns)) }
+                (loads(&columns))
+            }
+        }
+    }
+}
+
+/// Slots on their way from one shard to another.
+fn arcs(moves: &[SlotMove], columns: &Columns<'_>) -> Markup {
+    let sum = |of: fn(&SlotMove) -> u32| moves.iter().map(of).sum::<u32>();
+    let (left, all) = (sum(|slots| slots.left), sum(|slots| slots.count));
+    let arc = |slots: &SlotMove| {
+        let (from, to) = (columns.middle(slots.from)?, columns.middle(slots.to)?);
+        let top = 44.0 - (30.0 + (to - from).abs() * 0.13).min(80.0);
+        let path = format!("M{from:.1} 44Q{:.1} {top:.1} {to:.1} 44", f64::midpoint(from, to));
+        let done = (slots.count - slots.left.min(slots.count)) * 100 / slots.count.max(1);
+        Some((from, to, path, done))
+    };
+    html! {
+        li.bare {
+            span."now n" { (text::number(all - left.min(all))) " of " (text::many(all as usize, "slot")) " moved" }
+            div.arc {
+                svg viewBox="0 0 540 48" aria-hidden="true" {
+                    @for (from, to, path, done) in moves.iter().filter_map(arc) {
+                        path.way d=(path) {}
+                        @if done > 0 { path.gone pathLength="100" stroke-dasharray={ (done) " 100" } d=(path) {} }
+                        circle cx={ (format!("{from:.1}")) } cy="44" r="3" {}
+                        circle cx={ (format!("{to:.1}")) } cy="44" r="3" {}
+                    }
+                }
+            }
+        }
+    }
+}
+
+fn meter(part: u64, warns: bool, label: &str) -> Markup {
+    html! {
+        div class=(if warns { "meter wait" } else { "meter" }) {
+            svg aria-hidden="true" {
+                rect width="100%" height="4" rx="2" {}
+                rect.part width={ (part.min(100)) "%" } height="4" rx="2" {}
+            }
+            (label)
+        }
+    }
+}
+
+/// Disk and processor of a node, as far as it tells.
+fn meters(node: &Node) -> Markup {
+    if !node.is_there {
+        let silence = node.silent_seconds.map(|s| time::about(Duration::from_secs(s)));
+        return html! {
+            div."meter wait" { "No answer" @if let Some(silence) = silence { " for " (silence) } }
+            div.meter {}
+        };
+    }
+    html! {
+        @match (node.disk_used_percent(), node.disk_bytes) {
+            (Some(used), Some(all)) => {
+                (meter(used, cluster::is_full(node), &format!("Disk {used} % of {}", text::size(all))))
+            }
+            _ => div.meter { "Disk unknown" },
+        }
+        @match node.processor_percent {
+            Some(part) => (meter(part.into(), false, &format!("Processor {part} %"))),
+            None => div.meter { "Processor unknown" },
+        }
+    }
+}
+
+fn row(page: &MapPage<'_>, node: &Node, columns: &Columns<'_>) -> Markup {
+    let leads = columns.shards.iter().filter(|shard| shard.leader == node.id);
+    let leads: Vec<String> = leads.map(|shard| shard.id.to_string()).collect();
+    let label = match leads.as_slice() {
+        [] => format!("Node {} leads no shard", node.id),
+        [one] => format!("Node {} leads shard {one}", node.id),
+        all => format!("Node {} leads shards {}", node.id, all.join(", ")),
+    };
+    let zone = if node.zone.is_empty() { String::new() } else { format!("zone {}", node.zone) };
+    html! {
+        li {
+            div {
+                b { "Node " (node.id) }
+                span.soft title=(zone) { @if node.state == "draining" { "is drained" } @else { (zone) } }
+            }
+            div."soft where" title=(node.address) { (node.address) }
+            (meters(node))
+            div class=(columns.class()) role="img" aria-label=(label) {
+                @for shard in &columns.shards {
+                    @let has = presence(node, shard);
+                    i class=(has.class()) title={ "Node " (node.id) " " (has.words()) " shard " (shard.id) } {}
+                }
+                (columns.pad())
+            }
+            (menu(page, node))
+        }
+    }
+}
+
+/// What an operator can do to a node.
+fn menu(page: &MapPage<'_>, node: &Node) -> Markup {
+    if !page.may_change || page.cluster.is_single_node {
+        return html! { span {} };
+    }
+    let to = |order: &str| page.to(order).with("node", &node.id.to_string()).get();
+    html! {
+        details.menu {
+            summary aria-label={ "Change node " (node.id) } { (icon("dots")) }
+            ul {
+                @if node.state == "draining" {
+                    li { a href=(to("keep")) { "Keep it…" } }
+                } @else {
+                    li { a href=(to("drain")) { "Drain it…" } }
+                }
+                @if node.is_there && cluster::drill::current(page.cluster).is_none() {
+                    li { a href={ (to("drill")) "&what=leaders" } { "Drill: give its leaders away…" } }
+                    li { a href=(to("drill")) { "Drill: lose it for a minute…" } }
+                }
+                @if !page.cluster.shards.iter().any(|shard| needs(shard, node.id)) {
+                    li { a.fail href=(to("remove")) { "Remove it for good…" } }
+                }
+            }
+        }
+    }
+}
+
+/// Calls to each shard, beside those to the busiest one.
+fn loads(columns: &Columns<'_>) -> Markup {
+    let calls: Vec<f64> =
+        columns.shards.iter().map(|shard| shard.calls_per_second.unwrap_or(0.0)).collect();
+    if columns.shards.iter().all(|shard| shard.calls_per_second.is_none()) {
+        return html! {};
+    }
+    let most = calls.iter().copied().fold(0.0, f64::max);
+    let mean = calls.iter().sum::<f64>() / calls.len().max(1) as f64;
+    // One shard that has twice as much to do as the others is worth a look, unless all have little.
+    let is_busy = |calls: f64| calls >= 10.0 && calls > mean * 2.0;
+    html! {
+        li.bare {
+            span."soft n" { "Calls to each shard" }
+            div class={ (columns.class()) " loads" } aria-hidden="true" {
+                @for (shard, calls) in columns.shards.iter().zip(&calls) {
+                    @let height = if most > 0.0 { (calls * 100.0 / most) as u64 } else { 0 }.max(3);
+                    svg {
+                        title { "Shard " (shard.id) ": " (rate(*calls)) " calls a second" }
+                        rect.busy[is_busy(*calls)] y={ (100 - height.min(100)) "%" } width="100%"
+                            height={ (height) "%" } rx="2" {}
+                    }
+                }
+                (columns.pad())
+            }
+        }
+    }
+}
+
+/// A rate in two or more digits: "0.4", "534".
+fn rate(calls: f64) -> String {
+    if calls > 0.0 && calls < 10.0 {
+        format!("{calls:.1}")
+    } else {
+        text::number(calls.round() as u64)
+    }
+}
+
+/// All shards in words and figures.
+pub(super) fn table(cluster: &Cluster) -> Markup {
+    let shards = cluster::notable(cluster, ROWS_MAX);
+    let figure = |figure: Option<String>| figure.unwrap_or_else(|| "–".into());
+    html! {
+        details.all #shards {
+            summary {
+                @if shards.len() < cluster.shards.len() { (shards.len()) " of " (text::many(cluster.shards.len(), "shard")) }
+                @else if shards.len() == 1 { "The shard" } @else { "All " (shards.len()) " shards" }
+                " as a table"
+            }
+            table."list shards" {
+                thead {
+                    tr {
+                        th.number { "Shard" } th.number { "Leader" }
+                        th."number n" { "Slots" } th."number n" { "Open" } th."number n" { "Calls/s" }
+                        th."number n" { "Replicas" } th."what gap" { "State" }
+                    }
+                }
+                tbody {
+                    @for shard in shards {
+                        @let (tone, state) = cluster::state(cluster, shard);
+                        tr {
+                            td.lead { b { "Shard " (shard.id) } }
+                            td { @if shard.leader == 0 { "none" } @else { "Node " (shard.leader) } }
+                            td."n up" { (text::number(shard.slots)) span.unit { " slots" } }
+                            td.n { (figure(shard.open_executions.map(text::number))) }
+                            td.n { (figure(shard.calls_per_second.map(rate))) }
+                            td."n end" {
+                                (shard.close.len()) " of " (shard.wanted.len()) span.unit { " replicas" }
+                            }
+                            td class={ "sub " (tone.class()) } title=(state.text()) { (state) }
+                        }
+                    }
+                }
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cluster::samples::cluster;
+
+    fn drawn(cluster: &Cluster) -> String {
+        map(&MapPage { namespace: "shop", cluster, may_change: true }).into_string()
+    }
+
+    #[test]
+    fn each_shard_is_a_column_through_all_nodes() {
+        let one = cluster(17);
+        let html = drawn(&one);
+        assert_eq!(html.matches("<i class=\"leads\" title").count(), 17);
+        assert_eq!(html.matches("has a replica of shard 5\"").count(), 2);
+        assert!(html.contains("Node 2 leads no shard") && !html.contains("copies it"), "{html}");
+        // The middles of the first and the last column.
+        let columns = Columns::of(&one);
+        assert_eq!((columns.middle(1), columns.middle(17)), (Some(14.0), Some(526.0)));
+        assert_eq!(columns.middle(18), None);
+    }
+
+    #[test]
+    fn few_shards_leave_room_and_many_are_chosen() {
+        let (few, many) = (cluster(4), cluster(99));
+        assert_eq!((Columns::of(&few).spare, Columns::of(&many).shards.len()), (13, 32));
+        assert!(drawn(&many).contains("32 of 99 shards: those that move, and the busiest"));
+        assert!(table(&few).into_string().contains("All 4 shards as a table"));
+    }
+
+    #[test]
+    fn moves_are_arcs() {
+        let mut one = cluster(17);
+        one.moves = vec![SlotMove { from: 5, to: 17, first: 0, count: 512, left: 194 }];
+        let html = drawn(&one);
+        assert!(html.contains("318 of 512 slots moved"), "{html}");
+        assert!(html.contains("stroke-dasharray=\"62 100\" d=\"M142.0 44Q334.0"), "{html}");
+    }
+
+    #[test]
+    fn nodes_of_earlier_releases_tell_less() {
+        let mut one = cluster(1);
+        assert!(
+            !drawn(&one).contains("Calls to each shard") && drawn(&one).contains("Disk unknown")
+        );
+        assert!(table(&one).into_string().contains("<td class=\"n\">–</td>"));
+        one.shards[0].calls_per_second = Some(0.44);
+        assert!(drawn(&one).contains("0.4 calls a second"));
+        one.nodes[0].is_there = false;
+        one.nodes[0].silent_seconds = Some(48);
+        assert!(drawn(&one).contains("No answer for 48 s"));
+    }
+}

@@ -1,0 +1,189 @@
+//! Begins a drill on a node or its zone. The map shows how it goes.
+
+use actix_web::{HttpRequest, HttpResponse, web};
+use everspan_admin_api::{Cluster, DrillAction, Node, StartDrillRequest};
+use everspan_types::rpc::Needs;
+use maud::{Markup, html};
+use tonic::Status;
+
+use super::{SEGMENT, map::look, order::is_refusal};
+use crate::{
+    answer,
+    cluster::members,
+    frame::Place,
+    pages::ask::{ChangeQuestion, Weight},
+    paths::{Address, ROOT},
+    pieces::{form, text},
+    problem,
+    visit::{Change, FormBody, Visit, segments},
+};
+
+const PAGE: &str = "drill";
+/// How many calls may fail before the drill ends, as with `everspan cluster drill`.
+const FAILURES_MAX: u64 = 10;
+/// Seconds that a drill can last, with their labels.
+const TIMES: [(&str, &str); 3] = [("10", "10 seconds"), ("60", "A minute"), ("300", "5 minutes")];
+
+pub(super) fn mount(config: &mut web::ServiceConfig) {
+    let path = format!("{ROOT}/{{namespace}}/{SEGMENT}/{PAGE}");
+    config.service(web::resource(path).route(web::get().to(ask)).route(web::post().to(begin)));
+}
+
+/// What the reader chose.
+#[derive(Debug, serde::Deserialize)]
+#[serde(default)]
+struct DrillChoice {
+    node: u64,
+    /// One of the drills of `everspan cluster drill`.
+    what: String,
+    seconds: u64,
+}
+
+impl Default for DrillChoice {
+    fn default() -> Self {
+        Self { node: 0, what: "cut-off".into(), seconds: 60 }
+    }
+}
+
+impl DrillChoice {
+    fn node<'c>(&self, cluster: &'c Cluster) -> Result<&'c Node, Status> {
+        let node = members(cluster).find(|node| node.id == self.node);
+        node.ok_or_else(|| Status::not_found(format!("there is no node {}", self.node)))
+    }
+
+    fn request(&self, cluster: &Cluster) -> Result<StartDrillRequest, Status> {
+        let (action, zone) = match self.what.as_str() {
+            "cut-off" => (DrillAction::CutOff, String::new()),
+            "stop" => (DrillAction::Stop, String::new()),
+            "leaders" => (DrillAction::StepBack, String::new()),
+            "zone" => (DrillAction::CutOff, self.node(cluster)?.zone.clone()),
+            other => return Err(Status::invalid_argument(format!("there is no drill {other:?}"))),
+        };
+        Ok(StartDrillRequest {
+            action: action.into(),
+            node: self.node,
+            zone,
+            lasts_ms: self.seconds.saturating_mul(1_000),
+            failures_max: FAILURES_MAX,
+        })
+    }
+
+    fn fields(&self, cluster: &Cluster, node: &Node) -> Markup {
+        let mut drills = vec![
+            ("cut-off", "It is cut off from the other nodes".to_owned()),
+            ("stop", "It stops, and starts again".to_owned()),
+            ("leaders", "It gives its leaders away".to_owned()),
+        ];
+        let beside = members(cluster).filter(|other| other.zone == node.zone).count();
+        if !node.zone.is_empty() {
+            let nodes = text::many(beside, "node");
+            drills.push(("zone", format!("Zone {} is cut off: {nodes}", node.zone)));
+        }
+        html! {
+            input type="hidden" name="node" value=(node.id);
+            (form::choice("what", "What happens", &drills, &self.what))
+            (form::choice("seconds", "For how long", &TIMES, &self.seconds.to_string()))
+        }
+    }
+}
+
+/// What a drill would do, and what stands in its way.
+fn consequences(cluster: &Cluster, node: &Node) -> Markup {
+    let leads = cluster.shards.iter().filter(|shard| shard.leader == node.id).count();
+    html! {
+        p {
+            "Other nodes take the lead of " (text::many(leads, "shard")) ". If the node is cut off, calls to these wait \
+             for about two seconds, and its own clients have to go elsewhere."
+        }
+        p {
+            "The drill ends by itself, also if you close this page. It ends at once if more than " (FAILURES_MAX)
+            " calls fail."
+        }
+        @if node.id == cluster.answering_node {
+            p.wait { "This page comes from node " (node.id) ". Begin the drill on the page of a node that stays." }
+        } @else if members(cluster).any(|node| !node.is_breakable) {
+            p.wait { "Drills need " code { "drills.enabled = true" } " on every node." }
+        }
+    }
+}
+
+async fn ask(request: HttpRequest, choice: web::Query<DrillChoice>) -> HttpResponse {
+    let [namespace] = segments(&request);
+    match Visit::of(&request).await {
+        Ok(visit) => question(&visit, &namespace, &choice, "").await,
+        Err(answer) => answer,
+    }
+}
+
+async fn question(
+    visit: &Visit,
+    namespace: &str,
+    choice: &DrillChoice,
+    refused: &str,
+) -> HttpResponse {
+    let asked = async {
+        visit.check(Needs::Admin, None)?;
+        let cluster = look(visit).await?;
+        let node = choice.node(&cluster)?;
+        Ok::<_, Status>((consequences(&cluster, node), choice.fields(&cluster, node)))
+    };
+    let (text, fields) = match asked.await {
+        Ok(parts) => parts,
+        Err(status) => return answer::problem(visit, namespace, status).await,
+    };
+    let map = Address::within(namespace, &[SEGMENT]).get();
+    let question = ChangeQuestion {
+        back: html! { p { a.link href=(map) { "Cluster" } } },
+        title: &format!("Lose node {} for a while?", choice.node),
+        text,
+        refused,
+        to: &Address::within(namespace, &[SEGMENT, PAGE]).get(),
+        fields,
+        leave: ("Leave it", &map),
+        button: "Begin the drill",
+        weight: Weight::Danger,
+    };
+    question.answer(visit, namespace, Place::Cluster).await
+}
+
+async fn begin(request: HttpRequest, body: FormBody) -> HttpResponse {
+    let Change { visit, sent } = match Change::of(&request, body).await {
+        Ok(change) => change,
+        Err(answer) => return answer,
+    };
+    let [namespace] = segments(&request);
+    let choice = DrillChoice {
+        node: sent.word("node").parse().unwrap_or(0),
+        what: sent.word("what").to_owned(),
+        seconds: sent.word("seconds").parse().unwrap_or(0),
+    };
+    // The drill goes on without a reader of its progress.
+    let begun = async { visit.admin().start_drill(choice.request(&look(&visit).await?)?).await };
+    match begun.await {
+        Ok(_) => answer::redirect(&Address::within(&namespace, &[SEGMENT]).get()),
+        Err(status) if is_refusal(&status) => {
+            question(&visit, &namespace, &choice, &text::capital(problem::words(&status))).await
+        }
+        Err(status) => answer::problem(&visit, &namespace, status).await,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cluster::samples::cluster;
+
+    #[test]
+    fn a_zone_is_that_of_the_node() {
+        let mut one = cluster(1);
+        one.nodes[1].zone = "b".into();
+        let choice = |node, what: &str| DrillChoice { node, what: what.into(), seconds: 10 };
+        let zone = |choice: DrillChoice| choice.request(&one).map(|request| request.zone).ok();
+        assert_eq!(zone(choice(2, "zone")).as_deref(), Some("b"));
+        assert_eq!(zone(choice(2, "stop")).as_deref(), Some(""));
+        assert_eq!((zone(choice(9, "zone")), zone(choice(2, "burn"))), (None, None));
+        let fields = |node: &Node| choice(node.id, "").fields(&one, node).into_string();
+        assert!(fields(&one.nodes[1]).contains("Zone b is cut off: 1 node"));
+        assert!(!fields(&one.nodes[0]).contains("Zone"));
+    }
+}

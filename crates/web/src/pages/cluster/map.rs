@@ -1,0 +1,259 @@
+//! The page with the map: what needs somebody, the nodes and shards, and the way to all orders.
+
+use std::time::Duration;
+
+use actix_web::{HttpRequest, web};
+use everspan_admin_api::{Cluster, GetClusterRequest};
+use everspan_types::rpc::Needs;
+use maud::{Markup, html};
+
+use super::{SEGMENT, draw};
+use crate::{
+    cluster::{self, ClusterHeadline, NextStep, members},
+    frame::{Parts, Place, Screen},
+    live::{self, View},
+    paths::{Address, ROOT},
+    pieces::{mark::Mark, text},
+    problem::Problem,
+    visit::{Visit, segments},
+};
+
+/// Interval between two looks while something moves, and otherwise.
+const MOVING: Duration = Duration::from_secs(1);
+const SETTLED: Duration = Duration::from_secs(5);
+
+pub(super) fn mount(config: &mut web::ServiceConfig) {
+    let page = |request: HttpRequest, asked: web::Query<MapParameters>| async move {
+        let [namespace] = segments(&request);
+        let begun = asked.begun.parse().ok();
+        live::show(request, ClusterMap { namespace, begun, is_moving: true }).await
+    };
+    config.route(&format!("{ROOT}/{{namespace}}/{SEGMENT}"), web::get().to(page));
+}
+
+#[derive(Debug, Default, serde::Deserialize)]
+#[serde(default)]
+struct MapParameters {
+    /// Number of moves that the reader has just begun.
+    begun: String,
+}
+
+struct ClusterMap {
+    namespace: String,
+    begun: Option<u32>,
+    is_moving: bool,
+}
+
+/// Asks for the cluster, which may be a single node.
+///
+/// # Errors
+/// If the reader lacks the role.
+pub(super) async fn look(visit: &Visit) -> Result<Cluster, tonic::Status> {
+    let request = GetClusterRequest { allow_single_node: true };
+    Ok(visit.admin().get_cluster(request).await?.into_inner())
+}
+
+impl View for ClusterMap {
+    fn namespace(&self) -> Option<&str> {
+        Some(&self.namespace)
+    }
+
+    async fn look(&mut self, visit: &Visit) -> Result<Screen, Problem> {
+        let cluster = look(visit).await?;
+        let reasons = cluster::reasons(&cluster);
+        self.is_moving = reasons.iter().any(|reason| reason.mark == Mark::Works);
+        let may_change = visit.may(Needs::Admin, None);
+        let page = MapPage { namespace: &self.namespace, cluster: &cluster, may_change };
+        let mut parts = Parts::default();
+        let main = html! {
+            (parts.keep("head", page.head()))
+            @if let Some(begun) = self.begun {
+                p."strip calm" role="status" {
+                    (Mark::Completed.silent())
+                    span {
+                        @match begun {
+                            0 => "Replicas and leaders are spread already",
+                            1 => "One move has begun",
+                            n => { (text::number(n)) " moves have begun" },
+                        }
+                    }
+                }
+            }
+            (parts.keep("why", page.reasons()))
+            (parts.keep("map", draw::map(&page)))
+            (parts.keep("shards", draw::table(&cluster)))
+            @if cluster.is_single_node { (page.what_a_cluster_adds()) }
+        };
+        Ok(Screen::new("Cluster", Place::Cluster, main).live(parts))
+    }
+
+    async fn changed(&mut self, _: &Visit) {
+        tokio::time::sleep(if self.is_moving { MOVING } else { SETTLED }).await;
+    }
+}
+
+/// What the parts of the page are drawn from.
+pub(super) struct MapPage<'p> {
+    pub(super) namespace: &'p str,
+    pub(super) cluster: &'p Cluster,
+    /// True if the reader may give orders.
+    pub(super) may_change: bool,
+}
+
+impl MapPage<'_> {
+    /// Address of an order, or of another page about the cluster.
+    pub(super) fn to(&self, page: &str) -> Address {
+        Address::within(self.namespace, &[SEGMENT, page])
+    }
+
+    fn head(&self) -> Markup {
+        let Cluster { name, shards, is_single_node, .. } = self.cluster;
+        let nodes = members(self.cluster).count();
+        let mut zones: Vec<&str> = members(self.cluster).map(|node| node.zone.as_str()).collect();
+        zones.sort_unstable();
+        zones.dedup();
+        let in_zones = match zones.iter().filter(|zone| !zone.is_empty()).count() {
+            0 => String::new(),
+            n => format!(" in {}", text::many(n, "zone")),
+        };
+        html! {
+            div.head #head {
+                div {
+                    h1 { "Cluster" }
+                    p {
+                        @if *is_single_node { "A single node" }
+                        @else { (name) " · " (text::many(nodes, "node")) (in_zones) }
+                        " · " (text::many(shards.len(), "shard"))
+                    }
+                }
+                @if self.may_change {
+                    a.button href=(self.to("backup").get()) { "Back up" }
+                    @if !is_single_node {
+                        a.button href=(self.to("add-node").get()) { "Add a node" }
+                    }
+                }
+                @if !is_single_node {
+                    details.menu {
+                        summary { "More" }
+                        ul {
+                            @if self.may_change {
+                                li { a href=(self.to("split").get()) { "Split shards…" } }
+                                li { a href=(self.to("merge").get()) { "Merge shards…" } }
+                                li { a href=(self.to("spread").get()) { "Spread replicas and leaders…" } }
+                            }
+                            li { a href=(self.to("compare").get()) { "Compare all replicas…" } }
+                        }
+                    }
+                }
+            }
+        }
+    }
+
+    /// Where a reader goes with a reason, and what the way is called.
+    fn step(&self, next: NextStep) -> Option<(String, String)> {
+        let order = |name: &str, node: u64| self.to(name).with("node", &node.to_string()).get();
+        match next {
+            NextStep::Shards => Some(("#shards".into(), "Show the shards".into())),
+            _ if !self.may_change || self.cluster.is_single_node => None,
+            NextStep::Replace(node) => Some((order("drain", node), format!("Replace node {node}"))),
+            NextStep::Remove(node) => Some((order("remove", node), format!("Remove node {node}"))),
+            NextStep::EndDrill => Some((self.to("end-drill").get(), "End the drill".into())),
+            NextStep::AddNode => Some((self.to("add-node").get(), "Add a node".into())),
+        }
+    }
+
+    fn reasons(&self) -> Markup {
+        let reasons = cluster::reasons(self.cluster);
+        let headline = cluster::headline(self.cluster);
+        html! {
+            div #why {
+                @if let Some((line, is_well)) = cluster::drill::outcome(self.cluster) {
+                    p.strip.calm[is_well] role="status" {
+                        (if is_well { Mark::Completed } else { Mark::Stuck }.silent())
+                        span { (line) }
+                    }
+                }
+                @if let Some(ClusterHeadline { calm, waits }) = headline {
+                    h2.why {
+                        (calm)
+                        @if !waits.is_empty() {
+                            @if !calm.is_empty() { ", " }
+                            span.wait { (waits) }
+                        }
+                    }
+                    @if !cluster::has_majority(self.cluster) {
+                        p.soft {
+                            "Without most of its nodes, the cluster shows and changes nothing. Nothing is lost: all \
+                             goes on where it stopped as soon as enough nodes are back."
+                        }
+                    }
+                    ul.reasons {
+                        @for reason in &reasons {
+                            li {
+                                (reason.mark.silent())
+                                p { (reason.line) }
+                                b.n { (reason.much) }
+                                span."n soft" { (reason.time) }
+                                @if let Some((to, label)) = reason.next.and_then(|next| self.step(next)) {
+                                    a.go href=(to) aria-label=(label) {
+                                        svg."i soft" aria-hidden="true" { use href="#go" {} }
+                                    }
+                                }
+                            }
+                        }
+                    }
+                }
+            }
+        }
+    }
+
+    fn what_a_cluster_adds(&self) -> Markup {
+        let command = "everspan dev --nodes 3";
+        html! {
+            section.advice {
+                header { h2 { "What a cluster would add" } }
+                p {
+                    "If this machine fails, all work waits for it. A cluster of three nodes goes on without any one of \
+                     them, loses nothing with a disk, and takes more work with each further node."
+                }
+                p.soft { "To try one on this machine, stop this server and run:" }
+                div.cmd { pre { (command) } (text::copy(command, "command")) }
+                p."soft small" {
+                    "To move there, back up here, and restore the backup into the new cluster."
+                }
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cluster::samples::cluster;
+
+    #[test]
+    fn readers_get_no_orders() {
+        let one = cluster(2);
+        let head = |may_change| {
+            MapPage { namespace: "shop", cluster: &one, may_change }.head().into_string()
+        };
+        assert!(head(true).contains("/ui/shop/cluster/split") && head(true).contains("Back up"));
+        assert!(!head(false).contains("split") && head(false).contains("/ui/shop/cluster/compare"));
+    }
+
+    #[test]
+    fn a_reason_leads_on() {
+        let mut one = cluster(2);
+        one.nodes[2].is_there = false;
+        let reasons = |may_change| {
+            MapPage { namespace: "shop", cluster: &one, may_change }.reasons().into_string()
+        };
+        assert!(reasons(true).contains("/ui/shop/cluster/drain?node=3"));
+        assert!(!reasons(false).contains("drain"));
+        let html = reasons(true);
+        assert!(
+            html.contains("Every shard has a leader, <span class=\"wait\">and one node"),
+            "{html}"
+        );
+    }
+}

@@ -1,0 +1,358 @@
+//! Orders to the cluster. Each asks first, and says how much it does.
+
+use actix_web::{HttpRequest, HttpResponse, web};
+use everspan_admin_api::{
+    Cluster, DrainNodeRequest, EndDrillRequest, MergeShardsRequest, Node, RebalanceRequest,
+    RemoveNodeRequest, SplitShardsRequest,
+};
+use everspan_types::rpc::Needs;
+use maud::{Markup, html};
+use tonic::{Code, Status};
+
+use super::{SEGMENT, map::look};
+use crate::{
+    answer,
+    cluster::{members, needs},
+    frame::Place,
+    pages::ask::{ChangeQuestion, Weight},
+    paths::{Address, ROOT},
+    pieces::{form, text},
+    problem::{self, Problem},
+    visit::{Change, FormBody, Visit, segments},
+};
+
+/// An order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum ClusterOrder {
+    Drain,
+    /// End a drain.
+    Keep,
+    Remove,
+    Split,
+    Merge,
+    Spread,
+    EndDrill,
+}
+
+const ORDERS: [(ClusterOrder, &str); 7] = [
+    (ClusterOrder::Drain, "drain"),
+    (ClusterOrder::Keep, "keep"),
+    (ClusterOrder::Remove, "remove"),
+    (ClusterOrder::Split, "split"),
+    (ClusterOrder::Merge, "merge"),
+    (ClusterOrder::Spread, "spread"),
+    (ClusterOrder::EndDrill, "end-drill"),
+];
+
+pub(super) fn mount(config: &mut web::ServiceConfig) {
+    for (order, segment) in ORDERS {
+        let ask = move |request: HttpRequest, asked: web::Query<OrderSubject>| async move {
+            let visit = match Visit::of(&request).await {
+                Ok(visit) => visit,
+                Err(answer) => return answer,
+            };
+            let [namespace] = segments(&request);
+            question(&visit, &namespace, (order, segment), &asked, "").await
+        };
+        let send = move |request: HttpRequest, body: FormBody| async move {
+            send(request, body, (order, segment)).await
+        };
+        let path = format!("{ROOT}/{{namespace}}/{SEGMENT}/{segment}");
+        config.service(web::resource(path).route(web::get().to(ask)).route(web::post().to(send)));
+    }
+}
+
+/// What an order is about; 0 for neither.
+#[derive(Clone, Copy, Debug, Default, serde::Deserialize)]
+#[serde(default)]
+struct OrderSubject {
+    node: u64,
+    shard: u32,
+}
+
+/// The words of a question.
+struct OrderWords {
+    title: String,
+    text: Markup,
+    button: String,
+    weight: Weight,
+}
+
+async fn question(
+    visit: &Visit,
+    namespace: &str,
+    (order, segment): (ClusterOrder, &str),
+    subject: &OrderSubject,
+    refused: &str,
+) -> HttpResponse {
+    let asked = async {
+        visit.check(Needs::Admin, None)?;
+        look(visit).await
+    };
+    let cluster = match asked.await {
+        Ok(cluster) if cluster.is_single_node => {
+            let status = Status::failed_precondition("this node is not part of a cluster");
+            return answer::problem(visit, namespace, status).await;
+        }
+        Ok(cluster) => cluster,
+        Err(status) => return answer::problem(visit, namespace, status).await,
+    };
+    let Some(words) = words(order, subject, &cluster) else {
+        let status = Status::not_found(format!("there is no node {}", subject.node));
+        return answer::problem(visit, namespace, status).await;
+    };
+    let map = Address::within(namespace, &[SEGMENT]).get();
+    let question = ChangeQuestion {
+        back: html! { p { a.link href=(map) { "Cluster" } } },
+        title: &words.title,
+        text: words.text,
+        refused,
+        to: &Address::within(namespace, &[SEGMENT, segment]).get(),
+        fields: html! {
+            @if subject.node > 0 { input type="hidden" name="node" value=(subject.node); }
+            @if matches!(order, ClusterOrder::Split | ClusterOrder::Merge) {
+                (shard_field(&cluster, order, subject.shard))
+            }
+        },
+        leave: ("Leave it", &map),
+        button: &words.button,
+        weight: words.weight,
+    };
+    question.answer(visit, namespace, Place::Cluster).await
+}
+
+/// The choice between all shards and one, the busiest first.
+fn shard_field(cluster: &Cluster, order: ClusterOrder, chosen: u32) -> Markup {
+    let mut holders: Vec<_> = cluster.shards.iter().filter(|shard| shard.slots > 0).collect();
+    let calls = |shard: &everspan_admin_api::Shard| shard.calls_per_second.unwrap_or(0.0);
+    holders.sort_by(|a, b| calls(b).total_cmp(&calls(a)));
+    let all = match order {
+        ClusterOrder::Merge => "Every second one".to_owned(),
+        _ => format!("All {}", holders.len()),
+    };
+    let one = |shard: &&everspan_admin_api::Shard| {
+        let slots = text::many(shard.slots as usize, "slot");
+        let calls = shard.calls_per_second.map(|calls| format!(", {calls:.0} calls a second"));
+        let label = format!("Shard {}: {slots}{}", shard.id, calls.unwrap_or_default());
+        (shard.id.to_string(), label)
+    };
+    let choices: Vec<(String, String)> =
+        [("0".to_owned(), all)].into_iter().chain(holders.iter().map(one)).collect();
+    form::choice("shard", "Which", &choices, &chosen.to_string())
+}
+
+/// What an order would do. `None` if there is no such node.
+fn words(order: ClusterOrder, subject: &OrderSubject, cluster: &Cluster) -> Option<OrderWords> {
+    let node = members(cluster).find(|node| node.id == subject.node);
+    let holders = cluster.shards.iter().filter(|shard| shard.slots > 0).count();
+    let usual = |title: &str, text: Markup, button: &str| OrderWords {
+        title: title.to_owned(),
+        text,
+        button: button.to_owned(),
+        weight: Weight::Usual,
+    };
+    Some(match order {
+        ClusterOrder::Drain => drain(cluster, node?),
+        ClusterOrder::Keep => usual(
+            &format!("Keep node {}?", node?.id),
+            html! { p { "It is no longer drained, and gets its share of replicas again." } },
+            "Keep it",
+        ),
+        ClusterOrder::Remove => {
+            let id = node?.id;
+            OrderWords {
+                title: format!("Remove node {id} for good?"),
+                text: html! {
+                    p { "Stop it first. The cluster then refuses it, and never uses its number again. Its data \
+                         directory is of no more use. This cannot be undone." }
+                },
+                button: format!("Remove node {id}"),
+                weight: Weight::Danger,
+            }
+        }
+        ClusterOrder::Split => usual(
+            "Split shards",
+            html! {
+                p {
+                    "Each gives half of its slots to a new shard, and both serve meanwhile. If all "
+                    (holders) " are split, there are " (holders * 2) " shards, which more cores can work for. Each \
+                     workflow that moves is written once more, with its history. Calls to it wait for up to a second."
+                }
+            },
+            "Split",
+        ),
+        ClusterOrder::Merge => usual(
+            "Merge shards",
+            html! {
+                p {
+                    "Each gives all of its slots to a neighbour, and both serve meanwhile. " (holders) " of "
+                    (text::many(cluster.shards.len(), "shard")) " have slots. Those that give theirs away stay, empty, \
+                     for the next split."
+                }
+            },
+            "Merge",
+        ),
+        ClusterOrder::EndDrill => usual(
+            "End the drill now?",
+            html! { p { "Its nodes come back at once." } },
+            "End the drill",
+        ),
+        ClusterOrder::Spread => {
+            let spread = |count: fn(&Node) -> u32| {
+                let each =
+                    members(cluster).map(|node| format!("{} on node {}", count(node), node.id));
+                each.collect::<Vec<_>>().join(", ")
+            };
+            usual(
+                "Spread replicas and leaders now?",
+                html! {
+                    p { "The cluster does so by itself, but waits for a while after a leader did not move as planned. \
+                         Nobody has to wait for it." }
+                    dl {
+                        dt { "Leaders" } dd { (spread(|node| node.leads)) }
+                        dt { "Replicas" } dd { (spread(|node| node.replicas)) }
+                    }
+                },
+                "Spread them",
+            )
+        }
+    })
+}
+
+/// The question before a node is drained. If the node is silent, the reader first has to know whether it is lost.
+fn drain(cluster: &Cluster, node: &Node) -> OrderWords {
+    let id = node.id;
+    let replicas = cluster.shards.iter().filter(|shard| needs(shard, id)).count();
+    let leads = cluster.shards.iter().filter(|shard| shard.leader == id).count();
+    let up = members(cluster).filter(|other| other.id != id && other.state == "up").count();
+    let copies = cluster.shards.iter().map(|shard| shard.wanted.len()).max().unwrap_or(0);
+    let text = html! {
+        @if !node.is_there {
+            p { "Node " (id) " does not answer. Before you replace it:" }
+            ol.steps {
+                li { p { "See whether its machine runs, and reaches the others at " b { (node.address) } "." } }
+                li {
+                    p { "Read the end of its log:" }
+                    div.cmd {
+                        pre { "journalctl -u everspan -n 50" }
+                        (text::copy("journalctl -u everspan -n 50", "command"))
+                    }
+                }
+                li { p { "Start it again. It then gets by itself what it missed." } }
+            }
+            p { "If it is lost for good, drain it: other nodes copy its " (text::many(replicas, "replica")) " from each \
+                 other. Then remove it." }
+        } @else {
+            p {
+                "Its " (text::many(replicas, "replica")) " move to other nodes, and so does the lead of "
+                (text::many(leads, "shard")) ". It takes calls meanwhile. You can stop it once it has no replicas."
+            }
+        }
+        @if up < copies {
+            p.wait {
+                "Each shard has " (text::many(copies, "replica")) ", and there " @if up == 1 { "is" } @else { "are" }
+                " only " (text::word(up)) " other " @if up == 1 { "node" } @else { "nodes" }
+                ". So the replicas stay until you add a node."
+            }
+        }
+    };
+    OrderWords {
+        title: if node.is_there {
+            format!("Drain node {id}?")
+        } else {
+            format!("Replace node {id}?")
+        },
+        text,
+        button: format!("Drain node {id}"),
+        weight: Weight::Usual,
+    }
+}
+
+async fn send(request: HttpRequest, body: FormBody, order: (ClusterOrder, &str)) -> HttpResponse {
+    let Change { visit, sent } = match Change::of(&request, body).await {
+        Ok(change) => change,
+        Err(answer) => return answer,
+    };
+    let [namespace] = segments(&request);
+    let subject = OrderSubject {
+        node: sent.word("node").parse().unwrap_or(0),
+        shard: sent.word("shard").parse().unwrap_or(0),
+    };
+    let map = Address::within(&namespace, &[SEGMENT]);
+    match give(&visit, order.0, subject).await {
+        Ok(None) => answer::redirect(&map.get()),
+        Ok(Some(begun)) => answer::redirect(&map.with("begun", &begun.to_string()).get()),
+        Err(status) if is_refusal(&status) => {
+            let refused = text::capital(problem::words(&status));
+            question(&visit, &namespace, order, &subject, &refused).await
+        }
+        Err(status) => answer::problem(&visit, &namespace, Problem::from(status)).await,
+    }
+}
+
+/// True if the reader can change the order, or try again.
+pub(super) fn is_refusal(status: &Status) -> bool {
+    matches!(
+        status.code(),
+        Code::FailedPrecondition | Code::InvalidArgument | Code::NotFound | Code::Unavailable
+    )
+}
+
+/// Gives the order. Returns the number of moves that began, if the cluster tells.
+async fn give(
+    visit: &Visit,
+    order: ClusterOrder,
+    OrderSubject { node, shard }: OrderSubject,
+) -> Result<Option<u32>, Status> {
+    let mut admin = visit.admin();
+    match order {
+        ClusterOrder::Drain => {
+            drop(admin.drain_node(DrainNodeRequest { node, undo: false }).await?)
+        }
+        ClusterOrder::Keep => drop(admin.drain_node(DrainNodeRequest { node, undo: true }).await?),
+        ClusterOrder::Remove => drop(admin.remove_node(RemoveNodeRequest { node }).await?),
+        ClusterOrder::Split => drop(admin.split_shards(SplitShardsRequest { shard }).await?),
+        ClusterOrder::Merge => drop(admin.merge_shards(MergeShardsRequest { shard }).await?),
+        ClusterOrder::EndDrill => drop(admin.end_drill(EndDrillRequest {}).await?),
+        ClusterOrder::Spread => {
+            let spread = admin.rebalance(RebalanceRequest {}).await?;
+            return Ok(Some(spread.into_inner().begun));
+        }
+    }
+    Ok(None)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cluster::samples::{cluster, node};
+
+    fn asked(order: ClusterOrder, node: u64, cluster: &Cluster) -> Option<(String, String)> {
+        let words = words(order, &OrderSubject { node, shard: 0 }, cluster)?;
+        Some((words.title, words.text.into_string()))
+    }
+
+    #[test]
+    fn a_question_says_how_much_moves() {
+        let mut one = cluster(17);
+        let (title, text) = asked(ClusterOrder::Drain, 1, &one).unwrap_or_default();
+        assert_eq!(title, "Drain node 1?");
+        assert!(text.contains("Its 17 replicas move") && text.contains("the lead of 17 shards"));
+        assert!(text.contains("only two other nodes"), "{text}");
+        one.nodes.push(node(4));
+        assert!(
+            asked(ClusterOrder::Drain, 1, &one).is_some_and(|(_, text)| !text.contains("only"))
+        );
+        let (_, text) = asked(ClusterOrder::Split, 0, &one).unwrap_or_default();
+        assert!(text.contains("If all 17 are split, there are 34 shards"), "{text}");
+    }
+
+    #[test]
+    fn a_silent_node_may_only_sleep() {
+        let mut one = cluster(1);
+        one.nodes[2].is_there = false;
+        let (title, text) = asked(ClusterOrder::Drain, 3, &one).unwrap_or_default();
+        assert!(title == "Replace node 3?" && text.contains("journalctl"), "{text}");
+        assert_eq!(asked(ClusterOrder::Drain, 9, &one), None);
+    }
+}

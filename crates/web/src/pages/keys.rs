@@ -1,0 +1,348 @@
+//! API keys. The page shows the secret of a new one once, and keeps it nowhere.
+
+use std::time::Duration;
+
+use actix_web::{
+    HttpRequest, HttpResponse,
+    http::header::{CACHE_CONTROL, HeaderValue},
+    web,
+};
+use everspan_admin_api::{
+    ApiKey, CreateApiKeyRequest, CreatedApiKey, ListApiKeysRequest, RevokeApiKeyRequest,
+};
+use everspan_types::{Time, rpc::Needs};
+use jiff::Timestamp;
+use maud::{Markup, html};
+
+use super::ask::{ChangeQuestion, Weight};
+use crate::{
+    answer,
+    frame::{Frame, Parts, Place, Screen, namespaces},
+    live::{self, View},
+    paths::{Address, ROOT},
+    pieces::{
+        form::{self, Field, FieldErrors, Sent},
+        mark::{Mark, Tone},
+        text, time, typed,
+    },
+    problem::{self, Problem},
+    visit::{Change, FormBody, Visit, segments},
+};
+
+const LIST: &str = "keys";
+/// Time before the end of a key in which somebody should replace it.
+const SOON: Duration = Duration::from_secs(7 * 24 * 3600);
+/// How long a key is valid unless the reader says otherwise.
+const VALID: &str = "90 d";
+const ROLES: [(&str, &str); 4] = [
+    ("worker", "worker: takes tasks and answers them"),
+    ("read", "read: looks at executions and settings"),
+    ("write", "write: also starts and changes executions"),
+    ("admin", "admin: everything"),
+];
+
+pub(super) fn mount(config: &mut web::ServiceConfig) {
+    let root = format!("{ROOT}/{{namespace}}/{LIST}");
+    let list = |request: HttpRequest| async move {
+        let [namespace] = segments(&request);
+        live::show(request, KeyList { namespace }).await
+    };
+    config
+        .route(&root, web::get().to(list))
+        .service(
+            web::resource(format!("{root}/new"))
+                .route(web::get().to(ask))
+                .route(web::post().to(create)),
+        )
+        .service(
+            web::resource(format!("{root}/{{id}}/revoke"))
+                .route(web::get().to(ask_revoke))
+                .route(web::post().to(revoke)),
+        );
+}
+
+/// A time in the form of RFC 3339; `None` if there is none.
+fn read_time(text: &str) -> Option<Time> {
+    let at = text.parse::<Timestamp>().ok()?;
+    Some(Time::from_millis(u64::try_from(at.as_millisecond()).ok()?))
+}
+
+/// What a key allows, and where.
+fn allows(key: &ApiKey) -> String {
+    match key.namespace.as_str() {
+        "" => format!("{} in all namespaces", key.role),
+        namespace => format!("{} in {namespace}", key.role),
+    }
+}
+
+/// True if a key still works, but not for long.
+fn ends_soon(key: &ApiKey, now: Time) -> bool {
+    !key.is_expired && read_time(&key.expires).is_some_and(|ends| ends.since(now) < SOON)
+}
+
+struct KeyList {
+    namespace: String,
+}
+
+impl View for KeyList {
+    fn namespace(&self) -> Option<&str> {
+        Some(&self.namespace)
+    }
+
+    async fn look(&mut self, visit: &Visit) -> Result<Screen, Problem> {
+        let keys = visit.admin().list_api_keys(ListApiKeysRequest {}).await?.into_inner().keys;
+        let soon = keys.iter().filter(|key| ends_soon(key, visit.now)).count();
+        let mut parts = Parts::default();
+        let why = html! {
+            div #why {
+                @if soon > 0 {
+                    h2.why {
+                        span.wait { (text::many(soon, "key")) } @if soon == 1 { " ends" } @else { " end" }
+                        " within a week"
+                    }
+                }
+            }
+        };
+        let main = html! {
+            div.head {
+                h1 { "API keys" }
+                a."button main" href=(Address::within(&self.namespace, &[LIST, "new"]).get()) { "Create a key" }
+            }
+            (parts.keep("why", why))
+            (parts.keep("keys", self.table(&keys, visit.now)))
+        };
+        Ok(Screen::new("API keys", Place::Keys, main).live(parts))
+    }
+}
+
+impl KeyList {
+    fn table(&self, keys: &[ApiKey], now: Time) -> Markup {
+        html! {
+            div #keys {
+                @if keys.is_empty() {
+                    div.note {
+                        p { b { "No API key yet" } }
+                        p.soft { "Programs and people prove with a key what they may do, if the server asks them to" }
+                    }
+                } @else {
+                    table.list {
+                        thead {
+                            tr {
+                                th.icon { span.hide { "State" } } th.id-2 { "For" } th { "What it allows" }
+                                th."when n" { "Created" } th."when n" { "Ends" }
+                                th."number n" { span.hide { "Change" } }
+                            }
+                        }
+                        tbody { @for key in keys { (self.row(key, now)) } }
+                    }
+                }
+            }
+        }
+    }
+
+    fn row(&self, key: &ApiKey, now: Time) -> Markup {
+        let is_soon = ends_soon(key, now);
+        let (mark, tone) = match (key.is_expired, is_soon) {
+            (true, _) => (Mark::Ended, Tone::Soft),
+            (_, true) => (Mark::Stuck, Tone::Plain),
+            _ => (Mark::Completed, Tone::Plain),
+        };
+        let name = if key.description.is_empty() { &key.id } else { &key.description };
+        let created = read_time(&key.created).unwrap_or(now);
+        let title = format!("{}, issued by {}", key.id, key.issuer);
+        html! {
+            tr {
+                td.icon { (mark.silent()) }
+                td.lead title=(title) { b { (text::id(name)) } }
+                td class={ "sub " (tone.class()) } title=(allows(key)) { (allows(key)) }
+                td."n soft" { (time::moment(created, now)) }
+                td class={ "n up " (if is_soon { "wait" } else { "soft" }) } {
+                    @match read_time(&key.expires) {
+                        Some(ends) => (time::moment(ends, now)),
+                        None => "never",
+                    }
+                }
+                td."n end" {
+                    a.link href=(Address::within(&self.namespace, &[LIST, &key.id, "revoke"]).get()) { "Revoke…" }
+                }
+            }
+        }
+    }
+}
+
+async fn ask(request: HttpRequest) -> HttpResponse {
+    let visit = match Visit::of(&request).await {
+        Ok(visit) => visit,
+        Err(answer) => return answer,
+    };
+    let [namespace] = segments(&request);
+    let sent = Sent(vec![("valid".into(), VALID.into()), ("namespace".into(), namespace.clone())]);
+    page(&visit, &namespace, &sent, &FieldErrors::default(), "").await
+}
+
+async fn page(
+    visit: &Visit,
+    namespace: &str,
+    sent: &Sent,
+    wrong: &FieldErrors,
+    refused: &str,
+) -> HttpResponse {
+    if let Err(status) = visit.check(Needs::Admin, None) {
+        return answer::problem(visit, namespace, status).await;
+    }
+    let list = Address::within(namespace, &[LIST]).get();
+    let names = namespaces(visit).await;
+    let mut places = vec![("", "All namespaces")];
+    places.extend(names.iter().map(|name| (name.as_str(), name.as_str())));
+    let question = ChangeQuestion {
+        back: html! { p { a.link href=(list) { "API keys" } } },
+        title: "Create an API key",
+        text: html! { p { "The next page shows the key. Nobody can see it again later." } },
+        refused,
+        to: &Address::within(namespace, &[LIST, "new"]).get(),
+        fields: html! {
+            (Field::new("description", "What it is for")
+                .value(sent.word("description")).wrong(wrong.of("description")).required())
+            (form::choice("role", "Role", &ROLES, sent.get("role")))
+            (form::choice("namespace", "Where", &places, sent.get("namespace")))
+            (Field::new("valid", "How long it is valid")
+                .value(sent.word("valid")).placeholder("For ever").wrong(wrong.of("valid")))
+        },
+        leave: ("Leave it", &list),
+        button: "Create",
+        weight: Weight::Usual,
+    };
+    question.answer(visit, namespace, Place::Keys).await
+}
+
+async fn create(request: HttpRequest, body: FormBody) -> HttpResponse {
+    let Change { visit, sent } = match Change::of(&request, body).await {
+        Ok(change) => change,
+        Err(answer) => return answer,
+    };
+    let [namespace] = segments(&request);
+    let mut wrong = FieldErrors::default();
+    let valid = match sent.word("valid") {
+        "" => None,
+        text => wrong.read("valid", typed::time(text)),
+    };
+    if !wrong.is_empty() {
+        return page(&visit, &namespace, &sent, &wrong, "").await;
+    }
+    let create = CreateApiKeyRequest {
+        namespace: sent.get("namespace").to_owned(),
+        role: sent.get("role").to_owned(),
+        expires_in: valid.map_or(0, |valid| valid.as_secs()),
+        description: sent.word("description").to_owned(),
+    };
+    let created = match visit.admin().create_api_key(create).await {
+        Ok(created) => created.into_inner(),
+        Err(status) => {
+            let refused = text::capital(problem::words(&status));
+            return page(&visit, &namespace, &sent, &wrong, &refused).await;
+        }
+    };
+    let frame = Frame::read(&visit, Some(&namespace)).await;
+    let main = secret(&created, &Address::within(&namespace, &[LIST]).get());
+    let mut answer = answer::page(&visit, &frame, &Screen::new("API key", Place::Keys, main));
+    // The secret must not stay in the browser's files.
+    answer.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
+    answer
+}
+
+/// The only page that shows a key.
+fn secret(created: &CreatedApiKey, list: &str) -> Markup {
+    let info = created.info.clone().unwrap_or_default();
+    html! {
+        div.first {
+            h1 { "Copy this key now" }
+            p.soft { "Only this page shows it. It allows " (allows(&info)) "." }
+            div."cmd whole" #secret { pre { (created.key) } (text::copy(&created.key, "key")) }
+            p { "Clients send it as their API key: " code { "--api-key" } ", " code { "api_key" } " or "
+                code { "TEMPORAL_API_KEY" } "." }
+            p { a.button href=(list) { "I have it" } }
+        }
+    }
+}
+
+async fn ask_revoke(request: HttpRequest) -> HttpResponse {
+    let visit = match Visit::of(&request).await {
+        Ok(visit) => visit,
+        Err(answer) => return answer,
+    };
+    let [namespace, id] = segments(&request);
+    revocation(&visit, &namespace, &id, "").await
+}
+
+async fn revocation(visit: &Visit, namespace: &str, id: &str, refused: &str) -> HttpResponse {
+    let keys = match visit.admin().list_api_keys(ListApiKeysRequest {}).await {
+        Ok(keys) => keys.into_inner().keys,
+        Err(status) => return answer::problem(visit, namespace, status).await,
+    };
+    let Some(key) = keys.into_iter().find(|key| key.id == id) else {
+        let status = tonic::Status::not_found(format!("there is no API key {id}"));
+        return answer::problem(visit, namespace, status).await;
+    };
+    let list = Address::within(namespace, &[LIST]).get();
+    let name = if key.description.is_empty() { &key.id } else { &key.description };
+    let question = ChangeQuestion {
+        back: html! { p { a.link href=(list) { "API keys" } } },
+        title: &format!("Revoke the key for {name}?"),
+        text: html! {
+            p { "All nodes refuse it within moments, so programs that still use it stop working. This cannot be undone." }
+            dl {
+                dt { "ID" } dd { (key.id) }
+                dt { "Allows" } dd { (allows(&key)) }
+                dt { "Issued by" } dd { (key.issuer) }
+            }
+        },
+        refused,
+        to: &Address::within(namespace, &[LIST, id, "revoke"]).get(),
+        fields: html! {},
+        leave: ("Leave it", &list),
+        button: "Revoke",
+        weight: Weight::Danger,
+    };
+    question.answer(visit, namespace, Place::Keys).await
+}
+
+async fn revoke(request: HttpRequest, body: FormBody) -> HttpResponse {
+    let Change { visit, .. } = match Change::of(&request, body).await {
+        Ok(change) => change,
+        Err(answer) => return answer,
+    };
+    let [namespace, id] = segments(&request);
+    match visit.admin().revoke_api_key(RevokeApiKeyRequest { id: id.clone() }).await {
+        Ok(_) => answer::redirect(&Address::within(&namespace, &[LIST]).get()),
+        Err(status) => revocation(&visit, &namespace, &id, problem::words(&status)).await,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const NOW: Time = Time::from_millis(1_797_938_009_377);
+
+    #[test]
+    fn keys_that_end_soon_are_said_in_time() {
+        let key = |expires: &str| ApiKey { expires: expires.into(), ..ApiKey::default() };
+        assert!(ends_soon(&key("2026-12-25T00:00:00Z"), NOW));
+        assert!(!ends_soon(&key("2027-03-25T00:00:00Z"), NOW) && !ends_soon(&key(""), NOW));
+        assert!(!ends_soon(&ApiKey { is_expired: true, ..key("2026-12-21T00:00:00Z") }, NOW));
+    }
+
+    #[test]
+    fn a_list_has_no_secrets_and_no_markup_of_users() {
+        let list = KeyList { namespace: "shop".into() };
+        let key = ApiKey {
+            id: "5a0c".into(),
+            description: "<b>".into(),
+            role: "worker".into(),
+            ..ApiKey::default()
+        };
+        let html = list.table(&[key], NOW).into_string();
+        assert!(html.contains("&lt;b&gt;") && html.contains("worker in all namespaces"), "{html}");
+        assert!(html.contains("/ui/shop/keys/5a0c/revoke"));
+    }
+}

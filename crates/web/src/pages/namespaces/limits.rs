@@ -1,0 +1,217 @@
+//! The limits of a namespace: what they are, and the form to change them.
+
+use actix_web::{HttpRequest, HttpResponse, web};
+use everspan_admin_api::{Limits, NamespaceLimits, SetNamespaceLimitsRequest};
+use everspan_types::rpc::Needs;
+use maud::{Markup, html};
+
+use super::{SETTINGS, limits_of, settings_of};
+use crate::{
+    answer,
+    frame::Place,
+    pages::ask::{ChangeQuestion, Weight},
+    paths::ROOT,
+    pieces::{
+        form::{Field, FieldErrors, Sent},
+        text, typed,
+    },
+    problem,
+    visit::{Change, FormBody, Visit, segments},
+};
+
+const PAGE: &str = "limits";
+/// What people type for no limit.
+const NONE: &str = "none";
+
+/// A limit: its name in messages and forms, what it limits, and its field.
+type LimitField = (&'static str, &'static str, fn(&mut Limits) -> &mut Option<u64>);
+
+const LIMITS: [LimitField; 6] = [
+    ("open", "Open executions", |limits| &mut limits.open),
+    (BYTES, "History", |limits| &mut limits.stored_bytes),
+    ("starts", "New executions a second", |limits| &mut limits.starts),
+    ("requests", "Requests a second, on each node", |limits| &mut limits.requests),
+    ("lists", "Lists and counts a second, on each node", |limits| &mut limits.lists),
+    ("waiting_calls", "Waiting calls of each method, on each node", |limits| {
+        &mut limits.waiting_calls
+    }),
+];
+/// The limit in bytes.
+const BYTES: &str = "stored_bytes";
+
+pub(super) fn mount(config: &mut web::ServiceConfig) {
+    let path = format!("{ROOT}/{{namespace}}/{SETTINGS}/{PAGE}");
+    config.service(web::resource(path).route(web::get().to(ask)).route(web::post().to(set)));
+}
+
+/// A limit in words.
+fn shown(name: &str, limit: Option<u64>) -> String {
+    match limit.unwrap_or(0) {
+        0 => NONE.into(),
+        bytes if name == BYTES => text::size(bytes),
+        number => text::number(number),
+    }
+}
+
+/// The limits of a namespace beside their use.
+pub(super) fn table(limits: &NamespaceLimits) -> Markup {
+    let (mut own, mut in_force) =
+        (limits.own.unwrap_or_default(), limits.in_force.unwrap_or_default());
+    let used = |name: &str| match name {
+        "open" => Some((text::number(limits.open), limits.open)),
+        BYTES => Some((text::size(limits.stored_bytes), limits.stored_bytes)),
+        _ => None,
+    };
+    html! {
+        table.list #limits {
+            thead {
+                tr {
+                    th { "What" } th."number n" { "In use" } th."number n" { "Limit" }
+                    th."what gap" { "Set by" }
+                }
+            }
+            tbody {
+                @for (name, label, field) in LIMITS {
+                    @let limit = *field(&mut in_force);
+                    @let used = used(name);
+                    @let is_full = used.as_ref().is_some_and(|(_, used)| limit.is_some_and(|n| n > 0 && *used >= n));
+                    tr {
+                        td.lead title=(label) { (label) }
+                        td."n end" .wait[is_full] { @if let Some((used, _)) = &used { (used) } }
+                        td."n up" { (shown(name, limit)) }
+                        td."sub soft" {
+                            @if field(&mut own).is_some() { "This namespace" } @else { "The configuration" }
+                        }
+                    }
+                }
+            }
+        }
+    }
+}
+
+/// Reads a field: a number, "none", or nothing for the limit of the configuration.
+fn typed_limit(name: &str, text: &str) -> Result<Option<u64>, String> {
+    match text {
+        "" => Ok(None),
+        text if text.eq_ignore_ascii_case(NONE) => Ok(Some(0)),
+        text if name == BYTES => typed::size(text).map(Some),
+        text => typed::number(text).map(Some),
+    }
+    .map_err(|why| format!("{why}, nor “none”"))
+}
+
+async fn ask(request: HttpRequest) -> HttpResponse {
+    let visit = match Visit::of(&request).await {
+        Ok(visit) => visit,
+        Err(answer) => return answer,
+    };
+    let [namespace] = segments(&request);
+    page(&visit, &namespace, None, &FieldErrors::default(), "").await
+}
+
+/// The form. `sent` is what the reader typed before.
+async fn page(
+    visit: &Visit,
+    namespace: &str,
+    sent: Option<&Sent>,
+    wrong: &FieldErrors,
+    refused: &str,
+) -> HttpResponse {
+    if let Err(status) = visit.check(Needs::Admin, None) {
+        return answer::problem(visit, namespace, status).await;
+    }
+    let known = limits_of(visit, namespace).await.pop().unwrap_or_default();
+    let (mut own, mut in_force) =
+        (known.own.unwrap_or_default(), known.in_force.unwrap_or_default());
+    let fields = LIMITS.map(|(name, label, field)| {
+        let now = match *field(&mut own) {
+            None => String::new(),
+            Some(0) => NONE.into(),
+            Some(bytes) if name == BYTES => typed::exact_size(bytes),
+            Some(number) => text::number(number),
+        };
+        let value = sent.map_or(now, |sent| sent.word(name).to_owned());
+        let placeholder = match field(&mut own) {
+            None => format!("As configured: {}", shown(name, *field(&mut in_force))),
+            Some(_) => "As configured".into(),
+        };
+        html! {
+            (Field::new(name, label).value(&value).placeholder(&placeholder).wrong(wrong.of(name)))
+        }
+    });
+    let settings = settings_of(namespace, "");
+    let question = ChangeQuestion {
+        back: html! { p { a.link href=(settings) { (namespace) } } },
+        title: &format!("Limits of {namespace}"),
+        text: html! {
+            p {
+                "Calls over a limit are refused, and clients try again. Executions that run always go on. An empty \
+                 field leaves the limit to the configuration, and “none” lifts it."
+            }
+        },
+        refused,
+        to: &settings_of(namespace, PAGE),
+        fields: html! { @for field in fields { (field) } },
+        leave: ("Leave them", &settings),
+        button: "Set the limits",
+        weight: Weight::Usual,
+    };
+    question.answer(visit, namespace, Place::Namespaces).await
+}
+
+async fn set(request: HttpRequest, body: FormBody) -> HttpResponse {
+    let Change { visit, sent } = match Change::of(&request, body).await {
+        Ok(change) => change,
+        Err(answer) => return answer,
+    };
+    let [namespace] = segments(&request);
+    let (mut set, mut reset, mut wrong) = (Limits::default(), Vec::new(), FieldErrors::default());
+    for (name, _, field) in LIMITS {
+        match wrong.read(name, typed_limit(name, sent.word(name))) {
+            Some(Some(limit)) => *field(&mut set) = Some(limit),
+            _ => reset.push(name.to_owned()),
+        }
+    }
+    if !wrong.is_empty() {
+        return page(&visit, &namespace, Some(&sent), &wrong, "").await;
+    }
+    let request = SetNamespaceLimitsRequest { namespace: namespace.clone(), set: Some(set), reset };
+    match visit.admin().set_namespace_limits(request).await {
+        Ok(_) => answer::redirect(&settings_of(&namespace, "")),
+        Err(status) => {
+            let refused = text::capital(problem::words(&status));
+            page(&visit, &namespace, Some(&sent), &wrong, &refused).await
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_field_takes_a_number_none_or_nothing() {
+        assert_eq!(typed_limit("open", ""), Ok(None));
+        assert_eq!(typed_limit("open", "None"), Ok(Some(0)));
+        assert_eq!(typed_limit("open", "100,000"), Ok(Some(100_000)));
+        assert_eq!(typed_limit(BYTES, "10 GB"), Ok(Some(10_000_000_000)));
+        let wrong = typed_limit("open", "0").err().unwrap_or_default();
+        assert_eq!(wrong, "“0” is no whole number above 0, nor “none”");
+    }
+
+    #[test]
+    fn limits_stand_beside_their_use() {
+        let limits = NamespaceLimits {
+            own: Some(Limits { open: Some(5), ..Limits::default() }),
+            in_force: Some(Limits { open: Some(5), ..Limits::default() }),
+            open: 5,
+            ..NamespaceLimits::default()
+        };
+        let html = table(&limits).into_string();
+        assert!(
+            html.contains("<td class=\"n end wait\">5</td><td class=\"n up\">5</td>"),
+            "{html}"
+        );
+        assert_eq!(html.matches("This namespace").count(), 1);
+    }
+}

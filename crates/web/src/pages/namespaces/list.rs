@@ -1,0 +1,216 @@
+//! The namespaces that a reader may see.
+
+use std::collections::BTreeMap;
+
+use actix_web::{HttpRequest, web};
+use base64::{Engine, prelude::BASE64_URL_SAFE_NO_PAD};
+use everspan_admin_api::NamespaceLimits;
+use everspan_proto::{enums::NamespaceState, workflowservice as api};
+use everspan_types::rpc::Needs;
+use maud::{Markup, html};
+
+use super::{LIST, limits_of, settings_of};
+use crate::{
+    frame::{Parts, Place, Screen},
+    live::{self, View},
+    paths::{Address, ROOT},
+    pieces::{
+        mark::{Mark, Tone},
+        text, time,
+    },
+    problem::Problem,
+    visit::{Visit, segments},
+};
+
+/// Namespaces on a page.
+const ROWS: i32 = 100;
+
+pub(super) fn mount(config: &mut web::ServiceConfig) {
+    let page = |request: HttpRequest, asked: web::Query<ListPosition>| async move {
+        let [namespace] = segments(&request);
+        live::show(request, NamespaceList { namespace, after: asked.into_inner().after }).await
+    };
+    config.route(&format!("{ROOT}/{{namespace}}/{LIST}"), web::get().to(page));
+}
+
+#[derive(Debug, Default, serde::Deserialize)]
+#[serde(default)]
+struct ListPosition {
+    after: String,
+}
+
+struct NamespaceList {
+    namespace: String,
+    /// Where the page begins; empty for the first one.
+    after: String,
+}
+
+impl View for NamespaceList {
+    fn namespace(&self) -> Option<&str> {
+        Some(&self.namespace)
+    }
+
+    async fn look(&mut self, visit: &Visit) -> Result<Screen, Problem> {
+        let request = api::ListNamespacesRequest {
+            page_size: ROWS,
+            next_page_token: BASE64_URL_SAFE_NO_PAD.decode(&self.after).unwrap_or_default().into(),
+            ..Default::default()
+        };
+        let (found, limits) = futures::join!(visit.call(&request), limits_of(visit, ""));
+        let found = found?;
+        let limits: BTreeMap<String, NamespaceLimits> =
+            limits.into_iter().map(|limits| (limits.namespace.clone(), limits)).collect();
+        let known: Vec<KnownNamespace> = found
+            .namespaces
+            .into_iter()
+            .filter_map(|found| {
+                let limits = limits.get(&found.namespace_info.as_ref()?.name).cloned();
+                KnownNamespace::new(found, limits)
+            })
+            .collect();
+        let mut parts = Parts::default();
+        let new = Address::within(&self.namespace, &[LIST, "new"]).get();
+        let main = html! {
+            div.head {
+                h1 { "Namespaces" }
+                @if visit.may(Needs::Admin, None) {
+                    a."button main" href=(new) { "Register a namespace" }
+                }
+            }
+            (parts.keep("why", headline(&known)))
+            (parts.keep("namespaces", table(&known)))
+            @if !found.next_page_token.is_empty() || !self.after.is_empty() {
+                nav.pages aria-label="Pages" {
+                    span {}
+                    @let first = Address::within(&self.namespace, &[LIST]);
+                    @if !self.after.is_empty() { a."button less" href=(first.clone().get()) { "First" } }
+                    @if !found.next_page_token.is_empty() {
+                        @let after = BASE64_URL_SAFE_NO_PAD.encode(&found.next_page_token);
+                        a."button less" href=(first.with("after", &after).get()) { "More" }
+                    }
+                }
+            }
+        };
+        Ok(Screen::new("Namespaces", Place::Namespaces, main).live(parts))
+    }
+}
+
+/// What a row shows.
+#[derive(Clone, Debug, Default)]
+pub(super) struct KnownNamespace {
+    pub(super) name: String,
+    pub(super) description: String,
+    pub(super) is_deprecated: bool,
+    pub(super) kept: std::time::Duration,
+    pub(super) limits: Option<NamespaceLimits>,
+}
+
+impl KnownNamespace {
+    pub(super) fn new(
+        found: api::DescribeNamespaceResponse,
+        limits: Option<NamespaceLimits>,
+    ) -> Option<Self> {
+        let info = found.namespace_info?;
+        let kept = found.config?.workflow_execution_retention_ttl?;
+        Some(Self {
+            is_deprecated: info.state() == NamespaceState::Deprecated,
+            name: info.name,
+            description: info.description,
+            kept: std::time::Duration::from_secs(u64::try_from(kept.seconds).unwrap_or(0)),
+            limits,
+        })
+    }
+
+    /// The limit that keeps clients from starting executions, if one does.
+    fn reached(&self) -> Option<&'static str> {
+        let limits = self.limits.as_ref()?;
+        let in_force = limits.in_force?;
+        let is_over = |limit: Option<u64>, used: u64| limit.is_some_and(|n| n > 0 && used >= n);
+        if is_over(in_force.open, limits.open) {
+            Some("Takes no new executions: too many are open")
+        } else if is_over(in_force.stored_bytes, limits.stored_bytes) {
+            Some("Takes no new executions: it stores too much history")
+        } else {
+            None
+        }
+    }
+
+    /// How the namespace is, in one sentence.
+    pub(super) fn state(&self) -> (Mark, Tone, &str) {
+        match self.reached() {
+            Some(reached) => (Mark::Stuck, Tone::Wait, reached),
+            None if self.is_deprecated => {
+                (Mark::Ended, Tone::Soft, "Deprecated: takes no new executions")
+            }
+            None => (Mark::Completed, Tone::Soft, &self.description),
+        }
+    }
+}
+
+fn headline(known: &[KnownNamespace]) -> Markup {
+    let full = known.iter().filter(|namespace| namespace.reached().is_some()).count();
+    html! {
+        div #why {
+            @if full > 0 {
+                h2.why {
+                    span.wait { (text::many(full, "namespace")) }
+                    @if full == 1 { " has" } @else { " have" } " reached a limit"
+                }
+            }
+        }
+    }
+}
+
+fn table(known: &[KnownNamespace]) -> Markup {
+    html! {
+        table.list #namespaces {
+            thead {
+                tr {
+                    th.icon { span.hide { "State" } }
+                    th.id-2 { "Name" } th { "State, or what it is for" }
+                    th."number n" { "Kept for" } th."number n" { "Open" } th."number n" { "History" }
+                }
+            }
+            tbody {
+                @for namespace in known {
+                    @let (mark, tone, state) = namespace.state();
+                    tr {
+                        td.icon { (mark.silent()) }
+                        td.lead { a href=(settings_of(&namespace.name, "")) { (text::id(&namespace.name)) } }
+                        td class={ "sub " (tone.class()) } title=(state) { (state) }
+                        td."n soft" { (time::took(namespace.kept)) }
+                        @if let Some(limits) = &namespace.limits {
+                            td."n up" { (text::number(limits.open)) span.unit { " open" } }
+                            td."n end" { (text::size(limits.stored_bytes)) }
+                        } @else {
+                            td."n up soft" { "–" } td."n end soft" { "–" }
+                        }
+                    }
+                }
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use everspan_admin_api::Limits;
+
+    use super::*;
+
+    #[test]
+    fn a_reached_limit_comes_before_all_else() {
+        let of = |open: u64, limit: u64| {
+            let in_force = Limits { open: Some(limit), ..Limits::default() };
+            let limits =
+                NamespaceLimits { in_force: Some(in_force), open, ..NamespaceLimits::default() };
+            let description = "<b>orders</b>".to_owned();
+            KnownNamespace { description, limits: Some(limits), ..KnownNamespace::default() }
+        };
+        assert_eq!(of(5, 0).state().2, "<b>orders</b>");
+        assert_eq!(of(4, 5).state().0, Mark::Completed);
+        assert_eq!(of(5, 5).state().0, Mark::Stuck);
+        assert!(headline(&[of(5, 5), of(4, 5)]).into_string().contains("1 namespace</span> has"));
+        assert!(table(&[of(4, 5)]).into_string().contains("&lt;b&gt;orders"));
+    }
+}

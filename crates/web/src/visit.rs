@@ -1,0 +1,309 @@
+//! One request of a reader: who it is, and calls on their behalf.
+
+use std::time::Duration;
+
+use actix_web::{
+    HttpRequest, HttpResponse,
+    http::{Method, StatusCode},
+    web,
+};
+use everspan_gateway::{
+    IdentityClaims, LocalChannel, LocalServices, QueueListing, ReaderCredentials, Rpcs, Sender,
+    Services, StuckListing,
+};
+use everspan_types::{
+    Time,
+    rpc::{Needs, Request, RpcClass},
+};
+use tonic::{Code, Status};
+use uuid::Uuid;
+
+use crate::{
+    Site, answer, forgery, paths,
+    pieces::form::{Sent, TOKEN},
+    problem::Problem,
+    provider,
+    session::{self, Kept},
+};
+
+/// A namespace allows few lists a second. A page that comes too early tries again this often, at this distance.
+const LIST_TRIES: usize = 8;
+const LIST_PAUSE: Duration = Duration::from_millis(100);
+/// How long a stream of changes waits for the details of a row. The reader has the page by then.
+const DETAILS_WAIT: Duration = Duration::from_secs(2);
+/// The query parameter by which a page asks for its changes. Its value is the page's time, in milliseconds.
+const LIVE: &str = "live";
+
+/// A request of a reader. Cloning is cheap.
+#[derive(Clone, Debug)]
+pub(crate) struct Visit {
+    services: Services,
+    others: web::Data<LocalServices>,
+    pub(crate) site: web::Data<Site>,
+    sender: Sender,
+    credentials: ReaderCredentials,
+    /// Time of the request.
+    pub(crate) now: Time,
+    /// What forms of this page contain.
+    pub(crate) form_token: String,
+    /// True if the browser does not have the cookie for forms yet.
+    pub(crate) is_new: bool,
+    pub(crate) is_secure: bool,
+    /// Path and query string, without the parameter [`LIVE`].
+    pub(crate) address: String,
+    /// Host by which the browser reaches the server, without the port.
+    pub(crate) host: String,
+    /// For a stream of changes: the time of the page that wants them.
+    pub(crate) live: Option<Time>,
+}
+
+fn data<T: 'static>(request: &HttpRequest) -> Result<web::Data<T>, HttpResponse> {
+    let found = request.app_data::<web::Data<T>>().cloned();
+    found.ok_or_else(|| HttpResponse::InternalServerError().finish())
+}
+
+/// The query string without [`LIVE`], and its value.
+fn without_live(query: &str) -> (String, Option<Time>) {
+    let (live, rest): (Vec<&str>, Vec<&str>) =
+        query.split('&').partition(|pair| pair.split('=').next() == Some(LIVE));
+    let live = live.first().and_then(|pair| pair.split_once('=')?.1.parse().ok());
+    (rest.join("&"), live.map(Time::from_millis))
+}
+
+fn host_name(host: &str) -> &str {
+    match host.rsplit_once(':') {
+        Some((name, port)) if port.bytes().all(|b| b.is_ascii_digit()) => name,
+        _ => host,
+    }
+}
+
+impl Visit {
+    /// The stuck executions of a namespace.
+    pub(crate) async fn stuck(&self, namespace: &str) -> StuckListing {
+        self.services.stuck(&self.sender, namespace).await
+    }
+
+    /// The task queues of a namespace that workers poll, or in which tasks wait, by name.
+    ///
+    /// # Errors
+    /// Those of [`Services::task_queues`].
+    pub(crate) async fn task_queues(&self, namespace: &str) -> Result<QueueListing, Status> {
+        self.services.task_queues(&self.sender, namespace).await
+    }
+
+    /// Authenticates a reader.
+    ///
+    /// # Errors
+    /// The answer for strangers: the way to the sign-in page.
+    pub(crate) async fn of(request: &HttpRequest) -> Result<Self, HttpResponse> {
+        let visit = Self::of_anyone(request).await?;
+        let is_refused = visit.sender.refusal().is_some();
+        // Browsers leave cookies out when a link of another site leads here. From this page, they send them.
+        let site = request.headers().get("sec-fetch-site").map(|value| value.as_bytes());
+        let is_link =
+            request.method() == Method::GET && matches!(site, Some(b"cross-site" | b"same-site"));
+        if is_link && (is_refused || visit.is_new) {
+            return Err(answer::again(&visit));
+        }
+        if is_refused { Err(provider::turn_away(&visit, request)) } else { Ok(visit) }
+    }
+
+    /// Like [`Self::of`], for pages that strangers may see.
+    pub(crate) async fn of_anyone(request: &HttpRequest) -> Result<Self, HttpResponse> {
+        let services = data::<Services>(request)?;
+        let credentials = ReaderCredentials::of(request, Kept::Key.of(request).as_deref());
+        let sender = services.sender_with(&credentials).await;
+        let known = Kept::Form.of(request);
+        let (query, live) = without_live(request.query_string());
+        let path = paths::seen(request.uri().path());
+        let address = if query.is_empty() { path } else { format!("{path}?{query}") };
+        Ok(Self {
+            services: Services::clone(&services),
+            others: data(request)?,
+            site: data(request)?,
+            sender,
+            credentials,
+            now: everspan_clock::now(),
+            is_new: known.is_none(),
+            form_token: known.unwrap_or_else(|| Uuid::new_v4().simple().to_string()),
+            is_secure: session::is_secure(request),
+            address,
+            host: host_name(request.connection_info().host()).to_owned(),
+            live,
+        })
+    }
+
+    /// Until when this visit waits for details that a stream of changes can bring later. A page waits for `wait`.
+    pub(crate) fn details_until(&self, wait: Duration) -> tokio::time::Instant {
+        tokio::time::Instant::now() + if self.live.is_some() { DETAILS_WAIT } else { wait }
+    }
+
+    /// The same visit at a later time, for streams. `None` if the server refuses the reader by then.
+    pub(crate) async fn later(&self) -> Option<Self> {
+        let sender = self.services.sender_with(&self.credentials).await;
+        let is_welcome = sender.refusal().is_none();
+        is_welcome.then(|| Self { sender, now: everspan_clock::now(), ..self.clone() })
+    }
+
+    /// Why the server would not accept a key or a token, if it would not.
+    pub(crate) async fn refusal_of(&self, token: &str) -> Option<String> {
+        self.services.sender_with(&ReaderCredentials::of_token(token)).await.refusal()
+    }
+
+    /// Why a token would not let anybody do anything here; `None` if it would.
+    pub(crate) async fn why_useless(&self, token: &str) -> Option<String> {
+        let sender = self.services.sender_with(&ReaderCredentials::of_token(token)).await;
+        sender.refusal().or_else(|| sender.why_none().map(str::to_owned))
+    }
+
+    /// Checks the ID token of somebody who signs in just now.
+    ///
+    /// # Errors
+    /// Why it is not accepted.
+    pub(crate) async fn check_identity(
+        &self,
+        token: &str,
+        claims: IdentityClaims<'_>,
+    ) -> Result<(), String> {
+        self.services.check_identity(token, claims).await
+    }
+
+    /// Calls an RPC on the reader's behalf.
+    ///
+    /// # Errors
+    /// What the reader's client would get.
+    pub(crate) async fn call<R: Request>(&self, request: &R) -> Result<R::Response, Status> {
+        for _ in 1..LIST_TRIES {
+            match self.services.call(request, &self.sender).await {
+                Err(status)
+                    if R::RPC.class == RpcClass::List
+                        && status.code() == Code::ResourceExhausted =>
+                {
+                    tokio::time::sleep(LIST_PAUSE).await;
+                }
+                answer => return answer,
+            }
+        }
+        self.services.call(request, &self.sender).await
+    }
+
+    /// The admin service, on the reader's behalf.
+    pub(crate) fn admin(&self) -> everspan_admin_api::AdminClient<LocalChannel> {
+        everspan_admin_api::AdminClient::new(self.others.on_behalf_of(&self.sender))
+    }
+
+    /// True if the reader has a role, in one namespace or in all.
+    pub(crate) fn may(&self, needs: Needs, namespace: Option<&str>) -> bool {
+        self.sender.may(needs, namespace)
+    }
+
+    /// Checks that the reader has a role, in one namespace or in all.
+    ///
+    /// # Errors
+    /// What the reader's client would get.
+    pub(crate) fn check(&self, needs: Needs, namespace: Option<&str>) -> Result<(), Status> {
+        self.sender.check(needs, namespace)
+    }
+
+    /// True if the reader may change executions of a namespace.
+    pub(crate) fn may_write(&self, namespace: &str) -> bool {
+        self.may(Needs::Write, Some(namespace))
+    }
+
+    /// The reader's name, if the server authenticates callers.
+    pub(crate) fn reader(&self) -> Option<&str> {
+        self.sender.name()
+    }
+
+    /// The name under which the reader's changes are recorded.
+    pub(crate) fn identity(&self) -> String {
+        self.reader().map_or_else(|| "page".into(), |name| format!("{name} (page)"))
+    }
+
+    /// Why the server does not accept the reader, if it does not.
+    pub(crate) fn refusal(&self) -> Option<String> {
+        self.sender.refusal()
+    }
+
+    /// Address of the gRPC port as the reader's programs reach it.
+    pub(crate) fn grpc_address(&self) -> String {
+        let port = self.services.grpc_address().map_or(7233, |address| address.port());
+        format!("{}:{port}", self.host)
+    }
+
+    /// Returns once the server stops.
+    pub(crate) async fn server_stops(&self) {
+        self.services.stopping().await;
+    }
+}
+
+/// A form that a reader sent.
+#[derive(Debug)]
+pub(crate) struct Change {
+    pub(crate) visit: Visit,
+    pub(crate) sent: Sent,
+}
+
+/// The body of a form, in order of its fields.
+pub(crate) type FormBody = web::Form<Vec<(String, String)>>;
+
+impl Change {
+    /// Authenticates the reader, and refuses forms of other sites.
+    ///
+    /// # Errors
+    /// The answer for strangers and for forged forms.
+    pub(crate) async fn of(request: &HttpRequest, body: FormBody) -> Result<Self, HttpResponse> {
+        let visit = Visit::of(request).await?;
+        Self::check(request, visit, body)
+    }
+
+    /// Refuses forms of other sites.
+    pub(crate) fn check(
+        request: &HttpRequest,
+        visit: Visit,
+        body: FormBody,
+    ) -> Result<Self, HttpResponse> {
+        let sent = Sent(body.into_inner());
+        match forgery::check(request, sent.get(TOKEN)) {
+            Ok(()) => Ok(Self { visit, sent }),
+            Err(reason) => {
+                let problem =
+                    Problem::new(StatusCode::FORBIDDEN, "This form was not accepted", reason);
+                Err(answer::plain(&visit, &problem.screen()))
+            }
+        }
+    }
+}
+
+/// The segments of a page's path, decoded.
+pub(crate) fn segments<const N: usize>(request: &HttpRequest) -> [String; N] {
+    let found = request.match_info().iter().map(|(_, value)| {
+        let value = percent_encoding::percent_decode_str(value).decode_utf8_lossy();
+        paths::id_in(&value).to_owned()
+    });
+    let mut found = found.collect::<Vec<_>>().into_iter();
+    std::array::from_fn(|_| found.next().unwrap_or_default())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_stream_has_its_page_s_address() {
+        let (query, live) = without_live("query=a%3D1&live=1500&state=open");
+        assert_eq!(
+            (query.as_str(), live),
+            ("query=a%3D1&state=open", Some(Time::from_millis(1500)))
+        );
+        assert_eq!(without_live("lively=1"), ("lively=1".into(), None));
+        assert_eq!(without_live("live=x").1, None);
+    }
+
+    #[test]
+    fn hosts_have_no_port() {
+        assert_eq!(host_name("127.0.0.1:7243"), "127.0.0.1");
+        assert_eq!(host_name("[::1]:7243"), "[::1]");
+        assert_eq!(host_name("temporal.example.com"), "temporal.example.com");
+    }
+}
