@@ -27,8 +27,8 @@
 
 mod civil;
 mod cron;
-mod duration;
 mod literal;
+mod numbers;
 mod spec;
 mod zone;
 

@@ -102,17 +102,12 @@ impl std::str::FromStr for Lifetime {
         if text == "never" {
             return Ok(Self(None));
         }
-        let bad = || format!("{text:?} is neither a time such as 90d, 12h or 30m, nor \"never\"");
-        let (number, unit) = text.split_at_checked(text.len().saturating_sub(1)).ok_or_else(bad)?;
-        let seconds = match unit {
-            "d" => 86_400,
-            "h" => 3_600,
-            "m" => 60,
-            "s" => 1,
-            _ => return Err(bad()),
-        };
-        let number: u32 = number.parse().ok().filter(|n| *n > 0).ok_or_else(bad)?;
-        Ok(Self(Some(Duration::from_secs(u64::from(number) * seconds))))
+        match everspan_types::duration::parse(text) {
+            Ok(time) if time.as_secs() > 0 => Ok(Self(Some(time))),
+            _ => {
+                Err(format!("{text:?} is neither a time such as 90d, 12h or 1h30m, nor \"never\""))
+            }
+        }
     }
 }
 
@@ -123,12 +118,12 @@ mod tests {
 
     #[test]
     fn lifetimes_have_units() {
-        for (text, seconds) in [("90d", 7_776_000), ("12h", 43_200), ("1m", 60), ("5s", 5)] {
+        for (text, seconds) in [("90d", 7_776_000), ("12h", 43_200), ("1h30m", 5_400), ("5s", 5)] {
             let Lifetime(time) = text.parse().unwrap();
             assert_eq!(time.unwrap().as_secs(), seconds);
         }
         assert_eq!("never".parse(), Ok(Lifetime(None)));
-        for bad in ["", "d", "0d", "5", "-1d", "1.5h", "1w", "1ä", "99999999999d"] {
+        for bad in ["", "d", "0d", "5", "-1d", "500ms", "1w", "1ä", "999999999999999999d"] {
             assert!(bad.parse::<Lifetime>().is_err(), "{bad}");
         }
     }

@@ -33,7 +33,6 @@ mod dirs;
 mod drills;
 pub mod fault_args;
 mod faults;
-mod go_duration;
 pub mod import_cli;
 pub mod keys_cli;
 pub mod limits_cli;

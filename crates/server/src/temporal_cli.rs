@@ -8,6 +8,7 @@ use everspan_proto::workflowservice::{
     DescribeWorkerDeploymentRequest, SetWorkerDeploymentCurrentVersionRequest,
     workflow_service_client::WorkflowServiceClient,
 };
+use everspan_types::duration;
 use serde_json::json;
 use tonic::{Code, Status};
 use tonic_health::pb::{
@@ -17,7 +18,6 @@ use tonic_health::pb::{
 use crate::{
     cli::Cli,
     connect::{self, Connection, KeyUse, NodeArgs},
-    go_duration,
     output::say,
 };
 
@@ -149,10 +149,10 @@ struct ClientArgs {
     #[arg(long, short = 'o', value_enum, default_value = "text", global = true)]
     output: Output,
     /// Longest time that the command may take, such as 10s; 0 is no limit
-    #[arg(long, value_name = "TIME", value_parser = go_duration::parse, default_value = "0", global = true)]
+    #[arg(long, value_name = "TIME", value_parser = duration::flag, default_value = "0", global = true)]
     command_timeout: Duration,
     /// Longest time that the connection may take; 0 is no limit
-    #[arg(long, value_name = "TIME", value_parser = go_duration::parse, default_value = "0", global = true)]
+    #[arg(long, value_name = "TIME", value_parser = duration::flag, default_value = "0", global = true)]
     client_connect_timeout: Duration,
     #[command(flatten)]
     without_effect: IgnoredGlobalFlags,

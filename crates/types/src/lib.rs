@@ -5,6 +5,7 @@
 //! randomness, decisions. All types are plain data with total functions. The exception is [`golden`], a test
 //! helper that reads and writes files.
 
+pub mod duration;
 mod envelope;
 mod error;
 mod fair;

@@ -1,5 +1,7 @@
 //! Times and durations in filters. Accepts the same forms as the Temporal server.
 
+use everspan_types::duration::DurationSyntax;
+
 const SECOND: i128 = 1_000_000_000;
 
 /// Parses RFC 3339 with capital T and Z. Returns nanoseconds since the epoch, negative before it.
@@ -101,49 +103,8 @@ pub(crate) fn duration(text: &str) -> Option<i64> {
     if let Ok(nanos) = text.parse() {
         return Some(nanos);
     }
-    units(text).or_else(|| clock(text))
-}
-
-fn units(text: &str) -> Option<i64> {
-    let (sign, mut rest) = match text.as_bytes().first()? {
-        b'-' => (-1, &text[1..]),
-        b'+' => (1, &text[1..]),
-        _ => (1, text),
-    };
-    if rest.is_empty() {
-        return None;
-    }
-    let mut sum: i128 = 0;
-    while !rest.is_empty() && rest != "0" {
-        let end = rest.find(|c: char| !c.is_ascii_digit() && c != '.')?;
-        let (number, tail) = rest.split_at(end);
-        let end = tail.find(|c: char| c.is_ascii_digit() || c == '.').unwrap_or(tail.len());
-        let (name, tail) = tail.split_at(end);
-        // A day may be followed by another unit at once only with digits between.
-        let unit: i128 = match name {
-            "ns" => 1,
-            "us" | "µs" | "μs" => 1_000,
-            "ms" => 1_000_000,
-            "s" => SECOND,
-            "m" => 60 * SECOND,
-            "h" => 3_600 * SECOND,
-            "d" => 86_400 * SECOND,
-            _ => return None,
-        };
-        let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
-        if whole.is_empty() && fraction.is_empty() || fraction.contains('.') {
-            return None;
-        }
-        let whole: i128 = if whole.is_empty() { 0 } else { whole.parse().ok()? };
-        sum = sum.checked_add(whole.checked_mul(unit)?)?;
-        let mut scale = unit;
-        for digit in fraction.bytes() {
-            scale /= 10;
-            sum += i128::from(digit - b'0') * scale;
-        }
-        rest = tail;
-    }
-    i64::try_from(sign * sum).ok()
+    let nanos = everspan_types::duration::nanos(text, DurationSyntax::Days);
+    nanos.ok().and_then(|nanos| nanos.try_into().ok()).or_else(|| clock(text))
 }
 
 fn clock(text: &str) -> Option<i64> {

@@ -8,7 +8,7 @@ use everspan_types::Time;
 
 pub use self::backoff::backoff;
 use self::search::Fields;
-use crate::{duration, zone::Zone};
+use crate::zone::Zone;
 
 const SECOND: u64 = 1_000_000_000;
 
@@ -126,7 +126,8 @@ pub fn validate(text: &str, now: Time) -> Result<(), InvalidCron> {
 
 fn descriptor(text: &str, zone: Zone) -> Result<CronKind, Error> {
     if let Some(delay) = text.strip_prefix("@every ") {
-        let nanos = duration::parse(delay).map_err(|_| Error::Duration(delay.to_owned()))?;
+        let nanos =
+            everspan_types::duration::go(delay).map_err(|_| Error::Duration(delay.to_owned()))?;
         // Rounded down to a second, but at least one.
         return Ok(CronKind::Every((u64::try_from(nanos).unwrap_or(0) / SECOND).max(1)));
     }

@@ -3,7 +3,7 @@
 use everspan_proto::schedule::{CalendarSpec, IntervalSpec, Range, StructuredCalendarSpec};
 
 use super::{Error, YEAR_MAX, YEAR_MIN};
-use crate::duration;
+use crate::numbers;
 
 const MONTHS: [&str; 12] = [
     "january",
@@ -129,7 +129,7 @@ fn interval(text: &str) -> Result<IntervalSpec, Error> {
         .ok_or_else(|| Error::new("CronString does not have interval after @every"))?;
     let (interval, phase) = text.split_once('/').unwrap_or((text, ""));
     let read = |text| {
-        let nanos = duration::parse_with_days(text).map_err(|e| Error(e.to_string()))?;
+        let nanos = numbers::parse_with_days(text).map_err(|e| Error(e.to_string()))?;
         Ok(prost_types::Duration {
             seconds: nanos / 1_000_000_000,
             nanos: i32::try_from(nanos % 1_000_000_000).unwrap_or(0),
@@ -158,7 +158,7 @@ impl CalendarField {
             let step = match (steps.next(), steps.next()) {
                 (_, Some(_)) => return Err(format!("{name} has too many slashes")),
                 (Some(""), _) => return Err(format!("{name} missing step value")),
-                (Some(step), None) => match duration::integer(step)? {
+                (Some(step), None) => match numbers::integer(step)? {
                     ..1 => return Err(format!("{name} has invalid Step")),
                     step => Some(step),
                 },
@@ -215,7 +215,7 @@ impl CalendarField {
             .zip(names)
             .find(|(_, name)| text.len() >= letters && name.starts_with(&lower))
             .map(|(value, _)| value);
-        let value = named.or_else(|| duration::integer(text).ok())?;
+        let value = named.or_else(|| numbers::integer(text).ok())?;
         (min..=self.max).contains(&value).then_some(value)
     }
 }

@@ -1,7 +1,6 @@
 //! Sets request fields from the path and the query string.
 
-use std::time::Duration;
-
+use everspan_types::duration::{self, DurationSyntax};
 use prost_reflect::{
     DynamicMessage, FieldDescriptor, Kind, MessageDescriptor, ReflectMessage, Value,
 };
@@ -154,13 +153,12 @@ fn set(
 fn parse(kind: &Kind, text: &str) -> Option<Value> {
     let Kind::Message(kind) = kind else { return scalar(kind, text) };
     if kind.full_name() == "google.protobuf.Duration" {
-        let (negative, d) = duration(text)?;
-        let sign = if negative { -1 } else { 1 };
+        // Go's form includes that of protobuf, `3.5s`.
+        let nanos = duration::nanos(text, DurationSyntax::Go).ok()?;
+        let (seconds, nanos) = (nanos / 1_000_000_000, nanos % 1_000_000_000);
         let mut message = DynamicMessage::new(kind.clone());
-        let seconds = i64::try_from(d.as_secs()).ok()?;
-        message.set_field_by_name("seconds", Value::I64(sign * seconds));
-        let nanos = i32::try_from(d.subsec_nanos()).ok()?;
-        message.set_field_by_name("nanos", Value::I32(i32::try_from(sign).ok()? * nanos));
+        message.set_field_by_name("seconds", Value::I64(seconds.try_into().ok()?));
+        message.set_field_by_name("nanos", Value::I32(nanos.try_into().ok()?));
         return Some(Value::Message(message));
     }
     if !kind.full_name().starts_with("google.protobuf.") {
@@ -172,40 +170,6 @@ fn parse(kind: &Kind, text: &str) -> Option<Value> {
         .or_else(|_| input::read(kind, text.as_bytes(), false))
         .ok()?;
     DynamicMessage::decode(kind.clone(), &message[..]).ok().map(Value::Message)
-}
-
-/// Parses Go's durations, such as `1h2m3.5s`. These include proto's form, `3.5s`. Returns true for a negative one,
-/// and the length.
-fn duration(text: &str) -> Option<(bool, Duration)> {
-    const UNITS: [(&str, f64); 8] = [
-        ("ns", 1e-9),
-        ("us", 1e-6),
-        ("µs", 1e-6),
-        ("μs", 1e-6),
-        ("ms", 1e-3),
-        ("s", 1.0),
-        ("m", 60.0),
-        ("h", 3600.0),
-    ];
-    let negative = text.starts_with('-');
-    let mut rest = text.strip_prefix(['-', '+']).unwrap_or(text);
-    if rest == "0" {
-        return Some((false, Duration::ZERO));
-    }
-    if rest.is_empty() {
-        return None;
-    }
-    let mut total = Duration::ZERO;
-    while !rest.is_empty() {
-        let digits = rest.find(|c: char| !c.is_ascii_digit() && c != '.')?;
-        let number: f64 = rest[..digits].parse().ok()?;
-        rest = &rest[digits..];
-        let end = rest.find(|c: char| c.is_ascii_digit() || c == '.').unwrap_or(rest.len());
-        let (_, unit) = UNITS.iter().find(|(name, _)| *name == &rest[..end])?;
-        total = total.checked_add(Duration::try_from_secs_f64(number * unit).ok()?)?;
-        rest = &rest[end..];
-    }
-    Some((negative, total))
 }
 
 #[cfg(test)]

@@ -22,12 +22,13 @@ use everspan_admin_api::{
 };
 use everspan_chaos::{Breakage, ChaosReport, Course, FaultKind, PlannedFault, is_whole};
 use everspan_clock::now;
+use everspan_types::duration;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use uuid::Uuid;
 
 use self::{clients::NodeClient, pulses::Pulses};
 pub(crate) use self::{notes::NoteWriter, pause::pause, pulses::NAMESPACE};
-use crate::{connect::NodeArgs, go_duration, local_cluster::LocalCluster, output::say};
+use crate::{connect::NodeArgs, local_cluster::LocalCluster, output::say};
 
 /// The hidden command that runs [`pause`].
 pub(crate) const PAUSE_COMMAND: &str = "pause-process";
@@ -58,10 +59,10 @@ pub struct ChaosArgs {
     )]
     pub faults: Vec<FaultKind>,
     /// Time from one fault to the next, such as 5s or 1m [default: 10s]
-    #[arg(long = "chaos-every", value_name = "TIME", value_parser = go_duration::parse, requires = "is_on")]
+    #[arg(long = "chaos-every", value_name = "TIME", value_parser = duration::flag, requires = "is_on")]
     pub every: Option<Duration>,
     /// End after this time, such as 10m [default: at Ctrl-C]
-    #[arg(long = "chaos-for", value_name = "TIME", value_parser = go_duration::parse, requires = "is_on")]
+    #[arg(long = "chaos-for", value_name = "TIME", value_parser = duration::flag, requires = "is_on")]
     pub lasts: Option<Duration>,
 }
 

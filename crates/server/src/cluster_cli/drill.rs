@@ -4,9 +4,10 @@ use std::{pin::pin, time::Duration};
 
 use clap::{Args, ValueEnum};
 use everspan_admin_api::{DrillAction, DrillProgress, EndDrillRequest, StartDrillRequest};
+use everspan_types::duration;
 
 use super::told;
-use crate::{connect::Client, go_duration, output::say};
+use crate::{connect::Client, output::say};
 
 /// What fails in a drill.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -29,7 +30,7 @@ pub struct DrillArgs {
     /// Number of the node, or name of the zone
     pub name: String,
     /// For how long
-    #[arg(long = "for", value_name = "TIME", default_value = "1m", value_parser = go_duration::parse)]
+    #[arg(long = "for", value_name = "TIME", default_value = "1m", value_parser = duration::flag)]
     pub lasts: Duration,
     /// How many calls may fail. One more ends the drill
     #[arg(long, value_name = "N", default_value_t = 10)]

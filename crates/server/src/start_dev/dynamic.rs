@@ -5,9 +5,8 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use everspan_outbound::AddressRule;
+use everspan_types::duration;
 use serde_json::Value;
-
-use crate::go_duration;
 
 /// Numbers and sizes with the same meaning in both servers.
 const NUMBERS: &[(&str, &str)] = &[
@@ -280,7 +279,7 @@ impl TranslatedSettings {
             let fraction = value.as_f64().filter(|_| value.is_f64());
             self.set(name, fraction.map_or_else(|| text(value), |rate| rate.ceil().to_string()));
         } else if let Some(name) = named(TIMES) {
-            self.set_time(name, go_duration::parse(&text(value))?);
+            self.set_time(name, duration::flag(&text(value)).map_err(|e| e.to_string())?);
         } else if ALWAYS_ON.contains(&known) {
             return if is_true(value) { Ok(()) } else { Err("this is always on".into()) };
         } else if let Some(why) = named(DIFFERENT) {

@@ -1,0 +1,221 @@
+//! The one parser of durations such as `1h30m`, `1.5s` and `-2us`.
+
+use std::time::Duration;
+
+/// The largest number in front of a unit.
+const LIMIT: u64 = 1 << 63;
+
+/// Which texts are durations.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum DurationSyntax {
+    /// That of Go's `time.ParseDuration`.
+    Go,
+    /// Also `d`, for days of 24 hours.
+    Days,
+    /// Also spaces around numbers and units.
+    Typed,
+}
+
+/// Why a text is not a duration. The messages are Go's.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum DurationError {
+    #[error("time: invalid duration {0:?}")]
+    Invalid(String),
+    #[error("time: missing unit in duration {0:?}")]
+    NoUnit(String),
+    #[error("time: unknown unit {0:?} in duration {1:?}")]
+    Unit(String, String),
+}
+
+/// A text that a person typed, and that is no duration.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0:?} is no time such as 10s, 1m30s or 250ms")]
+pub struct NoDuration(String);
+
+/// Parses a duration that a person typed.
+///
+/// # Errors
+/// If the text is no duration, or a negative one.
+pub fn parse(text: &str) -> Result<Duration, NoDuration> {
+    let nanos = nanos(text, DurationSyntax::Typed).ok().and_then(|n| u128::try_from(n).ok());
+    let duration = nanos.and_then(|nanos| {
+        let seconds = i64::try_from(nanos / 1_000_000_000).ok()?.unsigned_abs();
+        Some(Duration::new(seconds, u32::try_from(nanos % 1_000_000_000).ok()?))
+    });
+    duration.ok_or_else(|| NoDuration(text.to_owned()))
+}
+
+/// Like [`parse`], for the value of a flag: a number without a unit is in seconds.
+///
+/// # Errors
+/// If the text is no duration, or a negative one.
+pub fn flag(text: &str) -> Result<Duration, NoDuration> {
+    let is_number = text.chars().all(|c| c.is_ascii_digit() || c == '.');
+    parse(text).or_else(|error| match is_number {
+        true => parse(&format!("{text}s")).map_err(|_| error),
+        false => Err(error),
+    })
+}
+
+/// Parses a duration into nanoseconds, exactly as Go does.
+///
+/// # Errors
+/// If the text is no duration, or one of more than 292 years.
+pub fn go(text: &str) -> Result<i64, DurationError> {
+    let nanos = nanos(text, DurationSyntax::Go)?;
+    i64::try_from(nanos).map_err(|_| DurationError::Invalid(text.to_owned()))
+}
+
+/// Parses a duration into nanoseconds.
+///
+/// # Errors
+/// If the text is no duration.
+pub fn nanos(text: &str, syntax: DurationSyntax) -> Result<i128, DurationError> {
+    let invalid = || DurationError::Invalid(text.to_owned());
+    let is_space = |c: char| syntax == DurationSyntax::Typed && c.is_whitespace();
+    let signed = text.trim_matches(is_space);
+    let mut rest = signed.strip_prefix(['-', '+']).unwrap_or(signed);
+    // Zero alone needs no unit.
+    if rest == "0" {
+        return Ok(0);
+    }
+    if rest.is_empty() {
+        return Err(invalid());
+    }
+    let mut sum: i128 = 0;
+    while !rest.is_empty() {
+        let (whole, after) = digits(rest);
+        let (fraction, after) = match after.strip_prefix('.') {
+            Some(after) => digits(after),
+            None => ("", after),
+        };
+        if whole.is_empty() && fraction.is_empty() {
+            return Err(invalid());
+        }
+        let whole: u64 = match whole {
+            "" => 0,
+            whole => whole.parse().ok().filter(|n| *n <= LIMIT).ok_or_else(invalid)?,
+        };
+        let end = after.find(|c: char| c == '.' || c.is_ascii_digit()).unwrap_or(after.len());
+        let (name, after) = after.split_at(end);
+        let name = name.trim_matches(is_space);
+        rest = after;
+        if name.is_empty() {
+            return Err(DurationError::NoUnit(text.to_owned()));
+        }
+        let unknown = || DurationError::Unit(name.to_owned(), text.to_owned());
+        let unit = unit(name, syntax).ok_or_else(unknown)?;
+        let part = i128::from(whole) * i128::from(unit) + i128::from(below_one(fraction, unit));
+        sum = sum.checked_add(part).ok_or_else(invalid)?;
+    }
+    Ok(if signed.starts_with('-') { -sum } else { sum })
+}
+
+fn digits(text: &str) -> (&str, &str) {
+    text.split_at(text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len()))
+}
+
+fn unit(name: &str, syntax: DurationSyntax) -> Option<u64> {
+    Some(match name {
+        "ns" => 1,
+        // Both characters that stand for micro.
+        "us" | "\u{b5}s" | "\u{3bc}s" => 1_000,
+        "ms" => 1_000_000,
+        "s" => 1_000_000_000,
+        "m" => 60_000_000_000,
+        "h" => 3_600_000_000_000,
+        "d" if syntax != DurationSyntax::Go => 86_400_000_000_000,
+        _ => return None,
+    })
+}
+
+/// A fraction of a unit in nanoseconds, rounded down. Digits beyond a 63-bit number are ignored.
+fn below_one(digits: &str, unit: u64) -> u64 {
+    let (mut value, mut scale) = (0_u64, 1_f64);
+    for digit in digits.bytes() {
+        let Some(next) = value.checked_mul(10).and_then(|v| v.checked_add((digit - b'0').into()))
+        else {
+            break;
+        };
+        if next > LIMIT {
+            break;
+        }
+        (value, scale) = (next, scale * 10.0);
+    }
+    #[allow(clippy::cast_precision_loss, clippy::cast_possible_truncation, clippy::cast_sign_loss)]
+    let nanos = (value as f64 * (unit as f64 / scale)) as u64;
+    nanos
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn as_go_reads_them() {
+        let good = [
+            ("0", 0),
+            ("-0", 0),
+            ("5s", 5_000_000_000),
+            ("1h30m", 5_400_000_000_000),
+            ("+1.5s", 1_500_000_000),
+            (".5m", 30_000_000_000),
+            ("5.s", 5_000_000_000),
+            ("-1ms1us1ns", -1_001_001),
+            ("3\u{b5}s4\u{3bc}s", 7_000),
+            ("9223372036854775807ns", i64::MAX),
+            ("-9223372036854775808ns", i64::MIN),
+            ("0.3333333333333333333h", 1_200_000_000_000),
+        ];
+        for (text, nanos) in good {
+            assert_eq!(go(text), Ok(nanos), "{text}");
+        }
+        let bad = [
+            "",
+            "-",
+            "+",
+            "5",
+            "1d",
+            "s",
+            ".s",
+            "1 s",
+            " 1s",
+            "1s ",
+            "1h-5m",
+            "1e3s",
+            "1H",
+            "9223372036854775808ns",
+            "3000000h",
+            "1.2.3s",
+            "99999999999999999999s",
+        ];
+        for text in bad {
+            assert!(go(text).is_err(), "{text}");
+        }
+    }
+
+    #[test]
+    fn people_type_days_and_spaces() {
+        for (text, millis) in [
+            ("0", 0),
+            ("250ms", 250),
+            ("1h30m", 5_400_000),
+            ("1.5h", 5_400_000),
+            (" 1 h 30m ", 5_400_000),
+            ("2d", 172_800_000),
+            ("365000d", 31_536_000_000_000),
+        ] {
+            assert_eq!(parse(text), Ok(Duration::from_millis(millis)), "{text}");
+        }
+        for text in ["", "5", "s", "1x", "-1s", "1m30", "1 5s", "1..5s", "99999999999999999999d"] {
+            assert!(parse(text).is_err(), "{text}");
+        }
+    }
+
+    #[test]
+    fn a_flag_may_be_a_number_of_seconds() {
+        assert_eq!(flag("1.5"), Ok(Duration::from_millis(1_500)));
+        assert_eq!(flag("1m30s"), Ok(Duration::from_secs(90)));
+        assert!(flag("").is_err() && flag("true").is_err());
+    }
+}
