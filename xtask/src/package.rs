@@ -316,7 +316,7 @@ mod tests {
             assert!(workspace.contains(line), "Cargo.toml has another {line:?}");
         }
         // What the shared main.rs uses.
-        for dependency in ["everspan-server", "mimalloc"] {
+        for dependency in ["everspan-cli", "mimalloc"] {
             assert!(package.contains(&format!("\n{dependency} = ")), "{dependency}");
         }
         assert!(server.contains("path = \"src/main.rs\""));

@@ -1,10 +1,10 @@
 //! The admin service, `everspan.admin.v1.Admin`: an operator's commands to a cluster.
 //!
 //! What lives here: the service's protobuf source, the code generated from it, its descriptors, and what clients make of
-//! the answers. What may not: the answers themselves, which are in `everspan-server`.
+//! the answers. What may not: the answers themselves, which are in `everspan-admin`.
 //!
 //! ```text
-//! everspan cluster … ─ AdminClient ─ gRPC, a node's client port ─▶ AdminServer ─▶ crates/server
+//! everspan cluster … ─ AdminClient ─ gRPC, a node's client port ─▶ AdminServer ─▶ crates/admin
 //! ```
 //!
 //! Any node answers for the whole cluster. A single node without a cluster has only backup, restore, API keys,
@@ -14,7 +14,8 @@ pub mod backup_file;
 pub mod backup_frame;
 mod derived;
 
-use everspan_types::rpc::Needs;
+use everspan_types::{Error, rpc::Needs};
+use tonic::Status;
 
 /// Largest message of [`AdminClient::backup`] and [`AdminClient::restore`], in bytes. Most are about 1 MiB,
 /// but a single large row makes a larger one.
@@ -35,6 +36,24 @@ pub use needs::NEEDS;
 #[must_use]
 pub fn needs(path: &str) -> Option<Needs> {
     NEEDS.iter().find(|(known, _)| *known == path).map(|(_, needs)| *needs)
+}
+
+/// The answer of a single node to questions about its cluster.
+pub const NO_CLUSTER: &str = "this node is not part of a cluster";
+
+/// The status with which the service answers an error.
+#[must_use]
+pub fn status(error: Error) -> Status {
+    match error {
+        Error::InvalidArgument(what) => Status::invalid_argument(what),
+        Error::NotFound(what) => Status::not_found(what),
+        Error::AlreadyExists(what) => Status::already_exists(what),
+        Error::NamespaceNotFound(_) => Status::not_found(error.to_string()),
+        Error::Unimplemented(what) => Status::unimplemented(what),
+        Error::FailedPrecondition(what) => Status::failed_precondition(what),
+        Error::Unavailable(what) => Status::unavailable(what),
+        other => Status::internal(other.to_string()),
+    }
 }
 
 #[allow(missing_docs, unreachable_pub, clippy::all, clippy::pedantic, reason = "generated")]

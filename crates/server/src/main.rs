@@ -1,4 +1,6 @@
-//! The `everspan` binary. See the library of this crate.
+//! The `everspan` binary.
+//!
+//! What lives here: the allocator. What may not: anything else; `everspan_cli` has the commands.
 
 use std::process::ExitCode;
 
@@ -8,5 +10,5 @@ use std::process::ExitCode;
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
-    everspan_server::run()
+    everspan_cli::run()
 }

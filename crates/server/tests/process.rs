@@ -9,7 +9,7 @@ use std::{
     process::{Command, Output},
 };
 
-use everspan_server::DataDir;
+use everspan_node::DataDir;
 
 fn everspan(arguments: &[&str]) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_everspan"));
@@ -80,7 +80,7 @@ fn configuration() {
 fn the_printed_configuration_is_the_reference() {
     let output = everspan(&["config"]).output().unwrap();
     assert!(output.status.success());
-    assert_eq!(String::from_utf8(output.stdout).unwrap(), everspan_server::config::reference());
+    assert_eq!(String::from_utf8(output.stdout).unwrap(), everspan_config::reference());
 }
 
 #[test]

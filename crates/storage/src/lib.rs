@@ -21,6 +21,7 @@
 
 mod batch;
 mod copy;
+pub mod dirs;
 mod disk_switch;
 mod engine;
 mod mem;

@@ -2,7 +2,8 @@
 
 use std::{net::SocketAddr, sync::mpsc, thread};
 
-use everspan_server::{Config, DataDir, Node};
+use everspan_config::Config;
+use everspan_node::{DataDir, Node};
 
 /// Why a node does not start.
 pub type StartFailure = Box<dyn std::error::Error + Send + Sync>;

@@ -17,10 +17,11 @@ use std::{
     time::Duration,
 };
 
+use everspan_config::Config;
+use everspan_node::DataDir;
 use everspan_proto::workflowservice::{
     ListNamespacesRequest, workflow_service_client::WorkflowServiceClient,
 };
-use everspan_server::{Config, DataDir};
 use rcgen::{CertificateParams, KeyPair};
 use tokio::runtime::Runtime;
 use tokio_rustls::rustls::{

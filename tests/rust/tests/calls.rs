@@ -5,6 +5,8 @@
 use std::{convert::Infallible, net::SocketAddr, sync::LazyLock, time::Duration};
 
 use bytes::Bytes;
+use everspan_config::Config;
+use everspan_node::DataDir;
 use everspan_proto::{
     google::rpc,
     workflowservice::{
@@ -12,7 +14,6 @@ use everspan_proto::{
         workflow_service_client::WorkflowServiceClient,
     },
 };
-use everspan_server::{Config, DataDir};
 use everspan_tests::node::start_node;
 use futures::{Stream, StreamExt, stream};
 use http::{HeaderMap, Request, StatusCode};

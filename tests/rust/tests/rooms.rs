@@ -12,7 +12,7 @@ use proc_macro2::{TokenStream, TokenTree};
 
 /// Crates whose top-level modules still use each other in a circle, and why. The list may only get shorter: the
 /// test also fails for a crate in it that has no circle.
-const CIRCLES: [(&str, &str); 6] = [
+const CIRCLES: [(&str, &str); 5] = [
     ("broker", "the actors, the dispatcher and the brokers of a node hold one another's addresses"),
     (
         "meta",
@@ -20,7 +20,6 @@ const CIRCLES: [(&str, &str); 6] = [
     ),
     ("web", "a visit that is refused ends with a page, and each page needs its visit"),
     ("replication", "the log hands its entries to the groups, and the groups write to the log"),
-    ("server", "`cli` has the arguments of all commands, and names the commands"),
     ("sim", "each simulated part acts on the one `World`, which holds all parts"),
 ];
 
@@ -213,7 +212,8 @@ fn top_level_modules_form_layers() {
         let entry = entry.unwrap();
         let (name, folder) = (entry.file_name(), entry.path().join("src"));
         let mut files = Vec::new();
-        read(&folder.join("lib.rs"), &folder, 0, &mut files);
+        let root = if name == "server" { "main.rs" } else { "lib.rs" };
+        read(&folder.join(root), &folder, 0, &mut files);
         for (path, _) in &mut files {
             *path = path.strip_prefix(&folder).unwrap().to_owned();
         }

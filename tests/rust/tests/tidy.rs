@@ -153,8 +153,9 @@ fn every_dependency_is_used_and_explained() {
 #[test]
 fn every_crate_opens_with_its_page() {
     for name in crates() {
-        let text = read(&format!("crates/{name}/src/lib.rs"));
-        assert!(text.starts_with("//! "), "{name}: lib.rs opens with what the crate is");
+        let file = if name == "server" { "main.rs" } else { "lib.rs" };
+        let text = read(&format!("crates/{name}/src/{file}"));
+        assert!(text.starts_with("//! "), "{name}: {file} opens with what the crate is");
         let page: Vec<&str> = text.lines().map_while(|line| line.strip_prefix("//!")).collect();
         let page = page.join("");
         for words in ["What lives here", "What may not"] {
@@ -185,7 +186,7 @@ fn files_are_not_too_long_and_nothing_is_left_behind() {
 #[test]
 fn the_configuration_reference_is_current() {
     assert!(
-        read("config/everspan.toml") == everspan_server::config::reference(),
+        read("config/everspan.toml") == everspan_config::reference(),
         "config/everspan.toml is out of date: cargo xtask config"
     );
 }
@@ -197,7 +198,7 @@ fn golden_the_security_page_has_the_roles() {
     let page = read("docs/security.md");
     let (before, rest) = page.split_once(MARKS[0]).unwrap();
     let (_, after) = rest.split_once(MARKS[1]).unwrap();
-    let table = everspan_server::roles::table();
+    let table = everspan_admin::roles::table();
     let wanted = format!("{before}{}{table}{}{after}", MARKS[0], MARKS[1]);
     if std::env::var("EVERSPAN_GOLDEN").is_ok_and(|what| what == "write") {
         std::fs::write(root().join("docs/security.md"), &wanted).unwrap();

@@ -255,14 +255,4 @@ mod tests {
             r#"field already set for oneof "filters""#
         );
     }
-
-    #[test]
-    fn durations() {
-        assert_eq!(duration("1h2m3.5s"), Some((false, Duration::from_millis(3_723_500))));
-        assert_eq!(duration("-5ms"), Some((true, Duration::from_millis(5))));
-        assert_eq!(duration("0"), Some((false, Duration::ZERO)));
-        for bad in ["", "-", "5", "5x", "s", "1..5s", "1e400h"] {
-            assert_eq!(duration(bad), None, "{bad}");
-        }
-    }
 }

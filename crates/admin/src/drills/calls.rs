@@ -1,0 +1,58 @@
+//! Sums up what callers of this node meet during a drill.
+
+use std::sync::{Arc, OnceLock};
+
+use everspan_chaos::CallSums;
+use everspan_gateway::{AnsweredCall, CallObserver};
+use parking_lot::Mutex;
+use tonic::Code;
+
+use crate::faults;
+
+static CALLS: OnceLock<Arc<CallWatch>> = OnceLock::new();
+
+/// The calls since the last drill began.
+#[derive(Debug, Default)]
+pub(crate) struct CallWatch(Mutex<CallSums>);
+
+/// Lets this process take part in drills until it ends.
+pub fn allow() {
+    let calls = CALLS.get_or_init(Arc::default).clone();
+    faults::allow(Some(calls), faults::Breaker::Drills);
+}
+
+/// The calls, if this process may take part in drills.
+pub(super) fn call_watch() -> Option<&'static Arc<CallWatch>> {
+    CALLS.get()
+}
+
+impl CallWatch {
+    /// Forgets the calls so far.
+    pub(super) fn begin(&self) {
+        *self.0.lock() = CallSums::default();
+    }
+
+    pub(super) fn sums(&self) -> CallSums {
+        self.0.lock().clone()
+    }
+}
+
+impl CallObserver for CallWatch {
+    fn answered(&self, call: &AnsweredCall<'_>) {
+        if !call.waits {
+            self.0.lock().add(call.took, call.answer.is_err_and(is_failure));
+        }
+    }
+}
+
+/// True for errors that are the cluster's fault.
+fn is_failure(code: Code) -> bool {
+    matches!(
+        code,
+        Code::Unavailable
+            | Code::Internal
+            | Code::DeadlineExceeded
+            | Code::DataLoss
+            | Code::Unknown
+    )
+}

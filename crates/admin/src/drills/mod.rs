@@ -1,0 +1,210 @@
+//! Drills: nodes of a running cluster fail on purpose, for a limited time.
+//!
+//! All nodes know of a drill, and each keeps its end by itself. So it ends though the command, or the node that watches
+//! over it, is gone. [`everspan_chaos::Drill`] decides who does what.
+
+mod calls;
+mod stop;
+
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::SeqCst},
+    },
+    time::Duration,
+};
+
+use bytes::Bytes;
+use everspan_admin_api::{DrillAction, DrillProgress, KnownDrill};
+use everspan_chaos::{Drill, DrillAnswer, DrillKind, DrillPart, DrillQuestion};
+use everspan_meta::GROUP as META_GROUP;
+use everspan_peers::{RawAnswer, Topic};
+use everspan_placement::Placement;
+use everspan_replication::Handle;
+use everspan_types::wire;
+use parking_lot::Mutex;
+use tokio::{
+    sync::watch,
+    time::{Instant, timeout},
+};
+use tracing::info;
+
+pub use self::{calls::allow, stop::stop_ordered};
+
+/// Time from the moment at which a node hears of a drill to its begin. So all can refuse before anything fails.
+pub(crate) const BEGIN: Duration = Duration::from_secs(1);
+/// Longest wait for a node's answer.
+const ANSWER_MAX: Duration = Duration::from_secs(2);
+/// How long the node that watched over a drill tells how it went.
+const REMEMBERED: Duration = Duration::from_secs(600);
+
+/// A node's part in drills. Cloning is cheap.
+#[derive(Clone, Debug)]
+pub struct DrillMember(Arc<DrillState>);
+
+#[derive(Debug)]
+struct DrillState {
+    placement: Placement,
+    log: Handle,
+    current: Mutex<Option<CurrentDrill>>,
+    watched: Mutex<Option<WatchedDrill>>,
+    /// True once this node stops for another reason.
+    is_leaving: AtomicBool,
+}
+
+#[derive(Debug)]
+struct CurrentDrill {
+    drill: Drill,
+    until: Instant,
+    end: watch::Sender<bool>,
+}
+
+/// The latest drill that this node watched over.
+#[derive(Debug)]
+struct WatchedDrill {
+    drill: Drill,
+    progress: DrillProgress,
+    noted: Instant,
+}
+
+impl DrillMember {
+    /// A member that takes part in no drill yet.
+    pub fn new(placement: Placement, log: Handle) -> Self {
+        let (current, watched, is_leaving) = Default::default();
+        Self(Arc::new(DrillState { placement, log, current, watched, is_leaving }))
+    }
+
+    /// Has the node take no more new work after a drill. Call it before the node stops.
+    pub fn leave(&self) {
+        self.0.is_leaving.store(true, SeqCst);
+    }
+
+    /// Answers another node.
+    ///
+    /// # Errors
+    /// If the question is of a later release.
+    pub fn answer(&self, question: &[u8]) -> RawAnswer {
+        let question = wire::from_bytes(question).map_err(|e| e.to_string())?;
+        Ok(wire::to_bytes(&self.take(question)))
+    }
+
+    /// Asks a node, which may be this one.
+    pub(crate) async fn ask(&self, node: u64, question: DrillQuestion) -> DrillAnswer {
+        let peers = &self.0.placement.peers;
+        if node == peers.me() {
+            return self.take(question);
+        }
+        let answer: Result<Bytes, _> =
+            peers.ask(node, Topic::Drills, wire::to_bytes(&question), ANSWER_MAX).await;
+        let answer = answer.map_err(|e| e.to_string());
+        let answer = answer.and_then(|raw| wire::from_bytes(&raw).map_err(|e| e.to_string()));
+        answer.unwrap_or_else(DrillAnswer::Refused)
+    }
+
+    /// The ID of the drill that is on.
+    pub(crate) fn current(&self) -> Option<u64> {
+        self.0.current.lock().as_ref().map(|current| current.drill.id)
+    }
+
+    /// Notes how a drill goes over which this node watches.
+    pub(crate) fn note(&self, drill: &Drill, progress: &DrillProgress) {
+        let (drill, progress) = (drill.clone(), progress.clone());
+        *self.0.watched.lock() = Some(WatchedDrill { drill, progress, noted: Instant::now() });
+    }
+
+    /// The drill that is on, or else the one that this node has just watched over.
+    pub(crate) fn known(&self) -> Option<KnownDrill> {
+        let (current, watched) = (self.0.current.lock(), self.0.watched.lock());
+        let watched = watched.as_ref().filter(|watched| watched.noted.elapsed() < REMEMBERED);
+        let (drill, left) = match current.as_ref() {
+            Some(current) => (&current.drill, current.until - Instant::now()),
+            None => (&watched?.drill, Duration::ZERO),
+        };
+        let action = match drill.kind {
+            DrillKind::StepBack => DrillAction::StepBack,
+            DrillKind::CutOff => DrillAction::CutOff,
+            DrillKind::Stop => DrillAction::Stop,
+        };
+        let watched = watched.filter(|watched| watched.drill.id == drill.id);
+        Some(KnownDrill {
+            action: action.into(),
+            nodes: drill.nodes.iter().copied().collect(),
+            seconds_left: left.as_secs(),
+            progress: watched.map(|watched| watched.progress.clone()),
+        })
+    }
+
+    fn take(&self, question: DrillQuestion) -> DrillAnswer {
+        match question {
+            DrillQuestion::Join(drill) => match self.join(drill) {
+                Ok(()) => DrillAnswer::Done,
+                Err(reason) => DrillAnswer::Refused(reason.to_owned()),
+            },
+            DrillQuestion::End(id) => {
+                let current = self.0.current.lock();
+                if let Some(current) = current.as_ref().filter(|current| current.drill.id == id) {
+                    current.end.send_replace(true);
+                }
+                DrillAnswer::Done
+            }
+            DrillQuestion::Look(id) => match calls::call_watch() {
+                Some(calls) if self.current() == Some(id) => DrillAnswer::On(calls.sums()),
+                _ => DrillAnswer::Over,
+            },
+        }
+    }
+
+    fn join(&self, drill: Drill) -> Result<(), &'static str> {
+        let calls = calls::call_watch().ok_or("drills.enabled is not set")?;
+        let mut current = self.0.current.lock();
+        if current.is_some() {
+            return Err("another drill is on");
+        }
+        let (end, ended) = watch::channel(false);
+        let until = Instant::now() + BEGIN + drill.lasts();
+        *current = Some(CurrentDrill { drill: drill.clone(), until, end });
+        calls.begin();
+        tokio::spawn(self.clone().take_part(drill, ended));
+        Ok(())
+    }
+
+    /// Does the part of this node, from the begin of the drill to its end.
+    async fn take_part(self, drill: Drill, mut ended: watch::Receiver<bool>) {
+        let DrillState { placement, log, .. } = &*self.0;
+        let part = drill.part(placement.peers.me());
+        if !is_over(&mut ended, BEGIN).await {
+            info!(?part, lasts_ms = drill.lasts_ms, "a drill begins");
+            match part {
+                DrillPart::Watch => {
+                    is_over(&mut ended, drill.lasts()).await;
+                }
+                DrillPart::CutOff(nodes) => {
+                    if let Err(error) = crate::faults::cut_off(nodes, drill.lasts()) {
+                        info!(%error, "this node does not take part in the drill");
+                    }
+                    is_over(&mut ended, drill.lasts()).await;
+                    crate::faults::heal();
+                }
+                DrillPart::StepBack => {
+                    placement.peers.open(false);
+                    log.resign(META_GROUP);
+                    placement.shards.hand_over().await;
+                    is_over(&mut ended, drill.lasts()).await;
+                    placement.peers.open(!self.0.is_leaving.load(SeqCst));
+                }
+                DrillPart::Stop => {
+                    stop::order(&drill);
+                    // The process ends before that.
+                    is_over(&mut ended, drill.lasts()).await;
+                }
+            }
+            info!("the drill is over");
+        }
+        *self.0.current.lock() = None;
+    }
+}
+
+/// Waits until the drill is ended, for `at_most`; true if it was.
+async fn is_over(ended: &mut watch::Receiver<bool>, at_most: Duration) -> bool {
+    timeout(at_most, ended.wait_for(|ended| *ended)).await.is_ok()
+}

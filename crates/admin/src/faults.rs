@@ -1,0 +1,245 @@
+//! Faults that a node has on purpose, to show what they do to a cluster.
+//!
+//! A process has switches for them only if it was started for that, and then says so: in its log, in `everspan cluster
+//! status` and in `/metrics`. Otherwise nothing can be broken: every call here refuses. Each fault has an end, which
+//! this process keeps even if nobody calls it again.
+
+use std::{
+    collections::BTreeSet,
+    sync::{Arc, LazyLock, OnceLock},
+    thread,
+    time::Duration,
+};
+
+use everspan_admin_api::StartFaultRequest;
+use everspan_clock::set_ahead;
+use everspan_gateway::CallObserver;
+use everspan_peers::{Cut, CutSwitch};
+use everspan_storage::DiskSwitch;
+use everspan_types::{Error, Result};
+use parking_lot::Mutex;
+use prometheus::{IntGauge, register_int_gauge};
+use tracing::{info, warn};
+
+/// Longest time of a fault.
+const LASTS_MAX: Duration = Duration::from_secs(600);
+/// Longest delay of a sync. Beyond it, other nodes would take the log's thread for dead.
+const SYNC_DELAY_MAX: Duration = Duration::from_secs(1);
+/// Farthest that the clock can be ahead. A node that is off by a minute may not start.
+const CLOCK_AHEAD_MAX: Duration = Duration::from_secs(30);
+
+static SWITCHES: OnceLock<FaultSwitches> = OnceLock::new();
+
+static BREAKABLE: LazyLock<Option<IntGauge>> = LazyLock::new(|| {
+    let help = "1 if the node may be broken on purpose";
+    register_int_gauge!("everspan_breakable", help).ok()
+});
+
+static BROKEN: LazyLock<Option<IntGauge>> = LazyLock::new(|| {
+    let help = "1 while the node has a fault on purpose";
+    register_int_gauge!("everspan_broken", help).ok()
+});
+
+/// Who may break a process.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Breaker {
+    /// `everspan dev --chaos`, which may start any fault.
+    Chaos,
+    /// Drills, which only cut nodes off.
+    Drills,
+}
+
+/// What can be broken in this process.
+#[derive(Debug)]
+pub struct FaultSwitches {
+    pub cuts: CutSwitch,
+    pub disk: DiskSwitch,
+    /// Notes what the node acknowledges.
+    observer: Option<Arc<dyn CallObserver>>,
+    breaker: Breaker,
+    current: Mutex<CurrentFault>,
+}
+
+#[derive(Debug, Default)]
+struct CurrentFault {
+    /// Counts the faults, so that the end of one does not end the next.
+    number: u64,
+    is_on: bool,
+}
+
+/// Lets this process be broken until it ends.
+pub fn allow(observer: Option<Arc<dyn CallObserver>>, breaker: Breaker) {
+    let switches = FaultSwitches {
+        cuts: CutSwitch::default(),
+        disk: DiskSwitch::default(),
+        observer,
+        breaker,
+        current: Mutex::default(),
+    };
+    if SWITCHES.set(switches).is_ok() {
+        warn!("this node may be broken on purpose: it was started for that");
+    }
+    set(&BREAKABLE, 1);
+    set(&BROKEN, 0);
+}
+
+/// The switches, if this process may be broken.
+pub fn switches() -> Option<&'static FaultSwitches> {
+    SWITCHES.get()
+}
+
+/// What looks at answered calls, if this process may be broken.
+pub fn observer() -> Option<Arc<dyn CallObserver>> {
+    switches()?.observer.clone()
+}
+
+fn allowed() -> Result<&'static FaultSwitches> {
+    let what = "this node cannot be broken on purpose: only those of `everspan dev --chaos` can";
+    let switches = switches().filter(|switches| switches.breaker == Breaker::Chaos);
+    switches.ok_or_else(|| Error::FailedPrecondition(what.into()))
+}
+
+/// Starts a fault.
+///
+/// # Errors
+/// `FAILED_PRECONDITION` if this process may not be broken, or has a fault; `INVALID_ARGUMENT` if the fault has no
+/// end, or is worse than allowed.
+pub(crate) fn start(request: StartFaultRequest) -> Result<()> {
+    let switches = allowed()?;
+    let [lasts, delay, ahead] = [request.lasts_ms, request.sync_delay_ms, request.clock_ahead_ms]
+        .map(Duration::from_millis);
+    for (what, value, max) in [
+        ("lasts_ms", lasts, LASTS_MAX),
+        ("sync_delay_ms", delay, SYNC_DELAY_MAX),
+        ("clock_ahead_ms", ahead, CLOCK_AHEAD_MAX),
+    ] {
+        if value > max {
+            return Err(Error::invalid(format!("{what} is more than {}", max.as_millis())));
+        }
+    }
+    if lasts.is_zero() {
+        return Err(Error::invalid("lasts_ms is missing: each fault has an end"));
+    }
+    let cut = Cut {
+        from: request.cut_from.into_iter().collect(),
+        to: request.cut_to.into_iter().collect(),
+    };
+    switches.begin(lasts, move |switches| {
+        info!(
+            ?lasts,
+            ?cut,
+            ?delay,
+            is_disk_full = request.is_disk_full,
+            ?ahead,
+            "a fault begins, on purpose"
+        );
+        switches.cuts.set(cut);
+        switches.disk.set(delay, request.is_disk_full);
+        set_ahead(ahead);
+    })
+}
+
+/// Ends the fault of this process, if it has one.
+///
+/// # Errors
+/// `FAILED_PRECONDITION` if this process may not be broken.
+pub(crate) fn end() -> Result<()> {
+    allowed()?;
+    heal();
+    Ok(())
+}
+
+/// Cuts this process off from other nodes for a drill.
+///
+/// # Errors
+/// `FAILED_PRECONDITION` if this process may not be broken, or has a fault.
+pub(crate) fn cut_off(nodes: BTreeSet<u64>, lasts: Duration) -> Result<()> {
+    let what = "this node may not be broken on purpose";
+    let switches = switches().ok_or_else(|| Error::FailedPrecondition(what.into()))?;
+    let cut = Cut { from: nodes.clone(), to: nodes };
+    switches.begin(lasts, move |switches| switches.cuts.set(cut))
+}
+
+/// Ends the fault of this process, if it has one.
+pub(crate) fn heal() {
+    if let Some(switches) = switches() {
+        let number = switches.current.lock().number;
+        switches.end(number);
+    }
+}
+
+impl FaultSwitches {
+    /// Breaks this process, and has a thread repair it in time.
+    fn begin(&'static self, lasts: Duration, apply: impl FnOnce(&Self)) -> Result<()> {
+        let mut current = self.current.lock();
+        if current.is_on {
+            return Err(Error::FailedPrecondition("this node has another fault".into()));
+        }
+        current.number += 1;
+        let number = current.number;
+        let ends = move || {
+            thread::sleep(lasts);
+            self.end(number);
+        };
+        let started = thread::Builder::new().name("fault".into()).spawn(ends);
+        started.map_err(|e| Error::internal(format!("nothing would end the fault: {e}")))?;
+        current.is_on = true;
+        apply(self);
+        set(&BROKEN, 1);
+        Ok(())
+    }
+
+    fn end(&self, number: u64) {
+        let mut current = self.current.lock();
+        if current.number != number || !current.is_on {
+            return;
+        }
+        current.is_on = false;
+        self.cuts.set(Cut::default());
+        self.disk.set(Duration::ZERO, false);
+        set_ahead(Duration::ZERO);
+        set(&BROKEN, 0);
+        info!("the fault is over");
+    }
+}
+
+fn set(gauge: &LazyLock<Option<IntGauge>>, value: i64) {
+    if let Some(gauge) = gauge.as_ref() {
+        gauge.set(value);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+
+    /// One test, since a process has one set of switches.
+    #[test]
+    fn faults_need_permission_and_end_by_themselves() {
+        let request =
+            |lasts_ms| StartFaultRequest { lasts_ms, is_disk_full: true, ..Default::default() };
+        assert!(matches!(start(request(10)), Err(Error::FailedPrecondition(_))));
+        assert!(matches!(end(), Err(Error::FailedPrecondition(_))));
+        allow(None, Breaker::Chaos);
+        let switches = switches().unwrap();
+        for bad in [
+            request(0),
+            request(600_001),
+            StartFaultRequest { clock_ahead_ms: 60_000, ..request(10) },
+            StartFaultRequest { sync_delay_ms: 5_000, ..request(10) },
+        ] {
+            assert!(matches!(start(bad), Err(Error::InvalidArgument(_))));
+        }
+        start(request(600_000)).unwrap();
+        assert!(switches.disk.check_room().is_err());
+        assert!(matches!(start(request(10)), Err(Error::FailedPrecondition(_))), "one at a time");
+        end().unwrap();
+        assert!(switches.disk.check_room().is_ok());
+        start(request(10)).unwrap();
+        while switches.disk.check_room().is_err() {
+            thread::yield_now();
+        }
+        start(request(10)).unwrap();
+    }
+}

@@ -1,0 +1,422 @@
+//! Answers the calls of the admin service.
+
+mod drill;
+mod import;
+mod keys;
+mod limits;
+mod stuck;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
+
+use everspan_admin_api::{
+    Admin, AllNamespaceLimits, ApiKeys, BackupPart, BackupRequest, Cluster, CreateApiKeyRequest,
+    CreatedApiKey, Done, DrainNodeRequest, EndDrillRequest, EndFaultRequest, GetClusterRequest,
+    GetNewNodeRequest, ImportRunRequest, ImportScheduleRequest, ImportedRun, ImportedSchedule,
+    ListApiKeysRequest, ListNamespaceLimitsRequest, ListStuckRequest, MergeShardsRequest,
+    NO_CLUSTER, NamespaceLimits, NewNode, Node, RebalanceRequest, Rebalanced, RemoveNodeRequest,
+    RenewShardRequest, Restored, RevokeApiKeyRequest, SetNamespaceLimitsRequest, Shard,
+    SlotMove as Move, SplitShardsRequest, StartDrillRequest, StartFaultRequest, StuckExecutions,
+    TransferLeaderRequest, Verified, VerifyRowsRequest, status,
+};
+use everspan_gateway::Frontend;
+use everspan_meta::{Member, MemberState};
+use everspan_placement::{Placement, leaders};
+use everspan_replication::Votes;
+use everspan_shard::{ReplicaStanding, ShardLoad};
+use everspan_types::{Limits, ShardId, SlotMove, Slots};
+use tonic::{Request, Response, Status, Streaming};
+
+use crate::{drills::DrillMember, faults};
+use drill::ProgressStream;
+use everspan_backup::{self as backup, PartStream};
+
+/// The admin service of one node.
+#[derive(Clone, Debug)]
+pub struct AdminService {
+    /// Name of the cluster.
+    pub name: String,
+    /// Founders of the cluster, in the form of the configuration.
+    pub founders: Vec<String>,
+    pub placement: Placement,
+    /// Knows what is stuck.
+    pub frontend: Frontend,
+    /// Default limits of namespaces.
+    pub limits: Arc<Limits>,
+    pub drills: DrillMember,
+}
+
+fn done(outcome: everspan_types::Result<()>) -> Result<Response<Done>, Status> {
+    outcome.map(|()| Response::new(Done {})).map_err(status)
+}
+
+/// The shard in a request; `None` stands for all.
+fn one(shard: u32) -> Option<ShardId> {
+    Some(ShardId(shard)).filter(|id| id.0 > 0)
+}
+
+impl AdminService {
+    /// Returns an error if this is a single node without a cluster.
+    fn check_is_cluster(&self) -> Result<(), Status> {
+        match self.placement.peers.is_alone() {
+            true => {
+                let faults = self.frontend.described_faults();
+                let faults = faults.map(|faults| format!("; it injects faults: {faults}"));
+                let what = format!("{NO_CLUSTER}{}", faults.unwrap_or_default());
+                Err(Status::unimplemented(what))
+            }
+            false => Ok(()),
+        }
+    }
+
+    /// What this node injects into calls and tasks; empty on every server that is not for tests.
+    fn faults(&self) -> String {
+        self.frontend.described_faults().unwrap_or_default()
+    }
+
+    /// Checks that a shard exists.
+    fn known(&self, shard: u32) -> Result<ShardId, Status> {
+        let found = self.placement.routes.shards().find(|id| id.0 == shard);
+        found.ok_or_else(|| Status::not_found(format!("there is no shard {shard}")))
+    }
+
+    fn nodes(
+        &self,
+        standings: &BTreeMap<u64, Vec<ReplicaStanding>>,
+        meta_votes: &Votes,
+    ) -> Vec<Node> {
+        let Placement { meta, peers, founders, .. } = &self.placement;
+        let (snapshot, view) = (meta.snapshot(), peers.view());
+        let (others, me, silences) = (peers.standings(), peers.standing(), peers.silences());
+        let node = |(id, state): (u64, MemberState)| {
+            let own = standings.get(&id).map_or(&[][..], Vec::as_slice);
+            let count = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
+            let says = if id == peers.me() { Some(&me) } else { others.get(&id) };
+            let usage = says.and_then(|says| says.usage);
+            Node {
+                id,
+                address: snapshot.members.get(&id).map(|m| m.address.clone()).unwrap_or_default(),
+                state: match state {
+                    MemberState::Up => "up",
+                    MemberState::Draining => "draining",
+                    MemberState::Removed => "removed",
+                }
+                .to_owned(),
+                is_there: view.has(id),
+                replicas: count(own.len()),
+                leads: count(own.iter().filter(|s| s.leader == id).count()),
+                is_meta_voter: meta_votes.has(id),
+                zone: snapshot.members.get(&id).map(|m| m.zone.clone()).unwrap_or_default(),
+                is_open: says.is_some_and(|s| s.is_open),
+                release: says.map(|s| s.release.clone()).unwrap_or_default(),
+                protocol: says.map_or(0, |s| s.speaks.into()),
+                is_breakable: says.is_some_and(|s| s.is_breakable),
+                disk_bytes: usage.map(|usage| usage.disk_bytes),
+                disk_free_bytes: usage.map(|usage| usage.disk_free_bytes),
+                processor_percent: usage.map(|usage| usage.processor_percent),
+                silent_seconds: silences.get(&id).map(Duration::as_secs),
+            }
+        };
+        snapshot.states(founders).into_iter().map(node).collect()
+    }
+
+    fn shard(
+        &self,
+        id: ShardId,
+        leader: Option<&(u64, &ReplicaStanding)>,
+        known: Option<&Slots>,
+        load: Option<&ShardLoad>,
+    ) -> Shard {
+        let wanted = self.placement.routes.wanted(id);
+        let list = |nodes: &BTreeSet<u64>| nodes.iter().copied().collect();
+        let Some((leader, standing)) = leader else {
+            let slots = known.copied().unwrap_or_default();
+            let (first_slot, slots) = (slots.start.into(), slots.len().into());
+            return Shard { id: id.0, wanted, first_slot, slots, ..Shard::default() };
+        };
+        let voters: Vec<u64> = list(&standing.voters);
+        let is_settled = standing.is_settled_on(&wanted);
+        // Shards report their slots only while slots are moving from or to them.
+        let slots = standing.slots.or(known.copied()).unwrap_or_default();
+        Shard {
+            id: id.0,
+            leader: *leader,
+            wanted,
+            voters,
+            learners: list(&standing.learners),
+            close: list(&standing.close),
+            is_settled,
+            term: standing.term,
+            committed: standing.committed,
+            first_slot: slots.start.into(),
+            slots: slots.len().into(),
+            calls_per_second: load.map(|load| load.calls_per_second),
+            open_executions: load.map(|load| load.open),
+        }
+    }
+
+    /// The cluster, as this node knows it and the others report it.
+    async fn cluster(&self) -> Cluster {
+        let Placement { meta, routes, shards, peers, .. } = &self.placement;
+        let view = peers.view();
+        let (standings, loads) =
+            futures::join!(self.placement.standings(), shards.loads(view.nodes()));
+        let (leaders, slots) = (leaders(&standings), self.placement.slot_map().by_shard());
+        let shard = |id| self.shard(id, leaders.get(&id), slots.get(&id), loads.get(&id));
+        Cluster {
+            id: meta.snapshot().cluster_id.to_string(),
+            name: self.name.clone(),
+            meta_leader: meta.leader(),
+            nodes: self.nodes(&standings, &meta.votes().await),
+            shards: routes.shards().map(shard).collect(),
+            moves: self.moves(&standings),
+            protocol: peers.protocol().into(),
+            is_single_node: peers.is_alone(),
+            faults: self.faults(),
+            answering_node: peers.me(),
+            drill: self.drills.known(),
+        }
+    }
+
+    fn moves(&self, standings: &BTreeMap<u64, Vec<ReplicaStanding>>) -> Vec<Move> {
+        let moves = self.placement.meta.snapshot().moves.clone();
+        let leaders = leaders(standings);
+        let of = |shard| leaders.get(&shard).and_then(|(_, standing)| standing.slots);
+        let moves = moves.into_iter().map(|SlotMove { slots, from, to }| {
+            // A shard that does not answer in time may still have the slots. Then the other shard's answer
+            // counts.
+            let left = match (of(to), of(from)) {
+                (Some(there), _) => slots.len() - there.shared(slots).len(),
+                (None, Some(here)) => here.shared(slots).len(),
+                (None, None) => slots.len(),
+            };
+            Move {
+                from: from.0,
+                to: to.0,
+                first: slots.start.into(),
+                count: slots.len().into(),
+                left: left.into(),
+            }
+        });
+        moves.collect()
+    }
+}
+
+#[tonic::async_trait]
+impl Admin for AdminService {
+    async fn get_cluster(
+        &self,
+        request: Request<GetClusterRequest>,
+    ) -> Result<Response<Cluster>, Status> {
+        if !request.get_ref().allow_single_node {
+            self.check_is_cluster()?;
+        }
+        Ok(Response::new(self.cluster().await))
+    }
+
+    async fn get_new_node(
+        &self,
+        _: Request<GetNewNodeRequest>,
+    ) -> Result<Response<NewNode>, Status> {
+        self.check_is_cluster()?;
+        let snapshot = self.placement.meta.snapshot();
+        let known = snapshot.members.keys().chain(snapshot.nodes.keys());
+        let last = known.chain(&self.placement.founders).max();
+        let is_seed = |(node, member): &(&u64, &Member)| {
+            member.state == MemberState::Up && !self.placement.founders.contains(node)
+        };
+        let seeds = snapshot.members.iter().filter(is_seed);
+        Ok(Response::new(NewNode {
+            node: last.map_or(1, |last| last + 1),
+            name: self.name.clone(),
+            shards: self.placement.founded,
+            founders: self.founders.clone(),
+            seeds: seeds.map(|(node, member)| format!("{node}={}", member.address)).collect(),
+        }))
+    }
+
+    async fn verify_rows(
+        &self,
+        request: Request<VerifyRowsRequest>,
+    ) -> Result<Response<Verified>, Status> {
+        self.check_is_cluster()?;
+        let VerifyRowsRequest { shard, from } = request.into_inner();
+        let id = self.known(shard)?;
+        let Placement { shards, routes, .. } = &self.placement;
+        let (sum, found) = shards.verify(id, from.into()).await.map_err(status)?;
+        let nodes = routes.replicas(id).into_iter();
+        let of = |what: &dyn Fn(&u64) -> bool| nodes.clone().filter(|node| what(node)).collect();
+        Ok(Response::new(Verified {
+            index: sum.index,
+            rows: sum.rows,
+            same: of(&|node| found.get(node) == Some(&sum)),
+            differ: of(&|node| found.get(node).is_some_and(|other| *other != sum)),
+            silent: of(&|node| !found.contains_key(node)),
+            next: sum.next.clone().unwrap_or_default().to_vec(),
+        }))
+    }
+
+    async fn split_shards(
+        &self,
+        request: Request<SplitShardsRequest>,
+    ) -> Result<Response<Done>, Status> {
+        self.check_is_cluster()?;
+        done(self.placement.split(one(request.into_inner().shard)).await)
+    }
+
+    async fn rebalance(
+        &self,
+        _: Request<RebalanceRequest>,
+    ) -> Result<Response<Rebalanced>, Status> {
+        self.check_is_cluster()?;
+        let begun = self.placement.rebalance().await;
+        Ok(Response::new(Rebalanced { begun: u32::try_from(begun).unwrap_or(u32::MAX) }))
+    }
+
+    async fn merge_shards(
+        &self,
+        request: Request<MergeShardsRequest>,
+    ) -> Result<Response<Done>, Status> {
+        self.check_is_cluster()?;
+        done(self.placement.merge(one(request.into_inner().shard)).await)
+    }
+
+    async fn drain_node(
+        &self,
+        request: Request<DrainNodeRequest>,
+    ) -> Result<Response<Done>, Status> {
+        self.check_is_cluster()?;
+        let DrainNodeRequest { node, undo } = request.into_inner();
+        done(self.placement.drain(node, undo).await)
+    }
+
+    async fn remove_node(
+        &self,
+        request: Request<RemoveNodeRequest>,
+    ) -> Result<Response<Done>, Status> {
+        self.check_is_cluster()?;
+        done(self.placement.remove(request.into_inner().node).await)
+    }
+
+    async fn transfer_leader(
+        &self,
+        request: Request<TransferLeaderRequest>,
+    ) -> Result<Response<Done>, Status> {
+        self.check_is_cluster()?;
+        let TransferLeaderRequest { shard, node } = request.into_inner();
+        done(self.placement.transfer(ShardId(shard), node).await)
+    }
+
+    async fn renew_shard(
+        &self,
+        request: Request<RenewShardRequest>,
+    ) -> Result<Response<Done>, Status> {
+        self.check_is_cluster()?;
+        let RenewShardRequest { shard, lost } = request.into_inner();
+        done(self.placement.renew(self.known(shard)?, lost.into_iter().collect()).await)
+    }
+
+    async fn create_api_key(
+        &self,
+        request: Request<CreateApiKeyRequest>,
+    ) -> Result<Response<CreatedApiKey>, Status> {
+        let issuer = everspan_gateway::caller_name(request.extensions()).unwrap_or_default();
+        let created = keys::create(&self.placement.meta, request.get_ref().clone(), issuer).await;
+        created.map(Response::new).map_err(status)
+    }
+
+    async fn list_api_keys(
+        &self,
+        _: Request<ListApiKeysRequest>,
+    ) -> Result<Response<ApiKeys>, Status> {
+        keys::list(&self.placement.meta).await.map(Response::new).map_err(status)
+    }
+
+    async fn revoke_api_key(
+        &self,
+        request: Request<RevokeApiKeyRequest>,
+    ) -> Result<Response<Done>, Status> {
+        done(self.placement.meta.revoke_api_key(request.into_inner().id).await)
+    }
+
+    async fn set_namespace_limits(
+        &self,
+        request: Request<SetNamespaceLimitsRequest>,
+    ) -> Result<Response<NamespaceLimits>, Status> {
+        limits::set(self, request.into_inner()).await.map(Response::new).map_err(status)
+    }
+
+    async fn list_namespace_limits(
+        &self,
+        request: Request<ListNamespaceLimitsRequest>,
+    ) -> Result<Response<AllNamespaceLimits>, Status> {
+        limits::list(self, request.get_ref()).await.map(Response::new).map_err(status)
+    }
+
+    async fn import_run(
+        &self,
+        request: Request<ImportRunRequest>,
+    ) -> Result<Response<ImportedRun>, Status> {
+        import::step(self, request.into_inner()).await.map(Response::new).map_err(status)
+    }
+
+    async fn import_schedule(
+        &self,
+        request: Request<ImportScheduleRequest>,
+    ) -> Result<Response<ImportedSchedule>, Status> {
+        import::schedule_step(self, request.into_inner()).await.map(Response::new).map_err(status)
+    }
+
+    async fn list_stuck(
+        &self,
+        request: Request<ListStuckRequest>,
+    ) -> Result<Response<StuckExecutions>, Status> {
+        let found = self.frontend.stuck(&request.get_ref().namespace).await;
+        found.map(stuck::message).map(Response::new).map_err(status)
+    }
+
+    async fn start_fault(
+        &self,
+        request: Request<StartFaultRequest>,
+    ) -> Result<Response<Done>, Status> {
+        done(faults::start(request.into_inner()))
+    }
+
+    async fn end_fault(&self, _: Request<EndFaultRequest>) -> Result<Response<Done>, Status> {
+        done(faults::end())
+    }
+
+    type StartDrillStream = ProgressStream;
+
+    async fn start_drill(
+        &self,
+        request: Request<StartDrillRequest>,
+    ) -> Result<Response<ProgressStream>, Status> {
+        self.check_is_cluster()?;
+        let caller = everspan_gateway::caller_name(request.extensions()).unwrap_or_default();
+        let begun = drill::start(self, request.get_ref(), caller).await;
+        begun.map(Response::new).map_err(status)
+    }
+
+    async fn end_drill(&self, _: Request<EndDrillRequest>) -> Result<Response<Done>, Status> {
+        self.check_is_cluster()?;
+        drill::end(self).await;
+        done(Ok(()))
+    }
+
+    type BackupStream = PartStream;
+
+    async fn backup(&self, _: Request<BackupRequest>) -> Result<Response<PartStream>, Status> {
+        Ok(Response::new(backup::begin(self.placement.clone(), self.name.clone())))
+    }
+
+    async fn restore(
+        &self,
+        parts: Request<Streaming<BackupPart>>,
+    ) -> Result<Response<Restored>, Status> {
+        backup::restore(&self.placement, parts.into_inner()).await.map(Response::new)
+    }
+}

@@ -1,0 +1,26 @@
+//! Backup and restore of a running cluster.
+//!
+//! ```text
+//!                    node that takes the call                    everspan cluster backup
+//!  replicas ─ rows ─▶ Copier, one a shard ─┐
+//!           ─ log ──▶                      ├─▶ BackupParts ─▶ BackupWriter ─▶ DIR/backup.json
+//!  leaders  ◀─ cut ── Backup ──────────────┘                                  DIR/meta, DIR/shard-1, …
+//! ```
+//!
+//! A copier copies each shard's rows page by page while they change, and then the log entries written since.
+//! Both together give the rows as of any later entry (`everspan_storage`). Once all shards are copied, the
+//! backup writes a cut with one number to every shard's log (`everspan_shard`), and ends at these cuts. If a
+//! replica goes away, the copier copies its shard again from another one. If a cut fails, the backup repeats
+//! it.
+//!
+//! What lives here: the files of a backup, and the node's side of writing and restoring one. What may not: the command
+//! line, and what rows mean.
+
+mod copier;
+mod files;
+mod restore;
+mod source;
+
+pub use files::{BackupError, BackupReader, BackupWriter, Manifest};
+pub use restore::restore;
+pub use source::{PartStream, begin};

@@ -1,0 +1,251 @@
+//! The node's side of a backup. It starts a copier for each shard, cuts all shards, and sends the backup's
+//! description.
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use everspan_admin_api::{BackupInfo, BackupPart};
+use everspan_clock::now;
+use everspan_meta::Snapshot;
+use everspan_placement::Placement;
+use everspan_storage::Batch;
+use everspan_types::{Error, Result, ShardId, Time};
+use futures::{
+    future::try_join_all,
+    stream::{self, BoxStream, StreamExt},
+};
+use tokio::{
+    sync::{Semaphore, mpsc, watch},
+    task::JoinSet,
+    time::Instant,
+};
+use tonic::Status;
+use tracing::{info, warn};
+use uuid::Uuid;
+
+use super::copier::{Copier, CopyStep, DONE};
+
+/// Number of parts that may wait to be sent.
+const PARTS_MAX: usize = 4;
+/// Number of shards copied at the same time, each with a page in memory. The others wait without an open
+/// copy, because a replica keeps changes only while a copier requests them.
+const COPIED_MAX: usize = 4;
+/// Limit for waiting until no slots are moving between shards.
+const MOVES_MAX: Duration = Duration::from_secs(30 * 60);
+/// Interval between checks for moving slots.
+const LOOK: Duration = Duration::from_millis(500);
+/// Most failed cuts. Cuts fail when nodes go away or slots move.
+const CUTS_MAX: usize = 20;
+/// Limit for the time without a leader of a shard or the meta group.
+const UNLED_MAX: Duration = Duration::from_secs(5 * 60);
+/// Time for shards to drop a finished backup.
+const END_MAX: Duration = Duration::from_secs(1);
+
+/// The stream of parts to the client.
+pub type PartStream = BoxStream<'static, Result<BackupPart, Status>>;
+
+/// Starts a backup. It ends when the client stops reading.
+pub fn begin(placement: Placement, name: String) -> PartStream {
+    let (parts, taken) = mpsc::channel(PARTS_MAX);
+    tokio::spawn(async move {
+        let (wanted, _) = watch::channel(0);
+        let (steps, heard) = mpsc::unbounded_channel();
+        let backup = Backup {
+            placement,
+            name,
+            parts: parts.clone(),
+            wanted,
+            steps,
+            heard,
+            copiers: JoinSet::new(),
+            turns: Arc::new(Semaphore::new(COPIED_MAX)),
+            shards: BTreeMap::new(),
+            is_over: false,
+        };
+        if let Err(error) = backup.run().await {
+            warn!(%error, "a backup failed");
+            let _ = parts.send(Err(everspan_admin_api::status(error))).await;
+        }
+    });
+    stream::unfold(taken, |mut taken| async { Some((taken.recv().await?, taken)) }).boxed()
+}
+
+struct Backup {
+    placement: Placement,
+    /// Name of the cluster.
+    name: String,
+    parts: mpsc::Sender<Result<BackupPart, Status>>,
+    wanted: watch::Sender<u64>,
+    steps: mpsc::UnboundedSender<(ShardId, CopyStep)>,
+    heard: mpsc::UnboundedReceiver<(ShardId, CopyStep)>,
+    copiers: JoinSet<()>,
+    turns: Arc<Semaphore>,
+    shards: BTreeMap<ShardId, CopyStep>,
+    /// True once the backup cannot succeed any more.
+    is_over: bool,
+}
+
+/// True if both snapshots have the same shards with the same slots.
+fn is_same_map(one: &Snapshot, other: &Snapshot) -> bool {
+    one.slots == other.slots && one.added == other.added && other.moves.is_empty()
+}
+
+impl Backup {
+    async fn run(mut self) -> Result<()> {
+        let began = Instant::now();
+        info!("a backup started");
+        let (mut cuts, mut unled_since) = (0, None);
+        let (snapshot, rows, taken_at) = loop {
+            self.await_slots().await?;
+            self.copy_all();
+            while self.shards.values().any(|step| *step == CopyStep::Copying) {
+                self.hear().await?;
+            }
+            match self.moment().await {
+                Ok(Some(moment)) => break moment,
+                Ok(None) => (cuts, unled_since) = (cuts + 1, None),
+                // A shard or the meta group may have no leader for a while. That is no reason to repeat hours
+                // of copying.
+                Err(error @ (Error::Unavailable(_) | Error::ResourceExhausted { .. }))
+                    if !self.is_over
+                        && unled_since.get_or_insert_with(Instant::now).elapsed() < UNLED_MAX =>
+                {
+                    info!(%error, "a backup cut failed; trying again");
+                    tokio::time::sleep(LOOK).await;
+                }
+                Err(error) => return Err(error),
+            }
+            // Withdraw this cut. Shards that found it continue, and the next cut has another number.
+            self.wanted.send_replace(0);
+            if cuts == CUTS_MAX {
+                return Err(Error::unavailable(
+                    "nodes or slots keep changing; run the backup again later",
+                ));
+            }
+            info!("a backup cut is repeated");
+        };
+        let rows = rows.into_iter().map(|(key, value)| (key, Some(value))).collect();
+        let rows = Batch { ops: rows }.encode();
+        self.send(BackupPart { begins: true, rows, ..BackupPart::default() }).await?;
+        let count = u32::try_from(self.shards.len()).unwrap_or(u32::MAX);
+        let info = BackupInfo {
+            id: Uuid::new_v4().to_string(),
+            cluster: std::mem::take(&mut self.name),
+            cluster_id: snapshot.cluster_id.to_string(),
+            founded_shards: self.placement.founded,
+            shards: count,
+            taken_at: taken_at.to_proto().to_string(),
+            version: env!("CARGO_PKG_VERSION").into(),
+        };
+        info!(backup = info.id, shards = count, took = ?began.elapsed(), "a backup is complete");
+        self.send(BackupPart { info: Some(info), ..BackupPart::default() }).await?;
+        self.wanted.send_replace(DONE);
+        let end = async { while self.copiers.join_next().await.is_some() {} };
+        // A replica that misses this drops the copy by itself.
+        let _ = tokio::time::timeout(END_MAX, end).await;
+        Ok(())
+    }
+
+    /// Cuts all shards, and returns the meta group's state at that moment; `None` if the cut failed.
+    async fn moment(&mut self) -> Result<Option<(Arc<Snapshot>, Vec<(Bytes, Bytes)>, Time)>> {
+        let older = self.placement.meta.backup().await?;
+        let number = self.placement.meta.cut().await?;
+        let (before, taken_at) = (self.snapshot(), now());
+        let is_whole = before.moves.is_empty() && self.cut(number).await?;
+        let newer = self.placement.meta.backup().await?;
+        // Read the current state, not the last one that this node received.
+        self.placement.meta.cut().await?;
+        let after = self.snapshot();
+        // The next round copies shards that were created during this one.
+        let has_all = self.shards.len() == self.last_shard(&after) as usize;
+        let is_one = is_whole && has_all && is_same_map(&before, &after);
+        Ok(is_one.then(|| (after, everspan_meta::rows_as_of_a_cut(older, newer), taken_at)))
+    }
+
+    fn snapshot(&self) -> Arc<Snapshot> {
+        self.placement.meta.snapshot().clone()
+    }
+
+    /// Number of the last shard. Shards are numbered from 1, without gaps.
+    fn last_shard(&self, snapshot: &Snapshot) -> u32 {
+        snapshot.added.last_key_value().map_or(self.placement.founded, |(id, _)| id.0)
+    }
+
+    async fn send(&self, part: BackupPart) -> Result<()> {
+        let sent = self.parts.send(Ok(part)).await;
+        sent.map_err(|_| Error::unavailable("the client of the backup has disconnected"))
+    }
+
+    /// Waits until no slots are moving.
+    async fn await_slots(&self) -> Result<()> {
+        let until = Instant::now() + MOVES_MAX;
+        while !self.snapshot().moves.is_empty() {
+            if self.parts.is_closed() || Instant::now() >= until {
+                return Err(Error::unavailable("slots are still moving between shards"));
+            }
+            tokio::time::sleep(LOOK).await;
+        }
+        Ok(())
+    }
+
+    /// Starts copiers for all shards without one.
+    fn copy_all(&mut self) {
+        let last = self.last_shard(&self.snapshot());
+        for shard in (1..=last).map(ShardId) {
+            if self.shards.contains_key(&shard) {
+                continue;
+            }
+            self.shards.insert(shard, CopyStep::Copying);
+            let copier = Copier {
+                shard,
+                shards: self.placement.shards.clone(),
+                routes: self.placement.routes.clone(),
+                parts: self.parts.clone(),
+                wanted: self.wanted.subscribe(),
+                steps: self.steps.clone(),
+                turns: self.turns.clone(),
+            };
+            self.copiers.spawn(copier.run());
+        }
+    }
+
+    /// Waits for a copier's next step.
+    async fn hear(&mut self) -> Result<()> {
+        let heard = tokio::select! {
+            heard = self.heard.recv() => heard,
+            () = self.parts.closed() => {
+                self.is_over = true;
+                return Err(Error::unavailable("the client of the backup has disconnected"));
+            }
+        };
+        match heard {
+            Some((_, CopyStep::Failed(error))) => {
+                self.is_over = true;
+                Err(error)
+            }
+            Some((shard, step)) => {
+                self.shards.insert(shard, step);
+                Ok(())
+            }
+            None => Err(Error::internal("the backup's copiers have stopped")),
+        }
+    }
+
+    /// Cuts all shards. Returns false if a shard did not reach the cut, or must be copied again.
+    async fn cut(&mut self, number: u64) -> Result<bool> {
+        self.wanted.send_replace(number);
+        let shards = &self.placement.shards;
+        try_join_all(self.shards.keys().map(|shard| shards.cut(*shard, number))).await?;
+        loop {
+            let is_void =
+                |step: &CopyStep| *step == CopyStep::Copying || *step == CopyStep::Missed(number);
+            if self.shards.values().any(is_void) {
+                return Ok(false);
+            }
+            if self.shards.values().all(|step| *step == CopyStep::Cut(number)) {
+                return Ok(true);
+            }
+            self.hear().await?;
+        }
+    }
+}

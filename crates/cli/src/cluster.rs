@@ -1,0 +1,449 @@
+//! `everspan cluster`: the command line of the admin service.
+
+mod args;
+mod backup;
+mod drill;
+mod slot_progress;
+mod tables;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    io::Write,
+    time::Duration,
+};
+
+use everspan_admin_api::{
+    Cluster, DrainNodeRequest, GetClusterRequest, GetNewNodeRequest, MergeShardsRequest,
+    NO_CLUSTER, RebalanceRequest, RemoveNodeRequest, RenewShardRequest, Shard, SplitShardsRequest,
+    TransferLeaderRequest, VerifyRowsRequest,
+};
+use tonic::{Code, Status};
+
+pub(crate) use args::ClusterArgs;
+use args::ClusterCommand;
+use everspan_client::connect::{self, Client};
+use everspan_client::output::say;
+use slot_progress::SlotProgress;
+use tables::{list, nodes, shards, status};
+
+/// How often a waiting command checks the cluster.
+const LOOK: Duration = Duration::from_secs(1);
+/// How many checks in a row may miss a needed node or leader. The node may only be restarting.
+const FEW_LOOKS: u32 = 10;
+
+/// Runs the command.
+///
+/// # Errors
+/// The message for the user.
+pub(crate) fn run(args: &ClusterArgs) -> Result<(), String> {
+    connect::run(command(args))
+}
+
+async fn command(args: &ClusterArgs) -> Result<(), String> {
+    if let ClusterCommand::Restore { from, check: true } = &args.command {
+        let manifest = backup::check(from)?;
+        return show(args, &manifest.info, || backup::described(from, &manifest));
+    }
+    let is_long = matches!(args.command, ClusterCommand::Restore { .. } | ClusterCommand::Drill(_));
+    let mut client = args.node.connect(is_long).await?;
+    match &args.command {
+        ClusterCommand::Status => {
+            let cluster = look(&mut client).await?;
+            show(args, &cluster, || status(&cluster))
+        }
+        ClusterCommand::Nodes => {
+            let cluster = look(&mut client).await?;
+            show(args, &cluster.nodes, || nodes(&cluster))
+        }
+        ClusterCommand::Shards => {
+            let cluster = look(&mut client).await?;
+            show(args, &cluster.shards, || shards(&cluster))
+        }
+        ClusterCommand::AddNode { peer_address, config } => {
+            let new = client.get_new_node(GetNewNodeRequest {}).await.map_err(told)?.into_inner();
+            let text = new.configuration(&peer_address.to_string());
+            let Some(path) = config else {
+                return show(args, &new, || text);
+            };
+            let failed = |e: std::io::Error| format!("{}: {e}", path.display());
+            let mut file = std::fs::File::create_new(path).map_err(failed)?;
+            let written = file.write_all(text.as_bytes()).and_then(|()| file.sync_all());
+            if written.is_err() {
+                // An incomplete file would block the next attempt.
+                let _ = std::fs::remove_file(path);
+            }
+            written.map_err(failed)?;
+            ProgressLog::of(args).say(format!(
+                "start node {} with\n  everspan server --config {}\n",
+                new.node,
+                path.display()
+            ));
+            has_its_part(args, &mut client, new.node).await?;
+            changed(args, &mut client).await
+        }
+        ClusterCommand::Drain { node, undo, no_wait } => {
+            let request = DrainNodeRequest { node: *node, undo: *undo };
+            client.drain_node(request).await.map_err(told)?;
+            if !undo && !no_wait {
+                drained(args, &mut client, *node).await?;
+            }
+            changed(args, &mut client).await
+        }
+        ClusterCommand::RemoveNode { node } => {
+            client.remove_node(RemoveNodeRequest { node: *node }).await.map_err(told)?;
+            changed(args, &mut client).await
+        }
+        ClusterCommand::Split { shard, no_wait } => {
+            let request = SplitShardsRequest { shard: shard.unwrap_or(0) };
+            client.split_shards(request).await.map_err(told)?;
+            if !no_wait {
+                slots_moved(args, &mut client).await?;
+            }
+            changed(args, &mut client).await
+        }
+        ClusterCommand::Merge { shard, no_wait } => {
+            let request = MergeShardsRequest { shard: shard.unwrap_or(0) };
+            client.merge_shards(request).await.map_err(told)?;
+            if !no_wait {
+                slots_moved(args, &mut client).await?;
+            }
+            changed(args, &mut client).await
+        }
+        ClusterCommand::Drill(order) => {
+            let last = drill::drill(&mut client, order, args.json).await?;
+            show(args, &last, || format!("the drill is over: {}\n", drill::described(&last)))?;
+            drill::outcome(&last)
+        }
+        ClusterCommand::Verify { shard } => verified(args, &mut client, *shard).await,
+        ClusterCommand::Backup { to } => {
+            let manifest = backup::backup(client, to, args.json).await?;
+            show(args, &manifest.info, || backup::described(to, &manifest))
+        }
+        ClusterCommand::Restore { from, .. } => {
+            let (manifest, is_new) = backup::restore(client, from, args.json).await?;
+            show(args, &manifest.info, || {
+                let what = if is_new { "restored" } else { "had already been restored here" };
+                format!("{what}: {}{}", backup::described(from, &manifest), backup::RESTART_WORKERS)
+            })
+        }
+        ClusterCommand::Rebalance => {
+            rebalanced(args, &mut client).await?;
+            changed(args, &mut client).await
+        }
+        ClusterCommand::Renew { shard, accept_loss: false, .. } => Err(format!(
+            "this permanently deletes all data of shard {shard}: workflows with their histories and timers, \
+             schedules, and messages to and from them. If none of its nodes can ever return, `drain` them \
+             and add --accept-loss"
+        )),
+        ClusterCommand::Renew { shard, lost, .. } => {
+            let request = RenewShardRequest { shard: *shard, lost: lost.clone() };
+            client.renew_shard(request).await.map_err(told)?;
+            changed(args, &mut client).await
+        }
+        ClusterCommand::TransferLeader { shard, node } => {
+            let request = TransferLeaderRequest { shard: *shard, node: *node };
+            client.transfer_leader(request).await.map_err(told)?;
+            changed(args, &mut client).await
+        }
+    }
+}
+
+/// Progress of a waiting command, each line once. With `--json` it goes to standard error.
+struct ProgressLog {
+    is_json: bool,
+    said: String,
+}
+
+impl ProgressLog {
+    fn of(args: &ClusterArgs) -> Self {
+        Self { is_json: args.json, said: String::new() }
+    }
+
+    fn say(&mut self, line: String) {
+        if line == self.said {
+            return;
+        }
+        if self.is_json {
+            eprint!("{line}");
+        } else {
+            say(&line);
+        }
+        self.said = line;
+    }
+}
+
+/// For how many checks in a row each shard has had no leader: the command may wait for it in vain.
+#[derive(Default)]
+struct LeaderlessShards(BTreeMap<u32, u32>);
+
+impl LeaderlessShards {
+    /// An error once one of `shards` has had no leader for too many checks.
+    fn check<'a>(&mut self, shards: impl IntoIterator<Item = &'a Shard>) -> Result<(), String> {
+        let none = shards.into_iter().filter(|shard| shard.leader == 0);
+        self.0 = none.map(|s| (s.id, self.0.get(&s.id).map_or(1, |looks| looks + 1))).collect();
+        let stuck = self.0.iter().filter(|(_, looks)| **looks > FEW_LOOKS);
+        let none: Vec<u64> = stuck.map(|(id, _)| u64::from(*id)).collect();
+        if none.is_empty() {
+            return Ok(());
+        }
+        Err(format!(
+            "shards without a leader: {}. They wait for absent nodes. Start those nodes, or see `everspan \
+             recover` in docs/operations.md",
+            list(&none)
+        ))
+    }
+}
+
+/// Ends a command that changed the cluster. With `--json` it prints the new state.
+async fn changed(args: &ClusterArgs, client: &mut Client) -> Result<(), String> {
+    if args.json { show(args, &look(client).await?, String::new) } else { Ok(()) }
+}
+
+fn told(status: Status) -> String {
+    match status.code() {
+        // A node that injects faults says so here, too.
+        Code::Unimplemented if status.message().starts_with(NO_CLUSTER) => status.message().into(),
+        Code::Unimplemented => NO_CLUSTER.into(),
+        _ => connect::message_of(&status),
+    }
+}
+
+async fn look(client: &mut Client) -> Result<Cluster, String> {
+    let cluster = client.get_cluster(GetClusterRequest::default()).await;
+    cluster.map(tonic::Response::into_inner).map_err(told)
+}
+
+/// Waits until a node has joined and nothing moves any more, and shows the progress.
+async fn has_its_part(args: &ClusterArgs, client: &mut Client, node: u64) -> Result<(), String> {
+    let mut progress = ProgressLog::of(args);
+    let mut leaderless = LeaderlessShards::default();
+    loop {
+        let cluster = look(client).await?;
+        leaderless.check(&cluster.shards)?;
+        let found = cluster.nodes.iter().find(|n| n.id == node && n.is_there);
+        let moving = cluster.shards.iter().filter(|s| s.leader == 0 || !s.is_settled).count();
+        let count = cluster.nodes.iter().filter(|n| n.state == "up" && n.is_there).count();
+        let replicas: usize = cluster.shards.iter().map(|s| s.wanted.len()).sum();
+        let has = found.map_or(0, |n| n.replicas as usize);
+        if found.is_some() && moving == 0 && has + 1 >= replicas / count.max(1) {
+            progress.say(format!("node {node} has {has} replicas\n"));
+            return Ok(());
+        }
+        let line = match found {
+            None => format!("waiting for node {node}\n"),
+            Some(_) => format!("node {node} has {has} replicas, {moving} shards are moving\n"),
+        };
+        progress.say(line);
+        tokio::time::sleep(LOOK).await;
+    }
+}
+
+/// Whether the meta group has a majority without a node, and whether all of its voters answer.
+fn can_spare(cluster: &Cluster, node: u64) -> (bool, bool) {
+    let voters = || cluster.nodes.iter().filter(|n| n.is_meta_voter);
+    let left = voters().filter(|n| n.is_there && n.id != node).count();
+    (left * 2 > voters().count(), voters().all(|n| n.is_there))
+}
+
+/// True if a shard should have a replica on a node, or still needs the vote of the one that it has there. A lost node
+/// does not report its replicas, so only the shard's leader knows.
+fn needs(shard: &Shard, node: u64) -> bool {
+    shard.wanted.contains(&node) || shard.voters.contains(&node)
+}
+
+/// Waits until no shard has a replica on a node, and the meta group does not need its vote, and shows the progress.
+async fn drained(args: &ClusterArgs, client: &mut Client, node: u64) -> Result<(), String> {
+    let mut progress = ProgressLog::of(args);
+    let (mut few_looks, mut leaderless) = (0, LeaderlessShards::default());
+    loop {
+        let cluster = look(client).await?;
+        leaderless.check(cluster.shards.iter().filter(|s| needs(s, node)))?;
+        let wanted = cluster.shards.iter().filter(|s| needs(s, node)).count();
+        let found = cluster.nodes.iter().find(|n| n.id == node);
+        let (replicas, leads) = found.map_or((0, 0), |n| (n.replicas, n.leads));
+        if wanted == 0 && replicas == 0 {
+            let (is_spare, all_answer) = can_spare(&cluster, node);
+            if !is_spare {
+                few_looks = if all_answer { 0 } else { few_looks + 1 };
+                if few_looks > FEW_LOOKS {
+                    return Err(format!(
+                        "node {node} has no replicas, but the meta group has no majority without it: start \
+                         the nodes that do not answer before you stop it"
+                    ));
+                }
+                progress.say(format!("node {node} has no replicas, and still votes\n"));
+                tokio::time::sleep(LOOK).await;
+                continue;
+            }
+            progress.say(format!("node {node} has no replicas: you can stop and remove it\n"));
+            return Ok(());
+        }
+        let spare = || cluster.nodes.iter().filter(|n| n.id != node && n.state == "up");
+        let count = cluster.shards.iter().map(|s| s.wanted.len()).max().unwrap_or(0);
+        let are_there = spare().filter(|n| n.is_there).count() >= count;
+        few_looks = if are_there { 0 } else { few_looks + 1 };
+        if spare().count() < count || few_looks > FEW_LOOKS {
+            return Err(format!(
+                "node {node} leads {leads} shards and keeps {wanted} replicas: there are too few other \
+                 nodes for {count} replicas of each shard. Add a node, and the drain continues by \
+                 itself"
+            ));
+        }
+        // A node that is lost reports no replicas.
+        let left = wanted.max(replicas as usize);
+        let line = format!("node {node} still has {left} replicas, and leads {leads} shards\n");
+        progress.say(line);
+        tokio::time::sleep(LOOK).await;
+    }
+}
+
+/// The result of comparing a shard's replicas.
+#[derive(Default, serde::Serialize)]
+struct ReplicaComparison {
+    shard: u32,
+    rows: u64,
+    /// Nodes whose rows are all the same.
+    same: BTreeSet<u64>,
+    /// Nodes with different rows.
+    differ: BTreeSet<u64>,
+    /// Nodes that did not answer for some rows.
+    silent: BTreeSet<u64>,
+}
+
+/// Compares the rows of replicas; an error if some differ.
+async fn verified(
+    args: &ClusterArgs,
+    client: &mut Client,
+    only: Option<u32>,
+) -> Result<(), String> {
+    let cluster = look(client).await?;
+    let shards = cluster.shards.iter().map(|s| s.id).filter(|id| only.is_none_or(|o| o == *id));
+    let shards: Vec<u32> = shards.collect();
+    if shards.is_empty() {
+        return Err(format!("there is no shard {}", only.unwrap_or_default()));
+    }
+    let mut all = Vec::new();
+    for shard in shards {
+        let mut compared = ReplicaComparison { shard, ..ReplicaComparison::default() };
+        let mut from = Vec::new();
+        loop {
+            let request = VerifyRowsRequest { shard, from };
+            let page = client.verify_rows(request).await.map_err(told)?.into_inner();
+            compared.rows += page.rows;
+            compared.same.extend(page.same);
+            compared.differ.extend(page.differ);
+            compared.silent.extend(page.silent);
+            if page.next.is_empty() {
+                break;
+            }
+            from = page.next;
+        }
+        compared.same.retain(|n| !compared.differ.contains(n) && !compared.silent.contains(n));
+        if !args.json {
+            let nodes = |nodes: &BTreeSet<u64>| list(&nodes.iter().copied().collect::<Vec<_>>());
+            let mut line = format!("shard {shard}: {} rows", compared.rows);
+            for (what, nodes) in [
+                ("the same on", nodes(&compared.same)),
+                ("OTHERS ON", nodes(&compared.differ)),
+                ("not compared on", nodes(&compared.silent)),
+            ] {
+                if !nodes.is_empty() {
+                    line += &format!(", {what} {nodes}");
+                }
+            }
+            say(&(line + "\n"));
+        }
+        all.push(compared);
+    }
+    if args.json {
+        show(args, &all, String::new)?;
+    }
+    match all.iter().filter(|compared| !compared.differ.is_empty()).count() {
+        0 => Ok(()),
+        count => Err(format!("replicas of {count} shards differ")),
+    }
+}
+
+/// Spreads replicas and leaders until nothing moves any more, and shows the progress.
+async fn rebalanced(args: &ClusterArgs, client: &mut Client) -> Result<(), String> {
+    let mut progress = ProgressLog::of(args);
+    let mut leaderless = LeaderlessShards::default();
+    loop {
+        let begun = client.rebalance(RebalanceRequest {}).await.map_err(told)?.into_inner().begun;
+        let cluster = look(client).await?;
+        leaderless.check(&cluster.shards)?;
+        let moving = cluster.shards.iter().filter(|s| s.leader == 0 || !s.is_settled).count();
+        if begun == 0 && moving == 0 {
+            progress.say("replicas and leaders are spread\n".into());
+            return Ok(());
+        }
+        let line = format!("{moving} shards are moving, {begun} moves began\n");
+        progress.say(line);
+        tokio::time::sleep(LOOK).await;
+    }
+}
+
+/// Waits until no slots are moving, and shows the progress.
+async fn slots_moved(args: &ClusterArgs, client: &mut Client) -> Result<(), String> {
+    let mut progress = ProgressLog::of(args);
+    let (mut slots, mut leaderless) = (SlotProgress::default(), LeaderlessShards::default());
+    loop {
+        let cluster = look(client).await?;
+        let moves =
+            |shard: &&Shard| cluster.moves.iter().any(|m| [m.from, m.to].contains(&shard.id));
+        leaderless.check(cluster.shards.iter().filter(moves))?;
+        if cluster.moves.is_empty() {
+            let holders = cluster.shards.iter().filter(|s| s.slots > 0).count();
+            progress.say(format!("all slots have moved; {holders} shards have slots\n"));
+            return Ok(());
+        }
+        progress.say(slots.look(&cluster.moves));
+        tokio::time::sleep(LOOK).await;
+    }
+}
+
+fn show(
+    args: &ClusterArgs,
+    value: &impl serde::Serialize,
+    table: impl FnOnce() -> String,
+) -> Result<(), String> {
+    if args.json {
+        let text = serde_json::to_string_pretty(value).map_err(|e| e.to_string())?;
+        say(&format!("{text}\n"));
+    } else {
+        say(&table());
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use everspan_admin_api::Node;
+
+    use super::*;
+
+    #[test]
+    fn a_shard_needs_a_node_until_it_votes_without_it() {
+        let shard = |wanted: &[u64], voters: &[u64]| Shard {
+            wanted: wanted.to_vec(),
+            voters: voters.to_vec(),
+            ..Shard::default()
+        };
+        assert!(needs(&shard(&[1, 2, 3], &[1, 2, 3]), 1));
+        assert!(needs(&shard(&[2, 3, 4], &[1, 2, 3]), 1), "the new replica is not complete");
+        assert!(!needs(&shard(&[2, 3, 4], &[2, 3, 4]), 1));
+    }
+
+    #[test]
+    fn a_node_can_be_spared_where_most_others_vote() {
+        let node =
+            |id, is_meta_voter, is_there| Node { id, is_meta_voter, is_there, ..Node::default() };
+        let of =
+            |nodes: &[Node]| can_spare(&Cluster { nodes: nodes.to_vec(), ..Cluster::default() }, 1);
+        let (one, two) = (node(1, true, true), node(2, true, true));
+        assert_eq!(of(&[one.clone(), two.clone()]), (false, true));
+        assert_eq!(of(&[node(1, false, true), two.clone()]), (true, true));
+        assert_eq!(of(&[one.clone(), two.clone(), node(3, true, true)]), (true, true));
+        assert_eq!(of(&[one, two, node(3, true, false)]), (false, false));
+    }
+}

@@ -1,0 +1,141 @@
+//! `everspan cluster drill`.
+
+use std::{pin::pin, time::Duration};
+
+use clap::{Args, ValueEnum};
+use everspan_admin_api::{DrillAction, DrillProgress, EndDrillRequest, StartDrillRequest};
+use everspan_types::duration;
+
+use super::told;
+use everspan_client::connect::Client;
+use everspan_client::output::say;
+
+/// What fails in a drill.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(crate) enum DrillTarget {
+    /// A node leads nothing, and takes no new work
+    Leaders,
+    /// A node and the other nodes do not hear each other
+    CutOff,
+    /// A node stops in good order, and starts again
+    Stop,
+    /// All nodes of a zone, and the other nodes, do not hear each other
+    Zone,
+}
+
+/// Flags of `everspan cluster drill`.
+#[derive(Debug, Args)]
+pub(crate) struct DrillArgs {
+    /// What fails
+    pub(crate) what: DrillTarget,
+    /// Number of the node, or name of the zone
+    pub(crate) name: String,
+    /// For how long
+    #[arg(long = "for", value_name = "TIME", default_value = "1m", value_parser = duration::flag)]
+    pub(crate) lasts: Duration,
+    /// How many calls may fail. One more ends the drill
+    #[arg(long, value_name = "N", default_value_t = 10)]
+    pub(crate) failures_max: u64,
+}
+
+impl DrillArgs {
+    fn request(&self) -> Result<StartDrillRequest, String> {
+        let action = match self.what {
+            DrillTarget::Leaders => DrillAction::StepBack,
+            DrillTarget::CutOff | DrillTarget::Zone => DrillAction::CutOff,
+            DrillTarget::Stop => DrillAction::Stop,
+        };
+        let is_zone = self.what == DrillTarget::Zone;
+        let node = if is_zone { Ok(0) } else { self.name.parse() };
+        Ok(StartDrillRequest {
+            action: action.into(),
+            node: node.map_err(|_| format!("{:?} is not the number of a node", self.name))?,
+            zone: if is_zone { self.name.clone() } else { String::new() },
+            lasts_ms: u64::try_from(self.lasts.as_millis()).unwrap_or(u64::MAX),
+            failures_max: self.failures_max,
+        })
+    }
+}
+
+/// Runs a drill, shows what callers meet, and returns the last message. Ctrl-C ends the drill.
+///
+/// # Errors
+/// The message for the user, if the drill is refused or nobody watches over it any more.
+pub(super) async fn drill(
+    client: &mut Client,
+    args: &DrillArgs,
+    is_json: bool,
+) -> Result<DrillProgress, String> {
+    let mut messages = client.start_drill(args.request()?).await.map_err(told)?.into_inner();
+    let show = |line: String| if is_json { eprintln!("{line}") } else { say(&(line + "\n")) };
+    show(format!("the drill begins. It lasts {} s; Ctrl-C ends it", args.lasts.as_secs_f64()));
+    let (mut interrupted, mut is_ending) = (pin!(tokio::signal::ctrl_c()), false);
+    let mut said = String::new();
+    loop {
+        tokio::select! {
+            _ = &mut interrupted, if !is_ending => {
+                is_ending = true;
+                client.end_drill(EndDrillRequest {}).await.map_err(told)?;
+            }
+            message = messages.message() => match message.map_err(told)? {
+                Some(last) if last.is_over => return Ok(last),
+                Some(progress) => {
+                    let line = described(&progress);
+                    if line != said {
+                        show(line.clone());
+                        said = line;
+                    }
+                }
+                None => return Err("the node that watched over the drill is gone. The drill ends by itself".into()),
+            }
+        }
+    }
+}
+
+/// What callers have met.
+pub(super) fn described(progress: &DrillProgress) -> String {
+    let DrillProgress { calls, failed, median_us, longest_us, .. } = progress;
+    let time = |micros: u64| match micros {
+        0..1_000_000 => format!("{} ms", micros.div_ceil(1_000)),
+        _ => format!("{:.1} s", Duration::from_micros(micros).as_secs_f64()),
+    };
+    let (median, longest) = (time(*median_us), time(*longest_us));
+    format!("{calls} calls, {failed} failed; half took {median} at most, the longest {longest}")
+}
+
+/// The outcome for the exit code.
+///
+/// # Errors
+/// If the drill ended early, or left something behind.
+pub(super) fn outcome(last: &DrillProgress) -> Result<(), String> {
+    if !last.ended_because.is_empty() {
+        return Err(format!("the drill ended before its time: {}", last.ended_because));
+    }
+    match last.is_whole {
+        true => Ok(()),
+        false => {
+            Err("a minute after the drill, replicas are missing; see `everspan cluster status`"
+                .into())
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_drill_says_what_callers_met() {
+        let progress = DrillProgress {
+            calls: 120,
+            failed: 1,
+            median_us: 2_900,
+            longest_us: 1_640_000,
+            ..DrillProgress::default()
+        };
+        let text = "120 calls, 1 failed; half took 3 ms at most, the longest 1.6 s";
+        assert_eq!(described(&progress), text);
+        assert!(outcome(&progress).is_err_and(|why| why.contains("replicas are missing")));
+        assert_eq!(outcome(&DrillProgress { is_whole: true, ..progress }), Ok(()));
+    }
+}

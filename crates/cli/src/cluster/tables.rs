@@ -1,0 +1,187 @@
+//! The tables of `everspan cluster status`, `nodes` and `shards`.
+
+use everspan_admin_api::{Cluster, Shard};
+
+use everspan_client::output::{cells, table};
+
+/// Formats numbers of nodes.
+pub(super) fn list(nodes: &[u64]) -> String {
+    nodes.iter().map(u64::to_string).collect::<Vec<_>>().join(",")
+}
+
+pub(super) fn status(cluster: &Cluster) -> String {
+    let count = |what: &dyn Fn(&Shard) -> bool| cluster.shards.iter().filter(|s| what(s)).count();
+    let members = || cluster.nodes.iter().filter(|n| n.state != "removed");
+    let there = members().filter(|n| n.is_there).count();
+    let led = count(&|s| s.leader != 0);
+    let moving = count(&|s| s.leader != 0 && !s.is_settled);
+    // If only the leader has the latest entries, the shard does not survive its loss.
+    let weak = count(&|s| s.leader != 0 && s.close.len() < s.wanted.len());
+    let of = cluster.shards.len();
+    let holders = count(&|s| s.slots > 0);
+    let mut rows = vec![
+        cells(["cluster", &format!("{} ({})", cluster.name, cluster.id)]),
+        cells(["nodes", &format!("{there} of {} answer", members().count())]),
+        cells([
+            "shards",
+            &format!("{led} of {of} have a leader, {moving} are moving, {weak} lack a replica"),
+        ]),
+        cells([
+            "slots",
+            &match cluster.moves.iter().map(|m| m.left).sum() {
+                0_u32 => format!("in {holders} shards"),
+                left => format!("{left} are moving"),
+            },
+        ]),
+        cells([
+            "meta group",
+            &match cluster.meta_leader {
+                0 => "no leader".to_owned(),
+                leader => format!("led by node {leader}"),
+            },
+        ]),
+        cells(["protocol", &protocol(cluster)]),
+    ];
+    if !cluster.faults.is_empty() {
+        rows.push(cells(["faults", &cluster.faults]));
+    }
+    let open = cluster.nodes.iter().filter(|node| node.is_open && node.is_there);
+    let open: Vec<u64> = open.map(|node| node.id).collect();
+    if !open.is_empty() {
+        let what = format!(
+            "other machines can do anything on nodes {}, which ask for no credentials",
+            list(&open)
+        );
+        rows.push(cells(["warning", &what]));
+    }
+    let breakable = cluster.nodes.iter().filter(|node| node.is_breakable);
+    let breakable: Vec<u64> = breakable.map(|node| node.id).collect();
+    if !breakable.is_empty() {
+        let what = format!("nodes {} may be broken on purpose", list(&breakable));
+        rows.push(cells(["faults", &what]));
+    }
+    if let Some(drill) = cluster.drill.as_ref().filter(|drill| drill.seconds_left > 0) {
+        let what = format!("on nodes {}, {} s left", list(&drill.nodes), drill.seconds_left);
+        rows.push(cells(["drill", &what]));
+    }
+    table(&rows)
+}
+
+/// Describes the protocol in use, and the nodes that do not support a newer one yet.
+fn protocol(cluster: &Cluster) -> String {
+    let now = cluster.protocol;
+    let members = || cluster.nodes.iter().filter(|n| n.state != "removed");
+    let newest = members().map(|n| n.protocol).max().unwrap_or(0);
+    if newest <= now {
+        return now.to_string();
+    }
+    let older: Vec<u64> = members().filter(|n| n.protocol < newest).map(|n| n.id).collect();
+    match older.is_empty() {
+        true => format!("{now}, and soon {newest}"),
+        false => format!("{now}, until nodes {} speak {newest} too", list(&older)),
+    }
+}
+
+/// Formats a figure that nodes of earlier releases do not tell.
+fn told<T>(figure: Option<T>, shown: impl FnOnce(T) -> String) -> String {
+    figure.map_or_else(|| "-".to_owned(), shown)
+}
+
+pub(super) fn nodes(cluster: &Cluster) -> String {
+    let mut rows = vec![cells([
+        "NODE",
+        "ADDRESS",
+        "ZONE",
+        "STATE",
+        "THERE",
+        "REPLICAS",
+        "LEADS",
+        "META",
+        "RELEASE",
+        "DISK",
+        "PROCESSOR",
+    ])];
+    rows.extend(cluster.nodes.iter().map(|n| {
+        cells([
+            &n.id.to_string(),
+            &n.address,
+            if n.zone.is_empty() { "-" } else { &n.zone },
+            &n.state,
+            if n.is_there { "yes" } else { "no" },
+            &n.replicas.to_string(),
+            &n.leads.to_string(),
+            match n.id {
+                id if id == cluster.meta_leader => "leads",
+                _ if n.is_meta_voter => "votes",
+                _ => "follows",
+            },
+            if n.release.is_empty() { "-" } else { &n.release },
+            &told(n.disk_used_percent(), |used| format!("{used}%")),
+            &told(n.processor_percent, |used| format!("{used}%")),
+        ])
+    }));
+    table(&rows)
+}
+
+pub(super) fn shards(cluster: &Cluster) -> String {
+    let mut rows = vec![cells([
+        "SHARD",
+        "SLOTS",
+        "LEADER",
+        "PLACED ON",
+        "VOTE",
+        "LEARN",
+        "CLOSE",
+        "TERM",
+        "COMMITTED",
+        "MOVES",
+        "CALLS/S",
+        "OPEN",
+    ])];
+    rows.extend(cluster.shards.iter().map(|s| {
+        cells([
+            &s.id.to_string(),
+            &match s.slots {
+                0 => "none".to_owned(),
+                count => format!("{}-{}", s.first_slot, s.first_slot + count - 1),
+            },
+            &if s.leader == 0 { "none".to_owned() } else { s.leader.to_string() },
+            &list(&s.wanted),
+            &list(&s.voters),
+            &list(&s.learners),
+            &list(&s.close),
+            &s.term.to_string(),
+            &s.committed.to_string(),
+            if s.is_settled { "no" } else { "yes" },
+            &told(s.calls_per_second, |calls| format!("{calls:.1}")),
+            &told(s.open_executions, |open| open.to_string()),
+        ])
+    }));
+    table(&rows)
+}
+
+#[cfg(test)]
+mod tests {
+    use everspan_admin_api::Node;
+
+    use super::*;
+
+    #[test]
+    fn columns_line_up() {
+        let shard = |id| Shard { id, leader: 2, wanted: vec![1, 2, 3], ..Shard::default() };
+        let cluster = Cluster {
+            nodes: vec![Node { id: 1, state: "up".into(), is_there: true, ..Node::default() }],
+            shards: vec![shard(1), shard(10)],
+            ..Cluster::default()
+        };
+        let text = shards(&cluster);
+        let lines: Vec<&str> = text.lines().collect();
+        assert_eq!(lines.len(), 3);
+        let at = |line: &str| line.find('2').unwrap_or(0);
+        assert_eq!(at(lines[1]), at(lines[2]));
+        assert!(status(&cluster).contains("2 of 2 have a leader, 2 are moving, 2 lack a replica"));
+        assert!(nodes(&cluster).contains("follows"));
+        let disk = Node { disk_bytes: Some(500), disk_free_bytes: Some(85), ..Node::default() };
+        assert!(nodes(&Cluster { nodes: vec![disk], ..Cluster::default() }).contains("83%"));
+    }
+}

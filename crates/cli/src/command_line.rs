@@ -1,0 +1,86 @@
+//! The commands of the program. Each has its flags in its own module.
+
+#[cfg(test)]
+mod tests;
+
+use std::path::PathBuf;
+
+use clap::{Parser, Subcommand};
+use everspan_dev::{DevArgs, chaos::CheckArgs, pause, test_server::TestServerArgs, web_ui};
+
+use crate::{
+    cluster::ClusterArgs,
+    import::{ExportArgs, ImportArgs},
+    keys::KeysArgs,
+    limits::LimitsArgs,
+    server::{RecoverArgs, ServerArgs},
+    stuck::StuckArgs,
+    temporal::{OperatorArgs, WorkerArgs},
+};
+
+/// A durable-execution server that speaks the Temporal API.
+#[derive(Debug, Parser)]
+#[command(name = "everspan", version, arg_required_else_help = true)]
+pub(crate) struct Cli {
+    /// What to do.
+    #[command(subcommand)]
+    pub(crate) command: Command,
+}
+
+/// The subcommands.
+#[derive(Debug, Subcommand)]
+pub(crate) enum Command {
+    /// Start a development server on loopback addresses: one node, or a small cluster
+    Dev(Box<DevArgs>),
+    /// Start a node from a configuration file
+    Server(ServerArgs),
+    /// Show and change a running cluster
+    Cluster(ClusterArgs),
+    /// Issue, list and revoke API keys for clients
+    Keys(KeysArgs),
+    /// Show and change the limits of single namespaces, while the server runs
+    Limits(LimitsArgs),
+    /// Take workflows over from a Temporal server, or read histories from files
+    Import(Box<ImportArgs>),
+    /// Write histories of workflows to files, in JSON
+    Export(Box<ExportArgs>),
+    /// Show which executions wait for somebody, and why. Exit code 3: some do
+    Stuck(StuckArgs),
+    /// Commands of `temporal operator` that SDKs run in tests
+    Operator(Box<OperatorArgs>),
+    /// Commands of `temporal worker` that SDKs run in tests
+    Worker(Box<WorkerArgs>),
+    /// Last resort: let shards of a stopped node continue without permanently lost replicas
+    Recover(RecoverArgs),
+    /// Print a commented configuration file with every setting and its default
+    Config,
+    /// Start a server for tests whose time can be skipped, as SDKs do: `everspan PORT` is the same
+    TestServer(TestServerArgs),
+    /// Print a script that completes this command in a shell
+    Completions {
+        /// Which
+        shell: clap_complete::Shell,
+    },
+    /// Write man pages of this command and its subcommands
+    Man {
+        /// The directory to write them to
+        dir: PathBuf,
+    },
+    /// Run the Web UI until standard input ends
+    #[command(name = web_ui::COMMAND, hide = true)]
+    AttendWebUi {
+        /// Its program
+        program: PathBuf,
+    },
+    /// Have a process stand still until the time is over, or standard input ends
+    #[command(name = pause::PAUSE_COMMAND, hide = true)]
+    PauseProcess {
+        /// ID of the process
+        pid: i32,
+        /// For how long, in milliseconds
+        millis: u64,
+    },
+    /// Check that what nodes acknowledged is there
+    #[command(hide = true)]
+    CheckAcknowledged(CheckArgs),
+}

@@ -1,0 +1,106 @@
+//! `everspan import` and `everspan export`: workflows and histories to and from other servers.
+
+mod args;
+mod files;
+mod tell;
+
+use everspan_import::{Migration, Remote, Report, Selection};
+
+pub(crate) use args::{ExportArgs, ImportArgs};
+pub(crate) use files::export;
+
+use args::Mode;
+use everspan_client::connect;
+use everspan_client::output::say;
+use tell::{Progress, counted, told};
+
+/// Namespace of a command that names none.
+const NAMESPACE: &str = "default";
+const NEW_STARTS: &str = "workflows keep beginning on the old server: \
+    give their clients the new address, and repeat the command";
+
+/// Runs `everspan import`.
+///
+/// # Errors
+/// The message for the user.
+pub(crate) fn import(args: &ImportArgs) -> Result<(), String> {
+    connect::run(async {
+        match &args.from.address {
+            Some(_) => migrate(args).await,
+            None => files::import(args).await,
+        }
+    })
+}
+
+async fn migrate(args: &ImportArgs) -> Result<(), String> {
+    let from = args.from.node("--from")?.access(args.rate).await?;
+    // Only the old server needs protection from this command.
+    let to = args.to.node("--to")?.access(0).await?;
+    let every = Remote::new(from.clone(), "");
+    let names = match args.namespace.is_empty() {
+        true => every.namespaces().await.map_err(|e| e.to_string())?,
+        false => args.namespace.clone(),
+    };
+    let migrations: Vec<Migration> = names
+        .into_iter()
+        .map(|namespace| Migration {
+            from: Remote::new(from.clone(), &namespace),
+            to: Remote::new(to.clone(), &namespace),
+            namespace,
+            options: args.options(),
+        })
+        .collect();
+    let mode = args.mode();
+    for migration in &migrations {
+        migration.check_servers().await.map_err(|e| e.to_string())?;
+        if matches!(mode, Mode::Move | Mode::Undo) {
+            migration.check_roles().await.map_err(|e| e.to_string())?;
+        }
+    }
+    let selection =
+        Selection { query: args.query.clone().unwrap_or_default(), closed: args.closed };
+    let progress = Progress::new(args.json);
+    let mut reports: Vec<Report> = Vec::new();
+    for migration in &migrations {
+        let tell = |report: &Report| progress.tell(report);
+        let done = match mode {
+            Mode::Plan => migration.plan(&selection, tell).await,
+            Mode::Move => migration.run(&selection, tell).await,
+            Mode::Verify => migration.verify(&selection, tell).await,
+            Mode::Undo => migration.undo(&selection, tell).await,
+        };
+        reports.push(done.map_err(|e| format!("{e}\n{}", again(mode)))?);
+    }
+    if args.json {
+        say(&(serde_json::to_string_pretty(&reports).map_err(|e| e.to_string())? + "\n"));
+    } else {
+        reports.iter().for_each(|report| say(&told(report, mode)));
+    }
+    verdict(&reports, mode)
+}
+
+/// Fails unless all has moved, and the comparison of both servers has found no fault.
+fn verdict(reports: &[Report], mode: Mode) -> Result<(), String> {
+    let sum = |count: fn(&Report) -> u64| reports.iter().map(count).sum::<u64>();
+    let refused = sum(|report| report.refused);
+    let schedules = sum(|report| report.refused_schedules.len() as u64);
+    let faults = sum(|report| report.fault_count + report.schedule_faults.len() as u64);
+    let verb = if mode == Mode::Undo { "go back" } else { "move" };
+    let errors = [
+        (refused > 0).then(|| format!("{} did not {verb}", counted(refused, "workflow"))),
+        (schedules > 0).then(|| format!("{} did not {verb}", counted(schedules, "schedule"))),
+        (faults > 0)
+            .then(|| format!("the comparison of both servers found {}", counted(faults, "fault"))),
+        reports.iter().any(|report| report.has_new_starts).then(|| NEW_STARTS.to_owned()),
+    ];
+    let errors: Vec<String> = errors.into_iter().flatten().collect();
+    if errors.is_empty() || mode == Mode::Plan { Ok(()) } else { Err(errors.join("\n")) }
+}
+
+/// What to do after an error.
+fn again(mode: Mode) -> &'static str {
+    match mode {
+        Mode::Plan | Mode::Verify => "nothing has changed",
+        Mode::Move | Mode::Undo => "repeat the command: it goes on where it stood",
+    }
+}

@@ -1,0 +1,107 @@
+//! Histories to and from files.
+
+use std::{
+    io::Write,
+    path::{Path, PathBuf},
+};
+
+use everspan_import::{
+    Remote,
+    files::{self, ExportOutcome, OpenRun},
+};
+use everspan_proto::common::WorkflowExecution;
+
+use super::{ExportArgs, ImportArgs, NAMESPACE, tell::Progress};
+use everspan_client::connect;
+use everspan_client::output::say;
+
+/// Prints a line to standard error, since scripts read the output.
+fn warn(line: &str) {
+    // A closed pipe does not stop the command.
+    let _ = writeln!(std::io::stderr(), "{line}");
+}
+
+/// Imports the files that the command names.
+pub(super) async fn import(args: &ImportArgs) -> Result<(), String> {
+    let to = args.to.node("--to")?.access(0).await?;
+    let namespace = args.namespace.first().map_or(NAMESPACE, String::as_str);
+    let remote = Remote::new(to, namespace);
+    let open = if args.begin { OpenRun::Begin } else { OpenRun::Copy };
+    let (mut paths, mut errors) = (Vec::new(), Vec::new());
+    for named in &args.files {
+        match files_of(named) {
+            Ok(found) => paths.extend(found),
+            Err(error) => errors.push(format!("{}: {error}", named.display())),
+        }
+    }
+    files::import(&remote, namespace, &paths, open, |path, result| match result {
+        Ok(file) => {
+            say(&format!("{}  {}\n", file.run.workflow_id, file.run.run_id));
+            file.notes.iter().for_each(|note| warn(&format!("{}: {note}", path.display())));
+        }
+        Err(error) => errors.push(error.to_string()),
+    })
+    .await;
+    if errors.is_empty() { Ok(()) } else { Err(errors.join("\n")) }
+}
+
+/// The file itself, or the JSON files in a directory.
+fn files_of(named: &Path) -> std::io::Result<Vec<PathBuf>> {
+    if !named.is_dir() {
+        return Ok(vec![named.to_owned()]);
+    }
+    let entries = std::fs::read_dir(named)?.map(|entry| Ok(entry?.path()));
+    let all: Vec<PathBuf> = entries.collect::<std::io::Result<_>>()?;
+    let is_json =
+        |path: &&PathBuf| path.extension().is_some_and(|e| e.eq_ignore_ascii_case("json"));
+    let mut found: Vec<PathBuf> = all.iter().filter(is_json).cloned().collect();
+    // An empty directory is the export of no workflows.
+    if found.is_empty() && !all.is_empty() {
+        return Err(std::io::Error::other("none of its files ends in .json"));
+    }
+    found.sort();
+    Ok(found)
+}
+
+/// Runs `everspan export`.
+///
+/// # Errors
+/// The message for the user.
+pub(crate) fn export(args: &ExportArgs) -> Result<(), String> {
+    connect::run(async {
+        let remote = Remote::new(args.node.access(args.rate).await?, &args.namespace);
+        let Some(workflow_id) = args.workflow_id.clone() else {
+            return export_all(&remote, args).await;
+        };
+        let run =
+            WorkflowExecution { workflow_id, run_id: args.run_id.clone().unwrap_or_default() };
+        files::export_run(&remote, &args.namespace, &run, &args.to).await.map_err(|e| e.to_string())
+    })
+}
+
+async fn export_all(remote: &Remote, args: &ExportArgs) -> Result<(), String> {
+    let progress = Progress::new(false);
+    let (mut written, mut failed) = (0_u64, 0_u64);
+    let tell = |run: &WorkflowExecution, outcome| {
+        let skip = |why: &str| warn(&format!("{} ({}): {why}", run.workflow_id, run.run_id));
+        match outcome {
+            ExportOutcome::Written => written += 1,
+            ExportOutcome::Deleted => skip("it was deleted meanwhile"),
+            ExportOutcome::Failed(error) => {
+                failed += 1;
+                skip(&error.to_string());
+            }
+        }
+        progress.line(|| format!("{written} histories"));
+    };
+    let query = args.query.as_deref().unwrap_or_default();
+    files::export(remote, &args.namespace, query, &args.to, tell)
+        .await
+        .map_err(|e| e.to_string())?;
+    say(&format!("{written} histories in {}\n", args.to.display()));
+    match failed {
+        0 => Ok(()),
+        1 => Err("1 history was not written".into()),
+        _ => Err(format!("{failed} histories were not written")),
+    }
+}

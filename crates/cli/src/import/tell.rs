@@ -1,0 +1,169 @@
+//! Progress and reports of an import, for people.
+
+use std::{
+    cell::Cell,
+    io::{IsTerminal, Write},
+    time::{Duration, Instant},
+};
+
+use everspan_import::{Report, RunReport, ScheduleReport};
+
+use super::args::Mode;
+use everspan_client::output::{cells, table};
+
+/// Interval between progress lines.
+const TOLD: Duration = Duration::from_secs(1);
+/// Most runs or schedules in a list. `--json` has more.
+const LISTED_MAX: usize = 20;
+/// Most task queues that are listed.
+const QUEUES_MAX: usize = 50;
+
+/// Prints progress to standard error, if a person may read it.
+#[derive(Debug)]
+pub(super) struct Progress {
+    is_told: bool,
+    last: Cell<Instant>,
+}
+
+impl Progress {
+    pub(super) fn new(is_json: bool) -> Self {
+        let is_told = !is_json || std::io::stderr().is_terminal();
+        Self { is_told, last: Cell::new(Instant::now()) }
+    }
+
+    pub(super) fn line(&self, line: impl FnOnce() -> String) {
+        if self.is_told && self.last.get().elapsed() >= TOLD {
+            self.last.set(Instant::now());
+            // A closed pipe does not stop the command.
+            let _ = writeln!(std::io::stderr(), "{}", line());
+        }
+    }
+
+    pub(super) fn tell(&self, report: &Report) {
+        self.line(|| {
+            let Report { namespace, runs, closed, refused, verified, .. } = report;
+            format!(
+                "{namespace}: {runs} open and {closed} closed workflows, {refused} refused, {verified} verified"
+            )
+        });
+    }
+}
+
+/// The report on one namespace.
+pub(super) fn told(report: &Report, mode: Mode) -> String {
+    let is_plan = mode == Mode::Plan;
+    let mut text = format!("Namespace {}\n", report.namespace);
+    for setting in &report.settings {
+        let verb = match mode {
+            Mode::Plan => "makes",
+            Mode::Undo => "gave back",
+            Mode::Move | Mode::Verify => "made",
+        };
+        text += &format!("  {verb} {setting}\n");
+    }
+    let verb = if is_plan { "can move" } else { "moved" };
+    if mode == Mode::Undo {
+        text += &format!("  {} workflows are back on the old server\n", report.returned);
+    } else if mode != Mode::Verify {
+        text += &format!("  {} open workflows {verb}", report.runs);
+        if report.relatives > 0 {
+            text += &format!(", {} of them as parents or children of others", report.relatives);
+        }
+        text += "\n";
+    }
+    if report.closed > 0 {
+        let verb = if is_plan { "can be copied" } else { "copied" };
+        text += &format!("  {} closed workflows {verb}\n", report.closed);
+    }
+    if report.merged > 0 {
+        let verb = if is_plan { "would be" } else { "were" };
+        text +=
+            &format!("  {} repeated starts {verb} merged with their workflows\n", report.merged);
+    }
+    text += &if is_plan { plan(report) } else { comparison(report) };
+    if report.has_new_starts {
+        text += "  new workflows kept beginning on the old server\n";
+    }
+    let run = |run: &RunReport| format!("{} ({}): {}", run.workflow_id, run.run_id, run.reason);
+    let runs = |runs: &[RunReport]| runs.iter().map(run).collect::<Vec<_>>();
+    let schedules = |schedules: &[ScheduleReport]| {
+        let lines = schedules.iter().map(|one| format!("{}: {}", one.schedule_id, one.reason));
+        (schedules.len() as u64, lines.collect::<Vec<_>>())
+    };
+    let (staying, staying_schedules) = match mode {
+        Mode::Undo => ("workflows cannot go back", "schedules cannot go back"),
+        _ => ("workflows cannot move", "schedules cannot move"),
+    };
+    for (title, (count, lines)) in [
+        (staying, (report.refused, runs(&report.refusals))),
+        (staying_schedules, schedules(&report.refused_schedules)),
+        ("faults in workflows", (report.fault_count, runs(&report.faults))),
+        ("faults in schedules", schedules(&report.schedule_faults)),
+        ("warnings", (report.warning_count, runs(&report.warnings))),
+    ] {
+        if count > 0 {
+            text += &format!("  {count} {title}:\n");
+        }
+        for line in lines.iter().take(LISTED_MAX) {
+            text += &format!("    {line}\n");
+        }
+        if lines.len() > LISTED_MAX {
+            text += "    …and others: --json lists 1,000\n";
+        }
+    }
+    text
+}
+
+/// A number with its noun.
+pub(super) fn counted(count: u64, noun: &str) -> String {
+    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
+}
+
+/// What only a command has that compares both servers.
+fn comparison(report: &Report) -> String {
+    let mut text = format!(
+        "  {} and {} verified on both servers\n",
+        counted(report.verified, "workflow"),
+        counted(report.verified_schedules, "schedule")
+    );
+    if report.remaining > 0 {
+        text += &format!("  {} open on the old server\n", counted(report.remaining, "workflow"));
+    }
+    if report.started_activities > 0 {
+        text += &format!(
+            "  {} activities were under way. They time out, unless somebody completes them at the new address\n",
+            report.started_activities
+        );
+    }
+    text
+}
+
+/// What only a plan has.
+fn plan(report: &Report) -> String {
+    let mut text = format!(
+        "  {} events, {:.1} MB: about {} s at this rate\n",
+        report.events,
+        report.bytes as f64 / 1e6,
+        report.seconds
+    );
+    if report.started_activities > 0 {
+        text += &format!(
+            "  {} activities are under way. Stop the workers and wait for them, or their attempts time out here\n",
+            report.started_activities
+        );
+    }
+    if !report.task_queues.is_empty() {
+        let mut rows = vec![cells(["  TASK QUEUE", "WORKFLOWS", "WORKERS ON THE OLD SERVER"])];
+        let mut queues: Vec<_> = report.task_queues.iter().collect();
+        queues.sort_by_key(|(_, queue)| (!queue.has_workers, std::cmp::Reverse(queue.runs)));
+        rows.extend(queues.iter().take(QUEUES_MAX).map(|(name, queue)| {
+            let workers = if queue.has_workers { "yes: stop them before the move" } else { "no" };
+            cells([&format!("  {name}"), &queue.runs.to_string(), workers])
+        }));
+        text += &table(&rows);
+        if queues.len() > QUEUES_MAX {
+            text += "  …and others: --json lists them\n";
+        }
+    }
+    text
+}

@@ -1,0 +1,173 @@
+//! `everspan keys`: API keys for clients.
+
+use std::time::Duration;
+
+use clap::{Args, Subcommand};
+use everspan_admin_api::{ApiKey, CreateApiKeyRequest, ListApiKeysRequest, RevokeApiKeyRequest};
+
+use everspan_client::connect::NodeArgs;
+use everspan_client::connect::{self, told};
+use everspan_client::output::{cells, say, table};
+
+/// Flags of `everspan keys`.
+#[derive(Debug, Args)]
+pub(crate) struct KeysArgs {
+    /// Which node to ask.
+    #[command(flatten)]
+    pub(crate) node: NodeArgs,
+    /// Print JSON
+    #[arg(long, global = true)]
+    pub(crate) json: bool,
+    /// What to do.
+    #[command(subcommand)]
+    pub(crate) command: KeysCommand,
+}
+
+/// The subcommands of `everspan keys`.
+#[derive(Debug, Subcommand)]
+pub(crate) enum KeysCommand {
+    /// Issue a key, and print it
+    Create {
+        /// Namespace in which the key has its role
+        #[arg(long, value_name = "NAME", required_unless_present = "all_namespaces")]
+        namespace: Option<String>,
+        /// Let the key have its role in all namespaces
+        #[arg(long, conflicts_with = "namespace")]
+        all_namespaces: bool,
+        /// Role: worker, read, write or admin
+        #[arg(long)]
+        role: String,
+        /// Time until the key expires, such as 90d, 12h or 30m, or "never"
+        #[arg(long, value_name = "TIME", default_value = "90d")]
+        expires_in: Lifetime,
+        /// What the key is for
+        #[arg(long, value_name = "TEXT", default_value = "")]
+        description: String,
+    },
+    /// List the keys, without their secrets
+    List,
+    /// Revoke a key: no node accepts it any more
+    Revoke {
+        /// ID of the key
+        id: String,
+    },
+}
+
+/// Runs the command.
+///
+/// # Errors
+/// The message for the user.
+pub(crate) fn run(args: &KeysArgs) -> Result<(), String> {
+    connect::run(command(args))
+}
+
+async fn command(args: &KeysArgs) -> Result<(), String> {
+    let mut client = args.node.connect(false).await?;
+    let json = |value: &dyn erased::Json| value.json().map(|text| say(&format!("{text}\n")));
+    match &args.command {
+        KeysCommand::Create { namespace, role, expires_in, description, .. } => {
+            let request = CreateApiKeyRequest {
+                namespace: namespace.clone().unwrap_or_default(),
+                role: role.clone(),
+                expires_in: expires_in.0.map_or(0, |time| time.as_secs()),
+                description: description.clone(),
+            };
+            let created = client.create_api_key(request).await.map_err(told)?.into_inner();
+            if args.json {
+                return json(&created);
+            }
+            // Print only the key to standard output, for scripts.
+            eprintln!(
+                "Only this command shows the key. Clients send it with --api-key or api_key:"
+            );
+            say(&format!("{}\n", created.key));
+        }
+        KeysCommand::List => {
+            let keys = client.list_api_keys(ListApiKeysRequest {}).await.map_err(told)?;
+            let keys = keys.into_inner().keys;
+            if args.json {
+                return json(&keys);
+            }
+            say(&listed(&keys));
+        }
+        KeysCommand::Revoke { id } => {
+            let request = RevokeApiKeyRequest { id: id.clone() };
+            client.revoke_api_key(request).await.map_err(told)?;
+        }
+    }
+    Ok(())
+}
+
+mod erased {
+    /// A value that can be printed as JSON.
+    pub(super) trait Json {
+        fn json(&self) -> Result<String, String>;
+    }
+
+    impl<T: serde::Serialize> Json for T {
+        fn json(&self) -> Result<String, String> {
+            serde_json::to_string_pretty(self).map_err(|e| e.to_string())
+        }
+    }
+}
+
+fn listed(keys: &[ApiKey]) -> String {
+    let mut rows =
+        vec![cells(["ID", "NAMESPACE", "ROLE", "CREATED", "EXPIRES", "ISSUER", "DESCRIPTION"])];
+    rows.extend(keys.iter().map(|key| {
+        let expires = match key.expires.as_str() {
+            "" => "never".to_owned(),
+            at if key.is_expired => format!("{at} (expired)"),
+            at => at.to_owned(),
+        };
+        let namespace = if key.namespace.is_empty() { "(all)" } else { &key.namespace };
+        cells([
+            &key.id,
+            namespace,
+            &key.role,
+            &key.created,
+            &expires,
+            &key.issuer,
+            &key.description,
+        ])
+    }));
+    table(&rows)
+}
+
+/// Validity of a key; `None`: unlimited.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Lifetime(pub(crate) Option<Duration>);
+
+impl std::str::FromStr for Lifetime {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        if text == "never" {
+            return Ok(Self(None));
+        }
+        match everspan_types::duration::parse(text) {
+            Ok(time) if time.as_secs() > 0 => Ok(Self(Some(time))),
+            _ => {
+                Err(format!("{text:?} is neither a time such as 90d, 12h or 1h30m, nor \"never\""))
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+
+    #[test]
+    fn lifetimes_have_units() {
+        for (text, seconds) in [("90d", 7_776_000), ("12h", 43_200), ("1h30m", 5_400), ("5s", 5)] {
+            let Lifetime(time) = text.parse().unwrap();
+            assert_eq!(time.unwrap().as_secs(), seconds);
+        }
+        assert_eq!("never".parse(), Ok(Lifetime(None)));
+        for bad in ["", "d", "0d", "5", "-1d", "500ms", "1w", "1ä", "999999999999999999d"] {
+            assert!(bad.parse::<Lifetime>().is_err(), "{bad}");
+        }
+    }
+}

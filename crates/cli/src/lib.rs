@@ -1,0 +1,19 @@
+//! The command line of `everspan`.
+//!
+//! What lives here: a module for each command, with its flags and its output. What may not: what a node does.
+//!
+//! Architecture invariant: after a user's mistake, the process ends with exit code 1 and one message that names the
+//! mistake, before it listens anywhere.
+
+mod cluster;
+mod command_line;
+mod error;
+mod import;
+mod keys;
+mod limits;
+mod run;
+mod server;
+mod stuck;
+mod temporal;
+
+pub use run::run;

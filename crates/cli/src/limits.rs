@@ -1,0 +1,300 @@
+//! `everspan limits`: limits of single namespaces.
+
+use std::str::FromStr;
+
+use clap::{Args, Subcommand};
+use everspan_admin_api::{
+    Limits, ListNamespaceLimitsRequest, NamespaceLimits, SetNamespaceLimitsRequest,
+};
+
+use everspan_client::connect::NodeArgs;
+use everspan_client::connect::{self, told};
+use everspan_client::output::{cells, say, table};
+
+/// Flags of `everspan limits`.
+#[derive(Debug, Args)]
+pub(crate) struct LimitsArgs {
+    /// Which node to ask.
+    #[command(flatten)]
+    pub(crate) node: NodeArgs,
+    /// Print JSON
+    #[arg(long, global = true)]
+    pub(crate) json: bool,
+    /// What to do.
+    #[command(subcommand)]
+    pub(crate) command: LimitsCommand,
+}
+
+/// The subcommands of `everspan limits`.
+#[derive(Debug, Subcommand)]
+pub(crate) enum LimitsCommand {
+    /// Set limits of a namespace; the others stay as they are. Each is a number, "none", or "default" for that of the
+    /// configuration
+    Set {
+        /// Name of the namespace
+        #[arg(long, value_name = "NAME")]
+        namespace: String,
+        /// The limits.
+        #[command(flatten)]
+        limits: LimitFlags,
+    },
+    /// List the namespaces that have limits of their own, and their usage
+    List {
+        /// Show this namespace, also if it has no limits of its own
+        #[arg(long, value_name = "NAME")]
+        namespace: Option<String>,
+    },
+    /// Remove the limits that were set for a namespace, so that those of the configuration apply
+    Clear {
+        /// Name of the namespace
+        #[arg(long, value_name = "NAME")]
+        namespace: String,
+    },
+}
+
+/// The limits of `everspan limits set`.
+#[derive(Debug, Args)]
+#[group(required = true, multiple = true)]
+pub(crate) struct LimitFlags {
+    /// Requests per second on each node, except lists and counts
+    #[arg(long, value_name = "N")]
+    pub(crate) requests: Option<Amount>,
+    /// Lists and counts per second on each node
+    #[arg(long, value_name = "N")]
+    pub(crate) lists: Option<Amount>,
+    /// Waiting calls (polls, queries …) of each method on each node
+    #[arg(long, value_name = "N")]
+    pub(crate) waiting_calls: Option<Amount>,
+    /// Executions that clients start per second
+    #[arg(long, value_name = "N")]
+    pub(crate) starts: Option<Amount>,
+    /// Open executions: clients start no more of them
+    #[arg(long, value_name = "N")]
+    pub(crate) open: Option<Amount>,
+    /// Size of all histories, such as 500MB or 10GB: at this size, clients start nothing more
+    #[arg(long, value_name = "SIZE")]
+    pub(crate) stored_bytes: Option<Size>,
+}
+
+/// Runs the command.
+///
+/// # Errors
+/// The message for the user.
+pub(crate) fn run(args: &LimitsArgs) -> Result<(), String> {
+    connect::run(command(args))
+}
+
+async fn command(args: &LimitsArgs) -> Result<(), String> {
+    let mut client = args.node.connect(false).await?.max_decoding_message_size(usize::MAX);
+    let request = match &args.command {
+        LimitsCommand::List { namespace } => {
+            let namespace = namespace.clone().unwrap_or_default();
+            let found = client.list_namespace_limits(ListNamespaceLimitsRequest {
+                namespace,
+                include_defaults: false,
+            });
+            let found = found.await.map_err(told)?.into_inner().namespaces;
+            return show(args, &found, &found);
+        }
+        LimitsCommand::Set { namespace, limits } => {
+            let (set, reset) = changes(limits);
+            SetNamespaceLimitsRequest { namespace: namespace.clone(), set: Some(set), reset }
+        }
+        LimitsCommand::Clear { namespace } => {
+            let default = || Some(Amount::Default);
+            let all = LimitFlags {
+                requests: default(),
+                lists: default(),
+                waiting_calls: default(),
+                starts: default(),
+                open: default(),
+                stored_bytes: Some(Size(Amount::Default)),
+            };
+            let (set, reset) = changes(&all);
+            SetNamespaceLimitsRequest { namespace: namespace.clone(), set: Some(set), reset }
+        }
+    };
+    let now = client.set_namespace_limits(request).await.map_err(told)?.into_inner();
+    show(args, &now, std::slice::from_ref(&now))
+}
+
+/// Returns the limits to set, and the names of limits to reset to the configuration.
+fn changes(flags: &LimitFlags) -> (Limits, Vec<String>) {
+    let mut reset = Vec::new();
+    let mut limit = |name: &str, amount: Option<Amount>| match amount? {
+        Amount::Number(number) => Some(number),
+        Amount::Default => {
+            reset.push(name.to_owned());
+            None
+        }
+    };
+    let set = Limits {
+        requests: limit("requests", flags.requests),
+        lists: limit("lists", flags.lists),
+        waiting_calls: limit("waiting_calls", flags.waiting_calls),
+        starts: limit("starts", flags.starts),
+        open: limit("open", flags.open),
+        stored_bytes: limit("stored_bytes", flags.stored_bytes.map(|Size(amount)| amount)),
+    };
+    (set, reset)
+}
+
+fn show(
+    args: &LimitsArgs,
+    value: &impl serde::Serialize,
+    namespaces: &[NamespaceLimits],
+) -> Result<(), String> {
+    let text = if args.json {
+        serde_json::to_string_pretty(value).map_err(|e| e.to_string())? + "\n"
+    } else {
+        listed(namespaces)
+    };
+    say(&text);
+    Ok(())
+}
+
+fn listed(namespaces: &[NamespaceLimits]) -> String {
+    let mut rows = vec![cells([
+        "NAMESPACE",
+        "REQUESTS",
+        "LISTS",
+        "WAITING CALLS",
+        "STARTS",
+        "OPEN EXECUTIONS",
+        "STORED BYTES",
+    ])];
+    rows.extend(namespaces.iter().map(|namespace| {
+        let (own, in_force) =
+            (namespace.own.unwrap_or_default(), namespace.in_force.unwrap_or_default());
+        let limit = |own: Option<u64>, in_force: Option<u64>, shown: fn(u64) -> String| {
+            let text = match own.or(in_force).unwrap_or(0) {
+                0 => "none".to_owned(),
+                number => shown(number),
+            };
+            if own.is_some() { text } else { format!("default: {text}") }
+        };
+        let number = |own, in_force| limit(own, in_force, |number| number.to_string());
+        let open = number(own.open, in_force.open);
+        let stored = limit(own.stored_bytes, in_force.stored_bytes, size);
+        cells([
+            &namespace.namespace,
+            &number(own.requests, in_force.requests),
+            &number(own.lists, in_force.lists),
+            &number(own.waiting_calls, in_force.waiting_calls),
+            &number(own.starts, in_force.starts),
+            &format!("{} ({open})", namespace.open),
+            &format!("{} ({stored})", size(namespace.stored_bytes)),
+        ])
+    }));
+    table(&rows)
+}
+
+/// Units of sizes, largest first.
+const UNITS: [(&str, u64); 8] = [
+    ("TIB", 1 << 40),
+    ("GIB", 1 << 30),
+    ("MIB", 1 << 20),
+    ("KIB", 1 << 10),
+    ("TB", 1_000_000_000_000),
+    ("GB", 1_000_000_000),
+    ("MB", 1_000_000),
+    ("KB", 1_000),
+];
+
+/// Formats a size for people, rounded.
+fn size(bytes: u64) -> String {
+    let decimal = UNITS.iter().skip(4).find(|(_, unit)| bytes >= *unit);
+    let Some((name, unit)) = decimal else { return format!("{bytes} B") };
+    let tenths = bytes.saturating_mul(10) / unit;
+    match tenths % 10 {
+        0 => format!("{} {name}", tenths / 10),
+        rest => format!("{}.{rest} {name}", tenths / 10),
+    }
+}
+
+/// A limit on the command line.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Amount {
+    /// The limit of the configuration.
+    Default,
+    /// This number; 0: no limit.
+    Number(u64),
+}
+
+impl Amount {
+    fn read(text: &str, number: impl FnOnce(&str) -> Option<u64>) -> Option<Self> {
+        match text {
+            "default" => Some(Self::Default),
+            "none" => Some(Self::Number(0)),
+            // Reject 0: most people would read it as the opposite of what the server does.
+            text => number(text).filter(|number| *number > 0).map(Self::Number),
+        }
+    }
+}
+
+impl FromStr for Amount {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        Self::read(text, |text| text.parse().ok()).ok_or_else(|| {
+            format!("{text:?} is neither a whole number above 0, nor \"none\" or \"default\"")
+        })
+    }
+}
+
+/// A limit in bytes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Size(pub(crate) Amount);
+
+impl FromStr for Size {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let number = |text: &str| {
+            let text = text.trim().to_ascii_uppercase();
+            let unit =
+                UNITS.iter().find_map(|(name, unit)| Some((text.strip_suffix(name)?, *unit)));
+            let (number, unit) =
+                unit.unwrap_or_else(|| (text.strip_suffix('B').unwrap_or(&text), 1));
+            number.trim().parse::<u64>().ok()?.checked_mul(unit)
+        };
+        Amount::read(text, number).map(Self).ok_or_else(|| {
+            format!("{text:?} is neither a size such as 500MB or 10GB, nor \"none\" or \"default\"")
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+
+    #[test]
+    fn sizes_have_units() {
+        for (text, bytes) in [
+            ("10GB", 10_000_000_000),
+            ("10 gb", 10_000_000_000),
+            ("1GiB", 1 << 30),
+            ("5kB", 5_000),
+            ("7", 7),
+            ("7B", 7),
+            ("none", 0),
+        ] {
+            assert_eq!(text.parse(), Ok(Size(Amount::Number(bytes))), "{text}");
+        }
+        assert_eq!("default".parse(), Ok(Size(Amount::Default)));
+        for bad in ["", "0", "0GB", "GB", "-1", "1.5GB", "10XB", "99999999999TB", "ten", "1G"] {
+            assert!(bad.parse::<Size>().is_err(), "{bad}");
+        }
+        let shown = [999, 1_000, 1_550_000, 10_000_000_000, 3 << 40].map(size);
+        assert_eq!(shown, ["999 B", "1 KB", "1.5 MB", "10 GB", "3.2 TB"]);
+    }
+
+    #[test]
+    fn amounts_are_whole() {
+        assert_eq!("500".parse(), Ok(Amount::Number(500)));
+        for bad in ["", "0", "-5", "1.5", "5/s", "Default"] {
+            assert!(bad.parse::<Amount>().is_err(), "{bad}");
+        }
+    }
+}

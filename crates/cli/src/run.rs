@@ -1,0 +1,68 @@
+//! Runs the process, from the command line to the exit code.
+
+use std::{io::Write, process::ExitCode, time::Duration};
+
+use clap::{CommandFactory, Parser};
+use everspan_dev::{chaos, dev, pause, start_dev, test_server, web_ui};
+use everspan_node::panics;
+
+use crate::{
+    cluster,
+    command_line::{Cli, Command},
+    error::CommandError,
+    import, keys, limits,
+    server::{self, ServerArgs, ServerCommand},
+    stuck, temporal,
+};
+
+/// Runs the process: reads the command line, does what it says.
+pub fn run() -> ExitCode {
+    panics::install_hook();
+    let line = temporal::ordered(test_server::named(std::env::args_os()), Cli::command);
+    let outcome = match Cli::parse_from(line).command {
+        Command::Config => {
+            // A closed pipe is not an error.
+            let _ = std::io::stdout().write_all(everspan_config::reference().as_bytes());
+            Ok(())
+        }
+        Command::Completions { shell } => {
+            let mut script = Vec::new();
+            clap_complete::generate(shell, &mut Cli::command(), "everspan", &mut script);
+            let _ = std::io::stdout().write_all(&script);
+            Ok(())
+        }
+        Command::Man { dir } => std::fs::create_dir_all(&dir)
+            .and_then(|()| clap_mangen::generate_to(Cli::command(), &dir))
+            .map_err(|reason| CommandError::Manuals { dir, reason }),
+        Command::Cluster(args) => cluster::run(&args).map_err(CommandError::Message),
+        Command::Keys(args) => keys::run(&args).map_err(CommandError::Message),
+        Command::Limits(args) => limits::run(&args).map_err(CommandError::Message),
+        Command::Import(args) => import::import(&args).map_err(CommandError::Message),
+        Command::Export(args) => import::export(&args).map_err(CommandError::Message),
+        Command::Stuck(args) => match stuck::run(&args) {
+            Ok(code) => return code,
+            Err(error) => Err(CommandError::Message(error)),
+        },
+        Command::Operator(args) => temporal::operator(&args).map_err(CommandError::Message),
+        Command::Worker(args) => temporal::worker(&args).map_err(CommandError::Message),
+        Command::Dev(args) => dev(&args).map_err(CommandError::Dev),
+        Command::TestServer(args) => dev(&args.translate()).map_err(CommandError::Dev),
+        Command::AttendWebUi { program } => web_ui::attend(&program).map_err(CommandError::Message),
+        Command::PauseProcess { pid, millis } => {
+            pause::pause(pid, Duration::from_millis(millis)).map_err(CommandError::Message)
+        }
+        Command::CheckAcknowledged(args) => chaos::check(&args).map_err(CommandError::Message),
+        Command::Recover(args) => server::recover(&args),
+        Command::Server(ServerArgs { command: Some(ServerCommand::StartDev(args)), .. }) => {
+            start_dev(&args).map_err(CommandError::Dev)
+        }
+        Command::Server(args) => server::run(&args),
+    };
+    match outcome {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) => {
+            let _ = writeln!(std::io::stderr(), "everspan: {error}");
+            ExitCode::FAILURE
+        }
+    }
+}

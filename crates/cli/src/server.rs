@@ -1,0 +1,82 @@
+//! `everspan server` and `everspan recover`: the commands that read a node's configuration file.
+
+use std::{path::PathBuf, sync::Arc};
+
+use clap::{Args, Subcommand};
+use everspan_admin::{
+    drills,
+    faults::{self, Breaker},
+};
+use everspan_client::output::println;
+use everspan_config::{Config, environment};
+use everspan_dev::{StartDevArgs, chaos::NoteWriter};
+use everspan_node::{Daemon, DataDir, init_process, privacy, serve};
+
+use crate::error::CommandError;
+
+/// Flags of `everspan server`.
+#[derive(Debug, Args)]
+#[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
+pub(crate) struct ServerArgs {
+    /// Configuration file; `everspan config` prints one to start from
+    #[arg(long, value_name = "FILE", required = true)]
+    pub(crate) config: Option<PathBuf>,
+    /// Stop when standard input ends
+    #[arg(long, hide = true)]
+    pub(crate) stop_at_eof: bool,
+    /// Let this node be broken on purpose, and note in this file what it acknowledges
+    #[arg(long, hide = true, value_name = "FILE")]
+    pub(crate) chaos: Option<PathBuf>,
+    /// Another way to start.
+    #[command(subcommand)]
+    pub(crate) command: Option<ServerCommand>,
+}
+
+/// The subcommands of `everspan server`.
+#[derive(Debug, Subcommand)]
+pub(crate) enum ServerCommand {
+    /// Start a development server with the flags of `temporal server start-dev`
+    StartDev(Box<StartDevArgs>),
+}
+
+/// Flags of `everspan recover`.
+#[derive(Debug, Args)]
+pub(crate) struct RecoverArgs {
+    /// The node's configuration file
+    #[arg(long, value_name = "FILE")]
+    pub(crate) config: PathBuf,
+    /// Numbers of all remaining nodes, including this one
+    #[arg(long, value_name = "NODE,NODE", required = true, value_delimiter = ',')]
+    pub(crate) left: Vec<u64>,
+    /// Make the change; without this flag, the command only shows what it would change
+    #[arg(long)]
+    pub(crate) accept_loss: bool,
+}
+
+pub(crate) fn run(args: &ServerArgs) -> Result<(), CommandError> {
+    let config = Config::load(args.config.as_deref(), environment())?;
+    init_process(&config)?;
+    if let Some(path) = &args.chaos {
+        let notes = NoteWriter::open(path);
+        let notes = notes.map_err(|e| CommandError::Message(format!("{}: {e}", path.display())))?;
+        faults::allow(Some(Arc::new(notes)), Breaker::Chaos);
+    } else if config.drills.enabled {
+        drills::allow();
+    }
+    let data = DataDir::open(&config.node.data_dir, config.chosen_shards())?;
+    // Only servers for tests inject faults.
+    serve(&config, data, Some(Daemon { stop_at_eof: args.stop_at_eof }), None, |_, _| {
+        if args.stop_at_eof {
+            println("ready");
+        }
+    })?;
+    Ok(())
+}
+
+pub(crate) fn recover(args: &RecoverArgs) -> Result<(), CommandError> {
+    let config = Config::load(Some(&args.config), environment())?;
+    privacy::keep_private();
+    let done = everspan_node::recover(&config, &args.left, args.accept_loss);
+    println(&done.map_err(CommandError::Message)?);
+    Ok(())
+}

@@ -1,0 +1,434 @@
+//! Commands of `temporal` that test environments of SDKs run with the program that they also start as the
+//! server. Names, flags, output and exit codes are those of `temporal`.
+
+use std::{ffi::OsString, io::BufRead, time::Duration};
+
+use clap::{ArgAction, Args, Subcommand, ValueEnum};
+use everspan_proto::workflowservice::{
+    DescribeWorkerDeploymentRequest, SetWorkerDeploymentCurrentVersionRequest,
+    workflow_service_client::WorkflowServiceClient,
+};
+use everspan_types::duration;
+use serde_json::json;
+use tonic::{Code, Status};
+use tonic_health::pb::{
+    HealthCheckRequest, health_check_response::ServingStatus, health_client::HealthClient,
+};
+
+use everspan_client::IgnoredGlobalFlags;
+use everspan_client::connect::{self, Connection, KeyUse, NodeArgs};
+use everspan_client::output::say;
+
+/// The service whose health is checked.
+const SERVICE: &str = "temporal.api.workflowservice.v1.WorkflowService";
+/// Commands that exist in `temporal` too.
+const COMMANDS: [&[&str]; 3] = [&["server", "start-dev"], &["operator"], &["worker"]];
+/// Flags with a value that may come before the command.
+const EARLY: [&str; 12] = [
+    "-o",
+    "--client-connect-timeout",
+    "--color",
+    "--command-timeout",
+    "--config-file",
+    "--env",
+    "--env-file",
+    "--log-format",
+    "--log-level",
+    "--output",
+    "--profile",
+    "--time-format",
+];
+/// Flags without a value that may come before the command.
+const EARLY_SWITCHES: [&str; 3] =
+    ["--disable-config-env", "--disable-config-file", "--no-json-shorthand-payloads"];
+
+/// Flags of `everspan operator`.
+#[derive(Debug, Args)]
+pub(crate) struct OperatorArgs {
+    #[command(flatten)]
+    client: ClientArgs,
+    #[command(subcommand)]
+    command: OperatorCommand,
+}
+
+/// The subcommands of `everspan operator`.
+#[derive(Debug, Subcommand)]
+enum OperatorCommand {
+    /// Look at a server
+    Cluster {
+        #[command(subcommand)]
+        command: OperatorClusterCommand,
+    },
+}
+
+/// The subcommands of `everspan operator cluster`.
+#[derive(Debug, Subcommand)]
+enum OperatorClusterCommand {
+    /// Print SERVING if the server takes calls, and fail if not
+    Health,
+}
+
+/// Flags of `everspan worker`.
+#[derive(Debug, Args)]
+pub(crate) struct WorkerArgs {
+    #[command(flatten)]
+    client: ClientArgs,
+    #[command(subcommand)]
+    command: WorkerCommand,
+}
+
+/// The subcommands of `everspan worker`.
+#[derive(Debug, Subcommand)]
+enum WorkerCommand {
+    /// Change worker deployments
+    Deployment {
+        #[command(subcommand)]
+        command: DeploymentCommand,
+    },
+}
+
+/// The subcommands of `everspan worker deployment`.
+#[derive(Debug, Subcommand)]
+enum DeploymentCommand {
+    /// Make a version the current one of its deployment: new workflows start on its workers
+    SetCurrentVersion(CurrentVersionArgs),
+}
+
+/// Flags of `everspan worker deployment set-current-version`.
+#[derive(Debug, Args)]
+struct CurrentVersionArgs {
+    /// Name of the deployment
+    #[arg(long, value_name = "NAME")]
+    deployment_name: String,
+    #[command(flatten)]
+    version: VersionArgs,
+    /// Accept a version whose workers do not poll all task queues of the current one
+    #[arg(long)]
+    ignore_missing_task_queues: bool,
+    /// Accept a version without workers
+    #[arg(long)]
+    allow_no_pollers: bool,
+    /// Do not ask for confirmation
+    #[arg(long, short = 'y')]
+    yes: bool,
+}
+
+/// A version, or none.
+#[derive(Debug, Args)]
+#[group(required = true, multiple = false)]
+struct VersionArgs {
+    /// Build ID of the version
+    #[arg(long, value_name = "ID")]
+    build_id: Option<String>,
+    /// Let workers without a version get new workflows
+    #[arg(long)]
+    unversioned: bool,
+}
+
+/// Flags that all these commands have.
+#[derive(Debug, Args)]
+struct ClientArgs {
+    #[command(flatten)]
+    node: NodeArgs,
+    /// Namespace
+    #[arg(
+        long,
+        short = 'n',
+        value_name = "NAME",
+        default_value = "default",
+        env = "TEMPORAL_NAMESPACE",
+        global = true
+    )]
+    namespace: String,
+    /// Identity that the server records for changes [default: everspan:USER]
+    #[arg(long, value_name = "TEXT", global = true)]
+    identity: Option<String>,
+    /// Output format
+    #[arg(long, short = 'o', value_enum, default_value = "text", global = true)]
+    output: Output,
+    /// Longest time that the command may take, such as 10s; 0 is no limit
+    #[arg(long, value_name = "TIME", value_parser = duration::flag, default_value = "0", global = true)]
+    command_timeout: Duration,
+    /// Longest time that the connection may take; 0 is no limit
+    #[arg(long, value_name = "TIME", value_parser = duration::flag, default_value = "0", global = true)]
+    client_connect_timeout: Duration,
+    #[command(flatten)]
+    without_effect: IgnoredGlobalFlags,
+    #[arg(long, hide = true, global = true)]
+    log_level: Option<String>,
+    #[arg(long, hide = true, global = true)]
+    log_format: Option<String>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+enum Output {
+    Text,
+    Json,
+    Jsonl,
+    None,
+}
+
+impl Output {
+    /// Prints text for people, or JSON for programs.
+    fn print(self, text: &str, value: &serde_json::Value) {
+        match self {
+            Self::Text => say(&format!("{text}\n")),
+            Self::Json => say(&format!("{value:#}\n")),
+            Self::Jsonl => say(&format!("{value}\n")),
+            Self::None => {}
+        }
+    }
+}
+
+/// Converts a command line of `temporal` to the form of this program, if the command is one of [`COMMANDS`].
+/// Moves early flags behind the command, and removes the values of switches.
+pub(crate) fn ordered(line: Vec<OsString>, grammar: fn() -> clap::Command) -> Vec<OsString> {
+    let (mut words, mut early, mut at) = (Vec::new(), Vec::new(), 1);
+    while let Some(word) = line.get(at).and_then(|word| word.to_str()) {
+        let name = word.split_once('=').map_or(word, |(name, _)| name);
+        let is_word = !word.starts_with('-');
+        let has_value = EARLY.contains(&name);
+        if !is_word && !has_value && !EARLY_SWITCHES.contains(&name) {
+            break;
+        }
+        let len = if has_value && name == word { 2 } else { 1 };
+        let Some(taken) = line.get(at..at + len) else { break };
+        (if is_word { &mut words } else { &mut early }).extend_from_slice(taken);
+        at += len;
+    }
+    let is_shared = |command: &&[&str]| {
+        words.len() >= command.len()
+            && command.iter().zip(&words).all(|(word, given)| given == word)
+    };
+    if !COMMANDS.iter().any(is_shared) {
+        return line;
+    }
+    let flags = early.iter().chain(line.iter().skip(at));
+    let flags = without_values(grammar(), &words, flags);
+    line.iter().take(1).chain(&words).cloned().chain(flags).collect()
+}
+
+/// Rewrites a command's flags: `--switch=true` becomes `--switch`, and `--switch=false` is removed.
+fn without_values<'a>(
+    mut all: clap::Command,
+    words: &[OsString],
+    flags: impl Iterator<Item = &'a OsString>,
+) -> Vec<OsString> {
+    // After this, subcommands know the global flags of their parents.
+    all.build();
+    let command = words.iter().try_fold(&all, |command, word| command.find_subcommand(word));
+    let is_switch = |name: &str| {
+        let mut known = command.unwrap_or(&all).get_arguments();
+        known.any(|arg| {
+            arg.get_long() == Some(name) && matches!(arg.get_action(), ArgAction::SetTrue)
+        })
+    };
+    let plain = |flag: &OsString| {
+        let given = flag.to_str().and_then(|flag| flag.strip_prefix("--")?.split_once('='));
+        match given.filter(|(name, _)| is_switch(name)) {
+            Some((name, "true" | "True" | "TRUE" | "t" | "T" | "1")) => {
+                Some(format!("--{name}").into())
+            }
+            Some((_, "false" | "False" | "FALSE" | "f" | "F" | "0")) => None,
+            _ => Some(flag.clone()),
+        }
+    };
+    flags.filter_map(plain).collect()
+}
+
+/// Runs `everspan operator`.
+///
+/// # Errors
+/// The message for the user.
+pub(crate) fn operator(args: &OperatorArgs) -> Result<(), String> {
+    let OperatorCommand::Cluster { command: OperatorClusterCommand::Health } = &args.command;
+    args.client.run(health(&args.client))
+}
+
+/// Runs `everspan worker`.
+///
+/// # Errors
+/// The message for the user.
+pub(crate) fn worker(args: &WorkerArgs) -> Result<(), String> {
+    let WorkerCommand::Deployment { command: DeploymentCommand::SetCurrentVersion(version) } =
+        &args.command;
+    args.client.run(set_current_version(&args.client, version))
+}
+
+impl ClientArgs {
+    fn run(&self, command: impl Future<Output = Result<(), String>>) -> Result<(), String> {
+        connect::run(within(self.command_timeout, "the command", command))
+    }
+
+    async fn connect(&self) -> Result<Connection, String> {
+        let connection = self.node.connection(false, KeyUse::TlsOnly);
+        within(self.client_connect_timeout, "the connection", connection).await
+    }
+
+    /// The identity that the server records for changes.
+    fn identity(&self) -> String {
+        self.identity.clone().unwrap_or_else(|| {
+            let user = std::env::var("USER").unwrap_or_else(|_| "unknown".into());
+            format!("everspan:{user}")
+        })
+    }
+}
+
+/// Runs a future with a time limit; zero: no limit.
+async fn within<T>(
+    at_most: Duration,
+    what: &str,
+    work: impl Future<Output = Result<T, String>>,
+) -> Result<T, String> {
+    if at_most.is_zero() {
+        return work.await;
+    }
+    let late = |_| Err(format!("{what} took longer than {at_most:?}"));
+    tokio::time::timeout(at_most, work).await.unwrap_or_else(late)
+}
+
+async fn health(args: &ClientArgs) -> Result<(), String> {
+    let mut client = HealthClient::new(args.connect().await?);
+    let request = HealthCheckRequest { service: SERVICE.into() };
+    let address = args.node.address();
+    let answer = client.check(request).await;
+    let answer =
+        answer.map_err(|status| format!("no health check at {address}: {}", told(&status)))?;
+    let status = answer.into_inner().status();
+    if status != ServingStatus::Serving {
+        return Err(format!("the server at {address} takes no calls: {}", status.as_str_name()));
+    }
+    args.output.print(status.as_str_name(), &json!({ "status": status.as_str_name() }));
+    Ok(())
+}
+
+async fn set_current_version(
+    args: &ClientArgs,
+    version: &CurrentVersionArgs,
+) -> Result<(), String> {
+    let mut client = WorkflowServiceClient::new(args.connect().await?);
+    let (namespace, deployment_name) = (args.namespace.clone(), version.deployment_name.clone());
+    let described = client.describe_worker_deployment(DescribeWorkerDeploymentRequest {
+        namespace: namespace.clone(),
+        deployment_name: deployment_name.clone(),
+    });
+    // The update must not overwrite a concurrent change.
+    let found = match described.await {
+        Ok(found) => found.into_inner(),
+        Err(status) if status.code() == Code::NotFound && version.allow_no_pollers => {
+            Default::default()
+        }
+        Err(status) => return Err(told(&status)),
+    };
+    if !version.yes {
+        if args.output != Output::Text {
+            return Err(
+                "--yes is missing: there is nobody to ask where programs read the output".into()
+            );
+        }
+        let routing = found.worker_deployment_info.unwrap_or_default().routing_config;
+        let current = routing.unwrap_or_default().current_deployment_version;
+        let current = current.map_or("none".into(), |version| version.build_id);
+        say(&format!("The current version of {deployment_name} is {current}. Change it? y/N "));
+        let mut answer = String::new();
+        std::io::stdin().lock().read_line(&mut answer).map_err(|e| e.to_string())?;
+        if !["y", "yes"].contains(&answer.trim().to_ascii_lowercase().as_str()) {
+            return Err("the current version stays as it is".into());
+        }
+    }
+    let request = SetWorkerDeploymentCurrentVersionRequest {
+        namespace,
+        deployment_name,
+        build_id: version.version.build_id.clone().unwrap_or_default(),
+        conflict_token: found.conflict_token,
+        identity: args.identity(),
+        ignore_missing_task_queues: version.ignore_missing_task_queues,
+        allow_no_pollers: version.allow_no_pollers,
+        ..Default::default()
+    };
+    client.set_worker_deployment_current_version(request).await.map_err(|status| told(&status))?;
+    if args.output == Output::Text {
+        say("Successfully set the current worker deployment version\n");
+    }
+    Ok(())
+}
+
+/// Converts a server's error to a message for the user.
+fn told(status: &Status) -> String {
+    match status.message() {
+        "" => status.code().description().to_owned(),
+        _ => connect::message_of(status),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+
+    use clap::{CommandFactory, Parser};
+
+    use super::*;
+    use crate::command_line::{Cli, Command};
+
+    fn ordered_text(line: &str) -> String {
+        let line = ordered(line.split(' ').map(OsString::from).collect(), Cli::command);
+        line.join(" ".as_ref()).into_string().unwrap()
+    }
+
+    #[test]
+    fn command_lines_of_temporal_are_taken() {
+        for (given, expected) in [
+            (
+                "everspan --log-level error server start-dev --port 1",
+                "everspan server start-dev --log-level error --port 1",
+            ),
+            (
+                "everspan server --log-format=json start-dev --headless",
+                "everspan server start-dev --log-format=json --headless",
+            ),
+            (
+                "everspan -o json operator cluster health",
+                "everspan operator cluster health -o json",
+            ),
+            (
+                "everspan server start-dev --headless=true --log-config=false --port=1 --headless=x",
+                "everspan server start-dev --headless --port=1 --headless=x",
+            ),
+            // Other commands do not have these flags.
+            ("everspan --log-level error dev", "everspan --log-level error dev"),
+            ("everspan server --config server", "everspan server --config server"),
+            ("everspan --log-level", "everspan --log-level"),
+            ("everspan", "everspan"),
+        ] {
+            assert_eq!(ordered_text(given), expected);
+        }
+    }
+
+    fn parsed(line: &str) -> Result<Command, clap::Error> {
+        let line = ordered(line.split(' ').map(OsString::from).collect(), Cli::command);
+        Cli::try_parse_from(line).map(|cli| cli.command)
+    }
+
+    #[test]
+    fn a_health_check_has_the_flags_of_temporal() {
+        let line = "everspan operator --address 127.0.0.1:1 cluster health --tls=false --color never \
+                    --command-timeout 1m30s -o jsonl";
+        let Command::Operator(args) = parsed(line).unwrap() else { panic!("{line}") };
+        assert_eq!(args.client.node.address(), "127.0.0.1:1");
+        assert_eq!(args.client.command_timeout, Duration::from_secs(90));
+        assert_eq!((args.client.output, args.client.node.tls), (Output::Jsonl, Some(false)));
+    }
+
+    #[test]
+    fn a_version_or_none_must_be_named() {
+        let set = |flags: &str| {
+            parsed(&format!(
+                "everspan worker deployment set-current-version --deployment-name d {flags}"
+            ))
+        };
+        assert!(set("--build-id 1 --yes").is_ok() && set("--unversioned -y").is_ok());
+        for flags in ["--yes", "--build-id 1 --unversioned"] {
+            assert!(set(flags).unwrap_err().to_string().contains("--unversioned"), "{flags}");
+        }
+    }
+}

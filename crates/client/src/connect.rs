@@ -1,0 +1,335 @@
+//! Connects commands to a node: address, TLS and credentials. The flags have the same names as in the
+//! `temporal` command.
+
+use std::{
+    error::Error,
+    io::{self, ErrorKind},
+    path::PathBuf,
+    time::Duration,
+};
+
+use clap::{Args, builder::BoolishValueParser};
+use everspan_admin_api::AdminClient;
+use everspan_import::Access;
+use everspan_listen::{Address, ClientTls, ClientTlsFiles, Stream, TlsFailure, TlsFailureKind};
+use hyper_util::rt::TokioIo;
+use tokio::net::TcpStream;
+use tonic::{
+    Code, Request, Status,
+    metadata::AsciiMetadataValue,
+    service::{Interceptor, interceptor::InterceptedService},
+    transport::{self, Channel, Endpoint, Uri},
+};
+use tonic_health::pb::{HealthCheckRequest, health_client::HealthClient};
+use tower::service_fn;
+
+/// A connection to a node that sends the credentials with each call.
+pub type Connection = InterceptedService<Channel, Credentials>;
+/// A client of a node's admin service.
+pub type Client = AdminClient<Connection>;
+
+/// Time limit for an answer.
+const ANSWER_MAX: Duration = Duration::from_secs(15);
+/// Default address of a node.
+const ADDRESS: &str = "127.0.0.1:7233";
+/// Port of a node, if the address has none.
+const PORT: u16 = 7233;
+
+/// Whether an API key may go to a server without TLS.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum KeyUse {
+    /// Only if the caller says so, as in the `temporal` command.
+    TlsOnly,
+    /// With a warning. Earlier releases had these commands, and scripts that were written against them go on.
+    Released,
+}
+
+/// Where a node is, and what to show it.
+#[derive(Debug, Args)]
+pub struct NodeArgs {
+    /// gRPC address of any node of the cluster
+    #[arg(long, value_name = "HOST:PORT", default_value = ADDRESS, env = "TEMPORAL_ADDRESS", global = true)]
+    pub address: String,
+    /// API key or token. Prefer the environment variable: other users of the machine see flags
+    #[arg(
+        long,
+        value_name = "KEY",
+        env = "TEMPORAL_API_KEY",
+        hide_env_values = true,
+        global = true
+    )]
+    pub api_key: Option<String>,
+    /// Use TLS. The default is true if any of the flags below is given, or an API key
+    #[arg(
+        long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true",
+        value_parser = BoolishValueParser::new(), env = "TEMPORAL_TLS", global = true
+    )]
+    pub tls: Option<bool>,
+    /// File with the authority that signed the node's certificate [default: the authorities of this machine]
+    #[arg(long, value_name = "FILE", env = "TEMPORAL_TLS_SERVER_CA_CERT_PATH", global = true)]
+    pub tls_ca_path: Option<PathBuf>,
+    /// File with a certificate to show the node
+    #[arg(
+        long,
+        value_name = "FILE",
+        requires = "tls_key_path",
+        env = "TEMPORAL_TLS_CLIENT_CERT_PATH",
+        global = true
+    )]
+    pub tls_cert_path: Option<PathBuf>,
+    /// File with the key of that certificate
+    #[arg(
+        long,
+        value_name = "FILE",
+        requires = "tls_cert_path",
+        env = "TEMPORAL_TLS_CLIENT_KEY_PATH",
+        global = true
+    )]
+    pub tls_key_path: Option<PathBuf>,
+    /// Name in the node's certificate, if it is not the host in --address
+    #[arg(long, value_name = "NAME", env = "TEMPORAL_TLS_SERVER_NAME", global = true)]
+    pub tls_server_name: Option<String>,
+}
+
+/// Sends the API key with each call.
+#[derive(Clone)]
+pub struct Credentials(Option<AsciiMetadataValue>);
+
+impl Interceptor for Credentials {
+    fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
+        if let Some(key) = &self.0 {
+            request.metadata_mut().insert("authorization", key.clone());
+        }
+        Ok(request)
+    }
+}
+
+impl NodeArgs {
+    /// Connects to the node's admin service. If `is_long`, calls have no time limit.
+    ///
+    /// # Errors
+    /// The message for the user.
+    pub async fn connect(&self, is_long: bool) -> Result<Client, String> {
+        self.connection(is_long, KeyUse::Released).await.map(AdminClient::new)
+    }
+
+    /// Connects to the node.
+    ///
+    /// # Errors
+    /// The message for the user.
+    pub async fn connection(&self, is_long: bool, key_use: KeyUse) -> Result<Connection, String> {
+        let (channel, key) = self.channel(is_long, key_use).await?;
+        Ok(InterceptedService::new(channel, Credentials(key)))
+    }
+
+    /// Connects to a server that workflows leave or come to. `rate` is the most calls per second; 0 is unlimited.
+    ///
+    /// # Errors
+    /// The message for the user.
+    pub async fn access(&self, rate: u32) -> Result<Access, String> {
+        let (channel, authorization) = self.channel(true, KeyUse::TlsOnly).await?;
+        if hangs_up(&channel).await {
+            return Err(format!("{} closed the connection: it may need TLS", self.address()));
+        }
+        Ok(Access { address: self.address().to_owned(), channel, authorization, rate })
+    }
+
+    /// The connection, and the value of the header `authorization`.
+    async fn channel(
+        &self,
+        is_long: bool,
+        key_use: KeyUse,
+    ) -> Result<(Channel, Option<AsciiMetadataValue>), String> {
+        let address = Address::with_default_port(self.address(), PORT)?;
+        let key = self.api_key.as_deref().filter(|key| !key.is_empty());
+        let key = key.map(|key| format!("Bearer {key}").parse::<AsciiMetadataValue>()).transpose();
+        let mut key = key.map_err(|_| "the API key has characters that no key has".to_owned())?;
+        if let Some(key) = &mut key {
+            key.set_sensitive(true);
+        }
+        let is_asked = self.tls.unwrap_or_else(|| self.has_tls_flags());
+        let is_for_key = !is_asked && self.tls.is_none() && key.is_some();
+        // Nobody on the way to this machine itself can read the key, so TLS is not needed there.
+        let is_optional = is_for_key && key_use == KeyUse::Released && address.is_loopback();
+        let tls = (is_asked || is_for_key).then(|| self.tls_files()).transpose();
+        let tls = if is_optional { tls.unwrap_or_default() } else { tls? };
+        let channel = match self.dial(&address, tls, is_long).await {
+            Err(error) if is_optional && !speaks_tls(&error) => {
+                self.dial(&address, None, is_long).await
+            }
+            Err(error) if is_for_key && answers_without_tls(&error) => {
+                if key_use == KeyUse::TlsOnly {
+                    return Err(format!(
+                        "{address} does not use TLS, so others could read the API key on its way: set up TLS there, or \
+                         add --tls=false"
+                    ));
+                }
+                eprintln!(
+                    "warning: {address} does not use TLS, so others can read the API key on its way; --tls=false hides \
+                     this warning, --tls forbids it"
+                );
+                self.dial(&address, None, is_long).await
+            }
+            dialed => dialed,
+        };
+        let channel = channel.map_err(|error| failed(&address, &error))?;
+        Ok((channel, key))
+    }
+
+    /// The address to connect to. An empty variable counts as unset.
+    pub fn address(&self) -> &str {
+        if self.address.is_empty() { ADDRESS } else { &self.address }
+    }
+
+    fn has_tls_flags(&self) -> bool {
+        let Self { tls_ca_path, tls_cert_path, tls_server_name, .. } = self;
+        tls_ca_path.is_some() || tls_cert_path.is_some() || tls_server_name.is_some()
+    }
+
+    fn tls_files(&self) -> Result<ClientTls, String> {
+        let identity = self.tls_cert_path.clone().zip(self.tls_key_path.clone());
+        ClientTls::for_grpc(&ClientTlsFiles { authority: self.tls_ca_path.clone(), identity })
+    }
+
+    async fn dial(
+        &self,
+        address: &Address,
+        tls: Option<ClientTls>,
+        is_long: bool,
+    ) -> Result<Channel, transport::Error> {
+        // The connector below adds TLS, so the library must not. Only servers see the origin.
+        let origin = format!("{}://{address}", if tls.is_some() { "https" } else { "http" });
+        let mut endpoint = Endpoint::from_shared(format!("http://{address}"))?
+            .http2_keep_alive_interval(ANSWER_MAX);
+        if let Ok(origin) = origin.parse() {
+            endpoint = endpoint.origin(origin);
+        }
+        if !is_long {
+            endpoint = endpoint.timeout(ANSWER_MAX);
+        }
+        let name = self.tls_server_name.clone().unwrap_or_else(|| address.host().to_owned());
+        let address = address.clone();
+        let connect = service_fn(move |_: Uri| {
+            let (address, tls, name) = (address.clone(), tls.clone(), name.clone());
+            async move {
+                let stream = TcpStream::connect((address.host(), address.port())).await?;
+                stream.set_nodelay(true)?;
+                io::Result::Ok(TokioIo::new(match tls {
+                    Some(tls) => tls.connect(&name, stream).await?,
+                    None => Stream::Plain(stream),
+                }))
+            }
+        });
+        endpoint.connect_with_connector(connect).await
+    }
+}
+
+/// True if the connection failed although the other side speaks TLS.
+fn speaks_tls(error: &transport::Error) -> bool {
+    TlsFailure::of(error).is_some_and(|failure| failure.kind != TlsFailureKind::NoTls)
+}
+
+/// True if the connection failed because the other side does not speak TLS. Some servers then end the connection.
+fn answers_without_tls(error: &transport::Error) -> bool {
+    match TlsFailure::of(error) {
+        Some(failure) => failure.kind == TlsFailureKind::NoTls,
+        None => matches!(
+            io_kind(error),
+            Some(ErrorKind::UnexpectedEof | ErrorKind::ConnectionReset | ErrorKind::BrokenPipe)
+        ),
+    }
+}
+
+/// The kind of the first I/O error among the causes of an error.
+fn io_kind(error: &(dyn Error + 'static)) -> Option<ErrorKind> {
+    let mut next = Some(error);
+    while let Some(error) = next {
+        if let Some(error) = error.downcast_ref::<io::Error>() {
+            return Some(error.kind());
+        }
+        next = error.source();
+    }
+    None
+}
+
+/// Why there is no connection, for the user.
+fn failed(address: &Address, error: &transport::Error) -> String {
+    if let Some(failure) = TlsFailure::of(error) {
+        return format!("no TLS connection to {address}: {failure}");
+    }
+    match io_kind(error) {
+        Some(ErrorKind::ConnectionRefused) => {
+            format!("nothing answers at {address}; set --address to the gRPC address of a node")
+        }
+        _ => format!(
+            "no connection to {address}: {}; set --address to the gRPC address of a node, and --tls if it uses TLS",
+            innermost(error)
+        ),
+    }
+}
+
+/// Runs a command that calls a node.
+///
+/// # Errors
+/// The message for the user.
+pub fn run<T>(command: impl Future<Output = Result<T, String>>) -> Result<T, String> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    runtime.map_err(|e| e.to_string())?.block_on(command)
+}
+
+/// Converts a node's error to a message for the user.
+pub fn told(status: Status) -> String {
+    match (status.code(), status.message()) {
+        // The gRPC server itself gives this answer for unknown services.
+        (Code::Unimplemented, "") => {
+            "this node is of an earlier release, without this command".into()
+        }
+        _ => message_of(&status),
+    }
+}
+
+/// The message of an error, or why the connection broke.
+pub fn message_of(status: &Status) -> String {
+    match status.source() {
+        Some(_) if status.code() == Code::DeadlineExceeded => status.message().to_owned(),
+        Some(cause) => format!(
+            "the connection to the node broke: {}; if the node uses TLS, add --tls",
+            innermost(cause)
+        ),
+        None => status.message().to_owned(),
+    }
+}
+
+/// True if the server closes the connection instead of answering, as it does if it needs TLS.
+async fn hangs_up(channel: &Channel) -> bool {
+    let mut request = Request::new(HealthCheckRequest::default());
+    request.set_timeout(ANSWER_MAX);
+    let answer = HealthClient::new(channel.clone()).check(request).await;
+    // An error that the server sent has no source.
+    answer.is_err_and(|status| {
+        let is_late = matches!(status.code(), Code::DeadlineExceeded | Code::Cancelled);
+        status.source().is_some() && !is_late
+    })
+}
+
+/// The innermost cause of an error. The outer ones only say where it happened.
+fn innermost(error: &dyn Error) -> String {
+    let mut text = error.to_string();
+    let mut source = error.source();
+    while let Some(error) = source {
+        text = error.to_string();
+        source = error.source();
+    }
+    text
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_refusal_always_has_words() {
+        assert_eq!(told(Status::not_found("no such key")), "no such key");
+        assert!(told(Status::unimplemented("")).contains("earlier release"));
+    }
+}

@@ -1,0 +1,25 @@
+//! The flags by which servers for tests inject faults into the calls and tasks of clients and workers.
+
+use clap::Args;
+use everspan_worker_faults::{FaultPlan, FaultRule};
+
+/// Flags of servers for tests that inject faults. No other server has them, and no setting does the same.
+#[derive(Clone, Debug, Default, Args)]
+pub struct FaultArgs {
+    /// Inject faults into the calls and tasks of clients and workers, for tests; repeatable. Such as lost-answer, all=50%,
+    /// or "queue=orders: no-cache, slow-call=20%". After "none", only PUT /faults sets faults
+    #[arg(long = "faults", value_name = "RULE")]
+    rules: Vec<FaultRule>,
+    /// Seed of the faults. The same seed brings the same faults to a workflow ID
+    #[arg(long, value_name = "N", default_value_t = 0, requires = "rules")]
+    faults_seed: u64,
+}
+
+impl FaultArgs {
+    /// What to inject. `None` if the server must not inject anything.
+    #[must_use]
+    pub fn plan(&self) -> Option<FaultPlan> {
+        let plan = || FaultPlan::new(self.faults_seed, self.rules.iter().cloned());
+        (!self.rules.is_empty()).then(plan)
+    }
+}

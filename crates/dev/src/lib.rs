@@ -1,0 +1,20 @@
+//! Servers for development and tests: `everspan dev`, `everspan server start-dev` and `everspan PORT`.
+//!
+//! What lives here: their flags, local clusters, and what breaks those on purpose. What may not: anything that a server
+//! in production needs.
+
+mod addresses;
+mod args;
+pub mod chaos;
+mod dev_tls;
+mod fault_args;
+mod local_cluster;
+pub mod pause;
+mod run;
+mod start_dev;
+pub mod test_server;
+pub mod web_ui;
+
+pub use args::DevArgs;
+pub use run::{DevError, dev, start_dev};
+pub use start_dev::StartDevArgs;

@@ -1,0 +1,236 @@
+//! Runs a development server: one node in this process, or several in their own.
+
+use std::{io::Write, path::Path, time::Duration};
+
+use everspan_chaos::ChaosReport;
+use everspan_client::output::println;
+use everspan_config::{Config, environment};
+use everspan_node::{DataDir, ServeError, data_dir, init_process, serve, signals::Signals};
+
+use crate::{
+    addresses::reachable,
+    args::DevArgs,
+    chaos::{Chaos, ChaosArgs},
+    dev_tls::DevTls,
+    local_cluster::{self, LocalCluster},
+    start_dev::{StartDev, StartDevArgs},
+    web_ui::WebUiArgs,
+};
+
+/// An error that ends a development server.
+#[derive(Debug, thiserror::Error)]
+pub enum DevError {
+    #[error(transparent)]
+    Config(#[from] everspan_config::Error),
+    #[error(transparent)]
+    DataDir(#[from] data_dir::Error),
+    #[error(transparent)]
+    Serve(#[from] ServeError),
+    #[error(transparent)]
+    Cluster(#[from] local_cluster::Error),
+    #[error("--tls: {0}")]
+    Tls(String),
+    #[error("{0}")]
+    Chaos(String),
+    #[error("cannot create a temporary directory: {0}")]
+    Temporary(std::io::Error),
+}
+
+/// Runs `everspan server start-dev`.
+///
+/// # Errors
+/// As [`dev`].
+pub fn start_dev(args: &StartDevArgs) -> Result<(), DevError> {
+    let StartDev { dev: args, settings, warnings, log_config, web_ui } = args.translate();
+    if log_config {
+        let mut config = args.config(environment().chain(settings.clone()))?;
+        for source in &mut config.auth.jwt_keys {
+            *source = source.without_secrets();
+        }
+        let _ = writeln!(std::io::stderr(), "{}", everspan_config::to_toml(&config));
+    }
+    for warning in warnings {
+        let _ = writeln!(std::io::stderr(), "everspan: {warning}");
+    }
+    run(&args, settings, Some(&web_ui))
+}
+
+/// Runs `everspan dev`.
+///
+/// # Errors
+/// If the server does not start, or chaos breaks a promise.
+pub fn dev(args: &DevArgs) -> Result<(), DevError> {
+    run(args, Vec::new(), None)
+}
+
+/// `settings` override the environment.
+fn run(
+    args: &DevArgs,
+    settings: Vec<(String, String)>,
+    web_ui: Option<&WebUiArgs>,
+) -> Result<(), DevError> {
+    let mut config = args.config(environment().chain(settings))?;
+    init_process(&config)?;
+    let tls = args.tls.then(|| DevTls::make(&mut config)).transpose().map_err(DevError::Tls)?;
+    if args.nodes > 1 {
+        return dev_cluster(args, config, tls.as_ref());
+    }
+    if args.time_skipping {
+        everspan_clock::skipping::allow_skipping(args.time_locks);
+    }
+    let shards = config.chosen_shards();
+    let data = if args.is_ephemeral() {
+        DataDir::ephemeral(shards)?
+    } else {
+        DataDir::open(&config.node.data_dir, shards)?
+    };
+    let mut ui = None;
+    let faults = args.faults.plan();
+    let injected = faults.as_ref().map(|plan| format!("Faults  {plan}\n  ")).unwrap_or_default();
+    serve(&config, data, None, faults, |node, data| {
+        let (grpc, http) = (reachable(node.grpc_address()), reachable(node.http_address()));
+        let kept = if data.is_ephemeral() { " (ephemeral)" } else { "" };
+        let listens = config.grpc.address.with_port(grpc.port());
+        match web_ui.map(|args| args.start(&listens, &grpc.to_string())).transpose() {
+            Ok(started) => ui = started.flatten(),
+            Err(error) => {
+                let _ = writeln!(std::io::stderr(), "everspan: the Web UI does not start: {error}");
+            }
+        }
+        let ui = ui.as_ref().map(|ui| format!("UI    {}\n  ", ui.url)).unwrap_or_default();
+        let own =
+            web_ui.filter(|_| config.http.page).map(|args| args.serve_own_page(&listens, http));
+        let own = own.transpose().unwrap_or_else(|error| {
+            let _ =
+                writeln!(std::io::stderr(), "everspan: the page has no port of its own: {error}");
+            None
+        });
+        let page = own.flatten().unwrap_or_else(|| format!("{}://{http}", scheme(&config)));
+        println(&format!(
+            "\nEverspan {version} is ready.\n\n  \
+             gRPC  {grpc}\n  \
+             HTTP  {scheme}://{http}\n  \
+             {ui}\
+             {injected}\
+             Data  {dir}{kept}\n\n\
+             {connect}Stop it with Ctrl-C.\n{page}",
+            page = see(&config, &page),
+            scheme = scheme(&config),
+            connect = tls.as_ref().map(|tls| tls.described(grpc, http)).unwrap_or_default(),
+            version = env!("CARGO_PKG_VERSION"),
+            dir = std::path::absolute(data.path()).unwrap_or(data.path().to_owned()).display(),
+        ));
+    })?;
+    Ok(())
+}
+
+/// The last line of what is printed: where people see what runs.
+fn see(config: &Config, url: &str) -> String {
+    if config.http.page { format!("\nSee what runs at {url}/\n") } else { String::new() }
+}
+
+/// URL scheme of the HTTP port.
+fn scheme(config: &Config) -> &'static str {
+    if config.tls.files().is_some() { "https" } else { "http" }
+}
+
+/// Runs several nodes, each in its own process.
+fn dev_cluster(args: &DevArgs, mut config: Config, tls: Option<&DevTls>) -> Result<(), DevError> {
+    let temporary = args.ephemeral.then(|| tempfile::Builder::new().prefix("everspan-").tempdir());
+    let temporary = temporary.transpose().map_err(DevError::Temporary)?;
+    if let Some(dir) = &temporary {
+        config.node.data_dir = dir.path().to_owned();
+    }
+    let system = actix_rt::System::new();
+    let mut signals = system.block_on(async { Signals::catch() }).map_err(ServeError::Signals)?;
+    let configs = local_cluster::configs(&config, args.nodes);
+    let mut cluster = LocalCluster::start(&configs, args.chaos.is_on)?;
+    cluster.await_ready()?;
+    let (mut lines, scheme) = (String::new(), scheme(&config));
+    for node in &cluster.nodes {
+        let (grpc, http) = (reachable(node.grpc), reachable(node.http));
+        lines += &format!("  Node {}  gRPC {grpc}  HTTP {scheme}://{http}\n", node.id);
+    }
+    let described = |tls: &DevTls| {
+        let first = cluster.nodes.first()?;
+        Some(tls.described(reachable(first.grpc), reachable(first.http)))
+    };
+    let connect = tls.and_then(described).unwrap_or_default();
+    let first = cluster.nodes.first().map(|node| format!("{scheme}://{}", reachable(node.http)));
+    let page = first.map(|url| see(&config, &url)).unwrap_or_default();
+    let dir = std::path::absolute(&config.node.data_dir).unwrap_or(config.node.data_dir);
+    println(&format!(
+        "\nEverspan {version} is ready, as a cluster of {} nodes.\n\n\
+         {lines}  Data, logs  {}{}\n\n{connect}Stop it with Ctrl-C.\n{page}",
+        args.nodes,
+        dir.display(),
+        if args.ephemeral { " (ephemeral)" } else { "" },
+        version = env!("CARGO_PKG_VERSION"),
+    ));
+    let report = if args.chaos.is_on {
+        let authority = tls.map(DevTls::authority);
+        let chaos = break_cluster(&mut cluster, &args.chaos, authority.as_deref(), &mut signals);
+        Some(system.block_on(chaos).map_err(DevError::Chaos)?)
+    } else {
+        system.block_on(watch(&mut cluster, &mut signals));
+        None
+    };
+    system.block_on(async {
+        let ended = tokio::task::spawn_blocking(move || {
+            cluster.stop(|| false);
+        });
+        tokio::select! {
+            _ = ended => {}
+            code = signals.second() => std::process::exit(code),
+        }
+    });
+    drop(temporary);
+    report.and_then(|report| report.verdict()).map_or(Ok(()), |broken| Err(DevError::Chaos(broken)))
+}
+
+/// Tells of nodes that end, until the first signal.
+async fn watch(cluster: &mut LocalCluster, signals: &mut Signals) {
+    let mut looks = tokio::time::interval(Duration::from_millis(500));
+    loop {
+        tokio::select! {
+            () = signals.first() => break,
+            _ = looks.tick() => for n in cluster.ended() {
+                let node = &cluster.nodes[n];
+                println(&format!(
+                    "Node {} ended; the other nodes continue. Its log is {}. To start it again, run\n  \
+                     everspan server --config {}",
+                    node.id, node.log.display(), node.log.with_extension("toml").display(),
+                ));
+            },
+        }
+    }
+}
+
+/// Breaks the cluster until its time is up or the first signal, and prints the report. A second signal ends the
+/// process.
+async fn break_cluster(
+    cluster: &mut LocalCluster,
+    args: &ChaosArgs,
+    authority: Option<&Path>,
+    signals: &mut Signals,
+) -> Result<ChaosReport, String> {
+    let mut chaos = Chaos::prepare(cluster, args, authority).await?;
+    let time_is_up = async {
+        match args.lasts {
+            Some(lasts) => tokio::time::sleep(lasts).await,
+            None => std::future::pending().await,
+        }
+    };
+    tokio::select! {
+        () = signals.first() => {}
+        () = time_is_up => {}
+        () = chaos.run() => {}
+    }
+    tokio::select! {
+        report = chaos.finish() => {
+            println(&format!("\n{report}"));
+            Ok(report)
+        }
+        code = signals.second() => std::process::exit(code),
+    }
+}

@@ -1,0 +1,433 @@
+//! Translates the Temporal server's dynamic settings (`--dynamic-config-value`) to settings of this server.
+//!
+//! Keys are in lower case here, because the Temporal server ignores their case.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use everspan_outbound::AddressRule;
+use everspan_types::duration;
+use serde_json::Value;
+
+/// Numbers and sizes with the same meaning in both servers.
+const NUMBERS: &[(&str, &str)] = &[
+    (
+        "admin.matchingnamespacetaskqueuetopartitiondispatchrate",
+        "LIMITS_QUEUE_TASKS_PER_SECOND_MAX",
+    ),
+    (
+        "component.nexusoperations.limit.operation.concurrency",
+        "LIMITS_PENDING_NEXUS_OPERATIONS_MAX",
+    ),
+    ("frontend.historymaxpagesize", "LIMITS_HISTORY_PAGE_EVENTS_DEFAULT"),
+    ("frontend.maxconcurrentbatchoperationpernamespace", "LIMITS_BATCH_OPERATIONS_MAX"),
+    ("frontend.namespacecount", "LIMITS_LONG_POLLS_MAX"),
+    ("frontend.namespacerps", "LIMITS_REQUESTS_PER_SECOND_MAX"),
+    ("frontend.namespacerps.visibility", "LIMITS_VISIBILITY_REQUESTS_PER_SECOND_MAX"),
+    ("frontend.visibilitymaxpagesize", "LIMITS_VISIBILITY_PAGE_EXECUTIONS_MAX"),
+    ("history.maximumbufferedeventsbatch", "LIMITS_BUFFERED_EVENTS_MAX"),
+    ("history.maximumbufferedeventssizeinbytes", "LIMITS_BUFFERED_BYTES_MAX"),
+    ("history.maximumsignalsperexecution", "LIMITS_SIGNALS_MAX"),
+    ("history.maxinflightupdatepayloads", "LIMITS_UPDATES_IN_FLIGHT_BYTES_MAX"),
+    ("history.maxinflightupdates", "LIMITS_UPDATES_IN_FLIGHT_MAX"),
+    (MAX_UPDATES, "LIMITS_UPDATES_MAX"),
+    ("history.workflowtaskcompletionbuffersizelimit", "LIMITS_WORKFLOW_TASK_COMPLETION_BYTES_MAX"),
+    ("limit.blobsize.error", "LIMITS_BLOB_BYTES_MAX"),
+    ("limit.blobsize.warn", "LIMITS_BLOB_BYTES_WARN"),
+    ("limit.historycount.error", "LIMITS_HISTORY_EVENTS_MAX"),
+    ("limit.historycount.suggestcontinueasnew", "LIMITS_SUGGEST_CONTINUE_AS_NEW_EVENTS"),
+    ("limit.historycount.warn", "LIMITS_HISTORY_EVENTS_WARN"),
+    ("limit.historysize.error", "LIMITS_HISTORY_BYTES_MAX"),
+    ("limit.historysize.suggestcontinueasnew", "LIMITS_SUGGEST_CONTINUE_AS_NEW_BYTES"),
+    ("limit.historysize.warn", "LIMITS_HISTORY_BYTES_WARN"),
+    ("limit.maxidlength", "LIMITS_ID_BYTES_MAX"),
+    ("limit.memosize.error", "LIMITS_MEMO_BYTES_MAX"),
+    ("limit.memosize.warn", "LIMITS_MEMO_BYTES_WARN"),
+    ("limit.mutablestateactivityfailuresize.error", "LIMITS_ACTIVITY_FAILURE_BYTES_MAX"),
+    ("limit.numpendingactivities.error", "LIMITS_PENDING_ACTIVITIES_MAX"),
+    ("limit.numpendingcancelrequests.error", "LIMITS_PENDING_EXTERNAL_CANCELS_MAX"),
+    ("limit.numpendingchildexecutions.error", "LIMITS_PENDING_CHILDREN_MAX"),
+    ("limit.numpendingsignals.error", "LIMITS_PENDING_EXTERNAL_SIGNALS_MAX"),
+    ("limit.usermetadatadetailssize", "LIMITS_USER_METADATA_DETAILS_BYTES_MAX"),
+    ("limit.usermetadatasummarysize", "LIMITS_USER_METADATA_SUMMARY_BYTES_MAX"),
+    (
+        "nexusoperation.limit.operation.concurrencyperworkflow.max",
+        "LIMITS_PENDING_NEXUS_OPERATIONS_MAX",
+    ),
+    ("worker.batcherconcurrency", "LIMITS_BATCH_EXECUTIONS_AT_ONCE_MAX"),
+    ("worker.batcherrps", "LIMITS_BATCH_EXECUTIONS_PER_SECOND_MAX"),
+];
+
+/// Times with the same meaning in both servers. Here they are in milliseconds.
+const TIMES: &[(&str, &str)] = &[
+    ("history.defaultworkflowtasktimeout", "LIMITS_WORKFLOW_TASK_TIMEOUT_MS_DEFAULT"),
+    ("history.workflowtaskheartbeattimeout", "LIMITS_WORKFLOW_TASK_HEARTBEAT_MS_MAX"),
+    // One is the shortest time that a version drains, the other the interval between checks.
+    ("matching.wv.versiondrainagestatusrefreshinterval", DRAINAGE),
+    ("matching.wv.versiondrainagestatusvisibilitygraceperiod", DRAINAGE),
+];
+const DRAINAGE: &str = "QUEUES_DRAINAGE_INTERVAL_MS";
+/// Minimum of this setting. Tests ask for 0.
+const DRAINAGE_MS_MIN: u128 = 100;
+
+/// Most updates of a run, and the share of that limit at which the server suggests continue-as-new.
+const MAX_UPDATES: &str = "history.maxtotalupdates";
+const MAX_UPDATES_SHARE: &str = "history.maxtotalupdates.suggestcontinueasnewthreshold";
+const MAX_UPDATES_DEFAULT: f64 = 2_000.0;
+const MAX_UPDATES_SHARE_DEFAULT: f64 = 0.9;
+
+/// Lists of allowed callback addresses, in older and newer releases.
+const ALLOWED_ADDRESSES: [&str; 2] =
+    ["component.callbacks.allowedaddresses", "callback.allowedaddresses"];
+/// URL template of callbacks, in older and newer releases, with its ending.
+const CALLBACK_URL: [&str; 2] = [
+    "component.nexusoperations.callback.endpoint.template",
+    "nexusoperation.callback.endpoint.template",
+];
+const CALLBACK_PATH: &str = "/namespaces/{{.NamespaceName}}/nexus/callback";
+
+/// Features that are always on in this server.
+const ALWAYS_ON: &[&str] = &[
+    "activity.enablecallbacks",
+    "activity.enablestandalone",
+    "activity.startdelayenabled",
+    "component.nexusoperations.recordcancelrequestcompletionevents",
+    "frontend.activityapisenabled",
+    "frontend.enablebatcher",
+    "frontend.enablebatchoperationsforstandaloneactivities",
+    "frontend.enablecancelworkerpollsonshutdown",
+    "frontend.enableexecutemultioperation",
+    "frontend.enableschedules",
+    "frontend.enableupdateworkflowexecution",
+    "frontend.enableupdateworkflowexecutionasyncaccepted",
+    "frontend.listworkersenabled",
+    "frontend.workerheartbeatsenabled",
+    "frontend.workerversioningworkflowapis",
+    "frontend.workflowpauseenabled",
+    "frontend.workflowrulesapisenabled",
+    "frontend.workflowtimeskippingenabled",
+    "history.allowresetwithpendingchildren",
+    "history.enableparentclosepolicy",
+    "history.enablerequestidreflinks",
+    "history.enablesignalwithstartfromworkflow",
+    "history.enablestandaloneactivityoperatorcommands",
+    "history.enableupdatecallbacks",
+    "history.enableworkflowtaskcompletionpagination",
+    "history.externalpayloadsenabled",
+    "matching.autoenablev2",
+    "matching.enablefairness",
+    "nexusoperation.enablestandalone",
+    "system.enableactivityeagerexecution",
+    "system.enabledeploymentversions",
+    "system.enableeagerworkflowstart",
+    "system.enablenexus",
+    "system.enablesendtargetversionchanged",
+    "system.enablestickyquery",
+    "worker.enablenamespacebatcher",
+    "worker.enablescheduler",
+    // The Temporal server does not know these, but tests of SDKs set them.
+    "frontend.enableversioningdataapis",
+    "frontend.enableversioningworkflowapis",
+    "system.enableexecutemultioperation",
+];
+
+/// Prefixes of settings without a visible effect here. They concern internals of the Temporal server, or
+/// caches and delays that do not exist here.
+const INTERNAL: &[&str] = &[
+    "component.nexusoperations.metrics",
+    "component.nexusoperations.usesystemcallbackurl",
+    "dynamicconfig.",
+    "frontend.enablematchingfanoutforpollcancellation",
+    "frontend.enableserverversioncheck",
+    "frontend.keepalive",
+    "frontend.persistence",
+    "frontend.rps",
+    "frontend.throttledlogrps",
+    "history.acquireshard",
+    "history.cache",
+    "history.chasm",
+    "history.enablechasm",
+    "history.enabletransitionhistory",
+    "history.events",
+    "history.hostlevel",
+    "history.longpollexpirationinterval",
+    "history.memorytimer",
+    "history.outbound",
+    "history.persistence",
+    "history.retentiontimerjitter",
+    "history.routinginfocache",
+    "history.rps",
+    "history.shard",
+    "history.throttledlogrps",
+    "history.timerprocessor",
+    "history.transferprocessor",
+    "history.versionmembershipcache",
+    "history.visibilityprocessor",
+    // This server does not limit how fast runs follow each other.
+    "history.workflowidreuseminimalinterval",
+    "matching.forwarder",
+    "matching.gettasks",
+    "matching.longpollexpirationinterval",
+    "matching.maxtaskbatch",
+    "matching.maxtaskdeletebatch",
+    "matching.maxtaskqueueidletime",
+    "matching.numtaskqueue",
+    "matching.outstandingtaskappends",
+    "matching.persistence",
+    "matching.rps",
+    "matching.syncmatch",
+    "matching.throttledlogrps",
+    "matching.updateack",
+    "matching.usenewmatcher",
+    "nexusoperation.metrics",
+    "rpc.",
+    "system.clustermetadatarefresh",
+    "system.deadlock",
+    "system.force",
+    "system.historyhealth",
+    "system.namespacecache",
+    "system.nexusreadthrough",
+    "system.persistence",
+    "system.refreshnexusendpoints",
+    "system.ringpop",
+    "system.transactionsizelimit",
+    "system.visibility",
+    "worker.buildidscavenger",
+    "worker.executionscanner",
+    "worker.historyscanner",
+    "worker.pernamespaceworker",
+    "worker.persistence",
+    "worker.removablebuildid",
+    "worker.stickycache",
+    "worker.throttledlogrps",
+];
+
+/// Settings of SDK tests that have no effect here, with the reason.
+const DIFFERENT: &[(&str, &str)] = &[
+    ("frontend.workerversioningdataapis", REPLACED),
+    ("frontend.workerversioningruleapis", REPLACED),
+    ("history.maxbufferedquerycount", "128 queries of a run can wait at once"),
+    (
+        "matching.pollerhistoryttl",
+        "a worker counts as there until five minutes after its last poll",
+    ),
+    ("system.enabledeployments", REPLACED),
+];
+const REPLACED: &str = "worker deployments replace this form of versioning";
+
+/// Dynamic settings, translated to those of this server.
+#[derive(Debug, Default)]
+pub(super) struct TranslatedSettings {
+    /// Settings of this server, by environment variable.
+    pub(super) settings: BTreeMap<String, String>,
+    pub(super) warnings: Vec<String>,
+}
+
+impl TranslatedSettings {
+    /// Translates keys and their values. If a key occurs twice, the last value counts.
+    pub(super) fn new(given: &[(String, Value)]) -> Self {
+        let by_key: BTreeMap<String, &(String, Value)> =
+            given.iter().map(|setting| (setting.0.to_ascii_lowercase(), setting)).collect();
+        let mut all = Self::default();
+        for (known, setting) in &by_key {
+            if let Err(why) = all.take(known, setting) {
+                let (key, value) = (&setting.0, text(&setting.1));
+                let why = if why.is_empty() { why } else { format!(": {why}") };
+                all.warnings
+                    .push(format!("--dynamic-config-value {key}={value} has no effect{why}"));
+            }
+        }
+        let number = |key: &str| by_key.get(key).and_then(|(_, value)| text(value).parse().ok());
+        let (most, share) = (number(MAX_UPDATES), number(MAX_UPDATES_SHARE));
+        // A share of 0 turns the suggestion off.
+        if (most.is_some() || share.is_some()) && share != Some(0.0) {
+            let suggested: f64 =
+                most.unwrap_or(MAX_UPDATES_DEFAULT) * share.unwrap_or(MAX_UPDATES_SHARE_DEFAULT);
+            all.set(
+                "LIMITS_SUGGEST_CONTINUE_AS_NEW_UPDATES",
+                suggested.ceil().max(1.0).to_string(),
+            );
+        }
+        all
+    }
+
+    fn set(&mut self, name: &str, value: String) {
+        self.settings.insert(format!("EVERSPAN_{name}"), value);
+    }
+
+    /// Translates one setting, whose key is `known`. An error gives the reason why the setting has no effect,
+    /// or is empty.
+    fn take(&mut self, known: &str, (key, value): &(String, Value)) -> Result<(), String> {
+        let named = |table: &'static [(&str, &'static str)]| {
+            table.iter().find(|(name, _)| *name == known).map(|(_, here)| *here)
+        };
+        if ALLOWED_ADDRESSES.contains(&known) {
+            let (rules, wrong) = allowed_addresses(value);
+            self.set("NEXUS_ALLOWED_ADDRESSES", rules);
+            self.warnings.extend(
+                wrong.into_iter().map(|why| {
+                    format!("--dynamic-config-value {key}: an entry has no effect: {why}")
+                }),
+            );
+            return Ok(());
+        }
+        if let Some(url) = value.as_str().and_then(|url| url.strip_suffix(CALLBACK_PATH))
+            && CALLBACK_URL.contains(&known)
+        {
+            self.set("NEXUS_PUBLIC_URL", url.to_owned());
+        } else if let Some(name) = named(NUMBERS) {
+            // The Temporal server accepts fractional rates.
+            let fraction = value.as_f64().filter(|_| value.is_f64());
+            self.set(name, fraction.map_or_else(|| text(value), |rate| rate.ceil().to_string()));
+        } else if let Some(name) = named(TIMES) {
+            self.set_time(name, duration::flag(&text(value)).map_err(|e| e.to_string())?);
+        } else if ALWAYS_ON.contains(&known) {
+            return if is_true(value) { Ok(()) } else { Err("this is always on".into()) };
+        } else if let Some(why) = named(DIFFERENT) {
+            return Err(why.into());
+        } else if known != MAX_UPDATES_SHARE
+            && !INTERNAL.iter().any(|beginning| known.starts_with(beginning))
+        {
+            return Err(String::new());
+        }
+        Ok(())
+    }
+
+    /// Sets a time. If two settings of the Temporal server map to one here, the longer time counts.
+    fn set_time(&mut self, name: &str, time: Duration) {
+        let before = self.settings.get(&format!("EVERSPAN_{name}"));
+        let before = before.and_then(|before| before.parse().ok()).unwrap_or(0);
+        let least = if name == DRAINAGE { DRAINAGE_MS_MIN } else { 0 };
+        self.set(name, time.as_millis().max(before).max(least).to_string());
+    }
+}
+
+/// Formats a value as people type it.
+fn text(value: &Value) -> String {
+    value.as_str().map_or_else(|| value.to_string(), str::to_owned)
+}
+
+/// True if a switch is on, by the rules of the Temporal server.
+fn is_true(value: &Value) -> bool {
+    matches!(text(value).as_str(), "true" | "True" | "TRUE" | "t" | "T" | "1")
+}
+
+/// Returns the setting for a list such as `[{"Pattern": "localhost:*", "AllowInsecure": true}]`, and the
+/// errors of invalid entries. Both servers skip invalid entries.
+fn allowed_addresses(value: &Value) -> (String, Vec<String>) {
+    let (mut rules, mut wrong) = (Vec::new(), Vec::new());
+    let entries = value.as_array().map(Vec::as_slice).unwrap_or_default();
+    if entries.is_empty() && value.as_array().is_none() {
+        wrong.push(format!("{value} is not a list"));
+    }
+    for entry in entries {
+        let field = |name: &str| {
+            let mut fields = entry.as_object().into_iter().flatten();
+            fields.find(|(key, _)| key.eq_ignore_ascii_case(name)).map(|(_, value)| value)
+        };
+        let pattern = field("Pattern").and_then(Value::as_str).unwrap_or_default();
+        let allows_http = field("AllowInsecure").and_then(Value::as_bool).unwrap_or_default();
+        match AddressRule::new(pattern, allows_http) {
+            Ok(rule) => rules.push(rule.to_string()),
+            Err(why) => wrong.push(why),
+        }
+    }
+    (rules.join(","), wrong)
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+
+    use super::*;
+
+    fn translated(given: &[(&str, &str)]) -> TranslatedSettings {
+        let value = |value: &str| {
+            serde_json::from_str(value).unwrap_or_else(|_| Value::String(value.to_owned()))
+        };
+        let given: Vec<_> = given.iter().map(|(key, text)| ((*key).into(), value(text))).collect();
+        TranslatedSettings::new(&given)
+    }
+
+    #[test]
+    fn settings_that_are_named_exist() {
+        let reference = everspan_config::reference();
+        for (_, name) in NUMBERS.iter().chain(TIMES) {
+            assert!(reference.contains(&format!("# EVERSPAN_{name}\n")), "{name}");
+        }
+    }
+
+    #[test]
+    fn a_key_has_one_meaning() {
+        let known = [NUMBERS, TIMES, DIFFERENT].concat();
+        let known = known.iter().map(|(key, _)| *key).chain(ALWAYS_ON.iter().copied());
+        let mut seen = std::collections::BTreeSet::new();
+        for key in known {
+            assert!(seen.insert(key) && key == key.to_ascii_lowercase(), "{key}");
+            assert!(!INTERNAL.iter().any(|begin| key.starts_with(begin)), "{key}");
+        }
+    }
+
+    #[test]
+    fn the_longer_of_two_times_counts_for_drainage() {
+        let drainage = |refresh, grace| {
+            let all = translated(&[
+                ("matching.wv.VersionDrainageStatusRefreshInterval", refresh),
+                ("matching.wv.VersionDrainageStatusVisibilityGracePeriod", grace),
+            ]);
+            assert!(all.warnings.is_empty(), "{:?}", all.warnings);
+            all.settings["EVERSPAN_QUEUES_DRAINAGE_INTERVAL_MS"].clone()
+        };
+        assert_eq!(drainage("1", "10"), "10000");
+        assert_eq!(drainage("\"1500ms\"", "1s"), "1500");
+        assert_eq!(drainage("0s", "0"), "100");
+    }
+
+    #[test]
+    fn the_last_value_of_a_key_counts() {
+        let all = translated(&[("worker.batcherRPS", "5"), ("WORKER.batcherrps", "7.5")]);
+        assert_eq!(all.settings["EVERSPAN_LIMITS_BATCH_EXECUTIONS_PER_SECOND_MAX"], "8");
+    }
+
+    #[test]
+    fn fewer_updates_suggest_continue_as_new_earlier() {
+        let suggested = |given: &[(&str, &str)]| {
+            let name = "EVERSPAN_LIMITS_SUGGEST_CONTINUE_AS_NEW_UPDATES";
+            translated(given).settings.get(name).cloned()
+        };
+        let (most, share) = ("history.maxTotalUpdates", MAX_UPDATES_SHARE);
+        assert_eq!(suggested(&[(most, "5")]).unwrap(), "5");
+        assert_eq!(suggested(&[(most, "100"), (share, "0.5")]).unwrap(), "50");
+        assert_eq!(suggested(&[(share, "0.5")]).unwrap(), "1000");
+        assert_eq!(suggested(&[(share, "0")]), None);
+        assert_eq!(suggested(&[]), None);
+    }
+
+    #[test]
+    fn only_what_differs_is_named() {
+        let quiet = translated(&[
+            ("frontend.enableUpdateWorkflowExecution", "true"),
+            ("frontend.ListWorkersEnabled", "True"),
+            ("history.workflowIdReuseMinimalInterval", "0s"),
+            ("matching.rps", "12000"),
+            ("system.forceSearchAttributesCacheRefreshOnRead", "true"),
+        ]);
+        assert!(quiet.warnings.is_empty() && quiet.settings.is_empty(), "{quiet:?}");
+        let told = translated(&[
+            ("frontend.enableSchedules", "false"),
+            ("frontend.workerVersioningDataAPIs", "true"),
+            ("history.unheardOf", "x"),
+            ("history.workflowTaskHeartbeatTimeout", "soon"),
+        ]);
+        let beginning = "--dynamic-config-value ";
+        assert_eq!(
+            told.warnings.join("\n").replace(beginning, ""),
+            format!(
+                "frontend.enableSchedules=false has no effect: this is always on\n\
+                 frontend.workerVersioningDataAPIs=true has no effect: {REPLACED}\n\
+                 history.unheardOf=x has no effect\n\
+                 history.workflowTaskHeartbeatTimeout=soon has no effect: \"soon\" is no time such as 10s, \
+                 1m30s or 250ms"
+            )
+        );
+    }
+}

@@ -1,0 +1,283 @@
+//! How a node joins its cluster. It listens to the other nodes, and takes part only when that is safe.
+//!
+//! A node that lost its disk must not return as if it were new: the others may rely on what it acknowledged.
+//! So a node with a new data directory first hears from most nodes.
+//!
+//! - If one of them knows the cluster, the cluster records the new directory before the node takes part. It
+//!   refuses a second directory of the same node.
+//! - If one of them took part before but does not know the cluster's ID yet, the node waits for it.
+//! - Otherwise the founders create the cluster, once all of them answer. After [`SILENT_MAX`], most of them
+//!   are enough. All use the same list of voters, so two majorities cannot create two clusters.
+//!
+//! A node that is not a founder only ever joins.
+
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
+
+use bytes::Bytes;
+use everspan_broker::Brokers;
+use everspan_gateway::Frontend;
+use everspan_listen::{Tls, TlsFiles, TlsSide};
+use everspan_meta::MetaHandle;
+use everspan_peers::{PeerOptions, Peers, RawAnswer, Service, Topic};
+use everspan_replication::Handle;
+use everspan_shard::Shards;
+use everspan_types::Error;
+use everspan_web::PageNodes;
+use futures::{
+    FutureExt,
+    future::{self, BoxFuture},
+};
+use tracing::info;
+
+use crate::{DataDir, data_dir::Membership};
+use everspan_admin::drills::DrillMember;
+use everspan_admin::faults;
+use everspan_config::ClusterNode;
+use everspan_config::Config;
+
+/// Interval between checks of the reachable nodes.
+const LOOK: Duration = Duration::from_millis(100);
+/// Checks between two log lines of a waiting node.
+const REMIND: u32 = 100;
+/// Time after which most founders create the cluster without a silent one.
+const SILENT_MAX: Duration = Duration::from_secs(30);
+
+/// Largest difference between the clocks of a starting node and the others. Machines with a time server are
+/// within a second.
+const CLOCK_OFF_MAX: Duration = Duration::from_secs(60);
+/// Limit for waiting for other nodes whose clocks show which one is wrong.
+const CLOCKS_WAIT: Duration = Duration::from_secs(5);
+
+/// The node's membership, if it belongs to a cluster.
+#[must_use]
+pub(crate) fn membership(config: &Config) -> Option<Membership> {
+    let cluster = &config.cluster;
+    cluster.is_set().then(|| Membership {
+        cluster: cluster.name.as_str().to_owned(),
+        node: cluster.node_id,
+        nodes: cluster.node_ids(),
+    })
+}
+
+/// Configures the connections to the other nodes.
+///
+/// # Errors
+/// If the node's certificate cannot be read.
+pub(crate) fn options(
+    config: &Config,
+    data: &DataDir,
+    is_old: bool,
+) -> Result<PeerOptions, String> {
+    let cluster = &config.cluster;
+    let (name, ids) = (cluster.name.as_str(), cluster.node_ids());
+    let ids: Vec<String> = ids.iter().map(ToString::to_string).collect();
+    let known = |nodes: &[ClusterNode]| {
+        let others = nodes.iter().filter(|node| node.id != cluster.node_id);
+        others.map(|node| (node.id, node.address.clone())).collect()
+    };
+    let tls = cluster.tls.path().map(TlsFiles::in_directory);
+    let tls = tls.map(|files| Tls::read(files, TlsSide::Nodes)).transpose();
+    Ok(PeerOptions {
+        me: cluster.node_id,
+        address: cluster.own_address(),
+        others: known(&cluster.nodes),
+        seeds: known(&cluster.seeds),
+        speaks: cluster.speaks(),
+        cluster: format!(
+            "{name} with {} shards on nodes {}",
+            data.identity().shards,
+            ids.join(",")
+        ),
+        founded: data.cluster_id(),
+        is_old,
+        is_open: !config.open_ports().is_empty(),
+        tls: tls.map_err(|e| format!("cluster.tls: {e}"))?,
+        cuts: faults::switches().map(|switches| switches.cuts.clone()),
+        line_runtimes: None,
+    })
+}
+
+/// The services that other nodes call. Each becomes available when it opens.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct NodeServices {
+    pub(crate) log: Arc<OnceLock<Handle>>,
+    pub(crate) meta: Arc<OnceLock<MetaHandle>>,
+    pub(crate) shards: Arc<OnceLock<Shards>>,
+    pub(crate) brokers: Arc<OnceLock<Brokers>>,
+    pub(crate) frontend: Arc<OnceLock<Frontend>>,
+    pub(crate) drills: Arc<OnceLock<DrillMember>>,
+    pub(crate) page: Arc<OnceLock<PageNodes>>,
+}
+
+impl Service for NodeServices {
+    fn log(&self, batch: Bytes) {
+        if let Some(log) = self.log.get() {
+            log.receive(batch);
+        }
+    }
+
+    fn ask(&self, topic: Topic, question: Bytes) -> BoxFuture<'static, RawAnswer> {
+        match topic {
+            Topic::Shards => {
+                answer(&self.shards, |part| async move { part.answer(question).await })
+            }
+            Topic::Brokers => {
+                answer(&self.brokers, |part| async move { part.answer(question).await })
+            }
+            Topic::Meta => answer(&self.meta, |part| async move { part.answer(question).await }),
+            Topic::Frontend => answer(&self.frontend, |part| async move { part.answer(&question) }),
+            Topic::Page => answer(&self.page, |part| async move { part.answer(question).await }),
+            Topic::Drills => answer(&self.drills, |part| async move { part.answer(&question) }),
+        }
+    }
+}
+
+/// The answer of one part of the node, if that is open.
+fn answer<P: Clone, F: Future<Output = RawAnswer> + Send + 'static>(
+    part: &OnceLock<P>,
+    ask: impl FnOnce(P) -> F,
+) -> BoxFuture<'static, RawAnswer> {
+    match part.get() {
+        Some(part) => ask(part.clone()).boxed(),
+        None => future::err("the node is starting".to_owned()).boxed(),
+    }
+}
+
+/// Waits until this node may take part in the cluster, and records that in the data directory.
+///
+/// # Errors
+/// If the node took part with another data directory before, or this one cannot be written.
+pub(crate) async fn enter(peers: &Peers, data: &DataDir, config: &Config) -> Result<(), String> {
+    let founders = config.cluster.node_ids();
+    let nodes = founders.len();
+    let founds = founders.contains(&peers.me());
+    let address = config.cluster.own_address();
+    let mut looks = 0;
+    let began = tokio::time::Instant::now();
+    while !data.has_joined() {
+        let there = peers.standings();
+        let known = there.iter().filter(|(_, standing)| !standing.founded.is_empty());
+        let founded: Vec<u64> = known.map(|(node, _)| *node).collect();
+        let is_new = !there.values().any(|standing| standing.is_old);
+        // Other nodes may be reachable that do not know the cluster either.
+        let with = there.keys().filter(|node| founders.contains(node)).count();
+        // A silent founder may still be reading its data of an older cluster, which the others have lost.
+        let are_enough = match began.elapsed() >= SILENT_MAX {
+            true => with + 1 > nodes / 2,
+            false => with + 1 == nodes,
+        };
+        if founds && founded.is_empty() && is_new && are_enough {
+            data.join("").map_err(|e| e.to_string())?;
+        } else if !founded.is_empty() {
+            check_clock(peers, there.len() + 1).await?;
+            match MetaHandle::join(peers, &founded, data.identity().node_id, &address).await {
+                Ok(()) => data.join("").map_err(|e| e.to_string())?,
+                Err(Error::FailedPrecondition(reason)) => return Err(reason),
+                Err(_) => {}
+            }
+        }
+        if looks % REMIND == 1 {
+            let there: Vec<u64> = there.into_keys().collect();
+            if founds {
+                info!(?there, of = nodes, "waiting for most of the cluster's nodes");
+            } else {
+                info!(?there, ?founders, "waiting for the cluster to let this node join");
+            }
+        }
+        looks += 1;
+        tokio::time::sleep(LOOK).await;
+    }
+    Ok(())
+}
+
+/// Compares this node's clock with those of the others. With a wrong clock, it would fire timers and delete
+/// workflows at the wrong time for the whole cluster.
+///
+/// # Errors
+/// If most of the cluster's `nodes` agree on another time.
+pub(crate) async fn check_clock(peers: &Peers, nodes: usize) -> Result<(), String> {
+    let until = tokio::time::Instant::now() + CLOCKS_WAIT;
+    loop {
+        match clock(&ahead(peers), nodes) {
+            ClockCheck::Right => return Ok(()),
+            ClockCheck::Wrong(reason) => return Err(reason),
+            ClockCheck::Unknown if tokio::time::Instant::now() >= until => return Ok(()),
+            ClockCheck::Unknown => tokio::time::sleep(LOOK).await,
+        }
+    }
+}
+
+/// Returns the reason once this node's clock turns out to be wrong. Nodes that can tell may start after this
+/// one.
+pub(crate) async fn clock_found_wrong(peers: Peers, nodes: usize) -> String {
+    loop {
+        match clock(&ahead(&peers), nodes) {
+            ClockCheck::Wrong(reason) => return reason,
+            // Later jumps are bounded by `everspan-clock`.
+            ClockCheck::Right => std::future::pending().await,
+            ClockCheck::Unknown => tokio::time::sleep(LOOK).await,
+        }
+    }
+}
+
+/// How far the other nodes' clocks are ahead, in milliseconds.
+fn ahead(peers: &Peers) -> BTreeMap<u64, i64> {
+    peers.standings().into_iter().map(|(node, standing)| (node, standing.ahead_ms)).collect()
+}
+
+/// The result of a check of this node's clock.
+#[derive(Debug, PartialEq)]
+enum ClockCheck {
+    Right,
+    Wrong(String),
+    Unknown,
+}
+
+/// Checks the clock against `ahead`. `nodes` is the number of nodes, including this one.
+fn clock(ahead: &BTreeMap<u64, i64>, nodes: usize) -> ClockCheck {
+    let off_max = i64::try_from(CLOCK_OFF_MAX.as_millis()).unwrap_or(i64::MAX);
+    let those = |is_one: &dyn Fn(i64) -> bool| -> Vec<u64> {
+        ahead.iter().filter(|(_, ahead)| is_one(**ahead)).map(|(node, _)| *node).collect()
+    };
+    if (those(&|ahead| ahead.abs() <= off_max).len() + 1) * 2 > nodes {
+        return ClockCheck::Right;
+    }
+    for (others, word) in [
+        (those(&|ahead| ahead > off_max), "behind"),
+        (those(&|ahead| ahead < -off_max), "ahead of"),
+    ] {
+        // If all reachable nodes agree, they outvote a starting node.
+        if others.len() * 2 > nodes || others.len() > 1 && others.len() == ahead.len() {
+            let by = others.iter().map(|node| ahead[node].abs()).min().unwrap_or(0) / 1_000;
+            return ClockCheck::Wrong(format!(
+                "the clock of this machine is {by} s {word} those of nodes {others:?}; correct it"
+            ));
+        }
+    }
+    ClockCheck::Unknown
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn most_clocks_are_right() {
+        let (hour, none) = (3_600_000, BTreeMap::new());
+        assert_eq!(clock(&none, 1), ClockCheck::Right);
+        assert_eq!(clock(&none, 3), ClockCheck::Unknown);
+        assert_eq!(clock(&[(2, 900)].into(), 3), ClockCheck::Right);
+        assert_eq!(clock(&[(2, hour)].into(), 3), ClockCheck::Unknown);
+        assert_eq!(clock(&[(2, hour), (3, 5)].into(), 3), ClockCheck::Right);
+        let ClockCheck::Wrong(reason) = clock(&[(2, hour), (3, hour + 9)].into(), 3) else {
+            panic!()
+        };
+        assert!(reason.contains("3600 s behind those of nodes [2, 3]"), "{reason}");
+        assert_eq!(clock(&[(2, hour), (3, -hour)].into(), 3), ClockCheck::Unknown);
+        assert!(matches!(clock(&[(2, hour), (3, hour)].into(), 4), ClockCheck::Wrong(_)));
+    }
+}

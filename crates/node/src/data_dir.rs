@@ -1,0 +1,595 @@
+//! The data directory: which node owns it, which process uses it, and what it contains.
+//!
+//! ```text
+//! everspan.json   format version, node, number of shards; written once
+//! everspan.joined exists once the node has taken part in its cluster; holds the cluster's ID
+//! everspan.lock   locked while a process uses the directory; holds its process ID and its [`Eras`]
+//! everspan.ephemeral  there if the directory goes with that process
+//! log/            the Raft log of all shards
+//! store/          the database, which receives checkpoints
+//! ```
+
+use std::{
+    fs::{self, File, OpenOptions, TryLockError},
+    io::{self, Read, Seek, Write},
+    path::{Path, PathBuf},
+    thread,
+    time::{Duration, Instant},
+};
+
+use serde::{Deserialize, Serialize};
+use tracing::info;
+use uuid::Uuid;
+
+use crate::{abandoned, privacy};
+use everspan_config::SHARDS_DEFAULT;
+use everspan_storage::dirs;
+
+/// Format that this release writes and reads. Changes that older releases cannot read increase it.
+pub const FORMAT: u32 = 1;
+
+const IDENTITY: &str = "everspan.json";
+const LOCK: &str = "everspan.lock";
+const JOINED: &str = "everspan.joined";
+/// Limit for waiting until another process releases the directory. A killed process releases it only once the
+/// system has freed its memory.
+const ENDING_MAX: Duration = Duration::from_secs(5);
+/// Interval between checks of the lock.
+const LOOK: Duration = Duration::from_millis(50);
+/// Directory in the root of a new file system.
+const LOST_AND_FOUND: &str = "lost+found";
+
+/// Reasons why a data directory cannot be used. Every message names the directory.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum Error {
+    /// Another process uses the directory.
+    #[error(
+        "the data directory {} is in use by another process{}; \
+         stop that process, or use another directory",
+        dir.display(),
+        holder.map(|pid| format!(" (process ID {pid})")).unwrap_or_default()
+    )]
+    InUse {
+        dir: PathBuf,
+        /// ID of that process, if the lock file is readable.
+        holder: Option<u32>,
+    },
+    /// The file system returned an error.
+    #[error("the data directory {} cannot be used: cannot {action}: {reason}", dir.display())]
+    Io {
+        dir: PathBuf,
+        /// The failed action.
+        action: String,
+        /// The system's reason.
+        reason: String,
+    },
+    /// The directory has other files.
+    #[error(
+        "{} is neither empty nor a data directory of Everspan: it has no {IDENTITY}",
+        dir.display()
+    )]
+    Foreign { dir: PathBuf },
+    /// The path is that of a file, such as the database of `temporal server start-dev`.
+    #[error(
+        "{} is a file, but the data of Everspan is a directory: name another path{}",
+        path.display(),
+        if *is_sqlite {
+            ". If it is the SQLite database of a Temporal server, its workflows can come over while that server \
+             runs: see docs/moving.md"
+        } else {
+            ""
+        }
+    )]
+    File { path: PathBuf, is_sqlite: bool },
+    /// The identity file is damaged.
+    #[error(
+        "the data directory {} is damaged: {IDENTITY} is not readable: {reason}; \
+         restore the directory from a backup",
+        dir.display()
+    )]
+    Damaged { dir: PathBuf, reason: String },
+    /// The directory has the format of another release.
+    #[error(
+        "the data directory {} has format {found}, but this release reads only format {FORMAT}; \
+         use the release that created it",
+        dir.display()
+    )]
+    Format { dir: PathBuf, found: u32 },
+    /// The number of shards cannot change.
+    #[error(
+        "the data directory {} was created with {stored} shards, not {wanted}; \
+         the number of shards is fixed when the directory is created",
+        dir.display()
+    )]
+    Shards {
+        dir: PathBuf,
+        /// Number of shards in the directory.
+        stored: u32,
+        /// Requested number of shards.
+        wanted: u32,
+    },
+    /// The directory belongs to another node or cluster.
+    #[error(
+        "the data directory {} belongs to {stored}, but this is {wanted}; \
+         use this node's own directory",
+        dir.display()
+    )]
+    Other {
+        dir: PathBuf,
+        /// The owner.
+        stored: String,
+        wanted: String,
+    },
+}
+
+/// A node's place in its cluster.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Membership {
+    /// Name of the cluster.
+    pub cluster: String,
+    /// Number of the node.
+    pub node: u64,
+    /// The numbers of the nodes that founded the cluster.
+    pub nodes: Vec<u64>,
+}
+
+impl std::fmt::Display for Membership {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let Self { cluster, node, nodes } = self;
+        write!(f, "node {node} of cluster {cluster:?} with the nodes {nodes:?}")
+    }
+}
+
+/// The permanent identity of a data directory.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Identity {
+    /// Format of the whole directory.
+    pub format: u32,
+    /// ID of the node that owns the directory.
+    pub node_id: Uuid,
+    /// Number of shards.
+    pub shards: u32,
+    /// Release that created the directory.
+    pub created_by: String,
+    /// The node's place in its cluster; `None` for a single node.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub membership: Option<Membership>,
+}
+
+/// For each kind of derived rows in shards, a UUID that changes when a release without them has used the directory.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Eras {
+    /// Of the usage of namespaces.
+    pub usage: Uuid,
+    /// Of the numbers of runs by type and status.
+    pub lists: Uuid,
+    /// Of the index of parents, roots and start times.
+    pub extra_index: Uuid,
+}
+
+/// A data directory that this process has locked.
+#[derive(Debug)]
+pub struct DataDir {
+    path: PathBuf,
+    identity: Identity,
+    /// Holds the lock. The system releases it however the process ends.
+    lock: File,
+    eras: Eras,
+    /// Removes an ephemeral directory.
+    temporary: Option<tempfile::TempDir>,
+}
+
+impl DataDir {
+    /// Locks the directory, or creates it. `shards` is the requested number of shards, if there is one.
+    ///
+    /// # Errors
+    /// See [`Error`]. Another owner's directory remains unchanged.
+    pub fn open(path: &Path, shards: Option<u32>) -> Result<Self, Error> {
+        Self::open_with(path, shards, None)
+    }
+
+    /// Creates a directory that is deleted when the process ends normally.
+    ///
+    /// # Errors
+    /// If no temporary directory can be created.
+    pub fn ephemeral(shards: Option<u32>) -> Result<Self, Error> {
+        let failed = |e: io::Error| Error::Io {
+            dir: std::env::temp_dir(),
+            action: "make a temporary directory".into(),
+            reason: e.to_string(),
+        };
+        let temporary =
+            tempfile::Builder::new().prefix(abandoned::PREFIX).tempdir().map_err(failed)?;
+        let path = temporary.path().to_owned();
+        abandoned::sweep(&path, LOCK);
+        let opened = Self::open_with(&path, shards, Some(temporary))?;
+        abandoned::mark(&path).map_err(failed)?;
+        Ok(opened)
+    }
+
+    fn open_with(
+        path: &Path,
+        shards: Option<u32>,
+        temporary: Option<tempfile::TempDir>,
+    ) -> Result<Self, Error> {
+        let failed = |action: &str| {
+            let (dir, action) = (path.to_owned(), action.to_owned());
+            move |e: io::Error| Error::Io { dir, action, reason: e.to_string() }
+        };
+        if path.is_file() {
+            return Err(Error::File { path: path.to_owned(), is_sqlite: is_sqlite(path) });
+        }
+        dirs::create(path).map_err(failed("create it"))?;
+        // Check this before creating the lock file, which would make the directory look like ours.
+        if !path.join(IDENTITY).exists() && !is_vacant(path).map_err(failed("read it"))? {
+            return Err(Error::Foreign { dir: path.to_owned() });
+        }
+        privacy::restrict(path);
+        let (lock, eras) = lock(path, ENDING_MAX, || {
+            info!(dir = %path.display(), "another process uses the data directory; waiting for it to end");
+        })?;
+        let identity = match fs::read(path.join(IDENTITY)) {
+            Ok(raw) => read_identity(path, &raw, shards)?,
+            Err(e) if e.kind() == io::ErrorKind::NotFound => {
+                let identity = Identity {
+                    format: FORMAT,
+                    node_id: Uuid::new_v4(),
+                    shards: shards.unwrap_or(SHARDS_DEFAULT),
+                    created_by: env!("CARGO_PKG_VERSION").into(),
+                    membership: None,
+                };
+                write_identity(path, &identity).map_err(failed("write to it"))?;
+                identity
+            }
+            Err(e) => return Err(failed("read everspan.json in it")(e)),
+        };
+        Ok(Self { path: path.to_owned(), identity, lock, eras, temporary })
+    }
+
+    /// Assigns the directory to a node, permanently.
+    ///
+    /// # Errors
+    /// [`Error::Other`] if it belongs to another node, [`Error::Io`] if it cannot be written.
+    pub fn take(&mut self, membership: Option<&Membership>) -> Result<(), Error> {
+        let stored = &self.identity.membership;
+        if stored.as_ref() == membership {
+            return Ok(());
+        }
+        let is_new = !self.log_path().exists() && !self.store_path().exists();
+        if stored.is_some() || !is_new {
+            let name = |m: Option<&Membership>| {
+                m.map_or_else(|| "a single node without a cluster".into(), ToString::to_string)
+            };
+            return Err(Error::Other {
+                dir: self.path.clone(),
+                stored: name(stored.as_ref()),
+                wanted: name(membership),
+            });
+        }
+        self.identity.membership = membership.cloned();
+        write_identity(&self.path, &self.identity).map_err(|e| self.cannot("write to it", &e))
+    }
+
+    fn cannot(&self, action: &str, e: &io::Error) -> Error {
+        Error::Io { dir: self.path.clone(), action: action.into(), reason: e.to_string() }
+    }
+
+    /// True if the node has taken part in its cluster before. Other nodes may rely on what it acknowledged.
+    #[must_use]
+    pub fn has_joined(&self) -> bool {
+        self.path.join(JOINED).exists()
+    }
+
+    /// ID of the node's cluster, once the cluster exists.
+    #[must_use]
+    pub fn cluster_id(&self) -> Option<String> {
+        let text = fs::read_to_string(self.path.join(JOINED)).unwrap_or_default();
+        let id = text.trim();
+        (!id.is_empty()).then(|| id.to_owned())
+    }
+
+    /// Records that the node takes part in its cluster from now on, with the cluster's ID if it has one yet.
+    ///
+    /// # Errors
+    /// If the record cannot be written.
+    pub fn join(&self, cluster_id: &str) -> Result<(), Error> {
+        replace(&self.path, JOINED, cluster_id.as_bytes())
+            .map_err(|e| self.cannot("write to it", &e))
+    }
+
+    /// Path of the directory.
+    #[must_use]
+    pub fn path(&self) -> &Path {
+        &self.path
+    }
+
+    /// Path of the log.
+    #[must_use]
+    pub fn log_path(&self) -> PathBuf {
+        self.path.join("log")
+    }
+
+    /// Path of the database.
+    #[must_use]
+    pub fn store_path(&self) -> PathBuf {
+        self.path.join("store")
+    }
+
+    /// Identity of the directory.
+    #[must_use]
+    pub fn identity(&self) -> &Identity {
+        &self.identity
+    }
+
+    /// Eras of the sums in the directory.
+    #[must_use]
+    pub fn eras(&self) -> Eras {
+        self.eras
+    }
+
+    /// True if the directory is deleted when the process ends.
+    #[must_use]
+    pub fn is_ephemeral(&self) -> bool {
+        self.temporary.is_some()
+    }
+
+    /// Removes an ephemeral directory before the process exits immediately.
+    pub fn discard(&self) {
+        if self.is_ephemeral() {
+            // Files that cannot be removed are in the system's directory for temporary files.
+            let _ = fs::remove_dir_all(&self.path);
+        }
+    }
+}
+
+impl Drop for DataDir {
+    fn drop(&mut self) {
+        // Closing the file is not enough if a process that is just being spawned has a copy of it.
+        let _ = self.lock.unlock();
+    }
+}
+
+/// True if the directory has no files of others. A killed first start leaves its lock file and an unfinished
+/// identity.
+fn is_vacant(path: &Path) -> io::Result<bool> {
+    for entry in fs::read_dir(path)? {
+        let name = entry?.file_name();
+        if ![LOCK, LOST_AND_FOUND, &unfinished(IDENTITY)].iter().any(|known| name == **known) {
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}
+
+/// True if the file is an SQLite database.
+fn is_sqlite(path: &Path) -> bool {
+    const HEADER: &[u8; 16] = b"SQLite format 3\0";
+    let mut header = [0; 16];
+    let read = File::open(path).and_then(|mut file| file.read_exact(&mut header));
+    read.is_ok() && header == *HEADER
+}
+
+fn unfinished(name: &str) -> String {
+    format!("{name}.new")
+}
+
+/// Locks a directory. Another process that uses it gets the time `wait` to end, and `waits` is called if
+/// there is one. Also returns the eras in the file.
+fn lock(path: &Path, wait: Duration, waits: impl FnOnce()) -> Result<(File, Eras), Error> {
+    let failed = |action: &str| {
+        let (dir, action) = (path.to_owned(), action.to_owned());
+        move |e: io::Error| Error::Io { dir, action, reason: e.to_string() }
+    };
+    let mut file = OpenOptions::new()
+        .read(true)
+        .write(true)
+        .create(true)
+        .truncate(false)
+        .open(path.join(LOCK))
+        .map_err(failed("write to it"))?;
+    let mut locked = file.try_lock();
+    if matches!(locked, Err(TryLockError::WouldBlock)) {
+        waits();
+        let until = Instant::now() + wait;
+        while matches!(locked, Err(TryLockError::WouldBlock)) && Instant::now() < until {
+            thread::sleep(LOOK);
+            locked = file.try_lock();
+        }
+    }
+    let mut said = String::new();
+    // An unreadable file counts as empty.
+    let _ = file.read_to_string(&mut said);
+    let mut said = said.lines();
+    let holder = said.next().and_then(|pid| pid.parse().ok());
+    match locked {
+        Ok(()) => {}
+        Err(TryLockError::WouldBlock) => {
+            return Err(Error::InUse { dir: path.to_owned(), holder });
+        }
+        Err(TryLockError::Error(e)) => return Err(failed("lock it")(e)),
+    }
+    // Each release writes only the eras of the rows that it maintains.
+    let mut era = || said.next().and_then(|era| era.parse().ok()).unwrap_or_else(Uuid::new_v4);
+    let eras = Eras { usage: era(), lists: era(), extra_index: era() };
+    let Eras { usage, lists, extra_index } = eras;
+    let says = format!("{}\n{usage}\n{lists}\n{extra_index}\n", std::process::id());
+    file.set_len(0)
+        .and_then(|()| file.rewind())
+        .and_then(|()| file.write_all(says.as_bytes()))
+        .map_err(failed("write to it"))?;
+    Ok((file, eras))
+}
+
+fn read_identity(path: &Path, raw: &[u8], shards: Option<u32>) -> Result<Identity, Error> {
+    /// The field that every format has.
+    #[derive(Deserialize)]
+    struct IdentityFormat {
+        format: u32,
+    }
+    let damaged =
+        |e: serde_json::Error| Error::Damaged { dir: path.to_owned(), reason: e.to_string() };
+    let IdentityFormat { format } = serde_json::from_slice(raw).map_err(damaged)?;
+    if format != FORMAT {
+        return Err(Error::Format { dir: path.to_owned(), found: format });
+    }
+    let identity: Identity = serde_json::from_slice(raw).map_err(damaged)?;
+    match shards {
+        Some(wanted) if wanted != identity.shards => {
+            let stored = identity.shards;
+            Err(Error::Shards { dir: path.to_owned(), stored, wanted })
+        }
+        _ => Ok(identity),
+    }
+}
+
+/// Replaces a file atomically: writes and syncs a new file, renames it, and syncs the rename.
+fn replace(path: &Path, name: &str, content: &[u8]) -> io::Result<()> {
+    let beside = path.join(unfinished(name));
+    let mut file = File::create(&beside)?;
+    file.write_all(content)?;
+    file.sync_all()?;
+    fs::rename(&beside, path.join(name))?;
+    File::open(path)?.sync_all()
+}
+
+fn write_identity(path: &Path, identity: &Identity) -> io::Result<()> {
+    let mut text = serde_json::to_vec_pretty(identity)?;
+    text.push(b'\n');
+    replace(path, IDENTITY, &text)?;
+    // Sync the directory's own entry too, in case it is new.
+    dirs::sync_entry(path)
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+
+    use super::*;
+
+    #[test]
+    fn identity_stays_and_shards_do_not_change() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("a").join("b");
+        let first = DataDir::open(&path, Some(3)).unwrap();
+        let identity = first.identity().clone();
+        assert_eq!((identity.format, identity.shards), (FORMAT, 3));
+        drop(first);
+        assert_eq!(*DataDir::open(&path, None).unwrap().identity(), identity);
+        assert_eq!(*DataDir::open(&path, Some(3)).unwrap().identity(), identity);
+        let refused = DataDir::open(&path, Some(4)).unwrap_err();
+        assert_eq!(refused, Error::Shards { dir: path.clone(), stored: 3, wanted: 4 });
+    }
+
+    #[test]
+    fn a_directory_is_one_nodes() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("d");
+        let mut data = DataDir::open(&path, None).unwrap();
+        let one = Membership { cluster: "c".into(), node: 1, nodes: vec![1, 2, 3] };
+        data.take(Some(&one)).unwrap();
+        assert!(!data.has_joined());
+        data.join("").unwrap();
+        assert_eq!(data.cluster_id(), None);
+        data.join("7").unwrap();
+        drop(data);
+        let mut data = DataDir::open(&path, None).unwrap();
+        assert!(data.has_joined());
+        assert_eq!(data.cluster_id().as_deref(), Some("7"));
+        data.take(Some(&one)).unwrap();
+        for other in [None, Some(&Membership { node: 2, ..one.clone() })] {
+            let refused = data.take(other).unwrap_err();
+            assert!(matches!(&refused, Error::Other { stored, .. } if *stored == one.to_string()));
+        }
+        let mut alone = DataDir::open(&dir.path().join("a"), None).unwrap();
+        alone.take(None).unwrap();
+        std::fs::create_dir(alone.log_path()).unwrap();
+        assert!(alone.take(Some(&one)).is_err());
+    }
+
+    #[test]
+    fn one_process_at_a_time() {
+        let dir = tempfile::tempdir().unwrap();
+        let first = DataDir::open(dir.path(), None).unwrap();
+        let refused = lock(dir.path(), Duration::ZERO, || {}).unwrap_err();
+        let holder = Some(std::process::id());
+        assert_eq!(refused, Error::InUse { dir: dir.path().to_owned(), holder });
+        assert!(refused.to_string().contains(&dir.path().display().to_string()));
+        // A process that ends in time is no error.
+        lock(dir.path(), ENDING_MAX, || drop(first)).unwrap();
+    }
+
+    #[test]
+    fn an_era_ends_with_an_earlier_release() {
+        let dir = tempfile::tempdir().unwrap();
+        let eras = || DataDir::open(dir.path(), None).unwrap().eras();
+        let first = eras();
+        assert_eq!(eras(), first);
+        fs::write(dir.path().join(LOCK), format!("4711\n{}\n{}\n", first.usage, first.lists))
+            .unwrap();
+        assert!(eras().lists == first.lists && eras().extra_index != first.extra_index);
+        fs::write(dir.path().join(LOCK), format!("4711\n{}\n", first.usage)).unwrap();
+        let second = eras();
+        assert!(second.usage == first.usage && second.lists != first.lists);
+        fs::write(dir.path().join(LOCK), "4711\n").unwrap();
+        let third = eras();
+        assert!(third.usage != second.usage && third.lists != second.lists);
+        assert_eq!(eras(), third);
+    }
+
+    #[test]
+    fn a_database_of_a_temporal_server_is_named() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("temporal.db");
+        for (content, is_sqlite) in [("SQLite format 3\0…", true), ("notes", false)] {
+            fs::write(&path, content).unwrap();
+            let refused = DataDir::open(&path, None).unwrap_err();
+            assert_eq!(refused, Error::File { path: path.clone(), is_sqlite });
+            assert_eq!(refused.to_string().contains("docs/moving.md"), is_sqlite);
+        }
+    }
+
+    #[test]
+    fn what_is_not_ours_is_left_alone() {
+        let dir = tempfile::tempdir().unwrap();
+        fs::write(dir.path().join("thesis.tex"), "x").unwrap();
+        let refused = DataDir::open(dir.path(), None).unwrap_err();
+        assert_eq!(refused, Error::Foreign { dir: dir.path().to_owned() });
+        assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1);
+        let file = dir.path().join("thesis.tex");
+        let refused = DataDir::open(&file, None).unwrap_err();
+        assert!(refused.to_string().contains("thesis.tex"), "{refused}");
+    }
+
+    #[test]
+    fn a_first_start_that_was_killed_does_no_harm() {
+        let dir = tempfile::tempdir().unwrap();
+        for name in [LOCK, LOST_AND_FOUND, &unfinished(IDENTITY)] {
+            fs::write(dir.path().join(name), "{").unwrap();
+        }
+        DataDir::open(dir.path(), None).unwrap();
+    }
+
+    #[test]
+    fn damage_and_other_formats_are_told() {
+        let dir = tempfile::tempdir().unwrap();
+        drop(DataDir::open(dir.path(), None).unwrap());
+        let file = dir.path().join(IDENTITY);
+        fs::write(&file, "{\"format\": 99}").unwrap();
+        let refused = DataDir::open(dir.path(), None).unwrap_err();
+        assert_eq!(refused, Error::Format { dir: dir.path().to_owned(), found: 99 });
+        for damaged in ["", "{\"format\": 1}", "\0\0\0", "[]"] {
+            fs::write(&file, damaged).unwrap();
+            let refused = DataDir::open(dir.path(), None).unwrap_err();
+            assert!(matches!(refused, Error::Damaged { .. }), "{damaged:?}: {refused}");
+        }
+    }
+
+    #[test]
+    fn an_ephemeral_directory_goes() {
+        let dir = DataDir::ephemeral(None).unwrap();
+        let path = dir.path().to_owned();
+        assert!(dir.is_ephemeral() && path.join(IDENTITY).exists());
+        drop(dir);
+        assert!(!path.exists());
+    }
+}

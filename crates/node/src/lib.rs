@@ -1,0 +1,35 @@
+//! One node, and the process around it.
+//!
+//! What lives here: logs, traces, the data directory's lock and identity, signals, and the assembly of a [`Node`]. What
+//! may not: the command line, decisions about workflows, and the meaning of calls.
+//!
+//! ```text
+//! Config ─▶ init_process   (logs, traces)
+//!        ─▶ DataDir        (lock, everspan.json)
+//!        ─▶ serve: Node::start ─▶ ready ─▶ signal ─▶ Node::shutdown
+//! ```
+//!
+//! Architecture invariant: after a panic on any thread, a serving node ends. Only a restart from the log recovers it, so
+//! no node is ever half dead.
+
+mod abandoned;
+mod cluster;
+pub mod data_dir;
+mod logs;
+pub mod node;
+mod node_usage;
+pub mod panics;
+pub mod privacy;
+mod recover;
+mod rest;
+mod rules;
+mod serve;
+pub mod signals;
+mod time_skipping;
+mod traces;
+mod versions;
+
+pub use data_dir::DataDir;
+pub use node::{Node, machine_cores};
+pub use recover::recover;
+pub use serve::{Daemon, ServeError, init_process, serve};

@@ -1,0 +1,188 @@
+//! One node. It starts the store, the log, the shards and the gateway in this order, and stops them in
+//! reverse.
+
+mod start;
+mod threads;
+
+use std::{net::SocketAddr, sync::Arc, time::Duration};
+
+use everspan_broker::Brokers;
+use everspan_gateway::Gateway;
+use everspan_jobs::Jobs;
+use everspan_meta::GROUP as META_GROUP;
+use everspan_peers::{PeerListener, Peers};
+use everspan_placement::Placement;
+use everspan_replication::Runner;
+use everspan_storage::Store;
+use everspan_worker_faults::FaultPlan;
+use tracing::warn;
+
+use crate::{DataDir, cluster};
+use everspan_admin::drills::DrillMember;
+use everspan_config::Config;
+use start::ClientPorts;
+pub use threads::machine_cores;
+use threads::{NodeThreads, run_on};
+
+/// How long a stopping node still answers other nodes.
+const ANSWERS_MAX: Duration = Duration::from_millis(500);
+
+/// Errors while a node starts or stops.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    /// The node cannot listen on an address.
+    #[error("{0}")]
+    Listen(String),
+    /// The log, the store or a shard does not open or close.
+    #[error("{0}")]
+    State(String),
+}
+
+/// A running node.
+#[derive(Debug)]
+pub struct Node {
+    gateway: Gateway,
+    jobs: Jobs,
+    drills: DrillMember,
+    peers: Peers,
+    /// Listener for other nodes; `None` without a cluster.
+    listening: Option<PeerListener>,
+    brokers: Brokers,
+    placement: Placement,
+    log: Runner,
+    database: Arc<dyn Store>,
+    threads: NodeThreads,
+    shutdown_timeout: Duration,
+    stop_wait_max: Duration,
+    /// Number of nodes in the cluster when this one started, except those being removed.
+    nodes_up: usize,
+}
+
+/// Interval between checks for a permanent failure of the log.
+const DISK_LOOK: Duration = Duration::from_secs(1);
+
+fn state(e: impl std::fmt::Display) -> Error {
+    Error::State(e.to_string())
+}
+
+/// Free disk space below which a failed start may be due to a full disk, in bytes.
+const LITTLE_ROOM: u64 = 16 << 20;
+/// Interval between checks of the free disk space.
+const ROOM_LOOK: Duration = Duration::from_secs(1);
+
+/// Free disk space for the data directory, in bytes; `u64::MAX` if unknown.
+fn room(data: &DataDir) -> u64 {
+    rustix::fs::statvfs(data.path())
+        .map_or(u64::MAX, |disk| disk.f_bavail.saturating_mul(disk.f_frsize))
+}
+
+impl Node {
+    /// Returns the reason once this node must restart to be useful to its cluster: a sync failed, so the
+    /// state of its disk is unknown, or its clock is wrong. Never returns on a single node, which continues
+    /// as well as it can.
+    pub(crate) async fn is_unfit(&self) -> String {
+        if self.peers.is_alone() {
+            return std::future::pending().await;
+        }
+        let log = self.log.handle();
+        let disk_failed = async {
+            while !log.has_failed() && !self.database.has_failed() {
+                tokio::time::sleep(DISK_LOOK).await;
+            }
+        };
+        tokio::select! {
+            () = disk_failed => "this node's disk failed".into(),
+            reason = cluster::clock_found_wrong(self.peers.clone(), self.nodes_up) => reason,
+        }
+    }
+
+    /// Like [`Node::start`], but if the start fails and the disk is nearly full, waits for more space and
+    /// retries. The node injects `faults` into the calls of its clients and workers.
+    ///
+    /// # Errors
+    /// See [`Error`].
+    pub async fn start_once_there_is_room(
+        config: &Config,
+        data: &DataDir,
+        faults: Option<FaultPlan>,
+    ) -> Result<Self, Error> {
+        let ports = ClientPorts::open(config)?;
+        loop {
+            let error = match Self::start_on(&ports, config, data, faults.clone()).await {
+                Err(error @ Error::State(_)) if room(data) < LITTLE_ROOM => error,
+                started => return started,
+            };
+            let left = room(data);
+            warn!(%error, left, "the disk is nearly full: the node waits for free space, and then starts");
+            while room(data) <= left {
+                actix_rt::time::sleep(ROOM_LOOK).await;
+            }
+        }
+    }
+
+    /// Address of the gRPC API, with the real port if 0 was configured.
+    #[must_use]
+    pub fn grpc_address(&self) -> SocketAddr {
+        self.gateway.grpc()
+    }
+
+    /// Address of the HTTP API, with the real port if 0 was configured.
+    #[must_use]
+    pub fn http_address(&self) -> SocketAddr {
+        self.gateway.http()
+    }
+
+    /// Waits until the node's replicas have caught up, and reports from then on that it is ready. The node serves
+    /// calls before that.
+    pub(crate) async fn become_ready(&self) {
+        self.placement.await_caught_up().await;
+        self.gateway.set_ready(true);
+    }
+
+    /// Reports that the node is no longer ready, and serves until the others can do without it (for
+    /// `cluster.stop_wait_ms_max` at most).
+    pub(crate) async fn await_dispensable(&self) {
+        self.gateway.set_ready(false);
+        self.placement.await_dispensable(self.stop_wait_max).await;
+    }
+
+    /// Stops accepting calls, waits for running ones (for `node.shutdown_timeout_ms` at most), and writes all
+    /// committed rows to the store.
+    ///
+    /// # Errors
+    /// If some rows could not be written. The log still has them.
+    pub async fn shutdown(self) -> Result<(), Error> {
+        let Self {
+            gateway, jobs, drills, peers, listening, brokers, placement, log, threads, ..
+        } = self;
+        let shards = placement.shards;
+        let shutdown_timeout = self.shutdown_timeout;
+        let (leaving, groups) = (shards.clone(), log.handle());
+        let stopped = run_on(&threads.grpc, async move {
+            if listening.is_some() {
+                // From here on, new work goes to other nodes.
+                drills.leave();
+                peers.open(false);
+                groups.resign(META_GROUP);
+                leaving.hand_over().await;
+            }
+            jobs.stop();
+            gateway.unready().await;
+            // Otherwise polls would wait for tasks until their deadlines.
+            brokers.release_all();
+            gateway.stop(shutdown_timeout).await;
+            if let Some(listening) = &listening {
+                // A task that was matched with a poll would be lost if the poll got no answer.
+                listening.settle(ANSWERS_MAX).await;
+            }
+            listening
+        });
+        let listening = stopped.await?;
+        shards.stop().await;
+        log.stop();
+        if let Some(listening) = listening {
+            listening.stop();
+        }
+        Ok(())
+    }
+}

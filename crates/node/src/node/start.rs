@@ -1,0 +1,586 @@
+//! Starts a node in phases. Each phase uses the results of the one before.
+
+use std::{
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
+
+use everspan_admin_api::{AdminServer, DESCRIPTORS, PART_BYTES_MAX};
+use everspan_broker::{Brokers, PartitionLimits};
+use everspan_execution::nexus::{
+    Endpoint, EndpointQuery, Endpoints,
+    delivery::callbacks_endpoint,
+    system::{SYSTEM_ENDPOINT, system_endpoint},
+};
+use everspan_gateway::{
+    Access, Backend, Calls, ExtraServices, Frontend, Gateway, GatewayTaskSource, HttpRoutes,
+    MetaQueueConfigs, StartingPort,
+};
+use everspan_jobs::{JobContext, Jobs};
+use everspan_listen::{Tls, TlsSide};
+use everspan_meta::{AttributeTypes, GROUP as META_GROUP, MemberState, MetaHandle};
+use everspan_openid::IdentityProvider;
+use everspan_outbound::{HttpClient, Policy};
+use everspan_peers::{LineRuntimes, PeerListener, Peers};
+use everspan_placement::{Placement, tell_routes, tell_slots};
+use everspan_replication::{Config as LogConfig, RaftNode as Log, Runner, TICK};
+use everspan_shard::{ListEras, Machinery, Retention, Routes, ShardTasks, Shards, Tally};
+use everspan_storage::{self as storage, Store, SwitchedStore};
+use everspan_types::{Limits, wire};
+use everspan_web::{PageNodes, PageOptions};
+use everspan_worker_faults::FaultPlan;
+use tonic::codec::CompressionEncoding;
+use tracing::{error, warn};
+
+use super::{
+    Error, Node, state,
+    threads::{NodeThreads, ThreadCounts, machine_cores, run_on},
+};
+use crate::{
+    DataDir,
+    cluster::{self, NodeServices},
+    data_dir::Eras,
+    node_usage, rules, time_skipping, traces, versions,
+};
+use everspan_admin::AdminService;
+use everspan_admin::drills::DrillMember;
+use everspan_admin::faults;
+use everspan_config::Config;
+use everspan_storage::dirs;
+
+/// Limit for waiting until the node's shards have leaders. After that, the node accepts calls anyway.
+const LEADERS_MAX: Duration = Duration::from_secs(3);
+
+/// What a node needs for its clients, checked and opened before its data. The HTTP port answers health checks from
+/// then on.
+pub(super) struct ClientPorts {
+    /// The certificate for clients, if TLS is configured.
+    tls: Option<Tls>,
+    /// How clients authenticate, if they have to.
+    access: Option<Access>,
+    /// Where people sign in to the page, if not with keys alone.
+    provider: Option<IdentityProvider>,
+    http: StartingPort,
+}
+
+impl ClientPorts {
+    /// # Errors
+    /// If the configuration names something that is not there, or a port is taken.
+    pub(super) fn open(config: &Config) -> Result<Self, Error> {
+        check_addresses(config)?;
+        let tls = config.tls.files().map(|files| Tls::read(files, TlsSide::Clients)).transpose();
+        let tls = tls.map_err(|reason| Error::Listen(format!("TLS for clients: {reason}")))?;
+        let access = config.auth.access(&config.openid).map_err(Error::Listen)?;
+        let provider = config.openid.provider().map_err(Error::Listen)?;
+        let address = &config.http.address;
+        let http = StartingPort::open(address, tls.as_ref())
+            .map_err(|e| Error::Listen(format!("cannot listen on {address} for HTTP: {e}")))?;
+        if let Some(tls) = &tls {
+            tokio::spawn(tls.clone().follow());
+        }
+        Ok(Self { tls, access, provider, http })
+    }
+}
+
+/// Shared context of all phases.
+struct StartContext<'a> {
+    config: &'a Config,
+    data: &'a DataDir,
+    ports: &'a ClientPorts,
+    threads: NodeThreads,
+    /// The services that other nodes call.
+    parts: NodeServices,
+    /// Nexus calls from outside the cluster that wait for workers.
+    calls: Calls,
+}
+
+/// The connections to the other nodes.
+struct Network {
+    peers: Peers,
+    /// Listener for other nodes; `None` without a cluster.
+    listening: Option<PeerListener>,
+    founders: Vec<u64>,
+}
+
+/// The parts of a node that has joined its cluster.
+struct JoinedCluster {
+    network: Network,
+    log: Runner,
+    database: Arc<dyn Store>,
+    meta: MetaHandle,
+    /// Number of nodes, except those being removed.
+    nodes_up: usize,
+}
+
+impl Node {
+    /// Starts a node on the actix system of this thread, and returns once it serves.
+    ///
+    /// # Errors
+    /// See [`Error`]. Everything that was already started is stopped again.
+    pub async fn start(config: &Config, data: &DataDir) -> Result<Self, Error> {
+        Self::start_on(&ClientPorts::open(config)?, config, data, None).await
+    }
+
+    /// Like [`Self::start`], on ports that are open.
+    pub(super) async fn start_on(
+        ports: &ClientPorts,
+        config: &Config,
+        data: &DataDir,
+        faults: Option<FaultPlan>,
+    ) -> Result<Self, Error> {
+        let mut database = open_database(config, data)?;
+        if let Some(switches) = faults::switches() {
+            database = Arc::new(SwitchedStore::new(database, switches.disk.clone()));
+        }
+        let threads = NodeThreads::start(ThreadCounts::of(&config.threads, machine_cores()))?;
+        let start = StartContext {
+            config,
+            data,
+            ports,
+            threads,
+            parts: NodeServices::default(),
+            calls: Calls::default(),
+        };
+        let log = start.open_log()?;
+        let (log, network) = start.run_log(log).await?;
+        let meta = start.open_meta_group(&network, &log, &database).await?;
+        let nodes_up = start.join_cluster(&network, &meta).await?;
+        start.create_namespaces(&meta).await?;
+        let joined = JoinedCluster { network, log, database, meta, nodes_up };
+
+        let limits = Arc::new(config.limits());
+        let (brokers, placement) = start.open_shards(&joined, &limits).await?;
+        start.follow_cluster(&brokers, &placement).await?;
+        let drills = DrillMember::new(placement.clone(), joined.log.handle());
+        let _ = start.parts.drills.set(drills.clone());
+        let (gateway, jobs) =
+            start.serve(&brokers, placement.clone(), limits, (drills.clone(), faults)).await?;
+        let JoinedCluster { network, log, database, nodes_up, .. } = joined;
+        Ok(Self {
+            gateway,
+            jobs,
+            drills,
+            peers: network.peers,
+            listening: network.listening,
+            brokers,
+            placement,
+            log,
+            database,
+            threads: start.threads,
+            shutdown_timeout: config.node.shutdown_timeout_ms,
+            stop_wait_max: config.cluster.stop_wait_ms_max,
+            nodes_up,
+        })
+    }
+}
+
+/// Converts a time to ticks of the Raft clock.
+fn ticks(time: Duration) -> usize {
+    usize::try_from(time.as_millis().div_ceil(TICK.as_millis())).unwrap_or(usize::MAX)
+}
+
+/// Checks that the node can listen on all its addresses.
+fn check_addresses(config: &Config) -> Result<(), Error> {
+    let mut addresses = vec![("gRPC", &config.grpc.address), ("HTTP", &config.http.address)];
+    if config.cluster.is_set() {
+        addresses.push(("peers", &config.cluster.address));
+    }
+    for (what, address) in addresses {
+        everspan_listen::bind(address)
+            .map_err(|e| Error::Listen(format!("cannot listen on {address} for {what}: {e}")))?;
+    }
+    Ok(())
+}
+
+/// Opens the database. If it does not open and the node belongs to a cluster, creates an empty one, and
+/// replicas copy their rows from other nodes.
+fn open_database(config: &Config, data: &DataDir) -> Result<Arc<dyn Store>, Error> {
+    let (path, cache_bytes) = (data.store_path(), config.storage.cache_bytes);
+    let knows_others = config.cluster.node_ids().len() > 1 || !config.cluster.seeds.is_empty();
+    // The database may be missing although the node took part in its cluster. But the log continues where the
+    // database ended.
+    let is_gone = data.cluster_id().is_some() && !storage::is_there(&path);
+    let opened = if is_gone && knows_others {
+        Err(storage::Error::Corrupt("it is missing".into()))
+    } else {
+        storage::open_store(&path, config.storage.engine.0, cache_bytes)
+    };
+    match opened {
+        Err(storage::Error::Corrupt(reason)) if config.cluster.is_set() && knows_others => {
+            error!(
+                reason,
+                path = %path.display(),
+                "the database does not open: renaming it to store.damaged, and copying its rows from \
+                 other nodes"
+            );
+            storage::set_aside(&path, cache_bytes).map_err(state)
+        }
+        opened => opened.map_err(state),
+    }
+}
+
+impl StartContext<'_> {
+    fn open_log(&self) -> Result<Log, Error> {
+        let Config { cluster, storage, .. } = self.config;
+        let log = Log::open(&LogConfig {
+            node_id: if cluster.is_set() { cluster.node_id } else { 1 },
+            file_bytes: storage.log_file_bytes,
+            purge_bytes: storage.log_purge_bytes,
+            lag_bytes_max: cluster.lag_bytes_max,
+            sleep_ticks: ticks(cluster.sleep_after_ms),
+            disk: faults::switches().map(|switches| switches.disk.clone()),
+            ..LogConfig::new(self.data.log_path())
+        })
+        .map_err(state)?;
+        // Sync the log's directory entry, because the log may just have created it.
+        dirs::sync_entry(&self.data.log_path()).map_err(state)?;
+        Ok(log)
+    }
+
+    /// Connects to the other nodes, and listens for them. `is_old` is true if the log has the meta group.
+    async fn connect(&self, log: &Runner, is_old: bool) -> Result<Network, Error> {
+        let (config, data) = (self.config, self.data);
+        if !config.cluster.is_set() {
+            return Ok(Network { peers: Peers::alone(), listening: None, founders: vec![1] });
+        }
+        if data.cluster_id().is_some() && !is_old {
+            return Err(Error::State(format!(
+                "this node's log is missing: {}. The node may have acknowledged changes that it no longer has",
+                data.log_path().display()
+            )));
+        }
+        let mut options = cluster::options(config, data, is_old).map_err(Error::State)?;
+        let questions = self.threads.calls.clone();
+        options.line_runtimes = Some(LineRuntimes { log: log.runtime(), questions });
+        let (address, service) = (config.cluster.address.clone(), self.parts.clone());
+        let started = run_on(&self.threads.grpc, async move {
+            let peers = Peers::start(options)?;
+            let listening = PeerListener::start(address, peers.clone(), service).await?;
+            Ok::<_, String>((peers, Some(listening)))
+        });
+        let (peers, listening) = started.await?.map_err(Error::Listen)?;
+        Ok(Network { peers, listening, founders: config.cluster.node_ids() })
+    }
+
+    /// Starts the log's thread and its connections, and waits until the node may take part in its cluster.
+    async fn run_log(&self, log: Log) -> Result<(Runner, Network), Error> {
+        let is_old = log.has_entries(META_GROUP);
+        // The log sends nothing until a group opens.
+        let connected = Arc::new(OnceLock::<Peers>::new());
+        let peers = connected.clone();
+        let send = move |to, batch| peers.get().map_or((), |peers| peers.send(to, batch));
+        let log = Runner::start(log, Box::new(send)).map_err(state)?;
+        let network = self.connect(&log, is_old).await?;
+        let peers = connected.get_or_init(|| network.peers.clone());
+        if self.config.cluster.is_set() {
+            cluster::enter(peers, self.data, self.config).await.map_err(Error::State)?;
+        }
+        let _ = self.parts.log.set(log.handle());
+        Ok((log, network))
+    }
+
+    /// Opens the cluster's own state, and waits for most of the nodes.
+    async fn open_meta_group(
+        &self,
+        network: &Network,
+        log: &Runner,
+        database: &Arc<dyn Store>,
+    ) -> Result<MetaHandle, Error> {
+        let (log, store) = (log.handle(), database.clone());
+        let (peers, founders) = (network.peers.clone(), network.founders.clone());
+        let is_system = everspan_gateway::is_system_attribute;
+        let opening =
+            async move { MetaHandle::open(log, store, peers, &founders, is_system).await };
+        let meta = run_on(&self.threads.grpc, opening).await?.map_err(state)?;
+        let (protocol, speaks) = (meta.snapshot().protocol, network.peers.speaks());
+        if protocol > speaks {
+            return Err(Error::State(format!(
+                "the cluster speaks protocol {protocol}, but cluster.protocol_max limits this node to \
+                 protocol {speaks}"
+            )));
+        }
+        let _ = self.parts.meta.set(meta.clone());
+        Ok(meta)
+    }
+
+    /// Records that the node takes part in its cluster. Returns the number of nodes, except those being
+    /// removed.
+    async fn join_cluster(&self, network: &Network, meta: &MetaHandle) -> Result<usize, Error> {
+        let (config, data) = (self.config, self.data);
+        if !config.cluster.is_set() {
+            return Ok(1);
+        }
+        let cluster_id = meta.snapshot().cluster_id.to_string();
+        if data.cluster_id().is_none() {
+            data.join(&cluster_id).map_err(state)?;
+        }
+        network.peers.set_founded(cluster_id);
+        let states = meta.snapshot().states(&network.founders);
+        let nodes_up = states.into_values().filter(|state| *state == MemberState::Up).count();
+        cluster::check_clock(&network.peers, nodes_up).await.map_err(Error::State)?;
+        let address = config.cluster.own_address();
+        let zone = config.cluster.zone.as_str();
+        meta.joined(data.identity().node_id, &address, zone).await.map_err(state)?;
+        Ok(nodes_up)
+    }
+
+    /// Creates the namespaces and search attributes of the configuration. Existing ones need no leader.
+    async fn create_namespaces(&self, meta: &MetaHandle) -> Result<(), Error> {
+        let Config { namespaces, search_attributes, .. } = self.config;
+        for name in &namespaces.create {
+            meta.patiently(async || meta.ensure(name.as_str()).await).await.map_err(state)?;
+            if everspan_clock::skipping::can_skip() {
+                time_skipping::keep_runs(meta, name.as_str()).await.map_err(state)?;
+            }
+        }
+        let attributes = search_attributes.create.iter().map(|a| (a.name.clone(), a.kind as i32));
+        let attributes: AttributeTypes = attributes.collect();
+        let has_all = |name: &str| {
+            let namespace = meta.snapshot().namespace(name);
+            namespace
+                .is_ok_and(|n| attributes.iter().all(|(a, kind)| n.attributes.get(a) == Some(kind)))
+        };
+        for name in &namespaces.create {
+            if !attributes.is_empty() && !has_all(name.as_str()) {
+                let add = async || meta.add_attributes(name.as_str(), &attributes).await;
+                meta.patiently(add).await.map_err(state)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Opens the brokers and this node's replicas of the shards.
+    async fn open_shards(
+        &self,
+        joined: &JoinedCluster,
+        limits: &Arc<Limits>,
+    ) -> Result<(Brokers, Placement), Error> {
+        let (config, founded) = (self.config, self.data.identity().shards);
+        let JoinedCluster { network: Network { peers, founders, .. }, log, database, meta, .. } =
+            joined;
+        let arbiters = self.threads.arbiters();
+        let tasks = ShardTasks::default();
+        let partitions = PartitionLimits {
+            max: config.queues.partitions_max,
+            tasks_per_second: f64::from(config.queues.partition_tasks_per_second),
+        };
+        // A rounded rate does not matter here.
+        let rate_max = limits.queue_tasks_per_second_max as f64;
+        let configs = Arc::new(MetaQueueConfigs::new(meta.clone()));
+        let source = GatewayTaskSource {
+            tasks: tasks.clone(),
+            calls: self.calls.clone(),
+            peers: peers.clone(),
+        };
+        let source = Arc::new(source);
+        let brokers =
+            Brokers::start(peers.clone(), &arbiters, source, configs, rate_max, partitions)
+                .await
+                .map_err(state)?;
+
+        let routes = Routes::new(peers.clone(), founders.clone(), founded);
+        tell_routes(&routes, &meta.snapshot());
+        let (namespaces, endpoints, others) = (meta.clone(), meta.clone(), peers.clone());
+        let tally = Tally::default();
+        // In a cluster, the protocol version tells whether all nodes maintain the sums. That never changes back.
+        let eras = if config.cluster.is_set() { Eras::default() } else { self.data.eras() };
+        let options = everspan_shard::ShardOptions {
+            retention: Retention::new(move |id| namespaces.snapshot().kept_for(id)),
+            endpoints: Endpoints::new(move |wanted| endpoint(&endpoints, &others, wanted)),
+            routing: versions::routing(meta.clone(), peers.clone()),
+            rules: rules::rules(meta.clone()),
+            admission: everspan_gateway::admission(
+                meta.clone(),
+                peers.clone(),
+                limits.clone(),
+                tally.clone(),
+            )
+            .since(eras.usage),
+            tally,
+            list_eras: ListEras { sums: eras.lists, extra_index: eras.extra_index },
+            limits: limits.clone(),
+            checkpoint_every: config.storage.checkpoint_interval_ms,
+            checkpoint_bytes: config.storage.checkpoint_bytes,
+            table_bytes_max: config.storage.table_bytes_max,
+        };
+        let machinery = Machinery {
+            arbiters,
+            store: database.clone(),
+            log: log.handle(),
+            brokers: brokers.clone(),
+            options,
+            tasks,
+        };
+        let shards = Shards::start(founded, routes.clone(), machinery).await.map_err(state)?;
+        tell_slots(&shards, &meta.snapshot(), false);
+        let _ = self.parts.shards.set(shards.clone());
+        let _ = self.parts.brokers.set(brokers.clone());
+        let placement = Placement {
+            meta: meta.clone(),
+            shards,
+            routes,
+            peers: peers.clone(),
+            founders: founders.clone(),
+            founded,
+            replicas: config.cluster.replicas,
+            replace_after: config.cluster.replace_after_ms,
+        };
+        Ok((brokers, placement))
+    }
+
+    /// Makes the node follow the cluster's decisions from here on. In a cluster, waits until the local shards
+    /// have leaders, because earlier calls would wait for elections.
+    async fn follow_cluster(&self, brokers: &Brokers, placement: &Placement) -> Result<(), Error> {
+        let (brokers, placement) = (brokers.clone(), placement.clone());
+        let Placement { meta, shards, peers, .. } = placement.clone();
+        let is_cluster = self.config.cluster.is_set();
+        let dir = self.data.path().to_owned();
+        let following = async move {
+            tokio::spawn(node_usage::follow(peers.clone(), dir));
+            tokio::spawn(versions::follow(meta.clone(), shards.clone()));
+            tokio::spawn(shards.clone().follow_clock());
+            if !is_cluster {
+                return;
+            }
+            tokio::spawn(placement.run());
+            tokio::spawn(shards.clone().lead_elsewhere_while_rows_fail());
+            tokio::spawn(brokers.clone().follow_nodes());
+            tokio::spawn(shards.clone().follow_nodes());
+            tokio::spawn(shards.clone().follow_usage());
+            shards.await_leaders(LEADERS_MAX).await;
+            peers.open(true);
+            tokio::spawn(async move {
+                loop {
+                    // Subscribe before reading, so that no change is missed.
+                    let changed = meta.changed();
+                    brokers.reconfigure_all();
+                    changed.await;
+                }
+            });
+        };
+        run_on(&self.threads.grpc, following).await
+    }
+
+    /// The web page.
+    fn page(&self, peers: Peers) -> HttpRoutes {
+        let Config { cluster, http, limits, .. } = self.config;
+        let nodes =
+            self.parts.page.get_or_init(|| PageNodes::new(peers, self.ports.provider.clone()));
+        everspan_web::routes(PageOptions {
+            cluster_name: cluster.name.as_str().to_owned(),
+            codec: http.codec_url.get().cloned(),
+            public_url: http.public_url.get().cloned(),
+            provider: self.ports.provider.clone(),
+            nodes: nodes.clone(),
+            history_events_max: limits.history_events_max,
+            form_bytes_max: http.body_bytes_max,
+        })
+    }
+
+    /// Starts to accept calls, and the jobs that make their own.
+    async fn serve(
+        &self,
+        brokers: &Brokers,
+        placement: Placement,
+        limits: Arc<Limits>,
+        (drills, injected): (DrillMember, Option<FaultPlan>),
+    ) -> Result<(Gateway, Jobs), Error> {
+        if let Some(faults) = &injected {
+            warn!(%faults, "this server injects faults into the calls and tasks of its clients and workers");
+        }
+        let Config { cluster, grpc, http, nexus, queues, .. } = self.config;
+        let Placement { meta, shards, peers, founded, .. } = placement.clone();
+        let client = HttpClient::new(Policy::new(nexus.allowed_addresses.clone()));
+        let frontend = Frontend::new(Backend {
+            shards: shards.clone(),
+            brokers: brokers.clone(),
+            meta: meta.clone(),
+            peers: peers.clone(),
+            limits: limits.clone(),
+            shard_count: founded,
+            policy: client.policy().clone(),
+            calls: self.calls.clone(),
+            poll_max: queues.poll_ms_max,
+            spans: traces::call_spans(),
+            observer: faults::observer(),
+            faults: injected,
+        });
+        let admin = AdminServer::new(AdminService {
+            name: if cluster.is_set() { cluster.name.as_str().to_owned() } else { String::new() },
+            founders: cluster.nodes.iter().map(ToString::to_string).collect(),
+            placement,
+            frontend: frontend.clone(),
+            limits: limits.clone(),
+            drills,
+        });
+        let admin = admin
+            .max_decoding_message_size(PART_BYTES_MAX)
+            .accept_compressed(CompressionEncoding::Gzip);
+        let others = ExtraServices {
+            routes: tonic::service::Routes::default().add_service(admin),
+            descriptors: DESCRIPTORS,
+            needs: everspan_admin_api::needs,
+        };
+        let _ = self.parts.frontend.set(frontend.clone());
+        let options = everspan_gateway::Options {
+            grpc: grpc.address.clone(),
+            http: http.address.clone(),
+            tls: self.ports.tls.clone(),
+            access: self.ports.access.clone(),
+            audit: self.config.audit.options(self.config.limits.id_bytes_max),
+            connection_age_max: grpc.connection_age_ms_max,
+            connection_grace: grpc.connection_grace_ms,
+            http_idle_max: http.idle_ms_max,
+            message_bytes_max: grpc.message_bytes_max,
+            body_bytes_max: http.body_bytes_max,
+            pages: http.page.then(|| self.page(peers)),
+            http_threads: self.threads.counts.http,
+            is_ready: !cluster.is_set(),
+        };
+        let port = self.ports.http.clone();
+        let (brokers, drainage_interval) = (brokers.clone(), queues.drainage_interval_ms);
+        let public_url = nexus.public_url.get().cloned();
+        let measured = frontend.clone();
+        let starting = async move {
+            let gateway = Gateway::start(frontend, &options, others, port).await?;
+            tokio::spawn(measured.measure());
+            let rpcs = gateway.services().clone();
+            let jobs = Jobs::start(JobContext {
+                rpcs,
+                meta,
+                shards,
+                brokers,
+                limits,
+                client,
+                public_url,
+                drainage_interval,
+            });
+            Ok::<_, everspan_types::Error>((gateway, jobs))
+        };
+        run_on(&self.threads.calls, starting).await?.map_err(|e| Error::Listen(e.to_string()))
+    }
+}
+
+/// Finds the target of a Nexus endpoint.
+fn endpoint(meta: &MetaHandle, peers: &Peers, wanted: EndpointQuery<'_>) -> Option<Endpoint> {
+    if matches!(wanted, EndpointQuery::Name(SYSTEM_ENDPOINT)) {
+        let is_known = peers.is_alone() || peers.protocol() >= wire::SYSTEM_ENDPOINT;
+        return is_known.then(system_endpoint);
+    }
+    if matches!(wanted, EndpointQuery::Callbacks) {
+        let is_known = peers.is_alone() || peers.protocol() >= wire::CALLBACK_TARGETS;
+        return is_known.then(callbacks_endpoint);
+    }
+    let snapshot = meta.snapshot();
+    let found = match wanted {
+        EndpointQuery::Name(name) => snapshot.endpoint_named(name),
+        EndpointQuery::Id(id) => id.parse().ok().and_then(|id| snapshot.endpoints.get(&id)),
+        EndpointQuery::Callbacks => None,
+    }?;
+    let spec = &found.spec;
+    Some(Endpoint {
+        id: found.id.to_string(),
+        namespace: spec.namespace,
+        queue: spec.queue.clone(),
+    })
+}

@@ -1,0 +1,123 @@
+//! The threads on which a node runs its actors and serves its connections.
+
+use actix_rt::{Arbiter, ArbiterHandle};
+use tokio::runtime::{Builder, Handle, Runtime};
+
+use super::{Error, state};
+use everspan_config::Threads;
+
+/// Tasks that a thread with calls and actors runs before it looks at its sockets. Their output waits until then, and
+/// shares a packet.
+const TURN_TASKS: u32 = 500;
+
+/// How many threads of each kind a node has.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct ThreadCounts {
+    shards: usize,
+    grpc: usize,
+    pub(super) http: usize,
+    /// True if the only shard thread also serves calls. On one core, two threads would just wake each other.
+    is_shared: bool,
+}
+
+impl ThreadCounts {
+    /// Fills in what is not configured.
+    pub(super) fn of(configured: &Threads, machine_cores: usize) -> Self {
+        let or = |count, default| if count == 0 { default } else { count };
+        let cores = or(configured.cores, machine_cores);
+        let shards = or(configured.shards, cores);
+        Self {
+            shards,
+            // These threads do a third to a half of a node's work. More of them take calls of the same connection
+            // from each other, and wait for its lock.
+            grpc: or(configured.grpc, cores.div_ceil(2)),
+            http: or(configured.http, cores),
+            is_shared: (cores, shards, configured.grpc) == (1, 1, 0),
+        }
+    }
+}
+
+/// The number of cores that this process may use.
+pub fn machine_cores() -> usize {
+    std::thread::available_parallelism().map_or(1, std::num::NonZero::get)
+}
+
+/// Running threads. Dropping them ends them, and all of their tasks.
+#[derive(Debug)]
+pub(super) struct NodeThreads {
+    pub(super) counts: ThreadCounts,
+    /// For heartbeats and the meta group, which must not wait for a shard.
+    pub(super) grpc: Handle,
+    /// For the calls of clients, and the questions of other nodes. Unless a shard thread has them, this is `grpc`.
+    pub(super) calls: Handle,
+    arbiters: Vec<Arbiter>,
+    runtime: Option<Runtime>,
+}
+
+impl NodeThreads {
+    /// Starts the threads, in the actix system of this one.
+    pub(super) fn start(counts: ThreadCounts) -> Result<Self, Error> {
+        let runtime = Builder::new_multi_thread()
+            .worker_threads(counts.grpc)
+            .thread_name("grpc")
+            .enable_all()
+            .build()
+            .map_err(state)?;
+        let grpc = runtime.handle().clone();
+        let (calls, runtime) = (grpc.clone(), Some(runtime));
+        let mut threads = Self { counts, grpc, calls, arbiters: Vec::new(), runtime };
+        if !counts.is_shared {
+            threads.arbiters.resize_with(counts.shards, Arbiter::new);
+            return Ok(threads);
+        }
+        let shared = Builder::new_current_thread().event_interval(TURN_TASKS).enable_all().build();
+        let shared = shared.map_err(state)?;
+        threads.calls = shared.handle().clone();
+        threads.arbiters.push(Arbiter::with_tokio_rt(move || shared));
+        Ok(threads)
+    }
+
+    pub(super) fn arbiters(&self) -> Vec<ArbiterHandle> {
+        self.arbiters.iter().map(Arbiter::handle).collect()
+    }
+}
+
+impl Drop for NodeThreads {
+    fn drop(&mut self) {
+        for arbiter in &self.arbiters {
+            arbiter.stop();
+        }
+        // In the background, because tokio panics if a runtime is dropped inside another.
+        if let Some(runtime) = self.runtime.take() {
+            runtime.shutdown_background();
+        }
+    }
+}
+
+/// Runs a task on a runtime, and waits for its result.
+pub(super) async fn run_on<T: Send + 'static>(
+    runtime: &Handle,
+    task: impl Future<Output = T> + Send + 'static,
+) -> Result<T, Error> {
+    runtime.spawn(task).await.map_err(state)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_node_with_one_core_serves_calls_on_its_shard_thread() {
+        let counts = |cores, shards, grpc, machine| {
+            let counts = ThreadCounts::of(&Threads { cores, shards, grpc, http: 0 }, machine);
+            (counts.shards, counts.grpc, counts.http, counts.is_shared)
+        };
+        assert_eq!(counts(0, 0, 0, 1), (1, 1, 1, true));
+        assert_eq!(counts(1, 0, 0, 16), (1, 1, 1, true));
+        assert_eq!(counts(0, 0, 0, 2), (2, 1, 2, false));
+        assert_eq!(counts(5, 0, 0, 16), (5, 3, 5, false));
+        assert_eq!(counts(0, 1, 0, 16), (1, 8, 16, false));
+        assert_eq!(counts(0, 0, 1, 1), (1, 1, 1, false), "threads that were asked for");
+        assert_eq!(counts(0, 2, 0, 1), (2, 1, 1, false));
+    }
+}

@@ -1,0 +1,76 @@
+//! `everspan recover`: the last resort when a cluster has permanently lost most replicas of some shards.
+
+use std::collections::BTreeSet;
+
+use everspan_meta::GROUP as META_GROUP;
+use everspan_replication::{Config as LogConfig, OrphanedGroup, RaftNode as Log};
+use everspan_types::ShardId;
+
+use crate::{DataDir, cluster};
+use everspan_config::Config;
+
+/// The user reads this before and after the change.
+const WARNING: &str = "\
+The lost nodes must never return: destroy their data directories. Otherwise two halves of one cluster
+would both take calls. The last acknowledged changes before the loss may be gone: starts, signals,
+results of activities. Workers may get tasks again although their results were acknowledged. Stop all
+remaining nodes, and run this command on each of them with the same list. Only then start them again.
+Restart all workers too: they may have cached workflows with changes that are gone.";
+
+/// Finds the shards without a majority among the remaining nodes. If the user accepts the loss, it lets
+/// these shards continue with the remaining replicas.
+///
+/// # Errors
+/// What is wrong with the arguments or the data directory.
+pub fn recover(config: &Config, left: &[u64], accept_loss: bool) -> Result<String, String> {
+    let left: BTreeSet<u64> = left.iter().copied().collect();
+    let me = config.cluster.node_id;
+    if !config.cluster.is_set() || !left.contains(&me) {
+        return Err(format!(
+            "--left must include this node, {me}, which must be part of a cluster"
+        ));
+    }
+    let asked = config.chosen_shards();
+    let mut data = DataDir::open(&config.node.data_dir, asked).map_err(|e| e.to_string())?;
+    data.take(cluster::membership(config).as_ref()).map_err(|e| e.to_string())?;
+    if !data.has_joined() {
+        return Err("this node never took part in its cluster: there is nothing to recover".into());
+    }
+    let log = LogConfig {
+        node_id: me,
+        file_bytes: config.storage.log_file_bytes,
+        purge_bytes: config.storage.log_purge_bytes,
+        ..LogConfig::new(data.log_path())
+    };
+    let mut log = Log::open(&log).map_err(|e| e.to_string())?;
+    let found = log.recover(&left, META_GROUP, accept_loss).map_err(|e| e.to_string())?;
+    if found.is_empty() {
+        return Ok(
+            "every replica here has a majority among these nodes: there is nothing to do".into()
+        );
+    }
+    let list =
+        |nodes: &BTreeSet<u64>| nodes.iter().map(u64::to_string).collect::<Vec<_>>().join(",");
+    let line = |bereft: &OrphanedGroup| {
+        let OrphanedGroup { group, voters, left, last, committed } = bereft;
+        let what = match group {
+            0 => "the meta group".to_owned(),
+            id => format!("shard {}", ShardId(u32::try_from(*id).unwrap_or(u32::MAX))),
+        };
+        format!(
+            "{what}: nodes {} vote, {} remain; its log here ends at entry {last}, and entries up to \
+             {committed} are known to be committed\n",
+            list(voters),
+            list(left)
+        )
+    };
+    let lines: String = found.iter().map(line).collect();
+    Ok(if accept_loss {
+        format!("{lines}\nThese groups now continue with the remaining nodes.\n\n{WARNING}")
+    } else {
+        format!(
+            "{lines}\nNothing was changed. With --accept-loss, these groups continue with the remaining \
+             nodes.\n\n{WARNING}"
+        )
+    })
+}

@@ -1,0 +1,50 @@
+//! A node that stops in a drill, rests, and starts again in the same process.
+
+use std::{os::unix::process::CommandExt, process::Command, time::Duration};
+
+use everspan_chaos::{Drill, DrillAnswer, DrillQuestion};
+use everspan_peers::{Peers, Topic};
+use everspan_types::wire;
+use tokio::time::{sleep, timeout};
+use tracing::info;
+
+use crate::{DataDir, cluster, traces};
+use everspan_config::Config;
+
+/// Interval between questions whether the drill is still on.
+const LOOK: Duration = Duration::from_secs(1);
+
+/// Waits until the drill is over: its time is up, or another node says so.
+pub(crate) async fn rest(config: &Config, data: &DataDir, drill: &Drill) {
+    info!(lasts_ms = drill.lasts_ms, "the node rests until the drill is over");
+    let ended = async {
+        let options = cluster::options(config, data, true);
+        let Ok(peers) = options.and_then(Peers::start) else {
+            return std::future::pending().await;
+        };
+        loop {
+            sleep(LOOK).await;
+            for node in peers.standings().into_keys() {
+                let question = wire::to_bytes(&DrillQuestion::Look(drill.id));
+                let answer = peers.ask(node, Topic::Drills, question, LOOK).await;
+                let said = answer.ok().and_then(|raw| wire::from_bytes::<DrillAnswer>(&raw).ok());
+                if said == Some(DrillAnswer::Over) {
+                    return;
+                }
+            }
+        }
+    };
+    let _ = timeout(drill.lasts(), ended).await;
+}
+
+/// Starts this program again, in the place of this process. Returns only if that fails: why.
+pub(crate) fn start_again() -> String {
+    info!("the drill is over: the node starts again");
+    traces::end();
+    let failed = match std::env::current_exe() {
+        // The new program has the process's ID, standard input and output. Everything else is closed.
+        Ok(binary) => Command::new(binary).args(std::env::args_os().skip(1)).exec(),
+        Err(error) => error,
+    };
+    format!("the node cannot start again after the drill: {failed}")
+}

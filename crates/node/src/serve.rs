@@ -1,0 +1,177 @@
+//! The life of a node's process: start, signals, stop.
+
+use std::{panic::AssertUnwindSafe, path::PathBuf};
+
+use everspan_admin::drills;
+use everspan_config::{Config, OpenPort};
+use everspan_worker_faults::FaultPlan;
+use tracing::{error, info, warn};
+
+use crate::{
+    DataDir, Node, cluster, data_dir, logs, node, panics, privacy, rest, signals::Signals, traces,
+};
+
+/// An error that ends the process before it serves, or while it stops.
+#[derive(Debug, thiserror::Error)]
+pub enum ServeError {
+    #[error(transparent)]
+    DataDir(#[from] data_dir::Error),
+    #[error(transparent)]
+    Node(#[from] node::Error),
+    #[error("the node cannot start with the data directory {}: {reason}", dir.display())]
+    State { dir: PathBuf, reason: String },
+    /// The node does not start again after a drill.
+    #[error("{0}")]
+    Restart(String),
+    #[error("traces.otlp_url: {0}")]
+    Traces(String),
+    #[error("cannot handle signals: {0}")]
+    Signals(std::io::Error),
+    #[error("internal error while starting; --log-level debug shows it")]
+    Panicked,
+}
+
+/// A process that outlives its terminal.
+#[derive(Clone, Copy, Debug)]
+pub struct Daemon {
+    /// True to stop when standard input ends.
+    pub stop_at_eof: bool,
+}
+
+/// Watches standard input, which ends when the parent process closes it or ends.
+struct StdinWatch(Option<tokio::sync::watch::Receiver<bool>>);
+
+impl StdinWatch {
+    /// Starts a detached thread that reads standard input, if `matters`.
+    fn watch(matters: bool) -> Self {
+        Self(matters.then(|| {
+            let (tx, rx) = tokio::sync::watch::channel(false);
+            std::thread::spawn(move || {
+                // An unreadable input counts as ended.
+                let _ = std::io::copy(&mut std::io::stdin(), &mut std::io::sink());
+                let _ = tx.send(true);
+            });
+            rx
+        }))
+    }
+
+    async fn ends(&self) {
+        match &self.0 {
+            Some(ended) => drop(ended.clone().wait_for(|ended| *ended).await),
+            None => std::future::pending().await,
+        }
+    }
+}
+
+/// Adds the data directory to an error message that does not name it.
+fn unusable(error: node::Error, data: &DataDir) -> ServeError {
+    let dir = data.path();
+    match error {
+        node::Error::State(reason) if !reason.contains(&*dir.to_string_lossy()) => {
+            ServeError::State { dir: dir.to_owned(), reason }
+        }
+        other => other.into(),
+    }
+}
+
+/// Starts logs and traces, and keeps the files of this process private.
+///
+/// # Errors
+/// If traces cannot be sent where the configuration says.
+pub fn init_process(config: &Config) -> Result<(), ServeError> {
+    logs::init(&config.log, traces::start(config).map_err(ServeError::Traces)?);
+    privacy::keep_private();
+    Ok(())
+}
+
+/// Starts a node, calls `serving` once it takes calls, and stops it at the first signal. `faults` are injected into the
+/// calls of clients and workers.
+///
+/// # Errors
+/// If the node does not start, or does not stop in order.
+pub fn serve(
+    config: &Config,
+    mut data: DataDir,
+    daemon: Option<Daemon>,
+    faults: Option<FaultPlan>,
+    serving: impl FnOnce(&Node, &DataDir),
+) -> Result<(), ServeError> {
+    data.take(cluster::membership(config).as_ref())?;
+    let open_files_max = everspan_listen::raise_open_files();
+    for OpenPort { what, address } in config.open_ports() {
+        warn!(%address, "other machines can do anything on the port for {what}: it asks for no credentials");
+    }
+    let input = StdinWatch::watch(daemon.is_some_and(|daemon| daemon.stop_at_eof));
+    // Shards and brokers run on arbiters, which belong to the actix system of this thread.
+    let system = actix_rt::System::new();
+    let outcome = std::panic::catch_unwind(AssertUnwindSafe(|| {
+        system.block_on(async {
+            let mut signals = Signals::catch().map_err(ServeError::Signals)?;
+            if daemon.is_some() {
+                Signals::outlive_hangups().map_err(ServeError::Signals)?;
+            }
+            let node = tokio::select! {
+                started = Node::start_once_there_is_room(config, &data, faults) => started.map_err(|e| unusable(e, &data))?,
+                () = signals.first() => return Ok(()),
+                () = input.ends() => return Ok(()),
+            };
+            panics::serving();
+            let becomes_ready = async {
+                node.become_ready().await;
+                info!(
+                    grpc = %node.grpc_address(),
+                    http = %node.http_address(),
+                    data_dir = %data.path().display(),
+                    shards = data.identity().shards,
+                    open_files_max,
+                    version = env!("CARGO_PKG_VERSION"),
+                    "ready"
+                );
+                std::future::pending().await
+            };
+            serving(&node, &data);
+            // A drill is to hurt, and the end of the input stops all nodes.
+            let (mut drill, mut waits) = (None, false);
+            tokio::select! {
+                biased;
+                () = becomes_ready => {}
+                () = signals.first() => waits = true,
+                () = input.ends() => info!("standard input ended: stopping"),
+                stopped_by = drills::stop_ordered() => drill = Some(stopped_by),
+                reason = node.is_unfit() => {
+                    error!(reason, "the process ends so that it is restarted; other nodes lead its shards");
+                    data.discard();
+                    std::process::exit(1);
+                }
+            }
+            let stop = async {
+                if waits {
+                    node.await_dispensable().await;
+                }
+                node.shutdown().await
+            };
+            tokio::select! {
+                stopped = stop => stopped?,
+                code = signals.second() => {
+                    data.discard();
+                    std::process::exit(code);
+                }
+            }
+            info!("stopped");
+            if let Some(drill) = drill {
+                tokio::select! {
+                    () = signals.first() => {}
+                    () = input.ends() => {}
+                    () = rest::rest(config, &data, &drill) => {
+                        return Err(ServeError::Restart(rest::start_again()));
+                    }
+                }
+            }
+            Ok(())
+        })
+    }));
+    traces::end();
+    // This deletes an ephemeral directory.
+    drop(data);
+    outcome.unwrap_or(Err(ServeError::Panicked))
+}

@@ -1,0 +1,76 @@
+//! SIGINT and SIGTERM: the first stops the node, the second ends the process at once.
+//!
+//! A server outlives SIGHUP, by which custom asks daemons to read their files again. `everspan dev` does not, so that it
+//! ends with its terminal.
+//!
+//! The node ignores SIGXFSZ, which the system sends for a write beyond `ulimit -f`. So the write fails as on
+//! a full disk, and the node continues.
+
+use std::io;
+
+use tokio::signal::unix::{Signal, SignalKind, signal};
+use tracing::info;
+
+/// Signal number on Linux (except MIPS) and macOS.
+const SIGXFSZ: i32 = 25;
+
+/// Receives the signals that stop a node.
+pub struct Signals {
+    interrupt: Signal,
+    terminate: Signal,
+}
+
+impl Signals {
+    /// Starts to catch the signals.
+    ///
+    /// # Errors
+    /// If the system refuses.
+    pub fn catch() -> io::Result<Self> {
+        // Once registered, the signal no longer ends the process.
+        drop(signal(SignalKind::from_raw(SIGXFSZ))?);
+        Ok(Self {
+            interrupt: signal(SignalKind::interrupt())?,
+            terminate: signal(SignalKind::terminate())?,
+        })
+    }
+
+    /// Has the process go on after SIGHUP, for ever. Call it on a tokio runtime.
+    ///
+    /// # Errors
+    /// If the system refuses.
+    pub(crate) fn outlive_hangups() -> io::Result<()> {
+        let mut hangup = signal(SignalKind::hangup())?;
+        tokio::spawn(async move {
+            while hangup.recv().await.is_some() {
+                info!(
+                    signal = "SIGHUP",
+                    "the node continues: it takes new certificates and keys by itself, but its configuration only \
+                     when it starts"
+                );
+            }
+        });
+        Ok(())
+    }
+
+    /// Waits for a signal. Returns its name, and the exit code of a process that it ends.
+    async fn next(&mut self) -> (&'static str, i32) {
+        tokio::select! {
+            _ = self.interrupt.recv() => ("SIGINT", 130),
+            _ = self.terminate.recv() => ("SIGTERM", 143),
+        }
+    }
+
+    /// Waits for the first signal.
+    pub async fn first(&mut self) {
+        let (name, _) = self.next().await;
+        info!(signal = name, "stopping; a second signal ends the process at once");
+    }
+
+    /// Waits for the second signal, and returns the exit code. No acknowledged data is lost, because the log
+    /// has it.
+    pub async fn second(&mut self) -> i32 {
+        let (name, code) = self.next().await;
+        info!(signal = name, "ended before all changes were written to the database");
+        code
+    }
+}

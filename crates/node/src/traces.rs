@@ -1,0 +1,224 @@
+//! Traces of calls, for OpenTelemetry.
+//!
+//! A caller decides by the trace context that it sends (`traceparent`) whether its call is traced. Of the calls without
+//! one, `traces.sampled_one_in` decides. All others cost nothing.
+
+use std::{
+    sync::{
+        OnceLock,
+        atomic::{AtomicU32, Ordering},
+    },
+    time::Duration,
+};
+
+use everspan_gateway::CallSpans;
+use everspan_outbound::{HttpClient as Outbound, Policy};
+use everspan_types::TRACE_TARGET;
+use http::{HeaderMap, Request, Response};
+use opentelemetry::{
+    KeyValue,
+    propagation::TextMapPropagator,
+    trace::{TraceContextExt, TracerProvider},
+};
+use opentelemetry_http::{Bytes, HeaderExtractor, HttpClient, HttpError};
+use opentelemetry_otlp::{SpanExporter, WithExportConfig, WithHttpConfig};
+use opentelemetry_sdk::{
+    Resource,
+    propagation::TraceContextPropagator,
+    trace::{SdkTracer, SdkTracerProvider},
+};
+use parking_lot::Mutex;
+use tokio::runtime::{self, Runtime};
+use tracing::{Span, field::Empty, info, info_span, warn};
+use tracing_opentelemetry::OpenTelemetrySpanExt;
+use url::Url;
+
+use everspan_config::Config;
+
+/// Path of traces at a collector.
+const PATH: &str = "/v1/traces";
+/// Name of the service, unless the variables of OpenTelemetry say otherwise.
+const SERVICE: &str = "everspan";
+/// Time for a collector to answer.
+const ANSWER_MAX: Duration = Duration::from_secs(10);
+/// Largest answer of a collector, in bytes.
+const ANSWER_BYTES_MAX: usize = 1 << 20;
+/// Time for the last spans to reach the collector when the process ends.
+const END_MAX: Duration = Duration::from_secs(2);
+
+/// The traces of this process, if they are on.
+static TRACES: OnceLock<Traces> = OnceLock::new();
+
+#[derive(Debug)]
+struct Traces {
+    provider: SdkTracerProvider,
+    sampled_one_in: u32,
+    /// Calls without a trace context.
+    calls: AtomicU32,
+}
+
+/// Starts to send traces, if the configuration names a collector. Returns what makes the spans.
+///
+/// # Errors
+/// If the system gives no thread.
+pub(crate) fn start(config: &Config) -> Result<Option<SdkTracer>, String> {
+    let Some(url) = config.traces.otlp_url.get() else { return Ok(None) };
+    let exporter = SpanExporter::builder()
+        .with_http()
+        .with_http_client(Collector::new(url)?)
+        .with_endpoint(endpoint(url))
+        .with_timeout(ANSWER_MAX)
+        .build()
+        .map_err(|e| e.to_string())?;
+    let node = i64::try_from(config.cluster.node_id.max(1)).unwrap_or(i64::MAX);
+    let mut resource = Resource::builder().with_attributes([
+        KeyValue::new("service.version", env!("CARGO_PKG_VERSION")),
+        KeyValue::new("everspan.node", node),
+    ]);
+    if std::env::var_os("OTEL_SERVICE_NAME").is_none() {
+        resource = resource.with_service_name(SERVICE);
+    }
+    let provider = SdkTracerProvider::builder()
+        .with_batch_exporter(exporter)
+        .with_resource(resource.build())
+        .build();
+    let tracer = provider.tracer(SERVICE);
+    let sampled_one_in = config.traces.sampled_one_in;
+    let _ = TRACES.set(Traces { provider, sampled_one_in, calls: AtomicU32::new(0) });
+    Ok(Some(tracer))
+}
+
+/// Makes the spans of calls; none without traces.
+pub(crate) fn call_spans() -> CallSpans {
+    TRACES.get().map_or_else(CallSpans::default, |traces| {
+        CallSpans::new(|rpc, header| traces.call_span(rpc, header))
+    })
+}
+
+/// Sends the last spans. Call it outside of asynchronous code.
+pub(crate) fn end() {
+    if let Some(traces) = TRACES.get()
+        && let Err(error) = traces.provider.shutdown_with_timeout(END_MAX)
+    {
+        info!(%error, "the last spans of traces are lost");
+    }
+}
+
+/// Where a collector takes traces.
+fn endpoint(url: &Url) -> String {
+    let base = url.as_str().trim_end_matches('/');
+    if base.ends_with(PATH) { base.to_owned() } else { format!("{base}{PATH}") }
+}
+
+impl Traces {
+    /// The span of a call, or none if the call is not traced.
+    fn call_span(&self, rpc: &'static str, header: &HeaderMap) -> Span {
+        let caller = TraceContextPropagator::new().extract(&HeaderExtractor(header));
+        let is_sampled = match caller.span().span_context() {
+            context if context.is_valid() => context.is_sampled(),
+            _ => self.sampled_one_in > 0 && self.is_next(),
+        };
+        if !is_sampled {
+            return Span::none();
+        }
+        let span = info_span!(
+            target: TRACE_TARGET,
+            parent: None,
+            "call",
+            otel.name = rpc,
+            otel.kind = "server",
+            otel.status_code = Empty,
+            rpc.system = "grpc",
+            rpc.grpc.status_code = Empty,
+            trace_id = Empty,
+        );
+        // This fails only without the layer that sends spans. Then nobody sees them.
+        let _ = span.set_parent(caller);
+        let id = span.context().span().span_context().trace_id();
+        span.record("trace_id", id.to_string());
+        span
+    }
+
+    fn is_next(&self) -> bool {
+        self.calls.fetch_add(1, Ordering::Relaxed).is_multiple_of(self.sampled_one_in)
+    }
+}
+
+/// Sends spans with the HTTP client of this server. The library calls it on a thread of its own, which has no runtime.
+#[derive(Debug)]
+struct Collector {
+    client: Outbound,
+    runtime: Option<Runtime>,
+    /// Latest error. It is logged once.
+    trouble: Mutex<String>,
+}
+
+impl Collector {
+    fn new(url: &Url) -> Result<Self, String> {
+        let runtime = runtime::Builder::new_current_thread().enable_all().build();
+        Ok(Self {
+            // The operator configured this URL, so any address is allowed.
+            client: Outbound::new(Policy::trusting(url)),
+            runtime: Some(runtime.map_err(|e| e.to_string())?),
+            trouble: Mutex::default(),
+        })
+    }
+
+    fn post(&self, request: Request<Bytes>) -> Result<Response<Bytes>, String> {
+        let (parts, body) = request.into_parts();
+        let url: Url = parts.uri.to_string().parse().map_err(|e| format!("{e}"))?;
+        let runtime = self.runtime.as_ref().ok_or("the process ends")?;
+        let posted = self.client.post(&url, parts.headers, body, ANSWER_BYTES_MAX, ANSWER_MAX);
+        runtime.block_on(posted).map_err(|e| e.to_string())
+    }
+
+    fn note(&self, trouble: String) {
+        let mut last = self.trouble.lock();
+        if !trouble.is_empty() && trouble != *last {
+            warn!(
+                reason = trouble,
+                "traces cannot be sent: they are lost until the collector takes them"
+            );
+        }
+        *last = trouble;
+    }
+}
+
+impl Drop for Collector {
+    fn drop(&mut self) {
+        // Tokio panics if a runtime waits for its end in asynchronous code.
+        if let Some(runtime) = self.runtime.take() {
+            runtime.shutdown_background();
+        }
+    }
+}
+
+#[tonic::async_trait]
+impl HttpClient for Collector {
+    async fn send_bytes(&self, request: Request<Bytes>) -> Result<Response<Bytes>, HttpError> {
+        let answer = self.post(request);
+        self.note(match &answer {
+            Ok(answer) if answer.status().is_success() => String::new(),
+            Ok(answer) => format!("the collector answers with the status {}", answer.status()),
+            Err(reason) => reason.clone(),
+        });
+        answer.map_err(HttpError::from)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+
+    #[test]
+    fn a_collector_may_be_named_with_the_path_or_without() {
+        for (url, wanted) in [
+            ("http://127.0.0.1:4318", "http://127.0.0.1:4318/v1/traces"),
+            ("http://127.0.0.1:4318/otlp/", "http://127.0.0.1:4318/otlp/v1/traces"),
+            ("http://127.0.0.1:4318/v1/traces", "http://127.0.0.1:4318/v1/traces"),
+        ] {
+            assert_eq!(endpoint(&url.parse().unwrap()), wanted);
+        }
+    }
+}
