@@ -1,5 +1,7 @@
 //! The actors for a node's brokers. Each adds a mailbox and a clock to one [`Broker`].
 
+pub(crate) mod dispatcher;
+
 use std::sync::Arc;
 
 use actix::{Actor, AsyncContext, Context, Handler, SpawnHandle};
@@ -7,19 +9,19 @@ use everspan_clock::unskipped as now;
 use everspan_types::{NamespaceId, QueueKey, ShardId, Time, wire};
 use tokio::sync::oneshot;
 
+use self::dispatcher::Dispatcher;
 use crate::{
     broker::{
         Broker, MEASURE,
         message::{Action, Driver, Input, Moment, News},
     },
-    brokers::{TaskSource, count},
     config::{QueueConfig, QueueConfigs},
-    dispatcher::Dispatcher,
     division::ShardLeaders,
     plans::{PartitionKey, Plans},
     polled::PolledQueue,
     queue::QueueStatus,
     scale::PartitionLimits,
+    source::{TaskSource, count},
     wire::PollReply,
 };
 

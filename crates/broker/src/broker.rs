@@ -21,7 +21,6 @@ use self::{
 };
 use crate::{
     backlog::{BACKLOG_PAGE, BacklogRequest},
-    brokers::StartError,
     division::Division,
     metrics,
     partition::{Partition, PartitionEffects},
@@ -29,6 +28,7 @@ use crate::{
     polled::{POLLED_QUEUES_MAX, PolledQueue},
     queue::{self, Queue, QueueStatus, StartOutcome},
     scale::{PartitionLimits, Scale},
+    source::StartError,
     wire::PollReply,
 };
 

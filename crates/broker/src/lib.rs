@@ -35,7 +35,6 @@ mod backlog;
 pub mod broker;
 mod brokers;
 mod config;
-mod dispatcher;
 mod division;
 #[cfg(test)]
 mod golden;
@@ -51,6 +50,7 @@ mod pollers;
 pub mod queue;
 mod rate;
 mod scale;
+mod source;
 #[cfg(test)]
 mod tests;
 mod unread;
@@ -61,7 +61,7 @@ pub use backlog::{
     BACKLOG_PAGE, BacklogCounts, BacklogPage, BacklogPosition, BacklogRead, BacklogRequest, Lane,
 };
 pub use broker::Broker;
-pub use brokers::{Brokers, StartError, TaskSource};
+pub use brokers::Brokers;
 pub use config::{QueueConfig, QueueConfigs};
 pub use division::{Division, PartitionLayout, ShardLeaders};
 pub use metrics::{count_eager, kind_label};
@@ -73,4 +73,5 @@ pub use polled::{POLLED_QUEUES_MAX, PolledQueue};
 pub use pollers::{POLLER_MEMORY, POLLERS_MAX, POLLS_MAX, PollerInfo};
 pub use queue::{Queue, QueueStatus};
 pub use scale::PartitionLimits;
+pub use source::{StartError, TaskSource};
 pub use wire::{BrokerQuestion, Note, PollReply};

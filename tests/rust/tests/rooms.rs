@@ -12,8 +12,7 @@ use proc_macro2::{TokenStream, TokenTree};
 
 /// Crates whose top-level modules still use each other in a circle, and why. The list may only get shorter: the
 /// test also fails for a crate in it that has no circle.
-const CIRCLES: [(&str, &str); 5] = [
-    ("broker", "the actors, the dispatcher and the brokers of a node hold one another's addresses"),
+const CIRCLES: [(&str, &str); 4] = [
     (
         "meta",
         "each part of the cluster's state defines its changes as methods of the whole `State`",

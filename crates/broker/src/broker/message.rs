@@ -6,10 +6,10 @@ use everspan_types::{Error, Offer, Poller, QueueKey, Result, ShardId, StartedTas
 
 use crate::{
     backlog::{BacklogPage, BacklogRequest},
-    brokers::StartError,
     config::QueueConfig,
     division::ShardLeaders,
     plans::{PartitionKey, Plans},
+    source::StartError,
     wire::{BrokerQuestion, Note, PollReply},
 };
 

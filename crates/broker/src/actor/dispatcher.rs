@@ -13,8 +13,8 @@ use everspan_types::{Error, Offer, Result, ShardId, wire};
 use serde::de::DeserializeOwned;
 use tokio::sync::mpsc::{self, error::TrySendError};
 
+use super::{BrokerActor, BrokerInput, PollReplySender};
 use crate::{
-    actor::{BrokerActor, BrokerInput, PollReplySender},
     broker::message::News,
     owners::{BrokerMessage, OutgoingQuestion, Owners, RETRY_PAUSE},
     plans::PartitionKey,
