@@ -10,15 +10,18 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use crate::{
-    api_keys::ApiKey,
-    batch::{BatchName, BatchOrder, BatchProgress},
-    deployment::{DeploymentName, DeploymentOrder},
-    endpoint::EndpointSpec,
-    limits::LimitChanges,
-    members::MemberState,
+    namespace::AttributeTypes,
     queue_config::QueueName,
-    rules::Rule,
-    state::{AttributeTypes, Meta},
+    state::{
+        Meta,
+        api_keys::ApiKey,
+        batch::{BatchName, BatchOrder, BatchProgress},
+        deployment::{DeploymentName, DeploymentOrder},
+        endpoint::EndpointSpec,
+        limits::LimitChanges,
+        members::MemberState,
+        rules::Rule,
+    },
 };
 
 /// A change. It carries the IDs and times of the node that sends it, because decisions use no clock or random

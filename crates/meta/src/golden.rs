@@ -8,13 +8,15 @@ use uuid::Uuid;
 
 use crate::{
     ApiKey, MemberState,
-    batch::{BatchCursor, BatchName, BatchOrder, BatchProgress, BatchState, BatchTarget},
     change::Change,
-    deployment::{DeploymentName, DeploymentOrder, Settings},
-    endpoint::EndpointSpec,
-    handle::MetaQuestion,
     queue_config::QueueName,
-    rules::Rule,
+    state::{
+        batch::{BatchCursor, BatchName, BatchOrder, BatchProgress, BatchState, BatchTarget},
+        deployment::{DeploymentName, DeploymentOrder, Settings},
+        endpoint::EndpointSpec,
+        rules::Rule,
+    },
+    wire::MetaQuestion,
 };
 
 #[test]

@@ -13,12 +13,11 @@ use tracing::{error, warn};
 use uuid::Uuid;
 
 use crate::{
-    handle::MetaQuestion,
-    members::MemberState,
     replica::{
         Input, MetaAction, MetaReplicaOptions, MetaReply, MetaSelfMessage, NodeStatus, Replica,
     },
-    state::Snapshot,
+    state::{Snapshot, members::MemberState},
+    wire::MetaQuestion,
 };
 
 /// The meta group's ID in the log and in the store.

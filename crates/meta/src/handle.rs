@@ -1,7 +1,10 @@
 //! The cluster's own state on this node. Reads use a snapshot; changes go to the leader.
 
+mod api_keys;
 mod cluster;
+mod limits;
 mod registry;
+mod rules;
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -11,7 +14,6 @@ use everspan_peers::{AskError, Peers, SearchLimit, Topic};
 use everspan_replication::{Handle, Votes};
 use everspan_storage::Store;
 use everspan_types::{Error, Result, ShardId, wire};
-use serde::{Deserialize, Serialize};
 use tokio::{
     sync::{mpsc, oneshot, watch},
     time::Instant,
@@ -22,9 +24,12 @@ use uuid::Uuid;
 use crate::{
     change::Change,
     group::{GROUP, MetaGroup, MetaReplySender, MetaStanding},
-    members::{Member, MemberState, removed},
     replica::{Input, MetaReply, MetaRequest},
-    state::Snapshot,
+    state::{
+        Snapshot,
+        members::{Member, MemberState, removed},
+    },
+    wire::MetaQuestion,
 };
 
 /// How long to look for a leader after the last one was lost.
@@ -39,17 +44,6 @@ const CHANGE_MAX: Duration = Duration::from_secs(10);
 const SEEN_MAX: Duration = Duration::from_secs(2);
 /// Interval between log messages of a node that waits for the others.
 const REMIND: Duration = Duration::from_secs(10);
-
-/// A question from one node to another.
-#[derive(Debug, Serialize, Deserialize)]
-pub(crate) enum MetaQuestion {
-    /// Decide on a change. The answer is a `Result` with its index.
-    Change(Change),
-    /// Wait until the node sees changes up to this index. The answer is an empty `Result`.
-    See(u64),
-    /// Read a page of the replica's rows, as of this index or later, starting at this key.
-    Rows(u64, Bytes),
-}
 
 /// The error for an answer of the wrong kind, which is a bug.
 fn misfit(answer: &MetaReply) -> Error {

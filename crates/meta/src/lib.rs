@@ -17,45 +17,36 @@
 //!
 //! Architecture invariant: a snapshot holds only what group 0 has committed.
 
-mod api_keys;
-mod backup;
-mod batch;
 mod change;
-mod deployment;
-mod endpoint;
 #[cfg(test)]
 mod golden;
 mod group;
 mod handle;
-mod limits;
-mod members;
 mod namespace;
 mod queue_config;
-mod registry;
 pub mod replica;
-mod rows;
-mod rules;
 mod shared_map;
 mod state;
+mod wire;
 
-pub use api_keys::ApiKey;
-pub use backup::{Restore, rows_as_of_a_cut};
-pub use batch::{
-    BatchCursor, BatchJob, BatchName, BatchOrder, BatchProgress, BatchState, BatchTarget,
-};
 pub use change::Change;
-pub use deployment::{
-    Deployment, DeploymentHead, DeploymentName, DeploymentOrder, DeploymentRouting,
-    DeploymentVersion, Drainage, Settings, VERSIONS_MAX, missing_queues,
-};
-pub use endpoint::{Endpoint, EndpointSpec};
 pub use group::GROUP;
 pub use handle::MetaHandle;
-pub use limits::{LimitChanges, LimitOverrides};
-pub use members::{Member, MemberState};
-pub use namespace::{CLUSTER, Namespace, NamespaceLifecycle};
+pub use namespace::{AttributeTypes, CLUSTER, Namespace, NamespaceLifecycle};
 pub use queue_config::{QueueConfig, QueueName, RateLimit};
-pub use registry::type_name;
-pub use rules::Rule;
 pub use shared_map::SharedMap;
-pub use state::{AttributeTypes, Meta, Snapshot};
+pub use state::{
+    Meta, Snapshot,
+    api_keys::ApiKey,
+    backup::{Restore, rows_as_of_a_cut},
+    batch::{BatchCursor, BatchJob, BatchName, BatchOrder, BatchProgress, BatchState, BatchTarget},
+    deployment::{
+        Deployment, DeploymentHead, DeploymentName, DeploymentOrder, DeploymentRouting,
+        DeploymentVersion, Drainage, Settings, VERSIONS_MAX, missing_queues,
+    },
+    endpoint::{Endpoint, EndpointSpec},
+    limits::{LimitChanges, LimitOverrides},
+    members::{Member, MemberState},
+    registry::type_name,
+    rules::Rule,
+};

@@ -9,8 +9,6 @@ use everspan_proto::{
 use everspan_types::{Error, NamespaceId, Result, Time};
 use serde::{Deserialize, Serialize};
 
-use crate::state::AttributeTypes;
-
 /// Shortest retention. Measured on a Temporal server.
 const RETENTION_MIN: Duration = Duration::from_secs(3600);
 /// Retention of the namespaces that the server creates itself.
@@ -19,6 +17,9 @@ pub(crate) const RETENTION_DEFAULT: Duration = Duration::from_secs(24 * 3600);
 const NAME_MAX: usize = 1_000;
 /// The name of the only cluster. Clients expect it.
 pub const CLUSTER: &str = "active";
+
+/// Custom search attributes and their types.
+pub type AttributeTypes = BTreeMap<String, i32>;
 
 /// The state of a namespace.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -22,10 +22,8 @@ use tracing::{info, warn};
 use uuid::Uuid;
 
 use crate::{
-    backup::is_kept,
     change::Change,
-    members::Member,
-    state::{Meta, Snapshot},
+    state::{Meta, Snapshot, backup::is_kept, members::Member},
 };
 
 /// Delay before a failed step is tried again.

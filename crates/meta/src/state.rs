@@ -1,4 +1,18 @@
 //! The cluster's own state, and the rules for changing it. Pure.
+//!
+//! This file has the nodes, shards and slots. Each submodule has another part of the state: its records, its rows,
+//! and the methods of [`Snapshot`] and [`Meta`] that read and change it.
+
+pub(crate) mod api_keys;
+pub(crate) mod backup;
+pub(crate) mod batch;
+pub(crate) mod deployment;
+pub(crate) mod endpoint;
+pub(crate) mod limits;
+pub(crate) mod members;
+pub(crate) mod registry;
+mod rows;
+pub(crate) mod rules;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -14,7 +28,7 @@ use everspan_types::{
 };
 use uuid::Uuid;
 
-use crate::{
+use self::{
     api_keys::ApiKey,
     backup::Restore,
     batch::{BatchJob, BatchName},
@@ -22,9 +36,11 @@ use crate::{
     endpoint::Endpoint,
     limits::LimitOverrides,
     members::{Member, MemberState, removed},
+    rules::Rule,
+};
+use crate::{
     namespace::{Namespace, NamespaceLifecycle},
     queue_config::{self, QueueConfig, QueueName},
-    rules::Rule,
     shared_map::SharedMap,
 };
 
@@ -34,9 +50,6 @@ pub(crate) const VERSION: u8 = 1;
 const RENEWALS_APART: Duration = Duration::from_secs(3_600);
 /// Most task queues with a configuration of their own.
 const QUEUE_CONFIGS_MAX: usize = 10_000;
-
-/// Custom search attributes and their types.
-pub type AttributeTypes = BTreeMap<String, i32>;
 
 /// The committed state, for all readers on a node. A copy costs the same however many namespaces there are.
 #[derive(Clone, Debug, Default)]

@@ -9,8 +9,8 @@ use uuid::Uuid;
 use super::{MetaHandle, SEEN_MAX, misfit};
 use crate::{
     change::Change,
-    members::MemberState,
     replica::{MetaReply, MetaRequest},
+    state::members::MemberState,
 };
 
 impl MetaHandle {

@@ -9,13 +9,14 @@ use uuid::Uuid;
 
 use super::MetaHandle;
 use crate::{
-    batch::{BatchName, BatchOrder, BatchProgress},
     change::Change,
-    deployment::{DeploymentName, DeploymentOrder},
-    endpoint::EndpointSpec,
-    namespace::Namespace,
+    namespace::{AttributeTypes, Namespace},
     queue_config::{QueueConfig, QueueName},
-    state::AttributeTypes,
+    state::{
+        batch::{BatchName, BatchOrder, BatchProgress},
+        deployment::{DeploymentName, DeploymentOrder},
+        endpoint::EndpointSpec,
+    },
 };
 
 impl MetaHandle {

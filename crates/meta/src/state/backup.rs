@@ -9,10 +9,10 @@ use everspan_types::{Error, Result, ShardId, encode};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use crate::{
-    Meta, Snapshot,
+use super::{
+    Meta, Snapshot, VERSION,
     batch::{ORDER, PROGRESS},
-    state::{VERSION, namespace_row},
+    namespace_row,
 };
 
 /// First bytes of the keys of rows that stay out of backups. See [`Meta::load`].
@@ -175,7 +175,7 @@ mod tests {
     use everspan_types::{LimitKind, NamespaceId, SlotMove, Slots};
 
     use super::*;
-    use crate::api_keys;
+    use crate::state::api_keys;
 
     #[test]
     fn progress_is_as_of_before_the_cut() {

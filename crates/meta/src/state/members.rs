@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use everspan_types::Error;
 use serde::{Deserialize, Serialize};
 
-use crate::state::Snapshot;
+use super::Snapshot;
 
 /// Most voters in the meta group. The other nodes only follow it.
 const VOTERS_MAX: usize = 5;

@@ -8,11 +8,8 @@ use everspan_types::{Error, NamespaceId, OWN_NAMESPACE, Result, Time, encode, wi
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use crate::{
-    Namespace,
-    namespace::NamespaceLifecycle,
-    state::{Meta, Snapshot, VERSION},
-};
+use super::{Meta, Snapshot, VERSION};
+use crate::namespace::{Namespace, NamespaceLifecycle};
 
 /// A Nexus endpoint.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

@@ -21,12 +21,10 @@ use everspan_storage::Batch;
 use everspan_types::{EnvelopeError, NamespaceId, Time, Version, decode, encode, wire};
 use serde::{Deserialize, Serialize};
 
-pub use order::{DeploymentOrder, Settings, missing_queues};
+use super::{Meta, Snapshot, VERSION};
+use crate::queue_config::QueueName;
 
-use crate::{
-    queue_config::QueueName,
-    state::{Meta, Snapshot, VERSION},
-};
+pub use order::{DeploymentOrder, Settings, missing_queues};
 
 /// Most deployments of a namespace. As in the Temporal server.
 pub(crate) const DEPLOYMENTS_MAX: usize = 100;

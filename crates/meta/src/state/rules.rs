@@ -7,9 +7,8 @@ use everspan_storage::Batch;
 use everspan_types::{Error, NamespaceId, Result, Time, encode, wire};
 use serde::{Deserialize, Serialize};
 
-use crate::{
-    Meta, MetaHandle, Snapshot, change::Change, namespace::NamespaceLifecycle, state::VERSION,
-};
+use super::{Meta, Snapshot, VERSION};
+use crate::namespace::NamespaceLifecycle;
 
 /// Most rules of a namespace, as in the Temporal server. Each start of an activity checks all of them.
 const RULES_MAX: usize = 10;
@@ -137,30 +136,6 @@ impl Meta {
     fn remove_rule(&mut self, namespace: NamespaceId, id: &str, batch: &mut Batch) {
         self.snapshot.rules.remove(&(namespace, id.to_owned()));
         batch.delete(row(namespace, id));
-    }
-}
-
-impl MetaHandle {
-    /// Adds a rule. Requires that all nodes speak [`wire::WORKFLOW_RULES`].
-    ///
-    /// # Errors
-    /// See [`Meta::create_rule`]; `UNIMPLEMENTED` while a node does not support rules.
-    pub async fn create_rule(&self, now: Time, rule: Rule) -> Result<Arc<Rule>> {
-        if self.protocol() < wire::WORKFLOW_RULES {
-            let what = "a node of this cluster is of a release without workflow rules";
-            return Err(Error::Unimplemented(what.into()));
-        }
-        let (namespace, id) = (rule.namespace, rule.id().to_owned());
-        self.change(Change::CreateRule(now, rule)).await?;
-        self.snapshot().rule(namespace, &id).cloned()
-    }
-
-    /// Removes a rule.
-    ///
-    /// # Errors
-    /// See [`Meta::delete_rule`].
-    pub async fn delete_rule(&self, namespace: NamespaceId, id: String) -> Result<()> {
-        self.change(Change::DeleteRule(namespace, id)).await
     }
 }
 

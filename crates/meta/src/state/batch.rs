@@ -17,7 +17,7 @@ use prost::Message;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use crate::state::{Meta, VERSION};
+use super::{Meta, VERSION};
 
 /// Most jobs in all namespaces, including ended ones.
 const JOBS_MAX: usize = 10_000;

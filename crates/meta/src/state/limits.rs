@@ -3,11 +3,10 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use everspan_storage::Batch;
-use everspan_types::{Error, LimitKind, Limits, NamespaceId, Result, encode, wire};
+use everspan_types::{Error, LimitKind, Limits, NamespaceId, Result, encode};
 
-use crate::{
-    Meta, MetaHandle, Snapshot, change::Change, namespace::NamespaceLifecycle, state::VERSION,
-};
+use super::{Meta, Snapshot, VERSION};
+use crate::namespace::NamespaceLifecycle;
 
 /// First byte of the rows' keys.
 pub(crate) const LIMITS: u8 = b'i';
@@ -68,20 +67,6 @@ impl Meta {
         if self.snapshot.limits.remove(&namespace).is_some() {
             batch.delete(row(namespace));
         }
-    }
-}
-
-impl MetaHandle {
-    /// Changes the limits of a namespace. Requires that all nodes speak [`wire::NAMESPACE_LIMITS`].
-    ///
-    /// # Errors
-    /// See [`Meta::set_limits`]; `UNIMPLEMENTED` while a node does not support such limits.
-    pub async fn set_limits(&self, namespace: NamespaceId, changes: LimitChanges) -> Result<()> {
-        if self.protocol() < wire::NAMESPACE_LIMITS {
-            let what = "a node of this cluster is of a release without limits of single namespaces";
-            return Err(Error::Unimplemented(what.into()));
-        }
-        self.change(Change::SetLimits(namespace, changes)).await
     }
 }
 

@@ -3,12 +3,11 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use everspan_storage::Batch;
-use everspan_types::{Error, NamespaceId, Result, Time, encode, wire};
+use everspan_types::{Error, NamespaceId, Result, Time, encode};
 use serde::{Deserialize, Serialize};
 
-use crate::{
-    Meta, MetaHandle, Snapshot, change::Change, namespace::NamespaceLifecycle, state::VERSION,
-};
+use super::{Meta, Snapshot, VERSION};
+use crate::namespace::NamespaceLifecycle;
 
 /// Most keys of a cluster. Every node keeps all of them in memory.
 const KEYS_MAX: usize = 10_000;
@@ -131,28 +130,6 @@ impl Meta {
     fn remove_api_key(&mut self, id: &str, batch: &mut Batch) {
         batch.delete(row(id));
         self.snapshot.api_keys.remove(id);
-    }
-}
-
-impl MetaHandle {
-    /// Adds a key. Requires that all nodes speak [`wire::API_KEYS`].
-    ///
-    /// # Errors
-    /// See [`Meta::create_api_key`]; `UNIMPLEMENTED` while a node does not support API keys.
-    pub async fn create_api_key(&self, key: ApiKey) -> Result<()> {
-        if self.protocol() < wire::API_KEYS {
-            let what = "a node of this cluster is of a release without API keys";
-            return Err(Error::Unimplemented(what.into()));
-        }
-        self.change(Change::CreateApiKey(key)).await
-    }
-
-    /// Revokes a key.
-    ///
-    /// # Errors
-    /// See [`Meta::revoke_api_key`].
-    pub async fn revoke_api_key(&self, id: String) -> Result<()> {
-        self.change(Change::RevokeApiKey(id)).await
     }
 }
 

@@ -7,12 +7,7 @@ use everspan_storage::Batch;
 use everspan_types::{EnvelopeError, NamespaceId, ShardId, decode, wire::PROTOCOL};
 use uuid::Uuid;
 
-use crate::{
-    api_keys::API_KEY,
-    limits::LIMITS,
-    rules::RULE,
-    state::{Meta, VERSION},
-};
+use super::{Meta, VERSION, api_keys::API_KEY, limits::LIMITS, rules::RULE};
 
 impl Meta {
     /// Reads the state back from its rows.

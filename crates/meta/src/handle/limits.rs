@@ -1,0 +1,20 @@
+//! Changes of the limits of single namespaces.
+
+use everspan_types::{Error, NamespaceId, Result, wire};
+
+use super::MetaHandle;
+use crate::{change::Change, state::limits::LimitChanges};
+
+impl MetaHandle {
+    /// Changes the limits of a namespace. Requires that all nodes speak [`wire::NAMESPACE_LIMITS`].
+    ///
+    /// # Errors
+    /// See [`crate::Meta::set_limits`]; `UNIMPLEMENTED` while a node does not support such limits.
+    pub async fn set_limits(&self, namespace: NamespaceId, changes: LimitChanges) -> Result<()> {
+        if self.protocol() < wire::NAMESPACE_LIMITS {
+            let what = "a node of this cluster is of a release without limits of single namespaces";
+            return Err(Error::Unimplemented(what.into()));
+        }
+        self.change(Change::SetLimits(namespace, changes)).await
+    }
+}
