@@ -9,11 +9,9 @@ use raft::{
 use raft_engine::{Command, Engine, LogBatch, MessageExt, env::FileSystem};
 
 use crate::{
-    Error, Result,
+    error::{Error, Result},
     log::{Log, cost},
     members::{self, CLOSE, Members, Trace},
-    replicas::APPEND_BYTES,
-    sleep::Sleep,
 };
 
 /// Key of a group's hard state.
@@ -38,6 +36,8 @@ impl MessageExt for EntryExt {
     }
 }
 
+/// Most bytes of entries in one append message. A single entry may be larger.
+pub(crate) const APPEND_BYTES: usize = 1 << 20;
 /// Ticks without a message of a leader after which a replica starts an election. Each replica of a group
 /// waits [`ELECTION_STEP`] longer than the one before it.
 pub(crate) const ELECTION_TICKS: usize = 10;
@@ -66,6 +66,18 @@ fn election_place(node: u64, founders: &[u64]) -> usize {
     let place = founders.iter().position(|founder| *founder == node);
     let later = ELECTION_PLACES[(node % ELECTION_PLACES.len() as u64) as usize];
     place.map_or(later, |place| place * ELECTION_STEP)
+}
+
+/// Whether a group sleeps.
+#[derive(Debug, Default)]
+pub(crate) enum Sleep {
+    /// The group is awake.
+    #[default]
+    Awake,
+    /// The group sleeps, and this node leads it. Lists the followers.
+    Leads(Vec<u64>),
+    /// The group sleeps, and the given node leads it.
+    Follows(u64),
 }
 
 /// This node's replica of a Raft group.

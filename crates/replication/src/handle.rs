@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 use tokio::sync::mpsc::UnboundedSender;
 
 use crate::{
-    Error, GroupStanding, LogEvent, Members, Result, RowsAt, Trace, node::PROPOSAL_OVERHEAD,
+    Error, GroupStanding, LogEvent, Members, Result, RowsAt, Trace, log::PROPOSAL_OVERHEAD,
 };
 
 /// Receives a group's events, in order. The log's thread calls it, so it must not block or wait for the log.

@@ -2,8 +2,8 @@
 //!
 //! What lives here:
 //! - [`RaftNode`] has the groups of one node, with raft-rs inside and one raft-engine log under all of them.
-//!   `propose` and `poll` drive it. `node.rs` handles calls from this node, `replicas.rs` messages from other
-//!   replicas, and `turn.rs` writes and reports.
+//!   `propose` and `poll` drive it. `node.rs` handles calls from this node, `node/replicas.rs` messages from
+//!   other replicas, and `node/turn.rs` writes and reports.
 //! - [`LogAction`] lists the requests of a shard's replica to its group.
 //! - [`Runner`] is the thread that drives it. Other threads call it through a [`Handle`].
 //! - [`faulty`] is a file system for the simulator, which loses and tears unsynced writes.
@@ -23,7 +23,7 @@
 //! A replica may lack entries that the leader no longer has. It then gets [`LogEvent::Behind`], and the
 //! caller fetches rows from another replica and reports them with [`RaftNode::restored`].
 //! [`RaftNode::set_members`] sets the wanted members, and the leader changes the membership step by step
-//! (`members.rs`). An idle group sleeps and sends nothing (`sleep.rs`). `tests/replicas/` runs three to five
+//! (`members.rs`). An idle group sleeps and sends nothing (`node/sleep.rs`). `tests/replicas/` runs three to five
 //! replicas under faults.
 //!
 //! Proposals that arrive while the disk is busy wait in the channel, and share the next fsync. If the disk
@@ -36,6 +36,7 @@
 //! - If it refuses a proposal of a group, it also refuses all later ones that may depend on it.
 
 mod action;
+mod beat;
 mod error;
 mod event;
 pub mod faulty;
@@ -50,25 +51,19 @@ mod metrics;
 mod node;
 mod outbox;
 mod pace;
-mod recover;
-mod replicas;
 mod runner;
 mod sinks;
-mod sleep;
-mod turn;
 mod wire;
 mod zeros;
 
 pub use action::LogAction;
+pub use beat::Beat;
 pub use error::{Error, Result};
 pub use event::LogEvent;
 pub use group::RowsAt;
 pub use handle::{Handle, QUEUED_BYTES_MAX, Sink};
 pub use members::{GroupStanding, Members, Trace, Votes};
-pub use node::{Config, RaftNode, WAITING_BYTES_MAX};
+pub use node::{Config, RaftNode, WAITING_BYTES_MAX, recover::OrphanedGroup, turn::BeforeWrite};
 pub use outbox::Outgoing;
 pub use raft::eraftpb::Message;
-pub use recover::OrphanedGroup;
 pub use runner::{Runner, TICK};
-pub use sleep::Beat;
-pub use turn::BeforeWrite;

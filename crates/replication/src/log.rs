@@ -8,8 +8,8 @@ use raft::{
     eraftpb::{ConfState, Entry, HardState, Snapshot},
 };
 
-use crate::node::PROPOSAL_OVERHEAD;
-
+/// Approximate memory overhead of a proposal, in bytes.
+pub(crate) const PROPOSAL_OVERHEAD: usize = 128;
 /// Storage for raft-rs. It keeps all entries since the last compaction in memory. The shard's checkpoints
 /// bound them.
 #[derive(Debug, Default)]

@@ -1,5 +1,11 @@
 //! The Raft groups of one node, over one log.
 
+mod members;
+pub(crate) mod recover;
+mod replicas;
+mod sleep;
+pub(crate) mod turn;
+
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
     panic::{AssertUnwindSafe, catch_unwind, resume_unwind},
@@ -19,19 +25,20 @@ use raft_engine::{
 };
 use slog::o;
 
+use self::sleep::Neighbour;
 use crate::{
-    Error, LogEvent, Result,
+    beat::Beat,
+    error::{Error, Result},
+    event::LogEvent,
     group::{RaftGroup, RowsAt},
     guard::{GuardedFs, SyncFailure},
     inspect::inspect,
+    log::PROPOSAL_OVERHEAD,
     metrics,
-    sleep::{Beat, Neighbour},
 };
 
 /// Default limit for proposals that wait while the log cannot be written, in bytes.
 pub const WAITING_BYTES_MAX: usize = 64 << 20;
-/// Approximate memory overhead of a proposal, in bytes.
-pub(crate) const PROPOSAL_OVERHEAD: usize = 128;
 
 /// Default limit for entries kept in memory for lagging replicas, in bytes.
 const LAG_BYTES_MAX: usize = 256 << 20;

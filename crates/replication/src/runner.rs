@@ -17,8 +17,8 @@ use tracing::{debug, error, info, warn};
 use crate::{
     Error, Handle, LogEvent, RaftNode, Result,
     handle::{LogCall, LogStatus, moment},
+    log::PROPOSAL_OVERHEAD,
     metrics,
-    node::PROPOSAL_OVERHEAD,
     outbox::{LogOutbox, Outgoing},
     pace,
     sinks::Sinks,

@@ -14,7 +14,7 @@ use raft::eraftpb::Message;
 
 use crate::{
     Error, Result,
-    sleep::{Beat, GroupSet},
+    beat::{Beat, GroupSet},
 };
 
 const MESSAGE: u8 = 1;

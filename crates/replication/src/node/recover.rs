@@ -10,8 +10,9 @@ use std::collections::BTreeSet;
 use raft::eraftpb::{ConfState, Entry, EntryType, HardState};
 use raft_engine::{Engine, LogBatch, env::FileSystem};
 
+use super::RaftNode;
 use crate::{
-    Error, RaftNode, Result,
+    error::{Error, Result},
     group::{CONF_STATE, EntryExt, HARD_STATE, put_members, read_conf_index},
     members::Votes,
 };

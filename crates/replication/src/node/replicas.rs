@@ -12,15 +12,13 @@ use raft::{
 };
 use raft_engine::env::FileSystem;
 
+use super::{PendingInput, RaftNode, members};
 use crate::{
-    Error, LogEvent, RaftNode, Result,
-    group::{ELECTION_TICKS, RaftGroup},
-    members,
-    node::{PROPOSAL_OVERHEAD, PendingInput},
+    error::{Error, Result},
+    event::LogEvent,
+    group::{APPEND_BYTES, ELECTION_TICKS, RaftGroup},
+    log::PROPOSAL_OVERHEAD,
 };
-
-/// Most bytes of entries in one append message. A single entry may be larger.
-pub(crate) const APPEND_BYTES: usize = 1 << 20;
 
 impl<F: FileSystem> RaftNode<F> {
     /// Handles a message from a peer. While the log cannot be written, messages wait up to a limit. Beyond it

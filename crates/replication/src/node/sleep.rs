@@ -23,7 +23,7 @@
 //! a second, that it leads. If the leader stops saying so, or its node falls silent, the follower's clock
 //! continues as if it had never stopped. A leader sleeps only while it hears from its followers' nodes.
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::HashSet;
 
 use raft::{
     StateRole,
@@ -31,9 +31,11 @@ use raft::{
 };
 use raft_engine::env::FileSystem;
 
+use super::RaftNode;
 use crate::{
-    Error, RaftNode,
-    group::{ELECTION_TICKS, HEARTBEAT_TICKS, RaftGroup},
+    beat::{Beat, GroupSet},
+    error::Error,
+    group::{ELECTION_TICKS, HEARTBEAT_TICKS, RaftGroup, Sleep},
     members::{MemberStep, next_step},
 };
 
@@ -44,50 +46,6 @@ const FOLLOWER_TICKS: usize = ELECTION_TICKS - 1;
 const LEADER_TICKS: usize = 5 * ELECTION_TICKS;
 /// Ticks since the leader's last quorum check after which all reachable nodes have answered.
 const COUNTED_TICKS: usize = ELECTION_TICKS - 2;
-
-/// A set of groups, as a bitmap with 64 groups per word.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct GroupSet(pub(crate) BTreeMap<u64, u64>);
-
-impl GroupSet {
-    fn insert(&mut self, id: u64) {
-        *self.0.entry(id / 64).or_default() |= 1 << (id % 64);
-    }
-
-    fn remove(&mut self, id: u64) {
-        if let Some(word) = self.0.get_mut(&(id / 64)) {
-            *word &= !(1 << (id % 64));
-            if *word == 0 {
-                self.0.remove(&(id / 64));
-            }
-        }
-    }
-
-    fn is_empty(&self) -> bool {
-        self.0.is_empty()
-    }
-
-    /// The groups that are also in `others`, or those that are not, as `are_among` says.
-    fn those(&self, are_among: bool, others: &Self) -> Vec<u64> {
-        let words = self.0.iter().map(|(at, word)| {
-            let other = others.0.get(at).copied().unwrap_or(0);
-            (*at, word & if are_among { other } else { !other })
-        });
-        let groups = words.flat_map(|(at, word)| {
-            (0..64).filter(move |bit| word >> bit & 1 == 1).map(move |bit| at * 64 + bit)
-        });
-        groups.collect()
-    }
-}
-
-/// A message from one node to another about sleeping groups.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Beat {
-    /// Sleeping groups that the sender leads and the receiver follows.
-    pub(crate) leads: GroupSet,
-    /// Groups that the receiver reported as sleeping, but that cannot sleep at the sender.
-    pub(crate) strange: GroupSet,
-}
 
 /// Another node that shares sleeping groups with this one.
 #[derive(Debug, Default)]
@@ -101,18 +59,6 @@ pub(crate) struct Neighbour {
     silence: usize,
     /// The last beat listed sleeping groups, so one more beat must follow when none are left.
     is_told: bool,
-}
-
-/// Whether a group sleeps.
-#[derive(Debug, Default)]
-pub(crate) enum Sleep {
-    /// The group is awake.
-    #[default]
-    Awake,
-    /// The group sleeps, and this node leads it. Lists the followers.
-    Leads(Vec<u64>),
-    /// The group sleeps, and the given node leads it.
-    Follows(u64),
 }
 
 impl RaftGroup {

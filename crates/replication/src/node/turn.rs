@@ -12,12 +12,13 @@ use raft::{
 };
 use raft_engine::{Command, Engine, env::FileSystem};
 
+use super::{PendingInput, RaftNode, members};
 use crate::{
-    Error, LogEvent, RaftNode, Result,
+    error::{Error, Result},
+    event::LogEvent,
     group::{EntryExt, HARD_STATE, RaftGroup, begin_anew, put_members, put_offered},
     guard::GuardedFs,
-    members, metrics,
-    node::PendingInput,
+    metrics,
 };
 
 /// Takes what need not wait for a write: messages to other nodes, and events. Each has its group.

@@ -1,0 +1,47 @@
+//! The message that replaces the heartbeats of sleeping groups; see `node/sleep.rs`.
+
+use std::collections::BTreeMap;
+
+/// A set of groups, as a bitmap with 64 groups per word.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct GroupSet(pub(crate) BTreeMap<u64, u64>);
+
+impl GroupSet {
+    pub(crate) fn insert(&mut self, id: u64) {
+        *self.0.entry(id / 64).or_default() |= 1 << (id % 64);
+    }
+
+    pub(crate) fn remove(&mut self, id: u64) {
+        if let Some(word) = self.0.get_mut(&(id / 64)) {
+            *word &= !(1 << (id % 64));
+            if *word == 0 {
+                self.0.remove(&(id / 64));
+            }
+        }
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// The groups that are also in `others`, or those that are not, as `are_among` says.
+    pub(crate) fn those(&self, are_among: bool, others: &Self) -> Vec<u64> {
+        let words = self.0.iter().map(|(at, word)| {
+            let other = others.0.get(at).copied().unwrap_or(0);
+            (*at, word & if are_among { other } else { !other })
+        });
+        let groups = words.flat_map(|(at, word)| {
+            (0..64).filter(move |bit| word >> bit & 1 == 1).map(move |bit| at * 64 + bit)
+        });
+        groups.collect()
+    }
+}
+
+/// A message from one node to another about sleeping groups.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Beat {
+    /// Sleeping groups that the sender leads and the receiver follows.
+    pub(crate) leads: GroupSet,
+    /// Groups that the receiver reported as sleeping, but that cannot sleep at the sender.
+    pub(crate) strange: GroupSet,
+}

@@ -1,0 +1,180 @@
+//! The part of a [`RaftNode`] that changes and reports the members of its groups. [`crate::members`] decides the
+//! steps.
+
+use raft::{ProgressState, StateRole, eraftpb::Entry};
+use raft_engine::{LogBatch, env::FileSystem};
+
+use super::RaftNode;
+use crate::{
+    error::{Error, Result},
+    group::{RaftGroup, put_removed, trace},
+    members::{CLOSE, GroupStanding, MemberStep, Members, Trace, Votes, apply, next_step},
+};
+
+/// Takes the next membership step if this replica leads. Returns true if there is something to write or send.
+pub(crate) fn see_to(me: u64, group: &mut RaftGroup) -> bool {
+    if group.broken.is_some() || !group.leads() || group.raw.raft.has_pending_conf() {
+        return false;
+    }
+    let Some(wanted) = &group.wanted else { return false };
+    let store = group.raw.store();
+    match next_step(store.conf_state(), wanted, me, |node| is_close(group, node)) {
+        MemberStep::Done | MemberStep::Wait => false,
+        // The next tick retries a refused change.
+        MemberStep::Change(change) => group.raw.propose_conf_change(Vec::new(), change).is_ok(),
+        MemberStep::Transfer(node) => {
+            group.raw.transfer_leader(node);
+            true
+        }
+    }
+}
+
+/// True if a node is reachable and has all entries but the latest.
+fn is_close(group: &RaftGroup, node: u64) -> bool {
+    let raft = &group.raw.raft;
+    let progress = raft.prs().get(node);
+    // A node in the probe state may be up to date. raft-rs notices that with the next entry.
+    let Some(progress) = progress.filter(|p| p.state != ProgressState::Snapshot) else {
+        return false;
+    };
+    if node == raft.id {
+        return true;
+    }
+    // It also needs the entry that made it a learner. A replica that was removed earlier may not vote before
+    // that.
+    progress.recent_active
+        && progress.matched + CLOSE >= raft.raft_log.committed
+        && progress.matched >= group.raw.store().conf_index()
+}
+
+/// Like [`apply`], but idempotent. A change that does not decode breaks the group.
+pub(crate) fn apply_once(id: u64, group: &mut RaftGroup, entry: &Entry) -> bool {
+    if entry.index <= group.raw.store().conf_index() {
+        return false;
+    }
+    let applied = apply(&mut group.raw, entry).unwrap_or_else(|error| {
+        group.broken = Some(format!("group {id}: {error}"));
+        false
+    });
+    // An earlier leader proposed to remove this one. As leader, raft-rs would look for the progress of this
+    // node, and find none.
+    let raft = &mut group.raw.raft;
+    if raft.state == StateRole::Leader && raft.prs().get(raft.id).is_none() {
+        let term = raft.term;
+        raft.become_follower(term, raft::INVALID_ID);
+    }
+    applied
+}
+
+impl<F: FileSystem> RaftNode<F> {
+    /// Sets the wanted members of a group. Call it on all of them. The leader changes the membership step by
+    /// step, for as long as it takes. It waits for a future voter that is unreachable.
+    pub fn set_members(&mut self, group: u64, wanted: Members) {
+        let found = self.groups.get_mut(&group).filter(|_| !wanted.voters.is_empty());
+        if let Some(found) = found.filter(|found| found.wanted.as_ref() != Some(&wanted)) {
+            found.wanted = Some(wanted);
+            self.stir(group);
+        }
+    }
+
+    /// The state of all replicas on this node.
+    #[must_use]
+    pub fn standings(&self) -> Vec<GroupStanding> {
+        let standing = |(id, group): (&u64, &RaftGroup)| {
+            let (raft, conf) = (&group.raw.raft, group.raw.store().conf_state());
+            let does_lead = group.leads();
+            let is_done = |wanted: &Members| {
+                next_step(conf, wanted, self.id, |node| is_close(group, node)) == MemberStep::Done
+            };
+            let votes = Votes::of(conf);
+            let all = || conf.voters.iter().chain(&conf.learners).copied();
+            GroupStanding {
+                group: *id,
+                leader: if raft.state == StateRole::Leader && !does_lead {
+                    0
+                } else {
+                    raft.leader_id
+                },
+                term: raft.term,
+                committed: raft.raft_log.committed,
+                voters: votes.all(),
+                votes,
+                learners: conf.learners.iter().copied().collect(),
+                is_settled: does_lead && group.wanted.as_ref().is_none_or(is_done),
+                close: all().filter(|node| does_lead && is_close(group, *node)).collect(),
+                is_damaged: group.is_damaged,
+            }
+        };
+        self.groups.iter().map(standing).collect()
+    }
+
+    /// Silences this node's replica of a group before its removal, or ends that. A silent replica neither
+    /// receives nor sends messages.
+    pub fn silence(&mut self, group: u64, is_silent: bool) {
+        let found = self.groups.get_mut(&group);
+        if let Some(found) = found.filter(|found| found.is_silent != is_silent) {
+            found.is_silent = is_silent;
+            self.stir(group);
+        }
+    }
+
+    /// If this node leads the group, transfers the leadership to the most up-to-date voter.
+    pub fn resign(&mut self, group: u64) {
+        let Some(found) = self.groups.get(&group) else { return };
+        let voters = found.raw.store().conf_state().voters.iter();
+        let others = voters.filter(|node| **node != self.id && is_close(found, **node));
+        let matched = |node: &&u64| found.raw.raft.prs().get(**node).map(|p| p.matched);
+        if let Some(heir) = others.max_by_key(matched).copied() {
+            self.transfer(group, heir);
+        }
+    }
+
+    /// Removes this node's replica of a group from memory and disk, except for its vote. Call it once the
+    /// group's leader reports a membership without this node. `committed` is the index that the leader knew
+    /// to be committed at that moment. Delete the replica's rows afterwards.
+    ///
+    /// The replica must have been silent ([`RaftNode::silence`]) for longer than any message travels. If the
+    /// node becomes a member again, its new replica has no entries, and a late message of the old one must
+    /// not count for it.
+    ///
+    /// # Errors
+    /// If the removal cannot be written now. Then nothing has changed.
+    pub fn remove_replica(&mut self, group: u64, committed: u64) -> Result<()> {
+        if let Some(error) = &self.stalled {
+            return Err(error.clone());
+        }
+        if !self.unwritten.is_empty() {
+            return Err(Error::Refused("a write is under way".into()));
+        }
+        let Some(found) = self.groups.get(&group) else { return Ok(()) };
+        let mut batch = LogBatch::default();
+        put_removed(&mut batch, group, &found.raw.raft.hard_state(), committed)?;
+        self.guarded(|engine| engine.write(&mut batch, true))?;
+        self.stir(group);
+        self.groups.remove(&group);
+        self.awake.remove(&group);
+        self.touched.remove(&group);
+        self.fenced.remove(&group);
+        self.reconfigured.remove(&group);
+        self.compactions.remove(&group);
+        self.confirms.remove(&group);
+        self.outbox.retain(|(id, _)| *id != group);
+        self.news.retain(|(id, _)| *id != group);
+        self.offered.retain(|(id, _)| *id != group);
+        Ok(())
+    }
+
+    /// Index up to which a group's log is compacted. All rows of these entries are on disk.
+    #[must_use]
+    pub fn compacted(&self, group: u64) -> u64 {
+        self.engine.first_index(group).filter(|first| *first > 1).unwrap_or(0)
+    }
+
+    /// What the log stores for a group.
+    ///
+    /// # Errors
+    /// If the log is damaged.
+    pub fn trace(&self, group: u64) -> Result<Trace> {
+        trace(group, &self.engine)
+    }
+}
