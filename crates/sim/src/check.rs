@@ -1,6 +1,15 @@
 //! The checker. It knows the API's promises and nothing of the implementation. It reads what clients and
 //! workers saw, and the histories at the end.
 
+mod linear;
+mod messages;
+mod order;
+mod repetitions;
+mod schedules;
+mod stranger;
+mod tasks;
+mod versions;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use everspan_execution::{convert::duration, fold};
@@ -11,11 +20,8 @@ use everspan_proto::{
 use everspan_types::Error;
 
 use crate::{
-    check_messages, check_order, check_repetitions, check_schedules, check_tasks, check_versions,
     histories::{Histories, Run, SCHEDULER, closes_activity, closing, time},
-    record::{CallRecord, Observations},
-    stranger,
-    workload::AcknowledgedCall,
+    record::{CallRecord, Observations, calls::AcknowledgedCall},
 };
 
 /// Returns all violations.
@@ -47,12 +53,12 @@ pub(crate) fn check(record: &Observations, histories: &Histories) -> Vec<String>
             wrong.push(format!("event {event} of run {run} was shown and is gone"));
         }
     }
-    check_messages::check(record, histories, &mut wrong);
-    check_order::check(record, histories, &mut wrong);
-    check_repetitions::check(record, histories, &mut wrong);
-    check_schedules::check(record, histories, &mut wrong);
-    check_tasks::check(record, histories, &mut wrong);
-    check_versions::check(record, histories, &mut wrong);
+    messages::check(record, histories, &mut wrong);
+    order::check(record, histories, &mut wrong);
+    repetitions::check(record, histories, &mut wrong);
+    schedules::check(record, histories, &mut wrong);
+    tasks::check(record, histories, &mut wrong);
+    versions::check(record, histories, &mut wrong);
     stranger::check(record, &mut wrong);
     one_open_run(record, histories, &mut wrong);
     once(histories, &mut wrong);

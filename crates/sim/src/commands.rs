@@ -1,12 +1,11 @@
 //! Commands of simulated workflows. To add a kind of command, add a row to [`COMMANDS`]: a function that
 //! makes one, and the type of its event.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    time::Duration,
-};
+mod families;
+pub(crate) mod nexus;
 
-use everspan_execution::convert::proto_duration;
+use std::collections::{BTreeMap, BTreeSet};
+
 use everspan_proto::{
     command::{self as commandpb, Command, command::Attributes},
     common::{ActivityType, Memo, Payload, RetryPolicy},
@@ -15,13 +14,16 @@ use everspan_proto::{
     history::{HistoryEvent, history_event::Attributes as EventAttributes},
 };
 
-use crate::{
+use self::{
     families::{cancel_external, child, continue_as_new, search_attributes, signal_external},
-    handlers::{operation, operation_cancel},
+    nexus::{operation, operation_cancel},
+};
+use crate::{
     histories::{answer, closes_operation},
     payload,
     rng::Rng,
-    workload::{QUEUE, queue},
+    setup::QUEUE,
+    workload::{millis, queue},
 };
 
 /// A run's state, as a worker derives it from the history.
@@ -202,10 +204,6 @@ pub(crate) fn event_of(command: CommandType) -> Option<EventType> {
 
 pub(crate) fn command(kind: CommandType, attributes: Attributes) -> Option<Command> {
     Some(Command { command_type: kind as i32, attributes: Some(attributes), ..Command::default() })
-}
-
-pub(crate) fn millis(rng: &mut Rng, low: u64, high: u64) -> Option<prost_types::Duration> {
-    Some(proto_duration(Duration::from_millis(rng.between(low, high))))
 }
 
 fn activity(d: &mut CommandDraft<'_>) -> Option<Command> {

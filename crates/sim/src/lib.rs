@@ -19,54 +19,27 @@
 //!                        check ◀─ histories, at the end
 //! ```
 //!
+//! The modules form layers. `world` runs a seed, and uses all others: `node` (a server), `worker` and `workload`
+//! (its users), and `check`. These write to or read the `record`, and exchange a `message` through `sched`.
+//!
 //! Everything that happens is an event in one queue, and all randomness comes from the seed. So a seed that
 //! fails once fails every time. `docs/simulation.md` says how to run it, and what it checks.
 
-mod backups;
-mod broker;
-mod calls;
-mod changes;
 mod check;
-mod check_messages;
-mod check_order;
-mod check_repetitions;
-mod check_schedules;
-mod check_tasks;
-mod check_usage;
-mod check_versions;
 mod commands;
-mod driver;
-mod ending;
-mod families;
-mod faults;
-mod handlers;
 mod histories;
-mod linear;
-mod members;
-mod meta;
+mod message;
 mod network;
 mod node;
-mod nodes;
-mod operations;
 mod payload;
-mod polls;
-mod questions;
 mod record;
-mod refusals;
 mod rng;
 mod sched;
-mod schedules;
 mod setup;
-mod shard;
-mod slots;
 mod store;
-mod stranger;
-mod successors;
 mod trace;
-mod updates;
 mod versions;
 mod worker;
-mod worker_calls;
 mod workload;
 mod world;
 

@@ -1,5 +1,15 @@
 //! A machine, with its disk and clock, and the server process that runs on it.
 
+mod broker;
+mod link;
+mod members;
+pub(crate) mod meta;
+mod nodes;
+mod questions;
+mod refusals;
+pub(crate) mod shard;
+mod snapshot;
+
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
     path::Path,
@@ -21,19 +31,21 @@ use everspan_shard::{
 use everspan_storage::Checkpoint;
 use everspan_types::{Error, Routing, Time};
 
-use crate::{
+use self::{
     broker::BrokerShell,
     members::{DepartingReplicas, Placements},
     meta::{META, MetaMessage, MetaShell, MetaStatus},
-    network::PeerMessage,
     nodes::SimNodes,
-    questions::{QuestionId, Questions},
+    questions::Questions,
+    shard::ShardShell,
+    snapshot::SharedSnapshot,
+};
+use crate::{
+    message::{Incarnation, Packet, PeerMessage, QuestionId, ShardCaller},
     record::Observations,
-    sched::{Addr, Incarnation, NodeEvent, Packet, Scheduler, SimEvent},
+    sched::{Addr, NodeEvent, Scheduler, SimEvent},
     setup::{Mutation, Setup},
-    shard::{ShardCaller, ShardShell},
     store::SimStore,
-    versions::SharedSnapshot,
 };
 
 /// Pause before a failed log write is retried, as in the log's thread.

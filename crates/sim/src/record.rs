@@ -1,6 +1,11 @@
 //! What clients and workers saw. The checker believes only this and the final histories. An answer counts
 //! once it leaves the node, even if it is lost, because the server has promised it then.
 
+mod backups;
+pub(crate) mod calls;
+mod changes;
+pub(crate) mod tasks;
+
 use std::{
     cell::RefCell,
     collections::{BTreeMap, BTreeSet},
@@ -23,14 +28,16 @@ use everspan_types::{
 use everspan_visibility::Record;
 use prost::Message;
 
-use crate::{
+use self::{
     backups::BackupCuts,
+    calls::CallKind,
     changes::Changes,
-    check_tasks::{LongPoll, MATCHED_AFTER},
-    check_versions::DeliveredTask,
+    tasks::{DeliveredTask, LongPoll, MATCHED_AFTER},
+};
+use crate::{
+    message::{Attempt, PollId},
     payload,
-    sched::{Attempt, PollId, Scheduler, SimEvent},
-    workload::CallKind,
+    sched::{Scheduler, SimEvent},
 };
 
 /// Who makes a call.

@@ -2,53 +2,18 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use everspan_shard::{
-    call::{Reply, Request},
-    message::SelfMessage,
-};
-use everspan_types::{Error, Poller, QueueKey, Result, StartedTask, Time};
+use everspan_shard::{call::Reply, message::SelfMessage};
+use everspan_types::{Error, QueueKey, Result, StartedTask, Time};
 
 use crate::{
-    network::{Network, PeerMessage},
+    message::{Attempt, Incarnation, Packet, PeerMessage, PollId, ShardCaller},
+    network::Network,
     rng::Rng,
-    shard::ShardCaller,
     trace::SeedTrace,
 };
 
 /// True time at the start of every simulation.
 pub(crate) const BEGIN: Time = Time::from_millis(1_700_000_000_000);
-
-/// An attempt of a call.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Attempt {
-    /// Index of the call in the record.
-    pub(crate) op: usize,
-    /// From 1.
-    pub(crate) number: u32,
-}
-
-/// A poll of a worker.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct PollId {
-    pub(crate) poller: usize,
-    pub(crate) number: u64,
-}
-
-/// A process on a machine: the machine's number, and how often it crashed before.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Incarnation {
-    /// Its number, from 1.
-    pub(crate) node: u64,
-    pub(crate) life: u64,
-}
-
-/// A packet from a client or a worker to a node.
-#[derive(Clone, Debug)]
-pub(crate) enum Packet {
-    Call { attempt: Attempt, request: Request },
-    Poll { id: PollId, queue: QueueKey, poller: Poller, wait: Duration },
-    CancelPoll { id: PollId },
-}
 
 /// Address of a mailbox in a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -3,9 +3,17 @@
 use std::{sync::Arc, time::Duration};
 
 use everspan_broker::PartitionLimits;
-use everspan_types::Limits;
+use everspan_types::{Limits, NamespaceId};
+use uuid::Uuid;
 
 use crate::rng::Rng;
+
+/// The namespace of all workflows.
+pub(crate) const NAMESPACE: NamespaceId = NamespaceId(Uuid::from_u128(1));
+/// The task queue of all workflows and activities.
+pub(crate) const QUEUE: &str = "work";
+/// Time after the faults in which everything finishes that needs no caller.
+pub(crate) const SETTLED: Duration = Duration::from_secs(60);
 
 /// A planted bug, to test that the checker finds it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,5 +1,9 @@
 //! Simulated workers: they poll, and handle the tasks that they get.
 
+mod calls;
+mod handlers;
+mod updates;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     time::Duration,
@@ -18,15 +22,18 @@ use everspan_shard::call::{Call, Reply, Request};
 use everspan_types::{QueryToken, StartedTask, TaskKind, TaskToken};
 
 use crate::{
-    calls::{RetryBudget, new_op},
     commands::{self, CommandDraft, RunView, complete, failure},
+    message::PollId,
     payload,
-    record::{Issuer, Observations, decoded, own_events, uncertain},
-    sched::{PollId, Scheduler, SimEvent},
-    schedules,
-    setup::Setup,
-    updates, versions, worker_calls as calls,
-    workload::{CallKind, QUEUE, queue},
+    record::{
+        Issuer, Observations,
+        calls::{CallKind, RetryBudget, new_op},
+        decoded, own_events, uncertain,
+    },
+    sched::{Scheduler, SimEvent},
+    setup::{QUEUE, Setup},
+    versions,
+    workload::{queue, schedules},
 };
 
 /// A worker's loop that polls one queue.

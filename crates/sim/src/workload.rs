@@ -1,11 +1,14 @@
 //! The calls of clients. To add a kind of call, add a row to [`CALLS`]: a function that makes one, and a
 //! function that checks the effect of an acknowledged one.
 
+mod operations;
+pub(crate) mod schedules;
+
 use std::time::Duration;
 
 use everspan_execution::convert::proto_duration;
 use everspan_proto::{
-    common::{WorkflowExecution, WorkflowType},
+    common::{RetryPolicy, WorkflowExecution, WorkflowType},
     enums::{
         HistoryEventFilterType, WorkflowIdConflictPolicy as Conflict,
         WorkflowIdReusePolicy as Reuse,
@@ -15,58 +18,18 @@ use everspan_proto::{
     workflowservice as api,
 };
 use everspan_shard::call::{Call, Reply};
-use everspan_types::Time;
 
-use crate::{
-    families::retry_policy,
-    histories::Histories,
-    operations::{
-        activity_options, delete, deleted, history_reverse, pause_activities, pause_run, paused,
-        poll_update, reset_activities, reset_run, unpause_activities, unpause_run, unpaused,
-        update, update_with_start, updated, was_reset, workflow_options,
-    },
-    payload,
-    record::CallRecord,
-    rng::Rng,
+use self::operations::{
+    activity_options, delete, deleted, history_reverse, pause_activities, pause_run, paused,
+    poll_update, reset_activities, reset_run, unpause_activities, unpause_run, unpaused, update,
+    update_with_start, updated, was_reset, workflow_options,
 };
-
-/// The task queue of all workflows and activities.
-pub(crate) const QUEUE: &str = "work";
-
-/// Input for a function that makes a call.
-pub(crate) struct CallDraft<'a> {
-    pub(crate) rng: &'a mut Rng,
-    /// Unique for each call.
-    pub(crate) name: &'a str,
-    pub(crate) workflow_id: &'a str,
-    /// A run of this workflow ID; empty for the latest one.
-    pub(crate) run_id: String,
-    /// An update that was requested before; empty if there is none.
-    pub(crate) update_id: String,
-}
-
-/// An acknowledged call, whose effect must be in the histories.
-pub(crate) struct AcknowledgedCall<'a> {
-    pub(crate) op: &'a CallRecord,
-    /// The node's clock when the answer left it.
-    pub(crate) at: Time,
-    pub(crate) reply: &'a Reply,
-    pub(crate) histories: &'a Histories,
-}
-
-/// The result of a check, with the violation as its error.
-pub(crate) type CheckResult = Result<(), String>;
-
-/// A row of [`CALLS`], or of a table like it.
-#[derive(Debug)]
-pub(crate) struct CallKind {
-    pub(crate) name: &'static str,
-    /// How often clients make it; 0 for calls that only others make.
-    pub(crate) weight: u32,
-    /// None for calls that answer a task. The worker that has the task makes these.
-    pub(crate) make: Option<fn(&mut CallDraft<'_>) -> Call>,
-    pub(crate) check: fn(&AcknowledgedCall<'_>) -> CheckResult,
-}
+use crate::{
+    payload,
+    record::calls::{AcknowledgedCall, CallDraft, CallKind, CheckResult, nothing},
+    rng::Rng,
+    setup::QUEUE,
+};
 
 /// Calls of clients in every seed.
 pub(crate) const CALLS: &[CallKind] = &[
@@ -128,6 +91,10 @@ pub(crate) fn execution(d: &CallDraft<'_>) -> Option<WorkflowExecution> {
     Some(WorkflowExecution { workflow_id, run_id })
 }
 
+pub(crate) fn millis(rng: &mut Rng, low: u64, high: u64) -> Option<prost_types::Duration> {
+    Some(proto_duration(Duration::from_millis(rng.between(low, high))))
+}
+
 pub(crate) fn seconds(rng: &mut Rng, choices: &[u64]) -> Option<prost_types::Duration> {
     let chosen = *rng.pick(choices)?;
     (chosen > 0).then(|| proto_duration(Duration::from_secs(chosen)))
@@ -139,6 +106,17 @@ pub(crate) fn queue(name: &str) -> Option<TaskQueue> {
 
 fn start(d: &mut CallDraft<'_>) -> Call {
     Call::StartWorkflowExecution(Box::new(start_request(d)))
+}
+
+/// A random retry policy.
+pub(crate) fn retry_policy(rng: &mut Rng) -> RetryPolicy {
+    RetryPolicy {
+        initial_interval: millis(rng, 100, 2_000),
+        backoff_coefficient: 1.5,
+        maximum_interval: millis(rng, 2_000, 5_000),
+        maximum_attempts: rng.between(2, 3) as i32,
+        ..RetryPolicy::default()
+    }
 }
 
 pub(crate) fn start_request(d: &mut CallDraft<'_>) -> api::StartWorkflowExecutionRequest {
@@ -273,10 +251,6 @@ fn reset_sticky(d: &mut CallDraft<'_>) -> Call {
         execution: execution(d),
         ..Default::default()
     }))
-}
-
-pub(crate) fn nothing(_: &AcknowledgedCall<'_>) -> CheckResult {
-    Ok(())
 }
 
 fn started(p: &AcknowledgedCall<'_>) -> CheckResult {

@@ -1,30 +1,40 @@
 //! A seed from start to end: nodes, clients, workers and faults.
 
+mod calls;
+mod changes;
+mod deployments;
+mod driver;
+mod ending;
+mod faults;
+mod members;
+mod polls;
+mod refusals;
+mod schedules;
+mod slots;
+mod stranger;
+mod successors;
+mod usage;
+
 use std::{collections::BTreeMap, panic::catch_unwind, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use everspan_peers::View;
-use everspan_types::{Error, NamespaceId};
+use everspan_types::Error;
 use everspan_visibility::Query;
-use uuid::Uuid;
 
+use self::{
+    deployments::Deployments, driver::PlacementDriver, faults::FAULTS, schedules::ScheduleClient,
+};
 use crate::{
-    driver::PlacementDriver,
-    faults::FAULTS,
-    meta::META,
-    network::PeerMessage,
-    node::{Machine, NodeContext, NodeProcess},
+    message::{Packet, PeerMessage},
+    node::{Machine, NodeContext, NodeProcess, meta::META},
     record::Observations,
     rng::Rng,
-    sched::{BEGIN, NodeEvent, Packet, Scheduler, SimEvent},
-    schedules::ScheduleClient,
+    sched::{BEGIN, NodeEvent, Scheduler, SimEvent},
     setup::{Mutation, Setup},
-    versions::Deployments,
     worker::Workers,
 };
 
-/// The namespace of all workflows.
-pub(crate) const NAMESPACE: NamespaceId = NamespaceId(Uuid::from_u128(1));
 /// Time limit for all runs to end after the faults. Workflow tasks that keep failing get timeouts of
 /// minutes.
 pub(crate) const SETTLE_MAX: Duration = Duration::from_secs(3_000);

@@ -1,0 +1,24 @@
+//! Checks that the guesses of a second tenant reach no run.
+
+use everspan_types::Error;
+
+use crate::record::{Issuer, Observations};
+
+/// A guess finds nothing, if the shard can answer at all.
+pub(crate) fn check(record: &Observations, wrong: &mut Vec<String>) {
+    for op in record.ops.iter().filter(|op| op.issuer == Issuer::Stranger) {
+        for left in &op.left {
+            let tells_nothing = matches!(
+                left.result,
+                Err(Error::NotFound(_)
+                    | Error::Unavailable(_)
+                    | Error::Moved { .. }
+                    | Error::ResourceExhausted { .. })
+            );
+            if !tells_nothing {
+                let (name, rpc, answer) = (&op.name, op.request.call.name(), left.result.as_ref());
+                wrong.push(format!("{name} ({rpc}) reached a run of others: {:?}", answer.err()));
+            }
+        }
+    }
+}

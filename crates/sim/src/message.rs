@@ -1,0 +1,105 @@
+//! What clients, workers and nodes send to each other, and the IDs in it.
+
+use std::time::Duration;
+
+use everspan_broker::{BrokerQuestion, PollReply};
+use everspan_replication::Message;
+use everspan_shard::{
+    call::Request,
+    message::{self, Ask},
+};
+use everspan_types::{Poller, QueueKey, Result, ShardId};
+
+/// An attempt of a call.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Attempt {
+    /// Index of the call in the record.
+    pub(crate) op: usize,
+    /// From 1.
+    pub(crate) number: u32,
+}
+
+/// A poll of a worker.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct PollId {
+    pub(crate) poller: usize,
+    pub(crate) number: u64,
+}
+
+/// A process on a machine: the machine's number, and how often it crashed before.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Incarnation {
+    /// Its number, from 1.
+    pub(crate) node: u64,
+    pub(crate) life: u64,
+}
+
+/// A packet from a client or a worker to a node.
+#[derive(Clone, Debug)]
+pub(crate) enum Packet {
+    Call { attempt: Attempt, request: Request },
+    Poll { id: PollId, queue: QueueKey, poller: Poller, wait: Duration },
+    CancelPoll { id: PollId },
+}
+
+/// A message from one node to another.
+#[derive(Debug)]
+pub(crate) enum PeerMessage {
+    /// Messages of Raft groups.
+    Log(Vec<(u64, Message)>),
+    /// All replicas of a group have the entries up to this index.
+    Note(u64, u64),
+    /// The sender's replica of this group fetches rows.
+    Fetching(u64),
+    Ask(QuestionId, Box<Question>),
+    Answer(QuestionId, Box<ReplyResult>),
+    /// The sender no longer waits for the answer.
+    Drop(QuestionId),
+}
+
+/// Identifies a question and the process that asked it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct QuestionId {
+    pub(crate) at: Incarnation,
+    pub(crate) number: u64,
+    /// The client's call that caused the question.
+    pub(crate) attempt: Option<Attempt>,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) enum Question {
+    Shard(ShardId, Ask),
+    Broker(BrokerQuestion),
+    /// For the meta group's replica.
+    Meta(everspan_meta::replica::MetaRequest),
+}
+
+/// The answer to a [`Question`].
+#[derive(Debug)]
+pub(crate) enum NodeReply {
+    /// Of a shard.
+    Shard(Box<message::Answer>),
+    /// Of a broker.
+    PollReply(Box<PollReply>),
+    /// Of the meta group.
+    Meta(everspan_meta::replica::MetaReply),
+    Done,
+}
+
+pub(crate) type ReplyResult = Result<NodeReply>;
+
+/// The caller of a replica, if there is one.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ShardCaller {
+    pub(crate) asker: Option<QuestionId>,
+    /// True if the caller wants to start a task.
+    pub(crate) is_start: bool,
+}
+
+impl ShardCaller {
+    pub(crate) fn new(asker: QuestionId, ask: &Ask) -> Self {
+        Self { asker: Some(asker), is_start: matches!(ask, Ask::Start { .. }) }
+    }
+
+    pub(crate) const NOBODY: Self = Self { asker: None, is_start: false };
+}

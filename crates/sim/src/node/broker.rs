@@ -1,0 +1,167 @@
+//! A node's broker: the [`Broker`] that the server runs, on virtual time.
+
+use std::{
+    hash::{BuildHasherDefault, DefaultHasher},
+    sync::Arc,
+    time::Duration,
+};
+
+use everspan_broker::{
+    Broker, Owners, PartitionKey, Plans, QueueConfig, ShardLeaders,
+    broker::{
+        MEASURE,
+        message::{Action, Bug, Driver, Input, Moment, News},
+    },
+    owners::BrokerMessage,
+};
+use everspan_shard::{Routes, message::Ask};
+use everspan_types::{QueueKey, ShardId, wire::PROTOCOL};
+
+use super::{Mailboxes, NodeContext, nodes::SimNodes, questions::Purpose};
+use crate::{
+    message::QuestionId,
+    sched::{BEGIN, NodeEvent},
+    setup::{Mutation, Setup},
+};
+
+/// Highest rate of a queue, in tasks a second: far above what a seed makes.
+const QUEUE_RATE_MAX: f64 = 100_000.0;
+
+/// Gives the broker its configuration, and what it needs to know of its node.
+struct SimBrokerDriver<'a> {
+    owners: &'a Owners<SimNodes>,
+    routes: &'a Routes<SimNodes>,
+    setup: &'a Setup,
+    is_limited: bool,
+}
+
+impl Driver for SimBrokerDriver<'_> {
+    fn shards(&self) -> Vec<ShardId> {
+        (1..=self.setup.all_shards()).map(ShardId).collect()
+    }
+
+    fn config(&self, _queue: &QueueKey) -> Arc<QueueConfig> {
+        let rate = self.setup.queue_rate.filter(|_| self.is_limited);
+        Arc::new(QueueConfig { rate, ..QueueConfig::default() })
+    }
+
+    fn plans(&self) -> &Plans {
+        &self.owners.plans
+    }
+
+    fn is_here(&self, partition: &PartitionKey) -> bool {
+        self.owners.elsewhere(partition).is_none()
+    }
+
+    fn leaders(&self) -> Option<ShardLeaders> {
+        self.owners.leaders(PROTOCOL, self.routes.leaders())
+    }
+
+    fn has(&self, bug: Bug) -> bool {
+        let mutation = match bug {
+            Bug::ForgetWants => Mutation::ForgetWants,
+            Bug::CountHeldTasks => Mutation::CountHeldTasks,
+        };
+        self.setup.mutation == Some(mutation)
+    }
+}
+
+/// The broker and its clock.
+#[derive(Debug)]
+pub(crate) struct BrokerShell {
+    broker: Broker<QuestionId, BuildHasherDefault<DefaultHasher>>,
+    /// Number of the latest timer; earlier ones are ignored.
+    timer: u64,
+    /// True while the seed's rate limit applies to queues.
+    is_limited: bool,
+}
+
+impl BrokerShell {
+    pub(crate) fn new(cx: &mut NodeContext<'_>) -> Self {
+        cx.after(MEASURE, NodeEvent::Measure);
+        let broker = Broker::new(cx.now(), QUEUE_RATE_MAX, cx.setup.partitions);
+        Self { broker, timer: 0, is_limited: Self::is_limited(cx) }
+    }
+
+    /// The rate limit applies until the faults stop, so that all runs can end afterwards.
+    fn is_limited(cx: &NodeContext<'_>) -> bool {
+        cx.setup.queue_rate.is_some() && cx.sched.now < BEGIN + cx.setup.turmoil
+    }
+
+    pub(crate) fn handle(
+        &mut self,
+        post: &mut Mailboxes,
+        cx: &mut NodeContext<'_>,
+        input: Input<QuestionId>,
+    ) {
+        let node = SimBrokerDriver {
+            owners: &post.owners,
+            routes: &post.routes,
+            setup: cx.setup,
+            is_limited: self.is_limited,
+        };
+        let actions = self.broker.handle(Moment { now: cx.now(), driver: &node }, input);
+        for action in actions {
+            self.act(post, cx, action);
+        }
+    }
+
+    fn act(&mut self, post: &mut Mailboxes, cx: &mut NodeContext<'_>, action: Action<QuestionId>) {
+        match action {
+            Action::Answer(asker, polled) => post.end_poll(cx, asker, polled),
+            Action::Start { partition, match_id, offer, poller } => {
+                let (shard, purpose) = (offer.shard, Purpose::Task { partition, match_id });
+                post.ask(cx, shard, Ask::Start { offer, poller }, purpose);
+            }
+            Action::Read { partition, shard, ask } => {
+                post.ask(cx, shard, Ask::Backlog(ask), Purpose::Page(partition));
+            }
+            Action::StickyUnavailable(offer) => {
+                post.ask(cx, offer.shard, Ask::StickyUnavailable(offer), Purpose::Nobody);
+            }
+            Action::Offer(offer) => post.send_to_broker(cx, post.owners.offer(offer)),
+            Action::Note(to, note) => post.send_to_broker(cx, post.owners.note(to, note)),
+            Action::TellPlan(plan) => post.send_each(cx, post.owners.ask_others(&plan)),
+            Action::Planned(queue) => {
+                self.check_plan(post, cx, &queue);
+                post.send_to_broker(cx, BrokerMessage::AllHere(News::Planned(queue)));
+            }
+            // Only the metrics need it.
+            Action::Count(_) => {}
+            Action::TickAt(tick) => {
+                self.timer += 1;
+                let wait = tick.since(cx.now()).max(Duration::from_micros(1));
+                cx.after(wait, NodeEvent::BrokerTimer(self.timer));
+            }
+        }
+    }
+
+    /// Fails if a queue is divided although its rate limit lets through no more than one partition carries.
+    fn check_plan(&self, post: &Mailboxes, cx: &mut NodeContext<'_>, queue: &QueueKey) {
+        let partitions = post.owners.plans.partitions(queue);
+        cx.sched.log(|| format!("{} is to have {partitions} partitions", queue.name));
+        if let Some(rate) = cx.setup.queue_rate.filter(|_| self.is_limited && partitions > 1)
+            && f64::from(rate) <= cx.setup.partitions.tasks_per_second
+        {
+            let name = &queue.name;
+            cx.record.fail(format!(
+                "{name} is to have {partitions} partitions for {rate} tasks a second"
+            ));
+        }
+    }
+
+    /// Ticks the broker if the timer is the latest one.
+    pub(crate) fn timer(&mut self, post: &mut Mailboxes, cx: &mut NodeContext<'_>, timer: u64) {
+        if timer == self.timer {
+            self.handle(post, cx, Input::Tick);
+        }
+    }
+
+    pub(crate) fn measure(&mut self, post: &mut Mailboxes, cx: &mut NodeContext<'_>) {
+        cx.after(MEASURE, NodeEvent::Measure);
+        if std::mem::replace(&mut self.is_limited, Self::is_limited(cx)) != self.is_limited {
+            self.handle(post, cx, Input::News(News::Reconfigured(None)));
+        }
+        self.handle(post, cx, Input::Measure);
+    }
+}

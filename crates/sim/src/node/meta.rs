@@ -1,0 +1,323 @@
+//! The meta group on a simulated node: the server's own [`Replica`], and the path from any node to the
+//! leader, as in `MetaHandle`.
+
+use std::{sync::Arc, time::Duration};
+
+use everspan_meta::{
+    Change, GROUP, Snapshot,
+    replica::{
+        Input, MetaAction, MetaReplicaOptions, MetaReply, MetaRequest, MetaSelfMessage, NodeStatus,
+        Replica,
+    },
+};
+use everspan_peers::{Nodes, SearchLimit};
+use everspan_replication::{LogAction, RaftNode as Log, RowsAt, faulty::FaultyFs};
+use everspan_storage::{Fetch, Table};
+use everspan_types::{Error, ShardId, Time};
+use uuid::Uuid;
+
+use super::{
+    LogMessage, MailboxMessage, Mailboxes, NodeContext, questions::PendingQuestion,
+    snapshot::SharedSnapshot,
+};
+use crate::{
+    message::{NodeReply, PeerMessage, Question, QuestionId, ReplyResult},
+    sched::{Addr, NodeEvent},
+    setup::Mutation,
+    store::SimStore,
+};
+
+/// Number of the meta group. Shards are numbered from 1.
+pub(crate) const META: u32 = 0;
+/// Time limit for the search for a leader, after the last one was lost.
+const SEARCH_MAX: Duration = Duration::from_secs(8);
+/// Pause between two searches for a leader.
+const AGAIN: Duration = Duration::from_millis(50);
+/// Time limit for an answer.
+const ANSWER_MAX: Duration = Duration::from_secs(10);
+/// Longest delay until a node's brokers hear that tasks go to other worker versions.
+const REROUTED_MAX_MS: u64 = 2_000;
+
+/// A change that waits for the leader's answer.
+#[derive(Debug)]
+pub(crate) struct PendingChange {
+    /// Index of the change in the record.
+    number: usize,
+    change: Change,
+    /// The node that was asked last; none for this node or an unknown leader.
+    pub(crate) target: Option<u64>,
+    patience: SearchLimit<Time>,
+}
+
+/// The state of the meta group, as a node knows it.
+#[derive(Debug, Default)]
+pub(crate) struct MetaStatus {
+    leader: u64,
+    applied: u64,
+    /// Committed changes that this node does not show yet: log entry and number of the change.
+    unseen: Vec<(u64, usize)>,
+}
+
+impl MetaStatus {
+    /// The last log entry that the node shows.
+    pub(crate) fn applied(&self) -> u64 {
+        self.applied
+    }
+}
+
+/// Runs the meta group's replica on one node.
+#[derive(Debug)]
+pub(crate) struct MetaShell {
+    pub(crate) replica: Replica<QuestionId>,
+    known: SharedSnapshot,
+}
+
+fn moment(post: &Mailboxes) -> NodeStatus {
+    NodeStatus { stalled: post.stalled.clone(), has_others: !post.nodes.is_alone() }
+}
+
+impl MetaShell {
+    pub(crate) fn open(
+        post: &Mailboxes,
+        cx: &mut NodeContext<'_>,
+        store: &Arc<SimStore>,
+        log: &mut Log<FaultyFs>,
+        known: SharedSnapshot,
+    ) -> Result<Self, String> {
+        let unread = |e| format!("the meta group's rows do not open: {e}");
+        let table = Table::open(ShardId(META), store.clone()).map_err(unread)?;
+        let rows = RowsAt { applied: table.applied(), restored: table.restored().map_err(unread)? };
+        let founders = cx.setup.nodes();
+        let rules = MetaReplicaOptions {
+            me: cx.at.node,
+            founders: founders.clone(),
+            is_alone: post.nodes.is_alone(),
+            cluster_id: Uuid::from_u128(u128::from(cx.sched.rng.next()) + 1),
+            is_system: |_| false,
+        };
+        let replica = Replica::open(table, rules, &moment(post)).map_err(|e| e.to_string())?;
+        let unopened = |e| format!("the meta group's log does not open: {e}");
+        log.add_replica(GROUP, rows, &founders).map_err(unopened)?;
+        Ok(Self { replica, known })
+    }
+
+    /// Carries out the actions with which the replica begins.
+    pub(crate) fn begin(&mut self, post: &mut Mailboxes, cx: &mut NodeContext<'_>) {
+        let actions = self.replica.begin();
+        self.act(post, cx, actions);
+    }
+
+    pub(crate) fn handle(
+        &mut self,
+        post: &mut Mailboxes,
+        cx: &mut NodeContext<'_>,
+        input: Input<QuestionId>,
+    ) {
+        if matches!(input, Input::Fetched { page: Ok(_), .. }) && self.replica.is_copying() {
+            cx.record.copied.insert((cx.at.node, META), None);
+        }
+        let actions = self.replica.handle(&moment(post), input);
+        self.act(post, cx, actions);
+    }
+
+    fn act(
+        &self,
+        post: &mut Mailboxes,
+        cx: &mut NodeContext<'_>,
+        actions: Vec<MetaAction<QuestionId>>,
+    ) {
+        let me = cx.at.node;
+        for action in actions {
+            match action {
+                MetaAction::Answer(asker, answer) => {
+                    post.answer(cx, asker, answer.map(NodeReply::Meta));
+                }
+                MetaAction::Log(LogAction::Fetching(from)) => {
+                    let leader = post.meta.leader;
+                    let to = if [0, me].contains(&leader) { from } else { leader };
+                    if to != 0 {
+                        cx.send(to, PeerMessage::Fetching(GROUP));
+                    }
+                }
+                MetaAction::Log(action) => {
+                    post.send(cx, Addr::Log, MailboxMessage::Log(LogMessage::Of(META, action)));
+                }
+                // All nodes know each other from the start.
+                MetaAction::Know(_) => {}
+                MetaAction::Show(snapshot, applied) => self.show(post, cx, snapshot, applied),
+                MetaAction::Learn(leader) => {
+                    cx.sched.log(|| format!("node {me} knows that {leader} leads the meta group"));
+                    post.meta.leader = leader;
+                }
+                MetaAction::Fetch(fetch) => post.fetch_meta(cx, fetch),
+                MetaAction::Checkpoint(checkpoint) => {
+                    post.send(cx, Addr::Checkpoint, MailboxMessage::Checkpoint(META, checkpoint));
+                }
+                MetaAction::After(wait, own) => cx.after(wait, NodeEvent::Meta(own)),
+                // The server would panic here.
+                MetaAction::Fail(reason) => cx.record.fail(format!("node {me} panics: {reason}")),
+            }
+        }
+    }
+
+    fn show(
+        &self,
+        post: &mut Mailboxes,
+        cx: &mut NodeContext<'_>,
+        snapshot: Arc<Snapshot>,
+        applied: u64,
+    ) {
+        post.meta.applied = applied;
+        if !cx.mutated(Mutation::ForgetShows) || cx.sched.rng.chance(90) {
+            let queues = self.known.learn(snapshot, applied);
+            if !queues.is_empty() {
+                (cx.record.route, cx.record.rerouted_at) = (None, cx.sched.now);
+                let wait = cx.sched.rng.millis(1, REROUTED_MAX_MS);
+                cx.after(wait, NodeEvent::Rerouted(queues));
+            }
+        }
+        let unseen = std::mem::take(&mut post.meta.unseen);
+        let (seen, unseen) = unseen.into_iter().partition(|(index, _)| *index <= applied);
+        post.meta.unseen = unseen;
+        for (index, number) in seen {
+            self.see(cx, number, index);
+        }
+    }
+
+    /// Acknowledges a change, which this node now shows.
+    fn see(&self, cx: &mut NodeContext<'_>, number: usize, index: u64) {
+        cx.sched.log(|| format!("change {number} done at entry {index}"));
+        cx.record.changes.end(cx.sched.now, number, Ok(index));
+        let shown = self.known.snapshot();
+        if let Some(name) = cx.record.changes.missing(number, &shown) {
+            let me = cx.at.node;
+            cx.record.fail(format!("node {me} does not show {name}, which it acknowledged"));
+        }
+    }
+
+    /// Handles a message from the replica's mailbox.
+    pub(crate) fn take(
+        &mut self,
+        post: &mut Mailboxes,
+        cx: &mut NodeContext<'_>,
+        message: MetaMessage,
+    ) {
+        match message {
+            MetaMessage::Input(input) => self.handle(post, cx, input),
+            MetaMessage::Seen(number, index) => self.see(cx, number, index),
+        }
+    }
+
+    pub(crate) fn own(
+        &mut self,
+        post: &mut Mailboxes,
+        cx: &mut NodeContext<'_>,
+        own: MetaSelfMessage,
+    ) {
+        self.handle(post, cx, Input::Own(own));
+    }
+}
+
+/// Messages for the replica, and for the clients that wait for it.
+#[derive(Debug)]
+pub(crate) enum MetaMessage {
+    Input(Input<QuestionId>),
+    /// This node already shows the change of this number, which was committed at this entry.
+    Seen(usize, u64),
+}
+
+impl Mailboxes {
+    /// Sends an input to the replica on this node.
+    pub(crate) fn tell_meta(&mut self, cx: &mut NodeContext<'_>, input: Input<QuestionId>) {
+        self.send(cx, Addr::Meta, MailboxMessage::Meta(MetaMessage::Input(input)));
+    }
+
+    pub(crate) fn ask_meta_here(
+        &mut self,
+        cx: &mut NodeContext<'_>,
+        asker: QuestionId,
+        ask: MetaRequest,
+    ) {
+        self.tell_meta(cx, Input::Ask(ask, asker));
+    }
+
+    fn fetch_meta(&mut self, cx: &mut NodeContext<'_>, Fetch { node, index, from, number }: Fetch) {
+        let asker = self.open(cx, PendingQuestion::MetaRows { node, number }, None);
+        if node == 0 {
+            let nobody = NodeEvent::Broken { number: asker.number, was_asked: false };
+            return cx.after(AGAIN, nobody);
+        }
+        self.ask_node(cx, node, asker, Question::Meta(MetaRequest::Rows(index, from)), ANSWER_MAX);
+    }
+
+    /// Passes a fetched page to the replica, or the reason why there is none.
+    pub(crate) fn fetched_meta(
+        &mut self,
+        cx: &mut NodeContext<'_>,
+        number: u64,
+        outcome: ReplyResult,
+    ) {
+        let page = outcome.and_then(|answer| match answer {
+            NodeReply::Meta(MetaReply::Rows(page)) => Ok(page),
+            other => Err(Error::internal(format!("no page: {other:?}"))),
+        });
+        let others = self.nodes.others();
+        self.tell_meta(cx, Input::Fetched { number, page, others });
+    }
+
+    /// Begins a client's change on this node. `number` is its index in the record.
+    pub(crate) fn change(&mut self, cx: &mut NodeContext<'_>, number: usize, change: Change) {
+        let patience = SearchLimit::new(cx.sched.now, SEARCH_MAX);
+        self.decide(cx, PendingChange { number, change, target: None, patience });
+    }
+
+    pub(crate) fn decide(&mut self, cx: &mut NodeContext<'_>, mut changing: PendingChange) {
+        let leader = self.meta.leader;
+        let ask = MetaRequest::Change(changing.change.clone());
+        let is_here = leader == cx.at.node || self.nodes.is_alone();
+        changing.patience.asked(cx.sched.now);
+        changing.target = Some(leader).filter(|leader| *leader != 0 && !is_here);
+        let asker = self.open(cx, PendingQuestion::Change(changing), None);
+        let number = asker.number;
+        if is_here {
+            self.ask_meta_here(cx, asker, ask);
+            cx.after(ANSWER_MAX, NodeEvent::Broken { number, was_asked: true });
+        } else if leader == 0 {
+            cx.after(AGAIN, NodeEvent::Broken { number, was_asked: false });
+        } else {
+            self.ask_node(cx, leader, asker, Question::Meta(ask), ANSWER_MAX);
+        }
+    }
+
+    pub(crate) fn changed(
+        &mut self,
+        cx: &mut NodeContext<'_>,
+        mut changing: PendingChange,
+        outcome: ReplyResult,
+    ) {
+        let (number, now) = (changing.number, cx.sched.now);
+        let refused = match outcome {
+            Ok(NodeReply::Meta(MetaReply::Committed(index))) => {
+                if index > self.meta.applied {
+                    self.meta.unseen.push((index, number));
+                } else {
+                    self.send(
+                        cx,
+                        Addr::Meta,
+                        MailboxMessage::Meta(MetaMessage::Seen(number, index)),
+                    );
+                }
+                return;
+            }
+            Ok(other) => Error::internal(format!("no change: {other:?}")),
+            Err(Error::Moved { .. }) if now < changing.patience.refused(now) => {
+                let asker = self.open(cx, PendingQuestion::Change(changing), None);
+                return cx.after(AGAIN, NodeEvent::AskAgain(asker.number));
+            }
+            Err(Error::Moved { .. }) => Error::unavailable("the meta group has no leader now"),
+            Err(error) => error,
+        };
+        cx.sched.log(|| format!("change {number} refused: {refused}"));
+        cx.record.changes.end(cx.sched.now, number, Err(refused));
+    }
+}

@@ -1,0 +1,353 @@
+//! Questions to shards, brokers and the meta group, on this node or another, and what follows an answer.
+//! The server's own types decide; this module gives them a network and a clock.
+
+mod brokers;
+mod shards;
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use everspan_broker::{
+    BrokerQuestion, PartitionKey, PollReply, PollSearch,
+    broker::message::News,
+    owners::{BrokerMessage, OutgoingQuestion, came_back},
+};
+use everspan_peers::{Nodes, View};
+use everspan_shard::{
+    SlotSearch,
+    leader_search::LeaderSearch,
+    message::{Ask, FromAnswer, Input},
+};
+use everspan_storage::Fetch;
+use everspan_types::{Error, Poller, Result, ShardId, Slots, Time};
+use everspan_visibility::{ListPage, Query};
+
+use super::{MailboxMessage, Mailboxes, NodeContext, meta::PendingChange};
+use crate::{
+    message::{
+        Attempt, Incarnation, NodeReply, PeerMessage, PollId, Question, QuestionId, ReplyResult,
+        ShardCaller,
+    },
+    sched::{Addr, NodeEvent},
+    setup::Mutation,
+};
+
+/// Time limit for an answer, if the caller sets none.
+const ANSWER_MAX: Duration = Duration::from_secs(10);
+/// Longest time until other nodes notice a node that came or went, after this one did.
+const SETTLE: Duration = Duration::from_millis(300);
+
+/// Receiver of a shard's answer.
+#[derive(Debug)]
+pub(crate) enum Purpose {
+    /// A client. Its call follows the workflow if that moves to another shard.
+    Call(Attempt, SlotSearch<Time>),
+    /// The broker on this node, which wants to start a task.
+    Task {
+        partition: Arc<PartitionKey>,
+        match_id: u64,
+    },
+    Page(Arc<PartitionKey>),
+    /// A shard on this node, which sent messages in this term.
+    Delivery(ShardId, u64),
+    /// The list of this number, which needs every shard's part.
+    List(u64),
+    Nobody,
+}
+
+/// A question to the leader of a shard.
+#[derive(Debug)]
+pub(crate) struct LeaderQuestion {
+    shard: ShardId,
+    asked: Ask,
+    purpose: Purpose,
+    search: LeaderSearch<Time>,
+    /// True if only the replica on this node is asked, and only once.
+    is_direct: bool,
+    /// Later answers are useless.
+    deadline: Time,
+}
+
+#[derive(Debug)]
+pub(crate) struct PendingPoll {
+    id: PollId,
+    search: PollSearch<Time>,
+    poller: Poller,
+    target: Option<u64>,
+}
+
+#[derive(Debug)]
+pub(crate) enum PendingQuestion {
+    Asking(Box<LeaderQuestion>),
+    /// The call waits while its slot moves to another shard.
+    Moving(Box<LeaderQuestion>),
+    Poll(PendingPoll),
+    /// A message to another node's broker.
+    OutgoingQuestion(OutgoingQuestion),
+    /// A page of rows. The replica that fetches it knows it by `number`.
+    Rows {
+        shard: ShardId,
+        node: u64,
+        number: u64,
+    },
+    /// A change to the meta group's state.
+    Change(PendingChange),
+    /// A page of the meta group's rows.
+    MetaRows {
+        node: u64,
+        number: u64,
+    },
+}
+
+impl PendingQuestion {
+    fn target(&self) -> Option<u64> {
+        match self {
+            PendingQuestion::Asking(asking) | PendingQuestion::Moving(asking) => {
+                asking.search.target()
+            }
+            PendingQuestion::Poll(poll) => poll.target,
+            PendingQuestion::Change(changing) => changing.target,
+            PendingQuestion::OutgoingQuestion(letter) => Some(letter.node),
+            PendingQuestion::Rows { node, .. } | PendingQuestion::MetaRows { node, .. } => {
+                Some(*node)
+            }
+        }
+    }
+}
+
+/// A list that collects the parts of all shards.
+#[derive(Debug)]
+struct PendingList {
+    query: Arc<Query>,
+    asked: Time,
+    /// Number of shards that have not answered.
+    left: usize,
+    answers: Vec<(Slots, ListPage)>,
+}
+
+/// The open questions of a node.
+#[derive(Debug, Default)]
+pub(crate) struct Questions {
+    lists: BTreeMap<u64, PendingList>,
+    next: u64,
+    open: BTreeMap<u64, PendingQuestion>,
+    /// Polls that wait at this node's broker: their partition and poll ID.
+    polls: BTreeMap<(Incarnation, u64), (PartitionKey, u64)>,
+}
+
+/// Converts a deadline for another node's clock. On the wire it is the remaining time.
+fn travel(question: &mut Question, to_other: impl Fn(Time) -> Time) {
+    if let Question::Shard(_, Ask::Call(request)) = question {
+        request.deadline = to_other(request.deadline);
+    }
+}
+
+/// Extracts a shard's answer of the expected type.
+fn answer_of<T: FromAnswer>(outcome: ReplyResult) -> Result<T> {
+    match outcome? {
+        NodeReply::Shard(answer) => T::from_answer(*answer),
+        other => Err(Error::internal(format!("no shard's answer: {other:?}"))),
+    }
+}
+
+impl Mailboxes {
+    pub(crate) fn open(
+        &mut self,
+        cx: &NodeContext<'_>,
+        open: PendingQuestion,
+        attempt: Option<Attempt>,
+    ) -> QuestionId {
+        self.questions.next += 1;
+        let number = self.questions.next;
+        self.questions.open.insert(number, open);
+        QuestionId { at: cx.at, number, attempt }
+    }
+
+    pub(crate) fn ask_node(
+        &mut self,
+        cx: &mut NodeContext<'_>,
+        node: u64,
+        asker: QuestionId,
+        mut question: Question,
+        wait: Duration,
+    ) {
+        let now = cx.now();
+        travel(&mut question, |time| Time::ZERO + time.since(now));
+        cx.after(wait, NodeEvent::Broken { number: asker.number, was_asked: true });
+        cx.send(node, PeerMessage::Ask(asker, Box::new(question)));
+    }
+
+    fn ask_here(
+        &mut self,
+        cx: &mut NodeContext<'_>,
+        asker: QuestionId,
+        shard: ShardId,
+        asked: Ask,
+    ) {
+        if self.here.contains(&shard.0) {
+            let message = Input::Ask(asked.clone(), ShardCaller::new(asker, &asked));
+            self.send(cx, Addr::Shard(shard.0), MailboxMessage::Shard(message));
+        } else {
+            let error = self.routes.elsewhere(shard);
+            self.answer(cx, asker, Err(error));
+        }
+    }
+
+    /// Sends an answer to the process that asked.
+    pub(crate) fn answer(
+        &mut self,
+        cx: &mut NodeContext<'_>,
+        asker: QuestionId,
+        outcome: ReplyResult,
+    ) {
+        if asker.at == cx.at {
+            self.answered(cx, asker.number, outcome);
+        } else if asker.at.node != cx.at.node {
+            cx.send(asker.at.node, PeerMessage::Answer(asker, Box::new(outcome)));
+        }
+    }
+
+    /// Handles a message of another node.
+    pub(crate) fn hear(&mut self, cx: &mut NodeContext<'_>, from: u64, wire: PeerMessage) {
+        use crate::node::LogMessage;
+        let told = match wire {
+            PeerMessage::Log(messages) => LogMessage::Received(messages),
+            PeerMessage::Note(group, index) => LogMessage::Note(group, index),
+            PeerMessage::Fetching(group) => LogMessage::Fetching(group, from),
+            PeerMessage::Ask(asker, question) => return self.asked(cx, asker, *question),
+            PeerMessage::Answer(asker, outcome) => {
+                if asker.at == cx.at {
+                    self.answered(cx, asker.number, *outcome);
+                }
+                return;
+            }
+            PeerMessage::Drop(asker) => return self.drop_poll(cx, asker),
+        };
+        self.send(cx, Addr::Log, MailboxMessage::Log(told));
+    }
+
+    /// Handles another node's question.
+    fn asked(&mut self, cx: &mut NodeContext<'_>, asker: QuestionId, mut question: Question) {
+        let now = cx.now();
+        travel(&mut question, |time| now + time.since(Time::ZERO));
+        match question {
+            Question::Shard(shard, asked) => self.ask_here(cx, asker, shard, asked),
+            Question::Meta(ask) => self.ask_meta_here(cx, asker, ask),
+            Question::Broker(question) => self.ask_broker_here(cx, asker, question),
+        }
+    }
+
+    /// Ends a question with its answer or an error.
+    fn answered(&mut self, cx: &mut NodeContext<'_>, number: u64, outcome: ReplyResult) {
+        match self.questions.open.remove(&number) {
+            Some(PendingQuestion::Asking(asking) | PendingQuestion::Moving(asking)) => {
+                self.found(cx, asking, outcome)
+            }
+            Some(PendingQuestion::Poll(poll)) => {
+                let polled = match outcome {
+                    Ok(NodeReply::PollReply(polled)) => *polled,
+                    _ => PollReply::Moved,
+                };
+                self.polled(cx, poll, polled);
+            }
+            Some(PendingQuestion::OutgoingQuestion(letter)) if outcome.is_err() => {
+                self.retry_later(cx, letter)
+            }
+            None | Some(PendingQuestion::OutgoingQuestion(_)) => {}
+            Some(PendingQuestion::Change(changing)) => self.changed(cx, changing, outcome),
+            Some(PendingQuestion::MetaRows { number, .. }) => {
+                self.fetched_meta(cx, number, outcome)
+            }
+            Some(PendingQuestion::Rows { shard, number, .. }) => {
+                let mut others = self.routes.replicas(shard);
+                others.retain(|node| *node != cx.at.node);
+                let fetched = Input::Fetched { number, page: answer_of(outcome), others };
+                self.send(cx, Addr::Shard(shard.0), MailboxMessage::Shard(fetched));
+            }
+        }
+    }
+
+    /// Ends a question that gets no answer. `was_asked` is false if the question never arrived.
+    pub(crate) fn broken(&mut self, cx: &mut NodeContext<'_>, number: u64, was_asked: bool) {
+        let error = match self.questions.open.get(&number) {
+            Some(PendingQuestion::Asking(asking)) if !was_asked => {
+                Error::Moved { shard: asking.shard, leader: 0 }
+            }
+            Some(PendingQuestion::Change(_)) if !was_asked => {
+                Error::Moved { shard: ShardId(0), leader: 0 }
+            }
+            _ => Error::unavailable("no answer came"),
+        };
+        self.answered(cx, number, Err(error));
+    }
+
+    /// The connection to a node broke, so questions to it get no answer.
+    pub(crate) fn gone(&mut self, cx: &mut NodeContext<'_>, node: u64) {
+        let open = self.questions.open.iter();
+        let lost: Vec<u64> =
+            open.filter(|(_, open)| open.target() == Some(node)).map(|(n, _)| *n).collect();
+        for number in lost {
+            self.broken(cx, number, true);
+        }
+    }
+
+    /// Repeats a question after a pause.
+    pub(crate) fn ask_again(&mut self, cx: &mut NodeContext<'_>, number: u64) {
+        match self.questions.open.remove(&number) {
+            None | Some(PendingQuestion::Rows { .. } | PendingQuestion::MetaRows { .. }) => {}
+            Some(PendingQuestion::Change(changing)) => self.decide(cx, changing),
+            Some(PendingQuestion::Asking(asking)) => {
+                let is_gone = |attempt| !cx.record.is_waiting(attempt);
+                if !matches!(asking.purpose, Purpose::Call(attempt, _) if is_gone(attempt)) {
+                    self.search(cx, asking);
+                }
+            }
+            Some(PendingQuestion::Moving(asking)) => {
+                if let (Purpose::Call(attempt, slots), Ask::Call(request)) =
+                    (asking.purpose, asking.asked)
+                    && cx.record.is_waiting(attempt)
+                {
+                    self.call_owner(cx, attempt, request, slots);
+                }
+            }
+            Some(PendingQuestion::Poll(poll)) => self.go_on_polling(cx, poll),
+            Some(PendingQuestion::OutgoingQuestion(letter)) => {
+                let messages = self.owners.retry(letter);
+                self.send_each(cx, messages);
+            }
+        }
+    }
+
+    /// Asks another replica for a page of rows, as of a log entry and from a given row on.
+    pub(crate) fn ask_rows(
+        &mut self,
+        cx: &mut NodeContext<'_>,
+        shard: ShardId,
+        Fetch { node, index, from, number }: Fetch,
+    ) {
+        let asker = self.open(cx, PendingQuestion::Rows { shard, node, number }, None);
+        let question = Question::Shard(shard, Ask::Rows { index, from });
+        self.ask_node(cx, node, asker, question, ANSWER_MAX);
+    }
+
+    /// Updates the reachable nodes, and tells brokers and shards.
+    pub(crate) fn see(&mut self, cx: &mut NodeContext<'_>, view: View) {
+        if *self.nodes.view() == view {
+            return;
+        }
+        let me = cx.at.node;
+        cx.sched.log(|| format!("node {me} sees {:?}", view.nodes().collect::<Vec<_>>()));
+        let before = self.nodes.see(view.clone());
+        for node in before.nodes().filter(|node| !view.has(*node)) {
+            self.gone(cx, node);
+        }
+        self.send_to_broker(cx, BrokerMessage::AllHere(News::NodesChanged));
+        let is_told = !cx.mutated(Mutation::ForgetAbsence);
+        for node in came_back(&before, &view, me).into_iter().filter(|_| is_told) {
+            for shard in (1..=cx.setup.all_shards()).map(ShardId) {
+                let letter = OutgoingQuestion::to(node, BrokerQuestion::Refresh { shard });
+                self.send_to_broker(cx, BrokerMessage::There(letter));
+            }
+        }
+        cx.after(SETTLE, NodeEvent::OfferSoft);
+    }
+}

@@ -1,0 +1,200 @@
+//! Sends offers, notes and polls to the brokers.
+
+use std::time::Duration;
+
+use everspan_broker::{
+    BrokerQuestion, PartitionKey, PollReply, PollSearch, PollStep,
+    broker::message::Input,
+    owners::{BrokerMessage, IncomingQuestion, OutgoingQuestion, RETRY_PAUSE},
+};
+use everspan_types::{Poller, QueueKey};
+
+use super::{PendingPoll, PendingQuestion};
+use crate::{
+    message::{NodeReply, PeerMessage, PollId, Question, QuestionId},
+    node::{MailboxMessage, Mailboxes, NodeContext},
+    sched::{Addr, NodeEvent},
+};
+
+/// Time limit for answers to anything but polls.
+const ANSWER_MAX: Duration = Duration::from_secs(5);
+/// Extra time that another node has for its answer to a poll.
+const POLL_GRACE: Duration = Duration::from_secs(1);
+
+/// A poll as a question to another node.
+fn question(
+    partition: PartitionKey,
+    poller: Poller,
+    wait: Duration,
+    is_passed_on: bool,
+) -> Question {
+    let wait = u64::try_from(wait.as_nanos()).unwrap_or(u64::MAX);
+    Question::Broker(BrokerQuestion::poll(partition, poller, wait, is_passed_on))
+}
+
+impl Mailboxes {
+    /// Sends messages to the brokers, here or on other nodes.
+    pub(crate) fn send_each(
+        &mut self,
+        cx: &mut NodeContext<'_>,
+        messages: Vec<BrokerMessage<QuestionId>>,
+    ) {
+        for message in messages {
+            self.send_to_broker(cx, message);
+        }
+    }
+
+    /// Sends one message to the brokers.
+    pub(crate) fn send_to_broker(
+        &mut self,
+        cx: &mut NodeContext<'_>,
+        message: BrokerMessage<QuestionId>,
+    ) {
+        match message {
+            BrokerMessage::Here(input) => {
+                self.send(cx, Addr::Broker, MailboxMessage::Broker(input))
+            }
+            BrokerMessage::AllHere(news) => {
+                self.send(cx, Addr::Broker, MailboxMessage::Broker(Input::News(news)));
+            }
+            BrokerMessage::Offer(node, offer) => {
+                self.post(cx, OutgoingQuestion::offers(node, vec![offer]))
+            }
+            BrokerMessage::There(letter) => self.post(cx, letter),
+        }
+    }
+
+    fn post(&mut self, cx: &mut NodeContext<'_>, letter: OutgoingQuestion) {
+        let (node, question) = (letter.node, Question::Broker(letter.question.clone()));
+        let asker = self.open(cx, PendingQuestion::OutgoingQuestion(letter), None);
+        self.ask_node(cx, node, asker, question, ANSWER_MAX);
+    }
+
+    /// Sends a letter again later, because it did not arrive.
+    pub(super) fn retry_later(&mut self, cx: &mut NodeContext<'_>, letter: OutgoingQuestion) {
+        let asker = self.open(cx, PendingQuestion::OutgoingQuestion(letter), None);
+        cx.after(RETRY_PAUSE, NodeEvent::AskAgain(asker.number));
+    }
+
+    /// Handles another node's question to the broker here.
+    pub(super) fn ask_broker_here(
+        &mut self,
+        cx: &mut NodeContext<'_>,
+        asker: QuestionId,
+        asked: BrokerQuestion,
+    ) {
+        match self.owners.receive(cx.now(), asked) {
+            IncomingQuestion::Poll { owner: Some(node), partition, poller, wait } => {
+                let poll = question(partition, poller, wait, true);
+                cx.send(node, PeerMessage::Ask(asker, Box::new(poll)));
+            }
+            IncomingQuestion::Poll { owner: None, partition, poller, wait } => {
+                self.poll_here(cx, asker, partition, poller, wait);
+            }
+            // The simulation never describes queues.
+            IncomingQuestion::Describe(_) | IncomingQuestion::Polled(_) => {}
+            IncomingQuestion::Messages(messages) => {
+                self.answer(cx, asker, Ok(NodeReply::Done));
+                self.send_each(cx, messages);
+            }
+        }
+    }
+
+    /// Begins a worker's poll.
+    pub(crate) fn poll(
+        &mut self,
+        cx: &mut NodeContext<'_>,
+        id: PollId,
+        queue: QueueKey,
+        poller: Poller,
+        wait: Duration,
+    ) {
+        let search = PollSearch::new(queue, cx.sched.now + wait);
+        self.go_on_polling(cx, PendingPoll { id, search, poller, target: None });
+    }
+
+    pub(super) fn go_on_polling(&mut self, cx: &mut NodeContext<'_>, mut poll: PendingPoll) {
+        let partition = poll.search.next(&self.owners.plans);
+        let wait = poll.search.until().since(cx.sched.now);
+        let (poller, target) = (poll.poller.clone(), self.owners.elsewhere(&partition));
+        poll.target = target;
+        let asker = self.open(cx, PendingQuestion::Poll(poll), None);
+        match target {
+            Some(node) => {
+                let question = question(partition, poller, wait, false);
+                self.ask_node(cx, node, asker, question, wait + POLL_GRACE);
+            }
+            None => self.poll_here(cx, asker, partition, poller, wait),
+        }
+    }
+
+    /// Ends a poll with a partition's answer, or polls again.
+    pub(super) fn polled(
+        &mut self,
+        cx: &mut NodeContext<'_>,
+        mut poll: PendingPoll,
+        polled: PollReply,
+    ) {
+        match poll.search.answered(cx.sched.now, polled) {
+            PollStep::Done(task) => {
+                let now = cx.now();
+                cx.record.hand_out(cx.sched, now, poll.id, task);
+            }
+            PollStep::PollAgain(pause) if pause.is_zero() => self.go_on_polling(cx, poll),
+            PollStep::PollAgain(pause) => {
+                poll.target = None;
+                let asker = self.open(cx, PendingQuestion::Poll(poll), None);
+                cx.after(pause, NodeEvent::AskAgain(asker.number));
+            }
+        }
+    }
+
+    /// Adds a poll to the broker on this node.
+    fn poll_here(
+        &mut self,
+        cx: &mut NodeContext<'_>,
+        asker: QuestionId,
+        partition: PartitionKey,
+        poller: Poller,
+        wait: Duration,
+    ) {
+        self.questions.next += 1;
+        let poll_id = self.questions.next;
+        self.questions.polls.insert((asker.at, asker.number), (partition.clone(), poll_id));
+        let poll = Input::Poll { partition, poll_id, poller, wait, caller: asker };
+        self.send(cx, Addr::Broker, MailboxMessage::Broker(poll));
+    }
+
+    /// Sends the answer of this node's broker to a poll.
+    pub(crate) fn end_poll(
+        &mut self,
+        cx: &mut NodeContext<'_>,
+        asker: QuestionId,
+        polled: PollReply,
+    ) {
+        self.questions.polls.remove(&(asker.at, asker.number));
+        self.answer(cx, asker, Ok(NodeReply::PollReply(Box::new(polled))));
+    }
+
+    /// Cancels a poll at this node's broker.
+    pub(super) fn drop_poll(&mut self, cx: &mut NodeContext<'_>, asker: QuestionId) {
+        let found = self.questions.polls.remove(&(asker.at, asker.number));
+        if let Some((partition, poll_id)) = found {
+            let cancel = Input::Cancel { partition, poll_id };
+            self.send(cx, Addr::Broker, MailboxMessage::Broker(cancel));
+        }
+    }
+
+    /// Cancels a worker's poll, wherever it waits.
+    pub(crate) fn cancel_poll(&mut self, cx: &mut NodeContext<'_>, id: PollId) {
+        let is_it =
+            |open: &PendingQuestion| matches!(open, PendingQuestion::Poll(poll) if poll.id == id);
+        let found = self.questions.open.iter().find(|(_, open)| is_it(open)).map(|(n, _)| *n);
+        let Some(number) = found else { return };
+        let asker = QuestionId { at: cx.at, number, attempt: None };
+        match self.questions.open.remove(&number).and_then(|open| open.target()) {
+            Some(node) => cx.send(node, PeerMessage::Drop(asker)),
+            None => self.drop_poll(cx, asker),
+        }
+    }
+}

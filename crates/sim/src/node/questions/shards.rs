@@ -1,0 +1,268 @@
+//! Sends calls, lists, messages and task starts to the leaders of shards.
+
+use std::sync::Arc;
+
+use everspan_broker::{StartError, broker::message::Input as BrokerInput};
+use everspan_peers::Nodes;
+use everspan_shard::{
+    ListCall, SlotSearch,
+    call::{Call, Request},
+    leader_search::{BACKLOG_SEARCH_MAX, LeaderSearch, SEARCH_MAX, SearchStep},
+    message::{self, Ask, Input},
+};
+use everspan_types::{Error, ShardId, Slots, Time, wire::PROTOCOL};
+use everspan_visibility::{Query, merge_pages};
+use uuid::Uuid;
+
+use super::{ANSWER_MAX, LeaderQuestion, PendingList, PendingQuestion, Purpose, answer_of};
+use crate::{
+    message::{Attempt, NodeReply, Question, ReplyResult},
+    node::{MailboxMessage, Mailboxes, NodeContext, refusals},
+    sched::{Addr, NodeEvent},
+    setup::NAMESPACE,
+};
+
+/// Page size of a list: one page holds all runs.
+const LIST_MAX: usize = 100_000;
+
+impl Mailboxes {
+    /// Handles a client's call.
+    pub(crate) fn call(
+        &mut self,
+        cx: &mut NodeContext<'_>,
+        attempt: Attempt,
+        mut request: Request,
+    ) {
+        let id = Uuid::from_u64_pair(cx.sched.rng.next(), cx.sched.rng.next());
+        request.identify(cx.now(), PROTOCOL, || id);
+        let deadline = cx.sched.now + request.deadline.since(cx.now());
+        self.call_owner(cx, attempt, request, SlotSearch::new(deadline));
+    }
+
+    pub(super) fn call_owner(
+        &mut self,
+        cx: &mut NodeContext<'_>,
+        attempt: Attempt,
+        request: Request,
+        slots: SlotSearch<Time>,
+    ) {
+        let shard = self.map.of(request.namespace, &request.workflow_id);
+        let now = cx.sched.now;
+        let deadline = now + request.deadline.since(cx.now());
+        let repeats = request.is_repeatable();
+        let asking = LeaderQuestion {
+            shard,
+            asked: Ask::Call(request),
+            purpose: Purpose::Call(attempt, slots),
+            search: LeaderSearch::new(now, SEARCH_MAX, deadline, repeats),
+            is_direct: self.nodes.is_alone(),
+            deadline,
+        };
+        self.search(cx, Box::new(asking));
+    }
+
+    /// Lists all runs.
+    pub(crate) fn list(&mut self, cx: &mut NodeContext<'_>, query: Arc<Query>) {
+        self.list_since(cx, query, cx.sched.now);
+    }
+
+    fn list_since(&mut self, cx: &mut NodeContext<'_>, query: Arc<Query>, asked: Time) {
+        self.questions.next += 1;
+        let number = self.questions.next;
+        let shards = cx.setup.all_shards();
+        let listing =
+            PendingList { query: query.clone(), asked, left: shards as usize, answers: Vec::new() };
+        self.questions.lists.insert(number, listing);
+        for shard in (1..=shards).map(ShardId) {
+            let now = cx.sched.now;
+            let asking = LeaderQuestion {
+                shard,
+                asked: Ask::List(ListCall {
+                    namespace: NAMESPACE,
+                    query: query.clone(),
+                    after: None,
+                    limit: LIST_MAX,
+                    part: None,
+                }),
+                purpose: Purpose::List(number),
+                search: LeaderSearch::new(now, SEARCH_MAX, now + ANSWER_MAX, true),
+                is_direct: self.nodes.is_alone(),
+                deadline: now + ANSWER_MAX,
+            };
+            self.search(cx, Box::new(asking));
+        }
+    }
+
+    /// Adds a shard's part to a list. Drops the list if the shard did not answer.
+    fn listed(&mut self, cx: &mut NodeContext<'_>, number: u64, outcome: ReplyResult) {
+        let Some(listing) = self.questions.lists.get_mut(&number) else { return };
+        let Ok(part) = answer_of(outcome) else {
+            self.questions.lists.remove(&number);
+            return;
+        };
+        listing.left -= 1;
+        listing.answers.push(part);
+        if listing.left > 0 {
+            return;
+        }
+        let Some(PendingList { query, asked, answers, .. }) = self.questions.lists.remove(&number)
+        else {
+            return;
+        };
+        if Slots::are_all(answers.iter().map(|(slots, _)| *slots)) {
+            let pages = answers.into_iter().map(|(_, page)| page).collect();
+            let list = merge_pages(pages, usize::MAX);
+            // A long search ends early.
+            if list.next.is_none() {
+                cx.record.listed(cx.sched, asked, &list.records);
+            }
+        } else if cx.sched.now.since(asked) < ANSWER_MAX {
+            // Slots moved meanwhile, so that no shard had them, or two did.
+            self.list_since(cx, query, asked);
+        }
+    }
+
+    /// Asks a shard something for this node's broker or for one of its shards.
+    pub(crate) fn ask(
+        &mut self,
+        cx: &mut NodeContext<'_>,
+        shard: ShardId,
+        asked: Ask,
+        purpose: Purpose,
+    ) {
+        let is_here = self.here.contains(&shard.0);
+        let now = cx.sched.now;
+        // Idempotent: if the same poll asks again, it gets the same task.
+        let repeats = matches!(asked, Ask::Start { .. });
+        let unled_max = match asked {
+            Ask::Backlog(_) => BACKLOG_SEARCH_MAX,
+            _ => SEARCH_MAX,
+        };
+        // One answer may use its whole time limit before the leader is lost.
+        let until = now + ANSWER_MAX + unled_max;
+        let asking = LeaderQuestion {
+            shard,
+            asked,
+            purpose,
+            search: LeaderSearch::new(now, unled_max, until, repeats),
+            is_direct: self.nodes.is_alone() || is_here && self.routes.leads(shard),
+            deadline: until,
+        };
+        self.search(cx, Box::new(asking));
+    }
+
+    pub(super) fn search(&mut self, cx: &mut NodeContext<'_>, mut asking: Box<LeaderQuestion>) {
+        let (me, shard, now) = (cx.at.node, asking.shard, cx.sched.now);
+        let is_direct = asking.is_direct;
+        let target = if is_direct { Some(me) } else { asking.search.ask(now, &self.routes, shard) };
+        let asked = asking.asked.clone();
+        let (attempt, wait) = match asking.purpose {
+            Purpose::Call(attempt, _) => (Some(attempt), asking.deadline.since(now)),
+            _ => (None, ANSWER_MAX),
+        };
+        let is_of_client = matches!(asking.purpose, Purpose::Call(..) | Purpose::List(_));
+        let asker = self.open(cx, PendingQuestion::Asking(asking), attempt);
+        let failed = match target {
+            None => Error::Moved { shard, leader: 0 },
+            Some(node) if node != me => {
+                let question = Question::Shard(shard, asked);
+                return self.ask_node(cx, node, asker, question, wait);
+            }
+            Some(_) if is_direct || is_of_client || self.routes.leads(shard) => {
+                return self.ask_here(cx, asker, shard, asked);
+            }
+            Some(_) => self.routes.elsewhere(shard),
+        };
+        self.answered(cx, asker.number, Err(failed));
+    }
+
+    /// Handles the answer of a shard's leader, or of a replica that does not lead.
+    pub(super) fn found(
+        &mut self,
+        cx: &mut NodeContext<'_>,
+        mut asking: Box<LeaderQuestion>,
+        outcome: ReplyResult,
+    ) {
+        if let Ask::Call(request) = &mut asking.asked {
+            request.attempt = request.attempt.map(|attempt| attempt.after(request, &outcome));
+        }
+        if asking.is_direct {
+            let is_started = match &outcome {
+                Ok(NodeReply::Shard(answer)) => {
+                    !matches!(**answer, message::Answer::Started(Err(StartError::Unavailable(_))))
+                }
+                _ => false,
+            };
+            let is_start = matches!(asking.asked, Ask::Start { .. });
+            if is_start && !is_started && !self.nodes.is_alone() {
+                // The start may have been committed before the shard lost its leader. The next leader
+                // knows.
+                asking.is_direct = false;
+                return self.search(cx, asking);
+            }
+            return self.end(cx, asking, outcome);
+        }
+        match asking.search.heard(cx.sched.now, &self.routes, asking.shard, outcome) {
+            SearchStep::Done(outcome) => {
+                refusals::note(cx, asking.shard, &outcome);
+                self.end(cx, asking, outcome);
+            }
+            SearchStep::AskAgain(pause) => {
+                if let Ask::Call(Request { call: Call::RecordActivityTaskHeartbeat(r), .. }) =
+                    &asking.asked
+                {
+                    cx.record.confuse_beats(&r.task_token);
+                }
+                let asker = self.open(cx, PendingQuestion::Asking(asking), None);
+                cx.after(pause, NodeEvent::AskAgain(asker.number));
+            }
+        }
+    }
+
+    /// Passes the answer to its receiver.
+    fn end(
+        &mut self,
+        cx: &mut NodeContext<'_>,
+        mut asking: Box<LeaderQuestion>,
+        outcome: ReplyResult,
+    ) {
+        let shard = asking.shard;
+        let message = match asking.purpose {
+            Purpose::Nobody => return,
+            Purpose::List(number) => return self.listed(cx, number, outcome),
+            Purpose::Call(attempt, mut slots) => {
+                let outcome = match outcome {
+                    Err(Error::Elsewhere { slots: moved, shard: owner }) => {
+                        match slots.moved(cx.sched.now, &self.map, shard, (moved, owner)) {
+                            Ok(pause) => {
+                                asking.purpose = Purpose::Call(attempt, slots);
+                                let asker =
+                                    self.open(cx, PendingQuestion::Moving(asking), Some(attempt));
+                                return cx.after(pause, NodeEvent::AskAgain(asker.number));
+                            }
+                            Err(error) => Err(error),
+                        }
+                    }
+                    outcome => answer_of(outcome).map(Box::new),
+                };
+                let now = cx.now();
+                return cx.record.answer(cx.sched, now, attempt, outcome);
+            }
+            Purpose::Task { partition, match_id } => {
+                let unavailable = |e: Error| Err(StartError::Unavailable(e.to_string()));
+                let outcome = answer_of(outcome).unwrap_or_else(unavailable);
+                MailboxMessage::Broker(BrokerInput::Started { partition, match_id, outcome })
+            }
+            Purpose::Page(partition) => {
+                let page = answer_of(outcome);
+                MailboxMessage::Broker(BrokerInput::Backlog { partition, shard, page })
+            }
+            Purpose::Delivery(from, term) => {
+                let taken = answer_of(outcome);
+                let message = Input::Delivered { to: shard, term, taken };
+                return self.send(cx, Addr::Shard(from.0), MailboxMessage::Shard(message));
+            }
+        };
+        self.send(cx, Addr::Broker, message);
+    }
+}

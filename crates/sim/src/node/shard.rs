@@ -1,0 +1,435 @@
+//! A shard's replica on a simulated node: the server's own [`Replica`], on virtual time. The node's
+//! mailboxes do here what the actors do in the server.
+
+use std::{cell::RefCell, collections::BTreeMap, time::Duration};
+
+use everspan_replication::{LogAction, LogEvent};
+use everspan_shard::{
+    Execution, Letter, MessageProgress, Replica, ReplicaOptions, Shard,
+    call::Call,
+    cut_of,
+    message::{
+        Action, Answer, Ask, Driver, FromAnswer, Input, ReplicaBug, ReplicaContext, RunInput,
+        RunTimer, SelfMessage,
+    },
+};
+use everspan_storage::Batch;
+use everspan_types::{Error, NamespaceId, Result, SlotMove, Time, Usage};
+use uuid::{Builder, Uuid};
+
+use super::{LogMessage, MailboxMessage, Mailboxes, NodeContext, questions::Purpose};
+use crate::{
+    message::{NodeReply, PeerMessage, ShardCaller},
+    record::WaitingCalls,
+    rng::Rng,
+    sched::{Addr, NodeEvent, SimEvent},
+    setup::Mutation,
+};
+
+/// Page size for rows in bytes, small so that copies take many pages.
+const PAGE_BYTES: usize = 2 << 10;
+/// Number of messages in the log's mailbox at which a shard refuses calls.
+const CROWDED: usize = 200;
+
+/// Gives the replica new IDs and the planted bugs, and collects internal errors that it reports.
+#[derive(Debug)]
+pub(crate) struct SimReplicaDriver {
+    mutation: Option<Mutation>,
+    waiting: WaitingCalls,
+    now: Time,
+    dice: RefCell<Rng>,
+    suspicions: RefCell<Vec<String>>,
+}
+
+impl Driver for SimReplicaDriver {
+    type Caller = ShardCaller;
+
+    fn is_gone(&self, caller: &ShardCaller) -> bool {
+        let attempt = caller.asker.and_then(|asker| asker.attempt);
+        attempt.is_some_and(|attempt| !self.waiting.has(attempt))
+    }
+
+    fn fresh_id(&self) -> Uuid {
+        let mut random = [0; 10];
+        random[..8].copy_from_slice(&self.dice.borrow_mut().next().to_be_bytes());
+        Builder::from_unix_timestamp_millis(self.now.as_nanos() / 1_000_000, &random).into_uuid()
+    }
+
+    fn suspect(&self, error: &Error) {
+        // Disk errors and damaged rows are no bugs of the server.
+        if let Error::Internal(reason) = error {
+            self.suspicions.borrow_mut().push(reason.clone());
+        }
+    }
+
+    fn has(&self, bug: ReplicaBug) -> bool {
+        let mutation = match bug {
+            ReplicaBug::EffectsBeforeCommit => Mutation::EffectsBeforeCommit,
+            ReplicaBug::ReadsBeforeCommit => Mutation::ReadsBeforeCommit,
+            ReplicaBug::KeepStaged => Mutation::KeepStaged,
+            ReplicaBug::KeepWakes => Mutation::KeepWakes,
+            ReplicaBug::KeepRuns => Mutation::KeepRuns,
+            ReplicaBug::ForgetStart => Mutation::ForgetStarts,
+            ReplicaBug::ForgetMessages => Mutation::ForgetMessages,
+            ReplicaBug::ForgetReceipts => Mutation::ForgetReceipts,
+            ReplicaBug::IgnoreCuts => Mutation::IgnoreCuts,
+            ReplicaBug::StaleReads => Mutation::StaleReads,
+            ReplicaBug::ForgetTimers => Mutation::ForgetTimers,
+            ReplicaBug::KeepUsage => Mutation::KeepUsage,
+            ReplicaBug::ForgetWorkflowIds => Mutation::ForgetWorkflowIds,
+            ReplicaBug::FindByRunId => Mutation::FindByRunId,
+            ReplicaBug::RepeatOnLatestRun => Mutation::RepeatOnLatestRun,
+            ReplicaBug::AnyTermination => Mutation::AnyTermination,
+            ReplicaBug::TrustCaches => Mutation::TrustCaches,
+        };
+        // One start in five is enough for the checker to notice.
+        let is_now = bug != ReplicaBug::ForgetStart || self.dice.borrow_mut().chance(20);
+        self.mutation == Some(mutation) && is_now
+    }
+}
+
+/// A loaded run, and the number of its latest timer.
+#[derive(Debug)]
+struct LoadedRun {
+    execution: Execution,
+    timer: u64,
+}
+
+/// A replica and the mailboxes of its runs.
+#[derive(Debug)]
+pub(crate) struct ShardShell {
+    pub(crate) id: u32,
+    pub(crate) replica: Replica<SimReplicaDriver>,
+    runs: BTreeMap<u64, LoadedRun>,
+    timers: u64,
+    /// Number of the latest wake-up timer; earlier ones are ignored.
+    wake: u64,
+    last_now: Time,
+    /// Usage of each namespace, as the replica reported it.
+    pub(crate) told: BTreeMap<NamespaceId, Usage>,
+}
+
+impl ShardShell {
+    pub(crate) fn new(id: u32, shard: Shard, cx: &NodeContext<'_>, is_alone: bool) -> Self {
+        let rules = ReplicaOptions {
+            me: cx.at.node,
+            is_alone,
+            checkpoint_every: cx.setup.checkpoint_every,
+            checkpoint_bytes: cx.setup.checkpoint_bytes,
+            table_bytes_max: cx.setup.table_bytes_max,
+            idle_ticks: cx.setup.idle_ticks,
+            page_bytes: PAGE_BYTES,
+            records_at_once: cx.setup.records_at_once,
+            rows_at_once: cx.setup.records_at_once,
+        };
+        Self {
+            id,
+            replica: Replica::new(shard, rules, cx.sched.counted()),
+            runs: BTreeMap::new(),
+            timers: 0,
+            wake: 0,
+            last_now: Time::ZERO,
+            told: BTreeMap::new(),
+        }
+    }
+
+    /// The driver for the next input. If `is_early` and the bug is planted, its clock is ahead.
+    fn player(&mut self, cx: &mut NodeContext<'_>, is_early: bool) -> SimReplicaDriver {
+        // Wall time, but never backwards.
+        self.last_now = self.last_now.max(cx.now());
+        let is_ahead = is_early && cx.mutated(Mutation::EarlyTimers);
+        SimReplicaDriver {
+            mutation: cx.setup.mutation,
+            waiting: cx.record.waiting.clone(),
+            now: self.last_now + if is_ahead { EARLY } else { Duration::ZERO },
+            dice: RefCell::new(Rng::new(cx.sched.rng.next())),
+            suspicions: RefCell::default(),
+        }
+    }
+
+    fn moment<'a>(
+        &self,
+        post: &Mailboxes,
+        cx: &NodeContext<'_>,
+        driver: &'a SimReplicaDriver,
+    ) -> ReplicaContext<'a, SimReplicaDriver> {
+        ReplicaContext {
+            now: driver.now,
+            counted: cx.sched.counted(),
+            stalled: post.stalled.clone(),
+            is_crowded: post.pending(Addr::Log) >= CROWDED,
+            leader: post.routes.leader(self.replica.shard.id),
+            driver,
+        }
+    }
+
+    /// Gives the replica an input, and carries out its actions.
+    pub(crate) fn handle(
+        &mut self,
+        post: &mut Mailboxes,
+        cx: &mut NodeContext<'_>,
+        input: Input<ShardCaller>,
+    ) {
+        if matches!(input, Input::Fetched { page: Ok(_), .. }) && self.replica.is_copying() {
+            cx.record.copied.insert((cx.at.node, self.id), None);
+        }
+        let input = match input {
+            Input::News(events)
+                if events.len() > 1
+                    && events
+                        .iter()
+                        .any(|e| change_of(e).is_some_and(|b| cut_of(&b).is_some())) =>
+            {
+                // If a cut is among the entries, they are applied one by one, to read the messages right
+                // after it.
+                return events
+                    .into_iter()
+                    .for_each(|event| self.handle(post, cx, Input::News(vec![event])));
+            }
+            input => input,
+        };
+        if let Input::News(events) = &input {
+            for batch in events.iter().filter_map(change_of) {
+                cx.record.cuts.note_sent(self.replica.shard.id, MessageProgress::sent_in(&batch));
+            }
+        }
+        let change = match &input {
+            Input::News(events) => events.first().filter(|_| events.len() == 1).and_then(change_of),
+            _ => None,
+        };
+        let player = self.player(cx, matches!(input, Input::Own(SelfMessage::Wake)));
+        let at = self.moment(post, cx, &player);
+        let actions = self.replica.handle(&at, input);
+        if let Some(number) = change.and_then(|batch| cut_of(&batch)) {
+            self.note_cut(cx, number);
+        }
+        self.act(post, cx, &player, actions);
+    }
+
+    /// Records the shard's messages as of a backup's cut.
+    fn note_cut(&self, cx: &mut NodeContext<'_>, number: u64) {
+        let id = self.replica.shard.id;
+        let node = cx.at.node;
+        cx.sched.log(|| format!("shard {id} on node {node} is cut: {number}"));
+        if !self.replica.is_copying() {
+            cx.record.cuts.note(id, number, MessageProgress::of(&self.replica.shard).ok());
+        }
+    }
+
+    /// Gives a loaded run an input, and carries out the actions.
+    pub(crate) fn turn(
+        &mut self,
+        post: &mut Mailboxes,
+        cx: &mut NodeContext<'_>,
+        number: u64,
+        mut input: RunInput,
+    ) {
+        let Some(mut loaded) = self.runs.remove(&number) else { return };
+        if let RunInput::Call(_, request) = &mut input {
+            match &mut request.call {
+                Call::SignalWorkflowExecution(r) if cx.mutated(Mutation::ForgetDedupe) => {
+                    r.request_id.clear();
+                }
+                Call::PatchSchedule(r) if cx.mutated(Mutation::RepeatPatches) => {
+                    r.request_id.clear();
+                }
+                _ => {}
+            }
+        }
+        let player = self.player(cx, matches!(input, RunInput::Wake | RunInput::Timer));
+        let at = self.moment(post, cx, &player);
+        let turn = self.replica.turn(&at, &mut loaded.execution, input);
+        if !turn.is_over {
+            self.arm(cx, &mut loaded, turn.timer);
+            self.runs.insert(number, loaded);
+        }
+        self.act(post, cx, &player, turn.actions);
+    }
+
+    fn arm(&mut self, cx: &mut NodeContext<'_>, loaded: &mut LoadedRun, timer: RunTimer) {
+        if timer == RunTimer::Keep {
+            return;
+        }
+        self.timers += 1;
+        loaded.timer = self.timers;
+        if let RunTimer::Set(wait) = timer {
+            let over = NodeEvent::RunTimer(self.id, loaded.execution.number(), loaded.timer);
+            cx.after(wait.max(Duration::from_micros(1)), over);
+        }
+    }
+
+    /// Handles the timer of a loaded run, if it is the run's latest one.
+    pub(crate) fn run_timer(
+        &mut self,
+        post: &mut Mailboxes,
+        cx: &mut NodeContext<'_>,
+        number: u64,
+        timer: u64,
+    ) {
+        if self.runs.get(&number).is_some_and(|loaded| loaded.timer == timer) {
+            self.turn(post, cx, number, RunInput::Timer);
+        }
+    }
+
+    /// Handles the wake-up timer, if it is the latest one.
+    pub(crate) fn wake(&mut self, post: &mut Mailboxes, cx: &mut NodeContext<'_>, timer: u64) {
+        if timer == self.wake {
+            self.handle(post, cx, Input::Own(SelfMessage::Wake));
+        }
+    }
+
+    fn act(
+        &mut self,
+        post: &mut Mailboxes,
+        cx: &mut NodeContext<'_>,
+        player: &SimReplicaDriver,
+        actions: Vec<Action<ShardCaller>>,
+    ) {
+        for reason in player.suspicions.take() {
+            // A deposed leader that does not know it yet may miss slots that moved away.
+            if cx.record.terms.get(&self.id) == self.replica.term().as_ref() {
+                cx.record.fail(format!("shard {}: {reason}", self.id));
+            }
+        }
+        let (id, shard, me) = (self.id, self.replica.shard.id, cx.at.node);
+        for action in actions {
+            match action {
+                Action::Answer(waiter, answer) => self.answer(post, cx, waiter, answer),
+                Action::Log(action) => self.tell_log(post, cx, action),
+                Action::Offer(offers) => {
+                    for offer in offers {
+                        post.send_to_broker(cx, post.owners.offer(offer));
+                    }
+                }
+                Action::Refresh { is_adopted } => {
+                    let bug =
+                        if is_adopted { Mutation::ForgetAdopted } else { Mutation::ForgetOffers };
+                    if !cx.mutated(bug) {
+                        post.send_each(cx, post.owners.refresh(shard));
+                    }
+                }
+                Action::Deliver { to, delivery, term } => {
+                    cx.sched.log(|| {
+                        let name = |(n, letter): &(u64, Letter)| format!(" {n}:{}", letter.name());
+                        let all: String = delivery.messages.iter().map(name).collect();
+                        format!("shard {shard} to shard {to}:{all}")
+                    });
+                    post.ask(cx, to, Ask::Deliver(delivery), Purpose::Delivery(shard, term));
+                }
+                Action::Fetch(fetch) => post.ask_rows(cx, shard, fetch),
+                // The simulation does it: see `Simulation::lead_elsewhere`.
+                Action::LeadElsewhere => {}
+                Action::Checkpoint(checkpoint) => {
+                    post.send(cx, Addr::Checkpoint, MailboxMessage::Checkpoint(id, checkpoint));
+                }
+                Action::Learn(leader) => {
+                    if leader == 0 {
+                        cx.sched
+                            .log(|| format!("shard {id} is led by nobody that node {me} knows"));
+                    }
+                    if let Some(term) = self.replica.term().filter(|_| leader == me) {
+                        let latest = cx.record.terms.entry(id).or_default();
+                        *latest = term.max(*latest);
+                        cx.sched.log(|| format!("shard {id} leads in term {term} on node {me}"));
+                    }
+                    post.routes.learn(shard, leader);
+                }
+                Action::Usage(namespace, change) => {
+                    *self.told.entry(namespace).or_default() += change;
+                }
+                Action::Load(execution) => {
+                    let mut loaded = LoadedRun { execution: *execution, timer: 0 };
+                    let timer = loaded.execution.arm(player.now);
+                    self.arm(cx, &mut loaded, timer);
+                    self.runs.insert(loaded.execution.number(), loaded);
+                }
+                Action::Tell { number, input, .. } => {
+                    let is_forgotten = matches!(input, RunInput::Wake)
+                        && cx.mutated(Mutation::ForgetWakes)
+                        && cx.sched.rng.chance(10);
+                    let input = if is_forgotten { RunInput::Refresh } else { input };
+                    post.send(cx, Addr::Run(id, number), MailboxMessage::Run(input));
+                }
+                Action::TellSelf(own) => {
+                    post.send(cx, Addr::Shard(id), MailboxMessage::Shard(Input::Own(own)));
+                }
+                Action::After(wait, own) => {
+                    let wait = wait.max(Duration::from_micros(1));
+                    cx.after(wait, NodeEvent::Own(id, Box::new(own)));
+                }
+                Action::WakeAfter(wait) => {
+                    self.wake += 1;
+                    let early =
+                        if cx.mutated(Mutation::EarlyTimers) { EARLY } else { Duration::ZERO };
+                    if let Some(wait) = wait {
+                        let wait = wait.saturating_sub(early).max(Duration::from_micros(1));
+                        cx.after(wait, NodeEvent::Wake(id, self.wake));
+                    }
+                }
+                Action::Leads(Ok(())) | Action::End => {}
+                Action::Leads(Err(error)) => {
+                    // The server would not start, so an operator restarts it.
+                    cx.sched.log(|| format!("shard {id} cannot lead on node {me}: {error}"));
+                    let (at, wait) = (cx.at, cx.sched.rng.millis(100, 5_000));
+                    cx.sched.after(wait, SimEvent::PowerOff(at));
+                }
+                // The server would panic here.
+                Action::Fail(reason) => cx.record.fail(format!("node {me} panics: {reason}")),
+            }
+        }
+    }
+
+    fn answer(
+        &self,
+        post: &mut Mailboxes,
+        cx: &mut NodeContext<'_>,
+        waiter: ShardCaller,
+        answer: Result<Answer>,
+    ) {
+        let Some(asker) = waiter.asker else { return };
+        let answer = if waiter.is_start {
+            let started = answer.and_then(FromAnswer::from_answer);
+            post.routes.started(self.replica.shard.id, started).map(Answer::Started)
+        } else {
+            answer
+        };
+        post.answer(cx, asker, answer.map(|answer| NodeReply::Shard(Box::new(answer))));
+    }
+
+    fn tell_log(&self, post: &mut Mailboxes, cx: &mut NodeContext<'_>, action: LogAction) {
+        if let LogAction::Fetching(from) = action {
+            let leader = post.routes.leader(self.replica.shard.id);
+            let to = if [0, cx.at.node].contains(&leader) { from } else { leader };
+            return cx.send(to, PeerMessage::Fetching(u64::from(self.id)));
+        }
+        if !matches!(
+            action,
+            LogAction::Propose { .. } | LogAction::Confirm { .. } | LogAction::Compact(_)
+        ) {
+            let (id, node) = (self.id, cx.at.node);
+            cx.sched.log(|| format!("shard {id} on node {node}: {action:?}"));
+        }
+        post.send(cx, Addr::Log, MailboxMessage::Log(LogMessage::Of(self.id, action)));
+    }
+
+    /// Asks the replica to hand its leadership to another node.
+    pub(crate) fn hand_over(&mut self, post: &mut Mailboxes, cx: &mut NodeContext<'_>, to: u64) {
+        self.handle(post, cx, Input::Ask(Ask::HandOver { to }, ShardCaller::NOBODY));
+    }
+
+    /// Asks the replica to give slots to another shard.
+    pub(crate) fn give(&mut self, post: &mut Mailboxes, cx: &mut NodeContext<'_>, order: SlotMove) {
+        self.handle(post, cx, Input::Give { slots: order.slots, to: order.to });
+    }
+}
+
+/// The changes in a committed log entry.
+fn change_of(event: &LogEvent) -> Option<Batch> {
+    match event {
+        LogEvent::Committed { data, .. } if !data.is_empty() => Batch::decode(data).ok(),
+        _ => None,
+    }
+}
+
+/// How much too early runs wake up if that bug is planted.
+const EARLY: Duration = Duration::from_millis(500);

@@ -1,0 +1,48 @@
+//! What a node knows of the meta group's state, and how its tasks follow a change of worker versions.
+
+use std::sync::Arc;
+
+use everspan_meta::Snapshot;
+use everspan_shard::message::Input;
+use everspan_types::{QueueKey, Routing};
+use parking_lot::RwLock;
+
+use super::{NodeContext, NodeProcess};
+
+/// The meta group's state, as a node shows it, with its last log entry. Clones share it.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct SharedSnapshot(Arc<RwLock<(u64, Arc<Snapshot>)>>);
+
+impl SharedSnapshot {
+    /// Looks up routes in the latest state.
+    pub(crate) fn routing(&self) -> Routing {
+        let this = self.clone();
+        Routing::new(|| true, move |queue| this.0.read().1.route(queue).cloned())
+    }
+
+    pub(crate) fn snapshot(&self) -> Arc<Snapshot> {
+        self.0.read().1.clone()
+    }
+
+    /// The last log entry in the state.
+    pub(crate) fn applied(&self) -> u64 {
+        self.0.read().0
+    }
+
+    /// Replaces the state. Returns the queues whose tasks go to other worker versions now.
+    pub(crate) fn learn(&self, latest: Arc<Snapshot>, applied: u64) -> Vec<QueueKey> {
+        let before = std::mem::replace(&mut *self.0.write(), (applied, latest.clone()));
+        latest.rerouted_since(&before.1)
+    }
+}
+
+impl NodeProcess {
+    /// Tells brokers and shards that tasks of these queues go to other worker versions.
+    pub(crate) fn reroute(&mut self, cx: &mut NodeContext<'_>, queues: &[QueueKey]) {
+        for shell in self.shards.values_mut() {
+            let rerouted = self.post.owners.reroute(queues, shell.replica.shard.id);
+            self.post.send_each(cx, rerouted);
+            shell.handle(&mut self.post, cx, Input::NodesChanged);
+        }
+    }
+}

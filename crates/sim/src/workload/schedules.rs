@@ -1,0 +1,231 @@
+//! The calls of clients that keep a schedule each. To add a kind of call, add a row to [`SCHEDULING`].
+//!
+//! A client repeats each call until it is answered, and only then makes the next one. So the definition of
+//! its schedule is known at any time, except during a call. `check/schedules.rs` relies on this.
+
+use std::time::Duration;
+
+use everspan_execution::{convert::proto_duration, schedule::WORKFLOW_ID_PREFIX};
+use everspan_proto::{
+    common::WorkflowType,
+    enums::{ScheduleOverlapPolicy as Policy, WorkflowExecutionStatus as Status},
+    schedule::{
+        BackfillRequest, IntervalSpec, Schedule, ScheduleAction, SchedulePatch, SchedulePolicies,
+        ScheduleSpec, ScheduleState, TriggerImmediatelyRequest, schedule_action::Action,
+    },
+    workflow::NewWorkflowExecutionInfo,
+    workflowservice as api,
+};
+use everspan_shard::call::{Call, Reply};
+use prost_types::Timestamp;
+
+use super::{queue, retry_policy, seconds};
+use crate::{
+    record::calls::{AcknowledgedCall, CallDraft, CallKind, CheckResult, nothing},
+    setup::QUEUE,
+};
+
+/// Type of the workflows that schedules start.
+pub(crate) const TYPE: &str = "scheduled";
+/// Start of the times for backfills, in Unix seconds. They are before those of any schedule, and each call
+/// has its own.
+const BACKFILLED: i64 = 1_500_000_000;
+/// Start of the times for triggers, in Unix seconds. No spec has such times, and each call has its own.
+const TRIGGERED: i64 = 1_600_000_000;
+/// Seconds between the times of two backfills.
+const BACKFILL_EVERY: i64 = 1_000;
+
+/// Calls that do not change a schedule's definition.
+pub(crate) const TRIGGER: &str = "trigger";
+pub(crate) const BACKFILL: &str = "backfill";
+
+/// Calls for an existing schedule.
+pub(crate) const SCHEDULING: &[CallKind] = &[
+    CallKind { name: "describe-schedule", weight: 30, make: Some(describe), check: described },
+    CallKind { name: TRIGGER, weight: 14, make: Some(trigger), check: triggered },
+    CallKind { name: BACKFILL, weight: 8, make: Some(backfill), check: nothing },
+    CallKind { name: "pause-schedule", weight: 6, make: Some(pause), check: nothing },
+    CallKind { name: "unpause-schedule", weight: 12, make: Some(unpause), check: nothing },
+    CallKind { name: "update-schedule", weight: 10, make: Some(update), check: nothing },
+    CallKind { name: "delete-schedule", weight: 4, make: Some(delete), check: nothing },
+];
+
+const fn row(name: &'static str, make: fn(&mut CallDraft<'_>) -> Call) -> CallKind {
+    CallKind { name, weight: 0, make: Some(make), check: nothing }
+}
+
+pub(crate) const CREATE: CallKind = row("create-schedule", create);
+/// Pauses a schedule at the end.
+pub(crate) const STOP: CallKind = row("closing pause of a schedule", pause);
+/// Describes a schedule after its last action.
+pub(crate) const LAST_LOOK: CallKind =
+    CallKind { check: described, ..row("closing description of a schedule", describe) };
+
+/// The schedule ID in the API, from the ID of the schedule's workflow.
+pub(crate) fn id_of(workflow_id: &str) -> &str {
+    workflow_id.strip_prefix(WORKFLOW_ID_PREFIX).unwrap_or(workflow_id)
+}
+
+/// The call's number, from which its unique times derive.
+fn number(d: &CallDraft<'_>) -> i64 {
+    d.name.trim_start_matches("op").parse().unwrap_or(0)
+}
+
+fn policy(d: &mut CallDraft<'_>) -> i32 {
+    const POLICIES: [Policy; 6] = [
+        Policy::Skip,
+        Policy::BufferOne,
+        Policy::BufferAll,
+        Policy::CancelOther,
+        Policy::TerminateOther,
+        Policy::AllowAll,
+    ];
+    d.rng.pick(&POLICIES).map_or(0, |policy| *policy as i32)
+}
+
+fn definition(d: &mut CallDraft<'_>) -> Schedule {
+    let every = [2, 3, 5, 10][d.rng.below(4)];
+    let interval = IntervalSpec {
+        interval: seconds(d.rng, &[every]),
+        phase: Some(proto_duration(Duration::from_secs(d.rng.between(0, every - 1)))),
+    };
+    let action = NewWorkflowExecutionInfo {
+        workflow_id: id_of(d.workflow_id).to_owned(),
+        workflow_type: Some(WorkflowType { name: TYPE.into() }),
+        task_queue: queue(QUEUE),
+        workflow_run_timeout: seconds(d.rng, &[0, 10, 30]),
+        workflow_task_timeout: seconds(d.rng, &[1, 3, 10]),
+        retry_policy: d.rng.chance(10).then(|| retry_policy(d.rng)),
+        ..Default::default()
+    };
+    Schedule {
+        spec: Some(ScheduleSpec {
+            interval: vec![interval],
+            jitter: seconds(d.rng, &[0, 0, 0, 1]),
+            ..Default::default()
+        }),
+        action: Some(ScheduleAction { action: Some(Action::StartWorkflow(action)) }),
+        policies: Some(SchedulePolicies {
+            overlap_policy: policy(d),
+            catchup_window: seconds(d.rng, &[0, 0, 10, 60]),
+            ..Default::default()
+        }),
+        state: Some(ScheduleState {
+            notes: d.name.to_owned(),
+            paused: d.rng.chance(10),
+            limited_actions: d.rng.chance(30),
+            remaining_actions: d.rng.between(1, 8) as i64,
+        }),
+    }
+}
+
+fn create(d: &mut CallDraft<'_>) -> Call {
+    Call::CreateSchedule(Box::new(api::CreateScheduleRequest {
+        namespace: "simulated".into(),
+        schedule_id: id_of(d.workflow_id).to_owned(),
+        schedule: Some(definition(d)),
+        request_id: d.name.to_owned(),
+        identity: d.name.to_owned(),
+        ..Default::default()
+    }))
+}
+
+fn update(d: &mut CallDraft<'_>) -> Call {
+    Call::UpdateSchedule(Box::new(api::UpdateScheduleRequest {
+        schedule_id: id_of(d.workflow_id).to_owned(),
+        schedule: Some(definition(d)),
+        request_id: d.name.to_owned(),
+        identity: d.name.to_owned(),
+        ..Default::default()
+    }))
+}
+
+pub(crate) fn describe(d: &mut CallDraft<'_>) -> Call {
+    Call::DescribeSchedule(Box::new(api::DescribeScheduleRequest {
+        schedule_id: id_of(d.workflow_id).to_owned(),
+        ..Default::default()
+    }))
+}
+
+fn delete(d: &mut CallDraft<'_>) -> Call {
+    Call::DeleteSchedule(Box::new(api::DeleteScheduleRequest {
+        schedule_id: id_of(d.workflow_id).to_owned(),
+        identity: d.name.to_owned(),
+        ..Default::default()
+    }))
+}
+
+fn patch(d: &CallDraft<'_>, patch: SchedulePatch) -> Call {
+    Call::PatchSchedule(Box::new(api::PatchScheduleRequest {
+        schedule_id: id_of(d.workflow_id).to_owned(),
+        patch: Some(patch),
+        request_id: d.name.to_owned(),
+        identity: d.name.to_owned(),
+        ..Default::default()
+    }))
+}
+
+fn trigger(d: &mut CallDraft<'_>) -> Call {
+    let number = number(d);
+    let nanos = i32::try_from((number + 1) * 1_000).unwrap_or(1);
+    let asked = TriggerImmediatelyRequest {
+        overlap_policy: if d.rng.chance(50) { 0 } else { policy(d) },
+        scheduled_time: Some(Timestamp { seconds: TRIGGERED + number, nanos }),
+    };
+    patch(d, SchedulePatch { trigger_immediately: Some(asked), ..Default::default() })
+}
+
+fn backfill(d: &mut CallDraft<'_>) -> Call {
+    let start = BACKFILLED + number(d) * BACKFILL_EVERY;
+    let time = |seconds| Some(Timestamp { seconds, nanos: 0 });
+    let asked = BackfillRequest {
+        start_time: time(start),
+        end_time: time(start + d.rng.between(0, 12) as i64),
+        overlap_policy: if d.rng.chance(50) { 0 } else { policy(d) },
+    };
+    patch(d, SchedulePatch { backfill_request: vec![asked], ..Default::default() })
+}
+
+fn pause(d: &mut CallDraft<'_>) -> Call {
+    patch(d, SchedulePatch { pause: d.name.to_owned(), ..Default::default() })
+}
+
+fn unpause(d: &mut CallDraft<'_>) -> Call {
+    patch(d, SchedulePatch { unpause: d.name.to_owned(), ..Default::default() })
+}
+
+/// ID of the workflow that a schedule starts for a time.
+pub(crate) fn started_for(schedule: &str, time: &Timestamp) -> String {
+    format!("{schedule}-{time}")
+}
+
+/// A trigger that allows overlap starts its action at once.
+fn triggered(p: &AcknowledgedCall<'_>) -> CheckResult {
+    let Call::PatchSchedule(r) = &p.op.request.call else { return Ok(()) };
+    let Some(asked) = r.patch.as_ref().and_then(|patch| patch.trigger_immediately.as_ref()) else {
+        return Ok(());
+    };
+    let id = started_for(&r.schedule_id, &asked.scheduled_time.unwrap_or_default());
+    if asked.overlap_policy() == Policy::AllowAll && p.histories.of(&id).next().is_none() {
+        return Err(format!("workflow {id} does not exist"));
+    }
+    Ok(())
+}
+
+/// Reported actions exist, and ended with the reported status.
+fn described(p: &AcknowledgedCall<'_>) -> CheckResult {
+    let Reply::DescribeSchedule(r) = p.reply else { return Err("another reply".into()) };
+    let Some(info) = &r.info else { return Err("nothing described".into()) };
+    for execution in &info.running_workflows {
+        p.histories.run(&execution.run_id)?;
+    }
+    for taken in &info.recent_actions {
+        let execution = taken.start_workflow_result.clone().unwrap_or_default();
+        let last = p.histories.last_of_chain(p.histories.run(&execution.run_id)?);
+        let told = taken.start_workflow_status;
+        if told != Status::Running as i32 && told != last.status {
+            return Err(format!("run {} had status {told}, and has {}", last.id, last.status));
+        }
+    }
+    Ok(())
+}

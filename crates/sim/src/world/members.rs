@@ -1,0 +1,86 @@
+//! Moves replicas between nodes, and has the nodes follow.
+
+use std::collections::BTreeSet;
+
+use everspan_meta::Change;
+use everspan_replication::GroupStanding;
+use everspan_types::ShardId;
+
+use super::Simulation;
+
+impl Simulation {
+    /// Standings of all replicas, from the nodes that answer this one.
+    pub(crate) fn standings(&self, for_node: u64) -> Vec<(u64, Vec<GroupStanding>)> {
+        let nodes = self.setup.nodes().into_iter();
+        let there = nodes.filter(|node| *node == for_node || self.is_there(*node, for_node));
+        let standings = there.filter_map(|node| {
+            Some((node, self.machines[node as usize - 1].up.as_ref()?.log.standings()))
+        });
+        standings.collect()
+    }
+
+    /// Tells a node where replicas belong, and has it add and remove its own.
+    pub(crate) fn tend(&mut self, node: u64) {
+        let standings = self.standings(node);
+        let (machine, mut cx) = self.at(node);
+        let disk = machine.disk();
+        let placing = machine.versions.snapshot().placements.clone();
+        let Some(up) = &mut machine.up else { return };
+        up.post.routes.set_placed(placing);
+        if !up.tend(&mut cx, &disk, &standings) && machine.dies_on_error {
+            self.power_off(node);
+        }
+    }
+
+    /// Tells the meta group which shards have finished moving. Nodes then stop asking the former replicas.
+    pub(crate) fn settle_members(&mut self, node: u64) {
+        let mut settled = Vec::new();
+        for (id, placed) in &self.decided().placements {
+            if placed.before.is_empty() {
+                continue;
+            }
+            let group = u64::from(id.0);
+            let wanted: BTreeSet<u64> = placed.wanted.iter().copied().collect();
+            let up = self.machines.iter().filter_map(|m| Some((m.id, m.up.as_ref()?)));
+            let is_settled = up.flat_map(|(node, up)| {
+                up.log.standings().into_iter().map(move |standing| (node, standing))
+            });
+            let mut is_settled = is_settled.filter(|(node, s)| {
+                s.group == group && s.leader == *node && s.is_settled && s.voters == wanted
+            });
+            if is_settled.next().is_some() {
+                settled.push((*id, placed.wanted.clone()));
+            }
+        }
+        if !settled.is_empty() {
+            self.ask_change(node, None, Change::NoteSettled(settled));
+        }
+    }
+
+    /// Moves one replica of the node, or all of them, as when the node is drained.
+    pub(crate) fn replicas_move(&mut self, node: u64) {
+        if self.setup.drives {
+            return self.drain(node);
+        }
+        let is_drained = self.sched.rng.chance(30);
+        for id in (1..=self.setup.all_shards()).map(ShardId) {
+            let placed = self.placed(id);
+            let others: Vec<u64> =
+                self.setup.nodes().into_iter().filter(|n| !placed.wanted.contains(n)).collect();
+            let place = placed.wanted.iter().position(|n| *n == node);
+            let (Some(place), Some(to)) = (place, self.sched.rng.pick(&others).copied()) else {
+                continue;
+            };
+            if !placed.before.is_empty() {
+                // It is moving already.
+                continue;
+            }
+            let mut wanted = placed.wanted.clone();
+            wanted[place] = to;
+            self.ask_change(node, None, Change::Place(id, placed.wanted, wanted));
+            if !is_drained {
+                return;
+            }
+        }
+    }
+}

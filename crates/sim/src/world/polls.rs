@@ -1,0 +1,87 @@
+//! Polls of the workers, and the tasks that they return.
+
+use std::time::Duration;
+
+use everspan_types::{Poller as BrokerPoller, QueueKey, StartedTask};
+
+use super::Simulation;
+use crate::{
+    message::{Packet, PollId},
+    sched::SimEvent,
+    setup::{Mutation, NAMESPACE},
+    versions,
+    worker::WorkerContext,
+};
+
+impl Simulation {
+    pub(crate) fn poll(&mut self, id: PollId) {
+        let Some(poller) = self.workers.pollers.get(id.poller) else { return };
+        if self.is_over || poller.number != id.number {
+            return;
+        }
+        let name = self.workers.queue_of(poller);
+        let version = versions::of_worker(&self.setup, poller.worker);
+        let asked = if self.setup.mutation == Some(Mutation::MixVersions) {
+            versions::of_worker(&self.setup, self.sched.rng.below(self.setup.workers))
+        } else {
+            version.clone()
+        };
+        // Workers with a version poll their own queue, as in the gateway.
+        let name = match &asked {
+            Some(version) if !poller.is_sticky => version.queue(&name),
+            _ => name,
+        };
+        let deployment_options = versions::options(asked.as_ref());
+        let queue = QueueKey { namespace: NAMESPACE, kind: poller.kind, name: name.clone() };
+        let identity = self.workers.identity(poller.worker);
+        let request_id = format!("poll{}.{}", id.poller, id.number);
+        let poller = BrokerPoller {
+            identity,
+            request_id,
+            queue: name,
+            deployment_options,
+            ..Default::default()
+        };
+        let wait = self.sched.rng.millis(5_000, 30_000);
+        self.record.polls(self.sched.now, id, queue.clone(), version);
+        let node = self.pick_node();
+        self.polled.insert(id.poller, node);
+        self.transmit(node, Packet::Poll { id, queue, poller, wait });
+        self.sched.after(wait + Duration::from_secs(2), SimEvent::PollGiveUp(id));
+    }
+
+    pub(crate) fn next_poll(&mut self, id: PollId, wait: Duration) {
+        if let Some(poller) = self.workers.pollers.get_mut(id.poller) {
+            poller.number = id.number + 1;
+            let next = PollId { poller: id.poller, number: poller.number };
+            self.sched.after(wait, SimEvent::Poll(next));
+        }
+    }
+
+    pub(crate) fn poll_give_up(&mut self, id: PollId) {
+        let Some(poller) = self.workers.pollers.get(id.poller) else { return };
+        if poller.number != id.number {
+            return;
+        }
+        if self.sched.rng.chance(50) {
+            let node = self.polled.get(&id.poller).copied().unwrap_or(1);
+            self.transmit(node, Packet::CancelPoll { id });
+        }
+        self.next_poll(id, Duration::ZERO);
+    }
+
+    pub(crate) fn poll_answer(&mut self, id: PollId, task: Option<StartedTask>) {
+        let Some(poller) = self.workers.pollers.get(id.poller) else { return };
+        if poller.number != id.number {
+            return;
+        }
+        let worker = poller.worker;
+        let wait = self.sched.rng.millis(1, 100);
+        self.next_poll(id, wait);
+        if let Some(task) = task {
+            let Self { sched, record, setup, workers, is_calm, .. } = self;
+            let mut desk = WorkerContext { sched, record, setup, is_calm: *is_calm };
+            workers.take(&mut desk, worker, task);
+        }
+    }
+}
