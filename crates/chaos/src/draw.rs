@@ -2,6 +2,8 @@
 
 use std::ops::RangeInclusive;
 
+use everspan_types::splitmix;
+
 /// A generator of random numbers (SplitMix64).
 #[derive(Clone, Debug)]
 pub(crate) struct Draw(u64);
@@ -12,11 +14,7 @@ impl Draw {
     }
 
     fn next(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9E37_79B9_7F4A_7C15);
-        let mut z = self.0;
-        z = (z ^ (z >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
-        z = (z ^ (z >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB);
-        z ^ (z >> 31)
+        splitmix::next(&mut self.0)
     }
 
     /// A number in a range.

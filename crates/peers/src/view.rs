@@ -5,7 +5,7 @@ use std::{
     time::Duration,
 };
 
-use everspan_types::Time;
+use everspan_types::{Time, splitmix};
 
 use crate::messages::NodeUsage;
 
@@ -67,11 +67,7 @@ impl View {
 
 /// The weight of a node for a hash, which the node with the highest weight owns.
 fn weight(hash: u32, node: u64) -> u64 {
-    // The mixing function of SplitMix64.
-    let mut x = (u64::from(hash) << 32) ^ node.wrapping_mul(0x9e37_79b9_7f4a_7c15);
-    x = (x ^ (x >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-    x = (x ^ (x >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-    x ^ (x >> 31)
+    splitmix::mix((u64::from(hash) << 32) ^ node.wrapping_mul(splitmix::GAMMA))
 }
 
 /// What another node reports about itself.

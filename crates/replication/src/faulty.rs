@@ -12,6 +12,7 @@ use std::{
     sync::Arc,
 };
 
+use everspan_types::splitmix;
 use parking_lot::Mutex;
 use raft_engine::env::{FileSystem, Handle, Permission, WriteExt};
 
@@ -49,15 +50,6 @@ struct Contents {
     dirty: Vec<Range<usize>>,
 }
 
-/// Random numbers (splitmix64).
-fn random(state: &mut u64) -> u64 {
-    *state = state.wrapping_add(0x9E37_79B9_7F4A_7C15);
-    let mut z = *state;
-    z = (z ^ (z >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
-    z = (z ^ (z >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB);
-    z ^ (z >> 31)
-}
-
 impl Contents {
     fn sync(&mut self) {
         self.synced.resize(self.live.len(), 0);
@@ -70,12 +62,12 @@ impl Contents {
     fn crash(&mut self, seed: &mut u64) {
         let (old, new) = (self.synced.len(), self.live.len());
         // The length is metadata, and reaches the disk independently of the data.
-        let length = match random(seed) % 3 {
+        let length = match splitmix::next(seed) % 3 {
             0 => old,
             1 => new,
-            _ => old.min(new) + (random(seed) as usize) % (old.abs_diff(new) + 1),
+            _ => old.min(new) + (splitmix::next(seed) as usize) % (old.abs_diff(new) + 1),
         };
-        let luck = random(seed) % 4;
+        let luck = splitmix::next(seed) % 4;
         self.synced.resize(length, 0);
         // Two writes to one sector reach the disk together, or neither does.
         let written = self.dirty.drain(..).filter(|range| !range.is_empty());
@@ -85,7 +77,7 @@ impl Contents {
             let reached_disk = match luck {
                 0 => false,
                 1 => true,
-                _ => random(seed) & 1 == 0,
+                _ => splitmix::next(seed) & 1 == 0,
             };
             let end = ((sector + 1) * SECTOR).min(length).min(new);
             let start = (sector * SECTOR).min(end);

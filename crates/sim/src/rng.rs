@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use everspan_types::splitmix;
+
 /// A seeded random number generator: splitmix64.
 #[derive(Clone, Debug)]
 pub(crate) struct Rng(u64);
@@ -15,11 +17,7 @@ impl Rng {
     }
 
     pub(crate) fn next(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9E37_79B9_7F4A_7C15);
-        let mut z = self.0;
-        z = (z ^ (z >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
-        z = (z ^ (z >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB);
-        z ^ (z >> 31)
+        splitmix::next(&mut self.0)
     }
 
     /// A number below `n`. `n` must not be 0.

@@ -3,7 +3,10 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use crate::Time;
+use crate::{
+    Time,
+    splitmix::{GAMMA, mix},
+};
 
 /// A namespace's permanent identifier; its name is only a label.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
@@ -22,14 +25,8 @@ impl RunId {
     /// decision create the same ID.
     #[must_use]
     pub fn derived(now: Time, run: RunId, n: u64) -> Self {
-        // The mixing function of SplitMix64: 64 well-spread bits from any 64.
-        let mix = |mut x: u64| {
-            x = (x ^ (x >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-            x = (x ^ (x >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-            x ^ (x >> 31)
-        };
         let (high, low) = run.0.as_u64_pair();
-        let a = mix(high ^ mix(low ^ n.wrapping_mul(0x9e37_79b9_7f4a_7c15)));
+        let a = mix(high ^ mix(low ^ n.wrapping_mul(GAMMA)));
         let b = mix(low ^ mix(a.wrapping_add(n)));
         let mut random = [0; 10];
         random[..8].copy_from_slice(&a.to_be_bytes());

@@ -2,8 +2,8 @@
 //!
 //! What lives here: time, identifiers, slots, task tokens, the versioned envelope around stored and sent
 //! bytes, limits, the table of RPCs, and the error that answers a failed call. What may not: I/O, clocks,
-//! randomness, decisions. All types are plain data with total functions. The exception is [`golden`], a test
-//! helper that reads and writes files.
+//! unseeded randomness, decisions. All types are plain data with total functions. The exception is [`golden`], a
+//! test helper that reads and writes files.
 
 pub mod duration;
 mod envelope;
@@ -17,6 +17,7 @@ mod polled_task;
 mod priority;
 pub mod rpc;
 mod slots;
+pub mod splitmix;
 mod task;
 pub mod text;
 mod time;

@@ -12,7 +12,7 @@ use everspan_proto::{
 };
 use serde::{Deserialize, Serialize};
 
-use crate::{QueueKey, RESERVED_QUEUE, Time};
+use crate::{QueueKey, RESERVED_QUEUE, Time, splitmix};
 
 /// Stands for workers without a version in the API's text fields.
 pub const UNVERSIONED: &str = "__unversioned__";
@@ -180,10 +180,8 @@ impl QueueRoute {
 /// workflows.
 fn share_of(workflow_id: &str) -> f64 {
     // Mix the checksum again: the slot comes from it too, and must not decide the share.
-    let mut hash = u64::from(crc32fast::hash(workflow_id.as_bytes())).wrapping_add(1);
-    hash = hash.wrapping_mul(0x9e37_79b9_7f4a_7c15);
-    hash = (hash ^ (hash >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-    hash = (hash ^ (hash >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
+    let seed = u64::from(crc32fast::hash(workflow_id.as_bytes())).wrapping_add(1);
+    let hash = splitmix::scramble(seed.wrapping_mul(splitmix::GAMMA));
     f64::from((hash >> 32) as u32) / (f64::from(u32::MAX) + 1.0) * 100.0
 }
 

@@ -1,5 +1,7 @@
 //! A stable hash in place of randomness. It must not change with a release, or a seed would mean another course.
 
+use everspan_types::splitmix;
+
 /// FNV-1a with 64 bits.
 const OFFSET: u64 = 0xcbf2_9ce4_8422_2325;
 const PRIME: u64 = 0x0100_0000_01b3;
@@ -19,10 +21,8 @@ pub(crate) fn draw(seed: u64, place: &[&str], count: u32, below: u64) -> u64 {
         add(&[0xff]);
     }
     add(&count.to_le_bytes());
-    // The finalizer of SplitMix64 spreads the last bytes over all bits.
-    hash = (hash ^ (hash >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-    hash = (hash ^ (hash >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-    (hash ^ (hash >> 31)) % below.max(1)
+    // Mixing spreads the last bytes over all bits.
+    splitmix::mix(hash) % below.max(1)
 }
 
 #[cfg(test)]

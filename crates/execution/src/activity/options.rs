@@ -11,7 +11,7 @@ use everspan_proto::{
     taskqueue::TaskQueue,
     workflowservice::UpdateActivityOptionsRequest,
 };
-use everspan_types::{Error, RESERVED_QUEUE, Result, Time};
+use everspan_types::{Error, RESERVED_QUEUE, Result, Time, splitmix};
 
 use super::ActivityTimeouts;
 use crate::{
@@ -450,11 +450,8 @@ pub(crate) fn jitter(now: Time, id: i64, most: Duration) -> Duration {
     if most == 0 {
         return Duration::ZERO;
     }
-    // SplitMix64, the 64-bit mixing function by Steele, Lea and Flood.
-    let mut z = now.as_nanos() ^ id.unsigned_abs().wrapping_mul(0x9e37_79b9_7f4a_7c15);
-    z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-    z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-    Duration::from_nanos((z ^ (z >> 31)) % most)
+    let seed = now.as_nanos() ^ id.unsigned_abs().wrapping_mul(splitmix::GAMMA);
+    Duration::from_nanos(splitmix::mix(seed) % most)
 }
 
 pub(crate) fn original_options(a: &ActivityTaskScheduledEventAttributes) -> ActivityOptions {
