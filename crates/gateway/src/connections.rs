@@ -30,7 +30,7 @@ use tokio::{
 use tonic::Status;
 use tracing::debug;
 
-use crate::{caller::Certificate, intake::Intake, stop::StopSignal, unsent::WriteBuffer};
+use crate::{caller::Certificate, intake::Intake, stop::StopSignal, write_buffer::WriteBuffer};
 
 /// Most unauthenticated calls in progress on a connection. Each takes some 10 kB, and may never end.
 const STRANGERS_CALLS_MAX: usize = 100;
@@ -45,7 +45,7 @@ pub(crate) struct GrpcConnection {
     stream: Transport,
     /// `None` once the client's preface has arrived. From then on, HTTP/2 pings detect dead clients.
     beginning: Option<PendingPreface>,
-    unsent: WriteBuffer,
+    write_buffer: WriteBuffer,
     seen: Arc<ConnectionInfo>,
     _place: Permit,
     /// On a test server, reports the end of the connection when dropped.
@@ -64,7 +64,7 @@ impl GrpcConnection {
         Self {
             stream,
             beginning: Some(PendingPreface { heard: 0, end }),
-            unsent: WriteBuffer::default(),
+            write_buffer: WriteBuffer::default(),
             seen: Arc::new(seen),
             _place: place,
             _noted: noted,
@@ -77,7 +77,7 @@ impl GrpcConnection {
     }
 
     fn send(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let (sent, outcome) = self.unsent.send(&mut self.stream, cx);
+        let (sent, outcome) = self.write_buffer.send(&mut self.stream, cx);
         self.seen.note_sent(sent);
         outcome
     }
@@ -198,7 +198,7 @@ impl AsyncRead for GrpcConnection {
         cx: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        if !self.unsent.is_empty()
+        if !self.write_buffer.is_empty()
             && let Poll::Ready(Err(error)) = self.send(cx)
         {
             return Poll::Ready(Err(error));
@@ -239,7 +239,7 @@ impl AsyncWrite for GrpcConnection {
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        if self.unsent.leave_soon(cx) { Poll::Ready(Ok(())) } else { self.send(cx) }
+        if self.write_buffer.leave_soon(cx) { Poll::Ready(Ok(())) } else { self.send(cx) }
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
@@ -256,10 +256,10 @@ impl AsyncWrite for GrpcConnection {
         cx: &mut Context<'_>,
         parts: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        if let Some(kept) = self.unsent.keep(parts) {
+        if let Some(kept) = self.write_buffer.keep(parts) {
             return Poll::Ready(Ok(kept));
         }
-        if !self.unsent.is_empty() {
+        if !self.write_buffer.is_empty() {
             ready!(self.send(cx))?;
         }
         let written = Pin::new(&mut self.stream).poll_write_vectored(cx, parts);

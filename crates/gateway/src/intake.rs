@@ -89,7 +89,7 @@ impl Drop for AcceptedCall {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::unsent::tests::WakeCounter;
+    use crate::write_buffer::tests::WakeCounter;
 
     #[test]
     fn the_next_turn_waits_for_the_calls_of_the_last() {

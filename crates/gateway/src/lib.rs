@@ -51,9 +51,9 @@ mod rpcs;
 mod spans;
 mod stop;
 mod testing;
-mod unsent;
 mod validate;
 mod workers;
+mod write_buffer;
 
 pub use admission::admission;
 pub use audit::AuditOptions;

@@ -73,14 +73,14 @@ impl MetaGroup {
         }
         let restored = table.restored().map_err(|e| internal(e.to_string()))?;
         let rows = RowsAt { applied: table.applied(), restored };
-        let rules = MetaReplicaOptions {
+        let options = MetaReplicaOptions {
             me: peers.me(),
             founders: founders.to_vec(),
             is_alone: peers.is_alone(),
             cluster_id: Uuid::new_v4(),
             is_system,
         };
-        let replica = Replica::open(table, rules, &moment(&log, &peers))?;
+        let replica = Replica::open(table, options, &moment(&log, &peers))?;
         let events = inputs.clone();
         let sink = Box::new(move |told| {
             // The receiver lives as long as the server.

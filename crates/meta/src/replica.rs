@@ -153,7 +153,7 @@ struct ProposedChanges<C> {
 /// This node's replica of the meta group.
 #[derive(Debug)]
 pub struct Replica<C> {
-    rules: MetaReplicaOptions,
+    options: MetaReplicaOptions,
     table: Table,
     meta: Meta,
     role: Role,
@@ -181,13 +181,13 @@ impl<C> Replica<C> {
     ///
     /// # Errors
     /// If the rows cannot be read and no other replica has them.
-    pub fn open(table: Table, rules: MetaReplicaOptions, at: &NodeStatus) -> Result<Self> {
+    pub fn open(table: Table, options: MetaReplicaOptions, at: &NodeStatus) -> Result<Self> {
         let internal = |e: String| Error::internal(format!("meta group: {e}"));
         let (meta, damage) = match read(&table) {
             Ok(meta) => (meta, None),
             // The other replicas have the row, too. Until it is copied, this node starts like a new one.
             Err(RowsError::Damaged(row)) if at.has_others => (Meta::default(), Some(row)),
-            Err(RowsError::Damaged(row)) if !rules.is_alone => {
+            Err(RowsError::Damaged(row)) if !options.is_alone => {
                 return Err(internal(format!(
                     "{row}; add another node of the cluster to cluster.seeds, so that this node can copy the row"
                 )));
@@ -197,7 +197,7 @@ impl<C> Replica<C> {
             }
         };
         let mut this = Self {
-            rules,
+            options,
             table,
             meta,
             role: Role::Following,
@@ -380,9 +380,9 @@ impl<C> Replica<C> {
         if let Role::Elected(term) = self.role {
             info!(term, "this node leads the meta group");
             self.role = Role::Leading(term);
-            self.set_leader(self.rules.me);
+            self.set_leader(self.options.me);
             if self.meta.snapshot().cluster_id.is_nil() {
-                self.waiting.push_front((Change::Found(self.rules.cluster_id), None));
+                self.waiting.push_front((Change::Found(self.options.cluster_id), None));
             }
         }
         Ok(())
@@ -427,9 +427,9 @@ impl<C> Replica<C> {
     /// Publishes the state, and updates the known nodes and the members of the group.
     fn publish(&mut self) {
         let snapshot = Arc::new(self.meta.snapshot().clone());
-        if !self.rules.is_alone {
+        if !self.options.is_alone {
             self.act(MetaAction::Know(snapshot.members.clone()));
-            let (voters, learners) = snapshot.meta_members(&self.rules.founders);
+            let (voters, learners) = snapshot.meta_members(&self.options.founders);
             let members = Members { voters, learners, ..Members::default() };
             self.log(LogAction::SetMembers(members));
         }
@@ -452,7 +452,7 @@ impl<C> Replica<C> {
                 let mut next = meta.clone();
                 let outcome = match self.refusal(at) {
                     Some(error) => Err(error),
-                    None => change.decide(&mut next, self.rules.is_system),
+                    None => change.decide(&mut next, self.options.is_system),
                 };
                 let outcome = outcome.map(|batch| {
                     rows.merge(batch);
@@ -479,7 +479,7 @@ impl<C> Replica<C> {
     /// Why this replica takes no changes now, if so.
     fn refusal(&self, at: &NodeStatus) -> Option<Error> {
         if !matches!(self.role, Role::Leading(_)) {
-            let leader = if self.leader == self.rules.me { 0 } else { self.leader };
+            let leader = if self.leader == self.options.me { 0 } else { self.leader };
             return Some(Error::Moved { shard: ShardId(0), leader });
         }
         let reason = at.stalled.as_ref()?;

@@ -1,5 +1,5 @@
 //! The placement driver. On every node, it applies the placement that the meta group decided. On the meta
-//! group's leader, it also changes the placement, as [`crate::look`] and [`crate::plan`] decide.
+//! group's leader, it also changes the placement, as [`crate::reconcile`] and [`crate::plan`] decide.
 
 use std::{
     collections::BTreeMap,
@@ -14,7 +14,7 @@ use tracing::{info, warn};
 
 use crate::{
     facts::PlacementAction,
-    look::{ClusterView, DriverMemory, MetaUpdate},
+    reconcile::{ClusterView, DriverMemory, MetaUpdate},
 };
 
 /// Shortest and longest interval between rounds. Rounds are rare while nothing happens, because their cost
@@ -130,7 +130,7 @@ impl Placement {
         let (snapshot, view) = (self.meta.snapshot().clone(), self.peers.view());
         let others = self.peers.standings().into_iter();
         let speaks = others.map(|(node, standing)| (node, standing.speaks));
-        let look = ClusterView {
+        let cluster = ClusterView {
             standings: &standings,
             snapshot: &snapshot,
             view: &view,
@@ -141,7 +141,7 @@ impl Placement {
             replicas: self.replicas,
             replace_after: self.replace_after,
         };
-        let decision = memory.decide(Instant::now(), &look);
+        let decision = memory.decide(Instant::now(), &cluster);
         for note in decision.notes {
             self.note(note).await;
         }

@@ -3,7 +3,7 @@
 //! What lives here:
 //! - `plan.rs` chooses the next replicas and leaders to move, by what `facts.rs` lists. `load.rs` swaps leaders to
 //!   balance the load.
-//! - `look.rs` turns the nodes' reports into facts for the plan and updates for the meta group.
+//! - `reconcile.rs` turns the nodes' reports into facts for the plan and updates for the meta group.
 //! - `orders.rs` decides on an operator's commands.
 //! - `restart.rs` decides when a starting node has caught up, and when a stopping one may go.
 //! - [`Placement`] is a thin shell around them (`driver.rs`, `operator.rs`, `waits.rs`).
@@ -23,15 +23,15 @@
 mod driver;
 mod facts;
 mod load;
-mod look;
 mod operator;
 mod orders;
 mod plan;
+mod reconcile;
 mod restart;
 mod waits;
 
 pub use driver::{Placement, tell_routes, tell_slots};
 pub use facts::{NodeFacts, PlacementAction, ShardFacts};
 pub use load::Loads;
-pub use look::leaders;
 pub use plan::plan;
+pub use reconcile::leaders;

@@ -14,8 +14,8 @@ use tracing::info;
 use crate::{
     driver::Placement,
     facts::ShardFacts,
-    look::{leaders, shard_facts},
     orders::{self, OrphanedShard},
+    reconcile::{leaders, shard_facts},
 };
 
 /// How long a node may take to become a shard's leader, and the interval between checks.

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use everspan_meta::{MemberState, Snapshot};
 use everspan_types::{Error, REPLICAS, Result, ShardId, SlotMap, SlotMove, Slots};
 
-use crate::look::{Standings, leaders};
+use crate::reconcile::{Standings, leaders};
 
 /// The shards with slots, in the order of their slots.
 pub(crate) fn holders(map: &SlotMap) -> Vec<(ShardId, Slots)> {

@@ -12,7 +12,7 @@ use everspan_peers::{Presence, StopStage};
 use everspan_shard::ReplicaStanding;
 use everspan_types::ShardId;
 
-use crate::look::{Standings, leaders};
+use crate::reconcile::{Standings, leaders};
 
 /// How long it counts that a replica had caught up. A leader forgets once a second which replicas answer, so it
 /// may never report all of them at the same moment.

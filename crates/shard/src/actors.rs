@@ -35,22 +35,23 @@ pub(crate) enum Caller {
     /// One whose call is traced.
     Traced(Box<Caller>, CallSpans),
     /// Waits on a channel.
-    Waits(oneshot::Sender<Result<Answer>>),
-    /// Gave its request away. Gets it back with the refusal if another shard has to answer.
-    Gave(oneshot::Sender<CallOutcome>, Option<Box<Request>>),
+    Channel(oneshot::Sender<Result<Answer>>),
+    /// Moved its request into the call. Gets it back with the refusal if another shard has to answer.
+    Moved(oneshot::Sender<CallOutcome>, Option<Box<Request>>),
     /// A callback that runs on the shard's thread.
-    Told(Box<dyn FnOnce(Result<Answer>) + Send>),
-    Nobody,
+    Callback(Box<dyn FnOnce(Result<Answer>) + Send>),
+    /// Nobody waits for the answer.
+    Detached,
 }
 
 impl fmt::Debug for Caller {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Caller::Traced(..) => "Traced",
-            Caller::Waits(_) => "Waits",
-            Caller::Gave(..) => "Gave",
-            Caller::Told(_) => "Told",
-            Caller::Nobody => "Nobody",
+            Caller::Channel(_) => "Channel",
+            Caller::Moved(..) => "Moved",
+            Caller::Callback(_) => "Callback",
+            Caller::Detached => "Detached",
         })
     }
 }
@@ -65,15 +66,15 @@ impl Caller {
     }
 
     /// A callback for one kind of answer.
-    pub(crate) fn told<T: FromAnswer>(done: impl FnOnce(Result<T>) + Send + 'static) -> Self {
-        Caller::Told(Box::new(move |answer| done(answer.and_then(T::from_answer))))
+    pub(crate) fn callback<T: FromAnswer>(done: impl FnOnce(Result<T>) + Send + 'static) -> Self {
+        Caller::Callback(Box::new(move |answer| done(answer.and_then(T::from_answer))))
     }
 
     /// A callback for a started task.
     pub(crate) fn starts(
         done: impl FnOnce(Result<StartedTask, StartError>) + Send + 'static,
     ) -> Self {
-        Caller::told(|started: Result<Result<StartedTask, StartError>>| {
+        Caller::callback(|started: Result<Result<StartedTask, StartError>>| {
             done(started.unwrap_or_else(|e| Err(StartError::Unavailable(e.to_string()))));
         })
     }
@@ -85,10 +86,10 @@ impl Caller {
                 caller.answer(answer);
             }
             // The caller may have gone away.
-            Caller::Waits(reply) => drop(reply.send(answer)),
-            Caller::Gave(reply, request) => drop(reply.send((answer, request))),
-            Caller::Told(done) => done(answer),
-            Caller::Nobody => {}
+            Caller::Channel(reply) => drop(reply.send(answer)),
+            Caller::Moved(reply, request) => drop(reply.send((answer, request))),
+            Caller::Callback(done) => done(answer),
+            Caller::Detached => {}
         }
     }
 }
@@ -103,9 +104,9 @@ impl Driver for Server {
     fn is_gone(&self, caller: &Caller) -> bool {
         match caller {
             Caller::Traced(caller, _) => self.is_gone(caller),
-            Caller::Waits(reply) => reply.is_closed(),
-            Caller::Gave(reply, _) => reply.is_closed(),
-            Caller::Told(_) | Caller::Nobody => false,
+            Caller::Channel(reply) => reply.is_closed(),
+            Caller::Moved(reply, _) => reply.is_closed(),
+            Caller::Callback(_) | Caller::Detached => false,
         }
     }
 
@@ -126,8 +127,8 @@ impl Driver for Server {
     fn give_back(&self, caller: &mut Caller, request: Request) {
         match caller {
             Caller::Traced(caller, _) => self.give_back(caller, request),
-            Caller::Gave(_, place) => *place = Some(Box::new(request)),
-            Caller::Waits(_) | Caller::Told(_) | Caller::Nobody => {}
+            Caller::Moved(_, place) => *place = Some(Box::new(request)),
+            Caller::Channel(_) | Caller::Callback(_) | Caller::Detached => {}
         }
     }
 }

@@ -153,7 +153,7 @@ fn golden_slots() {
     posting.follow(&map, 17);
     let sample = (sample, posting);
     let rows: Rows = vec![
-        (keys::HOLDING.to_vec(), sample.0.to_bytes()),
+        (keys::SLOT_RECORD.to_vec(), sample.0.to_bytes()),
         (keys::POSTING.to_vec(), sample.1.to_bytes()),
     ];
     kind("slots", rows[0].1[0]).check(&sample, &rows, |rows| {

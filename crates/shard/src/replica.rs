@@ -89,7 +89,7 @@ pub struct ReplicaOptions {
 pub struct Replica<D: Driver> {
     /// The rows, and the decisions on them.
     pub shard: Shard,
-    rules: ReplicaOptions,
+    options: ReplicaOptions,
     role: Role<D::Caller>,
     /// True once the replica has led, or has reported that it cannot.
     has_led: bool,
@@ -132,11 +132,11 @@ pub struct Replica<D: Driver> {
 impl<D: Driver> Replica<D> {
     /// Creates a follower. `counted` is the boot-time clock.
     #[must_use]
-    pub fn new(shard: Shard, rules: ReplicaOptions, counted: Duration) -> Self {
-        let lease = Lease::new(rules.is_alone);
+    pub fn new(shard: Shard, options: ReplicaOptions, counted: Duration) -> Self {
+        let lease = Lease::new(options.is_alone);
         Self {
             shard,
-            rules,
+            options,
             role: Role::Following,
             has_led: false,
             runs: LoadedRuns::default(),
@@ -233,7 +233,7 @@ impl<D: Driver> Replica<D> {
             Ask::Sum { index } => self.sums.at(index).map(Answer::Sum),
             Ask::Slots => match self.readable(at) {
                 Ok(()) => {
-                    let slots = Answer::Slots(self.shard.holding().slots);
+                    let slots = Answer::Slots(self.shard.slot_record().slots);
                     return self.answer_after_pending(at, caller, slots);
                 }
                 Err(error) => Err(error),
@@ -343,7 +343,7 @@ impl<D: Driver> Replica<D> {
             && self.feeds.is_empty()
             && self.giver.is_idle()
             && self.copy.is_none()
-            && (!self.is_damaged || self.rules.is_alone)
+            && (!self.is_damaged || self.options.is_alone)
             && !self.is_writing
             && self.stopping.is_none()
     }
@@ -357,7 +357,7 @@ impl<D: Driver> Replica<D> {
         self.forget_gone(at);
         self.tick += 1;
         self.feeds.forget_idle(at.counted);
-        let (tick, idle_ticks) = (self.tick, self.rules.idle_ticks);
+        let (tick, idle_ticks) = (self.tick, self.options.idle_ticks);
         for (run, loaded) in self.runs.iter() {
             if loaded.is_unused(tick, idle_ticks) {
                 let (number, input) = (loaded.number, RunInput::Passivate);

@@ -198,14 +198,14 @@ mod tests {
 
     #[test]
     fn what_went_to_one_shard_piece_by_piece_is_one_piece() {
-        let mut holding = SlotRecord { slots: slots(0, 50), ..SlotRecord::default() };
+        let mut slot_record = SlotRecord { slots: slots(0, 50), ..SlotRecord::default() };
         for (start, end) in [(90, 100), (70, 90), (50, 70)] {
-            holding.gave(slots(start, end), ShardId(2));
+            slot_record.gave(slots(start, end), ShardId(2));
         }
-        assert_eq!(holding.given, [(slots(50, 100), ShardId(2))]);
+        assert_eq!(slot_record.given, [(slots(50, 100), ShardId(2))]);
         // The slots came back, then went to another shard.
-        holding.gave(slots(40, 100), ShardId(3));
-        assert_eq!(holding.given, [(slots(40, 100), ShardId(3))]);
+        slot_record.gave(slots(40, 100), ShardId(3));
+        assert_eq!(slot_record.given, [(slots(40, 100), ShardId(3))]);
     }
 
     #[test]

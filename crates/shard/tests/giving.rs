@@ -112,8 +112,8 @@ fn all_of_a_run_goes_along_whenever_it_came() {
     for round in 0..3 {
         give(&mut one, &mut two, Slots::ALL);
         assert_eq!((one.rows(), one.shard.open_runs()), (0, 0), "round {round}");
-        assert_eq!(one.shard.holding().slots, Slots::default());
-        assert_eq!(two.shard.holding().slots, Slots::ALL);
+        assert_eq!(one.shard.slot_record().slots, Slots::default());
+        assert_eq!(two.shard.slot_record().slots, Slots::ALL);
         let there = Ownership::There(Slots::ALL, ShardId(2));
         assert_eq!(one.shard.ownership(NAMESPACE, "before-1"), there);
         // Runs that start there meanwhile move back, too.
@@ -197,7 +197,7 @@ fn only_what_is_at_an_end_is_given() {
     assert!(matches!(one.shard.give(middle, ShardId(2)), Err(Error::Internal(_))));
     // No slots are quiet: nothing is given, and nothing is lost.
     assert!(one.shard.begin_giving(ShardId(3)).is_err());
-    assert_eq!(one.shard.holding().slots, Slots { start: 0, end: 8_192 });
+    assert_eq!(one.shard.slot_record().slots, Slots { start: 0, end: 8_192 });
 }
 
 /// Start parameters of a run.

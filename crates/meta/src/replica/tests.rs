@@ -19,7 +19,7 @@ struct TestReplica {
 impl TestReplica {
     fn new(me: u64) -> Self {
         let store = Arc::new(MemStore::default());
-        let rules = MetaReplicaOptions {
+        let options = MetaReplicaOptions {
             me,
             founders: vec![1, 2, 3],
             is_alone: false,
@@ -28,7 +28,7 @@ impl TestReplica {
         };
         let at = NodeStatus { stalled: None, has_others: true };
         let table = Table::open(ShardId(0), store.clone()).unwrap();
-        let mut this = Self { replica: Replica::open(table, rules, &at).unwrap(), store, at };
+        let mut this = Self { replica: Replica::open(table, options, &at).unwrap(), store, at };
         this.replica.begin();
         this
     }

@@ -61,7 +61,7 @@ pub(crate) trait ClusterAccess {
 
 /// What the actors of a shard need from their node.
 pub(crate) struct Parts {
-    pub(crate) rules: ReplicaOptions,
+    pub(crate) options: ReplicaOptions,
     pub(crate) log: Handle,
     pub(crate) brokers: Brokers,
     pub(crate) routes: Routes,
@@ -91,7 +91,7 @@ pub(crate) struct Host {
     /// The timer for the first wake-up.
     timer: Option<JoinHandle<()>>,
     /// Activity of the shard's runs, for time skipping.
-    pub(super) doings: RunActivity,
+    pub(super) activity: RunActivity,
     is_over: bool,
 }
 
@@ -113,10 +113,10 @@ macro_rules! now_of {
 
 impl Host {
     pub(super) fn new(shard: Shard, parts: Parts) -> Self {
-        let Parts { rules, log, brokers, routes, cluster, tally, load, checkpointer, on_leading } =
+        let Parts { options, log, brokers, routes, cluster, tally, load, checkpointer, on_leading } =
             parts;
         Self {
-            replica: Replica::new(shard, rules, counted()),
+            replica: Replica::new(shard, options, counted()),
             log,
             brokers,
             routes,
@@ -128,7 +128,7 @@ impl Host {
             own: None,
             runs: HashMap::default(),
             timer: None,
-            doings: RunActivity::default(),
+            activity: RunActivity::default(),
             is_over: false,
         }
     }
@@ -161,7 +161,7 @@ impl Host {
         let (replica, at) = now_of!(self);
         let turn = replica.turn(&at, execution, input);
         self.load.note_open(replica.shard.open_runs());
-        self.doings.note(execution.run());
+        self.activity.note(execution.run());
         self.act(shared, turn.actions);
         if turn.is_over {
             self.runs.remove(&execution.number());
@@ -210,7 +210,7 @@ impl Host {
                 Action::Usage(namespace, change) => self.tally.add(namespace, change),
                 Action::Load(execution) => {
                     let number = execution.number();
-                    self.doings.note(execution.run());
+                    self.activity.note(execution.run());
                     let actor = ExecutionActor::new(shared.clone(), execution);
                     self.runs.insert(number, actor.start());
                 }

@@ -62,27 +62,27 @@ impl RunActivity {
         } else {
             self.awaited.insert(id, awaiting);
         }
-        let mut doing = InFlightTasks::default();
+        let mut in_flight = InFlightTasks::default();
         if is_there {
-            doing = InFlightTasks::of(run.state());
+            in_flight = InFlightTasks::of(run.state());
         }
         if !run.queries.open.is_empty() {
-            doing.until = Time::MAX;
+            in_flight.until = Time::MAX;
         }
-        self.note_activities(id, run.state().info.namespace, &doing);
-        if doing == InFlightTasks::default() {
+        self.note_activities(id, run.state().info.namespace, &in_flight);
+        if in_flight == InFlightTasks::default() {
             self.busy.remove(&id);
         } else {
-            self.busy.insert(id, (run.state().info.namespace, doing));
+            self.busy.insert(id, (run.state().info.namespace, in_flight));
         }
     }
 
-    fn note_activities(&mut self, run: RunId, namespace: NamespaceId, doing: &InFlightTasks) {
+    fn note_activities(&mut self, run: RunId, namespace: NamespaceId, in_flight: &InFlightTasks) {
         let before = self.busy.get(&run).map(|(_, before)| &before.started);
-        if before.map_or(doing.started.is_empty(), |before| *before == doing.started) {
+        if before.map_or(in_flight.started.is_empty(), |before| *before == in_flight.started) {
             return;
         }
-        let is_over = |(id, _): &(&(i64, u32), &String)| !doing.started.contains_key(*id);
+        let is_over = |(id, _): &(&(i64, u32), &String)| !in_flight.started.contains_key(*id);
         let ended: Vec<String> =
             before.into_iter().flatten().filter(is_over).map(|(_, queue)| queue.clone()).collect();
         if !ended.is_empty() {
@@ -90,7 +90,7 @@ impl RunActivity {
             self.served.retain(|_, at| *at + TAKEN_WITHIN > now);
             self.served.extend(ended.into_iter().map(|queue| ((namespace, queue), now)));
         }
-        let started: Vec<(i64, u32)> = doing.started.keys().copied().collect();
+        let started: Vec<(i64, u32)> = in_flight.started.keys().copied().collect();
         skipping::note(|skipping| skipping.set_attempts(run, counted(), &started));
     }
 
@@ -100,12 +100,12 @@ impl RunActivity {
     }
 
     fn are_over(&self, now: Time) -> bool {
-        self.busy.values().all(|(namespace, doing)| {
+        self.busy.values().all(|(namespace, in_flight)| {
             let is_left = |(queue, since): (&String, &Time)| {
                 let served = self.served.get(&(*namespace, queue.clone()));
                 served.copied().unwrap_or_default().max(*since) + TAKEN_WITHIN <= now
             };
-            doing.until <= now && doing.offered.iter().all(is_left)
+            in_flight.until <= now && in_flight.offered.iter().all(is_left)
         })
     }
 }
@@ -113,16 +113,16 @@ impl RunActivity {
 impl Host {
     fn skip(&mut self, shared: &Shared, is_handing_out: bool) -> SkipDecision {
         let now = now();
-        let awaiting = self.doings.awaited.values().flatten();
+        let awaiting = self.activity.awaited.values().flatten();
         let awaiting = awaiting.filter(|call| self.replica.is_waiting(&Server, **call)).count();
         skipping::note(|skipping| skipping.note_waits(awaiting, counted()));
-        if is_handing_out || !self.replica.is_at_rest() || !self.doings.are_over(now) {
+        if is_handing_out || !self.replica.is_at_rest() || !self.activity.are_over(now) {
             return SkipDecision::Stays;
         }
-        let RunActivity { closed, looking, .. } = &self.doings;
+        let RunActivity { closed, looking, .. } = &self.activity;
         let is_left_out = |run: &RunId| closed.contains(run) || looking.contains_key(run);
         let wake = self.replica.next_due(is_left_out);
-        let next = match wake.map(|wake| self.doings.next_due(wake)) {
+        let next = match wake.map(|wake| self.activity.next_due(wake)) {
             // Work that is due now is about to run.
             Ok(Some(at)) if at <= now => SkipDecision::Stays,
             Ok(due) => skipping::skip(due),

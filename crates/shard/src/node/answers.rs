@@ -49,7 +49,7 @@ impl Shards {
             }
             ShardQuestion::StickyUnavailable { offer } => {
                 if let Some(addr) = self.addr(offer.shard) {
-                    addr.do_send(Input::Ask(Ask::StickyUnavailable(offer), Caller::Nobody));
+                    addr.do_send(Input::Ask(Ask::StickyUnavailable(offer), Caller::Detached));
                 }
                 wire::to_bytes(&Ok::<_, Error>(()))
             }

@@ -88,7 +88,7 @@ fn remote_span(node: u64) -> Span {
 /// Sends a request to a replica on this node.
 pub(crate) fn ask(addr: &Addr<ShardActor>, what: Ask) -> oneshot::Receiver<Result<Answer>> {
     let (reply, answer) = oneshot::channel();
-    addr.do_send(Input::Ask(what, Caller::Waits(reply).traced()));
+    addr.do_send(Input::Ask(what, Caller::Channel(reply).traced()));
     answer
 }
 
@@ -278,7 +278,7 @@ impl Shards {
             return (Err(self.inner.routes.elsewhere(shard)), None);
         };
         let (reply, outcome) = oneshot::channel();
-        addr.do_send(Input::Ask(Ask::Call(request), Caller::Gave(reply, None).traced()));
+        addr.do_send(Input::Ask(Ask::Call(request), Caller::Moved(reply, None).traced()));
         match tokio::time::timeout_at(until, outcome).await {
             Ok(Ok((answer, request))) => {
                 (answer.and_then(Reply::from_answer), request.map(|request| *request))
@@ -353,7 +353,7 @@ impl Shards {
         let mut ends = Vec::new();
         for (_, addr) in self.addrs() {
             let (tx, rx) = oneshot::channel();
-            addr.do_send(Input::Stop(Caller::Waits(tx)));
+            addr.do_send(Input::Stop(Caller::Channel(tx)));
             ends.push(rx);
         }
         for end in ends {

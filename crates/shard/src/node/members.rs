@@ -253,7 +253,7 @@ impl Shards {
         self.leaving().0.lock().remove(&id);
         if let Some(addr) = self.take_addr(id) {
             let (tx, rx) = oneshot::channel();
-            addr.do_send(Input::Close(Caller::Waits(tx)));
+            addr.do_send(Input::Close(Caller::Channel(tx)));
             let _ = rx.await;
         }
         let store = self.store();

@@ -164,7 +164,7 @@ impl Shards {
         let sink = Box::new(move |events| sink.do_send(Input::News(events)));
         let registered = log.register(group, rows, &routes.founding(id), sink);
         if let Err(error) = registered {
-            addr.do_send(Input::Close(Caller::Nobody));
+            addr.do_send(Input::Close(Caller::Detached));
             return Err(failed(error.to_string()));
         }
         log.allow_holding(group);
@@ -185,7 +185,7 @@ impl Shards {
         let tally = options.tally.clone();
         let (routes, checkpoints) = (self.routes().clone(), self.checkpoints().clone());
         let load = self.meters().lock().entry(shard.id).or_default().clone();
-        let rules = ReplicaOptions {
+        let replica_options = ReplicaOptions {
             me: routes.peers().me(),
             is_alone: routes.peers().is_alone(),
             checkpoint_every: options.checkpoint_every,
@@ -198,7 +198,7 @@ impl Shards {
         };
         let spawned = arbiter.spawn_fn(move || {
             let parts = Parts {
-                rules,
+                options: replica_options,
                 log,
                 brokers,
                 routes,

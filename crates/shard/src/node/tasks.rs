@@ -140,7 +140,7 @@ impl ClusterAccess for ShardTasks {
         done: Box<dyn FnOnce(Result<Receipt>) + Send>,
     ) {
         if let Some(addr) = self.leading(to) {
-            return addr.do_send(Input::Ask(Ask::Deliver(delivery), Caller::told(done)));
+            return addr.do_send(Input::Ask(Ask::Deliver(delivery), Caller::callback(done)));
         }
         let delivery = SentDelivery::new(&delivery);
         self.far(to, ShardQuestion::Deliver { shard: to, delivery }, done);
@@ -213,7 +213,7 @@ impl TaskSource for ShardTasks {
         done: Box<dyn FnOnce(Result<BacklogPage, Error>) + Send>,
     ) {
         match self.leading(shard) {
-            Some(addr) => addr.do_send(Input::Ask(Ask::Backlog(ask), Caller::told(done))),
+            Some(addr) => addr.do_send(Input::Ask(Ask::Backlog(ask), Caller::callback(done))),
             None => self.far(shard, ShardQuestion::Backlog { shard, ask }, done),
         }
     }
@@ -225,7 +225,9 @@ impl TaskSource for ShardTasks {
         done: Box<dyn FnOnce(Result<BacklogCounts, Error>) + Send>,
     ) {
         match self.leading(shard) {
-            Some(addr) => addr.do_send(Input::Ask(Ask::CountBacklog(queue), Caller::told(done))),
+            Some(addr) => {
+                addr.do_send(Input::Ask(Ask::CountBacklog(queue), Caller::callback(done)))
+            }
             None => self.far(shard, ShardQuestion::CountBacklog { shard, queue }, done),
         }
     }
@@ -233,7 +235,7 @@ impl TaskSource for ShardTasks {
     fn sticky_unavailable(&self, offer: Offer) {
         let shard = offer.shard;
         match self.leading(shard) {
-            Some(addr) => addr.do_send(Input::Ask(Ask::StickyUnavailable(offer), Caller::Nobody)),
+            Some(addr) => addr.do_send(Input::Ask(Ask::StickyUnavailable(offer), Caller::Detached)),
             // If this request is lost, the task times out of its sticky queue.
             None => self.far(shard, ShardQuestion::StickyUnavailable { offer }, |_: Result<()>| {}),
         }

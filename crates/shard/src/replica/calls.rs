@@ -225,10 +225,10 @@ mod tests {
 
     #[test]
     fn a_request_comes_back_if_another_shard_has_its_slot() {
-        let mut holding = SlotRecord::default();
-        holding.gave(Slots::ALL, ShardId(2));
+        let mut slot_record = SlotRecord::default();
+        slot_record.gave(Slots::ALL, ShardId(2));
         let mut batch = Batch::default();
-        batch.put(keys::HOLDING, holding.to_bytes());
+        batch.put(keys::SLOT_RECORD, slot_record.to_bytes());
         let mut table = Table::open(ShardId(1), Arc::<MemStore>::default()).unwrap();
         table.apply(1, batch);
         let shard =

@@ -34,7 +34,7 @@ impl<D: Driver> Replica<D> {
                 "shard {shard} on this node has not reached entry {index}"
             )));
         }
-        let page = self.shard.table.page(from, self.rules.page_bytes);
+        let page = self.shard.table.page(from, self.options.page_bytes);
         page.map_err(|e| Error::internal(e.to_string()))
     }
 
@@ -63,7 +63,7 @@ impl<D: Driver> Replica<D> {
         if self.copy.is_none() {
             return;
         }
-        if self.shard.table.memory_bytes() > self.rules.checkpoint_bytes.saturating_mul(2) {
+        if self.shard.table.memory_bytes() > self.options.checkpoint_bytes.saturating_mul(2) {
             self.checkpoint_if_due(at);
             return self.act(Action::After(AGAIN, SelfMessage::Fetch));
         }

@@ -24,10 +24,10 @@ impl<D: Driver> Replica<D> {
     pub(super) fn checkpoint_if_due(&mut self, at: &ReplicaContext<'_, D>) {
         let bytes = self.shard.table.memory_bytes();
         let patience = if self.term().is_some() { 1 } else { FOLLOWER_PATIENCE };
-        let every = self.rules.checkpoint_every * patience;
+        let every = self.options.checkpoint_every * patience;
         let is_due = self.stopping.is_some()
             || self.copy.as_ref().is_some_and(RowCopy::is_done)
-            || bytes >= self.rules.checkpoint_bytes
+            || bytes >= self.options.checkpoint_bytes
             || (bytes > 0 && at.counted.saturating_sub(self.last_checkpoint) >= every);
         if self.is_writing || !is_due || self.closing.is_some() {
             return;
@@ -43,7 +43,7 @@ impl<D: Driver> Replica<D> {
     /// Does not wait for the next tick, since large payloads can fill the table before it. After a failure, only
     /// ticks try again.
     pub(super) fn checkpoint_if_large(&mut self, at: &ReplicaContext<'_, D>) {
-        let is_large = self.shard.table.memory_bytes() >= self.rules.checkpoint_bytes;
+        let is_large = self.shard.table.memory_bytes() >= self.options.checkpoint_bytes;
         if is_large && !self.has_checkpoint_failed {
             self.checkpoint_if_due(at);
         }

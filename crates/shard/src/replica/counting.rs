@@ -40,7 +40,7 @@ impl<D: Driver> Replica<D> {
             // The next leader continues.
             return;
         }
-        if self.shard.table.memory_bytes() > self.rules.table_bytes_max / 2 {
+        if self.shard.table.memory_bytes() > self.options.table_bytes_max / 2 {
             // These rows can wait for a checkpoint. A full table would refuse calls.
             return self.count_after(SOON);
         }

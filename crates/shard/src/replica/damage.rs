@@ -27,12 +27,12 @@ impl<D: Driver> Replica<D> {
                 self.log(LogAction::SetDamaged(true));
             }
         }
-        if !self.is_damaged || self.copy.is_some() || self.rules.is_alone {
+        if !self.is_damaged || self.copy.is_some() || self.options.is_alone {
             return;
         }
         if self.is_elected() {
             self.act(Action::LeadElsewhere);
-        } else if ![0, self.rules.me].contains(&at.leader) {
+        } else if ![0, self.options.me].contains(&at.leader) {
             self.begin_copy(at, TableCopy::over_damage(), at.leader);
         }
     }

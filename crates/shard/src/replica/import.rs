@@ -125,7 +125,7 @@ impl<D: Driver> Replica<D> {
     ) {
         match self.readable(at).and_then(|()| self.shard.is_run_id_taken(key_of(run))) {
             Ok(is_taken) => {
-                let answer = Answer::RunIdTaken((self.shard.holding().slots, is_taken));
+                let answer = Answer::RunIdTaken((self.shard.slot_record().slots, is_taken));
                 self.answer_after_pending(at, caller, answer);
             }
             Err(error) => self.act(Action::Answer(caller, Err(error))),

@@ -81,7 +81,7 @@ impl<D: Driver> Replica<D> {
         if let Err(error) = self.load_to_lead(at) {
             error!(shard = %self.shard.id, term, %error,
                 "the shard cannot lead yet: rows cannot be read");
-            if self.rules.is_alone && !self.has_led {
+            if self.options.is_alone && !self.has_led {
                 self.has_led = true;
                 return self.act(Action::Leads(Err(error)));
             }
@@ -107,7 +107,7 @@ impl<D: Driver> Replica<D> {
         self.role = Role::Leading { term };
         // Offers that were in flight when the leadership was lost reached nobody.
         self.act(Action::Refresh { is_adopted: false });
-        self.act(Action::Learn(self.rules.me));
+        self.act(Action::Learn(self.options.me));
         info!(shard = %self.shard.id, term, "this node leads the shard");
         if !at.driver.has(ReplicaBug::ForgetTimers) {
             self.wake_due(at);
@@ -242,7 +242,7 @@ impl<D: Driver> Replica<D> {
     /// Releases the callers that wait for an unwritable log, so that another replica can answer
     /// them. Their calls may still take effect if the log recovers first.
     pub(super) fn give_up_if_stalled(&mut self, at: &ReplicaContext<'_, D>) {
-        let others_may = self.term().is_some() && !self.rules.is_alone;
+        let others_may = self.term().is_some() && !self.options.is_alone;
         if !others_may || at.stalled.is_none() {
             self.stalled_ticks = 0;
             return;

@@ -73,7 +73,7 @@ impl<D: Driver> Replica<D> {
         if at.driver.is_gone(&caller) {
             return;
         }
-        let slots = self.shard.holding().slots;
+        let slots = self.shard.slot_record().slots;
         let term = self.term();
         // If slots moved, so did their runs: start over.
         let part = list.part.take().filter(|part| part.slots == slots && part.term == term);
@@ -82,7 +82,7 @@ impl<D: Driver> Replica<D> {
             None => (Vec::new(), list.after.into(), at.counted),
         };
         let next = self.readable(at).and_then(|()| {
-            let from = (from, self.rules.records_at_once);
+            let from = (from, self.options.records_at_once);
             self.shard.list_part(list.namespace, &list.query, from, list.limit, &mut found)
         });
         match next {
@@ -110,12 +110,12 @@ impl<D: Driver> Replica<D> {
         if at.driver.is_gone(&caller) {
             return;
         }
-        let slots = self.shard.holding().slots;
+        let slots = self.shard.slot_record().slots;
         let term = self.term();
         let part = count.part.take().filter(|part| part.slots == slots && part.term == term);
         let (mut counts, from) = part.map(|part| (part.counts, part.next)).unwrap_or_default();
         let next = self.readable(at).and_then(|()| {
-            let from = (from, self.rules.rows_at_once);
+            let from = (from, self.options.rows_at_once);
             self.shard.count_part(count.namespace, &count.query, from, &mut counts)
         });
         match next {

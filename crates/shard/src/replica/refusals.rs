@@ -37,7 +37,7 @@ impl<D: Driver> Replica<D> {
         bytes: impl FnOnce() -> usize,
     ) -> Option<Error> {
         self.refusal(at).or_else(|| {
-            let is_full = self.shard.table.large_bytes() >= self.rules.large_bytes_max();
+            let is_full = self.shard.table.large_bytes() >= self.options.large_bytes_max();
             (is_full && bytes() >= LARGE_ROW_BYTES).then(|| {
                 overloaded(format!("shard {} is overloaded with large payloads", self.shard.id))
             })
@@ -53,7 +53,7 @@ impl<D: Driver> Replica<D> {
     pub(crate) fn refusal_of_changes(&self, at: &ReplicaContext<'_, D>) -> Option<Error> {
         // Checked first, since a log that needs a restart also loses the leadership.
         if let Some(reason) = &at.stalled {
-            if !self.rules.is_alone {
+            if !self.options.is_alone {
                 // Another replica takes over.
                 return Some(Error::Moved { shard: self.shard.id, leader: 0 });
             }
@@ -66,7 +66,7 @@ impl<D: Driver> Replica<D> {
             return Some(self.elsewhere(at));
         }
         if self.callers.len() >= CALLS_MAX
-            || self.shard.table.memory_bytes() >= self.rules.table_bytes_max
+            || self.shard.table.memory_bytes() >= self.options.table_bytes_max
             || at.is_crowded
         {
             return Some(overloaded(format!("shard {} is overloaded", self.shard.id)));
@@ -84,12 +84,12 @@ impl<D: Driver> Replica<D> {
         if let Some(error) = self.shard.refusal_while_filling().filter(|_| is_leading) {
             return Err(error);
         }
-        if is_leading && self.rules.is_alone && self.pipeline.is_idle() {
+        if is_leading && self.options.is_alone && self.pipeline.is_idle() {
             return Ok(());
         }
         if let Some(reason) = &at.stalled {
             let shard = self.shard.id;
-            if !self.rules.is_alone {
+            if !self.options.is_alone {
                 // The state of the other replicas is unknown, and one of them takes over.
                 return Err(Error::Moved { shard, leader: 0 });
             }
@@ -102,10 +102,10 @@ impl<D: Driver> Replica<D> {
     /// The error of a replica that does not lead.
     pub(super) fn elsewhere(&self, at: &ReplicaContext<'_, D>) -> Error {
         let shard = self.shard.id;
-        if self.rules.is_alone {
+        if self.options.is_alone {
             return Error::unavailable(format!("shard {shard} is starting"));
         }
-        let leader = if at.leader == self.rules.me { 0 } else { at.leader };
+        let leader = if at.leader == self.options.me { 0 } else { at.leader };
         Error::Moved { shard, leader }
     }
 }

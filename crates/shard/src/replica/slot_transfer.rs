@@ -111,7 +111,8 @@ impl<D: Driver> Replica<D> {
         if !self.takes_changes() || self.shard.is_filling() {
             return None;
         }
-        let begun = self.shard.holding().giving.as_ref().map(|giving| (giving.slots, giving.to));
+        let begun =
+            self.shard.slot_record().giving.as_ref().map(|giving| (giving.slots, giving.to));
         // Quiet slots are either given, or return to service here.
         let is_quiet = self.giver.quiet.is_some();
         let is_fresh = |order: &TransferOrder| at.counted.saturating_sub(order.at) < ORDER_MAX;
@@ -149,7 +150,7 @@ impl<D: Driver> Replica<D> {
     }
 
     fn say_what_waits(&mut self, at: &ReplicaContext<'_, D>) {
-        if self.shard.holding().giving.is_some() {
+        if self.shard.slot_record().giving.is_some() {
             self.giver.held_up = None;
             return;
         }
@@ -168,7 +169,7 @@ impl<D: Driver> Replica<D> {
         if is_ready && let Some(TransferOrder { to, .. }) = self.giver.order {
             return match self.shard.begin_giving(to) {
                 Ok(outcome) => {
-                    if let Some(giving) = &self.shard.holding().giving {
+                    if let Some(giving) = &self.shard.slot_record().giving {
                         self.giver.given = Some((giving.runs.len(), since));
                         info!(shard = %self.shard.id, %to, slots = %giving.slots, "slots move to another shard");
                     }

@@ -61,7 +61,7 @@ pub(crate) const CUT: &[u8] = b"b";
 pub(crate) const FILLING: &[u8] = b"f";
 
 /// Key of the shard's slots.
-pub(crate) const HOLDING: &[u8] = b"s";
+pub(crate) const SLOT_RECORD: &[u8] = b"s";
 
 /// Key of the map by which messages are posted.
 pub(crate) const POSTING: &[u8] = b"M";

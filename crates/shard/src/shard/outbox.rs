@@ -199,7 +199,7 @@ impl Shard {
         self.load_filling()?;
         self.mail.forwarded.clear();
         self.mail.forwarded_of.clear();
-        if self.get(keys::HOLDING)?.is_none() {
+        if self.get(keys::SLOT_RECORD)?.is_none() {
             // The shard never gave slots away.
             return Ok(());
         }

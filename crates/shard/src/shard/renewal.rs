@@ -25,12 +25,12 @@ pub(crate) fn is_new(renewal: &Renewal, trace: Trace, node: u64) -> bool {
 
 /// The first rows of the renewed shard. They are the same on all of its nodes.
 pub(crate) fn first_rows(renewal: &Renewal) -> Batch {
-    let mut holding = SlotRecord { slots: renewal.slots, ..SlotRecord::default() };
+    let mut slot_record = SlotRecord { slots: renewal.slots, ..SlotRecord::default() };
     for (slots, shard) in &renewal.others {
-        holding.gave(*slots, *shard);
+        slot_record.gave(*slots, *shard);
     }
     let mut batch = Batch::default();
-    batch.put(keys::HOLDING.to_vec(), Bytes::from(holding.to_bytes()));
+    batch.put(keys::SLOT_RECORD.to_vec(), Bytes::from(slot_record.to_bytes()));
     batch.put(keys::SENT.to_vec(), Bytes::from(renewal.at.as_nanos().to_be_bytes().to_vec()));
     batch
 }

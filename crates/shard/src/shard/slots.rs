@@ -16,7 +16,7 @@ use crate::{
 /// The in-memory slot state of a shard.
 #[derive(Debug, Default)]
 pub(crate) struct OwnSlots {
-    pub(crate) holding: SlotRecord,
+    pub(crate) slot_record: SlotRecord,
     /// Slots that are about to be given away. Calls for them wait.
     pub(crate) quiet: Slots,
     /// How many runs to give at a time.
@@ -30,7 +30,7 @@ pub(crate) struct OwnSlots {
 impl OwnSlots {
     /// The slots of a new shard.
     pub(crate) fn founded(slots: Slots) -> Self {
-        Self { holding: SlotRecord { slots, ..SlotRecord::default() }, ..Self::default() }
+        Self { slot_record: SlotRecord { slots, ..SlotRecord::default() }, ..Self::default() }
     }
 }
 
@@ -41,7 +41,7 @@ impl Shard {
     /// If a row cannot be read.
     pub fn load_slots(&mut self) -> Result<()> {
         let damaged = |e: EnvelopeError| Error::internal(format!("the shard's slots: {e}"));
-        self.slots.holding = match self.get(keys::HOLDING)? {
+        self.slots.slot_record = match self.get(keys::SLOT_RECORD)? {
             Some(raw) => SlotRecord::from_bytes(&raw).map_err(damaged)?,
             None => SlotRecord { slots: self.map.founding(self.id), ..SlotRecord::default() },
         };
@@ -56,26 +56,26 @@ impl Shard {
 
     /// The slots that the shard has, as last recorded.
     #[must_use]
-    pub fn holding(&self) -> &SlotRecord {
-        &self.slots.holding
+    pub fn slot_record(&self) -> &SlotRecord {
+        &self.slots.slot_record
     }
 
     /// The owner of a workflow ID, for a call.
     #[must_use]
     pub fn ownership(&self, namespace: NamespaceId, workflow_id: &str) -> Ownership {
-        if self.slots.holding.slots == Slots::ALL && self.slots.quiet.is_empty() {
+        if self.slots.slot_record.slots == Slots::ALL && self.slots.quiet.is_empty() {
             return Ownership::Here;
         }
         let slot = slot(namespace, workflow_id);
         let is_leaving =
-            self.slots.holding.giving.as_ref().is_some_and(|giving| giving.slots.has(slot));
+            self.slots.slot_record.giving.as_ref().is_some_and(|giving| giving.slots.has(slot));
         if self.slots.quiet.has(slot) || is_leaving {
             return Ownership::Leaving;
         }
-        if self.slots.holding.slots.has(slot) {
+        if self.slots.slot_record.slots.has(slot) {
             return Ownership::Here;
         }
-        match self.slots.holding.given.iter().rev().find(|(slots, _)| slots.has(slot)) {
+        match self.slots.slot_record.given.iter().rev().find(|(slots, _)| slots.has(slot)) {
             Some((slots, to)) => Ownership::There(*slots, *to),
             None => Ownership::There(Slots::one(slot), self.map.latest().of(slot)),
         }
@@ -86,13 +86,13 @@ impl Shard {
     #[must_use]
     pub fn ownership_of_message(&self, namespace: NamespaceId, workflow_id: &str) -> Ownership {
         let slot = slot(namespace, workflow_id);
-        if self.slots.holding.slots.has(slot) {
+        if self.slots.slot_record.slots.has(slot) {
             return Ownership::Here;
         }
-        if self.slots.holding.giving.as_ref().is_some_and(|giving| giving.slots.has(slot)) {
+        if self.slots.slot_record.giving.as_ref().is_some_and(|giving| giving.slots.has(slot)) {
             return Ownership::Leaving;
         }
-        let given = self.slots.holding.given.iter().rev().find(|(slots, _)| slots.has(slot));
+        let given = self.slots.slot_record.given.iter().rev().find(|(slots, _)| slots.has(slot));
         given.map_or(Ownership::Leaving, |(slots, to)| Ownership::There(*slots, *to))
     }
 }

@@ -136,13 +136,13 @@ impl Shard {
     /// # Errors
     /// If rows cannot be read, or the slots are not at an end of the shard's range.
     pub fn give(&mut self, slots: Slots, to: ShardId) -> Result<TransferStep> {
-        if let Some(giving) = self.slots.holding.giving.clone() {
+        if let Some(giving) = self.slots.slot_record.giving.clone() {
             return self.go_on_giving(giving);
         }
         if !self.slots.quiet.is_empty() {
             return Ok(TransferStep::Quiet);
         }
-        let own = self.slots.holding.slots;
+        let own = self.slots.slot_record.slots;
         let left = own.shared(slots);
         if left.is_empty() {
             self.slots.index = None;
@@ -265,21 +265,21 @@ impl Shard {
     pub fn begin_giving(&mut self, to: ShardId) -> Result<Outcome> {
         let mut out = Outcome::default();
         let slots = self.slots.quiet;
-        let own = self.slots.holding.slots;
+        let own = self.slots.slot_record.slots;
         let left = own.without(slots).filter(|_| !slots.is_empty() && self.slots.index.is_some());
-        self.slots.holding.slots = left.ok_or_else(|| {
+        self.slots.slot_record.slots = left.ok_or_else(|| {
             Error::internal(format!("shard {} has slots {own}, but has to give {slots}", self.id))
         })?;
         let runs = self.quiet_runs();
         self.slots.quiet = Slots::default();
-        self.slots.holding.giving = Some(SlotTransfer { slots, to, runs, last: None });
+        self.slots.slot_record.giving = Some(SlotTransfer { slots, to, runs, last: None });
         self.slots.letters.clear();
         if let Some(index) = &mut self.slots.index {
             // Runs that come back later are not in the index.
             index.slots = index.slots.without(slots).unwrap_or_default();
             index.forget(slots);
         }
-        self.put_holding(&mut out);
+        self.put_slot_record(&mut out);
         Ok(out)
     }
 
@@ -289,8 +289,8 @@ impl Shard {
         self.read_wakes_again();
     }
 
-    fn put_holding(&self, out: &mut Outcome) {
-        out.batch.put(keys::HOLDING, self.slots.holding.to_bytes());
+    fn put_slot_record(&self, out: &mut Outcome) {
+        out.batch.put(keys::SLOT_RECORD, self.slots.slot_record.to_bytes());
     }
 
     fn go_on_giving(&mut self, mut giving: SlotTransfer) -> Result<TransferStep> {
@@ -300,9 +300,9 @@ impl Shard {
             if self.get(&keys::outbox_message(to, last))?.is_some() {
                 return Ok(TransferStep::Wait);
             }
-            self.slots.holding.gave(giving.slots, to);
-            self.slots.holding.giving = None;
-            self.put_holding(&mut out);
+            self.slots.slot_record.gave(giving.slots, to);
+            self.slots.slot_record.giving = None;
+            self.put_slot_record(&mut out);
             return Ok(TransferStep::Given(Box::new(out)));
         }
         if self.slots.letters.len() >= LETTERS_MAX
@@ -346,8 +346,8 @@ impl Shard {
         if giving.runs.is_empty() {
             giving.last = Some(self.send_letter(to, &Letter::Slots(giving.slots), &mut out));
         }
-        self.slots.holding.giving = Some(giving);
-        self.put_holding(&mut out);
+        self.slots.slot_record.giving = Some(giving);
+        self.put_slot_record(&mut out);
         Ok(TransferStep::Write(Box::new(out)))
     }
 
@@ -468,14 +468,14 @@ impl Shard {
 
     /// Makes this shard the owner of slots whose rows have all arrived.
     fn take_slots(&mut self, slots: Slots) -> Result<Outcome> {
-        let own = self.slots.holding.slots;
-        self.slots.holding.slots = own.with(slots).ok_or_else(|| {
+        let own = self.slots.slot_record.slots;
+        self.slots.slot_record.slots = own.with(slots).ok_or_else(|| {
             Error::internal(format!("shard {} has slots {own}, but gets {slots}", self.id))
         })?;
-        self.slots.holding.given.retain(|(old, _)| !slots.has_all(*old));
+        self.slots.slot_record.given.retain(|(old, _)| !slots.has_all(*old));
         self.slots.index = None;
         let mut out = Outcome::default();
-        self.put_holding(&mut out);
+        self.put_slot_record(&mut out);
         out.effects.push(Effect::Adopt);
         self.read_wakes_again();
         Ok(out)

@@ -88,14 +88,14 @@ impl MetaShell {
         let table = Table::open(ShardId(META), store.clone()).map_err(unread)?;
         let rows = RowsAt { applied: table.applied(), restored: table.restored().map_err(unread)? };
         let founders = cx.setup.nodes();
-        let rules = MetaReplicaOptions {
+        let options = MetaReplicaOptions {
             me: cx.at.node,
             founders: founders.clone(),
             is_alone: post.nodes.is_alone(),
             cluster_id: Uuid::from_u128(u128::from(cx.sched.rng.next()) + 1),
             is_system: |_| false,
         };
-        let replica = Replica::open(table, rules, &moment(post)).map_err(|e| e.to_string())?;
+        let replica = Replica::open(table, options, &moment(post)).map_err(|e| e.to_string())?;
         let unopened = |e| format!("the meta group's log does not open: {e}");
         log.add_replica(GROUP, rows, &founders).map_err(unopened)?;
         Ok(Self { replica, known })

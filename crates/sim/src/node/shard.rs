@@ -111,7 +111,7 @@ pub(crate) struct ShardShell {
 
 impl ShardShell {
     pub(crate) fn new(id: u32, shard: Shard, cx: &NodeContext<'_>, is_alone: bool) -> Self {
-        let rules = ReplicaOptions {
+        let options = ReplicaOptions {
             me: cx.at.node,
             is_alone,
             checkpoint_every: cx.setup.checkpoint_every,
@@ -124,7 +124,7 @@ impl ShardShell {
         };
         Self {
             id,
-            replica: Replica::new(shard, rules, cx.sched.counted()),
+            replica: Replica::new(shard, options, cx.sched.counted()),
             runs: BTreeMap::new(),
             timers: 0,
             wake: 0,

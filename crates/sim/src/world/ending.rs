@@ -160,7 +160,7 @@ impl Simulation {
     pub(crate) fn listed(&self, query: &str) -> Option<Vec<(String, RunId)>> {
         // Only a leader has read all of its shard.
         let leaders = self.leaders()?;
-        let slots = leaders.iter().map(|shell| shell.replica.shard.holding().slots);
+        let slots = leaders.iter().map(|shell| shell.replica.shard.slot_record().slots);
         if !Slots::are_all(slots) || !self.decided().moves.is_empty() {
             return None;
         }

@@ -42,8 +42,9 @@ impl Simulation {
     /// The shard that owns a workflow's slot; none while the slot moves.
     pub(crate) fn owner(&self, workflow_id: &str) -> Option<u32> {
         let slot = slot(crate::setup::NAMESPACE, workflow_id);
-        let has =
-            |id: &u32| self.leader(*id).is_some_and(|s| s.replica.shard.holding().slots.has(slot));
+        let has = |id: &u32| {
+            self.leader(*id).is_some_and(|s| s.replica.shard.slot_record().slots.has(slot))
+        };
         (1..=self.setup.all_shards()).find(has)
     }
 
@@ -88,7 +89,7 @@ impl Simulation {
             let SlotMove { slots, from, to } = order;
             let holds = |shard: ShardId| {
                 let shell = self.leader(shard.0).filter(|shell| shell.replica.is_settled())?;
-                Some(shell.replica.shard.holding().slots)
+                Some(shell.replica.shard.slot_record().slots)
             };
             let is_done = holds(from).is_some_and(|own| own.shared(slots).is_empty())
                 && holds(to).is_some_and(|own| own.has_all(slots));

@@ -81,26 +81,27 @@ pub(crate) struct DriverMemory {
 
 impl DriverMemory {
     /// Decides what to do now.
-    pub(crate) fn decide(&mut self, now: Instant, look: &ClusterView<'_>) -> Decision {
-        let leaders = leaders(look.standings);
-        let mut shards = shard_facts(look.standings, &look.wanted);
+    pub(crate) fn decide(&mut self, now: Instant, cluster: &ClusterView<'_>) -> Decision {
+        let leaders = leaders(cluster.standings);
+        let mut shards = shard_facts(cluster.standings, &cluster.wanted);
         for (shard, (_, standing)) in &leaders {
             self.loads.note(now, *shard, standing.committed);
             if let Some(facts) = shards.get_mut(shard) {
                 facts.load = self.loads.of(*shard);
             }
         }
-        let nodes = self.node_facts(now, look);
+        let nodes = self.node_facts(now, cluster);
         self.tried.retain(|_, at| now.saturating_duration_since(*at) < TRY_AGAIN);
-        let actions = plan(&nodes, &shards, &self.tried.keys().copied().collect(), look.replicas);
+        let actions =
+            plan(&nodes, &shards, &self.tried.keys().copied().collect(), cluster.replicas);
         let is_settled = |shard: &ShardFacts| shard.is_settled && shard.leader != 0;
         let is_quiet = actions.is_empty() && shards.values().all(is_settled);
-        let mut notes = moved_slots(look, &leaders);
-        if look.protocol >= LOST_NODES {
-            notes.extend(lost_nodes(look, &nodes));
-            notes.extend(settled_shards(look, &shards));
+        let mut notes = moved_slots(cluster, &leaders);
+        if cluster.protocol >= LOST_NODES {
+            notes.extend(lost_nodes(cluster, &nodes));
+            notes.extend(settled_shards(cluster, &shards));
         }
-        notes.extend(newer_protocol(look, &nodes));
+        notes.extend(newer_protocol(cluster, &nodes));
         Decision { notes, actions, is_quiet }
     }
 
@@ -109,15 +110,15 @@ impl DriverMemory {
         self.tried.insert((shard, to), now);
     }
 
-    fn node_facts(&mut self, now: Instant, look: &ClusterView<'_>) -> BTreeMap<u64, NodeFacts> {
-        let ClusterView { standings, snapshot, view, .. } = look;
+    fn node_facts(&mut self, now: Instant, cluster: &ClusterView<'_>) -> BTreeMap<u64, NodeFacts> {
+        let ClusterView { standings, snapshot, view, .. } = cluster;
         self.away.retain(|node, _| !view.has(*node));
         let facts = |(node, state)| {
             let is_there = view.has(node);
             // The previous leader of the meta group may have recorded the loss.
             let mut is_away = || {
                 let since = *self.away.entry(node).or_insert(now);
-                let is_long = now.saturating_duration_since(since) >= look.replace_after;
+                let is_long = now.saturating_duration_since(since) >= cluster.replace_after;
                 is_long || snapshot.lost.contains(&node)
             };
             let is_lost = !is_there && is_away();
@@ -127,7 +128,7 @@ impl DriverMemory {
             let zone = snapshot.members.get(&node).map(|m| m.zone.clone()).unwrap_or_default();
             (node, NodeFacts { state, is_there, can_take, is_full, is_lost, zone })
         };
-        snapshot.states(look.founders).into_iter().map(facts).collect()
+        snapshot.states(cluster.founders).into_iter().map(facts).collect()
     }
 }
 
@@ -173,7 +174,7 @@ pub(crate) fn shard_facts(
 
 /// Slot moves that are complete.
 fn moved_slots(
-    look: &ClusterView<'_>,
+    cluster: &ClusterView<'_>,
     leaders: &BTreeMap<ShardId, (u64, &ReplicaStanding)>,
 ) -> Vec<MetaUpdate> {
     let has = |shard| leaders.get(&shard).and_then(|(_, standing)| standing.slots);
@@ -182,24 +183,24 @@ fn moved_slots(
         has(from).is_some_and(|own| own.shared(slots).is_empty())
             && has(to).is_some_and(|own| own.has_all(slots))
     };
-    look.snapshot.moves.iter().filter(is_done).copied().map(MetaUpdate::SlotsMoved).collect()
+    cluster.snapshot.moves.iter().filter(is_done).copied().map(MetaUpdate::SlotsMoved).collect()
 }
 
 /// The lost nodes, if they changed.
-fn lost_nodes(look: &ClusterView<'_>, nodes: &BTreeMap<u64, NodeFacts>) -> Option<MetaUpdate> {
+fn lost_nodes(cluster: &ClusterView<'_>, nodes: &BTreeMap<u64, NodeFacts>) -> Option<MetaUpdate> {
     let is_lost = |facts: &NodeFacts| facts.is_lost && facts.state != MemberState::Removed;
     let lost = nodes.iter().filter(|(_, facts)| is_lost(facts));
     let lost: BTreeSet<u64> = lost.map(|(node, _)| *node).collect();
-    (lost != look.snapshot.lost).then_some(MetaUpdate::Lost(lost))
+    (lost != cluster.snapshot.lost).then_some(MetaUpdate::Lost(lost))
 }
 
 /// Shards whose replicas arrived where they should be, if that is new.
 fn settled_shards(
-    look: &ClusterView<'_>,
+    cluster: &ClusterView<'_>,
     shards: &BTreeMap<ShardId, ShardFacts>,
 ) -> Option<MetaUpdate> {
     let is_news = |id: &ShardId| {
-        look.snapshot.placements.get(id).is_some_and(|placed| !placed.before.is_empty())
+        cluster.snapshot.placements.get(id).is_some_and(|placed| !placed.before.is_empty())
     };
     let settled = shards.iter().filter(|(id, shard)| shard.is_settled && is_news(id));
     let settled: Vec<_> = settled.map(|(id, shard)| (*id, shard.wanted.clone())).collect();
@@ -208,7 +209,10 @@ fn settled_shards(
 
 /// The newest protocol that every node speaks, if it is newer than the recorded one. All nodes must be
 /// reachable.
-fn newer_protocol(look: &ClusterView<'_>, nodes: &BTreeMap<u64, NodeFacts>) -> Option<MetaUpdate> {
+fn newer_protocol(
+    cluster: &ClusterView<'_>,
+    nodes: &BTreeMap<u64, NodeFacts>,
+) -> Option<MetaUpdate> {
     // A lost node that is being drained may never return, so it does not count.
     let stays = |facts: &NodeFacts| match facts.state {
         MemberState::Up => true,
@@ -216,9 +220,10 @@ fn newer_protocol(look: &ClusterView<'_>, nodes: &BTreeMap<u64, NodeFacts>) -> O
         MemberState::Removed => false,
     };
     let stay = nodes.iter().filter(|(_, facts)| stays(facts));
-    let all: Option<Vec<u8>> = stay.map(|(node, _)| look.speaks.get(node).copied()).collect();
+    let all: Option<Vec<u8>> = stay.map(|(node, _)| cluster.speaks.get(node).copied()).collect();
     let newest = all?.into_iter().min()?;
-    (newest > look.snapshot.protocol.max(PROTOCOL_OLDEST)).then_some(MetaUpdate::Protocol(newest))
+    (newest > cluster.snapshot.protocol.max(PROTOCOL_OLDEST))
+        .then_some(MetaUpdate::Protocol(newest))
 }
 
 #[cfg(test)]

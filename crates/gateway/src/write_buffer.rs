@@ -144,43 +144,43 @@ pub(crate) mod tests {
 
     #[test]
     fn small_writes_leave_together() {
-        let (wakes, mut unsent) = (Arc::new(WakeCounter::default()), WriteBuffer::default());
+        let (wakes, mut buffer) = (Arc::new(WakeCounter::default()), WriteBuffer::default());
         let waker = wakes.clone().into();
         let cx = &mut Context::from_waker(&waker);
         let mut client = LimitedWriter { room: usize::MAX, writes: Vec::new() };
         for part in ["headers ", "message ", "trailers"] {
-            assert_eq!(unsent.keep(&[IoSlice::new(part.as_bytes())]), Some(8));
-            assert!(unsent.leave_soon(cx));
+            assert_eq!(buffer.keep(&[IoSlice::new(part.as_bytes())]), Some(8));
+            assert!(buffer.leave_soon(cx));
         }
         assert!(client.writes.is_empty());
         assert_eq!(wakes.count(), 1);
-        assert!(matches!(unsent.send(&mut client, cx), (24, Poll::Ready(Ok(())))));
+        assert!(matches!(buffer.send(&mut client, cx), (24, Poll::Ready(Ok(())))));
         assert_eq!(client.writes, [b"headers message trailers"]);
-        assert!(unsent.is_empty());
+        assert!(buffer.is_empty());
     }
 
     #[test]
     fn a_flush_waits_for_a_client_that_takes_no_more() {
-        let (wakes, mut unsent) = (Arc::new(WakeCounter::default()), WriteBuffer::default());
+        let (wakes, mut buffer) = (Arc::new(WakeCounter::default()), WriteBuffer::default());
         let waker = wakes.clone().into();
         let cx = &mut Context::from_waker(&waker);
         let mut client = LimitedWriter { room: 3, writes: Vec::new() };
-        assert_eq!(unsent.keep(&[IoSlice::new(b"answer")]), Some(6));
-        assert!(matches!(unsent.send(&mut client, cx), (3, Poll::Pending)));
+        assert_eq!(buffer.keep(&[IoSlice::new(b"answer")]), Some(6));
+        assert!(matches!(buffer.send(&mut client, cx), (3, Poll::Pending)));
         // Waking the task now would make it spin until the client reads.
-        assert!(!unsent.leave_soon(cx));
+        assert!(!buffer.leave_soon(cx));
         assert_eq!(wakes.count(), 0);
         client.room = 3;
-        assert!(matches!(unsent.send(&mut client, cx), (3, Poll::Ready(Ok(())))));
+        assert!(matches!(buffer.send(&mut client, cx), (3, Poll::Ready(Ok(())))));
         assert_eq!(client.writes.concat(), b"answer");
     }
 
     #[test]
     fn what_is_kept_is_bounded() {
-        let mut unsent = WriteBuffer::default();
-        assert_eq!(unsent.keep(&[IoSlice::new(&[0; LARGE])]), None);
+        let mut buffer = WriteBuffer::default();
+        assert_eq!(buffer.keep(&[IoSlice::new(&[0; LARGE])]), None);
         let small = [0; LARGE / 2];
-        let kept = std::iter::repeat_with(|| unsent.keep(&[IoSlice::new(&small)])).take(100);
+        let kept = std::iter::repeat_with(|| buffer.keep(&[IoSlice::new(&small)])).take(100);
         assert_eq!(kept.flatten().sum::<usize>(), KEPT_MAX);
     }
 }
