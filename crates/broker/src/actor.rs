@@ -122,8 +122,8 @@ impl BrokerActor {
                 }
                 Action::StickyUnavailable(offer) => source.sticky_unavailable(offer),
                 Action::Offer(offer) => dispatcher.send(owners.offer(offer)),
-                Action::Note(to, note) => dispatcher.send(owners.note(to, note)),
-                Action::TellPlan(plan) => dispatcher.send_each(owners.ask_others(&plan)),
+                Action::Note(to, note) => dispatcher.send(owners.route_note(to, note)),
+                Action::AnnouncePlan(plan) => dispatcher.send_each(owners.broadcast(&plan)),
                 Action::Planned(queue) => dispatcher.send_all(&News::Planned(queue)),
                 Action::Count(queue) => {
                     let (addr, source) = (ctx.address(), source.clone());

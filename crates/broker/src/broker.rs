@@ -140,7 +140,7 @@ impl<C, S: BuildHasher + Default> Broker<C, S> {
             }
             Input::Abandon(sticky) => self.with_known(at, &sticky, Queue::abandon),
             Input::News(news) => self.news(at, news),
-            Input::Note { to, note } => self.note(at, &to, note),
+            Input::Note { to, note } => self.handle_note(at, &to, note),
             Input::Tick => self.tick(at),
             Input::Measure => {
                 self.measure(at);
@@ -314,7 +314,7 @@ impl<C, S: BuildHasher + Default> Broker<C, S> {
         }
         if self.slots.get_mut(key).is_some_and(|slot| std::mem::take(&mut slot.is_leaving)) {
             // Another broker had the partition for a while, and got offers that this one does not know.
-            self.ask_all(at, key);
+            self.refresh_all_shards(at, key);
         }
         self.with_known(at, key, f);
     }

@@ -199,7 +199,7 @@ impl Brokers {
     ) -> PollReply {
         let nanos = u64::try_from(wait.as_nanos()).unwrap_or(u64::MAX);
         let question = BrokerQuestion::poll(partition, poller.clone(), nanos, is_passed_on);
-        match self.dispatcher.ask(node, &question, wait + POLL_GRACE).await {
+        match self.dispatcher.request(node, &question, wait + POLL_GRACE).await {
             Ok(polled) => polled,
             Err(AskError::NotAsked(_)) => PollReply::Moved,
             // The node may have started a task for this poll. No other poll would ever get that task.
@@ -276,7 +276,7 @@ impl Brokers {
             let Some(node) = self.owners().elsewhere(&partition) else {
                 return self.describe_here(partition).await;
             };
-            patience.asked(Instant::now());
+            patience.record_attempt(Instant::now());
             let answer = self.dispatcher.read(node, &question).await;
             let now = Instant::now();
             if answer.is_ok() || now >= patience.refused(now) {
@@ -370,7 +370,7 @@ impl Brokers {
             worker_instance_key: worker_instance_key.clone(),
             identity: identity.clone(),
         };
-        self.dispatcher.send_each(self.owners().ask_others(&question));
+        self.dispatcher.send_each(self.owners().broadcast(&question));
         self.dispatcher.send_all(&News::ShutDown { queues, worker_instance_key, identity });
     }
 

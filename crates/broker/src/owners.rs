@@ -137,7 +137,7 @@ impl<N: Nodes> Owners<N> {
 
     /// Sends a note to a partition.
     #[must_use]
-    pub fn note<C>(&self, to: PartitionKey, note: Note) -> BrokerMessage<C> {
+    pub fn route_note<C>(&self, to: PartitionKey, note: Note) -> BrokerMessage<C> {
         let Some(node) = self.elsewhere(&to) else {
             return BrokerMessage::Here(Input::Note { to, note });
         };
@@ -164,7 +164,7 @@ impl<N: Nodes> Owners<N> {
     }
 
     /// Sends a question to the brokers of all other nodes.
-    pub fn ask_others<C>(&self, question: &BrokerQuestion) -> Vec<BrokerMessage<C>> {
+    pub fn broadcast<C>(&self, question: &BrokerQuestion) -> Vec<BrokerMessage<C>> {
         let (view, me) = (self.nodes.view(), self.nodes.me());
         let others = view.nodes().filter(|node| *node != me);
         others
@@ -174,7 +174,7 @@ impl<N: Nodes> Owners<N> {
 
     /// Makes all queues on all nodes ask a shard for its tasks.
     pub fn refresh<C>(&self, shard: ShardId) -> Vec<BrokerMessage<C>> {
-        let mut messages = self.ask_others(&BrokerQuestion::Refresh { shard });
+        let mut messages = self.broadcast(&BrokerQuestion::Refresh { shard });
         messages.push(BrokerMessage::AllHere(News::Refresh(shard)));
         messages
     }
@@ -184,7 +184,7 @@ impl<N: Nodes> Owners<N> {
     pub fn reroute<C>(&self, queues: &[QueueKey], shard: ShardId) -> Vec<BrokerMessage<C>> {
         let queues = queues.to_vec();
         let question = BrokerQuestion::Rerouted { queues: queues.clone(), shard };
-        let mut messages = self.ask_others(&question);
+        let mut messages = self.broadcast(&question);
         messages.push(BrokerMessage::AllHere(News::Rerouted(queues, shard)));
         messages
     }
@@ -200,7 +200,7 @@ impl<N: Nodes> Owners<N> {
         if attempts == 0 {
             // The nodes that own the queues now ask for the tasks themselves.
             let shards: BTreeSet<ShardId> = offers.iter().map(|offer| offer.shard).collect();
-            let ask = |shard| self.ask_others(&BrokerQuestion::Refresh { shard });
+            let ask = |shard| self.broadcast(&BrokerQuestion::Refresh { shard });
             return shards.into_iter().flat_map(ask).collect();
         }
         let (mut messages, mut by_node) = (Vec::new(), BTreeMap::<u64, Vec<Offer>>::new());

@@ -24,7 +24,7 @@ const WANT_EVERY_MAX: Duration = Duration::from_secs(1);
 const WANT_MEMORY: Duration = Duration::from_secs(2);
 /// How long a partition that moves away still passes on the shards that others handed to it. After that, the
 /// new owner has read all shards.
-const TOLD_MEMORY: Duration = Duration::from_secs(30);
+const HANDOVER_MEMORY: Duration = Duration::from_secs(30);
 /// Most polls that one request asks of each partition.
 const WANT_MAX: usize = 100;
 
@@ -133,7 +133,7 @@ impl Partition {
     }
 
     /// Another partition hands these shards over to this one.
-    pub fn look_at(&mut self, now: Time, shards: &[ShardId]) -> PartitionEffects {
+    pub fn take_over_shards(&mut self, now: Time, shards: &[ShardId]) -> PartitionEffects {
         self.asked = Some(now);
         self.with(now, |queue| shards.iter().flat_map(|shard| queue.refresh(now, *shard)).collect())
     }
@@ -170,7 +170,7 @@ impl Partition {
     pub fn leave(&mut self, now: Time) -> (Handover, Vec<QueueAction>) {
         self.next_want = None;
         let mut left = self.queue.keep(|_| false);
-        let was_asked = self.asked.is_some_and(|at| now.since(at) < TOLD_MEMORY);
+        let was_asked = self.asked.is_some_and(|at| now.since(at) < HANDOVER_MEMORY);
         if !was_asked && !self.queue.was_offered(now) {
             left.shards.clear();
         }

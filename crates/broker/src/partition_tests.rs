@@ -232,7 +232,7 @@ impl PartitionHarness {
             TestMessage::Want { to, by, polls } => self.work(to, |p, now| p.wanted(now, by, polls)),
             TestMessage::Ask { to, shard } => {
                 let to = if to < self.of() { to } else { self.division.partition_of(shard) };
-                self.work(to, |p, now| p.look_at(now, &[shard]));
+                self.work(to, |p, now| p.take_over_shards(now, &[shard]));
             }
             TestMessage::Started { to, life, match_id, is_there } if lives(self, to, life) => {
                 let outcome = match is_there {

@@ -114,7 +114,7 @@ impl Plans {
     /// A queue's partitions and the version of its plan, to tell other nodes. None if the queue has one
     /// partition.
     #[must_use]
-    pub fn to_tell(&self, queue: &QueueKey) -> Option<(Division, u64)> {
+    pub fn to_announce(&self, queue: &QueueKey) -> Option<(Division, u64)> {
         let plan = self.get(queue).filter(|plan| plan.division.partitions() > 1)?;
         Some((plan.division.clone(), plan.version))
     }
@@ -219,7 +219,7 @@ mod tests {
             plans.decide(Time::ZERO, &queue(), Division::plain(8)) > 7,
             "whatever the clock says"
         );
-        let (division, version) = plans.to_tell(&queue()).expect("a plan");
+        let (division, version) = plans.to_announce(&queue()).expect("a plan");
         assert!(!plans.learn(T0 + PLAN_MEMORY, &queue(), division, version));
         plans.expire(T0 + PLAN_MEMORY);
         assert_eq!(plans.divided(), [queue()]);

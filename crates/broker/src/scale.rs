@@ -36,8 +36,8 @@ pub(crate) struct Scale {
 }
 
 impl Scale {
-    /// Notes the load of another partition, in tasks a second.
-    pub(crate) fn told(&mut self, now: Time, partition: u32, load: f64) {
+    /// Records the load of another partition, in tasks a second.
+    pub(crate) fn record_load(&mut self, now: Time, partition: u32, load: f64) {
         self.others.insert(partition, (now, load));
     }
 
@@ -95,7 +95,7 @@ mod tests {
         for _ in 0..seconds {
             *now = *now + Duration::from_secs(1);
             for partition in 1..*current {
-                scale.told(*now, partition, load / f64::from(*current));
+                scale.record_load(*now, partition, load / f64::from(*current));
             }
             *current = scale.decide(*now, load / f64::from(*current), *current, LIMITS);
         }
@@ -124,7 +124,7 @@ mod tests {
     fn a_partition_that_is_silent_counts_no_more_and_a_lower_bound_holds_at_once() {
         let mut scale = Scale::default();
         let now = Time::from_millis(1);
-        scale.told(now, 1, 1_000.0);
+        scale.record_load(now, 1, 1_000.0);
         assert_eq!(scale.decide(now, 0.0, 2, LIMITS), 2);
         let later = now + LOAD_MEMORY;
         assert_eq!(scale.decide(later, 0.0, 2, LIMITS), 2);

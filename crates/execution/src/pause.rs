@@ -45,7 +45,7 @@ impl Turn<'_> {
                 _ => Err(Error::FailedPrecondition("workflow is already paused.".into())),
             };
         }
-        self.state.note_request(RequestKind::Pause, &request.request_id);
+        self.state.record_request(RequestKind::Pause, &request.request_id);
         self.hold_ignorable(
             EventType::WorkflowExecutionPaused,
             Attributes::WorkflowExecutionPausedEventAttributes(
@@ -88,7 +88,7 @@ impl Turn<'_> {
         if !self.state.is_paused() {
             return Err(Error::FailedPrecondition("workflow is not paused.".into()));
         }
-        self.state.note_request(RequestKind::Unpause, &request.request_id);
+        self.state.record_request(RequestKind::Unpause, &request.request_id);
         self.hold_ignorable(
             EventType::WorkflowExecutionUnpaused,
             Attributes::WorkflowExecutionUnpausedEventAttributes(

@@ -71,7 +71,7 @@ impl State {
     }
 
     /// Records a completed request. Requests without an ID are never repetitions.
-    pub fn note_request(&mut self, kind: RequestKind, request_id: &str) {
+    pub fn record_request(&mut self, kind: RequestKind, request_id: &str) {
         if request_id.is_empty() {
             return;
         }

@@ -140,7 +140,7 @@ impl ResetState {
                     let version = a.deployment_version.as_ref().map(|v| v.build_id.clone());
                     let build = version.or(stamp.map(|s| s.build_id.clone())).unwrap_or_default();
                     let time = event.event_time.as_ref().map_or(Time::ZERO, Time::from_proto);
-                    state.note_build(event.event_id, build, stamp.is_some(), checksum, time);
+                    state.record_build(event.event_id, build, stamp.is_some(), checksum, time);
                 }
                 Some(
                     Attributes::WorkflowTaskFailedEventAttributes(_)
@@ -155,10 +155,10 @@ impl ResetState {
                     state.signal_requests.insert(a.request_id.clone(), ());
                 }
                 Some(Attributes::WorkflowExecutionPausedEventAttributes(a)) => {
-                    state.note_request(RequestKind::Pause, &a.request_id);
+                    state.record_request(RequestKind::Pause, &a.request_id);
                 }
                 Some(Attributes::WorkflowExecutionUnpausedEventAttributes(a)) => {
-                    state.note_request(RequestKind::Unpause, &a.request_id);
+                    state.record_request(RequestKind::Unpause, &a.request_id);
                 }
                 _ => {}
             }

@@ -182,7 +182,7 @@ impl Turn<'_> {
         self.state.info.first_task_at = None;
         self.state.info.cancel_request_id.clone_from(&request.request_id);
         if sender.is_none() {
-            self.state.note_request(RequestKind::Cancel, &request.request_id);
+            self.state.record_request(RequestKind::Cancel, &request.request_id);
         }
         let (external_workflow_execution, initiated) = sender.unzip();
         self.hold_event(HistoryEvent {

@@ -227,15 +227,15 @@ impl Turn<'_> {
     pub(crate) fn reject_unprocessed_updates(&mut self) {
         for id in self.state.registry.sent() {
             self.state.registry.take(&id);
-            self.tell_rejection(id, unprocessed_failure());
+            self.report_rejection(id, unprocessed_failure());
         }
     }
 
     /// Tells the caller that the workflow rejected the update. An update from a reset already has callbacks,
     /// since its admission is in history.
-    pub(crate) fn tell_rejection(&mut self, id: String, failure: Failure) {
+    pub(crate) fn report_rejection(&mut self, id: String, failure: Failure) {
         self.update_rejected(&id, &failure);
-        self.tell_update(id, UpdateNews::Rejected(failure));
+        self.report_update(id, UpdateNews::Rejected(failure));
     }
 
     /// Aborts updates that went out with a workflow task whose response was bad. Updates that wait for the
@@ -251,7 +251,7 @@ impl Turn<'_> {
                  failure."
                     .into(),
             );
-            self.tell_update(id, UpdateNews::Aborted(error));
+            self.report_update(id, UpdateNews::Aborted(error));
         }
     }
 
@@ -264,13 +264,13 @@ impl Turn<'_> {
             } else {
                 UpdateNews::Aborted(aborted_by_close())
             };
-            self.tell_update(id, what);
+            self.report_update(id, what);
         }
         self.state.registry.abort(is_continued);
         let open = self.state.updates.iter().filter(|(_, u)| u.is_open());
         let open: Vec<String> = open.map(|(id, _)| id.clone()).collect();
         for id in open {
-            self.tell_update(id, UpdateNews::Recorded);
+            self.report_update(id, UpdateNews::Recorded);
         }
     }
 

@@ -83,16 +83,16 @@ pub fn admission(meta: MetaHandle, peers: Peers, limits: Arc<Limits>, tally: Tal
 
 impl Frontend {
     /// Updates the usage metrics of namespaces, from the shards that this node leads.
-    fn note_usage(&self) {
+    fn record_usage(&self) {
         let snapshot = self.meta().snapshot();
         let usage = self.shards().tally().led_here().into_iter();
         let name = |id: &NamespaceId| Some(snapshot.by_id.get(id)?.name.clone());
-        metrics::note_usage(usage.filter_map(|(id, usage)| Some((name(&id)?, usage))).collect());
+        metrics::record_usage(usage.filter_map(|(id, usage)| Some((name(&id)?, usage))).collect());
     }
 
     /// All metrics of the process, with the names of namespaces.
     pub(crate) fn metrics(&self) -> Vec<MetricFamily> {
-        self.note_usage();
+        self.record_usage();
         let snapshot = self.meta().snapshot();
         let mut families = metrics::gather_with(self.measured_metrics());
         metrics::name_namespaces(&mut families, |id| {

@@ -36,7 +36,7 @@ pub(crate) fn note_given(token: &[u8]) {
 }
 
 /// Records a call that shows who is awake: a worker that ends an activity, or a client that changes an execution.
-pub(crate) fn note_call(rpc: &Rpc, token: Option<&[u8]>) {
+pub(crate) fn record_call(rpc: &Rpc, token: Option<&[u8]>) {
     if !skipping::can_skip() || rpc.effect != RpcEffect::Changes {
         return;
     }
@@ -49,7 +49,7 @@ pub(crate) fn note_call(rpc: &Rpc, token: Option<&[u8]>) {
 }
 
 /// Records that the worker of the activity with this token is gone.
-pub(crate) fn note_lost(token: &[u8]) {
+pub(crate) fn record_lost(token: &[u8]) {
     let Some(attempt) = attempt(token) else { return };
     skipping::note(|skipping| {
         let ended = skipping.connect();

@@ -94,7 +94,7 @@ pub(crate) fn limited(namespace: &str, kind: LimitKind) {
 }
 
 /// Sets the usage gauges. Only the namespaces with the most bytes or the most open executions get their own labels.
-pub(crate) fn note_usage(mut all: Vec<(String, Usage)>) {
+pub(crate) fn record_usage(mut all: Vec<(String, Usage)>) {
     static NAMED: LazyLock<Mutex<HashSet<String>>> = LazyLock::new(Mutex::default);
     let (Some(open), Some(stored)) = (OPEN.as_ref(), STORED.as_ref()) else { return };
     let mut others = Usage::default();

@@ -82,7 +82,7 @@ pub enum Change {
     DeleteEndpoint(Uuid),
     /// See [`Meta::start_batch`].
     StartBatch(BatchName, BatchOrder, u64),
-    /// See [`Meta::note_batch`].
+    /// See [`Meta::record_batch_progress`].
     NoteBatch(BatchName, Uuid, BatchProgress),
     /// See [`Meta::stop_batch`].
     StopBatch(Time, BatchName),
@@ -92,9 +92,9 @@ pub enum Change {
     RaiseProtocol(u8),
     /// See [`Meta::renew`].
     Renew(Time, u32, ShardId, Vec<u64>, Vec<u64>),
-    /// See [`Meta::note_lost`].
+    /// See [`Meta::record_lost`].
     NoteLost(BTreeSet<u64>),
-    /// See [`Meta::note_settled`].
+    /// See [`Meta::record_settled`].
     NoteSettled(Vec<(ShardId, Vec<u64>)>),
     /// See [`Meta::deploy`].
     Deploy(Time, DeploymentName, DeploymentOrder),
@@ -130,8 +130,8 @@ impl Change {
             Change::Register(id, request, max) => {
                 meta.register(id, &request, usize::try_from(max).unwrap_or(usize::MAX))
             }
-            Change::NoteLost(nodes) => Ok(meta.note_lost(nodes)),
-            Change::NoteSettled(shards) => Ok(meta.note_settled(shards)),
+            Change::NoteLost(nodes) => Ok(meta.record_lost(nodes)),
+            Change::NoteSettled(shards) => Ok(meta.record_settled(shards)),
             Change::Cut => Ok(meta.cut()),
             Change::BeginRestore(backup, added) => meta.begin_restore(backup, added),
             Change::EndRestore(backup, rows) => meta.end_restore(backup, &rows),
@@ -159,7 +159,9 @@ impl Change {
             Change::StartBatch(name, order, running_max) => {
                 meta.start_batch(name, order, usize::try_from(running_max).unwrap_or(usize::MAX))
             }
-            Change::NoteBatch(name, id, progress) => meta.note_batch(&name, id, progress),
+            Change::NoteBatch(name, id, progress) => {
+                meta.record_batch_progress(&name, id, progress)
+            }
             Change::StopBatch(now, name) => meta.stop_batch(now, &name),
             Change::ForgetBatches(now) => Ok(meta.forget_batches(now)),
             Change::Deploy(now, name, order) => meta.deploy(now, &name, order),

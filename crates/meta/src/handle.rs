@@ -298,7 +298,7 @@ impl MetaHandle {
         let mut patience = SearchLimit::new(Instant::now(), SEARCH_MAX);
         loop {
             let leader = self.leader();
-            patience.asked(Instant::now());
+            patience.record_attempt(Instant::now());
             let outcome = if leader == self.peers.me() || self.peers.is_alone() {
                 self.decide_here(change.clone()).await
             } else {
@@ -314,15 +314,15 @@ impl MetaHandle {
     }
 
     /// Sends a request to this node's replica.
-    async fn ask(&self, ask: MetaRequest) -> Result<MetaReply> {
+    async fn request(&self, request: MetaRequest) -> Result<MetaReply> {
         let gone = || Error::unavailable("the meta group has stopped on this node");
         let (done, answer) = oneshot::channel();
-        self.inputs.send(Input::Ask(ask, done)).map_err(|_| gone())?;
+        self.inputs.send(Input::Ask(request, done)).map_err(|_| gone())?;
         answer.await.map_err(|_| gone())?
     }
 
     async fn decide_here(&self, change: Change) -> Result<u64> {
-        match tokio::time::timeout(CHANGE_MAX, self.ask(MetaRequest::Change(change))).await {
+        match tokio::time::timeout(CHANGE_MAX, self.request(MetaRequest::Change(change))).await {
             Ok(Ok(MetaReply::Committed(index))) => Ok(index),
             Ok(Ok(other)) => Err(misfit(&other)),
             Ok(Err(error)) => Err(error),
@@ -354,13 +354,12 @@ impl MetaHandle {
             }
             MetaQuestion::Change(change) => wire::to_bytes(&self.decide_here(change).await),
             MetaQuestion::Rows(index, from) => {
-                let page =
-                    self.ask(MetaRequest::Rows(index, from)).await.and_then(
-                        |answer| match answer {
-                            MetaReply::Rows(page) => Ok(page),
-                            other => Err(misfit(&other)),
-                        },
-                    );
+                let page = self.request(MetaRequest::Rows(index, from)).await.and_then(|answer| {
+                    match answer {
+                        MetaReply::Rows(page) => Ok(page),
+                        other => Err(misfit(&other)),
+                    }
+                });
                 wire::to_bytes(&page)
             }
             MetaQuestion::See(index) => {

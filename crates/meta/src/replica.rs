@@ -505,7 +505,7 @@ impl<C> Replica<C> {
         let batch = Batch::decode(data)
             .map_err(|e| Error::internal(format!("meta group: entry {index}: {e}")))?;
         if let Some(copy) = &mut self.copy {
-            copy.note(&batch);
+            copy.record_commit(&batch);
         }
         let is_followed = is_current && self.meta.follow(&batch);
         self.table.apply(index, batch);

@@ -271,7 +271,7 @@ impl Meta {
     }
 
     /// Records the nodes that have been unreachable for so long that their replicas move to other nodes.
-    pub fn note_lost(&mut self, nodes: BTreeSet<u64>) -> Batch {
+    pub fn record_lost(&mut self, nodes: BTreeSet<u64>) -> Batch {
         let mut batch = Batch::default();
         if self.snapshot.lost != nodes {
             batch.put(&b"g"[..], encode(VERSION, &nodes));
@@ -282,7 +282,7 @@ impl Meta {
 
     /// Records that the replicas of shards arrived on these nodes, so the previous nodes are no longer asked.
     /// Ignores shards that were placed again since.
-    pub fn note_settled(&mut self, shards: Vec<(ShardId, Vec<u64>)>) -> Batch {
+    pub fn record_settled(&mut self, shards: Vec<(ShardId, Vec<u64>)>) -> Batch {
         let mut batch = Batch::default();
         for (shard, replicas) in shards {
             let known = self.snapshot.placements.get(&shard);

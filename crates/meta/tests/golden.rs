@@ -79,7 +79,7 @@ fn golden_meta_rows() {
         next: BatchCursor::Page("token".into()),
         ..Default::default()
     };
-    ops.extend(meta.note_batch(&name, id, progress).unwrap().ops);
+    ops.extend(meta.record_batch_progress(&name, id, progress).unwrap().ops);
     let rows: BTreeMap<_, _> = ops.into_iter().collect();
     let rows = rows.into_iter().filter_map(|(k, v)| Some((k.to_vec(), v?.to_vec())));
     let rows: Rows = rows.collect();

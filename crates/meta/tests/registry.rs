@@ -114,11 +114,11 @@ fn who_had_a_shard_before_is_known_until_it_is_settled() {
     assert_eq!(before(&meta), [1, 2, 3]);
     batches.push(meta.place(shard, &[1, 2, 4], &[1, 5, 4]).unwrap());
     assert_eq!(before(&meta), [1, 2, 4, 3], "node 3 may vote still");
-    assert!(meta.note_settled(vec![(shard, vec![1, 2, 4])]).is_empty(), "it was placed since");
-    batches.push(meta.note_settled(vec![(shard, vec![1, 5, 4])]));
+    assert!(meta.record_settled(vec![(shard, vec![1, 2, 4])]).is_empty(), "it was placed since");
+    batches.push(meta.record_settled(vec![(shard, vec![1, 5, 4])]));
     assert!(before(&meta).is_empty());
-    assert!(meta.note_settled(vec![(shard, vec![1, 5, 4])]).is_empty());
-    batches.push(meta.note_lost([2].into()));
-    assert!(meta.note_lost([2].into()).is_empty());
+    assert!(meta.record_settled(vec![(shard, vec![1, 5, 4])]).is_empty());
+    batches.push(meta.record_lost([2].into()));
+    assert!(meta.record_lost([2].into()).is_empty());
     check(&meta, batches);
 }

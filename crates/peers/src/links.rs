@@ -318,7 +318,7 @@ impl Peers {
     pub fn forget(&self, node: u64) {
         let forgotten = self.inner.links.write().remove(&node);
         if forgotten.is_some() {
-            self.look(|watch| watch.forget(node));
+            self.update_table(|watch| watch.forget(node));
         }
     }
 
@@ -407,10 +407,10 @@ impl Peers {
     /// call, and none once it is about to stop.
     pub fn open(&self, is_open: bool) {
         self.inner.is_open.store(is_open, Ordering::SeqCst);
-        self.look(|watch| watch.open(is_open));
+        self.update_table(|watch| watch.open(is_open));
     }
 
-    fn look(&self, change: impl FnOnce(&mut PeerTable)) {
+    fn update_table(&self, change: impl FnOnce(&mut PeerTable)) {
         let view = {
             let mut watch = self.inner.watch.lock();
             change(&mut watch);
@@ -488,8 +488,8 @@ impl Peers {
         let answer = async {
             match topic {
                 // Boxed, since all other questions would carry the size of its future.
-                Topic::Meta => Box::pin(self.ask_alone(to, question)).await,
-                _ => asking.ask(topic.number(), question).await,
+                Topic::Meta => Box::pin(self.request_unary(to, question)).await,
+                _ => asking.request(topic.number(), question).await,
             }
         };
         let late = || Err(AskError::Unknown(format!("node {to} did not answer in time")));
@@ -502,7 +502,7 @@ impl Peers {
     }
 
     /// Asks the meta group on a node, which may not know this one.
-    async fn ask_alone(&self, to: u64, body: Bytes) -> Result<Bytes, AskError> {
+    async fn request_unary(&self, to: u64, body: Bytes) -> Result<Bytes, AskError> {
         let mut freight = self.link(to, |link| link.freight.clone())?;
         let envelope = Envelope { topic: Topic::Meta.number(), body };
         match freight.ask(self.head(envelope)).await {

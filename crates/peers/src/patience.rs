@@ -25,7 +25,7 @@ impl<T: Copy + PartialOrd + Add<Duration, Output = T>> SearchLimit<T> {
     }
 
     /// Records that a node is asked.
-    pub fn asked(&mut self, now: T) {
+    pub fn record_attempt(&mut self, now: T) {
         self.asked = now;
     }
 
@@ -51,13 +51,13 @@ mod tests {
     #[test]
     fn the_limit_counts_from_the_loss_of_the_leader() {
         let mut patience = SearchLimit::new(at(0), Duration::from_secs(8));
-        patience.asked(at(0));
+        patience.record_attempt(at(0));
         assert_eq!(patience.refused(at(20)), at(28), "the leader had the question for 20 s");
         for second in 21..28 {
-            patience.asked(at(second));
+            patience.record_attempt(at(second));
             assert_eq!(patience.refused(at(second)), at(28), "no node leads");
         }
-        patience.asked(at(27));
+        patience.record_attempt(at(27));
         assert_eq!(patience.refused(at(50)), at(58), "the next leader had it, too");
     }
 
@@ -65,7 +65,7 @@ mod tests {
     fn a_question_that_no_leader_takes_ends() {
         let mut patience = SearchLimit::new(at(3), Duration::from_secs(8));
         for second in 3..11 {
-            patience.asked(at(second));
+            patience.record_attempt(at(second));
             assert_eq!(patience.refused(at(second)), at(11));
         }
     }

@@ -194,7 +194,7 @@ impl QuestionSender {
     }
 
     /// Asks, and waits for the answer. If the caller stops waiting, the other end drops the question too.
-    pub(crate) async fn ask(&self, topic: u32, body: Bytes) -> Result<Bytes, AskError> {
+    pub(crate) async fn request(&self, topic: u32, body: Bytes) -> Result<Bytes, AskError> {
         let (answer, answered) = oneshot::channel();
         let id = {
             let mut inner = self.inner.lock();
@@ -337,10 +337,10 @@ mod tests {
         let bodies = (0..300_usize).map(|n| Bytes::from(vec![n as u8; n * n * 6]));
         let asked = bodies.map(|body| {
             let asking = asking.clone();
-            async move { assert!(asking.ask(1, body.clone()).await == Ok(body)) }
+            async move { assert!(asking.request(1, body.clone()).await == Ok(body)) }
         });
         futures::future::join_all(asked).await;
-        let refused = asking.ask(2, Bytes::new()).await;
+        let refused = asking.request(2, Bytes::new()).await;
         assert_eq!(refused, Err(AskError::NotAsked("not now".into())));
         assert!(asking.inner.lock().waiting.is_empty());
     }
@@ -357,7 +357,7 @@ mod tests {
                 std::future::pending().await
             }
         });
-        let asked = asking.ask(1, Bytes::from_static(b"when?"));
+        let asked = asking.request(1, Bytes::from_static(b"when?"));
         assert!(tokio::time::timeout(Duration::from_millis(20), asked).await.is_err());
         let waited = tokio::time::timeout(Duration::from_secs(10), is_gone).await;
         assert!(waited.is_ok_and(|gone| gone.is_err()));
@@ -368,14 +368,14 @@ mod tests {
         let asking = pair(|_, _| std::future::pending());
         let open = {
             let asking = asking.clone();
-            tokio::spawn(async move { asking.ask(1, Bytes::new()).await })
+            tokio::spawn(async move { asking.request(1, Bytes::new()).await })
         };
         while asking.inner.lock().waiting.is_empty() {
             tokio::task::yield_now().await;
         }
         asking.close("gone");
         assert_eq!(open.await.ok(), Some(Err(AskError::Unknown("gone".into()))));
-        let later = asking.ask(1, Bytes::new()).await;
+        let later = asking.request(1, Bytes::new()).await;
         assert!(matches!(later, Err(AskError::NotAsked(_))), "{later:?}");
     }
 
@@ -386,9 +386,9 @@ mod tests {
         let queued = out.queued.clone();
         asking.open(out);
         let body = Bytes::from(vec![0; QUEUED_MAX]);
-        let mut open = Box::pin(asking.ask(1, body.clone()));
+        let mut open = Box::pin(asking.request(1, body.clone()));
         assert!(futures::poll!(&mut open).is_pending());
-        let refused = asking.ask(1, Bytes::from_static(b"?")).await;
+        let refused = asking.request(1, Bytes::from_static(b"?")).await;
         assert!(matches!(refused, Err(AskError::NotAsked(_))), "{refused:?}");
         // The first parts are sent, and then the caller stops waiting.
         let mut questions = Box::pin(questions);

@@ -142,8 +142,8 @@ impl Placement {
             replace_after: self.replace_after,
         };
         let decision = memory.decide(Instant::now(), &cluster);
-        for note in decision.notes {
-            self.note(note).await;
+        for update in decision.updates {
+            self.record(update).await;
         }
         let driven =
             PlacementRound { actions: decision.actions.len(), is_quiet: decision.is_quiet };
@@ -154,7 +154,7 @@ impl Placement {
                     self.meta.place(*shard, before, replicas).await
                 }
                 PlacementAction::Lead { shard, leader, to } => {
-                    memory.note_tried(Instant::now(), *shard, *to);
+                    memory.record_transfer_attempt(Instant::now(), *shard, *to);
                     self.shards.transfer(*shard, *leader, *to).await
                 }
             };
@@ -173,8 +173,8 @@ impl Placement {
     }
 
     /// Records an update in the meta group. If that fails, the next round finds it again.
-    async fn note(&self, note: MetaUpdate) {
-        match note {
+    async fn record(&self, update: MetaUpdate) {
+        match update {
             MetaUpdate::SlotsMoved(order) => {
                 info!(from = %order.from, to = %order.to, slots = %order.slots, "slots moved");
                 if let Err(error) = self.meta.slots_moved(self.founded, order).await {
@@ -183,12 +183,12 @@ impl Placement {
             }
             MetaUpdate::Lost(lost) => {
                 info!(?lost, "lost nodes");
-                if let Err(error) = self.meta.note_lost(lost).await {
+                if let Err(error) = self.meta.record_lost(lost).await {
                     warn!(%error, "the list of lost nodes changed, but that cannot be recorded now");
                 }
             }
             MetaUpdate::Settled(shards) => {
-                if let Err(error) = self.meta.note_settled(shards).await {
+                if let Err(error) = self.meta.record_settled(shards).await {
                     warn!(%error, "replicas moved, but that cannot be recorded now");
                 }
             }

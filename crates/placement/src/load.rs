@@ -35,8 +35,8 @@ struct ShardLoad {
 }
 
 impl Loads {
-    /// Notes how many entries a shard has committed so far.
-    pub fn note(&mut self, now: Instant, shard: ShardId, committed: u64) {
+    /// Records how many entries a shard has committed so far.
+    pub fn record(&mut self, now: Instant, shard: ShardId, committed: u64) {
         let new = || ShardLoad { at: now, committed, watched: Duration::ZERO, per_second: 0.0 };
         let seen = self.seen.entry(shard).or_insert_with(new);
         let passed = now.saturating_duration_since(seen.at);
@@ -162,9 +162,9 @@ mod tests {
         let mut committed = 0;
         for second in 0..=200 {
             let now = began + Duration::from_secs(second);
-            loads.note(now, ShardId(1), committed);
+            loads.record(now, ShardId(1), committed);
             // Too early for a measurement.
-            loads.note(now + Duration::from_millis(1), ShardId(1), committed + 1);
+            loads.record(now + Duration::from_millis(1), ShardId(1), committed + 1);
             match second {
                 59 => assert_eq!(loads.of(ShardId(1)), None),
                 60 => assert_eq!(loads.of(ShardId(1)), Some(100)),

@@ -62,7 +62,7 @@ pub(crate) enum MetaUpdate {
 /// The result of a round.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Decision {
-    pub(crate) notes: Vec<MetaUpdate>,
+    pub(crate) updates: Vec<MetaUpdate>,
     /// Actions, in order.
     pub(crate) actions: Vec<PlacementAction>,
     /// True if there is nothing to do and nothing under way.
@@ -85,7 +85,7 @@ impl DriverMemory {
         let leaders = leaders(cluster.standings);
         let mut shards = shard_facts(cluster.standings, &cluster.wanted);
         for (shard, (_, standing)) in &leaders {
-            self.loads.note(now, *shard, standing.committed);
+            self.loads.record(now, *shard, standing.committed);
             if let Some(facts) = shards.get_mut(shard) {
                 facts.load = self.loads.of(*shard);
             }
@@ -96,17 +96,17 @@ impl DriverMemory {
             plan(&nodes, &shards, &self.tried.keys().copied().collect(), cluster.replicas);
         let is_settled = |shard: &ShardFacts| shard.is_settled && shard.leader != 0;
         let is_quiet = actions.is_empty() && shards.values().all(is_settled);
-        let mut notes = moved_slots(cluster, &leaders);
+        let mut updates = moved_slots(cluster, &leaders);
         if cluster.protocol >= LOST_NODES {
-            notes.extend(lost_nodes(cluster, &nodes));
-            notes.extend(settled_shards(cluster, &shards));
+            updates.extend(lost_nodes(cluster, &nodes));
+            updates.extend(settled_shards(cluster, &shards));
         }
-        notes.extend(newer_protocol(cluster, &nodes));
-        Decision { notes, actions, is_quiet }
+        updates.extend(newer_protocol(cluster, &nodes));
+        Decision { updates, actions, is_quiet }
     }
 
     /// Remembers that a node was asked to lead a shard.
-    pub(crate) fn note_tried(&mut self, now: Instant, shard: ShardId, to: u64) {
+    pub(crate) fn record_transfer_attempt(&mut self, now: Instant, shard: ShardId, to: u64) {
         self.tried.insert((shard, to), now);
     }
 
@@ -293,51 +293,51 @@ mod tests {
         let (mut memory, began) = (DriverMemory::default(), Instant::now());
         let mut scene = Scene::new(&[1, 2]);
         let at = |seconds| began + Duration::from_secs(seconds);
-        assert_eq!(scene.decide(&mut memory, at(0)).notes, []);
-        assert_eq!(scene.decide(&mut memory, at(599)).notes, []);
-        assert_eq!(scene.decide(&mut memory, at(600)).notes, [MetaUpdate::Lost([3].into())]);
+        assert_eq!(scene.decide(&mut memory, at(0)).updates, []);
+        assert_eq!(scene.decide(&mut memory, at(599)).updates, []);
+        assert_eq!(scene.decide(&mut memory, at(600)).updates, [MetaUpdate::Lost([3].into())]);
         scene.snapshot.lost = [3].into();
-        assert_eq!(scene.decide(&mut memory, at(601)).notes, []);
+        assert_eq!(scene.decide(&mut memory, at(601)).updates, []);
         // The next leader of the meta group relies on what this one recorded.
-        assert_eq!(scene.decide(&mut DriverMemory::default(), at(602)).notes, []);
+        assert_eq!(scene.decide(&mut DriverMemory::default(), at(602)).updates, []);
         let back = Scene { snapshot: scene.snapshot, ..Scene::new(&[1, 2, 3]) };
-        assert_eq!(back.decide(&mut memory, at(603)).notes, [MetaUpdate::Lost(BTreeSet::new())]);
+        assert_eq!(back.decide(&mut memory, at(603)).updates, [MetaUpdate::Lost(BTreeSet::new())]);
         // Nodes of an older release could not read the update.
         let older = Scene { protocol: LOST_NODES - 1, ..Scene::new(&[1, 2]) };
         let mut memory = DriverMemory::default();
         older.decide(&mut memory, at(0));
-        assert_eq!(older.decide(&mut memory, at(600)).notes, []);
+        assert_eq!(older.decide(&mut memory, at(600)).updates, []);
     }
 
     #[test]
     fn the_protocol_rises_once_all_nodes_speak_it() {
         let newer = PROTOCOL_OLDEST + 1;
-        let notes =
-            |scene: &Scene| scene.decide(&mut DriverMemory::default(), Instant::now()).notes;
+        let updates =
+            |scene: &Scene| scene.decide(&mut DriverMemory::default(), Instant::now()).updates;
         let mut scene = Scene::new(&[1, 2, 3]);
         scene.speaks = [(1, newer), (2, newer + 1), (3, PROTOCOL_OLDEST)].into();
-        assert_eq!(notes(&scene), []);
+        assert_eq!(updates(&scene), []);
         scene.speaks.insert(3, newer);
-        assert_eq!(notes(&scene), [MetaUpdate::Protocol(newer)]);
+        assert_eq!(updates(&scene), [MetaUpdate::Protocol(newer)]);
         scene.speaks.remove(&3);
-        assert_eq!(notes(&scene), [], "node 3 does not say what it speaks");
+        assert_eq!(updates(&scene), [], "node 3 does not say what it speaks");
         let draining = everspan_meta::Member { state: MemberState::Draining, ..Default::default() };
         scene.snapshot.members.insert(3, draining);
-        assert_eq!(notes(&scene), [], "it may come back");
+        assert_eq!(updates(&scene), [], "it may come back");
         let mut gone = Scene::new(&[1, 2]);
         (gone.speaks, gone.snapshot) = (scene.speaks, scene.snapshot);
         gone.snapshot.lost = [3].into();
-        assert_eq!(notes(&gone), [MetaUpdate::Protocol(newer)]);
+        assert_eq!(updates(&gone), [MetaUpdate::Protocol(newer)]);
     }
 
     #[test]
     fn what_has_arrived_is_noted_once() {
-        let notes =
-            |scene: &Scene| scene.decide(&mut DriverMemory::default(), Instant::now()).notes;
+        let updates =
+            |scene: &Scene| scene.decide(&mut DriverMemory::default(), Instant::now()).updates;
         let mut scene = Scene::new(&[1, 2, 3]);
         let placed = ShardPlacement { wanted: vec![1, 2, 3], before: vec![1, 2, 4] };
         scene.snapshot.placements.insert(ShardId(2), placed);
-        assert_eq!(notes(&scene), [MetaUpdate::Settled(vec![(ShardId(2), vec![1, 2, 3])])]);
+        assert_eq!(updates(&scene), [MetaUpdate::Settled(vec![(ShardId(2), vec![1, 2, 3])])]);
         scene.snapshot.placements.clear();
         let half = Slots { start: 0, end: 10 };
         let order = SlotMove { slots: half, from: ShardId(1), to: ShardId(2) };
@@ -346,11 +346,11 @@ mod tests {
             let led = scene.standings.get_mut(&1).expect("node 1 leads");
             led.iter_mut().zip(slots).for_each(|(standing, slots)| standing.slots = Some(slots));
         };
-        assert_eq!(notes(&scene), [], "nobody says who has them");
+        assert_eq!(updates(&scene), [], "nobody says who has them");
         has(&mut scene, [Slots { start: 5, end: 20 }, Slots { start: 0, end: 5 }]);
-        assert_eq!(notes(&scene), []);
+        assert_eq!(updates(&scene), []);
         has(&mut scene, [Slots { start: 10, end: 20 }, half]);
-        assert_eq!(notes(&scene), [MetaUpdate::SlotsMoved(order)]);
+        assert_eq!(updates(&scene), [MetaUpdate::SlotsMoved(order)]);
     }
 
     #[test]
@@ -359,7 +359,7 @@ mod tests {
         let scene = Scene::new(&[1, 2, 3]);
         let lead = |to| vec![PlacementAction::Lead { shard: ShardId(1), leader: 1, to }];
         assert_eq!(scene.decide(&mut memory, now).actions, lead(2));
-        memory.note_tried(now, ShardId(1), 2);
+        memory.record_transfer_attempt(now, ShardId(1), 2);
         assert_eq!(scene.decide(&mut memory, now).actions, lead(3));
         assert_eq!(scene.decide(&mut memory, now + TRY_AGAIN).actions, lead(2));
     }

@@ -71,7 +71,7 @@ impl RestartMemory {
     ///
     /// A shard whose other replicas are gone does not count. It would keep the node from serving all other shards.
     pub(crate) fn before_ready(&mut self, now: Instant, report: &RestartReport) -> Obstacles {
-        let replicas = self.note(now, report);
+        let replicas = self.record(now, report);
         let leaders = leaders(&report.standings);
         let lags = |(shard, voters): &(ShardId, &BTreeSet<u64>)| {
             let can_vote = |node| replicas.get(&(*shard, node)).is_some_and(|s| s.can_write);
@@ -98,7 +98,7 @@ impl RestartMemory {
         report: &RestartReport,
         meta: &MetaReport,
     ) -> Obstacles {
-        let (me, replicas) = (report.me, self.note(now, report));
+        let (me, replicas) = (report.me, self.record(now, report));
         let mut obstacles = Obstacles::default();
         // A node that cannot write is in no majority.
         if !report.standings.get(&me).is_some_and(|own| own.iter().all(|s| s.can_write)) {
@@ -136,7 +136,7 @@ impl RestartMemory {
     }
 
     /// Remembers a report, and returns its replicas by shard and node.
-    fn note<'a>(&mut self, now: Instant, report: &'a RestartReport) -> Replicas<'a> {
+    fn record<'a>(&mut self, now: Instant, report: &'a RestartReport) -> Replicas<'a> {
         let nodes = report.standings.iter();
         let replicas: Replicas<'a> =
             nodes.flat_map(|(node, all)| all.iter().map(|s| ((s.shard, *node), s))).collect();

@@ -88,9 +88,9 @@ pub(crate) struct RaftGroup {
     /// Why the replica is broken: a peer's message contradicted it, and raft-rs panicked.
     pub(crate) broken: Option<String>,
     /// Term of the last reported `Leader`; 0 if the leadership was lost since.
-    pub(crate) told_term: u64,
+    pub(crate) reported_term: u64,
     /// Index of the last entry that was reported, or that the rows had from the start.
-    pub(crate) told_index: u64,
+    pub(crate) reported_index: u64,
     /// The replica ignores and sends no messages, because it is about to be removed.
     pub(crate) is_silent: bool,
     /// Its rows are damaged, so other replicas should lead.
@@ -98,9 +98,9 @@ pub(crate) struct RaftGroup {
     /// A proposal was refused, and so are all others until the next `Leader`.
     pub(crate) is_fenced: bool,
     /// Leader in the last reported `Follows`; 0 if there is none.
-    pub(crate) told_leader: u64,
+    pub(crate) reported_leader: u64,
     /// Index up to which every replica has the entries, as the leader reported.
-    pub(crate) told_shared: u64,
+    pub(crate) announced_shared: u64,
     /// Ticks since the group was opened, at most [`ELECTION_TICKS`].
     pub(crate) age: usize,
     /// True if the log had the group before this process opened it.
@@ -181,7 +181,7 @@ impl RaftGroup {
             ..raft::Config::default()
         };
         let mut log = log;
-        log.set_told(applied);
+        log.set_reported(applied);
         let mut raw = RawNode::new(&config, log, logger)?;
         // Applied entries are not reported again, but the membership may not have been written since.
         let store = raw.store();
@@ -193,16 +193,16 @@ impl RaftGroup {
             // The only voter does not need to wait for the election timeout.
             raw.campaign()?;
         }
-        let (told_term, broken) = (0, None);
+        let (reported_term, broken) = (0, None);
         let ticked_index = raw.raft.raft_log.last_index();
         Ok(RaftGroup {
             raw,
             wanted: None,
             broken,
-            told_term,
-            told_index: applied,
-            told_leader: 0,
-            told_shared: 0,
+            reported_term,
+            reported_index: applied,
+            reported_leader: 0,
+            announced_shared: 0,
             age: 0,
             is_old: !is_new,
             behind: None,
@@ -233,14 +233,14 @@ impl RaftGroup {
             return u64::MAX;
         }
         if self.raw.raft.state != StateRole::Leader {
-            return self.told_shared;
+            return self.announced_shared;
         }
         self.raw.raft.prs().iter().map(|(_, progress)| progress.matched).min().unwrap_or(0)
     }
 
     /// Records which replicas are offered rows. The log keeps the entries after these rows. A replica that is
     /// already fetching older rows continues with those.
-    pub(crate) fn note_fetching(&mut self, messages: &[Message]) {
+    pub(crate) fn record_fetching(&mut self, messages: &[Message]) {
         for message in messages.iter().filter(|m| m.get_msg_type() == MessageType::MsgSnapshot) {
             let index = message.get_snapshot().get_metadata().index;
             let (at, age) = self.fetching.entry(message.to).or_insert((index, 0));
@@ -309,7 +309,7 @@ impl RaftGroup {
 
     /// True if the replica may become leader. It must also know the membership as of its removal.
     pub(crate) fn may_stand(&self) -> bool {
-        self.told_index >= self.raw.store().floor
+        self.reported_index >= self.raw.store().floor
     }
 
     /// Counts a tick. Returns true if there is something to write or send.
@@ -333,7 +333,7 @@ impl RaftGroup {
     /// True if this replica leads, has reported that, and may take calls.
     pub(crate) fn leads(&self) -> bool {
         let raft = &self.raw.raft;
-        raft.state == StateRole::Leader && self.told_term == raft.term
+        raft.state == StateRole::Leader && self.reported_term == raft.term
     }
 
     /// True if the group has other replicas. A joining replica may know only one of them.
@@ -545,7 +545,7 @@ fn read<F: FileSystem>(
     hard_state.commit = hard_state.commit.max(applied).max(before.0);
     let bytes = entries.iter().map(cost).sum();
     let conf_index = read_index(id, CONF_INDEX, engine)?.unwrap_or(0);
-    let told = applied;
-    let log = Log { hard_state, conf_state, conf_index, floor, before, entries, bytes, told };
+    let reported = applied;
+    let log = Log { hard_state, conf_state, conf_index, floor, before, entries, bytes, reported };
     Ok((log, false))
 }

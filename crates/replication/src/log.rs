@@ -26,7 +26,7 @@ pub(crate) struct Log {
     /// Index at which a removed replica counts again; see `RaftGroup::may_vote`.
     pub(crate) floor: u64,
     /// Index of the last reported entry. The rows include it, or will in a moment.
-    pub(crate) told: u64,
+    pub(crate) reported: u64,
 }
 
 /// Approximate memory use of an entry, in bytes.
@@ -88,8 +88,8 @@ impl Log {
         self.bytes
     }
 
-    pub(crate) fn set_told(&mut self, index: u64) {
-        self.told = index;
+    pub(crate) fn set_reported(&mut self, index: u64) {
+        self.reported = index;
     }
 
     /// Sets the membership as of the entry at `index`.
@@ -113,7 +113,7 @@ impl Log {
         self.entries.clear();
         self.bytes = 0;
         self.before = (index, term);
-        self.told = index;
+        self.reported = index;
         self.hard_state.commit = self.hard_state.commit.max(index);
     }
 
@@ -185,13 +185,13 @@ impl Storage for Log {
     /// Returns a snapshot without rows. The replica that gets it fetches the rows itself.
     fn snapshot(&self, at_least: u64, _: u64) -> raft::Result<Snapshot> {
         // The membership may have been written before the rows.
-        if self.told < at_least.max(self.conf_index).max(1) {
+        if self.reported < at_least.max(self.conf_index).max(1) {
             return Err(StorageError::SnapshotTemporarilyUnavailable.into());
         }
         let mut snapshot = Snapshot::default();
         let meta = snapshot.mut_metadata();
-        meta.index = self.told;
-        meta.term = self.term(self.told)?;
+        meta.index = self.reported;
+        meta.term = self.term(self.reported)?;
         meta.set_conf_state(self.conf_state.clone());
         Ok(snapshot)
     }

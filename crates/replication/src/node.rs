@@ -146,8 +146,8 @@ pub struct RaftNode<F: FileSystem = DefaultFileSystem> {
     pub(crate) written_bytes: u64,
     /// Messages to peers, by group.
     pub(crate) outbox: Vec<(u64, Message)>,
-    /// Notes for followers: node, group, and the index up to which all replicas have the entries.
-    pub(crate) notes: Vec<(u64, u64, u64)>,
+    /// For followers: node, group, and the index up to which all replicas have the entries.
+    pub(crate) shared_indexes: Vec<(u64, u64, u64)>,
     /// Events to report with the next poll.
     pub(crate) news: Vec<(u64, LogEvent)>,
     pub(crate) logger: slog::Logger,
@@ -229,7 +229,7 @@ impl<F: FileSystem> RaftNode<F> {
             spare_batch: None,
             written_bytes: 0,
             outbox: Vec::new(),
-            notes: Vec::new(),
+            shared_indexes: Vec::new(),
             news: Vec::new(),
             logger: slog::Logger::root(slog::Discard, o!()),
         })
@@ -324,7 +324,7 @@ impl<F: FileSystem> RaftNode<F> {
     /// [`Error::Stale`] if the term is over; otherwise see [`RaftNode::propose`].
     pub fn propose_in(&mut self, group: u64, term: u64, seq: u64, data: Bytes) -> Result<()> {
         match self.groups.get(&group) {
-            Some(found) if found.told_term != term => Err(Error::Stale(term)),
+            Some(found) if found.reported_term != term => Err(Error::Stale(term)),
             _ => self.propose(group, seq, data),
         }
     }
@@ -375,14 +375,14 @@ impl<F: FileSystem> RaftNode<F> {
     pub fn compact(&mut self, group: u64, index: u64) -> Result<()> {
         let group_count = self.groups.len();
         let Some(opened) = self.groups.get_mut(&group) else { return Ok(()) };
-        if index > opened.told_index && opened.has_peers() {
+        if index > opened.reported_index && opened.has_peers() {
             // The rows were just restored, and the log does not know it yet.
             return Ok(());
         }
-        if index > opened.told_index {
-            let told = opened.told_index;
+        if index > opened.reported_index {
+            let reported = opened.reported_index;
             return Err(Error::Raft(format!(
-                "group {group} is at entry {told}, and cannot be compacted up to {index}"
+                "group {group} is at entry {reported}, and cannot be compacted up to {index}"
             )));
         }
         let shared = opened.shared_index();
@@ -393,7 +393,7 @@ impl<F: FileSystem> RaftNode<F> {
         if opened.has_peers() && opened.raw.raft.state == StateRole::Leader {
             let others = opened.raw.raft.prs().iter().map(|(node, _)| *node);
             let others = others.filter(|node| *node != self.id);
-            self.notes.extend(others.map(|node| (node, group, shared)));
+            self.shared_indexes.extend(others.map(|node| (node, group, shared)));
         }
         if index > 0 {
             opened.raw.mut_store().compact(index);

@@ -86,7 +86,7 @@ mod tests {
     fn outbox() -> (LogOutbox, impl Fn() -> Vec<Vec<u64>>) {
         let (tx, rx) = mpsc::channel();
         let group = |said| match said {
-            PeerMessage::Message(group, _) | PeerMessage::Note(group, _) => group,
+            PeerMessage::Message(group, _) | PeerMessage::SharedIndex(group, _) => group,
             other => panic!("{other:?}"),
         };
         let groups = move |batch| wire::read(batch).unwrap().into_iter().map(group).collect();
@@ -114,7 +114,7 @@ mod tests {
         outbox.defer(of(1));
         outbox.defer(of(2));
         assert_eq!(sent(), [[1]]);
-        outbox.send_alone(2, |batch| wire::put_note(batch, 3, 9));
+        outbox.send_alone(2, |batch| wire::put_shared_index(batch, 3, 9));
         assert_eq!(sent(), [[2], [3]]);
     }
 }

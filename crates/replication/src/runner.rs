@@ -241,7 +241,7 @@ impl<F: FileSystem> LogDriver<F> {
                     self.has_peers = None;
                     self.node.set_members(group, wanted);
                 }
-                LogCall::Standings(tell) => tell(self.node.standings()),
+                LogCall::Standings(reply) => reply(self.node.standings()),
                 LogCall::Silence { group, is_silent } => self.node.silence(group, is_silent),
                 LogCall::Damaged { group, is_damaged } => self.node.set_damaged(group, is_damaged),
                 LogCall::Remove { group, committed, done } => {
@@ -304,7 +304,9 @@ impl<F: FileSystem> LogDriver<F> {
         };
         for said in said {
             match said {
-                PeerMessage::Note(group, index) => self.node.receive_note(group, index),
+                PeerMessage::SharedIndex(group, index) => {
+                    self.node.receive_shared_index(group, index)
+                }
                 PeerMessage::Fetching(group, node) => self.node.receive_fetching(group, node),
                 PeerMessage::Beat(node, beat) => self.node.receive_beat(node, &beat),
                 PeerMessage::Message(group, message) => match self.node.receive(group, message) {
@@ -339,8 +341,8 @@ impl<F: FileSystem> LogDriver<F> {
             sinks.deliver(std::mem::take(events));
         });
         outbox.defer(node.take_messages());
-        for (to, group, index) in node.take_notes() {
-            outbox.send_alone(to, |batch| wire::put_note(batch, group, index));
+        for (to, group, index) in node.take_shared_indexes() {
+            outbox.send_alone(to, |batch| wire::put_shared_index(batch, group, index));
         }
         for (to, beat) in node.take_beats() {
             outbox.send_alone(to, |batch| wire::put_beat(batch, node.id(), &beat));

@@ -18,21 +18,21 @@ pub(crate) struct Sinks {
 
 impl Sinks {
     /// Passes on these events and those that were held, as far as they are due.
-    pub(crate) fn deliver(&mut self, told: Vec<(u64, LogEvent)>) {
+    pub(crate) fn deliver(&mut self, reported: Vec<(u64, LogEvent)>) {
         let mut by_group = GroupEvents::default();
-        for (group, event) in told {
+        for (group, event) in reported {
             by_group.entry(group).or_default().push(event);
         }
         let due = self.held.pass(Instant::now(), by_group);
-        self.tell(due);
+        self.dispatch(due);
     }
 
     pub(crate) fn release_held(&mut self) {
         let held = self.held.release();
-        self.tell(held);
+        self.dispatch(held);
     }
 
-    fn tell(&mut self, by_group: GroupEvents) {
+    fn dispatch(&mut self, by_group: GroupEvents) {
         for (group, events) in by_group {
             if let Some(sink) = self.by_group.get_mut(&group) {
                 sink(events);

@@ -1,4 +1,4 @@
-//! The messages between the logs of two nodes, as bytes: Raft messages of many groups, and notes.
+//! The messages between the logs of two nodes, as bytes: Raft messages of many groups, and news about them.
 //!
 //! ```text
 //! 1  group (8 bytes)  length (4 bytes)  the message, as protobuf
@@ -18,7 +18,7 @@ use crate::{
 };
 
 const MESSAGE: u8 = 1;
-const NOTE: u8 = 2;
+const SHARED_INDEX: u8 = 2;
 const FETCHING: u8 = 3;
 const BEAT: u8 = 4;
 
@@ -27,8 +27,8 @@ const BEAT: u8 = 4;
 pub(crate) enum PeerMessage {
     /// A Raft message of a group.
     Message(u64, Message),
-    /// See [`crate::RaftNode::receive_note`].
-    Note(u64, u64),
+    /// See [`crate::RaftNode::receive_shared_index`].
+    SharedIndex(u64, u64),
     /// See [`crate::RaftNode::receive_fetching`].
     Fetching(u64, u64),
     /// See [`crate::RaftNode::receive_beat`].
@@ -49,9 +49,9 @@ pub(crate) fn put_message(out: &mut BytesMut, group: u64, message: &Message) -> 
     written.map_err(|e| Error::Raft(format!("cannot encode a message: {e}")))
 }
 
-/// Appends a note.
-pub(crate) fn put_note(out: &mut BytesMut, group: u64, index: u64) {
-    out.put_u8(NOTE);
+/// Appends the index up to which all replicas have the entries.
+pub(crate) fn put_shared_index(out: &mut BytesMut, group: u64, index: u64) {
+    out.put_u8(SHARED_INDEX);
     out.put_u64_le(group);
     out.put_u64_le(index);
 }
@@ -109,7 +109,9 @@ pub(crate) fn read(mut raw: Bytes) -> Result<Vec<PeerMessage>> {
                 let message = Message::parse_from_carllerche_bytes(&message);
                 PeerMessage::Message(group, message.map_err(|_| bad())?)
             }
-            NOTE => PeerMessage::Note(group, raw.try_get_u64_le().map_err(|_| bad())?),
+            SHARED_INDEX => {
+                PeerMessage::SharedIndex(group, raw.try_get_u64_le().map_err(|_| bad())?)
+            }
             FETCHING => PeerMessage::Fetching(group, raw.try_get_u64_le().map_err(|_| bad())?),
             BEAT => {
                 let mut groups = || read_groups(&mut raw).ok_or_else(bad);
@@ -136,7 +138,7 @@ mod tests {
         message.set_entries(vec![entry].into());
         let mut out = BytesMut::new();
         put_message(&mut out, 7, &message).unwrap();
-        put_note(&mut out, 8, 9);
+        put_shared_index(&mut out, 8, 9);
         put_message(&mut out, 0, &message).unwrap();
         put_fetching(&mut out, 5, 6);
         let beat = Beat { leads: GroupSet([(0, 6), (9, 1)].into()), strange: GroupSet::default() };
@@ -144,8 +146,8 @@ mod tests {
         let raw = out.freeze();
         let said = read(raw.clone()).unwrap();
         let message = |group| PeerMessage::Message(group, message.clone());
-        let (note, fetching) = (PeerMessage::Note(8, 9), PeerMessage::Fetching(5, 6));
-        assert_eq!(said, [message(7), note, message(0), fetching, PeerMessage::Beat(2, beat)]);
+        let (shared, fetching) = (PeerMessage::SharedIndex(8, 9), PeerMessage::Fetching(5, 6));
+        assert_eq!(said, [message(7), shared, message(0), fetching, PeerMessage::Beat(2, beat)]);
         for length in 1..raw.len() {
             // A prefix decodes only if it ends after one of the five messages.
             let part = read(raw.slice(..length));

@@ -114,7 +114,7 @@ impl Driver for Server {
         spans::are_on()
     }
 
-    fn note_submitted(&self, caller: &mut Caller) {
+    fn on_submitted(&self, caller: &mut Caller) {
         if let Caller::Traced(_, spans) = caller {
             spans.begin_log();
         }

@@ -179,7 +179,7 @@ impl<D: Driver> Replica<D> {
             self.act(Action::After(TICK, SelfMessage::Tick));
         }
         match input {
-            Input::Ask(ask, caller) => self.ask(at, ask, caller),
+            Input::Ask(ask, caller) => self.handle_request(at, ask, caller),
             Input::News(events) => {
                 events.into_iter().for_each(|event| self.news(at, event));
                 self.checkpoint_if_large(at);
@@ -196,7 +196,7 @@ impl<D: Driver> Replica<D> {
         std::mem::take(&mut self.actions)
     }
 
-    fn ask(&mut self, at: &ReplicaContext<'_, D>, ask: Ask, caller: D::Caller) {
+    fn handle_request(&mut self, at: &ReplicaContext<'_, D>, ask: Ask, caller: D::Caller) {
         if !self.is_damaged {
             self.see_to_damage(at);
         }
@@ -312,7 +312,7 @@ impl<D: Driver> Replica<D> {
         }
         let batch = Batch::decode(data).map_err(|e| e.to_string())?;
         if let Some(copy) = &mut self.copy {
-            copy.note(&batch);
+            copy.record_commit(&batch);
         }
         // While a copy runs, the rows do not match any single log entry.
         let mark = mark_of(&batch).filter(|_| self.copy.is_none());
@@ -320,7 +320,7 @@ impl<D: Driver> Replica<D> {
         if let Some(mark) = mark {
             self.sum_up(index, &mark);
         }
-        self.feeds.note(index, data);
+        self.feeds.record(index, data);
         Ok(())
     }
 

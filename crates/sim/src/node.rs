@@ -477,7 +477,7 @@ impl NodeProcess {
                     }
                 }
                 MailboxMessage::Log(LogMessage::Note(group, index)) => {
-                    self.log.receive_note(group, index)
+                    self.log.receive_shared_index(group, index)
                 }
                 MailboxMessage::Log(LogMessage::Fetching(group, node)) => {
                     self.log.receive_fetching(group, node);
@@ -547,7 +547,7 @@ impl NodeProcess {
         for (node, messages) in by_node {
             cx.send(node, PeerMessage::Log(messages));
         }
-        for (node, group, index) in self.log.take_notes() {
+        for (node, group, index) in self.log.take_shared_indexes() {
             cx.send(node, PeerMessage::Note(group, index));
         }
         let mut by_shard: BTreeMap<u32, Vec<LogEvent>> = BTreeMap::new();

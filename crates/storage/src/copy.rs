@@ -131,13 +131,13 @@ impl TableCopy {
     /// Starts the request for the next page. Returns the index that the source must have applied, and the
     /// first key. The page then includes all earlier writes of log entries here.
     #[must_use]
-    pub fn ask(&mut self, table: &Table) -> (u64, Bytes) {
+    pub fn begin_request(&mut self, table: &Table) -> (u64, Bytes) {
         self.written.clear();
         (self.index().max(table.applied()), self.next.clone())
     }
 
-    /// Notes an entry that was committed during the copy. The caller also applies it to the table.
-    pub fn note(&mut self, batch: &Batch) {
+    /// Records an entry that was committed during the copy. The caller also applies it to the table.
+    pub fn record_commit(&mut self, batch: &Batch) {
         if self.at.is_some() {
             self.restart();
         } else {
@@ -311,7 +311,7 @@ mod tests {
                 let from = table.applied() as usize;
                 for (n, ops) in log.iter().enumerate().take(until).skip(from) {
                     let batch = batch(ops);
-                    copying.note(&batch);
+                    copying.record_commit(&batch);
                     table.apply(n as u64 + 1, batch);
                 }
             };
@@ -320,7 +320,7 @@ mod tests {
             table.apply(0, batch(&damage));
             let mut copying = TableCopy::over_damage();
             while !copying.is_done() {
-                let (_, next) = copying.ask(&table);
+                let (_, next) = copying.begin_request(&table);
                 let page = ahead.page(&next, 200).unwrap();
                 let applied = table.applied() as usize;
                 apply(&mut table, &mut copying, applied + own_each);

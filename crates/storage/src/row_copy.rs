@@ -82,9 +82,9 @@ impl RowCopy {
         self.copying.is_whole(table)
     }
 
-    /// See [`TableCopy::note`].
-    pub fn note(&mut self, batch: &Batch) {
-        self.copying.note(batch);
+    /// See [`TableCopy::record_commit`].
+    pub fn record_commit(&mut self, batch: &Batch) {
+        self.copying.record_commit(batch);
     }
 
     /// See [`TableCopy::restart`].
@@ -95,7 +95,7 @@ impl RowCopy {
     /// Requests the next page. Each request needs its own `number`.
     pub fn fetch(&mut self, table: &Table, number: u64) -> Fetch {
         self.asked = number;
-        let (index, from) = self.copying.ask(table);
+        let (index, from) = self.copying.begin_request(table);
         Fetch { node: self.from, index, from, number }
     }
 

@@ -234,7 +234,9 @@ impl Table {
         if let Some(value) = self.frozen.as_ref().and_then(|f| f.rows.get(key)) {
             return Ok(value.clone());
         }
-        let read = || self.store.get(&prefixed(self.shard, key)).map_err(|error| self.noted(error));
+        let read = || {
+            self.store.get(&prefixed(self.shard, key)).map_err(|error| self.record_damage(error))
+        };
         match self.lookups.as_ref().filter(|lookups| lookups.is_for(key)) {
             Some(lookups) => lookups.get(key, read),
             None if self.is_beyond_stored(key) => Ok(None),
@@ -243,7 +245,7 @@ impl Table {
     }
 
     /// Records damage, because the reader may treat the error like any other.
-    fn noted(&self, error: Error) -> Error {
+    fn record_damage(&self, error: Error) -> Error {
         if let Error::Corrupt(what) = &error {
             // Only the first damage is kept.
             let _ = self.damage.set(what.clone());

@@ -120,7 +120,10 @@ impl Dispatcher {
             BrokerMessage::There(outgoing) => {
                 let this = self.clone();
                 tokio::spawn(async move {
-                    if this.ask::<()>(outgoing.node, &outgoing.question, ANSWER_MAX).await.is_err()
+                    if this
+                        .request::<()>(outgoing.node, &outgoing.question, ANSWER_MAX)
+                        .await
+                        .is_err()
                     {
                         this.retry(outgoing).await;
                     }
@@ -135,7 +138,7 @@ impl Dispatcher {
     }
 
     /// Sends a question to a node and waits for the answer.
-    pub(crate) async fn ask<T: DeserializeOwned>(
+    pub(crate) async fn request<T: DeserializeOwned>(
         &self,
         node: u64,
         question: &BrokerQuestion,
@@ -147,7 +150,7 @@ impl Dispatcher {
         wire::from_bytes(&answer).map_err(bad)
     }
 
-    /// Like `ask`, for questions without side effects.
+    /// Like `request`, for questions without side effects.
     ///
     /// # Errors
     /// `UNAVAILABLE` if there is no answer.
@@ -156,7 +159,7 @@ impl Dispatcher {
         node: u64,
         question: &BrokerQuestion,
     ) -> Result<T> {
-        let answer = self.ask(node, question, ANSWER_MAX).await;
+        let answer = self.request(node, question, ANSWER_MAX).await;
         answer.map_err(|e| Error::unavailable(e.to_string()))
     }
 
@@ -189,7 +192,7 @@ impl Dispatcher {
                 self.send(BrokerMessage::There(OutgoingQuestion::to(node, question)));
             }
             let outgoing = OutgoingQuestion::offers(node, std::mem::take(&mut batch));
-            if self.ask::<()>(node, &outgoing.question, ANSWER_MAX).await.is_err() {
+            if self.request::<()>(node, &outgoing.question, ANSWER_MAX).await.is_err() {
                 // Retry in the background: the next tasks must not wait for a node that may be gone.
                 let this = self.clone();
                 tokio::spawn(async move { this.retry(outgoing).await });

@@ -189,7 +189,7 @@ pub enum Action<C> {
     /// Send a note to a partition.
     Note(PartitionKey, Note),
     /// Tell the other nodes a queue's partitions.
-    TellPlan(BrokerQuestion),
+    AnnouncePlan(BrokerQuestion),
     /// Send [`News::Planned`] to all brokers of this node.
     Planned(QueueKey),
     /// Count a queue's waiting tasks in all shards. The result is [`Input::Counted`].

@@ -32,7 +32,7 @@ impl<C, S: BuildHasher + Default> Broker<C, S> {
     }
 
     /// Makes a partition ask all of its shards for their tasks.
-    pub(super) fn ask_all(&mut self, at: Moment<'_>, key: &PartitionKey) {
+    pub(super) fn refresh_all_shards(&mut self, at: Moment<'_>, key: &PartitionKey) {
         for shard in at.driver.shards() {
             if self.slots.get(key).is_some_and(|slot| slot.partition.has(shard)) {
                 self.with_known(at, key, |queue, now| queue.refresh(now, shard));
@@ -44,7 +44,7 @@ impl<C, S: BuildHasher + Default> Broker<C, S> {
     pub(super) fn nodes_changed(&mut self, at: Moment<'_>) {
         for key in self.keys() {
             if self.settle(at, &key) {
-                self.ask_all(at, &key);
+                self.refresh_all_shards(at, &key);
             }
         }
         self.open_all(at);
@@ -65,14 +65,14 @@ impl<C, S: BuildHasher + Default> Broker<C, S> {
         for key in self.keys() {
             if self.settle(at, &key)
                 && key.number == 0
-                && let Some((division, version)) = plans.to_tell(&key.queue)
+                && let Some((division, version)) = plans.to_announce(&key.queue)
             {
                 if let Some(better) = at.driver.leaders().and_then(|led| division.improved(&led)) {
                     self.actions.extend(replan(at, &key.queue, better));
                     continue;
                 }
                 let plan = BrokerQuestion::plan(key.queue.clone(), &division, version);
-                self.actions.push(Action::TellPlan(plan));
+                self.actions.push(Action::AnnouncePlan(plan));
                 plans.learn(at.now, &key.queue, division, version);
             }
         }
@@ -99,7 +99,7 @@ impl<C, S: BuildHasher + Default> Broker<C, S> {
             self.pass_on(at, key, left);
         }
         if is_here && was_leaving {
-            self.ask_all(at, key);
+            self.refresh_all_shards(at, key);
         }
         is_here
     }
@@ -157,7 +157,7 @@ impl<C, S: BuildHasher + Default> Broker<C, S> {
     }
 
     /// Handles a note from another partition.
-    pub(super) fn note(&mut self, at: Moment<'_>, to: &PartitionKey, note: Note) {
+    pub(super) fn handle_note(&mut self, at: Moment<'_>, to: &PartitionKey, note: Note) {
         match note {
             Note::Want { by, polls } => {
                 self.work(at, to, |partition| partition.wanted(at.now, by, polls));
@@ -168,11 +168,11 @@ impl<C, S: BuildHasher + Default> Broker<C, S> {
             }
             Note::Ask { shards } => {
                 self.with(at, to, |_, _| Vec::new());
-                self.work(at, to, |partition| partition.look_at(at.now, &shards));
+                self.work(at, to, |partition| partition.take_over_shards(at.now, &shards));
             }
             Note::Load { of, tasks_per_second } => {
                 if let Some(slot) = self.slots.get_mut(to) {
-                    slot.scale.told(at.now, of, tasks_per_second);
+                    slot.scale.record_load(at.now, of, tasks_per_second);
                 }
             }
         }
@@ -223,5 +223,5 @@ impl<C, S: BuildHasher + Default> Broker<C, S> {
 fn replan<C>(at: Moment<'_>, queue: &QueueKey, division: Division) -> [Action<C>; 2] {
     let version = at.driver.plans().decide(at.now, queue, division.clone());
     let plan = BrokerQuestion::plan(queue.clone(), &division, version);
-    [Action::TellPlan(plan), Action::Planned(queue.clone())]
+    [Action::AnnouncePlan(plan), Action::Planned(queue.clone())]
 }

@@ -109,8 +109,8 @@ impl Turn<'_> {
             worker_version: started_by(poller),
         });
         activity.last_worker_identity.clone_from(&poller.identity);
-        self.note_attempt();
-        self.note_sdk(&poller.sdk);
+        self.record_attempt();
+        self.record_sdk(&poller.sdk);
     }
 
     /// Finds the activity of a worker's report. `must_be_started` is false only for a completion by ID, which
@@ -186,7 +186,7 @@ impl Turn<'_> {
                 identity: identity.to_owned(),
                 ..ActivityStarted::default()
             });
-            self.note_attempt();
+            self.record_attempt();
         }
         self.hold_started_event(id);
         self.hold(
@@ -229,7 +229,7 @@ impl Turn<'_> {
             activity.last_attempt_complete_time = Some(now);
             activity.last_attempt_reported = true;
             if has_details {
-                self.note_heartbeat();
+                self.count_heartbeat();
             }
         }
         let failure_or_empty = failure.clone().unwrap_or_default();
@@ -331,7 +331,7 @@ impl Turn<'_> {
             paused: activity.paused.is_some(),
             reset: activity.reset,
         };
-        self.note_heartbeat();
+        self.count_heartbeat();
         Ok(told)
     }
 
@@ -349,7 +349,7 @@ impl Turn<'_> {
         let Err(retry_state) = self.retry_activity(id, &failure, false) else { return false };
         if retry_state == RetryState::Timeout
             && kind != TimeoutType::ScheduleToStart
-            && !self.tells_whole_timeout(kind)
+            && !self.reports_schedule_to_close(kind)
         {
             failure = timeout_failure(
                 "Not enough time to schedule next retry before activity ScheduleToClose \
@@ -363,7 +363,7 @@ impl Turn<'_> {
         failure.cause = cause.map(Box::new);
         self.withdraw_activity(id);
         self.hold_started_event(id);
-        self.note_timeout(kind);
+        self.record_timeout(kind);
         self.hold(
             EventType::ActivityTaskTimedOut,
             Attributes::ActivityTaskTimedOutEventAttributes(ActivityTaskTimedOutEventAttributes {

@@ -216,7 +216,7 @@ impl Turn<'_> {
         if ids.iter().filter_map(|id| self.state.activities.get(id)).any(is_others) {
             return Err(Error::FailedPrecondition("activity is already paused".into()));
         }
-        self.state.note_request(RequestKind::PauseActivity, &named);
+        self.state.record_request(RequestKind::PauseActivity, &named);
         self.pause_each(&ids, pause);
         Ok(())
     }
@@ -337,7 +337,9 @@ impl Turn<'_> {
                 changed.push((activity, is_moved.then_some(due)));
             }
         }
-        self.note_activity_queues(changed.iter().map(|(activity, _)| activity.task_queue.as_str()));
+        self.record_activity_queues(
+            changed.iter().map(|(activity, _)| activity.task_queue.as_str()),
+        );
         for (mut activity, due) in changed {
             let id = activity.scheduled_event_id;
             self.withdraw_activity(id);

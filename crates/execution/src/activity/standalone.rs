@@ -30,7 +30,7 @@ impl Turn<'_> {
     }
 
     /// Records that a worker started an attempt.
-    pub(super) fn note_attempt(&mut self) {
+    pub(super) fn record_attempt(&mut self) {
         let now = self.ctx.now;
         let Some(standalone) = self.standalone_mut() else { return };
         standalone.first_started.get_or_insert(now);
@@ -38,7 +38,7 @@ impl Turn<'_> {
     }
 
     /// Records the SDK of the worker that started an attempt.
-    pub(super) fn note_sdk(&mut self, sdk: &Sdk) {
+    pub(super) fn record_sdk(&mut self, sdk: &Sdk) {
         if self.state.standalone_activity().is_some() && *self.state.worker_sdk != *sdk {
             *self.state.worker_sdk = sdk.clone();
         }
@@ -46,7 +46,7 @@ impl Turn<'_> {
 
     /// Records that the last attempt timed out. The outcome may not show it, since it first says that no time
     /// was left for another attempt.
-    pub(super) fn note_timeout(&mut self, kind: TimeoutType) {
+    pub(super) fn record_timeout(&mut self, kind: TimeoutType) {
         let name = match kind {
             TimeoutType::StartToClose => "StartToClose",
             TimeoutType::Heartbeat => "Heartbeat",
@@ -63,7 +63,7 @@ impl Turn<'_> {
     }
 
     /// Counts a heartbeat.
-    pub(super) fn note_heartbeat(&mut self) {
+    pub(super) fn count_heartbeat(&mut self) {
         if let Some(standalone) = self.standalone_mut() {
             standalone.heartbeats += 1;
         }
@@ -71,7 +71,7 @@ impl Turn<'_> {
 
     /// True if a schedule-to-close timeout is reported as such. An activity of a workflow reports that no
     /// time was left for a retry.
-    pub(super) fn tells_whole_timeout(&self, kind: TimeoutType) -> bool {
+    pub(super) fn reports_schedule_to_close(&self, kind: TimeoutType) -> bool {
         self.state.is_standalone() && kind == TimeoutType::ScheduleToClose
     }
 

@@ -111,7 +111,7 @@ pub(crate) fn apply_all(
     // A workflow may not close while it has unseen events. Events that its own commands cause do not count.
     // They are lost in the close.
     let is_unaware = !turn.state.buffered.is_empty();
-    turn.note_activity_queues(commands.iter().filter_map(activity_queue));
+    turn.record_activity_queues(commands.iter().filter_map(activity_queue));
     for command in commands {
         if command.command_type() == CommandType::ProtocolMessage {
             protocol_message::apply(turn, command, &mut messages)?;

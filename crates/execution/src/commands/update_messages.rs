@@ -223,14 +223,14 @@ fn accept(turn: &mut Turn<'_>, id: &str, a: &Acceptance) -> Result<(), CommandEr
         ),
         links,
     );
-    turn.tell_update(id.to_owned(), UpdateNews::Recorded);
+    turn.report_update(id.to_owned(), UpdateNews::Recorded);
     Ok(())
 }
 
 fn reject(turn: &mut Turn<'_>, id: &str, r: Rejection) -> Result<(), CommandError> {
     check_state(turn, id, "Rejection", turn.state.registry.get(id).is_some())?;
     turn.state.registry.take(id);
-    turn.tell_rejection(id.to_owned(), r.failure.unwrap_or_default());
+    turn.report_rejection(id.to_owned(), r.failure.unwrap_or_default());
     Ok(())
 }
 
@@ -265,6 +265,6 @@ fn respond(turn: &mut Turn<'_>, id: &str, mut r: Response) -> Result<(), Command
         ),
     );
     turn.update_completed(id);
-    turn.tell_update(id.to_owned(), UpdateNews::Recorded);
+    turn.report_update(id.to_owned(), UpdateNews::Recorded);
     Ok(())
 }

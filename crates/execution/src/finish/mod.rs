@@ -49,7 +49,7 @@ impl Turn<'_> {
                 self.state.info.workflow_task = None;
             }
             if self.was_running {
-                self.tell_of_close();
+                self.notify_of_close();
             }
         }
         self.state.report_failing_activities();
@@ -74,7 +74,7 @@ impl Turn<'_> {
             next: self.next,
             is_soft: false,
             updates: self.updates,
-            look_again: self.state.look_again(self.ctx.now),
+            next_worker_check: self.state.next_worker_check(self.ctx.now),
         }
     }
 }

@@ -16,18 +16,18 @@ use crate::{
 impl Turn<'_> {
     /// Tells others that the run closed: the parent, unless another run follows, and the children, by their
     /// close policies.
-    pub(super) fn tell_of_close(&mut self) {
+    pub(super) fn notify_of_close(&mut self) {
         // Drop the starts of children that this very change initiated.
         self.messages.retain(|m| !m.is_start());
         let is_reset = self.events.iter().any(is_reset);
         let is_last = self.state.info.new_run_id.is_empty() && !is_reset;
         if is_last {
-            self.tell_starter(self.state.info.parent.clone());
-            self.tell_starter(self.state.info.scheduled_by.clone());
-            self.tell_callbacks();
+            self.notify_starter(self.state.info.parent.clone());
+            self.notify_starter(self.state.info.scheduled_by.clone());
+            self.complete_callbacks();
         }
         if !is_reset {
-            self.tell_update_callbacks();
+            self.complete_update_callbacks();
         }
         if is_reset && self.state.info.reset_to.is_some() {
             // The next run takes over the children.
@@ -58,7 +58,7 @@ impl Turn<'_> {
     }
 
     /// Tells the parent or the schedule of this chain that it closed.
-    fn tell_starter(&mut self, starter: Option<Parent>) {
+    fn notify_starter(&mut self, starter: Option<Parent>) {
         let Some(starter) = starter else { return };
         let closes = |event: &&HistoryEvent| closing_status(event.event_type()).is_some();
         let Some(event) = self.events.iter().rev().find(closes) else { return };
@@ -81,9 +81,9 @@ impl Turn<'_> {
     /// Tells the starter (a parent, a schedule or an operation) that its workflow ended with this run. A
     /// reset closed the run, but the workflow ID continues as another workflow.
     pub fn abandon_starters(&mut self) {
-        self.tell_starter(self.state.info.parent.clone());
-        self.tell_starter(self.state.info.scheduled_by.clone());
-        self.tell_callbacks();
-        self.tell_update_callbacks();
+        self.notify_starter(self.state.info.parent.clone());
+        self.notify_starter(self.state.info.scheduled_by.clone());
+        self.complete_callbacks();
+        self.complete_update_callbacks();
     }
 }

@@ -18,7 +18,7 @@ const BUILD_IDS_BYTES_MAX: usize = 2 * 1024;
 impl State {
     /// Records a build that completed a task. It goes into the search attribute `BuildIds`. If this is the
     /// build's first task in the chain, it also becomes a reset point.
-    pub(crate) fn note_build(
+    pub(crate) fn record_build(
         &mut self,
         id: i64,
         build_id: String,
@@ -27,9 +27,9 @@ impl State {
         time: Time,
     ) {
         if self.behavior() == VersioningBehavior::Unspecified {
-            self.note_build_attribute(&build_id);
+            self.add_to_build_ids(&build_id);
         } else {
-            self.note_versioned_builds(is_stamped.then_some(&build_id));
+            self.record_versioned_builds(is_stamped.then_some(&build_id));
         }
         self.add_reset_point(id, build_id, checksum, time);
     }
@@ -57,7 +57,7 @@ impl State {
 
     /// Adds the version of a pinned run to `BuildIds`, then the builds from workers that use the older
     /// versioning.
-    pub(super) fn note_versioned_builds(&mut self, build_id: Option<&String>) {
+    pub(super) fn record_versioned_builds(&mut self, build_id: Option<&String>) {
         let pinned = self.pinned().map(|version| json_string(&format!("pinned:{version}")));
         let fields = &mut self.info.search_attributes.indexed_fields;
         let known = quoted_names(fields.get("BuildIds"));
@@ -78,16 +78,16 @@ impl State {
     }
 
     /// Updates `BuildIds` after a caller changed the versioning.
-    pub(super) fn note_changed_versioning(&mut self) {
-        self.note_versioned_builds(None);
+    pub(super) fn record_versioning_change(&mut self) {
+        self.record_versioned_builds(None);
         if self.behavior() == VersioningBehavior::Unspecified {
-            self.note_build_attribute("");
+            self.add_to_build_ids("");
         }
     }
 
     /// Adds a build to `BuildIds`, a JSON list. The attribute belongs to the run. The next run inherits only
     /// the reset points.
-    fn note_build_attribute(&mut self, build_id: &str) {
+    fn add_to_build_ids(&mut self, build_id: &str) {
         let fields = &mut self.info.search_attributes.indexed_fields;
         // A caller may have set any value. Replace it if it is not a list.
         let mut names = quoted_names(fields.get("BuildIds"));
@@ -133,14 +133,14 @@ mod tests {
 
     use super::*;
 
-    fn noted(before: Option<&'static [u8]>, builds: &[&str]) -> String {
+    fn build_ids_after(before: Option<&'static [u8]>, builds: &[&str]) -> String {
         let mut state = State::default();
         if let Some(data) = before {
             let payload = Payload { data: Bytes::from_static(data), ..Payload::default() };
             state.info.search_attributes.indexed_fields.insert("BuildIds".into(), payload);
         }
         for build in builds {
-            state.note_build(4, (*build).to_owned(), true, "", Time::ZERO);
+            state.record_build(4, (*build).to_owned(), true, "", Time::ZERO);
         }
         let fields = &state.info.search_attributes.indexed_fields;
         String::from_utf8_lossy(&fields["BuildIds"].data).into_owned()
@@ -148,10 +148,10 @@ mod tests {
 
     #[test]
     fn builds_are_added_once() {
-        assert_eq!(noted(None, &["", ""]), r#"["unversioned"]"#);
+        assert_eq!(build_ids_after(None, &["", ""]), r#"["unversioned"]"#);
         let two = r#"["unversioned","unversioned:a","unversioned:b"]"#;
-        assert_eq!(noted(None, &["a", "b", "a"]), two);
-        assert_eq!(noted(None, &["", &"long".repeat(1_000)]), r#"["unversioned"]"#);
+        assert_eq!(build_ids_after(None, &["a", "b", "a"]), two);
+        assert_eq!(build_ids_after(None, &["", &"long".repeat(1_000)]), r#"["unversioned"]"#);
     }
 
     #[test]
@@ -159,9 +159,9 @@ mod tests {
         let odd = ["1.0", "a:b", "say \"unversioned:x\"", "c:\\", "a,b]", "e\u{301}", "\u{1}"];
         let mut state = State::default();
         for build in odd.iter().chain(&odd) {
-            state.note_build(4, (*build).to_owned(), true, "", Time::ZERO);
+            state.record_build(4, (*build).to_owned(), true, "", Time::ZERO);
         }
-        state.note_versioned_builds(None);
+        state.record_versioned_builds(None);
         let wanted = odd.map(|build| format!("unversioned:{build}"));
         let fields = &state.info.search_attributes.indexed_fields;
         assert_eq!(fields["BuildIds"], crate::convert::keyword_list(&wanted));
@@ -170,7 +170,7 @@ mod tests {
     #[test]
     fn whatever_stands_there_is_no_trouble() {
         for odd in [&b""[..], b"[", b"]", "é".as_bytes(), b"\xff\xfe", b"null", b"[]"] {
-            assert_eq!(noted(Some(odd), &[""]), r#"["unversioned"]"#, "{odd:?}");
+            assert_eq!(build_ids_after(Some(odd), &[""]), r#"["unversioned"]"#, "{odd:?}");
         }
     }
 }

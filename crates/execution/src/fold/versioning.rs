@@ -46,9 +46,9 @@ pub(super) fn started(state: &mut State, a: &WorkflowExecutionStartedEventAttrib
     for name in ATTRIBUTES {
         state.info.search_attributes.indexed_fields.remove(name);
     }
-    note_attributes(state, "");
+    update_search_attributes(state, "");
     if state.versioning.lasting_version().is_some() {
-        state.note_versioned_builds(None);
+        state.record_versioned_builds(None);
     }
 }
 
@@ -57,7 +57,7 @@ pub(super) fn completed(state: &mut State, a: &WorkflowTaskCompletedEventAttribu
     let by = a.deployment_version.as_ref().map(Version::from_proto);
     if by.is_none() && *state.versioning == Versioning::default() {
         if !a.worker_deployment_name.is_empty() {
-            note_attributes(state, &a.worker_deployment_name);
+            update_search_attributes(state, &a.worker_deployment_name);
         }
         return;
     }
@@ -69,9 +69,9 @@ pub(super) fn completed(state: &mut State, a: &WorkflowTaskCompletedEventAttribu
     versioning.version = by.clone().filter(|_| is_versioned);
     versioning.pin.take_if(|pin| matches!(pin, Pin::Once(target) if Some(&*target) == by.as_ref()));
     if let Some(version) = by {
-        note_used(state, &version);
+        record_used_version(state, &version);
     }
-    note_attributes(state, &a.worker_deployment_name);
+    update_search_attributes(state, &a.worker_deployment_name);
 }
 
 /// Applies changed options.
@@ -90,9 +90,9 @@ pub(super) fn options_updated(
         // A caller may pin a run to end a transition that hangs.
         state.versioning.transition = None;
     }
-    note_attributes(state, "");
+    update_search_attributes(state, "");
     if before != (state.behavior(), state.version().cloned()) {
-        state.note_changed_versioning();
+        state.record_versioning_change();
     }
 }
 
@@ -114,7 +114,7 @@ fn set_override(state: &mut State, given: Option<&VersioningOverride>) {
     }
 }
 
-fn note_used(state: &mut State, version: &Version) {
+fn record_used_version(state: &mut State, version: &Version) {
     let version = version.to_string();
     if state.versioning.used.contains(&version) {
         return;
@@ -129,7 +129,7 @@ fn note_used(state: &mut State, version: &Version) {
 }
 
 /// Updates the search attributes. `named` is the deployment that a worker without a version reported.
-fn note_attributes(state: &mut State, named: &str) {
+fn update_search_attributes(state: &mut State, named: &str) {
     let versioning = &*state.versioning;
     // A transition does not count: it may fail.
     let behavior = match &versioning.pin {

@@ -51,10 +51,10 @@ impl Turn<'_> {
         };
         if self.state.info.close_time.is_some() {
             *self.state.import = None;
-            self.tell_of_earlier_close(events);
+            self.notify_of_earlier_close(events);
             return Ok(());
         }
-        self.note_begun();
+        self.mark_begun();
         // From now on, its end is news for others.
         self.was_running = true;
         self.state.registry = Registry::default();
@@ -78,11 +78,11 @@ impl Turn<'_> {
                 self.schedule_next_workflow_task();
             }
         }
-        self.note_begun();
+        self.mark_begun();
         Ok(())
     }
 
-    fn note_begun(&mut self) {
+    fn mark_begun(&mut self) {
         let (at, next_event_id) = (self.ctx.now, self.state.info.next_event_id);
         if let Some(import) = &mut *self.state.import {
             import.stage = ImportStage::Begun { at, next_event_id };
@@ -90,7 +90,7 @@ impl Turn<'_> {
     }
 
     /// Tells the parent of a child that closed on the other server after the parent had ended there.
-    fn tell_of_earlier_close(&mut self, events: &[HistoryEvent]) {
+    fn notify_of_earlier_close(&mut self, events: &[HistoryEvent]) {
         let info = &self.state.info;
         let (Some(parent), Some(event)) = (info.parent.clone(), events.last()) else { return };
         if !info.new_run_id.is_empty() {

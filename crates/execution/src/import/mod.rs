@@ -128,15 +128,15 @@ impl State {
         self.info.next_event_id = event.event_id + 1;
         self.info.last_task_id = event.task_id.max(self.info.last_task_id);
         if !is_opaque {
-            self.note_import(event, time);
+            self.derive_import_state(event, time);
         }
         Ok(())
     }
 
     /// Derives what a run keeps besides the effects of its events.
-    fn note_import(&mut self, event: &HistoryEvent, time: Time) {
+    fn derive_import_state(&mut self, event: &HistoryEvent, time: Time) {
         match &event.attributes {
-            Some(Attributes::WorkflowExecutionStartedEventAttributes(a)) => self.note_origin(a),
+            Some(Attributes::WorkflowExecutionStartedEventAttributes(a)) => self.record_origin(a),
             Some(Attributes::WorkflowTaskScheduledEventAttributes(a)) => {
                 self.info.workflow_task_stamp += 1;
                 let timeout = duration(a.start_to_close_timeout.as_ref());
@@ -179,7 +179,7 @@ impl State {
                 let (stamp, checksum) = (a.worker_version.as_ref(), &a.binary_checksum);
                 let version = a.deployment_version.as_ref().map(|v| v.build_id.clone());
                 let build = version.or(stamp.map(|s| s.build_id.clone())).unwrap_or_default();
-                self.note_build(event.event_id, build, stamp.is_some(), checksum, time);
+                self.record_build(event.event_id, build, stamp.is_some(), checksum, time);
             }
             Some(
                 Attributes::WorkflowTaskFailedEventAttributes(_)
@@ -191,10 +191,10 @@ impl State {
                 self.signal_requests.insert(a.request_id.clone(), ());
             }
             Some(Attributes::WorkflowExecutionPausedEventAttributes(a)) => {
-                self.note_request(RequestKind::Pause, &a.request_id);
+                self.record_request(RequestKind::Pause, &a.request_id);
             }
             Some(Attributes::WorkflowExecutionUnpausedEventAttributes(a)) => {
-                self.note_request(RequestKind::Unpause, &a.request_id);
+                self.record_request(RequestKind::Unpause, &a.request_id);
             }
             _ => {}
         }
@@ -206,7 +206,7 @@ impl State {
     }
 
     /// Takes the run's relations from its first event.
-    fn note_origin(&mut self, a: &WorkflowExecutionStartedEventAttributes) {
+    fn record_origin(&mut self, a: &WorkflowExecutionStartedEventAttributes) {
         let run = |text: &str| Uuid::parse_str(text).ok().map(RunId);
         let info = &mut self.info;
         info.first_run_id = run(&a.first_execution_run_id).unwrap_or(info.run_id);

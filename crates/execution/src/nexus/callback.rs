@@ -193,12 +193,12 @@ fn failed_update(event: &HistoryEvent, update_id: &str, failure: Failure) -> His
 
 impl Turn<'_> {
     /// Completes the callbacks for the close of the execution.
-    pub(crate) fn tell_callbacks(&mut self) {
+    pub(crate) fn complete_callbacks(&mut self) {
         self.close_callbacks(|update_id| update_id.is_empty());
     }
 
     /// Completes the callbacks of updates that this close left open.
-    pub(crate) fn tell_update_callbacks(&mut self) {
+    pub(crate) fn complete_update_callbacks(&mut self) {
         if self.state.deliveries.is_empty() {
             return;
         }

@@ -265,7 +265,7 @@ impl Turn<'_> {
         let stamp = request.worker_version_stamp.as_ref().map(|s| s.build_id.clone());
         let is_stamped = stamp.is_some();
         let build = version.map(|version| version.build_id).or(stamp).unwrap_or_default();
-        self.state.note_build(id, build, is_stamped, &request.binary_checksum, self.ctx.now);
+        self.state.record_build(id, build, is_stamped, &request.binary_checksum, self.ctx.now);
         self.state.forget_problems();
         id
     }

@@ -9,7 +9,7 @@ impl Turn<'_> {
     ///
     /// # Errors
     /// `closed` if the execution is closed, and `FAILED_PRECONDITION` after another cancel request.
-    pub(super) fn note_cancel(&mut self, by: EndRequest, closed: Error) -> Result<bool> {
+    pub(super) fn record_cancel_request(&mut self, by: EndRequest, closed: Error) -> Result<bool> {
         let known = &self.state.endings().ok_or_else(|| self.state.missing())?.cancel;
         match known {
             Some(known) if known.request_id == by.request_id => {

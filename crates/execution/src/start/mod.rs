@@ -201,7 +201,7 @@ pub fn start(ctx: Ctx<'_>, start: Start<'_>) -> Result<(State, Transition)> {
     }
     if is_eager {
         turn.schedule_workflow_task(None);
-        let target = turn.look_for_target();
+        let target = turn.resolve_target();
         turn.begin_workflow_task(&request.identity, &request.request_id, None, false);
         turn.follow_worker(target);
     } else if backoff.is_zero() {

@@ -129,7 +129,7 @@ impl Turn<'_> {
     pub(crate) fn repeat(&mut self, next: Continuation) {
         if next.initiator == Initiator::CronSchedule {
             // A cron schedule never ends, so callers that wait for a result get the one of this run.
-            self.tell_callbacks();
+            self.complete_callbacks();
         }
         let Some(a) = self.started_attributes() else { return };
         let request = StartWorkflowExecutionRequest {

@@ -177,7 +177,7 @@ impl State {
     }
 
     /// True if workers get a notice that the run's tasks would go to another version if it were not pinned.
-    pub(crate) fn is_told_of_target(&self) -> bool {
+    pub(crate) fn is_notified_of_target(&self) -> bool {
         self.versioning.notified.is_some() && self.behavior() == Behavior::Pinned
     }
 

@@ -65,7 +65,7 @@ pub struct Transition {
     /// Results of updates, in order.
     pub updates: Vec<UpdateChange>,
     /// When to wake the run although no deadline of its own passes: workers that it waits for may have come.
-    pub look_again: Option<Time>,
+    pub next_worker_check: Option<Time>,
 }
 
 /// A change to a run in progress. Methods that fail leave state and turn untouched.
@@ -161,7 +161,7 @@ impl<'a> Turn<'a> {
         }
     }
 
-    pub(crate) fn tell_update(&mut self, update_id: String, what: UpdateNews) {
+    pub(crate) fn report_update(&mut self, update_id: String, what: UpdateNews) {
         self.updates.push(UpdateChange { update_id, what });
     }
 }

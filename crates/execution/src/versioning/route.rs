@@ -61,13 +61,13 @@ impl State {
 
     /// True if the run may wake only to look for late workers.
     #[must_use]
-    pub fn may_look_again(&self) -> bool {
+    pub fn may_recheck_workers(&self) -> bool {
         self.pinned().is_some() && !self.versioning.elsewhere.is_empty()
     }
 
     /// When to look for late workers again, if an activity waits for them. The interval grows with the time
     /// that it has waited.
-    pub(crate) fn look_again(&self, now: Time) -> Option<Time> {
+    pub(crate) fn next_worker_check(&self, now: Time) -> Option<Time> {
         self.pinned().filter(|_| self.is_running())?;
         let elsewhere = &self.versioning.elsewhere;
         let earliest = self.wall_clock(now + LOOK_AGAIN_MIN);
@@ -177,7 +177,7 @@ impl Turn<'_> {
 
     /// Returns the target of the next task if the run is not pinned. If it is, records a notice for its
     /// workers.
-    pub(crate) fn look_for_target(&mut self) -> VersionTarget {
+    pub(crate) fn resolve_target(&mut self) -> VersionTarget {
         let target = self.state.target(self.ctx.routing);
         self.notify_of(&target);
         target
@@ -236,7 +236,7 @@ impl Turn<'_> {
 
     /// Records which activity task queues the workers of the run's version poll. If that changed, waiting
     /// activities move to other workers.
-    pub(crate) fn note_activity_queues<'q>(&mut self, queues: impl Iterator<Item = &'q str>) {
+    pub(crate) fn record_activity_queues<'q>(&mut self, queues: impl Iterator<Item = &'q str>) {
         if self.state.pinned().is_none() {
             return;
         }
@@ -245,11 +245,11 @@ impl Turn<'_> {
         let changed: Vec<&str> =
             queues.into_iter().filter(|queue| state.is_queue_outdated(routing, queue)).collect();
         if !changed.is_empty() {
-            self.rerouting(|turn| changed.into_iter().for_each(|q| turn.note_activity_queue(q)));
+            self.rerouting(|turn| changed.into_iter().for_each(|q| turn.record_activity_queue(q)));
         }
     }
 
-    fn note_activity_queue(&mut self, queue: &str) {
+    fn record_activity_queue(&mut self, queue: &str) {
         if self.state.is_queue_outdated(self.ctx.routing, queue) {
             let elsewhere = &mut self.state.versioning.elsewhere;
             if !elsewhere.remove(queue) {
@@ -274,7 +274,7 @@ impl Turn<'_> {
             self.state.versioning.elsewhere.clear();
         }
         for queue in queues {
-            self.note_activity_queue(&queue);
+            self.record_activity_queue(&queue);
         }
         let Some(since) = since else { return };
         let waited = self.ctx.now.since(since);

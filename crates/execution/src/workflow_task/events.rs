@@ -90,7 +90,7 @@ pub(super) fn started_attributes(
         suggest_continue_as_new_reasons: task.suggest_continue_as_new.clone(),
         history_size_bytes: task.history_bytes,
         worker_version: task.worker_version.clone(),
-        target_worker_deployment_version_changed: state.is_told_of_target(),
+        target_worker_deployment_version_changed: state.is_notified_of_target(),
         ..WorkflowTaskStartedEventAttributes::default()
     })
 }

@@ -131,7 +131,7 @@ impl Turn<'_> {
             return Err(stale());
         }
         self.withdraw_workflow_task();
-        let target = self.look_for_target();
+        let target = self.resolve_target();
         self.begin_workflow_task(
             &poller.identity,
             &poller.request_id,

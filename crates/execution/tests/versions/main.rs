@@ -240,22 +240,22 @@ fn a_run_looks_for_late_workers_ever_more_rarely() {
         turn.wake();
         Ok(())
     };
-    let mut next = begun.look_again;
+    let mut next = begun.next_worker_check;
     let mut waits = Vec::new();
     while let Some(at) = next {
         waits.push(at.since(world.now).as_secs());
         world.now = at;
-        next = world.turn(&mut state, wake).unwrap().1.look_again;
+        next = world.turn(&mut state, wake).unwrap().1.next_worker_check;
     }
     assert_eq!(waits.first(), Some(&10));
     assert!(waits.is_sorted() && waits.len() < 150, "{waits:?}");
     assert_eq!(waiting_tasks(&state)[0].queue, "late");
-    assert!(state.may_look_again(), "a server for tests skips no time for that");
+    assert!(state.may_recheck_workers(), "a server for tests skips no time for that");
 
     world.is_late_known.store(true, Ordering::Relaxed);
     let found = world.turn(&mut state, wake).unwrap().1;
-    assert_eq!(found.look_again, None);
-    assert!(!state.may_look_again());
+    assert_eq!(found.next_worker_check, None);
+    assert!(!state.may_recheck_workers());
     assert_eq!(waiting_tasks(&state)[0].queue, version("1").queue("late"));
 }
 

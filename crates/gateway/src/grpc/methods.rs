@@ -76,7 +76,7 @@ where
     if let Err(refused) = guard::check(who, R::RPC, request.scope(), frontend.meta()) {
         return Ok(DecodedCall { waits, about, answer: Box::pin(future::ready(Err(refused))) });
     }
-    call_tracking::note_call(R::RPC, request.task_token());
+    call_tracking::record_call(R::RPC, request.task_token());
     let refusal = RefusalContext::of(&request, frontend.meta());
     let answer = answer(request).map_ok(|response| FramedMessage::encode(&response));
     let answer = answer.map_err(|error| refusal.explain(error, frontend.meta()));

@@ -159,7 +159,7 @@ impl<R: Rpcs + Clone> BatchRunner<R> {
                     }
                 },
                 JobStep::Note(progress) => {
-                    match self.meta.note_batch(&name, order.id, progress).await {
+                    match self.meta.record_batch_progress(&name, order.id, progress).await {
                         Ok(()) => job.noted(now()),
                         // Another node runs the job.
                         Err(Error::FailedPrecondition(_)) => return name,

@@ -65,7 +65,7 @@ impl MetaHandle {
     /// # Errors
     /// If the rows are unreadable.
     pub async fn backup(&self) -> Result<Vec<(Bytes, Bytes)>> {
-        match self.ask(MetaRequest::Backup).await? {
+        match self.request(MetaRequest::Backup).await? {
             MetaReply::Backup(rows) => Ok(rows),
             other => Err(misfit(&other)),
         }
@@ -95,7 +95,7 @@ impl MetaHandle {
     ///
     /// # Errors
     /// `UNAVAILABLE` without a leader.
-    pub async fn note_lost(&self, nodes: BTreeSet<u64>) -> Result<()> {
+    pub async fn record_lost(&self, nodes: BTreeSet<u64>) -> Result<()> {
         self.change(Change::NoteLost(nodes)).await
     }
 
@@ -103,7 +103,7 @@ impl MetaHandle {
     ///
     /// # Errors
     /// `UNAVAILABLE` without a leader.
-    pub async fn note_settled(&self, shards: Vec<(ShardId, Vec<u64>)>) -> Result<()> {
+    pub async fn record_settled(&self, shards: Vec<(ShardId, Vec<u64>)>) -> Result<()> {
         self.change(Change::NoteSettled(shards)).await
     }
 

@@ -187,8 +187,8 @@ impl MetaHandle {
     /// Records the progress of a batch operation. Other nodes see it a little later than this one.
     ///
     /// # Errors
-    /// See [`crate::Meta::note_batch`].
-    pub async fn note_batch(
+    /// See [`crate::Meta::record_batch_progress`].
+    pub async fn record_batch_progress(
         &self,
         name: &BatchName,
         id: Uuid,

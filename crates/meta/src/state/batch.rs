@@ -207,7 +207,7 @@ impl Meta {
     ///
     /// # Errors
     /// `FAILED_PRECONDITION` if another node recorded progress since, or the job does not exist.
-    pub fn note_batch(
+    pub fn record_batch_progress(
         &mut self,
         name: &BatchName,
         id: Uuid,
@@ -353,7 +353,7 @@ mod tests {
         meta.start_batch(name("b"), order(3), 2).unwrap();
         let full = meta.start_batch(name("c"), order(4), 2);
         assert!(matches!(full, Err(Error::ResourceExhausted { .. })), "{full:?}");
-        meta.note_batch(&name("a"), Uuid::from_u128(1), ended(0)).unwrap();
+        meta.record_batch_progress(&name("a"), Uuid::from_u128(1), ended(0)).unwrap();
         meta.start_batch(name("c"), order(4), 2).unwrap();
     }
 
@@ -362,13 +362,13 @@ mod tests {
         let mut meta = meta();
         meta.start_batch(name("a"), order(1), 2).unwrap();
         let (id, note) = (Uuid::from_u128(1), BatchProgress { done: 3, ..Default::default() });
-        meta.note_batch(&name("a"), id, note.clone()).unwrap();
-        let late = meta.note_batch(&name("a"), id, note.clone());
+        meta.record_batch_progress(&name("a"), id, note.clone()).unwrap();
+        let late = meta.record_batch_progress(&name("a"), id, note.clone());
         assert!(matches!(late, Err(Error::FailedPrecondition(_))), "{late:?}");
         // Progress from before the stop still counts, but changes nothing else.
         meta.stop_batch(T0, &name("a")).unwrap();
         let last = BatchProgress { version: 1, done: 4, ..ended(1) };
-        meta.note_batch(&name("a"), id, last).unwrap();
+        meta.record_batch_progress(&name("a"), id, last).unwrap();
         let progress = meta.snapshot().batches[&name("a")].progress.clone();
         assert_eq!((progress.state, progress.done), (BatchState::Failed, 4));
         assert_eq!(progress.close_time, Some(T0));
@@ -383,7 +383,7 @@ mod tests {
             meta.start_batch(name(&job.to_string()), order(id), 1).unwrap();
             let close_time = Some(T0 + Duration::from_secs(u64::from(job)));
             let end = BatchProgress { close_time, ..ended(0) };
-            meta.note_batch(&name(&job.to_string()), Uuid::from_u128(id), end).unwrap();
+            meta.record_batch_progress(&name(&job.to_string()), Uuid::from_u128(id), end).unwrap();
         }
         let batches = &meta.snapshot().batches;
         assert_eq!(batches.len(), ENDED_MAX);

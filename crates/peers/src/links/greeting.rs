@@ -119,10 +119,10 @@ impl Peers {
                             is_breakable,
                             usage,
                         };
-                        self.look(|watch| watch.heard(now(), node, !is_closed, standing));
+                        self.update_table(|watch| watch.heard(now(), node, !is_closed, standing));
                     } else {
                         warn!(node, found = hello.node, "another node answers at a node's address");
-                        self.look(|watch| watch.missed(node));
+                        self.update_table(|watch| watch.missed(node));
                     }
                 }
                 other => {
@@ -140,7 +140,7 @@ impl Peers {
                             warn!(node, reason = refused, "a node refuses this node");
                         }
                     }
-                    self.look(|watch| watch.missed(node));
+                    self.update_table(|watch| watch.missed(node));
                 }
             }
             tokio::time::sleep(HELLO_EVERY).await;

@@ -164,7 +164,7 @@ impl<F: FileSystem> RaftNode<F> {
     /// True if this replica leads in `term`, as reported with `Leader`.
     #[must_use]
     pub fn leads_in(&self, group: u64, term: u64) -> bool {
-        self.groups.get(&group).is_some_and(|found| found.leads() && found.told_term == term)
+        self.groups.get(&group).is_some_and(|found| found.leads() && found.reported_term == term)
     }
 
     /// Checks that this replica still leads. `Confirmed` returns `token` once a majority has answered a
@@ -211,17 +211,17 @@ impl<F: FileSystem> RaftNode<F> {
         }
     }
 
-    /// Handles the leader's note that every replica of a group has the entries up to `index`. Then
+    /// Handles the leader's news that every replica of a group has the entries up to `index`. Then
     /// [`RaftNode::compact`] may drop them here too.
-    pub fn receive_note(&mut self, group: u64, index: u64) {
+    pub fn receive_shared_index(&mut self, group: u64, index: u64) {
         if let Some(found) = self.groups.get_mut(&group) {
-            found.told_shared = found.told_shared.max(index);
+            found.announced_shared = found.announced_shared.max(index);
         }
     }
 
-    /// Notes for [`RaftNode::receive_note`] on other nodes since the last call: node, group, index.
-    pub fn take_notes(&mut self) -> Vec<(u64, u64, u64)> {
-        std::mem::take(&mut self.notes)
+    /// Input for [`RaftNode::receive_shared_index`] on other nodes since the last call: node, group, index.
+    pub fn take_shared_indexes(&mut self) -> Vec<(u64, u64, u64)> {
+        std::mem::take(&mut self.shared_indexes)
     }
 
     /// Advances the Raft clock for elections and heartbeats. Only groups with peers need it.

@@ -111,7 +111,7 @@ impl RaftGroup {
         let log = &self.raw.raft.raft_log;
         let last = log.last_index();
         log.committed == last
-            && self.told_index == last
+            && self.reported_index == last
             && self.broken.is_none()
             && !self.is_silent
             && self.behind.is_none()

@@ -46,28 +46,28 @@ impl<F: FileSystem> RaftNode<F> {
         if let Some(error @ Error::Unsynced(_)) = &self.stalled {
             return Err(error.clone());
         }
-        let mut told = std::mem::take(&mut self.news);
+        let mut reported = std::mem::take(&mut self.news);
         loop {
             if self.unwritten.is_empty() {
-                self.collect(&mut told);
-                told.append(&mut self.news);
+                self.collect(&mut reported);
+                reported.append(&mut self.news);
             }
             if self.unwritten.is_empty() && self.fenced.is_empty() && self.offered.is_empty() {
-                return Ok(told);
+                return Ok(reported);
             }
             self.outbox = self.take_messages();
-            early(&mut self.outbox, &mut told);
+            early(&mut self.outbox, &mut reported);
             let written = self.write();
             self.stalled = written.as_ref().err().cloned();
             if let Err(error) = written {
                 // Earlier commits are valid whether this write succeeds or not.
-                return if told.is_empty() { Err(error) } else { Ok(told) };
+                return if reported.is_empty() { Err(error) } else { Ok(reported) };
             }
             for (id, event) in std::mem::take(&mut self.offered) {
-                told.push((id, event));
+                reported.push((id, event));
             }
-            self.advance(&mut told);
-            self.append_waiting(&mut told);
+            self.advance(&mut reported);
+            self.append_waiting(&mut reported);
             self.lead_anew()?;
         }
     }
@@ -78,23 +78,23 @@ impl<F: FileSystem> RaftNode<F> {
         if self.stalled.is_some() || !self.unwritten.is_empty() {
             return None;
         }
-        let mut told = std::mem::take(&mut self.news);
-        self.collect(&mut told);
-        told.append(&mut self.news);
+        let mut reported = std::mem::take(&mut self.news);
+        self.collect(&mut reported);
+        reported.append(&mut self.news);
         if self.unwritten.is_empty() {
-            self.news = told;
+            self.news = reported;
             return None;
         }
-        Some((self.take_messages(), told))
+        Some((self.take_messages(), reported))
     }
 
     /// Collects the `Ready` of all touched groups.
-    fn collect(&mut self, told: &mut Vec<(u64, LogEvent)>) {
+    fn collect(&mut self, reported: &mut Vec<(u64, LogEvent)>) {
         for id in std::mem::take(&mut self.touched) {
             let Some(group) = self.groups.get_mut(&id) else { continue };
             if group.broken.is_some() {
-                if std::mem::take(&mut group.told_term) != 0 {
-                    told.push((id, LogEvent::Lost));
+                if std::mem::take(&mut group.reported_term) != 0 {
+                    reported.push((id, LogEvent::Lost));
                 }
                 continue;
             }
@@ -103,9 +103,9 @@ impl<F: FileSystem> RaftNode<F> {
             }
             let mut ready = group.raw.ready();
             let confirmed = ready.take_read_states();
-            group.note_fetching(ready.messages());
+            group.record_fetching(ready.messages());
             self.outbox.extend(ready.take_messages().into_iter().map(|m| (id, m)));
-            if tell(id, group, ready.take_committed_entries(), told) {
+            if report_committed(id, group, ready.take_committed_entries(), reported) {
                 self.reconfigured.insert(id);
             }
             if group.leads() {
@@ -113,7 +113,7 @@ impl<F: FileSystem> RaftNode<F> {
                     let raw: [u8; 8] = state.request_ctx.as_slice().try_into().ok()?;
                     Some(u64::from_le_bytes(raw))
                 });
-                told.extend(tokens.max().map(|token| (id, LogEvent::Confirmed { token })));
+                reported.extend(tokens.max().map(|token| (id, LogEvent::Confirmed { token })));
             }
             self.unwritten.push((id, ready));
         }
@@ -196,7 +196,7 @@ impl<F: FileSystem> RaftNode<F> {
         outcome
     }
 
-    fn advance(&mut self, told: &mut Vec<(u64, LogEvent)>) {
+    fn advance(&mut self, reported: &mut Vec<(u64, LogEvent)>) {
         for (id, mut ready) in std::mem::take(&mut self.unwritten) {
             let Some(group) = self.groups.get_mut(&id) else { continue };
             group.is_new = false;
@@ -204,7 +204,7 @@ impl<F: FileSystem> RaftNode<F> {
             if !ready.snapshot().is_empty() {
                 let meta = ready.snapshot().get_metadata();
                 store.restore(meta.index, meta.term, meta.get_conf_state().clone());
-                group.told_index = meta.index;
+                group.reported_index = meta.index;
             }
             let store = group.raw.mut_store();
             store.append(ready.take_entries());
@@ -214,12 +214,12 @@ impl<F: FileSystem> RaftNode<F> {
             self.outbox.extend(ready.take_persisted_messages().into_iter().map(|m| (id, m)));
             let restored = ready.snapshot().get_metadata().clone();
             let mut light = group.raw.advance(ready);
-            group.note_fetching(light.messages());
+            group.record_fetching(light.messages());
             if let Some(commit) = light.commit_index() {
                 group.raw.mut_store().set_commit(commit);
             }
             self.outbox.extend(light.take_messages().into_iter().map(|m| (id, m)));
-            if tell(id, group, light.take_committed_entries(), told) {
+            if report_committed(id, group, light.take_committed_entries(), reported) {
                 self.reconfigured.insert(id);
             }
             if restored.index > 0 {
@@ -232,7 +232,7 @@ impl<F: FileSystem> RaftNode<F> {
         }
     }
 
-    fn append_waiting(&mut self, told: &mut Vec<(u64, LogEvent)>) {
+    fn append_waiting(&mut self, reported: &mut Vec<(u64, LogEvent)>) {
         self.waiting_bytes = 0;
         for (group, token) in std::mem::take(&mut self.confirms) {
             self.confirm(group, token);
@@ -242,7 +242,8 @@ impl<F: FileSystem> RaftNode<F> {
                 PendingInput::Proposal(proposal) => {
                     let (group, seq) = (proposal.group, proposal.seq);
                     if let Err(error) = self.append(proposal) {
-                        told.push((group, LogEvent::Refused { seq, reason: error.to_string() }));
+                        reported
+                            .push((group, LogEvent::Refused { seq, reason: error.to_string() }));
                     }
                 }
                 PendingInput::Restored { group, index } => self.restored(group, index),
@@ -260,7 +261,7 @@ impl<F: FileSystem> RaftNode<F> {
         for id in std::mem::take(&mut self.fenced) {
             let Some(group) = self.groups.get_mut(&id) else { continue };
             let term = group.raw.raft.term;
-            let leads = group.raw.raft.state == StateRole::Leader && group.told_term == term;
+            let leads = group.raw.raft.state == StateRole::Leader && group.reported_term == term;
             self.touched.insert(id);
             if !group.is_fenced || !leads {
                 continue;
@@ -279,18 +280,18 @@ impl<F: FileSystem> RaftNode<F> {
 }
 
 /// Converts committed entries to events, and applies membership changes. Returns true if there was one.
-fn tell(
+fn report_committed(
     id: u64,
     group: &mut RaftGroup,
     entries: Vec<Entry>,
-    told: &mut Vec<(u64, LogEvent)>,
+    reported: &mut Vec<(u64, LogEvent)>,
 ) -> bool {
     let mut is_reconfigured = false;
     let term = group.raw.raft.term;
     let leads = group.raw.raft.state == StateRole::Leader;
-    if group.told_term != 0 && (!leads || group.told_term != term) {
-        group.told_term = 0;
-        told.push((id, LogEvent::Lost));
+    if group.reported_term != 0 && (!leads || group.reported_term != term) {
+        group.reported_term = 0;
+        reported.push((id, LogEvent::Lost));
     }
     for entry in entries {
         is_reconfigured |= members::apply_once(id, group, &entry);
@@ -298,7 +299,7 @@ fn tell(
         let is_own = leads && entry.term == term;
         let is_proposal = entry.entry_type == EntryType::EntryNormal;
         let seq: Option<[u8; 8]> = entry.context.as_ref().try_into().ok();
-        told.push((
+        reported.push((
             id,
             LogEvent::Committed {
                 index: entry.index,
@@ -309,24 +310,24 @@ fn tell(
                 data: if is_proposal { entry.data } else { Bytes::new() },
             },
         ));
-        group.told_index = entry.index;
-        group.raw.mut_store().set_told(entry.index);
+        group.reported_index = entry.index;
+        group.raw.mut_store().set_reported(entry.index);
         // The first entry of a term commits all entries before it.
-        if is_own && group.told_term != term {
-            group.told_term = term;
+        if is_own && group.reported_term != term {
+            group.reported_term = term;
             group.is_fenced = false;
-            group.told_leader = 0;
-            told.push((id, LogEvent::Leader { term }));
+            group.reported_leader = 0;
+            reported.push((id, LogEvent::Leader { term }));
         }
     }
     let leads = leads && group.raw.raft.state == StateRole::Leader;
-    if !leads && std::mem::take(&mut group.told_term) != 0 {
-        told.push((id, LogEvent::Lost));
+    if !leads && std::mem::take(&mut group.reported_term) != 0 {
+        reported.push((id, LogEvent::Lost));
     }
     let leader = group.raw.raft.leader_id;
-    if !leads && leader != group.told_leader && group.has_peers() {
-        group.told_leader = leader;
-        told.push((id, LogEvent::Follows { leader }));
+    if !leads && leader != group.reported_leader && group.has_peers() {
+        group.reported_leader = leader;
+        reported.push((id, LogEvent::Follows { leader }));
     }
     is_reconfigured
 }

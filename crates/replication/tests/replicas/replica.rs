@@ -58,11 +58,11 @@ impl World {
         let told = node.poll().unwrap_or_default();
         let messages = node.take_messages();
         let beats = node.take_beats();
-        for (to, group, index) in node.take_notes() {
+        for (to, group, index) in node.take_shared_indexes() {
             let is_lost = self.rng.one_in(4);
             let other = self.replicas.iter_mut().find(|r| r.id == to).unwrap();
             if let Some(node) = other.node.as_mut().filter(|_| !is_lost) {
-                node.receive_note(group, index);
+                node.receive_shared_index(group, index);
             }
         }
         for (group, event) in told {

@@ -142,10 +142,10 @@ impl Host {
     pub(super) fn handle(&mut self, shared: &Shared, input: Input<Caller>) -> bool {
         let (replica, at) = now_of!(self);
         if let Input::Ask(Ask::Call(_) | Ask::Start { .. }, _) = &input {
-            self.load.note_call(at.counted);
+            self.load.record_call(at.counted);
         }
         let actions = replica.handle(&at, input);
-        self.load.note_open(replica.shard.open_runs());
+        self.load.record_open(replica.shard.open_runs());
         self.act(shared, actions);
         self.is_over
     }
@@ -160,8 +160,8 @@ impl Host {
     ) -> (RunTimer, bool) {
         let (replica, at) = now_of!(self);
         let turn = replica.turn(&at, execution, input);
-        self.load.note_open(replica.shard.open_runs());
-        self.activity.note(execution.run());
+        self.load.record_open(replica.shard.open_runs());
+        self.activity.update(execution.run());
         self.act(shared, turn.actions);
         if turn.is_over {
             self.runs.remove(&execution.number());
@@ -204,13 +204,13 @@ impl Host {
                     (self.checkpointer)(checkpoint, Box::new(done));
                 }
                 Action::Learn(leader) => {
-                    self.tally.note_leader_change();
+                    self.tally.on_leader_change();
                     self.routes.learn(self.id(), leader);
                 }
                 Action::Usage(namespace, change) => self.tally.add(namespace, change),
                 Action::Load(execution) => {
                     let number = execution.number();
-                    self.activity.note(execution.run());
+                    self.activity.update(execution.run());
                     let actor = ExecutionActor::new(shared.clone(), execution);
                     self.runs.insert(number, actor.start());
                 }
@@ -219,10 +219,11 @@ impl Host {
                         run.do_send(input);
                     }
                 }
-                Action::TellSelf(own) => self.tell_self(own),
-                Action::After(wait, own) => drop(self.tell_self_after(wait, own)),
+                Action::TellSelf(own) => self.send_to_self(own),
+                Action::After(wait, own) => drop(self.send_to_self_after(wait, own)),
                 Action::WakeAfter(wait) => {
-                    let timer = wait.and_then(|wait| self.tell_self_after(wait, SelfMessage::Wake));
+                    let timer =
+                        wait.and_then(|wait| self.send_to_self_after(wait, SelfMessage::Wake));
                     if let Some(old) = std::mem::replace(&mut self.timer, timer) {
                         old.abort();
                     }
@@ -242,7 +243,7 @@ impl Host {
         self.replica.shard.id
     }
 
-    fn tell_self(&self, own: SelfMessage<Caller>) {
+    fn send_to_self(&self, own: SelfMessage<Caller>) {
         let Some(addr) = &self.own else { return };
         if !own.continues_read() {
             return addr.do_send(Input::Own(own));
@@ -255,7 +256,11 @@ impl Host {
         });
     }
 
-    fn tell_self_after(&self, wait: Duration, own: SelfMessage<Caller>) -> Option<JoinHandle<()>> {
+    fn send_to_self_after(
+        &self,
+        wait: Duration,
+        own: SelfMessage<Caller>,
+    ) -> Option<JoinHandle<()>> {
         let addr = self.own.clone()?;
         Some(actix::spawn(async move {
             tokio::time::sleep(wait).await;

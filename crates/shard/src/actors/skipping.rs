@@ -41,7 +41,7 @@ pub(super) struct RunActivity {
 
 impl RunActivity {
     /// Updates the activity of a run after an input.
-    pub(super) fn note(&mut self, run: &Run) {
+    pub(super) fn update(&mut self, run: &Run) {
         if !skipping::can_skip() {
             return;
         }
@@ -51,7 +51,7 @@ impl RunActivity {
         } else {
             self.closed.remove(&id);
         }
-        if is_there && run.state().may_look_again() {
+        if is_there && run.state().may_recheck_workers() {
             self.looking.insert(id, next_deadline(run.state()));
         } else {
             self.looking.remove(&id);
@@ -69,7 +69,7 @@ impl RunActivity {
         if !run.queries.open.is_empty() {
             in_flight.until = Time::MAX;
         }
-        self.note_activities(id, run.state().info.namespace, &in_flight);
+        self.record_activities(id, run.state().info.namespace, &in_flight);
         if in_flight == InFlightTasks::default() {
             self.busy.remove(&id);
         } else {
@@ -77,7 +77,7 @@ impl RunActivity {
         }
     }
 
-    fn note_activities(&mut self, run: RunId, namespace: NamespaceId, in_flight: &InFlightTasks) {
+    fn record_activities(&mut self, run: RunId, namespace: NamespaceId, in_flight: &InFlightTasks) {
         let before = self.busy.get(&run).map(|(_, before)| &before.started);
         if before.map_or(in_flight.started.is_empty(), |before| *before == in_flight.started) {
             return;

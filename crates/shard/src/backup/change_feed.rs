@@ -41,7 +41,7 @@ struct Feed {
 
 impl Feeds {
     /// Records a committed entry, once the table has its rows.
-    pub(crate) fn note(&mut self, index: u64, data: &Bytes) {
+    pub(crate) fn record(&mut self, index: u64, data: &Bytes) {
         for feed in &mut self.0 {
             feed.bytes += data.len();
             feed.entries.push_back((index, data.clone()));
@@ -113,10 +113,10 @@ mod tests {
         let mut feeds = Feeds::default();
         let (one, other) = (Uuid::from_u128(1), Uuid::from_u128(2));
         let data = Bytes::from(vec![0; ANSWER_BYTES / 2]);
-        feeds.note(6, &data);
+        feeds.record(6, &data);
         feeds.open(NOW, one).unwrap();
         for index in 7..12 {
-            feeds.note(index, &data);
+            feeds.record(index, &data);
         }
         let had = |feeds: &mut Feeds, after| {
             let entries = feeds.take(NOW, one, after);
@@ -126,7 +126,7 @@ mod tests {
         assert_eq!(had(&mut feeds, 6), Ok(vec![7, 8]), "the answer was lost");
         assert_eq!(had(&mut feeds, 8), Ok(vec![9, 10]));
         assert!(feeds.take(NOW, other, 8).is_err());
-        feeds.note(12, &Bytes::from(vec![0; BYTES_MAX]));
+        feeds.record(12, &Bytes::from(vec![0; BYTES_MAX]));
         assert!(had(&mut feeds, 10).is_err(), "it was too slow");
     }
 }

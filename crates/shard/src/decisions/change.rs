@@ -98,10 +98,10 @@ impl Run {
         for message in &t.messages {
             shard.post(message, out);
         }
-        self.record_wake(shard, t.look_again, &mut out.batch);
+        self.record_wake(shard, t.next_worker_check, &mut out.batch);
         self.record_rows(shard, out);
         self.record_visibility(shard, t, &mut out.batch);
-        shard.stuck.note(&self.state);
+        shard.stuck.record(&self.state);
         warnings::check(shard, &self.state.info, t);
         if t.closed {
             self.recent_events.forget_earlier();
@@ -126,7 +126,7 @@ impl Run {
     /// Charges the run's current usage to its namespace.
     pub(crate) fn charge(&mut self, shard: &mut Shard, now: Usage) {
         let before = std::mem::replace(&mut self.counted, now);
-        shard.note_usage(&self.state.info, before, now);
+        shard.record_usage(&self.state.info, before, now);
     }
 
     /// Writes and deletes the rows of waiting tasks, and offers new ones.
@@ -177,12 +177,13 @@ impl Run {
     pub(crate) fn record_wake(
         &mut self,
         shard: &mut Shard,
-        look_again: Option<Time>,
+        next_worker_check: Option<Time>,
         batch: &mut Batch,
     ) {
         let stored = self.state.info.wake_at;
         let wanted = if self.state.is_running() {
-            let next = execution::next_deadline(&self.state).into_iter().chain(look_again).min();
+            let next =
+                execution::next_deadline(&self.state).into_iter().chain(next_worker_check).min();
             match (stored, next) {
                 (Some(at), None) => Some(at),
                 (Some(at), Some(next)) if at <= next => Some(at),
@@ -190,8 +191,8 @@ impl Run {
             }
         } else {
             let next = execution::nexus::delivery::next_delivery(&self.state);
-            shard.note_retained(self.state.info.namespace);
-            self.retention_wake(shard, look_again).into_iter().chain(next).min()
+            shard.record_retention(self.state.info.namespace);
+            self.retention_wake(shard, next_worker_check).into_iter().chain(next).min()
         };
         if wanted != stored {
             shard.set_wake(self.id(), stored, wanted, batch);
@@ -213,7 +214,7 @@ impl Run {
     /// Writes the run's list record.
     pub(crate) fn list_anew(&mut self, shard: &mut Shard, batch: &mut Batch) {
         let new = list_record::record(&self.state);
-        shard.lists.note(self.record.as_ref(), Some(&new));
+        shard.lists.record_change(self.record.as_ref(), Some(&new));
         for (key, value) in visibility::change(keys::VISIBILITY, self.record.as_ref(), Some(&new)) {
             batch.set(key, value);
         }

@@ -8,7 +8,7 @@ use everspan_visibility as visibility;
 
 use crate::{
     call::Reply,
-    decisions::repetition::note_deletion,
+    decisions::repetition::record_deletion,
     outcome::{Effect, Outcome},
     rows::keys,
     run::Run,
@@ -34,7 +34,7 @@ impl Run {
             })?;
         }
         self.purge(shard, out)?;
-        note_deletion(now, &self.state.info, &mut out.batch);
+        record_deletion(now, &self.state.info, &mut out.batch);
         Ok(Some(Reply::DeleteWorkflowExecution(Box::default())))
     }
 
@@ -67,7 +67,7 @@ impl Run {
         if current.is_some_and(|c| c.run_id == info.run_id) {
             out.batch.delete(keys::current(info.namespace, &info.workflow_id));
         }
-        shard.lists.note(self.record.as_ref(), None);
+        shard.lists.record_change(self.record.as_ref(), None);
         for (key, value) in visibility::change(keys::VISIBILITY, self.record.as_ref(), None) {
             out.batch.set(key, value);
         }

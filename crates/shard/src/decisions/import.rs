@@ -59,7 +59,7 @@ impl Shard {
         run.import_events(self, history, &mut out)?;
         self.open_runs.delta += open;
         if *is_closed {
-            self.note_run(&run.state.info);
+            self.index_run(&run.state.info);
         } else {
             // Nobody else can use the workflow ID from now on.
             self.record_current(&run.state, &mut out.batch);

@@ -103,7 +103,7 @@ impl Shard {
 }
 
 /// Records that a run is deleted before its retention has ended.
-pub(crate) fn note_deletion(now: Time, info: &Info, batch: &mut Batch) {
+pub(crate) fn record_deletion(now: Time, info: &Info, batch: &mut Batch) {
     let key = keys::last_deletion(slot(info.namespace, &info.workflow_id));
     batch.put(key, keys::deletion_time(now));
 }
@@ -180,7 +180,7 @@ impl Run {
             && !self.state.is_running()
             && !self.is_deleted
         {
-            self.state.note_request(RequestKind::Terminate, &attempt.call.to_string());
+            self.state.record_request(RequestKind::Terminate, &attempt.call.to_string());
             self.record_rows(shard, &mut out);
         }
         out

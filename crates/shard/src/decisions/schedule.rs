@@ -15,7 +15,7 @@ use crate::{
     decisions::{
         calls::{CallCx, CallResult},
         history_poll::LONG_POLL_MARGIN,
-        repetition::note_deletion,
+        repetition::record_deletion,
     },
     outcome::{Effect, Outcome},
     run::{Run, waiters::Describer},
@@ -279,7 +279,7 @@ impl Run {
         out: &mut Outcome,
     ) -> Result<()> {
         self.purge(shard, out)?;
-        note_deletion(now, &self.state.info, &mut out.batch);
+        record_deletion(now, &self.state.info, &mut out.batch);
         shard.open_runs.delta -= 1;
         let info = &mut self.state.info;
         (info.status, info.close_time) = (status as i32, Some(now));

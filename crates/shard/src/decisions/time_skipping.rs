@@ -41,21 +41,21 @@ impl Run {
             None => OTHER,
             Some(_) if target != skipping.target => BEGUN_ANEW,
             Some(known) if known.has_completed => {
-                return Some(self.told(Result::FastForwardCompleted, ""));
+                return Some(self.fast_forward_reply(Result::FastForwardCompleted, ""));
             }
             Some(_) if !self.state.is_running() => ENDED,
             Some(_) if !skipping.is_enabled() => DISABLED,
             Some(_) => return None,
         };
-        Some(self.told(Result::FastForwardFailed, failed))
+        Some(self.fast_forward_reply(Result::FastForwardFailed, failed))
     }
 
     /// The reply to a client whose wait timed out.
     pub(crate) fn fast_forwards_still(&self) -> Reply {
-        self.told(Result::PollTimeout, "")
+        self.fast_forward_reply(Result::PollTimeout, "")
     }
 
-    fn told(&self, result: Result, failed_reason: &str) -> Reply {
+    fn fast_forward_reply(&self, result: Result, failed_reason: &str) -> Reply {
         Reply::PollWorkflowExecutionTimeSkipping(Box::new(
             api::PollWorkflowExecutionTimeSkippingResponse {
                 fast_forward_polling_result: result as i32,
@@ -66,7 +66,7 @@ impl Run {
     }
 
     /// Repeats the call on the run that continued this one and its fast-forward.
-    pub(crate) fn asked_of_next(&self, asks: &Call, deadline: Time) -> Option<Request> {
+    pub(crate) fn request_for_next_run(&self, asks: &Call, deadline: Time) -> Option<Request> {
         let Call::PollWorkflowExecutionTimeSkipping(r) = asks else { return None };
         let info = &self.state.info;
         let is_pending = self.state.time_skipping.pending_target().is_some();

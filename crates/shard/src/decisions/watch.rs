@@ -24,7 +24,7 @@ impl Run {
     /// Answers a client at once if possible. Otherwise the client waits.
     pub(crate) fn watch(&mut self, cx: CallCx<'_>, asks: Call) -> CallResult {
         let CallCx { shard, now, id: call, deadline: caller_deadline, out } = cx;
-        if let Some(request) = self.asked_of_next(&asks, caller_deadline) {
+        if let Some(request) = self.request_for_next_run(&asks, caller_deadline) {
             out.effects.push(Effect::Route(call, Box::new(request)));
             return Ok(None);
         }
@@ -87,7 +87,8 @@ impl Run {
     /// Answers clients whose event happened or whose wait is over. The latter ask again.
     pub(crate) fn answer_watchers(&mut self, shard: &Shard, now: Time, out: &mut Outcome) {
         for watcher in std::mem::take(&mut self.watchers) {
-            if let Some(request) = self.asked_of_next(&watcher.asks, watcher.caller_deadline) {
+            if let Some(request) = self.request_for_next_run(&watcher.asks, watcher.caller_deadline)
+            {
                 out.effects.push(Effect::Route(watcher.call, Box::new(request)));
                 continue;
             }

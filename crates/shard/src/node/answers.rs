@@ -63,7 +63,7 @@ impl Shards {
                 wire::to_bytes(&survey.map(|survey| survey.queues))
             }
             question => {
-                let answer = match question.ask(now()) {
+                let answer = match question.into_request(now()) {
                     Ok((shard, what)) => self.answer_of(shard, what).await,
                     Err(error) => Err(error),
                 };

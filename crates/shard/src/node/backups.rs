@@ -34,7 +34,7 @@ impl Shards {
             return self.here(shard, Ask::Changes { copy, after }).await;
         }
         let question = ShardQuestion::Changes { shard, copy, after };
-        self.routes().ask(node, shard, &question, ANSWER_MAX).await
+        self.routes().request(node, shard, &question, ANSWER_MAX).await
     }
 
     /// A page of a replica's rows, as of this log index or later.
@@ -46,7 +46,7 @@ impl Shards {
             return self.here(shard, Ask::Rows { index, from }).await;
         }
         let question = ShardQuestion::Rows { shard, index, from };
-        self.routes().ask(node, shard, &question, ANSWER_MAX).await
+        self.routes().request(node, shard, &question, ANSWER_MAX).await
     }
 
     /// Writes a cut into a shard's log.
@@ -54,7 +54,7 @@ impl Shards {
     /// # Errors
     /// If it has no leader.
     pub async fn cut(&self, shard: ShardId, number: u64) -> Result<()> {
-        self.ask_leader(
+        self.request_from_leader(
             shard,
             ANSWER_MAX,
             &Ask::Cut { number },
@@ -72,7 +72,7 @@ impl Shards {
         loop {
             let here = Ask::Fill(step.clone());
             let question = ShardQuestion::Fill { shard, step: step.clone() };
-            match self.ask_leader(shard, FILL_MAX, &here, &question).await {
+            match self.request_from_leader(shard, FILL_MAX, &here, &question).await {
                 // The shard must write earlier rows first, or is about to start.
                 Err(Error::ResourceExhausted { .. } | Error::Unavailable(_))
                     if Instant::now() < until =>
@@ -84,7 +84,7 @@ impl Shards {
         }
     }
 
-    async fn ask_leader(
+    async fn request_from_leader(
         &self,
         shard: ShardId,
         wait: Duration,
@@ -97,7 +97,7 @@ impl Shards {
             if node == me {
                 return self.here(shard, here.clone()).await;
             }
-            routes.ask(node, shard, question, wait).await
+            routes.request(node, shard, question, wait).await
         };
         routes.find(shard, Instant::now() + wait, true, ask).await
     }

@@ -53,7 +53,7 @@ struct ShardsInner {
     /// Planned moves of slots between shards.
     moves: RwLock<Vec<SlotMove>>,
     /// Members last sent to the log, for each replica here.
-    told_members: Mutex<BTreeMap<ShardId, Vec<u64>>>,
+    sent_members: Mutex<BTreeMap<ShardId, Vec<u64>>>,
     /// Tasks started through brokers on other nodes.
     taken: Mutex<StartedTasks>,
     /// The load of each replica on this node, while it leads.
@@ -86,7 +86,10 @@ fn remote_span(node: u64) -> Span {
 }
 
 /// Sends a request to a replica on this node.
-pub(crate) fn ask(addr: &Addr<ShardActor>, what: Ask) -> oneshot::Receiver<Result<Answer>> {
+pub(crate) fn send_request(
+    addr: &Addr<ShardActor>,
+    what: Ask,
+) -> oneshot::Receiver<Result<Answer>> {
     let (reply, answer) = oneshot::channel();
     addr.do_send(Input::Ask(what, Caller::Channel(reply).traced()));
     answer
@@ -116,7 +119,7 @@ impl Shards {
             checkpoints,
             leaving: LeavingReplicas::default(),
             moves: RwLock::default(),
-            told_members: Mutex::default(),
+            sent_members: Mutex::default(),
             taken: Mutex::default(),
             meters: Mutex::default(),
             search_turns: SearchTurns::default(),
@@ -184,8 +187,8 @@ impl Shards {
         self.inner.machinery.store.clone()
     }
 
-    pub(crate) fn told_members(&self) -> &Mutex<BTreeMap<ShardId, Vec<u64>>> {
-        &self.inner.told_members
+    pub(crate) fn sent_members(&self) -> &Mutex<BTreeMap<ShardId, Vec<u64>>> {
+        &self.inner.sent_members
     }
 
     pub(crate) fn leaving(&self) -> &LeavingReplicas {
@@ -217,7 +220,7 @@ impl Shards {
 
     pub(crate) async fn answer_of(&self, shard: ShardId, what: Ask) -> Result<Answer> {
         let addr = self.addr(shard).ok_or_else(|| self.inner.routes.elsewhere(shard))?;
-        ask(&addr, what).await.map_err(|_| no_replica(shard))?
+        send_request(&addr, what).await.map_err(|_| no_replica(shard))?
     }
 
     /// Sends a call to the shard that owns its workflow. Follows the workflow when its slot moves,
@@ -311,7 +314,7 @@ impl Shards {
                 None => ShardQuestion::Call(call),
             };
             let wait = request.deadline.since(now);
-            let asked = routes.ask(node, shard, &question, wait);
+            let asked = routes.request(node, shard, &question, wait);
             let body: Bytes = asked.instrument(remote_span(node)).await?;
             Reply::from_bytes(request.call.name(), body)
         };

@@ -36,7 +36,7 @@ impl Shards {
                     let late = |_| Err(Error::unavailable("the mark is not committed"));
                     return tokio::time::timeout(MARK_MAX, made).await.unwrap_or_else(late);
                 }
-                routes.ask(node, shard, &ShardQuestion::Mark { shard, from }, MARK_MAX).await
+                routes.request(node, shard, &ShardQuestion::Mark { shard, from }, MARK_MAX).await
             }
         };
         let until = tokio::time::Instant::now() + MARK_MAX * 2;
@@ -48,7 +48,9 @@ impl Shards {
                 let found: Result<RowSum> = if node == me {
                     self.here(shard, Ask::Sum { index }).await
                 } else {
-                    routes.ask(node, shard, &ShardQuestion::Sum { shard, index }, MARK_MAX).await
+                    routes
+                        .request(node, shard, &ShardQuestion::Sum { shard, index }, MARK_MAX)
+                        .await
                 };
                 match found {
                     Ok(found) => return Some((node, found)),

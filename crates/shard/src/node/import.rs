@@ -51,14 +51,15 @@ impl Shards {
             let question = move || ShardQuestion::IsRunIdTaken { shard, run: run.clone() };
             self.read(shard, STEP_MAX, Ask::IsRunIdTaken(run.clone()), question)
         };
-        let (_, taken): (_, Vec<bool>) = self.ask_all_slots(ask).await?;
+        let (_, taken): (_, Vec<bool>) = self.request_from_all_slots(ask).await?;
         if taken.contains(&true) { Err(run_id_taken(run.run_id)) } else { Ok(()) }
     }
 
     async fn import_step(&self, call: ImportCall) -> Result<ImportProgress> {
         let question = |shard| ShardQuestion::Import { shard, call: call.clone() };
         let ImportedRun { namespace, workflow_id, .. } = &call.run;
-        self.ask_owner(*namespace, workflow_id, || Ask::Import(call.clone()), question).await
+        self.request_from_owner(*namespace, workflow_id, || Ask::Import(call.clone()), question)
+            .await
     }
 
     /// Does a step of taking a schedule over from another server, and returns the schedule, if there is one. Each step
@@ -72,11 +73,11 @@ impl Shards {
     ) -> Result<Option<Box<ScheduleSnapshot>>> {
         let question = |shard| ShardQuestion::ImportSchedule { shard, call: call.clone() };
         let ask = || Ask::ImportSchedule(call.clone());
-        self.ask_owner(call.namespace, &call.workflow_id(), ask, question).await
+        self.request_from_owner(call.namespace, &call.workflow_id(), ask, question).await
     }
 
     /// Asks the leader of the shard that owns a workflow ID.
-    async fn ask_owner<T: FromAnswer + DeserializeOwned>(
+    async fn request_from_owner<T: FromAnswer + DeserializeOwned>(
         &self,
         namespace: NamespaceId,
         workflow_id: &str,
@@ -94,7 +95,7 @@ impl Shards {
                 if node == me {
                     return self.here(shard, local()).await;
                 }
-                routes.ask(node, shard, &question(shard), STEP_MAX).await
+                routes.request(node, shard, &question(shard), STEP_MAX).await
             };
             let answer = routes.find(shard, until, true, ask).await;
             let Err(Error::Elsewhere { slots, shard: owner }) = answer else { return answer };

@@ -71,7 +71,8 @@ impl Shards {
             self.read::<(Slots, ListPage)>(shard, ANSWER_MAX, Ask::List(list), question).await
         };
         'search: loop {
-            let (owners, mut pages) = self.ask_all_slots(|shard| ask(shard, after)).await?;
+            let (owners, mut pages) =
+                self.request_from_all_slots(|shard| ask(shard, after)).await?;
             loop {
                 let lagging = visibility::lagging_pages(&pages);
                 if lagging.is_empty() {
@@ -105,12 +106,12 @@ impl Shards {
                 move || ShardQuestion::Count { shard, namespace, query: (**query).clone() };
             self.read(shard, COUNT_MAX, Ask::Count(count), question)
         };
-        Ok(visibility::merge_counts(self.ask_all_slots(ask).await?.1))
+        Ok(visibility::merge_counts(self.request_from_all_slots(ask).await?.1))
     }
 
     /// Asks all shards, and returns each one's slots and answer. Asks again if slots moved
     /// meanwhile, since two shards or none may have reported them.
-    pub(super) async fn ask_all_slots<T, F: Future<Output = Result<(Slots, T)>>>(
+    pub(super) async fn request_from_all_slots<T, F: Future<Output = Result<(Slots, T)>>>(
         &self,
         ask: impl Fn(ShardId) -> F,
     ) -> Result<(Vec<(ShardId, Slots)>, Vec<T>)> {
@@ -142,7 +143,7 @@ impl Shards {
             if node == routes.peers().me() {
                 self.here(shard, here.clone()).await
             } else {
-                routes.ask(node, shard, &question(), wait).await
+                routes.request(node, shard, &question(), wait).await
             }
         };
         routes.find(shard, Instant::now() + wait, true, ask).await

@@ -38,7 +38,7 @@ impl Shards {
                 return self.loads_here();
             }
             let question = &ShardQuestion::Loads;
-            let answer = self.routes().ask(node, ShardId(0), question, ANSWER_MAX).await;
+            let answer = self.routes().request(node, ShardId(0), question, ANSWER_MAX).await;
             answer.unwrap_or_default()
         });
         let loads = futures::future::join_all(asked).await;

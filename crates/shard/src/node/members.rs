@@ -129,7 +129,7 @@ impl Shards {
                 return Some((node, self.standings_here().await));
             }
             let question = &ShardQuestion::Standings;
-            let answer = self.routes().ask(node, ShardId(0), question, STANDINGS_MAX).await;
+            let answer = self.routes().request(node, ShardId(0), question, STANDINGS_MAX).await;
             answer.ok().map(|standings| (node, standings))
         });
         futures::future::join_all(asked).await.into_iter().flatten().collect()
@@ -175,11 +175,11 @@ impl Shards {
             if self.addr(id).is_none() {
                 continue;
             }
-            if self.told_members().lock().get(&id) != Some(&wanted) {
+            if self.sent_members().lock().get(&id) != Some(&wanted) {
                 let voters = wanted.iter().copied().collect();
                 let members = Members { voters, waits_to_transfer: true, ..Members::default() };
                 self.log().set_members(group, members);
-                self.told_members().lock().insert(id, wanted);
+                self.sent_members().lock().insert(id, wanted);
             }
             if is_mine {
                 if self.leaving().0.lock().remove(&id).is_some() {
@@ -223,7 +223,7 @@ impl Shards {
                 if node == me {
                     return self.here(to, Ask::Slots).await;
                 }
-                routes.ask(node, to, &ShardQuestion::Slots { shard: to }, SLOTS_WAIT).await
+                routes.request(node, to, &ShardQuestion::Slots { shard: to }, SLOTS_WAIT).await
             };
             let until = tokio::time::Instant::now() + SLOTS_WAIT;
             let answer: Result<Slots> = routes.find(to, until, true, ask).await;

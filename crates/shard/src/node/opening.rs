@@ -168,7 +168,7 @@ impl Shards {
             return Err(failed(error.to_string()));
         }
         log.allow_holding(group);
-        self.told_members().lock().remove(&id);
+        self.sent_members().lock().remove(&id);
         self.put_addr(id, addr);
         Ok(rx)
     }

@@ -49,7 +49,7 @@ impl Routes {
         }
         let mut search = LeaderSearch::new(Instant::now(), unled_max, until, repeats);
         loop {
-            let outcome = match search.ask(Instant::now(), self, shard) {
+            let outcome = match search.next_node(Instant::now(), self, shard) {
                 Some(node) => ask(node).await,
                 None => Err(Error::Moved { shard, leader: 0 }),
             };
@@ -61,7 +61,7 @@ impl Routes {
     }
 
     /// Sends one request about a shard to another node, without retries.
-    pub(crate) async fn ask<T: serde::de::DeserializeOwned>(
+    pub(crate) async fn request<T: serde::de::DeserializeOwned>(
         &self,
         node: u64,
         shard: ShardId,

@@ -36,10 +36,10 @@ impl Shards {
         let ask = Ask::Stuck(namespace);
         if self.speaks(SURVEYS) {
             let question = |shard| ShardQuestion::SurveyStuck { shard, namespace };
-            return self.ask_leaders::<_, StuckSurvey>(&ask, question).await;
+            return self.request_from_leaders::<_, StuckSurvey>(&ask, question).await;
         }
         let question = |shard| ShardQuestion::Stuck { shard, namespace };
-        self.ask_leaders::<_, StuckReport>(&ask, question).await
+        self.request_from_leaders::<_, StuckReport>(&ask, question).await
     }
 
     /// The waiting tasks of a namespace, or of all, by shard: see [`crate::Shard::backlogs`]. None stands for a shard whose
@@ -55,11 +55,11 @@ impl Shards {
         if let Some(namespace) = namespace.filter(|_| !self.speaks(SURVEYS)) {
             self.check_protocol(QUEUE_LISTS, "cannot list task queues")?;
             let question = |shard| ShardQuestion::Backlogs { shard, namespace };
-            return self.ask_leaders::<_, Vec<QueueBacklog>>(&ask, question).await;
+            return self.request_from_leaders::<_, Vec<QueueBacklog>>(&ask, question).await;
         }
         self.check_protocol(SURVEYS, "cannot count the tasks of all queues")?;
         let question = |shard| ShardQuestion::SurveyBacklogs { shard, namespace };
-        self.ask_leaders::<_, BacklogSurvey>(&ask, question).await
+        self.request_from_leaders::<_, BacklogSurvey>(&ask, question).await
     }
 
     fn speaks(&self, protocol: u8) -> bool {
@@ -78,7 +78,7 @@ impl Shards {
 
     /// Asks all shards. Other nodes answer with a `W`. A question about all namespaces is for metrics: a shard that fails
     /// or is slow only counts as silent there, so that the figures of the others stay current.
-    async fn ask_leaders<T: FromAnswer + From<W>, W: DeserializeOwned>(
+    async fn request_from_leaders<T: FromAnswer + From<W>, W: DeserializeOwned>(
         &self,
         here: &Ask,
         question: impl Fn(ShardId) -> ShardQuestion,
@@ -91,7 +91,7 @@ impl Shards {
                 if node == me {
                     return self.here::<T>(shard, here.clone()).await;
                 }
-                routes.ask::<W>(node, shard, &question(shard), ANSWER_MAX).await.map(T::from)
+                routes.request::<W>(node, shard, &question(shard), ANSWER_MAX).await.map(T::from)
             };
             let until = Instant::now() + ANSWER_MAX;
             let found = routes.find_within(UNLED_MAX, shard, until, true, ask);

@@ -8,7 +8,7 @@ use tracing::info;
 
 use crate::{
     node::{
-        client::{Shards, ask},
+        client::{Shards, send_request},
         members::STANDINGS_MAX,
         wire::ShardQuestion,
     },
@@ -39,7 +39,7 @@ impl Shards {
             let heirs = routes.wanted(shard).into_iter().filter(may);
             let heir = heirs.min_by_key(|node| !standing.close.contains(node));
             let Some((to, addr)) = heir.zip(self.addr(shard)) else { continue };
-            ends.push((shard, ask(&addr, Ask::HandOver { to })));
+            ends.push((shard, send_request(&addr, Ask::HandOver { to })));
         }
         let all = async {
             for (shard, end) in ends {
@@ -67,7 +67,7 @@ impl Shards {
                 "this node does not lead shard {shard}"
             )));
         };
-        let end = ask(&addr, Ask::HandOver { to });
+        let end = send_request(&addr, Ask::HandOver { to });
         let led = async {
             let _ = end.await;
             while [0, me].contains(&self.routes().leader(shard)) {
@@ -87,7 +87,7 @@ impl Shards {
             return self.hand_over_one(shard, to).await;
         }
         let question = ShardQuestion::HandOver { shard, to };
-        self.routes().ask(leader, shard, &question, STANDINGS_MAX).await
+        self.routes().request(leader, shard, &question, STANDINGS_MAX).await
     }
 
     /// Hands over all shards while this node cannot write its rows. It may be unable to read them,
@@ -122,7 +122,7 @@ impl Shards {
             let mut heirs = standing.voters.intersection(&standing.close);
             let heir = heirs.find(|node| is_fit(node, standing.shard)).copied();
             if let Some((to, addr)) = heir.zip(self.addr(standing.shard)) {
-                let _ = ask(&addr, Ask::HandOver { to }).await;
+                let _ = send_request(&addr, Ask::HandOver { to }).await;
             }
         });
         futures::future::join_all(handed).await;

@@ -94,7 +94,7 @@ impl Shards {
         let others = peers.standings().into_keys();
         let asked = others.map(|node| {
             // The shard ID appears only in errors.
-            routes.ask::<Option<(Duration, Offer)>>(node, ShardId(0), &question, TAKEN_WAIT)
+            routes.request::<Option<(Duration, Offer)>>(node, ShardId(0), &question, TAKEN_WAIT)
         });
         let found = join_all(asked).await.into_iter().filter_map(|answer| answer.ok().flatten());
         let newest = found.chain(self.taken_here(poll)).min_by_key(|(age, _)| *age);
@@ -124,7 +124,7 @@ impl Shards {
             if node == me {
                 return Err(routes.elsewhere(shard));
             }
-            routes.ask(node, shard, question, ANSWER_MAX).await
+            routes.request(node, shard, question, ANSWER_MAX).await
         };
         // One reply may take its full timeout before the leader is lost.
         let until = tokio::time::Instant::now() + ANSWER_MAX + unled_max;
@@ -158,7 +158,7 @@ impl ClusterAccess for ShardTasks {
             let shards = this.shards.get();
             let shards = shards.ok_or_else(|| Error::unavailable("the node is starting"))?;
             let question = ShardQuestion::Rows { shard, index, from };
-            shards.routes().ask(node, shard, &question, ANSWER_MAX).await
+            shards.routes().request(node, shard, &question, ANSWER_MAX).await
         })
     }
 

@@ -27,7 +27,7 @@ impl Shards {
         let peers = self.routes().peers();
         let mut views = peers.watch();
         loop {
-            self.note_share();
+            self.update_share();
             let view = views.borrow_and_update().clone();
             self.tally().sums.lock().keep(|node| view.has(node));
             if peers.protocol() >= NAMESPACE_LIMITS {
@@ -46,7 +46,7 @@ impl Shards {
         loop {
             let place = self.tally().sums.lock().place_of(node);
             let question = ShardQuestion::Usage { place };
-            match self.routes().ask::<SumsPage>(node, ShardId(0), &question, ANSWER_MAX).await {
+            match self.routes().request::<SumsPage>(node, ShardId(0), &question, ANSWER_MAX).await {
                 Ok(page) => {
                     let has_more = page.has_more;
                     self.tally().sums.lock().take(node, page);
@@ -62,7 +62,7 @@ impl Shards {
         }
     }
 
-    fn note_share(&self) {
+    fn update_share(&self) {
         let routes = self.routes();
         let me = routes.peers().me();
         let slots = self.map().latest().by_shard();

@@ -186,7 +186,7 @@ impl ShardQuestion {
     ///
     /// # Errors
     /// If the bytes are invalid, or the request is not for a single shard.
-    pub(crate) fn ask(self, now: Time) -> Result<(ShardId, Ask)> {
+    pub(crate) fn into_request(self, now: Time) -> Result<(ShardId, Ask)> {
         Ok(match self {
             ShardQuestion::Call(sent) => (sent.shard, Ask::Call(sent.request(now)?)),
             ShardQuestion::Attempt(sent, attempt) => {

@@ -72,7 +72,7 @@ impl<D: Driver> Replica<D> {
         let refused = match self.route_attempt(at, &request) {
             Ok(CallRoute::Run(run_id)) => self
                 .load(at, RunKey { namespace, workflow_id: &request.workflow_id, run_id })
-                .map(|run| self.tell(run, RunInput::Call(id, request))),
+                .map(|run| self.send_to_run(run, RunInput::Call(id, request))),
             Ok(CallRoute::Start) => self.start(at, id, &request),
             Err(error) => Err(error),
         };
@@ -133,7 +133,7 @@ impl<D: Driver> Replica<D> {
         match self.task_of(at, &offer) {
             Ok(run) => {
                 let id = self.admit(caller);
-                self.tell(run, RunInput::Start { id, task: offer.task, poller });
+                self.send_to_run(run, RunInput::Start { id, task: offer.task, poller });
             }
             Err(error) => self.act(Action::Answer(caller, Ok(Answer::Started(Err(error))))),
         }
@@ -177,7 +177,7 @@ impl<D: Driver> Replica<D> {
             && self.shard.ownership(namespace, workflow_id) == Ownership::Here
             && let Ok(run) = self.load(at, RunKey { namespace, workflow_id, run_id: offer.run_id })
         {
-            self.tell(run, RunInput::StickyUnavailable(offer.task));
+            self.send_to_run(run, RunInput::StickyUnavailable(offer.task));
         }
     }
 }

@@ -57,7 +57,7 @@ impl<D: Driver> Replica<D> {
                 if let Effect::Reply(id, _) | Effect::Task(id, _) = effect
                     && let Some(caller) = self.callers.get_mut(id)
                 {
-                    at.driver.note_submitted(caller);
+                    at.driver.on_submitted(caller);
                 }
             }
         }
@@ -66,7 +66,7 @@ impl<D: Driver> Replica<D> {
         self.shard.count_open_runs(&mut outcome.batch);
         self.shard.count_usage(&mut outcome.batch);
         self.shard.add_derived_rows(&mut outcome.batch);
-        self.tell_usage();
+        self.report_usage();
         // A sum that could not be read is counted again.
         self.go_on_counting();
         match self.pipeline.submit(&mut self.shard.table, outcome) {
@@ -104,7 +104,7 @@ impl<D: Driver> Replica<D> {
             }
         }
         self.sum_up_own(index, data);
-        self.feeds.note(index, data);
+        self.feeds.record(index, data);
     }
 
     /// Answers once all earlier proposals are committed, and this replica is certain to have led at

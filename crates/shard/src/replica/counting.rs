@@ -57,14 +57,14 @@ impl<D: Driver> Replica<D> {
                 Some(LATER)
             }
         };
-        self.tell_usage();
+        self.report_usage();
         if let Some(wait) = wait {
             self.count_after(wait);
         }
     }
 
     /// Reports changed sums to the node.
-    pub(super) fn tell_usage(&mut self) {
+    pub(super) fn report_usage(&mut self) {
         let news = self.shard.take_usage_news();
         self.actions.extend(news.map(|(namespace, change)| Action::Usage(namespace, change)));
     }

@@ -162,7 +162,8 @@ impl<D: Driver> Replica<D> {
                     Ok(run) => {
                         self.inbox.is_busy = true;
                         let message = Box::new(message);
-                        return self.tell(run, RunInput::Receive { from, sequence, message });
+                        return self
+                            .send_to_run(run, RunInput::Receive { from, sequence, message });
                     }
                     Err(Error::NotFound(_)) => Ok(self.shard.receive_for_nobody(&message)),
                     Err(error) => Err(error),

@@ -89,7 +89,7 @@ impl<D: Driver> Replica<D> {
     }
 
     /// Sends an input to a loaded run.
-    pub(super) fn tell(&mut self, run: RunHandle, input: RunInput) {
+    pub(super) fn send_to_run(&mut self, run: RunHandle, input: RunInput) {
         let Some(loaded) = self.runs.get_mut(run) else { return };
         loaded.pending += 1;
         loaded.last_used = self.tick;
@@ -247,7 +247,7 @@ impl<D: Driver> Replica<D> {
         if let Some(base) = base.and_then(|base| self.runs.find(run.key().with_run(base))) {
             // The call also changed the row of the base run. The change is staged before that run
             // reads it.
-            self.tell(base, RunInput::Refresh);
+            self.send_to_run(base, RunInput::Refresh);
         }
         Some(outcome)
     }

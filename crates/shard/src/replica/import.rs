@@ -45,7 +45,7 @@ impl<D: Driver> Replica<D> {
         self.check_owns(key.namespace, key.workflow_id)?;
         match self.load(at, key) {
             Ok(run) => {
-                self.tell(run, RunInput::Import(id, Box::new(call)));
+                self.send_to_run(run, RunInput::Import(id, Box::new(call)));
                 return Ok(());
             }
             Err(Error::NotFound(_)) => {}
@@ -93,7 +93,7 @@ impl<D: Driver> Replica<D> {
         let current = self.shard.current(namespace, workflow_id)?;
         if let Some(open) = current.filter(|current| current.is_running()) {
             let run = self.load(at, RunKey { namespace, workflow_id, run_id: open.run_id })?;
-            self.tell(run, RunInput::ImportSchedule(id, call.step));
+            self.send_to_run(run, RunInput::ImportSchedule(id, call.step));
         } else if let ScheduleStep::Put(snapshot) = &call.step {
             let new_run = RunId(at.driver.fresh_id());
             let (run, outcome) = self.shard.put_schedule(at.now, id, new_run, &call, snapshot)?;

@@ -99,7 +99,7 @@ impl<D: Driver> Replica<D> {
         self.shard.forget_waiting();
         self.shard.load_derived_rows();
         self.shard.load_usage();
-        self.tell_usage();
+        self.report_usage();
         self.go_on_counting();
         if !led_before {
             metrics::add(&metrics::SHARD_ACTORS, 1);
@@ -223,7 +223,7 @@ impl<D: Driver> Replica<D> {
         }
         if !at.driver.has(ReplicaBug::KeepUsage) {
             self.shard.forget_usage();
-            self.tell_usage();
+            self.report_usage();
         }
         for (run, loaded) in std::mem::take(&mut self.runs).iter() {
             let (number, input) = (loaded.number, RunInput::Abandon);

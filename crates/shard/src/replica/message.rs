@@ -60,7 +60,7 @@ pub trait Driver {
 
     /// A caller's answer now waits for the log.
     #[inline]
-    fn note_submitted(&self, _: &mut Self::Caller) {}
+    fn on_submitted(&self, _: &mut Self::Caller) {}
 
     /// Reports an error that a correct server never has. It is already logged; the simulator counts
     /// it as a bug.

@@ -136,7 +136,7 @@ impl<D: Driver> Replica<D> {
             Ok(TransferStep::Given(outcome)) => {
                 self.submit(at, *outcome);
                 if let Some((runs, since)) = self.giver.given.take() {
-                    self.shard.slots.pace.note(runs, at.counted.saturating_sub(since));
+                    self.shard.slots.pace.record(runs, at.counted.saturating_sub(since));
                 }
                 self.end_waiting(at);
                 Some(SOON)

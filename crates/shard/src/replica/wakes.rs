@@ -38,7 +38,7 @@ impl<D: Driver> Replica<D> {
         }
         for run in due {
             if let Some(run) = self.runs.find_any(run).or_else(|| self.load_due(at, run)) {
-                self.tell(run, RunInput::Wake);
+                self.send_to_run(run, RunInput::Wake);
             }
         }
     }

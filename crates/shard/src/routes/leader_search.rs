@@ -49,8 +49,13 @@ impl<T: Copy + Ord + Add<Duration, Output = T>> LeaderSearch<T> {
     }
 
     /// Picks the node for the next attempt; none if no replica can be reached.
-    pub fn ask<N: Nodes>(&mut self, now: T, routes: &Routes<N>, shard: ShardId) -> Option<u64> {
-        self.patience.asked(now);
+    pub fn next_node<N: Nodes>(
+        &mut self,
+        now: T,
+        routes: &Routes<N>,
+        shard: ShardId,
+    ) -> Option<u64> {
+        self.patience.record_attempt(now);
         self.target = routes.target(shard);
         self.target
     }
@@ -157,7 +162,7 @@ mod tests {
     fn gives_up(search: &mut LeaderSearch<Time>, mut now: Time) -> Time {
         let routes = routes();
         loop {
-            search.ask(now, &routes, SHARD);
+            search.next_node(now, &routes, SHARD);
             match search.heard(now, &routes, SHARD, moved(0)) {
                 SearchStep::AskAgain(pause) => now = now + pause,
                 SearchStep::Done(answer) => {
@@ -174,18 +179,18 @@ mod tests {
         let (routes, mut search) =
             (routes(), LeaderSearch::new(at(0), SEARCH_MAX, at(60_000), true));
         routes.learn(SHARD, 2);
-        assert_eq!(search.ask(at(0), &routes, SHARD), Some(2));
+        assert_eq!(search.next_node(at(0), &routes, SHARD), Some(2));
         // The leader had the request for 20 s, then hands over.
         let next = search.heard(at(20_000), &routes, SHARD, moved(0));
         assert_eq!(next, SearchStep::AskAgain(PAUSES.0));
         assert_eq!(routes.leader(SHARD), 0);
         // The next leader takes the request and fails.
         routes.learn(SHARD, 3);
-        assert_eq!(search.ask(at(20_500), &routes, SHARD), Some(3));
+        assert_eq!(search.next_node(at(20_500), &routes, SHARD), Some(3));
         let lost = Err::<(), _>(Error::unavailable("lost"));
         let next = search.heard(at(40_000), &routes, SHARD, lost);
         assert!(matches!(next, SearchStep::AskAgain(_)));
-        search.ask(at(41_000), &routes, SHARD);
+        search.next_node(at(41_000), &routes, SHARD);
         assert_eq!(search.heard(at(59_000), &routes, SHARD, Ok(())), SearchStep::Done(Ok(())));
     }
 
@@ -193,7 +198,7 @@ mod tests {
     fn damage_is_the_answer_only_if_no_other_replica_took_over_in_time() {
         let answer = |until, now| {
             let mut search = LeaderSearch::new(at(0), SEARCH_MAX, at(until), true);
-            search.ask(at(now), &routes(), SHARD);
+            search.next_node(at(now), &routes(), SHARD);
             search.heard(at(now), &routes(), SHARD, Err::<(), _>(Error::Damaged("a row".into())))
         };
         assert!(matches!(answer(300, 299), SearchStep::Done(Err(Error::Unavailable(_)))));
@@ -210,7 +215,7 @@ mod tests {
         let ended = gives_up(&mut search, at(0));
         assert!(late(at(0), ended), "{ended:?}");
         let mut search = LeaderSearch::new(at(0), SEARCH_MAX, at(60_000), true);
-        search.ask(at(0), &routes(), SHARD);
+        search.next_node(at(0), &routes(), SHARD);
         search.heard(at(30_000), &routes(), SHARD, moved(0));
         let ended = gives_up(&mut search, at(30_000));
         assert!(late(at(30_000), ended), "{ended:?}");

@@ -75,14 +75,14 @@ impl Shard {
         batch: &mut Batch,
     ) {
         let key = keys::backlog(run, task);
-        self.note_task_row(&key, task.sticky, true);
+        self.count_task_row(&key, task.sticky, true);
         batch.put(key, Backlog::encode(workflow_id, task));
     }
 
     /// Deletes the row of a task that waits no longer.
     pub(crate) fn delete_task(&mut self, run: RunId, task: &PendingTask, batch: &mut Batch) {
         let key = keys::backlog(run, task);
-        self.note_task_row(&key, task.sticky, false);
+        self.count_task_row(&key, task.sticky, false);
         batch.set(key, None);
     }
 
@@ -104,21 +104,21 @@ impl Shard {
     }
 
     /// Counts the tasks among rows that come from another shard, or go there.
-    pub(super) fn note_task_rows(&mut self, rows: &Batch, is_added: bool) {
+    pub(super) fn count_task_rows(&mut self, rows: &Batch, is_added: bool) {
         for (key, value) in rows.ops.iter().filter(|(key, _)| key.starts_with(keys::BACKLOG)) {
             if let Some(value) = value {
-                self.note_task_row(key, Backlog::is_sticky(value), is_added);
+                self.count_task_row(key, Backlog::is_sticky(value), is_added);
             }
         }
     }
 
-    fn note_task_row(&mut self, key: &[u8], is_sticky: bool, is_added: bool) {
+    fn count_task_row(&mut self, key: &[u8], is_sticky: bool, is_added: bool) {
         if let Some(count) = self.backlog_counts.slot_of(key) {
             *count = if is_added { *count + 1 } else { count.saturating_sub(1) };
         }
         // Tasks of a sticky queue soon move to the normal one.
         if !is_sticky {
-            self.queue_sums.note(key, is_added);
+            self.queue_sums.record(key, is_added);
         }
     }
 
@@ -331,7 +331,7 @@ mod tests {
         keys::queue_of(&task(1, 3, ""))
     }
 
-    fn ask(
+    fn request(
         lanes: Vec<BacklogPosition>,
         survey: Option<BacklogPosition>,
         lane_limit: usize,
@@ -349,14 +349,14 @@ mod tests {
         tasks.extend((51..=60).map(|n| task(n, 3, "b")));
         tasks.extend((61..=63).map(|n| task(n, 1, "a")));
         let shard = shard(&tasks);
-        let page = shard.backlog(&ask(vec![], Some(BacklogPosition::FIRST), 5)).unwrap();
+        let page = shard.backlog(&request(vec![], Some(BacklogPosition::FIRST), 5)).unwrap();
         assert_eq!(page.survey, None);
         assert_eq!(numbers(&page)[..3], [61, 62, 63]);
         let mut rest = numbers(&page)[3..].to_vec();
         rest.sort_unstable();
         assert_eq!(rest, [1, 2, 3, 4, 5, 51, 52, 53, 54, 55]);
         assert_eq!(page.more.len(), 2);
-        let page = shard.backlog(&ask(page.more, None, 100)).unwrap();
+        let page = shard.backlog(&request(page.more, None, 100)).unwrap();
         let mut rest = numbers(&page);
         rest.sort_unstable();
         assert_eq!(rest, (6..=50).chain(56..=60).collect::<Vec<u64>>());
@@ -369,13 +369,13 @@ mod tests {
             (1..=300).map(|n| task(n, 3, &format!("{}", n % 30))).collect();
         let shard = shard(&tasks);
         let mut seen = Vec::new();
-        let mut pending = vec![ask(vec![], Some(BacklogPosition::FIRST), 7)];
+        let mut pending = vec![request(vec![], Some(BacklogPosition::FIRST), 7)];
         while let Some(next) = pending.pop() {
             let page = shard.backlog(&next).unwrap();
             assert!(page.offers.len() <= 100);
             seen.extend(numbers(&page));
             if page.survey.is_some() || !page.more.is_empty() {
-                pending.push(ask(page.more, page.survey, 7));
+                pending.push(request(page.more, page.survey, 7));
             }
         }
         seen.sort_unstable();
@@ -387,8 +387,8 @@ mod tests {
         let tasks: Vec<PendingTask> =
             (1..=10).map(|n| PendingTask { sequence: 5, ..task(n, 3, "") }).collect();
         let shard = shard(&tasks);
-        let first = shard.backlog(&ask(vec![], Some(BacklogPosition::FIRST), 6)).unwrap();
-        let second = shard.backlog(&ask(first.more, None, 6)).unwrap();
+        let first = shard.backlog(&request(vec![], Some(BacklogPosition::FIRST), 6)).unwrap();
+        let second = shard.backlog(&request(first.more, None, 6)).unwrap();
         assert_eq!((first.offers.len(), second.offers.len()), (6, 4));
         assert!(second.more.is_empty());
     }

@@ -116,8 +116,8 @@ pub(crate) struct DerivedRows {
 }
 
 impl DerivedRows {
-    /// Notes that a record replaces another one. [`Shard::add_derived_rows`] then writes the changes.
-    pub(crate) fn note(&mut self, old: Option<&Record>, new: Option<&Record>) {
+    /// Counts a record that replaces another one. [`Shard::add_derived_rows`] then writes the changes.
+    pub(crate) fn record_change(&mut self, old: Option<&Record>, new: Option<&Record>) {
         self.has_changes = true;
         for kind in DerivedKind::ALL {
             let extent = self.extent(kind);
@@ -128,7 +128,7 @@ impl DerivedRows {
 
     fn derive(&mut self, kind: DerivedKind, old: Option<&Record>, new: Option<&Record>) {
         match kind {
-            DerivedKind::Sums => self.sums.note(old, new),
+            DerivedKind::Sums => self.sums.record_change(old, new),
             DerivedKind::ExtraIndex => {
                 visibility::extra_change(keys::EXTRA_INDEX, old, new, &mut self.index_changes);
             }

@@ -24,8 +24,8 @@ pub(super) struct ListSums {
 }
 
 impl ListSums {
-    /// Notes that a record replaces another one.
-    pub(super) fn note(&mut self, old: Option<&Record>, new: Option<&Record>) {
+    /// Counts a record that replaces another one.
+    pub(super) fn record_change(&mut self, old: Option<&Record>, new: Option<&Record>) {
         for (record, change) in [(old, -1), (new, 1)] {
             if let Some(record) = record {
                 self.change(record, change);

@@ -210,7 +210,7 @@ impl Shard {
                 let place = keys::parse_outbox(key)
                     .ok_or_else(|| Error::internal("a message's key is damaged"))?;
                 if let Ok(Letter::Forwarded(from, message)) = Letter::from_bytes(value) {
-                    self.note_forwarded(from, place.0, place.1, &message);
+                    self.record_forwarded(from, place.0, place.1, &message);
                 }
             }
             let Some((last, _)) = rows.last().filter(|_| rows.len() == DELIVERY_MAX) else {

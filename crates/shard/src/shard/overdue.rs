@@ -56,8 +56,8 @@ struct ClosedRuns {
 }
 
 impl OverdueSearch {
-    /// Notes that a closed run of a namespace got its wake-up by this retention.
-    pub(super) fn note(&mut self, namespace: NamespaceId, retention: Option<Duration>) {
+    /// Records that a closed run of a namespace got its wake-up by this retention.
+    pub(super) fn record(&mut self, namespace: NamespaceId, retention: Option<Duration>) {
         self.closed_runs(namespace, retention);
     }
 

@@ -170,7 +170,7 @@ pub(crate) struct QueueSums {
 
 impl QueueSums {
     /// Follows a row that comes or goes. It must not be of a sticky queue.
-    pub(super) fn note(&mut self, key: &[u8], is_added: bool) {
+    pub(super) fn record(&mut self, key: &[u8], is_added: bool) {
         match &self.counted {
             CountedRows::None => {}
             CountedRows::Before(end) if key >= &end[..] => {}

@@ -70,7 +70,7 @@ impl Shard {
     /// Writes the record of a workflow ID's latest run, with this status.
     pub(crate) fn record_current_as(&mut self, state: &State, status: i32, batch: &mut Batch) {
         let info = &state.info;
-        self.note_run(info);
+        self.index_run(info);
         // Starts that find an open run ask the run itself, so a request that attaches to it changes nothing here.
         let attached = state.attached_requests.iter().filter(|_| status != Status::Running as i32);
         let current = Current {

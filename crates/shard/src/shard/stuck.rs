@@ -105,15 +105,15 @@ pub(crate) struct StuckRuns {
 }
 
 impl StuckRuns {
-    /// Notes the current state of a run.
-    pub(crate) fn note(&mut self, state: &State) {
+    /// Records the current state of a run.
+    pub(crate) fn record(&mut self, state: &State) {
         if matches!(self.search, StuckSearch::NotBegun) {
             return;
         }
-        self.note_reasons(state.info.namespace, state.info.run_id, stuck_reasons(state));
+        self.record_reasons(state.info.namespace, state.info.run_id, stuck_reasons(state));
     }
 
-    fn note_reasons(&mut self, namespace: NamespaceId, run: RunId, found: Vec<StuckReason>) {
+    fn record_reasons(&mut self, namespace: NamespaceId, run: RunId, found: Vec<StuckReason>) {
         let before = self.runs.remove(&run).unwrap_or_default();
         if before.is_empty() && found.is_empty() {
             return;
@@ -230,7 +230,7 @@ impl Shard {
         for record in page.records {
             // A damaged run does not hide the others.
             if let Ok(Some(run)) = self.load_any(record.run_id) {
-                self.stuck.note(run.state());
+                self.stuck.record(run.state());
             }
         }
         Ok(next.is_none())
@@ -308,14 +308,14 @@ mod tests {
         };
         let mut stuck = StuckRuns::default();
         for n in 0..=RUNS_MAX {
-            stuck.note_reasons(crowded, run(n), fails((n % (2 * REASONS_MAX)).to_string()));
+            stuck.record_reasons(crowded, run(n), fails((n % (2 * REASONS_MAX)).to_string()));
         }
-        stuck.note_reasons(next, run(2 * RUNS_MAX), fails("pay".into()));
+        stuck.record_reasons(next, run(2 * RUNS_MAX), fails("pay".into()));
         let (failing, cut) = stuck.failing(None);
         assert_eq!((failing.len(), cut), (REASONS_MAX, BTreeSet::from([crowded])));
         assert!(failing.iter().any(|reason| (reason.namespace, reason.runs) == (next, 1)));
         assert!(stuck.failing(Some(next)).1.is_empty() && !stuck.has_room_again());
-        (0..=RUNS_MAX / 2 + 1).for_each(|n| stuck.note_reasons(crowded, run(n), Vec::new()));
+        (0..=RUNS_MAX / 2 + 1).for_each(|n| stuck.record_reasons(crowded, run(n), Vec::new()));
         assert!(stuck.has_room_again());
     }
 }

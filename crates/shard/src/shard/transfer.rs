@@ -63,7 +63,7 @@ pub(crate) struct RunIndex {
 }
 
 impl RunIndex {
-    fn note(&mut self, info: &Info) {
+    fn record(&mut self, info: &Info) {
         let slot = slot(info.namespace, &info.workflow_id);
         if !self.slots.has(slot) || !self.runs.entry(slot).or_default().insert(info.run_id) {
             return;
@@ -102,7 +102,7 @@ impl Default for TransferPace {
 
 impl TransferPace {
     /// Records how long giving some runs took, from when their calls began to wait.
-    pub(crate) fn note(&mut self, runs: usize, took: Duration) {
+    pub(crate) fn record(&mut self, runs: usize, took: Duration) {
         let wanted = runs as f64 * QUIET_WANTED.as_secs_f64() / took.as_secs_f64().max(1e-3);
         let wanted = (wanted as usize).min(self.runs * 2);
         // A fast transfer of few runs says little about many.
@@ -206,7 +206,7 @@ impl Shard {
             let prefix = keys::run(run);
             let info = State::head_of(&key[prefix.len()..], &head)
                 .map_err(|e| Error::internal(format!("run {run}: {e}")))?;
-            index.note(&info);
+            index.record(&info);
             index.next = Some(keys::past(&prefix));
         }
         self.slots.index = Some(index);
@@ -214,9 +214,9 @@ impl Shard {
     }
 
     /// Adds a run to the index.
-    pub(crate) fn note_run(&mut self, info: &Info) {
+    pub(crate) fn index_run(&mut self, info: &Info) {
         if let Some(index) = &mut self.slots.index {
-            index.note(info);
+            index.record(info);
         }
     }
 
@@ -331,13 +331,13 @@ impl Shard {
         let mut open_runs = 0;
         for info in &given {
             let usage = usage::of_run(info);
-            self.note_usage(info, usage, Usage::default());
+            self.record_usage(info, usage, Usage::default());
             open_runs += usage.open;
         }
         self.open_runs.delta -= open_runs;
-        self.note_task_rows(&rows, false);
+        self.count_task_rows(&rows, false);
         self.stuck.clear();
-        records.iter().for_each(|record| self.lists.note(Some(record), None));
+        records.iter().for_each(|record| self.lists.record_change(Some(record), None));
         if !rows.is_empty() {
             let letter = Letter::Rows { rows: rows.encode(), open_runs };
             let sequence = self.send_letter(to, &letter, &mut out);
@@ -439,11 +439,11 @@ impl Shard {
         let batch = Batch::decode(rows).map_err(|e| Error::internal(format!("rows: {e}")))?;
         self.check_run_ids(&batch)?;
         let records = records_in(&batch)?;
-        self.note_usage_of_rows(&batch)?;
+        self.record_usage_of_rows(&batch)?;
         self.open_runs.delta += open_runs;
-        self.note_task_rows(&batch, true);
+        self.count_task_rows(&batch, true);
         self.stuck.clear();
-        records.iter().for_each(|record| self.lists.note(None, Some(record)));
+        records.iter().for_each(|record| self.lists.record_change(None, Some(record)));
         // The index lacks these runs.
         self.slots.index = None;
         Ok(Outcome { batch, ..Outcome::default() })
@@ -486,12 +486,12 @@ impl Shard {
         let mut out = Outcome::default();
         let letter = Letter::Forwarded(from, message.clone());
         let sequence = self.send_letter(to, &letter, &mut out);
-        self.note_forwarded(from, to, sequence, message);
+        self.record_forwarded(from, to, sequence, message);
         out
     }
 
     /// Records a forwarded message.
-    pub(crate) fn note_forwarded(
+    pub(crate) fn record_forwarded(
         &mut self,
         from: ShardId,
         to: ShardId,
@@ -549,7 +549,7 @@ mod tests {
     fn as_many_runs_are_given_as_calls_may_wait_for() {
         let mut pace = TransferPace::default();
         let mut give = |runs, ms| {
-            pace.note(runs, Duration::from_millis(ms));
+            pace.record(runs, Duration::from_millis(ms));
             pace.runs
         };
         assert_eq!(give(32, 10), 64, "twice as many at most");

@@ -132,7 +132,7 @@ impl Shard {
     }
 
     /// Records a change of a run's usage.
-    pub(crate) fn note_usage(&mut self, info: &Info, before: Usage, now: Usage) {
+    pub(crate) fn record_usage(&mut self, info: &Info, before: Usage, now: Usage) {
         let mut change = -before;
         change += now;
         if !change.is_none() && self.usage.covers(info.run_id) {
@@ -141,7 +141,7 @@ impl Shard {
     }
 
     /// Records the usage of runs that another shard gave, from their head rows.
-    pub(crate) fn note_usage_of_rows(&mut self, rows: &Batch) -> Result<()> {
+    pub(crate) fn record_usage_of_rows(&mut self, rows: &Batch) -> Result<()> {
         let head = State::head_row();
         let mut heads = Vec::new();
         for (key, value) in &rows.ops {
@@ -155,7 +155,7 @@ impl Shard {
             }
         }
         // Nothing fails from here on.
-        heads.iter().for_each(|info| self.note_usage(info, Usage::default(), of_run(info)));
+        heads.iter().for_each(|info| self.record_usage(info, Usage::default(), of_run(info)));
         Ok(())
     }
 

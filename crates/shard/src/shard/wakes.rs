@@ -121,9 +121,9 @@ impl Shard {
         first.into_iter().chain(self.wakes.overdue.next_step()).fold(refill, Time::min)
     }
 
-    /// Notes that a closed run of a namespace gets its wake-up by the current retention.
-    pub(crate) fn note_retained(&mut self, namespace: NamespaceId) {
-        self.wakes.overdue.note(namespace, self.retention.of(namespace));
+    /// Records that a closed run of a namespace gets its wake-up by the current retention.
+    pub(crate) fn record_retention(&mut self, namespace: NamespaceId) {
+        self.wakes.overdue.record(namespace, self.retention.of(namespace));
     }
 
     /// Reads the wake-ups again, for runs that arrived or were skipped.

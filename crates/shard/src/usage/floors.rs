@@ -28,7 +28,7 @@ pub(super) struct Floors {
 
 impl Floors {
     /// Begins floors, or prolongs them and raises them to the totals.
-    pub(super) fn note_leader_change(&mut self, totals: &HashMap<NamespaceId, Usage>) {
+    pub(super) fn on_leader_change(&mut self, totals: &HashMap<NamespaceId, Usage>) {
         let Some(now) = self.exchanged.take() else { return };
         let began = self.span.map_or(now, |(began, _)| began);
         self.span = Some((began, (now + STAY).min(began + STAY_MAX)));
@@ -38,7 +38,7 @@ impl Floors {
     }
 
     /// Ends the floors if their time is over.
-    pub(super) fn note_exchange(&mut self, now: Duration) {
+    pub(super) fn on_exchange(&mut self, now: Duration) {
         self.exchanged = Some(now);
         if self.span.take_if(|(_, end)| *end <= now).is_some() {
             self.totals = HashMap::default();
@@ -46,7 +46,7 @@ impl Floors {
     }
 
     /// Call it with a namespace's total before each change of it.
-    pub(super) fn note_total(&mut self, namespace: NamespaceId, total: Usage) {
+    pub(super) fn record_total(&mut self, namespace: NamespaceId, total: Usage) {
         if self.span.is_some() {
             self.totals.entry(namespace).or_insert(total);
         }
@@ -78,13 +78,13 @@ mod tests {
     #[test]
     fn floors_end_although_leaders_keep_changing() {
         let mut floors = Floors::default();
-        floors.note_exchange(Duration::ZERO);
-        floors.note_leader_change(&HashMap::default());
-        floors.note_total(NAMESPACE, BEFORE);
+        floors.on_exchange(Duration::ZERO);
+        floors.on_leader_change(&HashMap::default());
+        floors.record_total(NAMESPACE, BEFORE);
         for second in 1..=STAY_MAX.as_secs() {
             assert!(has_floor(&floors));
-            floors.note_leader_change(&HashMap::default());
-            floors.note_exchange(Duration::from_secs(second));
+            floors.on_leader_change(&HashMap::default());
+            floors.on_exchange(Duration::from_secs(second));
         }
         assert!(!has_floor(&floors));
     }
@@ -92,14 +92,14 @@ mod tests {
     #[test]
     fn floors_rise_only_to_totals_after_an_exchange() {
         let mut floors = Floors::default();
-        floors.note_exchange(Duration::ZERO);
-        floors.note_leader_change(&HashMap::default());
-        floors.note_total(NAMESPACE, Usage::default());
+        floors.on_exchange(Duration::ZERO);
+        floors.on_leader_change(&HashMap::default());
+        floors.record_total(NAMESPACE, Usage::default());
         let totals = [(NAMESPACE, BEFORE)].into_iter().collect();
-        floors.note_leader_change(&totals);
+        floors.on_leader_change(&totals);
         assert!(!has_floor(&floors));
-        floors.note_exchange(Duration::from_secs(1));
-        floors.note_leader_change(&totals);
+        floors.on_exchange(Duration::from_secs(1));
+        floors.on_leader_change(&totals);
         assert!(has_floor(&floors));
     }
 
@@ -107,8 +107,8 @@ mod tests {
     #[test]
     fn a_node_without_a_cluster_has_no_floors() {
         let mut floors = Floors::default();
-        floors.note_leader_change(&HashMap::default());
-        floors.note_total(NAMESPACE, BEFORE);
+        floors.on_leader_change(&HashMap::default());
+        floors.record_total(NAMESPACE, BEFORE);
         assert!(!has_floor(&floors));
     }
 }

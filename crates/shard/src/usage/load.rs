@@ -59,15 +59,15 @@ pub(crate) struct LoadMeter {
 }
 
 impl LoadMeter {
-    /// Notes a call. `at` is the time since a fixed moment.
-    pub(crate) fn note_call(&self, at: Duration) {
+    /// Records a call. `at` is the time since a fixed moment.
+    pub(crate) fn record_call(&self, at: Duration) {
         let mut calls = self.calls.lock();
         calls.turn_to(at);
         calls.now += 1;
     }
 
-    /// Notes the number of open executions.
-    pub(crate) fn note_open(&self, open: i64) {
+    /// Records the number of open executions.
+    pub(crate) fn record_open(&self, open: i64) {
         self.open.store(open, Ordering::Relaxed);
     }
 
@@ -86,14 +86,14 @@ mod tests {
         let meter = LoadMeter::default();
         let rate = |ms| meter.read(ShardId(1), Duration::from_millis(ms)).calls_per_second;
         assert!(rate(0).abs() < f64::EPSILON);
-        (0..50).for_each(|n| meter.note_call(Duration::from_millis(100_000 + n * 200)));
+        (0..50).for_each(|n| meter.record_call(Duration::from_millis(100_000 + n * 200)));
         // 50 calls in ten seconds, and then none.
         for (ms, wanted) in [(110_000, 5.0), (115_000, 2.5), (120_000, 0.0), (900_000, 0.0)] {
             assert!((rate(ms) - wanted).abs() < 1e-9, "{} at {ms}", rate(ms));
         }
-        meter.note_open(3);
+        meter.record_open(3);
         assert_eq!(meter.read(ShardId(1), Duration::ZERO).open, 3);
-        meter.note_open(-1);
+        meter.record_open(-1);
         assert_eq!(meter.read(ShardId(1), Duration::ZERO).open, 0);
     }
 }

@@ -72,7 +72,7 @@ struct Totals {
 impl Totals {
     fn add(&mut self, namespace: NamespaceId, change: Usage) {
         let total = self.by_namespace.entry(namespace).or_default();
-        self.floors.note_total(namespace, *total);
+        self.floors.record_total(namespace, *total);
         *total += change;
         if total.is_none() {
             self.by_namespace.remove(&namespace);
@@ -132,10 +132,10 @@ impl Sums {
         self.totals.floors.raise(namespace, total)
     }
 
-    /// Notes that a shard has another leader, or none. Totals do not fall for a while: see
+    /// Records that a shard has another leader, or none. Totals do not fall for a while: see
     /// [`Floors`].
-    pub(crate) fn note_leader_change(&mut self) {
-        self.totals.floors.note_leader_change(&self.totals.by_namespace);
+    pub(crate) fn on_leader_change(&mut self) {
+        self.totals.floors.on_leader_change(&self.totals.by_namespace);
     }
 
     /// The usage of namespaces on the shards that this node leads.
@@ -190,9 +190,9 @@ impl Sums {
         }
     }
 
-    /// Notes that this node has asked all others for their sums. `now` is of the boot-time clock.
+    /// Records that this node has asked all others for their sums. `now` is of the boot-time clock.
     pub(crate) fn end_exchange(&mut self, now: Duration) {
-        self.totals.floors.note_exchange(now);
+        self.totals.floors.on_exchange(now);
     }
 
     /// Drops the sums of nodes that are gone.
@@ -204,7 +204,7 @@ impl Sums {
     fn forget(&mut self, node: u64) {
         let Some((_, sums)) = self.others.remove(&node) else { return };
         // The shards of this node have new leaders, or none.
-        self.note_leader_change();
+        self.on_leader_change();
         for (namespace, usage) in sums {
             self.totals.add(namespace, -usage);
         }
@@ -266,7 +266,7 @@ mod tests {
         let (mut one, mut two) = (Sums::new(7), Sums::new(8));
         one.end_exchange(Duration::ZERO);
         one.add(id(1), usage(9, 90));
-        one.note_leader_change();
+        one.on_leader_change();
         one.add(id(1), usage(-4, -40));
         assert_eq!(one.total(id(1)), usage(9, 90));
         two.add(id(1), usage(4, 40));

@@ -60,8 +60,8 @@ impl Tally {
         self.sums.lock().add(namespace, change);
     }
 
-    pub(crate) fn note_leader_change(&self) {
-        self.sums.lock().note_leader_change();
+    pub(crate) fn on_leader_change(&self) {
+        self.sums.lock().on_leader_change();
     }
 
     pub(crate) fn since(&self, place: SumsPosition) -> SumsPage {

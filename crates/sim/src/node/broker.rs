@@ -120,8 +120,8 @@ impl BrokerShell {
                 post.ask(cx, offer.shard, Ask::StickyUnavailable(offer), Purpose::Nobody);
             }
             Action::Offer(offer) => post.send_to_broker(cx, post.owners.offer(offer)),
-            Action::Note(to, note) => post.send_to_broker(cx, post.owners.note(to, note)),
-            Action::TellPlan(plan) => post.send_each(cx, post.owners.ask_others(&plan)),
+            Action::Note(to, note) => post.send_to_broker(cx, post.owners.route_note(to, note)),
+            Action::AnnouncePlan(plan) => post.send_each(cx, post.owners.broadcast(&plan)),
             Action::Planned(queue) => {
                 self.check_plan(post, cx, &queue);
                 post.send_to_broker(cx, BrokerMessage::AllHere(News::Planned(queue)));

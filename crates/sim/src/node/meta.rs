@@ -275,7 +275,7 @@ impl Mailboxes {
         let leader = self.meta.leader;
         let ask = MetaRequest::Change(changing.change.clone());
         let is_here = leader == cx.at.node || self.nodes.is_alone();
-        changing.patience.asked(cx.sched.now);
+        changing.patience.record_attempt(cx.sched.now);
         changing.target = Some(leader).filter(|leader| *leader != 0 && !is_here);
         let asker = self.open(cx, PendingQuestion::Change(changing), None);
         let number = asker.number;

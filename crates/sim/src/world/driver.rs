@@ -133,7 +133,7 @@ impl Simulation {
         let leaders = leaders(standings);
         let now = self.driver.began + self.sched.now.since(BEGIN);
         for (shard, (_, standing)) in &leaders {
-            self.driver.memory.loads.note(now, *shard, standing.committed);
+            self.driver.memory.loads.record(now, *shard, standing.committed);
         }
         let is_damaged = |node: u64, id: ShardId| {
             let all = standings.iter().filter(|(other, _)| *other == node).flat_map(|(_, all)| all);

@@ -136,7 +136,7 @@ impl<'a> StoreRows<'a> {
         if self.chunk.is_empty() && !self.is_done {
             let wanted = std::mem::replace(&mut self.next_chunk, CHUNK);
             let rows = self.table.store.scan(&self.start, &self.end, wanted, self.reverse);
-            let rows = rows.map_err(|error| self.table.noted(error))?;
+            let rows = rows.map_err(|error| self.table.record_damage(error))?;
             self.is_done = rows.len() < wanted;
             if let Some((last, _)) = rows.last() {
                 if self.reverse {

@@ -39,7 +39,7 @@ impl Turn<'_> {
         if !matches!(standing, StandaloneStatus::Scheduled | StandaloneStatus::Started) {
             return Err(standing.refuse("activity is in non-pausable state"));
         }
-        self.state.note_request(RequestKind::PauseActivity, &r.request_id);
+        self.state.record_request(RequestKind::PauseActivity, &r.request_id);
         self.withdraw_activity(SCHEDULED_EVENT_ID);
         let time = self.ctx.now;
         if let Some(activity) = self.the_activity_mut() {
@@ -71,7 +71,7 @@ impl Turn<'_> {
             }
             _ => return Err(standing.refuse("activity is in non-unpausable state")),
         }
-        self.state.note_request(RequestKind::UnpauseActivity, &r.request_id);
+        self.state.record_request(RequestKind::UnpauseActivity, &r.request_id);
         let wait = duration(r.jitter.as_ref());
         let soonest = self.ctx.now + jitter(self.ctx.now, SCHEDULED_EVENT_ID, wait);
         let Some(activity) = self.the_activity_mut() else { return Ok(()) };
@@ -112,7 +112,7 @@ impl Turn<'_> {
             StandaloneStatus::Closed(_) => return refuse("activity execution is not running"),
             _ => {}
         }
-        self.state.note_request(RequestKind::ResetActivity, &r.request_id);
+        self.state.record_request(RequestKind::ResetActivity, &r.request_id);
         let original = original.filter(|_| r.restore_original_options);
         let original = original.map(|attributes| ActivityOptions {
             start_delay: Some(proto_duration(delay)),
@@ -191,7 +191,7 @@ impl Turn<'_> {
             ..Default::default()
         };
         self.update_activity_options(Selector::Id(&id), &update, &originals)?;
-        self.state.note_request(RequestKind::UpdateActivity, &r.request_id);
+        self.state.record_request(RequestKind::UpdateActivity, &r.request_id);
         // Non-retryable error types. For an activity of a workflow they never change.
         let given = match (original, r.activity_options.as_ref()) {
             (Some(original), _) if r.restore_original => original.retry_policy.as_ref(),

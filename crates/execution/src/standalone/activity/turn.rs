@@ -24,7 +24,7 @@ impl Turn<'_> {
         let standing = StandaloneStatus::of(self.state);
         let closed = standing.refuse("activity is in terminal state");
         let by = EndRequest::new(&r.request_id, &r.identity, &r.reason);
-        if !self.note_cancel(by, closed)? {
+        if !self.record_cancel_request(by, closed)? {
             return Ok(());
         }
         let is_waiting = matches!(standing, StandaloneStatus::Scheduled | StandaloneStatus::Paused);

@@ -25,7 +25,10 @@ impl Turn<'_> {
         &mut self,
         r: &RequestCancelNexusOperationExecutionRequest,
     ) -> Result<()> {
-        if !self.note_cancel(EndRequest::new(&r.request_id, &r.identity, &r.reason), closed())? {
+        if !self.record_cancel_request(
+            EndRequest::new(&r.request_id, &r.identity, &r.reason),
+            closed(),
+        )? {
             return Ok(());
         }
         self.write(

@@ -148,7 +148,7 @@ impl FaultInjector {
         }
         self.strike_silently(&attempt.key, fault);
         self.set_attempt(token, Some(StruckAttempt { is_dead: true, ..attempt }));
-        call_tracking::note_lost(token);
+        call_tracking::record_lost(token);
         Some(gone(fault, "this worker counts as dead"))
     }
 

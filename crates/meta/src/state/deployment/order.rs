@@ -222,11 +222,11 @@ impl DeploymentEdit<'_> {
                 }
                 self.check_token(&settings)?;
                 self.deployment.head.manager = manager;
-                self.note(&settings);
+                self.record_modifier(&settings);
                 Ok(())
             }
             DeploymentOrder::Drainage(build_id, is_drained) => {
-                self.note_drainage(&build_id, is_drained);
+                self.record_drainage(&build_id, is_drained);
                 Ok(())
             }
             // Already handled above.
@@ -293,7 +293,7 @@ impl DeploymentEdit<'_> {
     }
 
     /// Records who changed the deployment.
-    fn note(&mut self, settings: &Settings) {
+    fn record_modifier(&mut self, settings: &Settings) {
         let head = &mut self.deployment.head;
         head.modifier.clone_from(&settings.identity);
         head.token = self.now.as_nanos().max(head.token + 1);
@@ -318,7 +318,7 @@ impl DeploymentEdit<'_> {
         self.check_token(settings)?;
         self.check_manager(&settings.identity)?;
         self.wanted(build_id.as_ref(), settings)?;
-        self.note(settings);
+        self.record_modifier(settings);
         if is_same {
             return Ok(());
         }
@@ -358,7 +358,7 @@ impl DeploymentEdit<'_> {
         }
         self.check_manager(&settings.identity)?;
         self.wanted(ramping.as_ref().and_then(Option::as_ref), settings)?;
-        self.note(settings);
+        self.record_modifier(settings);
         if is_same && has_part {
             return Ok(());
         }
@@ -417,7 +417,7 @@ impl DeploymentEdit<'_> {
         Ok(())
     }
 
-    fn note_drainage(&mut self, build_id: &str, is_drained: bool) {
+    fn record_drainage(&mut self, build_id: &str, is_drained: bool) {
         let now = self.now;
         let Some(version) = self.deployment.versions.get_mut(build_id) else { return };
         if version.current_since.is_some() || version.ramping_since.is_some() {

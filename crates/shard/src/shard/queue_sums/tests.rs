@@ -52,7 +52,7 @@ fn write(shard: &mut Shard, mut rows: Batch, is_added: bool) {
 }
 
 fn change(shard: &mut Shard, rows: Batch, is_added: bool) {
-    shard.note_task_rows(&rows, is_added);
+    shard.count_task_rows(&rows, is_added);
     write(shard, rows, is_added);
 }
 

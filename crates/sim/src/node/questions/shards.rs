@@ -154,7 +154,8 @@ impl Mailboxes {
     pub(super) fn search(&mut self, cx: &mut NodeContext<'_>, mut asking: Box<LeaderQuestion>) {
         let (me, shard, now) = (cx.at.node, asking.shard, cx.sched.now);
         let is_direct = asking.is_direct;
-        let target = if is_direct { Some(me) } else { asking.search.ask(now, &self.routes, shard) };
+        let target =
+            if is_direct { Some(me) } else { asking.search.next_node(now, &self.routes, shard) };
         let asked = asking.asked.clone();
         let (attempt, wait) = match asking.purpose {
             Purpose::Call(attempt, _) => (Some(attempt), asking.deadline.since(now)),
