@@ -20,6 +20,7 @@ mod answer;
 mod assets;
 mod cluster;
 mod counts;
+mod extract;
 mod filter;
 mod forgery;
 mod frame;

@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use actix_web::{HttpRequest, HttpResponse, http::header};
+use actix_web::{HttpResponse, http::header};
 use bytes::Bytes;
 use futures::stream;
 
@@ -44,11 +44,7 @@ pub(crate) trait View {
 }
 
 /// Answers with a page, or with the stream of its changes.
-pub(crate) async fn show(request: HttpRequest, mut view: impl View + 'static) -> HttpResponse {
-    let visit = match Visit::of(&request).await {
-        Ok(visit) => visit,
-        Err(answer) => return answer,
-    };
+pub(crate) async fn show(visit: Visit, mut view: impl View + 'static) -> HttpResponse {
     if visit.live.is_some() {
         return follow(visit, view);
     }

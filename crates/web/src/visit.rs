@@ -2,11 +2,7 @@
 
 use std::time::Duration;
 
-use actix_web::{
-    HttpRequest, HttpResponse,
-    http::{Method, StatusCode},
-    web,
-};
+use actix_web::{HttpRequest, web};
 use everspan_gateway::{
     IdentityClaims, LocalChannel, LocalServices, QueueListing, ReaderCredentials, Rpcs, Sender,
     Services, StuckListing,
@@ -19,10 +15,7 @@ use tonic::{Code, Status};
 use uuid::Uuid;
 
 use crate::{
-    Site, answer, forgery, paths,
-    pieces::form::{Sent, TOKEN},
-    problem::Problem,
-    provider,
+    Site, paths,
     session::{self, Kept},
 };
 
@@ -57,9 +50,8 @@ pub(crate) struct Visit {
     pub(crate) live: Option<Time>,
 }
 
-fn data<T: 'static>(request: &HttpRequest) -> Result<web::Data<T>, HttpResponse> {
-    let found = request.app_data::<web::Data<T>>().cloned();
-    found.ok_or_else(|| HttpResponse::InternalServerError().finish())
+fn data<T: 'static>(request: &HttpRequest) -> Option<web::Data<T>> {
+    request.app_data::<web::Data<T>>().cloned()
 }
 
 /// The query string without [`LIVE`], and its value.
@@ -91,25 +83,10 @@ impl Visit {
         self.services.task_queues(&self.sender, namespace).await
     }
 
-    /// Authenticates a reader.
+    /// Identifies the sender of a request, who may be a stranger. `None` if the HTTP port lacks the page's data.
     ///
-    /// # Errors
-    /// The answer for strangers: the way to the sign-in page.
-    pub(crate) async fn of(request: &HttpRequest) -> Result<Self, HttpResponse> {
-        let visit = Self::of_anyone(request).await?;
-        let is_refused = visit.sender.refusal().is_some();
-        // Browsers leave cookies out when a link of another site leads here. From this page, they send them.
-        let site = request.headers().get("sec-fetch-site").map(|value| value.as_bytes());
-        let is_link =
-            request.method() == Method::GET && matches!(site, Some(b"cross-site" | b"same-site"));
-        if is_link && (is_refused || visit.is_new) {
-            return Err(answer::again(&visit));
-        }
-        if is_refused { Err(provider::turn_away(&visit, request)) } else { Ok(visit) }
-    }
-
-    /// Like [`Self::of`], for pages that strangers may see.
-    pub(crate) async fn of_anyone(request: &HttpRequest) -> Result<Self, HttpResponse> {
+    /// Handlers take an extractor of [`crate::extract`] instead, which also refuses strangers.
+    pub(crate) async fn identify(request: &HttpRequest) -> Option<Self> {
         let services = data::<Services>(request)?;
         let credentials = ReaderCredentials::of(request, Kept::Key.of(request).as_deref());
         let sender = services.sender_with(&credentials).await;
@@ -117,7 +94,7 @@ impl Visit {
         let (query, live) = without_live(request.query_string());
         let path = paths::seen(request.uri().path());
         let address = if query.is_empty() { path } else { format!("{path}?{query}") };
-        Ok(Self {
+        Some(Self {
             services: Services::clone(&services),
             others: data(request)?,
             site: data(request)?,
@@ -235,54 +212,6 @@ impl Visit {
     pub(crate) async fn server_stops(&self) {
         self.services.stopping().await;
     }
-}
-
-/// A form that a reader sent.
-#[derive(Debug)]
-pub(crate) struct Change {
-    pub(crate) visit: Visit,
-    pub(crate) sent: Sent,
-}
-
-/// The body of a form, in order of its fields.
-pub(crate) type FormBody = web::Form<Vec<(String, String)>>;
-
-impl Change {
-    /// Authenticates the reader, and refuses forms of other sites.
-    ///
-    /// # Errors
-    /// The answer for strangers and for forged forms.
-    pub(crate) async fn of(request: &HttpRequest, body: FormBody) -> Result<Self, HttpResponse> {
-        let visit = Visit::of(request).await?;
-        Self::check(request, visit, body)
-    }
-
-    /// Refuses forms of other sites.
-    pub(crate) fn check(
-        request: &HttpRequest,
-        visit: Visit,
-        body: FormBody,
-    ) -> Result<Self, HttpResponse> {
-        let sent = Sent(body.into_inner());
-        match forgery::check(request, sent.get(TOKEN)) {
-            Ok(()) => Ok(Self { visit, sent }),
-            Err(reason) => {
-                let problem =
-                    Problem::new(StatusCode::FORBIDDEN, "This form was not accepted", reason);
-                Err(answer::plain(&visit, &problem.screen()))
-            }
-        }
-    }
-}
-
-/// The segments of a page's path, decoded.
-pub(crate) fn segments<const N: usize>(request: &HttpRequest) -> [String; N] {
-    let found = request.match_info().iter().map(|(_, value)| {
-        let value = percent_encoding::percent_decode_str(value).decode_utf8_lossy();
-        paths::id_in(&value).to_owned()
-    });
-    let mut found = found.collect::<Vec<_>>().into_iter();
-    std::array::from_fn(|_| found.next().unwrap_or_default())
 }
 
 #[cfg(test)]

@@ -1,6 +1,6 @@
 //! One activity without a workflow.
 
-use actix_web::{HttpRequest, HttpResponse, web};
+use actix_web::{HttpResponse, web};
 use everspan_proto::{activity::activity_execution_outcome::Value, workflowservice as api};
 use maud::{Markup, html};
 use tonic::Status;
@@ -9,6 +9,7 @@ use uuid::Uuid;
 use super::ask::back;
 use crate::{
     answer,
+    extract::Change,
     frame::{Frame, Parts, Place, Screen},
     listing::{ExecutionKind, activity_status},
     live::{self, View},
@@ -16,7 +17,7 @@ use crate::{
     pieces::{form, mark::Mark, payload, text, time},
     problem::Problem,
     run::{failure, reader::RunName, standalone, state::is_open, watch},
-    visit::{Change, FormBody, Visit, segments},
+    visit::Visit,
 };
 
 /// The buttons by the last segment of their address.
@@ -25,15 +26,10 @@ const BUTTONS: [&str; 3] = ["pause", "unpause", "try"];
 pub(super) fn mount(config: &mut web::ServiceConfig) {
     let path = format!("{ROOT}/{{namespace}}/activities/{{id}}");
     for button in BUTTONS {
-        let press = move |request: HttpRequest, body: FormBody| async move {
-            press(request, body, button).await
-        };
+        let press = move |run: RunName, change: Change| press(run, change, button);
         config.route(&format!("{path}/{{run}}/{button}"), web::post().to(press));
     }
-    let page = |request: HttpRequest| async move {
-        let [namespace, id, run] = segments(&request);
-        live::show(request, Activity { run: RunName { namespace, id, run } }).await
-    };
+    let page = |run: RunName, visit: Visit| live::show(visit, Activity { run });
     config.route(&path, web::get().to(page)).route(&format!("{path}/{{run}}"), web::get().to(page));
 }
 
@@ -123,13 +119,7 @@ fn draw(visit: &Visit, run: &RunName, found: &api::DescribeActivityExecutionResp
     }
 }
 
-async fn press(request: HttpRequest, body: FormBody, button: &str) -> HttpResponse {
-    let Change { visit, .. } = match Change::of(&request, body).await {
-        Ok(change) => change,
-        Err(answer) => return answer,
-    };
-    let [namespace, id, run] = segments(&request);
-    let run = RunName { namespace, id, run };
+async fn press(run: RunName, Change { visit, .. }: Change, button: &str) -> HttpResponse {
     match call(&visit, &run, button).await {
         Ok(()) => {
             answer::redirect(&ExecutionKind::Activity.address(&run.namespace, &run.id, &run.run))

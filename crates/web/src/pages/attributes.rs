@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 
-use actix_web::{HttpRequest, HttpResponse, web};
+use actix_web::{HttpResponse, web};
 use everspan_proto::{enums::IndexedValueType as Kind, operatorservice as operator};
 use everspan_types::rpc::Needs;
 use maud::{Markup, html};
@@ -10,6 +10,7 @@ use maud::{Markup, html};
 use super::ask::{ChangeQuestion, Weight};
 use crate::{
     answer,
+    extract::{Change, Segments},
     frame::{Parts, Place, Screen},
     live::{self, View},
     paths::{Address, ROOT},
@@ -19,7 +20,7 @@ use crate::{
         text,
     },
     problem::{self, Problem},
-    visit::{Change, FormBody, Visit, segments},
+    visit::Visit,
 };
 
 const LIST: &str = "attributes";
@@ -36,9 +37,8 @@ const KINDS: [(Kind, &str, &str); 7] = [
 
 pub(super) fn mount(config: &mut web::ServiceConfig) {
     let root = format!("{ROOT}/{{namespace}}/{LIST}");
-    let list = |request: HttpRequest| async move {
-        let [namespace] = segments(&request);
-        live::show(request, AttributeList { namespace }).await
+    let list = |Segments([namespace]): Segments<1>, visit: Visit| {
+        live::show(visit, AttributeList { namespace })
     };
     config
         .route(&root, web::get().to(list))
@@ -144,12 +144,7 @@ impl AttributeList {
     }
 }
 
-async fn ask(request: HttpRequest) -> HttpResponse {
-    let visit = match Visit::of(&request).await {
-        Ok(visit) => visit,
-        Err(answer) => return answer,
-    };
-    let [namespace] = segments(&request);
+async fn ask(Segments([namespace]): Segments<1>, visit: Visit) -> HttpResponse {
     page(&visit, &namespace, &Sent(Vec::new()), &FieldErrors::default()).await
 }
 
@@ -175,12 +170,7 @@ async fn page(visit: &Visit, namespace: &str, sent: &Sent, wrong: &FieldErrors) 
     question.answer(visit, namespace, Place::Attributes).await
 }
 
-async fn add(request: HttpRequest, body: FormBody) -> HttpResponse {
-    let Change { visit, sent } = match Change::of(&request, body).await {
-        Ok(change) => change,
-        Err(answer) => return answer,
-    };
-    let [namespace] = segments(&request);
+async fn add(Segments([namespace]): Segments<1>, Change { visit, sent }: Change) -> HttpResponse {
     let mut wrong = FieldErrors::default();
     let name = sent.word("name").to_owned();
     let kind = KINDS.iter().find(|(_, name, _)| *name == sent.get("kind")).unwrap_or(&KINDS[0]).0;
@@ -202,12 +192,7 @@ async fn add(request: HttpRequest, body: FormBody) -> HttpResponse {
     }
 }
 
-async fn ask_remove(request: HttpRequest) -> HttpResponse {
-    let visit = match Visit::of(&request).await {
-        Ok(visit) => visit,
-        Err(answer) => return answer,
-    };
-    let [namespace, name] = segments(&request);
+async fn ask_remove(Segments([namespace, name]): Segments<2>, visit: Visit) -> HttpResponse {
     removal(&visit, &namespace, &name, "").await
 }
 
@@ -232,12 +217,10 @@ async fn removal(visit: &Visit, namespace: &str, name: &str, refused: &str) -> H
     question.answer(visit, namespace, Place::Attributes).await
 }
 
-async fn remove(request: HttpRequest, body: FormBody) -> HttpResponse {
-    let Change { visit, .. } = match Change::of(&request, body).await {
-        Ok(change) => change,
-        Err(answer) => return answer,
-    };
-    let [namespace, name] = segments(&request);
+async fn remove(
+    Segments([namespace, name]): Segments<2>,
+    Change { visit, .. }: Change,
+) -> HttpResponse {
     let remove = operator::RemoveSearchAttributesRequest {
         namespace: namespace.clone(),
         search_attributes: vec![name.clone()],

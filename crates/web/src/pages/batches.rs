@@ -1,6 +1,6 @@
 //! Changes of all executions that match a filter: the question before, how far they are, and the latest of them.
 
-use actix_web::{HttpRequest, HttpResponse, web};
+use actix_web::{HttpResponse, web};
 use everspan_proto::{
     batch::{
         BatchOperationCancelActivities, BatchOperationCancellation, BatchOperationReset,
@@ -17,6 +17,7 @@ use uuid::Uuid;
 use super::ask::{ChangeQuestion, Weight};
 use crate::{
     answer,
+    extract::{Change, Segments},
     frame::{Frame, Parts, Place, Screen},
     listing::{ExecutionKind, KINDS},
     live::{self, View},
@@ -27,7 +28,7 @@ use crate::{
         text, time,
     },
     problem::{self, Problem},
-    visit::{Change, FormBody, Visit, segments},
+    visit::Visit,
 };
 
 /// Batch jobs of the list. The server keeps the last 100 of a namespace.
@@ -35,13 +36,11 @@ const ROWS: i32 = 100;
 
 pub(super) fn mount(config: &mut web::ServiceConfig) {
     let root = format!("{ROOT}/{{namespace}}/batches");
-    let list = |request: HttpRequest| async move {
-        let [namespace] = segments(&request);
-        live::show(request, BatchList { namespace }).await
+    let list = |Segments([namespace]): Segments<1>, visit: Visit| {
+        live::show(visit, BatchList { namespace })
     };
-    let one = |request: HttpRequest| async move {
-        let [namespace, job] = segments(&request);
-        live::show(request, BatchJob { namespace, job, is_over: false }).await
+    let one = |Segments([namespace, job]): Segments<2>, visit: Visit| {
+        live::show(visit, BatchJob { namespace, job, is_over: false })
     };
     config
         .route(&root, web::get().to(list))
@@ -142,12 +141,11 @@ impl BulkParameters {
     }
 }
 
-async fn ask(request: HttpRequest, asked: web::Query<BulkParameters>) -> HttpResponse {
-    let visit = match Visit::of(&request).await {
-        Ok(visit) => visit,
-        Err(answer) => return answer,
-    };
-    let [namespace] = segments(&request);
+async fn ask(
+    Segments([namespace]): Segments<1>,
+    asked: web::Query<BulkParameters>,
+    visit: Visit,
+) -> HttpResponse {
     question(&visit, &namespace, &asked, &Sent(Vec::new()), "").await
 }
 
@@ -251,12 +249,7 @@ fn operation(
     })
 }
 
-async fn send(request: HttpRequest, body: FormBody) -> HttpResponse {
-    let Change { visit, sent } = match Change::of(&request, body).await {
-        Ok(change) => change,
-        Err(answer) => return answer,
-    };
-    let [namespace] = segments(&request);
+async fn send(Segments([namespace]): Segments<1>, Change { visit, sent }: Change) -> HttpResponse {
     let asked = BulkParameters {
         bulk: sent.get("do").to_owned(),
         kind: sent.get("kind").to_owned(),
@@ -288,12 +281,10 @@ async fn send(request: HttpRequest, body: FormBody) -> HttpResponse {
     }
 }
 
-async fn stop(request: HttpRequest, body: FormBody) -> HttpResponse {
-    let Change { visit, .. } = match Change::of(&request, body).await {
-        Ok(change) => change,
-        Err(answer) => return answer,
-    };
-    let [namespace, job_id] = segments(&request);
+async fn stop(
+    Segments([namespace, job_id]): Segments<2>,
+    Change { visit, .. }: Change,
+) -> HttpResponse {
     let to = Address::within(&namespace, &["batches", &job_id]).get();
     let stop = api::StopBatchOperationRequest {
         namespace: namespace.clone(),

@@ -1,6 +1,6 @@
 //! Buttons that change something at once, and can be taken back: pauses, and tries of activities.
 
-use actix_web::{HttpRequest, HttpResponse, web};
+use actix_web::{HttpResponse, web};
 use everspan_proto::workflowservice::{
     self as api, pause_activity_request, reset_activity_request, unpause_activity_request,
 };
@@ -9,11 +9,12 @@ use uuid::Uuid;
 
 use crate::{
     answer,
+    extract::Change,
     frame::Frame,
     paths::{self, ROOT},
     problem::Problem,
     run::reader::RunName,
-    visit::{Change, FormBody, Visit, segments},
+    visit::Visit,
 };
 
 /// The buttons by the last segment of their address.
@@ -23,20 +24,12 @@ const BUTTONS: [&str; 5] =
 pub(super) fn mount(config: &mut web::ServiceConfig) {
     for button in BUTTONS {
         let path = format!("{ROOT}/{{namespace}}/workflows/{{id}}/{{run}}/{button}");
-        let press = move |request: HttpRequest, body: FormBody| async move {
-            press(request, body, button).await
-        };
+        let press = move |run: RunName, change: Change| press(run, change, button);
         config.route(&path, web::post().to(press));
     }
 }
 
-async fn press(request: HttpRequest, body: FormBody, button: &str) -> HttpResponse {
-    let Change { visit, sent } = match Change::of(&request, body).await {
-        Ok(change) => change,
-        Err(answer) => return answer,
-    };
-    let [namespace, id, run] = segments(&request);
-    let run = RunName { namespace, id, run };
+async fn press(run: RunName, Change { visit, sent }: Change, button: &str) -> HttpResponse {
     match call(&visit, &run, button, sent.get("activity").to_owned()).await {
         Ok(()) => answer::redirect(&paths::run(&run.namespace, &run.id, &run.run, "")),
         Err(status) => {

@@ -7,6 +7,7 @@ use uuid::Uuid;
 use super::sign_in::SignInPage;
 use crate::{
     answer,
+    extract::Public,
     handover::{self, Destination, HandoverStep},
     paths::{Address, SIGN_IN_COOKIES},
     session::{self, Kept, ReaderSession},
@@ -67,11 +68,11 @@ pub(super) fn hand_over(
     answer::with_cookies(answer, cookies.into_iter().chain(first))
 }
 
-async fn next(request: HttpRequest, position: web::Query<HandoverPosition>) -> HttpResponse {
-    let visit = match Visit::of_anyone(&request).await {
-        Ok(visit) => visit,
-        Err(answer) => return answer,
-    };
+async fn next(
+    request: HttpRequest,
+    position: web::Query<HandoverPosition>,
+    Public(visit): Public<Visit>,
+) -> HttpResponse {
     let step = match session::handover(&request, position.id) {
         Some(secret) => visit.site.options.nodes.step(position.node, secret, position.step).await,
         None => None,

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use actix_web::{HttpRequest, web};
+use actix_web::web;
 use everspan_proto::{
     deployment::{WorkerDeploymentInfo, worker_deployment_info::WorkerDeploymentVersionSummary},
     enums::WorkerDeploymentVersionStatus as Status,
@@ -14,13 +14,14 @@ use maud::{Markup, html};
 
 use super::deployments::{routing, share};
 use crate::{
+    extract::Segments,
     filter::quoted,
     frame::{Parts, Place, Screen},
     live::{self, View},
     paths::{Address, ROOT},
     pieces::{form, line::Sentence, mark::Mark, text, time},
     problem::Problem,
-    visit::{Visit, segments},
+    visit::Visit,
 };
 
 /// Versions of which the page tells the queues.
@@ -29,9 +30,8 @@ const DESCRIBED_MAX: usize = 20;
 const QUEUES_MAX: usize = 5;
 
 pub(super) fn mount(config: &mut web::ServiceConfig) {
-    let one = |request: HttpRequest| async move {
-        let [namespace, name] = segments(&request);
-        live::show(request, DeploymentPage { namespace, name }).await
+    let one = |Segments([namespace, name]): Segments<2>, visit: Visit| {
+        live::show(visit, DeploymentPage { namespace, name })
     };
     config.route(&format!("{ROOT}/{{namespace}}/deployments/{{name}}"), web::get().to(one));
 }

@@ -1,6 +1,6 @@
 //! Changes of a worker deployment: which version is current, which ramps up, and which go away.
 
-use actix_web::{HttpRequest, HttpResponse, web};
+use actix_web::{HttpResponse, web};
 use base64::{Engine, prelude::BASE64_URL_SAFE_NO_PAD};
 use bytes::Bytes;
 use everspan_proto::{
@@ -16,11 +16,12 @@ use super::{
 };
 use crate::{
     answer,
+    extract::{Change, Segments},
     frame::{Frame, Place},
     paths::{Address, ROOT},
     pieces::form::{self, Field, FieldErrors, Sent},
     problem::{self, Problem},
-    visit::{Change, FormBody, Visit, segments},
+    visit::Visit,
 };
 
 /// Name of the hidden field with the state of the deployment that the reader saw.
@@ -57,22 +58,15 @@ struct RoutingParameters {
 pub(super) fn mount(config: &mut web::ServiceConfig) {
     let root = format!("{ROOT}/{{namespace}}/deployments/{{name}}");
     for order in RoutingOrder::ALL {
-        let ask = move |request: HttpRequest, asked: web::Query<RoutingParameters>| async move {
-            let visit = match Visit::of(&request).await {
-                Ok(visit) => visit,
-                Err(answer) => return answer,
-            };
-            let [namespace, name] = segments(&request);
+        let ask = move |Segments([namespace, name]): Segments<2>,
+                        asked: web::Query<RoutingParameters>,
+                        visit: Visit| async move {
             let version = asked.into_inner().version;
             let asked = RoutingQuestion { order, namespace, name, version, sent: Sent(Vec::new()) };
             asked.question(&visit, &FieldErrors::default(), "").await
         };
-        let change = move |request: HttpRequest, body: FormBody| async move {
-            let Change { visit, sent } = match Change::of(&request, body).await {
-                Ok(change) => change,
-                Err(answer) => return answer,
-            };
-            let [namespace, name] = segments(&request);
+        let change = move |Segments([namespace, name]): Segments<2>,
+                           Change { visit, sent }: Change| async move {
             let version = sent.get("version").to_owned();
             RoutingQuestion { order, namespace, name, version, sent }.follow(&visit).await
         };
@@ -92,12 +86,10 @@ struct RoutingQuestion {
     sent: Sent,
 }
 
-async fn stop_ramp(request: HttpRequest, body: FormBody) -> HttpResponse {
-    let Change { visit, .. } = match Change::of(&request, body).await {
-        Ok(change) => change,
-        Err(answer) => return answer,
-    };
-    let [namespace, name] = segments(&request);
+async fn stop_ramp(
+    Segments([namespace, name]): Segments<2>,
+    Change { visit, .. }: Change,
+) -> HttpResponse {
     // No version with no share ends the ramp.
     let stop = api::SetWorkerDeploymentRampingVersionRequest {
         namespace: namespace.clone(),

@@ -1,6 +1,6 @@
 //! The worker deployments of a namespace: which version gets the work.
 
-use actix_web::{HttpRequest, web};
+use actix_web::web;
 use base64::{Engine, prelude::BASE64_URL_SAFE_NO_PAD};
 use everspan_proto::{
     deployment::RoutingConfig,
@@ -10,6 +10,7 @@ use everspan_types::Time;
 use maud::{Markup, html};
 
 use crate::{
+    extract::Segments,
     frame::{Parts, Place, Screen},
     live::{self, View},
     paths::{Address, ROOT},
@@ -19,17 +20,18 @@ use crate::{
     },
     problem::Problem,
     rows::{self, RowOrder},
-    visit::{Visit, segments},
+    visit::Visit,
 };
 
 /// Rows of a page.
 const ROWS: i32 = 50;
 
 pub(super) fn mount(config: &mut web::ServiceConfig) {
-    let list = |request: HttpRequest, asked: web::Query<DeploymentListParameters>| async move {
-        let [namespace] = segments(&request);
+    let list = |Segments([namespace]): Segments<1>,
+                asked: web::Query<DeploymentListParameters>,
+                visit: Visit| {
         let (after, order) = (asked.into_inner().after, RowOrder::default());
-        live::show(request, DeploymentList { namespace, after, order }).await
+        live::show(visit, DeploymentList { namespace, after, order })
     };
     config.route(&format!("{ROOT}/{{namespace}}/deployments"), web::get().to(list));
 }

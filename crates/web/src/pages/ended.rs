@@ -1,6 +1,6 @@
 //! Cancel or terminate an execution, with a question before.
 
-use actix_web::{HttpRequest, HttpResponse, web};
+use actix_web::{HttpResponse, web};
 use everspan_proto::workflowservice as api;
 use maud::{Markup, html};
 use tonic::Status;
@@ -9,13 +9,14 @@ use uuid::Uuid;
 use super::ask::{ChangeQuestion, Weight, back};
 use crate::{
     answer,
+    extract::Change,
     frame::{Frame, Place},
     listing::{ExecutionKind, KINDS},
     paths::ROOT,
     pieces::form::Field,
     problem,
     run::reader::RunName,
-    visit::{Change, FormBody, Visit, segments},
+    visit::Visit,
 };
 
 /// A way to end an execution.
@@ -42,26 +43,15 @@ pub(super) fn mount(config: &mut web::ServiceConfig) {
                 kind.segment(),
                 ending.segment()
             );
-            let ask = move |request: HttpRequest| async move {
-                let visit = match Visit::of(&request).await {
-                    Ok(visit) => visit,
-                    Err(answer) => return answer,
-                };
-                question(&visit, (kind, ending), &run_in(&request), "").await
+            let ask = move |run: RunName, visit: Visit| async move {
+                question(&visit, (kind, ending), &run, "").await
             };
-            let change = move |request: HttpRequest, body: FormBody| async move {
-                end(request, body, (kind, ending)).await
-            };
+            let change = move |run: RunName, change: Change| end(run, change, (kind, ending));
             config.service(
                 web::resource(path).route(web::get().to(ask)).route(web::post().to(change)),
             );
         }
     }
-}
-
-fn run_in(request: &HttpRequest) -> RunName {
-    let [namespace, id, run] = segments(request);
-    RunName { namespace, id, run }
 }
 
 /// What an ending does to this kind.
@@ -111,12 +101,11 @@ async fn question(
     answer::page(visit, &Frame::read(visit, Some(&run.namespace)).await, &screen)
 }
 
-async fn end(request: HttpRequest, body: FormBody, what: (ExecutionKind, Ending)) -> HttpResponse {
-    let Change { visit, sent } = match Change::of(&request, body).await {
-        Ok(change) => change,
-        Err(answer) => return answer,
-    };
-    let run = run_in(&request);
+async fn end(
+    run: RunName,
+    Change { visit, sent }: Change,
+    what: (ExecutionKind, Ending),
+) -> HttpResponse {
     match call(&visit, what, &run, sent.word("reason").to_owned()).await {
         Ok(()) => answer::redirect(&what.0.address(&run.namespace, &run.id, &run.run)),
         Err(status) => question(&visit, what, &run, problem::words(&status)).await,

@@ -1,6 +1,6 @@
 //! Nexus endpoints: the names by which workflows call operations elsewhere.
 
-use actix_web::{HttpRequest, HttpResponse, web};
+use actix_web::{HttpResponse, web};
 use everspan_proto::{
     nexus_api::{
         Endpoint, EndpointSpec, EndpointTarget,
@@ -15,6 +15,7 @@ use tonic::Status;
 use super::ask::{ChangeQuestion, Weight};
 use crate::{
     answer,
+    extract::{Change, Segments},
     frame::{Parts, Place, Screen, namespaces},
     live::{self, View},
     paths::{Address, ROOT},
@@ -25,7 +26,7 @@ use crate::{
         payload, text, time,
     },
     problem::{self, Problem},
-    visit::{Change, FormBody, Visit, segments},
+    visit::Visit,
 };
 
 const LIST: &str = "endpoints";
@@ -36,9 +37,8 @@ const NEW: &str = "new";
 
 pub(super) fn mount(config: &mut web::ServiceConfig) {
     let root = format!("{ROOT}/{{namespace}}/{LIST}");
-    let list = |request: HttpRequest| async move {
-        let [namespace] = segments(&request);
-        live::show(request, EndpointList { namespace }).await
+    let list = |Segments([namespace]): Segments<1>, visit: Visit| {
+        live::show(visit, EndpointList { namespace })
     };
     config
         .route(&root, web::get().to(list))
@@ -231,12 +231,7 @@ async fn endpoint(visit: &Visit, id: &str) -> Result<Endpoint, Status> {
     Ok(found.endpoint.unwrap_or_default())
 }
 
-async fn ask(request: HttpRequest) -> HttpResponse {
-    let visit = match Visit::of(&request).await {
-        Ok(visit) => visit,
-        Err(answer) => return answer,
-    };
-    let [namespace, id] = segments(&request);
+async fn ask(Segments([namespace, id]): Segments<2>, visit: Visit) -> HttpResponse {
     let words = if id == NEW {
         Ok(EndpointWords { namespace: namespace.clone(), ..EndpointWords::default() })
     } else {
@@ -301,12 +296,10 @@ async fn page(
     question.answer(visit, namespace, Place::Endpoints).await
 }
 
-async fn save(request: HttpRequest, body: FormBody) -> HttpResponse {
-    let Change { visit, sent } = match Change::of(&request, body).await {
-        Ok(change) => change,
-        Err(answer) => return answer,
-    };
-    let [namespace, id] = segments(&request);
+async fn save(
+    Segments([namespace, id]): Segments<2>,
+    Change { visit, sent }: Change,
+) -> HttpResponse {
     let words = EndpointWords::sent(&sent);
     let wrong = words.check();
     if !wrong.is_empty() {
@@ -342,12 +335,7 @@ async fn save(request: HttpRequest, body: FormBody) -> HttpResponse {
     }
 }
 
-async fn ask_delete(request: HttpRequest) -> HttpResponse {
-    let visit = match Visit::of(&request).await {
-        Ok(visit) => visit,
-        Err(answer) => return answer,
-    };
-    let [namespace, id] = segments(&request);
+async fn ask_delete(Segments([namespace, id]): Segments<2>, visit: Visit) -> HttpResponse {
     deletion(&visit, &namespace, &id, "").await
 }
 
@@ -375,12 +363,10 @@ async fn deletion(visit: &Visit, namespace: &str, id: &str, refused: &str) -> Ht
     question.answer(visit, namespace, Place::Endpoints).await
 }
 
-async fn delete(request: HttpRequest, body: FormBody) -> HttpResponse {
-    let Change { visit, sent } = match Change::of(&request, body).await {
-        Ok(change) => change,
-        Err(answer) => return answer,
-    };
-    let [namespace, id] = segments(&request);
+async fn delete(
+    Segments([namespace, id]): Segments<2>,
+    Change { visit, sent }: Change,
+) -> HttpResponse {
     let version = sent.word("version").parse().unwrap_or(0);
     match visit.call(&operator::DeleteNexusEndpointRequest { id: id.clone(), version }).await {
         Ok(_) => answer::redirect(&Address::within(&namespace, &[LIST]).get()),

@@ -2,7 +2,7 @@
 
 use std::{collections::HashMap, time::Duration};
 
-use actix_web::{HttpRequest, web};
+use actix_web::web;
 use bytes::Bytes;
 use everspan_proto::{
     common::Payload,
@@ -31,7 +31,7 @@ use crate::{
     },
     stuck,
     timeline::Timeline,
-    visit::{Visit, segments},
+    visit::Visit,
 };
 
 /// Interval between two looks at an open run, beside those at new events: tries of activities make no events.
@@ -46,10 +46,8 @@ const CHILDREN_MAX: usize = 10;
 const NEAR_LIMIT: f64 = 0.9;
 
 pub(super) fn mount(config: &mut web::ServiceConfig) {
-    let page = |request: HttpRequest, asked: web::Query<history::HistoryParameters>| async move {
-        let [namespace, id, run] = segments(&request);
-        let run = RunName { namespace, id, run };
-        live::show(request, Execution { run, asked: asked.into_inner(), seen: None }).await
+    let page = |run: RunName, asked: web::Query<history::HistoryParameters>, visit: Visit| {
+        live::show(visit, Execution { run, asked: asked.into_inner(), seen: None })
     };
     config
         .route(&format!("{ROOT}/{{namespace}}/workflows/{{id}}"), web::get().to(page))

@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use actix_web::{HttpRequest, HttpResponse, web};
+use actix_web::{FromRequest, HttpRequest, HttpResponse, web};
 use everspan_gateway::{StuckGroup, StuckListing};
 use everspan_types::Time;
 use futures::future;
@@ -11,7 +11,9 @@ use tonic::Code;
 
 use super::{batches, first};
 use crate::{
+    answer,
     counts::{self, CountQuery, StatusCounts},
+    extract::Segments,
     filter::{STARTED, STATES, Search, StateChoice},
     frame::{Parts, Place, Screen},
     listing::{ExecutionKind, KINDS, Listed, ListedPage},
@@ -27,7 +29,7 @@ use crate::{
         watch,
     },
     stuck,
-    visit::{Visit, segments},
+    visit::Visit,
 };
 
 /// Rows of a page.
@@ -43,9 +45,10 @@ const BACK_MAX: usize = 20;
 
 pub(super) fn mount(config: &mut web::ServiceConfig) {
     for kind in KINDS {
-        let page = move |request: HttpRequest, asked: web::Query<ListParameters>| async move {
-            show(request, kind, asked.into_inner()).await
-        };
+        let page =
+            move |request: HttpRequest, path: Segments<1>, asked: web::Query<ListParameters>| {
+                show(request, path, kind, asked.into_inner())
+            };
         config.route(&format!("{ROOT}/{{namespace}}/{}", kind.segment()), web::get().to(page));
     }
 }
@@ -70,20 +73,26 @@ struct ListParameters {
     sdk: String,
 }
 
-async fn show(request: HttpRequest, kind: ExecutionKind, asked: ListParameters) -> HttpResponse {
-    let [namespace] = segments(&request);
+async fn show(
+    request: HttpRequest,
+    Segments([namespace]): Segments<1>,
+    kind: ExecutionKind,
+    asked: ListParameters,
+) -> actix_web::Result<HttpResponse> {
     let other = KINDS.into_iter().find(|other| other.segment() == asked.kind && *other != kind);
     if let Some(other) = other {
         let address = Address::within(&namespace, &[other.segment()]);
         let address = address.with("query", &asked.query).with("started", &asked.started);
-        return crate::answer::redirect(&address.get());
+        return Ok(answer::redirect(&address.get()));
     }
+    // Not an argument, because the redirect above needs no credentials.
+    let visit = Visit::extract(&request).await?;
     let search = Search {
         text: asked.query.trim().to_owned(),
         state: StateChoice::read(&asked.state),
         started: asked.started.clone(),
     };
-    live::show(request, Executions { namespace, kind, search, asked, known: None }).await
+    Ok(live::show(visit, Executions { namespace, kind, search, asked, known: None }).await)
 }
 
 /// An execution with its state.

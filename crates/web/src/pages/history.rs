@@ -1,6 +1,6 @@
 //! The history of a run: a page of its events, one event in full, and all of it as a file.
 
-use actix_web::{HttpRequest, HttpResponse, web};
+use actix_web::{HttpResponse, web};
 use everspan_proto::history::{History, HistoryEvent};
 use everspan_types::Time;
 use maud::{Markup, html};
@@ -9,8 +9,9 @@ use prost_reflect::{DescriptorPool, DynamicMessage};
 use tonic::Status;
 
 use crate::{
-    answer, paths,
-    paths::{Address, ROOT},
+    answer,
+    extract::Segments,
+    paths::{self, Address, ROOT},
     pieces::{text, time},
     problem::Problem,
     run::{
@@ -19,7 +20,7 @@ use crate::{
         reader::{self, RunName},
         watch,
     },
-    visit::{Visit, segments},
+    visit::Visit,
 };
 
 /// Events of a page.
@@ -235,18 +236,9 @@ pub(super) fn section(
     }
 }
 
-fn run_in(request: &HttpRequest) -> (RunName, String) {
-    let [namespace, id, run, rest] = segments(request);
-    (RunName { namespace, id, run }, rest)
-}
-
 /// An event's data, however long.
-async fn data(request: HttpRequest) -> HttpResponse {
-    let visit = match Visit::of(&request).await {
-        Ok(visit) => visit,
-        Err(answer) => return answer,
-    };
-    let (run, event) = run_in(&request);
+async fn data(Segments([namespace, id, run, event]): Segments<4>, visit: Visit) -> HttpResponse {
+    let run = RunName { namespace, id, run };
     let event: i64 = event.parse().unwrap_or(0);
     match reader::range(&visit, &run, event, event).await {
         Ok(found) => {
@@ -258,12 +250,7 @@ async fn data(request: HttpRequest) -> HttpResponse {
 }
 
 /// The whole history as JSON, in the form that SDKs replay.
-async fn download(request: HttpRequest) -> HttpResponse {
-    let visit = match Visit::of(&request).await {
-        Ok(visit) => visit,
-        Err(answer) => return answer,
-    };
-    let (run, _) = run_in(&request);
+async fn download(run: RunName, visit: Visit) -> HttpResponse {
     match whole(&visit, &run).await {
         Ok(text) => {
             let name = format!("{}.json", text::head(&run.id, 100));

@@ -1,6 +1,6 @@
 //! The first address, and the choice of a namespace.
 
-use actix_web::{HttpRequest, HttpResponse, guard::Guard, http::header, web};
+use actix_web::{HttpResponse, guard::Guard, http::header, web};
 
 use crate::{
     answer, frame,
@@ -29,11 +29,7 @@ impl Guard for WantsHtml {
     }
 }
 
-async fn home(request: HttpRequest) -> HttpResponse {
-    let visit = match Visit::of(&request).await {
-        Ok(visit) => visit,
-        Err(answer) => return answer,
-    };
+async fn home(visit: Visit) -> HttpResponse {
     let namespace = frame::first(&frame::namespaces(&visit).await);
     answer::redirect(&Address::within(&namespace, &["workflows"]).get())
 }

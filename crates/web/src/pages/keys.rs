@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use actix_web::{
-    HttpRequest, HttpResponse,
+    HttpResponse,
     http::header::{CACHE_CONTROL, HeaderValue},
     web,
 };
@@ -17,6 +17,7 @@ use maud::{Markup, html};
 use super::ask::{ChangeQuestion, Weight};
 use crate::{
     answer,
+    extract::{Change, Segments},
     frame::{Frame, Parts, Place, Screen, namespaces},
     live::{self, View},
     paths::{Address, ROOT},
@@ -26,7 +27,7 @@ use crate::{
         text, time, typed,
     },
     problem::{self, Problem},
-    visit::{Change, FormBody, Visit, segments},
+    visit::Visit,
 };
 
 const LIST: &str = "keys";
@@ -43,10 +44,8 @@ const ROLES: [(&str, &str); 4] = [
 
 pub(super) fn mount(config: &mut web::ServiceConfig) {
     let root = format!("{ROOT}/{{namespace}}/{LIST}");
-    let list = |request: HttpRequest| async move {
-        let [namespace] = segments(&request);
-        live::show(request, KeyList { namespace }).await
-    };
+    let list =
+        |Segments([namespace]): Segments<1>, visit: Visit| live::show(visit, KeyList { namespace });
     config
         .route(&root, web::get().to(list))
         .service(
@@ -170,12 +169,7 @@ impl KeyList {
     }
 }
 
-async fn ask(request: HttpRequest) -> HttpResponse {
-    let visit = match Visit::of(&request).await {
-        Ok(visit) => visit,
-        Err(answer) => return answer,
-    };
-    let [namespace] = segments(&request);
+async fn ask(Segments([namespace]): Segments<1>, visit: Visit) -> HttpResponse {
     let sent = Sent(vec![("valid".into(), VALID.into()), ("namespace".into(), namespace.clone())]);
     page(&visit, &namespace, &sent, &FieldErrors::default(), "").await
 }
@@ -215,12 +209,10 @@ async fn page(
     question.answer(visit, namespace, Place::Keys).await
 }
 
-async fn create(request: HttpRequest, body: FormBody) -> HttpResponse {
-    let Change { visit, sent } = match Change::of(&request, body).await {
-        Ok(change) => change,
-        Err(answer) => return answer,
-    };
-    let [namespace] = segments(&request);
+async fn create(
+    Segments([namespace]): Segments<1>,
+    Change { visit, sent }: Change,
+) -> HttpResponse {
     let mut wrong = FieldErrors::default();
     let valid = match sent.word("valid") {
         "" => None,
@@ -265,12 +257,7 @@ fn secret(created: &CreatedApiKey, list: &str) -> Markup {
     }
 }
 
-async fn ask_revoke(request: HttpRequest) -> HttpResponse {
-    let visit = match Visit::of(&request).await {
-        Ok(visit) => visit,
-        Err(answer) => return answer,
-    };
-    let [namespace, id] = segments(&request);
+async fn ask_revoke(Segments([namespace, id]): Segments<2>, visit: Visit) -> HttpResponse {
     revocation(&visit, &namespace, &id, "").await
 }
 
@@ -306,12 +293,10 @@ async fn revocation(visit: &Visit, namespace: &str, id: &str, refused: &str) -> 
     question.answer(visit, namespace, Place::Keys).await
 }
 
-async fn revoke(request: HttpRequest, body: FormBody) -> HttpResponse {
-    let Change { visit, .. } = match Change::of(&request, body).await {
-        Ok(change) => change,
-        Err(answer) => return answer,
-    };
-    let [namespace, id] = segments(&request);
+async fn revoke(
+    Segments([namespace, id]): Segments<2>,
+    Change { visit, .. }: Change,
+) -> HttpResponse {
     match visit.admin().revoke_api_key(RevokeApiKeyRequest { id: id.clone() }).await {
         Ok(_) => answer::redirect(&Address::within(&namespace, &[LIST]).get()),
         Err(status) => revocation(&visit, &namespace, &id, problem::words(&status)).await,

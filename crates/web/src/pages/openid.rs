@@ -11,6 +11,7 @@ use everspan_openid::{CodeAnswer, IdentityProvider, SignIn, SignInError};
 use super::{cookies, sign_in::SignInPage};
 use crate::{
     answer,
+    extract::Public,
     handover::Destination,
     paths::{self, SIGN_IN, SIGN_IN_CALLBACK, SIGN_IN_RENEW, SIGN_IN_START},
     problem::Problem,
@@ -47,11 +48,11 @@ fn refused(visit: &Visit, to: &str, error: &SignInError) -> HttpResponse {
     answer::plain(visit, &page.screen(visit, status))
 }
 
-async fn start(request: HttpRequest, asked: web::Query<ReturnAddress>) -> HttpResponse {
-    let visit = match Visit::of_anyone(&request).await {
-        Ok(visit) => visit,
-        Err(answer) => return answer,
-    };
+async fn start(
+    request: HttpRequest,
+    asked: web::Query<ReturnAddress>,
+    Public(visit): Public<Visit>,
+) -> HttpResponse {
     let Some(identities) = &visit.site.options.provider else {
         return answer::redirect(&paths::seen(SIGN_IN));
     };
@@ -68,11 +69,11 @@ async fn start(request: HttpRequest, asked: web::Query<ReturnAddress>) -> HttpRe
     }
 }
 
-async fn finish(request: HttpRequest, answer: web::Query<CodeAnswer>) -> HttpResponse {
-    let visit = match Visit::of_anyone(&request).await {
-        Ok(visit) => visit,
-        Err(answer) => return answer,
-    };
+async fn finish(
+    request: HttpRequest,
+    answer: web::Query<CodeAnswer>,
+    Public(visit): Public<Visit>,
+) -> HttpResponse {
     let Some(identities) = &visit.site.options.provider else {
         return answer::redirect(&paths::seen(SIGN_IN));
     };
@@ -124,11 +125,11 @@ async fn enter(
     Ok(cookies::hand_over(visit, session, destination))
 }
 
-async fn renew(request: HttpRequest, asked: web::Query<ReturnAddress>) -> HttpResponse {
-    let visit = match Visit::of_anyone(&request).await {
-        Ok(visit) => visit,
-        Err(answer) => return answer,
-    };
+async fn renew(
+    request: HttpRequest,
+    asked: web::Query<ReturnAddress>,
+    Public(visit): Public<Visit>,
+) -> HttpResponse {
     let to = paths::own(&asked.to);
     // Another tab was here first.
     if visit.refusal().is_none() {

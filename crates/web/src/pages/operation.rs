@@ -1,6 +1,6 @@
 //! One Nexus operation without a workflow.
 
-use actix_web::{HttpRequest, web};
+use actix_web::web;
 use everspan_proto::workflowservice::{
     DescribeNexusOperationExecutionResponse, describe_nexus_operation_execution_response::Outcome,
 };
@@ -15,15 +15,12 @@ use crate::{
     pieces::{payload, text, time},
     problem::Problem,
     run::{failure, reader::RunName, standalone, state::is_open, watch},
-    visit::{Visit, segments},
+    visit::Visit,
 };
 
 pub(super) fn mount(config: &mut web::ServiceConfig) {
     let path = format!("{ROOT}/{{namespace}}/operations/{{id}}");
-    let page = |request: HttpRequest| async move {
-        let [namespace, id, run] = segments(&request);
-        live::show(request, Operation { run: RunName { namespace, id, run } }).await
-    };
+    let page = |run: RunName, visit: Visit| live::show(visit, Operation { run });
     config.route(&path, web::get().to(page)).route(&format!("{path}/{{run}}"), web::get().to(page));
 }
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use actix_web::{HttpRequest, HttpResponse, web};
+use actix_web::{HttpResponse, web};
 use maud::{Markup, html};
 use tonic::Code;
 
@@ -18,7 +18,7 @@ use crate::{
     },
     problem,
     run::{handlers, reader::RunName},
-    visit::{Visit, segments},
+    visit::Visit,
 };
 
 /// The query by which SDKs tell where the code stands.
@@ -41,13 +41,7 @@ struct QueryParameters {
     encoded: String,
 }
 
-async fn page(request: HttpRequest, asked: web::Query<QueryParameters>) -> HttpResponse {
-    let visit = match Visit::of(&request).await {
-        Ok(visit) => visit,
-        Err(answer) => return answer,
-    };
-    let [namespace, id, run] = segments(&request);
-    let run = RunName { namespace, id, run };
+async fn page(run: RunName, asked: web::Query<QueryParameters>, visit: Visit) -> HttpResponse {
     let (frame, known, result) = futures::join!(
         Frame::read(&visit, Some(&run.namespace)),
         handlers::handlers(&visit, &run),

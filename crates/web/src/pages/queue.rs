@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use actix_web::{HttpRequest, web};
+use actix_web::web;
 use everspan_gateway::ListedQueue;
 use everspan_proto::{
     deployment::RoutingConfig,
@@ -21,6 +21,7 @@ use super::{
     queues::{self, QueueNeed, figure_heads, figures, kind_name, pace, state},
 };
 use crate::{
+    extract::Segments,
     filter::quoted,
     frame::{Parts, Place, Screen},
     listing::{ExecutionKind, KINDS, Listed},
@@ -28,7 +29,7 @@ use crate::{
     paths::{Address, ROOT},
     pieces::{mark::Mark, text, time},
     problem::Problem,
-    visit::{Visit, segments},
+    visit::Visit,
 };
 
 /// Workers in view at first, and most in all.
@@ -48,10 +49,11 @@ pub(super) const KIND_TYPES: [(TaskKind, TaskQueueType); 3] = [
 ];
 
 pub(super) fn mount(config: &mut web::ServiceConfig) {
-    let one = |request: HttpRequest, asked: web::Query<QueueParameters>| async move {
-        let [namespace, name] = segments(&request);
+    let one = |Segments([namespace, name]): Segments<2>,
+               asked: web::Query<QueueParameters>,
+               visit: Visit| {
         let page = QueuePage { namespace, name, asked: asked.into_inner(), waiting: None };
-        live::show(request, page).await
+        live::show(visit, page)
     };
     config.route(&format!("{ROOT}/{{namespace}}/queues/{{queue}}"), web::get().to(one));
 }

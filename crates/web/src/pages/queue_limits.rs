@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, HashMap};
 
-use actix_web::{HttpRequest, HttpResponse, web};
+use actix_web::{HttpResponse, web};
 use everspan_proto::{
     enums::TaskQueueType,
     taskqueue::{RateLimit, RateLimitConfig, TaskQueueConfig},
@@ -18,11 +18,12 @@ use super::{
 };
 use crate::{
     answer,
+    extract::{Change, Segments},
     frame::{Frame, Place},
     paths::{Address, ROOT},
     pieces::form::{self, Field, FieldErrors, Sent},
     problem::{self, Problem},
-    visit::{Change, FormBody, Visit, segments},
+    visit::Visit,
 };
 
 pub(super) fn mount(config: &mut web::ServiceConfig) {
@@ -141,12 +142,11 @@ fn weights(text: &str) -> Result<HashMap<String, f32>, String> {
         .collect()
 }
 
-async fn ask(request: HttpRequest, asked: web::Query<LimitParameters>) -> HttpResponse {
-    let visit = match Visit::of(&request).await {
-        Ok(visit) => visit,
-        Err(answer) => return answer,
-    };
-    let [namespace, queue] = segments(&request);
+async fn ask(
+    Segments([namespace, queue]): Segments<2>,
+    asked: web::Query<LimitParameters>,
+    visit: Visit,
+) -> HttpResponse {
     let (kind, api_kind) = kind_in(&asked.kind);
     match describe(&visit, &namespace, &queue, api_kind).await {
         Ok(described) => {
@@ -214,12 +214,10 @@ fn fields(kind: TaskKind, typed: &TypedLimits, errors: &FieldErrors) -> Markup {
     }
 }
 
-async fn send(request: HttpRequest, body: FormBody) -> HttpResponse {
-    let Change { visit, sent } = match Change::of(&request, body).await {
-        Ok(change) => change,
-        Err(answer) => return answer,
-    };
-    let [namespace, queue] = segments(&request);
+async fn send(
+    Segments([namespace, queue]): Segments<2>,
+    Change { visit, sent }: Change,
+) -> HttpResponse {
     let (kind, api_kind) = kind_in(sent.get("kind"));
     let typed = TypedLimits::read(&sent);
     let place = (namespace.as_str(), queue.as_str());

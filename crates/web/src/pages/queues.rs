@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use actix_web::{HttpRequest, HttpResponse, web};
+use actix_web::{HttpResponse, web};
 use everspan_gateway::{ListedQueue, QueueListing};
 use everspan_types::{TaskKind, Time};
 use maud::{Markup, html};
@@ -10,6 +10,7 @@ use maud::{Markup, html};
 use super::first;
 use crate::{
     answer,
+    extract::Segments,
     frame::{Frame, Parts, Place, Screen},
     live::{self, View},
     paths::{Address, ROOT},
@@ -19,7 +20,7 @@ use crate::{
     },
     problem::Problem,
     rows::{self, RowOrder},
-    visit::{Visit, segments},
+    visit::Visit,
 };
 
 /// Rows of a page.
@@ -30,10 +31,11 @@ const BEHIND: Duration = Duration::from_secs(10);
 const LAG_MIN: f64 = 0.1;
 
 pub(super) fn mount(config: &mut web::ServiceConfig) {
-    let list = |request: HttpRequest, asked: web::Query<QueueListParameters>| async move {
-        let [namespace] = segments(&request);
+    let list = |Segments([namespace]): Segments<1>,
+                asked: web::Query<QueueListParameters>,
+                visit: Visit| {
         let (asked, order) = (asked.into_inner(), RowOrder::default());
-        live::show(request, QueueList { namespace, asked, order }).await
+        live::show(visit, QueueList { namespace, asked, order })
     };
     config
         .route(&format!("{ROOT}/{{namespace}}/queues"), web::get().to(list))
@@ -47,12 +49,11 @@ struct WorkerParameters {
 }
 
 /// How to start a worker.
-async fn worker(request: HttpRequest, asked: web::Query<WorkerParameters>) -> HttpResponse {
-    let visit = match Visit::of(&request).await {
-        Ok(visit) => visit,
-        Err(answer) => return answer,
-    };
-    let [namespace] = segments(&request);
+async fn worker(
+    Segments([namespace]): Segments<1>,
+    asked: web::Query<WorkerParameters>,
+    visit: Visit,
+) -> HttpResponse {
     let frame = Frame::read(&visit, Some(&namespace)).await;
     answer::page(&visit, &frame, &first::worker(&visit, &namespace, &asked.sdk))
 }

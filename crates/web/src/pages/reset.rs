@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use actix_web::{HttpRequest, HttpResponse, web};
+use actix_web::{HttpResponse, web};
 use everspan_proto::workflowservice as api;
 use maud::{Markup, html};
 use uuid::Uuid;
@@ -10,6 +10,7 @@ use uuid::Uuid;
 use super::ask::{ChangeQuestion, Weight, back, item};
 use crate::{
     answer,
+    extract::Change,
     frame::{Frame, Place},
     listing::ExecutionKind,
     paths::{self, ROOT},
@@ -24,7 +25,7 @@ use crate::{
         reset::{self, ResetPreview},
         state, watch,
     },
-    visit::{Change, FormBody, Visit, segments},
+    visit::Visit,
 };
 
 pub(super) fn mount(config: &mut web::ServiceConfig) {
@@ -39,16 +40,8 @@ struct ResetParameters {
     event: String,
 }
 
-fn run_in(request: &HttpRequest) -> RunName {
-    let [namespace, id, run] = segments(request);
-    RunName { namespace, id, run }
-}
-
-async fn ask(request: HttpRequest, asked: web::Query<ResetParameters>) -> HttpResponse {
-    match Visit::of(&request).await {
-        Ok(visit) => page(&visit, &run_in(&request), asked.event.trim().parse().ok(), "").await,
-        Err(answer) => answer,
-    }
+async fn ask(run: RunName, asked: web::Query<ResetParameters>, visit: Visit) -> HttpResponse {
+    page(&visit, &run, asked.event.trim().parse().ok(), "").await
 }
 
 async fn page(visit: &Visit, run: &RunName, event: Option<i64>, refused: &str) -> HttpResponse {
@@ -145,12 +138,7 @@ fn question(
     screen
 }
 
-async fn send(request: HttpRequest, body: FormBody) -> HttpResponse {
-    let Change { visit, sent } = match Change::of(&request, body).await {
-        Ok(change) => change,
-        Err(answer) => return answer,
-    };
-    let run = run_in(&request);
+async fn send(run: RunName, Change { visit, sent }: Change) -> HttpResponse {
     let point = sent.word("point").parse().ok();
     let request = api::ResetWorkflowExecutionRequest {
         namespace: run.namespace.clone(),

@@ -1,6 +1,6 @@
 //! Workflow rules: they pause matching activities before they start, until somebody has looked.
 
-use actix_web::{HttpRequest, HttpResponse, web};
+use actix_web::{HttpResponse, web};
 use everspan_proto::{
     rules::{
         WorkflowRule, WorkflowRuleAction, WorkflowRuleSpec,
@@ -16,6 +16,7 @@ use uuid::Uuid;
 use super::ask::{ChangeQuestion, Weight};
 use crate::{
     answer,
+    extract::{Change, Segments},
     frame::{Parts, Place, Screen},
     live::{self, View},
     paths::{Address, ROOT},
@@ -26,16 +27,15 @@ use crate::{
         text, time, typed,
     },
     problem::{self, Problem},
-    visit::{Change, FormBody, Visit, segments},
+    visit::Visit,
 };
 
 const LIST: &str = "rules";
 
 pub(super) fn mount(config: &mut web::ServiceConfig) {
     let root = format!("{ROOT}/{{namespace}}/{LIST}");
-    let list = |request: HttpRequest| async move {
-        let [namespace] = segments(&request);
-        live::show(request, RuleList { namespace }).await
+    let list = |Segments([namespace]): Segments<1>, visit: Visit| {
+        live::show(visit, RuleList { namespace })
     };
     config
         .route(&root, web::get().to(list))
@@ -151,12 +151,7 @@ impl RuleList {
     }
 }
 
-async fn ask(request: HttpRequest) -> HttpResponse {
-    let visit = match Visit::of(&request).await {
-        Ok(visit) => visit,
-        Err(answer) => return answer,
-    };
-    let [namespace] = segments(&request);
+async fn ask(Segments([namespace]): Segments<1>, visit: Visit) -> HttpResponse {
     page(&visit, &namespace, &Sent(Vec::new()), &FieldErrors::default(), "").await
 }
 
@@ -204,12 +199,10 @@ async fn page(
     question.answer(visit, namespace, Place::Rules).await
 }
 
-async fn create(request: HttpRequest, body: FormBody) -> HttpResponse {
-    let Change { visit, sent } = match Change::of(&request, body).await {
-        Ok(change) => change,
-        Err(answer) => return answer,
-    };
-    let [namespace] = segments(&request);
+async fn create(
+    Segments([namespace]): Segments<1>,
+    Change { visit, sent }: Change,
+) -> HttpResponse {
     let mut wrong = FieldErrors::default();
     if sent.word("id").is_empty() {
         wrong.read::<()>("id", Err("It needs a name".into()));
@@ -248,12 +241,7 @@ async fn create(request: HttpRequest, body: FormBody) -> HttpResponse {
     }
 }
 
-async fn ask_delete(request: HttpRequest) -> HttpResponse {
-    let visit = match Visit::of(&request).await {
-        Ok(visit) => visit,
-        Err(answer) => return answer,
-    };
-    let [namespace, rule] = segments(&request);
+async fn ask_delete(Segments([namespace, rule]): Segments<2>, visit: Visit) -> HttpResponse {
     deletion(&visit, &namespace, &rule, "").await
 }
 
@@ -292,12 +280,10 @@ async fn deletion(visit: &Visit, namespace: &str, id: &str, refused: &str) -> Ht
     question.answer(visit, namespace, Place::Rules).await
 }
 
-async fn delete(request: HttpRequest, body: FormBody) -> HttpResponse {
-    let Change { visit, .. } = match Change::of(&request, body).await {
-        Ok(change) => change,
-        Err(answer) => return answer,
-    };
-    let [namespace, rule_id] = segments(&request);
+async fn delete(
+    Segments([namespace, rule_id]): Segments<2>,
+    Change { visit, .. }: Change,
+) -> HttpResponse {
     let delete =
         api::DeleteWorkflowRuleRequest { namespace: namespace.clone(), rule_id: rule_id.clone() };
     match visit.call(&delete).await {

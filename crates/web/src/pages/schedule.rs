@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use actix_web::{HttpRequest, web};
+use actix_web::web;
 use everspan_proto::{
     schedule::{Schedule, ScheduleActionResult, ScheduleInfo, schedule_action::Action},
     workflow::NewWorkflowExecutionInfo,
@@ -15,6 +15,7 @@ use tonic::Status;
 
 use super::schedules::{ahead, drawn, has_failed, mark, next_day, state_icon};
 use crate::{
+    extract::Segments,
     frame::{Parts, Place, Screen},
     listing::{ExecutionKind, Listed},
     live::{self, View},
@@ -26,7 +27,7 @@ use crate::{
         watch,
     },
     schedule::{overlap, words},
-    visit::{Visit, segments},
+    visit::Visit,
 };
 
 /// Most running workflows that are asked what they do.
@@ -35,9 +36,8 @@ const RUNNING_MAX: usize = 10;
 const WAIT: Duration = Duration::from_millis(70);
 
 pub(super) fn mount(config: &mut web::ServiceConfig) {
-    let one = |request: HttpRequest| async move {
-        let [namespace, id] = segments(&request);
-        live::show(request, SchedulePage { namespace, id }).await
+    let one = |Segments([namespace, id]): Segments<2>, visit: Visit| {
+        live::show(visit, SchedulePage { namespace, id })
     };
     config.route(&format!("{ROOT}/{{namespace}}/schedules/{{id}}"), web::get().to(one));
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use actix_web::{HttpRequest, HttpResponse, web};
+use actix_web::{HttpResponse, web};
 use base64::{Engine, prelude::BASE64_URL_SAFE_NO_PAD};
 use everspan_proto::{
     common::{Payloads, WorkflowType},
@@ -20,6 +20,7 @@ use super::{
 };
 use crate::{
     answer,
+    extract::{Change, Segments},
     frame::{Frame, Place},
     paths::{Address, ROOT},
     pieces::{
@@ -28,7 +29,7 @@ use crate::{
     },
     problem::{self, Problem},
     schedule::{overlap, rules, spans},
-    visit::{Change, FormBody, Visit, segments},
+    visit::Visit,
 };
 
 /// Name of the hidden field with the version of the schedule that the reader saw.
@@ -300,12 +301,7 @@ impl ScheduleForm<'_> {
     }
 }
 
-async fn ask_new(request: HttpRequest) -> HttpResponse {
-    let visit = match Visit::of(&request).await {
-        Ok(visit) => visit,
-        Err(answer) => return answer,
-    };
-    let [namespace] = segments(&request);
+async fn ask_new(Segments([namespace]): Segments<1>, visit: Visit) -> HttpResponse {
     new_form(&visit, &namespace, &TypedSchedule::default(), &FieldErrors::default(), "").await
 }
 
@@ -320,12 +316,10 @@ async fn new_form(
     form.answer(visit).await
 }
 
-async fn create(request: HttpRequest, body: FormBody) -> HttpResponse {
-    let Change { visit, sent } = match Change::of(&request, body).await {
-        Ok(change) => change,
-        Err(answer) => return answer,
-    };
-    let [namespace] = segments(&request);
+async fn create(
+    Segments([namespace]): Segments<1>,
+    Change { visit, sent }: Change,
+) -> HttpResponse {
     let typed = TypedSchedule::read(&sent);
     let schedule = match typed.changed(&Schedule::default(), sent.payloads("input")) {
         Ok(schedule) => schedule,
@@ -348,12 +342,7 @@ async fn create(request: HttpRequest, body: FormBody) -> HttpResponse {
     }
 }
 
-async fn ask(request: HttpRequest) -> HttpResponse {
-    let visit = match Visit::of(&request).await {
-        Ok(visit) => visit,
-        Err(answer) => return answer,
-    };
-    let [namespace, id] = segments(&request);
+async fn ask(Segments([namespace, id]): Segments<2>, visit: Visit) -> HttpResponse {
     edit_form(&visit, (&namespace, &id), None, &FieldErrors::default(), "").await
 }
 
@@ -379,14 +368,12 @@ async fn edit_form(
     ScheduleForm { namespace, typed: &typed, errors, refused, seen, has_rules }.answer(visit).await
 }
 
-async fn update(request: HttpRequest, body: FormBody) -> HttpResponse {
+async fn update(
+    Segments([namespace, id]): Segments<2>,
+    Change { visit, sent }: Change,
+) -> HttpResponse {
     const CHANGED: &str =
         "Somebody has changed the schedule meanwhile. Save again to replace that.";
-    let Change { visit, sent } = match Change::of(&request, body).await {
-        Ok(change) => change,
-        Err(answer) => return answer,
-    };
-    let [namespace, id] = segments(&request);
     let typed = TypedSchedule { id: id.clone(), ..TypedSchedule::read(&sent) };
     let place = (namespace.as_str(), id.as_str());
     let again = async |errors: &FieldErrors, refused: &str| {

@@ -1,6 +1,6 @@
 //! What readers order a schedule to do: start now, pause, go on, make up for past times, and go away.
 
-use actix_web::{HttpRequest, HttpResponse, web};
+use actix_web::{HttpResponse, web};
 use everspan_proto::{
     enums::ScheduleOverlapPolicy as Overlap,
     schedule::{BackfillRequest, SchedulePatch, TriggerImmediatelyRequest},
@@ -17,6 +17,7 @@ use super::{
 };
 use crate::{
     answer,
+    extract::{Change, Segments},
     frame::{Frame, Place},
     paths::{Address, ROOT},
     pieces::{
@@ -25,7 +26,7 @@ use crate::{
     },
     problem::{self, Problem},
     schedule::overlap,
-    visit::{Change, FormBody, Visit, segments},
+    visit::Visit,
 };
 
 /// Most times that the server counts.
@@ -56,21 +57,12 @@ impl ScheduleOrder {
 pub(super) fn mount(config: &mut web::ServiceConfig) {
     let root = format!("{ROOT}/{{namespace}}/schedules/{{id}}");
     for order in ScheduleOrder::ALL {
-        let ask = move |request: HttpRequest| async move {
-            let visit = match Visit::of(&request).await {
-                Ok(visit) => visit,
-                Err(answer) => return answer,
-            };
-            let [namespace, id] = segments(&request);
+        let ask = move |Segments([namespace, id]): Segments<2>, visit: Visit| async move {
             let asked = ScheduleQuestion { order, namespace, id, sent: Sent(Vec::new()) };
             asked.question(&visit, &FieldErrors::default(), "", None).await
         };
-        let change = move |request: HttpRequest, body: FormBody| async move {
-            let Change { visit, sent } = match Change::of(&request, body).await {
-                Ok(change) => change,
-                Err(answer) => return answer,
-            };
-            let [namespace, id] = segments(&request);
+        let change = move |Segments([namespace, id]): Segments<2>,
+                           Change { visit, sent }: Change| async move {
             ScheduleQuestion { order, namespace, id, sent }.follow(&visit).await
         };
         let path = format!("{root}/{}", order.segment());
@@ -109,12 +101,10 @@ fn range(sent: &Sent) -> Result<TimeRange, FieldErrors> {
     if errors.is_empty() { Ok(range) } else { Err(errors) }
 }
 
-async fn unpause(request: HttpRequest, body: FormBody) -> HttpResponse {
-    let Change { visit, .. } = match Change::of(&request, body).await {
-        Ok(change) => change,
-        Err(answer) => return answer,
-    };
-    let [namespace, id] = segments(&request);
+async fn unpause(
+    Segments([namespace, id]): Segments<2>,
+    Change { visit, .. }: Change,
+) -> HttpResponse {
     let patch =
         SchedulePatch { unpause: format!("resumed by {}", visit.identity()), ..Default::default() };
     match send(&visit, &namespace, &id, patch).await {

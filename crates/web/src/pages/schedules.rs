@@ -2,7 +2,7 @@
 
 use std::{collections::HashMap, time::Duration};
 
-use actix_web::{HttpRequest, web};
+use actix_web::web;
 use base64::{Engine, prelude::BASE64_URL_SAFE_NO_PAD};
 use everspan_proto::{
     enums::WorkflowExecutionStatus as Status,
@@ -15,6 +15,7 @@ use maud::{Markup, html};
 
 use crate::{
     counts::{self, CountQuery},
+    extract::Segments,
     filter::quoted,
     frame::{Parts, Place, Screen},
     listing::ExecutionKind,
@@ -31,7 +32,7 @@ use crate::{
         day::{self, DAY},
         words,
     },
-    visit::{Visit, segments},
+    visit::Visit,
 };
 
 /// Rows of a page.
@@ -46,11 +47,12 @@ const LISTED: usize = 5;
 const TIMES_MAX: usize = 1_000;
 
 pub(super) fn mount(config: &mut web::ServiceConfig) {
-    let list = |request: HttpRequest, asked: web::Query<ScheduleListParameters>| async move {
-        let [namespace] = segments(&request);
+    let list = |Segments([namespace]): Segments<1>,
+                asked: web::Query<ScheduleListParameters>,
+                visit: Visit| {
         let asked = asked.into_inner();
         let (order, days) = (RowOrder::default(), HashMap::new());
-        live::show(request, ScheduleList { namespace, asked, order, days }).await
+        live::show(visit, ScheduleList { namespace, asked, order, days })
     };
     config.route(&format!("{ROOT}/{{namespace}}/schedules"), web::get().to(list));
 }

@@ -6,13 +6,14 @@ use maud::{Markup, html};
 use super::cookies;
 use crate::{
     answer,
+    extract::{Change, Public},
     frame::{Place, Screen},
     handover::Destination,
     paths::{self, Address, SIGN_IN, SIGN_IN_START, SIGN_OUT},
     pieces::form,
     provider,
     session::{self, Kept, ReaderSession},
-    visit::{Change, FormBody, Visit},
+    visit::Visit,
 };
 
 pub(super) fn mount(config: &mut web::ServiceConfig) {
@@ -30,11 +31,7 @@ struct SignInParameters {
     tried: String,
 }
 
-async fn ask(request: HttpRequest, asked: web::Query<SignInParameters>) -> HttpResponse {
-    let visit = match Visit::of_anyone(&request).await {
-        Ok(visit) => visit,
-        Err(answer) => return answer,
-    };
+async fn ask(asked: web::Query<SignInParameters>, Public(visit): Public<Visit>) -> HttpResponse {
     // The cookie of a refused key is still there, and the server says what is wrong with it.
     let refused = visit.refusal().filter(|_| !asked.tried.is_empty());
     if refused.is_none() && !asked.tried.is_empty() {
@@ -104,15 +101,7 @@ impl SignInPage<'_> {
     }
 }
 
-async fn enter(request: HttpRequest, body: FormBody) -> HttpResponse {
-    let visit = match Visit::of_anyone(&request).await {
-        Ok(visit) => visit,
-        Err(answer) => return answer,
-    };
-    let Change { visit, sent } = match Change::check(&request, visit, body) {
-        Ok(change) => change,
-        Err(answer) => return answer,
-    };
+async fn enter(Public(Change { visit, sent }): Public<Change>) -> HttpResponse {
     let (key, to) = (sent.word("key"), sent.get("to"));
     let refused = if !Kept::fits(key) {
         Some("This token is too long for a browser's cookies. Use an API key.".to_owned())
@@ -131,16 +120,8 @@ async fn enter(request: HttpRequest, body: FormBody) -> HttpResponse {
     cookies::hand_over(&visit, session, Destination::Redirect(next))
 }
 
-async fn leave(request: HttpRequest, body: FormBody) -> HttpResponse {
+async fn leave(request: HttpRequest, Public(Change { visit, .. }): Public<Change>) -> HttpResponse {
     // Somebody whose session has ended here may still sign out from the provider.
-    let visit = match Visit::of_anyone(&request).await {
-        Ok(visit) => visit,
-        Err(answer) => return answer,
-    };
-    let Change { visit, .. } = match Change::check(&request, visit, body) {
-        Ok(change) => change,
-        Err(answer) => return answer,
-    };
     let identity = session::identity(&request);
     let there = match (&visit.site.options.provider, identity) {
         (Some(identities), Some(identity)) => {

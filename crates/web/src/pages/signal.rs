@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use actix_web::{HttpRequest, HttpResponse, web};
+use actix_web::{HttpResponse, web};
 use everspan_proto::{
     common::Payloads,
     enums::UpdateWorkflowExecutionLifecycleStage as Stage,
@@ -16,6 +16,7 @@ use uuid::Uuid;
 use super::ask::{ChangeQuestion, Weight, back};
 use crate::{
     answer,
+    extract::Change,
     frame::{Frame, Place},
     listing::ExecutionKind,
     paths::{self, ROOT},
@@ -29,7 +30,7 @@ use crate::{
         handlers::{self, Handlers},
         reader::RunName,
     },
-    visit::{Change, FormBody, Visit, segments},
+    visit::Visit,
 };
 
 /// How long the page waits for an update's result.
@@ -48,16 +49,8 @@ struct Message {
     input: String,
 }
 
-fn run_in(request: &HttpRequest) -> RunName {
-    let [namespace, id, run] = segments(request);
-    RunName { namespace, id, run }
-}
-
-async fn ask(request: HttpRequest) -> HttpResponse {
-    match Visit::of(&request).await {
-        Ok(visit) => page(&visit, &run_in(&request), &Message::default(), Err("")).await,
-        Err(answer) => answer,
-    }
+async fn ask(run: RunName, visit: Visit) -> HttpResponse {
+    page(&visit, &run, &Message::default(), Err("")).await
 }
 
 /// The form. `outcome` is the result of an update, or why the message was refused.
@@ -105,12 +98,7 @@ fn fields(message: &Message, known: &Handlers) -> Markup {
     }
 }
 
-async fn send(request: HttpRequest, body: FormBody) -> HttpResponse {
-    let Change { visit, sent } = match Change::of(&request, body).await {
-        Ok(change) => change,
-        Err(answer) => return answer,
-    };
-    let run = run_in(&request);
+async fn send(run: RunName, Change { visit, sent }: Change) -> HttpResponse {
     let message = Message {
         is_update: sent.get("kind") == "update",
         name: sent.word("name").to_owned(),

@@ -1,6 +1,6 @@
 //! Starts a workflow.
 
-use actix_web::{HttpRequest, HttpResponse, web};
+use actix_web::{HttpResponse, web};
 use everspan_proto::{
     common::WorkflowType, history::history_event::Attributes, taskqueue::TaskQueue,
     workflowservice as api,
@@ -11,6 +11,7 @@ use uuid::Uuid;
 use super::ask::{ChangeQuestion, Weight};
 use crate::{
     answer,
+    extract::{Change, Segments},
     frame::{Frame, Place},
     paths::{self, Address, ROOT},
     pieces::{
@@ -19,7 +20,7 @@ use crate::{
     },
     problem,
     run::reader::{self, RunName},
-    visit::{Change, FormBody, Visit, segments},
+    visit::Visit,
 };
 
 pub(super) fn mount(config: &mut web::ServiceConfig) {
@@ -44,12 +45,11 @@ struct NewWorkflow {
     input: String,
 }
 
-async fn ask(request: HttpRequest, asked: web::Query<StartParameters>) -> HttpResponse {
-    let visit = match Visit::of(&request).await {
-        Ok(visit) => visit,
-        Err(answer) => return answer,
-    };
-    let [namespace] = segments(&request);
+async fn ask(
+    Segments([namespace]): Segments<1>,
+    asked: web::Query<StartParameters>,
+    visit: Visit,
+) -> HttpResponse {
     let StartParameters { like, run } = asked.into_inner();
     let run = RunName { namespace: namespace.clone(), id: like, run };
     let workflow = if run.id.is_empty() { None } else { like_run(&visit, &run).await };
@@ -97,12 +97,7 @@ async fn page(
     answer::page(visit, &frame, &question.screen(visit, Place::Executions))
 }
 
-async fn send(request: HttpRequest, body: FormBody) -> HttpResponse {
-    let Change { visit, sent } = match Change::of(&request, body).await {
-        Ok(change) => change,
-        Err(answer) => return answer,
-    };
-    let [namespace] = segments(&request);
+async fn send(Segments([namespace]): Segments<1>, Change { visit, sent }: Change) -> HttpResponse {
     let workflow = NewWorkflow {
         kind: sent.word("type").to_owned(),
         queue: sent.word("queue").to_owned(),

@@ -1,6 +1,6 @@
 //! The configuration of one more node, and the steps to start it. The cluster changes only once the node is there.
 
-use actix_web::{HttpRequest, HttpResponse, web};
+use actix_web::{HttpResponse, web};
 use everspan_admin_api::{GetNewNodeRequest, NewNode};
 use maud::{Markup, html};
 use tonic::{Code, Status};
@@ -9,10 +9,11 @@ use url::Url;
 use super::SEGMENT;
 use crate::{
     answer,
+    extract::Segments,
     frame::{Frame, Place, Screen},
     paths::{Address, ROOT},
     pieces::{form::Field, text},
-    visit::{Visit, segments},
+    visit::Visit,
 };
 
 const PAGE: &str = "add-node";
@@ -48,12 +49,11 @@ fn check(address: &str) -> Result<(), &'static str> {
     Err("Type a host and a port, such as node-4.example.com:7253")
 }
 
-async fn show(request: HttpRequest, asked: web::Query<NodeParameters>) -> HttpResponse {
-    let visit = match Visit::of(&request).await {
-        Ok(visit) => visit,
-        Err(answer) => return answer,
-    };
-    let [namespace] = segments(&request);
+async fn show(
+    Segments([namespace]): Segments<1>,
+    asked: web::Query<NodeParameters>,
+    visit: Visit,
+) -> HttpResponse {
     let new = match visit.admin().get_new_node(GetNewNodeRequest {}).await {
         Ok(new) => new.into_inner(),
         Err(status) if status.code() == Code::Unimplemented => {

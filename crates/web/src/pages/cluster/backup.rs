@@ -1,6 +1,6 @@
 //! A backup as a download.
 
-use actix_web::{HttpRequest, HttpResponse, http::header, web};
+use actix_web::{HttpResponse, http::header, web};
 use bytes::Bytes;
 use everspan_admin_api::{BackupRequest, GetClusterRequest, PART_BYTES_MAX, backup_file};
 use everspan_types::{Time, rpc::Needs};
@@ -10,11 +10,12 @@ use maud::html;
 use super::SEGMENT;
 use crate::{
     answer,
+    extract::{Change, Segments},
     frame::Place,
     pages::ask::{ChangeQuestion, Weight},
     paths::{Address, ROOT},
     pieces::{text, time},
-    visit::{Change, FormBody, Visit, segments},
+    visit::Visit,
 };
 
 const PAGE: &str = "backup";
@@ -24,12 +25,7 @@ pub(super) fn mount(config: &mut web::ServiceConfig) {
     config.service(web::resource(path).route(web::get().to(ask)).route(web::post().to(save)));
 }
 
-async fn ask(request: HttpRequest) -> HttpResponse {
-    let visit = match Visit::of(&request).await {
-        Ok(visit) => visit,
-        Err(answer) => return answer,
-    };
-    let [namespace] = segments(&request);
+async fn ask(Segments([namespace]): Segments<1>, visit: Visit) -> HttpResponse {
     let asked = async {
         visit.check(Needs::Admin, None)?;
         visit.admin().get_cluster(GetClusterRequest { allow_single_node: true }).await
@@ -68,12 +64,7 @@ fn name(cluster: &str, now: Time) -> String {
     format!("{cluster}-{moment}.{}", backup_file::EXTENSION)
 }
 
-async fn save(request: HttpRequest, body: FormBody) -> HttpResponse {
-    let Change { visit, .. } = match Change::of(&request, body).await {
-        Ok(change) => change,
-        Err(answer) => return answer,
-    };
-    let [namespace] = segments(&request);
+async fn save(Segments([namespace]): Segments<1>, Change { visit, .. }: Change) -> HttpResponse {
     let mut admin = visit.admin().max_decoding_message_size(PART_BYTES_MAX);
     let parts = match admin.backup(BackupRequest {}).await {
         Ok(parts) => parts.into_inner(),

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use actix_web::{HttpRequest, HttpResponse, web};
+use actix_web::{HttpResponse, web};
 use everspan_admin_api::{Cluster, Verified, VerifyRowsRequest};
 use everspan_types::rpc::Needs;
 use futures::stream;
@@ -13,6 +13,7 @@ use tonic::Status;
 use super::{SEGMENT, map::look};
 use crate::{
     answer,
+    extract::{Change, Segments},
     frame::{Frame, Place, Screen},
     pages::ask::{ChangeQuestion, Weight},
     paths::{Address, ROOT},
@@ -21,7 +22,7 @@ use crate::{
         text,
     },
     problem,
-    visit::{Change, FormBody, Visit, segments},
+    visit::Visit,
 };
 
 const PAGE: &str = "compare";
@@ -42,12 +43,7 @@ async fn comparable(visit: &Visit) -> Result<Cluster, Status> {
     }
 }
 
-async fn ask(request: HttpRequest) -> HttpResponse {
-    let visit = match Visit::of(&request).await {
-        Ok(visit) => visit,
-        Err(answer) => return answer,
-    };
-    let [namespace] = segments(&request);
+async fn ask(Segments([namespace]): Segments<1>, visit: Visit) -> HttpResponse {
     let cluster = match comparable(&visit).await {
         Ok(cluster) => cluster,
         Err(status) => return answer::problem(&visit, &namespace, status).await,
@@ -146,12 +142,7 @@ fn summary(different: usize) -> Markup {
     html! { tr.open #done { td.icon { (mark.silent()) } td class=(tone) colspan="3" { (line) } } }
 }
 
-async fn compare(request: HttpRequest, body: FormBody) -> HttpResponse {
-    let Change { visit, .. } = match Change::of(&request, body).await {
-        Ok(change) => change,
-        Err(answer) => return answer,
-    };
-    let [namespace] = segments(&request);
+async fn compare(Segments([namespace]): Segments<1>, Change { visit, .. }: Change) -> HttpResponse {
     let cluster = match comparable(&visit).await {
         Ok(cluster) => cluster,
         Err(status) => return answer::problem(&visit, &namespace, status).await,

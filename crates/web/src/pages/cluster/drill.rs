@@ -1,6 +1,6 @@
 //! Begins a drill on a node or its zone. The map shows how it goes.
 
-use actix_web::{HttpRequest, HttpResponse, web};
+use actix_web::{HttpResponse, web};
 use everspan_admin_api::{Cluster, DrillAction, Node, StartDrillRequest};
 use everspan_types::rpc::Needs;
 use maud::{Markup, html};
@@ -10,12 +10,13 @@ use super::{SEGMENT, map::look, order::is_refusal};
 use crate::{
     answer,
     cluster::members,
+    extract::{Change, Segments},
     frame::Place,
     pages::ask::{ChangeQuestion, Weight},
     paths::{Address, ROOT},
     pieces::{form, text},
     problem,
-    visit::{Change, FormBody, Visit, segments},
+    visit::Visit,
 };
 
 const PAGE: &str = "drill";
@@ -107,12 +108,12 @@ fn consequences(cluster: &Cluster, node: &Node) -> Markup {
     }
 }
 
-async fn ask(request: HttpRequest, choice: web::Query<DrillChoice>) -> HttpResponse {
-    let [namespace] = segments(&request);
-    match Visit::of(&request).await {
-        Ok(visit) => question(&visit, &namespace, &choice, "").await,
-        Err(answer) => answer,
-    }
+async fn ask(
+    Segments([namespace]): Segments<1>,
+    choice: web::Query<DrillChoice>,
+    visit: Visit,
+) -> HttpResponse {
+    question(&visit, &namespace, &choice, "").await
 }
 
 async fn question(
@@ -146,12 +147,7 @@ async fn question(
     question.answer(visit, namespace, Place::Cluster).await
 }
 
-async fn begin(request: HttpRequest, body: FormBody) -> HttpResponse {
-    let Change { visit, sent } = match Change::of(&request, body).await {
-        Ok(change) => change,
-        Err(answer) => return answer,
-    };
-    let [namespace] = segments(&request);
+async fn begin(Segments([namespace]): Segments<1>, Change { visit, sent }: Change) -> HttpResponse {
     let choice = DrillChoice {
         node: sent.word("node").parse().unwrap_or(0),
         what: sent.word("what").to_owned(),

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use actix_web::{HttpRequest, web};
+use actix_web::web;
 use everspan_admin_api::{Cluster, GetClusterRequest};
 use everspan_types::rpc::Needs;
 use maud::{Markup, html};
@@ -10,12 +10,13 @@ use maud::{Markup, html};
 use super::{SEGMENT, draw};
 use crate::{
     cluster::{self, ClusterHeadline, NextStep, members},
+    extract::Segments,
     frame::{Parts, Place, Screen},
     live::{self, View},
     paths::{Address, ROOT},
     pieces::{mark::Mark, text},
     problem::Problem,
-    visit::{Visit, segments},
+    visit::Visit,
 };
 
 /// Interval between two looks while something moves, and otherwise.
@@ -23,11 +24,11 @@ const MOVING: Duration = Duration::from_secs(1);
 const SETTLED: Duration = Duration::from_secs(5);
 
 pub(super) fn mount(config: &mut web::ServiceConfig) {
-    let page = |request: HttpRequest, asked: web::Query<MapParameters>| async move {
-        let [namespace] = segments(&request);
-        let begun = asked.begun.parse().ok();
-        live::show(request, ClusterMap { namespace, begun, is_moving: true }).await
-    };
+    let page =
+        |Segments([namespace]): Segments<1>, asked: web::Query<MapParameters>, visit: Visit| {
+            let begun = asked.begun.parse().ok();
+            live::show(visit, ClusterMap { namespace, begun, is_moving: true })
+        };
     config.route(&format!("{ROOT}/{{namespace}}/{SEGMENT}"), web::get().to(page));
 }
 

@@ -1,6 +1,6 @@
 //! Orders to the cluster. Each asks first, and says how much it does.
 
-use actix_web::{HttpRequest, HttpResponse, web};
+use actix_web::{HttpResponse, web};
 use everspan_admin_api::{
     Cluster, DrainNodeRequest, EndDrillRequest, MergeShardsRequest, Node, RebalanceRequest,
     RemoveNodeRequest, SplitShardsRequest,
@@ -13,12 +13,13 @@ use super::{SEGMENT, map::look};
 use crate::{
     answer,
     cluster::{members, needs},
+    extract::{Change, Segments},
     frame::Place,
     pages::ask::{ChangeQuestion, Weight},
     paths::{Address, ROOT},
     pieces::{form, text},
     problem::{self, Problem},
-    visit::{Change, FormBody, Visit, segments},
+    visit::Visit,
 };
 
 /// An order.
@@ -46,17 +47,12 @@ const ORDERS: [(ClusterOrder, &str); 7] = [
 
 pub(super) fn mount(config: &mut web::ServiceConfig) {
     for (order, segment) in ORDERS {
-        let ask = move |request: HttpRequest, asked: web::Query<OrderSubject>| async move {
-            let visit = match Visit::of(&request).await {
-                Ok(visit) => visit,
-                Err(answer) => return answer,
-            };
-            let [namespace] = segments(&request);
+        let ask = move |Segments([namespace]): Segments<1>,
+                        asked: web::Query<OrderSubject>,
+                        visit: Visit| async move {
             question(&visit, &namespace, (order, segment), &asked, "").await
         };
-        let send = move |request: HttpRequest, body: FormBody| async move {
-            send(request, body, (order, segment)).await
-        };
+        let send = move |path: Segments<1>, change: Change| send(path, change, (order, segment));
         let path = format!("{ROOT}/{{namespace}}/{SEGMENT}/{segment}");
         config.service(web::resource(path).route(web::get().to(ask)).route(web::post().to(send)));
     }
@@ -268,12 +264,11 @@ fn drain(cluster: &Cluster, node: &Node) -> OrderWords {
     }
 }
 
-async fn send(request: HttpRequest, body: FormBody, order: (ClusterOrder, &str)) -> HttpResponse {
-    let Change { visit, sent } = match Change::of(&request, body).await {
-        Ok(change) => change,
-        Err(answer) => return answer,
-    };
-    let [namespace] = segments(&request);
+async fn send(
+    Segments([namespace]): Segments<1>,
+    Change { visit, sent }: Change,
+    order: (ClusterOrder, &str),
+) -> HttpResponse {
     let subject = OrderSubject {
         node: sent.word("node").parse().unwrap_or(0),
         shard: sent.word("shard").parse().unwrap_or(0),

@@ -1,6 +1,6 @@
 //! The limits of a namespace: what they are, and the form to change them.
 
-use actix_web::{HttpRequest, HttpResponse, web};
+use actix_web::{HttpResponse, web};
 use everspan_admin_api::{Limits, NamespaceLimits, SetNamespaceLimitsRequest};
 use everspan_types::rpc::Needs;
 use maud::{Markup, html};
@@ -8,6 +8,7 @@ use maud::{Markup, html};
 use super::{SETTINGS, limits_of, settings_of};
 use crate::{
     answer,
+    extract::{Change, Segments},
     frame::Place,
     pages::ask::{ChangeQuestion, Weight},
     paths::ROOT,
@@ -16,7 +17,7 @@ use crate::{
         text, typed,
     },
     problem,
-    visit::{Change, FormBody, Visit, segments},
+    visit::Visit,
 };
 
 const PAGE: &str = "limits";
@@ -100,12 +101,7 @@ fn typed_limit(name: &str, text: &str) -> Result<Option<u64>, String> {
     .map_err(|why| format!("{why}, nor “none”"))
 }
 
-async fn ask(request: HttpRequest) -> HttpResponse {
-    let visit = match Visit::of(&request).await {
-        Ok(visit) => visit,
-        Err(answer) => return answer,
-    };
-    let [namespace] = segments(&request);
+async fn ask(Segments([namespace]): Segments<1>, visit: Visit) -> HttpResponse {
     page(&visit, &namespace, None, &FieldErrors::default(), "").await
 }
 
@@ -159,12 +155,7 @@ async fn page(
     question.answer(visit, namespace, Place::Namespaces).await
 }
 
-async fn set(request: HttpRequest, body: FormBody) -> HttpResponse {
-    let Change { visit, sent } = match Change::of(&request, body).await {
-        Ok(change) => change,
-        Err(answer) => return answer,
-    };
-    let [namespace] = segments(&request);
+async fn set(Segments([namespace]): Segments<1>, Change { visit, sent }: Change) -> HttpResponse {
     let (mut set, mut reset, mut wrong) = (Limits::default(), Vec::new(), FieldErrors::default());
     for (name, _, field) in LIMITS {
         match wrong.read(name, typed_limit(name, sent.word(name))) {

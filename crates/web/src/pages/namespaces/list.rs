@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use actix_web::{HttpRequest, web};
+use actix_web::web;
 use base64::{Engine, prelude::BASE64_URL_SAFE_NO_PAD};
 use everspan_admin_api::NamespaceLimits;
 use everspan_proto::{enums::NamespaceState, workflowservice as api};
@@ -11,6 +11,7 @@ use maud::{Markup, html};
 
 use super::{LIST, limits_of, settings_of};
 use crate::{
+    extract::Segments,
     frame::{Parts, Place, Screen},
     live::{self, View},
     paths::{Address, ROOT},
@@ -19,17 +20,17 @@ use crate::{
         text, time,
     },
     problem::Problem,
-    visit::{Visit, segments},
+    visit::Visit,
 };
 
 /// Namespaces on a page.
 const ROWS: i32 = 100;
 
 pub(super) fn mount(config: &mut web::ServiceConfig) {
-    let page = |request: HttpRequest, asked: web::Query<ListPosition>| async move {
-        let [namespace] = segments(&request);
-        live::show(request, NamespaceList { namespace, after: asked.into_inner().after }).await
-    };
+    let page =
+        |Segments([namespace]): Segments<1>, asked: web::Query<ListPosition>, visit: Visit| {
+            live::show(visit, NamespaceList { namespace, after: asked.into_inner().after })
+        };
     config.route(&format!("{ROOT}/{{namespace}}/{LIST}"), web::get().to(page));
 }
 

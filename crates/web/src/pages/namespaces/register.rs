@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use actix_web::{HttpRequest, HttpResponse, web};
+use actix_web::{HttpResponse, web};
 use everspan_proto::{
     namespace::{NamespaceConfig, UpdateNamespaceInfo},
     workflowservice as api,
@@ -14,6 +14,7 @@ use tonic::Status;
 use super::{LIST, SETTINGS, settings_of};
 use crate::{
     answer,
+    extract::{Change, Segments},
     frame::Place,
     pages::ask::{ChangeQuestion, Weight},
     paths::{Address, ROOT},
@@ -22,7 +23,7 @@ use crate::{
         time, typed,
     },
     problem,
-    visit::{Change, FormBody, Visit, segments},
+    visit::Visit,
 };
 
 /// What a new namespace has unless the reader says otherwise.
@@ -85,12 +86,7 @@ impl NamespaceWords {
     }
 }
 
-async fn ask_new(request: HttpRequest) -> HttpResponse {
-    let visit = match Visit::of(&request).await {
-        Ok(visit) => visit,
-        Err(answer) => return answer,
-    };
-    let [namespace] = segments(&request);
+async fn ask_new(Segments([namespace]): Segments<1>, visit: Visit) -> HttpResponse {
     let words = NamespaceWords { kept: KEPT.into(), ..NamespaceWords::default() };
     new_page(&visit, &namespace, &words, &FieldErrors::default(), "").await
 }
@@ -120,12 +116,10 @@ async fn new_page(
     question.answer(visit, namespace, Place::Namespaces).await
 }
 
-async fn register(request: HttpRequest, body: FormBody) -> HttpResponse {
-    let Change { visit, sent } = match Change::of(&request, body).await {
-        Ok(change) => change,
-        Err(answer) => return answer,
-    };
-    let [namespace] = segments(&request);
+async fn register(
+    Segments([namespace]): Segments<1>,
+    Change { visit, sent }: Change,
+) -> HttpResponse {
     let (words, mut wrong) = (NamespaceWords::sent(&sent), FieldErrors::default());
     let kept = words.kept(&mut wrong);
     if words.name.is_empty() {
@@ -163,12 +157,7 @@ async fn written(visit: &Visit, namespace: &str) -> Result<NamespaceWords, Statu
     })
 }
 
-async fn ask_change(request: HttpRequest) -> HttpResponse {
-    let visit = match Visit::of(&request).await {
-        Ok(visit) => visit,
-        Err(answer) => return answer,
-    };
-    let [namespace] = segments(&request);
+async fn ask_change(Segments([namespace]): Segments<1>, visit: Visit) -> HttpResponse {
     match written(&visit, &namespace).await {
         Ok(words) => change_page(&visit, &words, &FieldErrors::default(), "").await,
         Err(status) => answer::problem(&visit, &namespace, status).await,
@@ -202,12 +191,10 @@ async fn change_page(
     question.answer(visit, namespace, Place::Namespaces).await
 }
 
-async fn change(request: HttpRequest, body: FormBody) -> HttpResponse {
-    let Change { visit, sent } = match Change::of(&request, body).await {
-        Ok(change) => change,
-        Err(answer) => return answer,
-    };
-    let [namespace] = segments(&request);
+async fn change(
+    Segments([namespace]): Segments<1>,
+    Change { visit, sent }: Change,
+) -> HttpResponse {
     let before = match written(&visit, &namespace).await {
         Ok(before) => before,
         Err(status) => return answer::problem(&visit, &namespace, status).await,

@@ -1,6 +1,6 @@
 //! One namespace: what is written about it, its limits and their use, and its end.
 
-use actix_web::{HttpRequest, HttpResponse, web};
+use actix_web::{HttpResponse, web};
 use everspan_proto::{
     namespace::NamespaceInfo, operatorservice as operator, workflowservice as api,
 };
@@ -11,6 +11,7 @@ use tonic::Status;
 use super::{LIST, SETTINGS, limits::table, limits_of, list::KnownNamespace, settings_of};
 use crate::{
     answer,
+    extract::{Change, Segments},
     frame::{self, Parts, Place, Screen},
     listing::ExecutionKind,
     live::{self, View},
@@ -21,27 +22,19 @@ use crate::{
         text, time,
     },
     problem::{self, Problem},
-    visit::{Change, FormBody, Visit, segments},
+    visit::Visit,
 };
 
 pub(super) fn mount(config: &mut web::ServiceConfig) {
-    let page = |request: HttpRequest| async move {
-        let [namespace] = segments(&request);
-        live::show(request, NamespaceSettings { namespace }).await
+    let page = |Segments([namespace]): Segments<1>, visit: Visit| {
+        live::show(visit, NamespaceSettings { namespace })
     };
     config.route(&format!("{ROOT}/{{namespace}}/{SETTINGS}"), web::get().to(page));
     for ending in [NamespaceEnd::Deprecate, NamespaceEnd::Delete] {
-        let ask = move |request: HttpRequest| async move {
-            let visit = match Visit::of(&request).await {
-                Ok(visit) => visit,
-                Err(answer) => return answer,
-            };
-            let [namespace] = segments(&request);
+        let ask = move |Segments([namespace]): Segments<1>, visit: Visit| async move {
             question(&visit, &namespace, ending, &FieldErrors::default(), "").await
         };
-        let send = move |request: HttpRequest, body: FormBody| async move {
-            end(request, body, ending).await
-        };
+        let send = move |path: Segments<1>, change: Change| end(path, change, ending);
         let path = format!("{ROOT}/{{namespace}}/{SETTINGS}/{}", ending.segment());
         config.service(web::resource(path).route(web::get().to(ask)).route(web::post().to(send)));
     }
@@ -203,12 +196,11 @@ async fn question(
     question.answer(visit, namespace, Place::Namespaces).await
 }
 
-async fn end(request: HttpRequest, body: FormBody, ending: NamespaceEnd) -> HttpResponse {
-    let Change { visit, sent } = match Change::of(&request, body).await {
-        Ok(change) => change,
-        Err(answer) => return answer,
-    };
-    let [namespace] = segments(&request);
+async fn end(
+    Segments([namespace]): Segments<1>,
+    Change { visit, sent }: Change,
+    ending: NamespaceEnd,
+) -> HttpResponse {
     let mut wrong = FieldErrors::default();
     if ending == NamespaceEnd::Delete && sent.word("sure") != namespace {
         wrong.read::<()>("sure", Err("This is another name. Nothing has changed".into()));

@@ -1,0 +1,152 @@
+//! The arguments of handlers. A handler gets its [`Visit`] or [`Change`] only after the checks have passed.
+//!
+//! Put that argument last. actix polls extractors in order and stops at the first error, so a malformed query is
+//! answered with 400 before the server checks any credentials.
+
+use std::convert::Infallible;
+
+use actix_web::{
+    Error, FromRequest, HttpRequest, HttpResponse,
+    dev::Payload,
+    error::InternalError,
+    http::{Method, StatusCode},
+    web,
+};
+use futures::future::{LocalBoxFuture, Ready, ok};
+
+use crate::{
+    answer, forgery, paths,
+    pieces::form::{Sent, TOKEN},
+    problem::Problem,
+    provider,
+    run::reader::RunName,
+    visit::Visit,
+};
+
+/// A form that a page of this server sent.
+#[derive(Debug)]
+pub(crate) struct Change {
+    pub(crate) visit: Visit,
+    pub(crate) sent: Sent,
+}
+
+/// A [`Visit`] or a [`Change`] that strangers may make too. Forged forms are still refused.
+#[derive(Debug)]
+pub(crate) struct Public<T>(pub(crate) T);
+
+/// The variable segments of the path, decoded. Those that the route lacks are empty.
+#[derive(Debug)]
+pub(crate) struct Segments<const N: usize>(pub(crate) [String; N]);
+
+/// The fields of a form, in order.
+type FormBody = web::Form<Vec<(String, String)>>;
+
+type Extraction<T> = LocalBoxFuture<'static, Result<T, Error>>;
+
+/// An error for which actix sends exactly this response.
+fn reject(response: HttpResponse) -> Error {
+    InternalError::from_response("the request was refused", response).into()
+}
+
+async fn identify(request: &HttpRequest) -> Result<Visit, Error> {
+    let visit = Visit::identify(request).await;
+    visit.ok_or_else(|| reject(HttpResponse::InternalServerError().finish()))
+}
+
+/// Sends strangers to the sign-in page.
+async fn authenticate(request: &HttpRequest) -> Result<Visit, Error> {
+    let visit = identify(request).await?;
+    let is_refused = visit.refusal().is_some();
+    // Browsers leave cookies out when a link of another site leads here. From this page, they send them.
+    let site = request.headers().get("sec-fetch-site").map(|value| value.as_bytes());
+    let is_link =
+        request.method() == Method::GET && matches!(site, Some(b"cross-site" | b"same-site"));
+    if is_link && (is_refused || visit.is_new) {
+        return Err(reject(answer::again(&visit)));
+    }
+    if is_refused { Err(reject(provider::turn_away(&visit, request))) } else { Ok(visit) }
+}
+
+/// Refuses forms of other sites.
+fn verify_form(request: &HttpRequest, visit: Visit, body: FormBody) -> Result<Change, Error> {
+    let sent = Sent(body.into_inner());
+    forgery::check(request, sent.get(TOKEN)).map_err(|reason| {
+        let problem = Problem::new(StatusCode::FORBIDDEN, "This form was not accepted", reason);
+        reject(answer::plain(&visit, &problem.screen()))
+    })?;
+    Ok(Change { visit, sent })
+}
+
+impl FromRequest for Visit {
+    type Error = Error;
+    type Future = Extraction<Self>;
+
+    fn from_request(request: &HttpRequest, _: &mut Payload) -> Self::Future {
+        let request = request.clone();
+        Box::pin(async move { authenticate(&request).await })
+    }
+}
+
+impl FromRequest for Public<Visit> {
+    type Error = Error;
+    type Future = Extraction<Self>;
+
+    fn from_request(request: &HttpRequest, _: &mut Payload) -> Self::Future {
+        let request = request.clone();
+        Box::pin(async move { identify(&request).await.map(Self) })
+    }
+}
+
+impl FromRequest for Change {
+    type Error = Error;
+    type Future = Extraction<Self>;
+
+    fn from_request(request: &HttpRequest, payload: &mut Payload) -> Self::Future {
+        let (request, body) = (request.clone(), FormBody::from_request(request, payload));
+        Box::pin(async move {
+            let body = body.await?;
+            verify_form(&request, authenticate(&request).await?, body)
+        })
+    }
+}
+
+impl FromRequest for Public<Change> {
+    type Error = Error;
+    type Future = Extraction<Self>;
+
+    fn from_request(request: &HttpRequest, payload: &mut Payload) -> Self::Future {
+        let (request, body) = (request.clone(), FormBody::from_request(request, payload));
+        Box::pin(async move {
+            let body = body.await?;
+            verify_form(&request, identify(&request).await?, body).map(Self)
+        })
+    }
+}
+
+fn segments<const N: usize>(request: &HttpRequest) -> [String; N] {
+    let mut found = request.match_info().iter().map(|(_, value)| {
+        let value = percent_encoding::percent_decode_str(value).decode_utf8_lossy();
+        paths::id_in(&value).to_owned()
+    });
+    std::array::from_fn(|_| found.next().unwrap_or_default())
+}
+
+impl<const N: usize> FromRequest for Segments<N> {
+    type Error = Infallible;
+    type Future = Ready<Result<Self, Infallible>>;
+
+    fn from_request(request: &HttpRequest, _: &mut Payload) -> Self::Future {
+        ok(Self(segments(request)))
+    }
+}
+
+/// The execution that the first three variable segments of the path name.
+impl FromRequest for RunName {
+    type Error = Infallible;
+    type Future = Ready<Result<Self, Infallible>>;
+
+    fn from_request(request: &HttpRequest, _: &mut Payload) -> Self::Future {
+        let [namespace, id, run] = segments(request);
+        ok(Self { namespace, id, run })
+    }
+}
