@@ -2,20 +2,23 @@
 
 use std::collections::HashMap;
 
-use actix_web::{HttpResponse, web};
+use actix_web::web;
 use everspan_proto::{enums::IndexedValueType as Kind, operatorservice as operator};
 use everspan_types::rpc::Needs;
 use maud::{Markup, html};
+use tonic::Status;
 
-use super::ask::{ChangeQuestion, Weight};
+use super::{
+    ask::Weight,
+    collection::{self, Collection, EntryForm, FormContent, FormOutcome, FormRequest},
+};
 use crate::{
-    answer,
-    extract::{Change, Segments},
+    extract::Segments,
     frame::{Parts, Place, Screen},
     live::{self, View},
     paths::{Address, ROOT},
     pieces::{
-        form::{self, Field, FieldErrors, Sent},
+        form::{self, Field, FieldErrors},
         mark::icon,
         text,
     },
@@ -24,6 +27,8 @@ use crate::{
 };
 
 const LIST: &str = "attributes";
+const COLLECTION: Collection =
+    Collection { segment: LIST, title: "Search attributes", place: Place::Attributes };
 /// The types with the words that commands know, and what each is for.
 const KINDS: [(Kind, &str, &str); 7] = [
     (Kind::Keyword, "Keyword", "Keyword: an ID or a name, as a whole"),
@@ -42,16 +47,8 @@ pub(super) fn mount(config: &mut web::ServiceConfig) {
     };
     config
         .route(&root, web::get().to(list))
-        .service(
-            web::resource(format!("{root}/new"))
-                .route(web::get().to(ask))
-                .route(web::post().to(add)),
-        )
-        .service(
-            web::resource(format!("{root}/{{name}}/remove"))
-                .route(web::get().to(ask_remove))
-                .route(web::post().to(remove)),
-        );
+        .service(collection::resource::<AddAttribute>(format!("{root}/new")))
+        .service(collection::resource::<RemoveAttribute>(format!("{root}/{{name}}/remove")));
 }
 
 struct AttributeList {
@@ -144,90 +141,79 @@ impl AttributeList {
     }
 }
 
-async fn ask(Segments([namespace]): Segments<1>, visit: Visit) -> HttpResponse {
-    page(&visit, &namespace, &Sent(Vec::new()), &FieldErrors::default()).await
-}
+struct AddAttribute;
 
-async fn page(visit: &Visit, namespace: &str, sent: &Sent, wrong: &FieldErrors) -> HttpResponse {
-    if let Err(status) = visit.check(Needs::Admin, Some(namespace)) {
-        return answer::problem(visit, namespace, status).await;
-    }
-    let list = Address::within(namespace, &[LIST]).get();
-    let question = ChangeQuestion {
-        back: html! { p { a.link href=(list) { "Search attributes" } } },
-        title: "Add a search attribute",
-        text: html! { p { "Its type stays as it is. Executions that run already do not have it." } },
-        refused: "",
-        to: &Address::within(namespace, &[LIST, "new"]).get(),
-        fields: html! {
-            (Field::new("name", "Name").value(sent.word("name")).wrong(wrong.of("name")).required())
-            (form::choice("kind", "Type", &KINDS.map(|(_, name, label)| (name, label)), sent.get("kind")))
-        },
-        leave: ("Leave it", &list),
-        button: "Add",
-        weight: Weight::Usual,
-    };
-    question.answer(visit, namespace, Place::Attributes).await
-}
+impl EntryForm for AddAttribute {
+    const COLLECTION: Collection = COLLECTION;
 
-async fn add(Segments([namespace]): Segments<1>, Change { visit, sent }: Change) -> HttpResponse {
-    let mut wrong = FieldErrors::default();
-    let name = sent.word("name").to_owned();
-    let kind = KINDS.iter().find(|(_, name, _)| *name == sent.get("kind")).unwrap_or(&KINDS[0]).0;
-    if name.is_empty() {
-        wrong.read::<()>("name", Err("It needs a name".into()));
-        return page(&visit, &namespace, &sent, &wrong).await;
+    async fn content(request: &FormRequest, wrong: &FieldErrors) -> Result<FormContent, Status> {
+        let FormRequest { visit, namespace, sent, .. } = request;
+        visit.check(Needs::Admin, Some(namespace))?;
+        Ok(FormContent {
+            title: "Add a search attribute".into(),
+            text: html! { p { "Its type stays as it is. Executions that run already do not have it." } },
+            to: Address::within(namespace, &[LIST, "new"]).get(),
+            fields: html! {
+                (Field::new("name", "Name").value(sent.word("name")).wrong(wrong.of("name")).required())
+                (form::choice("kind", "Type", &KINDS.map(|(_, name, label)| (name, label)), sent.get("kind")))
+            },
+            button: "Add",
+            weight: Weight::Usual,
+        })
     }
-    let add = operator::AddSearchAttributesRequest {
-        namespace: namespace.clone(),
-        search_attributes: [(name, kind as i32)].into(),
-    };
-    match visit.call(&add).await {
-        Ok(_) => answer::redirect(&Address::within(&namespace, &[LIST]).get()),
-        // Only the name can be wrong.
-        Err(status) => {
-            wrong.read::<()>("name", Err(text::capital(problem::words(&status))));
-            page(&visit, &namespace, &sent, &wrong).await
+
+    async fn submit(request: &FormRequest) -> Result<FormOutcome, Status> {
+        let FormRequest { visit, namespace, sent, .. } = request;
+        let mut wrong = FieldErrors::default();
+        let name = sent.word("name").to_owned();
+        let kind =
+            KINDS.iter().find(|(_, name, _)| *name == sent.get("kind")).unwrap_or(&KINDS[0]).0;
+        if name.is_empty() {
+            wrong.read::<()>("name", Err("It needs a name".into()));
+            return Ok(FormOutcome::Invalid(wrong));
+        }
+        let add = operator::AddSearchAttributesRequest {
+            namespace: namespace.clone(),
+            search_attributes: [(name, kind as i32)].into(),
+        };
+        match visit.call(&add).await {
+            Ok(_) => Ok(FormOutcome::Done),
+            // Only the name can be wrong.
+            Err(status) => {
+                wrong.read::<()>("name", Err(text::capital(problem::words(&status))));
+                Ok(FormOutcome::Invalid(wrong))
+            }
         }
     }
 }
 
-async fn ask_remove(Segments([namespace, name]): Segments<2>, visit: Visit) -> HttpResponse {
-    removal(&visit, &namespace, &name, "").await
-}
+struct RemoveAttribute;
 
-async fn removal(visit: &Visit, namespace: &str, name: &str, refused: &str) -> HttpResponse {
-    if let Err(status) = visit.check(Needs::Admin, Some(namespace)) {
-        return answer::problem(visit, namespace, status).await;
+impl EntryForm for RemoveAttribute {
+    const COLLECTION: Collection = COLLECTION;
+
+    async fn content(request: &FormRequest, _: &FieldErrors) -> Result<FormContent, Status> {
+        let FormRequest { visit, namespace, id, .. } = request;
+        visit.check(Needs::Admin, Some(namespace))?;
+        Ok(FormContent {
+            title: format!("Remove {id}?"),
+            text: html! {
+                p { "Filters with it no longer work, and workflows that set it fail until their code changes." }
+            },
+            to: Address::within(namespace, &[LIST, id, "remove"]).get(),
+            fields: html! {},
+            button: "Remove",
+            weight: Weight::Danger,
+        })
     }
-    let list = Address::within(namespace, &[LIST]).get();
-    let question = ChangeQuestion {
-        back: html! { p { a.link href=(list) { "Search attributes" } } },
-        title: &format!("Remove {name}?"),
-        text: html! {
-            p { "Filters with it no longer work, and workflows that set it fail until their code changes." }
-        },
-        refused,
-        to: &Address::within(namespace, &[LIST, name, "remove"]).get(),
-        fields: html! {},
-        leave: ("Leave it", &list),
-        button: "Remove",
-        weight: Weight::Danger,
-    };
-    question.answer(visit, namespace, Place::Attributes).await
-}
 
-async fn remove(
-    Segments([namespace, name]): Segments<2>,
-    Change { visit, .. }: Change,
-) -> HttpResponse {
-    let remove = operator::RemoveSearchAttributesRequest {
-        namespace: namespace.clone(),
-        search_attributes: vec![name.clone()],
-    };
-    match visit.call(&remove).await {
-        Ok(_) => answer::redirect(&Address::within(&namespace, &[LIST]).get()),
-        Err(status) => removal(&visit, &namespace, &name, problem::words(&status)).await,
+    async fn submit(request: &FormRequest) -> Result<FormOutcome, Status> {
+        let FormRequest { visit, namespace, id, .. } = request;
+        let remove = operator::RemoveSearchAttributesRequest {
+            namespace: namespace.clone(),
+            search_attributes: vec![id.clone()],
+        };
+        Ok(FormOutcome::of_delete(visit.call(&remove).await))
     }
 }
 

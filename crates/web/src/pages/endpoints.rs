@@ -1,6 +1,6 @@
 //! Nexus endpoints: the names by which workflows call operations elsewhere.
 
-use actix_web::{HttpResponse, web};
+use actix_web::web;
 use everspan_proto::{
     nexus_api::{
         Endpoint, EndpointSpec, EndpointTarget,
@@ -12,10 +12,12 @@ use everspan_types::{Time, rpc::Needs};
 use maud::{Markup, html};
 use tonic::Status;
 
-use super::ask::{ChangeQuestion, Weight};
+use super::{
+    ask::Weight,
+    collection::{self, Collection, EntryForm, FormContent, FormOutcome, FormRequest},
+};
 use crate::{
-    answer,
-    extract::{Change, Segments},
+    extract::Segments,
     frame::{Parts, Place, Screen, namespaces},
     live::{self, View},
     paths::{Address, ROOT},
@@ -25,11 +27,13 @@ use crate::{
         mark::icon,
         payload, text, time,
     },
-    problem::{self, Problem},
+    problem::Problem,
     visit::Visit,
 };
 
 const LIST: &str = "endpoints";
+const COLLECTION: Collection =
+    Collection { segment: LIST, title: "Nexus endpoints", place: Place::Endpoints };
 /// Most endpoints of the list.
 const ROWS: i32 = 1_000;
 /// Segment of a new endpoint, in place of an ID.
@@ -42,16 +46,8 @@ pub(super) fn mount(config: &mut web::ServiceConfig) {
     };
     config
         .route(&root, web::get().to(list))
-        .service(
-            web::resource(format!("{root}/{{id}}"))
-                .route(web::get().to(ask))
-                .route(web::post().to(save)),
-        )
-        .service(
-            web::resource(format!("{root}/{{id}}/delete"))
-                .route(web::get().to(ask_delete))
-                .route(web::post().to(delete)),
-        );
+        .service(collection::resource::<SaveEndpoint>(format!("{root}/{{id}}")))
+        .service(collection::resource::<DeleteEndpoint>(format!("{root}/{{id}}/delete")));
 }
 
 struct EndpointList {
@@ -231,146 +227,117 @@ async fn endpoint(visit: &Visit, id: &str) -> Result<Endpoint, Status> {
     Ok(found.endpoint.unwrap_or_default())
 }
 
-async fn ask(Segments([namespace, id]): Segments<2>, visit: Visit) -> HttpResponse {
-    let words = if id == NEW {
-        Ok(EndpointWords { namespace: namespace.clone(), ..EndpointWords::default() })
-    } else {
-        endpoint(&visit, &id).await.map(EndpointWords::from)
-    };
-    match words {
-        Ok(words) => page(&visit, &namespace, &id, &words, &FieldErrors::default(), "").await,
-        Err(status) => answer::problem(&visit, &namespace, status).await,
-    }
-}
+struct SaveEndpoint;
 
-async fn page(
-    visit: &Visit,
-    namespace: &str,
-    id: &str,
-    words: &EndpointWords,
-    wrong: &FieldErrors,
-    refused: &str,
-) -> HttpResponse {
-    if let Err(status) = visit.check(Needs::Admin, None) {
-        return answer::problem(visit, namespace, status).await;
-    }
-    let list = Address::within(namespace, &[LIST]).get();
-    let names = namespaces(visit).await;
-    let is_new = id == NEW;
-    let targets =
-        [("worker", "Workers of this cluster"), ("external", "A Nexus service elsewhere")];
-    let chosen = if words.is_external { targets[1].0 } else { targets[0].0 };
-    let delete = Address::within(namespace, &[LIST, id, "delete"]).get();
-    let title =
-        if is_new { "Add a Nexus endpoint".into() } else { format!("Change {}", words.name) };
-    let question = ChangeQuestion {
-        back: html! { p { a.link href=(list) { "Nexus endpoints" } } },
-        title: &title,
-        text: html! {
-            p {
-                "Workflows of all namespaces can call it by its name."
-                @if !is_new { " " a href=(delete) { "Delete it…" } }
-            }
-        },
-        refused,
-        to: &Address::within(namespace, &[LIST, id]).get(),
-        fields: html! {
-            input type="hidden" name="version" value=(words.version);
-            (Field::new("name", "Name").value(&words.name).wrong(wrong.of("name")).required())
-            (form::choice("target", "Who answers", &targets, chosen))
-            (Field::new("queue", "Task queue of the workers").value(&words.queue).wrong(wrong.of("queue")))
-            (form::choice(
-                "namespace",
-                "Namespace of the workers",
-                &names.iter().map(|name| (name, name)).collect::<Vec<_>>(),
-                &words.namespace,
-            ))
-            (Field::new("url", "Address of the service elsewhere")
-                .value(&words.url).placeholder("https://…").wrong(wrong.of("url")))
-            (Field::new("description", "What it is for").value(&words.description))
-        },
-        leave: ("Leave it", &list),
-        button: if is_new { "Add" } else { "Change" },
-        weight: Weight::Usual,
-    };
-    question.answer(visit, namespace, Place::Endpoints).await
-}
+impl EntryForm for SaveEndpoint {
+    const COLLECTION: Collection = COLLECTION;
 
-async fn save(
-    Segments([namespace, id]): Segments<2>,
-    Change { visit, sent }: Change,
-) -> HttpResponse {
-    let words = EndpointWords::sent(&sent);
-    let wrong = words.check();
-    if !wrong.is_empty() {
-        return page(&visit, &namespace, &id, &words, &wrong, "").await;
-    }
-    let mut spec = words.spec();
-    if id != NEW {
-        match endpoint(&visit, &id).await {
-            // A description that the server cannot read stays as it was, unless the reader writes another one.
-            Ok(before) => {
-                let described = before.spec.and_then(|spec| spec.description);
-                if described.as_ref().map(payload::plain).unwrap_or_default() == words.description {
-                    spec.description = described;
+    async fn content(request: &FormRequest, wrong: &FieldErrors) -> Result<FormContent, Status> {
+        let FormRequest { visit, namespace, id, sent, .. } = request;
+        let words = if request.is_submitted {
+            EndpointWords::sent(sent)
+        } else if id == NEW {
+            EndpointWords { namespace: namespace.clone(), ..EndpointWords::default() }
+        } else {
+            endpoint(visit, id).await?.into()
+        };
+        visit.check(Needs::Admin, None)?;
+        let names = namespaces(visit).await;
+        let is_new = id == NEW;
+        let targets =
+            [("worker", "Workers of this cluster"), ("external", "A Nexus service elsewhere")];
+        let chosen = if words.is_external { targets[1].0 } else { targets[0].0 };
+        let delete = Address::within(namespace, &[LIST, id, "delete"]).get();
+        let title =
+            if is_new { "Add a Nexus endpoint".into() } else { format!("Change {}", words.name) };
+        Ok(FormContent {
+            title,
+            text: html! {
+                p {
+                    "Workflows of all namespaces can call it by its name."
+                    @if !is_new { " " a href=(delete) { "Delete it…" } }
                 }
+            },
+            to: Address::within(namespace, &[LIST, id]).get(),
+            fields: html! {
+                input type="hidden" name="version" value=(words.version);
+                (Field::new("name", "Name").value(&words.name).wrong(wrong.of("name")).required())
+                (form::choice("target", "Who answers", &targets, chosen))
+                (Field::new("queue", "Task queue of the workers").value(&words.queue).wrong(wrong.of("queue")))
+                (form::choice(
+                    "namespace",
+                    "Namespace of the workers",
+                    &names.iter().map(|name| (name, name)).collect::<Vec<_>>(),
+                    &words.namespace,
+                ))
+                (Field::new("url", "Address of the service elsewhere")
+                    .value(&words.url).placeholder("https://…").wrong(wrong.of("url")))
+                (Field::new("description", "What it is for").value(&words.description))
+            },
+            button: if is_new { "Add" } else { "Change" },
+            weight: Weight::Usual,
+        })
+    }
+
+    async fn submit(request: &FormRequest) -> Result<FormOutcome, Status> {
+        let FormRequest { visit, id, sent, .. } = request;
+        let words = EndpointWords::sent(sent);
+        let wrong = words.check();
+        if !wrong.is_empty() {
+            return Ok(FormOutcome::Invalid(wrong));
+        }
+        let mut spec = words.spec();
+        if id != NEW {
+            // A description that the server cannot read stays as it was, unless the reader writes another one.
+            let described = endpoint(visit, id).await?.spec.and_then(|spec| spec.description);
+            if described.as_ref().map(payload::plain).unwrap_or_default() == words.description {
+                spec.description = described;
             }
-            Err(status) => return answer::problem(&visit, &namespace, status).await,
         }
-    }
-    let spec = Some(spec);
-    let saved = if id == NEW {
-        visit.call(&operator::CreateNexusEndpointRequest { spec }).await.map(drop)
-    } else {
-        let request =
-            operator::UpdateNexusEndpointRequest { id: id.clone(), version: words.version, spec };
-        visit.call(&request).await.map(drop)
-    };
-    match saved {
-        Ok(()) => answer::redirect(&Address::within(&namespace, &[LIST]).get()),
-        Err(status) => {
-            let refused = text::capital(problem::words(&status));
-            page(&visit, &namespace, &id, &words, &wrong, &refused).await
-        }
+        let spec = Some(spec);
+        let saved = if id == NEW {
+            visit.call(&operator::CreateNexusEndpointRequest { spec }).await.map(drop)
+        } else {
+            let update = operator::UpdateNexusEndpointRequest {
+                id: id.clone(),
+                version: words.version,
+                spec,
+            };
+            visit.call(&update).await.map(drop)
+        };
+        Ok(FormOutcome::of_save(saved))
     }
 }
 
-async fn ask_delete(Segments([namespace, id]): Segments<2>, visit: Visit) -> HttpResponse {
-    deletion(&visit, &namespace, &id, "").await
-}
+struct DeleteEndpoint;
 
-async fn deletion(visit: &Visit, namespace: &str, id: &str, refused: &str) -> HttpResponse {
-    let endpoint = match endpoint(visit, id).await {
-        Ok(endpoint) => endpoint,
-        Err(status) => return answer::problem(visit, namespace, status).await,
-    };
-    let list = Address::within(namespace, &[LIST]).get();
-    let name = endpoint.spec.as_ref().map_or("", |spec| &spec.name);
-    let question = ChangeQuestion {
-        back: html! { p { a.link href=(list) { "Nexus endpoints" } } },
-        title: &format!("Delete {name}?"),
-        text: html! {
-            p { (line(&endpoint)) }
-            p { "Operations that workflows have begun go on. New ones fail until there is an endpoint of this name." }
-        },
-        refused,
-        to: &Address::within(namespace, &[LIST, id, "delete"]).get(),
-        fields: html! { input type="hidden" name="version" value=(endpoint.version); },
-        leave: ("Leave it", &list),
-        button: "Delete",
-        weight: Weight::Danger,
-    };
-    question.answer(visit, namespace, Place::Endpoints).await
-}
+impl EntryForm for DeleteEndpoint {
+    const COLLECTION: Collection = COLLECTION;
 
-async fn delete(
-    Segments([namespace, id]): Segments<2>,
-    Change { visit, sent }: Change,
-) -> HttpResponse {
-    let version = sent.word("version").parse().unwrap_or(0);
-    match visit.call(&operator::DeleteNexusEndpointRequest { id: id.clone(), version }).await {
-        Ok(_) => answer::redirect(&Address::within(&namespace, &[LIST]).get()),
-        Err(status) => deletion(&visit, &namespace, &id, problem::words(&status)).await,
+    async fn content(request: &FormRequest, _: &FieldErrors) -> Result<FormContent, Status> {
+        let FormRequest { visit, namespace, id, .. } = request;
+        let endpoint = endpoint(visit, id).await?;
+        let name = endpoint.spec.as_ref().map_or("", |spec| &spec.name);
+        Ok(FormContent {
+            title: format!("Delete {name}?"),
+            text: html! {
+                p { (line(&endpoint)) }
+                p {
+                    "Operations that workflows have begun go on. New ones fail until there is an endpoint of this name."
+                }
+            },
+            to: Address::within(namespace, &[LIST, id, "delete"]).get(),
+            fields: html! { input type="hidden" name="version" value=(endpoint.version); },
+            button: "Delete",
+            weight: Weight::Danger,
+        })
+    }
+
+    async fn submit(request: &FormRequest) -> Result<FormOutcome, Status> {
+        let FormRequest { visit, id, sent, .. } = request;
+        let version = sent.word("version").parse().unwrap_or(0);
+        let delete = operator::DeleteNexusEndpointRequest { id: id.clone(), version };
+        Ok(FormOutcome::of_delete(visit.call(&delete).await))
     }
 }
 

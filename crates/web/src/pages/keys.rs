@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use actix_web::{
-    HttpResponse,
     http::header::{CACHE_CONTROL, HeaderValue},
     web,
 };
@@ -13,11 +12,15 @@ use everspan_admin_api::{
 use everspan_types::{Time, rpc::Needs};
 use jiff::Timestamp;
 use maud::{Markup, html};
+use tonic::Status;
 
-use super::ask::{ChangeQuestion, Weight};
+use super::{
+    ask::Weight,
+    collection::{self, Collection, EntryForm, FormContent, FormOutcome, FormRequest},
+};
 use crate::{
     answer,
-    extract::{Change, Segments},
+    extract::Segments,
     frame::{Frame, Parts, Place, Screen, namespaces},
     live::{self, View},
     paths::{Address, ROOT},
@@ -26,11 +29,12 @@ use crate::{
         mark::{Mark, Tone},
         text, time, typed,
     },
-    problem::{self, Problem},
+    problem::Problem,
     visit::Visit,
 };
 
 const LIST: &str = "keys";
+const COLLECTION: Collection = Collection { segment: LIST, title: "API keys", place: Place::Keys };
 /// Time before the end of a key in which somebody should replace it.
 const SOON: Duration = Duration::from_secs(7 * 24 * 3600);
 /// How long a key is valid unless the reader says otherwise.
@@ -48,16 +52,8 @@ pub(super) fn mount(config: &mut web::ServiceConfig) {
         |Segments([namespace]): Segments<1>, visit: Visit| live::show(visit, KeyList { namespace });
     config
         .route(&root, web::get().to(list))
-        .service(
-            web::resource(format!("{root}/new"))
-                .route(web::get().to(ask))
-                .route(web::post().to(create)),
-        )
-        .service(
-            web::resource(format!("{root}/{{id}}/revoke"))
-                .route(web::get().to(ask_revoke))
-                .route(web::post().to(revoke)),
-        );
+        .service(collection::resource::<CreateKey>(format!("{root}/new")))
+        .service(collection::resource::<RevokeKey>(format!("{root}/{{id}}/revoke")));
 }
 
 /// A time in the form of RFC 3339; `None` if there is none.
@@ -169,77 +165,64 @@ impl KeyList {
     }
 }
 
-async fn ask(Segments([namespace]): Segments<1>, visit: Visit) -> HttpResponse {
-    let sent = Sent(vec![("valid".into(), VALID.into()), ("namespace".into(), namespace.clone())]);
-    page(&visit, &namespace, &sent, &FieldErrors::default(), "").await
-}
+struct CreateKey;
 
-async fn page(
-    visit: &Visit,
-    namespace: &str,
-    sent: &Sent,
-    wrong: &FieldErrors,
-    refused: &str,
-) -> HttpResponse {
-    if let Err(status) = visit.check(Needs::Admin, None) {
-        return answer::problem(visit, namespace, status).await;
-    }
-    let list = Address::within(namespace, &[LIST]).get();
-    let names = namespaces(visit).await;
-    let mut places = vec![("", "All namespaces")];
-    places.extend(names.iter().map(|name| (name.as_str(), name.as_str())));
-    let question = ChangeQuestion {
-        back: html! { p { a.link href=(list) { "API keys" } } },
-        title: "Create an API key",
-        text: html! { p { "The next page shows the key. Nobody can see it again later." } },
-        refused,
-        to: &Address::within(namespace, &[LIST, "new"]).get(),
-        fields: html! {
-            (Field::new("description", "What it is for")
-                .value(sent.word("description")).wrong(wrong.of("description")).required())
-            (form::choice("role", "Role", &ROLES, sent.get("role")))
-            (form::choice("namespace", "Where", &places, sent.get("namespace")))
-            (Field::new("valid", "How long it is valid")
-                .value(sent.word("valid")).placeholder("For ever").wrong(wrong.of("valid")))
-        },
-        leave: ("Leave it", &list),
-        button: "Create",
-        weight: Weight::Usual,
-    };
-    question.answer(visit, namespace, Place::Keys).await
-}
+impl EntryForm for CreateKey {
+    const COLLECTION: Collection = COLLECTION;
 
-async fn create(
-    Segments([namespace]): Segments<1>,
-    Change { visit, sent }: Change,
-) -> HttpResponse {
-    let mut wrong = FieldErrors::default();
-    let valid = match sent.word("valid") {
-        "" => None,
-        text => wrong.read("valid", typed::time(text)),
-    };
-    if !wrong.is_empty() {
-        return page(&visit, &namespace, &sent, &wrong, "").await;
+    async fn content(request: &FormRequest, wrong: &FieldErrors) -> Result<FormContent, Status> {
+        let FormRequest { visit, namespace, sent, .. } = request;
+        visit.check(Needs::Admin, None)?;
+        let defaults =
+            Sent(vec![("valid".into(), VALID.into()), ("namespace".into(), namespace.clone())]);
+        let sent = if request.is_submitted { sent } else { &defaults };
+        let names = namespaces(visit).await;
+        let mut places = vec![("", "All namespaces")];
+        places.extend(names.iter().map(|name| (name.as_str(), name.as_str())));
+        Ok(FormContent {
+            title: "Create an API key".into(),
+            text: html! { p { "The next page shows the key. Nobody can see it again later." } },
+            to: Address::within(namespace, &[LIST, "new"]).get(),
+            fields: html! {
+                (Field::new("description", "What it is for")
+                    .value(sent.word("description")).wrong(wrong.of("description")).required())
+                (form::choice("role", "Role", &ROLES, sent.get("role")))
+                (form::choice("namespace", "Where", &places, sent.get("namespace")))
+                (Field::new("valid", "How long it is valid")
+                    .value(sent.word("valid")).placeholder("For ever").wrong(wrong.of("valid")))
+            },
+            button: "Create",
+            weight: Weight::Usual,
+        })
     }
-    let create = CreateApiKeyRequest {
-        namespace: sent.get("namespace").to_owned(),
-        role: sent.get("role").to_owned(),
-        expires_in: valid.map_or(0, |valid| valid.as_secs()),
-        description: sent.word("description").to_owned(),
-    };
-    let created = match visit.admin().create_api_key(create).await {
-        Ok(created) => created.into_inner(),
-        Err(status) => {
-            let refused = text::capital(problem::words(&status));
-            return page(&visit, &namespace, &sent, &wrong, &refused).await;
+
+    async fn submit(request: &FormRequest) -> Result<FormOutcome, Status> {
+        let FormRequest { visit, namespace, sent, .. } = request;
+        let mut wrong = FieldErrors::default();
+        let valid = match sent.word("valid") {
+            "" => None,
+            text => wrong.read("valid", typed::time(text)),
+        };
+        if !wrong.is_empty() {
+            return Ok(FormOutcome::Invalid(wrong));
         }
-    };
-    let frame = Frame::read(&visit, Some(&namespace)).await;
-    let main = secret(&created, &Address::within(&namespace, &[LIST]).get());
-    let mut answer = answer::page(&visit, &frame, &Screen::new("API key", Place::Keys, main));
-    // The secret must not stay in the browser's files.
-    answer.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
-    answer
+        let create = CreateApiKeyRequest {
+            namespace: sent.get("namespace").to_owned(),
+            role: sent.get("role").to_owned(),
+            expires_in: valid.map_or(0, |valid| valid.as_secs()),
+            description: sent.word("description").to_owned(),
+        };
+        let created = match visit.admin().create_api_key(create).await {
+            Ok(created) => created.into_inner(),
+            refused @ Err(_) => return Ok(FormOutcome::of_save(refused)),
+        };
+        let frame = Frame::read(visit, Some(namespace)).await;
+        let main = secret(&created, &Address::within(namespace, &[LIST]).get());
+        let mut answer = answer::page(visit, &frame, &Screen::new("API key", Place::Keys, main));
+        // The secret must not stay in the browser's files.
+        answer.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
+        Ok(FormOutcome::Page(answer))
+    }
 }
 
 /// The only page that shows a key.
@@ -257,49 +240,41 @@ fn secret(created: &CreatedApiKey, list: &str) -> Markup {
     }
 }
 
-async fn ask_revoke(Segments([namespace, id]): Segments<2>, visit: Visit) -> HttpResponse {
-    revocation(&visit, &namespace, &id, "").await
-}
+struct RevokeKey;
 
-async fn revocation(visit: &Visit, namespace: &str, id: &str, refused: &str) -> HttpResponse {
-    let keys = match visit.admin().list_api_keys(ListApiKeysRequest {}).await {
-        Ok(keys) => keys.into_inner().keys,
-        Err(status) => return answer::problem(visit, namespace, status).await,
-    };
-    let Some(key) = keys.into_iter().find(|key| key.id == id) else {
-        let status = tonic::Status::not_found(format!("there is no API key {id}"));
-        return answer::problem(visit, namespace, status).await;
-    };
-    let list = Address::within(namespace, &[LIST]).get();
-    let name = if key.description.is_empty() { &key.id } else { &key.description };
-    let question = ChangeQuestion {
-        back: html! { p { a.link href=(list) { "API keys" } } },
-        title: &format!("Revoke the key for {name}?"),
-        text: html! {
-            p { "All nodes refuse it within moments, so programs that still use it stop working. This cannot be undone." }
-            dl {
-                dt { "ID" } dd { (key.id) }
-                dt { "Allows" } dd { (allows(&key)) }
-                dt { "Issued by" } dd { (key.issuer) }
-            }
-        },
-        refused,
-        to: &Address::within(namespace, &[LIST, id, "revoke"]).get(),
-        fields: html! {},
-        leave: ("Leave it", &list),
-        button: "Revoke",
-        weight: Weight::Danger,
-    };
-    question.answer(visit, namespace, Place::Keys).await
-}
+impl EntryForm for RevokeKey {
+    const COLLECTION: Collection = COLLECTION;
 
-async fn revoke(
-    Segments([namespace, id]): Segments<2>,
-    Change { visit, .. }: Change,
-) -> HttpResponse {
-    match visit.admin().revoke_api_key(RevokeApiKeyRequest { id: id.clone() }).await {
-        Ok(_) => answer::redirect(&Address::within(&namespace, &[LIST]).get()),
-        Err(status) => revocation(&visit, &namespace, &id, problem::words(&status)).await,
+    async fn content(request: &FormRequest, _: &FieldErrors) -> Result<FormContent, Status> {
+        let FormRequest { visit, namespace, id, .. } = request;
+        let keys = visit.admin().list_api_keys(ListApiKeysRequest {}).await?.into_inner().keys;
+        let key = keys.into_iter().find(|key| key.id == *id);
+        let key = key.ok_or_else(|| Status::not_found(format!("there is no API key {id}")))?;
+        let name = if key.description.is_empty() { &key.id } else { &key.description };
+        Ok(FormContent {
+            title: format!("Revoke the key for {name}?"),
+            text: html! {
+                p {
+                    "All nodes refuse it within moments, so programs that still use it stop working. \
+                     This cannot be undone."
+                }
+                dl {
+                    dt { "ID" } dd { (key.id) }
+                    dt { "Allows" } dd { (allows(&key)) }
+                    dt { "Issued by" } dd { (key.issuer) }
+                }
+            },
+            to: Address::within(namespace, &[LIST, id, "revoke"]).get(),
+            fields: html! {},
+            button: "Revoke",
+            weight: Weight::Danger,
+        })
+    }
+
+    async fn submit(request: &FormRequest) -> Result<FormOutcome, Status> {
+        let FormRequest { visit, id, .. } = request;
+        let revoke = RevokeApiKeyRequest { id: id.clone() };
+        Ok(FormOutcome::of_delete(visit.admin().revoke_api_key(revoke).await))
     }
 }
 

@@ -6,6 +6,7 @@ mod attributes;
 mod batches;
 mod change;
 mod cluster;
+mod collection;
 mod cookies;
 mod deployment;
 mod deployment_orders;

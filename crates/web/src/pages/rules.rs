@@ -1,6 +1,6 @@
 //! Workflow rules: they pause matching activities before they start, until somebody has looked.
 
-use actix_web::{HttpResponse, web};
+use actix_web::web;
 use everspan_proto::{
     rules::{
         WorkflowRule, WorkflowRuleAction, WorkflowRuleSpec,
@@ -11,26 +11,30 @@ use everspan_proto::{
 };
 use everspan_types::{Time, rpc::Needs};
 use maud::{Markup, html};
+use tonic::Status;
 use uuid::Uuid;
 
-use super::ask::{ChangeQuestion, Weight};
+use super::{
+    ask::Weight,
+    collection::{self, Collection, EntryForm, FormContent, FormOutcome, FormRequest},
+};
 use crate::{
-    answer,
-    extract::{Change, Segments},
+    extract::Segments,
     frame::{Parts, Place, Screen},
     live::{self, View},
     paths::{Address, ROOT},
     pieces::{
-        form::{Field, FieldErrors, Sent},
+        form::{Field, FieldErrors},
         line::Sentence,
         mark::{Mark, Tone},
         text, time, typed,
     },
-    problem::{self, Problem},
+    problem::Problem,
     visit::Visit,
 };
 
 const LIST: &str = "rules";
+const COLLECTION: Collection = Collection { segment: LIST, title: "Rules", place: Place::Rules };
 
 pub(super) fn mount(config: &mut web::ServiceConfig) {
     let root = format!("{ROOT}/{{namespace}}/{LIST}");
@@ -39,16 +43,8 @@ pub(super) fn mount(config: &mut web::ServiceConfig) {
     };
     config
         .route(&root, web::get().to(list))
-        .service(
-            web::resource(format!("{root}/new"))
-                .route(web::get().to(ask))
-                .route(web::post().to(create)),
-        )
-        .service(
-            web::resource(format!("{root}/{{rule}}/delete"))
-                .route(web::get().to(ask_delete))
-                .route(web::post().to(delete)),
-        );
+        .service(collection::resource::<CreateRule>(format!("{root}/new")))
+        .service(collection::resource::<DeleteRule>(format!("{root}/{{rule}}/delete")));
 }
 
 struct RuleList {
@@ -151,144 +147,111 @@ impl RuleList {
     }
 }
 
-async fn ask(Segments([namespace]): Segments<1>, visit: Visit) -> HttpResponse {
-    page(&visit, &namespace, &Sent(Vec::new()), &FieldErrors::default(), "").await
-}
+struct CreateRule;
 
-async fn page(
-    visit: &Visit,
-    namespace: &str,
-    sent: &Sent,
-    wrong: &FieldErrors,
-    refused: &str,
-) -> HttpResponse {
-    if let Err(status) = visit.check(Needs::Write, Some(namespace)) {
-        return answer::problem(visit, namespace, status).await;
-    }
-    let list = Address::within(namespace, &[LIST]).get();
-    let field = |name: &'static str, label: &'static str, placeholder: &'static str| {
-        let value = sent.word(name);
-        html! { (Field::new(name, label).value(value).placeholder(placeholder).wrong(wrong.of(name))) }
-    };
-    let question = ChangeQuestion {
-        back: html! { p { a.link href=(list) { "Rules" } } },
-        title: "Create a rule",
-        text: html! {
-            p {
-                "It pauses matching activities when they are about to start. They wait until somebody lets them go on. \
-                 With both filters empty, it pauses all."
-            }
-        },
-        refused,
-        to: &Address::within(namespace, &[LIST, "new"]).get(),
-        fields: html! {
-            (Field::new("id", "Name").value(sent.word("id")).wrong(wrong.of("id")).required())
-            (field("activities", "Activities", "ActivityType = 'ChargeCard' AND Attempts > 3"))
-            (field("workflows", "Of workflows", "WorkflowType = 'Order'"))
-            (field("ends", "Ends in", "Never, or a time such as 12 h"))
-            (field("description", "Why", ""))
-            label.tick {
-                input type="checkbox" name="waiting" value="yes" checked[!sent.get("waiting").is_empty()];
-                "Also pause those that wait for a worker now"
-            }
-        },
-        leave: ("Leave it", &list),
-        button: "Create",
-        weight: Weight::Usual,
-    };
-    question.answer(visit, namespace, Place::Rules).await
-}
+impl EntryForm for CreateRule {
+    const COLLECTION: Collection = COLLECTION;
 
-async fn create(
-    Segments([namespace]): Segments<1>,
-    Change { visit, sent }: Change,
-) -> HttpResponse {
-    let mut wrong = FieldErrors::default();
-    if sent.word("id").is_empty() {
-        wrong.read::<()>("id", Err("It needs a name".into()));
-    }
-    let ends = match sent.word("ends") {
-        "" => None,
-        text => wrong.read("ends", typed::time(text)).map(|time| (visit.now + time).to_proto()),
-    };
-    if !wrong.is_empty() {
-        return page(&visit, &namespace, &sent, &wrong, "").await;
-    }
-    let predicate = sent.word("activities").to_owned();
-    let spec = WorkflowRuleSpec {
-        id: sent.word("id").to_owned(),
-        visibility_query: sent.word("workflows").to_owned(),
-        actions: vec![WorkflowRuleAction {
-            variant: Some(Variant::ActivityPause(ActionActivityPause {})),
-        }],
-        expiration_time: ends,
-        trigger: Some(Trigger::ActivityStart(ActivityStartingTrigger { predicate })),
-    };
-    let create = api::CreateWorkflowRuleRequest {
-        namespace: namespace.clone(),
-        spec: Some(spec),
-        force_scan: !sent.get("waiting").is_empty(),
-        request_id: Uuid::new_v4().to_string(),
-        identity: visit.identity(),
-        description: sent.word("description").to_owned(),
-    };
-    match visit.call(&create).await {
-        Ok(_) => answer::redirect(&Address::within(&namespace, &[LIST]).get()),
-        Err(status) => {
-            let refused = text::capital(problem::words(&status));
-            page(&visit, &namespace, &sent, &wrong, &refused).await
-        }
-    }
-}
-
-async fn ask_delete(Segments([namespace, rule]): Segments<2>, visit: Visit) -> HttpResponse {
-    deletion(&visit, &namespace, &rule, "").await
-}
-
-async fn deletion(visit: &Visit, namespace: &str, id: &str, refused: &str) -> HttpResponse {
-    let asked = async {
+    async fn content(request: &FormRequest, wrong: &FieldErrors) -> Result<FormContent, Status> {
+        let FormRequest { visit, namespace, sent, .. } = request;
         visit.check(Needs::Write, Some(namespace))?;
-        let request = api::DescribeWorkflowRuleRequest {
-            namespace: namespace.to_owned(),
-            rule_id: id.to_owned(),
+        let field = |name: &'static str, label: &'static str, placeholder: &'static str| {
+            let value = sent.word(name);
+            html! { (Field::new(name, label).value(value).placeholder(placeholder).wrong(wrong.of(name))) }
         };
-        visit.call(&request).await
-    };
-    let rule = match asked.await {
-        Ok(found) => found.rule.unwrap_or_default(),
-        Err(status) => return answer::problem(visit, namespace, status).await,
-    };
-    let list = Address::within(namespace, &[LIST]).get();
-    let question = ChangeQuestion {
-        back: html! { p { a.link href=(list) { "Rules" } } },
-        title: &format!("Delete {id}?"),
-        text: html! {
-            p { (line(&spec(&rule))) }
-            p { "Activities that it has paused stay so until somebody lets them go on." }
-            dl {
-                @if !rule.description.is_empty() { dt { "Why" } dd { (rule.description) } }
-                dt { "Made by" } dd { (rule.created_by_identity) }
-            }
-        },
-        refused,
-        to: &Address::within(namespace, &[LIST, id, "delete"]).get(),
-        fields: html! {},
-        leave: ("Leave it", &list),
-        button: "Delete",
-        weight: Weight::Usual,
-    };
-    question.answer(visit, namespace, Place::Rules).await
+        Ok(FormContent {
+            title: "Create a rule".into(),
+            text: html! {
+                p {
+                    "It pauses matching activities when they are about to start. They wait until somebody lets them \
+                     go on. With both filters empty, it pauses all."
+                }
+            },
+            to: Address::within(namespace, &[LIST, "new"]).get(),
+            fields: html! {
+                (Field::new("id", "Name").value(sent.word("id")).wrong(wrong.of("id")).required())
+                (field("activities", "Activities", "ActivityType = 'ChargeCard' AND Attempts > 3"))
+                (field("workflows", "Of workflows", "WorkflowType = 'Order'"))
+                (field("ends", "Ends in", "Never, or a time such as 12 h"))
+                (field("description", "Why", ""))
+                label.tick {
+                    input type="checkbox" name="waiting" value="yes" checked[!sent.get("waiting").is_empty()];
+                    "Also pause those that wait for a worker now"
+                }
+            },
+            button: "Create",
+            weight: Weight::Usual,
+        })
+    }
+
+    async fn submit(request: &FormRequest) -> Result<FormOutcome, Status> {
+        let FormRequest { visit, namespace, sent, .. } = request;
+        let mut wrong = FieldErrors::default();
+        if sent.word("id").is_empty() {
+            wrong.read::<()>("id", Err("It needs a name".into()));
+        }
+        let ends = match sent.word("ends") {
+            "" => None,
+            text => wrong.read("ends", typed::time(text)).map(|time| (visit.now + time).to_proto()),
+        };
+        if !wrong.is_empty() {
+            return Ok(FormOutcome::Invalid(wrong));
+        }
+        let predicate = sent.word("activities").to_owned();
+        let spec = WorkflowRuleSpec {
+            id: sent.word("id").to_owned(),
+            visibility_query: sent.word("workflows").to_owned(),
+            actions: vec![WorkflowRuleAction {
+                variant: Some(Variant::ActivityPause(ActionActivityPause {})),
+            }],
+            expiration_time: ends,
+            trigger: Some(Trigger::ActivityStart(ActivityStartingTrigger { predicate })),
+        };
+        let create = api::CreateWorkflowRuleRequest {
+            namespace: namespace.clone(),
+            spec: Some(spec),
+            force_scan: !sent.get("waiting").is_empty(),
+            request_id: Uuid::new_v4().to_string(),
+            identity: visit.identity(),
+            description: sent.word("description").to_owned(),
+        };
+        Ok(FormOutcome::of_save(visit.call(&create).await))
+    }
 }
 
-async fn delete(
-    Segments([namespace, rule_id]): Segments<2>,
-    Change { visit, .. }: Change,
-) -> HttpResponse {
-    let delete =
-        api::DeleteWorkflowRuleRequest { namespace: namespace.clone(), rule_id: rule_id.clone() };
-    match visit.call(&delete).await {
-        Ok(_) => answer::redirect(&Address::within(&namespace, &[LIST]).get()),
-        Err(status) => deletion(&visit, &namespace, &rule_id, problem::words(&status)).await,
+struct DeleteRule;
+
+impl EntryForm for DeleteRule {
+    const COLLECTION: Collection = COLLECTION;
+
+    async fn content(request: &FormRequest, _: &FieldErrors) -> Result<FormContent, Status> {
+        let FormRequest { visit, namespace, id, .. } = request;
+        visit.check(Needs::Write, Some(namespace))?;
+        let describe =
+            api::DescribeWorkflowRuleRequest { namespace: namespace.clone(), rule_id: id.clone() };
+        let rule = visit.call(&describe).await?.rule.unwrap_or_default();
+        Ok(FormContent {
+            title: format!("Delete {id}?"),
+            text: html! {
+                p { (line(&spec(&rule))) }
+                p { "Activities that it has paused stay so until somebody lets them go on." }
+                dl {
+                    @if !rule.description.is_empty() { dt { "Why" } dd { (rule.description) } }
+                    dt { "Made by" } dd { (rule.created_by_identity) }
+                }
+            },
+            to: Address::within(namespace, &[LIST, id, "delete"]).get(),
+            fields: html! {},
+            button: "Delete",
+            weight: Weight::Usual,
+        })
+    }
+
+    async fn submit(request: &FormRequest) -> Result<FormOutcome, Status> {
+        let FormRequest { visit, namespace, id, .. } = request;
+        let delete =
+            api::DeleteWorkflowRuleRequest { namespace: namespace.clone(), rule_id: id.clone() };
+        Ok(FormOutcome::of_delete(visit.call(&delete).await))
     }
 }
 

@@ -1,0 +1,143 @@
+//! Forms that create, change or delete one entry of a list, such as an API key.
+//!
+//! GET shows the form. POST makes the change and returns to the list, or shows the form again with what was wrong.
+
+use actix_web::{HttpResponse, Resource, web};
+use maud::{Markup, html};
+use tonic::Status;
+
+use super::ask::{ChangeQuestion, Weight};
+use crate::{
+    answer,
+    extract::{Change, Segments},
+    frame::Place,
+    paths::Address,
+    pieces::{
+        form::{FieldErrors, Sent},
+        text,
+    },
+    problem,
+    visit::Visit,
+};
+
+/// The list that a form belongs to.
+pub(super) struct Collection {
+    /// Segment of its address after the namespace.
+    pub(super) segment: &'static str,
+    pub(super) title: &'static str,
+    pub(super) place: Place,
+}
+
+/// A request for a form, or its submission.
+pub(super) struct FormRequest {
+    pub(super) visit: Visit,
+    pub(super) namespace: String,
+    /// The entry that the path names; empty if it names none.
+    pub(super) id: String,
+    /// Empty until the form is submitted.
+    pub(super) sent: Sent,
+    pub(super) is_submitted: bool,
+}
+
+/// The parts of a [`ChangeQuestion`] that differ between these forms.
+pub(super) struct FormContent {
+    pub(super) title: String,
+    pub(super) text: Markup,
+    /// Address that the form is sent to.
+    pub(super) to: String,
+    pub(super) fields: Markup,
+    pub(super) button: &'static str,
+    pub(super) weight: Weight,
+}
+
+/// What follows a submission.
+pub(super) enum FormOutcome {
+    /// The list.
+    Done,
+    /// A page of the form's own.
+    Page(HttpResponse),
+    /// The form again, with errors at its fields.
+    Invalid(FieldErrors),
+    /// The form again, with the reason above its fields.
+    Refused(String),
+}
+
+impl FormOutcome {
+    /// For the RPC that creates or changes an entry.
+    pub(super) fn of_save<T>(result: Result<T, Status>) -> Self {
+        match result {
+            Ok(_) => Self::Done,
+            Err(status) => Self::Refused(text::capital(problem::words(&status))),
+        }
+    }
+
+    /// For the RPC that deletes an entry.
+    pub(super) fn of_delete<T>(result: Result<T, Status>) -> Self {
+        match result {
+            Ok(_) => Self::Done,
+            Err(status) => Self::Refused(problem::words(&status).to_owned()),
+        }
+    }
+}
+
+/// One form of a [`Collection`]. An error of either function replaces the form with a page about the problem.
+pub(super) trait EntryForm: 'static {
+    const COLLECTION: Collection;
+
+    /// Loads what the form shows.
+    async fn content(request: &FormRequest, wrong: &FieldErrors) -> Result<FormContent, Status>;
+
+    /// Checks the fields, and makes the change.
+    async fn submit(request: &FormRequest) -> Result<FormOutcome, Status>;
+}
+
+/// The routes of a form. The variable segments of `path` are the namespace and, if there is one, the entry.
+pub(super) fn resource<F: EntryForm>(path: String) -> Resource {
+    web::resource(path).route(web::get().to(show::<F>)).route(web::post().to(submit::<F>))
+}
+
+async fn show<F: EntryForm>(Segments([namespace, id]): Segments<2>, visit: Visit) -> HttpResponse {
+    let request = FormRequest { visit, namespace, id, sent: Sent(Vec::new()), is_submitted: false };
+    render::<F>(&request, &FieldErrors::default(), "").await
+}
+
+async fn submit<F: EntryForm>(
+    Segments([namespace, id]): Segments<2>,
+    Change { visit, sent }: Change,
+) -> HttpResponse {
+    let request = FormRequest { visit, namespace, id, sent, is_submitted: true };
+    match F::submit(&request).await {
+        Ok(FormOutcome::Done) => {
+            answer::redirect(&Address::within(&request.namespace, &[F::COLLECTION.segment]).get())
+        }
+        Ok(FormOutcome::Page(page)) => page,
+        Ok(FormOutcome::Invalid(wrong)) => render::<F>(&request, &wrong, "").await,
+        Ok(FormOutcome::Refused(why)) => render::<F>(&request, &FieldErrors::default(), &why).await,
+        Err(status) => answer::problem(&request.visit, &request.namespace, status).await,
+    }
+}
+
+async fn render<F: EntryForm>(
+    request: &FormRequest,
+    wrong: &FieldErrors,
+    refused: &str,
+) -> HttpResponse {
+    let FormRequest { visit, namespace, .. } = request;
+    let content = match F::content(request, wrong).await {
+        Ok(content) => content,
+        Err(status) => return answer::problem(visit, namespace, status).await,
+    };
+    let list = Address::within(namespace, &[F::COLLECTION.segment]).get();
+    let question = ChangeQuestion {
+        back: html! { p { a.link href=(list) { (F::COLLECTION.title) } } },
+        title: &content.title,
+        text: content.text,
+        refused,
+        to: &content.to,
+        fields: content.fields,
+        leave: ("Leave it", &list),
+        button: content.button,
+        weight: content.weight,
+    };
+    question.answer(visit, namespace, F::COLLECTION.place).await
+}
