@@ -12,10 +12,11 @@ use futures::{Stream, StreamExt, stream};
 use maud::{DOCTYPE, Markup, PreEscaped, html};
 
 use crate::{
-    Site, assets,
+    assets,
     frame::{self, Frame, Screen},
     problem::Problem,
     session::Kept,
+    site::Site,
     visit::Visit,
 };
 

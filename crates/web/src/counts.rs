@@ -7,16 +7,12 @@ use std::{
     time::{Duration, Instant},
 };
 
-use everspan_types::rpc::Needs;
-
-use crate::{listing::ExecutionKind, visit::Visit};
+use crate::listing::ExecutionKind;
 
 /// How long a count is fresh at least.
 const FRESH_MIN: Duration = Duration::from_secs(2);
 /// How long it is fresh for each moment that it took, so that counting takes at most so little of the time.
 const FRESH_FACTOR: u32 = 30;
-/// How long a page waits for a count. The stream of changes brings what comes later.
-const WAIT: Duration = Duration::from_millis(40);
 /// After this time, a count that has not come is taken for lost.
 const COUNTING_MAX: Duration = Duration::from_secs(120);
 /// Most counts in memory.
@@ -41,7 +37,7 @@ struct KnownCount {
     until: Instant,
 }
 
-/// Counts that pages asked for. Readers share them, so [`counts`] checks the reader's role.
+/// Counts that pages asked for. Readers share them, so callers must check the reader's role.
 #[derive(Debug, Default)]
 pub(crate) struct CountCache(Mutex<HashMap<CountQuery, KnownCount>>);
 
@@ -50,12 +46,12 @@ impl CountCache {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn get(&self, query: &CountQuery) -> Option<Arc<StatusCounts>> {
+    pub(crate) fn get(&self, query: &CountQuery) -> Option<Arc<StatusCounts>> {
         self.all().get(query)?.counts.clone()
     }
 
     /// True if the caller is to count: no count is fresh, and none is on its way.
-    fn begin(&self, query: &CountQuery, now: Instant) -> bool {
+    pub(crate) fn begin(&self, query: &CountQuery, now: Instant) -> bool {
         let mut all = self.all();
         if !all.contains_key(query) && all.len() >= KEPT_MAX {
             let first = all.iter().min_by_key(|(_, known)| known.until);
@@ -71,33 +67,18 @@ impl CountCache {
     }
 
     /// A count has come, or has failed. Either way, the next one waits.
-    fn end(&self, query: &CountQuery, counts: Option<StatusCounts>, began: Instant, now: Instant) {
+    pub(crate) fn end(
+        &self,
+        query: &CountQuery,
+        counts: Option<StatusCounts>,
+        began: Instant,
+        now: Instant,
+    ) {
         if let Some(known) = self.all().get_mut(query) {
             known.until = now + FRESH_MIN.max((now - began) * FRESH_FACTOR);
             known.counts = counts.map(Arc::new).or(known.counts.take());
         }
     }
-}
-
-/// Numbers of executions by status. An older count comes at once while a newer one is on its way; `None` if there is none
-/// yet.
-pub(crate) async fn counts(visit: &Visit, query: CountQuery) -> Option<Arc<StatusCounts>> {
-    // A count that is refused would also delay the next one of those who may read the namespace.
-    if !visit.may(Needs::Read, Some(&query.namespace)) {
-        return None;
-    }
-    let (cache, began) = (&visit.site.counts, Instant::now());
-    if cache.begin(&query, began) {
-        let counting = actix_rt::spawn({
-            let (visit, query) = (visit.clone(), query.clone());
-            async move {
-                let counts = query.kind.count(&visit, &query.namespace, &query.filter).await;
-                visit.site.counts.end(&query, counts.ok(), began, Instant::now());
-            }
-        });
-        let _ = tokio::time::timeout(WAIT, counting).await;
-    }
-    cache.get(&query)
 }
 
 #[cfg(test)]

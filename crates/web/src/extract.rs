@@ -19,7 +19,7 @@ use crate::{
     pieces::form::{Sent, TOKEN},
     problem::Problem,
     provider,
-    run::reader::RunName,
+    run::RunName,
     visit::Visit,
 };
 

@@ -1,28 +1,19 @@
-//! Lists and counts of a namespace's executions: workflows, and activities and Nexus operations without a workflow.
+//! The rows of lists, for each kind of execution: workflows, and activities and Nexus operations without a workflow.
 
 use std::time::Duration;
 
-use base64::{Engine, prelude::BASE64_URL_SAFE_NO_PAD};
-use bytes::Bytes;
 use everspan_proto::{
     activity::ActivityExecutionListInfo,
-    common::Payload,
     enums::{
         ActivityExecutionStatus as ActivityStatus,
         NexusOperationExecutionStatus as OperationStatus, WorkflowExecutionStatus as Status,
     },
     nexus_api::NexusOperationExecutionListInfo,
     workflow::WorkflowExecutionInfo,
-    workflowservice as api,
 };
 use everspan_types::Time;
 
-use crate::{
-    counts::StatusCounts,
-    paths::Address,
-    pieces::{payload, time},
-    visit::Visit,
-};
+use crate::{paths::Address, pieces::time};
 
 /// A kind of executions that has lists.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -136,20 +127,6 @@ pub(crate) fn took(
     Some(time::read(close)?.since(time::read(start)?))
 }
 
-fn page<L: Into<Listed>>(found: Vec<L>, next: &Bytes) -> ListedPage {
-    ListedPage {
-        rows: found.into_iter().map(Into::into).collect(),
-        next: BASE64_URL_SAFE_NO_PAD.encode(next),
-    }
-}
-
-fn status_counts(groups: impl IntoIterator<Item = (Vec<Payload>, i64)>) -> StatusCounts {
-    let one = |(values, count): (Vec<Payload>, i64)| {
-        Some((payload::plain(values.first()?), u64::try_from(count).ok()?))
-    };
-    groups.into_iter().filter_map(one).collect()
-}
-
 impl ExecutionKind {
     /// The segment of addresses.
     pub(crate) fn segment(self) -> &'static str {
@@ -191,90 +168,11 @@ impl ExecutionKind {
     pub(crate) fn address(self, namespace: &str, id: &str, run: &str) -> String {
         Address::within(namespace, &[self.segment(), id, run]).get()
     }
-
-    /// Asks for a page of a list. `after` is [`ListedPage::next`], or empty.
-    pub(crate) async fn list(
-        self,
-        visit: &Visit,
-        (namespace, filter): (&str, &str),
-        size: i32,
-        after: &str,
-    ) -> Result<ListedPage, tonic::Status> {
-        let next_page_token = BASE64_URL_SAFE_NO_PAD.decode(after).unwrap_or_default().into();
-        let (namespace, query, page_size) = (namespace.to_owned(), filter.to_owned(), size);
-        Ok(match self {
-            Self::Workflow => {
-                let request = api::ListWorkflowExecutionsRequest {
-                    namespace,
-                    query,
-                    page_size,
-                    next_page_token,
-                };
-                let found = visit.call(&request).await?;
-                page(found.executions, &found.next_page_token)
-            }
-            Self::Activity => {
-                let request = api::ListActivityExecutionsRequest {
-                    namespace,
-                    query,
-                    page_size,
-                    next_page_token,
-                };
-                let found = visit.call(&request).await?;
-                page(found.executions, &found.next_page_token)
-            }
-            Self::Operation => {
-                let request = api::ListNexusOperationExecutionsRequest {
-                    namespace,
-                    query,
-                    page_size,
-                    next_page_token,
-                };
-                let found = visit.call(&request).await?;
-                page(found.operations, &found.next_page_token)
-            }
-        })
-    }
-
-    /// Counts executions by status.
-    pub(crate) async fn count(
-        self,
-        visit: &Visit,
-        namespace: &str,
-        filter: &str,
-    ) -> Result<StatusCounts, tonic::Status> {
-        let query = format!("{filter} GROUP BY ExecutionStatus").trim_start().to_owned();
-        let namespace = namespace.to_owned();
-        Ok(match self {
-            Self::Workflow => {
-                let found =
-                    visit.call(&api::CountWorkflowExecutionsRequest { namespace, query }).await?;
-                status_counts(found.groups.into_iter().map(|g| (g.group_values, g.count)))
-            }
-            Self::Activity => {
-                let found =
-                    visit.call(&api::CountActivityExecutionsRequest { namespace, query }).await?;
-                status_counts(found.groups.into_iter().map(|g| (g.group_values, g.count)))
-            }
-            Self::Operation => {
-                let request = api::CountNexusOperationExecutionsRequest { namespace, query };
-                let found = visit.call(&request).await?;
-                status_counts(found.groups.into_iter().map(|g| (g.group_values, g.count)))
-            }
-        })
-    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn groups_have_names() {
-        let value = |text: &'static str| Payload { data: text.into(), ..Payload::default() };
-        let counts = status_counts([(vec![value("\"Running\"")], 7), (vec![], 1)]);
-        assert_eq!(counts, StatusCounts::from([("Running".into(), 7)]));
-    }
 
     #[test]
     fn what_closed_has_a_duration() {

@@ -1,13 +1,6 @@
 //! Pages that follow changes, by one stream of server-sent events for each.
 
-use std::{
-    collections::HashMap,
-    sync::{
-        Arc,
-        atomic::{AtomicUsize, Ordering},
-    },
-    time::Duration,
-};
+use std::{collections::HashMap, time::Duration};
 
 use actix_web::{HttpResponse, http::header};
 use bytes::Bytes;
@@ -17,11 +10,10 @@ use crate::{
     answer,
     frame::{Frame, Screen},
     problem::Problem,
+    site::StreamPlace,
     visit::Visit,
 };
 
-/// Most streams at a time. Later pages stay as they were loaded.
-const STREAMS_MAX: usize = 500;
 /// Interval between two looks, unless a page says otherwise.
 pub(crate) const EVERY: Duration = Duration::from_secs(2);
 /// Longest silence. A browser that is gone shows only when something is sent to it.
@@ -53,26 +45,6 @@ pub(crate) async fn show(visit: Visit, mut view: impl View + 'static) -> HttpRes
     let (frame, screen) = futures::join!(frame, view.look(&visit));
     let screen = screen.unwrap_or_else(|problem| problem.screen());
     answer::page(&visit, &frame, &screen)
-}
-
-/// Counts the open streams.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct StreamCount(Arc<AtomicUsize>);
-
-/// A place among the streams, free when dropped.
-struct StreamPlace(StreamCount);
-
-impl StreamCount {
-    fn take(&self) -> Option<StreamPlace> {
-        let place = StreamPlace(self.clone());
-        (self.0.fetch_add(1, Ordering::Relaxed) < STREAMS_MAX).then_some(place)
-    }
-}
-
-impl Drop for StreamPlace {
-    fn drop(&mut self) {
-        self.0.0.fetch_sub(1, Ordering::Relaxed);
-    }
 }
 
 /// What a browser has of a page: its form, and a hash of each part.
@@ -200,15 +172,5 @@ mod tests {
         assert_eq!(sent.news(&screen(1)), None);
         let news = sent.news(&screen(2)).unwrap_or_default();
         assert!(news.contains("count") && !news.contains("same"), "{news}");
-    }
-
-    #[test]
-    fn streams_are_limited() {
-        let count = StreamCount::default();
-        let places: Vec<_> = (0..STREAMS_MAX).map_while(|_| count.take()).collect();
-        assert_eq!(places.len(), STREAMS_MAX);
-        assert!(count.take().is_none());
-        drop(places);
-        assert!(count.take().is_some());
     }
 }

@@ -15,8 +15,9 @@ use tonic::{Code, Status};
 use uuid::Uuid;
 
 use crate::{
-    Site, paths,
+    paths,
     session::{self, Kept},
+    site::Site,
 };
 
 /// A namespace allows few lists a second. A page that comes too early tries again this often, at this distance.

@@ -12,8 +12,7 @@ use proc_macro2::{TokenStream, TokenTree};
 
 /// Crates whose top-level modules still use each other in a circle, and why. The list may only get shorter: the
 /// test also fails for a crate in it that has no circle.
-const CIRCLES: [(&str, &str); 1] =
-    [("web", "a visit that is refused ends with a page, and each page needs its visit")];
+const CIRCLES: [(&str, &str); 0] = [];
 
 /// Top-level modules, the others that each of them uses, and the files that do so.
 type Graph = BTreeMap<String, BTreeMap<String, BTreeSet<String>>>;

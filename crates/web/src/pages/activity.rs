@@ -10,13 +10,14 @@ use super::ask::back;
 use crate::{
     answer,
     extract::Change,
+    fetch::watch,
     frame::{Frame, Parts, Place, Screen},
     listing::{ExecutionKind, activity_status},
     live::{self, View},
     paths::ROOT,
     pieces::{form, mark::Mark, payload, text, time},
     problem::Problem,
-    run::{failure, reader::RunName, standalone, state::is_open, watch},
+    run::{RunName, failure, standalone, state::is_open},
     visit::Visit,
 };
 

@@ -9,7 +9,7 @@ use crate::{
     listing::ExecutionKind,
     paths::Address,
     pieces::{form, line::Sentence},
-    run::reader::RunName,
+    run::RunName,
     visit::Visit,
 };
 

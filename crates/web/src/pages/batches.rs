@@ -18,6 +18,7 @@ use super::ask::{ChangeQuestion, Weight};
 use crate::{
     answer,
     extract::{Change, Segments},
+    fetch::lists,
     frame::{Frame, Parts, Place, Screen},
     listing::{ExecutionKind, KINDS},
     live::{self, View},
@@ -162,7 +163,7 @@ async fn question(
         return answer::redirect(&list);
     };
     // The question names the number, so it must be right: it is counted now.
-    let counts = match kind.count(visit, namespace, &asked.query).await {
+    let counts = match lists::count(visit, kind, namespace, &asked.query).await {
         Ok(counts) => counts,
         Err(status) => return answer::page(visit, &frame, &Problem::from(status).screen()),
     };

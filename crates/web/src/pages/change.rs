@@ -13,7 +13,7 @@ use crate::{
     frame::Frame,
     paths::{self, ROOT},
     problem::Problem,
-    run::reader::RunName,
+    run::RunName,
     visit::Visit,
 };
 

@@ -15,7 +15,7 @@ use crate::{
     paths::ROOT,
     pieces::form::Field,
     problem,
-    run::reader::RunName,
+    run::RunName,
     visit::Visit,
 };
 

@@ -16,18 +16,18 @@ use maud::{Markup, html};
 
 use super::history::{self, EventTable};
 use crate::{
+    fetch::{reader, watch},
     frame::{Parts, Place, Screen},
     live::{self, View},
     paths::{self, Address, ROOT},
     pieces::{form, line::Sentence, mark::Mark, payload, text, time},
     problem::Problem,
     run::{
+        RunName,
         event::told,
         lane::Lanes,
-        reader::{self, RunName},
         state::{self, RunState, is_open},
         trouble::{self, FailingActivity, Obstacle, Trouble},
-        watch,
     },
     stuck,
     timeline::Timeline,

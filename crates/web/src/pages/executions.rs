@@ -12,8 +12,9 @@ use tonic::Code;
 use super::{batches, first};
 use crate::{
     answer,
-    counts::{self, CountQuery, StatusCounts},
+    counts::{CountQuery, StatusCounts},
     extract::Segments,
+    fetch::{lists, watch},
     filter::{STARTED, STATES, Search, StateChoice},
     frame::{Parts, Place, Screen},
     listing::{ExecutionKind, KINDS, Listed, ListedPage},
@@ -24,10 +25,7 @@ use crate::{
         text, time,
     },
     problem::{self, Problem},
-    run::{
-        state::{RunState, bare, is_open},
-        watch,
-    },
+    run::state::{RunState, bare, is_open},
     stuck,
     visit::Visit,
 };
@@ -151,7 +149,7 @@ impl View for Executions {
             filter: self.search.of_all_states(&found.typed, visit.now),
         };
         let (rows, counts) =
-            futures::join!(self.looked(visit, &found.rows), counts::counts(visit, query));
+            futures::join!(self.looked(visit, &found.rows), lists::cached_counts(visit, query));
         found.rows = rows;
         self.find_newer(visit, &mut found, counts.as_deref()).await;
         let stuck = match self.kind {
@@ -170,7 +168,7 @@ impl Executions {
     async fn list(&self, visit: &Visit, typed: &str) -> Result<ListedPage, tonic::Status> {
         let filter = self.search.whole(typed, visit.now);
         let size = if visit.live.is_some() { ROWS + ROWS_MORE } else { ROWS };
-        self.kind.list(visit, (&self.namespace, &filter), size, &self.asked.after).await
+        lists::page(visit, self.kind, (&self.namespace, &filter), size, &self.asked.after).await
     }
 
     async fn find(&self, visit: &Visit) -> Result<Found, tonic::Status> {

@@ -11,14 +11,14 @@ use tonic::Status;
 use crate::{
     answer,
     extract::Segments,
+    fetch::{reader, watch},
     paths::{self, Address, ROOT},
     pieces::{text, time},
     problem::Problem,
     run::{
+        RunName,
         event::{after_start, is_minor, told},
         lane::Lanes,
-        reader::{self, RunName},
-        watch,
     },
     visit::Visit,
 };

@@ -8,13 +8,14 @@ use maud::{Markup, html};
 
 use super::ask::back;
 use crate::{
+    fetch::watch,
     frame::{Parts, Place, Screen},
     listing::{ExecutionKind, operation_status},
     live::{self, View},
     paths::ROOT,
     pieces::{payload, text, time},
     problem::Problem,
-    run::{failure, reader::RunName, standalone, state::is_open, watch},
+    run::{RunName, failure, standalone, state::is_open},
     visit::Visit,
 };
 

@@ -9,6 +9,7 @@ use tonic::Code;
 use super::ask::back;
 use crate::{
     answer,
+    fetch::handlers,
     frame::{Frame, Place, Screen},
     listing::ExecutionKind,
     paths::ROOT,
@@ -17,7 +18,7 @@ use crate::{
         payload,
     },
     problem,
-    run::{handlers, reader::RunName},
+    run::RunName,
     visit::Visit,
 };
 

@@ -22,6 +22,7 @@ use super::{
 };
 use crate::{
     extract::Segments,
+    fetch::lists,
     filter::quoted,
     frame::{Parts, Place, Screen},
     listing::{ExecutionKind, KINDS, Listed},
@@ -264,7 +265,7 @@ impl QueuePage {
         );
         let until = Instant::now() + LIST_EVERY;
         for kind in KINDS {
-            let found = kind.list(visit, (&self.namespace, &filter), WAITING, "");
+            let found = lists::page(visit, kind, (&self.namespace, &filter), WAITING, "");
             let found = tokio::time::timeout(SEARCH_WAIT, found).await;
             let rows = found.ok().and_then(Result::ok).unwrap_or_default().rows;
             if !rows.is_empty() {

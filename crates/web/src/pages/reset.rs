@@ -11,6 +11,7 @@ use super::ask::{ChangeQuestion, Weight, back, item};
 use crate::{
     answer,
     extract::Change,
+    fetch::{reader, watch},
     frame::{Frame, Place},
     listing::ExecutionKind,
     paths::{self, ROOT},
@@ -21,9 +22,9 @@ use crate::{
     },
     problem::{self, Problem},
     run::{
-        reader::{self, RunName},
+        RunName,
         reset::{self, ResetPreview},
-        state, watch,
+        state,
     },
     visit::Visit,
 };

@@ -16,16 +16,14 @@ use tonic::Status;
 use super::schedules::{ahead, drawn, has_failed, mark, next_day, state_icon};
 use crate::{
     extract::Segments,
+    fetch::watch,
     frame::{Parts, Place, Screen},
     listing::{ExecutionKind, Listed},
     live::{self, View},
     paths::{self, Address, ROOT},
     pieces::{form, mark::Mark, payload, text, time},
     problem::Problem,
-    run::{
-        state::{RunState, bare},
-        watch,
-    },
+    run::state::{RunState, bare},
     schedule::{overlap, words},
     visit::Visit,
 };

@@ -16,6 +16,7 @@ use maud::{Markup, html};
 use crate::{
     counts::{self, CountQuery},
     extract::Segments,
+    fetch::lists,
     filter::quoted,
     frame::{Parts, Place, Screen},
     listing::ExecutionKind,
@@ -133,7 +134,7 @@ impl View for ScheduleList {
                 "TemporalNamespaceDivision = 'TemporalScheduler' AND ExecutionStatus = 'Running'";
             let filter = if filter.is_empty() { all.into() } else { format!("{all} AND {filter}") };
             let (namespace, kind) = (self.namespace.clone(), ExecutionKind::Workflow);
-            counts::counts(visit, CountQuery { namespace, kind, filter })
+            lists::cached_counts(visit, CountQuery { namespace, kind, filter })
         };
         let (found, all, paused) =
             futures::join!(self.list(visit), count(STATES[0].2), count(STATES[2].2));

@@ -17,6 +17,7 @@ use super::ask::{ChangeQuestion, Weight, back};
 use crate::{
     answer,
     extract::Change,
+    fetch::handlers::{self, Handlers},
     frame::{Frame, Place},
     listing::ExecutionKind,
     paths::{self, ROOT},
@@ -25,11 +26,7 @@ use crate::{
         payload,
     },
     problem,
-    run::{
-        failure,
-        handlers::{self, Handlers},
-        reader::RunName,
-    },
+    run::{RunName, failure},
     visit::Visit,
 };
 

@@ -12,6 +12,7 @@ use super::ask::{ChangeQuestion, Weight};
 use crate::{
     answer,
     extract::{Change, Segments},
+    fetch::reader,
     frame::{Frame, Place},
     paths::{self, Address, ROOT},
     pieces::{
@@ -19,7 +20,7 @@ use crate::{
         payload,
     },
     problem,
-    run::reader::{self, RunName},
+    run::RunName,
     visit::Visit,
 };
 

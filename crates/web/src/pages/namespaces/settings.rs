@@ -12,6 +12,7 @@ use super::{LIST, SETTINGS, limits::table, limits_of, list::KnownNamespace, sett
 use crate::{
     answer,
     extract::{Change, Segments},
+    fetch::lists,
     frame::{self, Parts, Place, Screen},
     listing::ExecutionKind,
     live::{self, View},
@@ -152,7 +153,7 @@ async fn question(
         visit.check(Needs::Admin, Some(namespace))?;
         describe(visit, namespace).await?;
         // The question names numbers, so they must be right: executions are counted now.
-        ExecutionKind::Workflow.count(visit, namespace, "").await
+        lists::count(visit, ExecutionKind::Workflow, namespace, "").await
     };
     let counts = match asked.await {
         Ok(counts) => counts,

@@ -4,82 +4,24 @@
 //! people look at stay in memory, and only new events are read. Readers still need the permission to see the run:
 //! each look describes it first.
 
-use std::{
-    collections::HashMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::time::Duration;
 
 use bytes::Bytes;
 use everspan_proto::{
-    common::WorkflowExecution,
     history::{History, HistoryEvent},
     workflowservice as api,
 };
 use tonic::Status;
 
-use super::lane::Lanes;
-use crate::visit::Visit;
+use crate::{
+    run::{RunName, cache::SharedHistory},
+    visit::Visit,
+};
 
 /// Events of one request.
 const PAGE: i32 = 500;
 /// How long an answer waits for the lanes. The stream of changes brings what comes later.
 const WAIT: Duration = Duration::from_millis(60);
-/// Most runs whose lanes stay in memory. A run has up to some megabytes of them.
-const KEPT_MAX: usize = 32;
-
-/// A run: its namespace, workflow ID and run ID.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(crate) struct RunName {
-    pub(crate) namespace: String,
-    pub(crate) id: String,
-    pub(crate) run: String,
-}
-
-impl RunName {
-    /// The run as requests name it.
-    pub(crate) fn execution(&self) -> WorkflowExecution {
-        WorkflowExecution { workflow_id: self.id.clone(), run_id: self.run.clone() }
-    }
-}
-
-/// What was read of a history.
-#[derive(Debug, Default)]
-pub(crate) struct ReadHistory {
-    pub(crate) lanes: Lanes,
-    /// Places to read on from: the next event, and its page token.
-    places: Vec<(i64, Bytes)>,
-    /// The event after the last that these places lead to; 0 until it is known.
-    end: i64,
-}
-
-/// A history that several readers share.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct SharedHistory(Arc<Mutex<ReadHistory>>);
-
-impl SharedHistory {
-    pub(crate) fn get(&self) -> MutexGuard<'_, ReadHistory> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-/// The histories that people looked at last.
-#[derive(Debug, Default)]
-pub(crate) struct Histories(Mutex<HashMap<RunName, (u64, SharedHistory)>>);
-
-impl Histories {
-    fn of(&self, run: &RunName) -> SharedHistory {
-        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let latest = all.values().map(|(used, _)| *used).max().unwrap_or(0) + 1;
-        if !all.contains_key(run) && all.len() >= KEPT_MAX {
-            let oldest = all.iter().min_by_key(|(_, (used, _))| *used).map(|(run, _)| run.clone());
-            oldest.and_then(|run| all.remove(&run));
-        }
-        let entry = all.entry(run.clone()).or_default();
-        entry.0 = latest;
-        entry.1.clone()
-    }
-}
 
 /// Events with the token of the next page.
 type EventPage = (Vec<HistoryEvent>, Bytes);

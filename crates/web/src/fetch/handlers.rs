@@ -9,8 +9,7 @@ use everspan_proto::{
 };
 use tonic::Status;
 
-use super::reader::RunName;
-use crate::{pieces::payload, visit::Visit};
+use crate::{pieces::payload, run::RunName, visit::Visit};
 
 /// The query by which SDKs tell what a workflow answers to.
 const METADATA: &str = "__temporal_workflow_metadata";

@@ -12,16 +12,17 @@ use everspan_proto::{
 use futures::future;
 use tonic::Status;
 
-use super::{
-    lane::Lanes,
-    reader::{self, RunName},
-    standalone,
-    state::{self, RunState},
-    trouble::{self, QueueSet, QueueWork},
-};
+use super::reader;
 use crate::{
     listing::{self, ExecutionKind, Listed},
     pieces::time,
+    run::{
+        RunName,
+        lane::Lanes,
+        standalone,
+        state::{self, RunState},
+        trouble::{self, QueueSet, QueueWork},
+    },
     visit::Visit,
 };
 

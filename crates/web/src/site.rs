@@ -1,0 +1,89 @@
+//! The options of the page, and the state that all requests share.
+
+use std::sync::{
+    Arc,
+    atomic::{AtomicUsize, Ordering},
+};
+
+use everspan_openid::IdentityProvider;
+use url::Url;
+
+use crate::{counts::CountCache, nodes::PageNodes, run::cache::Histories};
+
+/// Most streams at a time. Later pages stay as they were loaded.
+const STREAMS_MAX: usize = 500;
+
+/// What the page needs to know of its server.
+#[derive(Clone, Debug)]
+pub struct PageOptions {
+    /// Name of the cluster; may be empty.
+    pub cluster_name: String,
+    /// Address of a codec server. Readers' browsers ask it to decode payloads that the server cannot read.
+    pub codec: Option<Url>,
+    /// Where browsers reach the HTTP port, if requests do not say it.
+    pub public_url: Option<Url>,
+    /// Where readers can sign in without a key.
+    pub provider: Option<IdentityProvider>,
+    /// The pages of the other nodes.
+    pub nodes: PageNodes,
+    /// Number of events at which the server terminates a run.
+    pub history_events_max: i64,
+    /// Largest form that the page accepts, in bytes.
+    pub form_bytes_max: usize,
+}
+
+/// What all visits share.
+#[derive(Debug)]
+pub(crate) struct Site {
+    pub(crate) options: PageOptions,
+    pub(crate) histories: Histories,
+    pub(crate) counts: CountCache,
+    pub(crate) streams: StreamCount,
+}
+
+impl Site {
+    pub(crate) fn new(options: PageOptions) -> Self {
+        Self {
+            options,
+            histories: Histories::default(),
+            counts: CountCache::default(),
+            streams: StreamCount::default(),
+        }
+    }
+}
+
+/// Counts the open streams.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct StreamCount(Arc<AtomicUsize>);
+
+/// A place among the streams, free when dropped.
+pub(crate) struct StreamPlace(StreamCount);
+
+impl StreamCount {
+    /// `None` if too many streams are open.
+    pub(crate) fn take(&self) -> Option<StreamPlace> {
+        let place = StreamPlace(self.clone());
+        (self.0.fetch_add(1, Ordering::Relaxed) < STREAMS_MAX).then_some(place)
+    }
+}
+
+impl Drop for StreamPlace {
+    fn drop(&mut self) {
+        self.0.0.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn streams_are_limited() {
+        let count = StreamCount::default();
+        let places: Vec<_> = (0..STREAMS_MAX).map_while(|_| count.take()).collect();
+        assert_eq!(places.len(), STREAMS_MAX);
+        assert!(count.take().is_none());
+        drop(places);
+        assert!(count.take().is_some());
+    }
+}
