@@ -112,7 +112,7 @@ impl Search {
             Some((_, _, ago)) => now - (*ago)?,
             None => return Some(format!("StartTime >= {}", quoted(&self.started))),
         };
-        // A time on the minute lets several looks share a count.
+        // A time on the minute lets several renders share a count.
         let minute = since.as_nanos() / 60_000_000_000 * 60_000;
         Some(format!("StartTime >= {}", quoted(&time::iso(Time::from_millis(minute)))))
     }

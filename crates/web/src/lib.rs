@@ -5,14 +5,14 @@
 //! The page calls RPCs as the reader's client would, so readers see and do what their role allows.
 //!
 //! ```text
-//! GET  ─ Visit (who, which namespace) ─▶ View::look ─ RPCs ─▶ messages ─ pure functions ─▶ Screen ─▶ frame ─▶ HTML
+//! GET  ─ Visit (who, which namespace) ─▶ View::render ─ RPCs ─▶ messages ─ pure code ───▶ Screen ─▶ frame ─▶ HTML
 //!                                           ▲                                                  │
 //! GET ?live ────── stream of changes ───────┴───────────── parts of the Screen that changed ◀──┘
 //! POST ─ Change (token, origin) ─ RPC ─▶ redirect
 //! ```
 //!
 //! Each page is a file in `pages`, with its address in `mount`. A page that follows changes needs nothing more: the
-//! stream looks at it again, and sends the parts that differ.
+//! stream renders it again, and sends the parts that differ.
 //!
 //! The modules form layers. Each uses only its own layer and those below:
 //!

@@ -14,20 +14,20 @@ use crate::{
     visit::Visit,
 };
 
-/// Interval between two looks, unless a page says otherwise.
+/// Interval between two renders, unless a page says otherwise.
 pub(crate) const EVERY: Duration = Duration::from_secs(2);
 /// Longest silence. A browser that is gone shows only when something is sent to it.
 const SILENCE_MAX: Duration = Duration::from_secs(15);
 /// Tells the browser to ask for the stream again, because the reader's key or token counts no more.
 const AGAIN: &str = "event: again\ndata: \"\"\n\n";
 
-/// A page that can be looked at again and again.
+/// A page that can be rendered repeatedly, to follow changes.
 pub(crate) trait View {
     /// The namespace that the page is about.
     fn namespace(&self) -> Option<&str>;
 
-    /// Asks for what the page shows, and draws it.
-    async fn look(&mut self, visit: &Visit) -> Result<Screen, Problem>;
+    /// Loads what the page shows, and draws it.
+    async fn render(&mut self, visit: &Visit) -> Result<Screen, Problem>;
 
     /// Waits until the page may have changed.
     async fn changed(&mut self, _: &Visit) {
@@ -42,7 +42,7 @@ pub(crate) async fn show(visit: Visit, mut view: impl View + 'static) -> HttpRes
     }
     let namespace = view.namespace().map(str::to_owned);
     let frame = Frame::read(&visit, namespace.as_deref());
-    let (frame, screen) = futures::join!(frame, view.look(&visit));
+    let (frame, screen) = futures::join!(frame, view.render(&visit));
     let screen = screen.unwrap_or_else(|problem| problem.screen());
     answer::page(&visit, &frame, &screen)
 }
@@ -107,7 +107,7 @@ impl<V: View> Following<V> {
                 self.is_over = true;
                 return AGAIN.into();
             };
-            match self.view.look(&visit).await {
+            match self.view.render(&visit).await {
                 Ok(screen) => {
                     if let Some(news) = self.sent.news(&screen) {
                         return news;

@@ -69,7 +69,7 @@ impl PageNodes {
         let (view, hash) = (self.peers.view(), everspan_openid::renewal_hash(refresh));
         let owners = (0..).map_while(|part| view.owner_of_part(hash, part)).take(view.count());
         for node in owners.take_while(|node| self.are_current() && *node != self.peers.me()) {
-            match self.ask(node, &PageQuestion::Renew(refresh.to_owned())).await {
+            match self.request(node, &PageQuestion::Renew(refresh.to_owned())).await {
                 Ok(renewed) => return renewed,
                 // Other nodes turn to the same next owner.
                 Err(AskError::NotAsked(_)) => {}
@@ -90,10 +90,10 @@ impl PageNodes {
         if node == self.peers.me() {
             return self.handovers.step(Instant::now(), secret, number);
         }
-        self.ask(node, &PageQuestion::Step(secret, number)).await.ok()?
+        self.request(node, &PageQuestion::Step(secret, number)).await.ok()?
     }
 
-    async fn ask<T: DeserializeOwned>(
+    async fn request<T: DeserializeOwned>(
         &self,
         node: u64,
         question: &PageQuestion,

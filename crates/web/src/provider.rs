@@ -17,11 +17,11 @@ use crate::{
 /// The answer for a reader whom the server refuses. If there is a provider, the way leads by [`SIGN_IN_RENEW`], which
 /// may have a new token.
 pub(crate) fn turn_away(visit: &Visit, request: &HttpRequest) -> HttpResponse {
-    let asked = request.uri().path_and_query().map_or("/", |asked| asked.as_str());
+    let target = request.uri().path_and_query().map_or("/", |target| target.as_str());
     if visit.site.options.provider.is_none() {
         return sign_in_again(request, &visit.address);
     }
-    answer::same_request(&Address::at(SIGN_IN_RENEW).with("to", &seen(asked)).get())
+    answer::same_request(&Address::at(SIGN_IN_RENEW).with("to", &seen(target)).get())
 }
 
 /// True if a page asks for its changes.
@@ -31,13 +31,13 @@ pub(crate) fn is_stream(request: &HttpRequest) -> bool {
 }
 
 /// Leads to the sign-in page, and from there to what the reader asked for.
-pub(crate) fn sign_in_again(request: &HttpRequest, asked: &str) -> HttpResponse {
+pub(crate) fn sign_in_again(request: &HttpRequest, target: &str) -> HttpResponse {
     if is_stream(request) {
         return answer::stream_is_over();
     }
     // What a form was sent to may have no page. The form's own page has one.
     let to = match request.method() {
-        &Method::GET | &Method::HEAD => asked.to_owned(),
+        &Method::GET | &Method::HEAD => target.to_owned(),
         _ => {
             let page = request.headers().get(header::REFERER).and_then(|page| page.to_str().ok());
             page.map(path_of).unwrap_or_default()

@@ -64,8 +64,8 @@ pub(crate) async fn query(
 
 /// What a workflow answers to, if a worker tells it soon.
 pub(crate) async fn handlers(visit: &Visit, run: &RunName) -> Handlers {
-    let asked = tokio::time::timeout(WAIT, query(visit, run, METADATA, None)).await;
-    let result = asked.ok().and_then(Result::ok).and_then(|answer| answer.query_result);
+    let response = tokio::time::timeout(WAIT, query(visit, run, METADATA, None)).await;
+    let result = response.ok().and_then(Result::ok).and_then(|answer| answer.query_result);
     let payload = result.as_ref().and_then(|result| result.payloads.first());
     payload
         .map(|payload| Handlers::read(&payload::whole(std::slice::from_ref(payload))))

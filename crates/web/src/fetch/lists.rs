@@ -98,8 +98,8 @@ pub(crate) async fn count(
     })
 }
 
-/// Numbers of executions by status. An older count comes at once while a newer one is on its way; `None` if there is none
-/// yet.
+/// Numbers of executions by status. An older count comes at once while a newer one is on its way; `None` if there is
+/// none yet.
 pub(crate) async fn cached_counts(visit: &Visit, query: CountQuery) -> Option<Arc<StatusCounts>> {
     // A count that is refused would also delay the next one of those who may read the namespace.
     if !visit.may(Needs::Read, Some(&query.namespace)) {

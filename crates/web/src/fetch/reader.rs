@@ -1,8 +1,8 @@
 //! Reads histories, and remembers their lanes.
 //!
-//! A history may have 50,000 events, and the page looks at an open run each second. So the lanes of the runs that
+//! A history may have 50,000 events, and the page renders an open run each second. So the lanes of the runs that
 //! people look at stay in memory, and only new events are read. Readers still need the permission to see the run:
-//! each look describes it first.
+//! each render describes it first.
 
 use std::time::Duration;
 
@@ -151,7 +151,7 @@ pub(crate) async fn lanes(visit: &Visit, run: &RunName, length: i64) -> SharedHi
     let reading = actix_rt::spawn({
         let (visit, run, shared) = (visit.clone(), run.clone(), shared.clone());
         async move {
-            // The next look tries again.
+            // The next render tries again.
             let _ = read_on(&visit, &run, &shared, length).await;
         }
     });

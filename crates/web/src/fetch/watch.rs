@@ -35,7 +35,7 @@ const LAST: i32 = 10;
 
 /// Those of the queues that nobody polls.
 pub(crate) async fn unpolled(visit: &Visit, namespace: &str, queues: QueueSet) -> QueueSet {
-    let ask = |(name, work): (String, QueueWork)| async move {
+    let if_unpolled = |(name, work): (String, QueueWork)| async move {
         let kind = match work {
             QueueWork::Workflows => TaskQueueType::Workflow,
             QueueWork::Activities => TaskQueueType::Activity,
@@ -51,7 +51,7 @@ pub(crate) async fn unpolled(visit: &Visit, namespace: &str, queues: QueueSet) -
         let is_polled = polls.max().is_some_and(|last| visit.now.since(last) < POLL_MAX);
         (!is_polled).then_some((name, work))
     };
-    future::join_all(queues.into_iter().map(ask)).await.into_iter().flatten().collect()
+    future::join_all(queues.into_iter().map(if_unpolled)).await.into_iter().flatten().collect()
 }
 
 /// The last failure of the workflow's code, in events of which the latest is first.

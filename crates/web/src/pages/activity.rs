@@ -6,7 +6,7 @@ use maud::{Markup, html};
 use tonic::Status;
 use uuid::Uuid;
 
-use super::ask::back;
+use super::question::back;
 use crate::{
     answer,
     extract::Change,
@@ -43,7 +43,7 @@ impl View for Activity {
         Some(&self.run.namespace)
     }
 
-    async fn look(&mut self, visit: &Visit) -> Result<Screen, Problem> {
+    async fn render(&mut self, visit: &Visit) -> Result<Screen, Problem> {
         let found = watch::describe_activity(visit, self.run.clone(), true).await?;
         let run = RunName { run: found.run_id.clone(), ..self.run.clone() };
         let mut parts = Parts::default();

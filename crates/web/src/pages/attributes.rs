@@ -9,8 +9,8 @@ use maud::{Markup, html};
 use tonic::Status;
 
 use super::{
-    ask::Weight,
     collection::{self, Collection, EntryForm, FormContent, FormOutcome, FormRequest},
+    question::Weight,
 };
 use crate::{
     extract::Segments,
@@ -69,7 +69,7 @@ impl View for AttributeList {
         Some(&self.namespace)
     }
 
-    async fn look(&mut self, visit: &Visit) -> Result<Screen, Problem> {
+    async fn render(&mut self, visit: &Visit) -> Result<Screen, Problem> {
         let request = operator::ListSearchAttributesRequest { namespace: self.namespace.clone() };
         let found = visit.call(&request).await?;
         let (own, system) = (sorted(found.custom_attributes), sorted(found.system_attributes));

@@ -14,7 +14,7 @@ use everspan_types::Time;
 use maud::{Markup, html};
 use uuid::Uuid;
 
-use super::ask::{ChangeQuestion, Weight};
+use super::question::{ChangeQuestion, Weight};
 use crate::{
     answer,
     extract::{Change, Segments},
@@ -47,7 +47,7 @@ pub(super) fn mount(config: &mut web::ServiceConfig) {
         .route(&root, web::get().to(list))
         .service(
             web::resource(format!("{root}/new"))
-                .route(web::get().to(ask))
+                .route(web::get().to(show_form))
                 .route(web::post().to(send)),
         )
         .route(&format!("{root}/{{job}}"), web::get().to(one))
@@ -142,49 +142,49 @@ impl BulkParameters {
     }
 }
 
-async fn ask(
+async fn show_form(
     Segments([namespace]): Segments<1>,
-    asked: web::Query<BulkParameters>,
+    params: web::Query<BulkParameters>,
     visit: Visit,
 ) -> HttpResponse {
-    question(&visit, &namespace, &asked, &Sent(Vec::new()), "").await
+    question(&visit, &namespace, &params, &Sent(Vec::new()), "").await
 }
 
 async fn question(
     visit: &Visit,
     namespace: &str,
-    asked: &BulkParameters,
+    params: &BulkParameters,
     sent: &Sent,
     refused: &str,
 ) -> HttpResponse {
     let frame = Frame::read(visit, Some(namespace)).await;
-    let Some((bulk, kind)) = asked.read() else {
+    let Some((bulk, kind)) = params.read() else {
         let list = Address::within(namespace, &["workflows"]).get();
         return answer::redirect(&list);
     };
     // The question names the number, so it must be right: it is counted now.
-    let counts = match lists::count(visit, kind, namespace, &asked.query).await {
+    let counts = match lists::count(visit, kind, namespace, &params.query).await {
         Ok(counts) => counts,
         Err(status) => return answer::page(visit, &frame, &Problem::from(status).screen()),
     };
     let count = counts.values().sum::<u64>();
     let number = text::number(count);
     let many = if count == 1 { kind.one().to_owned() } else { kind.name().to_lowercase() };
-    let back = Address::within(namespace, &[kind.segment()]).with("query", &asked.query).get();
+    let back = Address::within(namespace, &[kind.segment()]).with("query", &params.query).get();
     let question = ChangeQuestion {
         back: html! { p { a.link href=(back) { "Executions" } } },
         title: &format!("{} {number} {many}?", bulk.name()),
         text: html! {
             p {
-                @if asked.query.is_empty() { "All of the namespace. " }
-                @else { "All that match " code { (asked.query) } ". " }
+                @if params.query.is_empty() { "All of the namespace. " }
+                @else { "All that match " code { (params.query) } ". " }
                 (bulk.effect())
             }
         },
         refused,
         to: &Address::within(namespace, &["batches", "new"]).get(),
         fields: html! {
-            @for (name, value) in [("do", &asked.bulk), ("kind", &asked.kind), ("query", &asked.query)] {
+            @for (name, value) in [("do", &params.bulk), ("kind", &params.kind), ("query", &params.query)] {
                 input type="hidden" name=(name) value=(value);
             }
             input type="hidden" name="count" value=(count);
@@ -251,13 +251,13 @@ fn operation(
 }
 
 async fn send(Segments([namespace]): Segments<1>, Change { visit, sent }: Change) -> HttpResponse {
-    let asked = BulkParameters {
+    let params = BulkParameters {
         bulk: sent.get("do").to_owned(),
         kind: sent.get("kind").to_owned(),
         query: sent.get("query").to_owned(),
     };
-    let again = async |refused: &str| question(&visit, &namespace, &asked, &sent, refused).await;
-    let Some(what) = asked.read() else { return again("").await };
+    let again = async |refused: &str| question(&visit, &namespace, &params, &sent, refused).await;
+    let Some(what) = params.read() else { return again("").await };
     if what.0 != Bulk::Signal && sent.word("sure").replace(',', "") != sent.get("count") {
         return again("The number was not the one that was asked for. Nothing has changed.").await;
     }
@@ -270,7 +270,7 @@ async fn send(Segments([namespace]): Segments<1>, Change { visit, sent }: Change
     let all = format!("{} IS NOT NULL", what.1.fields().0);
     let start = api::StartBatchOperationRequest {
         namespace: namespace.clone(),
-        visibility_query: if asked.query.is_empty() { all } else { asked.query.clone() },
+        visibility_query: if params.query.is_empty() { all } else { params.query.clone() },
         job_id: job.clone(),
         reason: sent.word("reason").to_owned(),
         operation: Some(operation),
@@ -335,7 +335,7 @@ impl View for BatchList {
         Some(&self.namespace)
     }
 
-    async fn look(&mut self, visit: &Visit) -> Result<Screen, Problem> {
+    async fn render(&mut self, visit: &Visit) -> Result<Screen, Problem> {
         let request = api::ListBatchOperationsRequest {
             namespace: self.namespace.clone(),
             page_size: ROWS,
@@ -406,7 +406,7 @@ impl View for BatchJob {
         Some(&self.namespace)
     }
 
-    async fn look(&mut self, visit: &Visit) -> Result<Screen, Problem> {
+    async fn render(&mut self, visit: &Visit) -> Result<Screen, Problem> {
         let request = api::DescribeBatchOperationRequest {
             namespace: self.namespace.clone(),
             job_id: self.job.clone(),
@@ -492,15 +492,15 @@ mod tests {
 
     #[test]
     fn a_question_knows_what_it_asks() {
-        let asked = |bulk: &str, kind: &str| {
+        let params = |bulk: &str, kind: &str| {
             BulkParameters { bulk: bulk.into(), kind: kind.into(), ..BulkParameters::default() }
                 .read()
         };
         assert_eq!(
-            asked("terminate", "workflows"),
+            params("terminate", "workflows"),
             Some((Bulk::Terminate, ExecutionKind::Workflow))
         );
-        assert_eq!(asked("reset", "activities"), None);
-        assert_eq!(asked("", "workflows"), None);
+        assert_eq!(params("reset", "activities"), None);
+        assert_eq!(params("", "workflows"), None);
     }
 }

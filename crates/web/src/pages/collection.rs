@@ -6,7 +6,7 @@ use actix_web::{HttpResponse, Resource, web};
 use maud::{Markup, html};
 use tonic::Status;
 
-use super::ask::{ChangeQuestion, Weight};
+use super::question::{ChangeQuestion, Weight};
 use crate::{
     answer,
     extract::{Change, Segments},

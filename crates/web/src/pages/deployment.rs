@@ -90,7 +90,7 @@ impl View for DeploymentPage {
         Some(&self.namespace)
     }
 
-    async fn look(&mut self, visit: &Visit) -> Result<Screen, Problem> {
+    async fn render(&mut self, visit: &Visit) -> Result<Screen, Problem> {
         let described = describe(visit, &self.namespace, &self.name).await?;
         let info = described.worker_deployment_info.unwrap_or_default();
         let queues = self.queues(visit, &info).await;
@@ -100,17 +100,18 @@ impl View for DeploymentPage {
 
 impl DeploymentPage {
     async fn queues(&self, visit: &Visit, info: &WorkerDeploymentInfo) -> VersionQueues {
-        let asked = info.version_summaries.iter().take(DESCRIBED_MAX).map(|version| async move {
-            let request = api::DescribeWorkerDeploymentVersionRequest {
-                namespace: self.namespace.clone(),
-                deployment_version: version.deployment_version.clone(),
-                ..Default::default()
-            };
-            let found = visit.call(&request).await.ok()?;
-            let names = found.version_task_queues.into_iter().map(|queue| queue.name);
-            Some((build_id(version).to_owned(), names.collect()))
-        });
-        future::join_all(asked).await.into_iter().flatten().collect()
+        let requests =
+            info.version_summaries.iter().take(DESCRIBED_MAX).map(|version| async move {
+                let request = api::DescribeWorkerDeploymentVersionRequest {
+                    namespace: self.namespace.clone(),
+                    deployment_version: version.deployment_version.clone(),
+                    ..Default::default()
+                };
+                let found = visit.call(&request).await.ok()?;
+                let names = found.version_task_queues.into_iter().map(|queue| queue.name);
+                Some((build_id(version).to_owned(), names.collect()))
+            });
+        future::join_all(requests).await.into_iter().flatten().collect()
     }
 
     fn address(&self, page: &str) -> Address {
@@ -248,7 +249,7 @@ mod tests {
     fn a_version_says_what_it_gets() {
         let now = Time::from_millis(600_000);
         let at = Some(prost_types::Timestamp { seconds: 300, nanos: 0 });
-        let told = |status: Status| {
+        let status_text = |status: Status| {
             let version = WorkerDeploymentVersionSummary {
                 status: status as i32,
                 current_since_time: at,
@@ -257,8 +258,8 @@ mod tests {
             };
             state(&version, 10.0, now).1.text()
         };
-        assert_eq!(told(Status::Current), "Current, since 5 min ago");
-        assert_eq!(told(Status::Ramping), "Ramps up: gets 10 %, since 5 min ago");
-        assert_eq!(told(Status::Drained), "No open workflow needs it");
+        assert_eq!(status_text(Status::Current), "Current, since 5 min ago");
+        assert_eq!(status_text(Status::Ramping), "Ramps up: gets 10 %, since 5 min ago");
+        assert_eq!(status_text(Status::Drained), "No open workflow needs it");
     }
 }

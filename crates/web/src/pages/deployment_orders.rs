@@ -11,8 +11,8 @@ use maud::{Markup, html};
 use tonic::Status;
 
 use super::{
-    ask::{ChangeQuestion, Weight},
     deployment::describe,
+    question::{ChangeQuestion, Weight},
 };
 use crate::{
     answer,
@@ -58,12 +58,12 @@ struct RoutingParameters {
 pub(super) fn mount(config: &mut web::ServiceConfig) {
     let root = format!("{ROOT}/{{namespace}}/deployments/{{name}}");
     for order in RoutingOrder::ALL {
-        let ask = move |Segments([namespace, name]): Segments<2>,
-                        asked: web::Query<RoutingParameters>,
-                        visit: Visit| async move {
-            let version = asked.into_inner().version;
-            let asked = RoutingQuestion { order, namespace, name, version, sent: Sent(Vec::new()) };
-            asked.question(&visit, &FieldErrors::default(), "").await
+        let show_form = move |Segments([namespace, name]): Segments<2>,
+                              params: web::Query<RoutingParameters>,
+                              visit: Visit| async move {
+            let version = params.into_inner().version;
+            let form = RoutingQuestion { order, namespace, name, version, sent: Sent(Vec::new()) };
+            form.question(&visit, &FieldErrors::default(), "").await
         };
         let change = move |Segments([namespace, name]): Segments<2>,
                            Change { visit, sent }: Change| async move {
@@ -71,7 +71,9 @@ pub(super) fn mount(config: &mut web::ServiceConfig) {
             RoutingQuestion { order, namespace, name, version, sent }.follow(&visit).await
         };
         let path = format!("{root}/{}", order.segment());
-        config.service(web::resource(path).route(web::get().to(ask)).route(web::post().to(change)));
+        config.service(
+            web::resource(path).route(web::get().to(show_form)).route(web::post().to(change)),
+        );
     }
     config.route(&format!("{root}/stop-ramp"), web::post().to(stop_ramp));
 }

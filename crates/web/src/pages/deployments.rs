@@ -28,9 +28,9 @@ const ROWS: i32 = 50;
 
 pub(super) fn mount(config: &mut web::ServiceConfig) {
     let list = |Segments([namespace]): Segments<1>,
-                asked: web::Query<DeploymentListParameters>,
+                params: web::Query<DeploymentListParameters>,
                 visit: Visit| {
-        let (after, order) = (asked.into_inner().after, RowOrder::default());
+        let (after, order) = (params.into_inner().after, RowOrder::default());
         live::show(visit, DeploymentList { namespace, after, order })
     };
     config.route(&format!("{ROOT}/{{namespace}}/deployments"), web::get().to(list));
@@ -90,7 +90,7 @@ impl View for DeploymentList {
         Some(&self.namespace)
     }
 
-    async fn look(&mut self, visit: &Visit) -> Result<Screen, Problem> {
+    async fn render(&mut self, visit: &Visit) -> Result<Screen, Problem> {
         let request = api::ListWorkerDeploymentsRequest {
             namespace: self.namespace.clone(),
             page_size: ROWS,

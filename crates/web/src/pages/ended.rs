@@ -6,7 +6,7 @@ use maud::{Markup, html};
 use tonic::Status;
 use uuid::Uuid;
 
-use super::ask::{ChangeQuestion, Weight, back};
+use super::question::{ChangeQuestion, Weight, back};
 use crate::{
     answer,
     extract::Change,
@@ -43,12 +43,12 @@ pub(super) fn mount(config: &mut web::ServiceConfig) {
                 kind.segment(),
                 ending.segment()
             );
-            let ask = move |run: RunName, visit: Visit| async move {
+            let show_form = move |run: RunName, visit: Visit| async move {
                 question(&visit, (kind, ending), &run, "").await
             };
             let change = move |run: RunName, change: Change| end(run, change, (kind, ending));
             config.service(
-                web::resource(path).route(web::get().to(ask)).route(web::post().to(change)),
+                web::resource(path).route(web::get().to(show_form)).route(web::post().to(change)),
             );
         }
     }

@@ -13,8 +13,8 @@ use maud::{Markup, html};
 use tonic::Status;
 
 use super::{
-    ask::Weight,
     collection::{self, Collection, EntryForm, FormContent, FormOutcome, FormRequest},
+    question::Weight,
 };
 use crate::{
     extract::Segments,
@@ -75,7 +75,7 @@ impl View for EndpointList {
         Some(&self.namespace)
     }
 
-    async fn look(&mut self, visit: &Visit) -> Result<Screen, Problem> {
+    async fn render(&mut self, visit: &Visit) -> Result<Screen, Problem> {
         let request = operator::ListNexusEndpointsRequest { page_size: ROWS, ..Default::default() };
         let mut endpoints = visit.call(&request).await?.endpoints;
         let name = |endpoint: &Endpoint| endpoint.spec.as_ref().map(|spec| spec.name.clone());

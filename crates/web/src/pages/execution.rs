@@ -24,7 +24,7 @@ use crate::{
     problem::Problem,
     run::{
         RunName,
-        event::told,
+        event::event_text,
         lane::Lanes,
         state::{self, RunState, is_open},
         trouble::{self, FailingActivity, Obstacle, Trouble},
@@ -34,11 +34,11 @@ use crate::{
     visit::Visit,
 };
 
-/// Interval between two looks at an open run, beside those at new events: tries of activities make no events.
+/// Interval between two renders of an open run, beside those at new events: tries of activities make no events.
 const EVERY: Duration = Duration::from_secs(1);
 /// The same of a run that closed: its times become older.
 const EVERY_CLOSED: Duration = Duration::from_secs(60);
-/// Least time between two looks, so that a busy run is not drawn for each event.
+/// Least time between two renders, so that a busy run is not drawn for each event.
 const LOOKS_APART: Duration = Duration::from_millis(200);
 /// Most children that are asked whether they are stuck.
 const CHILDREN_MAX: usize = 10;
@@ -46,8 +46,8 @@ const CHILDREN_MAX: usize = 10;
 const NEAR_LIMIT: f64 = 0.9;
 
 pub(super) fn mount(config: &mut web::ServiceConfig) {
-    let page = |run: RunName, asked: web::Query<history::HistoryParameters>, visit: Visit| {
-        live::show(visit, Execution { run, asked: asked.into_inner(), seen: None })
+    let page = |run: RunName, params: web::Query<history::HistoryParameters>, visit: Visit| {
+        live::show(visit, Execution { run, params: params.into_inner(), seen: None })
     };
     config
         .route(&format!("{ROOT}/{{namespace}}/workflows/{{id}}"), web::get().to(page))
@@ -57,11 +57,11 @@ pub(super) fn mount(config: &mut web::ServiceConfig) {
 struct Execution {
     /// Without a run ID, the latest run.
     run: RunName,
-    asked: history::HistoryParameters,
+    params: history::HistoryParameters,
     seen: Option<Seen>,
 }
 
-/// What a stream remembers from its latest look.
+/// What a stream remembers from its latest render.
 struct Seen {
     run: RunName,
     is_open: bool,
@@ -88,7 +88,7 @@ impl View for Execution {
         Some(&self.run.namespace)
     }
 
-    async fn look(&mut self, visit: &Visit) -> Result<Screen, Problem> {
+    async fn render(&mut self, visit: &Visit) -> Result<Screen, Problem> {
         let described = watch::describe(visit, &self.run).await?;
         let info = described.workflow_execution_info.clone().unwrap_or_default();
         let execution = info.execution.clone().unwrap_or_default();
@@ -97,7 +97,7 @@ impl View for Execution {
         let seen = match self.seen.take().filter(|seen| seen.run == run) {
             Some(seen) if seen.length == length && seen.is_open == is_open => seen,
             known => {
-                let table = EventTable::read(visit, &run, &self.asked, length).await?;
+                let table = EventTable::read(visit, &run, &self.params, length).await?;
                 let (first, token) = match known {
                     Some(Seen { first, token, .. }) => (first, token),
                     None => (reader::first(visit, &run).await?, Bytes::new()),
@@ -150,7 +150,7 @@ async fn stuck_children(
     namespace: &str,
     run: &DescribeWorkflowExecutionResponse,
 ) -> Vec<Trouble> {
-    let look = |id: &str, run: &str| {
+    let find_trouble = |id: &str, run: &str| {
         let run =
             RunName { namespace: namespace.to_owned(), id: id.to_owned(), run: run.to_owned() };
         async move {
@@ -164,8 +164,8 @@ async fn stuck_children(
         }
     };
     let children = run.pending_children.iter().take(CHILDREN_MAX);
-    let looks = children.map(|child| look(&child.workflow_id, &child.run_id));
-    future::join_all(looks).await.into_iter().flatten().collect()
+    let troubles = children.map(|child| find_trouble(&child.workflow_id, &child.run_id));
+    future::join_all(troubles).await.into_iter().flatten().collect()
 }
 
 impl Execution {
@@ -178,7 +178,7 @@ impl Execution {
         let limit = parts.keep("limit", shown.limit(visit));
         let timeline = parts.keep("timeline", self.timeline(visit, shown, lanes));
         let facts = parts.keep("facts", shown.facts(visit, seen));
-        let table = parts.keep("events", seen.table.draw(&self.asked, shown.run, lanes));
+        let table = parts.keep("events", seen.table.draw(&self.params, shown.run, lanes));
         let main = html! {
             (head) (limit) (work)
             section {
@@ -186,7 +186,7 @@ impl Execution {
                     h2 { "Timeline" }
                     form data-auto data-swap {
                         label.tick {
-                            input type="checkbox" name="idle" value="shown" checked[!self.asked.folds()];
+                            input type="checkbox" name="idle" value="shown" checked[!self.params.folds()];
                             "Show idle time"
                         }
                         noscript { button."button less" { "Show" } }
@@ -195,7 +195,7 @@ impl Execution {
                 (timeline)
             }
             (facts)
-            (history::section(&self.asked, &seen.table, shown.run, lanes, table))
+            (history::section(&self.params, &seen.table, shown.run, lanes, table))
         };
         Screen::new(id, Place::Executions, main).live(parts)
     }
@@ -206,7 +206,7 @@ impl Execution {
             troubles: &shown.troubles,
             closed: time::read(shown.info.close_time.as_ref()),
             now: visit.now,
-            folds: self.asked.folds(),
+            folds: self.params.folds(),
         };
         let (read, all) = (lanes.next - 1, shown.info.history_length);
         html! {
@@ -395,10 +395,10 @@ impl Shown<'_> {
     }
 
     fn facts(&self, visit: &Visit, seen: &Seen) -> Markup {
-        let input = seen.first.as_ref().map(|event| told(event, &Lanes::default()).data);
+        let input = seen.first.as_ref().map(|event| event_text(event, &Lanes::default()).data);
         let last = seen.table.latest.first().filter(|_| !self.is_open);
         let none = Lanes::default();
-        let end = last.map(|event| told(event, &none));
+        let end = last.map(|event| event_text(event, &none));
         let whole = |event: i64| history::data_address(self.run, event);
         let last_id = last.map_or(0, |event| event.event_id);
         html! {

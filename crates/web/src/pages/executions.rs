@@ -44,8 +44,8 @@ const BACK_MAX: usize = 20;
 pub(super) fn mount(config: &mut web::ServiceConfig) {
     for kind in KINDS {
         let page =
-            move |request: HttpRequest, path: Segments<1>, asked: web::Query<ListParameters>| {
-                show(request, path, kind, asked.into_inner())
+            move |request: HttpRequest, path: Segments<1>, params: web::Query<ListParameters>| {
+                show(request, path, kind, params.into_inner())
             };
         config.route(&format!("{ROOT}/{{namespace}}/{}", kind.segment()), web::get().to(page));
     }
@@ -75,22 +75,22 @@ async fn show(
     request: HttpRequest,
     Segments([namespace]): Segments<1>,
     kind: ExecutionKind,
-    asked: ListParameters,
+    params: ListParameters,
 ) -> actix_web::Result<HttpResponse> {
-    let other = KINDS.into_iter().find(|other| other.segment() == asked.kind && *other != kind);
+    let other = KINDS.into_iter().find(|other| other.segment() == params.kind && *other != kind);
     if let Some(other) = other {
         let address = Address::within(&namespace, &[other.segment()]);
-        let address = address.with("query", &asked.query).with("started", &asked.started);
+        let address = address.with("query", &params.query).with("started", &params.started);
         return Ok(answer::redirect(&address.get()));
     }
     // Not an argument, because the redirect above needs no credentials.
     let visit = Visit::extract(&request).await?;
     let search = Search {
-        text: asked.query.trim().to_owned(),
-        state: StateChoice::read(&asked.state),
-        started: asked.started.clone(),
+        text: params.query.trim().to_owned(),
+        state: StateChoice::read(&params.state),
+        started: params.started.clone(),
     };
-    Ok(live::show(visit, Executions { namespace, kind, search, asked, known: None }).await)
+    Ok(live::show(visit, Executions { namespace, kind, search, params, known: None }).await)
 }
 
 /// An execution with its state.
@@ -100,14 +100,14 @@ struct KnownRow {
     state: RunState,
 }
 
-/// What the first look found.
+/// What the first render found.
 #[derive(Debug)]
 struct Found {
     rows: Vec<KnownRow>,
     next: String,
     /// The filter for what was typed, which may have been a name.
     typed: String,
-    /// Number of executions at the latest look for newer ones.
+    /// Number of executions at the latest check for newer ones.
     total: u64,
     newer: usize,
 }
@@ -116,7 +116,7 @@ struct Executions {
     namespace: String,
     kind: ExecutionKind,
     search: Search,
-    asked: ListParameters,
+    params: ListParameters,
     known: Option<Found>,
 }
 
@@ -125,7 +125,7 @@ impl View for Executions {
         Some(&self.namespace)
     }
 
-    async fn look(&mut self, visit: &Visit) -> Result<Screen, Problem> {
+    async fn render(&mut self, visit: &Visit) -> Result<Screen, Problem> {
         let mut found = match self.known.take() {
             Some(found) => found,
             None => match self.find(visit).await {
@@ -139,17 +139,19 @@ impl View for Executions {
                 Err(status) => return Err(status.into()),
             },
         };
-        let is_first = self.search.is_all() && self.asked.after.is_empty();
+        let is_first = self.search.is_all() && self.params.after.is_empty();
         if found.rows.is_empty() && is_first && self.kind == ExecutionKind::Workflow {
-            return Ok(first::screen(visit, &self.namespace, &self.asked.sdk));
+            return Ok(first::screen(visit, &self.namespace, &self.params.sdk));
         }
         let query = CountQuery {
             namespace: self.namespace.clone(),
             kind: self.kind,
             filter: self.search.of_all_states(&found.typed, visit.now),
         };
-        let (rows, counts) =
-            futures::join!(self.looked(visit, &found.rows), lists::cached_counts(visit, query));
+        let (rows, counts) = futures::join!(
+            self.refresh_rows(visit, &found.rows),
+            lists::cached_counts(visit, query)
+        );
         found.rows = rows;
         self.find_newer(visit, &mut found, counts.as_deref()).await;
         let stuck = match self.kind {
@@ -168,7 +170,7 @@ impl Executions {
     async fn list(&self, visit: &Visit, typed: &str) -> Result<ListedPage, tonic::Status> {
         let filter = self.search.whole(typed, visit.now);
         let size = if visit.live.is_some() { ROWS + ROWS_MORE } else { ROWS };
-        lists::page(visit, self.kind, (&self.namespace, &filter), size, &self.asked.after).await
+        lists::page(visit, self.kind, (&self.namespace, &filter), size, &self.params.after).await
     }
 
     async fn find(&self, visit: &Visit) -> Result<Found, tonic::Status> {
@@ -186,29 +188,29 @@ impl Executions {
     }
 
     /// The rows with what their executions do now.
-    async fn looked(&self, visit: &Visit, rows: &[KnownRow]) -> Vec<KnownRow> {
+    async fn refresh_rows(&self, visit: &Visit, rows: &[KnownRow]) -> Vec<KnownRow> {
         let until = visit.details_until(WAIT);
-        let look = |row: &KnownRow| {
+        let refresh = |row: &KnownRow| {
             let row = row.clone();
             async move {
-                // What closed stays as it was at the latest look. The first look knows only the status.
+                // What closed stays as it was at the latest render. The first render knows only the status.
                 let is_known = !is_open(row.listed.status) && row.state != bare(row.listed.status);
                 if is_known {
                     return row;
                 }
-                let asked = watch::row(visit, self.kind, &self.namespace, &row.listed);
-                match tokio::time::timeout_at(until, asked).await {
+                let load = watch::row(visit, self.kind, &self.namespace, &row.listed);
+                match tokio::time::timeout_at(until, load).await {
                     Ok(Ok((listed, state))) => KnownRow { listed, state },
                     _ => row,
                 }
             }
         };
-        future::join_all(rows.iter().map(look)).await
+        future::join_all(rows.iter().map(refresh)).await
     }
 
     /// Counts executions that came since the page was made. They do not push others away.
     async fn find_newer(&self, visit: &Visit, found: &mut Found, counts: Option<&StatusCounts>) {
-        let Some(since) = visit.live.filter(|_| self.asked.after.is_empty()) else { return };
+        let Some(since) = visit.live.filter(|_| self.params.after.is_empty()) else { return };
         let total = counts.map_or(0, |counts| counts.values().sum());
         if std::mem::replace(&mut found.total, total) == total {
             return;
@@ -226,7 +228,7 @@ impl Executions {
     fn with_state(&self, state: &str) -> String {
         let address = self.address().with("query", &self.search.text);
         let address = address.with("started", &self.search.started).with("state", state);
-        address.with("title", &self.asked.title).get()
+        address.with("title", &self.params.title).get()
     }
 
     fn draw(
@@ -237,7 +239,7 @@ impl Executions {
         stuck: &StuckListing,
     ) -> Screen {
         let mut parts = Parts::default();
-        let title = match (self.asked.title.as_str(), self.search.text.is_empty()) {
+        let title = match (self.params.title.as_str(), self.search.text.is_empty()) {
             ("", true) => "Executions",
             ("", false) => "Matches",
             (title, _) => title,
@@ -351,8 +353,8 @@ impl Executions {
                             }
                         }
                     }
-                    @if !self.asked.state.is_empty() {
-                        input type="hidden" name="state" value=(self.asked.state);
+                    @if !self.params.state.is_empty() {
+                        input type="hidden" name="state" value=(self.params.state);
                     }
                     noscript { button.button { "Show" } }
                 }
@@ -407,7 +409,7 @@ impl Executions {
                         span {
                             (found.newer) @if found.newer >= 30 { " or more" } " newer"
                         }
-                        a."push link" href=(self.with_state(&self.asked.state)) { "Show them" }
+                        a."push link" href=(self.with_state(&self.params.state)) { "Show them" }
                     }
                 }
             }
@@ -438,7 +440,7 @@ impl Executions {
 
     fn pages(&self, found: &Found, counts: Option<&StatusCounts>, now: Time) -> Markup {
         let rows = found.rows.len().min(ROWS as usize) as u64;
-        let (first, last) = (self.asked.skipped + 1, self.asked.skipped + rows);
+        let (first, last) = (self.params.skipped + 1, self.params.skipped + rows);
         let all = counts.map(|counts| self.count(self.search.state, counts).max(last));
         // A page token belongs to one filter. So these addresses have the time, not "the last hour".
         let started = match STARTED.iter().find(|(name, ..)| *name == self.search.started) {
@@ -450,21 +452,21 @@ impl Executions {
         };
         let page = |after: &str, back: &str, skipped: u64| {
             let address =
-                self.address().with("query", &found.typed).with("state", &self.asked.state);
-            let address = address.with("started", &started).with("title", &self.asked.title);
+                self.address().with("query", &found.typed).with("state", &self.params.state);
+            let address = address.with("started", &started).with("title", &self.params.title);
             let skipped = if skipped == 0 { String::new() } else { skipped.to_string() };
             address.with("after", after).with("back", back).with("skipped", &skipped).get()
         };
-        let back: Vec<&str> = self.asked.back.split(',').collect();
-        let newer = (!self.asked.after.is_empty()).then(|| {
+        let back: Vec<&str> = self.params.back.split(',').collect();
+        let newer = (!self.params.after.is_empty()).then(|| {
             let (last, rest) = back.split_last().unwrap_or((&"", &[]));
             let skipped =
-                if last.is_empty() { 0 } else { self.asked.skipped.saturating_sub(ROWS as u64) };
+                if last.is_empty() { 0 } else { self.params.skipped.saturating_sub(ROWS as u64) };
             page(last, &rest.join(","), skipped)
         });
         let older = (!found.next.is_empty()).then(|| {
-            let mut back = if self.asked.after.is_empty() { Vec::new() } else { back.clone() };
-            back.push(&self.asked.after);
+            let mut back = if self.params.after.is_empty() { Vec::new() } else { back.clone() };
+            back.push(&self.params.after);
             let forgotten = back.len().saturating_sub(BACK_MAX);
             page(&found.next, &back[forgotten..].join(","), last)
         });
@@ -529,10 +531,10 @@ impl Executions {
 mod tests {
     use super::*;
 
-    fn page(query: &str, asked: ListParameters) -> Executions {
+    fn page(query: &str, params: ListParameters) -> Executions {
         let search = Search { text: query.into(), ..Search::default() };
         let (namespace, kind) = ("shop".into(), ExecutionKind::Workflow);
-        Executions { namespace, kind, search, asked, known: None }
+        Executions { namespace, kind, search, params, known: None }
     }
 
     fn found(next: &str) -> Found {
@@ -551,13 +553,13 @@ mod tests {
 
     #[test]
     fn pages_lead_back_and_on() {
-        let asked = ListParameters {
+        let params = ListParameters {
             after: "t2".into(),
             back: ",t1".into(),
             skipped: 60,
             ..ListParameters::default()
         };
-        let html = page("", asked).pages(&found("t3"), None, Time::ZERO).into_string();
+        let html = page("", params).pages(&found("t3"), None, Time::ZERO).into_string();
         assert!(html.contains("?after=t1&amp;skipped=30\""), "{html}");
         assert!(html.contains("?after=t3&amp;back=%2Ct1%2Ct2&amp;skipped=61\""), "{html}");
         let first =

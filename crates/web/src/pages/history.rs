@@ -17,7 +17,7 @@ use crate::{
     problem::Problem,
     run::{
         RunName,
-        event::{after_start, is_minor, told},
+        event::{after_start, event_text, is_minor},
         lane::Lanes,
     },
     visit::Visit,
@@ -95,10 +95,10 @@ impl EventTable {
     pub(super) async fn read(
         visit: &Visit,
         run: &RunName,
-        asked: &HistoryParameters,
+        params: &HistoryParameters,
         length: i64,
     ) -> Result<Self, Status> {
-        let top = asked.top(length);
+        let top = params.top(length);
         let latest = reader::latest(visit, run, i32::try_from(ROWS).unwrap_or(i32::MAX)).await?;
         let events = if top >= length {
             latest.clone()
@@ -111,7 +111,7 @@ impl EventTable {
     }
 
     /// The table.
-    pub(super) fn draw(&self, asked: &HistoryParameters, run: &RunName, lanes: &Lanes) -> Markup {
+    pub(super) fn draw(&self, params: &HistoryParameters, run: &RunName, lanes: &Lanes) -> Markup {
         let start = lanes.times.map(|(first, _)| first);
         html! {
             table."list events" #events {
@@ -126,7 +126,7 @@ impl EventTable {
                     }
                 }
                 tbody {
-                    @for event in &self.events { (row(event, asked, run, lanes, start)) }
+                    @for event in &self.events { (row(event, params, run, lanes, start)) }
                 }
             }
         }
@@ -135,18 +135,18 @@ impl EventTable {
 
 fn row(
     event: &HistoryEvent,
-    asked: &HistoryParameters,
+    params: &HistoryParameters,
     run: &RunName,
     lanes: &Lanes,
     start: Option<Time>,
 ) -> Markup {
-    let (id, said) = (event.event_id, told(event, lanes));
+    let (id, said) = (event.event_id, event_text(event, lanes));
     let at = time::read(event.event_time.as_ref()).unwrap_or_default();
-    let is_open = asked.event() == Some(id);
+    let is_open = params.event() == Some(id);
     let name = if said.name.is_empty() { said.what } else { said.name.as_str() };
     let to = if is_open {
         let address = Address::within(&run.namespace, &["workflows", &run.id, &run.run]);
-        format!("{}#e{id}", address.with("latest", &asked.latest).get())
+        format!("{}#e{id}", address.with("latest", &params.latest).get())
     } else {
         event_address(run, id)
     };
@@ -184,7 +184,7 @@ fn row(
 
 /// The part of an execution's page with its events.
 pub(super) fn section(
-    asked: &HistoryParameters,
+    params: &HistoryParameters,
     table: &EventTable,
     run: &RunName,
     lanes: &Lanes,
@@ -202,7 +202,7 @@ pub(super) fn section(
         Some(to) => html! { a."button less" href=(to) data-swap { (label) } },
         None => html! { a."button less" aria-disabled="true" { (label) } },
     };
-    let opens_minor = asked
+    let opens_minor = params
         .event()
         .is_some_and(|id| table.events.iter().any(|event| event.event_id == id && is_minor(event)));
     html! {
@@ -225,7 +225,7 @@ pub(super) fn section(
                         label {
                             "Go to "
                             input.field name="event" inputmode="numeric" aria-label="Event number"
-                                value=(asked.event);
+                                value=(params.event);
                         }
                     }
                     (button("Newer", (last < table.length).then(|| page((last + ROWS).min(table.length)))))
@@ -242,7 +242,7 @@ async fn data(Segments([namespace, id, run, event]): Segments<4>, visit: Visit) 
     let event: i64 = event.parse().unwrap_or(0);
     match reader::range(&visit, &run, event, event).await {
         Ok(found) => {
-            let text = found.first().map(|event| told(event, &Lanes::default()).whole());
+            let text = found.first().map(|event| event_text(event, &Lanes::default()).whole());
             answer::file(&visit, "text/plain; charset=utf-8", None, text.unwrap_or_default())
         }
         Err(status) => answer::plain(&visit, &Problem::from(status).screen()),
@@ -281,7 +281,7 @@ mod tests {
     use super::*;
     use crate::run::lane::tests::{folded, scheduled, task_done};
 
-    fn asked(latest: &str, event: &str) -> HistoryParameters {
+    fn parameters(latest: &str, event: &str) -> HistoryParameters {
         HistoryParameters {
             latest: latest.into(),
             event: event.into(),
@@ -291,12 +291,16 @@ mod tests {
 
     #[test]
     fn a_page_shows_the_event_that_was_asked_for() {
-        assert_eq!(asked("", "").top(50_000), 50_000);
-        assert_eq!(asked("", "31207").top(50_000), 31_227);
-        assert_eq!(asked("", "49950").top(50_000), 50_000);
-        assert_eq!(asked("300", "250").top(50_000), 300);
+        assert_eq!(parameters("", "").top(50_000), 50_000);
+        assert_eq!(parameters("", "31207").top(50_000), 31_227);
+        assert_eq!(parameters("", "49950").top(50_000), 50_000);
+        assert_eq!(parameters("300", "250").top(50_000), 300);
         assert_eq!(
-            (asked("99999", "").top(7), asked("-1", "").top(7), asked("x", "y").top(0)),
+            (
+                parameters("99999", "").top(7),
+                parameters("-1", "").top(7),
+                parameters("x", "y").top(0)
+            ),
             (7, 1, 0)
         );
     }
@@ -307,7 +311,7 @@ mod tests {
         let (lanes, run) =
             (folded(&events), RunName { namespace: "n".into(), id: "w".into(), run: "r".into() });
         let table = EventTable { events, length: 5, latest: vec![] };
-        let html = table.draw(&asked("", "5"), &run, &lanes).into_string();
+        let html = table.draw(&parameters("", "5"), &run, &lanes).into_string();
         assert!(html.contains("class=\"open\"") && html.contains("It has no data"), "{html}");
         assert!(html.contains("&lt;i&gt;Pay") && !html.contains("<i>Pay"));
         assert!(html.contains("id=\"e4\" class=\"minor\""));

@@ -15,8 +15,8 @@ use maud::{Markup, html};
 use tonic::Status;
 
 use super::{
-    ask::Weight,
     collection::{self, Collection, EntryForm, FormContent, FormOutcome, FormRequest},
+    question::Weight,
 };
 use crate::{
     answer,
@@ -84,7 +84,7 @@ impl View for KeyList {
         Some(&self.namespace)
     }
 
-    async fn look(&mut self, visit: &Visit) -> Result<Screen, Problem> {
+    async fn render(&mut self, visit: &Visit) -> Result<Screen, Problem> {
         let keys = visit.admin().list_api_keys(ListApiKeysRequest {}).await?.into_inner().keys;
         let soon = keys.iter().filter(|key| ends_soon(key, visit.now)).count();
         let mut parts = Parts::default();

@@ -1,7 +1,6 @@
 //! The pages, one in each file. `mount` of a file has its addresses.
 
 mod activity;
-mod ask;
 mod attributes;
 mod batches;
 mod change;
@@ -23,6 +22,7 @@ mod namespaces;
 mod openid;
 mod operation;
 mod query;
+mod question;
 mod queue;
 mod queue_limits;
 mod queues;

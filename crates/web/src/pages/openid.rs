@@ -50,13 +50,13 @@ fn refused(visit: &Visit, to: &str, error: &SignInError) -> HttpResponse {
 
 async fn start(
     request: HttpRequest,
-    asked: web::Query<ReturnAddress>,
+    params: web::Query<ReturnAddress>,
     Public(visit): Public<Visit>,
 ) -> HttpResponse {
     let Some(identities) = &visit.site.options.provider else {
         return answer::redirect(&paths::seen(SIGN_IN));
     };
-    let mut to = paths::own(&asked.to);
+    let mut to = paths::own(&params.to);
     if paths::encoded(&to).len() > RETURN_BYTES_MAX {
         to = paths::seen("/");
     }
@@ -127,10 +127,10 @@ async fn enter(
 
 async fn renew(
     request: HttpRequest,
-    asked: web::Query<ReturnAddress>,
+    params: web::Query<ReturnAddress>,
     Public(visit): Public<Visit>,
 ) -> HttpResponse {
-    let to = paths::own(&asked.to);
+    let to = paths::own(&params.to);
     // Another tab was here first.
     if visit.refusal().is_none() {
         return answer::same_request(&to);

@@ -6,7 +6,7 @@ use everspan_proto::workflowservice::{
 };
 use maud::{Markup, html};
 
-use super::ask::back;
+use super::question::back;
 use crate::{
     fetch::watch,
     frame::{Parts, Place, Screen},
@@ -34,7 +34,7 @@ impl View for Operation {
         Some(&self.run.namespace)
     }
 
-    async fn look(&mut self, visit: &Visit) -> Result<Screen, Problem> {
+    async fn render(&mut self, visit: &Visit) -> Result<Screen, Problem> {
         let found = watch::describe_operation(visit, self.run.clone(), true).await?;
         let run = RunName { run: found.run_id.clone(), ..self.run.clone() };
         let mut parts = Parts::default();

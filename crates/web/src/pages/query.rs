@@ -6,7 +6,7 @@ use actix_web::{HttpResponse, web};
 use maud::{Markup, html};
 use tonic::Code;
 
-use super::ask::back;
+use super::question::back;
 use crate::{
     answer,
     fetch::handlers,
@@ -42,13 +42,13 @@ struct QueryParameters {
     encoded: String,
 }
 
-async fn page(run: RunName, asked: web::Query<QueryParameters>, visit: Visit) -> HttpResponse {
+async fn page(run: RunName, params: web::Query<QueryParameters>, visit: Visit) -> HttpResponse {
     let (frame, known, result) = futures::join!(
         Frame::read(&visit, Some(&run.namespace)),
         handlers::handlers(&visit, &run),
-        result(&visit, &run, &asked),
+        result(&visit, &run, &params),
     );
-    let title = if asked.name == STACK_TRACE { "Stack trace" } else { "Query" };
+    let title = if params.name == STACK_TRACE { "Stack trace" } else { "Query" };
     let main = html! {
         div.first {
             div.back { (back(ExecutionKind::Workflow, &run)) }
@@ -59,9 +59,9 @@ async fn page(run: RunName, asked: web::Query<QueryParameters>, visit: Visit) ->
             (result)
             @if title == "Query" {
                 form.ask {
-                    (Field::new("name", "Name").value(&asked.name).list("names").required())
+                    (Field::new("name", "Name").value(&params.name).list("names").required())
                     datalist #names { @for name in &known.queries { option value=(name) {} } }
-                    (form::json("input", "Input, as JSON", &asked.input))
+                    (form::json("input", "Input, as JSON", &params.input))
                     p.acts { button."button main" { "Ask" } }
                 }
             }
@@ -70,14 +70,14 @@ async fn page(run: RunName, asked: web::Query<QueryParameters>, visit: Visit) ->
     answer::page(&visit, &frame, &Screen::new(title, Place::Executions, main))
 }
 
-async fn result(visit: &Visit, run: &RunName, asked: &QueryParameters) -> Markup {
+async fn result(visit: &Visit, run: &RunName, params: &QueryParameters) -> Markup {
     let refused = |text: &str| html! { p."strip refused" role="alert" { (text) } };
-    let name = asked.name.trim();
+    let name = params.name.trim();
     if name.is_empty() {
         return Markup::default();
     }
-    let input = match asked.encoded.as_str() {
-        "" => payload::typed(&asked.input),
+    let input = match params.encoded.as_str() {
+        "" => payload::typed(&params.input),
         encoded => payload::encoded(encoded).map(Some),
     };
     let input = match input {

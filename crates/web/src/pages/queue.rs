@@ -51,9 +51,9 @@ pub(super) const KIND_TYPES: [(TaskKind, TaskQueueType); 3] = [
 
 pub(super) fn mount(config: &mut web::ServiceConfig) {
     let one = |Segments([namespace, name]): Segments<2>,
-               asked: web::Query<QueueParameters>,
+               params: web::Query<QueueParameters>,
                visit: Visit| {
-        let page = QueuePage { namespace, name, asked: asked.into_inner(), waiting: None };
+        let page = QueuePage { namespace, name, params: params.into_inner(), waiting: None };
         live::show(visit, page)
     };
     config.route(&format!("{ROOT}/{{namespace}}/queues/{{queue}}"), web::get().to(one));
@@ -84,7 +84,7 @@ pub(super) async fn describe(
     visit.call(&request).await
 }
 
-/// Executions that wait in the queue, at the latest look.
+/// Executions that wait in the queue, at the latest render.
 struct WaitingList {
     kind: ExecutionKind,
     filter: String,
@@ -95,7 +95,7 @@ struct WaitingList {
 struct QueuePage {
     namespace: String,
     name: String,
-    asked: QueueParameters,
+    params: QueueParameters,
     waiting: Option<WaitingList>,
 }
 
@@ -122,8 +122,8 @@ impl View for QueuePage {
         Some(&self.namespace)
     }
 
-    async fn look(&mut self, visit: &Visit) -> Result<Screen, Problem> {
-        let ask = |kind| describe(visit, &self.namespace, &self.name, kind);
+    async fn render(&mut self, visit: &Visit) -> Result<Screen, Problem> {
+        let describe_kind = |kind| describe(visit, &self.namespace, &self.name, kind);
         let heartbeats = api::ListWorkersRequest {
             namespace: self.namespace.clone(),
             page_size: WORKERS.1,
@@ -132,9 +132,9 @@ impl View for QueuePage {
         };
         let (all, workflows, activities, nexus, workers) = futures::try_join!(
             visit.task_queues(&self.namespace),
-            ask(TaskQueueType::Workflow),
-            ask(TaskQueueType::Activity),
-            ask(TaskQueueType::Nexus),
+            describe_kind(TaskQueueType::Workflow),
+            describe_kind(TaskQueueType::Activity),
+            describe_kind(TaskQueueType::Nexus),
             visit.call(&heartbeats),
         )?;
         let whole = all.queues.into_iter().find(|queue| queue.name == self.name);
@@ -349,7 +349,7 @@ impl QueuePage {
         versions: Option<&TaskQueueVersioningInfo>,
         now: Time,
     ) -> Markup {
-        let shows_all = self.asked.workers == "all" || workers.len() <= WORKERS.0;
+        let shows_all = self.params.workers == "all" || workers.len() <= WORKERS.0;
         let shown = if shows_all { workers } else { &workers[..WORKERS.0] };
         let all = self.address(&[]).with("workers", "all").get();
         html! {

@@ -12,7 +12,7 @@ use everspan_types::TaskKind;
 use maud::{Markup, html};
 
 use super::{
-    ask::{ChangeQuestion, Weight},
+    question::{ChangeQuestion, Weight},
     queue::{KIND_TYPES, capital, describe},
     queues::kind_name,
 };
@@ -28,7 +28,7 @@ use crate::{
 
 pub(super) fn mount(config: &mut web::ServiceConfig) {
     let path = format!("{ROOT}/{{namespace}}/queues/{{queue}}/limits");
-    config.service(web::resource(path).route(web::get().to(ask)).route(web::post().to(send)));
+    config.service(web::resource(path).route(web::get().to(show_form)).route(web::post().to(send)));
 }
 
 #[derive(Debug, Default, serde::Deserialize)]
@@ -142,12 +142,12 @@ fn weights(text: &str) -> Result<HashMap<String, f32>, String> {
         .collect()
 }
 
-async fn ask(
+async fn show_form(
     Segments([namespace, queue]): Segments<2>,
-    asked: web::Query<LimitParameters>,
+    params: web::Query<LimitParameters>,
     visit: Visit,
 ) -> HttpResponse {
-    let (kind, api_kind) = kind_in(&asked.kind);
+    let (kind, api_kind) = kind_in(&params.kind);
     match describe(&visit, &namespace, &queue, api_kind).await {
         Ok(described) => {
             let typed = TypedLimits::of(&described.config.unwrap_or_default());

@@ -32,10 +32,10 @@ const LAG_MIN: f64 = 0.1;
 
 pub(super) fn mount(config: &mut web::ServiceConfig) {
     let list = |Segments([namespace]): Segments<1>,
-                asked: web::Query<QueueListParameters>,
+                params: web::Query<QueueListParameters>,
                 visit: Visit| {
-        let (asked, order) = (asked.into_inner(), RowOrder::default());
-        live::show(visit, QueueList { namespace, asked, order })
+        let (params, order) = (params.into_inner(), RowOrder::default());
+        live::show(visit, QueueList { namespace, params, order })
     };
     config
         .route(&format!("{ROOT}/{{namespace}}/queues"), web::get().to(list))
@@ -51,11 +51,11 @@ struct WorkerParameters {
 /// How to start a worker.
 async fn worker(
     Segments([namespace]): Segments<1>,
-    asked: web::Query<WorkerParameters>,
+    params: web::Query<WorkerParameters>,
     visit: Visit,
 ) -> HttpResponse {
     let frame = Frame::read(&visit, Some(&namespace)).await;
-    answer::page(&visit, &frame, &first::worker(&visit, &namespace, &asked.sdk))
+    answer::page(&visit, &frame, &first::worker(&visit, &namespace, &params.sdk))
 }
 
 /// What a queue needs, the most urgent first.
@@ -186,7 +186,7 @@ struct QueueListParameters {
 
 struct QueueList {
     namespace: String,
-    asked: QueueListParameters,
+    params: QueueListParameters,
     order: RowOrder,
 }
 
@@ -195,7 +195,7 @@ impl View for QueueList {
         Some(&self.namespace)
     }
 
-    async fn look(&mut self, visit: &Visit) -> Result<Screen, Problem> {
+    async fn render(&mut self, visit: &Visit) -> Result<Screen, Problem> {
         let all = visit.task_queues(&self.namespace).await?;
         Ok(self.draw(all, visit.now))
     }
@@ -211,10 +211,10 @@ impl QueueList {
         known.sort_by(|(a, x), (b, y)| (a.need, &x.name).cmp(&(b.need, &y.name)));
         let mut parts = Parts::default();
         let why = parts.keep("why", why(&known, silent_shards, is_cut));
-        let wanted = self.asked.query.trim().to_lowercase();
+        let wanted = self.params.query.trim().to_lowercase();
         known.retain(|(_, queue)| queue.name.to_lowercase().contains(&wanted));
         let matches = known.len();
-        let rows = known.into_iter().skip(self.asked.skipped).take(ROWS).collect();
+        let rows = known.into_iter().skip(self.params.skipped).take(ROWS).collect();
         let (rows, is_other) = self.order.keep(rows, |(_, queue)| &queue.name);
         let count = rows.len();
         let rows = rows.iter().map(|(state, queue)| self.row(state, queue, now)).collect();
@@ -228,7 +228,7 @@ impl QueueList {
         let main = html! {
             div.head { h1 { "Task queues" } a."button main" href=(start) { "Start a worker" } }
             (why)
-            @if total > ROWS || !self.asked.query.is_empty() { (self.bar()) }
+            @if total > ROWS || !self.params.query.is_empty() { (self.bar()) }
             @if is_empty {
                 div.note {
                     p { b { "No queue yet" } }
@@ -237,7 +237,7 @@ impl QueueList {
                 }
             } @else if total > 0 && matches == 0 {
                 div.note {
-                    p { b { "No queue matches" } " " (self.asked.query) }
+                    p { b { "No queue matches" } " " (self.params.query) }
                     a."button less" href=(self.address("", 0)) { "Clear the filter" }
                 }
             }
@@ -262,7 +262,7 @@ impl QueueList {
                     label.find {
                         (icon("find"))
                         span.hide { "Find" }
-                        input.field type="search" name="query" value=(self.asked.query) data-find
+                        input.field type="search" name="query" value=(self.params.query) data-find
                             placeholder="Part of a name" autocomplete="off" spellcheck="false";
                         kbd { "/" }
                     }
@@ -285,18 +285,18 @@ impl QueueList {
     }
 
     fn pages(&self, count: usize, matches: usize) -> Markup {
-        let (first, last) = (self.asked.skipped + 1, self.asked.skipped + count);
-        let before = self.asked.skipped.saturating_sub(ROWS);
+        let (first, last) = (self.params.skipped + 1, self.params.skipped + count);
+        let before = self.params.skipped.saturating_sub(ROWS);
         let button = |label: &str, to: Option<usize>| match to {
             Some(to) => html! {
-                a."button less" href=(self.address(&self.asked.query, to)) { (label) }
+                a."button less" href=(self.address(&self.params.query, to)) { (label) }
             },
             None => html! { a."button less" aria-disabled="true" { (label) } },
         };
         html! {
             nav.pages aria-label="Pages" {
                 span { (text::number(first as u64)) "–" (text::number(last as u64)) " of " (text::number(matches as u64)) }
-                (button("Previous", (self.asked.skipped > 0).then_some(before)))
+                (button("Previous", (self.params.skipped > 0).then_some(before)))
                 (button("Next", (last < matches).then_some(last)))
             }
         }
@@ -389,7 +389,7 @@ mod tests {
         let behind = || named("reports", queue(2, 9, 60, (2.0, 1.0)));
         let mut list = QueueList {
             namespace: "shop".into(),
-            asked: QueueListParameters::default(),
+            params: QueueListParameters::default(),
             order: RowOrder::default(),
         };
         assert_eq!(names(&mut list, vec![fine(), behind()]), ["reports", "a%2Fb"]);

@@ -7,7 +7,7 @@ use everspan_proto::workflowservice as api;
 use maud::{Markup, html};
 use uuid::Uuid;
 
-use super::ask::{ChangeQuestion, Weight, back, item};
+use super::question::{ChangeQuestion, Weight, back, item};
 use crate::{
     answer,
     extract::Change,
@@ -31,7 +31,7 @@ use crate::{
 
 pub(super) fn mount(config: &mut web::ServiceConfig) {
     let path = format!("{ROOT}/{{namespace}}/workflows/{{id}}/{{run}}/reset");
-    config.service(web::resource(path).route(web::get().to(ask)).route(web::post().to(send)));
+    config.service(web::resource(path).route(web::get().to(show_form)).route(web::post().to(send)));
 }
 
 #[derive(Debug, Default, serde::Deserialize)]
@@ -41,8 +41,12 @@ struct ResetParameters {
     event: String,
 }
 
-async fn ask(run: RunName, asked: web::Query<ResetParameters>, visit: Visit) -> HttpResponse {
-    page(&visit, &run, asked.event.trim().parse().ok(), "").await
+async fn show_form(
+    run: RunName,
+    params: web::Query<ResetParameters>,
+    visit: Visit,
+) -> HttpResponse {
+    page(&visit, &run, params.event.trim().parse().ok(), "").await
 }
 
 async fn page(visit: &Visit, run: &RunName, event: Option<i64>, refused: &str) -> HttpResponse {

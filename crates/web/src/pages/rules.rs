@@ -15,8 +15,8 @@ use tonic::Status;
 use uuid::Uuid;
 
 use super::{
-    ask::Weight,
     collection::{self, Collection, EntryForm, FormContent, FormOutcome, FormRequest},
+    question::Weight,
 };
 use crate::{
     extract::Segments,
@@ -76,7 +76,7 @@ impl View for RuleList {
         Some(&self.namespace)
     }
 
-    async fn look(&mut self, visit: &Visit) -> Result<Screen, Problem> {
+    async fn render(&mut self, visit: &Visit) -> Result<Screen, Problem> {
         let request = api::ListWorkflowRulesRequest {
             namespace: self.namespace.clone(),
             ..Default::default()

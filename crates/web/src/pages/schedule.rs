@@ -77,7 +77,7 @@ impl View for SchedulePage {
         Some(&self.namespace)
     }
 
-    async fn look(&mut self, visit: &Visit) -> Result<Screen, Problem> {
+    async fn render(&mut self, visit: &Visit) -> Result<Screen, Problem> {
         let described = describe(visit, &self.namespace, &self.id).await?;
         let schedule = described.schedule.unwrap_or_default();
         let info = described.info.unwrap_or_default();
@@ -94,7 +94,7 @@ impl SchedulePage {
     async fn running(&self, visit: &Visit, info: &ScheduleInfo) -> Vec<(Listed, RunState)> {
         use everspan_proto::enums::WorkflowExecutionStatus as S;
         let until = visit.details_until(WAIT);
-        let looks = info.running_workflows.iter().take(RUNNING_MAX).map(|run| {
+        let rows = info.running_workflows.iter().take(RUNNING_MAX).map(|run| {
             let listed = Listed {
                 id: run.workflow_id.clone(),
                 run: run.run_id.clone(),
@@ -106,14 +106,14 @@ impl SchedulePage {
             };
             async move {
                 let kind = ExecutionKind::Workflow;
-                let asked = watch::row(visit, kind, &self.namespace, &listed);
-                match tokio::time::timeout_at(until, asked).await {
+                let load = watch::row(visit, kind, &self.namespace, &listed);
+                match tokio::time::timeout_at(until, load).await {
                     Ok(Ok(known)) => known,
                     _ => (listed.clone(), bare(listed.status)),
                 }
             }
         });
-        future::join_all(looks).await
+        future::join_all(rows).await
     }
 
     fn address(&self, page: &str) -> String {

@@ -15,7 +15,7 @@ use tonic::{Code, Status};
 use uuid::Uuid;
 
 use super::{
-    ask::{ChangeQuestion, Weight},
+    question::{ChangeQuestion, Weight},
     schedule::{action, describe},
 };
 use crate::{
@@ -39,8 +39,12 @@ pub(super) fn mount(config: &mut web::ServiceConfig) {
     let add = format!("{ROOT}/{{namespace}}/add-schedule");
     let edit = format!("{ROOT}/{{namespace}}/schedules/{{id}}/edit");
     config
-        .service(web::resource(add).route(web::get().to(ask_new)).route(web::post().to(create)))
-        .service(web::resource(edit).route(web::get().to(ask)).route(web::post().to(update)));
+        .service(
+            web::resource(add).route(web::get().to(show_create_form)).route(web::post().to(create)),
+        )
+        .service(
+            web::resource(edit).route(web::get().to(show_edit_form)).route(web::post().to(update)),
+        );
 }
 
 /// A schedule as a reader types it.
@@ -301,7 +305,7 @@ impl ScheduleForm<'_> {
     }
 }
 
-async fn ask_new(Segments([namespace]): Segments<1>, visit: Visit) -> HttpResponse {
+async fn show_create_form(Segments([namespace]): Segments<1>, visit: Visit) -> HttpResponse {
     new_form(&visit, &namespace, &TypedSchedule::default(), &FieldErrors::default(), "").await
 }
 
@@ -342,7 +346,7 @@ async fn create(
     }
 }
 
-async fn ask(Segments([namespace, id]): Segments<2>, visit: Visit) -> HttpResponse {
+async fn show_edit_form(Segments([namespace, id]): Segments<2>, visit: Visit) -> HttpResponse {
     edit_form(&visit, (&namespace, &id), None, &FieldErrors::default(), "").await
 }
 

@@ -12,7 +12,7 @@ use tonic::Status;
 use uuid::Uuid;
 
 use super::{
-    ask::{ChangeQuestion, Weight},
+    question::{ChangeQuestion, Weight},
     schedule::describe,
 };
 use crate::{
@@ -57,16 +57,18 @@ impl ScheduleOrder {
 pub(super) fn mount(config: &mut web::ServiceConfig) {
     let root = format!("{ROOT}/{{namespace}}/schedules/{{id}}");
     for order in ScheduleOrder::ALL {
-        let ask = move |Segments([namespace, id]): Segments<2>, visit: Visit| async move {
-            let asked = ScheduleQuestion { order, namespace, id, sent: Sent(Vec::new()) };
-            asked.question(&visit, &FieldErrors::default(), "", None).await
+        let show_form = move |Segments([namespace, id]): Segments<2>, visit: Visit| async move {
+            let form = ScheduleQuestion { order, namespace, id, sent: Sent(Vec::new()) };
+            form.question(&visit, &FieldErrors::default(), "", None).await
         };
         let change = move |Segments([namespace, id]): Segments<2>,
                            Change { visit, sent }: Change| async move {
             ScheduleQuestion { order, namespace, id, sent }.follow(&visit).await
         };
         let path = format!("{root}/{}", order.segment());
-        config.service(web::resource(path).route(web::get().to(ask)).route(web::post().to(change)));
+        config.service(
+            web::resource(path).route(web::get().to(show_form)).route(web::post().to(change)),
+        );
     }
     config.route(&format!("{root}/unpause"), web::post().to(unpause));
 }

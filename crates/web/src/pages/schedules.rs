@@ -38,7 +38,7 @@ use crate::{
 
 /// Rows of a page.
 const ROWS: i32 = 30;
-/// Interval between two looks. Each is a list, of which a namespace allows few a second.
+/// Interval between two renders. Each is a list, of which a namespace allows few a second.
 const EVERY: Duration = Duration::from_secs(5);
 /// How long a page waits for the day ahead. The stream of changes brings what comes later.
 const WAIT: Duration = Duration::from_millis(60);
@@ -49,11 +49,11 @@ const TIMES_MAX: usize = 1_000;
 
 pub(super) fn mount(config: &mut web::ServiceConfig) {
     let list = |Segments([namespace]): Segments<1>,
-                asked: web::Query<ScheduleListParameters>,
+                params: web::Query<ScheduleListParameters>,
                 visit: Visit| {
-        let asked = asked.into_inner();
+        let params = params.into_inner();
         let (order, days) = (RowOrder::default(), HashMap::new());
-        live::show(visit, ScheduleList { namespace, asked, order, days })
+        live::show(visit, ScheduleList { namespace, params, order, days })
     };
     config.route(&format!("{ROOT}/{{namespace}}/schedules"), web::get().to(list));
 }
@@ -81,12 +81,12 @@ const STATES: [(&str, &str, &str); 3] = [
 #[derive(Clone, Debug)]
 struct KnownDay {
     times: Vec<Time>,
-    asked: Time,
+    fetched: Time,
 }
 
 struct ScheduleList {
     namespace: String,
-    asked: ScheduleListParameters,
+    params: ScheduleListParameters,
     order: RowOrder,
     days: HashMap<String, KnownDay>,
 }
@@ -128,7 +128,7 @@ impl View for ScheduleList {
         Some(&self.namespace)
     }
 
-    async fn look(&mut self, visit: &Visit) -> Result<Screen, Problem> {
+    async fn render(&mut self, visit: &Visit) -> Result<Screen, Problem> {
         let count = |filter: &'static str| {
             let all =
                 "TemporalNamespaceDivision = 'TemporalScheduler' AND ExecutionStatus = 'Running'";
@@ -154,8 +154,8 @@ impl View for ScheduleList {
 impl ScheduleList {
     /// Filters for what the reader wants. If the first finds nothing, the next may.
     fn filters(&self) -> Vec<String> {
-        let state = STATES.iter().find(|state| state.0 == self.asked.state).map_or("", |s| s.2);
-        let text = self.asked.query.trim();
+        let state = STATES.iter().find(|state| state.0 == self.params.state).map_or("", |s| s.2);
+        let text = self.params.query.trim();
         if text.is_empty() {
             return vec![state.to_owned()];
         }
@@ -165,7 +165,7 @@ impl ScheduleList {
     }
 
     async fn list(&self, visit: &Visit) -> Result<(Vec<ScheduleListEntry>, String), tonic::Status> {
-        let token = BASE64_URL_SAFE_NO_PAD.decode(&self.asked.after).unwrap_or_default();
+        let token = BASE64_URL_SAFE_NO_PAD.decode(&self.params.after).unwrap_or_default();
         let mut found = api::ListSchedulesResponse::default();
         for query in self.filters() {
             let request = api::ListSchedulesRequest {
@@ -186,12 +186,12 @@ impl ScheduleList {
     async fn find_days(&mut self, visit: &Visit, entries: &[ScheduleListEntry]) {
         let (now, until) = (visit.now, visit.details_until(WAIT));
         let (namespace, days) = (&self.namespace, &self.days);
-        let asked = entries.iter().filter_map(|entry| {
+        let requests = entries.iter().filter_map(|entry| {
             let listed = ahead(&entry.info.as_ref()?.future_action_times, now);
             let last = listed.last().filter(|last| listed.len() >= LISTED && **last < now + DAY)?;
             let is_fresh = |known: &&KnownDay| {
                 // A change of the schedule shows in its next times.
-                now.since(known.asked) < DAY / 24 && known.times.contains(last)
+                now.since(known.fetched) < DAY / 24 && known.times.contains(last)
             };
             if days.get(&entry.schedule_id).filter(is_fresh).is_some() {
                 return None;
@@ -199,11 +199,11 @@ impl ScheduleList {
             Some(async move {
                 let times = next_day(visit, namespace, &entry.schedule_id);
                 let times = tokio::time::timeout_at(until, times).await.ok()?;
-                let known = KnownDay { times, asked: now };
+                let known = KnownDay { times, fetched: now };
                 (!known.times.is_empty()).then(|| (entry.schedule_id.clone(), known))
             })
         });
-        let found = future::join_all(asked).await;
+        let found = future::join_all(requests).await;
         self.days.retain(|id, _| entries.iter().any(|entry| entry.schedule_id == *id));
         self.days.extend(found.into_iter().flatten());
     }
@@ -220,9 +220,9 @@ impl ScheduleList {
         (all, paused): (Option<u64>, Option<u64>),
     ) -> Screen {
         let mut parts = Parts::default();
-        let is_all = self.asked.query.is_empty()
-            && self.asked.state.is_empty()
-            && self.asked.after.is_empty();
+        let is_all = self.params.query.is_empty()
+            && self.params.state.is_empty()
+            && self.params.after.is_empty();
         let is_empty = entries.is_empty();
         let tabs = parts.keep("states", self.tabs(all, paused));
         let (entries, is_other) = self.order.keep(entries, |entry| &entry.schedule_id);
@@ -256,12 +256,12 @@ impl ScheduleList {
             }
             @if is_empty && !is_all {
                 div.note {
-                    p { b { "No schedule matches" } " " (self.asked.query) }
+                    p { b { "No schedule matches" } " " (self.params.query) }
                     a."button less" href=(self.address().get()) { "See all" }
                 }
             }
             (table)
-            @if !next.is_empty() || !self.asked.after.is_empty() { (self.pages(next)) }
+            @if !next.is_empty() || !self.params.after.is_empty() { (self.pages(next)) }
         };
         let screen = Screen::new("Schedules", Place::Schedules, main).live(parts);
         Screen { form: if is_empty { "empty" } else { "" }, ..screen }
@@ -274,12 +274,12 @@ impl ScheduleList {
                     label.find {
                         (icon("find"))
                         span.hide { "Find" }
-                        input.field type="search" name="query" value=(self.asked.query) data-find
+                        input.field type="search" name="query" value=(self.params.query) data-find
                             placeholder="ID, or its beginning" autocomplete="off" spellcheck="false";
                         kbd { "/" }
                     }
-                    @if !self.asked.state.is_empty() {
-                        input type="hidden" name="state" value=(self.asked.state);
+                    @if !self.params.state.is_empty() {
+                        input type="hidden" name="state" value=(self.params.state);
                     }
                 }
             }
@@ -291,8 +291,8 @@ impl ScheduleList {
         html! {
             nav.tabs #states aria-label="State" {
                 @for ((name, label, _), count) in STATES.iter().zip([all, active, paused]) {
-                    a href=(self.address().with("query", &self.asked.query).with("state", name).get())
-                        aria-current=[(*name == self.asked.state).then_some("page")] {
+                    a href=(self.address().with("query", &self.params.query).with("state", name).get())
+                        aria-current=[(*name == self.params.state).then_some("page")] {
                         (label) @if let Some(count) = count { span { (text::number(count)) } }
                     }
                 }
@@ -330,13 +330,13 @@ impl ScheduleList {
 
     fn pages(&self, next: &str) -> Markup {
         let page = |after: &str| {
-            let address = self.address().with("query", &self.asked.query);
-            address.with("state", &self.asked.state).with("after", after).get()
+            let address = self.address().with("query", &self.params.query);
+            address.with("state", &self.params.state).with("after", after).get()
         };
         html! {
             nav.pages aria-label="Pages" {
                 span {}
-                @if !self.asked.after.is_empty() { a."button less" href=(page("")) { "To the first" } }
+                @if !self.params.after.is_empty() { a."button less" href=(page("")) { "To the first" } }
                 @if !next.is_empty() { a."button less" href=(page(next)) { "More" } }
             }
         }
@@ -358,7 +358,7 @@ mod tests {
     fn list(query: &str, state: &str) -> ScheduleList {
         ScheduleList {
             namespace: "shop".into(),
-            asked: ScheduleListParameters {
+            params: ScheduleListParameters {
                 query: query.into(),
                 state: state.into(),
                 ..ScheduleListParameters::default()

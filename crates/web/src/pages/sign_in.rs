@@ -18,7 +18,9 @@ use crate::{
 
 pub(super) fn mount(config: &mut web::ServiceConfig) {
     config
-        .service(web::resource(SIGN_IN).route(web::get().to(ask)).route(web::post().to(enter)))
+        .service(
+            web::resource(SIGN_IN).route(web::get().to(show_form)).route(web::post().to(enter)),
+        )
         .route(SIGN_OUT, web::post().to(leave));
 }
 
@@ -31,14 +33,17 @@ struct SignInParameters {
     tried: String,
 }
 
-async fn ask(asked: web::Query<SignInParameters>, Public(visit): Public<Visit>) -> HttpResponse {
+async fn show_form(
+    params: web::Query<SignInParameters>,
+    Public(visit): Public<Visit>,
+) -> HttpResponse {
     // The cookie of a refused key is still there, and the server says what is wrong with it.
-    let refused = visit.refusal().filter(|_| !asked.tried.is_empty());
-    if refused.is_none() && !asked.tried.is_empty() {
-        return answer::redirect(&paths::own(&asked.to));
+    let refused = visit.refusal().filter(|_| !params.tried.is_empty());
+    if refused.is_none() && !params.tried.is_empty() {
+        return answer::redirect(&paths::own(&params.to));
     }
     let refused = refused.as_deref().unwrap_or_default();
-    let page = SignInPage { to: &asked.to, refused, is_known: false };
+    let page = SignInPage { to: &params.to, refused, is_known: false };
     answer::plain(&visit, &page.screen(&visit, StatusCode::OK))
 }
 

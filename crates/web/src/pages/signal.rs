@@ -13,7 +13,7 @@ use maud::{Markup, html};
 use tonic::Status;
 use uuid::Uuid;
 
-use super::ask::{ChangeQuestion, Weight, back};
+use super::question::{ChangeQuestion, Weight, back};
 use crate::{
     answer,
     extract::Change,
@@ -35,7 +35,7 @@ const UPDATE_WAIT: Duration = Duration::from_secs(10);
 
 pub(super) fn mount(config: &mut web::ServiceConfig) {
     let path = format!("{ROOT}/{{namespace}}/workflows/{{id}}/{{run}}/signal");
-    config.service(web::resource(path).route(web::get().to(ask)).route(web::post().to(send)));
+    config.service(web::resource(path).route(web::get().to(show_form)).route(web::post().to(send)));
 }
 
 /// What a reader sends.
@@ -46,7 +46,7 @@ struct Message {
     input: String,
 }
 
-async fn ask(run: RunName, visit: Visit) -> HttpResponse {
+async fn show_form(run: RunName, visit: Visit) -> HttpResponse {
     page(&visit, &run, &Message::default(), Err("")).await
 }
 

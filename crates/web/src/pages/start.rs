@@ -8,7 +8,7 @@ use everspan_proto::{
 use maud::html;
 use uuid::Uuid;
 
-use super::ask::{ChangeQuestion, Weight};
+use super::question::{ChangeQuestion, Weight};
 use crate::{
     answer,
     extract::{Change, Segments},
@@ -26,7 +26,7 @@ use crate::{
 
 pub(super) fn mount(config: &mut web::ServiceConfig) {
     let path = format!("{ROOT}/{{namespace}}/start");
-    config.service(web::resource(path).route(web::get().to(ask)).route(web::post().to(send)));
+    config.service(web::resource(path).route(web::get().to(show_form)).route(web::post().to(send)));
 }
 
 /// The run that the new one is to be like.
@@ -46,12 +46,12 @@ struct NewWorkflow {
     input: String,
 }
 
-async fn ask(
+async fn show_form(
     Segments([namespace]): Segments<1>,
-    asked: web::Query<StartParameters>,
+    params: web::Query<StartParameters>,
     visit: Visit,
 ) -> HttpResponse {
-    let StartParameters { like, run } = asked.into_inner();
+    let StartParameters { like, run } = params.into_inner();
     let run = RunName { namespace: namespace.clone(), id: like, run };
     let workflow = if run.id.is_empty() { None } else { like_run(&visit, &run).await };
     page(&visit, &namespace, &workflow.unwrap_or_default(), "").await

@@ -115,7 +115,7 @@ fn tries(lanes: &Lanes, first: i64) -> String {
 }
 
 /// Puts an event into words.
-pub(crate) fn told<'e>(event: &'e HistoryEvent, lanes: &Lanes) -> EventText<'e> {
+pub(crate) fn event_text<'e>(event: &'e HistoryEvent, lanes: &Lanes) -> EventText<'e> {
     let Some(attributes) = &event.attributes else {
         return EventText::new("Unknown event", "").extra("of a later release");
     };
@@ -440,11 +440,11 @@ mod tests {
     fn an_end_names_what_ended() {
         let events = [scheduled(5, 0, "AuthorizeCard"), started(6, 1, 5, 2), completed(7, 2, 5)];
         let lanes = folded(&events);
-        let text = told(&events[2], &lanes);
+        let text = event_text(&events[2], &lanes);
         assert_eq!((text.what, text.name.as_str()), ("Activity completed", "AuthorizeCard"));
         assert_eq!(text.extra, "at try 2");
         // The history was not read so far.
-        assert_eq!(told(&events[2], &Lanes::default()).name, "event 5");
+        assert_eq!(event_text(&events[2], &Lanes::default()).name, "event 5");
         assert!(is_minor(&events[1]) && !is_minor(&events[2]));
     }
 
@@ -463,22 +463,22 @@ mod tests {
         };
         let event = event(5, 0, Attributes::ActivityTaskScheduledEventAttributes(a));
         assert_eq!(
-            told(&event, &Lanes::default()).facts.join(" · "),
+            event_text(&event, &Lanes::default()).facts.join(" · "),
             "30 s for each try · after a failed try, waits 1 min, then 2 times as long, 15 min at most"
         );
         let set = timer(5, 0, "cooling-off", 3_600);
-        assert_eq!(told(&set, &folded(std::slice::from_ref(&set))).extra, "1 h");
+        assert_eq!(event_text(&set, &folded(std::slice::from_ref(&set))).extra, "1 h");
     }
 
     #[test]
     fn every_event_has_words() {
-        assert_eq!(told(&HistoryEvent::default(), &Lanes::default()).what, "Unknown event");
+        assert_eq!(event_text(&HistoryEvent::default(), &Lanes::default()).what, "Unknown event");
         let all = event(
             1,
             0,
             Attributes::WorkflowPropertiesModifiedExternallyEventAttributes(Default::default()),
         );
-        assert_eq!(told(&all, &Lanes::default()).what, "Changed");
+        assert_eq!(event_text(&all, &Lanes::default()).what, "Changed");
     }
 
     #[test]

@@ -13,7 +13,7 @@ const MESSAGE_MAX: usize = 200;
 const CAUSES_MAX: usize = 20;
 
 /// The failure that says what happened. Those of activities, children and operations only wrap their cause.
-fn telling(failure: &Failure) -> &Failure {
+fn unwrap_cause(failure: &Failure) -> &Failure {
     let wraps = |failure: &Failure| {
         matches!(
             failure.failure_info,
@@ -43,7 +43,7 @@ fn timeout(kind: TimeoutType) -> &'static str {
 
 /// A failure in a few words: "AmountError: refund exceeds the payment".
 pub(crate) fn said(failure: &Failure) -> String {
-    let failure = telling(failure);
+    let failure = unwrap_cause(failure);
     let message = text::short(text::first_line(&failure.message), MESSAGE_MAX);
     match &failure.failure_info {
         Some(FailureInfo::TimeoutFailureInfo(info)) => timeout(info.timeout_type()).to_owned(),

@@ -219,7 +219,7 @@ mod tests {
         *,
     };
 
-    fn told(calendar: StructuredCalendarSpec) -> String {
+    fn in_words(calendar: StructuredCalendarSpec) -> String {
         line(&ScheduleSpec { structured_calendar: vec![calendar], ..ScheduleSpec::default() })
     }
 
@@ -281,7 +281,7 @@ mod tests {
             ),
             (StructuredCalendarSpec { hour: Vec::new(), ..daily() }, "Never"),
         ] {
-            assert_eq!(told(calendar), words);
+            assert_eq!(in_words(calendar), words);
         }
     }
 

@@ -51,7 +51,7 @@ fn check(address: &str) -> Result<(), &'static str> {
 
 async fn show(
     Segments([namespace]): Segments<1>,
-    asked: web::Query<NodeParameters>,
+    params: web::Query<NodeParameters>,
     visit: Visit,
 ) -> HttpResponse {
     let new = match visit.admin().get_new_node(GetNewNodeRequest {}).await {
@@ -62,10 +62,10 @@ async fn show(
         }
         Err(status) => return answer::problem(&visit, &namespace, status).await,
     };
-    let address = asked.address.trim();
+    let address = params.address.trim();
     let wrong = if address.is_empty() { "" } else { check(address).err().unwrap_or_default() };
     let is_known = !address.is_empty() && wrong.is_empty();
-    if is_known && !asked.file.is_empty() {
+    if is_known && !params.file.is_empty() {
         let name = file_name(&new);
         let text = new.configuration(address);
         return answer::file(&visit, "application/toml; charset=utf-8", Some(&name), text);

@@ -12,7 +12,7 @@ use crate::{
     answer,
     extract::{Change, Segments},
     frame::Place,
-    pages::ask::{ChangeQuestion, Weight},
+    pages::question::{ChangeQuestion, Weight},
     paths::{Address, ROOT},
     pieces::{text, time},
     visit::Visit,
@@ -22,15 +22,15 @@ const PAGE: &str = "backup";
 
 pub(super) fn mount(config: &mut web::ServiceConfig) {
     let path = format!("{ROOT}/{{namespace}}/{SEGMENT}/{PAGE}");
-    config.service(web::resource(path).route(web::get().to(ask)).route(web::post().to(save)));
+    config.service(web::resource(path).route(web::get().to(show_form)).route(web::post().to(save)));
 }
 
-async fn ask(Segments([namespace]): Segments<1>, visit: Visit) -> HttpResponse {
-    let asked = async {
+async fn show_form(Segments([namespace]): Segments<1>, visit: Visit) -> HttpResponse {
+    let load = async {
         visit.check(Needs::Admin, None)?;
         visit.admin().get_cluster(GetClusterRequest { allow_single_node: true }).await
     };
-    let cluster = match asked.await {
+    let cluster = match load.await {
         Ok(cluster) => cluster.into_inner(),
         Err(status) => return answer::problem(&visit, &namespace, status).await,
     };

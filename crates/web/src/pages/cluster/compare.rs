@@ -10,12 +10,12 @@ use futures::stream;
 use maud::{Markup, html};
 use tonic::Status;
 
-use super::{SEGMENT, map::look};
+use super::{SEGMENT, map::fetch_cluster};
 use crate::{
     answer,
     extract::{Change, Segments},
     frame::{Frame, Place, Screen},
-    pages::ask::{ChangeQuestion, Weight},
+    pages::question::{ChangeQuestion, Weight},
     paths::{Address, ROOT},
     pieces::{
         mark::{Mark, Tone},
@@ -29,13 +29,15 @@ const PAGE: &str = "compare";
 
 pub(super) fn mount(config: &mut web::ServiceConfig) {
     let path = format!("{ROOT}/{{namespace}}/{SEGMENT}/{PAGE}");
-    config.service(web::resource(path).route(web::get().to(ask)).route(web::post().to(compare)));
+    config.service(
+        web::resource(path).route(web::get().to(show_form)).route(web::post().to(compare)),
+    );
 }
 
 /// The cluster, if its replicas can be compared.
 async fn comparable(visit: &Visit) -> Result<Cluster, Status> {
     visit.check(Needs::Read, None)?;
-    match look(visit).await? {
+    match fetch_cluster(visit).await? {
         cluster if cluster.is_single_node => {
             Err(Status::failed_precondition("a single node has no replicas to compare"))
         }
@@ -43,7 +45,7 @@ async fn comparable(visit: &Visit) -> Result<Cluster, Status> {
     }
 }
 
-async fn ask(Segments([namespace]): Segments<1>, visit: Visit) -> HttpResponse {
+async fn show_form(Segments([namespace]): Segments<1>, visit: Visit) -> HttpResponse {
     let cluster = match comparable(&visit).await {
         Ok(cluster) => cluster,
         Err(status) => return answer::problem(&visit, &namespace, status).await,

@@ -6,13 +6,13 @@ use everspan_types::rpc::Needs;
 use maud::{Markup, html};
 use tonic::Status;
 
-use super::{SEGMENT, map::look, order::is_refusal};
+use super::{SEGMENT, map::fetch_cluster, order::is_refusal};
 use crate::{
     answer,
     cluster::members,
     extract::{Change, Segments},
     frame::Place,
-    pages::ask::{ChangeQuestion, Weight},
+    pages::question::{ChangeQuestion, Weight},
     paths::{Address, ROOT},
     pieces::{form, text},
     problem,
@@ -27,7 +27,8 @@ const TIMES: [(&str, &str); 3] = [("10", "10 seconds"), ("60", "A minute"), ("30
 
 pub(super) fn mount(config: &mut web::ServiceConfig) {
     let path = format!("{ROOT}/{{namespace}}/{SEGMENT}/{PAGE}");
-    config.service(web::resource(path).route(web::get().to(ask)).route(web::post().to(begin)));
+    config
+        .service(web::resource(path).route(web::get().to(show_form)).route(web::post().to(begin)));
 }
 
 /// What the reader chose.
@@ -108,7 +109,7 @@ fn consequences(cluster: &Cluster, node: &Node) -> Markup {
     }
 }
 
-async fn ask(
+async fn show_form(
     Segments([namespace]): Segments<1>,
     choice: web::Query<DrillChoice>,
     visit: Visit,
@@ -122,13 +123,13 @@ async fn question(
     choice: &DrillChoice,
     refused: &str,
 ) -> HttpResponse {
-    let asked = async {
+    let load = async {
         visit.check(Needs::Admin, None)?;
-        let cluster = look(visit).await?;
+        let cluster = fetch_cluster(visit).await?;
         let node = choice.node(&cluster)?;
         Ok::<_, Status>((consequences(&cluster, node), choice.fields(&cluster, node)))
     };
-    let (text, fields) = match asked.await {
+    let (text, fields) = match load.await {
         Ok(parts) => parts,
         Err(status) => return answer::problem(visit, namespace, status).await,
     };
@@ -154,7 +155,8 @@ async fn begin(Segments([namespace]): Segments<1>, Change { visit, sent }: Chang
         seconds: sent.word("seconds").parse().unwrap_or(0),
     };
     // The drill goes on without a reader of its progress.
-    let begun = async { visit.admin().start_drill(choice.request(&look(&visit).await?)?).await };
+    let begun =
+        async { visit.admin().start_drill(choice.request(&fetch_cluster(&visit).await?)?).await };
     match begun.await {
         Ok(_) => answer::redirect(&Address::within(&namespace, &[SEGMENT]).get()),
         Err(status) if is_refusal(&status) => {

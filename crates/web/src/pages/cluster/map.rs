@@ -19,14 +19,14 @@ use crate::{
     visit::Visit,
 };
 
-/// Interval between two looks while something moves, and otherwise.
+/// Interval between two renders while something moves, and otherwise.
 const MOVING: Duration = Duration::from_secs(1);
 const SETTLED: Duration = Duration::from_secs(5);
 
 pub(super) fn mount(config: &mut web::ServiceConfig) {
     let page =
-        |Segments([namespace]): Segments<1>, asked: web::Query<MapParameters>, visit: Visit| {
-            let begun = asked.begun.parse().ok();
+        |Segments([namespace]): Segments<1>, params: web::Query<MapParameters>, visit: Visit| {
+            let begun = params.begun.parse().ok();
             live::show(visit, ClusterMap { namespace, begun, is_moving: true })
         };
     config.route(&format!("{ROOT}/{{namespace}}/{SEGMENT}"), web::get().to(page));
@@ -45,11 +45,11 @@ struct ClusterMap {
     is_moving: bool,
 }
 
-/// Asks for the cluster, which may be a single node.
+/// Fetches the cluster, which may be a single node.
 ///
 /// # Errors
 /// If the reader lacks the role.
-pub(super) async fn look(visit: &Visit) -> Result<Cluster, tonic::Status> {
+pub(super) async fn fetch_cluster(visit: &Visit) -> Result<Cluster, tonic::Status> {
     let request = GetClusterRequest { allow_single_node: true };
     Ok(visit.admin().get_cluster(request).await?.into_inner())
 }
@@ -59,8 +59,8 @@ impl View for ClusterMap {
         Some(&self.namespace)
     }
 
-    async fn look(&mut self, visit: &Visit) -> Result<Screen, Problem> {
-        let cluster = look(visit).await?;
+    async fn render(&mut self, visit: &Visit) -> Result<Screen, Problem> {
+        let cluster = fetch_cluster(visit).await?;
         let reasons = cluster::reasons(&cluster);
         self.is_moving = reasons.iter().any(|reason| reason.mark == Mark::Works);
         let may_change = visit.may(Needs::Admin, None);

@@ -9,13 +9,13 @@ use everspan_types::rpc::Needs;
 use maud::{Markup, html};
 use tonic::{Code, Status};
 
-use super::{SEGMENT, map::look};
+use super::{SEGMENT, map::fetch_cluster};
 use crate::{
     answer,
     cluster::{members, needs},
     extract::{Change, Segments},
     frame::Place,
-    pages::ask::{ChangeQuestion, Weight},
+    pages::question::{ChangeQuestion, Weight},
     paths::{Address, ROOT},
     pieces::{form, text},
     problem::{self, Problem},
@@ -47,14 +47,16 @@ const ORDERS: [(ClusterOrder, &str); 7] = [
 
 pub(super) fn mount(config: &mut web::ServiceConfig) {
     for (order, segment) in ORDERS {
-        let ask = move |Segments([namespace]): Segments<1>,
-                        asked: web::Query<OrderSubject>,
-                        visit: Visit| async move {
-            question(&visit, &namespace, (order, segment), &asked, "").await
+        let show_form = move |Segments([namespace]): Segments<1>,
+                              params: web::Query<OrderSubject>,
+                              visit: Visit| async move {
+            question(&visit, &namespace, (order, segment), &params, "").await
         };
         let send = move |path: Segments<1>, change: Change| send(path, change, (order, segment));
         let path = format!("{ROOT}/{{namespace}}/{SEGMENT}/{segment}");
-        config.service(web::resource(path).route(web::get().to(ask)).route(web::post().to(send)));
+        config.service(
+            web::resource(path).route(web::get().to(show_form)).route(web::post().to(send)),
+        );
     }
 }
 
@@ -81,11 +83,11 @@ async fn question(
     subject: &OrderSubject,
     refused: &str,
 ) -> HttpResponse {
-    let asked = async {
+    let load = async {
         visit.check(Needs::Admin, None)?;
-        look(visit).await
+        fetch_cluster(visit).await
     };
-    let cluster = match asked.await {
+    let cluster = match load.await {
         Ok(cluster) if cluster.is_single_node => {
             let status = Status::failed_precondition("this node is not part of a cluster");
             return answer::problem(visit, namespace, status).await;
@@ -322,7 +324,7 @@ mod tests {
     use super::*;
     use crate::cluster::samples::{cluster, node};
 
-    fn asked(order: ClusterOrder, node: u64, cluster: &Cluster) -> Option<(String, String)> {
+    fn question_for(order: ClusterOrder, node: u64, cluster: &Cluster) -> Option<(String, String)> {
         let words = words(order, &OrderSubject { node, shard: 0 }, cluster)?;
         Some((words.title, words.text.into_string()))
     }
@@ -330,15 +332,16 @@ mod tests {
     #[test]
     fn a_question_says_how_much_moves() {
         let mut one = cluster(17);
-        let (title, text) = asked(ClusterOrder::Drain, 1, &one).unwrap_or_default();
+        let (title, text) = question_for(ClusterOrder::Drain, 1, &one).unwrap_or_default();
         assert_eq!(title, "Drain node 1?");
         assert!(text.contains("Its 17 replicas move") && text.contains("the lead of 17 shards"));
         assert!(text.contains("only two other nodes"), "{text}");
         one.nodes.push(node(4));
         assert!(
-            asked(ClusterOrder::Drain, 1, &one).is_some_and(|(_, text)| !text.contains("only"))
+            question_for(ClusterOrder::Drain, 1, &one)
+                .is_some_and(|(_, text)| !text.contains("only"))
         );
-        let (_, text) = asked(ClusterOrder::Split, 0, &one).unwrap_or_default();
+        let (_, text) = question_for(ClusterOrder::Split, 0, &one).unwrap_or_default();
         assert!(text.contains("If all 17 are split, there are 34 shards"), "{text}");
     }
 
@@ -346,8 +349,8 @@ mod tests {
     fn a_silent_node_may_only_sleep() {
         let mut one = cluster(1);
         one.nodes[2].is_there = false;
-        let (title, text) = asked(ClusterOrder::Drain, 3, &one).unwrap_or_default();
+        let (title, text) = question_for(ClusterOrder::Drain, 3, &one).unwrap_or_default();
         assert!(title == "Replace node 3?" && text.contains("journalctl"), "{text}");
-        assert_eq!(asked(ClusterOrder::Drain, 9, &one), None);
+        assert_eq!(question_for(ClusterOrder::Drain, 9, &one), None);
     }
 }

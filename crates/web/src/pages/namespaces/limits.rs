@@ -10,7 +10,7 @@ use crate::{
     answer,
     extract::{Change, Segments},
     frame::Place,
-    pages::ask::{ChangeQuestion, Weight},
+    pages::question::{ChangeQuestion, Weight},
     paths::ROOT,
     pieces::{
         form::{Field, FieldErrors, Sent},
@@ -42,7 +42,7 @@ const BYTES: &str = "stored_bytes";
 
 pub(super) fn mount(config: &mut web::ServiceConfig) {
     let path = format!("{ROOT}/{{namespace}}/{SETTINGS}/{PAGE}");
-    config.service(web::resource(path).route(web::get().to(ask)).route(web::post().to(set)));
+    config.service(web::resource(path).route(web::get().to(show_form)).route(web::post().to(set)));
 }
 
 /// A limit in words.
@@ -101,7 +101,7 @@ fn typed_limit(name: &str, text: &str) -> Result<Option<u64>, String> {
     .map_err(|why| format!("{why}, nor “none”"))
 }
 
-async fn ask(Segments([namespace]): Segments<1>, visit: Visit) -> HttpResponse {
+async fn show_form(Segments([namespace]): Segments<1>, visit: Visit) -> HttpResponse {
     page(&visit, &namespace, None, &FieldErrors::default(), "").await
 }
 

@@ -28,8 +28,8 @@ const ROWS: i32 = 100;
 
 pub(super) fn mount(config: &mut web::ServiceConfig) {
     let page =
-        |Segments([namespace]): Segments<1>, asked: web::Query<ListPosition>, visit: Visit| {
-            live::show(visit, NamespaceList { namespace, after: asked.into_inner().after })
+        |Segments([namespace]): Segments<1>, params: web::Query<ListPosition>, visit: Visit| {
+            live::show(visit, NamespaceList { namespace, after: params.into_inner().after })
         };
     config.route(&format!("{ROOT}/{{namespace}}/{LIST}"), web::get().to(page));
 }
@@ -51,7 +51,7 @@ impl View for NamespaceList {
         Some(&self.namespace)
     }
 
-    async fn look(&mut self, visit: &Visit) -> Result<Screen, Problem> {
+    async fn render(&mut self, visit: &Visit) -> Result<Screen, Problem> {
         let request = api::ListNamespacesRequest {
             page_size: ROWS,
             next_page_token: BASE64_URL_SAFE_NO_PAD.decode(&self.after).unwrap_or_default().into(),

@@ -16,7 +16,7 @@ use crate::{
     answer,
     extract::{Change, Segments},
     frame::Place,
-    pages::ask::{ChangeQuestion, Weight},
+    pages::question::{ChangeQuestion, Weight},
     paths::{Address, ROOT},
     pieces::{
         form::{Field, FieldErrors, Sent},
@@ -33,12 +33,12 @@ pub(super) fn mount(config: &mut web::ServiceConfig) {
     config
         .service(
             web::resource(format!("{ROOT}/{{namespace}}/{LIST}/new"))
-                .route(web::get().to(ask_new))
+                .route(web::get().to(show_create_form))
                 .route(web::post().to(register)),
         )
         .service(
             web::resource(format!("{ROOT}/{{namespace}}/{SETTINGS}/change"))
-                .route(web::get().to(ask_change))
+                .route(web::get().to(show_edit_form))
                 .route(web::post().to(change)),
         );
 }
@@ -86,7 +86,7 @@ impl NamespaceWords {
     }
 }
 
-async fn ask_new(Segments([namespace]): Segments<1>, visit: Visit) -> HttpResponse {
+async fn show_create_form(Segments([namespace]): Segments<1>, visit: Visit) -> HttpResponse {
     let words = NamespaceWords { kept: KEPT.into(), ..NamespaceWords::default() };
     new_page(&visit, &namespace, &words, &FieldErrors::default(), "").await
 }
@@ -157,7 +157,7 @@ async fn written(visit: &Visit, namespace: &str) -> Result<NamespaceWords, Statu
     })
 }
 
-async fn ask_change(Segments([namespace]): Segments<1>, visit: Visit) -> HttpResponse {
+async fn show_edit_form(Segments([namespace]): Segments<1>, visit: Visit) -> HttpResponse {
     match written(&visit, &namespace).await {
         Ok(words) => change_page(&visit, &words, &FieldErrors::default(), "").await,
         Err(status) => answer::problem(&visit, &namespace, status).await,

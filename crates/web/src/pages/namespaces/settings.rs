@@ -16,7 +16,7 @@ use crate::{
     frame::{self, Parts, Place, Screen},
     listing::ExecutionKind,
     live::{self, View},
-    pages::ask::{ChangeQuestion, Weight},
+    pages::question::{ChangeQuestion, Weight},
     paths::{Address, ROOT},
     pieces::{
         form::{Field, FieldErrors},
@@ -32,12 +32,14 @@ pub(super) fn mount(config: &mut web::ServiceConfig) {
     };
     config.route(&format!("{ROOT}/{{namespace}}/{SETTINGS}"), web::get().to(page));
     for ending in [NamespaceEnd::Deprecate, NamespaceEnd::Delete] {
-        let ask = move |Segments([namespace]): Segments<1>, visit: Visit| async move {
+        let show_form = move |Segments([namespace]): Segments<1>, visit: Visit| async move {
             question(&visit, &namespace, ending, &FieldErrors::default(), "").await
         };
         let send = move |path: Segments<1>, change: Change| end(path, change, ending);
         let path = format!("{ROOT}/{{namespace}}/{SETTINGS}/{}", ending.segment());
-        config.service(web::resource(path).route(web::get().to(ask)).route(web::post().to(send)));
+        config.service(
+            web::resource(path).route(web::get().to(show_form)).route(web::post().to(send)),
+        );
     }
 }
 
@@ -58,7 +60,7 @@ impl View for NamespaceSettings {
         Some(&self.namespace)
     }
 
-    async fn look(&mut self, visit: &Visit) -> Result<Screen, Problem> {
+    async fn render(&mut self, visit: &Visit) -> Result<Screen, Problem> {
         let name = &self.namespace;
         let (found, mut limits) = futures::join!(describe(visit, name), limits_of(visit, name));
         let (found, limits) = (found?, limits.pop());
@@ -149,13 +151,13 @@ async fn question(
     wrong: &FieldErrors,
     refused: &str,
 ) -> HttpResponse {
-    let asked = async {
+    let load = async {
         visit.check(Needs::Admin, Some(namespace))?;
         describe(visit, namespace).await?;
         // The question names numbers, so they must be right: executions are counted now.
         lists::count(visit, ExecutionKind::Workflow, namespace, "").await
     };
-    let counts = match asked.await {
+    let counts = match load.await {
         Ok(counts) => counts,
         Err(status) => return answer::problem(visit, namespace, status).await,
     };
