@@ -27,7 +27,7 @@ const HANDOVERS_MAX: usize = 1_000;
 
 /// What follows once the browser has all cookies. Nodes send it to each other.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum Destination {
+pub(crate) enum HandoverTarget {
     /// The request to this address that needed a renewal, with its method and body.
     Repeat(String),
     /// A page, after a sign-in with the provider.
@@ -38,7 +38,7 @@ pub(crate) enum Destination {
     NotAllowed { to: String, reason: String },
 }
 
-impl Destination {
+impl HandoverTarget {
     fn header_bytes(&self) -> usize {
         match self {
             Self::Repeat(to) | Self::Redirect(to) => to.len(),
@@ -53,7 +53,7 @@ pub(crate) struct HandoverStep {
     /// Values of `Set-Cookie`.
     pub(crate) cookies: Vec<String>,
     /// The last step has it.
-    pub(crate) destination: Option<Destination>,
+    pub(crate) destination: Option<HandoverTarget>,
 }
 
 fn bytes(cookies: &[String]) -> usize {
@@ -62,7 +62,7 @@ fn bytes(cookies: &[String]) -> usize {
 
 /// Divides cookies among answers, in order. Each of `values` has the cookies of one value, which stay together if they
 /// can.
-pub(crate) fn steps(values: Vec<Vec<String>>, destination: Destination) -> Vec<HandoverStep> {
+pub(crate) fn steps(values: Vec<Vec<String>>, destination: HandoverTarget) -> Vec<HandoverStep> {
     let groups = values.into_iter().flat_map(|value| match bytes(&value) <= STEP_BYTES_MAX {
         true => vec![value],
         false => value.into_iter().map(|cookie| vec![cookie]).collect(),
@@ -135,7 +135,7 @@ mod tests {
         for (key, renewal) in tokens().flat_map(|key| tokens().map(move |other| (key, other))) {
             for (identity, to) in tokens().flat_map(|identity| [(identity, 1), (identity, 2_500)]) {
                 let values = ReaderSession { key, renewal, identity }.begin(true);
-                let destination = Destination::Repeat("/".repeat(to));
+                let destination = HandoverTarget::Repeat("/".repeat(to));
                 let mut steps = steps(values.clone(), destination.clone());
                 let sent = steps.iter().flat_map(|step| &step.cookies);
                 assert!(sent.eq(values.iter().flatten()));
@@ -153,7 +153,7 @@ mod tests {
     #[test]
     fn a_handover_ends_with_its_last_step_or_its_time() {
         let (handovers, now) = (Handovers::default(), Instant::now());
-        let two = || steps(vec![vec!["x".repeat(3_200)]], Destination::Page("/".into()));
+        let two = || steps(vec![vec!["x".repeat(3_200)]], HandoverTarget::Page("/".into()));
         let has = |now, secret, number| handovers.step(now, secret, number).is_some();
         let secret = handovers.keep(now, two());
         assert!(

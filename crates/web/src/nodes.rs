@@ -109,7 +109,7 @@ mod tests {
     use everspan_types::golden::MessageSamples;
 
     use super::*;
-    use crate::handover::Destination;
+    use crate::handover::HandoverTarget;
 
     /// The encoding that all releases use.
     #[test]
@@ -136,10 +136,10 @@ mod tests {
         ];
         let destinations = [
             None,
-            Some(Destination::Repeat(text())),
-            Some(Destination::Page(text())),
-            Some(Destination::Redirect(text())),
-            Some(Destination::NotAllowed { to: "/".into(), reason: text() }),
+            Some(HandoverTarget::Repeat(text())),
+            Some(HandoverTarget::Page(text())),
+            Some(HandoverTarget::Redirect(text())),
+            Some(HandoverTarget::NotAllowed { to: "/".into(), reason: text() }),
         ];
         let step = |destination| Some(HandoverStep { cookies: vec![text()], destination });
         MessageSamples::default()

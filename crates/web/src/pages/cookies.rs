@@ -8,7 +8,7 @@ use super::sign_in::SignInPage;
 use crate::{
     answer,
     extract::Public,
-    handover::{self, Destination, HandoverStep},
+    handover::{self, HandoverStep, HandoverTarget},
     paths::{Address, SIGN_IN_COOKIES},
     session::{self, Kept, ReaderSession},
     visit::Visit,
@@ -39,14 +39,14 @@ impl HandoverPosition {
     }
 }
 
-/// Renews the reader's session for [`Destination::Repeat`], and otherwise replaces it.
+/// Renews the reader's session for [`HandoverTarget::Repeat`], and otherwise replaces it.
 pub(super) fn hand_over(
     visit: &Visit,
     session: ReaderSession<'_>,
-    destination: Destination,
+    destination: HandoverTarget,
 ) -> HttpResponse {
     let (nodes, is_secure) = (&visit.site.options.nodes, visit.is_secure);
-    let is_renewal = matches!(destination, Destination::Repeat(_));
+    let is_renewal = matches!(destination, HandoverTarget::Repeat(_));
     let session = if nodes.are_current() { session.shortened() } else { session };
     let values = if is_renewal { session.renew(is_secure) } else { session.begin(is_secure) };
     let steps = handover::steps(values.clone(), destination.clone());
@@ -94,12 +94,12 @@ async fn next(
 }
 
 /// The answer at the end of a handover.
-pub(super) fn arrive(visit: &Visit, destination: Destination) -> HttpResponse {
+pub(super) fn arrive(visit: &Visit, destination: HandoverTarget) -> HttpResponse {
     match destination {
-        Destination::Repeat(to) => answer::same_request(&to),
-        Destination::Page(to) => answer::lead(visit, &to),
-        Destination::Redirect(to) => answer::redirect(&to),
-        Destination::NotAllowed { to, reason } => {
+        HandoverTarget::Repeat(to) => answer::same_request(&to),
+        HandoverTarget::Page(to) => answer::lead(visit, &to),
+        HandoverTarget::Redirect(to) => answer::redirect(&to),
+        HandoverTarget::NotAllowed { to, reason } => {
             let page = SignInPage { to: &to, refused: &reason, is_known: true };
             answer::plain(visit, &page.screen(visit, StatusCode::FORBIDDEN))
         }

@@ -12,7 +12,7 @@ use super::{cookies, sign_in::SignInPage};
 use crate::{
     answer,
     extract::Public,
-    handover::Destination,
+    handover::HandoverTarget,
     paths::{self, SIGN_IN, SIGN_IN_CALLBACK, SIGN_IN_RENEW, SIGN_IN_START},
     problem::Problem,
     provider,
@@ -114,12 +114,12 @@ async fn enter(
         Ok(key) => {
             let session =
                 ReaderSession { key: Some(key), renewal: tokens.refresh.as_deref(), identity };
-            (session, Destination::Page(paths::own(begun.to())))
+            (session, HandoverTarget::Page(paths::own(begun.to())))
         }
         // With the ID token, the reader can sign out there, and choose another account.
         Err(reason) => {
             let session = ReaderSession { identity, ..ReaderSession::default() };
-            (session, Destination::NotAllowed { to: begun.to().to_owned(), reason })
+            (session, HandoverTarget::NotAllowed { to: begun.to().to_owned(), reason })
         }
     };
     Ok(cookies::hand_over(visit, session, destination))
@@ -148,10 +148,10 @@ async fn renew(
                     renewal: tokens.refresh.as_deref(),
                     identity: tokens.identity.as_deref(),
                 };
-                cookies::hand_over(&visit, session, Destination::Repeat(to))
+                cookies::hand_over(&visit, session, HandoverTarget::Repeat(to))
             }
             Err(_) if provider::is_stream(&request) => answer::stream_is_over(),
-            Err(reason) => cookies::arrive(&visit, Destination::NotAllowed { to, reason }),
+            Err(reason) => cookies::arrive(&visit, HandoverTarget::NotAllowed { to, reason }),
         },
         Err(error @ (SignInError::Unavailable(_) | SignInError::Busy)) => {
             let title = "Your session cannot be renewed at this moment";

@@ -8,7 +8,7 @@ use crate::{
     answer,
     extract::{Change, Public},
     frame::{Place, Screen},
-    handover::Destination,
+    handover::HandoverTarget,
     paths::{self, Address, SIGN_IN, SIGN_IN_START, SIGN_OUT},
     pieces::form,
     provider,
@@ -122,7 +122,7 @@ async fn enter(Public(Change { visit, sent }): Public<Change>) -> HttpResponse {
     }
     let next = Address::at(SIGN_IN).with("to", to).with("tried", "yes").get();
     let session = ReaderSession { key: Some(key), ..ReaderSession::default() };
-    cookies::hand_over(&visit, session, Destination::Redirect(next))
+    cookies::hand_over(&visit, session, HandoverTarget::Redirect(next))
 }
 
 async fn leave(request: HttpRequest, Public(Change { visit, .. }): Public<Change>) -> HttpResponse {
