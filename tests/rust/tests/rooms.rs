@@ -10,10 +10,6 @@ use std::{
 
 use proc_macro2::{TokenStream, TokenTree};
 
-/// Crates whose top-level modules still use each other in a circle, and why. The list may only get shorter: the
-/// test also fails for a crate in it that has no circle.
-const CIRCLES: [(&str, &str); 0] = [];
-
 /// Top-level modules, the others that each of them uses, and the files that do so.
 type Graph = BTreeMap<String, BTreeMap<String, BTreeSet<String>>>;
 
@@ -196,7 +192,6 @@ fn imports(graph: &Graph, circle: &[&str]) -> String {
 
 #[test]
 fn top_level_modules_form_layers() {
-    let mut known: BTreeMap<&str, &str> = CIRCLES.into();
     let crates = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../crates");
     let mut wrong = Vec::new();
     for entry in fs::read_dir(crates).unwrap() {
@@ -209,19 +204,14 @@ fn top_level_modules_form_layers() {
             *path = path.strip_prefix(&folder).unwrap().to_owned();
         }
         let (name, graph) = (name.to_string_lossy(), graph(&files));
-        match (circle(&graph), known.remove(&*name)) {
-            (Some(circle), None) => {
-                wrong.push(format!(
-                    "crates/{name}: these modules use each other in a circle. Move what they share into one \
-                     below them.\n{}",
-                    imports(&graph, &circle)
-                ));
-            }
-            (None, Some(_)) => wrong.push(format!("{name} has no circle: take it out of CIRCLES")),
-            _ => {}
+        if let Some(circle) = circle(&graph) {
+            wrong.push(format!(
+                "crates/{name}: these modules use each other in a circle. Move what they share into one \
+                 below them.\n{}",
+                imports(&graph, &circle)
+            ));
         }
     }
-    wrong.extend(known.keys().map(|name| format!("CIRCLES names {name}, which is no crate")));
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
 }
 
