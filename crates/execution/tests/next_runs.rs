@@ -2,7 +2,7 @@
 
 #![allow(clippy::unwrap_used, deprecated, missing_docs)]
 
-mod common;
+use crate::common;
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 

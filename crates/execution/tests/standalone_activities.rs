@@ -2,7 +2,7 @@
 
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
-mod common;
+use crate::common;
 
 use everspan_execution::{
     ActivityRef, next_deadline,
@@ -46,7 +46,7 @@ fn start(request: api::StartActivityExecutionRequest) -> Life {
 
 impl Life {
     /// Hands the activity to a worker.
-    fn take(&mut self) -> TaskToken {
+    fn start_attempt(&mut self) -> TaskToken {
         assert!(self.is_offered(), "nobody is to have it");
         let stamp = self.state.the_activity().unwrap().stamp;
         let poller = Poller { identity: "worker".into(), ..Poller::default() };
@@ -83,12 +83,12 @@ impl Life {
         activity::describe(&self.state, &self.events, self.now, &request).info.unwrap()
     }
 
-    fn outcome(&self) -> Option<ActivityExecutionOutcome> {
+    fn activity_outcome(&self) -> Option<ActivityExecutionOutcome> {
         activity::outcome(&self.state, self.events.last().unwrap())
     }
 
-    fn timeout(&self) -> Option<TimeoutType> {
-        match self.outcome()?.value? {
+    fn activity_timeout(&self) -> Option<TimeoutType> {
+        match self.activity_outcome()?.value? {
             Value::Failure(Failure {
                 failure_info: Some(FailureInfo::TimeoutFailureInfo(info)),
                 ..
@@ -109,14 +109,14 @@ fn unpause() -> api::UnpauseActivityExecutionRequest {
 #[test]
 fn a_result_ends_it() {
     let mut life = start(api::StartActivityExecutionRequest::default());
-    let token = life.take();
+    let token = life.start_attempt();
     let result = Some(Payloads::default());
     life.change(|turn| {
         turn.complete_activity(ActivityRef::Token(&token), result.clone(), "worker", None)
     })
     .unwrap();
     assert_eq!(life.described().status(), Status::Completed);
-    assert_eq!(life.outcome().unwrap().value, result.map(Value::Result));
+    assert_eq!(life.activity_outcome().unwrap().value, result.map(Value::Result));
     assert_eq!(life.events.len(), 3, "scheduled, started, completed");
     assert!(life.fail(&token, false).is_err(), "it is over");
     assert_eq!(next_deadline(&life.state), None);
@@ -126,13 +126,13 @@ fn a_result_ends_it() {
 fn attempts_wait_longer_and_longer() {
     let mut life = start(api::StartActivityExecutionRequest::default());
     for wait in [1, 2, 4] {
-        let token = life.take();
+        let token = life.start_attempt();
         life.fail(&token, false).unwrap();
         assert!(!life.is_offered());
         assert_eq!(life.described().current_retry_interval, seconds(wait));
         life.pass(SECOND * u32::try_from(wait).unwrap());
     }
-    let token = life.take();
+    let token = life.start_attempt();
     life.fail(&token, true).unwrap();
     assert_eq!(life.described().status(), Status::Failed);
 }
@@ -152,13 +152,13 @@ fn a_pause_does_not_put_the_end_off() {
     life.change(|turn| turn.pause_the_activity(&pause())).unwrap();
     assert!(life.is_offered(), "that request was done before");
     life.pass(SECOND * 30);
-    assert_eq!(life.timeout(), Some(TimeoutType::ScheduleToClose));
+    assert_eq!(life.activity_timeout(), Some(TimeoutType::ScheduleToClose));
 }
 
 #[test]
 fn a_pause_keeps_the_worker_and_its_time() {
     let mut life = start(api::StartActivityExecutionRequest::default());
-    life.take();
+    life.start_attempt();
     life.change(|turn| turn.pause_the_activity(&pause())).unwrap();
     assert_eq!(life.described().run_state(), Standing::PauseRequested);
     life.pass(SECOND * 11);
@@ -166,7 +166,7 @@ fn a_pause_keeps_the_worker_and_its_time() {
     assert!(!life.is_offered());
     life.change(|turn| turn.unpause_the_activity(&unpause())).unwrap();
     life.pass(SECOND);
-    assert_eq!(life.take().attempt, 2);
+    assert_eq!(life.start_attempt().attempt, 2);
 }
 
 #[test]
@@ -185,7 +185,7 @@ fn nothing_begins_before_the_start_delay_is_over() {
     life.pass(SECOND);
     assert!(life.is_offered());
     life.pass(SECOND * 5);
-    assert_eq!(life.timeout(), Some(TimeoutType::ScheduleToStart));
+    assert_eq!(life.activity_timeout(), Some(TimeoutType::ScheduleToStart));
 }
 
 #[test]
@@ -195,10 +195,10 @@ fn a_reset_waits_for_the_attempt_under_way() {
         ..Default::default()
     };
     let mut life = start(api::StartActivityExecutionRequest::default());
-    let token = life.take();
+    let token = life.start_attempt();
     life.fail(&token, false).unwrap();
     life.pass(SECOND);
-    let second = life.take();
+    let second = life.start_attempt();
     assert_eq!(second.attempt, 2);
     life.change(|turn| turn.reset_the_activity(&reset("one"), None)).unwrap();
     life.change(|turn| turn.reset_the_activity(&reset("one"), None)).unwrap();
@@ -208,7 +208,7 @@ fn a_reset_waits_for_the_attempt_under_way() {
         .unwrap();
     assert!(told.reset);
     life.fail(&second, true).unwrap();
-    let token = life.take();
+    let token = life.start_attempt();
     assert_eq!(token.attempt, 1, "at once, whatever the failure says");
     life.fail(&token, true).unwrap();
     assert_eq!(life.described().status(), Status::Failed, "there is one reset a request");
@@ -236,7 +236,7 @@ fn who_waits_is_cancelled_at_once() {
 fn a_cancellation_ends_a_pause() {
     let cancel = api::RequestCancelActivityExecutionRequest::default();
     let mut life = start(api::StartActivityExecutionRequest::default());
-    let token = life.take();
+    let token = life.start_attempt();
     life.change(|turn| turn.pause_the_activity(&pause())).unwrap();
     life.change(|turn| turn.request_cancel_activity(&cancel)).unwrap();
     assert!(life.change(|turn| turn.unpause_the_activity(&unpause())).is_err());
@@ -261,14 +261,14 @@ fn a_new_policy_leaves_the_wait_that_a_worker_asked_for() {
         update_mask: Some(FieldMask { paths: vec!["retry_policy.initial_interval".into()] }),
         ..Default::default()
     };
-    let token = life.take();
+    let token = life.start_attempt();
     // As long as the delay of the policy.
     let info = ApplicationFailureInfo { next_retry_delay: seconds(1), ..Default::default() };
     life.fail_with(&token, info).unwrap();
     life.change(|turn| turn.update_the_activity(&update(10), None)).unwrap();
     assert_eq!(life.described().current_retry_interval, seconds(1));
     life.pass(SECOND);
-    let token = life.take();
+    let token = life.start_attempt();
     life.fail(&token, false).unwrap();
     assert_eq!(life.described().current_retry_interval, seconds(20));
     life.change(|turn| turn.update_the_activity(&update(20), None)).unwrap();
@@ -290,9 +290,13 @@ fn the_sdk_of_the_last_worker_is_known() {
 fn a_cancelled_worker_may_run_out_of_time() {
     let cancel = api::RequestCancelActivityExecutionRequest::default();
     let mut life = start(api::StartActivityExecutionRequest::default());
-    life.take();
+    life.start_attempt();
     life.change(|turn| turn.request_cancel_activity(&cancel)).unwrap();
     assert_eq!(life.described().run_state(), Standing::CancelRequested);
     life.pass(SECOND * 10);
-    assert_eq!(life.timeout(), Some(TimeoutType::StartToClose), "there is no other attempt");
+    assert_eq!(
+        life.activity_timeout(),
+        Some(TimeoutType::StartToClose),
+        "there is no other attempt"
+    );
 }

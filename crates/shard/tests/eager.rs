@@ -2,7 +2,7 @@
 
 #![allow(clippy::unwrap_used, deprecated)]
 
-mod common;
+use crate::common;
 
 use std::{collections::HashMap, sync::Arc};
 

@@ -2,7 +2,7 @@
 
 #![allow(clippy::unwrap_used)]
 
-mod leader;
+use crate::leader;
 
 use everspan_proto::{
     common::{Payload, Payloads},

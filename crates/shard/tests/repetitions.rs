@@ -2,7 +2,7 @@
 
 #![allow(clippy::unwrap_used)]
 
-mod leader;
+use crate::leader;
 
 use std::{collections::BTreeSet, time::Duration};
 

@@ -2,7 +2,7 @@
 
 #![allow(clippy::unwrap_used)]
 
-mod leader;
+use crate::leader;
 
 use everspan_execution::import::ImportedRun;
 use everspan_proto::{

@@ -1,7 +1,7 @@
 //! A filter on a value must find exactly the runs with that value, whatever characters it contains.
 #![allow(clippy::unwrap_used)]
 
-mod table;
+use crate::table;
 
 use everspan_proto::worker::WorkerHeartbeat;
 use everspan_types::{RunId, Time};

@@ -1,7 +1,7 @@
 //! Compares queries on the index with filtering and sorting all records.
 #![allow(clippy::unwrap_used)]
 
-mod table;
+use crate::table;
 
 use std::collections::BTreeSet;
 

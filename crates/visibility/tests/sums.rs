@@ -2,7 +2,7 @@
 #![allow(clippy::unwrap_used)]
 
 #[allow(dead_code, reason = "other tests list pages")]
-mod table;
+use crate::table;
 
 use std::collections::BTreeMap;
 

@@ -166,6 +166,25 @@ fn every_crate_opens_with_its_page() {
     }
 }
 
+/// Cargo does not find the tests of a crate that has them in one program.
+#[test]
+fn no_file_of_tests_is_forgotten() {
+    for name in crates() {
+        let folder = root().join("crates").join(&name).join("tests");
+        let Ok(main) = fs::read_to_string(folder.join("main.rs")) else { continue };
+        for path in fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path()) {
+            let is_module = path.extension().is_some_and(|e| e == "rs")
+                || ["mod.rs", "main.rs"].iter().any(|file| path.join(file).exists());
+            let stem = path.file_stem().unwrap().to_string_lossy();
+            let line = format!("\nmod {stem};");
+            assert!(
+                !is_module || stem == "main" || main.contains(&line),
+                "{name}: tests/main.rs lacks {line}"
+            );
+        }
+    }
+}
+
 #[test]
 fn files_are_not_too_long_and_nothing_is_left_behind() {
     // The words are assembled here, so that this file does not contain them.

@@ -11,7 +11,7 @@ use everspan_proto::{
     taskqueue::TaskQueue,
 };
 
-use crate::{
+use super::{
     Model,
     steps::{Ask, Word},
 };

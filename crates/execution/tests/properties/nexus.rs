@@ -15,7 +15,7 @@ use everspan_proto::{
 };
 use everspan_types::{NamespaceId, NexusToken, Poller, Time};
 
-use crate::Model;
+use super::Model;
 
 const WORKERS: NamespaceId = NamespaceId(uuid::Uuid::from_u128(9));
 

@@ -14,7 +14,7 @@ use everspan_proto::{
     workflowservice as api,
 };
 
-use crate::{Model, steps::Operation};
+use super::{Model, steps::Operation};
 
 impl Model {
     fn activity_name(&self, n: u8) -> String {

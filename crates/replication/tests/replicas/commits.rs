@@ -3,7 +3,8 @@
 use bytes::Bytes;
 use everspan_replication::{Config, LogEvent, RaftNode, RowsAt, faulty::FaultyFs};
 
-use crate::{ENOSPC, GROUP, PATIENCE, REPLICAS, common::Disk};
+use super::{ENOSPC, GROUP, PATIENCE, REPLICAS};
+use crate::common::Disk;
 
 /// Three replicas that receive each other's messages at once.
 struct ThreeReplicas {

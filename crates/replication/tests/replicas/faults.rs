@@ -1,6 +1,6 @@
 //! Faults of the simulated nodes and network.
 
-use crate::{ENOSPC, NODES, World};
+use super::{ENOSPC, NODES, World};
 
 impl World {
     pub(crate) fn break_something(&mut self) {

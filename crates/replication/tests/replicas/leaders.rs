@@ -4,7 +4,8 @@ use bytes::Bytes;
 use everspan_replication::{Error, RowsAt};
 use raft::eraftpb::Message;
 
-use crate::{GROUP, NODES, PATIENCE, REPLICAS, World, common::Disk};
+use super::{GROUP, NODES, PATIENCE, REPLICAS, World};
+use crate::common::Disk;
 
 #[test]
 fn a_replica_that_does_not_sync_is_found_out() {

@@ -2,7 +2,7 @@
 
 use everspan_replication::{RaftNode, RowsAt, Trace};
 
-use crate::{DELAY_MAX, GROUP, NODES, REPLICAS, World};
+use super::{DELAY_MAX, GROUP, NODES, REPLICAS, World};
 
 impl World {
     /// True if the leader reports that the wanted membership is reached.

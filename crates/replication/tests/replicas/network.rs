@@ -3,7 +3,7 @@
 use everspan_replication::Error;
 use raft::eraftpb::Message;
 
-use crate::{CheckResult, DELAY_MAX, GROUP, NODES, World};
+use super::{CheckResult, DELAY_MAX, GROUP, NODES, World};
 
 impl World {
     pub(crate) fn deliver(&mut self) -> CheckResult {

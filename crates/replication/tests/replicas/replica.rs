@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use everspan_replication::{Config, LogEvent, RaftNode, RowsAt, Trace};
 
-use crate::{CheckResult, DELAY_MAX, GROUP, LEASE, NODES, SLEEP_TICKS, World};
+use super::{CheckResult, DELAY_MAX, GROUP, LEASE, NODES, SLEEP_TICKS, World};
 
 impl World {
     /// Opens a replica from its disk and its store.

@@ -2,7 +2,7 @@
 
 use everspan_replication::RaftNode;
 
-use crate::{DELAY_MAX, NODES, PATIENCE, World};
+use super::{DELAY_MAX, NODES, PATIENCE, World};
 
 /// Events that wake a sleeping group.
 #[derive(Clone, Copy, Debug, PartialEq)]

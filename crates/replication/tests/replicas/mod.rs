@@ -9,8 +9,7 @@
 #![allow(clippy::unwrap_used, missing_docs)]
 
 mod commits;
-#[path = "../common/mod.rs"]
-mod common;
+use crate::common;
 mod faults;
 mod leaders;
 mod members;
@@ -244,7 +243,7 @@ impl World {
 fn three_replicas_agree_whatever_happens() {
     let (mut acknowledged, mut crashes, mut elections, mut copies, mut asked) = (0, 0, 0, 0, 0);
     let mut slept = 0;
-    // For more seeds: EVERSPAN_SEEDS=20000 cargo test --release --test replicas
+    // For more seeds: EVERSPAN_SEEDS=20000 cargo test --release -p everspan-replication replicas::
     let seeds = std::env::var("EVERSPAN_SEEDS").ok().and_then(|s| s.parse().ok()).unwrap_or(150);
     for seed in 0..seeds {
         let mut world = World::new(seed);

@@ -1,0 +1,20 @@
+//! All tests of this folder in one program, which is linked once.
+
+mod callbacks;
+mod common;
+mod durations;
+mod external_payloads;
+mod golden;
+mod next_runs;
+mod operations;
+mod properties;
+mod reset;
+mod schedule_imports;
+mod schedules;
+mod standalone_activities;
+mod standalone_operations;
+mod stuck;
+mod time_skipping;
+mod under_way;
+mod updates;
+mod versions;

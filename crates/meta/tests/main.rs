@@ -1,0 +1,4 @@
+//! All tests of this folder in one program, which is linked once.
+
+mod golden;
+mod registry;

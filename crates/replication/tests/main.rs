@@ -1,0 +1,7 @@
+//! All tests of this folder in one program, which is linked once.
+
+mod common;
+mod golden;
+mod node;
+mod replicas;
+mod runner;

@@ -1,0 +1,18 @@
+//! All tests of this folder in one program, which is linked once.
+
+mod common;
+mod deletion;
+mod eager;
+mod echo;
+mod giving;
+mod growth;
+mod leader;
+mod open_runs;
+mod overload;
+mod queries;
+mod query_moments;
+mod repetitions;
+mod run_keys;
+mod stuck;
+mod unreadable;
+mod usage;

@@ -1,0 +1,11 @@
+//! All tests of this folder in one program, which is linked once.
+
+#![allow(clippy::unwrap_used)]
+
+mod evaluator;
+mod filters;
+mod golden;
+mod literals;
+mod planner;
+mod sums;
+mod table;
