@@ -11,6 +11,8 @@ mod error;
 mod import;
 mod keys;
 mod limits;
+#[cfg(test)]
+mod reference;
 mod run;
 mod server;
 mod stuck;
