@@ -1,7 +1,7 @@
 //! Decides whether a reset brings a terminated run back as it was, and to which event.
 //!
 //! A reset drops the events from a workflow task on, and a worker does that task again. The old server brings signals
-//! and updates back. Whatever else was dropped has to be harmless to repeat.
+//! and updates back, but not the outcomes of updates. Whatever else was dropped has to be harmless to repeat.
 
 use everspan_proto::{
     activity::ActivityOptions,
@@ -127,7 +127,6 @@ fn can_drop(event: &HistoryEvent) -> bool {
             | EventType::WorkflowExecutionSignaled
             | EventType::WorkflowExecutionUpdateAdmitted
             | EventType::WorkflowExecutionUpdateAccepted
-            | EventType::WorkflowExecutionUpdateCompleted
             | EventType::ActivityTaskScheduled
             // Its time has passed, so the new run fires it at once.
             | EventType::TimerFired
@@ -177,6 +176,7 @@ mod tests {
             SignalExternalWorkflowExecutionInitiated,
             WorkflowExecutionCancelRequested,
             WorkflowExecutionPaused,
+            WorkflowExecutionUpdateCompleted,
         ] {
             let refusal = point(&[WorkflowTaskScheduled, kind]).unwrap_err();
             assert!(refusal.contains("event 3"), "{kind:?}: {refusal}");
