@@ -6,9 +6,12 @@ import asyncio
 import itertools
 
 import pytest
-from test_moving import clients
+from temporalio.api.workflowservice.v1 import ListWorkflowExecutionsResponse
+from test_moving import clients, only
 
 from harness import Server
+from helpers import eventually
+from movable import QUEUE, Waits
 from pair import Pair
 from relay import relay
 
@@ -39,3 +42,31 @@ async def test_the_command_tells_if_new_workflows_keep_coming(
 
     assert not pair.run("--query", query)["has_new_starts"]
     assert (await new.count_workflows(query)).count == len(started)
+
+
+async def test_a_move_waits_for_lists_that_lag(pair: Pair, name: str) -> None:
+    old, _ = await clients(pair)
+    for end in "early", "late":
+        await old.start_workflow(Waits.run, id=f"{name}-{end}", task_queue=QUEUE)
+
+    async def are_listed() -> bool:
+        return (await old.count_workflows(only(name)[1])).count == 2
+
+    await eventually(are_listed, "both workflows in the list")
+    # More lists than a command reads that does not wait.
+    stale = iter(range(14))
+
+    def lag(rpc: str, answer: bytes) -> bytes | None:
+        if rpc != "ListWorkflowExecutions" or next(stale, None) is None:
+            return None
+        page = ListWorkflowExecutionsResponse.FromString(answer)
+        known = [
+            run
+            for run in page.executions
+            if run.execution.workflow_id.endswith("early") and not run.HasField("close_time")
+        ]
+        return ListWorkflowExecutionsResponse(executions=known).SerializeToString()
+
+    with relay(pair.old.address, lag) as address:
+        report = await asyncio.to_thread(Pair(Server(address), pair.new).run, *only(name))
+    assert (report["runs"], report["verified"]) == (2, 2)

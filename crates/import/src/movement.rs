@@ -1,19 +1,24 @@
 //! Moves the runs of a namespace.
 
-use std::collections::BTreeSet;
+use std::{
+    collections::{BTreeSet, VecDeque},
+    time::Duration,
+};
 
 use bytes::Bytes;
 use everspan_admin_api::{ImportOrder, ImportStage};
 use everspan_proto::common::WorkflowExecution;
 use parking_lot::Mutex;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
 use crate::{
-    error::Result,
+    error::{Error, Result, found},
+    family::QUIET_PAUSE,
     lists,
     migration::{Migration, Selection},
     report::{MovedFamily, Purpose, Report},
     schedules::HeldSchedules,
+    source::is_open,
     steps::{Here, There},
     target::standing_here,
     verify::Verification,
@@ -23,6 +28,10 @@ use crate::{
 const PASSES_MAX: usize = 10;
 /// How often it moves what the comparison of both servers finds left over.
 const ROUNDS_MAX: usize = 3;
+/// How many of the runs that it ended last have to be listed as ended. Each shard of a Temporal server has its own lag.
+const WITNESSES: usize = 16;
+/// How long the command waits for that.
+const LIST_LAG_MAX: Duration = Duration::from_secs(300);
 
 /// What the families of one command share.
 struct Movement {
@@ -33,6 +42,7 @@ struct Movement {
     claimed: Mutex<BTreeSet<String>>,
     /// The runs that a user's filter found. It may not find them once they have ended.
     selected: Option<Mutex<Vec<WorkflowExecution>>>,
+    ended_last: Mutex<VecDeque<WorkflowExecution>>,
 }
 
 impl Migration {
@@ -51,6 +61,7 @@ impl Migration {
             report: Mutex::new(report),
             claimed: Mutex::default(),
             selected: (!selection.is_whole()).then(Mutex::default),
+            ended_last: Mutex::default(),
         };
         let move_one = async |run: WorkflowExecution| {
             self.move_one(run, &movement).await?;
@@ -80,6 +91,8 @@ impl Migration {
         self.release_schedules(&movement.held, &mut released).await?;
         *report.lock() = released;
 
+        let ended_last = std::mem::take(&mut *movement.ended_last.lock());
+        self.await_listed_as_ended(ended_last).await?;
         let verification = Verification::new(self, Purpose::Move, report, &tell);
         let selected = movement.selected.as_ref().map(|runs| std::mem::take(&mut *runs.lock()));
         verification.compare_listed(selection, selected.unwrap_or_default(), began).await?;
@@ -99,6 +112,34 @@ impl Migration {
             self.copy_closed(&selection.query, report, &tell).await?;
         }
         Ok(movement.report.into_inner())
+    }
+
+    /// Waits until the lists of the old server have caught up with the move, and so with all that began before it.
+    async fn await_listed_as_ended(&self, runs: VecDeque<WorkflowExecution>) -> Result<()> {
+        let until = Instant::now() + LIST_LAG_MAX;
+        for run in runs {
+            let query = lists::runs_of(&run.workflow_id);
+            loop {
+                let listed = lists::all(&self.from, &self.namespace, &query).await?;
+                let own = listed.iter().find(|info| info.execution.as_ref() == Some(&run));
+                if own.is_some_and(|info| !is_open(info.status())) {
+                    break;
+                }
+                // No list will show a run that was deleted.
+                if found(self.source().describe(&run.workflow_id, &run.run_id).await)?.is_none() {
+                    break;
+                }
+                if Instant::now() >= until {
+                    return Err(Error::Invalid(format!(
+                        "the lists of {} are more than {} s behind, and may lack workflows",
+                        self.from.address(),
+                        LIST_LAG_MAX.as_secs()
+                    )));
+                }
+                sleep(QUIET_PAUSE).await;
+            }
+        }
+        Ok(())
     }
 
     /// Moves the family of a run, and reports what became of it.
@@ -133,6 +174,11 @@ impl Migration {
             }
             Ok(moved) => {
                 report.add_family(&moved);
+                let mut ended_last = movement.ended_last.lock();
+                ended_last.extend(moved.top.clone().filter(|_| moved.runs > 0));
+                if ended_last.len() > WITNESSES {
+                    ended_last.pop_front();
+                }
                 if let Some(selected) = &movement.selected {
                     selected.lock().extend(moved.top);
                 }
