@@ -141,3 +141,14 @@ async def test_a_service_that_shows_nothing_beyond_the_namespace(pair: Pair, nam
     unlisted = [line.split(":")[0] for line in report["settings"] if "add them yourself" in line]
     assert unlisted == ["search attributes", "Nexus endpoints"], report
     assert [run.id async for run in new.list_workflows(query)] == [name]
+
+
+async def test_another_retention_here_is_named(pair: Pair, name: str) -> None:
+    for server, days in (pair.old, 30), (pair.new, 1):
+        request = RegisterNamespaceRequest(namespace=name)
+        request.workflow_execution_retention_period.FromSeconds(days * 86_400)
+        await (await Client.connect(server.address)).workflow_service.register_namespace(request)
+        await connect(server.address, name)
+    for flags in ["--plan"], []:
+        [line] = pair.run("--namespace", name, *flags)["differing_settings"]
+        assert "24 h here, and 720 h" in line

@@ -2,7 +2,7 @@
 
 mod args;
 mod files;
-mod tell;
+mod reports;
 
 use everspan_import::{Migration, Remote, Report, Selection};
 
@@ -12,7 +12,7 @@ pub(crate) use files::export;
 use args::Mode;
 use everspan_client::connect;
 use everspan_client::output::say;
-use tell::{Progress, counted, told};
+use reports::{Progress, counted, told};
 
 /// Namespace of a command that names none.
 const NAMESPACE: &str = "default";

@@ -53,9 +53,7 @@ impl Migration {
     /// If a server does not answer, or refuses the caller. The command can be repeated.
     pub async fn run(&self, selection: &Selection, tell: impl Fn(&Report)) -> Result<Report> {
         let began = Instant::now();
-        let settings = self.settings(false).await?;
-        let mut report =
-            Report { namespace: self.namespace.clone(), settings, ..Report::default() };
+        let mut report = self.settings(false).await?;
         let movement = Movement {
             held: self.hold_schedules(selection, false, &mut report).await?,
             report: Mutex::new(report),

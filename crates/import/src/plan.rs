@@ -48,9 +48,7 @@ impl Migration {
     /// If a server does not answer, or refuses the caller.
     pub async fn plan(&self, selection: &Selection, tell: impl Fn(&Report)) -> Result<Report> {
         let begin = Instant::now();
-        let settings = self.settings(true).await?;
-        let mut report =
-            Report { namespace: self.namespace.clone(), settings, ..Report::default() };
+        let mut report = self.settings(true).await?;
         let held = self.hold_schedules(selection, true, &mut report).await?;
         let findings = Mutex::new(Findings { report, known: HashSet::new() });
         let plan_one = async |run: WorkflowExecution| {

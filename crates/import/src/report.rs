@@ -62,6 +62,8 @@ pub struct Report {
     pub namespace: String,
     /// Settings that were or would be made here: namespaces, search attributes, Nexus endpoints, schedules.
     pub settings: Vec<String>,
+    /// Settings that are here already with other values. They stay as they are.
+    pub differing_settings: Vec<String>,
     /// Open runs that moved or can move.
     pub runs: u64,
     /// Runs among them that the query did not name: they are parents or children of those that it names.

@@ -14,6 +14,7 @@ use crate::{
     error::{Error, Result, found},
     migration::Migration,
     remote::Remote,
+    report::Report,
     source::execution,
 };
 
@@ -129,23 +130,31 @@ impl Migration {
         }
     }
 
-    /// Makes the settings here that are missing, and returns them. With `is_plan`, it only returns them.
+    /// Makes the settings here that are missing, and begins a report with them. With `is_plan`, it only names them.
     ///
     /// # Errors
     /// If a server does not answer or refuses the caller, or if a search attribute has another type here.
-    pub(crate) async fn settings(&self, is_plan: bool) -> Result<Vec<String>> {
-        let mut made = Vec::new();
-        let is_here = self.namespace_of(&self.to).await?.is_some();
-        if !is_here {
-            made.push(self.make_namespace(is_plan).await?);
+    pub(crate) async fn settings(&self, is_plan: bool) -> Result<Report> {
+        let mut report = Report { namespace: self.namespace.clone(), ..Report::default() };
+        let here = self.namespace_of(&self.to).await?;
+        if let Some(here) = &here {
+            let there = self.namespace_of(&self.from).await?.unwrap_or_default();
+            let (old, new) = (retention_hours(&there), retention_hours(here));
+            if old != new {
+                let line = format!("the retention is {new} h here, and {old} h on the old server");
+                report.differing_settings.push(line);
+            }
+        } else {
+            report.settings.push(self.make_namespace(is_plan).await?);
         }
-        self.make_search_attributes(is_plan, is_here, &mut made).await?;
-        self.make_endpoints(is_plan, &mut made).await?;
-        Ok(made)
+        self.make_search_attributes(is_plan, here.is_some(), &mut report.settings).await?;
+        self.make_endpoints(is_plan, &mut report).await?;
+        Ok(report)
     }
 
     async fn make_namespace(&self, is_plan: bool) -> Result<String> {
         let found = self.namespace_of(&self.from).await?.unwrap_or_default();
+        let hours = retention_hours(&found);
         let (info, config) =
             (found.namespace_info.unwrap_or_default(), found.config.unwrap_or_default());
         let retention = config.workflow_execution_retention_ttl;
@@ -160,7 +169,6 @@ impl Migration {
             };
             self.to.register_namespace(request).await?;
         }
-        let hours = retention.map_or(0, |retention| retention.seconds / 3600);
         Ok(format!("namespace {} with a retention of {hours} h", self.namespace))
     }
 
@@ -227,7 +235,7 @@ impl Migration {
     }
 
     /// Makes the Nexus endpoints whose workers are in the namespace, and those outside the cluster.
-    async fn make_endpoints(&self, is_plan: bool, made: &mut Vec<String>) -> Result<()> {
+    async fn make_endpoints(&self, is_plan: bool, report: &mut Report) -> Result<()> {
         let list = async |remote: &Remote| {
             let (mut specs, mut token): (Vec<EndpointSpec>, _) = (Vec::new(), bytes::Bytes::new());
             loop {
@@ -246,7 +254,7 @@ impl Migration {
         };
         let wanted = match list(&self.from).await {
             Err(Error::Call { code: Code::PermissionDenied, .. }) => {
-                made.push(self.unlisted("Nexus endpoints"));
+                report.settings.push(self.unlisted("Nexus endpoints"));
                 return Ok(());
             }
             // Older servers have no endpoints.
@@ -267,9 +275,15 @@ impl Migration {
             return Ok(());
         }
         let known = list(&self.to).await?;
-        let is_new = |spec: &EndpointSpec| known.iter().all(|other| other.name != spec.name);
-        for spec in wanted.into_iter().filter(is_new) {
-            made.push(format!("Nexus endpoint {}", spec.name));
+        for spec in wanted {
+            if let Some(other) = known.iter().find(|other| other.name == spec.name) {
+                if other.target != spec.target {
+                    let line = format!("the Nexus endpoint {} has another target here", spec.name);
+                    report.differing_settings.push(line);
+                }
+                continue;
+            }
+            report.settings.push(format!("Nexus endpoint {}", spec.name));
             if !is_plan {
                 let spec = Some(spec);
                 self.to
@@ -279,6 +293,11 @@ impl Migration {
         }
         Ok(())
     }
+}
+
+fn retention_hours(namespace: &api::DescribeNamespaceResponse) -> i64 {
+    let retention = namespace.config.as_ref().and_then(|c| c.workflow_execution_retention_ttl);
+    retention.map_or(0, |retention| retention.seconds / 3600)
 }
 
 fn kind_name(kind: i32) -> String {

@@ -11,7 +11,7 @@ use everspan_import::{
 };
 use everspan_proto::common::WorkflowExecution;
 
-use super::{ExportArgs, ImportArgs, NAMESPACE, tell::Progress};
+use super::{ExportArgs, ImportArgs, NAMESPACE, reports::Progress};
 use everspan_client::connect;
 use everspan_client::output::say;
 

@@ -61,6 +61,9 @@ pub(super) fn told(report: &Report, mode: Mode) -> String {
         };
         text += &format!("  {verb} {setting}\n");
     }
+    for setting in &report.differing_settings {
+        text += &format!("  left as it is: {setting}\n");
+    }
     let verb = if is_plan { "can move" } else { "moved" };
     if mode == Mode::Undo {
         text += &format!("  {} workflows are back on the old server\n", report.returned);
