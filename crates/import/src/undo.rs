@@ -139,6 +139,11 @@ impl Migration {
             // The reset may have happened. The next command finds out.
             Err(error) if !error.is_definite() => Err(error),
             Err(error) => {
+                if self.source().look(run, None).await?.there == There::Continued {
+                    // Another command has reset it.
+                    self.target().order(run, ImportOrder::Discard).await?;
+                    return Ok(GivenBack::Discarded);
+                }
                 if self.target().order(run, ImportOrder::Look).await?.stage() != ImportStage::Begun
                 {
                     let family = self.source().family(run).await?;
