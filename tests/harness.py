@@ -8,6 +8,7 @@ that the running server is the real one: what only Everspan has is skipped then.
 
 from __future__ import annotations
 
+import functools
 import os
 import pathlib
 import random
@@ -97,6 +98,17 @@ def binary() -> pathlib.Path:
     path = pathlib.Path(named) if named else ROOT / "target" / "debug" / "everspan"
     if not path.exists():
         pytest.fail(f"no server binary at {path}: build it, or set EVERSPAN_BIN", pytrace=False)
+    return path
+
+
+@functools.cache
+def program(name: str) -> pathlib.Path:
+    """A program that few tests need. `cargo xtask test` leaves it to them if it selects tests."""
+    if cargo := os.environ.get("EVERSPAN_CARGO"):
+        subprocess.run([cargo, "build", "--workspace", "--bin", name], cwd=ROOT, check=True)
+    path = binary().with_name(name)
+    if not path.exists():
+        pytest.fail(f"no program at {path}: cargo build --workspace --bin {name}", pytrace=False)
     return path
 
 

@@ -6,8 +6,6 @@ import asyncio
 import subprocess
 import tempfile
 
-import pytest
-
 import harness
 
 
@@ -15,10 +13,7 @@ class Driver:
     """`everspan-benches steady`, which lies beside the server's binary."""
 
     def __init__(self, addresses: list[str]) -> None:
-        binary = harness.binary().with_name("everspan-benches")
-        if not binary.exists():
-            pytest.fail(f"no load driver at {binary}: build it", pytrace=False)
-        self.command = [str(binary), "steady"]
+        self.command = [str(harness.program("everspan-benches")), "steady"]
         for address in addresses:
             self.command += ["--address", address]
         # Not a pipe, which would have to be read all the while.

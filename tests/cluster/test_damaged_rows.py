@@ -26,9 +26,7 @@ HEALED = "all damaged rows of the meta group are repaired"
 
 def damage(node: Node, text: str, *how: str) -> int:
     """Damages the rows with a text on the disk of a node that does not run, and counts them."""
-    tool = harness.binary().with_name("damage")
-    if not tool.exists():
-        pytest.skip(f"no {tool}: cargo build -p everspan-tests")
+    tool = harness.program("damage")
     done = subprocess.run(
         [tool, node.data / "store", text, *how], capture_output=True, text=True, check=True
     )

@@ -21,7 +21,7 @@ cargo xtask COMMAND
 
   test [--no-rust] [--no-sdk] [-- PYTEST…]
             run all tests: first the crates', then the whole server's with the Python SDK;
-            pytest gets the arguments after --
+            with arguments after --, build only the server, and run what pytest selects
   ci        check formatting, lints and dependencies, then run `test`; every change must pass
   config    write config/everspan.toml
   golden    write the golden files of stored bytes, except those of released versions
@@ -74,8 +74,12 @@ fn binaries() -> Result<PathBuf> {
 fn cargo() -> Command {
     let mut command = Command::new(env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
     command.current_dir(root());
-    // Cargo sets variables about this package, and some build scripts read them (ring's does). Their crates
-    // would be rebuilt whenever xtask runs from another checkout, or cargo runs without it.
+    without_package_variables(command)
+}
+
+/// Cargo sets variables about this package, and some build scripts read them (ring's does). Their crates would be
+/// rebuilt whenever xtask runs from another checkout, or cargo runs without it.
+fn without_package_variables(mut command: Command) -> Command {
     for (name, _) in env::vars_os() {
         let is_ours =
             |name: &str| name.starts_with("CARGO_PKG_") || name.starts_with("CARGO_MANIFEST_");
@@ -127,16 +131,20 @@ fn test(flags: &[&str]) -> Result {
         }
     }
     // Builds the same targets as the tests, so that nothing is built twice.
-    let wanted = ["--bin", "everspan", "--bin", "everspan-benches", "--bin", "damage"];
-    run(cargo().args(["build", "--workspace"]).args(wanted))?;
-    if rust {
+    let is_selection = !pytest.is_empty();
+    let tools = ["--bin", "everspan-benches", "--bin", "damage"];
+    let tools = if is_selection { &[][..] } else { &tools };
+    run(cargo().args(["build", "--workspace", "--bin", "everspan"]).args(tools))?;
+    if rust && !is_selection {
         run(cargo().args(["test", "--workspace"]))?;
     }
     if sdk {
         let python = python()?;
         // Most tests spend their time waiting. Tests in one file share a server.
         let at_once = thread::available_parallelism().map_or(1, usize::from);
-        run(Command::new(python)
+        run(without_package_variables(Command::new(python))
+            // A selected test builds the other programs that it needs.
+            .envs(is_selection.then(|| ("EVERSPAN_CARGO", cargo().get_program().to_owned())))
             .args(["-m", "pytest", "--dist", "loadfile", "-n", &at_once.to_string()])
             .args(pytest)
             .current_dir(root().join("tests"))
