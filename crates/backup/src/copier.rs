@@ -76,19 +76,21 @@ impl Copier {
             let Some(node) = nodes.get(tries % nodes.len().max(1)) else { continue };
             match self.copy(*node, turn).await {
                 Ok(()) => return,
-                Err(error) if self.parts.is_closed() => return self.tell(CopyStep::Failed(error)),
+                Err(error) if self.parts.is_closed() => {
+                    return self.report_step(CopyStep::Failed(error));
+                }
                 Err(error) => {
                     info!(shard = %self.shard, node, %error, "copying a shard for a backup failed; trying again");
-                    self.tell(CopyStep::Copying);
+                    self.report_step(CopyStep::Copying);
                 }
             }
             tokio::time::sleep(AGAIN).await;
         }
         let what = format!("cannot copy shard {}: see the log of this node", self.shard);
-        self.tell(CopyStep::Failed(Error::unavailable(what)));
+        self.report_step(CopyStep::Failed(Error::unavailable(what)));
     }
 
-    fn tell(&self, step: CopyStep) {
+    fn report_step(&self, step: CopyStep) {
         // Nobody listens after the backup has failed.
         let _ = self.steps.send((self.shard, step));
     }
@@ -137,7 +139,7 @@ impl Copier {
                 self.send_page(rows).await?;
                 if more.is_none() {
                     self.send(BackupPart { is_copied: true, ..BackupPart::default() }).await?;
-                    self.tell(CopyStep::Copied);
+                    self.report_step(CopyStep::Copied);
                 }
                 next = more;
                 tokio::time::sleep(Duration::from_secs_f64(size as f64 / BYTES_PER_SECOND)).await;
@@ -154,7 +156,7 @@ impl Copier {
             if latest != number {
                 (number, is_found, pause, heard_at) = (latest, false, LOOK.0, Instant::now());
                 if number > 0 && passed >= number {
-                    self.tell(CopyStep::Missed(number));
+                    self.report_step(CopyStep::Missed(number));
                 }
             }
             if is_found {
@@ -182,7 +184,7 @@ impl Copier {
             }
             self.send_rows(&mut rows).await?;
             if is_found {
-                self.tell(CopyStep::Cut(number));
+                self.report_step(CopyStep::Cut(number));
             } else if !changes.entries.is_empty() {
                 (pause, heard_at) = (LOOK.0, Instant::now());
             } else if number > 0 && passed < number && heard_at.elapsed() >= SILENT_MAX {

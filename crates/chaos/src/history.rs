@@ -69,7 +69,7 @@ impl RunFacts {
             self.wrong.push(format!("event {} comes after the end", event.event_id));
         }
         if let Some(attributes) = &event.attributes {
-            self.look(event, attributes);
+            self.read_event(event, attributes);
         }
     }
 
@@ -83,21 +83,21 @@ impl RunFacts {
 
     fn close(&mut self, next_run: &str) {
         self.is_closed = true;
-        self.note_run(next_run);
+        self.record_run(next_run);
     }
 
-    fn note_run(&mut self, run: &str) {
+    fn record_run(&mut self, run: &str) {
         if !run.is_empty() {
             self.other_runs.insert(run.to_owned());
         }
     }
 
-    fn look(&mut self, event: &HistoryEvent, attributes: &Attributes) {
+    fn read_event(&mut self, event: &HistoryEvent, attributes: &Attributes) {
         use Attributes as A;
         match attributes {
             A::WorkflowExecutionStartedEventAttributes(a) => {
-                self.note_run(&a.continued_execution_run_id);
-                self.note_run(&a.first_execution_run_id);
+                self.record_run(&a.continued_execution_run_id);
+                self.record_run(&a.first_execution_run_id);
             }
             A::WorkflowExecutionSignaledEventAttributes(a) => {
                 let id = &a.request_id;

@@ -69,7 +69,7 @@ mod tests {
     use super::*;
     use crate::history::tests::{run, signal};
 
-    fn told(run_id: &str, promise: Promise) -> Acknowledgement {
+    fn acknowledged(run_id: &str, promise: Promise) -> Acknowledgement {
         Acknowledgement {
             namespace: "default".into(),
             workflow_id: "order".into(),
@@ -86,10 +86,10 @@ mod tests {
         ];
         let runs = runs.into();
         let kept = [
-            told("one", Promise::Started),
-            told("", Promise::Signaled("b".into())),
-            told("one", Promise::ActivityGiven(5, 1)),
-            told("one", Promise::ActivityGiven(5, 2)),
+            acknowledged("one", Promise::Started),
+            acknowledged("", Promise::Signaled("b".into())),
+            acknowledged("one", Promise::ActivityGiven(5, 1)),
+            acknowledged("one", Promise::ActivityGiven(5, 2)),
         ];
         assert_eq!(breaches(&kept, &runs), [""; 0]);
         for (promise, words) in [
@@ -98,23 +98,24 @@ mod tests {
             (Promise::ActivityCompleted(5), "activity of event 5"),
             (Promise::CancelRequested, "request to cancel"),
         ] {
-            let found = breaches(&[told("one", promise)], &runs);
+            let found = breaches(&[acknowledged("one", promise)], &runs);
             assert!(found.len() == 1 && found[0].contains(words), "{found:?}");
         }
-        let gone = breaches(&[told("three", Promise::Started)], &runs);
+        let gone = breaches(&[acknowledged("three", Promise::Started)], &runs);
         assert_eq!(gone, ["the acknowledged run is in no history (run three)"]);
     }
 
     #[test]
     fn an_attempt_is_given_once() {
-        let given = || told("one", Promise::ActivityGiven(5, 1));
+        let given = || acknowledged("one", Promise::ActivityGiven(5, 1));
         let found = breaches(&[given(), given()], &BTreeMap::new());
         assert!(found[0].contains("event 5 2 times"), "{found:?}");
     }
 
     #[test]
     fn who_deletes_a_workflow_does_not_miss_it() {
-        let acknowledged = [told("one", Promise::Started), told("", Promise::Deleted)];
+        let acknowledged =
+            [acknowledged("one", Promise::Started), acknowledged("", Promise::Deleted)];
         assert_eq!(breaches(&acknowledged, &BTreeMap::new()), [""; 0]);
     }
 }

@@ -48,19 +48,20 @@ async fn command(args: &ClusterArgs) -> Result<(), String> {
     let mut client = args.node.connect(is_long).await?;
     match &args.command {
         ClusterCommand::Status => {
-            let cluster = look(&mut client).await?;
+            let cluster = fetch_cluster(&mut client).await?;
             show(args, &cluster, || status(&cluster))
         }
         ClusterCommand::Nodes => {
-            let cluster = look(&mut client).await?;
+            let cluster = fetch_cluster(&mut client).await?;
             show(args, &cluster.nodes, || nodes(&cluster))
         }
         ClusterCommand::Shards => {
-            let cluster = look(&mut client).await?;
+            let cluster = fetch_cluster(&mut client).await?;
             show(args, &cluster.shards, || shards(&cluster))
         }
         ClusterCommand::AddNode { peer_address, config } => {
-            let new = client.get_new_node(GetNewNodeRequest {}).await.map_err(told)?.into_inner();
+            let new =
+                client.get_new_node(GetNewNodeRequest {}).await.map_err(user_message)?.into_inner();
             let text = new.configuration(&peer_address.to_string());
             let Some(path) = config else {
                 return show(args, &new, || text);
@@ -83,19 +84,19 @@ async fn command(args: &ClusterArgs) -> Result<(), String> {
         }
         ClusterCommand::Drain { node, undo, no_wait } => {
             let request = DrainNodeRequest { node: *node, undo: *undo };
-            client.drain_node(request).await.map_err(told)?;
+            client.drain_node(request).await.map_err(user_message)?;
             if !undo && !no_wait {
                 drained(args, &mut client, *node).await?;
             }
             changed(args, &mut client).await
         }
         ClusterCommand::RemoveNode { node } => {
-            client.remove_node(RemoveNodeRequest { node: *node }).await.map_err(told)?;
+            client.remove_node(RemoveNodeRequest { node: *node }).await.map_err(user_message)?;
             changed(args, &mut client).await
         }
         ClusterCommand::Split { shard, no_wait } => {
             let request = SplitShardsRequest { shard: shard.unwrap_or(0) };
-            client.split_shards(request).await.map_err(told)?;
+            client.split_shards(request).await.map_err(user_message)?;
             if !no_wait {
                 slots_moved(args, &mut client).await?;
             }
@@ -103,7 +104,7 @@ async fn command(args: &ClusterArgs) -> Result<(), String> {
         }
         ClusterCommand::Merge { shard, no_wait } => {
             let request = MergeShardsRequest { shard: shard.unwrap_or(0) };
-            client.merge_shards(request).await.map_err(told)?;
+            client.merge_shards(request).await.map_err(user_message)?;
             if !no_wait {
                 slots_moved(args, &mut client).await?;
             }
@@ -137,12 +138,12 @@ async fn command(args: &ClusterArgs) -> Result<(), String> {
         )),
         ClusterCommand::Renew { shard, lost, .. } => {
             let request = RenewShardRequest { shard: *shard, lost: lost.clone() };
-            client.renew_shard(request).await.map_err(told)?;
+            client.renew_shard(request).await.map_err(user_message)?;
             changed(args, &mut client).await
         }
         ClusterCommand::TransferLeader { shard, node } => {
             let request = TransferLeaderRequest { shard: *shard, node: *node };
-            client.transfer_leader(request).await.map_err(told)?;
+            client.transfer_leader(request).await.map_err(user_message)?;
             changed(args, &mut client).await
         }
     }
@@ -196,10 +197,10 @@ impl LeaderlessShards {
 
 /// Ends a command that changed the cluster. With `--json` it prints the new state.
 async fn changed(args: &ClusterArgs, client: &mut Client) -> Result<(), String> {
-    if args.json { show(args, &look(client).await?, String::new) } else { Ok(()) }
+    if args.json { show(args, &fetch_cluster(client).await?, String::new) } else { Ok(()) }
 }
 
-fn told(status: Status) -> String {
+fn user_message(status: Status) -> String {
     match status.code() {
         // A node that injects faults says so here, too.
         Code::Unimplemented if status.message().starts_with(NO_CLUSTER) => status.message().into(),
@@ -208,9 +209,9 @@ fn told(status: Status) -> String {
     }
 }
 
-async fn look(client: &mut Client) -> Result<Cluster, String> {
+async fn fetch_cluster(client: &mut Client) -> Result<Cluster, String> {
     let cluster = client.get_cluster(GetClusterRequest::default()).await;
-    cluster.map(tonic::Response::into_inner).map_err(told)
+    cluster.map(tonic::Response::into_inner).map_err(user_message)
 }
 
 /// Waits until a node has joined and nothing moves any more, and shows the progress.
@@ -218,7 +219,7 @@ async fn has_its_part(args: &ClusterArgs, client: &mut Client, node: u64) -> Res
     let mut progress = ProgressLog::of(args);
     let mut leaderless = LeaderlessShards::default();
     loop {
-        let cluster = look(client).await?;
+        let cluster = fetch_cluster(client).await?;
         leaderless.check(&cluster.shards)?;
         let found = cluster.nodes.iter().find(|n| n.id == node && n.is_there);
         let moving = cluster.shards.iter().filter(|s| s.leader == 0 || !s.is_settled).count();
@@ -256,7 +257,7 @@ async fn drained(args: &ClusterArgs, client: &mut Client, node: u64) -> Result<(
     let mut progress = ProgressLog::of(args);
     let (mut few_looks, mut leaderless) = (0, LeaderlessShards::default());
     loop {
-        let cluster = look(client).await?;
+        let cluster = fetch_cluster(client).await?;
         leaderless.check(cluster.shards.iter().filter(|s| needs(s, node)))?;
         let wanted = cluster.shards.iter().filter(|s| needs(s, node)).count();
         let found = cluster.nodes.iter().find(|n| n.id == node);
@@ -316,7 +317,7 @@ async fn verified(
     client: &mut Client,
     only: Option<u32>,
 ) -> Result<(), String> {
-    let cluster = look(client).await?;
+    let cluster = fetch_cluster(client).await?;
     let shards = cluster.shards.iter().map(|s| s.id).filter(|id| only.is_none_or(|o| o == *id));
     let shards: Vec<u32> = shards.collect();
     if shards.is_empty() {
@@ -328,7 +329,7 @@ async fn verified(
         let mut from = Vec::new();
         loop {
             let request = VerifyRowsRequest { shard, from };
-            let page = client.verify_rows(request).await.map_err(told)?.into_inner();
+            let page = client.verify_rows(request).await.map_err(user_message)?.into_inner();
             compared.rows += page.rows;
             compared.same.extend(page.same);
             compared.differ.extend(page.differ);
@@ -369,8 +370,9 @@ async fn rebalanced(args: &ClusterArgs, client: &mut Client) -> Result<(), Strin
     let mut progress = ProgressLog::of(args);
     let mut leaderless = LeaderlessShards::default();
     loop {
-        let begun = client.rebalance(RebalanceRequest {}).await.map_err(told)?.into_inner().begun;
-        let cluster = look(client).await?;
+        let begun =
+            client.rebalance(RebalanceRequest {}).await.map_err(user_message)?.into_inner().begun;
+        let cluster = fetch_cluster(client).await?;
         leaderless.check(&cluster.shards)?;
         let moving = cluster.shards.iter().filter(|s| s.leader == 0 || !s.is_settled).count();
         if begun == 0 && moving == 0 {
@@ -388,7 +390,7 @@ async fn slots_moved(args: &ClusterArgs, client: &mut Client) -> Result<(), Stri
     let mut progress = ProgressLog::of(args);
     let (mut slots, mut leaderless) = (SlotProgress::default(), LeaderlessShards::default());
     loop {
-        let cluster = look(client).await?;
+        let cluster = fetch_cluster(client).await?;
         let moves =
             |shard: &&Shard| cluster.moves.iter().any(|m| [m.from, m.to].contains(&shard.id));
         leaderless.check(cluster.shards.iter().filter(moves))?;
@@ -397,7 +399,7 @@ async fn slots_moved(args: &ClusterArgs, client: &mut Client) -> Result<(), Stri
             progress.say(format!("all slots have moved; {holders} shards have slots\n"));
             return Ok(());
         }
-        progress.say(slots.look(&cluster.moves));
+        progress.say(slots.update(&cluster.moves));
         tokio::time::sleep(LOOK).await;
     }
 }

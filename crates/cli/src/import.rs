@@ -12,7 +12,7 @@ pub(crate) use files::export;
 use args::Mode;
 use everspan_client::connect;
 use everspan_client::output::say;
-use reports::{Progress, counted, told};
+use reports::{Progress, counted, format_report};
 
 /// Namespace of a command that names none.
 const NAMESPACE: &str = "default";
@@ -62,19 +62,19 @@ async fn migrate(args: &ImportArgs) -> Result<(), String> {
     let progress = Progress::new(args.json);
     let mut reports: Vec<Report> = Vec::new();
     for migration in &migrations {
-        let tell = |report: &Report| progress.tell(report);
+        let progress = |report: &Report| progress.print(report);
         let done = match mode {
-            Mode::Plan => migration.plan(&selection, tell).await,
-            Mode::Move => migration.run(&selection, tell).await,
-            Mode::Verify => migration.verify(&selection, tell).await,
-            Mode::Undo => migration.undo(&selection, tell).await,
+            Mode::Plan => migration.plan(&selection, progress).await,
+            Mode::Move => migration.run(&selection, progress).await,
+            Mode::Verify => migration.verify(&selection, progress).await,
+            Mode::Undo => migration.undo(&selection, progress).await,
         };
         reports.push(done.map_err(|e| format!("{e}\n{}", again(mode)))?);
     }
     if args.json {
         say(&(serde_json::to_string_pretty(&reports).map_err(|e| e.to_string())? + "\n"));
     } else {
-        reports.iter().for_each(|report| say(&told(report, mode)));
+        reports.iter().for_each(|report| say(&format_report(report, mode)));
     }
     verdict(&reports, mode)
 }

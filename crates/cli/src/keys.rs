@@ -6,7 +6,7 @@ use clap::{Args, Subcommand};
 use everspan_admin_api::{ApiKey, CreateApiKeyRequest, ListApiKeysRequest, RevokeApiKeyRequest};
 
 use everspan_client::connect::NodeArgs;
-use everspan_client::connect::{self, told};
+use everspan_client::connect::{self, user_message};
 use everspan_client::output::{cells, say, table};
 
 /// Flags of `everspan keys`.
@@ -72,7 +72,7 @@ async fn command(args: &KeysArgs) -> Result<(), String> {
                 expires_in: expires_in.0.map_or(0, |time| time.as_secs()),
                 description: description.clone(),
             };
-            let created = client.create_api_key(request).await.map_err(told)?.into_inner();
+            let created = client.create_api_key(request).await.map_err(user_message)?.into_inner();
             if args.json {
                 return json(&created);
             }
@@ -83,7 +83,7 @@ async fn command(args: &KeysArgs) -> Result<(), String> {
             say(&format!("{}\n", created.key));
         }
         KeysCommand::List => {
-            let keys = client.list_api_keys(ListApiKeysRequest {}).await.map_err(told)?;
+            let keys = client.list_api_keys(ListApiKeysRequest {}).await.map_err(user_message)?;
             let keys = keys.into_inner().keys;
             if args.json {
                 return json(&keys);
@@ -92,7 +92,7 @@ async fn command(args: &KeysArgs) -> Result<(), String> {
         }
         KeysCommand::Revoke { id } => {
             let request = RevokeApiKeyRequest { id: id.clone() };
-            client.revoke_api_key(request).await.map_err(told)?;
+            client.revoke_api_key(request).await.map_err(user_message)?;
         }
     }
     Ok(())

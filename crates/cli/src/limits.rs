@@ -8,7 +8,7 @@ use everspan_admin_api::{
 };
 
 use everspan_client::connect::NodeArgs;
-use everspan_client::connect::{self, told};
+use everspan_client::connect::{self, user_message};
 use everspan_client::output::{cells, say, table};
 
 /// Flags of `everspan limits`.
@@ -93,7 +93,7 @@ async fn command(args: &LimitsArgs) -> Result<(), String> {
                 namespace,
                 include_defaults: false,
             });
-            let found = found.await.map_err(told)?.into_inner().namespaces;
+            let found = found.await.map_err(user_message)?.into_inner().namespaces;
             return show(args, &found, &found);
         }
         LimitsCommand::Set { namespace, limits } => {
@@ -114,7 +114,7 @@ async fn command(args: &LimitsArgs) -> Result<(), String> {
             SetNamespaceLimitsRequest { namespace: namespace.clone(), set: Some(set), reset }
         }
     };
-    let now = client.set_namespace_limits(request).await.map_err(told)?.into_inner();
+    let now = client.set_namespace_limits(request).await.map_err(user_message)?.into_inner();
     show(args, &now, std::slice::from_ref(&now))
 }
 

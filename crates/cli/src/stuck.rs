@@ -6,7 +6,7 @@ use clap::Args;
 use everspan_admin_api::{ListStuckRequest, StuckExecutions, StuckGroup};
 
 use everspan_client::connect::NodeArgs;
-use everspan_client::connect::{self, told};
+use everspan_client::connect::{self, user_message};
 use everspan_client::output::{cells, say, table};
 
 /// Exit code if something is stuck, or may be. 1 stands for a failed command, and 2 for wrong flags.
@@ -40,7 +40,7 @@ pub(crate) fn run(args: &StuckArgs) -> Result<ExitCode, String> {
 async fn command(args: &StuckArgs) -> Result<ExitCode, String> {
     let mut client = args.node.connect(false).await?;
     let request = ListStuckRequest { namespace: args.namespace.clone() };
-    let found = client.list_stuck(request).await.map_err(told)?.into_inner();
+    let found = client.list_stuck(request).await.map_err(user_message)?.into_inner();
     if args.json {
         say(&(serde_json::to_string_pretty(&found).map_err(|e| e.to_string())? + "\n"));
     } else {

@@ -292,8 +292,8 @@ async fn health(args: &ClientArgs) -> Result<(), String> {
     let request = HealthCheckRequest { service: SERVICE.into() };
     let address = args.node.address();
     let answer = client.check(request).await;
-    let answer =
-        answer.map_err(|status| format!("no health check at {address}: {}", told(&status)))?;
+    let answer = answer
+        .map_err(|status| format!("no health check at {address}: {}", user_message(&status)))?;
     let status = answer.into_inner().status();
     if status != ServingStatus::Serving {
         return Err(format!("the server at {address} takes no calls: {}", status.as_str_name()));
@@ -318,7 +318,7 @@ async fn set_current_version(
         Err(status) if status.code() == Code::NotFound && version.allow_no_pollers => {
             Default::default()
         }
-        Err(status) => return Err(told(&status)),
+        Err(status) => return Err(user_message(&status)),
     };
     if !version.yes {
         if args.output != Output::Text {
@@ -346,7 +346,10 @@ async fn set_current_version(
         allow_no_pollers: version.allow_no_pollers,
         ..Default::default()
     };
-    client.set_worker_deployment_current_version(request).await.map_err(|status| told(&status))?;
+    client
+        .set_worker_deployment_current_version(request)
+        .await
+        .map_err(|status| user_message(&status))?;
     if args.output == Output::Text {
         say("Successfully set the current worker deployment version\n");
     }
@@ -354,7 +357,7 @@ async fn set_current_version(
 }
 
 /// Converts a server's error to a message for the user.
-fn told(status: &Status) -> String {
+fn user_message(status: &Status) -> String {
     match status.message() {
         "" => status.code().description().to_owned(),
         _ => connect::message_of(status),

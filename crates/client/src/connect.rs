@@ -278,7 +278,7 @@ pub fn run<T>(command: impl Future<Output = Result<T, String>>) -> Result<T, Str
 }
 
 /// Converts a node's error to a message for the user.
-pub fn told(status: Status) -> String {
+pub fn user_message(status: Status) -> String {
     match (status.code(), status.message()) {
         // The gRPC server itself gives this answer for unknown services.
         (Code::Unimplemented, "") => {
@@ -329,7 +329,7 @@ mod tests {
 
     #[test]
     fn a_refusal_always_has_words() {
-        assert_eq!(told(Status::not_found("no such key")), "no such key");
-        assert!(told(Status::unimplemented("")).contains("earlier release"));
+        assert_eq!(user_message(Status::not_found("no such key")), "no such key");
+        assert!(user_message(Status::unimplemented("")).contains("earlier release"));
     }
 }

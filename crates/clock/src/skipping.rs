@@ -88,7 +88,7 @@ pub fn with_skipping<T>(
 }
 
 /// Records something if time can be skipped. Otherwise, it does not matter.
-pub fn note(change: impl FnOnce(&mut Skipping)) {
+pub fn record(change: impl FnOnce(&mut Skipping)) {
     let _ = with_skipping(|skipping, _| {
         change(skipping);
         Ok(())
@@ -131,6 +131,6 @@ impl Connection {
 
 impl Drop for Connection {
     fn drop(&mut self) {
-        note(|skipping| skipping.disconnect(self.0, counted()));
+        record(|skipping| skipping.disconnect(self.0, counted()));
     }
 }

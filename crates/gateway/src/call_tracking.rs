@@ -28,10 +28,10 @@ fn attempt(token: &[u8]) -> Option<AttemptId> {
 }
 
 /// Records that the caller receives the activity with this token.
-pub(crate) fn note_given(token: &[u8]) {
+pub(crate) fn record_given(token: &[u8]) {
     let Some(connection) = connection() else { return };
     if let Some(attempt) = attempt(token) {
-        skipping::note(|skipping| skipping.note_given(attempt, connection));
+        skipping::record(|skipping| skipping.record_given(attempt, connection));
     }
 }
 
@@ -42,18 +42,18 @@ pub(crate) fn record_call(rpc: &Rpc, token: Option<&[u8]>) {
     }
     if rpc.subject == RpcSubject::AnyActivity {
         let attempt = token.and_then(attempt);
-        skipping::note(|skipping| skipping.note_report(attempt));
+        skipping::record(|skipping| skipping.record_report(attempt));
     } else if rpc.needs == Needs::Write {
-        skipping::note(|skipping| skipping.note_change(counted()));
+        skipping::record(|skipping| skipping.record_change(counted()));
     }
 }
 
 /// Records that the worker of the activity with this token is gone.
 pub(crate) fn record_lost(token: &[u8]) {
     let Some(attempt) = attempt(token) else { return };
-    skipping::note(|skipping| {
+    skipping::record(|skipping| {
         let ended = skipping.connect();
-        skipping.note_given(attempt, ended);
+        skipping.record_given(attempt, ended);
         skipping.disconnect(ended, counted());
     });
 }
@@ -66,7 +66,7 @@ struct TrackedCall {
 
 impl TrackedCall {
     fn begin(on: ConnectionId) -> Self {
-        skipping::note(|skipping| skipping.begin_call(on));
+        skipping::record(|skipping| skipping.begin_call(on));
         Self { on, is_answered: false }
     }
 
@@ -78,7 +78,7 @@ impl TrackedCall {
 
 impl Drop for TrackedCall {
     fn drop(&mut self) {
-        skipping::note(|skipping| skipping.end_call(self.on, counted(), self.is_answered));
+        skipping::record(|skipping| skipping.end_call(self.on, counted(), self.is_answered));
     }
 }
 

@@ -78,7 +78,7 @@ impl GrpcConnection {
 
     fn send(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let (sent, outcome) = self.write_buffer.send(&mut self.stream, cx);
-        self.seen.note_sent(sent);
+        self.seen.record_sent(sent);
         outcome
     }
 }
@@ -171,7 +171,7 @@ impl ConnectionInfo {
     }
 
     /// Resets the count of unread calls if the client accepted bytes.
-    fn note_sent(&self, bytes: usize) {
+    fn record_sent(&self, bytes: usize) {
         if bytes > 0 {
             self.unread.store(0, Ordering::Relaxed);
         }
@@ -216,7 +216,7 @@ impl AsyncRead for GrpcConnection {
         let before = buffer.filled().len();
         let read = Pin::new(&mut self.stream).poll_read(cx, buffer);
         let count = buffer.filled().len() - before;
-        self.seen.intake.note_read(count);
+        self.seen.intake.record_read(count);
         let Some(beginning) = &mut self.beginning else { return read };
         beginning.heard += count;
         if beginning.heard >= PREFACE {
@@ -264,7 +264,7 @@ impl AsyncWrite for GrpcConnection {
         }
         let written = Pin::new(&mut self.stream).poll_write_vectored(cx, parts);
         if let Poll::Ready(Ok(count)) = written {
-            self.seen.note_sent(count);
+            self.seen.record_sent(count);
         }
         written
     }

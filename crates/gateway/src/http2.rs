@@ -96,7 +96,7 @@ impl Http2 {
         let age = self.limits.age(self.count.fetch_add(1, Ordering::Relaxed));
         let is_stopping = tokio::select! {
             biased;
-            ended = &mut connection => return note(ended),
+            ended = &mut connection => return log_failure(ended),
             () = sleep(age.unwrap_or_default()), if age.is_some() => false,
             () = self.stop.clone().given() => true,
         };
@@ -105,7 +105,7 @@ impl Http2 {
         if !is_stopping {
             tokio::select! {
                 biased;
-                ended = &mut connection => return note(ended),
+                ended = &mut connection => return log_failure(ended),
                 () = sleep(self.limits.grace) => {}
             }
             if !info.stays() {
@@ -113,11 +113,11 @@ impl Http2 {
                 return;
             }
         }
-        note(connection.await);
+        log_failure(connection.await);
     }
 }
 
-fn note(ended: hyper::Result<()>) {
+fn log_failure(ended: hyper::Result<()>) {
     if let Err(error) = ended {
         debug!(%error, "a connection failed");
     }

@@ -58,7 +58,7 @@ impl Intake {
         false
     }
 
-    pub(crate) fn note_read(&self, bytes: usize) {
+    pub(crate) fn record_read(&self, bytes: usize) {
         self.read.fetch_add(bytes, Ordering::Relaxed);
     }
 
@@ -96,10 +96,10 @@ mod tests {
         let (wakes, intake) = (Arc::new(WakeCounter::default()), Arc::new(Intake::default()));
         let waker = wakes.clone().into();
         let cx = &Context::from_waker(&waker);
-        intake.note_read(TURN - 1);
+        intake.record_read(TURN - 1);
         let (first, second) = (intake.accept(), intake.accept());
         assert!(intake.may_read(cx));
-        intake.note_read(1);
+        intake.record_read(1);
         drop(first);
         intake.try_next_turn();
         assert!(!intake.may_read(cx));
@@ -115,7 +115,7 @@ mod tests {
         let (wakes, intake) = (Arc::new(WakeCounter::default()), Intake::default());
         let waker = wakes.clone().into();
         let cx = &Context::from_waker(&waker);
-        intake.note_read(TURN);
+        intake.record_read(TURN);
         assert!(!intake.may_read(cx));
         assert_eq!(wakes.count(), 1);
         assert!(!intake.may_read(cx), "the library reads again after each call that it accepts");

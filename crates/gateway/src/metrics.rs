@@ -242,7 +242,7 @@ impl RpcMetrics {
     }
 
     /// Records a completed call.
-    pub(crate) fn note(&self, took: Duration, error: Option<tonic::Code>) {
+    pub(crate) fn record(&self, took: Duration, error: Option<tonic::Code>) {
         if let Some(requests) = &self.requests {
             requests.inc();
         }

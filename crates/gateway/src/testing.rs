@@ -70,7 +70,7 @@ impl SleepingCall {
 impl Drop for SleepingCall {
     fn drop(&mut self) {
         if self.stays.is_none_or(|from| Instant::now() < from) {
-            skipping::note(|skipping| skipping.end_sleep(self.sleeper, counted()));
+            skipping::record(|skipping| skipping.end_sleep(self.sleeper, counted()));
         }
     }
 }

@@ -77,7 +77,7 @@ impl Migration {
     /// Explains a run that is open on the old server, although it has begun here.
     pub(crate) async fn on_both_servers(&self, member: &Member) -> Result<String> {
         let here = Source { remote: &self.to, namespace: &self.namespace };
-        let ending = found(here.look(&member.execution, None).await)?.and_then(|run| run.ending);
+        let ending = found(here.inspect(&member.execution, None).await)?.and_then(|run| run.ending);
         Ok(match ending {
             Some(Ending::Moved(_)) => format!(
                 "it came from {0}, which still has its terminated run: delete the run {1} on {0}, and repeat the command",

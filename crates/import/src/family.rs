@@ -28,10 +28,10 @@ impl Source<'_> {
 
     /// Finds the first member of a run's family: no parent in this namespace waits for that one.
     pub(crate) async fn top(&self, execution: &WorkflowExecution) -> Result<Member> {
-        let mut top = self.look(execution, None).await?;
+        let mut top = self.inspect(execution, None).await?;
         while let Some(mut parent) = self.waiting_parent(&top).await? {
             if parent.ending == Some(Ending::ByParent) {
-                parent = self.look(&parent.execution, None).await?;
+                parent = self.inspect(&parent.execution, None).await?;
             }
             if !matches!(parent.there, There::Open | There::Ended) {
                 break;
@@ -100,7 +100,7 @@ impl Source<'_> {
         pending: &PendingChildExecutionInfo,
     ) -> Result<Option<Member>> {
         let look = async |run_id: &str| {
-            found(self.look(&execution(&pending.workflow_id, run_id), None).await)
+            found(self.inspect(&execution(&pending.workflow_id, run_id), None).await)
         };
         let latest = look("").await?.filter(|latest| latest.is_child(pending, parent));
         if pending.run_id.is_empty() {
@@ -130,9 +130,9 @@ impl Source<'_> {
             let namespace = described.namespace_info.unwrap_or_default().name;
             let remote = self.remote.of(&namespace);
             let source = Source { remote: &remote, namespace: &namespace };
-            let mut parent = source.look(named, None).await?;
+            let mut parent = source.inspect(named, None).await?;
             while let Some(next) = parent.next_run.as_ref().filter(|_| parent.is_reset) {
-                parent = source.look(&parent.sibling(next), None).await?;
+                parent = source.inspect(&parent.sibling(next), None).await?;
             }
             Ok(parent.there == There::Open && parent.pending_child(child).is_some())
         };
@@ -156,7 +156,7 @@ impl Source<'_> {
             return Ok(());
         }
         for _ in 0..QUIET_TRIES {
-            let now = self.look(&child.execution, None).await?;
+            let now = self.inspect(&child.execution, None).await?;
             let extended = now.description.workflow_extended_info.as_ref();
             let is_cancelled = policy == Some(ParentClosePolicy::RequestCancel)
                 && extended.is_some_and(|info| info.cancel_requested);

@@ -86,7 +86,7 @@ impl Migration {
         if let Some(run) = runs.iter().find(|run| run.standing(false) == on_both)
             && !has_ended(&runs)
             // The family may have moved since it was read.
-            && self.source().look(&run.member.execution, None).await?.there == There::Open
+            && self.source().inspect(&run.member.execution, None).await?.there == There::Open
         {
             let why = self.on_both_servers(&run.member).await?;
             return Err(about(&run.member, Error::Invalid(why)));
@@ -244,7 +244,7 @@ impl Migration {
         let mut reader = HistoryReader::new(&self.from, &self.namespace, execution);
         let (mut last, mut requests) = (Vec::new(), Requests::default());
         while let Some(page) = reader.next().await? {
-            page.iter().for_each(|event| requests.note(event));
+            page.iter().for_each(|event| requests.record(event));
             if !page.is_empty() {
                 let page = std::mem::replace(&mut last, page);
                 here = self.target().send(execution, here, page, is_closed).await?;
@@ -263,7 +263,7 @@ impl Migration {
             self.target().order(&run.member.execution, ImportOrder::Discard).await?;
         }
         let next = run.member.sibling(&run.member.next_run.clone().unwrap_or_default());
-        run.member = self.source().look(&next, run.member.parent).await?;
+        run.member = self.source().inspect(&next, run.member.parent).await?;
         run.here = self.target().order(&run.member.execution, ImportOrder::Look).await?;
         run.requests = None;
         Ok(())

@@ -78,7 +78,7 @@ impl Migration {
     async fn has_moved(&self, here: &WorkflowExecutionInfo) -> Result<bool> {
         let latest = here.execution.clone().unwrap_or_default();
         let source = self.source();
-        if let Some(there) = found(source.look(&latest, None).await)? {
+        if let Some(there) = found(source.inspect(&latest, None).await)? {
             return Ok(there.there == There::Ended);
         }
         if self.is_listed(&latest.workflow_id, |run| run.there == There::Ended).await? {
@@ -99,7 +99,7 @@ impl Migration {
         let query = lists::with_status(&runs_of(id), "Terminated");
         for run in lists::all(&self.from, &self.namespace, &query).await? {
             let run = run.execution.unwrap_or_default();
-            if found(self.source().look(&run, None).await)?.as_ref().is_some_and(&is_wanted) {
+            if found(self.source().inspect(&run, None).await)?.as_ref().is_some_and(&is_wanted) {
                 return Ok(true);
             }
         }

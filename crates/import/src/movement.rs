@@ -46,12 +46,12 @@ struct Movement {
 }
 
 impl Migration {
-    /// Moves all selected runs and the settings that they need, and compares both servers. `tell` gets the report now
+    /// Moves all selected runs and the settings that they need, and compares both servers. `progress` gets the report now
     /// and then.
     ///
     /// # Errors
     /// If a server does not answer, or refuses the caller. The command can be repeated.
-    pub async fn run(&self, selection: &Selection, tell: impl Fn(&Report)) -> Result<Report> {
+    pub async fn run(&self, selection: &Selection, progress: impl Fn(&Report)) -> Result<Report> {
         let began = Instant::now();
         let mut report = self.settings(false).await?;
         let movement = Movement {
@@ -63,7 +63,7 @@ impl Migration {
         };
         let move_one = async |run: WorkflowExecution| {
             self.move_one(run, &movement).await?;
-            tell(&movement.report.lock());
+            progress(&movement.report.lock());
             Ok(())
         };
         // A copy that another run has superseded goes before its relatives ask for its workflow ID.
@@ -91,7 +91,7 @@ impl Migration {
 
         let ended_last = std::mem::take(&mut *movement.ended_last.lock());
         self.await_listed_as_ended(ended_last).await?;
-        let verification = Verification::new(self, Purpose::Move, report, &tell);
+        let verification = Verification::new(self, Purpose::Move, report, &progress);
         let selected = movement.selected.as_ref().map(|runs| std::mem::take(&mut *runs.lock()));
         verification.compare_listed(selection, selected.unwrap_or_default(), began).await?;
         for _ in 0..ROUNDS_MAX {
@@ -107,7 +107,7 @@ impl Migration {
         }
         verification.finish(selection).await?;
         if selection.closed {
-            self.copy_closed(&selection.query, report, &tell).await?;
+            self.copy_closed(&selection.query, report, &progress).await?;
         }
         Ok(movement.report.into_inner())
     }
@@ -205,7 +205,7 @@ impl Migration {
         &self,
         query: &str,
         report: &Mutex<Report>,
-        tell: &impl Fn(&Report),
+        progress: &impl Fn(&Report),
     ) -> Result<()> {
         let query = lists::closed(query);
         let mut token = Bytes::new();
@@ -220,7 +220,7 @@ impl Migration {
                     }
                     Ok(is_new) => report.lock().closed += u64::from(is_new),
                 }
-                tell(&report.lock());
+                progress(&report.lock());
             }
             token = next;
             if token.is_empty() {
@@ -234,7 +234,7 @@ impl Migration {
         if here.is_here && here.stage() != ImportStage::Arriving {
             return Ok(false);
         }
-        let member = self.source().look(run, None).await?;
+        let member = self.source().inspect(run, None).await?;
         // The workflow goes on here, or did.
         if member.there == There::Ended || member.is_ended_twin() {
             return Ok(false);

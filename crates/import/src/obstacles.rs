@@ -66,7 +66,7 @@ pub(crate) struct Requests {
 
 impl Requests {
     /// Takes the next event of the history.
-    pub(crate) fn note(&mut self, event: &HistoryEvent) {
+    pub(crate) fn record(&mut self, event: &HistoryEvent) {
         let receiver = match &event.attributes {
             Some(Attributes::SignalExternalWorkflowExecutionInitiatedEventAttributes(a)) => {
                 &a.workflow_execution

@@ -46,14 +46,14 @@ impl Migration {
     ///
     /// # Errors
     /// If a server does not answer, or refuses the caller.
-    pub async fn plan(&self, selection: &Selection, tell: impl Fn(&Report)) -> Result<Report> {
+    pub async fn plan(&self, selection: &Selection, progress: impl Fn(&Report)) -> Result<Report> {
         let begin = Instant::now();
         let mut report = self.settings(true).await?;
         let held = self.hold_schedules(selection, true, &mut report).await?;
         let findings = Mutex::new(Findings { report, known: HashSet::new() });
         let plan_one = async |run: WorkflowExecution| {
             self.plan_one(run, &held, &findings).await?;
-            tell(&findings.lock().report);
+            progress(&findings.lock().report);
             Ok(())
         };
         lists::for_each_open(&self.from, &self.namespace, &selection.query, &plan_one).await?;
@@ -61,7 +61,7 @@ impl Migration {
             findings.lock().report.closed = self.count_closed(&selection.query).await?;
         }
         let mut report = findings.into_inner().report;
-        self.note_workers(&mut report.task_queues).await?;
+        self.find_workers(&mut report.task_queues).await?;
         report.seconds = begin.elapsed().as_secs().saturating_mul(MOVE_FACTOR) + 1;
         Ok(report)
     }
@@ -103,7 +103,7 @@ impl Migration {
                     report.refuse(&execution.workflow_id, &execution.run_id, error.to_string());
                 }
                 Ok(Some(_)) => {
-                    note(report, member);
+                    count_run(report, member);
                     report.relatives += u64::from(execution.run_id != run.run_id);
                 }
                 Ok(None) => {}
@@ -180,7 +180,7 @@ impl Migration {
     }
 
     /// Finds out which task queues still have workers on the old server.
-    async fn note_workers(&self, queues: &mut BTreeMap<String, QueueReport>) -> Result<()> {
+    async fn find_workers(&self, queues: &mut BTreeMap<String, QueueReport>) -> Result<()> {
         for (name, queue) in queues.iter_mut() {
             for kind in [TaskQueueType::Workflow, TaskQueueType::Activity] {
                 let request = api::DescribeTaskQueueRequest {
@@ -198,7 +198,7 @@ impl Migration {
 }
 
 /// Counts a run that can move.
-fn note(report: &mut Report, member: &Member) {
+fn count_run(report: &mut Report, member: &Member) {
     report.runs += 1;
     report.started_activities += obstacles::started_activities(&member.description);
     let name = member.info().map(|info| info.task_queue.clone()).unwrap_or_default();

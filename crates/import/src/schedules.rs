@@ -136,7 +136,7 @@ impl Migration {
         else {
             return Ok(there);
         };
-        match self.new_schedules().look(id).await?.and_then(|copy| copy.import) {
+        match self.new_schedules().snapshot(id).await?.and_then(|copy| copy.import) {
             None => Ok(None),
             // This cluster was restored from a backup of that one.
             Some(import) if import.stage == ScheduleStage::Begun => Ok(there),

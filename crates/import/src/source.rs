@@ -156,12 +156,12 @@ impl Source<'_> {
     }
 
     /// Looks at a run. `parent` is the number of its parent in the family.
-    pub(crate) async fn look(
+    pub(crate) async fn inspect(
         &self,
         execution: &WorkflowExecution,
         parent: Option<usize>,
     ) -> Result<Member> {
-        let mut member = Member { parent, ..self.look_alone(execution).await? };
+        let mut member = Member { parent, ..self.inspect_alone(execution).await? };
         // The end of a parent ends its children, and theirs.
         let mut above: Option<Member> = None;
         while above.as_ref().unwrap_or(&member).ending == Some(Ending::ByParent) {
@@ -181,7 +181,7 @@ impl Source<'_> {
 
     /// True if a run closed by itself, and another one has its workflow ID now.
     pub(crate) async fn is_superseded(&self, execution: &WorkflowExecution) -> Result<bool> {
-        let run = self.look(execution, None).await?;
+        let run = self.inspect(execution, None).await?;
         Ok(match run.there {
             There::Open | There::Ended => false,
             There::Continued => true,
@@ -191,7 +191,7 @@ impl Source<'_> {
     }
 
     /// Looks at a run, without asking what closed its parent.
-    async fn look_alone(&self, execution: &WorkflowExecution) -> Result<Member> {
+    async fn inspect_alone(&self, execution: &WorkflowExecution) -> Result<Member> {
         let mut member = self.described(execution).await?;
         if member.there == There::Open {
             return Ok(member);
@@ -260,16 +260,16 @@ impl Source<'_> {
         if self.foreign_namespace_id(child).await?.is_some() {
             return Ok(None);
         }
-        let mut parent = found(self.look_alone(named).await)?;
+        let mut parent = found(self.inspect_alone(named).await)?;
         let mut is_missing = parent.is_none();
         while let Some(reset) = parent.take_if(|parent| parent.is_reset) {
             let next = reset.sibling(&reset.next_run.clone().unwrap_or_default());
-            parent = found(self.look_alone(&next).await)?;
+            parent = found(self.inspect_alone(&next).await)?;
             is_missing = parent.is_none();
         }
         // A run that was reset expires before the one that replaces it.
         if is_missing {
-            parent = found(self.look_alone(&execution(&named.workflow_id, "")).await)?;
+            parent = found(self.inspect_alone(&execution(&named.workflow_id, "")).await)?;
         }
         Ok(parent.filter(|parent| parent.pending_child(child).is_some()))
     }
@@ -294,7 +294,7 @@ impl Source<'_> {
             ..Default::default()
         };
         if found(self.remote.terminate_workflow_execution(request).await)?.is_none() {
-            return self.look(&run.execution, run.parent).await;
+            return self.inspect(&run.execution, run.parent).await;
         }
         let there = if matches!(ending, Ending::Moved(_)) { There::Ended } else { There::Closed };
         let ended = self.described(&run.execution).await?;

@@ -40,7 +40,7 @@ impl Migration {
     ///
     /// # Errors
     /// If a server does not answer, or refuses the caller. The command can be repeated.
-    pub async fn undo(&self, selection: &Selection, tell: impl Fn(&Report)) -> Result<Report> {
+    pub async fn undo(&self, selection: &Selection, progress: impl Fn(&Report)) -> Result<Report> {
         if selection.depends_on_end() && !selection.query.contains("Terminated") {
             return Err(Error::Invalid(
                 "the old server lists moved workflows as terminated: \
@@ -77,7 +77,7 @@ impl Migration {
                     }
                 }
             }
-            tell(&report);
+            progress(&report);
             Ok(())
         };
         let (from, namespace) = (&self.from, &self.namespace);
@@ -87,7 +87,7 @@ impl Migration {
         lists::for_each_open(from, namespace, &selection.query, &give_back).await?;
         let ended = lists::with_status(&selection.query, "Terminated");
         lists::for_each(from, namespace, &ended, &give_back).await?;
-        self.audit(selection, &report, &tell).await?;
+        self.audit(selection, &report, &progress).await?;
         Ok(report.into_inner())
     }
 
@@ -104,7 +104,7 @@ impl Migration {
         if !matches!(stage, ImportStage::Arriving | ImportStage::Ready | ImportStage::Begun) {
             return Ok(GivenBack::No);
         }
-        let member = self.source().look(run, None).await?;
+        let member = self.source().inspect(run, None).await?;
         self.check_destination(&[(&member, stage)]).await?;
         let has_relatives = !member.description.pending_children.is_empty()
             || self.source().top(run).await?.execution != *run;
@@ -139,7 +139,7 @@ impl Migration {
             // The reset may have happened. The next command finds out.
             Err(error) if !error.is_definite() => Err(error),
             Err(error) => {
-                if self.source().look(run, None).await?.there == There::Continued {
+                if self.source().inspect(run, None).await?.there == There::Continued {
                     // Another command has reset it.
                     self.target().order(run, ImportOrder::Discard).await?;
                     return Ok(GivenBack::Discarded);
@@ -183,7 +183,7 @@ impl Migration {
         {
             return Err(Error::Invalid(why));
         }
-        let latest = self.source().look(&member.sibling(""), None).await?.execution;
+        let latest = self.source().inspect(&member.sibling(""), None).await?.execution;
         if latest != member.execution {
             let twin = latest.run_id;
             return Err(Error::Invalid(format!("it has the twin {twin} on the old server")));

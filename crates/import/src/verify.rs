@@ -30,7 +30,7 @@ pub(crate) struct Verification<'v, T> {
     migration: &'v Migration,
     purpose: Purpose,
     report: &'v Mutex<Report>,
-    tell: &'v T,
+    progress: &'v T,
     /// Runs that were compared. Each takes 16 bytes.
     seen: Mutex<HashSet<Uuid>>,
     /// Later runs of the workflow IDs that were compared. Lists may not have them yet.
@@ -48,9 +48,13 @@ impl Migration {
     ///
     /// # Errors
     /// If a server does not answer, or refuses the caller.
-    pub async fn verify(&self, selection: &Selection, tell: impl Fn(&Report)) -> Result<Report> {
+    pub async fn verify(
+        &self,
+        selection: &Selection,
+        progress: impl Fn(&Report),
+    ) -> Result<Report> {
         let report = Mutex::new(Report { namespace: self.namespace.clone(), ..Report::default() });
-        self.audit(selection, &report, &tell).await?;
+        self.audit(selection, &report, &progress).await?;
         Ok(report.into_inner())
     }
 
@@ -58,9 +62,9 @@ impl Migration {
         &self,
         selection: &Selection,
         report: &Mutex<Report>,
-        tell: &impl Fn(&Report),
+        progress: &impl Fn(&Report),
     ) -> Result<()> {
-        let verification = Verification::new(self, Purpose::Audit, report, tell);
+        let verification = Verification::new(self, Purpose::Audit, report, progress);
         verification.compare_listed(selection, Vec::new(), Instant::now()).await?;
         verification.finish(selection).await
     }
@@ -79,10 +83,10 @@ impl<'v, T: Fn(&Report)> Verification<'v, T> {
         migration: &'v Migration,
         purpose: Purpose,
         report: &'v Mutex<Report>,
-        tell: &'v T,
+        progress: &'v T,
     ) -> Self {
         let (seen, later_runs, leftovers) = Default::default();
-        Self { migration, purpose, report, tell, seen, later_runs, leftovers }
+        Self { migration, purpose, report, progress, seen, later_runs, leftovers }
     }
 
     /// Compares the selected runs that began before `since`, and `others`.
@@ -177,7 +181,7 @@ impl<'v, T: Fn(&Report)> Verification<'v, T> {
                 Finding::Warning(why) => report.warn(&run, why),
             }
         }
-        (self.tell)(&report);
+        (self.progress)(&report);
     }
 
     async fn compare_family(&self, run: WorkflowExecution) -> Result<()> {

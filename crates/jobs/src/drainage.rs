@@ -54,7 +54,7 @@ impl<R: Rpcs> Drainage<R> {
                         continue;
                     }
                     let was_drained = version.drainage.map(|drainage| drainage.is_drained);
-                    let looked = self.look(&namespace.name, name, build_id, was_drained).await;
+                    let looked = self.reconcile(&namespace.name, name, build_id, was_drained).await;
                     if let Err(error) = looked {
                         debug!(deployment = name.name, build_id, error, "looked at again later");
                     }
@@ -63,7 +63,7 @@ impl<R: Rpcs> Drainage<R> {
         }
     }
 
-    async fn look(
+    async fn reconcile(
         &self,
         namespace: &str,
         name: &DeploymentName,

@@ -77,7 +77,7 @@ impl NamespaceCleaner {
             }
             if looked_back.elapsed() >= LOOK_BACK {
                 looked_back = Instant::now();
-                if let Err(error) = self.look_back().await {
+                if let Err(error) = self.sweep_removed().await {
                     debug!(%error, "removed namespaces cannot be checked now");
                 }
             }
@@ -105,7 +105,7 @@ impl NamespaceCleaner {
     }
 
     /// Deletes late runs of removed namespaces. Forgets namespaces that were removed long ago.
-    async fn look_back(&self) -> Result<()> {
+    async fn sweep_removed(&self) -> Result<()> {
         let buried = self.meta.snapshot().buried.clone();
         let now = now();
         let mut old = Vec::new();

@@ -93,12 +93,12 @@ pub fn refuse(connection: TcpStream, places: usize) {
     }
     tokio::spawn(async move {
         // A client that does not read misses the reason.
-        let _ = tokio::time::timeout(HEAR_MAX, tell(connection, &reason)).await;
+        let _ = tokio::time::timeout(HEAR_MAX, send_refusal(connection, &reason)).await;
         TOLD.fetch_sub(1, Ordering::Relaxed);
     });
 }
 
-async fn tell(mut connection: TcpStream, reason: &str) -> io::Result<()> {
+async fn send_refusal(mut connection: TcpStream, reason: &str) -> io::Result<()> {
     connection.write_all(&goaway(reason)).await?;
     connection.shutdown().await?;
     // Read what the client has sent. With unread data, the system would discard the reason.

@@ -116,8 +116,8 @@ impl Tls {
     }
 
     /// Counts and logs a client that has to show a certificate, and does not.
-    pub fn note_no_certificate(&self) {
-        failure::no_certificate().note(self.side, None);
+    pub fn record_no_certificate(&self) {
+        failure::no_certificate().record(self.side, None);
     }
 
     /// Loads new files when they change, for ever. Ignores an invalid pair, and logs why. Also logs when the
@@ -126,12 +126,12 @@ impl Tls {
         let mut watch = FileWatch::new(self.files.read());
         let mut validity = ValidityWatch::default();
         loop {
-            self.note_validity(&mut validity);
+            self.report_validity(&mut validity);
             sleep(LOOK).await;
             let files = self.files.clone();
             // A slow disk would block.
             let Ok(found) = tokio::task::spawn_blocking(move || files.read()).await else { return };
-            let Some(news) = watch.look(found) else { continue };
+            let Some(news) = watch.observe(found) else { continue };
             let certificate = self.files.certificate.display();
             match news.and_then(|contents| TlsCredentials::new(&self.files, &contents)) {
                 Ok(loaded) => {
@@ -147,13 +147,13 @@ impl Tls {
         }
     }
 
-    fn note_validity(&self, watch: &mut ValidityWatch) {
+    fn report_validity(&self, watch: &mut ValidityWatch) {
         let Some(validity) = self.loaded.load().validity else { return };
         let now = validity::now();
         let days_left = validity.days_left(now);
         metrics::days_left(self.side.as_str(), days_left);
         let (certificate, days_left) = (self.files.certificate.display(), days_left.round());
-        match watch.look(now, validity) {
+        match watch.observe(now, validity) {
             Some(ValidityState::NotYet) => {
                 warn!(%certificate, "the certificate is not valid yet: others refuse this node");
             }
@@ -178,7 +178,7 @@ impl Tls {
         if let Err(error) = &accepted
             && let Some(failure) = TlsFailure::of_handshake(error)
         {
-            failure.note(self.side, from);
+            failure.record(self.side, from);
         }
         accepted
     }
@@ -319,7 +319,7 @@ impl ClientCertVerifier for CurrentCredentials {
         if let (Some(side), Err(error)) = (self.http, &verified)
             && let Some(failure) = TlsFailure::of(error)
         {
-            failure.note(side, None);
+            failure.record(side, None);
         }
         verified
     }

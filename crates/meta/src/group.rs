@@ -166,7 +166,7 @@ impl MetaGroup {
         let question = wire::to_bytes(&MetaQuestion::Rows(index, from));
         let (peers, inputs) = (self.peers.clone(), self.inputs.clone());
         tokio::spawn(async move {
-            let page = match peers.ask(node, Topic::Meta, question, PAGE_MAX).await {
+            let page = match peers.request(node, Topic::Meta, question, PAGE_MAX).await {
                 Ok(answer) => wire::from_bytes::<Result<Page>>(&answer)
                     .unwrap_or_else(|e| Err(Error::internal(e.to_string()))),
                 Err(error) => Err(Error::unavailable(error.to_string())),

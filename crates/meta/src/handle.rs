@@ -189,7 +189,7 @@ impl MetaHandle {
     pub async fn caught_up_of(&self, nodes: &BTreeSet<u64>) -> BTreeSet<u64> {
         let question = wire::to_bytes(&MetaQuestion::See(self.standing.borrow().applied));
         let asked = nodes.iter().filter(|node| **node != self.peers.me()).map(async |node| {
-            let answer = self.peers.ask(*node, Topic::Meta, question.clone(), SEEN_MAX).await;
+            let answer = self.peers.request(*node, Topic::Meta, question.clone(), SEEN_MAX).await;
             answer.is_ok().then_some(*node)
         });
         futures::future::join_all(asked).await.into_iter().flatten().collect()
@@ -204,7 +204,7 @@ impl MetaHandle {
         let change = Change::Join(peers.me(), dir, address.to_owned(), None);
         let question = wire::to_bytes(&MetaQuestion::Change(change));
         for node in founded {
-            let answer = peers.ask(*node, Topic::Meta, question.clone(), CHANGE_MAX).await;
+            let answer = peers.request(*node, Topic::Meta, question.clone(), CHANGE_MAX).await;
             let Ok(answer) = answer else { continue };
             match wire::from_bytes::<Result<u64>>(&answer) {
                 Ok(Ok(_)) => return Ok(()),
@@ -286,8 +286,8 @@ impl MetaHandle {
         if !self.peers.is_alone() {
             let question = wire::to_bytes(&MetaQuestion::See(index));
             let others = self.peers.standings().into_keys();
-            let seen =
-                others.map(|node| self.peers.ask(node, Topic::Meta, question.clone(), SEEN_MAX));
+            let seen = others
+                .map(|node| self.peers.request(node, Topic::Meta, question.clone(), SEEN_MAX));
             // Unreachable nodes see the change later.
             let _ = futures::future::join_all(seen).await;
         }
@@ -332,7 +332,7 @@ impl MetaHandle {
 
     async fn decide_there(&self, leader: u64, change: &Change) -> Result<u64> {
         let question = wire::to_bytes(&MetaQuestion::Change(change.clone()));
-        let answer = self.peers.ask(leader, Topic::Meta, question, CHANGE_MAX).await;
+        let answer = self.peers.request(leader, Topic::Meta, question, CHANGE_MAX).await;
         let answer = answer.map_err(|e| match e {
             AskError::NotAsked(_) => Error::Moved { shard: ShardId(0), leader: 0 },
             AskError::Unknown(reason) => Error::unavailable(reason),

@@ -120,7 +120,7 @@ impl Service for NodeServices {
         }
     }
 
-    fn ask(&self, topic: Topic, question: Bytes) -> BoxFuture<'static, RawAnswer> {
+    fn answer(&self, topic: Topic, question: Bytes) -> BoxFuture<'static, RawAnswer> {
         match topic {
             Topic::Shards => {
                 answer(&self.shards, |part| async move { part.answer(question).await })

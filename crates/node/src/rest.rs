@@ -26,7 +26,7 @@ pub(crate) async fn rest(config: &Config, data: &DataDir, drill: &Drill) {
             sleep(LOOK).await;
             for node in peers.standings().into_keys() {
                 let question = wire::to_bytes(&DrillQuestion::Look(drill.id));
-                let answer = peers.ask(node, Topic::Drills, question, LOOK).await;
+                let answer = peers.request(node, Topic::Drills, question, LOOK).await;
                 let said = answer.ok().and_then(|raw| wire::from_bytes::<DrillAnswer>(&raw).ok());
                 if said == Some(DrillAnswer::Over) {
                     return;

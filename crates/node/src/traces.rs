@@ -172,7 +172,7 @@ impl Collector {
         runtime.block_on(posted).map_err(|e| e.to_string())
     }
 
-    fn note(&self, trouble: String) {
+    fn log_trouble(&self, trouble: String) {
         let mut last = self.trouble.lock();
         if !trouble.is_empty() && trouble != *last {
             warn!(
@@ -197,7 +197,7 @@ impl Drop for Collector {
 impl HttpClient for Collector {
     async fn send_bytes(&self, request: Request<Bytes>) -> Result<Response<Bytes>, HttpError> {
         let answer = self.post(request);
-        self.note(match &answer {
+        self.log_trouble(match &answer {
             Ok(answer) if answer.status().is_success() => String::new(),
             Ok(answer) => format!("the collector answers with the status {}", answer.status()),
             Err(reason) => reason.clone(),

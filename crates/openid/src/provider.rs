@@ -132,7 +132,7 @@ impl IdentityProvider {
             ("redirect_uri", callback),
             ("code_verifier", &begun.verifier()),
         ];
-        Ok((self.ask(&found, &fields).await?, found.issuer))
+        Ok((self.request_tokens(&found, &fields).await?, found.issuer))
     }
 
     /// Gets new tokens for a refresh token.
@@ -144,7 +144,7 @@ impl IdentityProvider {
         // The provider uses the token up even if this tab closes, so the answer must reach the next one.
         let renewed = tokio::spawn(async move {
             let fields = [("grant_type", "refresh_token"), ("refresh_token", refresh.as_str())];
-            let renew = async { this.ask(&this.discovery().await?, &fields).await };
+            let renew = async { this.request_tokens(&this.discovery().await?, &fields).await };
             this.0.renewals.once(&refresh, renew).await
         });
         renewed.await.map_err(|e| SignInError::Unavailable(e.to_string()))?
@@ -178,7 +178,7 @@ impl IdentityProvider {
             Discovery::read(&document, issuer).map_err(SignInError::Settings)
         };
         let mut discovery = read.await;
-        self.note(&discovery);
+        self.log_trouble(&discovery);
         if let (Err(_), Some(Found { discovery: Ok(former), .. })) = (&discovery, &*known) {
             discovery = Ok(former.clone());
         }
@@ -187,18 +187,18 @@ impl IdentityProvider {
     }
 
     /// Asks the provider for tokens.
-    async fn ask(
+    async fn request_tokens(
         &self,
         found: &Discovery,
         fields: &[(&str, &str)],
     ) -> Result<ProviderTokens, SignInError> {
         let _place = self.0.places.try_acquire().map_err(|_| SignInError::Busy)?;
-        let answer = self.ask_now(found, fields).await;
-        self.note(&answer);
+        let answer = self.send_token_request(found, fields).await;
+        self.log_trouble(&answer);
         answer
     }
 
-    async fn ask_now(
+    async fn send_token_request(
         &self,
         found: &Discovery,
         fields: &[(&str, &str)],
@@ -228,7 +228,7 @@ impl IdentityProvider {
     }
 
     /// Logs what an operator has to mend, once.
-    fn note<T>(&self, outcome: &Result<T, SignInError>) {
+    fn log_trouble<T>(&self, outcome: &Result<T, SignInError>) {
         let mut trouble = self.0.trouble.lock().unwrap_or_else(PoisonError::into_inner);
         match outcome {
             Ok(_) => trouble.clear(),

@@ -33,7 +33,7 @@ pub trait Service: Send + Sync + 'static {
     /// Takes log messages of another node. Must not block.
     fn log(&self, batch: Bytes);
     /// Answers a question. The future is dropped if the asking node gives up.
-    fn ask(&self, topic: Topic, question: Bytes) -> BoxFuture<'static, RawAnswer>;
+    fn answer(&self, topic: Topic, question: Bytes) -> BoxFuture<'static, RawAnswer>;
 }
 
 #[derive(Clone)]
@@ -163,7 +163,7 @@ impl Conversation {
         for frame in self.incoming.whole(frames) {
             match (frame.kind(), Topic::of(frame.topic)) {
                 (FrameKind::Question, Some(topic)) => {
-                    self.answering.begin(frame.id, self.handler.service.ask(topic, frame.body));
+                    self.answering.begin(frame.id, self.handler.service.answer(topic, frame.body));
                 }
                 (FrameKind::Question, None) => {
                     self.answering.begin(frame.id, async { Err("unknown topic".to_owned()) });
@@ -208,7 +208,7 @@ impl peers_server::Peers for Handler {
         let Some(Topic::Meta) = Topic::of(topic) else {
             return Err(Status::unimplemented("only the meta group answers here"));
         };
-        match self.service.ask(Topic::Meta, body).await {
+        match self.service.answer(Topic::Meta, body).await {
             Ok(body) => Ok(Response::new(Envelope { topic, body })),
             Err(reason) => Err(Status::failed_precondition(reason)),
         }

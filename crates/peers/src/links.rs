@@ -474,7 +474,7 @@ impl Peers {
     ///
     /// # Errors
     /// If there is no answer: see [`AskError`].
-    pub async fn ask(
+    pub async fn request(
         &self,
         to: u64,
         topic: Topic,

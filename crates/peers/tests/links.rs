@@ -38,7 +38,7 @@ impl Service for Mirror {
         let _ = self.0.send(batch);
     }
 
-    fn ask(&self, _: Topic, question: Bytes) -> BoxFuture<'static, RawAnswer> {
+    fn answer(&self, _: Topic, question: Bytes) -> BoxFuture<'static, RawAnswer> {
         Box::pin(async { Ok(question) })
     }
 }
@@ -99,7 +99,7 @@ async fn relay(to: SocketAddr) -> (String, Arc<AtomicUsize>) {
 async fn exchange(from: &Peers, to: &mut TestNode) {
     let (other, long) = (to.peers.me(), Bytes::from(vec![7; 3 << 20]));
     let answer = loop {
-        match from.ask(other, Topic::Shards, long.clone(), LONG).await {
+        match from.request(other, Topic::Shards, long.clone(), LONG).await {
             Err(AskError::NotAsked(_)) => sleep(LOOK).await,
             answer => break answer,
         }
@@ -196,7 +196,7 @@ async fn a_log_that_hangs_stops_no_questions_and_gets_its_messages_afterwards() 
             one.peers.send(2, Bytes::from_static(b"b"));
             sleep(LOOK).await;
         }
-        while one.peers.ask(2, Topic::Shards, Bytes::new(), LONG).await.is_err() {
+        while one.peers.request(2, Topic::Shards, Bytes::new(), LONG).await.is_err() {
             sleep(LOOK).await;
         }
     };

@@ -43,7 +43,7 @@ pub struct Placement {
 }
 
 /// Updates a node's routes from the meta group's placement.
-pub fn tell_routes(routes: &Routes, snapshot: &Snapshot) {
+pub fn update_routes(routes: &Routes, snapshot: &Snapshot) {
     routes.set_added(snapshot.added.clone());
     routes.set_renewed(snapshot.renewed.clone());
     routes.set_placed(snapshot.placements.clone());
@@ -51,7 +51,7 @@ pub fn tell_routes(routes: &Routes, snapshot: &Snapshot) {
 
 /// Updates the slot map of the shards. Starts pending moves only if `is_news`: slots that moved and have moved
 /// back since must not move again.
-pub fn tell_slots(shards: &Shards, snapshot: &Snapshot, is_news: bool) {
+pub fn update_slots(shards: &Shards, snapshot: &Snapshot, is_news: bool) {
     if let Some(map) = &snapshot.slots {
         shards.set_slots(map, if is_news { snapshot.moves.clone() } else { Vec::new() });
     }
@@ -101,10 +101,10 @@ impl Placement {
     /// Applies the meta group's current placement to this node. True if nothing is left to do.
     pub async fn follow(&self) -> bool {
         let snapshot = self.meta.snapshot().clone();
-        tell_routes(&self.routes, &snapshot);
+        update_routes(&self.routes, &snapshot);
         let leader = self.meta.leader();
         let is_news = leader == self.peers.me() || self.peers.is_reachable(leader);
-        tell_slots(&self.shards, &snapshot, is_news);
+        update_slots(&self.shards, &snapshot, is_news);
         self.shards.tend().await
     }
 

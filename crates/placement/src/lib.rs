@@ -30,7 +30,7 @@ mod reconcile;
 mod restart;
 mod waits;
 
-pub use driver::{Placement, tell_routes, tell_slots};
+pub use driver::{Placement, update_routes, update_slots};
 pub use facts::{NodeFacts, PlacementAction, ShardFacts};
 pub use load::Loads;
 pub use plan::plan;

@@ -44,7 +44,7 @@ fn mutation(name: &str) -> Result<Mutation, String> {
         .ok_or_else(|| format!("none of {}", names()))
 }
 
-fn tell(report: &Report, arguments: &Arguments) {
+fn print_report(report: &Report, arguments: &Arguments) {
     for line in &report.lines {
         println!("{line}");
     }
@@ -77,7 +77,7 @@ fn main() -> ExitCode {
                 return (failed, done, counts);
             }
             let report = run(first + n, arguments.mutation, arguments.trace);
-            tell(&report, &arguments);
+            print_report(&report, &arguments);
             done += 1;
             failed += u64::from(!report.violations.is_empty());
             counts.add(&report.counts);

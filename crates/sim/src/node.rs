@@ -195,7 +195,7 @@ impl Mailboxes {
     /// Sends events of the log to a group's replica.
     fn report(&mut self, cx: &mut NodeContext<'_>, group: u32, events: Vec<LogEvent>) {
         if group == META {
-            return self.tell_meta(cx, MetaInput::News(events));
+            return self.send_to_meta(cx, MetaInput::News(events));
         }
         self.send(cx, Addr::Shard(group), MailboxMessage::Shard(Input::News(events)));
     }
@@ -440,7 +440,7 @@ impl NodeProcess {
             }
             NodeEvent::Broken { number, was_asked } => self.post.broken(cx, number, was_asked),
             NodeEvent::Gone(node) => self.post.gone(cx, node),
-            NodeEvent::AskAgain(number) => self.post.ask_again(cx, number),
+            NodeEvent::AskAgain(number) => self.post.retry_request(cx, number),
             NodeEvent::OfferSoft => {
                 for shard in self.shards.values_mut() {
                     shard.handle(&mut self.post, cx, Input::NodesChanged);
@@ -586,7 +586,7 @@ impl NodeProcess {
         let is_written = outcome.is_ok();
         self.rows_fail = !is_written;
         if id == META {
-            self.post.tell_meta(cx, MetaInput::CheckpointDone(is_written));
+            self.post.send_to_meta(cx, MetaInput::CheckpointDone(is_written));
             return is_written;
         }
         let done = Input::CheckpointDone {

@@ -397,7 +397,7 @@ impl Observations {
     }
 
     /// Records which worker version gets a task.
-    fn note_version(&mut self, by: Option<Version>, task: &StartedTask) {
+    fn record_version(&mut self, by: Option<Version>, task: &StartedTask) {
         let (execution, event, is_first) = match task {
             StartedTask::Workflow(task) => {
                 let task = &task.response;
@@ -427,7 +427,7 @@ impl Observations {
         self.now = sched.now;
         if let Some((queue, since, version)) = self.polls.remove(&poll) {
             if let Some(task) = task.as_ref().filter(|_| self.has_versions) {
-                self.note_version(version, task);
+                self.record_version(version, task);
             }
             if sched.now.since(since) > MATCHED_AFTER {
                 let (from, until) = (self.clock(since), self.clock(sched.now));

@@ -278,7 +278,7 @@ impl Simulation {
                 }
             }
             SimEvent::Wire { from, to, wire } => self.hear(from, to, *wire),
-            SimEvent::Look(node) => self.look(node),
+            SimEvent::Look(node) => self.update_view(node),
             SimEvent::Place => self.place(),
             SimEvent::List => self.list(),
             SimEvent::Compare => self.compare(),
@@ -410,7 +410,7 @@ impl Simulation {
     }
 
     /// Updates a node's view of the other nodes.
-    fn look(&mut self, node: u64) {
+    fn update_view(&mut self, node: u64) {
         let others = self.setup.nodes().into_iter();
         let view = View::of(others.filter(|other| *other == node || self.is_there(*other, node)));
         let (machine, mut cx) = self.at(node);

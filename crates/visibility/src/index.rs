@@ -412,7 +412,7 @@ fn sets_of<'a>(
 
 /// Returns the steps that a look at a record takes with this query. So a part of a search takes about the same time with
 /// any filter.
-fn look_steps(query: &Query) -> impl Fn(&Record) -> usize {
+fn steps_per_record(query: &Query) -> impl Fn(&Record) -> usize {
     let tests = query.tests();
     let texts = tests.iter().filter(|test| test.field.kind() == AttributeType::Text).count();
     let fixed = STEPS_PER_LOOK + tests.len() / TESTS_PER_STEP;
@@ -430,7 +430,8 @@ pub(crate) fn walk(
     mut visit: impl FnMut(Record) -> bool,
 ) -> Result<Option<SearchPosition>> {
     let Search { rows, prefix, namespace, query, .. } = search;
-    let (plan, names_queues, look_steps) = (search.plan(), query.names_queues(), look_steps(query));
+    let (plan, names_queues, look_steps) =
+        (search.plan(), query.names_queues(), steps_per_record(query));
     let primary = rows::primary(prefix, namespace);
     let mut sets = sets_of(search, &plan, wanted, &mut position)?;
     let has_records = sets.is_empty();

@@ -99,7 +99,7 @@ impl PageNodes {
         question: &PageQuestion,
     ) -> Result<T, AskError> {
         let answer =
-            self.peers.ask(node, Topic::Page, wire::to_bytes(question), ANSWER_MAX).await?;
+            self.peers.request(node, Topic::Page, wire::to_bytes(question), ANSWER_MAX).await?;
         wire::from_bytes(&answer).map_err(|e| AskError::Unknown(e.to_string()))
     }
 }

@@ -281,12 +281,12 @@ impl Courses {
     }
 
     /// Notes that a run is reset, so that no other of this workflow is.
-    pub fn note_reset(&mut self, key: &WorkflowKey) {
+    pub fn record_reset(&mut self, key: &WorkflowKey) {
         self.course(key).was_reset = true;
     }
 
     /// Notes a fault that the next event of the history is to name.
-    pub fn note(&mut self, key: &WorkflowKey, fault: InjectedFault) {
+    pub fn record_fault(&mut self, key: &WorkflowKey, fault: InjectedFault) {
         let untold = &mut self.course(key).untold;
         if !untold.contains(&fault) {
             untold.push(fault);
@@ -376,7 +376,7 @@ mod tests {
         let tasks: Vec<bool> = (0..4).map(|_| courses.task(&key).times_out).collect();
         assert_eq!(tasks, [true, false, true, false]);
         assert!(courses.task(&key).times_out && courses.task(&key).resets);
-        courses.note_reset(&key);
+        courses.record_reset(&key);
         assert!(!courses.task(&key).resets && !courses.task(&key).resets);
     }
 
@@ -415,8 +415,8 @@ mod tests {
     fn what_no_event_names_is_kept_until_one_does() {
         let mut courses = courses("none");
         let key = workflow("w");
-        courses.note(&key, InjectedFault::SlowCall);
-        courses.note(&key, InjectedFault::SlowCall);
+        courses.record_fault(&key, InjectedFault::SlowCall);
+        courses.record_fault(&key, InjectedFault::SlowCall);
         assert_eq!(courses.untold(&key), [InjectedFault::SlowCall]);
         assert!(courses.untold(&key).is_empty());
     }

@@ -89,13 +89,13 @@ impl DrillMember {
     }
 
     /// Asks a node, which may be this one.
-    pub(crate) async fn ask(&self, node: u64, question: DrillQuestion) -> DrillAnswer {
+    pub(crate) async fn request(&self, node: u64, question: DrillQuestion) -> DrillAnswer {
         let peers = &self.0.placement.peers;
         if node == peers.me() {
             return self.take(question);
         }
         let answer: Result<Bytes, _> =
-            peers.ask(node, Topic::Drills, wire::to_bytes(&question), ANSWER_MAX).await;
+            peers.request(node, Topic::Drills, wire::to_bytes(&question), ANSWER_MAX).await;
         let answer = answer.map_err(|e| e.to_string());
         let answer = answer.and_then(|raw| wire::from_bytes(&raw).map_err(|e| e.to_string()));
         answer.unwrap_or_else(DrillAnswer::Refused)
@@ -107,7 +107,7 @@ impl DrillMember {
     }
 
     /// Notes how a drill goes over which this node watches.
-    pub(crate) fn note(&self, drill: &Drill, progress: &DrillProgress) {
+    pub(crate) fn record_progress(&self, drill: &Drill, progress: &DrillProgress) {
         let (drill, progress) = (drill.clone(), progress.clone());
         *self.0.watched.lock() = Some(WatchedDrill { drill, progress, noted: Instant::now() });
     }

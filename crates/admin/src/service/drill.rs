@@ -92,7 +92,7 @@ pub(super) async fn start(
     let watch = DrillWatch { service: service.clone(), members: members(&cluster), drill };
     for node in &watch.members {
         let question = DrillQuestion::Join(watch.drill.clone());
-        let reason = match service.drills.ask(*node, question).await {
+        let reason = match service.drills.request(*node, question).await {
             DrillAnswer::Done => continue,
             DrillAnswer::Refused(reason) => reason,
             DrillAnswer::On(_) | DrillAnswer::Over => "it does not understand".into(),
@@ -115,7 +115,7 @@ pub(super) async fn start(
 pub(super) async fn end(service: &AdminService) {
     if let Some(id) = service.drills.current() {
         for node in members(&service.cluster().await) {
-            service.drills.ask(node, DrillQuestion::End(id)).await;
+            service.drills.request(node, DrillQuestion::End(id)).await;
         }
     }
 }
@@ -135,7 +135,7 @@ impl DrillWatch {
 
     async fn end(&self) {
         for node in self.serving() {
-            self.service.drills.ask(node, DrillQuestion::End(self.drill.id)).await;
+            self.service.drills.request(node, DrillQuestion::End(self.drill.id)).await;
         }
     }
 
@@ -147,7 +147,7 @@ impl DrillWatch {
             sleep(LOOK).await;
             let mut is_over = Instant::now() >= until;
             for node in self.serving() {
-                match self.service.drills.ask(node, DrillQuestion::Look(self.drill.id)).await {
+                match self.service.drills.request(node, DrillQuestion::Look(self.drill.id)).await {
                     DrillAnswer::On(sums) => {
                         calls.insert(node, sums);
                         silent.remove(&node);
@@ -167,7 +167,7 @@ impl DrillWatch {
                 is_over = true;
             }
             let progress = self.progress(&sum(&calls));
-            self.service.drills.note(&self.drill, &progress);
+            self.service.drills.record_progress(&self.drill, &progress);
             if is_over {
                 break;
             }
@@ -183,7 +183,7 @@ impl DrillWatch {
         }
         // They could not hear of an early end.
         for node in &self.drill.nodes {
-            self.service.drills.ask(*node, DrillQuestion::End(self.drill.id)).await;
+            self.service.drills.request(*node, DrillQuestion::End(self.drill.id)).await;
         }
         tracing::info!(ended_because, is_whole_again, "the drill was watched to its end");
         let last = DrillProgress {
@@ -192,7 +192,7 @@ impl DrillWatch {
             is_whole: is_whole_again,
             ..self.progress(&sum(&calls))
         };
-        self.service.drills.note(&self.drill, &last);
+        self.service.drills.record_progress(&self.drill, &last);
         let _ = tell.send(last).await;
     }
 

@@ -40,7 +40,7 @@ fn requested(step: Option<Requested>) -> Result<ImportStep> {
     })
 }
 
-fn told(progress: &ImportProgress) -> ImportedRun {
+fn imported_run(progress: &ImportProgress) -> ImportedRun {
     let stage = match progress.stage {
         None => Stage::None,
         Some(ImportStage::Arriving) => Stage::Arriving,
@@ -83,7 +83,7 @@ pub(super) async fn step(service: &AdminService, request: ImportRunRequest) -> R
         source,
     };
     let call = ImportCall { run, step: requested(step)? };
-    placement.shards.import(call).await.map(|progress| told(&progress))
+    placement.shards.import(call).await.map(|progress| imported_run(&progress))
 }
 
 /// Does the step of a schedule.

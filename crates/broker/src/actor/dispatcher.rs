@@ -145,7 +145,7 @@ impl Dispatcher {
         wait: Duration,
     ) -> Result<T, AskError> {
         let question = wire::to_bytes(question);
-        let answer = self.owners.nodes.ask(node, Topic::Brokers, question, wait).await?;
+        let answer = self.owners.nodes.request(node, Topic::Brokers, question, wait).await?;
         let bad = |e| AskError::Unknown(format!("node {node} answered with {e}"));
         wire::from_bytes(&answer).map_err(bad)
     }

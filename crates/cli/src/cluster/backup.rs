@@ -31,7 +31,7 @@ impl BackupProgress {
         Self { is_told: !is_json || std::io::stderr().is_terminal(), last: Instant::now() }
     }
 
-    fn tell(&mut self, line: impl FnOnce() -> String) {
+    fn print(&mut self, line: impl FnOnce() -> String) {
         if self.is_told && self.last.elapsed() >= TOLD {
             self.last = Instant::now();
             // A closed pipe does not fail the backup.
@@ -57,7 +57,7 @@ pub(crate) fn described(path: &Path, manifest: &Manifest) -> String {
     )
 }
 
-fn told(status: &Status) -> String {
+fn user_message(status: &Status) -> String {
     match status.code() {
         Code::Unimplemented => "this server does not support backups".into(),
         _ => status.message().to_owned(),
@@ -76,8 +76,8 @@ pub(crate) async fn backup(client: Client, to: &Path, is_json: bool) -> Result<M
     // Whether all rows of each shard have arrived. A shard's copy may start again.
     let mut shards: BTreeMap<u32, bool> = BTreeMap::new();
     let parts = client.backup(BackupRequest {}).await;
-    let mut parts = parts.map_err(|e| told(&e))?.into_inner();
-    while let Some(part) = parts.message().await.map_err(|e| told(&e))? {
+    let mut parts = parts.map_err(|e| user_message(&e))?.into_inner();
+    while let Some(part) = parts.message().await.map_err(|e| user_message(&e))? {
         if let Some(info) = part.info {
             return writer.finish(info).map_err(cannot);
         }
@@ -85,7 +85,7 @@ pub(crate) async fn backup(client: Client, to: &Path, is_json: bool) -> Result<M
         if part.begins || part.is_copied {
             shards.insert(part.shard, part.is_copied);
         }
-        progress.tell(|| {
+        progress.print(|| {
             let (copied, all) = (shards.values().filter(|is| **is).count(), shards.len());
             format!("{copied} of {all} shards copied, {}", megabytes(writer.bytes()))
         });
@@ -133,7 +133,7 @@ pub(crate) async fn restore(
         }
         reader.read(|part, length| {
             bytes += length;
-            progress.tell(|| format!("{} of {}", megabytes(bytes), megabytes(all)));
+            progress.print(|| format!("{} of {}", megabytes(bytes), megabytes(all)));
             send(part)
         })?;
         send(info());
@@ -146,6 +146,6 @@ pub(crate) async fn restore(
         Ok(read) => read.map_err(|e| e.to_string())?,
         Err(error) => return Err(error.to_string()),
     }
-    let restored = restored.map_err(|e| told(&e))?.into_inner();
+    let restored = restored.map_err(|e| user_message(&e))?.into_inner();
     Ok((manifest, restored.shards > 0))
 }

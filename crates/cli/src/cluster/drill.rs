@@ -6,7 +6,7 @@ use clap::{Args, ValueEnum};
 use everspan_admin_api::{DrillAction, DrillProgress, EndDrillRequest, StartDrillRequest};
 use everspan_types::duration;
 
-use super::told;
+use super::user_message;
 use everspan_client::connect::Client;
 use everspan_client::output::say;
 
@@ -66,7 +66,8 @@ pub(super) async fn drill(
     args: &DrillArgs,
     is_json: bool,
 ) -> Result<DrillProgress, String> {
-    let mut messages = client.start_drill(args.request()?).await.map_err(told)?.into_inner();
+    let mut messages =
+        client.start_drill(args.request()?).await.map_err(user_message)?.into_inner();
     let show = |line: String| if is_json { eprintln!("{line}") } else { say(&(line + "\n")) };
     show(format!("the drill begins. It lasts {} s; Ctrl-C ends it", args.lasts.as_secs_f64()));
     let (mut interrupted, mut is_ending) = (pin!(tokio::signal::ctrl_c()), false);
@@ -75,9 +76,9 @@ pub(super) async fn drill(
         tokio::select! {
             _ = &mut interrupted, if !is_ending => {
                 is_ending = true;
-                client.end_drill(EndDrillRequest {}).await.map_err(told)?;
+                client.end_drill(EndDrillRequest {}).await.map_err(user_message)?;
             }
-            message = messages.message() => match message.map_err(told)? {
+            message = messages.message() => match message.map_err(user_message)? {
                 Some(last) if last.is_over => return Ok(last),
                 Some(progress) => {
                     let line = described(&progress);

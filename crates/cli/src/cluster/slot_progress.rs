@@ -17,7 +17,7 @@ struct SlotCounts {
 
 impl SlotProgress {
     /// Records the current moves, and describes the remaining slots of all.
-    pub(super) fn look(&mut self, moves: &[SlotMove]) -> String {
+    pub(super) fn update(&mut self, moves: &[SlotMove]) -> String {
         let mut under_way = BTreeMap::new();
         for one in moves {
             under_way.insert((one.from, one.to, one.first), one);
@@ -51,7 +51,7 @@ mod tests {
             (vec![], 0),
         ] {
             let line = format!("{expected} of 16 slots left to move, from 2 shards\n");
-            assert_eq!(progress.look(&moves), line);
+            assert_eq!(progress.update(&moves), line);
         }
     }
 }

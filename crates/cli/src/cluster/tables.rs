@@ -83,7 +83,7 @@ fn protocol(cluster: &Cluster) -> String {
 }
 
 /// Formats a figure that nodes of earlier releases do not tell.
-fn told<T>(figure: Option<T>, shown: impl FnOnce(T) -> String) -> String {
+fn or_dash<T>(figure: Option<T>, shown: impl FnOnce(T) -> String) -> String {
     figure.map_or_else(|| "-".to_owned(), shown)
 }
 
@@ -116,8 +116,8 @@ pub(super) fn nodes(cluster: &Cluster) -> String {
                 _ => "follows",
             },
             if n.release.is_empty() { "-" } else { &n.release },
-            &told(n.disk_used_percent(), |used| format!("{used}%")),
-            &told(n.processor_percent, |used| format!("{used}%")),
+            &or_dash(n.disk_used_percent(), |used| format!("{used}%")),
+            &or_dash(n.processor_percent, |used| format!("{used}%")),
         ])
     }));
     table(&rows)
@@ -153,8 +153,8 @@ pub(super) fn shards(cluster: &Cluster) -> String {
             &s.term.to_string(),
             &s.committed.to_string(),
             if s.is_settled { "no" } else { "yes" },
-            &told(s.calls_per_second, |calls| format!("{calls:.1}")),
-            &told(s.open_executions, |open| open.to_string()),
+            &or_dash(s.calls_per_second, |calls| format!("{calls:.1}")),
+            &or_dash(s.open_executions, |open| open.to_string()),
         ])
     }));
     table(&rows)

@@ -39,7 +39,7 @@ impl Progress {
         }
     }
 
-    pub(super) fn tell(&self, report: &Report) {
+    pub(super) fn print(&self, report: &Report) {
         self.line(|| {
             let Report { namespace, runs, closed, refused, verified, .. } = report;
             format!(
@@ -50,7 +50,7 @@ impl Progress {
 }
 
 /// The report on one namespace.
-pub(super) fn told(report: &Report, mode: Mode) -> String {
+pub(super) fn format_report(report: &Report, mode: Mode) -> String {
     let is_plan = mode == Mode::Plan;
     let mut text = format!("Namespace {}\n", report.namespace);
     for setting in &report.settings {

@@ -53,7 +53,7 @@ impl Connections {
         }
     }
 
-    pub(super) fn note_lock(&mut self, id: ConnectionId, change: i64) {
+    pub(super) fn record_lock(&mut self, id: ConnectionId, change: i64) {
         if let Some(connection) = self.open.get_mut(&id) {
             connection.locks += change;
         }

@@ -72,7 +72,7 @@ impl Skipping {
     /// Adds a lock, or restores a released one.
     pub fn lock(&mut self, by: Option<ConnectionId>) {
         self.put_lock();
-        self.note_lock(by, 1);
+        self.record_lock(by, 1);
     }
 
     fn put_lock(&mut self) {
@@ -81,9 +81,9 @@ impl Skipping {
         }
     }
 
-    fn note_lock(&mut self, by: Option<ConnectionId>, change: i64) {
+    fn record_lock(&mut self, by: Option<ConnectionId>, change: i64) {
         if let Some(by) = by {
-            self.connections.note_lock(by, change);
+            self.connections.record_lock(by, change);
         }
     }
 
@@ -97,7 +97,7 @@ impl Skipping {
             return Err(SkippingError::Crowded);
         }
         self.unlocks.add(now);
-        self.note_lock(by, -1);
+        self.record_lock(by, -1);
         Ok(())
     }
 
@@ -155,14 +155,14 @@ impl Skipping {
     }
 
     /// Records how many clients wait for results of workflows.
-    pub fn note_waits(&mut self, waits: usize, now: Duration) {
+    pub fn record_waits(&mut self, waits: usize, now: Duration) {
         if waits < self.waits {
             self.resumed = now;
         }
         self.waits = waits;
         // A caller that sleeps without unlocking waits too.
         let sleepers = self.sleepers.values().filter(|unlocked| unlocked.is_none()).count();
-        self.unlocks.note_waits(waits + sleepers, now);
+        self.unlocks.record_waits(waits + sleepers, now);
     }
 
     /// Sets the attempts of a run's activities that workers have, by event and stamp.
@@ -188,18 +188,18 @@ impl Skipping {
 
     /// Records that a worker has answered for an attempt, or for an activity that it names by ID. So that activity
     /// does not sleep.
-    pub fn note_report(&mut self, attempt: Option<AttemptId>) {
+    pub fn record_report(&mut self, attempt: Option<AttemptId>) {
         self.attempts.report(attempt);
         self.abandoned.retain(|_, own| Some(*own) != attempt);
     }
 
     /// Records that a client changes an execution. So that client does not sleep.
-    pub fn note_change(&mut self, now: Duration) {
+    pub fn record_change(&mut self, now: Duration) {
         self.changed = Some(now);
     }
 
     /// Records the connection of the worker that got an attempt.
-    pub fn note_given(&mut self, attempt: AttemptId, worker: ConnectionId) {
+    pub fn record_given(&mut self, attempt: AttemptId, worker: ConnectionId) {
         let worker = Some(worker).filter(|id| self.connections.is_open(*id));
         self.attempts.given(attempt, worker);
     }

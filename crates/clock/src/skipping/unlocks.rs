@@ -49,7 +49,7 @@ impl Unlocks {
     }
 
     /// Records how many clients wait for results.
-    pub(super) fn note_waits(&mut self, waits: usize, now: Duration) {
+    pub(super) fn record_waits(&mut self, waits: usize, now: Duration) {
         self.pauses.resize(self.calls.len().saturating_sub(waits), now);
         let is_long = |since: &Duration| now.saturating_sub(*since) >= PAUSE_MAX;
         let long = self.pauses.partition_point(is_long);

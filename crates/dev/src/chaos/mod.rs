@@ -145,9 +145,9 @@ impl<'c> Chaos<'c> {
             let Some(fault) = self.next_fault().await else { return };
             let began = Instant::now();
             self.pulses.measure(fault.broken_node());
-            tell(&fault.to_string());
+            announce(&fault.to_string());
             if let Err(reason) = self.begin(&fault).await {
-                tell(&format!("that did not happen: {reason}"));
+                announce(&format!("that did not happen: {reason}"));
             }
             sleep_until(began + fault.lasts).await;
             self.repair().await;
@@ -165,7 +165,7 @@ impl<'c> Chaos<'c> {
         self.repair().await;
         self.await_whole("the last fault").await;
         self.pulses.stop();
-        tell("no more faults: reading the histories of all workflows");
+        announce("no more faults: reading the histories of all workflows");
         let files: Vec<PathBuf> =
             self.cluster.nodes.iter().filter_map(|node| node.acknowledged.clone()).collect();
         if let Some(client) = self.clients.first() {
@@ -179,7 +179,7 @@ impl<'c> Chaos<'c> {
     async fn next_fault(&mut self) -> Option<PlannedFault> {
         let until = Instant::now() + WHOLE_MAX;
         while Instant::now() < until {
-            if let Some(cluster) = self.look().await
+            if let Some(cluster) = self.fetch_cluster().await
                 && let Some(fault) = self.course.next(&cluster)
             {
                 return Some(fault);
@@ -195,7 +195,7 @@ impl<'c> Chaos<'c> {
     }
 
     /// The cluster, as the first node sees it that answers.
-    async fn look(&self) -> Option<Cluster> {
+    async fn fetch_cluster(&self) -> Option<Cluster> {
         for client in &self.clients {
             if let Some(cluster) = client.cluster().await {
                 return Some(cluster);
@@ -281,11 +281,11 @@ impl<'c> Chaos<'c> {
             for n in self.cluster.ended() {
                 let node = &self.cluster.nodes[n];
                 let what = format!("node {} ended by itself; see {}", node.id, node.log.display());
-                tell(&what);
+                announce(&what);
                 self.breach(&what);
             }
             self.start_ended();
-            if self.look().await.is_some_and(|cluster| is_whole(&cluster)) {
+            if self.fetch_cluster().await.is_some_and(|cluster| is_whole(&cluster)) {
                 return true;
             }
             sleep(LOOK).await;
@@ -304,7 +304,7 @@ async fn command<T>(call: impl Future<Output = Result<T, tonic::Status>>) -> Res
 }
 
 /// Prints a line with the time.
-fn tell(what: &str) {
+fn announce(what: &str) {
     let time = now().to_proto().to_string();
     say(&format!("{} {what}\n", time.get(11..19).unwrap_or_default()));
 }

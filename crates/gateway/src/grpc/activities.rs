@@ -37,14 +37,14 @@ const LISTS: Division<'_> = Division {
 
 impl Frontend {
     /// Sends a request to the shard of an activity.
-    pub(super) async fn ask_activity<C: ShardCall>(
+    pub(super) async fn send_to_activity<C: ShardCall>(
         &self,
         cx: &CallContext,
         namespace: &str,
         activity_id: &str,
         call: C,
     ) -> Result<C::Response> {
-        self.ask_standalone(cx, StandaloneKind::Activity, (namespace, activity_id), call).await
+        self.send_to_standalone(cx, StandaloneKind::Activity, (namespace, activity_id), call).await
     }
 
     pub(crate) async fn start_activity_execution(
@@ -57,7 +57,7 @@ impl Frontend {
         self.check_activity_start(&mut r, &namespace)?;
         let activity_id = r.activity_id.clone();
         let workflow_id = StandaloneKind::Activity.workflow_id(&activity_id);
-        let mut response = self.ask(&cx, &namespace, &workflow_id, r).await?;
+        let mut response = self.send_request(&cx, &namespace, &workflow_id, r).await?;
         let (namespace, run_id) = (namespace.name.clone(), response.run_id.clone());
         let activity = link::Activity { namespace, activity_id, run_id };
         response.link = Some(Link { variant: Some(link::Variant::Activity(activity)) });
@@ -133,7 +133,7 @@ impl Frontend {
         }
         check_run(&r.run_id, BAD_RUN)?;
         let (name, id) = (r.namespace.clone(), r.activity_id.clone());
-        let answer = self.ask_activity(&cx, &name, &id, r);
+        let answer = self.send_to_activity(&cx, &name, &id, r);
         if waits { self.unless_stopping(answer).await } else { answer.await }
     }
 
@@ -145,7 +145,7 @@ impl Frontend {
         self.check_activity(&r.activity_id)?;
         check_run(&r.run_id, BAD_RUN)?;
         let (name, id) = (r.namespace.clone(), r.activity_id.clone());
-        self.unless_stopping(self.ask_activity(&cx, &name, &id, r)).await
+        self.unless_stopping(self.send_to_activity(&cx, &name, &id, r)).await
     }
 
     pub(crate) async fn request_cancel_activity_execution(
@@ -156,7 +156,7 @@ impl Frontend {
         let ending = (&mut r.request_id, r.identity.as_str(), r.reason.as_str());
         self.check_ending(&r.activity_id, &r.run_id, ending)?;
         let (name, id) = (r.namespace.clone(), r.activity_id.clone());
-        self.ask_activity(&cx, &name, &id, r).await
+        self.send_to_activity(&cx, &name, &id, r).await
     }
 
     pub(crate) async fn terminate_activity_execution(
@@ -167,7 +167,7 @@ impl Frontend {
         let ending = (&mut r.request_id, r.identity.as_str(), r.reason.as_str());
         self.check_ending(&r.activity_id, &r.run_id, ending)?;
         let (name, id) = (r.namespace.clone(), r.activity_id.clone());
-        self.ask_activity(&cx, &name, &id, r).await
+        self.send_to_activity(&cx, &name, &id, r).await
     }
 
     pub(crate) async fn delete_activity_execution(
@@ -178,7 +178,7 @@ impl Frontend {
         self.check_activity(&r.activity_id)?;
         check_run(&r.run_id, BAD_RUN)?;
         let (name, id) = (r.namespace.clone(), r.activity_id.clone());
-        self.ask_activity(&cx, &name, &id, r).await
+        self.send_to_activity(&cx, &name, &id, r).await
     }
 
     fn check_activity(&self, activity_id: &str) -> Result<()> {

@@ -66,7 +66,7 @@ mod tests {
 
     use super::*;
 
-    fn told(attributes: Attributes) -> (HistoryEvent, HistoryEvent) {
+    fn converted(attributes: Attributes) -> (HistoryEvent, HistoryEvent) {
         let event =
             HistoryEvent { event_id: 7, attributes: Some(attributes), ..HistoryEvent::default() };
         let mut history = History { events: vec![event.clone()] };
@@ -104,7 +104,7 @@ mod tests {
     #[allow(deprecated)]
     fn a_close_with_a_next_run_leads_there() {
         for (close, failure) in closes("next").into_iter().zip(["", "first", "workflow timeout"]) {
-            let (before, after) = told(close);
+            let (before, after) = converted(close);
             assert_eq!(after.event_type(), EventType::WorkflowExecutionContinuedAsNew);
             assert_eq!(after.event_id, before.event_id);
             let Some(Attributes::WorkflowExecutionContinuedAsNewEventAttributes(a)) =
@@ -124,7 +124,7 @@ mod tests {
             WorkflowExecutionCanceledEventAttributes::default(),
         );
         for close in closes("").into_iter().chain([canceled]) {
-            let (before, after) = told(close);
+            let (before, after) = converted(close);
             assert_eq!(after, before);
         }
         lead_on(None);

@@ -22,7 +22,7 @@ pub(crate) struct StatedLimits {
 }
 
 impl StatedLimits {
-    fn note(&self, queue: &QueueKey, now: Instant) {
+    fn record(&self, queue: &QueueKey, now: Instant) {
         let is_new = |noted: &Instant| now.duration_since(*noted) < POLLER_MEMORY / 10;
         let noted = self.noted.read().unwrap_or_else(PoisonError::into_inner);
         if noted.get(queue).is_some_and(is_new) {
@@ -48,9 +48,9 @@ impl Frontend {
     }
 
     /// Records the rate limit in a worker's poll. Some SDKs always send one that limits nothing.
-    pub(super) fn note_stated_rate(&self, queue: &QueueKey, tasks_per_second_max: Option<f64>) {
+    pub(super) fn record_stated_rate(&self, queue: &QueueKey, tasks_per_second_max: Option<f64>) {
         if tasks_per_second_max.is_some_and(|rate| self.is_limit(rate)) {
-            self.inner.stated_limits.note(queue, Instant::now());
+            self.inner.stated_limits.record(queue, Instant::now());
         }
     }
 
@@ -80,13 +80,13 @@ mod tests {
             name: name.into(),
         };
         let (stated, began) = (StatedLimits::default(), Instant::now());
-        stated.note(&queue("a"), began);
+        stated.record(&queue("a"), began);
         assert!(stated.has(&queue("a"), began) && !stated.has(&queue("b"), began));
         let later = began + POLLER_MEMORY - Duration::from_secs(1);
         assert!(stated.has(&queue("a"), later));
-        stated.note(&queue("a"), later);
+        stated.record(&queue("a"), later);
         assert!(stated.has(&queue("a"), later + POLLER_MEMORY / 2), "it was stated again");
-        stated.note(&queue("b"), later + POLLER_MEMORY);
+        stated.record(&queue("b"), later + POLLER_MEMORY);
         assert!(!stated.has(&queue("a"), later + POLLER_MEMORY));
         assert_eq!(stated.noted.read().map(|noted| noted.len()).unwrap_or_default(), 1);
     }

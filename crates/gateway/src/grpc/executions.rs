@@ -24,7 +24,7 @@ impl Frontend {
         let workflow_id = r.workflow_id.clone();
         let is_attached = r.on_conflict_options.is_some_and(|o| o.attach_request_id);
         let attached = is_attached.then(|| r.request_id.clone());
-        let mut response = self.ask(&cx, &namespace, &workflow_id, r).await?;
+        let mut response = self.send_request(&cx, &namespace, &workflow_id, r).await?;
         if response.eager_workflow_task.is_some() {
             everspan_broker::count_eager(TaskKind::Workflow, 1);
         }
@@ -67,7 +67,7 @@ impl Frontend {
         r.request_id = start.request_id;
         r.search_attributes = start.search_attributes;
         let (workflow_id, request_id) = (r.workflow_id.clone(), r.request_id.clone());
-        let mut response = self.ask(&cx, &namespace, &workflow_id, r).await?;
+        let mut response = self.send_request(&cx, &namespace, &workflow_id, r).await?;
         response.signal_link = Some(link::to_request(
             &namespace.name,
             &workflow_id,
@@ -92,7 +92,7 @@ impl Frontend {
         let namespace = self.namespace(&r.namespace)?;
         validate::blob(r.input.as_ref(), self.limits())?;
         let request_id = r.request_id.clone();
-        let mut response = self.ask(&cx, &namespace, &workflow_id, r).await?;
+        let mut response = self.send_request(&cx, &namespace, &workflow_id, r).await?;
         // The shard fills in the run. The rest of the link is known here.
         if let Some(Link { variant: Some(Variant::WorkflowEvent(event)) }) = &response.link {
             let (name, signaled) = (&namespace.name, EventType::WorkflowExecutionSignaled);
@@ -118,7 +118,7 @@ impl Frontend {
         follow_chain(r.workflow_execution.as_mut(), &r.first_execution_run_id);
         validate::links(&r.links)?;
         let namespace = self.namespace(&r.namespace)?;
-        self.ask(&cx, &namespace, &workflow_id, r).await
+        self.send_request(&cx, &namespace, &workflow_id, r).await
     }
 
     pub(crate) async fn request_cancel_workflow_execution(
@@ -130,7 +130,7 @@ impl Frontend {
         follow_chain(r.workflow_execution.as_mut(), &r.first_execution_run_id);
         validate::links(&r.links)?;
         let namespace = self.namespace(&r.namespace)?;
-        self.ask(&cx, &namespace, &workflow_id, r).await
+        self.send_request(&cx, &namespace, &workflow_id, r).await
     }
 
     pub(crate) async fn reset_workflow_execution(
@@ -154,7 +154,7 @@ impl Frontend {
         operations::check_post_reset(&r.post_reset_operations)?;
         self.check_time_skipping_after(&mut r.post_reset_operations)?;
         let namespace = self.namespace(&r.namespace)?;
-        self.ask(&cx, &namespace, &workflow_id, r).await
+        self.send_request(&cx, &namespace, &workflow_id, r).await
     }
 
     pub(crate) async fn get_workflow_execution_history(
@@ -166,7 +166,7 @@ impl Frontend {
         let namespace = self.namespace(&r.namespace)?;
         let waits = r.waits();
         let wants_close = r.history_event_filter_type() == HistoryEventFilterType::CloseEvent;
-        let answer = self.ask(&cx, &namespace, workflow_id, r);
+        let answer = self.send_request(&cx, &namespace, workflow_id, r);
         let mut response = if waits { self.unless_stopping(answer).await? } else { answer.await? };
         if wants_close && !cx.client.has(FOLLOWS_NEXT_RUN) {
             close_event::lead_on(response.history.as_mut());

@@ -66,7 +66,11 @@ impl UnreadableValues {
     }
 
     /// Replaces the values in an encoded response. `message` returns the response's full name.
-    pub(crate) fn told(self, message: fn() -> String, answer: FramedMessage) -> FramedMessage {
+    pub(crate) fn replace_in(
+        self,
+        message: fn() -> String,
+        answer: FramedMessage,
+    ) -> FramedMessage {
         if self.0 == 0 {
             return answer;
         }
@@ -242,8 +246,9 @@ mod tests {
         assert_eq!(UnreadableValues::to(&ClientInfo::default()), UnreadableValues(0));
     }
 
-    fn told<M: Message + Name + Default>(unknown: UnreadableValues, answer: &M) -> M {
-        M::decode(unknown.told(M::full_name, FramedMessage::encode(answer)).as_message()).unwrap()
+    fn replaced<M: Message + Name + Default>(unknown: UnreadableValues, answer: &M) -> M {
+        M::decode(unknown.replace_in(M::full_name, FramedMessage::encode(answer)).as_message())
+            .unwrap()
     }
 
     #[test]
@@ -260,13 +265,13 @@ mod tests {
         };
         let old = UnreadableValues::to_release("temporal-python", "1.35.0");
         let answer = list(Status::Paused, Status::Paused);
-        assert_eq!(told(old, &answer), list(Status::Running, Status::Running));
-        assert_eq!(told(UnreadableValues(0), &answer), answer);
+        assert_eq!(replaced(old, &answer), list(Status::Running, Status::Running));
+        assert_eq!(replaced(UnreadableValues(0), &answer), answer);
         let rejected = |status: Status| api::QueryWorkflowResponse {
             query_rejected: Some(QueryRejected { status: status as i32 }),
             ..Default::default()
         };
-        assert_eq!(told(old, &rejected(Status::Paused)), rejected(Status::Running));
+        assert_eq!(replaced(old, &rejected(Status::Paused)), rejected(Status::Running));
     }
 
     /// True if a message may contain such a value at any depth.

@@ -307,7 +307,7 @@ impl Frontend {
     }
 
     /// Sends a request to the shard that owns `workflow_id`.
-    pub(crate) fn ask<C: ShardCall>(
+    pub(crate) fn send_request<C: ShardCall>(
         &self,
         cx: &CallContext,
         namespace: &Namespace,
@@ -341,6 +341,6 @@ impl Frontend {
         };
         call.run()?;
         let namespace = self.namespace(call.namespace())?;
-        self.ask(&cx, &namespace, workflow_id, call).await
+        self.send_request(&cx, &namespace, workflow_id, call).await
     }
 }

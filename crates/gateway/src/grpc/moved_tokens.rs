@@ -49,7 +49,7 @@ fn moved_activity(scheduled_event_id: i64) -> TaskRef {
 
 impl Frontend {
     /// Sends a report on an activity to its run. `call` makes the request from a token that the run reads.
-    pub(super) async fn ask_by_activity_token<C: ShardCall>(
+    pub(super) async fn send_by_activity_token<C: ShardCall>(
         &self,
         cx: &CallContext,
         name: &str,
@@ -57,7 +57,7 @@ impl Frontend {
         call: impl FnOnce(Bytes) -> C,
     ) -> Result<C::Response> {
         let error = match self.task_owner(name, &raw) {
-            Ok((namespace, id)) => return self.ask(cx, &namespace, id, call(raw)).await,
+            Ok((namespace, id)) => return self.send_request(cx, &namespace, id, call(raw)).await,
             Err(error @ Error::InvalidArgument(_)) => error,
             Err(error) => return Err(error),
         };
@@ -70,7 +70,9 @@ impl Frontend {
             }
             let namespace = self.namespace(name)?;
             let token = token.for_namespace(namespace.id).ok_or(error)?;
-            return self.ask(cx, &namespace, &token.workflow_id, call(token.to_bytes())).await;
+            return self
+                .send_request(cx, &namespace, &token.workflow_id, call(token.to_bytes()))
+                .await;
         };
         // The token is of another namespace: in this cluster, or in the one that the workflow came from.
         let TaskRef::Activity { scheduled_event_id, .. } = token.task else { return Err(error) };
@@ -80,7 +82,7 @@ impl Frontend {
             task: moved_activity(scheduled_event_id),
             ..token
         };
-        match self.ask(cx, &namespace, &token.workflow_id, call(token.to_bytes())).await {
+        match self.send_request(cx, &namespace, &token.workflow_id, call(token.to_bytes())).await {
             Err(Error::NotFound(_)) => Err(error),
             answer => answer,
         }

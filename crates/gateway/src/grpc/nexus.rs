@@ -298,13 +298,15 @@ impl Frontend {
     ) -> Result<C::Response> {
         let own = self.token_namespace(call.namespace(), token.of_worker)?;
         if token.namespace == own.id {
-            return self.ask(cx, &own, token.workflow_id, call).await;
+            return self.send_request(cx, &own, token.workflow_id, call).await;
         }
         let namespace = self.token_namespace("", token.namespace).map_err(|_| task_not_found())?;
-        self.ask(cx, &namespace, token.workflow_id, call).await.map_err(|error| match error {
-            Error::NotFound(_) | Error::FailedPrecondition(_) => task_not_found(),
-            error => error,
-        })
+        self.send_request(cx, &namespace, token.workflow_id, call).await.map_err(
+            |error| match error {
+                Error::NotFound(_) | Error::FailedPrecondition(_) => task_not_found(),
+                error => error,
+            },
+        )
     }
 
     /// The token of a call from outside the cluster, which belongs to no execution. The worker's namespace must

@@ -54,7 +54,7 @@ impl Frontend {
             )));
         }
         let workflow_id = StandaloneKind::Operation.workflow_id(&r.operation_id);
-        self.ask(&cx, &namespace, &workflow_id, r).await
+        self.send_request(&cx, &namespace, &workflow_id, r).await
     }
 
     fn check_operation_start(
@@ -107,7 +107,7 @@ impl Frontend {
         }
         check_run(&r.run_id, BAD_RUN)?;
         let (name, id) = (r.namespace.clone(), r.operation_id.clone());
-        let answer = self.ask_standalone(&cx, StandaloneKind::Operation, (&name, &id), r);
+        let answer = self.send_to_standalone(&cx, StandaloneKind::Operation, (&name, &id), r);
         if waits { self.unless_stopping(answer).await } else { answer.await }
     }
 
@@ -125,8 +125,13 @@ impl Frontend {
         }
         self.check_operation(&r.operation_id, &r.run_id)?;
         let (name, id) = (r.namespace.clone(), r.operation_id.clone());
-        self.unless_stopping(self.ask_standalone(&cx, StandaloneKind::Operation, (&name, &id), r))
-            .await
+        self.unless_stopping(self.send_to_standalone(
+            &cx,
+            StandaloneKind::Operation,
+            (&name, &id),
+            r,
+        ))
+        .await
     }
 
     pub(crate) async fn request_cancel_nexus_operation_execution(
@@ -138,7 +143,7 @@ impl Frontend {
         self.check_operation(&r.operation_id, &r.run_id)?;
         self.check_reason(&r.identity, &r.reason)?;
         let (name, id) = (r.namespace.clone(), r.operation_id.clone());
-        self.ask_standalone(&cx, StandaloneKind::Operation, (&name, &id), r).await
+        self.send_to_standalone(&cx, StandaloneKind::Operation, (&name, &id), r).await
     }
 
     pub(crate) async fn terminate_nexus_operation_execution(
@@ -150,7 +155,7 @@ impl Frontend {
         self.check_operation(&r.operation_id, &r.run_id)?;
         self.check_reason(&r.identity, &r.reason)?;
         let (name, id) = (r.namespace.clone(), r.operation_id.clone());
-        self.ask_standalone(&cx, StandaloneKind::Operation, (&name, &id), r).await
+        self.send_to_standalone(&cx, StandaloneKind::Operation, (&name, &id), r).await
     }
 
     pub(crate) async fn delete_nexus_operation_execution(
@@ -160,7 +165,7 @@ impl Frontend {
     ) -> Result<api::DeleteNexusOperationExecutionResponse> {
         self.check_operation(&r.operation_id, &r.run_id)?;
         let (name, id) = (r.namespace.clone(), r.operation_id.clone());
-        self.ask_standalone(&cx, StandaloneKind::Operation, (&name, &id), r).await
+        self.send_to_standalone(&cx, StandaloneKind::Operation, (&name, &id), r).await
     }
 
     fn check_operation(&self, operation_id: &str, run_id: &str) -> Result<()> {

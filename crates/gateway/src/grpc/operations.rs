@@ -32,7 +32,7 @@ impl Frontend {
         }
         let namespace = self.namespace(namespace)?;
         check_run_id(execution.map_or("", |e| e.run_id.as_str()))?;
-        self.ask(cx, &namespace, &workflow_id, call).await
+        self.send_request(cx, &namespace, &workflow_id, call).await
     }
 
     pub(crate) async fn pause_activity(
@@ -92,7 +92,7 @@ impl Frontend {
             return Err(Error::invalid("reason exceeds length limit"));
         }
         if of.is_standalone() {
-            return self.ask_activity(&cx, &r.namespace.clone(), &of.activity_id, r).await;
+            return self.send_to_activity(&cx, &r.namespace.clone(), &of.activity_id, r).await;
         }
         let older = api::PauseActivityRequest {
             namespace: r.namespace,
@@ -116,7 +116,7 @@ impl Frontend {
         of.check(&r.request_id, &r.identity, self.limits().id_length_max)?;
         check_jitter(r.jitter.as_ref())?;
         if of.is_standalone() {
-            return self.ask_activity(&cx, &r.namespace.clone(), &of.activity_id, r).await;
+            return self.send_to_activity(&cx, &r.namespace.clone(), &of.activity_id, r).await;
         }
         let older = api::UnpauseActivityRequest {
             namespace: r.namespace,
@@ -140,7 +140,7 @@ impl Frontend {
         of.check(&r.request_id, &r.identity, self.limits().id_length_max)?;
         check_jitter(r.jitter.as_ref())?;
         if of.is_standalone() {
-            return self.ask_activity(&cx, &r.namespace.clone(), &of.activity_id, r).await;
+            return self.send_to_activity(&cx, &r.namespace.clone(), &of.activity_id, r).await;
         }
         let older = api::ResetActivityRequest {
             namespace: r.namespace,
@@ -181,7 +181,7 @@ impl Frontend {
         }
         if of.is_standalone() {
             activities::check_options(&mut r, limits)?;
-            return self.ask_activity(&cx, &r.namespace.clone(), &of.activity_id, r).await;
+            return self.send_to_activity(&cx, &r.namespace.clone(), &of.activity_id, r).await;
         }
         let older = api::UpdateActivityOptionsRequest {
             namespace: r.namespace,
@@ -214,7 +214,7 @@ impl Frontend {
         self.check_time_skipping_of(r.workflow_execution_options.as_mut())?;
         let namespace = self.namespace(&r.namespace)?;
         check_run_id(r.workflow_execution.as_ref().map_or("", |e| e.run_id.as_str()))?;
-        self.ask(&cx, &namespace, &workflow_id, r).await
+        self.send_request(&cx, &namespace, &workflow_id, r).await
     }
 
     pub(crate) async fn pause_workflow_execution(
@@ -251,7 +251,7 @@ impl Frontend {
         if workflow_id.is_empty() {
             return Err(Error::invalid("WorkflowId is not set on request."));
         }
-        self.ask(cx, namespace, workflow_id, call).await
+        self.send_request(cx, namespace, workflow_id, call).await
     }
 
     fn check_pause_texts(&self, reason: &str, request_id: &str, identity: &str) -> Result<()> {

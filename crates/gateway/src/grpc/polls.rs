@@ -55,7 +55,7 @@ impl Frontend {
             return Err(Error::unavailable("the server is shutting down"));
         }
         let mut key = QueueKey { namespace: namespace.id, kind, name };
-        self.note_stated_rate(&key, poller.tasks_per_second_max);
+        self.record_stated_rate(&key, poller.tasks_per_second_max);
         let is_sticky = queue.is_some_and(|queue| queue.kind() == TaskQueueKind::Sticky);
         // Versioned workers have task queues of their own, once every node supports them.
         if let Some(version) = Version::of_worker(poller.deployment_options.as_ref())
@@ -125,7 +125,7 @@ impl Frontend {
         match self.poll(&cx, &namespace, TaskKind::Activity, queue, poller).await? {
             Some(StartedTask::Activity(mut task)) => {
                 task.workflow_namespace.clone_from(&namespace.name);
-                call_tracking::note_given(&task.task_token);
+                call_tracking::record_given(&task.task_token);
                 Ok(*task)
             }
             _ => Ok(api::PollActivityTaskQueueResponse::default()),

@@ -37,7 +37,7 @@ impl Frontend {
         validate::blob(query.query_args.as_ref(), self.limits())?;
         let execution = r.execution.clone().unwrap_or_default();
         let end = Instant::now() + cx.wait().saturating_sub(QUERY_MARGIN);
-        let answer = self.unless_stopping(self.ask(&cx, &namespace, &workflow_id, r));
+        let answer = self.unless_stopping(self.send_request(&cx, &namespace, &workflow_id, r));
         tokio::pin!(answer);
         if Instant::now() + LOOK_AFTER < end {
             if let Ok(answer) = timeout(LOOK_AFTER, &mut answer).await {
@@ -72,7 +72,7 @@ impl Frontend {
             namespace: namespace.name.clone(),
             execution: Some(execution),
         };
-        let described = self.ask(cx, namespace, &workflow_id, call).await.ok()?;
+        let described = self.send_request(cx, namespace, &workflow_id, call).await.ok()?;
         let version = pinned_to(described.workflow_execution_info?.versioning_info?)?;
         let snapshot = self.inner.meta.snapshot().clone();
         let known = snapshot

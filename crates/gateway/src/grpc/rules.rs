@@ -108,7 +108,7 @@ impl Frontend {
                 return Err(Error::invalid("Either a rule's ID or its specification must be set."));
             }
         }
-        self.ask(&cx, &namespace, &workflow_id, r).await
+        self.send_request(&cx, &namespace, &workflow_id, r).await
     }
 
     pub(crate) async fn describe_workflow_rule(

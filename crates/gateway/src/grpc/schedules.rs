@@ -62,7 +62,7 @@ impl Frontend {
             self.check_patch(patch)?;
         }
         check_attributes(r.search_attributes.as_mut(), &namespace)?;
-        self.ask(&cx, &namespace, &workflow_id, r).await
+        self.send_request(&cx, &namespace, &workflow_id, r).await
     }
 
     pub(crate) async fn update_schedule(
@@ -81,7 +81,7 @@ impl Frontend {
         self.check_schedule(schedule, memo, &namespace, cx.now)?;
         check_attributes(r.search_attributes.as_mut(), &namespace)?;
         let workflow_id = execution(&r.schedule_id);
-        self.ask(&cx, &namespace, &workflow_id, r).await
+        self.send_request(&cx, &namespace, &workflow_id, r).await
     }
 
     pub(crate) async fn patch_schedule(
@@ -100,7 +100,7 @@ impl Frontend {
         validate::request_id(&mut r.request_id, self.limits())?;
         let namespace = self.namespace(&r.namespace)?;
         let workflow_id = execution(&r.schedule_id);
-        self.ask(&cx, &namespace, &workflow_id, r).await
+        self.send_request(&cx, &namespace, &workflow_id, r).await
     }
 
     pub(crate) async fn list_schedules(

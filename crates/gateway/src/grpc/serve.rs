@@ -120,7 +120,7 @@ pub(crate) async fn refuse(
 ) -> Status {
     let status = errors::status(error);
     frontend.audit().begin_rpc(who, method.rpc, CallSubject::default()).end(status.code()).await;
-    method.metrics().note(Duration::ZERO, Some(status.code()));
+    method.metrics().record(Duration::ZERO, Some(status.code()));
     tracing::debug!(method = method.rpc.name, %error, "a call was refused");
     status
 }
@@ -199,12 +199,12 @@ pub(super) fn run<'f>(
         }
         match answer {
             Ok(message) => {
-                method.metrics().note(arrived.elapsed(), None);
-                Ok(unreadable.told(method.response, message))
+                method.metrics().record(arrived.elapsed(), None);
+                Ok(unreadable.replace_in(method.response, message))
             }
             Err(error) => {
                 let status = failed(method, &error);
-                method.metrics().note(arrived.elapsed(), Some(status.code()));
+                method.metrics().record(arrived.elapsed(), Some(status.code()));
                 Err(status)
             }
         }

@@ -52,7 +52,7 @@ impl Frontend {
     }
 
     /// Sends a request to the shard of an execution.
-    pub(super) async fn ask_standalone<C: ShardCall>(
+    pub(super) async fn send_to_standalone<C: ShardCall>(
         &self,
         cx: &CallContext,
         kind: StandaloneKind,
@@ -60,7 +60,7 @@ impl Frontend {
         call: C,
     ) -> Result<C::Response> {
         let namespace = self.namespace(namespace)?;
-        self.ask(cx, &namespace, &kind.workflow_id(id), call).await
+        self.send_request(cx, &namespace, &kind.workflow_id(id), call).await
     }
 
     /// Lists a page of a division's executions. Also returns the next page token.

@@ -71,11 +71,16 @@ impl Frontend {
         }
         if workflow_id.is_empty() {
             return self
-                .ask(cx, &namespace, StandaloneKind::Activity.workflow_id(activity_id), call)
+                .send_request(
+                    cx,
+                    &namespace,
+                    StandaloneKind::Activity.workflow_id(activity_id),
+                    call,
+                )
                 .await;
         }
         validate::workflow_id(workflow_id, self.limits())?;
-        self.ask(cx, &namespace, workflow_id, call).await
+        self.send_request(cx, &namespace, workflow_id, call).await
     }
 
     /// True if every node supports workflow task completions in pages.
@@ -112,7 +117,7 @@ impl Frontend {
             run: token.run_id.to_string(),
             ..CallSubject::default()
         });
-        let answer = self.ask(&cx, &namespace, token.workflow_id, r).await;
+        let answer = self.send_request(&cx, &namespace, token.workflow_id, r).await;
         let mut response = answer.map_err(or_denied)?;
         if let Some(about) = about {
             // The task fails when the last page arrives, and that call does not know the reason. So the audit log
@@ -123,7 +128,7 @@ impl Frontend {
         everspan_broker::count_eager(TaskKind::Activity, response.activity_tasks.len());
         for task in &mut response.activity_tasks {
             task.workflow_namespace.clone_from(&namespace.name);
-            call_tracking::note_given(&task.task_token);
+            call_tracking::record_given(&task.task_token);
         }
         Ok(response)
     }
@@ -217,7 +222,7 @@ impl Frontend {
         cut_causes(r.failure.as_mut());
         validate::identity(&r.identity, self.limits())?;
         let (namespace, workflow_id) = self.task_owner(&r.namespace, &r.task_token)?;
-        self.ask(&cx, &namespace, workflow_id, r).await
+        self.send_request(&cx, &namespace, workflow_id, r).await
     }
 
     pub(crate) async fn respond_query_task_completed(
@@ -235,7 +240,7 @@ impl Frontend {
             r.query_result = None;
             r.error_message = error.to_string();
         }
-        self.ask(&cx, &namespace, token.workflow_id, r).await
+        self.send_request(&cx, &namespace, token.workflow_id, r).await
     }
 
     /// Fails an activity whose worker sent more than the limit allows. There is no retry, because it would send as
@@ -254,7 +259,7 @@ impl Frontend {
             identity: identity.to_owned(),
             ..Default::default()
         };
-        self.ask_by_activity_token(cx, namespace, token.clone(), failed).await.map(drop)
+        self.send_by_activity_token(cx, namespace, token.clone(), failed).await.map(drop)
     }
 
     /// The same for an activity that is named by its ID.
@@ -294,7 +299,7 @@ impl Frontend {
         }
         let (name, token) = (r.namespace.clone(), r.task_token.clone());
         let call = |task_token| api::RecordActivityTaskHeartbeatRequest { task_token, ..r };
-        self.ask_by_activity_token(&cx, &name, token, call).await
+        self.send_by_activity_token(&cx, &name, token, call).await
     }
 
     pub(crate) async fn record_activity_task_heartbeat_by_id(
@@ -330,7 +335,7 @@ impl Frontend {
         }
         let (name, token) = (r.namespace.clone(), r.task_token.clone());
         let call = |task_token| api::RespondActivityTaskCompletedRequest { task_token, ..r };
-        self.ask_by_activity_token(&cx, &name, token, call).await
+        self.send_by_activity_token(&cx, &name, token, call).await
     }
 
     pub(crate) async fn respond_activity_task_completed_by_id(
@@ -363,7 +368,7 @@ impl Frontend {
         let failures = self.cut_failure(&mut r.failure, &mut r.last_heartbeat_details);
         let (name, token) = (r.namespace.clone(), r.task_token.clone());
         let call = |task_token| api::RespondActivityTaskFailedRequest { task_token, ..r };
-        self.ask_by_activity_token(&cx, &name, token, call).await?;
+        self.send_by_activity_token(&cx, &name, token, call).await?;
         Ok(api::RespondActivityTaskFailedResponse { failures })
     }
 
@@ -418,7 +423,7 @@ impl Frontend {
         }
         let (name, token) = (r.namespace.clone(), r.task_token.clone());
         let call = |task_token| api::RespondActivityTaskCanceledRequest { task_token, ..r };
-        self.ask_by_activity_token(&cx, &name, token, call).await
+        self.send_by_activity_token(&cx, &name, token, call).await
     }
 
     pub(crate) async fn respond_activity_task_canceled_by_id(

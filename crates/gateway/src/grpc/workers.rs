@@ -65,7 +65,7 @@ impl Frontend {
         let others = view
             .nodes()
             .filter(|node| *node != peers.me())
-            .map(|node| peers.ask(node, Topic::Frontend, question.clone(), HEARD_MAX));
+            .map(|node| peers.request(node, Topic::Frontend, question.clone(), HEARD_MAX));
         // A node that misses this heartbeat gets the next.
         let _ = join_all(others).await;
     }

@@ -176,7 +176,7 @@ impl WatchedSource {
     }
 
     /// Reads the source again. Returns true if the document changed. An invalid document is ignored.
-    async fn look(&mut self) -> Result<bool, String> {
+    async fn reload(&mut self) -> Result<bool, String> {
         let document = self.fetch().await?;
         if document == self.document {
             return Ok(false);
@@ -217,12 +217,12 @@ impl KeyRing {
             waiting: Permits::new(WAITING_MAX),
         });
         for one in followed.iter_mut().filter(|one| !one.is_address()) {
-            one.look().await.map_err(|e| format!("{}: {e}", one.source))?;
+            one.reload().await.map_err(|e| format!("{}: {e}", one.source))?;
         }
         if !followed.is_empty() {
-            this.look(&mut followed, true).await;
+            this.reload(&mut followed, true).await;
             this.merge(&followed);
-            this.note_fetch(&followed);
+            this.announce_fetch(&followed);
             tokio::spawn(this.clone().follow(followed, refresh));
         }
         Ok(this)
@@ -257,21 +257,21 @@ impl KeyRing {
             if is_due {
                 last = Instant::now();
             }
-            if self.look(&mut followed, is_due).await {
+            if self.reload(&mut followed, is_due).await {
                 self.merge(&followed);
                 info!(keys = ?self.current(), "the keys of tokens have changed");
             }
             if is_due {
-                self.note_fetch(&followed);
+                self.announce_fetch(&followed);
             }
         }
     }
 
     /// Reads the files, and the URLs if `is_due`. Returns true if something changed.
-    async fn look(&self, followed: &mut [WatchedSource], is_due: bool) -> bool {
+    async fn reload(&self, followed: &mut [WatchedSource], is_due: bool) -> bool {
         let mut is_new = false;
         for one in followed.iter_mut().filter(|one| is_due || !one.is_address()) {
-            match one.look().await {
+            match one.reload().await {
                 Ok(changed) => {
                     is_new |= changed;
                     one.trouble.clear();
@@ -288,7 +288,7 @@ impl KeyRing {
     }
 
     /// Wakes the calls that wait for a fetch. Its keys must be in use by now.
-    fn note_fetch(&self, followed: &[WatchedSource]) {
+    fn announce_fetch(&self, followed: &[WatchedSource]) {
         if followed.iter().any(WatchedSource::is_address) {
             *self.fetched.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
             self.fetches.send_modify(|count| *count += 1);

@@ -264,7 +264,7 @@ mod tests {
         }
     }
 
-    fn ask(
+    fn send_request(
         method: &str,
         uri: &str,
         body: &'static str,
@@ -288,11 +288,11 @@ mod tests {
     #[test]
     fn a_call_by_path_and_query() {
         assert_eq!(
-            ask("GET", "/api/v1/namespaces/n?id=x+y", "", None),
+            send_request("GET", "/api/v1/namespaces/n?id=x+y", "", None),
             (200, r#"{"namespaceInfo":{"name":"n","id":"x y"}}"#.into())
         );
         assert_eq!(
-            ask("GET", "/cluster/namespaces/n?pretty", "", Some("5S")),
+            send_request("GET", "/cluster/namespaces/n?pretty", "", Some("5S")),
             (200, "{\n  \"namespaceInfo\": {\n    \"name\": \"n\"\n  }\n}".into())
         );
     }
@@ -302,7 +302,7 @@ mod tests {
         let execution = r#"{"workflowId":"w","runId":"r"}"#;
         let answer = format!(r#"{{"workflowExecutionInfo":{{"execution":{execution}}}}}"#);
         assert_eq!(
-            ask("GET", "/namespaces/n/workflows/w?execution.runId=r", "", None),
+            send_request("GET", "/namespaces/n/workflows/w?execution.runId=r", "", None),
             (200, answer)
         );
     }
@@ -314,7 +314,7 @@ mod tests {
             [("/namespaces/n/workflows/a/signal/s", "a"), ("/namespaces/n/workflows//signal/s", "")]
         {
             let answer = format!(r#"{{"code":3,"message":"n {id} s \"hi\""}}"#);
-            assert_eq!(ask("POST", path, body, None), (400, answer));
+            assert_eq!(send_request("POST", path, body, None), (400, answer));
         }
     }
 
@@ -322,18 +322,18 @@ mod tests {
     fn a_call_with_a_body() {
         let body = r#"{"input": ["hi"], "signalName": "ignored"}"#;
         assert_eq!(
-            ask("POST", "/namespaces/n/workflows/a%2Fb/signal/s", body, None),
+            send_request("POST", "/namespaces/n/workflows/a%2Fb/signal/s", body, None),
             (400, r#"{"code":3,"message":"n a/b s \"hi\""}"#.into())
         );
-        assert_eq!(ask("POST", "/namespaces/n/workflows/a/terminate", " \n", None).0, 200);
+        assert_eq!(send_request("POST", "/namespaces/n/workflows/a/terminate", " \n", None).0, 200);
     }
 
     #[test]
     fn a_body_as_windows_tools_save_it() {
         let path = "/namespaces/n/workflows/w/signal/s";
         let wanted = (400, r#"{"code":3,"message":"n w s \"hi\""}"#.into());
-        assert_eq!(ask("POST", path, "\u{feff}{\"input\": [\"hi\"]}\r\n", None), wanted);
-        let (status, text) = ask("POST", path, "{\0}\0", None);
+        assert_eq!(send_request("POST", path, "\u{feff}{\"input\": [\"hi\"]}\r\n", None), wanted);
+        let (status, text) = send_request("POST", path, "{\0}\0", None);
         assert_eq!(status, 400);
         assert!(
             text.contains("the request body is in UTF-16LE, but JSON must be in UTF-8"),
@@ -344,7 +344,7 @@ mod tests {
     #[test]
     fn errors_carry_their_details() {
         assert_eq!(
-            ask("POST", "/namespaces/n/workflows/w", "{}", None),
+            send_request("POST", "/namespaces/n/workflows/w", "{}", None),
             (409, r#"{"code":6,"message":"there","details":[{"@type":"type.googleapis.com/temporal.api.errordetails.v1.WorkflowExecutionAlreadyStartedFailure","startRequestId":"q","runId":"r"}]}"#.into())
         );
     }
@@ -357,7 +357,7 @@ mod tests {
             ("DELETE", "/cluster", 501, r#"{"code":12,"message":"Method Not Allowed"}"#),
             ("GET", "/namespaces/%zz", 400, r#"{"code":3,"message":"malformed path escape"}"#),
         ] {
-            assert_eq!(ask(method, path, "", None), (status, text.into()));
+            assert_eq!(send_request(method, path, "", None), (status, text.into()));
         }
     }
 
@@ -368,7 +368,7 @@ mod tests {
             ("/cluster/namespaces", "{}", Some("soon"), "invalid grpc-timeout: soon"),
         ] {
             let wanted = format!(r#"{{"code":3,"message":"{text}"}}"#);
-            assert_eq!(ask("POST", uri, body, timeout), (400, wanted));
+            assert_eq!(send_request("POST", uri, body, timeout), (400, wanted));
         }
     }
 }

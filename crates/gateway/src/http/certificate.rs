@@ -26,7 +26,7 @@ where
     let is_missing = request.conn_data::<Certificate>().is_none();
     match tls.filter(|tls| is_missing && tls.needs_certificate()) {
         Some(tls) if HealthCheck::at(request.path()).is_none() => {
-            tls.note_no_certificate();
+            tls.record_no_certificate();
             let refusal = HttpResponse::Forbidden()
                 .force_close()
                 .body("this server needs a certificate of the client (tls.client_authority)\n");

@@ -140,7 +140,7 @@ mod tests {
     }
 
     /// Sends a request that begins with `line`. Returns the status and the body.
-    async fn ask(mut connection: TcpStream, line: &str) -> (u16, String) {
+    async fn send_request(mut connection: TcpStream, line: &str) -> (u16, String) {
         let request = format!("{line} HTTP/1.1\r\nhost: node\r\n\r\n");
         connection.write_all(request.as_bytes()).await.unwrap();
         let mut answer = String::new();
@@ -161,7 +161,7 @@ mod tests {
             ("this is no request", 400, ""),
         ] {
             let connection = TcpStream::connect(address).await.unwrap();
-            assert_eq!(ask(connection, line).await, (status, body.to_owned()), "{line}");
+            assert_eq!(send_request(connection, line).await, (status, body.to_owned()), "{line}");
         }
     }
 
@@ -170,10 +170,10 @@ mod tests {
         let (port, address) = open();
         let early = TcpStream::connect(address).await.unwrap();
         // Connections are accepted in order, so this answer shows that `early` was.
-        ask(TcpStream::connect(address).await.unwrap(), "GET /healthz").await;
+        send_request(TcpStream::connect(address).await.unwrap(), "GET /healthz").await;
         let mut accepted = everspan_listen::accepted(port.close().await.unwrap()).unwrap().boxed();
         let late = TcpStream::connect(address).await.unwrap();
-        assert_eq!(ask(early, "GET /healthz").await.0, 200);
+        assert_eq!(send_request(early, "GET /healthz").await.0, 200);
         let waiting = timeout(CONNECTION_AGE_MAX, accepted.next()).await.unwrap().unwrap().unwrap();
         assert_eq!(waiting.peer_addr().unwrap(), late.local_addr().unwrap());
     }

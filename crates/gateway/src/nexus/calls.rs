@@ -239,13 +239,13 @@ impl Calls {
                 Ok(response) => CallQuestion::Completed(id, response.encode_to_vec().into()),
                 Err(failure) => CallQuestion::Failed(id, failure.encode_to_vec().into()),
             };
-            ask(peers, node, question).await.unwrap_or_default()
+            request_peer(peers, node, question).await.unwrap_or_default()
         };
         if is_there { Ok(()) } else { Err(task_not_found()) }
     }
 }
 
-async fn ask<T: serde::de::DeserializeOwned>(
+async fn request_peer<T: serde::de::DeserializeOwned>(
     peers: &Peers,
     node: u64,
     question: CallQuestion,
@@ -253,7 +253,7 @@ async fn ask<T: serde::de::DeserializeOwned>(
     let question = wire::to_bytes(&Question::Calls(question));
     let until = Instant::now() + ASK_MAX;
     loop {
-        match peers.ask(node, Topic::Frontend, question.clone(), ASK_MAX).await {
+        match peers.request(node, Topic::Frontend, question.clone(), ASK_MAX).await {
             Ok(answer) => return wire::from_bytes(&answer).ok(),
             // The question was not delivered, so the call may still wait there.
             Err(AskError::NotAsked(_)) if peers.is_reachable(node) && Instant::now() < until => {
@@ -295,7 +295,8 @@ impl TaskSource for GatewayTaskSource {
         let peers = self.peers.clone();
         tokio::spawn(async move {
             let question = CallQuestion::Take(offer.run_id, poller.request_id);
-            let task: Option<Bytes> = ask(&peers, node, question).await.unwrap_or_default();
+            let task: Option<Bytes> =
+                request_peer(&peers, node, question).await.unwrap_or_default();
             let task = task.and_then(|raw| PollNexusTaskQueueResponse::decode(raw).ok());
             done(started(task));
         });

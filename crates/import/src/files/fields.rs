@@ -45,7 +45,7 @@ impl FieldReader {
         let dropped = (!named.is_empty()).then(|| {
             format!("dropped what this release does not know: {}{more}", named.join(", "))
         });
-        dropped.into_iter().chain(self.payloads.note()).collect()
+        dropped.into_iter().chain(self.payloads.notice()).collect()
     }
 
     /// Reads a message.
@@ -163,16 +163,16 @@ impl FieldReader {
             })
         });
         if found.is_none() {
-            self.note_dropped(format!("{} {}", kind.name(), quote(name)));
+            self.record_dropped(format!("{} {}", kind.name(), quote(name)));
         }
         found.map(|value| Value::EnumNumber(value.number()))
     }
 
     fn drop_field(&mut self, kind: &MessageDescriptor, name: &str) {
-        self.note_dropped(format!("{}.{}", kind.name(), quote(name)));
+        self.record_dropped(format!("{}.{}", kind.name(), quote(name)));
     }
 
-    fn note_dropped(&mut self, what: String) {
+    fn record_dropped(&mut self, what: String) {
         if self.dropped.len() <= NAMED_MAX {
             self.dropped.insert(what);
         }

@@ -66,7 +66,7 @@ impl PayloadReader {
         self.has_shorthand
     }
 
-    pub(super) fn note(&self) -> Option<String> {
+    pub(super) fn notice(&self) -> Option<String> {
         (self.rebuilt > 0).then(|| {
             format!(
                 "encoded its readable payloads again ({}): their bytes may differ from the original ones",

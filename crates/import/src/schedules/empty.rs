@@ -62,7 +62,7 @@ impl Migration {
             sleep(QUIET).await;
             let before = copy.info.action_count;
             for due in std::mem::take(&mut copy.buffer) {
-                if !due.is_manual || !self.note_late_start(copy, &due).await? {
+                if !due.is_manual || !self.record_late_start(copy, &due).await? {
                     copy.buffer.push(due);
                 }
             }
@@ -90,7 +90,7 @@ impl Migration {
             for due in times.take_while(|due| due.actual <= backfill.end) {
                 let due = DueAction { policy: backfill.policy, ..due };
                 misses += 1;
-                if self.note_late_start(copy, &due).await? {
+                if self.record_late_start(copy, &due).await? {
                     (copy.backfills[at].after, misses) = (due.actual, 0);
                 } else if misses >= MISSES_MAX {
                     return Ok(());
@@ -101,7 +101,11 @@ impl Migration {
     }
 
     /// Counts an action as started if the old server has a workflow for it that the copy does not know.
-    async fn note_late_start(&self, copy: &mut ScheduleSnapshot, due: &DueAction) -> Result<bool> {
+    async fn record_late_start(
+        &self,
+        copy: &mut ScheduleSnapshot,
+        due: &DueAction,
+    ) -> Result<bool> {
         let Some(run) = self.workflow_of(copy, due).await? else { return Ok(false) };
         let latest = run.execution.unwrap_or_default();
         let first = Some(run.first_run_id).filter(|id| !id.is_empty()).unwrap_or(latest.run_id);

@@ -52,7 +52,7 @@ impl Migration {
     async fn return_schedule(&self, id: &str, source: &str, returned: &mut u64) -> Result<bool> {
         let (old, new) = (self.old_schedules(), self.new_schedules());
         let there = self.original(id).await?;
-        let Some(copy) = new.look(id).await? else {
+        let Some(copy) = new.snapshot(id).await? else {
             let here = self.to.destination().await?;
             if !there.as_ref().and_then(destination).is_some_and(|to| to.is(here)) {
                 return Ok(false);
@@ -88,7 +88,7 @@ impl Migration {
         let (old, new) = (self.old_schedules(), self.new_schedules());
         new.change(id, &ScheduleStep::Return).await?;
         let copy = new.settled(id).await?;
-        let original = old.look(id).await?;
+        let original = old.snapshot(id).await?;
         let held_run = match copy.import.as_ref().filter(|import| !import.held_run.is_empty()) {
             Some(import) => old.scheduler(id, &import.held_run).await?,
             None => None,

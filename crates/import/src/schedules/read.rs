@@ -28,7 +28,7 @@ pub(super) struct Reading {
 
 impl Schedules<'_> {
     /// The snapshot of a schedule, if the server is an Everspan that gives it.
-    pub(super) async fn look(&self, id: &str) -> Result<Option<ScheduleSnapshot>> {
+    pub(super) async fn snapshot(&self, id: &str) -> Result<Option<ScheduleSnapshot>> {
         match self.step(id, &ScheduleStep::Look).await {
             Err(error) if lacks_steps(&error) => Ok(None),
             snapshot => snapshot,
@@ -37,14 +37,15 @@ impl Schedules<'_> {
 
     /// The snapshot of a schedule on an Everspan, once all of its workflows have reported their start.
     pub(super) async fn settled(&self, id: &str) -> Result<ScheduleSnapshot> {
-        let settled = poll(async || Ok(self.look(id).await?.filter(|found| !found.is_starting)));
+        let settled =
+            poll(async || Ok(self.snapshot(id).await?.filter(|found| !found.is_starting)));
         settled.await?.ok_or_else(|| Error::Invalid("it keeps starting workflows".into()))
     }
 
     /// Reads a schedule. `source` is the ID of its namespace. A plan sends no signal, so it may get an earlier state.
     pub(super) async fn read(&self, id: &str, source: &str, is_plan: bool) -> Result<Reading> {
         let mut held_run = String::new();
-        let mut reading = if self.look(id).await?.is_some() {
+        let mut reading = if self.snapshot(id).await?.is_some() {
             Reading { snapshot: self.settled(id).await?, is_whole: true }
         } else {
             let run = match is_plan {

@@ -50,7 +50,7 @@ impl Migration {
     async fn verify_schedule(&self, id: &str, purpose: Purpose) -> Result<bool> {
         let (old, new) = (self.old_schedules(), self.new_schedules());
         let fault = |reason: &str| Err(Error::Invalid(reason.to_owned()));
-        let import = new.look(id).await?.and_then(|copy| copy.import);
+        let import = new.snapshot(id).await?.and_then(|copy| copy.import);
         if import.is_some_and(|import| import.stage != ScheduleStage::Begun) {
             return fault(
                 "it stands still on the new server: repeat the command that was interrupted",

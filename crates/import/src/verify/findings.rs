@@ -185,7 +185,7 @@ impl<T> Verification<'_, T> {
             let is_end =
                 |e: &&HistoryEvent| e.event_type() == EventType::WorkflowExecutionTerminated;
             for event in page.iter().filter(|event| !is_end(event)) {
-                requests.note(event);
+                requests.record(event);
                 findings.extend(self.lost_message(event, Side::Old).await?);
                 while copies.len() == 0
                     && let Some(page) = new.next().await?
@@ -229,7 +229,7 @@ impl<T> Verification<'_, T> {
         let Some(receiver) = receiver.as_ref().filter(|run| !run.workflow_id.is_empty()) else {
             return Ok(None);
         };
-        let Some(there) = found(self.migration.source().look(receiver, None).await)? else {
+        let Some(there) = found(self.migration.source().inspect(receiver, None).await)? else {
             return Ok(None);
         };
         let at = time(event.event_time.as_ref());
@@ -272,7 +272,7 @@ impl<T> Verification<'_, T> {
             if twin.close_time.is_none() || began < ended || run == member.execution {
                 continue;
             }
-            let Some(twin) = found(source.look(&run, None).await)? else { continue };
+            let Some(twin) = found(source.inspect(&run, None).await)? else { continue };
             if !matches!(twin.ending, None | Some(Ending::ByParent)) {
                 continue;
             }

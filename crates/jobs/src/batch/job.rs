@@ -125,13 +125,13 @@ impl Job {
         let under_way = self.tasks.values().filter(|task| task.is_under_way).count();
         if self.is_stopped {
             return match (under_way, self.is_changed) {
-                (0, true) => self.note(),
+                (0, true) => self.save_progress(),
                 (0, false) => JobStep::End,
                 _ => JobStep::Wait(None),
             };
         }
         if self.must_note {
-            return self.note();
+            return self.save_progress();
         }
         if self.progress.state != BatchState::Running {
             return JobStep::End;
@@ -140,7 +140,7 @@ impl Job {
             if self.progress.next == BatchCursor::End {
                 self.progress.total = self.progress.done + self.progress.failed;
                 self.end(now, BatchState::Completed);
-                return self.note();
+                return self.save_progress();
             }
             if now < self.find_at {
                 return JobStep::Wait(Some(self.find_at));
@@ -149,7 +149,7 @@ impl Job {
         }
         let note_at = self.is_changed.then(|| self.noted_at + NOTE_EVERY);
         if note_at.is_some_and(|at| at <= now) {
-            return self.note();
+            return self.save_progress();
         }
         let waiting = self.tasks.iter_mut().filter(|(_, task)| !task.is_under_way);
         let first = waiting.min_by_key(|(id, task)| (task.at, **id));
@@ -165,7 +165,7 @@ impl Job {
         JobStep::Do(*id, task.target.clone())
     }
 
-    fn note(&self) -> JobStep {
+    fn save_progress(&self) -> JobStep {
         let pending = self.tasks.values().map(|task| task.target.clone()).collect();
         JobStep::Note(BatchProgress { pending, ..self.progress.clone() })
     }

@@ -52,7 +52,8 @@ pub(super) async fn start<R: Rpcs>(
     request.request_id = start.request_id;
     request.links = start.links.iter().filter_map(link::from_nexus).collect();
     // A workflow may do this in its own namespace, just as it may start children there.
-    let done = rpcs.call(&request, &Sender::server(time)).await.map_err(|error| told(&error))?;
+    let done =
+        rpcs.call(&request, &Sender::server(time)).await.map_err(|error| failure_of(&error))?;
     let links = done.signal_link.iter().filter_map(link::to_nexus).collect();
     let success = Sync { payload: Some(write(&done)), links };
     let started = StartOperationResponse { variant: Some(Variant::SyncSuccess(success)) };
@@ -90,7 +91,7 @@ fn write(done: &Done) -> Payload {
 }
 
 /// Converts a call's error to a handler error, by the Temporal server's table.
-fn told(error: &Status) -> Failure {
+fn failure_of(error: &Status) -> Failure {
     let kind = match error.code() {
         Code::AlreadyExists
         | Code::InvalidArgument

@@ -102,7 +102,7 @@ impl TlsFailure {
     }
 
     /// Counts the failure. Logs it if an operator can do something, each kind at most once a minute.
-    pub(super) fn note(&self, side: TlsSide, from: Option<SocketAddr>) {
+    pub(super) fn record(&self, side: TlsSide, from: Option<SocketAddr>) {
         static SAID: LogThrottle<(TlsSide, TlsFailureKind)> = LogThrottle::new();
         metrics::tls_failed(side.as_str(), self.kind.as_str());
         if self.kind.is_for_operators(side) && SAID.may_say((side, self.kind)) {

@@ -171,7 +171,7 @@ impl FileWatch {
     }
 
     /// Returns new contents once they are stable, or why they cannot be read. Reports each change once.
-    pub(super) fn look(
+    pub(super) fn observe(
         &mut self,
         found: Result<TlsFileContents, String>,
     ) -> Option<Result<TlsFileContents, String>> {
@@ -194,14 +194,14 @@ mod tests {
     #[test]
     fn new_contents_are_told_once_and_only_when_they_stay() {
         let mut watch = FileWatch::new(contents("a"));
-        assert!(watch.look(contents("a")).is_none());
-        assert!(watch.look(contents("half")).is_none());
-        assert!(watch.look(contents("b")).is_none());
-        assert!(watch.look(contents("b")) == Some(contents("b")));
-        assert!(watch.look(contents("b")).is_none());
+        assert!(watch.observe(contents("a")).is_none());
+        assert!(watch.observe(contents("half")).is_none());
+        assert!(watch.observe(contents("b")).is_none());
+        assert!(watch.observe(contents("b")) == Some(contents("b")));
+        assert!(watch.observe(contents("b")).is_none());
         let gone = || Err("no such file".to_owned());
-        assert!(watch.look(gone()).is_none());
-        assert!(watch.look(gone()) == Some(gone()));
-        assert!(watch.look(gone()).is_none());
+        assert!(watch.observe(gone()).is_none());
+        assert!(watch.observe(gone()) == Some(gone()));
+        assert!(watch.observe(gone()).is_none());
     }
 }

@@ -72,7 +72,7 @@ pub(super) struct ValidityWatch(Option<(Validity, ValidityState, Duration)>);
 
 impl ValidityWatch {
     /// Returns the state if it should be logged now.
-    pub(super) fn look(&mut self, now: Duration, validity: Validity) -> Option<ValidityState> {
+    pub(super) fn observe(&mut self, now: Duration, validity: Validity) -> Option<ValidityState> {
         let state = validity.state(now);
         let is_known = self.0.is_some_and(|(last, said, at)| {
             (last, said) == (validity, state) && now.saturating_sub(at) < DAY
@@ -117,13 +117,13 @@ mod tests {
     fn the_log_says_it_when_it_changes_and_once_a_day() {
         let mut watch = ValidityWatch::default();
         let validity = Validity { from: days(0), until: days(10) };
-        assert_eq!(watch.look(days(1), validity), Some(ValidityState::Valid));
-        assert_eq!(watch.look(days(1) + DAY / 2, validity), None);
-        assert_eq!(watch.look(days(9), validity), Some(ValidityState::EndsSoon));
-        assert_eq!(watch.look(days(9) + DAY / 2, validity), None);
-        assert_eq!(watch.look(days(11), validity), Some(ValidityState::Expired));
-        assert_eq!(watch.look(days(12), validity), Some(ValidityState::Expired));
+        assert_eq!(watch.observe(days(1), validity), Some(ValidityState::Valid));
+        assert_eq!(watch.observe(days(1) + DAY / 2, validity), None);
+        assert_eq!(watch.observe(days(9), validity), Some(ValidityState::EndsSoon));
+        assert_eq!(watch.observe(days(9) + DAY / 2, validity), None);
+        assert_eq!(watch.observe(days(11), validity), Some(ValidityState::Expired));
+        assert_eq!(watch.observe(days(12), validity), Some(ValidityState::Expired));
         let renewed = Validity { from: days(11), until: days(99) };
-        assert_eq!(watch.look(days(12), renewed), Some(ValidityState::Valid));
+        assert_eq!(watch.observe(days(12), renewed), Some(ValidityState::Valid));
     }
 }

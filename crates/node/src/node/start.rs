@@ -22,7 +22,7 @@ use everspan_meta::{AttributeTypes, GROUP as META_GROUP, MemberState, MetaHandle
 use everspan_openid::IdentityProvider;
 use everspan_outbound::{HttpClient, Policy};
 use everspan_peers::{LineRuntimes, PeerListener, Peers};
-use everspan_placement::{Placement, tell_routes, tell_slots};
+use everspan_placement::{Placement, update_routes, update_slots};
 use everspan_replication::{Config as LogConfig, RaftNode as Log, Runner, TICK};
 use everspan_shard::{ListEras, Machinery, Retention, Routes, ShardTasks, Shards, Tally};
 use everspan_storage::{self as storage, Store, SwitchedStore};
@@ -379,7 +379,7 @@ impl StartContext<'_> {
                 .map_err(state)?;
 
         let routes = Routes::new(peers.clone(), founders.clone(), founded);
-        tell_routes(&routes, &meta.snapshot());
+        update_routes(&routes, &meta.snapshot());
         let (namespaces, endpoints, others) = (meta.clone(), meta.clone(), peers.clone());
         let tally = Tally::default();
         // In a cluster, the protocol version tells whether all nodes maintain the sums. That never changes back.
@@ -412,7 +412,7 @@ impl StartContext<'_> {
             tasks,
         };
         let shards = Shards::start(founded, routes.clone(), machinery).await.map_err(state)?;
-        tell_slots(&shards, &meta.snapshot(), false);
+        update_slots(&shards, &meta.snapshot(), false);
         let _ = self.parts.shards.set(shards.clone());
         let _ = self.parts.brokers.set(brokers.clone());
         let placement = Placement {

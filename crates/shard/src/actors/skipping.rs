@@ -91,7 +91,7 @@ impl RunActivity {
             self.served.extend(ended.into_iter().map(|queue| ((namespace, queue), now)));
         }
         let started: Vec<(i64, u32)> = in_flight.started.keys().copied().collect();
-        skipping::note(|skipping| skipping.set_attempts(run, counted(), &started));
+        skipping::record(|skipping| skipping.set_attempts(run, counted(), &started));
     }
 
     /// The next time something is due. `wake` is the first wake-up among the runs that count.
@@ -115,7 +115,7 @@ impl Host {
         let now = now();
         let awaiting = self.activity.awaited.values().flatten();
         let awaiting = awaiting.filter(|call| self.replica.is_waiting(&Server, **call)).count();
-        skipping::note(|skipping| skipping.note_waits(awaiting, counted()));
+        skipping::record(|skipping| skipping.record_waits(awaiting, counted()));
         if is_handing_out || !self.replica.is_at_rest() || !self.activity.are_over(now) {
             return SkipDecision::Stays;
         }

@@ -69,7 +69,7 @@ impl Routes {
         wait: Duration,
     ) -> Result<T> {
         let question = wire::to_bytes(question);
-        let answer = self.peers().ask(node, Topic::Shards, question, wait).await;
+        let answer = self.peers().request(node, Topic::Shards, question, wait).await;
         let answer = answer.map_err(|e| match e {
             AskError::NotAsked(_) => Error::Moved { shard, leader: 0 },
             AskError::Unknown(reason) => Error::unavailable(reason),

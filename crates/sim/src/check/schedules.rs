@@ -177,7 +177,7 @@ impl ScheduleTimeline {
                 }
                 if let Some(trigger) = &patch.trigger_immediately {
                     let time = trigger.scheduled_time.unwrap_or_default();
-                    self.ask((time.seconds, time.nanos), true, trigger.overlap_policy());
+                    self.expect_action((time.seconds, time.nanos), true, trigger.overlap_policy());
                 }
                 for asked in &patch.backfill_request {
                     let second = |time: Option<Timestamp>| time.map_or(0, |time| time.seconds);
@@ -185,7 +185,7 @@ impl ScheduleTimeline {
                     let Some(rule) = &rule else { continue };
                     for at in (start - rule.jitter..=end).filter(|at| rule.has(*at)) {
                         let is_sure = at >= start && at + rule.jitter <= end;
-                        self.ask((at, 0), is_sure, asked.overlap_policy());
+                        self.expect_action((at, 0), is_sure, asked.overlap_policy());
                     }
                 }
             }
@@ -198,7 +198,7 @@ impl ScheduleTimeline {
         }
     }
 
-    fn ask(&mut self, time: (i64, i32), is_sure: bool, policy: Policy) {
+    fn expect_action(&mut self, time: (i64, i32), is_sure: bool, policy: Policy) {
         self.asked.insert(time, is_sure);
         let is_overlapping = match policy {
             Policy::Unspecified => self.may_overlap(),

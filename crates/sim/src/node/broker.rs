@@ -111,13 +111,13 @@ impl BrokerShell {
             Action::Answer(asker, polled) => post.end_poll(cx, asker, polled),
             Action::Start { partition, match_id, offer, poller } => {
                 let (shard, purpose) = (offer.shard, Purpose::Task { partition, match_id });
-                post.ask(cx, shard, Ask::Start { offer, poller }, purpose);
+                post.request_shard(cx, shard, Ask::Start { offer, poller }, purpose);
             }
             Action::Read { partition, shard, ask } => {
-                post.ask(cx, shard, Ask::Backlog(ask), Purpose::Page(partition));
+                post.request_shard(cx, shard, Ask::Backlog(ask), Purpose::Page(partition));
             }
             Action::StickyUnavailable(offer) => {
-                post.ask(cx, offer.shard, Ask::StickyUnavailable(offer), Purpose::Nobody);
+                post.request_shard(cx, offer.shard, Ask::StickyUnavailable(offer), Purpose::Nobody);
             }
             Action::Offer(offer) => post.send_to_broker(cx, post.owners.offer(offer)),
             Action::Note(to, note) => post.send_to_broker(cx, post.owners.route_note(to, note)),

@@ -228,17 +228,17 @@ pub(crate) enum MetaMessage {
 
 impl Mailboxes {
     /// Sends an input to the replica on this node.
-    pub(crate) fn tell_meta(&mut self, cx: &mut NodeContext<'_>, input: Input<QuestionId>) {
+    pub(crate) fn send_to_meta(&mut self, cx: &mut NodeContext<'_>, input: Input<QuestionId>) {
         self.send(cx, Addr::Meta, MailboxMessage::Meta(MetaMessage::Input(input)));
     }
 
-    pub(crate) fn ask_meta_here(
+    pub(crate) fn request_meta_here(
         &mut self,
         cx: &mut NodeContext<'_>,
         asker: QuestionId,
         ask: MetaRequest,
     ) {
-        self.tell_meta(cx, Input::Ask(ask, asker));
+        self.send_to_meta(cx, Input::Ask(ask, asker));
     }
 
     fn fetch_meta(&mut self, cx: &mut NodeContext<'_>, Fetch { node, index, from, number }: Fetch) {
@@ -247,7 +247,13 @@ impl Mailboxes {
             let nobody = NodeEvent::Broken { number: asker.number, was_asked: false };
             return cx.after(AGAIN, nobody);
         }
-        self.ask_node(cx, node, asker, Question::Meta(MetaRequest::Rows(index, from)), ANSWER_MAX);
+        self.request_node(
+            cx,
+            node,
+            asker,
+            Question::Meta(MetaRequest::Rows(index, from)),
+            ANSWER_MAX,
+        );
     }
 
     /// Passes a fetched page to the replica, or the reason why there is none.
@@ -262,7 +268,7 @@ impl Mailboxes {
             other => Err(Error::internal(format!("no page: {other:?}"))),
         });
         let others = self.nodes.others();
-        self.tell_meta(cx, Input::Fetched { number, page, others });
+        self.send_to_meta(cx, Input::Fetched { number, page, others });
     }
 
     /// Begins a client's change on this node. `number` is its index in the record.
@@ -280,12 +286,12 @@ impl Mailboxes {
         let asker = self.open(cx, PendingQuestion::Change(changing), None);
         let number = asker.number;
         if is_here {
-            self.ask_meta_here(cx, asker, ask);
+            self.request_meta_here(cx, asker, ask);
             cx.after(ANSWER_MAX, NodeEvent::Broken { number, was_asked: true });
         } else if leader == 0 {
             cx.after(AGAIN, NodeEvent::Broken { number, was_asked: false });
         } else {
-            self.ask_node(cx, leader, asker, Question::Meta(ask), ANSWER_MAX);
+            self.request_node(cx, leader, asker, Question::Meta(ask), ANSWER_MAX);
         }
     }
 

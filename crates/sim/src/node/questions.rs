@@ -162,7 +162,7 @@ impl Mailboxes {
         QuestionId { at: cx.at, number, attempt }
     }
 
-    pub(crate) fn ask_node(
+    pub(crate) fn request_node(
         &mut self,
         cx: &mut NodeContext<'_>,
         node: u64,
@@ -176,7 +176,7 @@ impl Mailboxes {
         cx.send(node, PeerMessage::Ask(asker, Box::new(question)));
     }
 
-    fn ask_here(
+    fn request_here(
         &mut self,
         cx: &mut NodeContext<'_>,
         asker: QuestionId,
@@ -230,9 +230,9 @@ impl Mailboxes {
         let now = cx.now();
         travel(&mut question, |time| now + time.since(Time::ZERO));
         match question {
-            Question::Shard(shard, asked) => self.ask_here(cx, asker, shard, asked),
-            Question::Meta(ask) => self.ask_meta_here(cx, asker, ask),
-            Question::Broker(question) => self.ask_broker_here(cx, asker, question),
+            Question::Shard(shard, asked) => self.request_here(cx, asker, shard, asked),
+            Question::Meta(ask) => self.request_meta_here(cx, asker, ask),
+            Question::Broker(question) => self.request_broker_here(cx, asker, question),
         }
     }
 
@@ -291,7 +291,7 @@ impl Mailboxes {
     }
 
     /// Repeats a question after a pause.
-    pub(crate) fn ask_again(&mut self, cx: &mut NodeContext<'_>, number: u64) {
+    pub(crate) fn retry_request(&mut self, cx: &mut NodeContext<'_>, number: u64) {
         match self.questions.open.remove(&number) {
             None | Some(PendingQuestion::Rows { .. } | PendingQuestion::MetaRows { .. }) => {}
             Some(PendingQuestion::Change(changing)) => self.decide(cx, changing),
@@ -318,7 +318,7 @@ impl Mailboxes {
     }
 
     /// Asks another replica for a page of rows, as of a log entry and from a given row on.
-    pub(crate) fn ask_rows(
+    pub(crate) fn request_rows(
         &mut self,
         cx: &mut NodeContext<'_>,
         shard: ShardId,
@@ -326,7 +326,7 @@ impl Mailboxes {
     ) {
         let asker = self.open(cx, PendingQuestion::Rows { shard, node, number }, None);
         let question = Question::Shard(shard, Ask::Rows { index, from });
-        self.ask_node(cx, node, asker, question, ANSWER_MAX);
+        self.request_node(cx, node, asker, question, ANSWER_MAX);
     }
 
     /// Updates the reachable nodes, and tells brokers and shards.

@@ -190,7 +190,7 @@ impl ShardShell {
         };
         if let Input::News(events) = &input {
             for batch in events.iter().filter_map(change_of) {
-                cx.record.cuts.note_sent(self.replica.shard.id, MessageProgress::sent_in(&batch));
+                cx.record.cuts.record_sent(self.replica.shard.id, MessageProgress::sent_in(&batch));
             }
         }
         let change = match &input {
@@ -201,18 +201,18 @@ impl ShardShell {
         let at = self.moment(post, cx, &player);
         let actions = self.replica.handle(&at, input);
         if let Some(number) = change.and_then(|batch| cut_of(&batch)) {
-            self.note_cut(cx, number);
+            self.record_cut(cx, number);
         }
         self.act(post, cx, &player, actions);
     }
 
     /// Records the shard's messages as of a backup's cut.
-    fn note_cut(&self, cx: &mut NodeContext<'_>, number: u64) {
+    fn record_cut(&self, cx: &mut NodeContext<'_>, number: u64) {
         let id = self.replica.shard.id;
         let node = cx.at.node;
         cx.sched.log(|| format!("shard {id} on node {node} is cut: {number}"));
         if !self.replica.is_copying() {
-            cx.record.cuts.note(id, number, MessageProgress::of(&self.replica.shard).ok());
+            cx.record.cuts.record_cut(id, number, MessageProgress::of(&self.replica.shard).ok());
         }
     }
 
@@ -295,7 +295,7 @@ impl ShardShell {
         for action in actions {
             match action {
                 Action::Answer(waiter, answer) => self.answer(post, cx, waiter, answer),
-                Action::Log(action) => self.tell_log(post, cx, action),
+                Action::Log(action) => self.send_to_log(post, cx, action),
                 Action::Offer(offers) => {
                     for offer in offers {
                         post.send_to_broker(cx, post.owners.offer(offer));
@@ -314,9 +314,14 @@ impl ShardShell {
                         let all: String = delivery.messages.iter().map(name).collect();
                         format!("shard {shard} to shard {to}:{all}")
                     });
-                    post.ask(cx, to, Ask::Deliver(delivery), Purpose::Delivery(shard, term));
+                    post.request_shard(
+                        cx,
+                        to,
+                        Ask::Deliver(delivery),
+                        Purpose::Delivery(shard, term),
+                    );
                 }
-                Action::Fetch(fetch) => post.ask_rows(cx, shard, fetch),
+                Action::Fetch(fetch) => post.request_rows(cx, shard, fetch),
                 // The simulation does it: see `Simulation::lead_elsewhere`.
                 Action::LeadElsewhere => {}
                 Action::Checkpoint(checkpoint) => {
@@ -396,7 +401,7 @@ impl ShardShell {
         post.answer(cx, asker, answer.map(|answer| NodeReply::Shard(Box::new(answer))));
     }
 
-    fn tell_log(&self, post: &mut Mailboxes, cx: &mut NodeContext<'_>, action: LogAction) {
+    fn send_to_log(&self, post: &mut Mailboxes, cx: &mut NodeContext<'_>, action: LogAction) {
         if let LogAction::Fetching(from) = action {
             let leader = post.routes.leader(self.replica.shard.id);
             let to = if [0, cx.at.node].contains(&leader) { from } else { leader };

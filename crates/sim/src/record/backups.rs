@@ -25,12 +25,21 @@ impl BackupCuts {
     }
 
     /// A shard sent messages.
-    pub(crate) fn note_sent(&mut self, from: ShardId, sent: impl Iterator<Item = (ShardId, u64)>) {
+    pub(crate) fn record_sent(
+        &mut self,
+        from: ShardId,
+        sent: impl Iterator<Item = (ShardId, u64)>,
+    ) {
         self.sent.extend(sent.map(|(to, n)| (from, to, n)));
     }
 
     /// A replica of a shard applied a cut.
-    pub(crate) fn note(&mut self, shard: ShardId, number: u64, posted: Option<MessageProgress>) {
+    pub(crate) fn record_cut(
+        &mut self,
+        shard: ShardId,
+        number: u64,
+        posted: Option<MessageProgress>,
+    ) {
         self.posted.entry((shard, number)).or_insert(posted);
     }
 

@@ -37,7 +37,7 @@ impl Simulation {
     }
 
     /// Requests a change from a node, and returns the number of the change.
-    pub(crate) fn ask_change(
+    pub(crate) fn request_change(
         &mut self,
         node: u64,
         namespace: Option<String>,
@@ -64,7 +64,7 @@ impl Simulation {
             let id = self.sched.rng.next();
             let name = format!("namespace-{id:x}");
             let change = Change::Ensure(NamespaceId(Uuid::from_u128(id.into())), name.clone());
-            self.ask_change(node, Some(name), change);
+            self.request_change(node, Some(name), change);
         }
         let wait = self.sched.rng.millis(100, 4_000);
         self.sched.after(wait, SimEvent::Administrate);

@@ -65,7 +65,7 @@ impl Simulation {
             }
         }
         let Some(change) = self.deployments.left.front().cloned() else { return false };
-        self.deployments.asked = Some(self.ask_change(node, None, change));
+        self.deployments.asked = Some(self.request_change(node, None, change));
         true
     }
 
@@ -85,11 +85,11 @@ impl Simulation {
             DeploymentOrder::SetRamping(Some(build), part, settings)
         };
         let now = sched.now;
-        self.ask_change(node, None, deploy(now, order));
+        self.request_change(node, None, deploy(now, order));
     }
 
     /// Records the routing that all tasks follow now, if all nodes agree on one.
-    pub(crate) fn note_versions(&mut self) {
+    pub(crate) fn record_versions(&mut self) {
         if self.setup.versions == 0 || self.record.route.is_some() {
             return;
         }

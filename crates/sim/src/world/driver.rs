@@ -171,7 +171,7 @@ impl Simulation {
                 PlacementAction::Place { shard, before, replicas } => {
                     // If another decision came first, it stands.
                     let node = self.driver.node;
-                    self.ask_change(node, None, Change::Place(shard, before, replicas));
+                    self.request_change(node, None, Change::Place(shard, before, replicas));
                 }
                 PlacementAction::Lead { shard, leader, to } => {
                     self.driver.memory.tried.insert((shard, to), self.sched.now);

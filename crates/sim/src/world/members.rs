@@ -53,7 +53,7 @@ impl Simulation {
             }
         }
         if !settled.is_empty() {
-            self.ask_change(node, None, Change::NoteSettled(settled));
+            self.request_change(node, None, Change::NoteSettled(settled));
         }
     }
 
@@ -77,7 +77,7 @@ impl Simulation {
             }
             let mut wanted = placed.wanted.clone();
             wanted[place] = to;
-            self.ask_change(node, None, Change::Place(id, placed.wanted, wanted));
+            self.request_change(node, None, Change::Place(id, placed.wanted, wanted));
             if !is_drained {
                 return;
             }

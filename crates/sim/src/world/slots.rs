@@ -52,7 +52,7 @@ impl Simulation {
     /// moves, tells each node its replicas, and has shards give slots away.
     pub(crate) fn place(&mut self) {
         if let Some(node) = self.meta_leader() {
-            self.note_moved_slots(node);
+            self.report_moved_slots(node);
             if self.setup.drives {
                 self.drive(node);
             } else {
@@ -79,12 +79,12 @@ impl Simulation {
                 }
             }
         }
-        self.note_versions();
+        self.record_versions();
         self.sched.after(PLACE_EVERY, SimEvent::Place);
     }
 
     /// Tells the meta group which slots have finished moving.
-    fn note_moved_slots(&mut self, node: u64) {
+    fn report_moved_slots(&mut self, node: u64) {
         for order in self.decided().moves.clone() {
             let SlotMove { slots, from, to } = order;
             let holds = |shard: ShardId| {
@@ -94,7 +94,7 @@ impl Simulation {
             let is_done = holds(from).is_some_and(|own| own.shared(slots).is_empty())
                 && holds(to).is_some_and(|own| own.has_all(slots));
             if is_done {
-                self.ask_change(node, None, Change::SlotsMoved(self.setup.shards, order));
+                self.request_change(node, None, Change::SlotsMoved(self.setup.shards, order));
             }
         }
     }
@@ -129,5 +129,5 @@ pub(crate) fn slots_move(world: &mut Simulation, node: u64) {
     let nodes = founding(&setup.nodes(), to);
     let change = Change::MoveSlots(setup.shards, order, nodes);
     let node = world.meta_leader().unwrap_or(node);
-    world.ask_change(node, None, change);
+    world.request_change(node, None, change);
 }

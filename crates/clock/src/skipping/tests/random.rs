@@ -67,7 +67,7 @@ impl Simulation {
     }
 
     /// Tells `skipping` which activities have a worker.
-    fn note_attempts(&mut self) {
+    fn record_attempts(&mut self) {
         let running = self.callers.iter().filter(|(_, caller)| caller.timeout.is_some());
         let ids: Vec<(i64, u32)> = running.map(|(id, _)| (i64::from(*id), 1)).collect();
         self.skipping.set_attempts(RUN, self.counted, &ids);
@@ -78,7 +78,7 @@ impl Simulation {
         let stage = CallerStage::Works { until: self.counted };
         let timeout = timeout.map(|after| self.now + after);
         self.callers.insert(id, SimulatedCaller { steps, stage, timeout });
-        self.note_attempts();
+        self.record_attempts();
     }
 
     /// Awaits the workflow with the activities, which ends after them.
@@ -139,7 +139,7 @@ impl Simulation {
             // The worker does not notice the timeout.
             caller.timeout = caller.timeout.filter(|at| *at > self.now);
         }
-        self.note_attempts();
+        self.record_attempts();
     }
 
     /// Skips time if that is allowed, and checks that no caller is surprised.
@@ -160,7 +160,7 @@ impl Simulation {
             !matches!(c.stage, CallerStage::Waits { .. } | CallerStage::Sleeps(_))
         };
         let is_working = callers().any(|c| c.timeout.is_some() && works(c));
-        self.skipping.note_waits(waiting, self.counted);
+        self.skipping.record_waits(waiting, self.counted);
         if let SkipDecision::Goes(to) = self.skipping.next(self.now, self.counted, due) {
             assert!(to > self.now && due.is_none_or(|due| to <= due));
             assert!(waiting + sleeping > 0, "time goes on, and nobody waits");
@@ -228,6 +228,6 @@ proptest! {
             world.pass(Duration::from_secs(30));
         }
         prop_assert!(world.callers.is_empty(), "{:?} wait for ever", world.callers);
-        prop_assert_eq!(world.skipping.look(world.counted, 0), SkipDecision::Locked);
+        prop_assert_eq!(world.skipping.decide(world.counted, 0), SkipDecision::Locked);
     }
 }

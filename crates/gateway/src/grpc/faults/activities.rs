@@ -114,7 +114,7 @@ impl FaultInjector {
                 identity: IDENTITY.into(),
                 ..Default::default()
             };
-            call.frontend.ask(&call.context(), &namespace, &read.workflow_id, failed).await
+            call.frontend.send_request(&call.context(), &namespace, &read.workflow_id, failed).await
         };
         timing_out.await.map_err(|error| errors::status(&error))?;
         self.set_attempt(token, None);

@@ -59,7 +59,7 @@ impl FaultInjector {
                 else {
                     return call.pass(request).await;
                 };
-                self.tell(call.frontend, key, &mut start.identity);
+                self.mark_identity(call.frontend, key, &mut start.identity);
                 call.pass(encoded(&start)).await
             }
             "SignalWorkflowExecution" => {
@@ -69,7 +69,7 @@ impl FaultInjector {
                 };
                 let again = signal.clone();
                 let faults = self.meet(key, &format!("signal {}", signal.signal_name)).await;
-                self.tell(call.frontend, key, &mut signal.identity);
+                self.mark_identity(call.frontend, key, &mut signal.identity);
                 let answer = call.pass(encoded(&signal)).await?;
                 if faults.is_repeated {
                     self.repeat_signal(call, key, again).await;
@@ -81,7 +81,7 @@ impl FaultInjector {
                 let Some(mut start) = read else { return call.pass(request).await };
                 let again = signal_of(&start);
                 let faults = self.meet(key, &format!("signal {}", start.signal_name)).await;
-                self.tell(call.frontend, key, &mut start.identity);
+                self.mark_identity(call.frontend, key, &mut start.identity);
                 let answer = call.pass(encoded(&start)).await?;
                 if faults.is_repeated {
                     self.repeat_signal(call, key, again).await;
@@ -135,7 +135,7 @@ impl FaultInjector {
         let place = format!("update {}", input.map_or("", |input| input.name.as_str()));
         let faults = self.meet(key, &place).await;
         if let Some(meta) = update.request.as_mut().and_then(|request| request.meta.as_mut()) {
-            self.tell(call.frontend, key, &mut meta.identity);
+            self.mark_identity(call.frontend, key, &mut meta.identity);
         }
         let answer = call.pass(encoded(&update)).await?;
         if let Some(mut again) = again.filter(|_| faults.is_repeated) {

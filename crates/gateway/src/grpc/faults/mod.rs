@@ -128,11 +128,11 @@ impl FaultInjector {
     /// The same for a fault that leaves no event of its own. The workflow's next event names it.
     fn strike_silently(&self, key: &WorkflowKey, fault: InjectedFault) {
         self.strike(key, fault);
-        self.courses().note(key, fault);
+        self.courses().record_fault(key, fault);
     }
 
     /// Names the faults so far in the identity of the next event.
-    fn tell(&self, frontend: &Frontend, key: &WorkflowKey, identity: &mut String) {
+    fn mark_identity(&self, frontend: &Frontend, key: &WorkflowKey, identity: &mut String) {
         let untold = self.courses().untold(key);
         mark(frontend, &untold, identity);
     }

@@ -50,7 +50,7 @@ impl FaultInjector {
             return call.pass(request).await;
         };
         let Some(key) = key_of(call.frontend, &token) else { return call.pass(request).await };
-        self.note_activities(&key, &token, &r);
+        self.record_activities(&key, &token, &r);
         // With the last one, the worker only asks for more time: it runs local activities.
         if r.intermediate_page || r.force_create_new_workflow_task {
             return call.pass(request).await;
@@ -77,7 +77,7 @@ impl FaultInjector {
             (r.sticky_attributes, r.return_new_workflow_task) = (None, false);
             self.strike_silently(&key, fault);
         }
-        self.tell(call.frontend, &key, &mut r.identity);
+        self.mark_identity(call.frontend, &key, &mut r.identity);
         let answer = call.pass(r.encode_to_vec().into()).await?;
         if let Ok(response) = api::RespondWorkflowTaskCompletedResponse::decode(answer.clone()) {
             for task in &response.activity_tasks {
@@ -96,7 +96,7 @@ impl FaultInjector {
     }
 
     /// Notes the activities that a workflow schedules, in the order of its commands.
-    fn note_activities(
+    fn record_activities(
         &self,
         key: &WorkflowKey,
         token: &TaskToken,
@@ -154,7 +154,7 @@ impl FaultInjector {
             return false;
         }
         // The new run's first task may be completed before the reset is answered.
-        self.courses().note_reset(key);
+        self.courses().record_reset(key);
         let reset = api::ResetWorkflowExecutionRequest {
             namespace: key.namespace.clone(),
             workflow_execution: Some(execution),

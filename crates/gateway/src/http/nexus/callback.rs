@@ -29,7 +29,7 @@ use http::HeaderMap;
 use tonic::Code;
 use uuid::Uuid;
 
-use super::{NexusError, bad, header_of, part, told};
+use super::{NexusError, bad, failure_of, header_of, part};
 use crate::{
     Frontend,
     audit::{CallSubject, PendingRecord},
@@ -102,7 +102,7 @@ fn admit(
         run: token.run_id.to_string(),
         operation: String::new(),
     });
-    frontend.charge(&known).map_err(|e| told(&e))?;
+    frontend.charge(&known).map_err(|e| failure_of(&e))?;
     Ok(token)
 }
 
@@ -143,7 +143,7 @@ async fn complete(
     };
     frontend.shards().call(request).await.map(drop).map_err(|error| match error {
         Error::NotFound(_) => not_found(),
-        error => told(&error),
+        error => failure_of(&error),
     })
 }
 

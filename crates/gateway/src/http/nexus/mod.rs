@@ -93,7 +93,7 @@ fn bad(message: impl AsRef<str>) -> Failure {
 }
 
 /// Converts an error of the cluster to a handler error.
-fn told(error: &Error) -> Failure {
+fn failure_of(error: &Error) -> Failure {
     let (kind, message) = match errors::status(error).code() {
         Code::NotFound => ("NOT_FOUND", error.to_string()),
         Code::AlreadyExists | Code::InvalidArgument | Code::FailedPrecondition => {

@@ -33,7 +33,7 @@ use tonic::Code;
 use url::Url;
 use uuid::Uuid;
 
-use super::{NexusError, bad, header_of, part, told};
+use super::{NexusError, bad, failure_of, header_of, part};
 use crate::{
     Frontend,
     audit::{CallSubject, PendingRecord},
@@ -91,7 +91,7 @@ pub(crate) async fn operation(
         let called = called(&frontend, &path, &who, &mut entry)?;
         let namespace = frontend.meta().snapshot().by_id.get(&called.queue.namespace).cloned();
         let gone = || handler_error("NOT_FOUND", "namespace not found");
-        frontend.charge(&*namespace.ok_or_else(gone)?).map_err(|e| told(&e))?;
+        frontend.charge(&*namespace.ok_or_else(gone)?).map_err(|e| failure_of(&e))?;
         let body = read_body(body, limit.0).await?;
         let (asked, time) = asked(&called, &header, request.query_string(), body, &frontend)?;
         let route = CallRoute {
@@ -161,7 +161,7 @@ fn called(
     who: &CallerIdentity,
     entry: &mut PendingRecord,
 ) -> Result<CallTarget, Failure> {
-    who.check(Needs::Credentials, None).map_err(|e| told(&e))?;
+    who.check(Needs::Credentials, None).map_err(|e| failure_of(&e))?;
     let snapshot = frontend.meta().snapshot();
     let (namespace, name, endpoint) = if let Some(endpoint) = &path.endpoint {
         let id = endpoint.parse::<Uuid>().ok();
@@ -175,12 +175,12 @@ fn called(
         let namespace =
             namespace.ok_or_else(|| handler_error("NOT_FOUND", "invalid endpoint target"))?;
         entry.set_about(CallSubject { namespace: namespace.name.clone(), ..path.about() });
-        who.check(Needs::Write, Some(&namespace.name)).map_err(|e| told(&e))?;
+        who.check(Needs::Write, Some(&namespace.name)).map_err(|e| failure_of(&e))?;
         (namespace.id, endpoint.spec.queue.clone(), endpoint.spec.name.clone())
     } else {
-        who.check(Needs::Write, Some(&path.namespace)).map_err(|e| told(&e))?;
-        let namespace = snapshot.namespace(&path.namespace).map_err(|e| told(&e))?;
-        namespace.check(false).map_err(|e| told(&e))?;
+        who.check(Needs::Write, Some(&path.namespace)).map_err(|e| failure_of(&e))?;
+        let namespace = snapshot.namespace(&path.namespace).map_err(|e| failure_of(&e))?;
+        namespace.check(false).map_err(|e| failure_of(&e))?;
         (namespace.id, path.task_queue.clone(), String::new())
     };
     let queue = QueueKey { namespace, kind: TaskKind::Nexus, name };

@@ -67,7 +67,7 @@ impl Mailboxes {
     fn post(&mut self, cx: &mut NodeContext<'_>, letter: OutgoingQuestion) {
         let (node, question) = (letter.node, Question::Broker(letter.question.clone()));
         let asker = self.open(cx, PendingQuestion::OutgoingQuestion(letter), None);
-        self.ask_node(cx, node, asker, question, ANSWER_MAX);
+        self.request_node(cx, node, asker, question, ANSWER_MAX);
     }
 
     /// Sends a letter again later, because it did not arrive.
@@ -77,7 +77,7 @@ impl Mailboxes {
     }
 
     /// Handles another node's question to the broker here.
-    pub(super) fn ask_broker_here(
+    pub(super) fn request_broker_here(
         &mut self,
         cx: &mut NodeContext<'_>,
         asker: QuestionId,
@@ -122,7 +122,7 @@ impl Mailboxes {
         match target {
             Some(node) => {
                 let question = question(partition, poller, wait, false);
-                self.ask_node(cx, node, asker, question, wait + POLL_GRACE);
+                self.request_node(cx, node, asker, question, wait + POLL_GRACE);
             }
             None => self.poll_here(cx, asker, partition, poller, wait),
         }

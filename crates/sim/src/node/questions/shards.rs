@@ -123,7 +123,7 @@ impl Mailboxes {
     }
 
     /// Asks a shard something for this node's broker or for one of its shards.
-    pub(crate) fn ask(
+    pub(crate) fn request_shard(
         &mut self,
         cx: &mut NodeContext<'_>,
         shard: ShardId,
@@ -167,10 +167,10 @@ impl Mailboxes {
             None => Error::Moved { shard, leader: 0 },
             Some(node) if node != me => {
                 let question = Question::Shard(shard, asked);
-                return self.ask_node(cx, node, asker, question, wait);
+                return self.request_node(cx, node, asker, question, wait);
             }
             Some(_) if is_direct || is_of_client || self.routes.leads(shard) => {
-                return self.ask_here(cx, asker, shard, asked);
+                return self.request_here(cx, asker, shard, asked);
             }
             Some(_) => self.routes.elsewhere(shard),
         };
@@ -205,7 +205,7 @@ impl Mailboxes {
         }
         match asking.search.heard(cx.sched.now, &self.routes, asking.shard, outcome) {
             SearchStep::Done(outcome) => {
-                refusals::note(cx, asking.shard, &outcome);
+                refusals::record(cx, asking.shard, &outcome);
                 self.end(cx, asking, outcome);
             }
             SearchStep::AskAgain(pause) => {
