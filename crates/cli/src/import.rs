@@ -43,11 +43,9 @@ async fn migrate(args: &ImportArgs) -> Result<(), String> {
     };
     let migrations: Vec<Migration> = names
         .into_iter()
-        .map(|namespace| Migration {
-            from: Remote::new(from.clone(), &namespace),
-            to: Remote::new(to.clone(), &namespace),
-            namespace,
-            options: args.options(),
+        .map(|namespace| {
+            let [from, to] = [&from, &to].map(|access| Remote::new(access.clone(), &namespace));
+            Migration::new(from, to, namespace, args.options())
         })
         .collect();
     let mode = args.mode();

@@ -19,6 +19,7 @@ use crate::{
     source::{Ending, Member},
     steps::{Checks, Here, Standing, Step, There, next_step},
     target::standing_here,
+    task_queues::UsedQueues,
     unknown_fields::UnknownFields,
 };
 
@@ -60,6 +61,7 @@ fn has_ended(runs: &[MovingRun]) -> bool {
 pub(crate) struct CopiedHistory {
     here: ImportedRun,
     requests: Requests,
+    queues: UsedQueues,
     pub(crate) unknown_fields: UnknownFields,
 }
 
@@ -230,7 +232,11 @@ impl Migration {
             copied => copied?,
         };
         (run.here, run.requests) = (copied.here, Some(copied.requests));
-        if is_committed { Ok(()) } else { self.check_known(&copied.unknown_fields) }
+        if is_committed {
+            return Ok(());
+        }
+        self.check_known(&copied.unknown_fields)?;
+        self.copy_queue_settings(copied.queues).await
     }
 
     /// Copies the events that are missing here. If the migration ended the run, that last event stays behind.
@@ -242,9 +248,13 @@ impl Migration {
         let execution = &member.execution;
         let is_closed = matches!(member.there, There::Closed | There::Continued);
         let mut reader = HistoryReader::new(&self.from, &self.namespace, execution);
-        let (mut last, mut requests) = (Vec::new(), Requests::default());
+        let (mut last, mut requests, mut queues) =
+            (Vec::new(), Requests::default(), UsedQueues::default());
         while let Some(page) = reader.next().await? {
-            page.iter().for_each(|event| requests.record(event));
+            for event in &page {
+                requests.record(event);
+                queues.record(event);
+            }
             if !page.is_empty() {
                 let page = std::mem::replace(&mut last, page);
                 here = self.target().send(execution, here, page, is_closed).await?;
@@ -255,7 +265,7 @@ impl Migration {
             drop_end(&mut last);
         }
         here = self.target().send(execution, here, last, is_closed).await?;
-        Ok(CopiedHistory { here, requests, unknown_fields: reader.unknown_fields })
+        Ok(CopiedHistory { here, requests, queues, unknown_fields: reader.unknown_fields })
     }
 
     async fn follow(&self, run: &mut MovingRun) -> Result<()> {

@@ -40,6 +40,7 @@ mod settings;
 mod source;
 pub mod steps;
 mod target;
+mod task_queues;
 mod twins;
 mod undo;
 mod unknown_fields;

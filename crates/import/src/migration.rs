@@ -1,5 +1,10 @@
 //! The two servers of a migration, and what the user asks of it.
 
+use std::collections::HashSet;
+
+use everspan_proto::enums::TaskQueueType;
+use parking_lot::Mutex;
+
 use crate::{remote::Remote, source::Source, target::Target, twins::TwinPolicy};
 
 /// Which runs of a namespace move.
@@ -40,9 +45,17 @@ pub struct Migration {
     pub to: Remote,
     pub namespace: String,
     pub options: Options,
+    /// Task queues whose settings are here.
+    pub(crate) settled_queues: Mutex<HashSet<(String, TaskQueueType)>>,
 }
 
 impl Migration {
+    /// Prepares a migration. It makes no call.
+    #[must_use]
+    pub fn new(from: Remote, to: Remote, namespace: String, options: Options) -> Self {
+        Self { from, to, namespace, options, settled_queues: Mutex::default() }
+    }
+
     pub(crate) fn source(&self) -> Source<'_> {
         Source { remote: &self.from, namespace: &self.namespace }
     }

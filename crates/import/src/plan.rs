@@ -26,6 +26,7 @@ use crate::{
     source::Member,
     steps::{Here, There},
     target::standing_here,
+    task_queues::UsedQueues,
     twins::TwinAction,
 };
 
@@ -39,6 +40,13 @@ struct Findings {
     report: Report,
     /// Runs that are counted. Each takes 16 bytes.
     known: HashSet<Uuid>,
+}
+
+/// What the history of a run tells.
+pub(crate) struct ExaminedRun {
+    events: u64,
+    bytes: u64,
+    queues: UsedQueues,
 }
 
 impl Migration {
@@ -95,40 +103,32 @@ impl Migration {
         if !known.insert(id) {
             return Ok(());
         }
-        for member in &family {
+        for (at, member) in family.iter().enumerate() {
             let execution = &member.execution;
             known.insert(execution.run_id.parse().unwrap_or_default());
             match &examined {
                 Err(error) => {
                     report.refuse(&execution.workflow_id, &execution.run_id, error.to_string());
                 }
-                Ok(Some(_)) => {
-                    count_run(report, member);
+                Ok(Some(runs)) => {
+                    count_run(report, member, &runs[at]);
                     report.relatives += u64::from(execution.run_id != run.run_id);
                 }
                 Ok(None) => {}
             }
         }
-        match examined {
-            Ok(Some((events, bytes))) => {
-                report.events += events;
-                report.bytes += bytes;
-            }
-            Ok(None) => report.merged += 1,
-            Err(_) => {}
-        }
+        report.merged += u64::from(matches!(examined, Ok(None)));
         Ok(())
     }
 
-    /// Checks the open runs of a family. Returns their number of events and their size in bytes, or none for a twin
-    /// that would end.
+    /// Checks the open runs of a family. Returns none for a twin that would end.
     async fn examine_family(
         &self,
         family: &[Member],
         held: &HeldSchedules,
-    ) -> Result<Option<(u64, u64)>> {
+    ) -> Result<Option<Vec<ExaminedRun>>> {
         self.check_obstacles(family.iter(), held)?;
-        let (mut events, mut bytes) = (0, 0);
+        let mut runs = Vec::new();
         for member in family {
             let here = found(self.target().order(&member.execution, ImportOrder::Look).await)?;
             if here.is_some_and(|here| standing_here(&here) == Here::Begun) {
@@ -138,14 +138,13 @@ impl Migration {
             if matches!(action, TwinAction::Merge | TwinAction::Drop) {
                 return Ok(None);
             }
-            let size = self.examine(member).await.map_err(|error| about(member, error))?;
-            (events, bytes) = (events + size.0, bytes + size.1);
+            runs.push(self.examine(member).await.map_err(|error| about(member, error))?);
         }
-        Ok(Some((events, bytes)))
+        Ok(Some(runs))
     }
 
-    /// Reads and folds the history of a run. Returns its number of events, and its size in bytes.
-    pub(crate) async fn examine(&self, member: &Member) -> Result<(u64, u64)> {
+    /// Reads and folds the history of a run.
+    pub(crate) async fn examine(&self, member: &Member) -> Result<ExaminedRun> {
         let run = import::ImportedRun {
             namespace: NamespaceId(Uuid::nil()),
             namespace_name: self.namespace.clone(),
@@ -155,7 +154,9 @@ impl Migration {
         };
         let (mut state, limits) = (State::importing(run), Limits::default());
         let mut reader = HistoryReader::new(&self.from, &self.namespace, &member.execution);
+        let mut queues = UsedQueues::default();
         while let Some(events) = reader.next().await? {
+            events.iter().for_each(|event| queues.record(event));
             let bytes = histories::encoded(events.clone()).len();
             let taken = state.import_events(&events, bytes, &limits);
             taken.map_err(|error| Error::Invalid(error.to_string()))?;
@@ -163,7 +164,11 @@ impl Migration {
         self.check_known(&reader.unknown_fields)?;
         let info = &state.info;
         let count = |number: i64| u64::try_from(number).unwrap_or(0);
-        Ok((count(info.next_event_id - 1), count(info.history_bytes)))
+        Ok(ExaminedRun {
+            events: count(info.next_event_id - 1),
+            bytes: count(info.history_bytes),
+            queues,
+        })
     }
 
     async fn count_closed(&self, query: &str) -> Result<u64> {
@@ -198,11 +203,14 @@ impl Migration {
 }
 
 /// Counts a run that can move.
-fn count_run(report: &mut Report, member: &Member) {
+fn count_run(report: &mut Report, member: &Member, examined: &ExaminedRun) {
     report.runs += 1;
+    report.events += examined.events;
+    report.bytes += examined.bytes;
     report.started_activities += obstacles::started_activities(&member.description);
-    let name = member.info().map(|info| info.task_queue.clone()).unwrap_or_default();
-    if report.task_queues.len() < QUEUES_MAX || report.task_queues.contains_key(&name) {
-        report.task_queues.entry(name).or_default().runs += 1;
+    for name in examined.queues.names() {
+        if report.task_queues.len() < QUEUES_MAX || report.task_queues.contains_key(name) {
+            report.task_queues.entry(name.to_owned()).or_default().runs += 1;
+        }
     }
 }

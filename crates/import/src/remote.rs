@@ -221,6 +221,10 @@ impl Remote {
     }
 
     calls! {
+        workflows.update_task_queue_config(api::UpdateTaskQueueConfigRequest)
+            -> api::UpdateTaskQueueConfigResponse;
+        workflows.count_workflow_executions(api::CountWorkflowExecutionsRequest)
+            -> api::CountWorkflowExecutionsResponse;
         workflows.get_cluster_info(api::GetClusterInfoRequest) -> api::GetClusterInfoResponse;
         workflows.describe_namespace(api::DescribeNamespaceRequest)
             -> api::DescribeNamespaceResponse;

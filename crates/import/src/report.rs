@@ -26,7 +26,7 @@ pub struct ScheduleReport {
     pub reason: String,
 }
 
-/// Runs that wait on a task queue.
+/// Runs that have sent workflow tasks or activities to a task queue.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct QueueReport {
     pub runs: u64,

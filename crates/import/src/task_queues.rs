@@ -1,0 +1,109 @@
+//! The task queues of runs, and their settings. A Temporal server cannot list its queues, so histories name them.
+
+use std::collections::BTreeSet;
+
+use everspan_proto::{
+    enums::TaskQueueType,
+    history::{HistoryEvent, history_event::Attributes},
+    taskqueue::{RateLimitConfig, TaskQueue, TaskQueueConfig},
+    workflowservice::{
+        DescribeTaskQueueRequest, UpdateTaskQueueConfigRequest,
+        update_task_queue_config_request::RateLimitUpdate,
+    },
+};
+
+use crate::{error::Result, migration::Migration, remote::Remote, source::IDENTITY};
+
+/// Most queues that a command remembers. It reads the settings of others again for each run.
+const REMEMBERED_MAX: usize = 10_000;
+
+/// The queues to which a run has sent tasks.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct UsedQueues(BTreeSet<(String, TaskQueueType)>);
+
+impl UsedQueues {
+    /// Takes the next event of the history.
+    pub(crate) fn record(&mut self, event: &HistoryEvent) {
+        let (queue, kind) = match &event.attributes {
+            Some(Attributes::WorkflowExecutionStartedEventAttributes(a)) => {
+                (&a.task_queue, TaskQueueType::Workflow)
+            }
+            Some(Attributes::ActivityTaskScheduledEventAttributes(a)) => {
+                (&a.task_queue, TaskQueueType::Activity)
+            }
+            _ => return,
+        };
+        self.0.extend(queue.as_ref().map(|queue| (queue.name.clone(), kind)));
+        // By default, the activities that are still to come go to the workflow's queue.
+        self.0.extend(queue.as_ref().map(|queue| (queue.name.clone(), TaskQueueType::Activity)));
+    }
+
+    pub(crate) fn names(&self) -> BTreeSet<&str> {
+        self.0.iter().map(|(name, _)| name.as_str()).collect()
+    }
+}
+
+impl Migration {
+    /// Gives these queues the rate limits and fairness weights of the old server, unless they have settings here.
+    pub(crate) async fn copy_queue_settings(&self, queues: UsedQueues) -> Result<()> {
+        for queue in queues.0 {
+            if self.settled_queues.lock().contains(&queue) {
+                continue;
+            }
+            if let Some(config) = self.queue_settings(&self.from, &queue).await?
+                && self.queue_settings(&self.to, &queue).await?.is_none()
+            {
+                let request = UpdateTaskQueueConfigRequest {
+                    namespace: self.namespace.clone(),
+                    identity: IDENTITY.into(),
+                    task_queue: queue.0.clone(),
+                    task_queue_type: queue.1 as i32,
+                    update_queue_rate_limit: update(config.queue_rate_limit),
+                    update_fairness_key_rate_limit_default: update(
+                        config.fairness_keys_rate_limit_default,
+                    ),
+                    set_fairness_weight_overrides: config.fairness_weight_overrides,
+                    ..Default::default()
+                };
+                self.to.update_task_queue_config(request).await?;
+            }
+            let mut settled = self.settled_queues.lock();
+            if settled.len() < REMEMBERED_MAX {
+                settled.insert(queue);
+            }
+        }
+        Ok(())
+    }
+
+    /// None if a server has no limit and no weight for a queue.
+    async fn queue_settings(
+        &self,
+        remote: &Remote,
+        (name, kind): &(String, TaskQueueType),
+    ) -> Result<Option<TaskQueueConfig>> {
+        let request = DescribeTaskQueueRequest {
+            namespace: self.namespace.clone(),
+            task_queue: Some(TaskQueue { name: name.clone(), ..TaskQueue::default() }),
+            task_queue_type: *kind as i32,
+            report_config: true,
+            ..Default::default()
+        };
+        let config = match remote.describe_task_queue(request).await {
+            Err(error) if error.is_unsupported() => return Ok(None),
+            described => described?.config,
+        };
+        Ok(config.filter(|config| {
+            let limits = [&config.queue_rate_limit, &config.fairness_keys_rate_limit_default];
+            limits.into_iter().flatten().any(|limit| limit.rate_limit.is_some())
+                || !config.fairness_weight_overrides.is_empty()
+        }))
+    }
+}
+
+fn update(limit: Option<RateLimitConfig>) -> Option<RateLimitUpdate> {
+    let RateLimitConfig { rate_limit, metadata } = limit?;
+    Some(RateLimitUpdate {
+        rate_limit: Some(rate_limit?),
+        reason: metadata.unwrap_or_default().reason,
+    })
+}
