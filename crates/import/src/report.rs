@@ -74,6 +74,8 @@ pub struct Report {
     pub merged: u64,
     /// Runs that went back to the old server.
     pub returned: u64,
+    /// Runs that are open on this server after an undo, also those that began here.
+    pub open_here: u64,
     pub events: u64,
     /// Size of all histories.
     pub bytes: u64,

@@ -9,7 +9,7 @@ use tonic::Code;
 use uuid::Uuid;
 
 use crate::{
-    error::{Error, Result},
+    error::{Error, Result, found},
     histories, lists,
     migration::{Migration, Selection},
     report::Report,
@@ -88,7 +88,12 @@ impl Migration {
         let ended = lists::with_status(&selection.query, "Terminated");
         lists::for_each(from, namespace, &ended, &give_back).await?;
         self.audit(selection, &report, &progress).await?;
-        Ok(report.into_inner())
+        let request = api::CountWorkflowExecutionsRequest {
+            namespace: namespace.clone(),
+            query: lists::with_status("", "Running"),
+        };
+        let open = found(self.to.count_workflow_executions(request).await)?.unwrap_or_default();
+        Ok(Report { open_here: open.count.unsigned_abs(), ..report.into_inner() })
     }
 
     /// Gives a run back.

@@ -212,7 +212,8 @@ impl<'v, T: Fn(&Report)> Verification<'v, T> {
             // Its retention on the old server is over.
             let waits = matches!(self.here(run).await?, Here::Arriving | Here::Ready);
             let why =
-                "it waits here, and the old server does not have it: delete it here".to_owned();
+                "it waits here, and the old server does not have it: export it before you delete it here, since this \
+                 may be its only copy; `everspan import --begin` lets the file go on".to_owned();
             return Ok(Vec::from_iter(waits.then(|| (run.clone(), Finding::Fault(why)))));
         };
         if !self.seen.lock().insert(key(&top.execution)) {

@@ -67,6 +67,12 @@ pub(super) fn format_report(report: &Report, mode: Mode) -> String {
     let verb = if is_plan { "can move" } else { "moved" };
     if mode == Mode::Undo {
         text += &format!("  {} workflows are back on the old server\n", report.returned);
+        if report.open_here > 0 {
+            text += &format!(
+                "  {} still open on the new server\n",
+                counted(report.open_here, "workflow")
+            );
+        }
     } else if mode != Mode::Verify {
         text += &format!("  {} open workflows {verb}", report.runs);
         if report.relatives > 0 {

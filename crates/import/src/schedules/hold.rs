@@ -245,5 +245,7 @@ pub(super) fn obstacle(Reading { snapshot, is_whole }: &Reading) -> Option<Strin
     }
     let mut future = info.future_action_times.iter();
     let other = future.find(|time| nominal_of(snapshot, Time::from_proto(time)).is_none())?;
-    Some(format!("this server would not have its action at {other}"))
+    Some(format!(
+        "this server would not have its action at {other}; if its spec exceeds a limit, creating it here names that"
+    ))
 }

@@ -81,7 +81,9 @@ impl<T> Verification<'_, T> {
             (There::Ended, Some(Ending::Moved(to)), _) if !to.is(destination) => {
                 Finding::Warning(format!("it moved to {to}, and is not here"))
             }
-            (There::Ended, ..) => fault("it has ended on the old server, and is not here"),
+            (There::Ended, ..) => fault(
+                "it has ended on the old server, and is not here: unless it was deleted on purpose, reset it there",
+            ),
             (There::Continued, Some(Ending::Moved(_)), Here::Begun) if !is_copy().await? => fault(
                 "it has begun here, and a reset has begun it again on the old server: terminate one",
             ),
