@@ -32,7 +32,8 @@ class Run:
         self.sites = [old, new] if new else [old]
         self.ledger = Ledger()
         self.clients = Clients(old, self.ledger)
-        self.schedule = ScheduleClient(self.clients)
+        has_undo = any(isinstance(act, Command) and act.is_undo for act in script.acts)
+        self.schedule = ScheduleClient(self.clients, has_undo)
         self.journal: list[str] = []
         self.importer = Importer(old, new, self.journal) if new else None
         # The new server has no namespace before the first command.

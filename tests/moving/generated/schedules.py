@@ -33,8 +33,9 @@ SCHEDULE = "schedule"
 class ScheduleClient:
     """A client of one schedule, which finds it on either server."""
 
-    def __init__(self, clients: Clients) -> None:
+    def __init__(self, clients: Clients, has_undo: bool) -> None:
         self.clients = clients
+        self.has_undo = has_undo
         self.created: CreateSchedule | None = None
         self.is_deleted = False
 
@@ -50,6 +51,9 @@ class ScheduleClient:
             return effect
         workflow_id, _, rest = effect.partition(" ")
         number = (action_time(workflow_id) - action_time(self.actions[0])) / self.created.every
+        if self.created.limit and self.has_undo:
+            # A time that passes during an undo leaves its action to a later one: see moving.md.
+            number = self.actions.index(workflow_id)
         return f"{ACTION} {number:g} {rest}".strip()
 
     async def do(self, act: ScheduleAct) -> None:
