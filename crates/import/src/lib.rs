@@ -19,6 +19,7 @@
 
 mod admission;
 mod destination;
+mod displaced;
 mod error;
 mod family;
 mod family_move;

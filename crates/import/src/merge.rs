@@ -276,7 +276,7 @@ pub(crate) fn is_message(event: &HistoryEvent) -> bool {
 }
 
 /// The ID with which a message of a twin is sent here: the client's, if the history has it.
-fn request_id(twin: &WorkflowExecution, event: &HistoryEvent) -> String {
+pub(crate) fn request_id(twin: &WorkflowExecution, event: &HistoryEvent) -> String {
     match &event.attributes {
         Some(Attributes::WorkflowExecutionSignaledEventAttributes(a))
             if !a.request_id.is_empty() =>

@@ -21,6 +21,8 @@ use crate::{
 const MOVED: &str = "this workflow moved to ";
 const MERGED: &str = "this run's signals went to its workflow at ";
 const DROPPED: &str = "this run repeated the start of its workflow at ";
+/// Begins the reason of an undo's reset. The new address follows.
+pub(crate) const RETURNED: &str = "returned from ";
 /// Reason in the event when the server terminates a child, since its parent closed.
 const BY_PARENT: &str = "by parent close policy";
 /// Identity of the command in the histories of both servers.
@@ -42,6 +44,8 @@ pub(crate) enum Ending {
     Merged,
     /// It is a twin of a workflow that has closed.
     Dropped,
+    /// The reset of an undo took its workflow ID.
+    Displaced,
     /// Its parent closed, and no migration did that.
     ByParent,
 }
@@ -52,6 +56,7 @@ impl Ending {
             Some(to) => Some(Self::Moved(Destination::parse(to))),
             None if reason.starts_with(MERGED) => Some(Self::Merged),
             None if reason.starts_with(DROPPED) => Some(Self::Dropped),
+            None if reason.starts_with(RETURNED) => Some(Self::Displaced),
             None => (reason == BY_PARENT).then_some(Self::ByParent),
         }
     }
@@ -61,6 +66,7 @@ impl Ending {
             Self::Moved(to) => format!("{MOVED}{to}"),
             Self::Merged => format!("{MERGED}{address}"),
             Self::Dropped => format!("{DROPPED}{address}"),
+            Self::Displaced => format!("{RETURNED}{address}"),
             Self::ByParent => BY_PARENT.to_owned(),
         }
     }

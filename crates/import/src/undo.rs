@@ -15,7 +15,7 @@ use crate::{
     report::Report,
     reset_point::{self, UndoPoint, UndoPointSearch},
     schedules::HeldSchedules,
-    source::{IDENTITY, Member},
+    source::{Ending, IDENTITY, Member, RETURNED},
     steps::There,
 };
 
@@ -87,6 +87,15 @@ impl Migration {
         lists::for_each_open(from, namespace, &selection.query, &give_back).await?;
         let ended = lists::with_status(&selection.query, "Terminated");
         lists::for_each(from, namespace, &ended, &give_back).await?;
+        self.await_lists(Instant::now()).await;
+        let mend =
+            async |run: WorkflowExecution| match found(self.source().inspect(&run, None).await)? {
+                Some(twin) if twin.ending == Some(Ending::Displaced) => {
+                    self.forward_displaced_signals(&twin).await
+                }
+                _ => Ok(()),
+            };
+        lists::for_each(from, namespace, &ended, &mend).await?;
         self.audit(selection, &report, &progress).await?;
         let request = api::CountWorkflowExecutionsRequest {
             namespace: namespace.clone(),
@@ -171,7 +180,7 @@ impl Migration {
         let request = api::ResetWorkflowExecutionRequest {
             namespace: self.namespace.clone(),
             workflow_execution: Some(run.clone()),
-            reason: format!("returned from {}", self.to.address()),
+            reason: format!("{RETURNED}{}", self.to.address()),
             workflow_task_finish_event_id: point.event_id,
             // A repeated command must not reset it twice.
             request_id: Uuid::new_v5(&run.run_id.parse().unwrap_or_default(), b"undo").to_string(),

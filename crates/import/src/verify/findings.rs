@@ -97,6 +97,15 @@ impl<T> Verification<'_, T> {
                     )),
                 }
             }
+            (_, Some(Ending::Displaced), _) => {
+                match self.migration.displaced_signals(member).await?.len() {
+                    0 => Finding::Closed,
+                    count => Finding::Fault(format!(
+                        "an undo ended this twin, and its workflow lacks {count} of its signals: repeat the undo, \
+                     or send them again and delete the twin"
+                    )),
+                }
+            }
             (There::Closed | There::Continued, ..) => Finding::Closed,
         };
         Ok(vec![finding])

@@ -1,0 +1,71 @@
+//! A twin that begins between the last check of an undo and its reset. The reset terminates it, with its signals.
+
+use everspan_proto::{
+    history::{HistoryEvent, history_event::Attributes},
+    workflowservice as api,
+};
+
+use crate::{
+    error::{Result, found},
+    histories, lists,
+    merge::{is_signal, request_id},
+    migration::Migration,
+    source::Member,
+};
+
+impl Migration {
+    /// The signals of such a twin that no run of its workflow ID has on the old server.
+    pub(crate) async fn displaced_signals(&self, twin: &Member) -> Result<Vec<HistoryEvent>> {
+        let (from, namespace) = (&self.from, &self.namespace);
+        let is_wanted = |event: &HistoryEvent| event.event_id == 1 || is_signal(event);
+        let mut missing = histories::filtered(from, namespace, &twin.execution, is_wanted).await?;
+        let started = histories::started(&missing);
+        if started.is_none_or(|a| a.original_execution_run_id != twin.execution.run_id) {
+            // Another undo began it, so the same reset has brought its signals back.
+            return Ok(Vec::new());
+        }
+        missing.retain(is_signal);
+        let listed =
+            lists::all(from, namespace, &lists::runs_of(&twin.execution.workflow_id)).await?;
+        let runs = listed.into_iter().filter_map(|info| info.execution);
+        for run in [twin.sibling("")].into_iter().chain(runs) {
+            if missing.is_empty() {
+                break;
+            }
+            let signals = found(histories::filtered(from, namespace, &run, is_signal).await)?;
+            for signal in signals.unwrap_or_default() {
+                if let Some(Attributes::WorkflowExecutionSignaledEventAttributes(a)) =
+                    signal.attributes
+                {
+                    missing
+                        .retain(|event| !a.identity.ends_with(&request_id(&twin.execution, event)));
+                }
+            }
+        }
+        Ok(missing)
+    }
+
+    /// Sends these signals to the run that the reset began. The comparison reports those that it does not take.
+    pub(crate) async fn forward_displaced_signals(&self, twin: &Member) -> Result<()> {
+        for event in self.displaced_signals(twin).await? {
+            let request_id = request_id(&twin.execution, &event);
+            let Some(Attributes::WorkflowExecutionSignaledEventAttributes(a)) = event.attributes
+            else {
+                continue;
+            };
+            let request = api::SignalWorkflowExecutionRequest {
+                namespace: self.namespace.clone(),
+                workflow_execution: Some(twin.sibling("")),
+                signal_name: a.signal_name,
+                input: a.input,
+                // The histories of a Temporal server have no request IDs.
+                identity: format!("{} {request_id}", a.identity),
+                header: a.header,
+                request_id,
+                ..Default::default()
+            };
+            found(self.from.signal_workflow_execution(request).await)?;
+        }
+        Ok(())
+    }
+}

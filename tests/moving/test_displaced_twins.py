@@ -1,0 +1,33 @@
+"""A client begins a twin just before the reset of an undo."""
+
+from __future__ import annotations
+
+import asyncio
+
+from test_moved_schedules import Move, move, temporal  # noqa: F401
+from test_moving import workers
+from test_twins import finish, signal_with_start
+
+from helpers import await_event, eventually
+
+
+async def test_its_signal_reaches_the_run_that_went_back(move: Move) -> None:  # noqa: F811
+    async with workers(move.old):
+        await signal_with_start(move.old, "order", "first")
+        await await_event(move.old.get_workflow_handle("order"), "WORKFLOW_TASK_COMPLETED")
+
+    async def is_listed() -> bool:
+        return (await move.old.count_workflows()).count == 1
+
+    await eventually(is_listed, "the workflow in the list")
+    await move.run()
+    loop, words = asyncio.get_running_loop(), ["second"]
+
+    def start_twin(rpc: str, _: bytes) -> None:
+        if rpc == "GetWorkflowExecutionHistoryReverse" and words:
+            twin = signal_with_start(move.old, "order", words.pop())
+            asyncio.run_coroutine_threadsafe(twin, loop).result()
+
+    assert await move.relayed(lambda _: start_twin, "--undo") == 0 and not words
+    await move.run("--undo")
+    assert await finish(move.old, "order") == ["first", "second", "end"]
