@@ -99,7 +99,7 @@ impl Migration {
         self.audit(selection, &report, &progress).await?;
         let request = api::CountWorkflowExecutionsRequest {
             namespace: namespace.clone(),
-            query: lists::with_status("", "Running"),
+            query: "ExecutionStatus IN ('Running', 'Paused')".into(),
         };
         let open = found(self.to.count_workflow_executions(request).await)?.unwrap_or_default();
         Ok(Report { open_here: open.count.unsigned_abs(), ..report.into_inner() })
