@@ -130,7 +130,7 @@ impl fmt::Display for Grant {
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
-    use everspan_types::rpc::Needs;
+    use everspan_base::Needs;
 
     use super::*;
 

@@ -10,7 +10,7 @@
 //! certificate of a client ───▶ CertificateSubject ─▶ Grant ────────────────┴─▶ Caller ─▶ may(Needs, namespace)
 //! ```
 //!
-//! The table of all RPCs, [`everspan_types::rpc`], has the role that each RPC needs. Tokens have the Temporal
+//! The table of all RPCs, [`everspan_base::rpc`], has the role that each RPC needs. Tokens have the Temporal
 //! server's format.
 
 pub mod api_key;

@@ -6,7 +6,7 @@ use std::{
     ops::{BitOr, BitOrAssign},
 };
 
-use everspan_types::rpc::Needs;
+use everspan_base::Needs;
 
 /// The scope of roles in all namespaces.
 const SYSTEM: &str = "system";
@@ -218,7 +218,7 @@ impl Caller {
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
-    use everspan_types::rpc::Needs::{
+    use everspan_base::Needs::{
         Admin, Credentials, Nothing, Read, ReadOrWorker, Worker, Write,
     };
 

@@ -1,5 +1,5 @@
 #![allow(clippy::unwrap_used)]
-use everspan_types::rpc::Needs;
+use everspan_base::Needs;
 use ring::{
     rand::SystemRandom,
     signature::{ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair, KeyPair},

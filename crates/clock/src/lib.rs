@@ -26,7 +26,7 @@ use std::{
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
-use everspan_types::Time;
+use everspan_base::Time;
 use parking_lot::Mutex;
 use tracing::{info, warn};
 

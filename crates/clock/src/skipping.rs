@@ -37,7 +37,7 @@ use std::{
     time::Duration,
 };
 
-use everspan_types::Time;
+use everspan_base::Time;
 use parking_lot::Mutex;
 
 pub use self::{

@@ -2,7 +2,7 @@
 
 use std::{fmt, path::PathBuf};
 
-use everspan_types::text;
+use everspan_base::text;
 
 /// The client's secret, if it has one.
 #[derive(Clone, PartialEq, Eq)]

@@ -1,6 +1,6 @@
 //! Decides which nodes may call this one.
 
-use everspan_types::wire::PROTOCOL_OLDEST;
+use everspan_base::wire::PROTOCOL_OLDEST;
 use tonic::metadata::MetadataMap;
 
 use crate::{
@@ -83,7 +83,7 @@ impl Peers {
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
-    use everspan_types::wire::PROTOCOL;
+    use everspan_base::wire::PROTOCOL;
 
     use super::*;
 

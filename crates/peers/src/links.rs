@@ -12,7 +12,7 @@ use std::{
 
 use bytes::Bytes;
 use everspan_listen::Tls;
-use everspan_types::{
+use everspan_base::{
     Time,
     wire::{LINES, PROTOCOL, PROTOCOL_OLDEST},
 };

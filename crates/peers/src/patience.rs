@@ -40,7 +40,7 @@ impl<T: Copy + PartialOrd + Add<Duration, Output = T>> SearchLimit<T> {
 
 #[cfg(test)]
 mod tests {
-    use everspan_types::Time;
+    use everspan_base::Time;
 
     use super::*;
 

@@ -5,7 +5,7 @@ use std::{
     time::Duration,
 };
 
-use everspan_types::{Time, splitmix};
+use everspan_base::{Time, splitmix};
 
 use crate::messages::NodeUsage;
 

@@ -16,7 +16,7 @@ use bytes::Bytes;
 use everspan_peers::{
     AskError, LineRuntimes, PeerListener, PeerOptions, Peers, RawAnswer, Service, Topic,
 };
-use everspan_types::wire::LINES;
+use everspan_base::wire::LINES;
 use futures::future::BoxFuture;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt, copy_bidirectional},

@@ -12,7 +12,7 @@ use std::{
     sync::Arc,
 };
 
-use everspan_types::splitmix;
+use everspan_base::splitmix;
 use parking_lot::Mutex;
 use raft_engine::env::{FileSystem, Handle, Permission, WriteExt};
 

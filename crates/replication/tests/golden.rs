@@ -6,7 +6,7 @@ use std::{fs, path::Path};
 
 use bytes::Bytes;
 use everspan_replication::{Config, LogEvent, RaftNode};
-use everspan_types::golden::{RecordKind, Rows};
+use everspan_base::golden::{RecordKind, Rows};
 
 /// Version of the files. It increases with the format of the data directory.
 const VERSION: u8 = 1;

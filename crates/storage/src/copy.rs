@@ -201,7 +201,7 @@ mod tests {
 
     use std::{collections::BTreeMap, sync::Arc};
 
-    use everspan_types::ShardId;
+    use everspan_base::ShardId;
     use proptest::prelude::*;
 
     use super::*;

@@ -2,7 +2,6 @@
 //! [`TableCopy`] says why the result is correct.
 
 use bytes::Bytes;
-use everspan_types::Error;
 
 use crate::{Batch, Error as StoreError, Page, Table, TableCopy};
 
@@ -21,11 +20,11 @@ pub struct Fetch {
 
 /// The outcome of a page request.
 #[derive(Debug)]
-pub enum PageOutcome {
+pub enum PageOutcome<E> {
     /// The page belongs to an earlier request.
     Ignored,
     /// This node refused. The next request goes to another node.
-    Refused(u64, Error),
+    Refused(u64, E),
     /// The table could not store the page.
     Unstored(StoreError),
     /// The table has the page, of this many bytes, and more pages follow.
@@ -100,13 +99,13 @@ impl RowCopy {
     }
 
     /// Stores a page, or handles a refusal. `others` are the nodes that may have one.
-    pub fn take(
+    pub fn take<E>(
         &mut self,
         table: &mut Table,
         number: u64,
-        page: Result<Page, Error>,
+        page: Result<Page, E>,
         others: &[u64],
-    ) -> PageOutcome {
+    ) -> PageOutcome<E> {
         if number != self.asked {
             return PageOutcome::Ignored;
         }
@@ -137,7 +136,7 @@ mod tests {
 
     use std::sync::Arc;
 
-    use everspan_types::ShardId;
+    use everspan_base::ShardId;
 
     use super::*;
     use crate::MemStore;
@@ -153,12 +152,12 @@ mod tests {
         let mut asked = Vec::new();
         for number in 1..=4 {
             asked.push(copy.fetch(&table, number).node);
-            let refused = Err(Error::unavailable("not now"));
+            let refused = Err("not now");
             let taken = copy.take(&mut table, number, refused, &[1, 2]);
             assert!(matches!(taken, PageOutcome::Refused(..)), "{taken:?}");
         }
         assert_eq!(asked, [9, 1, 2, 1]);
-        let taken = copy.take(&mut table, 5, Err(Error::unavailable("not now")), &[]);
+        let taken = copy.take(&mut table, 5, Err("not now"), &[]);
         assert!(matches!(taken, PageOutcome::Ignored), "{taken:?}");
     }
 
@@ -174,7 +173,7 @@ mod tests {
         for number in 1.. {
             let fetch = copy.fetch(&table, number);
             assert_eq!((fetch.index, fetch.node), (7, 2));
-            let page = source.page(&fetch.from, 1_000).map_err(|e| Error::internal(e.to_string()));
+            let page = source.page(&fetch.from, 1_000);
             match copy.take(&mut table, number, page, &[]) {
                 PageOutcome::More(bytes) => assert!(bytes >= 1_000),
                 PageOutcome::All => break,

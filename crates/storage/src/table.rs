@@ -15,7 +15,7 @@ use std::{
 };
 
 use bytes::{Bytes, BytesMut};
-use everspan_types::ShardId;
+use everspan_base::ShardId;
 
 pub use self::{
     checkpoint::Checkpoint,

@@ -3,7 +3,7 @@
 #![allow(clippy::unwrap_used)]
 
 use everspan_storage::Batch;
-use everspan_types::golden::RecordKind;
+use everspan_base::golden::RecordKind;
 
 #[test]
 fn golden_batches() {

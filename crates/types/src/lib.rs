@@ -1,38 +1,30 @@
-//! Types shared by every crate.
+//! Types that the crates of the server share.
 //!
-//! What lives here: time, identifiers, slots, task tokens, the versioned envelope around stored and sent
-//! bytes, limits, the table of RPCs, and the error that answers a failed call. What may not: I/O, clocks,
-//! unseeded randomness, decisions. All types are plain data with total functions. The exception is [`golden`], a
-//! test helper that reads and writes files.
+//! What lives here: slots, tasks and their tokens, limits, the table of RPCs, the error that answers a failed call,
+//! and all of `everspan-base`. What may not: I/O, clocks, unseeded randomness, decisions. All types are plain data with
+//! total functions.
 
-pub mod duration;
-mod envelope;
 mod error;
 mod fair;
-pub mod golden;
-mod id;
 mod limits;
 mod placed;
 mod polled_task;
 mod priority;
 pub mod rpc;
 mod slots;
-pub mod splitmix;
 mod task;
-pub mod text;
-mod time;
 mod token;
 mod usage;
 mod version;
-pub mod wire;
+#[cfg(test)]
+mod wire_tests;
 
 /// Target of the spans that make traces. The log's filter switches them off where there are no traces.
 pub const TRACE_TARGET: &str = "everspan_trace";
 
-pub use envelope::{EnvelopeError, checksum, decode, encode};
 pub use error::{Error, Result};
+pub use everspan_base::{EnvelopeError, NamespaceId, OWN_NAMESPACE, RunId, SLOTS, ShardId, Time, checksum, decode, duration, encode, golden, slot, splitmix, text, wire};
 pub use fair::FairShare;
-pub use id::{NamespaceId, OWN_NAMESPACE, RunId, SLOTS, ShardId, slot};
 pub use limits::{LimitKind, Limits};
 pub use placed::{REPLICAS, ShardPlacement, founding};
 pub use polled_task::PolledWorkflowTask;
@@ -42,7 +34,6 @@ pub use priority::{
 };
 pub use slots::{Renewal, SlotMap, SlotMove, Slots};
 pub use task::{Offer, Poller, QueueKey, RESERVED_QUEUE, Sdk, StartedTask, TaskKind, TaskRef};
-pub use time::Time;
 pub use token::{CallbackToken, NexusToken, QueryToken, TaskToken};
 pub use usage::Usage;
 pub use version::{QueueRoute, Ramp, Routing, UNVERSIONED, Version, VersionTarget, plain_queue};

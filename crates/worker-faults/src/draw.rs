@@ -1,6 +1,6 @@
 //! A stable hash in place of randomness. It must not change with a release, or a seed would mean another course.
 
-use everspan_types::splitmix;
+use everspan_base::splitmix;
 
 /// FNV-1a with 64 bits.
 const OFFSET: u64 = 0xcbf2_9ce4_8422_2325;

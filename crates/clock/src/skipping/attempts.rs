@@ -2,7 +2,7 @@
 
 use std::{cmp::Reverse, collections::BTreeMap, time::Duration};
 
-use everspan_types::RunId;
+use everspan_base::RunId;
 
 use super::connections::ConnectionId;
 

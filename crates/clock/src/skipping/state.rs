@@ -2,7 +2,7 @@
 
 use std::{cmp::Reverse, collections::BTreeMap, time::Duration};
 
-use everspan_types::{RunId, Time};
+use everspan_base::{RunId, Time};
 
 use super::{
     attempts::{AttemptId, Attempts, SurplusCallers},

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use everspan_types::{RunId, Time};
+use everspan_base::{RunId, Time};
 
 use super::*;
 

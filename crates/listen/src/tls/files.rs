@@ -6,7 +6,7 @@ use std::{
     sync::Arc,
 };
 
-use everspan_types::text;
+use everspan_base::text;
 use tokio_rustls::rustls::{
     Error, InconsistentKeys,
     crypto::{CryptoProvider, ring},

@@ -4,7 +4,7 @@
 use std::{sync::atomic::Ordering, time::Duration};
 
 use everspan_listen::TlsFailure;
-use everspan_types::wire::PROTOCOL_OLDEST;
+use everspan_base::wire::PROTOCOL_OLDEST;
 use tonic::{Code, transport::Channel};
 use tracing::{info, warn};
 

@@ -22,7 +22,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use common::Disk;
 use everspan_replication::{Beat, Members, RaftNode, faulty::FaultyFs};
-use everspan_types::splitmix;
+use everspan_base::splitmix;
 use raft::eraftpb::Message;
 
 const GROUP: u64 = 7;

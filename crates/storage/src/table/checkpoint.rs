@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use everspan_types::ShardId;
+use everspan_base::ShardId;
 
 use super::{
     APPLIED, Layer, Table,

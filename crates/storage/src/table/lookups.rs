@@ -12,7 +12,7 @@
 use std::{ops::Bound, sync::Arc};
 
 use bytes::{Bytes, BytesMut};
-use everspan_types::ShardId;
+use everspan_base::ShardId;
 use foldhash::HashMap;
 use parking_lot::Mutex;
 

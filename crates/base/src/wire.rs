@@ -28,7 +28,7 @@ use crate::{EnvelopeError, decode, encode};
 pub const PROTOCOL: u8 = 10;
 /// The oldest protocol that it speaks, so that nodes can be upgraded from earlier releases one by one.
 pub const PROTOCOL_OLDEST: u8 = 2;
-/// First protocol in which a shard can start again empty: see [`crate::Renewal`].
+/// First protocol in which a shard can start again empty: see `everspan_types::Renewal`.
 pub const RENEWALS: u8 = 3;
 /// First protocol in which the meta group records lost nodes, and shards that have reached their nodes.
 pub const LOST_NODES: u8 = 3;
@@ -36,7 +36,7 @@ pub const LOST_NODES: u8 = 3;
 pub const ACTIVITIES: u8 = 4;
 /// First protocol with Nexus operations without a workflow.
 pub const OPERATIONS: u8 = 4;
-/// First protocol with versions of workers: see [`crate::Version`].
+/// First protocol with versions of workers: see `everspan_types::Version`.
 pub const VERSIONS: u8 = 4;
 /// First protocol in which a worker may answer a workflow task in pages.
 pub const COMPLETION_PAGES: u8 = 4;
@@ -186,49 +186,5 @@ pub mod enumeration {
     pub fn deserialize<'de, E: TryFrom<i32>, D: Deserializer<'de>>(from: D) -> Result<E, D::Error> {
         let number = i32::deserialize(from)?;
         E::try_from(number).map_err(|_| D::Error::custom("not a value of the enumeration"))
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    #![allow(clippy::unwrap_used)]
-
-    use everspan_proto::{
-        enums::{ResourceExhaustedCause, ResourceExhaustedScope},
-        failure::Failure,
-        workflowservice::PollWorkflowTaskQueueResponse,
-    };
-
-    use super::*;
-    use crate::{Error, Poller, StartedTask};
-
-    fn again<T: Serialize + DeserializeOwned>(value: &T) -> T {
-        from_bytes(&to_bytes(value)).unwrap()
-    }
-
-    #[test]
-    fn what_holds_messages_comes_back() {
-        let failure = Failure { message: "no".into(), ..Failure::default() };
-        for error in [
-            Error::QueryFailed { message: "no".into(), failure: Some(Box::new(failure)) },
-            Error::QueryFailed { message: "no".into(), failure: None },
-            Error::ResourceExhausted {
-                cause: ResourceExhaustedCause::SystemOverloaded,
-                scope: ResourceExhaustedScope::System,
-                message: "full".into(),
-            },
-            Error::MultiOperation(Box::new([Some(Error::OperationAborted), None])),
-        ] {
-            assert_eq!(again(&error), error);
-        }
-        let response = PollWorkflowTaskQueueResponse {
-            attempt: 3,
-            ..PollWorkflowTaskQueueResponse::default()
-        };
-        let task = StartedTask::Workflow(Box::new(response.into()));
-        assert_eq!(again(&task), task);
-        let poller = Poller { identity: "w".into(), ..Poller::default() };
-        assert_eq!(again(&poller), poller);
-        assert!(from_bytes::<Poller>(b"xxxxxxxxx").is_err());
     }
 }

@@ -1,0 +1,21 @@
+//! Vocabulary that needs none of the API's messages. Crates that need no more build beside `everspan-proto`, and all
+//! others find these items in `everspan-types`.
+//!
+//! What lives here: time and durations, identifiers, the versioned envelope around stored and sent bytes, the
+//! protocols between nodes, and the roles that calls need. What may not: I/O, clocks, unseeded randomness, decisions.
+//! The exception is [`golden`], a test helper that reads and writes files.
+
+pub mod duration;
+mod envelope;
+pub mod golden;
+mod id;
+mod needs;
+pub mod splitmix;
+pub mod text;
+mod time;
+pub mod wire;
+
+pub use envelope::{EnvelopeError, checksum, decode, encode};
+pub use id::{NamespaceId, OWN_NAMESPACE, RunId, SLOTS, ShardId, slot};
+pub use needs::Needs;
+pub use time::Time;
