@@ -218,9 +218,7 @@ impl Caller {
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
-    use everspan_base::Needs::{
-        Admin, Credentials, Nothing, Read, ReadOrWorker, Worker, Write,
-    };
+    use everspan_base::Needs::{Admin, Credentials, Nothing, Read, ReadOrWorker, Worker, Write};
 
     use super::*;
 

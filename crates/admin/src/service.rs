@@ -323,7 +323,7 @@ impl Admin for AdminService {
         &self,
         request: Request<CreateApiKeyRequest>,
     ) -> Result<Response<CreatedApiKey>, Status> {
-        let issuer = everspan_gateway::caller_name(request.extensions()).unwrap_or_default();
+        let issuer = everspan_rpcs::caller_name(request.extensions()).unwrap_or_default();
         let created = keys::create(&self.placement.meta, request.get_ref().clone(), issuer).await;
         created.map(Response::new).map_err(status)
     }
@@ -396,7 +396,7 @@ impl Admin for AdminService {
         request: Request<StartDrillRequest>,
     ) -> Result<Response<ProgressStream>, Status> {
         self.check_is_cluster()?;
-        let caller = everspan_gateway::caller_name(request.extensions()).unwrap_or_default();
+        let caller = everspan_rpcs::caller_name(request.extensions()).unwrap_or_default();
         let begun = drill::start(self, request.get_ref(), caller).await;
         begun.map(Response::new).map_err(status)
     }

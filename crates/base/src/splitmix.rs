@@ -16,7 +16,7 @@ pub const fn mix(x: u64) -> u64 {
 
 /// [`mix`] without its last step, which changes the lower 33 bits.
 #[inline]
-pub(crate) const fn scramble(x: u64) -> u64 {
+pub const fn scramble(x: u64) -> u64 {
     let x = (x ^ (x >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     (x ^ (x >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb)
 }

@@ -17,6 +17,7 @@ use std::{
 };
 
 use everspan_access::Caller;
+use everspan_rpcs::CallerIdentity;
 use everspan_types::rpc::{Needs, Rpc, RpcEffect};
 use serde::Serialize;
 use tokio::{
@@ -26,7 +27,7 @@ use tokio::{
 use tonic::Code;
 use tracing::{error, info};
 
-use crate::{caller::CallerIdentity, metrics};
+use crate::metrics;
 use file::RotatingFile;
 
 /// Queue capacity, in records.

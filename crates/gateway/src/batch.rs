@@ -1,73 +1,17 @@
-//! The requests that start batch operations: what they select, and whether they are valid. The error messages are the
-//! Temporal server's, in its order.
+//! Checks the requests that start batch operations. The error messages are the Temporal server's, in its order.
 
 use everspan_proto::{
     batch::{
         batch_operation_reset_activities, batch_operation_unpause_activities,
         batch_operation_update_activity_options,
     },
-    common::Execution,
     enums::{ExecutionType, ResetType},
     workflowservice::{StartBatchOperationRequest, start_batch_operation_request::Operation},
 };
+use everspan_rpcs::batch::is_for_activities;
 use everspan_types::{Error, Result};
 
 const NO_ACTIVITY: &str = "Either activity type must be set, or match all should be set to true";
-
-/// True if an operation applies to activities without a workflow, rather than to workflows.
-#[must_use]
-pub fn is_for_activities(request: &StartBatchOperationRequest) -> bool {
-    matches!(
-        request.operation,
-        Some(
-            Operation::TerminateActivitiesOperation(_)
-                | Operation::CancelActivitiesOperation(_)
-                | Operation::DeleteActivitiesOperation(_)
-        )
-    )
-}
-
-/// The executions that a request names, as the API shows them.
-#[must_use]
-pub fn named(request: &StartBatchOperationRequest) -> Vec<Execution> {
-    if !request.target_executions.is_empty() {
-        return request.target_executions.clone();
-    }
-    // Clients still send deprecated fields. They name the same kind of execution as the operation.
-    #[allow(deprecated)]
-    let given = request.executions.iter();
-    let kind = match is_for_activities(request) {
-        true => ExecutionType::Activity,
-        false => ExecutionType::Workflow,
-    };
-    let unified = given.map(|execution| Execution {
-        r#type: kind as i32,
-        business_id: execution.workflow_id.clone(),
-        run_id: execution.run_id.clone(),
-    });
-    unified.collect()
-}
-
-/// The filter for a request's executions. It adds a condition for open ones if the operation has no effect on others.
-#[must_use]
-pub fn filter(request: &StartBatchOperationRequest) -> String {
-    use batch_operation_unpause_activities::Activity;
-    let mut query = request.visibility_query.clone();
-    if let Some(Operation::UnpauseActivitiesOperation(unpause)) = &request.operation
-        && let Some(Activity::Type(name)) = &unpause.activity
-    {
-        let name = name.replace('\\', "\\\\").replace('\'', "\\'");
-        query = format!("TemporalPauseInfo = 'property:activityType={name}' AND ({query})");
-    }
-    match &request.operation {
-        Some(
-            Operation::DeletionOperation(_)
-            | Operation::ResetOperation(_)
-            | Operation::DeleteActivitiesOperation(_),
-        ) => query,
-        _ => format!("({query}) AND (ExecutionStatus = 'Running' OR ExecutionStatus = 'Paused')"),
-    }
-}
 
 fn invalid<T>(text: impl Into<String>) -> Result<T> {
     Err(Error::invalid(text))

@@ -18,6 +18,7 @@ use std::{
 use everspan_access::CertificateSubject;
 use everspan_clock::skipping::{self, ConnectionId};
 use everspan_listen::{HANDSHAKE_MAX, Handshakes, Permit, Permits, Stream as Transport, Tls};
+use everspan_rpcs::Certificate;
 use futures::{
     FutureExt, Stream, StreamExt,
     future::{self, BoxFuture, Either, Fuse, FusedFuture},
@@ -30,7 +31,7 @@ use tokio::{
 use tonic::Status;
 use tracing::debug;
 
-use crate::{caller::Certificate, intake::Intake, stop::StopSignal, write_buffer::WriteBuffer};
+use crate::{intake::Intake, stop::StopSignal, write_buffer::WriteBuffer};
 
 /// Most unauthenticated calls in progress on a connection. Each takes some 10 kB, and may never end.
 const STRANGERS_CALLS_MAX: usize = 100;

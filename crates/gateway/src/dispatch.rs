@@ -18,6 +18,7 @@ use ::http::{
 };
 use bytes::Bytes;
 use everspan_listen::Permit;
+use everspan_rpcs::{CallerIdentity, TIMEOUT, parse_timeout};
 use futures::{StreamExt, future::BoxFuture};
 use http_body::Frame;
 use http_body_util::{BodyExt, Either, StreamBody};
@@ -27,11 +28,9 @@ use tonic::{Status, body::Body};
 
 use crate::{
     Services, call_tracking,
-    caller::CallerIdentity,
     connections::ConnectionInfo,
     grpc::{MessageBody, Method, find_method},
     guard::Gate,
-    rpcs::{TIMEOUT, parse_timeout},
     stop::StopSignal,
 };
 

@@ -4,12 +4,12 @@
 //! - both gRPC services ([`Frontend`]), and the HTTP/JSON form of the same API;
 //! - validation, the lookup of names, deadlines, and the limits of each namespace;
 //! - the workers' heartbeats, in memory only;
-//! - the Nexus protocol over HTTP: its form, and the calls and completions that arrive by it;
+//! - the calls and completions that arrive by the Nexus protocol over HTTP;
 //! - authentication, authorisation, and the audit log;
 //! - the table that maps errors to gRPC statuses.
 //!
 //! What may not: decisions about executions, storage, and the server's own jobs. Those call the RPCs through
-//! [`Rpcs`], like a client within the process.
+//! [`everspan_rpcs::Rpcs`], like a client within the process.
 //!
 //! ```text
 //! gRPC ─ hyper ─┐
@@ -23,12 +23,10 @@
 
 mod admission;
 mod audit;
-pub mod batch;
+mod batch;
 mod call_tracking;
 mod callbacks;
-mod caller;
 mod connections;
-mod descriptors;
 mod dispatch;
 mod errors;
 mod figures;
@@ -40,14 +38,13 @@ mod http2;
 mod intake;
 mod listeners;
 mod metrics;
-pub mod nexus;
+mod nexus_calls;
 mod observer;
 mod options;
 mod pages;
 mod paging;
 mod questions;
 mod quotas;
-mod rpcs;
 mod spans;
 mod stop;
 mod testing;
@@ -57,19 +54,12 @@ mod write_buffer;
 
 pub use admission::admission;
 pub use audit::AuditOptions;
-pub use caller::caller_name;
-pub use everspan_access::IdentityClaims;
 pub use everspan_visibility::is_system_attribute;
-pub use grpc::{
-    Backend, Frontend, ListedQueue, MetaQueueConfigs, QueueListing, Services, StuckCause,
-    StuckGroup, StuckListing,
-};
+pub use grpc::{Backend, Frontend, MetaQueueConfigs, Services};
 pub use guard::{Access, AdminKey, KeySource};
-pub use http::{StartingPort, Transcoder, message_from_json};
+pub use http::{StartingPort, Transcoder};
 pub use listeners::{ExtraServices, Gateway};
-pub use nexus::calls::{Calls, GatewayTaskSource};
+pub use nexus_calls::{Calls, GatewayTaskSource};
 pub use observer::{AnsweredCall, CallObserver};
 pub use options::Options;
-pub use pages::{HttpRoutes, LocalChannel, LocalServices, ReaderCredentials};
-pub use rpcs::{Rpcs, Sender};
 pub use spans::CallSpans;

@@ -14,7 +14,7 @@ use tonic::{codec::CompressionEncoding, service::Routes};
 use tonic_health::{ServingStatus, pb::health_server::HealthServer, server::HealthReporter};
 
 use crate::{
-    Frontend, LocalServices,
+    Frontend,
     audit::Audit,
     connections::{self, GrpcConnection},
     dispatch::Dispatcher,
@@ -24,6 +24,7 @@ use crate::{
     http::{self, StartingPort},
     http2::{ConnectionLimits, Http2},
     options::Options,
+    pages::LocalServices,
     stop::StopSignal,
     testing::TimeSkippingService,
 };
@@ -122,7 +123,7 @@ impl Gateway {
             others: others.needs,
             routes: routes.prepare(),
         };
-        let local = LocalServices(gate(others.routes.clone()));
+        let local = LocalServices { api: services.clone(), others: gate(others.routes.clone()) };
         let routes = if is_for_tests {
             others.routes.add_service(TimeSkippingService::start(frontend.clone()))
         } else {

@@ -3,8 +3,9 @@
 use std::time::Duration;
 
 use everspan_listen::{Address, Tls};
+use everspan_rpcs::HttpRoutes;
 
-use crate::{HttpRoutes, audit::AuditOptions, guard::Access};
+use crate::{audit::AuditOptions, guard::Access};
 
 /// Settings of the listeners.
 #[derive(Clone, Debug)]

@@ -14,11 +14,12 @@ use everspan_proto::testservice::{
     self as api,
     test_service_server::{TestService, TestServiceServer},
 };
+use everspan_rpcs::CallerIdentity;
 use everspan_types::{Error, Time};
 use tokio::sync::{Notify, watch};
 use tonic::{Request, Response, Status, codec::CompressionEncoding, metadata::MetadataMap};
 
-use crate::{Frontend, call_tracking, caller::CallerIdentity, errors, grpc::CallContext};
+use crate::{Frontend, call_tracking, errors, grpc::CallContext};
 
 /// Shortest and longest delay between two checks whether time can be skipped. The delay doubles after each check.
 /// So a workflow's step waits little, and a long activity costs nothing.

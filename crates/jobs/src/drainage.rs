@@ -4,9 +4,9 @@
 use std::time::Duration;
 
 use everspan_clock::now;
-use everspan_gateway::{Rpcs, Sender};
 use everspan_meta::{DeploymentName, DeploymentOrder, MetaHandle};
 use everspan_proto::workflowservice::CountWorkflowExecutionsRequest;
+use everspan_rpcs::{Rpcs, Sender};
 use everspan_types::Version;
 use tokio::time::sleep;
 use tonic::Status;

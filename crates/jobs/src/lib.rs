@@ -28,9 +28,9 @@ mod testing;
 use std::{sync::Arc, time::Duration};
 
 use everspan_broker::Brokers;
-use everspan_gateway::Rpcs;
 use everspan_meta::MetaHandle;
 use everspan_outbound::HttpClient;
+use everspan_rpcs::Rpcs;
 use everspan_shard::Shards;
 use everspan_types::Limits;
 use tokio_util::sync::CancellationToken;

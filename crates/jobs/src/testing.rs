@@ -6,7 +6,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use everspan_gateway::{Rpcs, Sender};
+use everspan_rpcs::{Rpcs, Sender};
 use prost::Message;
 use tonic::Status;
 

@@ -11,11 +11,11 @@ use std::{
 };
 
 use bytes::Bytes;
-use everspan_listen::Tls;
 use everspan_base::{
     Time,
     wire::{LINES, PROTOCOL, PROTOCOL_OLDEST},
 };
+use everspan_listen::Tls;
 use parking_lot::{Mutex, RwLock};
 use tokio::{
     runtime::Handle,

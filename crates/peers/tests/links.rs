@@ -13,10 +13,10 @@ use std::{
 };
 
 use bytes::Bytes;
+use everspan_base::wire::LINES;
 use everspan_peers::{
     AskError, LineRuntimes, PeerListener, PeerOptions, Peers, RawAnswer, Service, Topic,
 };
-use everspan_base::wire::LINES;
 use futures::future::BoxFuture;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt, copy_bidirectional},

@@ -5,8 +5,8 @@
 use std::{fs, path::Path};
 
 use bytes::Bytes;
-use everspan_replication::{Config, LogEvent, RaftNode};
 use everspan_base::golden::{RecordKind, Rows};
+use everspan_replication::{Config, LogEvent, RaftNode};
 
 /// Version of the files. It increases with the format of the data directory.
 const VERSION: u8 = 1;

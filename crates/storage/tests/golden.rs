@@ -2,8 +2,8 @@
 
 #![allow(clippy::unwrap_used)]
 
-use everspan_storage::Batch;
 use everspan_base::golden::RecordKind;
+use everspan_storage::Batch;
 
 #[test]
 fn golden_batches() {

@@ -23,7 +23,10 @@ mod wire_tests;
 pub const TRACE_TARGET: &str = "everspan_trace";
 
 pub use error::{Error, Result};
-pub use everspan_base::{EnvelopeError, NamespaceId, OWN_NAMESPACE, RunId, SLOTS, ShardId, Time, checksum, decode, duration, encode, golden, slot, splitmix, text, wire};
+pub use everspan_base::{
+    EnvelopeError, NamespaceId, OWN_NAMESPACE, RunId, SLOTS, ShardId, Time, checksum, decode,
+    duration, encode, golden, slot, splitmix, text, wire,
+};
 pub use fair::FairShare;
 pub use limits::{LimitKind, Limits};
 pub use placed::{REPLICAS, ShardPlacement, founding};

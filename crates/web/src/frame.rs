@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use actix_web::http::StatusCode;
 use everspan_admin_api::{Cluster, GetClusterRequest};
-use everspan_gateway::StuckCause;
 use everspan_proto::workflowservice as api;
+use everspan_rpcs::StuckCause;
 use everspan_types::rpc::Needs;
 use maud::{DOCTYPE, Markup, PreEscaped, html};
 

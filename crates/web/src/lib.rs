@@ -56,7 +56,7 @@ mod timeline;
 mod visit;
 
 use actix_web::web;
-use everspan_gateway::HttpRoutes;
+use everspan_rpcs::HttpRoutes;
 use url::Url;
 
 pub use nodes::PageNodes;

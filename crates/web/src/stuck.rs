@@ -2,7 +2,7 @@
 
 use std::collections::HashSet;
 
-use everspan_gateway::{StuckCause, StuckGroup, StuckListing};
+use everspan_rpcs::{StuckCause, StuckGroup, StuckListing};
 use everspan_types::Time;
 use maud::{Markup, html};
 

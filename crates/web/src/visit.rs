@@ -1,11 +1,11 @@
 //! One request of a reader: who it is, and calls on their behalf.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use actix_web::{HttpRequest, web};
-use everspan_gateway::{
-    IdentityClaims, LocalChannel, LocalServices, QueueListing, ReaderCredentials, Rpcs, Sender,
-    Services, StuckListing,
+use everspan_access::{AccessError, IdentityClaims};
+use everspan_rpcs::{
+    LocalChannel, PageBackend, QueueListing, ReaderCredentials, Sender, StuckListing,
 };
 use everspan_types::{
     Time,
@@ -31,8 +31,7 @@ const LIVE: &str = "live";
 /// A request of a reader. Cloning is cheap.
 #[derive(Clone, Debug)]
 pub(crate) struct Visit {
-    services: Services,
-    others: web::Data<LocalServices>,
+    backend: Arc<dyn PageBackend>,
     pub(crate) site: web::Data<Site>,
     sender: Sender,
     credentials: ReaderCredentials,
@@ -51,7 +50,7 @@ pub(crate) struct Visit {
     pub(crate) live: Option<Time>,
 }
 
-fn data<T: 'static>(request: &HttpRequest) -> Option<web::Data<T>> {
+fn data<T: ?Sized + 'static>(request: &HttpRequest) -> Option<web::Data<T>> {
     request.app_data::<web::Data<T>>().cloned()
 }
 
@@ -73,31 +72,30 @@ fn host_name(host: &str) -> &str {
 impl Visit {
     /// The stuck executions of a namespace.
     pub(crate) async fn stuck(&self, namespace: &str) -> StuckListing {
-        self.services.stuck(&self.sender, namespace).await
+        self.backend.stuck(&self.sender, namespace).await
     }
 
     /// The task queues of a namespace that workers poll, or in which tasks wait, by name.
     ///
     /// # Errors
-    /// Those of [`Services::task_queues`].
+    /// Those of [`PageBackend::task_queues`].
     pub(crate) async fn task_queues(&self, namespace: &str) -> Result<QueueListing, Status> {
-        self.services.task_queues(&self.sender, namespace).await
+        self.backend.task_queues(&self.sender, namespace).await
     }
 
     /// Identifies the sender of a request, who may be a stranger. `None` if the HTTP port lacks the page's data.
     ///
     /// Handlers take an extractor of [`crate::extract`] instead, which also refuses strangers.
     pub(crate) async fn identify(request: &HttpRequest) -> Option<Self> {
-        let services = data::<Services>(request)?;
+        let backend = data::<dyn PageBackend>(request)?.into_inner();
         let credentials = ReaderCredentials::of(request, Kept::Key.of(request).as_deref());
-        let sender = services.sender_with(&credentials).await;
+        let sender = backend.authenticate(&credentials).await;
         let known = Kept::Form.of(request);
         let (query, live) = without_live(request.query_string());
         let path = paths::seen(request.uri().path());
         let address = if query.is_empty() { path } else { format!("{path}?{query}") };
         Some(Self {
-            services: Services::clone(&services),
-            others: data(request)?,
+            backend,
             site: data(request)?,
             sender,
             credentials,
@@ -118,19 +116,19 @@ impl Visit {
 
     /// The same visit at a later time, for streams. `None` if the server refuses the reader by then.
     pub(crate) async fn later(&self) -> Option<Self> {
-        let sender = self.services.sender_with(&self.credentials).await;
+        let sender = self.backend.authenticate(&self.credentials).await;
         let is_welcome = sender.refusal().is_none();
         is_welcome.then(|| Self { sender, now: everspan_clock::now(), ..self.clone() })
     }
 
     /// Why the server would not accept a key or a token, if it would not.
     pub(crate) async fn refusal_of(&self, token: &str) -> Option<String> {
-        self.services.sender_with(&ReaderCredentials::of_token(token)).await.refusal()
+        self.backend.authenticate(&ReaderCredentials::of_token(token)).await.refusal()
     }
 
     /// Why a token would not let anybody do anything here; `None` if it would.
     pub(crate) async fn why_useless(&self, token: &str) -> Option<String> {
-        let sender = self.services.sender_with(&ReaderCredentials::of_token(token)).await;
+        let sender = self.backend.authenticate(&ReaderCredentials::of_token(token)).await;
         sender.refusal().or_else(|| sender.why_none().map(str::to_owned))
     }
 
@@ -143,7 +141,11 @@ impl Visit {
         token: &str,
         claims: IdentityClaims<'_>,
     ) -> Result<(), String> {
-        self.services.check_identity(token, claims).await
+        let checked = self.backend.check_identity(token, claims).await;
+        checked.map_err(|error| match error {
+            AccessError::UnknownKey => format!("{error}, which auth.jwt_keys does not have"),
+            other => other.to_string(),
+        })
     }
 
     /// Calls an RPC on the reader's behalf.
@@ -152,7 +154,7 @@ impl Visit {
     /// What the reader's client would get.
     pub(crate) async fn call<R: Request>(&self, request: &R) -> Result<R::Response, Status> {
         for _ in 1..LIST_TRIES {
-            match self.services.call(request, &self.sender).await {
+            match self.backend.call(request, &self.sender).await {
                 Err(status)
                     if R::RPC.class == RpcClass::List
                         && status.code() == Code::ResourceExhausted =>
@@ -162,12 +164,15 @@ impl Visit {
                 answer => return answer,
             }
         }
-        self.services.call(request, &self.sender).await
+        self.backend.call(request, &self.sender).await
     }
 
     /// The admin service, on the reader's behalf.
     pub(crate) fn admin(&self) -> everspan_admin_api::AdminClient<LocalChannel> {
-        everspan_admin_api::AdminClient::new(self.others.on_behalf_of(&self.sender))
+        everspan_admin_api::AdminClient::new(LocalChannel::new(
+            self.backend.clone(),
+            self.sender.clone(),
+        ))
     }
 
     /// True if the reader has a role, in one namespace or in all.
@@ -205,13 +210,13 @@ impl Visit {
 
     /// Address of the gRPC port as the reader's programs reach it.
     pub(crate) fn grpc_address(&self) -> String {
-        let port = self.services.grpc_address().map_or(7233, |address| address.port());
+        let port = self.backend.grpc_address().map_or(7233, |address| address.port());
         format!("{}:{port}", self.host)
     }
 
     /// Returns once the server stops.
     pub(crate) async fn server_stops(&self) {
-        self.services.stopping().await;
+        self.backend.stopping().await;
     }
 }
 

@@ -1,7 +1,7 @@
 //! Stuck executions, as the admin service shows them.
 
 use everspan_admin_api::{StuckExecutions, StuckGroup as Shown};
-use everspan_gateway::{StuckCause, StuckGroup, StuckListing};
+use everspan_rpcs::{StuckCause, StuckGroup, StuckListing};
 
 /// Most causes in an answer, besides shards without a leader.
 const GROUPS_MAX: usize = 100;

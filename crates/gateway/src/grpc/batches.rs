@@ -9,13 +9,14 @@ use everspan_proto::{
     enums::{BatchOperationState, BatchOperationType},
     workflowservice::{self as api, start_batch_operation_request::Operation},
 };
+use everspan_rpcs::batch;
 use everspan_types::{Error, Result, Time};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use uuid::Uuid;
 
 use super::{CallContext, Frontend, activities::activity_query};
-use crate::{batch, paging::take_page, validate};
+use crate::{paging::take_page, validate};
 
 /// Sort key of a job in a list: running jobs first, then those that closed last. Also the page token.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -95,7 +96,7 @@ impl Frontend {
         mut r: api::StartBatchOperationRequest,
     ) -> Result<api::StartBatchOperationResponse> {
         let namespace = self.namespace(&r.namespace)?;
-        batch::check(&r, self.has(StandaloneKind::Activity))?;
+        crate::batch::check(&r, self.has(StandaloneKind::Activity))?;
         if r.job_id.len() > self.limits().id_length_max {
             return Err(Error::invalid("JobId length exceeds limit."));
         }

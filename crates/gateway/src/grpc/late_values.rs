@@ -8,11 +8,11 @@
 
 use std::{collections::HashMap, sync::LazyLock};
 
+use everspan_api_json::descriptors;
 use prost::encoding::{WireType, decode_key, decode_varint};
 use prost_reflect::{DescriptorPool, Kind, MessageDescriptor};
 
 use super::{message::FramedMessage, serve::ClientInfo};
-use crate::descriptors;
 
 /// An enum value with its replacement for older clients. Both take one byte on the wire.
 struct LateValue {
@@ -206,6 +206,7 @@ fn swap(value: &mut [u8], late: usize, unknown: UnreadableValues) -> bool {
 mod tests {
     use std::collections::HashSet;
 
+    use everspan_api_json::descriptors::pool;
     use everspan_proto::{
         enums::WorkflowExecutionStatus as Status, query::QueryRejected,
         workflow::WorkflowExecutionInfo, workflowservice as api,
@@ -215,7 +216,6 @@ mod tests {
     use prost::{Message, Name};
 
     use super::*;
-    use crate::descriptors::pool;
 
     fn is_old(name: &str, version: &str) -> bool {
         UnreadableValues::to_release(name, version) != UnreadableValues(0)

@@ -9,13 +9,14 @@ use std::{
 };
 
 use everspan_clock::unskipped;
+use everspan_rpcs::StuckCause;
 use everspan_shard::StuckSurvey;
 use everspan_types::{NamespaceId, OWN_NAMESPACE, QueueKey, Result};
 use prometheus::proto::MetricFamily;
 use tokio::time::sleep;
 use tracing::debug;
 
-use super::{Frontend, stuck::StuckCause};
+use super::Frontend;
 use crate::{
     figures::{BacklogFigures, Figures, LatestReports},
     metrics,

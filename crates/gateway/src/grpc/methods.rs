@@ -10,6 +10,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use everspan_rpcs::CallerIdentity;
 use everspan_types::{
     Error, Result,
     rpc::{Request, Rpc},
@@ -18,9 +19,7 @@ use futures::{TryFutureExt, future};
 use prost::{DecodeError, Message, Name};
 
 use super::{CallContext, Frontend, message::FramedMessage, refusals::RefusalContext};
-use crate::{
-    audit::CallSubject, call_tracking, caller::CallerIdentity, guard, metrics::RpcMetrics,
-};
+use crate::{audit::CallSubject, call_tracking, guard, metrics::RpcMetrics};
 
 /// A call with a decoded request.
 pub(crate) struct DecodedCall<'f> {

@@ -59,15 +59,13 @@ use tokio::sync::watch;
 pub(crate) use faults::FaultInjector;
 pub(crate) use message::MessageBody;
 pub(crate) use methods::{Method, find as find_method};
-pub use queue_lists::{ListedQueue, QueueListing};
 pub(crate) use serve::CallContext;
 pub use service::Services;
-pub use stuck::{StuckCause, StuckGroup, StuckListing};
 pub use task_queues::MetaQueueConfigs;
 
 use self::eager::StatedLimits;
 use crate::{
-    audit::Audit, callbacks::CallbackRules, guard::Guard, nexus::calls::Calls,
+    audit::Audit, callbacks::CallbackRules, guard::Guard, nexus_calls::Calls,
     observer::CallObserver, quotas::Quotas, spans::CallSpans, workers::WorkerRegistry,
 };
 

@@ -2,12 +2,14 @@
 
 use everspan_execution::{convert::cut_causes, nexus::task_not_found};
 use everspan_meta::{Endpoint, EndpointSpec, Snapshot};
+use everspan_nexus_http::{failure, protocol::OPERATION_TOKEN_MAX};
 use everspan_outbound::PolicyError;
 use everspan_proto::{
     common::Payload,
     nexus_api::{self, endpoint_target, response, start_operation_response as outcome},
     operatorservice as operator, workflowservice as api,
 };
+use everspan_rpcs::CallerIdentity;
 use everspan_shard::call::ShardCall;
 use everspan_types::{
     Error, NexusToken, OWN_NAMESPACE, Poller, Result, StartedTask, TaskKind, rpc::Needs,
@@ -17,12 +19,7 @@ use url::Url;
 use uuid::Uuid;
 
 use super::{CallContext, Frontend};
-use crate::{
-    caller::CallerIdentity,
-    nexus::{failure, protocol::OPERATION_TOKEN_MAX},
-    paging::take_page,
-    validate,
-};
+use crate::{paging::take_page, validate};
 
 /// Longest name of an endpoint; the Temporal server's default.
 const NAME_MAX: usize = 200;

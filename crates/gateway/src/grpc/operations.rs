@@ -1,5 +1,6 @@
 //! RPCs by which operators pause and reset runs and activities, and change their options.
 
+use everspan_api_json::descriptors;
 use everspan_meta::Namespace;
 use everspan_proto::{
     common::WorkflowExecution,
@@ -12,7 +13,7 @@ use prost_reflect::{Kind, MessageDescriptor};
 use uuid::Uuid;
 
 use super::{CallContext, Frontend, activities};
-use crate::{descriptors, validate};
+use crate::validate;
 
 impl Frontend {
     /// Sends a request about a workflow's activities to its shard.

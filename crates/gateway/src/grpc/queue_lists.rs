@@ -4,42 +4,12 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use everspan_broker::{POLLED_QUEUES_MAX, PolledQueue};
 use everspan_clock::now;
+use everspan_rpcs::{ListedQueue, QueueListing};
 use everspan_shard::QueueBacklog;
-use everspan_types::{QueueKey, RESERVED_QUEUE, Result, TaskKind, Time, plain_queue};
+use everspan_types::{QueueKey, RESERVED_QUEUE, Result, plain_queue};
 
 use super::{Frontend, stuck::is_recent};
 use crate::workers::SYSTEM_QUEUE;
-
-/// A task queue of a namespace, with the tasks of all kinds and the workers of all versions.
-#[derive(Clone, Debug, Default, PartialEq)]
-pub struct ListedQueue {
-    pub name: String,
-    /// How many workers polled it in the last five minutes.
-    pub workers: usize,
-    /// Kinds of tasks that have waited for long while no worker polls for them.
-    pub unpolled: Vec<TaskKind>,
-    /// How many tasks wait.
-    pub tasks: u64,
-    /// When the oldest of them was scheduled.
-    pub oldest: Option<Time>,
-    /// Tasks a second that came, over the last 30 s.
-    pub added: f64,
-    /// Tasks a second that workers took, over the last 30 s.
-    pub taken: f64,
-    /// The rate limit, in tasks a second, if it delayed tasks in the last 30 s.
-    pub held_to: Option<f64>,
-}
-
-/// The task queues of a namespace.
-#[derive(Clone, Debug)]
-pub struct QueueListing {
-    /// By name.
-    pub queues: Vec<ListedQueue>,
-    /// How many shards did not answer. The figures lack the tasks that wait there.
-    pub silent_shards: usize,
-    /// True if the namespace has more queues than a list holds. Some are missing then, or lack tasks or workers.
-    pub is_cut: bool,
-}
 
 impl Frontend {
     /// The task queues of a namespace that workers poll, or in which tasks wait. Costs a question to each shard and to
@@ -107,7 +77,7 @@ fn listed(
 
 #[cfg(test)]
 mod tests {
-    use everspan_types::{NamespaceId, Version};
+    use everspan_types::{NamespaceId, TaskKind, Time, Version};
     use uuid::Uuid;
 
     use super::*;

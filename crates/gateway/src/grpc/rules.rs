@@ -6,12 +6,13 @@ use everspan_proto::{
     rules::{WorkflowRule, WorkflowRuleSpec},
     workflowservice::{self as api, trigger_workflow_rule_request::Rule as Triggered},
 };
+use everspan_rpcs::batch;
 use everspan_types::{Error, Result, wire::RULE_JOBS};
 use everspan_visibility::RuleQuery;
 use uuid::Uuid;
 
 use super::{CallContext, Frontend};
-use crate::{batch, validate};
+use crate::validate;
 
 /// Prefix of the job ID of a batch operation that triggers a rule. The API has no such operation, so the reason
 /// carries the rule's ID.

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 use ::http::{HeaderMap, HeaderValue};
 use bytes::Bytes;
 use everspan_clock::now;
+use everspan_rpcs::{CallerIdentity, TIMEOUT, parse_timeout};
 use everspan_types::{Error, Result, Sdk, Time};
 use futures::{FutureExt, future::Either};
 use tokio::time::error::Elapsed;
@@ -16,15 +17,7 @@ use super::{
     message::FramedMessage,
     methods::{DecodedCall, Method},
 };
-use crate::{
-    audit::CallSubject,
-    caller::CallerIdentity,
-    errors,
-    observer::AnsweredCall,
-    quotas,
-    rpcs::{TIMEOUT, parse_timeout},
-    spans,
-};
+use crate::{audit::CallSubject, errors, observer::AnsweredCall, quotas, spans};
 
 /// Timeout of a call without a deadline.
 const DEADLINE_DEFAULT: Duration = Duration::from_secs(60);

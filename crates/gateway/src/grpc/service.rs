@@ -2,6 +2,7 @@
 
 use ::http::{HeaderMap, HeaderName, HeaderValue, Response};
 use bytes::Bytes;
+use everspan_rpcs::{CallOrigin, CallerIdentity, Rpcs, Sender};
 use tokio::time::timeout;
 use tonic::Status;
 use tracing::Instrument;
@@ -12,11 +13,7 @@ use super::{
     methods::{self, Method},
     serve::{late, refuse, serve, serve_own},
 };
-use crate::{
-    caller::CallerIdentity,
-    errors,
-    rpcs::{CallOrigin, Rpcs, Sender},
-};
+use crate::errors;
 
 /// Serves the RPCs of all services: over gRPC, and to callers within the process as [`Rpcs`]. Cloning is cheap.
 #[derive(Clone, Debug)]

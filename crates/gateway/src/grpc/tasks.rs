@@ -16,6 +16,7 @@ use everspan_proto::{
     failure::{Failure, failure::FailureInfo},
     workflowservice as api,
 };
+use everspan_rpcs::CallerIdentity;
 use everspan_shard::call::ShardCall;
 use everspan_types::{
     Error, NamespaceId, QueryToken, QueueKey, Result, TaskKind, TaskToken,
@@ -25,7 +26,7 @@ use everspan_types::{
 use tonic::Code;
 
 use super::{CallContext, Frontend};
-use crate::{audit::CallSubject, call_tracking, caller::CallerIdentity, validate};
+use crate::{audit::CallSubject, call_tracking, validate};
 
 /// Failure message for an oversized result, as in the Temporal server.
 const RESULT_TOO_LARGE: &str = "Complete result exceeds size limit.";

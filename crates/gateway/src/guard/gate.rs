@@ -1,5 +1,6 @@
 //! The way of calls to the services beside the API's.
 
+use everspan_rpcs::CallerIdentity;
 use everspan_types::rpc::{Needs, SERVICES};
 use http::{Request, Response};
 use tonic::{Code, Status, body::Body, service::Routes};
@@ -8,7 +9,6 @@ use tower::Service;
 use super::Guard;
 use crate::{
     audit::{Audit, CallSubject},
-    caller::CallerIdentity,
     errors,
 };
 

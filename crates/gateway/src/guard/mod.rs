@@ -24,6 +24,7 @@ use everspan_access::{
     api_key::{self, ApiKey},
 };
 use everspan_meta::MetaHandle;
+use everspan_rpcs::{CallerIdentity, Certificate};
 use everspan_types::{
     NamespaceId, Result,
     rpc::{Rpc, Scope},
@@ -31,7 +32,6 @@ use everspan_types::{
 use tracing::warn;
 use uuid::Uuid;
 
-use crate::caller::{CallerIdentity, Certificate};
 pub use admin_key::AdminKey;
 
 pub(crate) use gate::Gate;

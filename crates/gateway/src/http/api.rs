@@ -2,23 +2,22 @@
 
 use actix_web::{HttpRequest, HttpResponse, HttpResponseBuilder, http::StatusCode, web};
 use bytes::Bytes;
+use everspan_api_json::{
+    Form, descriptors, input, output, query,
+    route::{BodyBinding, HttpRoute, RouteMatch, Routes},
+};
 use everspan_proto::google;
+use everspan_rpcs::{Rpcs, Sender, TIMEOUT, parse_timeout};
 use everspan_types::text;
 use prost::Message;
 use prost_reflect::{DynamicMessage, MessageDescriptor};
 use tonic::Status;
 
 use super::{
-    form::Form,
-    input, metadata, output, query,
+    metadata,
     request::{RequestError, read, who},
-    route::{BodyBinding, HttpRoute, RouteMatch, Routes},
 };
-use crate::{
-    descriptors,
-    grpc::Services,
-    rpcs::{Rpcs, Sender, TIMEOUT, parse_timeout},
-};
+use crate::grpc::Services;
 
 /// The HTTP/JSON API, on top of any implementation of its RPCs.
 #[derive(Debug)]
@@ -201,10 +200,10 @@ mod tests {
     use std::future;
 
     use everspan_proto::workflowservice as api;
+    use everspan_rpcs::CallerIdentity;
     use everspan_types::Error;
 
     use super::*;
-    use crate::caller::CallerIdentity;
 
     /// A test service. Descriptions and a signal's error return what their requests name, a start fails, and all
     /// other calls return an empty message.

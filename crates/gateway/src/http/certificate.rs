@@ -9,10 +9,10 @@ use actix_web::{
     dev::{Service, ServiceRequest, ServiceResponse},
 };
 use everspan_listen::Tls;
+use everspan_rpcs::Certificate;
 use futures::future::Either;
 
 use super::pages::HealthCheck;
-use crate::caller::Certificate;
 
 /// Calls the service if the client showed a certificate, needs none, or only checks the node's health.
 pub(super) fn check<S>(

@@ -1,6 +1,6 @@
 //! Selects the request headers that become the call's gRPC metadata.
 
-use crate::rpcs::TIMEOUT;
+use everspan_rpcs::TIMEOUT;
 
 /// Prefix of headers that clients want to pass as metadata.
 const PREFIX: &str = "grpc-metadata-";

@@ -9,27 +9,18 @@
 mod api;
 mod certificate;
 mod faults;
-mod form;
-mod input;
 mod metadata;
 mod nexus;
 mod openapi;
-mod output;
 mod pages;
-mod payload;
-mod query;
 pub(crate) mod request;
-#[cfg(test)]
-mod round_trips;
-pub(crate) mod route;
-mod scalar;
 mod starting;
 mod transcoder;
 mod unread;
-mod wire;
 
 use std::{
     net::{SocketAddr, TcpListener},
+    sync::Arc,
     time::Duration,
 };
 
@@ -37,14 +28,14 @@ use actix_tls::accept::rustls_0_23::TlsStream;
 use actix_web::{App, HttpServer, dev::ServerHandle, rt::net::TcpStream, web};
 use everspan_access::CertificateSubject;
 use everspan_listen::{HANDSHAKE_MAX, Permits};
+use everspan_rpcs::{Certificate, PageBackend};
 
-use crate::{LocalServices, Options, Services, caller::Certificate};
+use crate::{Options, Services, pages::LocalServices};
 use nexus::{callback::callback, operation::operation};
 use pages::Readiness;
 use request::BodyLimit;
 
 pub(crate) use api::Api;
-pub use input::message_from_json;
 pub use starting::StartingPort;
 pub use transcoder::Transcoder;
 
@@ -93,7 +84,7 @@ pub(crate) fn start(
     let api = web::Data::new(api);
     let frontend = web::Data::new(services.frontend.clone());
     let services = web::Data::new(services);
-    let others = web::Data::new(others);
+    let others = web::Data::<dyn PageBackend>::from(Arc::new(others) as Arc<dyn PageBackend>);
     let pages = options.pages.clone();
     let limit = web::Data::new(BodyLimit(options.body_bytes_max));
     let places = Permits::of_open_files(HTTP_PART, 4).all();

@@ -4,13 +4,11 @@ use std::time::Duration;
 
 use actix_web::{HttpRequest, http::header::AUTHORIZATION, web};
 use bytes::{Bytes, BytesMut};
+use everspan_rpcs::{CallerIdentity, Certificate};
 use futures::StreamExt;
 use tonic::{Code, Status};
 
-use crate::{
-    caller::{CallerIdentity, Certificate},
-    guard::Guard,
-};
+use crate::guard::Guard;
 
 /// An oversized body is still read up to this multiple of the limit, so that the client receives the error.
 const OVERSIZE_FACTOR: usize = 16;

@@ -2,16 +2,11 @@
 
 use actix_web::web;
 use bytes::Bytes;
+use everspan_api_json::Form;
+use everspan_rpcs::{CallerIdentity, Rpcs, Sender};
 use tonic::Status;
 
-use super::{
-    api::{Api, ApiRequest},
-    form::Form,
-};
-use crate::{
-    caller::CallerIdentity,
-    rpcs::{self, Rpcs, Sender},
-};
+use super::api::{Api, ApiRequest};
 
 /// Accepts every call and returns an empty message.
 #[derive(Debug)]
@@ -56,7 +51,7 @@ impl Transcoder {
             .unwrap_or_default();
         let names = parameters.iter().map(|(name, _)| name.as_str());
         let (form, answer_form) = Form::of_request(content_type, "", names);
-        let timeout = timeout.map(|text| (rpcs::TIMEOUT.to_owned(), text.to_owned()));
+        let timeout = timeout.map(|text| (everspan_rpcs::TIMEOUT.to_owned(), text.to_owned()));
         let metadata = timeout.into_iter().collect();
         let sender = Sender::client(CallerIdentity::Anyone, metadata);
         let call = ApiRequest { method, path, parameters, form, sender };

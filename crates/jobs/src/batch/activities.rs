@@ -1,8 +1,8 @@
 //! Batch operations on activities without a workflow.
 
-use everspan_gateway::{Rpcs, Sender};
 use everspan_meta::{BatchOrder, BatchTarget};
 use everspan_proto::workflowservice::{self as api, start_batch_operation_request::Operation};
+use everspan_rpcs::{Rpcs, Sender};
 use tonic::{Code, Status};
 
 use super::operation::request_id;

@@ -20,8 +20,8 @@ mod targets;
 use std::{collections::BTreeSet, pin::pin, sync::Arc, time::Duration};
 
 use everspan_clock::now;
-use everspan_gateway::Rpcs;
 use everspan_meta::{BatchCursor, BatchJob, BatchName, BatchOrder, MetaHandle};
+use everspan_rpcs::Rpcs;
 use everspan_types::{Error, Limits};
 use tokio::task::{JoinError, JoinSet};
 use tonic::{Code, Status};

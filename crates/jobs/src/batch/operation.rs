@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use everspan_gateway::{Rpcs, Sender};
 use everspan_meta::{BatchOrder, BatchTarget};
 use everspan_proto::{
     batch::{
@@ -14,6 +13,7 @@ use everspan_proto::{
         self as api, start_batch_operation_request::Operation, trigger_workflow_rule_request::Rule,
     },
 };
+use everspan_rpcs::{Rpcs, Sender};
 use tokio::time::timeout;
 use tonic::{Code, Status};
 

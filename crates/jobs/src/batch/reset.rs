@@ -1,7 +1,6 @@
 //! Resets one workflow of a batch operation: finds the event to reset to, then resets the run.
 
 use everspan_clock::now;
-use everspan_gateway::{Rpcs, Sender};
 use everspan_meta::{BatchOrder, BatchTarget};
 use everspan_proto::{
     batch::BatchOperationReset,
@@ -10,6 +9,7 @@ use everspan_proto::{
     history::History,
     workflowservice as api,
 };
+use everspan_rpcs::{Rpcs, Sender};
 use everspan_types::Time;
 use tonic::{Code, Status};
 

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use everspan_gateway::{Rpcs, Sender, batch};
 use everspan_meta::{BatchCursor, BatchOrder, BatchTarget};
 use everspan_proto::{
     activity::ActivityExecutionListInfo,
@@ -13,6 +12,7 @@ use everspan_proto::{
         self as api, StartBatchOperationRequest, start_batch_operation_request::Operation,
     },
 };
+use everspan_rpcs::{Rpcs, Sender, batch};
 use everspan_types::Time;
 use futures::future::try_join_all;
 use tonic::{Code, Status};

@@ -7,7 +7,7 @@ use everspan_execution::{
     message::Completion,
     nexus::{CompletionResult, handler_error, link},
 };
-use everspan_gateway::nexus::{
+use everspan_nexus_http::{
     content, failure as nexus_failure,
     protocol::{
         CALLBACK_PREFIX, CLOSE_TIME, FAILURE_SUPPORT, OPERATION_TOKEN_MAX, REQUEST_ID,
@@ -367,6 +367,7 @@ fn completion_of(completion: &Completion, header: &mut HeaderMap) -> Result<Byte
 mod tests {
     #![allow(clippy::unwrap_used)]
     use everspan_execution::nexus::link;
+    use everspan_nexus_http::protocol::LINK;
     use everspan_proto::{
         common::{Payload, Payloads},
         enums::EventType,
@@ -375,8 +376,6 @@ mod tests {
             WorkflowExecutionCompletedEventAttributes, history_event::Attributes,
         },
     };
-
-    use everspan_gateway::nexus::protocol::LINK;
 
     use super::*;
 

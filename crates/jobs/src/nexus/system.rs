@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use everspan_api_json::input::message_from_json;
 use everspan_execution::nexus::{handler_error, link};
-use everspan_gateway::{Rpcs, Sender, message_from_json};
 use everspan_proto::{
     common::Payload,
     failure::Failure,
@@ -17,6 +17,7 @@ use everspan_proto::{
         SignalWithStartWorkflowExecutionResponse as Done,
     },
 };
+use everspan_rpcs::{Rpcs, Sender};
 use prost::{Message, Name};
 use tonic::{Code, Status};
 

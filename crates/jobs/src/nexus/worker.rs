@@ -8,13 +8,14 @@ use everspan_execution::{
     message::{Body, Message},
     nexus::{REQUEST_MAX, delivery::CALLBACKS_QUEUE, handler_error, system::SYSTEM_QUEUE},
 };
-use everspan_gateway::{Rpcs, nexus::protocol};
 use everspan_meta::MetaHandle;
+use everspan_nexus_http::protocol;
 use everspan_proto::{
     failure::Failure,
     nexus_api::{Response, StartOperationRequest, request::Variant},
     workflowservice as api,
 };
+use everspan_rpcs::Rpcs;
 use everspan_shard::{
     Shards,
     call::{Request, ShardCall},

@@ -13,8 +13,8 @@ use everspan_execution::nexus::{
     system::{SYSTEM_ENDPOINT, system_endpoint},
 };
 use everspan_gateway::{
-    Access, Backend, Calls, ExtraServices, Frontend, Gateway, GatewayTaskSource, HttpRoutes,
-    MetaQueueConfigs, StartingPort,
+    Access, Backend, Calls, ExtraServices, Frontend, Gateway, GatewayTaskSource, MetaQueueConfigs,
+    StartingPort,
 };
 use everspan_jobs::{JobContext, Jobs};
 use everspan_listen::{Tls, TlsSide};
@@ -24,6 +24,7 @@ use everspan_outbound::{HttpClient, Policy};
 use everspan_peers::{LineRuntimes, PeerListener, Peers};
 use everspan_placement::{Placement, update_routes, update_slots};
 use everspan_replication::{Config as LogConfig, RaftNode as Log, Runner, TICK};
+use everspan_rpcs::HttpRoutes;
 use everspan_shard::{ListEras, Machinery, Retention, Routes, ShardTasks, Shards, Tally};
 use everspan_storage::{self as storage, Store, SwitchedStore};
 use everspan_types::{Limits, wire};

@@ -3,8 +3,8 @@
 
 use std::{sync::atomic::Ordering, time::Duration};
 
-use everspan_listen::TlsFailure;
 use everspan_base::wire::PROTOCOL_OLDEST;
+use everspan_listen::TlsFailure;
 use tonic::{Code, transport::Channel};
 use tracing::{info, warn};
 

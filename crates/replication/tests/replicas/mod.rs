@@ -21,8 +21,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use common::Disk;
-use everspan_replication::{Beat, Members, RaftNode, faulty::FaultyFs};
 use everspan_base::splitmix;
+use everspan_replication::{Beat, Members, RaftNode, faulty::FaultyFs};
 use raft::eraftpb::Message;
 
 const GROUP: u64 = 7;

@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use actix_web::{FromRequest, HttpRequest, HttpResponse, web};
-use everspan_gateway::{StuckGroup, StuckListing};
+use everspan_rpcs::{StuckGroup, StuckListing};
 use everspan_types::Time;
 use futures::future;
 use maud::{Markup, html};

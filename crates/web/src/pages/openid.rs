@@ -5,7 +5,7 @@ use actix_web::{
     http::{Method, StatusCode},
     web,
 };
-use everspan_gateway::IdentityClaims;
+use everspan_access::IdentityClaims;
 use everspan_openid::{CodeAnswer, IdentityProvider, SignIn, SignInError};
 
 use super::{cookies, sign_in::SignInPage};

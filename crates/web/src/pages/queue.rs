@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use actix_web::web;
-use everspan_gateway::ListedQueue;
 use everspan_proto::{
     deployment::RoutingConfig,
     enums::{RateLimitSource, TaskQueueType},
@@ -11,6 +10,7 @@ use everspan_proto::{
     worker::{WorkerHeartbeat, WorkerSlotsInfo},
     workflowservice as api,
 };
+use everspan_rpcs::ListedQueue;
 use everspan_types::{TaskKind, Time};
 use maud::{Markup, html};
 use tokio::time::Instant;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use actix_web::{HttpResponse, web};
-use everspan_gateway::{ListedQueue, QueueListing};
+use everspan_rpcs::{ListedQueue, QueueListing};
 use everspan_types::{TaskKind, Time};
 use maud::{Markup, html};
 

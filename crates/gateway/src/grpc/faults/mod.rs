@@ -23,6 +23,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use everspan_rpcs::{CallerIdentity, PAGE_CLIENT};
 use everspan_types::{
     Error, TaskToken,
     rpc::{Needs, Request},
@@ -32,7 +33,7 @@ use tonic::Status;
 
 use self::{activities::StruckAttempt, versions::PolledVersions};
 use super::{CallContext, Frontend, message::FramedMessage, methods::Method, serve::run};
-use crate::{caller::CallerIdentity, errors, guard, metrics, rpcs::PAGE_CLIENT};
+use crate::{errors, guard, metrics};
 
 /// The worker that reports what a dead one cannot.
 const IDENTITY: &str = "everspan";

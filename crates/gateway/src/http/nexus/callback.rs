@@ -9,6 +9,13 @@ use everspan_execution::{
     standalone::id_of,
     state::Parent,
 };
+use everspan_nexus_http::{
+    content, failure,
+    protocol::{
+        CLOSE_TIME, OPERATION_TOKEN_MAX, START_TIME, STATE, TOKEN, event_links, get,
+        parse_http_date,
+    },
+};
 use everspan_proto::{
     common::{Payload, Payloads},
     enums::EventType,
@@ -23,6 +30,7 @@ use everspan_proto::{
     },
     workflowservice::RespondNexusTaskCompletedRequest,
 };
+use everspan_rpcs::CallerIdentity;
 use everspan_shard::call::{Request, ShardCall};
 use everspan_types::{CallbackToken, Error, OWN_NAMESPACE, RunId, Time, rpc::Request as _};
 use http::HeaderMap;
@@ -33,15 +41,7 @@ use super::{NexusError, bad, failure_of, header_of, part};
 use crate::{
     Frontend,
     audit::{CallSubject, PendingRecord},
-    caller::CallerIdentity,
     http::request::{BodyLimit, read_body},
-    nexus::{
-        content, failure,
-        protocol::{
-            CLOSE_TIME, OPERATION_TOKEN_MAX, START_TIME, STATE, TOKEN, event_links, get,
-            parse_http_date,
-        },
-    },
     quotas::{CALL, MeteredCall},
 };
 

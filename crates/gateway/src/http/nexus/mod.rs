@@ -4,7 +4,12 @@ pub(super) mod callback;
 pub(super) mod operation;
 
 use actix_web::{HttpRequest, HttpResponse, HttpResponseBuilder, http::StatusCode};
+use everspan_api_json::route::percent_decoded;
 use everspan_execution::nexus::handler_error;
+use everspan_nexus_http::{
+    failure,
+    protocol::{FAILURE_SUPPORT, RETRYABLE, code_of, get, status_of},
+};
 use everspan_proto::{
     enums::NexusHandlerErrorRetryBehavior as RetryBehavior,
     failure::{Failure, failure::FailureInfo},
@@ -13,14 +18,7 @@ use everspan_types::Error;
 use http::{HeaderMap, HeaderName, HeaderValue};
 use tonic::Code;
 
-use super::route::percent_decoded;
-use crate::{
-    errors,
-    nexus::{
-        failure,
-        protocol::{FAILURE_SUPPORT, RETRYABLE, code_of, get, status_of},
-    },
-};
+use crate::errors;
 
 /// Reads a parameter from a request's path. The HTTP library leaves characters such as slashes encoded.
 fn part(request: &HttpRequest, name: &str) -> Option<String> {

@@ -13,6 +13,13 @@ use actix_web::{
 use bytes::Bytes;
 use everspan_clock::now;
 use everspan_execution::nexus::handler_error;
+use everspan_nexus_http::{
+    content, failure,
+    protocol::{
+        CALLBACK_PREFIX, FAILURE_SOURCE, FAILURE_SUPPORT, LINK, OF_WORKER, REQUEST_ID,
+        REQUEST_TIMEOUT, STATE, TOKEN, UNSUCCESSFUL, add_links, duration, get, links, millis, set,
+    },
+};
 use everspan_proto::{
     failure::{Failure, failure::FailureInfo},
     nexus_api::{
@@ -22,6 +29,7 @@ use everspan_proto::{
     },
     workflowservice::PollNexusTaskQueueRequest,
 };
+use everspan_rpcs::CallerIdentity;
 use everspan_types::{
     QueueKey, TaskKind,
     rpc::{Needs, Request as _},
@@ -37,17 +45,8 @@ use super::{NexusError, bad, failure_of, header_of, part};
 use crate::{
     Frontend,
     audit::{CallSubject, PendingRecord},
-    caller::CallerIdentity,
     http::request::{BodyLimit, read_body, who},
-    nexus::{
-        calls::CallRoute,
-        content, failure,
-        protocol::{
-            CALLBACK_PREFIX, FAILURE_SOURCE, FAILURE_SUPPORT, LINK, OF_WORKER, REQUEST_ID,
-            REQUEST_TIMEOUT, STATE, TOKEN, UNSUCCESSFUL, add_links, duration, get, links, millis,
-            set,
-        },
-    },
+    nexus_calls::CallRoute,
     quotas::{CALL, MeteredCall},
 };
 

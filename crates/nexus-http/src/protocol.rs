@@ -28,12 +28,12 @@ pub const CALLBACK_PREFIX: &str = "nexus-callback-";
 /// Timeout for the response.
 pub const REQUEST_TIMEOUT: &str = "request-timeout";
 /// Source of a failure. It is [`OF_WORKER`], or missing if the server itself failed.
-pub(crate) const FAILURE_SOURCE: &str = "temporal-nexus-failure-source";
+pub const FAILURE_SOURCE: &str = "temporal-nexus-failure-source";
 /// Set by callers that read a handler error as a failure of its own. Others take the type from the status, and
 /// expect the cause in the body.
 pub const FAILURE_SUPPORT: &str = "temporal-nexus-failure-support";
 /// [`FAILURE_SOURCE`] of the called worker's failures.
-pub(crate) const OF_WORKER: &str = "worker";
+pub const OF_WORKER: &str = "worker";
 /// Status of a response if the operation failed.
 pub const UNSUCCESSFUL: u16 = 424;
 
@@ -61,12 +61,12 @@ pub fn kind_of(status: u16) -> Option<&'static str> {
 }
 
 /// HTTP status of a handler error.
-pub(crate) fn status_of(kind: &str) -> u16 {
+pub fn status_of(kind: &str) -> u16 {
     KINDS.iter().find(|(known, ..)| *known == kind).map_or(500, |(_, status, _)| *status)
 }
 
 /// The gRPC code for an HTTP status.
-pub(crate) fn code_of(status: u16) -> Code {
+pub fn code_of(status: u16) -> Code {
     match KINDS.iter().find(|(_, known, _)| *known == status) {
         Some((.., code)) => *code,
         // For example, a body that is too large.
@@ -129,7 +129,7 @@ fn split_links(value: &str) -> Vec<&str> {
 }
 
 /// Reads the links to events from a header.
-pub(crate) fn event_links(header: &HeaderMap) -> Vec<Link> {
+pub fn event_links(header: &HeaderMap) -> Vec<Link> {
     links(header).iter().filter_map(link::from_nexus).collect()
 }
 
@@ -158,7 +158,7 @@ pub fn http_date(time: Time) -> String {
 }
 
 /// Parses an HTTP date.
-pub(crate) fn parse_http_date(text: &str) -> Option<Time> {
+pub fn parse_http_date(text: &str) -> Option<Time> {
     let date: std::time::SystemTime = text.parse::<HttpDate>().ok()?.into();
     let since_epoch = date.duration_since(std::time::UNIX_EPOCH).ok()?;
     Some(Time::ZERO + since_epoch)

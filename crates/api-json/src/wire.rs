@@ -4,16 +4,16 @@ use prost::encoding::{self, WireType, decode_key, decode_varint, encode_key, enc
 use prost_reflect::{Kind, Value};
 
 /// The number of a map entry's key.
-pub(super) const KEY: u32 = 1;
+pub(crate) const KEY: u32 = 1;
 /// The number of a map entry's value.
-pub(super) const VALUE: u32 = 2;
+pub(crate) const VALUE: u32 = 2;
 
 /// A message up to this length has a length of one byte.
 const SHORT_MAX: usize = 0x7f;
 
 /// A value as it is encoded.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(super) enum WireValue<'m> {
+pub(crate) enum WireValue<'m> {
     Varint(u64),
     /// Four or eight bytes, as a number.
     Fixed(u64),
@@ -23,7 +23,7 @@ pub(super) enum WireValue<'m> {
 
 impl<'m> WireValue<'m> {
     /// The value of a field that is not there.
-    pub(super) fn default_of(kind: &Kind) -> Self {
+    pub(crate) fn default_of(kind: &Kind) -> Self {
         match wire_type(kind) {
             WireType::Varint => Self::Varint(0),
             WireType::LengthDelimited => Self::Bytes(&[]),
@@ -32,7 +32,7 @@ impl<'m> WireValue<'m> {
     }
 
     /// True for zero, false, and what is empty.
-    pub(super) fn is_default(self) -> bool {
+    pub(crate) fn is_default(self) -> bool {
         matches!(self, Self::Varint(0) | Self::Fixed(0) | Self::Bytes([]))
     }
 
@@ -72,13 +72,13 @@ fn wire_type(kind: &Kind) -> WireType {
 }
 
 /// Splits the next field off an encoded message: its number and its value. `None` if the message is damaged.
-pub(super) fn next_field<'m>(raw: &mut &'m [u8]) -> Option<(u32, WireValue<'m>)> {
+pub(crate) fn next_field<'m>(raw: &mut &'m [u8]) -> Option<(u32, WireValue<'m>)> {
     let (number, wire) = decode_key(raw).ok()?;
     Some((number, WireValue::read(wire, raw)?))
 }
 
 /// Calls `each` for the elements of a list's value: one, or those of a packed list. `None` if it is damaged.
-pub(super) fn elements<'m>(
+pub(crate) fn elements<'m>(
     kind: &Kind,
     value: WireValue<'m>,
     mut each: impl FnMut(WireValue<'m>),
@@ -95,7 +95,7 @@ pub(super) fn elements<'m>(
 }
 
 /// Appends a scalar field to an encoded message, even if it has its default value.
-pub(super) fn put_scalar(number: u32, kind: &Kind, value: &Value, out: &mut Vec<u8>) {
+pub(crate) fn put_scalar(number: u32, kind: &Kind, value: &Value, out: &mut Vec<u8>) {
     match (value, kind) {
         (Value::Bool(b), _) => encoding::bool::encode(number, b, out),
         (Value::I32(n), Kind::Sint32) => encoding::sint32::encode(number, n, out),
@@ -117,7 +117,7 @@ pub(super) fn put_scalar(number: u32, kind: &Kind, value: &Value, out: &mut Vec<
 }
 
 /// Appends a field with what `write` appends, a message or a map's entry, after its length.
-pub(super) fn put_nested<T>(
+pub(crate) fn put_nested<T>(
     number: u32,
     out: &mut Vec<u8>,
     write: impl FnOnce(&mut Vec<u8>) -> T,

@@ -2,19 +2,19 @@
 
 /// A variant of the API's JSON format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Form {
+pub struct Form {
     /// True for indented JSON.
-    pub(crate) pretty: bool,
+    pub pretty: bool,
     /// True if a payload with a JSON value appears as that value.
-    pub(crate) shorthand: bool,
+    pub shorthand: bool,
 }
 
 impl Form {
     /// The format for clients that request none.
-    pub(crate) const DEFAULT: Form = Form { pretty: false, shorthand: true };
+    pub const DEFAULT: Form = Form { pretty: false, shorthand: true };
 
     /// The media type of this format.
-    pub(crate) fn content_type(self) -> &'static str {
+    pub fn content_type(self) -> &'static str {
         match (self.pretty, self.shorthand) {
             (false, true) => "application/json",
             (true, true) => "application/json+pretty",
@@ -37,7 +37,7 @@ impl Form {
 
     /// The formats of the request's body and of the response, from the headers and query parameters. The response
     /// defaults to the format of the body.
-    pub(crate) fn of_request<'q>(
+    pub fn of_request<'q>(
         content_type: &str,
         accept: &str,
         parameters: impl Iterator<Item = &'q str>,

@@ -3,23 +3,23 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use everspan_types::rpc::Request;
+use everspan_types::rpc::{Needs, Request};
 use prost::Message;
 use tonic::Status;
 
 use crate::caller::CallerIdentity;
 
 /// Metadata with the timeout of a call, in gRPC's form.
-pub(crate) const TIMEOUT: &str = "grpc-timeout";
+pub const TIMEOUT: &str = "grpc-timeout";
 /// Metadata with the name of a client.
-pub(crate) const CLIENT_NAME: &str = "client-name";
+pub const CLIENT_NAME: &str = "client-name";
 /// The name of the web page as a client.
-pub(crate) const PAGE_CLIENT: &str = "everspan-page";
+pub const PAGE_CLIENT: &str = "everspan-page";
 /// Longest timeout that gRPC's form can express in milliseconds.
 const TIMEOUT_MS_MAX: u128 = 99_999_999;
 
 /// Parses gRPC's timeout format: up to eight digits and a unit.
-pub(crate) fn parse_timeout(text: &str) -> Option<Duration> {
+pub fn parse_timeout(text: &str) -> Option<Duration> {
     let (digits, unit) = text.split_at_checked(text.len().checked_sub(1)?)?;
     if digits.is_empty() || digits.len() > 8 || !digits.bytes().all(|b| b.is_ascii_digit()) {
         return None;
@@ -38,7 +38,7 @@ pub(crate) fn parse_timeout(text: &str) -> Option<Duration> {
 
 /// On whose behalf a call is made.
 #[derive(Clone, Debug)]
-pub(crate) enum CallOrigin {
+pub enum CallOrigin {
     /// A client's. Its permissions and its namespace's limits apply, and the call counts in the metrics and in the
     /// audit log.
     Client(CallerIdentity),
@@ -49,8 +49,8 @@ pub(crate) enum CallOrigin {
 /// The sender of a call: on whose behalf it is made, and its gRPC metadata.
 #[derive(Clone, Debug)]
 pub struct Sender {
-    pub(crate) origin: CallOrigin,
-    pub(crate) metadata: Vec<(String, String)>,
+    pub origin: CallOrigin,
+    pub metadata: Vec<(String, String)>,
 }
 
 impl Sender {
@@ -62,12 +62,60 @@ impl Sender {
         Self { origin: CallOrigin::Server, metadata: vec![(TIMEOUT.to_owned(), timeout)] }
     }
 
-    pub(crate) fn client(who: CallerIdentity, metadata: Vec<(String, String)>) -> Self {
+    /// A client, with the gRPC metadata that it sent.
+    #[must_use]
+    pub fn client(who: CallerIdentity, metadata: Vec<(String, String)>) -> Self {
         Self { origin: CallOrigin::Client(who), metadata }
+    }
+
+    /// The caller. The server itself may do anything.
+    #[must_use]
+    pub fn identity(&self) -> &CallerIdentity {
+        match &self.origin {
+            CallOrigin::Client(who) => who,
+            CallOrigin::Server => &CallerIdentity::Anyone,
+        }
+    }
+
+    /// The caller's name. `None` if access control is off.
+    #[must_use]
+    pub fn name(&self) -> Option<&str> {
+        self.identity().caller().map(|caller| caller.name.as_str())
+    }
+
+    /// True if the caller has a role, in one namespace or in all.
+    #[must_use]
+    pub fn may(&self, needs: Needs, namespace: Option<&str>) -> bool {
+        self.identity().may(needs, namespace)
+    }
+
+    /// Checks that the caller has a role, in one namespace or in all.
+    ///
+    /// # Errors
+    /// `PERMISSION_DENIED`, with the name of the missing role.
+    pub fn check(&self, needs: Needs, namespace: Option<&str>) -> Result<(), Status> {
+        self.identity()
+            .check(needs, namespace)
+            .map_err(|error| Status::permission_denied(error.to_string()))
+    }
+
+    /// Why the caller's credentials give no permission at all, if the settings or the credentials may be wrong.
+    #[must_use]
+    pub fn why_none(&self) -> Option<&str> {
+        self.identity().caller()?.why_none.as_deref()
+    }
+
+    /// Why the caller's credentials are not accepted, if they are not.
+    #[must_use]
+    pub fn refusal(&self) -> Option<String> {
+        match self.identity() {
+            CallerIdentity::Stranger(refusal) => Some(refusal.to_string()),
+            CallerIdentity::Anyone | CallerIdentity::Known(_) => None,
+        }
     }
 }
 
-/// An implementation of the RPCs. [`Services`](crate::Services) is the server's.
+/// An implementation of the RPCs. The gateway has the server's.
 pub trait Rpcs: Send + Sync + 'static {
     /// Refuses a sender that may not call `/service/method` at all.
     ///
@@ -97,11 +145,14 @@ pub trait Rpcs: Send + Sync + 'static {
     ) -> impl Future<Output = Result<R::Response, Status>> + Send {
         async move {
             let message = request.encode_to_vec().into();
-            let answer = self.call_encoded(R::RPC.path, message, sender).await?;
-            R::Response::decode(answer)
-                .map_err(|e| Status::internal(format!("cannot decode the answer: {e}")))
+            decode_response::<R>(self.call_encoded(R::RPC.path, message, sender).await?)
         }
     }
+}
+
+pub(crate) fn decode_response<R: Request>(response: Bytes) -> Result<R::Response, Status> {
+    R::Response::decode(response)
+        .map_err(|e| Status::internal(format!("cannot decode the answer: {e}")))
 }
 
 #[cfg(test)]

@@ -4,17 +4,17 @@ use std::borrow::Cow;
 
 use prost_reflect::{EnumDescriptor, Kind, Value};
 
-use super::payload;
+use crate::payload;
 
 /// A JSON number, plain or as a string.
 #[derive(Clone, Copy)]
-pub(super) enum JsonNumber {
+pub(crate) enum JsonNumber {
     Integer(i128),
     Float(f64),
 }
 
 impl JsonNumber {
-    pub(super) fn of(text: &str) -> Option<JsonNumber> {
+    pub(crate) fn of(text: &str) -> Option<JsonNumber> {
         match text {
             "NaN" => return Some(JsonNumber::Float(f64::NAN)),
             "Infinity" => return Some(JsonNumber::Float(f64::INFINITY)),
@@ -32,7 +32,7 @@ impl JsonNumber {
 
 /// Converts a number to a field's type. `None` if it does not fit.
 #[allow(clippy::cast_possible_truncation, clippy::cast_precision_loss)]
-pub(super) fn number(kind: &Kind, n: JsonNumber) -> Option<Value> {
+pub(crate) fn number(kind: &Kind, n: JsonNumber) -> Option<Value> {
     let integer = || match n {
         JsonNumber::Integer(n) => Some(n),
         JsonNumber::Float(x) if x.fract() == 0.0 && x.abs() < 1e19 => Some(x as i128),
@@ -59,7 +59,7 @@ pub(super) fn number(kind: &Kind, n: JsonNumber) -> Option<Value> {
 }
 
 /// Finds an enum value by its full name, or in camel case without the enum's prefix.
-pub(super) fn enum_value(kind: &EnumDescriptor, text: &str) -> Option<i32> {
+pub(crate) fn enum_value(kind: &EnumDescriptor, text: &str) -> Option<i32> {
     let long = || format!("{}_{}", screaming(kind.name()), screaming(text));
     let value = kind.get_value_by_name(text).or_else(|| kind.get_value_by_name(&long()))?;
     Some(value.number())
@@ -83,7 +83,7 @@ fn screaming(camel: &str) -> String {
 }
 
 /// Name of a field type in errors.
-pub(super) fn name(kind: &Kind) -> Cow<'static, str> {
+pub(crate) fn name(kind: &Kind) -> Cow<'static, str> {
     Cow::Borrowed(match kind {
         Kind::Double => "double",
         Kind::Float => "float",
@@ -100,7 +100,7 @@ pub(super) fn name(kind: &Kind) -> Cow<'static, str> {
 }
 
 /// Parses a scalar from plain text, as in URL parameters.
-pub(super) fn scalar(kind: &Kind, text: &str) -> Option<Value> {
+pub(crate) fn scalar(kind: &Kind, text: &str) -> Option<Value> {
     match kind {
         Kind::String => Some(Value::String(text.to_owned())),
         Kind::Bytes => payload::bytes(text).map(Value::Bytes),

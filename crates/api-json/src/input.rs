@@ -11,22 +11,18 @@ use serde::de::{
 };
 use serde_json::value::RawValue;
 
-use super::{
+use crate::descriptors;
+use crate::{
     payload::{self, PAYLOAD, PAYLOADS},
     scalar::{JsonNumber, enum_value, name, number},
     wire::{KEY, VALUE, put_nested, put_scalar},
 };
-use crate::descriptors;
 
 /// Parses a message, and encodes it as it goes.
 ///
 /// # Errors
 /// The position and the problem: `(line 1:2): unknown field "a"`.
-pub(crate) fn read(
-    kind: &MessageDescriptor,
-    text: &[u8],
-    shorthand: bool,
-) -> Result<Vec<u8>, String> {
+pub fn read(kind: &MessageDescriptor, text: &[u8], shorthand: bool) -> Result<Vec<u8>, String> {
     let mut out = Vec::with_capacity(text.len());
     all(text, MessageSeed { kind, shorthand, out: &mut out })?;
     Ok(out)
@@ -356,7 +352,7 @@ impl<'de> Visitor<'de> for ValueSeed<'_> {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use crate::http::{form::Form, output};
+    use crate::{form::Form, output};
 
     fn kind(name: &str) -> MessageDescriptor {
         let pool = crate::descriptors::pool().unwrap();

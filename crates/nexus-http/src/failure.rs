@@ -5,6 +5,7 @@ use std::collections::HashMap;
 
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use bytes::Bytes;
+use everspan_api_json::descriptors;
 use everspan_execution::convert::cut_causes;
 use everspan_proto::{
     common::{Payload, Payloads},
@@ -20,8 +21,6 @@ use prost::{Message, Name};
 use prost_reflect::{DeserializeOptions, DynamicMessage};
 use serde::Deserialize;
 use serde_json::{Value, json};
-
-use crate::descriptors;
 
 const FAILURE: &str = "temporal.api.failure.v1.Failure";
 
@@ -156,7 +155,7 @@ pub fn of_operation(error: nexus_api::UnsuccessfulOperationError) -> Result<Fail
 ///
 /// # Errors
 /// `INVALID_ARGUMENT` if it is malformed.
-pub(crate) fn of_handler(error: nexus_api::HandlerError) -> Result<Failure> {
+pub fn of_handler(error: nexus_api::HandlerError) -> Result<Failure> {
     let info =
         NexusHandlerFailureInfo { r#type: error.error_type, retry_behavior: error.retry_behavior };
     let cause = convert(error.failure.unwrap_or_default())?;

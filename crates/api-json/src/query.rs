@@ -5,7 +5,7 @@ use prost_reflect::{
     DynamicMessage, FieldDescriptor, Kind, MessageDescriptor, ReflectMessage, Value,
 };
 
-use super::{
+use crate::{
     input,
     scalar::{self, scalar},
     wire::{put_nested, put_scalar},
@@ -15,7 +15,7 @@ use super::{
 ///
 /// # Errors
 /// If the text is no valid value for the field.
-pub(crate) fn path(
+pub fn path(
     kind: &MessageDescriptor,
     field: &str,
     text: &str,
@@ -55,7 +55,7 @@ fn invalid(what: &str, field: &FieldDescriptor, kind: &Kind, text: &str) -> Stri
 ///
 /// # Errors
 /// If a text is no valid value for its field.
-pub(crate) fn query(
+pub fn query(
     message: &mut DynamicMessage,
     parameters: &[(String, String)],
     bound: &[&str],
@@ -178,7 +178,7 @@ mod tests {
     use prost::Message;
 
     use super::*;
-    use crate::http::{form::Form, output};
+    use crate::{form::Form, output};
 
     fn set_all(kind: &str, parameters: &[(&str, &str)], bound: &[&str]) -> Result<String, String> {
         let pool = crate::descriptors::pool().unwrap();

@@ -10,7 +10,7 @@ use prost_reflect::{DescriptorPool, MessageDescriptor};
 ///
 /// # Errors
 /// If the descriptor set is damaged, which is a defect of the build.
-pub(crate) fn pool() -> Result<DescriptorPool, String> {
+pub fn pool() -> Result<DescriptorPool, String> {
     static POOL: LazyLock<Result<DescriptorPool, String>> =
         LazyLock::new(|| DescriptorPool::decode(DESCRIPTORS).map_err(|e| e.to_string()));
     POOL.clone()
@@ -20,7 +20,7 @@ pub(crate) fn pool() -> Result<DescriptorPool, String> {
 ///
 /// # Errors
 /// If the build lacks it.
-pub(crate) fn of<M: Name>() -> Result<MessageDescriptor, String> {
+pub fn of<M: Name>() -> Result<MessageDescriptor, String> {
     let name = M::full_name();
     pool()?.get_message_by_name(&name).ok_or_else(|| format!("no descriptor of {name}"))
 }

@@ -11,14 +11,14 @@ use prost_reflect::{
     DynamicMessage, FieldDescriptor, Kind, MapKey, MessageDescriptor, ReflectMessage, Value,
 };
 
-use super::{
+use crate::descriptors::pool;
+use crate::{
     form::Form,
     input, output,
     payload::PAYLOAD,
     query,
     route::{RouteMatch, Routes},
 };
-use crate::descriptors::pool;
 
 /// Nesting depth of generated messages.
 const DEPTH: usize = 4;

@@ -9,7 +9,7 @@ const ANNOTATION: &str = "google.api.http";
 
 /// The part of the message that a request's body fills.
 #[derive(Debug)]
-pub(crate) enum BodyBinding {
+pub enum BodyBinding {
     /// The request has no body. Fields outside the path come from the query string.
     None,
     /// The body is the whole message.
@@ -27,21 +27,21 @@ enum Segment {
 
 /// An HTTP route to an RPC.
 #[derive(Debug)]
-pub(crate) struct HttpRoute {
+pub struct HttpRoute {
     method: &'static str,
     segments: Vec<Segment>,
-    pub(crate) body: BodyBinding,
+    pub body: BodyBinding,
     /// The RPC's path: `/service/method`.
-    pub(crate) rpc: String,
+    pub rpc: String,
     /// Type of the request message.
-    pub(crate) input: MessageDescriptor,
+    pub input: MessageDescriptor,
     /// Type of the response message.
-    pub(crate) output: MessageDescriptor,
+    pub output: MessageDescriptor,
 }
 
 /// The result of a route lookup.
 #[derive(Debug)]
-pub(crate) enum RouteMatch<'r> {
+pub enum RouteMatch<'r> {
     /// A route, with the path's fields and their values.
     Route(&'r HttpRoute, Vec<(&'r str, String)>),
     /// A route exists for this path, but with another HTTP method.
@@ -53,7 +53,7 @@ pub(crate) enum RouteMatch<'r> {
 
 /// All routes of the API.
 #[derive(Debug)]
-pub(crate) struct Routes {
+pub struct Routes {
     /// Routes by their number of segments. The first match wins.
     by_length: HashMap<usize, Vec<HttpRoute>>,
 }
@@ -63,7 +63,7 @@ impl Routes {
     ///
     /// # Errors
     /// If an annotation is not understood.
-    pub(crate) fn new(pool: &DescriptorPool) -> Result<Routes, String> {
+    pub fn new(pool: &DescriptorPool) -> Result<Routes, String> {
         let annotation =
             pool.get_extension_by_name(ANNOTATION).ok_or(format!("no extension {ANNOTATION}"))?;
         let mut all = Vec::new();
@@ -98,7 +98,7 @@ impl Routes {
 
     /// Finds the route of a request. `path` must still be percent-encoded, because a workflow ID may contain an
     /// encoded slash.
-    pub(crate) fn find(&self, method: &str, path: &str) -> RouteMatch<'_> {
+    pub fn find(&self, method: &str, path: &str) -> RouteMatch<'_> {
         let Some(path) = path.strip_prefix('/') else { return RouteMatch::Nothing };
         let mut segments = Vec::new();
         for segment in path.split('/') {
@@ -132,7 +132,7 @@ impl HttpRoute {
     }
 
     /// Fields that the path or the body sets, so the query string cannot.
-    pub(crate) fn bound(&self) -> Vec<&str> {
+    pub fn bound(&self) -> Vec<&str> {
         let path = self.segments.iter().filter_map(|s| match s {
             Segment::Field(name) => Some(name.as_str()),
             Segment::Literal(_) => None,
@@ -196,7 +196,7 @@ fn segment(text: &str) -> Option<Segment> {
 }
 
 /// Decodes percent-encoding. `None` if it is invalid.
-pub(crate) fn percent_decoded(text: &str) -> Option<String> {
+pub fn percent_decoded(text: &str) -> Option<String> {
     if !text.contains('%') {
         return Some(text.to_owned());
     }

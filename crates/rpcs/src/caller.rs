@@ -9,11 +9,11 @@ use everspan_types::{
 };
 
 /// The subject of a client's certificate, or why it is unreadable.
-pub(crate) type Certificate = Result<CertificateSubject, AccessError>;
+pub type Certificate = Result<CertificateSubject, AccessError>;
 
 /// The result of authentication.
 #[derive(Clone, Debug)]
-pub(crate) enum CallerIdentity {
+pub enum CallerIdentity {
     /// Access control is off: every caller may do anything.
     Anyone,
     /// The caller sent no credentials, or invalid ones.
@@ -31,7 +31,7 @@ impl CallerIdentity {
     ///
     /// # Errors
     /// `PERMISSION_DENIED`, with the name of the missing role.
-    pub(crate) fn check(&self, needs: Needs, namespace: Option<&str>) -> Result<()> {
+    pub fn check(&self, needs: Needs, namespace: Option<&str>) -> Result<()> {
         match self {
             Self::Anyone => Ok(()),
             Self::Stranger(AccessError::Nothing) if needs == Needs::Nothing => Ok(()),
@@ -51,12 +51,12 @@ impl CallerIdentity {
     }
 
     /// Like [`Self::check`], but returns a bool.
-    pub(crate) fn may(&self, needs: Needs, namespace: Option<&str>) -> bool {
+    pub fn may(&self, needs: Needs, namespace: Option<&str>) -> bool {
         self.check(needs, namespace).is_ok()
     }
 
     /// Refuses unauthenticated callers before their requests are read.
-    pub(crate) fn check_stranger(&self, rpc: &Rpc) -> Result<()> {
+    pub fn check_stranger(&self, rpc: &Rpc) -> Result<()> {
         match self {
             Self::Stranger(_) => self.check(rpc.needs, None),
             Self::Anyone | Self::Known(_) => Ok(()),
@@ -64,7 +64,7 @@ impl CallerIdentity {
     }
 
     /// The caller, for the audit log.
-    pub(crate) fn caller(&self) -> Option<&Caller> {
+    pub fn caller(&self) -> Option<&Caller> {
         match self {
             Self::Known(caller) => Some(caller),
             Self::Anyone | Self::Stranger(_) => None,

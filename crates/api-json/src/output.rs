@@ -9,7 +9,7 @@ use prost_reflect::{DynamicMessage, FieldDescriptor, Kind, MessageDescriptor};
 use prost_types::{Any, Timestamp};
 use serde::ser::{Error as _, Serialize, SerializeMap, SerializeSeq, Serializer};
 
-use super::{
+use crate::{
     form::Form,
     payload::{self, PAYLOAD, PAYLOADS},
     wire::{KEY, VALUE, WireValue, elements, next_field},
@@ -25,7 +25,7 @@ const DAMAGED: &str = "the encoded message is damaged";
 ///
 /// # Errors
 /// If a timestamp or duration is out of JSON's range, or the message is damaged.
-pub(crate) fn write(kind: &MessageDescriptor, raw: &[u8], form: Form) -> Result<Vec<u8>, String> {
+pub fn write(kind: &MessageDescriptor, raw: &[u8], form: Form) -> Result<Vec<u8>, String> {
     let message = MessageJson { kind, raw, shorthand: form.shorthand, type_url: None };
     let text = if form.pretty {
         serde_json::to_vec_pretty(&message)

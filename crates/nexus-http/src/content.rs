@@ -6,7 +6,7 @@ use everspan_proto::common::Payload;
 use http::HeaderMap;
 use prost::Message;
 
-use super::protocol::set;
+use crate::protocol::set;
 
 const PREFIX: &str = "content-";
 /// Media type of a payload that has no other form.

@@ -1,0 +1,172 @@
+//! What another crate needs to serve pages for people on the HTTP port.
+
+use std::{
+    convert::Infallible,
+    fmt,
+    net::SocketAddr,
+    sync::Arc,
+    task::{Context, Poll},
+};
+
+use actix_web::{HttpRequest, http::header::AUTHORIZATION, web::ServiceConfig};
+use bytes::Bytes;
+use everspan_access::{AccessError, IdentityClaims};
+use everspan_types::rpc::Request;
+use futures::future::BoxFuture;
+use tonic::{Status, body::Body};
+use tower::Service;
+
+use crate::{
+    caller::Certificate,
+    calls::{Sender, decode_response},
+    queues::QueueListing,
+    stuck::StuckListing,
+};
+
+/// Routes that another crate adds to the HTTP port. Their handlers find a `Data<dyn PageBackend>` in the
+/// application's data.
+#[derive(Clone)]
+pub struct HttpRoutes(Arc<dyn Fn(&mut ServiceConfig) + Send + Sync>);
+
+impl HttpRoutes {
+    /// `add` runs once on each HTTP thread.
+    pub fn new(add: impl Fn(&mut ServiceConfig) + Send + Sync + 'static) -> Self {
+        Self(Arc::new(add))
+    }
+
+    /// Adds the routes to an application.
+    pub fn add(&self, config: &mut ServiceConfig) {
+        (self.0)(config);
+    }
+}
+
+impl fmt::Debug for HttpRoutes {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("HttpRoutes")
+    }
+}
+
+/// All that pages know of the server. Each call needs the same permission as one from outside, and appears in the
+/// audit log.
+pub trait PageBackend: fmt::Debug + Send + Sync {
+    /// The sender with these credentials.
+    fn authenticate<'a>(&'a self, credentials: &'a ReaderCredentials) -> BoxFuture<'a, Sender>;
+
+    /// Checks the ID token of somebody who signs in just now.
+    fn check_identity<'a>(
+        &'a self,
+        token: &'a str,
+        claims: IdentityClaims<'a>,
+    ) -> BoxFuture<'a, Result<(), AccessError>>;
+
+    /// Calls the API's `/service/method` with an encoded message. Fails with the status that a client would get.
+    fn call_api<'a>(
+        &'a self,
+        rpc: &'a str,
+        message: Bytes,
+        sender: &'a Sender,
+    ) -> BoxFuture<'a, Result<Bytes, Status>>;
+
+    /// Calls a gRPC service beside the API's.
+    fn call_service<'a>(
+        &'a self,
+        request: http::Request<Body>,
+        sender: &'a Sender,
+    ) -> BoxFuture<'a, http::Response<Body>>;
+
+    /// The stuck executions of a namespace. Empty if the sender may not see the namespace, or nobody knows now. Reads
+    /// no executions.
+    fn stuck<'a>(&'a self, sender: &'a Sender, namespace: &'a str) -> BoxFuture<'a, StuckListing>;
+
+    /// The task queues of a namespace that workers poll, or in which tasks wait, by name. Reads no executions. Fails
+    /// with `PERMISSION_DENIED` if the sender may not read the namespace.
+    fn task_queues<'a>(
+        &'a self,
+        sender: &'a Sender,
+        namespace: &'a str,
+    ) -> BoxFuture<'a, Result<QueueListing, Status>>;
+
+    /// Address of the gRPC port.
+    fn grpc_address(&self) -> Option<SocketAddr>;
+
+    /// Returns once the server stops, when answers that wait for something must end.
+    fn stopping(&self) -> BoxFuture<'_, ()>;
+}
+
+impl dyn PageBackend {
+    /// Calls the RPC to which the request belongs.
+    ///
+    /// # Errors
+    /// The status that a client would get.
+    pub async fn call<R: Request>(
+        &self,
+        request: &R,
+        sender: &Sender,
+    ) -> Result<R::Response, Status> {
+        let message = request.encode_to_vec().into();
+        decode_response::<R>(self.call_api(R::RPC.path, message, sender).await?)
+    }
+}
+
+/// A gRPC channel to the services beside the API's, which ends in this process.
+#[derive(Clone)]
+pub struct LocalChannel {
+    backend: Arc<dyn PageBackend>,
+    sender: Sender,
+}
+
+impl LocalChannel {
+    /// A channel whose calls are made on behalf of `sender`.
+    #[must_use]
+    pub fn new(backend: Arc<dyn PageBackend>, sender: Sender) -> Self {
+        Self { backend, sender }
+    }
+}
+
+impl Service<http::Request<Body>> for LocalChannel {
+    type Response = http::Response<Body>;
+    type Error = Infallible;
+    type Future = BoxFuture<'static, Result<Self::Response, Infallible>>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, request: http::Request<Body>) -> Self::Future {
+        let Self { backend, sender } = self.clone();
+        Box::pin(async move { Ok(backend.call_service(request, &sender).await) })
+    }
+}
+
+/// The credentials of somebody who reads pages. An answer that goes on for long has to check them again.
+#[derive(Clone)]
+pub struct ReaderCredentials {
+    /// The value of the header `authorization`.
+    pub authorization: Option<Vec<u8>>,
+    pub certificate: Option<Certificate>,
+}
+
+impl fmt::Debug for ReaderCredentials {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("ReaderCredentials")
+    }
+}
+
+impl ReaderCredentials {
+    /// Those of a request, which may have its key or token elsewhere, such as in a cookie. The header comes first.
+    #[must_use]
+    pub fn of(request: &HttpRequest, token: Option<&str>) -> Self {
+        let header = request.headers().get(AUTHORIZATION).map(|value| value.as_bytes().to_vec());
+        Self {
+            authorization: header.or_else(|| Self::of_token(token?).authorization),
+            certificate: request.conn_data::<Certificate>().cloned(),
+        }
+    }
+
+    /// A key or a token alone.
+    #[must_use]
+    pub fn of_token(token: &str) -> Self {
+        let authorization = Some(format!("Bearer {token}").into_bytes());
+        Self { authorization, certificate: None }
+    }
+}
