@@ -46,6 +46,8 @@ async def test_one_of_three_goes_on(tmp_path: pathlib.Path) -> None:
         assert done.returncode == 0 and "there is nothing to do" in done.stdout
         done = recover(three, "--left", "1,2")
         assert done.returncode == 1 and "must include this node" in done.stderr
+        done = recover(three, "--left", "3,4", "--accept-loss")
+        assert done.returncode == 1 and "names node 4" in done.stderr
         done = recover(three, "--left", "3")
         assert done.returncode == 0, done.stderr
         assert "Nothing was changed" in done.stdout and "shard 4: nodes 1,2,3 vote" in done.stdout

@@ -58,7 +58,7 @@ pub(crate) enum Command {
     TestServer(TestServerArgs),
     /// Print a script that completes this command in a shell
     Completions {
-        /// Which
+        /// The shell
         shell: clap_complete::Shell,
     },
     /// Write man pages of this command and its subcommands

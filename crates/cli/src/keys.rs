@@ -147,7 +147,8 @@ impl std::str::FromStr for Lifetime {
         }
         match everspan_types::duration::parse(text) {
             Ok(time) if time.as_secs() > 0 => Ok(Self(Some(time))),
-            _ => {
+            Ok(_) => Err("a key must last for one second at least".into()),
+            Err(_) => {
                 Err(format!("{text:?} is neither a time such as 90d, 12h or 1h30m, nor \"never\""))
             }
         }

@@ -10,8 +10,11 @@ use crate::command_line::Cli;
 
 const HEAD: &str = "# Commands
 
-This page is generated from the program's flags. `everspan COMMAND --help` prints the same. A command also takes the
-flags of the command above it.
+This page is generated from the program's flags, which `everspan COMMAND --help` also prints. Subcommands of `cluster`,
+`keys`, `limits`, `operator` and `worker` also take their parent's flags.
+
+A duration has the units `ms`, `s`, `m`, `h` and `d`, as in `1h30m` or `1.5h`. A number without a unit is in seconds,
+except in `--expires-in`, which needs a unit.
 ";
 
 /// Text that Markdown shows as it is, in one cell of a table.
@@ -32,8 +35,11 @@ fn row(arg: &Arg) -> String {
     };
     let short = arg.get_short().map(|short| format!("-{short},"));
     let long = arg.get_long().map(|long| format!("--{long}"));
-    let name: Vec<String> =
-        short.into_iter().chain(long).chain(takes_value.then_some(value)).collect();
+    let (long, value) = match long {
+        Some(long) if arg.is_require_equals_set() => (Some(format!("{long}[={value}]")), None),
+        long => (long, takes_value.then_some(value)),
+    };
+    let name: Vec<String> = short.into_iter().chain(long).chain(value).collect();
 
     let mut sentences = Vec::from_iter(arg.get_help().map(ToString::to_string));
     let values = arg.get_possible_values().into_iter().filter(|value| !value.is_hide_set());

@@ -57,8 +57,8 @@ pub struct DevArgs {
     /// Use TLS for clients, with a new certificate of an authority that is discarded when the server stops
     #[arg(long)]
     pub tls: bool,
-    /// Skip time, for tests: where nothing is under way, the server's clock goes on at once to when
-    /// something is due. Keeps no data
+    /// Skip time, for tests: when no task is running, the server's clock jumps to the next timer.
+    /// Keeps no data
     #[arg(long, conflicts_with = "data_dir")]
     pub time_skipping: bool,
     /// Number of times that a client must unlock time skipping before it starts.

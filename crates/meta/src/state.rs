@@ -204,7 +204,7 @@ impl Meta {
                 return Err(Error::FailedPrecondition(format!(
                     "node {node} took part in this cluster with another data directory. It cannot return \
                      without the changes that it acknowledged there. Bring that directory back (not an \
-                     older copy), or remove the node and add one with another number"
+                     older copy), or add a node with another number and then remove this one"
                 )));
             }
             None => {

@@ -43,16 +43,26 @@ pub fn recover(config: &Config, left: &[u64], accept_loss: bool) -> Result<Strin
         ..LogConfig::new(data.log_path())
     };
     let mut log = Log::open(&log).map_err(|e| e.to_string())?;
-    let found = log.recover(&left, META_GROUP, accept_loss).map_err(|e| e.to_string())?;
+    let found = log.recover(&left, META_GROUP, false).map_err(|e| e.to_string())?;
     if found.is_empty() {
         return Ok(
             "every replica here has a majority among these nodes: there is nothing to do".into()
         );
     }
+    let known = log.known_nodes().map_err(|e| e.to_string())?;
+    if let Some(unknown) = left.difference(&known).next() {
+        return Err(format!(
+            "--left names node {unknown}, which this node does not know. If that node joined only \
+             after this one stopped, leave it out here"
+        ));
+    }
+    if accept_loss {
+        log.recover(&left, META_GROUP, true).map_err(|e| e.to_string())?;
+    }
     let list =
         |nodes: &BTreeSet<u64>| nodes.iter().map(u64::to_string).collect::<Vec<_>>().join(",");
-    let line = |bereft: &OrphanedGroup| {
-        let OrphanedGroup { group, voters, left, last, committed } = bereft;
+    let line = |orphaned: &OrphanedGroup| {
+        let OrphanedGroup { group, voters, left, last, committed } = orphaned;
         let what = match group {
             0 => "the meta group".to_owned(),
             id => format!("shard {}", ShardId(u32::try_from(*id).unwrap_or(u32::MAX))),

@@ -103,7 +103,9 @@ pub(crate) fn duration(text: &str) -> Option<i64> {
     if let Ok(nanos) = text.parse() {
         return Some(nanos);
     }
-    let nanos = everspan_types::duration::nanos(text, DurationSyntax::Days);
+    // Filters, unlike Go, take a bare 0 after the last unit.
+    let units = text.strip_suffix('0').filter(|rest| rest.ends_with(char::is_alphabetic));
+    let nanos = everspan_types::duration::nanos(units.unwrap_or(text), DurationSyntax::Days);
     nanos.ok().and_then(|nanos| nanos.try_into().ok()).or_else(|| clock(text))
 }
 
@@ -191,6 +193,8 @@ mod tests {
             (".5d", Some(12 * hour)),
             ("1h1ms", Some(hour + 1_000_000)),
             ("0", Some(0)),
+            ("1h0", Some(hour)),
+            ("1h10", None),
             ("01:02:03", Some(3_723_000_000_000)),
             ("123:00:00", Some(123 * hour)),
             ("1:60:00", None),

@@ -104,7 +104,7 @@ pub(crate) enum ClusterCommand {
         /// Number of the shard
         shard: u32,
         /// Numbers of the nodes that had the replicas, and will never return
-        #[arg(long, value_delimiter = ',', required = true)]
+        #[arg(long, value_name = "NODE,…", value_delimiter = ',', required = true)]
         lost: Vec<u64>,
         /// Confirm that all data of the shard is lost
         #[arg(long)]

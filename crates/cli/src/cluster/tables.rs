@@ -16,7 +16,11 @@ pub(super) fn status(cluster: &Cluster) -> String {
     let led = count(&|s| s.leader != 0);
     let moving = count(&|s| s.leader != 0 && !s.is_settled);
     // If only the leader has the latest entries, the shard does not survive its loss.
-    let weak = count(&|s| s.leader != 0 && s.close.len() < s.wanted.len());
+    let answers = |id: &u64| members().any(|n| n.id == *id && n.is_there);
+    let weak = count(&|s| match s.leader {
+        0 => !s.wanted.iter().all(answers),
+        _ => s.close.len() < s.wanted.len(),
+    });
     let of = cluster.shards.len();
     let holders = count(&|s| s.slots > 0);
     let mut rows = vec![
@@ -93,7 +97,7 @@ pub(super) fn nodes(cluster: &Cluster) -> String {
         "ADDRESS",
         "ZONE",
         "STATE",
-        "THERE",
+        "ANSWERS",
         "REPLICAS",
         "LEADS",
         "META",
@@ -152,7 +156,11 @@ pub(super) fn shards(cluster: &Cluster) -> String {
             &list(&s.close),
             &s.term.to_string(),
             &s.committed.to_string(),
-            if s.is_settled { "no" } else { "yes" },
+            match (s.leader, s.is_settled) {
+                (0, _) => "-",
+                (_, true) => "no",
+                (_, false) => "yes",
+            },
             &or_dash(s.calls_per_second, |calls| format!("{calls:.1}")),
             &or_dash(s.open_executions, |open| open.to_string()),
         ])
@@ -165,6 +173,18 @@ mod tests {
     use everspan_admin_api::Node;
 
     use super::*;
+
+    #[test]
+    fn a_shard_without_a_leader_lacks_the_replicas_of_silent_nodes() {
+        let node = |id, is_there| Node { id, state: "up".into(), is_there, ..Node::default() };
+        let shard = |wanted: &[u64]| Shard { wanted: wanted.into(), ..Shard::default() };
+        let cluster = Cluster {
+            nodes: vec![node(1, true), node(2, false), node(3, false)],
+            shards: vec![shard(&[1, 2, 3]), shard(&[1])],
+            ..Cluster::default()
+        };
+        assert!(status(&cluster).contains("0 of 2 have a leader, 0 are moving, 1 lack a replica"));
+    }
 
     #[test]
     fn columns_line_up() {

@@ -126,8 +126,8 @@ pub(crate) struct ImportArgs {
     /// Change nothing: compare both servers, as every move does at its end
     #[arg(long, requires = "from-address", conflicts_with_all = ["plan", "closed", "undo"])]
     pub(crate) verify: bool,
-    /// What a run is that began on the old server after its workflow had moved [default: the command merges clear
-    /// repetitions, and refuses the others]
+    /// How to treat a run that started on the old server after its workflow had moved [default: the command merges
+    /// clear repetitions, and refuses the others]
     #[arg(long, value_name = "WHAT", requires = "from-address", conflicts_with = "undo")]
     pub(crate) twins: Option<Twins>,
     /// Move workflows without the fields of a newer server that this release does not know

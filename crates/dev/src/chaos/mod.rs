@@ -58,12 +58,19 @@ pub struct ChaosArgs {
         requires = "is_on"
     )]
     pub faults: Vec<FaultKind>,
-    /// Time from one fault to the next, such as 5s or 1m [default: 10s]
+    /// Time from one fault to the next, such as 5s or 1m; one second at least [default: 10s]
     #[arg(long = "chaos-every", value_name = "TIME", value_parser = duration::flag, requires = "is_on")]
     pub every: Option<Duration>,
     /// End after this time, such as 10m [default: at Ctrl-C]
-    #[arg(long = "chaos-for", value_name = "TIME", value_parser = duration::flag, requires = "is_on")]
+    #[arg(long = "chaos-for", value_name = "TIME", value_parser = nonzero_duration, requires = "is_on")]
     pub lasts: Option<Duration>,
+}
+
+fn nonzero_duration(text: &str) -> Result<Duration, String> {
+    match duration::flag(text).map_err(|e| e.to_string())? {
+        Duration::ZERO => Err("nothing would break in no time, and the check would pass".into()),
+        time => Ok(time),
+    }
 }
 
 /// Flags of the hidden command that only checks.

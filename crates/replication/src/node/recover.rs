@@ -32,6 +32,20 @@ pub struct OrphanedGroup {
 }
 
 impl<F: FileSystem> RaftNode<F> {
+    /// The voters and learners of all groups of this log.
+    ///
+    /// # Errors
+    /// If the log cannot be read.
+    pub fn known_nodes(&self) -> Result<BTreeSet<u64>> {
+        let mut nodes = BTreeSet::new();
+        for group in self.engine.raft_groups() {
+            if let Some(conf) = self.engine.get_message::<ConfState>(group, CONF_STATE)? {
+                nodes.extend(Votes::of(&conf).all().into_iter().chain(conf.learners));
+            }
+        }
+        Ok(nodes)
+    }
+
     /// Returns the groups of this log that have no majority among the nodes `left`, and a voting replica
     /// here. In the group `followed`, some nodes are permanent learners. If no voter of it is left, a learner
     /// here counts as well. With `goes_on`, the remaining replicas become the only voters, and the lost nodes
