@@ -83,14 +83,19 @@ pub fn hash(secret: &str) -> [u8; 32] {
     hash
 }
 
+/// An admin key that is too short, or more than one line.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("the key needs {} characters or more, in one line", ADMIN_KEY_BYTES_MIN)]
+pub struct InvalidAdminKey;
+
 /// The hash of the admin key in the text of its file.
 ///
 /// # Errors
 /// If it is too short, or more than one line.
-pub fn admin_key(text: &str) -> Result<[u8; 32], String> {
+pub fn admin_key(text: &str) -> Result<[u8; 32], InvalidAdminKey> {
     let key = text.trim();
     if key.len() < ADMIN_KEY_BYTES_MIN || key.contains(char::is_whitespace) {
-        return Err(format!("the key needs {ADMIN_KEY_BYTES_MIN} characters or more, in one line"));
+        return Err(InvalidAdminKey);
     }
     Ok(hash(key))
 }

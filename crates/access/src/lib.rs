@@ -26,7 +26,7 @@ pub use certificate::{CertificateSubject, Grant};
 pub use identity::IdentityClaims;
 pub use issuer::{Issuers, KeySetOrigin};
 pub use role::{AuthMethod, Caller, Permissions, Roles};
-pub use token::{Keys, PermissionPattern, Tokens, VerifiedCaller};
+pub use token::{KeySetError, Keys, PermissionPattern, Tokens, VerifiedCaller};
 
 /// Why a caller's credentials are not accepted. Messages contain no secrets.
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]

@@ -118,7 +118,7 @@ impl Permissions {
     ///
     /// # Errors
     /// If it has another form, or the role does not exist.
-    pub fn add(&mut self, permission: &str) -> Result<(), String> {
+    pub(crate) fn add(&mut self, permission: &str) -> Result<(), String> {
         let bad = || format!("{permission:?} is not NAMESPACE:ROLE or system:ROLE");
         let (scope, role) = permission.split_once(':').ok_or_else(bad)?;
         // The Temporal server's documentation also writes `NAMESPACE : ROLE`.

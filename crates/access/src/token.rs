@@ -41,18 +41,35 @@ impl fmt::Debug for Keys {
     }
 }
 
+/// Why a document gives no keys.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum KeySetError {
+    #[error(transparent)]
+    Text(#[from] text::InvalidText),
+    /// Holds the parser's message.
+    #[error("it is not JSON: {0}")]
+    NotJson(String),
+    #[error("it is not a JSON Web Key Set: it has no list \"keys\"")]
+    NoList,
+    #[error(
+        "it has no key with an ID and a supported algorithm (RS256 to RS512, PS256 to PS512, ES256, ES384, \
+         EdDSA)"
+    )]
+    NoUsableKey,
+}
+
 impl Keys {
     /// Adds the keys of a JWKS document. Skips keys that sign no tokens, and keys with an unsupported
     /// algorithm. `set` is the document's position among those of [`Issuers::new`].
     ///
     /// # Errors
     /// If it is not such a document, or has no usable key.
-    pub fn add(&mut self, set: usize, document: &[u8]) -> Result<(), String> {
+    pub fn add(&mut self, set: usize, document: &[u8]) -> Result<(), KeySetError> {
         let document = text::read(document)?;
         let document: Value =
-            serde_json::from_str(&document).map_err(|e| format!("it is not JSON: {e}"))?;
+            serde_json::from_str(&document).map_err(|e| KeySetError::NotJson(e.to_string()))?;
         let keys = document.get("keys").and_then(Value::as_array);
-        let keys = keys.ok_or("it is not a JSON Web Key Set: it has no list \"keys\"")?;
+        let keys = keys.ok_or(KeySetError::NoList)?;
         let usable = keys.iter().take(KEYS_MAX).filter_map(|key| {
             let issuer = key.get("issuer").and_then(Value::as_str).map(str::to_owned);
             let key: Jwk = serde_json::from_value(key.clone()).ok()?;
@@ -64,11 +81,7 @@ impl Keys {
         });
         let usable: Vec<_> = usable.collect();
         if usable.is_empty() && !keys.is_empty() {
-            return Err(
-                "it has no key with an ID and a supported algorithm (RS256 to RS512, PS256 to PS512, ES256, ES384, \
-                 EdDSA)"
-                    .into(),
-            );
+            return Err(KeySetError::NoUsableKey);
         }
         for (id, key) in usable {
             self.0.entry(id).or_default().push(key);

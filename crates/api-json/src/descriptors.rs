@@ -6,13 +6,16 @@ use everspan_proto::DESCRIPTORS;
 use prost::Name;
 use prost_reflect::{DescriptorPool, MessageDescriptor};
 
+use crate::DescriptorError;
+
 /// The pool of descriptors that the whole process uses. Messages of different pools are never equal.
 ///
 /// # Errors
 /// If the descriptor set is damaged, which is a defect of the build.
-pub fn pool() -> Result<DescriptorPool, String> {
-    static POOL: LazyLock<Result<DescriptorPool, String>> =
-        LazyLock::new(|| DescriptorPool::decode(DESCRIPTORS).map_err(|e| e.to_string()));
+pub fn pool() -> Result<DescriptorPool, DescriptorError> {
+    static POOL: LazyLock<Result<DescriptorPool, DescriptorError>> = LazyLock::new(|| {
+        DescriptorPool::decode(DESCRIPTORS).map_err(|e| DescriptorError::Damaged(e.to_string()))
+    });
     POOL.clone()
 }
 
@@ -20,7 +23,7 @@ pub fn pool() -> Result<DescriptorPool, String> {
 ///
 /// # Errors
 /// If the build lacks it.
-pub fn of<M: Name>() -> Result<MessageDescriptor, String> {
+pub fn of<M: Name>() -> Result<MessageDescriptor, DescriptorError> {
     let name = M::full_name();
-    pool()?.get_message_by_name(&name).ok_or_else(|| format!("no descriptor of {name}"))
+    pool()?.get_message_by_name(&name).ok_or(DescriptorError::NoMessage(name))
 }

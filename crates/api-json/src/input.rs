@@ -13,6 +13,7 @@ use serde_json::value::RawValue;
 
 use crate::descriptors;
 use crate::{
+    JsonError,
     payload::{self, PAYLOAD, PAYLOADS},
     scalar::{JsonNumber, enum_value, name, number},
     wire::{KEY, VALUE, put_nested, put_scalar},
@@ -22,7 +23,7 @@ use crate::{
 ///
 /// # Errors
 /// The position and the problem: `(line 1:2): unknown field "a"`.
-pub fn read(kind: &MessageDescriptor, text: &[u8], shorthand: bool) -> Result<Vec<u8>, String> {
+pub fn read(kind: &MessageDescriptor, text: &[u8], shorthand: bool) -> Result<Vec<u8>, JsonError> {
     let mut out = Vec::with_capacity(text.len());
     all(text, MessageSeed { kind, shorthand, out: &mut out })?;
     Ok(out)
@@ -32,31 +33,31 @@ pub fn read(kind: &MessageDescriptor, text: &[u8], shorthand: bool) -> Result<Ve
 ///
 /// # Errors
 /// As for an HTTP request: the position and the problem.
-pub fn message_from_json<M: Message + Name + Default>(text: &[u8]) -> Result<M, String> {
+pub fn message_from_json<M: Message + Name + Default>(text: &[u8]) -> Result<M, JsonError> {
     let encoded = read(&descriptors::of::<M>()?, text, false)?;
-    M::decode(&encoded[..]).map_err(|e| e.to_string())
+    Ok(M::decode(&encoded[..])?)
 }
 
 /// Parses the value of one field, and appends it to an encoded message.
 ///
 /// # Errors
 /// As [`read`].
-pub(crate) fn read_field(
+pub fn read_field(
     field: &FieldDescriptor,
     text: &[u8],
     shorthand: bool,
     out: &mut Vec<u8>,
-) -> Result<(), String> {
+) -> Result<(), JsonError> {
     all(text, FieldSeed { field, shorthand, out }).map(drop)
 }
 
-fn all<'de, S: DeserializeSeed<'de>>(text: &'de [u8], seed: S) -> Result<S::Value, String> {
+fn all<'de, S: DeserializeSeed<'de>>(text: &'de [u8], seed: S) -> Result<S::Value, JsonError> {
     let mut json = serde_json::Deserializer::from_slice(text);
     let value = seed.deserialize(&mut json).and_then(|value| json.end().map(|()| value));
     value.map_err(|e| {
         let (text, end) = (e.to_string(), format!(" at line {} column {}", e.line(), e.column()));
         let what = text.strip_suffix(&end).unwrap_or(&text);
-        format!("(line {}:{}): {what}", e.line(), e.column())
+        JsonError::Input { line: e.line(), column: e.column(), what: what.to_owned() }
     })
 }
 
@@ -362,7 +363,7 @@ mod tests {
     /// Parses a message and writes it again.
     fn there_and_back(name: &str, text: &str) -> Result<String, String> {
         let kind = kind(name);
-        let message = read(&kind, text.as_bytes(), true)?;
+        let message = read(&kind, text.as_bytes(), true).map_err(|e| e.to_string())?;
         Ok(String::from_utf8(output::write(&kind, &message, Form::DEFAULT).unwrap()).unwrap())
     }
 

@@ -10,6 +10,7 @@
 //! ```
 
 pub mod descriptors;
+mod error;
 mod form;
 pub mod input;
 pub mod output;
@@ -21,4 +22,5 @@ pub mod route;
 mod scalar;
 mod wire;
 
+pub use error::{DescriptorError, JsonError};
 pub use form::Form;

@@ -10,6 +10,7 @@ use prost_types::{Any, Timestamp};
 use serde::ser::{Error as _, Serialize, SerializeMap, SerializeSeq, Serializer};
 
 use crate::{
+    JsonError,
     form::Form,
     payload::{self, PAYLOAD, PAYLOADS},
     wire::{KEY, VALUE, WireValue, elements, next_field},
@@ -25,14 +26,14 @@ const DAMAGED: &str = "the encoded message is damaged";
 ///
 /// # Errors
 /// If a timestamp or duration is out of JSON's range, or the message is damaged.
-pub fn write(kind: &MessageDescriptor, raw: &[u8], form: Form) -> Result<Vec<u8>, String> {
+pub fn write(kind: &MessageDescriptor, raw: &[u8], form: Form) -> Result<Vec<u8>, JsonError> {
     let message = MessageJson { kind, raw, shorthand: form.shorthand, type_url: None };
     let text = if form.pretty {
         serde_json::to_vec_pretty(&message)
     } else {
         serde_json::to_vec(&message)
     };
-    text.map_err(|e| e.to_string())
+    text.map_err(JsonError::Output)
 }
 
 struct MessageJson<'m> {

@@ -6,7 +6,7 @@ use prost_reflect::{
 };
 
 use crate::{
-    input,
+    JsonError, input,
     scalar::{self, scalar},
     wire::{put_nested, put_scalar},
 };
@@ -20,9 +20,9 @@ pub fn path(
     field: &str,
     text: &str,
     out: &mut Vec<u8>,
-) -> Result<(), String> {
+) -> Result<(), JsonError> {
     set_encoded(kind, field, text, out)
-        .map_err(|e| format!("type mismatch, parameter: {field}, error: {e}"))
+        .map_err(|reason| JsonError::Path { field: field.to_owned(), reason })
 }
 
 fn set_encoded(
@@ -59,7 +59,7 @@ pub fn query(
     message: &mut DynamicMessage,
     parameters: &[(String, String)],
     bound: &[&str],
-) -> Result<(), String> {
+) -> Result<(), JsonError> {
     for (name, text) in parameters {
         let (name, key) = match name.strip_suffix(']').and_then(|n| n.rsplit_once('[')) {
             Some((name, key)) => (name, Some(key)),
@@ -74,7 +74,7 @@ pub fn query(
             continue;
         }
         let names: Vec<&str> = names.iter().map(String::as_str).collect();
-        set(message, &names, key, text)?;
+        set(message, &names, key, text).map_err(JsonError::Query)?;
     }
     Ok(())
 }
@@ -186,7 +186,7 @@ mod tests {
         let mut message = DynamicMessage::new(pool.get_message_by_name(&name).unwrap());
         let parameters: Vec<_> =
             parameters.iter().map(|(n, v)| ((*n).to_owned(), (*v).to_owned())).collect();
-        query(&mut message, &parameters, bound)?;
+        query(&mut message, &parameters, bound).map_err(|e| e.to_string())?;
         let (kind, message) = (message.descriptor(), message.encode_to_vec());
         Ok(String::from_utf8(output::write(&kind, &message, Form::DEFAULT).unwrap()).unwrap())
     }

@@ -5,6 +5,8 @@ use std::collections::HashMap;
 use everspan_types::rpc::SERVICES;
 use prost_reflect::{DescriptorPool, DynamicMessage, FieldDescriptor, MessageDescriptor, Value};
 
+use crate::DescriptorError;
+
 const ANNOTATION: &str = "google.api.http";
 
 /// The part of the message that a request's body fills.
@@ -63,27 +65,32 @@ impl Routes {
     ///
     /// # Errors
     /// If an annotation is not understood.
-    pub fn new(pool: &DescriptorPool) -> Result<Routes, String> {
-        let annotation =
-            pool.get_extension_by_name(ANNOTATION).ok_or(format!("no extension {ANNOTATION}"))?;
+    pub fn new(pool: &DescriptorPool) -> Result<Routes, DescriptorError> {
+        let annotation = pool
+            .get_extension_by_name(ANNOTATION)
+            .ok_or(DescriptorError::NoExtension(ANNOTATION))?;
         let mut all = Vec::new();
         for name in SERVICES {
-            let service = pool.get_service_by_name(name).ok_or(format!("no service {name}"))?;
+            let service = pool
+                .get_service_by_name(name)
+                .ok_or_else(|| DescriptorError::NoService(name.to_string()))?;
             for method in service.methods() {
                 let options = method.options();
                 if !options.has_extension(&annotation) {
                     continue;
                 }
                 let rule = options.get_extension(&annotation);
-                let rule = rule.as_message().ok_or("a rule that is no message")?;
+                let rule = rule.as_message().ok_or_else(|| {
+                    DescriptorError::Annotation("a rule that is no message".into())
+                })?;
                 let rpc = format!("/{name}/{}", method.name());
                 let rpc = (rpc.as_str(), method.input(), method.output());
-                all.push(route(rule, &rpc)?);
+                all.push(route(rule, &rpc).map_err(DescriptorError::Annotation)?);
                 if let Some(Value::List(more)) =
                     rule.get_field_by_name("additional_bindings").as_deref()
                 {
                     for rule in more.iter().filter_map(Value::as_message) {
-                        all.push(route(rule, &rpc)?);
+                        all.push(route(rule, &rpc).map_err(DescriptorError::Annotation)?);
                     }
                 }
             }

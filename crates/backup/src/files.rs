@@ -264,7 +264,8 @@ impl BackupReader {
             text => text.map_err(|e| damaged(e.to_string()))?,
         };
         // An editor may have changed the encoding.
-        let text = everspan_types::text::read(&text).map_err(damaged)?.into_bytes();
+        let text =
+            everspan_types::text::read(&text).map_err(|e| damaged(e.to_string()))?.into_bytes();
         let ManifestFormat { format: found } =
             serde_json::from_slice(&text).map_err(|e| damaged(e.to_string()))?;
         if found != FORMAT {

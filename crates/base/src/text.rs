@@ -6,16 +6,21 @@ use std::borrow::Cow;
 
 use encoding_rs::{Encoding, UTF_8, UTF_16BE, UTF_16LE};
 
+/// Bytes that are no text in the encoding with this name.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("the text is not valid {0}")]
+pub struct InvalidText(&'static str);
+
 /// Decodes the text of a file: UTF-8 with or without a byte-order mark, or UTF-16 with one.
 ///
 /// # Errors
 /// If the text is invalid; names the encoding that was assumed.
-pub fn read(raw: &[u8]) -> Result<String, String> {
+pub fn read(raw: &[u8]) -> Result<String, InvalidText> {
     let (encoding, mark) = Encoding::for_bom(raw).unwrap_or((UTF_8, 0));
     encoding
         .decode_without_bom_handling_and_without_replacement(&raw[mark..])
         .map(Cow::into_owned)
-        .ok_or_else(|| format!("the text is not valid {}", encoding.name()))
+        .ok_or_else(|| InvalidText(encoding.name()))
 }
 
 /// Returns UTF-8 text without its byte-order mark. The first character must be ASCII, as in JSON.
@@ -57,8 +62,9 @@ mod tests {
             }
             assert_eq!(read(text.as_bytes()).as_deref(), Ok(text));
         }
-        assert_eq!(read(b"caf\xe9"), Err("the text is not valid UTF-8".into()));
-        assert_eq!(read(b"\xff\xfea"), Err("the text is not valid UTF-16LE".into()));
+        assert_eq!(read(b"caf\xe9"), Err(InvalidText("UTF-8")));
+        assert_eq!(read(b"\xff\xfea"), Err(InvalidText("UTF-16LE")));
+        assert_eq!(InvalidText("UTF-8").to_string(), "the text is not valid UTF-8");
     }
 
     #[test]

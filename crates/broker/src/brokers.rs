@@ -11,7 +11,7 @@ use std::{
 use actix::{Actor, Addr, ArbiterHandle};
 use bytes::Bytes;
 use everspan_clock::unskipped as now;
-use everspan_peers::{AskError, Peers, SearchLimit};
+use everspan_peers::{AnswerError, AskError, Peers, RawAnswer, SearchLimit};
 use everspan_types::{
     Error, NamespaceId, Offer, Poller, QueueKey, Result, ShardId, StartedTask, wire,
 };
@@ -223,21 +223,24 @@ impl Brokers {
     ///
     /// # Errors
     /// If it is no question, or the broker is gone.
-    pub async fn answer(&self, question: Bytes) -> Result<Bytes, String> {
-        let question: BrokerQuestion = wire::from_bytes(&question).map_err(|e| e.to_string())?;
+    pub async fn answer(&self, question: Bytes) -> RawAnswer {
+        let question: BrokerQuestion = wire::from_bytes(&question)?;
         match self.owners().receive(now(), question) {
             IncomingQuestion::Poll { owner, partition, poller, wait } => {
                 let polled = match owner {
                     Some(node) => self.poll_there(node, partition, &poller, wait, true).await,
                     None => {
                         let polled = self.poll_here(partition, &poller, wait).await;
-                        polled.map_err(|e| e.to_string())?
+                        polled.map_err(|e| AnswerError::Failed(Box::new(e)))?
                     }
                 };
                 Ok(wire::to_bytes(&polled))
             }
             IncomingQuestion::Describe(partition) => {
-                let status = self.describe_here(partition).await.map_err(|e| e.to_string())?;
+                let status = self
+                    .describe_here(partition)
+                    .await
+                    .map_err(|e| AnswerError::Failed(Box::new(e)))?;
                 Ok(wire::to_bytes(&status))
             }
             IncomingQuestion::Polled(namespace) => {

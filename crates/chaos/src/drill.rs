@@ -43,6 +43,29 @@ pub enum DrillPart {
     Stop,
 }
 
+/// Why a drill may not begin.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum DrillRefusal {
+    #[error("there is no node {0}")]
+    UnknownNode(u64),
+    #[error("no node is in this zone")]
+    EmptyZone,
+    #[error("node {0} would watch over its own failure: use the address of another node")]
+    OwnFailure(u64),
+    #[error("nodes do not answer: {}", list(.0))]
+    Absent(Vec<u64>),
+    #[error("drills.enabled is not set on these nodes: {}", list(.0))]
+    Disabled(Vec<u64>),
+    #[error("a replica is missing, or a shard is moving: see `everspan cluster status`")]
+    Incomplete,
+    #[error("a shard or the meta group would lose its majority")]
+    NoMajority,
+}
+
+fn list(nodes: &[u64]) -> String {
+    nodes.iter().map(u64::to_string).collect::<Vec<_>>().join(", ")
+}
+
 impl Drill {
     /// How long the nodes fail.
     #[must_use]
@@ -71,39 +94,32 @@ impl Drill {
     ///
     /// # Errors
     /// Why not.
-    pub fn check(&self, cluster: &Cluster, me: u64) -> Result<(), String> {
+    pub fn check(&self, cluster: &Cluster, me: u64) -> Result<(), DrillRefusal> {
         let members = || cluster.nodes.iter().filter(|node| node.state != "removed");
-        let list =
-            |nodes: Vec<u64>| nodes.iter().map(u64::to_string).collect::<Vec<_>>().join(", ");
         if let Some(unknown) = self.nodes.iter().find(|id| members().all(|node| node.id != **id)) {
-            return Err(format!("there is no node {unknown}"));
+            return Err(DrillRefusal::UnknownNode(*unknown));
         }
         if self.nodes.is_empty() {
-            return Err("no node is in this zone".into());
+            return Err(DrillRefusal::EmptyZone);
         }
         if self.nodes.contains(&me) {
-            return Err(format!(
-                "node {me} would watch over its own failure: use the address of another node"
-            ));
+            return Err(DrillRefusal::OwnFailure(me));
         }
         let absent: Vec<u64> =
             members().filter(|node| !node.is_there).map(|node| node.id).collect();
         if !absent.is_empty() {
-            return Err(format!("nodes do not answer: {}", list(absent)));
+            return Err(DrillRefusal::Absent(absent));
         }
         let unwilling: Vec<u64> =
             members().filter(|node| !node.is_breakable).map(|node| node.id).collect();
         if !unwilling.is_empty() {
-            let nodes = list(unwilling);
-            return Err(format!("drills.enabled is not set on these nodes: {nodes}"));
+            return Err(DrillRefusal::Disabled(unwilling));
         }
         if !is_whole(cluster) {
-            return Err(
-                "a replica is missing, or a shard is moving: see `everspan cluster status`".into(),
-            );
+            return Err(DrillRefusal::Incomplete);
         }
         if !survives(cluster, &self.nodes) {
-            return Err("a shard or the meta group would lose its majority".into());
+            return Err(DrillRefusal::NoMajority);
         }
         Ok(())
     }
@@ -242,7 +258,9 @@ mod tests {
     fn a_drill_needs_a_whole_and_willing_cluster() {
         let mut whole = cluster(3);
         let stop = drill(DrillKind::Stop, &[2]);
-        let refused = |drill: &Drill, cluster: &Cluster, me| drill.check(cluster, me).unwrap_err();
+        let refused = |drill: &Drill, cluster: &Cluster, me| {
+            drill.check(cluster, me).unwrap_err().to_string()
+        };
         assert!(refused(&stop, &whole, 1).contains("drills.enabled is not set on these nodes: 1"));
         whole.nodes.iter_mut().for_each(|node| node.is_breakable = true);
         assert_eq!(stop.check(&whole, 1), Ok(()));

@@ -30,7 +30,9 @@ mod verdict;
 
 pub use acknowledged::{Acknowledgement, Promise, acknowledged};
 pub use course::{Course, is_whole, survives};
-pub use drill::{CallSums, Drill, DrillAnswer, DrillKind, DrillPart, DrillQuestion, reason_to_end};
+pub use drill::{
+    CallSums, Drill, DrillAnswer, DrillKind, DrillPart, DrillQuestion, DrillRefusal, reason_to_end,
+};
 pub use fault::{Breakage, FaultKind, PlannedFault};
 pub use history::{Repetition, RunFacts};
 pub use report::{AcknowledgedCounts, ChaosReport};

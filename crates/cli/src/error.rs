@@ -13,6 +13,8 @@ pub(crate) enum CommandError {
     Serve(#[from] everspan_node::ServeError),
     #[error(transparent)]
     Dev(#[from] everspan_dev::DevError),
+    #[error(transparent)]
+    Recover(#[from] everspan_node::RecoverError),
     #[error("{0}")]
     Message(String),
     #[error("cannot write man pages to {}: {reason}", dir.display())]

@@ -47,11 +47,11 @@ pub fn run() -> ExitCode {
         Command::Worker(args) => temporal::worker(&args).map_err(CommandError::Message),
         Command::Dev(args) => dev(&args).map_err(CommandError::Dev),
         Command::TestServer(args) => dev(&args.translate()).map_err(CommandError::Dev),
-        Command::AttendWebUi { program } => web_ui::attend(&program).map_err(CommandError::Message),
+        Command::AttendWebUi { program } => web_ui::attend(&program).map_err(CommandError::Dev),
         Command::PauseProcess { pid, millis } => {
-            pause::pause(pid, Duration::from_millis(millis)).map_err(CommandError::Message)
+            pause::pause(pid, Duration::from_millis(millis)).map_err(CommandError::Dev)
         }
-        Command::CheckAcknowledged(args) => chaos::check(&args).map_err(CommandError::Message),
+        Command::CheckAcknowledged(args) => chaos::check(&args).map_err(CommandError::Dev),
         Command::Recover(args) => server::recover(&args),
         Command::Server(ServerArgs { command: Some(ServerCommand::StartDev(args)), .. }) => {
             start_dev(&args).map_err(CommandError::Dev)

@@ -77,6 +77,6 @@ pub(crate) fn recover(args: &RecoverArgs) -> Result<(), CommandError> {
     let config = Config::load(Some(&args.config), environment())?;
     privacy::keep_private();
     let done = everspan_node::recover(&config, &args.left, args.accept_loss);
-    println(&done.map_err(CommandError::Message)?);
+    println(&done?);
     Ok(())
 }

@@ -140,7 +140,8 @@ impl NodeArgs {
         is_long: bool,
         key_use: KeyUse,
     ) -> Result<(Channel, Option<AsciiMetadataValue>), String> {
-        let address = Address::with_default_port(self.address(), PORT)?;
+        let address =
+            Address::with_default_port(self.address(), PORT).map_err(|e| e.to_string())?;
         let key = self.api_key.as_deref().filter(|key| !key.is_empty());
         let key = key.map(|key| format!("Bearer {key}").parse::<AsciiMetadataValue>()).transpose();
         let mut key = key.map_err(|_| "the API key has characters that no key has".to_owned())?;
@@ -189,6 +190,7 @@ impl NodeArgs {
     fn tls_files(&self) -> Result<ClientTls, String> {
         let identity = self.tls_cert_path.clone().zip(self.tls_key_path.clone());
         ClientTls::for_grpc(&ClientTlsFiles { authority: self.tls_ca_path.clone(), identity })
+            .map_err(|e| e.to_string())
     }
 
     async fn dial(

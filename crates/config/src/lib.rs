@@ -21,7 +21,7 @@ use std::{
 use toml_edit::{Document, Item, TableLike};
 
 pub use reference::{reference, to_toml};
-pub use security::OpenPort;
+pub use security::{OpenPort, SecurityError};
 pub use settings::{
     Cluster, Config, Grpc, Http, LimitSettings, Log, Namespaces, Node, SearchAttributes, Shards,
     Storage, Threads,
@@ -29,7 +29,7 @@ pub use settings::{
 use settings::{RawSetting, Setting, sections, settings};
 pub use value::{
     ClusterName, ClusterNode, HostPort, LogFormat, LogLevel, NamespaceName, OptionalPath,
-    OptionalPattern, SearchAttribute, Zone,
+    OptionalPattern, SearchAttribute, ValueError, Zone,
 };
 
 /// Default number of shards of a new data directory.
@@ -80,7 +80,7 @@ impl Config {
         if let Some(file) = file {
             let unreadable = |reason| Error::Unreadable { file: file.to_owned(), reason };
             let raw = std::fs::read(file).map_err(|e| unreadable(e.to_string()))?;
-            text = everspan_types::text::read(&raw).map_err(unreadable)?;
+            text = everspan_types::text::read(&raw).map_err(|e| unreadable(e.to_string()))?;
             config.apply_file(file, &text)?;
         }
         config.apply_environment(environment)?;

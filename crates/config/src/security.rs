@@ -1,14 +1,23 @@
 //! Interprets the sections `[tls]`, `[auth]` and `[openid]`.
 
 use everspan_access::{Issuers, Tokens};
-use everspan_gateway::{Access, AdminKey, AuditOptions, KeySource};
+use everspan_gateway::{Access, AdminKey, AdminKeyError, AuditOptions, KeySource};
 use everspan_listen::{Address, TlsFiles};
-use everspan_openid::{ClientSecret, IdentityProvider, ProviderOptions};
+use everspan_openid::{ClientSecret, IdentityProvider, ProviderOptions, SecretError};
 
 use super::{
     Config,
     settings::{Audit, Auth, OpenId, Tls},
 };
+
+/// A setting names a file with a secret that cannot be used.
+#[derive(Debug, thiserror::Error)]
+pub enum SecurityError {
+    #[error("auth.admin_key_file: {0}")]
+    AdminKey(#[from] AdminKeyError),
+    #[error("openid.client_secret_file: {0}")]
+    ClientSecret(#[from] SecretError),
+}
 
 impl Auth {
     /// True if callers need credentials.
@@ -22,12 +31,12 @@ impl Auth {
     ///
     /// # Errors
     /// If the file with the admin key is invalid or unreadable.
-    pub fn access(&self, openid: &OpenId) -> Result<Option<Access>, String> {
+    pub fn access(&self, openid: &OpenId) -> Result<Option<Access>, SecurityError> {
         if !self.is_on() {
             return Ok(None);
         }
         let admin_key = self.admin_key_file.path().map(|path| AdminKey::read(path.to_owned()));
-        let admin_key = admin_key.transpose().map_err(|e| format!("auth.admin_key_file: {e}"))?;
+        let admin_key = admin_key.transpose()?;
         let provider = openid.issuer.get().map(ToString::to_string);
         let sets: Vec<_> = self.jwt_keys.iter().map(KeySource::origin).collect();
         Ok(Some(Access {
@@ -53,14 +62,14 @@ impl OpenId {
     ///
     /// # Errors
     /// If the file with the client's secret is unreadable.
-    pub fn provider(&self) -> Result<Option<IdentityProvider>, String> {
+    pub fn provider(&self) -> Result<Option<IdentityProvider>, SecurityError> {
         let Some(issuer) = self.issuer.get() else { return Ok(None) };
         let client_secret = match (self.client_secret.get(), self.client_secret_file.path()) {
             (Some(secret), _) => ClientSecret::Text(secret.to_owned()),
             (None, Some(path)) => ClientSecret::File(path.to_owned()),
             (None, None) => ClientSecret::None,
         };
-        client_secret.read().map_err(|e| format!("openid.client_secret_file: {e}"))?;
+        client_secret.read()?;
         let parameters = self.parameters.iter().map(|one| (one.name.clone(), one.value.clone()));
         Ok(Some(IdentityProvider::new(ProviderOptions {
             issuer: issuer.clone(),

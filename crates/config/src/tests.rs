@@ -207,7 +207,7 @@ fn the_provider_s_settings_belong_together() {
     let provider = config.openid.provider().unwrap().unwrap();
     assert!(!format!("{config:?}{provider:?}").contains("hidden"));
     let missing = load(&format!("client_id = 'page'\nclient_secret_file = '/no/file'{keys}"));
-    let error = missing.unwrap().openid.provider().unwrap_err();
+    let error = missing.unwrap().openid.provider().unwrap_err().to_string();
     assert!(error.starts_with("openid.client_secret_file: /no/file: "), "{error}");
 }
 

@@ -11,6 +11,23 @@ use everspan_storage::Engine;
 use toml_edit::{Array, Value as Toml};
 use url::Url;
 
+/// Why a text is no value of a type that flags have too.
+#[derive(Debug, thiserror::Error)]
+pub enum ValueError {
+    #[error("{word:?} is not a level; levels are {}", LogLevel::LEVELS.join(", "))]
+    UnknownLevel { word: String },
+    #[error("{text:?} is not a log filter: {source}")]
+    LogFilter { text: String, source: tracing_subscriber::filter::ParseError },
+    #[error("a namespace name cannot be empty")]
+    EmptyNamespace,
+    #[error("{text:?} is not NAME=TYPE")]
+    AttributeForm { text: String },
+    #[error("{text:?} has no name")]
+    AttributeName { text: String },
+    #[error("type {kind:?} is not one of {}", KINDS.map(|(word, _)| word).join(", "))]
+    AttributeKind { kind: String },
+}
+
 /// A type that a setting can have.
 pub(crate) trait Value: Sized {
     /// Description of the type, for messages and the reference: "an integer", "a path" …
@@ -103,6 +120,10 @@ impl Value for Duration {
     }
 }
 
+fn with_message<V, E: std::error::Error>(parsed: Result<V, E>) -> Result<V, String> {
+    parsed.map_err(|e| e.to_string())
+}
+
 /// Types whose TOML form is one string.
 macro_rules! strings {
     ($($t:ty, $expected:literal, $parse:expr, $show:expr;)*) => { $(
@@ -126,7 +147,8 @@ strings! {
     PathBuf, "a path",
         |text| if text.is_empty() { Err("a path cannot be empty".into()) } else { Ok(text.into()) },
         |path| path.to_string_lossy().into_owned();
-    Address, "an address such as \"127.0.0.1:7233\"", str::parse, ToString::to_string;
+    Address, "an address such as \"127.0.0.1:7233\"", |text| with_message(text.parse::<Address>()),
+        ToString::to_string;
     LogFormat, "\"auto\", \"pretty\" or \"json\"",
         |text| <LogFormat as clap::ValueEnum>::from_str(text, false)
             .map_err(|_| format!("{text:?} is not auto, pretty or json")),
@@ -135,15 +157,16 @@ strings! {
             LogFormat::Pretty => "pretty",
             LogFormat::Json => "json",
         }.into();
-    LogLevel, "a log filter such as \"info\" or \"info,everspan_shard=debug\"", LogLevel::parse, |level| level.0.clone();
-    NamespaceName, "a namespace name", NamespaceName::parse, |name| name.0.clone();
+    LogLevel, "a log filter such as \"info\" or \"info,everspan_shard=debug\"",
+        |text| with_message(LogLevel::parse(text)), |level| level.0.clone();
+    NamespaceName, "a namespace name", |text| with_message(NamespaceName::parse(text)), |name| name.0.clone();
     ClusterName, "a cluster name", ClusterName::parse, |name| name.0.clone();
     OptionalPath, "a path, or an empty string", |text| Ok(OptionalPath((!text.is_empty()).then(|| text.into()))),
         |dir| dir.0.as_ref().map(|dir| dir.to_string_lossy().into_owned()).unwrap_or_default();
     StorageEngine, "\"auto\", \"sqlite\" or \"sled\"", StorageEngine::parse, ToString::to_string;
     Zone, "a zone name", Zone::parse, |zone| zone.0.clone();
     HostPort, "HOST:PORT", HostPort::parse, |address| address.0.clone();
-    AddressRule, "HOST:PORT", str::parse, ToString::to_string;
+    AddressRule, "HOST:PORT", |text| with_message(text.parse::<AddressRule>()), ToString::to_string;
     KeySource, "a file or an address", str::parse, KeySource::reveal;
     Grant, "/CN=NAME -> NAMESPACE:ROLE", str::parse, ToString::to_string;
     OptionalPattern, "a regular expression, or an empty string", OptionalPattern::parse,
@@ -154,7 +177,7 @@ strings! {
     SecretText, "a string", |text| Ok(SecretText(text.to_owned())), |secret| secret.0.clone();
     QueryParameter, "NAME=VALUE", QueryParameter::parse, |pair| format!("{}={}", pair.name, pair.value);
     ClusterNode, "NODE_ID=HOST:PORT", ClusterNode::parse, ToString::to_string;
-    SearchAttribute, "NAME=TYPE", SearchAttribute::parse, ToString::to_string;
+    SearchAttribute, "NAME=TYPE", |text| with_message(SearchAttribute::parse(text)), ToString::to_string;
 }
 
 /// A list: an array of strings in the file, or separated by commas in the environment.
@@ -221,18 +244,15 @@ impl LogLevel {
     /// # Errors
     /// If the filter is invalid. A single word that is not a level is also an error. `tracing` would accept
     /// it as a target, but it is nearly always a mistyped level.
-    pub fn parse(text: &str) -> Result<Self, String> {
+    pub fn parse(text: &str) -> Result<Self, ValueError> {
         let is_level = |word: &str| Self::LEVELS.contains(&word.to_ascii_lowercase().as_str());
         for directive in text.split(',').map(str::trim) {
             if !directive.contains('=') && !is_level(directive) {
-                return Err(format!(
-                    "{directive:?} is not a level; levels are {}",
-                    Self::LEVELS.join(", ")
-                ));
+                return Err(ValueError::UnknownLevel { word: directive.to_owned() });
             }
         }
         tracing_subscriber::EnvFilter::try_new(text)
-            .map_err(|e| format!("{text:?} is not a log filter: {e}"))?;
+            .map_err(|source| ValueError::LogFilter { text: text.to_owned(), source })?;
         Ok(Self(text.to_owned()))
     }
 
@@ -258,9 +278,9 @@ impl NamespaceName {
     ///
     /// # Errors
     /// If the name is empty. Registration checks everything else.
-    pub fn parse(text: &str) -> Result<Self, String> {
+    pub fn parse(text: &str) -> Result<Self, ValueError> {
         if text.trim().is_empty() {
-            return Err("a namespace name cannot be empty".into());
+            return Err(ValueError::EmptyNamespace);
         }
         Ok(Self(text.to_owned()))
     }
@@ -281,7 +301,7 @@ impl ClusterName {
     ///
     /// # Errors
     /// If the name is empty, or has characters other than letters, digits, `-`, `_` and `.`.
-    pub fn parse(text: &str) -> Result<Self, String> {
+    pub(crate) fn parse(text: &str) -> Result<Self, String> {
         let is_fine = |c: char| c.is_ascii_alphanumeric() || "-_.".contains(c);
         if text.is_empty() || !text.chars().all(is_fine) {
             return Err(format!("{text:?} may only contain letters, digits, '-', '_' and '.'"));
@@ -311,7 +331,7 @@ impl Zone {
     ///
     /// # Errors
     /// If the name has characters other than letters, digits, `-`, `_` and `.`.
-    pub fn parse(text: &str) -> Result<Self, String> {
+    pub(crate) fn parse(text: &str) -> Result<Self, String> {
         if text.is_empty() {
             return Ok(Self::default());
         }
@@ -334,7 +354,7 @@ impl HostPort {
     ///
     /// # Errors
     /// If the text has another form.
-    pub fn parse(text: &str) -> Result<Self, String> {
+    pub(crate) fn parse(text: &str) -> Result<Self, String> {
         let is_one = |(host, port): (&str, &str)| !host.is_empty() && port.parse::<u16>().is_ok();
         if text.is_empty() || text.rsplit_once(':').is_some_and(is_one) {
             return Ok(Self(text.to_owned()));
@@ -358,7 +378,7 @@ impl WebUrl {
     ///
     /// # Errors
     /// If the URL is not an HTTP URL, or has a query or a fragment.
-    pub fn parse(text: &str) -> Result<Self, String> {
+    pub(crate) fn parse(text: &str) -> Result<Self, String> {
         if text.is_empty() {
             return Ok(Self::default());
         }
@@ -457,7 +477,7 @@ impl ClusterNode {
     ///
     /// # Errors
     /// If the text has another form.
-    pub fn parse(text: &str) -> Result<Self, String> {
+    pub(crate) fn parse(text: &str) -> Result<Self, String> {
         let bad = || format!("{text:?} is not NODE_ID=HOST:PORT, such as 1=10.0.0.1:7253");
         let (id, address) = text.split_once('=').ok_or_else(bad)?;
         let (host, port) = address.trim().rsplit_once(':').ok_or_else(bad)?;
@@ -497,17 +517,17 @@ impl SearchAttribute {
     ///
     /// # Errors
     /// If the text has another form, or the type is unknown.
-    pub fn parse(text: &str) -> Result<Self, String> {
-        let (name, kind) =
-            text.split_once('=').ok_or_else(|| format!("{text:?} is not NAME=TYPE"))?;
+    pub fn parse(text: &str) -> Result<Self, ValueError> {
+        let (name, kind) = text
+            .split_once('=')
+            .ok_or_else(|| ValueError::AttributeForm { text: text.to_owned() })?;
         let (name, kind) = (name.trim(), kind.trim());
         if name.is_empty() {
-            return Err(format!("{text:?} has no name"));
+            return Err(ValueError::AttributeName { text: text.to_owned() });
         }
         let known = KINDS.iter().find(|(word, _)| word.eq_ignore_ascii_case(kind));
         let Some((_, kind)) = known else {
-            let words: Vec<&str> = KINDS.iter().map(|(word, _)| *word).collect();
-            return Err(format!("type {kind:?} is not one of {}", words.join(", ")));
+            return Err(ValueError::AttributeKind { kind: kind.to_owned() });
         };
         Ok(Self { name: name.to_owned(), kind: *kind })
     }

@@ -2,10 +2,10 @@
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
-use everspan_listen::Address;
+use everspan_listen::{Address, AddressError};
 
 /// A host without a port.
-pub(crate) fn host(text: &str) -> Result<Address, String> {
+pub(crate) fn host(text: &str) -> Result<Address, AddressError> {
     Address::new(text, 0)
 }
 

@@ -9,6 +9,8 @@ use std::{
 
 use rustix::process::{Pid, Signal, kill_process};
 
+use crate::DevError;
+
 /// The hidden command that runs [`pause`].
 pub const PAUSE_COMMAND: &str = "pause-process";
 
@@ -16,10 +18,10 @@ pub const PAUSE_COMMAND: &str = "pause-process";
 ///
 /// # Errors
 /// If there is no such process.
-pub fn pause(pid: i32, lasts: Duration) -> Result<(), String> {
-    let pid = Pid::from_raw(pid).ok_or("0 is no process")?;
+pub fn pause(pid: i32, lasts: Duration) -> Result<(), DevError> {
+    let pid = Pid::from_raw(pid).ok_or(DevError::NoProcess)?;
     let input = input_end();
-    kill_process(pid, Signal::STOP).map_err(|e| format!("process {pid:?}: {e}"))?;
+    kill_process(pid, Signal::STOP).map_err(|reason| DevError::Pause { pid, reason })?;
     let _ = input.recv_timeout(lasts);
     // The process may have been killed meanwhile.
     let _ = kill_process(pid, Signal::CONT);

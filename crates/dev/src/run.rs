@@ -34,6 +34,15 @@ pub enum DevError {
     Chaos(String),
     #[error("cannot create a temporary directory: {0}")]
     Temporary(std::io::Error),
+    #[error("0 is no process")]
+    NoProcess,
+    #[error("process {pid:?}: {reason}")]
+    Pause { pid: rustix::process::Pid, reason: rustix::io::Errno },
+    #[error("the Web UI {} did not start: {source}", program.display())]
+    WebUiStart { program: std::path::PathBuf, source: std::io::Error },
+    /// `last` is the last line of its log.
+    #[error("the Web UI ended ({status}): {last}")]
+    WebUiEnded { status: std::process::ExitStatus, last: String },
 }
 
 /// Runs `everspan server start-dev`.

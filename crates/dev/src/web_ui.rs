@@ -22,7 +22,7 @@ use futures::{Stream, StreamExt};
 use serde_json::json;
 use tokio::net::TcpStream;
 
-use crate::addresses::host;
+use crate::{DevError, addresses::host};
 
 /// Name of the program in the Web UI's own builds.
 const PROGRAM: &str = "ui-server";
@@ -200,9 +200,8 @@ impl Drop for WebUi {
 ///
 /// # Errors
 /// If the Web UI does not start, or ends by itself.
-pub fn attend(program: &Path) -> Result<(), String> {
-    let failed =
-        |error: io::Error| format!("the Web UI {} did not start: {error}", program.display());
+pub fn attend(program: &Path) -> Result<(), DevError> {
+    let failed = |source: io::Error| DevError::WebUiStart { program: program.to_owned(), source };
     let mut config = String::new();
     io::stdin().lock().read_line(&mut config).map_err(failed)?;
     let dir = tempfile::Builder::new().prefix("everspan-ui-").tempdir().map_err(failed)?;
@@ -228,7 +227,7 @@ pub fn attend(program: &Path) -> Result<(), String> {
             let said = fs::read_to_string(&log).unwrap_or_default();
             let last =
                 said.lines().rfind(|line| !line.trim().is_empty()).unwrap_or("it said nothing");
-            return Err(format!("the Web UI ended ({status}): {last}"));
+            return Err(DevError::WebUiEnded { status, last: last.to_owned() });
         }
     }
     // Killing fails if the process has ended already.

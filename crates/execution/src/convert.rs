@@ -109,14 +109,19 @@ pub fn duration(d: Option<&prost_types::Duration>) -> Duration {
     checked_duration(d).unwrap_or_default()
 }
 
+/// A duration from outside is less than zero.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("negative duration")]
+pub struct NegativeDuration;
+
 /// Checks and converts a duration from outside. A missing one is zero.
 ///
 /// # Errors
 /// The error message of the Temporal server.
-pub fn checked_duration(d: Option<&prost_types::Duration>) -> Result<Duration, String> {
+pub fn checked_duration(d: Option<&prost_types::Duration>) -> Result<Duration, NegativeDuration> {
     let Some(d) = d else { return Ok(Duration::ZERO) };
     let (Ok(seconds), Ok(nanos)) = (u64::try_from(d.seconds), u32::try_from(d.nanos)) else {
-        return Err("negative duration".into());
+        return Err(NegativeDuration);
     };
     Ok((Duration::from_secs(seconds) + Duration::from_nanos(nanos.into())).min(DURATION_MAX))
 }

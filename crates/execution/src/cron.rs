@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use everspan_calendar::Cron;
+use everspan_calendar::{Cron, InvalidCron};
 use everspan_types::Time;
 
 /// Backoff of the next run, decided at `now`, if the last one was due at `scheduled`. None without a
@@ -20,9 +20,9 @@ pub(crate) fn backoff(schedule: &str, scheduled: Time, now: Time) -> Option<Dura
 ///
 /// # Errors
 /// The error message of the Temporal server.
-pub fn validate(schedule: &str, now: Time) -> Result<(), String> {
+pub fn validate(schedule: &str, now: Time) -> Result<(), InvalidCron> {
     if schedule.is_empty() {
         return Ok(());
     }
-    everspan_calendar::validate(schedule, now).map_err(|e| e.to_string())
+    everspan_calendar::validate(schedule, now)
 }

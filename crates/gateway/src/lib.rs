@@ -56,7 +56,7 @@ pub use admission::admission;
 pub use audit::AuditOptions;
 pub use everspan_visibility::is_system_attribute;
 pub use grpc::{Backend, Frontend, MetaQueueConfigs, Services};
-pub use guard::{Access, AdminKey, KeySource};
+pub use guard::{Access, AdminKey, AdminKeyError, KeySource};
 pub use http::{StartingPort, Transcoder};
 pub use listeners::{ExtraServices, Gateway};
 pub use nexus_calls::{Calls, GatewayTaskSource};

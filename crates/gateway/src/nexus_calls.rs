@@ -111,18 +111,18 @@ impl Calls {
     ///
     /// # Errors
     /// If a message in the question is malformed.
-    pub(crate) fn asked(&self, question: CallQuestion) -> std::result::Result<Bytes, String> {
+    pub(crate) fn asked(&self, question: CallQuestion) -> everspan_peers::RawAnswer {
         let is_there = match question {
             CallQuestion::Take(id, poll) => {
                 let task = self.take(id, &poll).map(|task| Bytes::from(task.encode_to_vec()));
                 return Ok(wire::to_bytes(&task));
             }
             CallQuestion::Completed(id, raw) => {
-                let response = Response::decode(raw).map_err(|e| e.to_string())?;
+                let response = Response::decode(raw)?;
                 self.answer(id, Ok(response))
             }
             CallQuestion::Failed(id, raw) => {
-                let failure = Failure::decode(raw).map_err(|e| e.to_string())?;
+                let failure = Failure::decode(raw)?;
                 self.answer(id, Err(failure))
             }
         };

@@ -207,7 +207,7 @@ pub(crate) fn user_metadata(m: Option<&UserMetadata>, limits: &Limits) -> Result
     Ok(())
 }
 
-fn bad_duration(name: &str, error: &str) -> Error {
+fn bad_duration(name: &str, error: &impl std::fmt::Display) -> Error {
     Error::invalid(format!("An invalid {name}Seconds is set on request. cause: {error}"))
 }
 
@@ -238,7 +238,7 @@ pub(crate) fn start(
         checked_duration(r.workflow_start_delay.as_ref())
             .map_err(|e| bad_duration("WorkflowStartDelay", &e))?;
     }
-    validate_cron(&r.cron_schedule, now).map_err(Error::InvalidArgument)?;
+    validate_cron(&r.cron_schedule, now).map_err(|e| Error::InvalidArgument(e.to_string()))?;
     let kind = r.workflow_type.as_ref().map_or("", |t| t.name.as_str());
     if kind.is_empty() {
         return invalid("WorkflowType is not set on request.");

@@ -21,6 +21,15 @@ pub struct Address {
     port: u16,
 }
 
+/// Why a text is no [`Address`]. Holds the text.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum AddressError {
+    #[error("{0:?} is neither an IP address nor the name of a host")]
+    Host(String),
+    #[error("{0:?} is not an address such as 127.0.0.1:7233 or localhost:7233")]
+    Form(String),
+}
+
 impl Address {
     /// A port of the machine itself, on IPv4 and IPv6.
     #[must_use]
@@ -32,7 +41,7 @@ impl Address {
     ///
     /// # Errors
     /// If the host is neither.
-    pub fn new(host: &str, port: u16) -> Result<Self, String> {
+    pub fn new(host: &str, port: u16) -> Result<Self, AddressError> {
         let is_number = host.parse::<IpAddr>().is_ok();
         let is_label = |label: &str| {
             !label.is_empty()
@@ -44,7 +53,7 @@ impl Address {
         if is_number || is_name {
             Ok(Self { host: host.to_owned(), port })
         } else {
-            Err(format!("{host:?} is neither an IP address nor the name of a host"))
+            Err(AddressError::Host(host.to_owned()))
         }
     }
 
@@ -52,7 +61,7 @@ impl Address {
     ///
     /// # Errors
     /// If the text has another form.
-    pub fn with_default_port(text: &str, port: u16) -> Result<Self, String> {
+    pub fn with_default_port(text: &str, port: u16) -> Result<Self, AddressError> {
         let in_brackets = text.strip_prefix('[').and_then(|rest| rest.strip_suffix(']'));
         match in_brackets.or_else(|| (!text.contains(':')).then_some(text)) {
             Some(host) => Self::new(host, port),
@@ -127,10 +136,10 @@ impl From<(Ipv4Addr, u16)> for Address {
 }
 
 impl FromStr for Address {
-    type Err = String;
+    type Err = AddressError;
 
-    fn from_str(text: &str) -> Result<Self, String> {
-        let bad = || format!("{text:?} is not an address such as 127.0.0.1:7233 or localhost:7233");
+    fn from_str(text: &str) -> Result<Self, AddressError> {
+        let bad = || AddressError::Form(text.to_owned());
         if let Ok(address) = text.parse::<SocketAddr>() {
             return Ok(address.into());
         }

@@ -21,10 +21,11 @@ mod throttle;
 mod tls;
 
 pub use accept::{accepted, refuse};
-pub use address::{Address, bind, own_address};
+pub use address::{Address, AddressError, bind, own_address};
 pub use handshakes::Handshakes;
 pub use places::{Permit, Permits, raise_open_files};
 pub use stream::Stream;
 pub use tls::{
-    ClientTls, ClientTlsFiles, HANDSHAKE_MAX, Tls, TlsFailure, TlsFailureKind, TlsFiles, TlsSide,
+    ClientTls, ClientTlsFiles, HANDSHAKE_MAX, Tls, TlsError, TlsFailure, TlsFailureKind, TlsFiles,
+    TlsSide,
 };

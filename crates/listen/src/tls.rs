@@ -53,6 +53,11 @@ const FIRST_WORDS_MAX: Duration = Duration::from_millis(50);
 /// The protocol of gRPC.
 const HTTP2: &[u8] = b"h2";
 
+/// Why TLS cannot be set up. The message names the file, if one is the cause.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct TlsError(String);
+
 /// Whom a node shows a certificate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum TlsSide {
@@ -91,7 +96,11 @@ impl Tls {
     ///
     /// # Errors
     /// If a file cannot be read or has the wrong content, or the key does not belong to the certificate.
-    pub fn read(files: TlsFiles, side: TlsSide) -> Result<Self, String> {
+    pub fn read(files: TlsFiles, side: TlsSide) -> Result<Self, TlsError> {
+        Self::load(files, side).map_err(TlsError)
+    }
+
+    fn load(files: TlsFiles, side: TlsSide) -> Result<Self, String> {
         let loaded = Arc::new(ArcSwap::from_pointee(TlsCredentials::new(&files, &files.read()?)?));
         let mut grpc = server_config(CurrentCredentials { loaded: loaded.clone(), http: None })?;
         grpc.alpn_protocols = vec![HTTP2.to_vec()];
@@ -104,8 +113,9 @@ impl Tls {
     ///
     /// # Errors
     /// If the library supports no version of TLS: a defect of the build.
-    pub fn http_config(&self) -> Result<ServerConfig, String> {
+    pub fn http_config(&self) -> Result<ServerConfig, TlsError> {
         server_config(CurrentCredentials { loaded: self.loaded.clone(), http: Some(self.side) })
+            .map_err(TlsError)
     }
 
     /// True if clients have to show a certificate.

@@ -121,7 +121,7 @@ impl MetaGroup {
                         if member.state == MemberState::Removed {
                             self.peers.forget(*node);
                         } else if let Err(error) = self.peers.know(*node, &member.address) {
-                            warn!(node, error, "a node has an invalid address");
+                            warn!(node, error = error.to_string(), "a node has an invalid address");
                         }
                     }
                 }

@@ -10,7 +10,7 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use arc_swap::ArcSwap;
 use bytes::Bytes;
-use everspan_peers::{AskError, Peers, SearchLimit, Topic};
+use everspan_peers::{AskError, Peers, RawAnswer, SearchLimit, Topic};
 use everspan_replication::{Handle, Votes};
 use everspan_storage::Store;
 use everspan_types::{Error, Result, ShardId, wire};
@@ -345,8 +345,8 @@ impl MetaHandle {
     ///
     /// # Errors
     /// If it is no question.
-    pub async fn answer(&self, question: Bytes) -> Result<Bytes, String> {
-        let question: MetaQuestion = wire::from_bytes(&question).map_err(|e| e.to_string())?;
+    pub async fn answer(&self, question: Bytes) -> RawAnswer {
+        let question: MetaQuestion = wire::from_bytes(&question)?;
         Ok(match question {
             // A new node knows only the founders, and the leader may be another node.
             MetaQuestion::Change(change @ Change::Join(..)) => {

@@ -51,7 +51,7 @@ pub fn write(payload: Option<&Payload>, header: &mut HeaderMap) -> Bytes {
 ///
 /// # Errors
 /// If the body claims to be an API payload, but is not.
-pub fn read(header: &HeaderMap, body: Bytes) -> Result<Payload, String> {
+pub fn read(header: &HeaderMap, body: Bytes) -> Result<Payload, prost::DecodeError> {
     let fields: Vec<(&str, &[u8])> = header
         .iter()
         .filter_map(|(name, value)| Some((name.as_str().strip_prefix(PREFIX)?, value.as_bytes())))
@@ -84,7 +84,7 @@ pub fn read(header: &HeaderMap, body: Bytes) -> Result<Payload, String> {
         .collect();
     let parameters: Vec<(&str, &str)> = parameters.iter().map(|(n, v)| (n.as_str(), *v)).collect();
     match (name.as_str(), &parameters[..]) {
-        (PAYLOAD, _) => Payload::decode(body.clone()).map_err(|e| e.to_string()),
+        (PAYLOAD, _) => Payload::decode(body.clone()),
         ("application/json", [] | [("charset", _)]) => payload("json/plain", None),
         ("application/json", [("format", "protobuf"), ("message-type", message)]) => {
             payload("json/protobuf", Some(*message))

@@ -22,7 +22,7 @@ use everspan_broker::Brokers;
 use everspan_gateway::Frontend;
 use everspan_listen::{Tls, TlsFiles, TlsSide};
 use everspan_meta::MetaHandle;
-use everspan_peers::{PeerOptions, Peers, RawAnswer, Service, Topic};
+use everspan_peers::{AnswerError, PeerOptions, Peers, RawAnswer, Service, Topic};
 use everspan_replication::Handle;
 use everspan_shard::Shards;
 use everspan_types::Error;
@@ -143,7 +143,7 @@ fn answer<P: Clone, F: Future<Output = RawAnswer> + Send + 'static>(
 ) -> BoxFuture<'static, RawAnswer> {
     match part.get() {
         Some(part) => ask(part.clone()).boxed(),
-        None => future::err("the node is starting".to_owned()).boxed(),
+        None => future::err(AnswerError::Starting).boxed(),
     }
 }
 

@@ -31,5 +31,5 @@ mod versions;
 
 pub use data_dir::DataDir;
 pub use node::{Node, machine_cores};
-pub use recover::recover;
+pub use recover::{RecoverError, recover};
 pub use serve::{Daemon, ServeError, init_process, serve};

@@ -17,24 +17,40 @@ results of activities. Workers may get tasks again although their results were a
 remaining nodes, and run this command on each of them with the same list. Only then start them again.
 Restart all workers too: they may have cached workflows with changes that are gone.";
 
+/// Why `everspan recover` cannot do its work.
+#[derive(Debug, thiserror::Error)]
+pub enum RecoverError {
+    #[error(
+        "--left names node {0}, which this node does not know. If that node joined only after this one \
+         stopped, leave it out here"
+    )]
+    UnknownNode(u64),
+    #[error("--left must include this node, {0}, which must be part of a cluster")]
+    NotLeft(u64),
+    #[error("this node never took part in its cluster: there is nothing to recover")]
+    NeverJoined,
+    #[error(transparent)]
+    DataDir(#[from] crate::data_dir::Error),
+    #[error(transparent)]
+    Log(#[from] everspan_replication::Error),
+}
+
 /// Finds the shards without a majority among the remaining nodes. If the user accepts the loss, it lets
 /// these shards continue with the remaining replicas.
 ///
 /// # Errors
 /// What is wrong with the arguments or the data directory.
-pub fn recover(config: &Config, left: &[u64], accept_loss: bool) -> Result<String, String> {
+pub fn recover(config: &Config, left: &[u64], accept_loss: bool) -> Result<String, RecoverError> {
     let left: BTreeSet<u64> = left.iter().copied().collect();
     let me = config.cluster.node_id;
     if !config.cluster.is_set() || !left.contains(&me) {
-        return Err(format!(
-            "--left must include this node, {me}, which must be part of a cluster"
-        ));
+        return Err(RecoverError::NotLeft(me));
     }
     let asked = config.chosen_shards();
-    let mut data = DataDir::open(&config.node.data_dir, asked).map_err(|e| e.to_string())?;
-    data.take(cluster::membership(config).as_ref()).map_err(|e| e.to_string())?;
+    let mut data = DataDir::open(&config.node.data_dir, asked)?;
+    data.take(cluster::membership(config).as_ref())?;
     if !data.has_joined() {
-        return Err("this node never took part in its cluster: there is nothing to recover".into());
+        return Err(RecoverError::NeverJoined);
     }
     let log = LogConfig {
         node_id: me,
@@ -42,22 +58,19 @@ pub fn recover(config: &Config, left: &[u64], accept_loss: bool) -> Result<Strin
         purge_bytes: config.storage.log_purge_bytes,
         ..LogConfig::new(data.log_path())
     };
-    let mut log = Log::open(&log).map_err(|e| e.to_string())?;
-    let found = log.recover(&left, META_GROUP, false).map_err(|e| e.to_string())?;
+    let mut log = Log::open(&log)?;
+    let found = log.recover(&left, META_GROUP, false)?;
     if found.is_empty() {
         return Ok(
             "every replica here has a majority among these nodes: there is nothing to do".into()
         );
     }
-    let known = log.known_nodes().map_err(|e| e.to_string())?;
+    let known = log.known_nodes()?;
     if let Some(unknown) = left.difference(&known).next() {
-        return Err(format!(
-            "--left names node {unknown}, which this node does not know. If that node joined only \
-             after this one stopped, leave it out here"
-        ));
+        return Err(RecoverError::UnknownNode(*unknown));
     }
     if accept_loss {
-        log.recover(&left, META_GROUP, true).map_err(|e| e.to_string())?;
+        log.recover(&left, META_GROUP, true)?;
     }
     let list =
         |nodes: &BTreeSet<u64>| nodes.iter().map(u64::to_string).collect::<Vec<_>>().join(",");

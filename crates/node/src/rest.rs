@@ -19,7 +19,7 @@ pub(crate) async fn rest(config: &Config, data: &DataDir, drill: &Drill) {
     info!(lasts_ms = drill.lasts_ms, "the node rests until the drill is over");
     let ended = async {
         let options = cluster::options(config, data, true);
-        let Ok(peers) = options.and_then(Peers::start) else {
+        let Ok(Ok(peers)) = options.map(Peers::start) else {
             return std::future::pending().await;
         };
         loop {

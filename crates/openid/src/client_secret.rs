@@ -24,21 +24,34 @@ impl fmt::Debug for ClientSecret {
     }
 }
 
+/// Why a file gives no secret.
+#[derive(Debug, thiserror::Error)]
+pub enum SecretError {
+    #[error("{}: {source}", path.display())]
+    Unreadable { path: PathBuf, source: std::io::Error },
+    #[error("{}: {source}", path.display())]
+    Text { path: PathBuf, source: text::InvalidText },
+    #[error("{}: it is empty", path.display())]
+    Empty { path: PathBuf },
+}
+
 impl ClientSecret {
     /// Reads the secret.
     ///
     /// # Errors
     /// If the file is unreadable or empty.
-    pub fn read(&self) -> Result<Option<String>, String> {
+    pub fn read(&self) -> Result<Option<String>, SecretError> {
         let path = match self {
             Self::None => return Ok(None),
             Self::Text(secret) => return Ok(Some(secret.clone())),
             Self::File(path) => path,
         };
-        let read = || text::read(&std::fs::read(path).map_err(|e| e.to_string())?);
-        let secret = read().map_err(|reason| format!("{}: {reason}", path.display()))?;
+        let raw = std::fs::read(path)
+            .map_err(|source| SecretError::Unreadable { path: path.clone(), source })?;
+        let secret =
+            text::read(&raw).map_err(|source| SecretError::Text { path: path.clone(), source })?;
         match secret.trim() {
-            "" => Err(format!("{}: it is empty", path.display())),
+            "" => Err(SecretError::Empty { path: path.clone() }),
             secret => Ok(Some(secret.to_owned())),
         }
     }

@@ -20,7 +20,7 @@ mod renewals;
 mod sign_in;
 
 pub use answer::{CodeAnswer, ProviderTokens};
-pub use client_secret::ClientSecret;
+pub use client_secret::{ClientSecret, SecretError};
 pub use provider::{IdentityProvider, ProviderOptions};
 pub use renewals::renewal_hash;
 pub use sign_in::SignIn;

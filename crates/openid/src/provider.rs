@@ -174,7 +174,7 @@ impl IdentityProvider {
         let read = async {
             let address = discovery::address(issuer).map_err(SignInError::Settings)?;
             let document = get_document(&address, ANSWER_BYTES_MAX, ANSWER_MAX).await;
-            let document = document.map_err(SignInError::Unavailable)?;
+            let document = document.map_err(|e| SignInError::Unavailable(e.to_string()))?;
             Discovery::read(&document, issuer).map_err(SignInError::Settings)
         };
         let mut discovery = read.await;
@@ -208,7 +208,7 @@ impl IdentityProvider {
         // A slow disk would block.
         let secret = tokio::task::spawn_blocking(move || source.read()).await;
         let secret = secret.map_err(|e| SignInError::Settings(e.to_string()))?;
-        let secret = secret.map_err(SignInError::Settings)?;
+        let secret = secret.map_err(|e| SignInError::Settings(e.to_string()))?;
         let mut fields = fields.to_vec();
         let mut header =
             HeaderMap::from_iter([(ACCEPT, HeaderValue::from_static("application/json"))]);

@@ -244,7 +244,7 @@ async fn connect(policy: &Policy, target: &HttpTarget) -> io::Result<TcpStream> 
 
 /// TLS with the certificates that the machine trusts.
 fn machine_tls() -> io::Result<&'static ClientTls> {
-    static TLS: OnceLock<Result<ClientTls, String>> = OnceLock::new();
+    static TLS: OnceLock<Result<ClientTls, everspan_listen::TlsError>> = OnceLock::new();
     TLS.get_or_init(ClientTls::for_http).as_ref().map_err(|reason| io::Error::other(reason.clone()))
 }
 

@@ -18,12 +18,35 @@ const REDIRECTS_MAX: usize = 5;
 const GZIP: HeaderValue = HeaderValue::from_static("gzip");
 const FORM: HeaderValue = HeaderValue::from_static("application/x-www-form-urlencoded");
 
+/// Why an address gives no document. The messages have no secrets of the URL.
+#[derive(Debug, thiserror::Error)]
+pub enum DocumentError {
+    #[error(transparent)]
+    Request(#[from] Error),
+    #[error("it answers with the status {0}")]
+    Status(u16),
+    #[error("it redirects more than {} times", REDIRECTS_MAX)]
+    TooManyRedirects,
+    #[error("it redirects to no address")]
+    RedirectToNothing,
+    #[error("it redirects to an address without TLS")]
+    RedirectWithoutTls,
+    #[error("its gzip cannot be read: {0}")]
+    Gzip(#[source] std::io::Error),
+    #[error("it is compressed with {0}")]
+    Compression(String),
+}
+
 /// Gets a document of at most `bytes_max` bytes within `time`, as the tools that operators compare it with: through
 /// the proxy that the environment names, along redirects, and compressed.
 ///
 /// # Errors
 /// If there is no such document. The text has no secrets of the URL.
-pub async fn get_document(url: &Url, bytes_max: usize, time: Duration) -> Result<Bytes, String> {
+pub async fn get_document(
+    url: &Url,
+    bytes_max: usize,
+    time: Duration,
+) -> Result<Bytes, DocumentError> {
     let (mut url, until) = (url.clone(), Instant::now() + time);
     for _ in 0..=REDIRECTS_MAX {
         let client = trusting(&url);
@@ -31,16 +54,16 @@ pub async fn get_document(url: &Url, bytes_max: usize, time: Duration) -> Result
         let left = until.saturating_duration_since(Instant::now());
         let answer = client.send(Method::GET, &url, header, Bytes::new(), bytes_max, left).await;
         let answer = answer.map_err(|error| match error {
-            Error::TimedOut(_) => Error::TimedOut(time).to_string(),
-            other => other.to_string(),
+            Error::TimedOut(_) => Error::TimedOut(time),
+            other => other,
         })?;
         match answer.status().as_u16() {
             200 => return decoded(answer, bytes_max),
             301 | 302 | 303 | 307 | 308 => url = redirected(&url, answer.headers())?,
-            status => return Err(format!("it answers with the status {status}")),
+            status => return Err(DocumentError::Status(status)),
         }
     }
-    Err(format!("it redirects more than {REDIRECTS_MAX} times"))
+    Err(DocumentError::TooManyRedirects)
 }
 
 /// Posts an encoded form, through the same proxies, and returns the answer with any status. Follows no redirects, because
@@ -65,16 +88,16 @@ fn trusting(url: &Url) -> HttpClient {
 }
 
 /// The address to which a redirect leads.
-fn redirected(from: &Url, header: &HeaderMap) -> Result<Url, String> {
+fn redirected(from: &Url, header: &HeaderMap) -> Result<Url, DocumentError> {
     let to = header.get(LOCATION).and_then(|to| to.to_str().ok()).unwrap_or_default();
     let next = from.join(to).ok().filter(|_| !to.is_empty());
-    let next = next.ok_or("it redirects to no address")?;
+    let next = next.ok_or(DocumentError::RedirectToNothing)?;
     // Everyone on the way could change a document that comes without TLS.
     let is_fine = next.scheme() == "https" || next.scheme() == "http" && from.scheme() == "http";
-    if is_fine { Ok(next) } else { Err("it redirects to an address without TLS".into()) }
+    if is_fine { Ok(next) } else { Err(DocumentError::RedirectWithoutTls) }
 }
 
-fn decoded(answer: Response<Bytes>, bytes_max: usize) -> Result<Bytes, String> {
+fn decoded(answer: Response<Bytes>, bytes_max: usize) -> Result<Bytes, DocumentError> {
     let coding = answer.headers().get(CONTENT_ENCODING).map(HeaderValue::as_bytes);
     match coding.unwrap_or_default().to_ascii_lowercase().as_slice() {
         b"" | b"identity" => Ok(answer.into_body()),
@@ -82,10 +105,10 @@ fn decoded(answer: Response<Bytes>, bytes_max: usize) -> Result<Bytes, String> {
             let limit = u64::try_from(bytes_max).unwrap_or(u64::MAX).saturating_add(1);
             let (body, mut text) = (answer.into_body(), Vec::new());
             let read = GzDecoder::new(&body[..]).take(limit).read_to_end(&mut text);
-            read.map_err(|e| format!("its gzip cannot be read: {e}"))?;
-            if text.len() > bytes_max { Err(Error::TooLarge.to_string()) } else { Ok(text.into()) }
+            read.map_err(DocumentError::Gzip)?;
+            if text.len() > bytes_max { Err(Error::TooLarge.into()) } else { Ok(text.into()) }
         }
-        other => Err(format!("it is compressed with {}", String::from_utf8_lossy(other))),
+        other => Err(DocumentError::Compression(String::from_utf8_lossy(other).into_owned())),
     }
 }
 
@@ -121,6 +144,6 @@ mod tests {
         let answer =
             || Response::builder().header(CONTENT_ENCODING, "GZIP").body(packed.clone()).unwrap();
         assert_eq!(decoded(answer(), 1_000).unwrap().len(), 1_000);
-        assert!(decoded(answer(), 999).unwrap_err().contains("too large"));
+        assert!(decoded(answer(), 999).unwrap_err().to_string().contains("too large"));
     }
 }

@@ -17,7 +17,7 @@ mod rule;
 mod target;
 
 pub use client::{Error, HttpClient};
-pub use document::{get_document, post_form};
+pub use document::{DocumentError, get_document, post_form};
 pub use policy::Policy;
-pub use rule::AddressRule;
+pub use rule::{AddressRule, AddressRuleError};
 pub use target::{HttpTarget, PolicyError};

@@ -71,13 +71,23 @@ fn split(pattern: &str) -> Option<(&str, Option<&str>)> {
     }
 }
 
+/// Why a text is no [`AddressRule`].
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum AddressRuleError {
+    #[error("{pattern:?} is not HOST:PORT: {why}")]
+    Pattern { pattern: String, why: &'static str },
+    #[error("{scheme:?} in {text:?} is not http or https")]
+    Scheme { scheme: String, text: String },
+}
+
 impl AddressRule {
     /// A rule in the Temporal server's form: a pattern, and whether plain HTTP is allowed.
     ///
     /// # Errors
     /// If the pattern can match nothing.
-    pub fn new(pattern: &str, allows_http: bool) -> Result<Self, String> {
-        let bad = |why: &str| Err(format!("{pattern:?} is not HOST:PORT: {why}"));
+    pub fn new(pattern: &str, allows_http: bool) -> Result<Self, AddressRuleError> {
+        let bad =
+            |why: &'static str| Err(AddressRuleError::Pattern { pattern: pattern.to_owned(), why });
         let pattern = pattern.trim().to_ascii_lowercase();
         let Some((host, port)) = split(&pattern) else { return bad("a bracket is not closed") };
         if host.is_empty() {
@@ -155,9 +165,9 @@ fn is_like(pattern: &str, text: &str) -> bool {
 }
 
 impl FromStr for AddressRule {
-    type Err = String;
+    type Err = AddressRuleError;
 
-    fn from_str(text: &str) -> Result<Self, String> {
+    fn from_str(text: &str) -> Result<Self, AddressRuleError> {
         let text = text.trim();
         match text.split_once("://") {
             None => Self::new(text, false),
@@ -167,7 +177,9 @@ impl FromStr for AddressRule {
             Some((scheme, pattern)) if scheme.eq_ignore_ascii_case("http") => {
                 Self::new(pattern, true)
             }
-            Some((scheme, _)) => Err(format!("{scheme:?} in {text:?} is not http or https")),
+            Some((scheme, _)) => {
+                Err(AddressRuleError::Scheme { scheme: scheme.to_owned(), text: text.to_owned() })
+            }
         }
     }
 }

@@ -15,6 +15,7 @@ use tokio_util::task::{AbortOnDropHandle, TaskTracker};
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::{
+    AnswerError,
     cuts::{self, NodeStream},
     line::PeerLine,
     links::Peers,
@@ -26,7 +27,7 @@ use crate::{
 };
 
 /// The answer to a question, or why this node cannot answer now.
-pub type RawAnswer = Result<Bytes, String>;
+pub type RawAnswer = Result<Bytes, AnswerError>;
 
 /// The service of a node for the other nodes.
 pub trait Service: Send + Sync + 'static {
@@ -163,7 +164,9 @@ impl Conversation {
         for frame in self.incoming.whole(frames) {
             match (frame.kind(), Topic::of(frame.topic)) {
                 (FrameKind::Question, Some(topic)) => {
-                    self.answering.begin(frame.id, self.handler.service.answer(topic, frame.body));
+                    let answer = self.handler.service.answer(topic, frame.body);
+                    self.answering
+                        .begin(frame.id, async move { answer.await.map_err(|e| e.to_string()) });
                 }
                 (FrameKind::Question, None) => {
                     self.answering.begin(frame.id, async { Err("unknown topic".to_owned()) });
@@ -210,7 +213,7 @@ impl peers_server::Peers for Handler {
         };
         match self.service.answer(Topic::Meta, body).await {
             Ok(body) => Ok(Response::new(Envelope { topic, body })),
-            Err(reason) => Err(Status::failed_precondition(reason)),
+            Err(reason) => Err(Status::failed_precondition(reason.to_string())),
         }
     }
 

@@ -26,6 +26,7 @@
 
 mod admission;
 mod cuts;
+mod error;
 mod handler;
 mod line;
 mod links;
@@ -43,6 +44,7 @@ mod stubs {
 }
 
 pub use cuts::{Cut, CutSwitch};
+pub use error::{AnswerError, PeersError};
 pub use handler::{RawAnswer, Service};
 pub use links::{LineRuntimes, PeerOptions, Peers, presence::Presence};
 pub use messages::{NodeUsage, StopStage, Topic};

@@ -30,6 +30,7 @@ use tonic::{
 use tracing::{info, warn};
 
 use crate::{
+    PeersError,
     cuts::CutSwitch,
     messages::{
         CLUSTER, Envelope, FOUNDED, Hello, Introduction, LineKind, MESSAGE_MAX, NODE, NodeUsage,
@@ -218,7 +219,7 @@ impl Peers {
     ///
     /// # Errors
     /// If an address or the cluster's name is invalid.
-    pub fn start(options: PeerOptions) -> Result<Self, String> {
+    pub fn start(options: PeerOptions) -> Result<Self, PeersError> {
         let PeerOptions {
             me,
             address,
@@ -233,9 +234,8 @@ impl Peers {
             cuts,
             line_runtimes,
         } = options;
-        let bad = |e| format!("invalid cluster name: {e}");
         let head = CallHeader {
-            cluster: cluster.parse().map_err(bad)?,
+            cluster: cluster.parse().map_err(PeersError::ClusterName)?,
             node: AsciiMetadataValue::from(me),
         };
         let inner = PeersInner {
@@ -273,7 +273,7 @@ impl Peers {
     ///
     /// # Errors
     /// If the address is invalid.
-    pub fn know(&self, node: u64, address: &str) -> Result<(), String> {
+    pub fn know(&self, node: u64, address: &str) -> Result<(), PeersError> {
         let Some(runtime) = self.inner.runtime.as_ref().filter(|_| node != self.inner.me) else {
             return Ok(());
         };
@@ -284,7 +284,8 @@ impl Peers {
         }
         let (tls, cuts) = (self.inner.tls.clone(), self.inner.cuts.clone());
         let uri = format!("http://{address}").parse();
-        let uri = uri.map_err(|e| format!("{address} is not a valid address: {e}"))?;
+        let uri =
+            uri.map_err(|source| PeersError::Address { address: address.to_owned(), source })?;
         let dialer = Dialer { node, uri, tls, cuts };
         let (express, freight) = (client(dialer.clone()), client(dialer.clone()));
         let stream = |client| StreamDialer::new(self.clone(), dialer.clone(), client);
@@ -310,7 +311,11 @@ impl Peers {
             && self.founded().is_empty()
             && let Err(reason) = self.know(hello.node, &hello.address)
         {
-            warn!(node = hello.node, reason, "a node announces an invalid address");
+            warn!(
+                node = hello.node,
+                reason = reason.to_string(),
+                "a node announces an invalid address"
+            );
         }
     }
 

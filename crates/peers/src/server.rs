@@ -10,6 +10,7 @@ use tonic::transport::Server;
 use tracing::{debug, error};
 
 use crate::{
+    PeersError,
     handler::{Handler, MovingLines, Service},
     line::GREETING,
     links::Peers,
@@ -36,8 +37,9 @@ impl PeerListener {
         address: Address,
         peers: Peers,
         service: S,
-    ) -> Result<Self, String> {
-        let cannot = |e: std::io::Error| format!("cannot listen on {address} for peers: {e}");
+    ) -> Result<Self, PeersError> {
+        let cannot =
+            |source: std::io::Error| PeersError::Listen { address: address.clone(), source };
         let listeners = everspan_listen::bind(&address).map_err(cannot)?;
         let own = everspan_listen::own_address(&listeners).map_err(cannot)?;
         let (stop, mut stopped) = watch::channel(false);

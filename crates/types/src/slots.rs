@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, fmt};
 
 use serde::{Deserialize, Serialize};
 
-use crate::{SLOTS, ShardId, Time};
+use crate::{Error, SLOTS, ShardId, Time};
 
 /// A range of slots.
 #[derive(
@@ -209,14 +209,18 @@ impl SlotMap {
     ///
     /// # Errors
     /// If the first shard does not own them all, or either shard's slots would not be one range afterwards.
-    pub fn give(&mut self, order: SlotMove) -> Result<(), String> {
+    pub fn give(&mut self, order: SlotMove) -> Result<(), Error> {
         let SlotMove { slots, from, to } = order;
         let owned = self.slots(from);
         if slots.is_empty() || from == to || !owned.has_all(slots) {
-            return Err(format!("shard {from} has slots {owned}, not {slots}"));
+            return Err(Error::FailedPrecondition(format!(
+                "shard {from} has slots {owned}, not {slots}"
+            )));
         }
         if owned.without(slots).is_none() || self.slots(to).with(slots).is_none() {
-            return Err(format!("slots {slots} are not next to those of shard {to}"));
+            return Err(Error::FailedPrecondition(format!(
+                "slots {slots} are not next to those of shard {to}"
+            )));
         }
         let mut parts = Vec::with_capacity(self.parts.len() + 2);
         for part in &self.parts {

@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use everspan_openid::{IdentityProvider, ProviderTokens, SignInError};
-use everspan_peers::{AskError, Peers, RawAnswer, Topic};
+use everspan_peers::{AnswerError, AskError, Peers, RawAnswer, Topic};
 use everspan_types::wire;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use tokio::time::Instant;
@@ -44,9 +44,9 @@ impl PageNodes {
     /// # Errors
     /// If the question is malformed, or this node has no identity provider.
     pub async fn answer(&self, question: Bytes) -> RawAnswer {
-        Ok(match wire::from_bytes(&question).map_err(|e| e.to_string())? {
+        Ok(match wire::from_bytes(&question)? {
             PageQuestion::Renew(refresh) => {
-                let provider = self.provider.as_ref().ok_or("it has no identity provider")?;
+                let provider = self.provider.as_ref().ok_or(AnswerError::NoIdentityProvider)?;
                 wire::to_bytes(&provider.renew(&refresh).await)
             }
             PageQuestion::Step(secret, number) => {

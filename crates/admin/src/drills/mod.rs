@@ -84,7 +84,7 @@ impl DrillMember {
     /// # Errors
     /// If the question is of a later release.
     pub fn answer(&self, question: &[u8]) -> RawAnswer {
-        let question = wire::from_bytes(question).map_err(|e| e.to_string())?;
+        let question = wire::from_bytes(question)?;
         Ok(wire::to_bytes(&self.take(question)))
     }
 

@@ -86,7 +86,7 @@ pub(super) async fn start(
 ) -> Result<ProgressStream> {
     let (cluster, me) = (service.cluster().await, service.placement.peers.me());
     let drill = requested(request, &cluster, service.placement.replace_after)?;
-    drill.check(&cluster, me).map_err(Error::FailedPrecondition)?;
+    drill.check(&cluster, me).map_err(|e| Error::FailedPrecondition(e.to_string()))?;
     // Nodes count from the moment at which they join. So none ends by itself before this time.
     let until = Instant::now() + BEGIN + drill.lasts();
     let watch = DrillWatch { service: service.clone(), members: members(&cluster), drill };

@@ -88,7 +88,7 @@ pub struct CheckArgs {
 ///
 /// # Errors
 /// The first broken promise.
-pub fn check(args: &CheckArgs) -> Result<(), String> {
+pub fn check(args: &CheckArgs) -> Result<(), crate::DevError> {
     everspan_client::connect::run(async {
         let client = NodeClient::of(0, &args.node).await?;
         let mut report = ChaosReport::default();
@@ -96,6 +96,7 @@ pub fn check(args: &CheckArgs) -> Result<(), String> {
         say(&report.to_string());
         report.verdict().map_or(Ok(()), Err)
     })
+    .map_err(crate::DevError::Chaos)
 }
 
 /// A local cluster that breaks.

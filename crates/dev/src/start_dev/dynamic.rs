@@ -328,7 +328,7 @@ fn allowed_addresses(value: &Value) -> (String, Vec<String>) {
         let allows_http = field("AllowInsecure").and_then(Value::as_bool).unwrap_or_default();
         match AddressRule::new(pattern, allows_http) {
             Ok(rule) => rules.push(rule.to_string()),
-            Err(why) => wrong.push(why),
+            Err(why) => wrong.push(why.to_string()),
         }
     }
     (rules.join(","), wrong)

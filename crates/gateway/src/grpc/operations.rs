@@ -364,7 +364,8 @@ pub(super) fn check_post_reset(operations: &[PostResetOperation]) -> Result<()> 
 
 /// Refuses a mask with unknown options. `doing` is the start of the error message.
 fn check_mask(doing: &str, paths: &[String]) -> Result<()> {
-    let options = descriptors::of::<WorkflowExecutionOptions>().map_err(Error::internal)?;
+    let options = descriptors::of::<WorkflowExecutionOptions>()
+        .map_err(|e| Error::internal(e.to_string()))?;
     for path in paths {
         if !has_path(options.clone(), path) {
             return Err(Error::invalid(format!(

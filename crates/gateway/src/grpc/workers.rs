@@ -7,13 +7,13 @@ use std::{
 
 use bytes::Bytes;
 use everspan_clock::unskipped;
-use everspan_peers::Topic;
+use everspan_peers::{RawAnswer, Topic};
 use everspan_proto::{
     enums::TaskQueueType,
     worker::{WorkerHeartbeat, WorkerInfo, WorkerListInfo},
     workflowservice as api,
 };
-use everspan_types::{EnvelopeError, NamespaceId, QueueKey, Result, TaskKind, Time, Version, wire};
+use everspan_types::{NamespaceId, QueueKey, Result, TaskKind, Time, Version, wire};
 use everspan_visibility::WorkerQuery;
 use futures::future::join_all;
 use prost::Message;
@@ -74,15 +74,14 @@ impl Frontend {
     ///
     /// # Errors
     /// If the question is malformed.
-    pub fn answer(&self, question: &[u8]) -> std::result::Result<Bytes, String> {
-        let question = wire::from_bytes(question).map_err(|e: EnvelopeError| e.to_string())?;
+    pub fn answer(&self, question: &[u8]) -> RawAnswer {
+        let question = wire::from_bytes(question)?;
         let (of, heartbeats) = match question {
             Question::Heartbeats(of, heartbeats) => (of, heartbeats),
             Question::Calls(question) => return self.inner.calls.asked(question),
         };
         let heartbeats = heartbeats.into_iter().map(WorkerHeartbeat::decode);
-        let heartbeats =
-            heartbeats.collect::<std::result::Result<_, _>>().map_err(|e| e.to_string())?;
+        let heartbeats = heartbeats.collect::<std::result::Result<_, prost::DecodeError>>()?;
         self.workers().record(unskipped(), of, heartbeats);
         Ok(Bytes::new())
     }

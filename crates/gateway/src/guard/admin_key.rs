@@ -29,10 +29,23 @@ impl fmt::Debug for AdminKey {
     }
 }
 
-fn read(path: &Path) -> Result<[u8; 32], String> {
-    let read =
-        || api_key::admin_key(&text::read(&std::fs::read(path).map_err(|e| e.to_string())?)?);
-    read().map_err(|reason| format!("{}: {reason}", path.display()))
+/// Why a file gives no admin key.
+#[derive(Debug, thiserror::Error)]
+pub enum AdminKeyError {
+    #[error("{}: {source}", path.display())]
+    Unreadable { path: PathBuf, source: std::io::Error },
+    #[error("{}: {source}", path.display())]
+    Text { path: PathBuf, source: text::InvalidText },
+    #[error("{}: {source}", path.display())]
+    Key { path: PathBuf, source: api_key::InvalidAdminKey },
+}
+
+fn read(path: &Path) -> Result<[u8; 32], AdminKeyError> {
+    let raw = std::fs::read(path)
+        .map_err(|source| AdminKeyError::Unreadable { path: path.to_owned(), source })?;
+    let key =
+        text::read(&raw).map_err(|source| AdminKeyError::Text { path: path.to_owned(), source })?;
+    api_key::admin_key(&key).map_err(|source| AdminKeyError::Key { path: path.to_owned(), source })
 }
 
 impl AdminKey {
@@ -40,7 +53,7 @@ impl AdminKey {
     ///
     /// # Errors
     /// If the file is unreadable, or has no such key.
-    pub fn read(path: PathBuf) -> Result<Self, String> {
+    pub fn read(path: PathBuf) -> Result<Self, AdminKeyError> {
         let hash = Arc::new(ArcSwap::from_pointee(read(&path)?));
         Ok(Self { path: path.into(), hash })
     }
@@ -58,7 +71,7 @@ impl AdminKey {
             let path = self.path.clone();
             // A slow disk would block.
             let Ok(found) = tokio::task::spawn_blocking(move || read(&path)).await else { return };
-            match found {
+            match found.map_err(|e| e.to_string()) {
                 Ok(hash) => {
                     trouble.clear();
                     if !self.is(&hash) {

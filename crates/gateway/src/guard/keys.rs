@@ -171,7 +171,9 @@ impl WatchedSource {
                 let read = read.await.map_err(|e| e.to_string())?;
                 read.map(Bytes::from).map_err(|e| e.to_string())
             }
-            KeyLocation::Address(url) => get_document(url, DOCUMENT_BYTES_MAX, FETCH_MAX).await,
+            KeyLocation::Address(url) => {
+                get_document(url, DOCUMENT_BYTES_MAX, FETCH_MAX).await.map_err(|e| e.to_string())
+            }
         }
     }
 
@@ -181,7 +183,7 @@ impl WatchedSource {
         if document == self.document {
             return Ok(false);
         }
-        Keys::default().add(0, &document)?;
+        Keys::default().add(0, &document).map_err(|e| e.to_string())?;
         self.document = document;
         Ok(true)
     }

@@ -32,7 +32,7 @@ use everspan_types::{
 use tracing::warn;
 use uuid::Uuid;
 
-pub use admin_key::AdminKey;
+pub use admin_key::{AdminKey, AdminKeyError};
 
 pub(crate) use gate::Gate;
 use keys::KeyRing;

@@ -3,7 +3,7 @@
 use actix_web::{HttpRequest, HttpResponse, HttpResponseBuilder, http::StatusCode, web};
 use bytes::Bytes;
 use everspan_api_json::{
-    Form, descriptors, input, output, query,
+    DescriptorError, Form, descriptors, input, output, query,
     route::{BodyBinding, HttpRoute, RouteMatch, Routes},
 };
 use everspan_proto::google;
@@ -49,9 +49,10 @@ impl<R: Rpcs> Api<R> {
     ///
     /// # Errors
     /// If the descriptors are invalid, which is a defect of the build.
-    pub(crate) fn new(rpcs: R, body_bytes_max: usize) -> Result<Self, String> {
+    pub(crate) fn new(rpcs: R, body_bytes_max: usize) -> Result<Self, DescriptorError> {
         let pool = descriptors::pool()?;
-        let status = pool.get_message_by_name("google.rpc.Status").ok_or("no google.rpc.Status")?;
+        let status =
+            pool.get_message_by_name("google.rpc.Status").ok_or(DescriptorError::NoStatus)?;
         Ok(Self { routes: Routes::new(&pool)?, status, rpcs, body_bytes_max })
     }
 
@@ -133,20 +134,22 @@ fn encode(
     })?;
     let is_empty = body.iter().all(u8::is_ascii_whitespace);
     let mut message = match &route.body {
-        BodyBinding::Whole if !is_empty => input::read(&route.input, body, form.shorthand)?,
+        BodyBinding::Whole if !is_empty => {
+            input::read(&route.input, body, form.shorthand).map_err(|e| e.to_string())?
+        }
         _ => Vec::new(),
     };
     if let BodyBinding::Field(field) = &route.body
         && !is_empty
     {
-        input::read_field(field, body, form.shorthand, &mut message)?;
+        input::read_field(field, body, form.shorthand, &mut message).map_err(|e| e.to_string())?;
     }
     for (field, text) in fields {
-        query::path(&route.input, field, text, &mut message)?;
+        query::path(&route.input, field, text, &mut message).map_err(|e| e.to_string())?;
     }
     if !matches!(route.body, BodyBinding::Whole) && !parameters.is_empty() {
         let mut rest = DynamicMessage::new(route.input.clone());
-        query::query(&mut rest, parameters, &route.bound())?;
+        query::query(&mut rest, parameters, &route.bound()).map_err(|e| e.to_string())?;
         message.extend(rest.encode_to_vec());
     }
     Ok(message)

@@ -2,7 +2,7 @@
 
 use actix_web::web;
 use bytes::Bytes;
-use everspan_api_json::Form;
+use everspan_api_json::{DescriptorError, Form};
 use everspan_rpcs::{CallerIdentity, Rpcs, Sender};
 use tonic::Status;
 
@@ -31,7 +31,7 @@ impl Transcoder {
     ///
     /// # Errors
     /// If the API's descriptors are invalid, which is a defect of the build.
-    pub fn new() -> Result<Self, String> {
+    pub fn new() -> Result<Self, DescriptorError> {
         Ok(Self(Api::new(EmptyResponder, usize::MAX)?))
     }
 

@@ -76,11 +76,12 @@ pub(super) fn read_history(raw: &[u8]) -> Result<FileHistory, String> {
 
 /// Decodes UTF-8 or UTF-16. JSON begins with an ASCII character, so it needs no byte-order mark.
 fn decode(raw: &[u8]) -> Result<String, String> {
-    match raw {
+    let decoded = match raw {
         [0, 1..0x80, ..] => text::read(&[b"\xfe\xff", raw].concat()),
         [1..0x80, 0, ..] => text::read(&[b"\xff\xfe", raw].concat()),
         _ => text::read(raw),
-    }
+    };
+    decoded.map_err(|e| e.to_string())
 }
 
 /// Finds the events, and the workflow ID beside them.

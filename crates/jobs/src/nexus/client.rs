@@ -241,7 +241,7 @@ impl Outbound {
         let variant = match answer.status().as_u16() {
             200 => {
                 let payload = content::read(answer.headers(), answer.body().clone());
-                let payload = payload.map_err(|e| lasting("INTERNAL", &e))?;
+                let payload = payload.map_err(|e| lasting("INTERNAL", &e.to_string()))?;
                 Variant::SyncSuccess(Sync { payload: Some(payload), links })
             }
             201 => {

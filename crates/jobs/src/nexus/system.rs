@@ -78,7 +78,7 @@ fn read(payload: &Payload) -> Result<Request, String> {
     let unread = |why: String| format!("failed to decode input payload: {why}");
     match encoding.as_str() {
         "binary/protobuf" => Request::decode(&payload.data[..]).map_err(|e| unread(e.to_string())),
-        "json/protobuf" => message_from_json(&payload.data).map_err(unread),
+        "json/protobuf" => message_from_json(&payload.data).map_err(|e| unread(e.to_string())),
         _ => Err(unread(format!("the encoding {encoding:?} is of no message"))),
     }
 }

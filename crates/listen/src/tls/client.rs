@@ -6,7 +6,7 @@ use tokio::net::TcpStream;
 use tokio_rustls::rustls::ClientConfig;
 
 use super::{
-    HTTP2, client_config, connect, connect_grpc,
+    HTTP2, TlsError, client_config, connect, connect_grpc,
     files::{self, CERTIFICATE, KEY, certificates, certified_key},
     trust::Authorities,
 };
@@ -34,7 +34,11 @@ impl ClientTls {
     ///
     /// # Errors
     /// If a file cannot be used, or the machine trusts nobody.
-    pub fn for_grpc(files: &ClientTlsFiles) -> Result<Self, String> {
+    pub fn for_grpc(files: &ClientTlsFiles) -> Result<Self, TlsError> {
+        Self::load(files).map_err(TlsError)
+    }
+
+    fn load(files: &ClientTlsFiles) -> Result<Self, String> {
         let authorities = match &files.authority {
             Some(path) => {
                 let named = certificates(path, &files::read(path, CERTIFICATE)?)?;
@@ -56,8 +60,11 @@ impl ClientTls {
     ///
     /// # Errors
     /// If the machine trusts nobody.
-    pub fn for_http() -> Result<Self, String> {
-        let config = client_config(of_machine()?.for_servers()?, None)?;
+    pub fn for_http() -> Result<Self, TlsError> {
+        let config = || -> Result<ClientConfig, String> {
+            client_config(of_machine()?.for_servers()?, None)
+        };
+        let config = config().map_err(TlsError)?;
         Ok(Self { config: Arc::new(config), is_grpc: false })
     }
 

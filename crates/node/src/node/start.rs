@@ -71,8 +71,9 @@ impl ClientPorts {
         check_addresses(config)?;
         let tls = config.tls.files().map(|files| Tls::read(files, TlsSide::Clients)).transpose();
         let tls = tls.map_err(|reason| Error::Listen(format!("TLS for clients: {reason}")))?;
-        let access = config.auth.access(&config.openid).map_err(Error::Listen)?;
-        let provider = config.openid.provider().map_err(Error::Listen)?;
+        let access =
+            config.auth.access(&config.openid).map_err(|e| Error::Listen(e.to_string()))?;
+        let provider = config.openid.provider().map_err(|e| Error::Listen(e.to_string()))?;
         let address = &config.http.address;
         let http = StartingPort::open(address, tls.as_ref())
             .map_err(|e| Error::Listen(format!("cannot listen on {address} for HTTP: {e}")))?;
@@ -257,9 +258,9 @@ impl StartContext<'_> {
         let started = run_on(&self.threads.grpc, async move {
             let peers = Peers::start(options)?;
             let listening = PeerListener::start(address, peers.clone(), service).await?;
-            Ok::<_, String>((peers, Some(listening)))
+            Ok::<_, everspan_peers::PeersError>((peers, Some(listening)))
         });
-        let (peers, listening) = started.await?.map_err(Error::Listen)?;
+        let (peers, listening) = started.await?.map_err(|e| Error::Listen(e.to_string()))?;
         Ok(Network { peers, listening, founders: config.cluster.node_ids() })
     }
 

@@ -5,6 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use everspan_broker::StartError;
 use everspan_clock::now;
+use everspan_peers::RawAnswer;
 use everspan_types::{Error, Offer, Poller, Result, StartedTask, wire};
 
 use crate::{
@@ -27,8 +28,8 @@ impl Shards {
     ///
     /// # Errors
     /// If the bytes are not a valid request.
-    pub async fn answer(&self, question: Bytes) -> std::result::Result<Bytes, String> {
-        let question: ShardQuestion = wire::from_bytes(&question).map_err(|e| e.to_string())?;
+    pub async fn answer(&self, question: Bytes) -> RawAnswer {
+        let question: ShardQuestion = wire::from_bytes(&question)?;
         Ok(match question {
             ShardQuestion::Start { offer, poller } => self.start_for(offer, poller).await,
             ShardQuestion::StartBy { offer, poller, sdk } => {

@@ -116,8 +116,10 @@ impl Shards {
         let ask = |node| async move {
             if node == me && routes.leader(shard) == me {
                 // The leadership has moved to this node.
-                let answer =
-                    self.answer(wire::to_bytes(question)).await.map_err(Error::internal)?;
+                let answer = self
+                    .answer(wire::to_bytes(question))
+                    .await
+                    .map_err(|e| Error::internal(e.to_string()))?;
                 return wire::from_bytes::<Result<T>>(&answer)
                     .map_err(|e| Error::internal(e.to_string()))?;
             }
