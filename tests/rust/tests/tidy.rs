@@ -394,3 +394,76 @@ fn links_between_documents_lead_somewhere() {
         }
     }
 }
+
+/// The length of `text` up to the first of `ends` outside brackets. The `>` of an arrow is no bracket.
+fn until(text: &str, ends: &[char]) -> usize {
+    let mut depth = 0;
+    for (at, c) in text.char_indices() {
+        match c {
+            '>' if text[..at].ends_with('-') => {}
+            _ if depth == 0 && ends.contains(&c) => return at,
+            '(' | '[' | '<' => depth += 1,
+            ')' | ']' | '>' => depth -= 1,
+            _ => {}
+        }
+    }
+    text.len()
+}
+
+/// True if a type has a `Result` in it whose error is `String`.
+fn has_string_error(kind: &str) -> bool {
+    kind.match_indices("Result<").any(|(at, name)| {
+        let arguments = &kind[at + name.len()..];
+        let error = arguments[until(arguments, &[',', '>'])..].strip_prefix(',');
+        error.is_some_and(|error| error[..until(error, &[',', '>'])].trim() == "String")
+    })
+}
+
+/// Names of the public functions in a source file that return `String` as their error.
+fn with_string_errors(text: &str) -> Vec<&str> {
+    let mut found = Vec::new();
+    for head in ["pub fn ", "pub async fn ", "pub const fn "] {
+        for (at, _) in text.match_indices(head) {
+            let rest = &text[at + head.len()..];
+            let signature = &rest[..until(rest, &['{', ';'])];
+            let parameters = signature.get(until(signature, &['(']) + 1..).unwrap_or_default();
+            let result = &parameters[until(parameters, &[')'])..];
+            if has_string_error(result.split("where").next().unwrap_or_default()) {
+                found.extend(signature.split(['<', '(']).next());
+            }
+        }
+    }
+    found
+}
+
+#[test]
+fn no_public_function_has_a_string_as_its_error() {
+    let mut found = Vec::new();
+    for (name, text) in sources() {
+        let is_source = name.starts_with("crates/") && name.split('/').nth(2) == Some("src");
+        if is_source && name.ends_with(".rs") {
+            found.extend(with_string_errors(&text).iter().map(|one| format!("{name}: {one}")));
+        }
+    }
+    assert!(found.is_empty(), "give these an error type, or make them pub(crate): {found:#?}");
+}
+
+#[test]
+fn a_string_as_an_error_is_found() {
+    for bad in [
+        "pub fn f() -> Result<(), String> {",
+        "pub async fn f(&self) -> std::result::Result<[u8; 32], String> {",
+        "pub fn f<F: Fn(u8) -> u8>(\n    a: F,\n) -> Result<\n    Map<A, B>,\n    String,\n> {",
+        "pub fn f() -> impl Future<Output = Result<(A, B), String>> {",
+    ] {
+        assert_eq!(with_string_errors(bad), ["f"], "{bad}");
+    }
+    for good in [
+        "pub(crate) fn f() -> Result<(), String> {",
+        "pub fn f() -> Result<String, Error> {",
+        "pub fn f() -> Result<Map<String, String>> {",
+        "pub fn f(done: Result<(), String>) {} fn g() -> Result<(), String> {",
+    ] {
+        assert!(with_string_errors(good).is_empty(), "{good}");
+    }
+}
