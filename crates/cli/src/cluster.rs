@@ -45,7 +45,7 @@ async fn command(args: &ClusterArgs) -> Result<(), String> {
         return show(args, &manifest.info, || backup::described(from, &manifest));
     }
     let is_long = matches!(args.command, ClusterCommand::Restore { .. } | ClusterCommand::Drill(_));
-    let mut client = args.node.connect(is_long).await?;
+    let mut client = args.node.connect(is_long).await.map_err(|e| e.to_string())?;
     match &args.command {
         ClusterCommand::Status => {
             let cluster = fetch_cluster(&mut client).await?;

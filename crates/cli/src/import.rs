@@ -33,9 +33,9 @@ pub(crate) fn import(args: &ImportArgs) -> Result<(), String> {
 }
 
 async fn migrate(args: &ImportArgs) -> Result<(), String> {
-    let from = args.from.node("--from")?.access(args.rate).await?;
+    let from = args.from.node("--from")?.access(args.rate).await.map_err(|e| e.to_string())?;
     // Only the old server needs protection from this command.
-    let to = args.to.node("--to")?.access(0).await?;
+    let to = args.to.node("--to")?.access(0).await.map_err(|e| e.to_string())?;
     let every = Remote::new(from.clone(), "");
     let names = match args.namespace.is_empty() {
         true => every.namespaces().await.map_err(|e| e.to_string())?,

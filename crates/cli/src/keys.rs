@@ -62,7 +62,7 @@ pub(crate) fn run(args: &KeysArgs) -> Result<(), String> {
 }
 
 async fn command(args: &KeysArgs) -> Result<(), String> {
-    let mut client = args.node.connect(false).await?;
+    let mut client = args.node.connect(false).await.map_err(|e| e.to_string())?;
     let json = |value: &dyn erased::Json| value.json().map(|text| say(&format!("{text}\n")));
     match &args.command {
         KeysCommand::Create { namespace, role, expires_in, description, .. } => {

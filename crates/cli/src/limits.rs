@@ -85,7 +85,12 @@ pub(crate) fn run(args: &LimitsArgs) -> Result<(), String> {
 }
 
 async fn command(args: &LimitsArgs) -> Result<(), String> {
-    let mut client = args.node.connect(false).await?.max_decoding_message_size(usize::MAX);
+    let mut client = args
+        .node
+        .connect(false)
+        .await
+        .map_err(|e| e.to_string())?
+        .max_decoding_message_size(usize::MAX);
     let request = match &args.command {
         LimitsCommand::List { namespace } => {
             let namespace = namespace.clone().unwrap_or_default();

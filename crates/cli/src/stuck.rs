@@ -38,7 +38,7 @@ pub(crate) fn run(args: &StuckArgs) -> Result<ExitCode, String> {
 }
 
 async fn command(args: &StuckArgs) -> Result<ExitCode, String> {
-    let mut client = args.node.connect(false).await?;
+    let mut client = args.node.connect(false).await.map_err(|e| e.to_string())?;
     let request = ListStuckRequest { namespace: args.namespace.clone() };
     let found = client.list_stuck(request).await.map_err(user_message)?.into_inner();
     if args.json {

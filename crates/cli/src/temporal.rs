@@ -261,7 +261,8 @@ impl ClientArgs {
     }
 
     async fn connect(&self) -> Result<Connection, String> {
-        let connection = self.node.connection(false, KeyUse::TlsOnly);
+        let connection =
+            async { self.node.connection(false, KeyUse::TlsOnly).await.map_err(|e| e.to_string()) };
         within(self.client_connect_timeout, "the connection", connection).await
     }
 

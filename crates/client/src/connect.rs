@@ -11,7 +11,9 @@ use std::{
 use clap::{Args, builder::BoolishValueParser};
 use everspan_admin_api::AdminClient;
 use everspan_import::Access;
-use everspan_listen::{Address, ClientTls, ClientTlsFiles, Stream, TlsFailure, TlsFailureKind};
+use everspan_listen::{
+    Address, AddressError, ClientTls, ClientTlsFiles, Stream, TlsError, TlsFailure, TlsFailureKind,
+};
 use hyper_util::rt::TokioIo;
 use tokio::net::TcpStream;
 use tonic::{
@@ -34,6 +36,26 @@ const ANSWER_MAX: Duration = Duration::from_secs(15);
 const ADDRESS: &str = "127.0.0.1:7233";
 /// Port of a node, if the address has none.
 const PORT: u16 = 7233;
+
+/// Why a command has no connection to a node. The messages are for the user.
+#[derive(Debug, thiserror::Error)]
+pub enum ConnectError {
+    #[error(transparent)]
+    Address(#[from] AddressError),
+    #[error(transparent)]
+    Tls(#[from] TlsError),
+    #[error("the API key has characters that no key has")]
+    InvalidKey,
+    #[error(
+        "{0} does not use TLS, so others could read the API key on its way: set up TLS there, or add --tls=false"
+    )]
+    KeyWithoutTls(Address),
+    #[error("{}", failed(.address, .source))]
+    Unreachable { address: Address, source: transport::Error },
+    /// Holds the address as the user gave it.
+    #[error("{0} closed the connection: it may need TLS")]
+    Closed(String),
+}
 
 /// Whether an API key may go to a server without TLS.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -109,7 +131,7 @@ impl NodeArgs {
     ///
     /// # Errors
     /// The message for the user.
-    pub async fn connect(&self, is_long: bool) -> Result<Client, String> {
+    pub async fn connect(&self, is_long: bool) -> Result<Client, ConnectError> {
         self.connection(is_long, KeyUse::Released).await.map(AdminClient::new)
     }
 
@@ -117,7 +139,11 @@ impl NodeArgs {
     ///
     /// # Errors
     /// The message for the user.
-    pub async fn connection(&self, is_long: bool, key_use: KeyUse) -> Result<Connection, String> {
+    pub async fn connection(
+        &self,
+        is_long: bool,
+        key_use: KeyUse,
+    ) -> Result<Connection, ConnectError> {
         let (channel, key) = self.channel(is_long, key_use).await?;
         Ok(InterceptedService::new(channel, Credentials(key)))
     }
@@ -126,10 +152,10 @@ impl NodeArgs {
     ///
     /// # Errors
     /// The message for the user.
-    pub async fn access(&self, rate: u32) -> Result<Access, String> {
+    pub async fn access(&self, rate: u32) -> Result<Access, ConnectError> {
         let (channel, authorization) = self.channel(true, KeyUse::TlsOnly).await?;
         if hangs_up(&channel).await {
-            return Err(format!("{} closed the connection: it may need TLS", self.address()));
+            return Err(ConnectError::Closed(self.address().to_owned()));
         }
         Ok(Access { address: self.address().to_owned(), channel, authorization, rate })
     }
@@ -139,12 +165,11 @@ impl NodeArgs {
         &self,
         is_long: bool,
         key_use: KeyUse,
-    ) -> Result<(Channel, Option<AsciiMetadataValue>), String> {
-        let address =
-            Address::with_default_port(self.address(), PORT).map_err(|e| e.to_string())?;
+    ) -> Result<(Channel, Option<AsciiMetadataValue>), ConnectError> {
+        let address = Address::with_default_port(self.address(), PORT)?;
         let key = self.api_key.as_deref().filter(|key| !key.is_empty());
         let key = key.map(|key| format!("Bearer {key}").parse::<AsciiMetadataValue>()).transpose();
-        let mut key = key.map_err(|_| "the API key has characters that no key has".to_owned())?;
+        let mut key = key.map_err(|_| ConnectError::InvalidKey)?;
         if let Some(key) = &mut key {
             key.set_sensitive(true);
         }
@@ -160,10 +185,7 @@ impl NodeArgs {
             }
             Err(error) if is_for_key && answers_without_tls(&error) => {
                 if key_use == KeyUse::TlsOnly {
-                    return Err(format!(
-                        "{address} does not use TLS, so others could read the API key on its way: set up TLS there, or \
-                         add --tls=false"
-                    ));
+                    return Err(ConnectError::KeyWithoutTls(address.clone()));
                 }
                 eprintln!(
                     "warning: {address} does not use TLS, so others can read the API key on its way; --tls=false hides \
@@ -173,7 +195,7 @@ impl NodeArgs {
             }
             dialed => dialed,
         };
-        let channel = channel.map_err(|error| failed(&address, &error))?;
+        let channel = channel.map_err(|source| ConnectError::Unreachable { address, source })?;
         Ok((channel, key))
     }
 
@@ -187,10 +209,9 @@ impl NodeArgs {
         tls_ca_path.is_some() || tls_cert_path.is_some() || tls_server_name.is_some()
     }
 
-    fn tls_files(&self) -> Result<ClientTls, String> {
+    fn tls_files(&self) -> Result<ClientTls, TlsError> {
         let identity = self.tls_cert_path.clone().zip(self.tls_key_path.clone());
         ClientTls::for_grpc(&ClientTlsFiles { authority: self.tls_ca_path.clone(), identity })
-            .map_err(|e| e.to_string())
     }
 
     async fn dial(
@@ -274,9 +295,9 @@ fn failed(address: &Address, error: &transport::Error) -> String {
 ///
 /// # Errors
 /// The message for the user.
-pub fn run<T>(command: impl Future<Output = Result<T, String>>) -> Result<T, String> {
+pub fn run<T, E: From<String>>(command: impl Future<Output = Result<T, E>>) -> Result<T, E> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    runtime.map_err(|e| e.to_string())?.block_on(command)
+    runtime.map_err(|e| E::from(e.to_string()))?.block_on(command)
 }
 
 /// Converts a node's error to a message for the user.

@@ -23,7 +23,7 @@ fn warn(line: &str) {
 
 /// Imports the files that the command names.
 pub(super) async fn import(args: &ImportArgs) -> Result<(), String> {
-    let to = args.to.node("--to")?.access(0).await?;
+    let to = args.to.node("--to")?.access(0).await.map_err(|e| e.to_string())?;
     let namespace = args.namespace.first().map_or(NAMESPACE, String::as_str);
     let remote = Remote::new(to, namespace);
     let open = if args.begin { OpenRun::Begin } else { OpenRun::Copy };
@@ -69,7 +69,10 @@ fn files_of(named: &Path) -> std::io::Result<Vec<PathBuf>> {
 /// The message for the user.
 pub(crate) fn export(args: &ExportArgs) -> Result<(), String> {
     connect::run(async {
-        let remote = Remote::new(args.node.access(args.rate).await?, &args.namespace);
+        let remote = Remote::new(
+            args.node.access(args.rate).await.map_err(|e| e.to_string())?,
+            &args.namespace,
+        );
         let Some(workflow_id) = args.workflow_id.clone() else {
             return export_all(&remote, args).await;
         };

@@ -48,7 +48,8 @@ impl NodeClient {
     /// # Errors
     /// The message for the user.
     pub(crate) async fn of(node: u64, args: &NodeArgs) -> Result<Self, String> {
-        let connection = args.connection(true, KeyUse::Released).await?;
+        let connection =
+            args.connection(true, KeyUse::Released).await.map_err(|e| e.to_string())?;
         let api = WorkflowServiceClient::new(connection.clone());
         let api = api.max_decoding_message_size(usize::MAX);
         Ok(Self { node, admin: Client::new(connection), api })
