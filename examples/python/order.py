@@ -11,7 +11,7 @@ from temporalio.envconfig import ClientConfig
 from temporalio.exceptions import ActivityError, ApplicationError, ApplicationErrorCategory
 from temporalio.worker import Worker
 
-TASK_QUEUE = "orders"
+TASK_QUEUE = "saga"
 
 
 @dataclass
@@ -99,7 +99,7 @@ async def main() -> None:
         workflows=[OrderWorkflow],
         activities=[reserve, release, charge, refund, ship],
     ):
-        for order in [Order("order-1", "tea", "Norway"), Order("order-2", "tea", "Atlantis")]:
+        for order in [Order("order-a", "tea", "Norway"), Order("order-b", "tea", "Atlantis")]:
             try:
                 result = await client.execute_workflow(
                     OrderWorkflow.run, order, id=order.id, task_queue=TASK_QUEUE

@@ -19,10 +19,10 @@ EXAMPLES = harness.ROOT / "examples"
 # What each example prints, in this order.
 PRINTED = {
     "order": [
-        "order-1: shipped to Norway",
-        "order-2: charged the card",
-        "order-2: refunded the card",
-        "order-2: released tea",
+        "order-a: shipped to Norway",
+        "order-b: charged the card",
+        "order-b: refunded the card",
+        "order-b: released tea",
         "nobody ships to Atlantis",
     ],
     "approval": ["Refused", "Refused", "a trip to Oslo: approved"],

@@ -16,7 +16,7 @@ import (
 	"everspan/examples/program"
 )
 
-const taskQueue = "orders"
+const taskQueue = "saga"
 
 type Order struct{ ID, Item, Country string }
 
@@ -99,7 +99,7 @@ func register(worker worker.Registry) {
 
 func main() {
 	program.Run(taskQueue, register, func(ctx context.Context, c client.Client) error {
-		for _, order := range []Order{{"order-1", "tea", "Norway"}, {"order-2", "tea", "Atlantis"}} {
+		for _, order := range []Order{{"order-a", "tea", "Norway"}, {"order-b", "tea", "Atlantis"}} {
 			options := client.StartWorkflowOptions{ID: order.ID, TaskQueue: taskQueue}
 			run, err := c.ExecuteWorkflow(ctx, options, OrderWorkflow, order)
 			if err != nil {

@@ -5,10 +5,10 @@ import { runWithWorker } from '../worker';
 import * as activities from './activities';
 import { orderWorkflow } from './workflows';
 
-const taskQueue = 'orders';
+const taskQueue = 'saga';
 const orders: activities.Order[] = [
-  { id: 'order-1', item: 'tea', country: 'Norway' },
-  { id: 'order-2', item: 'tea', country: 'Atlantis' },
+  { id: 'order-a', item: 'tea', country: 'Norway' },
+  { id: 'order-b', item: 'tea', country: 'Atlantis' },
 ];
 
 runWithWorker(taskQueue, activities, async (client) => {

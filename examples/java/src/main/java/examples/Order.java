@@ -15,7 +15,7 @@ import java.util.List;
 
 /** An order of three steps. If one fails for good, those before it are undone. */
 public record Order(String id, String item, String country) {
-  private static final String TASK_QUEUE = "orders";
+  private static final String TASK_QUEUE = "saga";
 
   /**
    * Activities call the outside. One that throws is tried again, so it may run twice: give the
@@ -115,7 +115,7 @@ public record Order(String id, String item, String country) {
         client -> {
           for (Order order :
               List.of(
-                  new Order("order-1", "tea", "Norway"), new Order("order-2", "tea", "Atlantis"))) {
+                  new Order("order-a", "tea", "Norway"), new Order("order-b", "tea", "Atlantis"))) {
             WorkflowOptions options =
                 WorkflowOptions.newBuilder()
                     .setWorkflowId(order.id)
