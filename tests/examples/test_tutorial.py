@@ -28,8 +28,6 @@ BLOCK = re.compile(r"(.*?)^```(\w*)\n(.*?)^```$", re.DOTALL | re.MULTILINE)
 REPEATABLE = ("python client.py status ", "everspan stuck")
 # The exit code of `everspan stuck` if something is.
 STUCK = 3
-# The Python SDK may crash the process while Python ends, after the program did everything.
-CRASH_AT_END = (-signal.SIGABRT, -signal.SIGSEGV)
 TIMEOUT = 60
 
 
@@ -113,7 +111,7 @@ class Terminals:
             text=True,
             timeout=TIMEOUT,
         )
-        assert done.returncode in {0, STUCK, *CRASH_AT_END}, f"{command} failed:\n{done.stderr}"
+        assert done.returncode in {0, STUCK}, f"{command} failed:\n{done.stderr}"
         return done.stdout
 
     def start_worker(self, command: str) -> None:
