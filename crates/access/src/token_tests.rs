@@ -356,12 +356,12 @@ fn an_id_token_answers_one_sign_in() {
         assert_eq!(check(&change), reason);
     }
     for (change, by) in [(json!({ "exp": NOW - 90.0 }), 90), (json!({ "nbf": NOW + 40.0 }), 40)] {
-        let said = check(&change);
+        let message = check(&change);
         assert!(
-            said.contains(&format!(
+            message.contains(&format!(
                 "the clocks of this server and of the provider differ by {by} s"
             )),
-            "{said}"
+            "{message}"
         );
     }
 }
@@ -404,9 +404,9 @@ fn permissions_are_found_where_providers_put_them() {
         (json!({ "a": "read" }), "is neither a list nor a text"),
         (json!(["reader"]), "has no permission such as"),
     ] {
-        let (found, said) =
+        let (found, message) =
             check("permissions", &json!({ "sub": "me", "permissions": permissions }));
-        assert!(found.is_empty() && said.contains(why), "{said}");
+        assert!(found.is_empty() && message.contains(why), "{message}");
     }
 }
 

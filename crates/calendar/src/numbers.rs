@@ -43,10 +43,10 @@ mod tests {
         assert_eq!(parse_with_days("1d"), go("24h"));
         assert_eq!(parse_with_days("1.5d2h"), go("38h"));
         assert_eq!(parse_with_days(".5d"), go("12h"));
-        let said = |text| parse_with_days(text).unwrap_err().to_string();
-        assert_eq!(said("5"), r#"time: missing unit in duration "5""#);
-        assert_eq!(said("5x"), r#"time: unknown unit "x" in duration "5x""#);
-        assert_eq!(said("x"), r#"time: invalid duration "x""#);
+        let message = |text| parse_with_days(text).unwrap_err().to_string();
+        assert_eq!(message("5"), r#"time: missing unit in duration "5""#);
+        assert_eq!(message("5x"), r#"time: unknown unit "x" in duration "5x""#);
+        assert_eq!(message("x"), r#"time: invalid duration "x""#);
         assert_eq!(integer("x").unwrap_err(), r#"strconv.Atoi: parsing "x": invalid syntax"#);
     }
 }

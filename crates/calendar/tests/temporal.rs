@@ -61,25 +61,25 @@ enum Question {
 #[test]
 fn as_the_temporal_server() {
     let (mut refused, mut compared, mut wrong) = (0, 0, Vec::new());
-    let mut asked = Question::Nothing;
+    let mut question = Question::Nothing;
     for line in include_str!("temporal.txt").lines().filter(|line| !line.starts_with('#')) {
         if let Some(bytes) = line.strip_prefix('=') {
-            asked = Question::Spec(spec(bytes));
+            question = Question::Spec(spec(bytes));
             continue;
         }
         if let Some(cron) = line.strip_prefix('?') {
-            asked = Question::Cron(Cron::parse(cron).unwrap());
+            question = Question::Cron(Cron::parse(cron).unwrap());
             continue;
         }
-        if let (Some(words), Question::Spec(spec)) = (line.strip_prefix('!'), &asked) {
-            let said = Spec::compile(spec).map(drop).map_err(|e| e.to_string());
-            if said != Err(words.to_owned()) {
-                wrong.push(format!("{spec:?}: {said:?}, not {words:?}"));
+        if let (Some(words), Question::Spec(spec)) = (line.strip_prefix('!'), &question) {
+            let message = Spec::compile(spec).map(drop).map_err(|e| e.to_string());
+            if message != Err(words.to_owned()) {
+                wrong.push(format!("{spec:?}: {message:?}, not {words:?}"));
             }
             refused += 1;
             continue;
         }
-        if let (Some(bytes), Question::Spec(given)) = (line.strip_prefix('~'), &asked) {
+        if let (Some(bytes), Question::Spec(given)) = (line.strip_prefix('~'), &question) {
             match Spec::compile(given) {
                 Ok(compiled) => {
                     let mut canonical = compiled.canonical().clone();
@@ -88,24 +88,24 @@ fn as_the_temporal_server() {
                     if canonical != expected {
                         wrong.push(format!("{canonical:?}, not {expected:?}"));
                     }
-                    asked = Question::Compiled(Box::new(compiled));
+                    question = Question::Compiled(Box::new(compiled));
                 }
                 Err(error) => {
                     wrong.push(format!("{given:?}: {error}"));
-                    asked = Question::Nothing;
+                    question = Question::Nothing;
                 }
             }
             continue;
         }
         let words: Vec<&str> = line.split(' ').collect();
-        let answer = match &asked {
+        let answer = match &question {
             Question::Compiled(spec) => spec_answer(spec, number(words[0])),
             Question::Cron(cron) => cron_answer(cron, number(words[0]), number(words[1])),
             _ => continue,
         };
         compared += 1;
         if answer != line && !ONLY_THE_SECOND.contains(&line) {
-            let what = match &asked {
+            let what = match &question {
                 Question::Compiled(spec) => format!("{:?}", spec.canonical()),
                 Question::Cron(cron) => format!("{cron:?}"),
                 _ => continue,

@@ -96,13 +96,13 @@ impl ProviderTokens {
             return serde_json::from_slice(body)
                 .map_err(|e| SignInError::Unavailable(format!("its tokens cannot be read: {e}")));
         }
-        let said: OAuthError = serde_json::from_slice(body).unwrap_or_default();
-        Err(match said.error.as_str() {
+        let reported: OAuthError = serde_json::from_slice(body).unwrap_or_default();
+        Err(match reported.error.as_str() {
             "" if status >= 500 || status == 429 => {
                 SignInError::Unavailable(format!("it answers with the status {status}"))
             }
             "" => SignInError::Settings(format!("it answers with the status {status}")),
-            error => refusal(error, &said.error_description),
+            error => refusal(error, &reported.error_description),
         })
     }
 }
@@ -123,7 +123,7 @@ mod tests {
 
     #[test]
     fn refusals_say_what_is_wrong() {
-        let said = |error: &str, description: &str| {
+        let reported = |error: &str, description: &str| {
             let answer = CodeAnswer {
                 error: error.into(),
                 error_description: description.into(),
@@ -132,12 +132,14 @@ mod tests {
             answer.code("").map_or_else(|error| error.to_string(), str::to_owned)
         };
         assert_eq!(
-            said("access_denied", "The user denied the request."),
+            reported("access_denied", "The user denied the request."),
             "The identity provider did not let you in: you, or its rules, said no (The user denied the request)."
         );
-        assert!(said("invalid_scope", "").contains("see openid.scopes (invalid_scope)"));
-        assert!(said("server_error", "").starts_with("The identity provider cannot be reached"));
-        assert!(said("access_denied", &"x".repeat(5_000)).len() < 500);
+        assert!(reported("invalid_scope", "").contains("see openid.scopes (invalid_scope)"));
+        assert!(
+            reported("server_error", "").starts_with("The identity provider cannot be reached")
+        );
+        assert!(reported("access_denied", &"x".repeat(5_000)).len() < 500);
         let token = |status, body: &str| {
             ProviderTokens::read(status, body.as_bytes()).map_err(|error| error.to_string())
         };

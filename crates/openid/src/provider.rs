@@ -32,9 +32,9 @@ const ANSWER_MAX: Duration = Duration::from_secs(10);
 /// Largest answer, in bytes.
 const ANSWER_BYTES_MAX: usize = 1 << 20;
 /// How long the provider's addresses count.
-const DISCOVERY_KEPT: Duration = Duration::from_secs(600);
+const DISCOVERY_TTL: Duration = Duration::from_secs(600);
 /// How long a failure to get them counts, so that readers do not wait for one another.
-const FAILURE_KEPT: Duration = Duration::from_secs(2);
+const FAILURE_TTL: Duration = Duration::from_secs(2);
 /// Most questions at a time. Anybody can cause one.
 const QUESTIONS_MAX: usize = 100;
 /// The scope that makes a request one of OpenID Connect.
@@ -61,7 +61,7 @@ struct ProviderState {
     places: Semaphore,
     renewals: Renewals,
     /// Latest fault of the settings or the connection. It is logged once.
-    trouble: Mutex<String>,
+    last_error: Mutex<String>,
 }
 
 /// What the provider said of itself, and when.
@@ -88,7 +88,7 @@ impl IdentityProvider {
             discovery: AsyncMutex::default(),
             places: Semaphore::new(QUESTIONS_MAX),
             renewals: Renewals::default(),
-            trouble: Mutex::default(),
+            last_error: Mutex::default(),
         }))
     }
 
@@ -165,8 +165,8 @@ impl IdentityProvider {
     async fn discovery(&self) -> Result<Discovery, SignInError> {
         let mut known = self.0.discovery.lock().await;
         if let Some(Found { at, discovery }) = &*known {
-            let kept = if discovery.is_ok() { DISCOVERY_KEPT } else { FAILURE_KEPT };
-            if at.elapsed() < kept {
+            let ttl = if discovery.is_ok() { DISCOVERY_TTL } else { FAILURE_TTL };
+            if at.elapsed() < ttl {
                 return discovery.clone();
             }
         }
@@ -178,7 +178,7 @@ impl IdentityProvider {
             Discovery::read(&document, issuer).map_err(SignInError::Settings)
         };
         let mut discovery = read.await;
-        self.log_trouble(&discovery);
+        self.log_error_once(&discovery);
         if let (Err(_), Some(Found { discovery: Ok(former), .. })) = (&discovery, &*known) {
             discovery = Ok(former.clone());
         }
@@ -194,7 +194,7 @@ impl IdentityProvider {
     ) -> Result<ProviderTokens, SignInError> {
         let _place = self.0.places.try_acquire().map_err(|_| SignInError::Busy)?;
         let answer = self.send_token_request(found, fields).await;
-        self.log_trouble(&answer);
+        self.log_error_once(&answer);
         answer
     }
 
@@ -228,16 +228,16 @@ impl IdentityProvider {
     }
 
     /// Logs what an operator has to mend, once.
-    fn log_trouble<T>(&self, outcome: &Result<T, SignInError>) {
-        let mut trouble = self.0.trouble.lock().unwrap_or_else(PoisonError::into_inner);
+    fn log_error_once<T>(&self, outcome: &Result<T, SignInError>) {
+        let mut last_error = self.0.last_error.lock().unwrap_or_else(PoisonError::into_inner);
         match outcome {
-            Ok(_) => trouble.clear(),
+            Ok(_) => last_error.clear(),
             Err(SignInError::Unavailable(reason) | SignInError::Settings(reason))
-                if *trouble != *reason =>
+                if *last_error != *reason =>
             {
                 let issuer = self.0.options.issuer.as_str();
                 warn!(issuer, reason, "nobody can sign in with the identity provider");
-                trouble.clone_from(reason);
+                last_error.clone_from(reason);
             }
             Err(_) => {}
         }

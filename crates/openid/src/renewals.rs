@@ -15,9 +15,9 @@ use tokio::{sync::OnceCell, time::Instant};
 use crate::{ProviderTokens, SignInError};
 
 /// How long an answer counts.
-const KEPT: Duration = Duration::from_secs(30);
+const TTL: Duration = Duration::from_secs(30);
 /// Most answers that are kept. Others are renewed alone.
-const KEPT_MAX: usize = 10_000;
+const CACHED_MAX: usize = 10_000;
 
 /// Answers by the hash of their refresh token, with the time of the first question.
 #[derive(Debug, Default)]
@@ -35,13 +35,13 @@ pub fn renewal_hash(token: &str) -> u32 {
 impl Renewals {
     fn answer(&self, token: &str) -> RenewalAnswer {
         let now = Instant::now();
-        let mut kept = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        kept.retain(|_, (since, _)| now.duration_since(*since) < KEPT);
-        if kept.len() >= KEPT_MAX {
+        let mut cached = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        cached.retain(|_, (since, _)| now.duration_since(*since) < TTL);
+        if cached.len() >= CACHED_MAX {
             return RenewalAnswer::default();
         }
         let key = digest(&SHA256, token.as_bytes()).as_ref().to_vec();
-        kept.entry(key).or_insert_with(|| (now, RenewalAnswer::default())).1.clone()
+        cached.entry(key).or_insert_with(|| (now, RenewalAnswer::default())).1.clone()
     }
 
     /// Renews a token once for all callers that ask for it at the same time. Forgets a failure.
@@ -62,12 +62,12 @@ mod tests {
 
     #[tokio::test]
     async fn tabs_share_a_renewal() {
-        let (renewals, asked) = (Renewals::default(), AtomicU32::new(0));
+        let (renewals, requests) = (Renewals::default(), AtomicU32::new(0));
         let renew = async |token: &str, is_there: bool| {
             renewals
                 .once(token, async {
                     tokio::task::yield_now().await;
-                    let n = asked.fetch_add(1, Ordering::Relaxed);
+                    let n = requests.fetch_add(1, Ordering::Relaxed);
                     let access = Some(n.to_string());
                     let tokens = ProviderTokens { identity: None, access, refresh: None };
                     is_there.then_some(tokens).ok_or(SignInError::Busy)
@@ -78,6 +78,6 @@ mod tests {
         let (first, second) = tokio::join!(renew("a", true), renew("a", true));
         assert!(first.is_ok() && first == second);
         assert_ne!(renew("b", true).await, first);
-        assert_eq!(asked.into_inner(), 3);
+        assert_eq!(requests.into_inner(), 3);
     }
 }

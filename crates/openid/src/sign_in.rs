@@ -138,8 +138,8 @@ mod tests {
             &["openid".into(), "offline_access".into()],
             &[("audience".into(), "temporal & more".into())],
         );
-        let asked: HashMap<_, _> = url.query_pairs().into_owned().collect();
-        let text = |name: &str| asked[name].as_str();
+        let parameters: HashMap<_, _> = url.query_pairs().into_owned().collect();
+        let text = |name: &str| parameters[name].as_str();
         assert_eq!((text("tenant"), text("audience")), ("a", "temporal & more"));
         assert_eq!((text("response_type"), text("client_id")), ("code", "page"));
         assert_eq!(text("redirect_uri"), "https://here.test/x/ui/sign-in-callback");

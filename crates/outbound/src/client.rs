@@ -264,17 +264,17 @@ mod tests {
     async fn server(answer: &'static str) -> (u16, tokio::sync::mpsc::Receiver<String>) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = listener.local_addr().unwrap().port();
-        let (tell, told) = tokio::sync::mpsc::channel(8);
+        let (sender, requests) = tokio::sync::mpsc::channel(8);
         tokio::spawn(async move {
             while let Ok((mut stream, _)) = listener.accept().await {
                 let mut request = vec![0; 4_096];
                 let length = stream.read(&mut request).await.unwrap();
                 stream.write_all(answer.as_bytes()).await.unwrap();
                 let text = String::from_utf8_lossy(&request[..length]).into_owned();
-                tell.send(text).await.unwrap();
+                sender.send(text).await.unwrap();
             }
         });
-        (port, told)
+        (port, requests)
     }
 
     fn client(rule: &str) -> HttpClient {
@@ -294,37 +294,39 @@ mod tests {
 
     #[tokio::test]
     async fn a_request_and_its_answer() {
-        let (port, mut told) =
+        let (port, mut requests) =
             server("HTTP/1.1 404 Not Found\r\ncontent-length: 2\r\nconnection: close\r\n\r\nno")
                 .await;
         let client = client("http://127.0.0.1:*");
         let answer = post(&client, &format!("http://me:secret@127.0.0.1:{port}/a?b#c"), 2).await;
         let answer = answer.unwrap();
         assert_eq!((answer.status().as_u16(), &answer.body()[..]), (404, &b"no"[..]));
-        let asked = told.recv().await.unwrap();
-        assert!(asked.starts_with("POST /a?b HTTP/1.1\r\n"), "{asked}");
-        assert!(asked.contains("a: b\r\n") && asked.contains(&format!("host: 127.0.0.1:{port}")));
-        assert!(asked.contains("authorization: Basic bWU6c2VjcmV0\r\n"), "{asked}");
+        let received = requests.recv().await.unwrap();
+        assert!(received.starts_with("POST /a?b HTTP/1.1\r\n"), "{received}");
+        assert!(
+            received.contains("a: b\r\n") && received.contains(&format!("host: 127.0.0.1:{port}"))
+        );
+        assert!(received.contains("authorization: Basic bWU6c2VjcmV0\r\n"), "{received}");
         let url = format!("http://127.0.0.1:{port}");
         assert_eq!(post(&client, &url, 1).await.unwrap_err(), Error::TooLarge);
     }
 
     #[tokio::test]
     async fn a_redirect_is_an_answer() {
-        let (port, mut told) = server(
+        let (port, mut requests) = server(
             "HTTP/1.1 307 Temporary Redirect\r\nlocation: /b\r\ncontent-length: 2\r\n\r\nno",
         )
         .await;
         let url = format!("http://127.0.0.1:{port}/a");
         let answer = post(&client("http://127.0.0.1:*"), &url, 100).await.unwrap();
         assert_eq!(answer.status(), 307);
-        assert!(told.recv().await.unwrap().starts_with("POST /a "));
-        assert!(told.try_recv().is_err(), "nothing else was asked for");
+        assert!(requests.recv().await.unwrap().starts_with("POST /a "));
+        assert!(requests.try_recv().is_err(), "nothing else was asked for");
     }
 
     #[tokio::test]
     async fn nothing_is_sent_where_the_settings_do_not_allow_it() {
-        let (port, mut told) = server("HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n").await;
+        let (port, mut requests) = server("HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n").await;
         for (rule, url) in [
             ("http://*", format!("http://127.0.0.1:{port}")),
             ("127.0.0.1:*", format!("http://127.0.0.1:{port}")),
@@ -337,6 +339,6 @@ mod tests {
         let by_name = post(&client("http://*"), &format!("http://localhost:{port}"), 100).await;
         let Err(Error::Failed(why)) = by_name else { panic!("{by_name:?}") };
         assert!(why.contains("is not a public address"), "{why}");
-        assert!(told.try_recv().is_err());
+        assert!(requests.try_recv().is_err());
     }
 }

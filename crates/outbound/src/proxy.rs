@@ -82,7 +82,7 @@ mod tests {
     async fn only_other_machines_are_reached_through_a_proxy() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
-        let asked = tokio::spawn(async move {
+        let received = tokio::spawn(async move {
             let (mut stream, _) = listener.accept().await.unwrap();
             let mut request = [0; 1_024];
             let length = stream.read(&mut request).await.unwrap();
@@ -95,8 +95,8 @@ mod tests {
             assert!(proxies.connect(&target(url)).await.is_none(), "{url}");
         }
         proxies.connect(&target("https://a.test")).await.unwrap().unwrap();
-        let asked = asked.await.unwrap();
-        assert!(asked.starts_with("CONNECT a.test:443 HTTP/1.1\r\n"), "{asked}");
-        assert!(asked.contains("Proxy-Authorization: Basic bWU6c2VjcmV0\r\n"), "{asked}");
+        let received = received.await.unwrap();
+        assert!(received.starts_with("CONNECT a.test:443 HTTP/1.1\r\n"), "{received}");
+        assert!(received.contains("Proxy-Authorization: Basic bWU6c2VjcmV0\r\n"), "{received}");
     }
 }

@@ -25,14 +25,14 @@ fn everspan(arguments: &[&str]) -> Command {
 
 /// Checks that the process ended with this exit code and a message with these words.
 fn refused(output: &Output, code: i32, words: &[&str]) {
-    let said = String::from_utf8_lossy(&output.stderr);
-    assert_eq!(output.status.code(), Some(code), "{said}");
+    let printed = String::from_utf8_lossy(&output.stderr);
+    assert_eq!(output.status.code(), Some(code), "{printed}");
     assert!(output.stdout.is_empty(), "{output:?}");
     for word in words {
-        assert!(said.contains(word), "no {word:?} in: {said}");
+        assert!(printed.contains(word), "no {word:?} in: {printed}");
     }
     for word in ["panicked", "backtrace", "RUST_BACKTRACE"] {
-        assert!(!said.contains(word), "{said}");
+        assert!(!printed.contains(word), "{printed}");
     }
 }
 
@@ -47,8 +47,8 @@ fn dev(dir: &Path, more: &[&str]) -> Output {
 fn version() {
     let output = everspan(&["--version"]).output().unwrap();
     assert!(output.status.success());
-    let said = String::from_utf8(output.stdout).unwrap();
-    assert_eq!(said, format!("everspan {}\n", env!("CARGO_PKG_VERSION")));
+    let printed = String::from_utf8(output.stdout).unwrap();
+    assert_eq!(printed, format!("everspan {}\n", env!("CARGO_PKG_VERSION")));
 }
 
 #[test]

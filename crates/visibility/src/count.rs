@@ -21,7 +21,7 @@ use crate::{
 };
 
 /// Index rows that are counted in the time of a look at a record.
-const ROWS_PER_LOOK: usize = 8;
+const ROWS_PER_READ: usize = 8;
 /// Conditions that are checked in the time that an index row takes.
 const TESTS_PER_ROW: usize = 8;
 
@@ -109,14 +109,14 @@ impl CountCursor {
     }
 }
 
-/// Adds to a count from a position on, and reads about `looks` index rows, or fewer records. Returns where to continue
+/// Adds to a count from a position on, and reads about `reads` index rows, or fewer records. Returns where to continue
 /// if that was not enough. Runs that close between two parts may count twice.
 ///
 /// # Errors
 /// If rows are unreadable.
 pub fn count_part(
     search: Search<'_>,
-    (from, mut looks): (CountCursor, usize),
+    (from, mut reads): (CountCursor, usize),
     counts: &mut Counts,
 ) -> Result<Option<CountCursor>> {
     // The extra index may become complete between two parts. The position would mean something else with it.
@@ -124,7 +124,7 @@ pub fn count_part(
     let (search, has_extra) = (Search { extra_prefix, ..search }, extra_prefix.is_some());
     let query = search.query;
     let Some(indexes) = counted_indexes(search)? else {
-        let from = (from.position, (looks / ROWS_PER_LOOK).max(1));
+        let from = (from.position, (reads / ROWS_PER_READ).max(1));
         let end = walk(search, from, CHUNK, |record| {
             *counts.entry(query.group_of(&record)).or_default() += 1;
             true
@@ -133,7 +133,7 @@ pub fn count_part(
     };
     // Rows of these queries tell the status and the start of their run. Those of other queries all match.
     let is_checked = query.is_about_start();
-    let looks_per_row = 1 + query.tests().len() / TESTS_PER_ROW;
+    let reads_per_row = 1 + query.tests().len() / TESTS_PER_ROW;
     let mut sample = Record::default();
     for CountedIndex { number, mut stream, status } in indexes {
         let mut next = match number.cmp(&from.index) {
@@ -151,8 +151,8 @@ pub fn count_part(
             {
                 *counts.entry(query.group_of(&sample)).or_default() += 1;
             }
-            looks = looks.saturating_sub(looks_per_row);
-            if looks == 0 {
+            reads = reads.saturating_sub(reads_per_row);
+            if reads == 0 {
                 let position = Some(Cursor(sort)).into();
                 return Ok(Some(CountCursor { index: number, position, has_extra }));
             }

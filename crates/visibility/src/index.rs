@@ -28,7 +28,7 @@ const CHUNK_BYTES: usize = 1 << 20;
 /// Most index rows that are sorted in memory. If values with a prefix have more, the query does without them.
 const PREFIX_ROWS_MAX: usize = 16_384;
 /// Steps in the index that take as long as a look at a record.
-const STEPS_PER_LOOK: usize = 8;
+const STEPS_PER_READ: usize = 8;
 /// Steps in the index that take as long as reading the state of a run.
 const STEPS_PER_RUN: usize = 24;
 /// Conditions that are checked in the time of a step in the index.
@@ -415,22 +415,22 @@ fn sets_of<'a>(
 fn steps_per_record(query: &Query) -> impl Fn(&Record) -> usize {
     let tests = query.tests();
     let texts = tests.iter().filter(|test| test.field.kind() == AttributeType::Text).count();
-    let fixed = STEPS_PER_LOOK + tests.len() / TESTS_PER_STEP;
+    let fixed = STEPS_PER_READ + tests.len() / TESTS_PER_STEP;
     move |record| {
         if texts == 0 { fixed } else { fixed + texts * record.size() / TEXT_BYTES_PER_STEP }
     }
 }
 
-/// Visits matching records in order until `visit` returns false, or until the search has looked at about `looks`
+/// Visits matching records in order until `visit` returns false, or until the search has looked at about `reads`
 /// records. In the second case, returns where to continue.
 pub(crate) fn walk(
     search: Search<'_>,
-    (mut position, looks): (SearchPosition, usize),
+    (mut position, reads): (SearchPosition, usize),
     wanted: usize,
     mut visit: impl FnMut(Record) -> bool,
 ) -> Result<Option<SearchPosition>> {
     let Search { rows, prefix, namespace, query, .. } = search;
-    let (plan, names_queues, look_steps) =
+    let (plan, names_queues, read_steps) =
         (search.plan(), query.names_queues(), steps_per_record(query));
     let primary = rows::primary(prefix, namespace);
     let mut sets = sets_of(search, &plan, wanted, &mut position)?;
@@ -439,7 +439,7 @@ pub(crate) fn walk(
         let chunk = wanted.clamp(CHUNK_MIN, CHUNK_FIRST);
         sets.push(Merged::new(vec![Stream::new(rows, primary.clone(), plan.window, chunk)]));
     }
-    let mut steps = looks.saturating_mul(STEPS_PER_LOOK);
+    let mut steps = reads.saturating_mul(STEPS_PER_READ);
     let Some(mut from) = position.next() else { return Ok(None) };
     loop {
         let sort = match meet(&mut sets, from, &mut steps)? {
@@ -469,12 +469,12 @@ pub(crate) fn walk(
                 true => query.matches_waiting(&record, &queues),
                 false => query.matches(&record),
             };
-            steps = steps.saturating_sub(look_steps(&record));
+            steps = steps.saturating_sub(read_steps(&record));
             if is_match && !visit(record) {
                 return Ok(None);
             }
         } else {
-            steps = steps.saturating_sub(if has_records { STEPS_PER_LOOK } else { 1 });
+            steps = steps.saturating_sub(if has_records { STEPS_PER_READ } else { 1 });
         }
         if steps == 0 {
             position.after = Some(Cursor(sort));

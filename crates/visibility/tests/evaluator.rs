@@ -442,8 +442,8 @@ fn a_run_that_closes_between_two_parts_hides_no_other() {
     cluster.apply(vec![(number(9), Some(open(9)))]);
     let query = Query::everything();
     let mut found = Vec::new();
-    let mut part = |cluster: &Cluster, from: SearchPosition, looks| {
-        list_part(search(&cluster.shards[0], &query), (from, looks), 2, &mut found).unwrap()
+    let mut part = |cluster: &Cluster, from: SearchPosition, reads| {
+        list_part(search(&cluster.shards[0], &query), (from, reads), 2, &mut found).unwrap()
     };
     let next = part(&cluster, SearchPosition::default(), 1).unwrap();
     cluster.apply(vec![(number(9), Some(closed(9, 99)))]);

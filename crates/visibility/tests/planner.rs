@@ -294,22 +294,22 @@ proptest! {
         records in records(60),
         filter in filter(),
         limit in 1usize..9,
-        looks in prop::collection::vec(1usize..9, 1..4),
+        reads in prop::collection::vec(1usize..9, 1..4),
     ) {
         let query = parse(&filter);
-        let tables: Vec<_> = records.chunks(60 / looks.len()).map(Table::of).collect();
-        let ask = |shard: usize, after: Option<_>| {
+        let tables: Vec<_> = records.chunks(60 / reads.len()).map(Table::of).collect();
+        let request = |shard: usize, after: Option<_>| {
             let (search, mut found) = (search(&tables[shard], &query), Vec::new());
-            match list_part(search, (after.into(), looks[shard]), limit, &mut found).unwrap() {
+            match list_part(search, (after.into(), reads[shard]), limit, &mut found).unwrap() {
                 Some(position) => page_until(found, limit, &position),
                 None => page_of(found, limit),
             }
         };
         let (mut all, mut after) = (Vec::new(), None);
         loop {
-            let mut pages: Vec<_> = (0..tables.len()).map(|shard| ask(shard, after)).collect();
+            let mut pages: Vec<_> = (0..tables.len()).map(|shard| request(shard, after)).collect();
             while let Some(shard) = lagging_pages(&pages).pop() {
-                pages[shard] = ask(shard, pages[shard].next);
+                pages[shard] = request(shard, pages[shard].next);
             }
             let page = merge_pages(pages, limit);
             prop_assert!(!page.records.is_empty() || page.next.is_none(), "{}", filter);

@@ -160,16 +160,16 @@ mod tests {
     #[test]
     fn what_a_start_is_refused_with() {
         let now = Time::from_millis(1_790_000_000_000);
-        let said = |text| validate(text, now).map_err(|e| e.to_string());
-        assert_eq!(said(""), Ok(()));
-        assert_eq!(said("CRON_TZ=Asia/Tokyo 0 9 * * MON-FRI"), Ok(()));
+        let message = |text| validate(text, now).map_err(|e| e.to_string());
+        assert_eq!(message(""), Ok(()));
+        assert_eq!(message("CRON_TZ=Asia/Tokyo 0 9 * * MON-FRI"), Ok(()));
         for text in ["nonsense", "* * * *", "60 * * * *", "TZ=Mars/Base * * * * *", "TZ=UTC", "@x"]
         {
-            assert_eq!(said(text), Err("invalid CronSchedule.".into()), "{text}");
+            assert_eq!(message(text), Err("invalid CronSchedule.".into()), "{text}");
         }
         let never = "invalid CronSchedule, no time can be found to satisfy the schedule";
         for text in ["0 0 30 2 *", ", * * * *", "* , * * *", "* * , * *", "* * * , *"] {
-            assert_eq!(said(text), Err(never.into()), "{text}");
+            assert_eq!(message(text), Err(never.into()), "{text}");
         }
     }
 
