@@ -26,7 +26,7 @@ use everspan_gateway::Frontend;
 use everspan_meta::{Member, MemberState};
 use everspan_placement::{Placement, leaders};
 use everspan_replication::Votes;
-use everspan_shard::{ReplicaStanding, ShardLoad};
+use everspan_shard::{ReplicaStatus, ShardLoad};
 use everspan_types::{Limits, ShardId, SlotMove, Slots};
 use tonic::{Request, Response, Status, Streaming};
 
@@ -83,19 +83,15 @@ impl AdminService {
         found.ok_or_else(|| Status::not_found(format!("there is no shard {shard}")))
     }
 
-    fn nodes(
-        &self,
-        standings: &BTreeMap<u64, Vec<ReplicaStanding>>,
-        meta_votes: &Votes,
-    ) -> Vec<Node> {
+    fn nodes(&self, statuses: &BTreeMap<u64, Vec<ReplicaStatus>>, meta_votes: &Votes) -> Vec<Node> {
         let Placement { meta, peers, founders, .. } = &self.placement;
         let (snapshot, view) = (meta.snapshot(), peers.view());
-        let (others, me, silences) = (peers.standings(), peers.standing(), peers.silences());
+        let (others, me, silences) = (peers.statuses(), peers.status(), peers.silences());
         let node = |(id, state): (u64, MemberState)| {
-            let own = standings.get(&id).map_or(&[][..], Vec::as_slice);
+            let own = statuses.get(&id).map_or(&[][..], Vec::as_slice);
             let count = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
-            let says = if id == peers.me() { Some(&me) } else { others.get(&id) };
-            let usage = says.and_then(|says| says.usage);
+            let status = if id == peers.me() { Some(&me) } else { others.get(&id) };
+            let usage = status.and_then(|status| status.usage);
             Node {
                 id,
                 address: snapshot.members.get(&id).map(|m| m.address.clone()).unwrap_or_default(),
@@ -110,10 +106,10 @@ impl AdminService {
                 leads: count(own.iter().filter(|s| s.leader == id).count()),
                 is_meta_voter: meta_votes.has(id),
                 zone: snapshot.members.get(&id).map(|m| m.zone.clone()).unwrap_or_default(),
-                is_open: says.is_some_and(|s| s.is_open),
-                release: says.map(|s| s.release.clone()).unwrap_or_default(),
-                protocol: says.map_or(0, |s| s.speaks.into()),
-                is_breakable: says.is_some_and(|s| s.is_breakable),
+                is_open: status.is_some_and(|s| s.is_open),
+                release: status.map(|s| s.release.clone()).unwrap_or_default(),
+                protocol: status.map_or(0, |s| s.speaks.into()),
+                is_breakable: status.is_some_and(|s| s.is_breakable),
                 disk_bytes: usage.map(|usage| usage.disk_bytes),
                 disk_free_bytes: usage.map(|usage| usage.disk_free_bytes),
                 processor_percent: usage.map(|usage| usage.processor_percent),
@@ -126,31 +122,31 @@ impl AdminService {
     fn shard(
         &self,
         id: ShardId,
-        leader: Option<&(u64, &ReplicaStanding)>,
+        leader: Option<&(u64, &ReplicaStatus)>,
         known: Option<&Slots>,
         load: Option<&ShardLoad>,
     ) -> Shard {
         let wanted = self.placement.routes.wanted(id);
         let list = |nodes: &BTreeSet<u64>| nodes.iter().copied().collect();
-        let Some((leader, standing)) = leader else {
+        let Some((leader, status)) = leader else {
             let slots = known.copied().unwrap_or_default();
             let (first_slot, slots) = (slots.start.into(), slots.len().into());
             return Shard { id: id.0, wanted, first_slot, slots, ..Shard::default() };
         };
-        let voters: Vec<u64> = list(&standing.voters);
-        let is_settled = standing.is_settled_on(&wanted);
+        let voters: Vec<u64> = list(&status.voters);
+        let is_settled = status.is_settled_on(&wanted);
         // Shards report their slots only while slots are moving from or to them.
-        let slots = standing.slots.or(known.copied()).unwrap_or_default();
+        let slots = status.slots.or(known.copied()).unwrap_or_default();
         Shard {
             id: id.0,
             leader: *leader,
             wanted,
             voters,
-            learners: list(&standing.learners),
-            close: list(&standing.close),
+            learners: list(&status.learners),
+            close: list(&status.caught_up),
             is_settled,
-            term: standing.term,
-            committed: standing.committed,
+            term: status.term,
+            committed: status.committed,
             first_slot: slots.start.into(),
             slots: slots.len().into(),
             calls_per_second: load.map(|load| load.calls_per_second),
@@ -162,17 +158,17 @@ impl AdminService {
     async fn cluster(&self) -> Cluster {
         let Placement { meta, routes, shards, peers, .. } = &self.placement;
         let view = peers.view();
-        let (standings, loads) =
-            futures::join!(self.placement.standings(), shards.loads(view.nodes()));
-        let (leaders, slots) = (leaders(&standings), self.placement.slot_map().by_shard());
+        let (statuses, loads) =
+            futures::join!(self.placement.statuses(), shards.loads(view.nodes()));
+        let (leaders, slots) = (leaders(&statuses), self.placement.slot_map().by_shard());
         let shard = |id| self.shard(id, leaders.get(&id), slots.get(&id), loads.get(&id));
         Cluster {
             id: meta.snapshot().cluster_id.to_string(),
             name: self.name.clone(),
             meta_leader: meta.leader(),
-            nodes: self.nodes(&standings, &meta.votes().await),
+            nodes: self.nodes(&statuses, &meta.votes().await),
             shards: routes.shards().map(shard).collect(),
-            moves: self.moves(&standings),
+            moves: self.moves(&statuses),
             protocol: peers.protocol().into(),
             is_single_node: peers.is_alone(),
             faults: self.faults(),
@@ -181,10 +177,10 @@ impl AdminService {
         }
     }
 
-    fn moves(&self, standings: &BTreeMap<u64, Vec<ReplicaStanding>>) -> Vec<Move> {
+    fn moves(&self, statuses: &BTreeMap<u64, Vec<ReplicaStatus>>) -> Vec<Move> {
         let moves = self.placement.meta.snapshot().moves.clone();
-        let leaders = leaders(standings);
-        let of = |shard| leaders.get(&shard).and_then(|(_, standing)| standing.slots);
+        let leaders = leaders(statuses);
+        let of = |shard| leaders.get(&shard).and_then(|(_, status)| status.slots);
         let moves = moves.into_iter().map(|SlotMove { slots, from, to }| {
             // A shard that does not answer in time may still have the slots. Then the other shard's answer
             // counts.

@@ -450,10 +450,10 @@ mod tests {
                 other[at] ^= 1;
                 fs::write(&path, &other).unwrap();
                 let found = damage();
-                let is_told = found.contains(name) || found.contains("has format");
+                let is_reported = found.contains(name) || found.contains("has format");
                 // One whitespace character may replace another.
                 let is_same = name == "backup.json" && found.is_empty();
-                assert!(is_told || is_same, "{name} at {at}: {found:?}");
+                assert!(is_reported || is_same, "{name} at {at}: {found:?}");
             }
             fs::write(&path, &whole[..whole.len() - 3]).unwrap();
             assert!(damage().contains(name));

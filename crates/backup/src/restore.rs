@@ -82,8 +82,8 @@ impl<'a> RestoreAttempt<'a> {
             )));
         }
         // Check all shards before changing anything.
-        let looks = (1..=*founded).map(|id| shards.fill(ShardId(id), Fill::Look { backup }));
-        try_join_all(looks).await?;
+        let checks = (1..=*founded).map(|id| shards.fill(ShardId(id), Fill::Check { backup }));
+        try_join_all(checks).await?;
         let states = meta.snapshot().states(founders);
         let up = states.into_iter().filter(|(_, state)| *state == MemberState::Up);
         let up: Vec<u64> = up.map(|(node, _)| node).collect();

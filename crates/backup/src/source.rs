@@ -33,7 +33,7 @@ const COPIED_MAX: usize = 4;
 /// Limit for waiting until no slots are moving between shards.
 const MOVES_MAX: Duration = Duration::from_secs(30 * 60);
 /// Interval between checks for moving slots.
-const LOOK: Duration = Duration::from_millis(500);
+const SLOT_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// Most failed cuts. Cuts fail when nodes go away or slots move.
 const CUTS_MAX: usize = 20;
 /// Limit for the time without a leader of a shard or the meta group.
@@ -49,14 +49,14 @@ pub fn begin(placement: Placement, name: String) -> PartStream {
     let (parts, taken) = mpsc::channel(PARTS_MAX);
     tokio::spawn(async move {
         let (wanted, _) = watch::channel(0);
-        let (steps, heard) = mpsc::unbounded_channel();
+        let (steps, received) = mpsc::unbounded_channel();
         let backup = Backup {
             placement,
             name,
             parts: parts.clone(),
             wanted,
             steps,
-            heard,
+            received,
             copiers: JoinSet::new(),
             turns: Arc::new(Semaphore::new(COPIED_MAX)),
             shards: BTreeMap::new(),
@@ -77,7 +77,7 @@ struct Backup {
     parts: mpsc::Sender<Result<BackupPart, Status>>,
     wanted: watch::Sender<u64>,
     steps: mpsc::UnboundedSender<(ShardId, CopyStep)>,
-    heard: mpsc::UnboundedReceiver<(ShardId, CopyStep)>,
+    received: mpsc::UnboundedReceiver<(ShardId, CopyStep)>,
     copiers: JoinSet<()>,
     turns: Arc<Semaphore>,
     shards: BTreeMap<ShardId, CopyStep>,
@@ -99,7 +99,7 @@ impl Backup {
             self.await_slots().await?;
             self.copy_all();
             while self.shards.values().any(|step| *step == CopyStep::Copying) {
-                self.hear().await?;
+                self.receive_step().await?;
             }
             match self.moment().await {
                 Ok(Some(moment)) => break moment,
@@ -111,7 +111,7 @@ impl Backup {
                         && unled_since.get_or_insert_with(Instant::now).elapsed() < UNLED_MAX =>
                 {
                     info!(%error, "a backup cut failed; trying again");
-                    tokio::time::sleep(LOOK).await;
+                    tokio::time::sleep(SLOT_CHECK_INTERVAL).await;
                 }
                 Err(error) => return Err(error),
             }
@@ -183,7 +183,7 @@ impl Backup {
             if self.parts.is_closed() || Instant::now() >= until {
                 return Err(Error::unavailable("slots are still moving between shards"));
             }
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(SLOT_CHECK_INTERVAL).await;
         }
         Ok(())
     }
@@ -210,15 +210,15 @@ impl Backup {
     }
 
     /// Waits for a copier's next step.
-    async fn hear(&mut self) -> Result<()> {
-        let heard = tokio::select! {
-            heard = self.heard.recv() => heard,
+    async fn receive_step(&mut self) -> Result<()> {
+        let received = tokio::select! {
+            received = self.received.recv() => received,
             () = self.parts.closed() => {
                 self.is_over = true;
                 return Err(Error::unavailable("the client of the backup has disconnected"));
             }
         };
-        match heard {
+        match received {
             Some((_, CopyStep::Failed(error))) => {
                 self.is_over = true;
                 Err(error)
@@ -245,7 +245,7 @@ impl Backup {
             if self.shards.values().all(|step| *step == CopyStep::Cut(number)) {
                 return Ok(true);
             }
-            self.hear().await?;
+            self.receive_step().await?;
         }
     }
 }

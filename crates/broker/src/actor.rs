@@ -13,7 +13,7 @@ use self::dispatcher::Dispatcher;
 use crate::{
     broker::{
         Broker, MEASURE,
-        message::{Action, Driver, Input, Moment, News},
+        message::{Action, Broadcast, Driver, Input, Moment},
     },
     config::{QueueConfig, QueueConfigs},
     division::ShardLeaders,
@@ -73,8 +73,8 @@ impl Driver for NodeDriver {
         &self.dispatcher.owners.plans
     }
 
-    fn is_here(&self, partition: &PartitionKey) -> bool {
-        self.dispatcher.is_here(partition, self.thread)
+    fn is_local(&self, partition: &PartitionKey) -> bool {
+        self.dispatcher.is_local(partition, self.thread)
     }
 
     fn reports_backlog(&self) -> bool {
@@ -114,17 +114,19 @@ impl BrokerActor {
                     };
                     source.start(offer, poller, Box::new(done));
                 }
-                Action::Read { partition, shard, ask } => {
+                Action::Read { partition, shard, request } => {
                     let addr = ctx.address();
                     let done =
                         move |page| addr.do_send(BrokerInput::Backlog { partition, shard, page });
-                    source.backlog(shard, ask, Box::new(done));
+                    source.backlog(shard, request, Box::new(done));
                 }
                 Action::StickyUnavailable(offer) => source.sticky_unavailable(offer),
                 Action::Offer(offer) => dispatcher.send(owners.offer(offer)),
-                Action::Note(to, note) => dispatcher.send(owners.route_note(to, note)),
+                Action::ToPartition(to, message) => {
+                    dispatcher.send(owners.route_to_partition(to, message))
+                }
                 Action::AnnouncePlan(plan) => dispatcher.send_each(owners.broadcast(&plan)),
-                Action::Planned(queue) => dispatcher.send_all(&News::Planned(queue)),
+                Action::Planned(queue) => dispatcher.send_all(&Broadcast::Planned(queue)),
                 Action::Count(queue) => {
                     let (addr, source) = (ctx.address(), source.clone());
                     actix::spawn(async move {

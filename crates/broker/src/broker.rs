@@ -16,7 +16,7 @@ use std::{
 use everspan_types::{NamespaceId, Offer, Poller, QueueKey, ShardId, TaskKind, Time, plain_queue};
 
 use self::{
-    message::{Action, Input, Moment, News},
+    message::{Action, Broadcast, Input, Moment},
     stopped_workers::StoppedWorkers,
 };
 use crate::{
@@ -139,8 +139,8 @@ impl<C, S: BuildHasher + Default> Broker<C, S> {
                 }
             }
             Input::Abandon(sticky) => self.with_known(at, &sticky, Queue::abandon),
-            Input::News(news) => self.news(at, news),
-            Input::Note { to, note } => self.handle_note(at, &to, note),
+            Input::Broadcast(broadcast) => self.handle_broadcast(at, broadcast),
+            Input::ToPartition { to, message } => self.handle_partition_message(at, &to, message),
             Input::Tick => self.tick(at),
             Input::Measure => {
                 self.measure(at);
@@ -153,9 +153,9 @@ impl<C, S: BuildHasher + Default> Broker<C, S> {
         std::mem::take(&mut self.actions)
     }
 
-    fn news(&mut self, at: Moment<'_>, news: News) {
-        match news {
-            News::Reconfigured(queue) => {
+    fn handle_broadcast(&mut self, at: Moment<'_>, broadcast: Broadcast) {
+        match broadcast {
+            Broadcast::Reconfigured(queue) => {
                 let keys = match &queue {
                     Some(queue) => self.of_queue(at, queue),
                     None => self.keys(),
@@ -165,7 +165,7 @@ impl<C, S: BuildHasher + Default> Broker<C, S> {
                     self.with_known(at, &key, |q, now| q.configure(now, config));
                 }
             }
-            News::ShutDown { queues, worker_instance_key, identity } => {
+            Broadcast::ShutDown { queues, worker_instance_key, identity } => {
                 let of_queue = |queue| self.of_queue(at, queue);
                 let keys: Vec<Arc<PartitionKey>> = queues.iter().flat_map(of_queue).collect();
                 for key in keys {
@@ -176,21 +176,21 @@ impl<C, S: BuildHasher + Default> Broker<C, S> {
                     self.stopped.insert(at.now, queue.namespace, worker_instance_key);
                 }
             }
-            News::Stops => {
+            Broadcast::Stops => {
                 for key in self.keys() {
                     self.with_known(at, &key, |q, _| q.release(|_| true));
                 }
             }
-            News::Refresh(shard) => self.refresh(at, shard, |_| true),
-            News::Rerouted(queues, shard) => self.refresh(at, shard, |queue| {
+            Broadcast::Refresh(shard) => self.refresh(at, shard, |_| true),
+            Broadcast::Rerouted(queues, shard) => self.refresh(at, shard, |queue| {
                 let is_same = |other: &QueueKey| {
                     (other.namespace, other.kind) == (queue.namespace, queue.kind)
                         && other.name == plain_queue(&queue.name)
                 };
                 queues.iter().any(is_same)
             }),
-            News::NodesChanged => self.nodes_changed(at),
-            News::Planned(queue) => self.planned(at, &queue),
+            Broadcast::NodesChanged => self.nodes_changed(at),
+            Broadcast::Planned(queue) => self.planned(at, &queue),
         }
     }
 
@@ -232,7 +232,7 @@ impl<C, S: BuildHasher + Default> Broker<C, S> {
     }
 
     fn offer(&mut self, at: Moment<'_>, partition: &PartitionKey, offer: Offer) {
-        if at.driver.plans().instead(partition).is_some() {
+        if at.driver.plans().replacement_for(partition).is_some() {
             return self.actions.push(Action::Offer(offer));
         }
         let is_sticky = offer.sticky;
@@ -259,7 +259,7 @@ impl<C, S: BuildHasher + Default> Broker<C, S> {
         if self.stopped.contains(at.now, partition.queue.namespace, &poller.worker_instance_key) {
             return self.actions.push(Action::Answer(caller, PollReply::Empty));
         }
-        if let Some(number) = at.driver.plans().instead(partition) {
+        if let Some(number) = at.driver.plans().replacement_for(partition) {
             return self.actions.push(Action::Answer(caller, PollReply::At(number)));
         }
         self.polls.insert(poll_id, caller);
@@ -398,14 +398,14 @@ impl<C, S: BuildHasher + Default> Broker<C, S> {
                 Action::Answer(caller, polled)
             }
             queue::QueueAction::Read(read) => {
-                let ask = BacklogRequest {
+                let request = BacklogRequest {
                     queue: key.queue.clone(),
                     lanes: read.lanes,
                     survey: read.survey,
                     limit: BACKLOG_PAGE,
                     lane_limit: read.lane_limit,
                 };
-                Action::Read { partition, shard: read.shard, ask }
+                Action::Read { partition, shard: read.shard, request }
             }
             queue::QueueAction::StickyUnavailable(offer) => Action::StickyUnavailable(offer),
         });
@@ -440,7 +440,7 @@ impl<C, S: BuildHasher + Default> Broker<C, S> {
     /// Drops idle queues and updates the metrics of waiting tasks.
     fn keep_house(&mut self, at: Moment<'_>) {
         self.stopped.expire(at.now);
-        self.tend(at);
+        self.reconcile(at);
         let mut uncounted = Vec::new();
         let reports = at.driver.reports_backlog();
         if let Some(gauge) = metrics::BACKLOG.as_ref().filter(|_| !reports) {

@@ -11,7 +11,7 @@ use std::{
 use actix::{Actor, Addr, ArbiterHandle};
 use bytes::Bytes;
 use everspan_clock::unskipped as now;
-use everspan_peers::{AnswerError, AskError, Peers, RawAnswer, SearchLimit};
+use everspan_peers::{AnswerError, PeerRequestError, Peers, RawAnswer, SearchLimit};
 use everspan_types::{
     Error, NamespaceId, Offer, Poller, QueueKey, Result, ShardId, StartedTask, wire,
 };
@@ -24,7 +24,7 @@ use crate::{
         dispatcher::Dispatcher,
     },
     backlog::BacklogCounts,
-    broker::message::News,
+    broker::message::Broadcast,
     config::QueueConfigs,
     owners::{BrokerMessage, IncomingQuestion, OutgoingQuestion, Owners, came_back},
     plans::PartitionKey,
@@ -118,7 +118,7 @@ impl Brokers {
         let mut before = views.borrow().clone();
         while views.changed().await.is_ok() {
             let view = views.borrow_and_update().clone();
-            self.dispatcher.send_all(&News::NodesChanged);
+            self.dispatcher.send_all(&Broadcast::NodesChanged);
             for node in came_back(&before, &view, peers.me()) {
                 for shard in self.source.shards() {
                     let question = BrokerQuestion::Refresh { shard };
@@ -161,7 +161,7 @@ impl Brokers {
                         _ = released => return Ok(self.taken(&poller).await),
                     }
                 }
-                None => self.poll_here(partition, &poller, left).await?,
+                None => self.poll_locally(partition, &poller, left).await?,
             };
             match search.answered(Instant::now(), polled) {
                 PollStep::Done(task) => return Ok(task),
@@ -171,7 +171,7 @@ impl Brokers {
         }
     }
 
-    async fn poll_here(
+    async fn poll_locally(
         &self,
         partition: PartitionKey,
         poller: &Poller,
@@ -195,15 +195,15 @@ impl Brokers {
         partition: PartitionKey,
         poller: &Poller,
         wait: Duration,
-        is_passed_on: bool,
+        is_forwarded: bool,
     ) -> PollReply {
         let nanos = u64::try_from(wait.as_nanos()).unwrap_or(u64::MAX);
-        let question = BrokerQuestion::poll(partition, poller.clone(), nanos, is_passed_on);
+        let question = BrokerQuestion::poll(partition, poller.clone(), nanos, is_forwarded);
         match self.dispatcher.request(node, &question, wait + POLL_GRACE).await {
             Ok(polled) => polled,
-            Err(AskError::NotAsked(_)) => PollReply::Moved,
+            Err(PeerRequestError::NotSent(_)) => PollReply::Moved,
             // The node may have started a task for this poll. No other poll would ever get that task.
-            Err(AskError::Unknown(_)) => {
+            Err(PeerRequestError::Unknown(_)) => {
                 self.taken(poller).await.map_or(PollReply::Moved, PollReply::Task)
             }
         }
@@ -230,7 +230,7 @@ impl Brokers {
                 let polled = match owner {
                     Some(node) => self.poll_there(node, partition, &poller, wait, true).await,
                     None => {
-                        let polled = self.poll_here(partition, &poller, wait).await;
+                        let polled = self.poll_locally(partition, &poller, wait).await;
                         polled.map_err(|e| AnswerError::Failed(Box::new(e)))?
                     }
                 };
@@ -238,13 +238,13 @@ impl Brokers {
             }
             IncomingQuestion::Describe(partition) => {
                 let status = self
-                    .describe_here(partition)
+                    .describe_locally(partition)
                     .await
                     .map_err(|e| AnswerError::Failed(Box::new(e)))?;
                 Ok(wire::to_bytes(&status))
             }
             IncomingQuestion::Polled(namespace) => {
-                Ok(wire::to_bytes(&self.polled_here(namespace).await))
+                Ok(wire::to_bytes(&self.polled_locally(namespace).await))
             }
             IncomingQuestion::Messages(messages) => {
                 self.dispatcher.send_each(messages);
@@ -274,22 +274,22 @@ impl Brokers {
     pub async fn describe_partition(&self, queue: QueueKey, number: u32) -> Result<QueueStatus> {
         let partition = PartitionKey { queue, number };
         let question = BrokerQuestion::Describe { partition: partition.clone() };
-        let mut patience = SearchLimit::new(Instant::now(), OWNER_SEARCH.0);
+        let mut search_limit = SearchLimit::new(Instant::now(), OWNER_SEARCH.0);
         loop {
             let Some(node) = self.owners().elsewhere(&partition) else {
-                return self.describe_here(partition).await;
+                return self.describe_locally(partition).await;
             };
-            patience.record_attempt(Instant::now());
+            search_limit.record_attempt(Instant::now());
             let answer = self.dispatcher.read(node, &question).await;
             let now = Instant::now();
-            if answer.is_ok() || now >= patience.refused(now) {
+            if answer.is_ok() || now >= search_limit.refused(now) {
                 return answer;
             }
             tokio::time::sleep(OWNER_SEARCH.1).await;
         }
     }
 
-    async fn describe_here(&self, partition: PartitionKey) -> Result<QueueStatus> {
+    async fn describe_locally(&self, partition: PartitionKey) -> Result<QueueStatus> {
         let (tx, rx) = oneshot::channel();
         let addr = self.dispatcher.addr(&partition).ok_or_else(gone)?;
         addr.do_send(DescribePartition { partition, tx });
@@ -304,25 +304,25 @@ impl Brokers {
     pub async fn polled(&self, namespace: NamespaceId) -> Result<Vec<PolledQueue>> {
         let peers = &self.owners().nodes;
         if peers.is_alone() {
-            return Ok(self.polled_here(namespace).await);
+            return Ok(self.polled_locally(namespace).await);
         }
         if peers.protocol() < wire::QUEUE_LISTS {
             let reason = "some nodes are of an earlier release, which cannot list task queues";
             return Err(Error::FailedPrecondition(reason.into()));
         }
         let view = peers.view();
-        let asked = view.nodes().map(|node| async move {
+        let requests = view.nodes().map(|node| async move {
             if node == peers.me() {
-                return Ok(self.polled_here(namespace).await);
+                return Ok(self.polled_locally(namespace).await);
             }
             self.dispatcher.read(node, &BrokerQuestion::Polled { namespace }).await
         });
-        Ok(try_join_all(asked).await?.into_iter().flatten().collect())
+        Ok(try_join_all(requests).await?.into_iter().flatten().collect())
     }
 
-    async fn polled_here(&self, namespace: NamespaceId) -> Vec<PolledQueue> {
-        let asked = self.dispatcher.addrs().iter().map(|addr| addr.send(ListPolled(namespace)));
-        join_all(asked).await.into_iter().flatten().flatten().collect()
+    async fn polled_locally(&self, namespace: NamespaceId) -> Vec<PolledQueue> {
+        let requests = self.dispatcher.addrs().iter().map(|addr| addr.send(ListPolled(namespace)));
+        join_all(requests).await.into_iter().flatten().flatten().collect()
     }
 
     /// True if any queue of this node has a task on its way to a worker, or one that only a rate limit delays.
@@ -356,12 +356,12 @@ impl Brokers {
 
     /// A queue's configuration changed.
     pub fn reconfigure(&self, queue: QueueKey) {
-        self.dispatcher.send_all(&News::Reconfigured(Some(queue)));
+        self.dispatcher.send_all(&Broadcast::Reconfigured(Some(queue)));
     }
 
     /// The configuration of any queue of this node may have changed.
     pub fn reconfigure_all(&self) {
-        self.dispatcher.send_all(&News::Reconfigured(None));
+        self.dispatcher.send_all(&Broadcast::Reconfigured(None));
     }
 
     /// A worker shuts down. Its waiting polls of `queues` get empty replies, and so do the polls it still
@@ -374,7 +374,7 @@ impl Brokers {
             identity: identity.clone(),
         };
         self.dispatcher.send_each(self.owners().broadcast(&question));
-        self.dispatcher.send_all(&News::ShutDown { queues, worker_instance_key, identity });
+        self.dispatcher.send_all(&Broadcast::ShutDown { queues, worker_instance_key, identity });
     }
 
     /// The worker of a sticky queue is gone. Its polls get empty replies, and its tasks go back to their
@@ -397,6 +397,6 @@ impl Brokers {
     /// Ends all waiting polls with empty replies, before the server stops.
     pub fn release_all(&self) {
         self.released.send_replace(true);
-        self.dispatcher.send_all(&News::Stops);
+        self.dispatcher.send_all(&Broadcast::Stops);
     }
 }

@@ -11,7 +11,7 @@ use uuid::Uuid;
 use crate::{
     Division, PolledQueue, PollerInfo, QueueStatus, ShardLeaders,
     plans::PartitionKey,
-    wire::{BrokerQuestion, Note, PollReply},
+    wire::{BrokerQuestion, PartitionMessage, PollReply},
 };
 
 fn queue() -> QueueKey {
@@ -54,15 +54,15 @@ fn golden_broker_questions() {
     let sticky = Poller { is_sticky: true, ..poller.clone() };
     let wait = u64::try_from(Duration::from_secs(60).as_nanos()).unwrap_or(0);
     let leaders = ShardLeaders { me: 2, nodes: vec![1, 2, 3, 1] };
-    let notes = [
-        Note::Want { by: 1, polls: 2 },
-        Note::Ask { shards: vec![ShardId(7)] },
-        Note::Load { of: 1, tasks_per_second: 0.5 },
+    let messages = [
+        PartitionMessage::Want { by: 1, polls: 2 },
+        PartitionMessage::Refresh { shards: vec![ShardId(7)] },
+        PartitionMessage::Load { of: 1, tasks_per_second: 0.5 },
     ];
     MessageSamples::default()
         .and([
-            BrokerQuestion::Poll { partition: partition(), poller, wait, is_passed_on: false },
-            BrokerQuestion::Offers { offers: vec![offer], is_passed_on: true },
+            BrokerQuestion::Poll { partition: partition(), poller, wait, is_forwarded: false },
+            BrokerQuestion::Offers { offers: vec![offer], is_forwarded: true },
             BrokerQuestion::Refresh { shard: ShardId(7) },
             BrokerQuestion::Describe { partition: partition() },
             BrokerQuestion::ShutDown {
@@ -73,7 +73,7 @@ fn golden_broker_questions() {
             BrokerQuestion::Abandon { sticky: queue() },
             BrokerQuestion::Plan { queue: queue(), partitions: 4, version: 9 },
         ])
-        .and(notes.map(|note| BrokerQuestion::Note { to: partition(), note }))
+        .and(messages.map(|message| BrokerQuestion::ToPartition { to: partition(), message }))
         .and([BrokerQuestion::Rerouted { queues: vec![queue()], shard: ShardId(7) }])
         .and([BrokerQuestion::poll(partition(), polled, wait, true)])
         .and([

@@ -15,10 +15,10 @@ use everspan_peers::{Nodes, View};
 use everspan_types::{NamespaceId, Offer, Poller, QueueKey, ShardId, TaskKind, Time, wire};
 
 use crate::{
-    broker::message::{Input, News},
+    broker::message::{Broadcast, Input},
     division::{Division, ShardLeaders},
     plans::{PartitionKey, Plans},
-    wire::{BrokerQuestion, Note},
+    wire::{BrokerQuestion, PartitionMessage},
 };
 
 /// Most attempts to send a message to another node.
@@ -38,9 +38,9 @@ pub struct Owners<N> {
 #[derive(Debug)]
 pub enum BrokerMessage<C> {
     /// To the broker of this node that has the input's partition.
-    Here(Input<C>),
+    Local(Input<C>),
     /// To all brokers of this node.
-    AllHere(News),
+    AllLocal(Broadcast),
     /// A task for another node. Several may go together, by [`OutgoingQuestion::offers`].
     Offer(u64, Offer),
     /// To the brokers of another node.
@@ -131,21 +131,26 @@ impl<N: Nodes> Owners<N> {
         let partition = self.partition(&offer);
         match self.elsewhere(&partition) {
             Some(node) => BrokerMessage::Offer(node, offer),
-            None => BrokerMessage::Here(Input::Offer { partition, offer }),
+            None => BrokerMessage::Local(Input::Offer { partition, offer }),
         }
     }
 
     /// Sends a note to a partition.
     #[must_use]
-    pub fn route_note<C>(&self, to: PartitionKey, note: Note) -> BrokerMessage<C> {
+    pub fn route_to_partition<C>(
+        &self,
+        to: PartitionKey,
+        message: PartitionMessage,
+    ) -> BrokerMessage<C> {
         let Some(node) = self.elsewhere(&to) else {
-            return BrokerMessage::Here(Input::Note { to, note });
+            return BrokerMessage::Local(Input::ToPartition { to, message });
         };
         // Only this note names the shards to ask. Other notes are repeated anyway.
-        let attempts = if matches!(note, Note::Ask { .. }) { ATTEMPTS } else { 1 };
+        let attempts =
+            if matches!(message, PartitionMessage::Refresh { .. }) { ATTEMPTS } else { 1 };
         BrokerMessage::There(OutgoingQuestion {
             node,
-            question: BrokerQuestion::Note { to, note },
+            question: BrokerQuestion::ToPartition { to, message },
             attempts,
         })
     }
@@ -159,7 +164,7 @@ impl<N: Nodes> Owners<N> {
                 let question = BrokerQuestion::Abandon { sticky: partition.queue };
                 BrokerMessage::There(OutgoingQuestion::to(node, question))
             }
-            None => BrokerMessage::Here(Input::Abandon(partition)),
+            None => BrokerMessage::Local(Input::Abandon(partition)),
         }
     }
 
@@ -175,7 +180,7 @@ impl<N: Nodes> Owners<N> {
     /// Makes all queues on all nodes ask a shard for its tasks.
     pub fn refresh<C>(&self, shard: ShardId) -> Vec<BrokerMessage<C>> {
         let mut messages = self.broadcast(&BrokerQuestion::Refresh { shard });
-        messages.push(BrokerMessage::AllHere(News::Refresh(shard)));
+        messages.push(BrokerMessage::AllLocal(Broadcast::Refresh(shard)));
         messages
     }
 
@@ -185,7 +190,7 @@ impl<N: Nodes> Owners<N> {
         let queues = queues.to_vec();
         let question = BrokerQuestion::Rerouted { queues: queues.clone(), shard };
         let mut messages = self.broadcast(&question);
-        messages.push(BrokerMessage::AllHere(News::Rerouted(queues, shard)));
+        messages.push(BrokerMessage::AllLocal(Broadcast::Rerouted(queues, shard)));
         messages
     }
 
@@ -200,8 +205,8 @@ impl<N: Nodes> Owners<N> {
         if attempts == 0 {
             // The nodes that own the queues now ask for the tasks themselves.
             let shards: BTreeSet<ShardId> = offers.iter().map(|offer| offer.shard).collect();
-            let ask = |shard| self.broadcast(&BrokerQuestion::Refresh { shard });
-            return shards.into_iter().flat_map(ask).collect();
+            let refresh = |shard| self.broadcast(&BrokerQuestion::Refresh { shard });
+            return shards.into_iter().flat_map(refresh).collect();
         }
         let (mut messages, mut by_node) = (Vec::new(), BTreeMap::<u64, Vec<Offer>>::new());
         for offer in offers {
@@ -222,34 +227,36 @@ impl<N: Nodes> Owners<N> {
     /// different nodes. So if another node owns the queue, this one forwards the question, but only once.
     pub fn receive<C>(&self, now: Time, question: BrokerQuestion) -> IncomingQuestion<C> {
         IncomingQuestion::Messages(match question {
-            BrokerQuestion::Poll { partition, poller, wait, is_passed_on } => {
-                let owner = self.elsewhere(&partition).filter(|_| !is_passed_on);
+            BrokerQuestion::Poll { partition, poller, wait, is_forwarded } => {
+                let owner = self.elsewhere(&partition).filter(|_| !is_forwarded);
                 let wait = Duration::from_nanos(wait);
                 return IncomingQuestion::Poll { owner, partition, poller, wait };
             }
-            BrokerQuestion::PollBy { partition, poller, sdk, wait, is_passed_on } => {
+            BrokerQuestion::PollBy { partition, poller, sdk, wait, is_forwarded } => {
                 let poller = Poller { sdk, ..poller };
-                let question = BrokerQuestion::Poll { partition, poller, wait, is_passed_on };
+                let question = BrokerQuestion::Poll { partition, poller, wait, is_forwarded };
                 return self.receive(now, question);
             }
-            BrokerQuestion::PollSticky { partition, poller, wait, is_passed_on } => {
+            BrokerQuestion::PollSticky { partition, poller, wait, is_forwarded } => {
                 let poller = Poller { is_sticky: true, ..poller };
-                let question = BrokerQuestion::Poll { partition, poller, wait, is_passed_on };
+                let question = BrokerQuestion::Poll { partition, poller, wait, is_forwarded };
                 return self.receive(now, question);
             }
             BrokerQuestion::Describe { partition } => return IncomingQuestion::Describe(partition),
             BrokerQuestion::Polled { namespace } => return IncomingQuestion::Polled(namespace),
-            BrokerQuestion::Offers { offers, is_passed_on } => {
-                offers.into_iter().map(|offer| self.pass_on(offer, is_passed_on)).collect()
+            BrokerQuestion::Offers { offers, is_forwarded } => {
+                offers.into_iter().map(|offer| self.pass_on(offer, is_forwarded)).collect()
             }
-            BrokerQuestion::Refresh { shard } => vec![BrokerMessage::AllHere(News::Refresh(shard))],
+            BrokerQuestion::Refresh { shard } => {
+                vec![BrokerMessage::AllLocal(Broadcast::Refresh(shard))]
+            }
             BrokerQuestion::ShutDown { queues, worker_instance_key, identity } => {
-                let news = News::ShutDown { queues, worker_instance_key, identity };
-                vec![BrokerMessage::AllHere(news)]
+                let broadcast = Broadcast::ShutDown { queues, worker_instance_key, identity };
+                vec![BrokerMessage::AllLocal(broadcast)]
             }
             BrokerQuestion::Abandon { sticky } => {
                 let partition = PartitionKey { queue: sticky, number: 0 };
-                vec![BrokerMessage::Here(Input::Abandon(partition))]
+                vec![BrokerMessage::Local(Input::Abandon(partition))]
             }
             BrokerQuestion::Plan { queue, partitions, version } => {
                 self.learn(now, queue, Division::plain(partitions), version)
@@ -257,11 +264,11 @@ impl<N: Nodes> Owners<N> {
             BrokerQuestion::PlanWith { queue, layout, version } => {
                 self.learn(now, queue, Division::with_layout(layout), version)
             }
-            BrokerQuestion::Note { to, note } => {
-                vec![BrokerMessage::Here(Input::Note { to, note })]
+            BrokerQuestion::ToPartition { to, message } => {
+                vec![BrokerMessage::Local(Input::ToPartition { to, message })]
             }
             BrokerQuestion::Rerouted { queues, shard } => {
-                vec![BrokerMessage::AllHere(News::Rerouted(queues, shard))]
+                vec![BrokerMessage::AllLocal(Broadcast::Rerouted(queues, shard))]
             }
         })
     }
@@ -274,17 +281,17 @@ impl<N: Nodes> Owners<N> {
         version: u64,
     ) -> Vec<BrokerMessage<C>> {
         let is_new = self.plans.learn(now, &queue, division, version);
-        is_new.then_some(BrokerMessage::AllHere(News::Planned(queue))).into_iter().collect()
+        is_new.then_some(BrokerMessage::AllLocal(Broadcast::Planned(queue))).into_iter().collect()
     }
 
-    fn pass_on<C>(&self, offer: Offer, is_passed_on: bool) -> BrokerMessage<C> {
+    fn pass_on<C>(&self, offer: Offer, is_forwarded: bool) -> BrokerMessage<C> {
         let partition = self.partition(&offer);
-        match self.elsewhere(&partition).filter(|_| !is_passed_on) {
+        match self.elsewhere(&partition).filter(|_| !is_forwarded) {
             Some(node) => {
-                let question = BrokerQuestion::Offers { offers: vec![offer], is_passed_on: true };
+                let question = BrokerQuestion::Offers { offers: vec![offer], is_forwarded: true };
                 BrokerMessage::There(OutgoingQuestion::to(node, question))
             }
-            None => BrokerMessage::Here(Input::Offer { partition, offer }),
+            None => BrokerMessage::Local(Input::Offer { partition, offer }),
         }
     }
 }
@@ -299,7 +306,7 @@ impl OutgoingQuestion {
     /// Offers several tasks to a node in one message.
     #[must_use]
     pub fn offers(node: u64, offers: Vec<Offer>) -> Self {
-        Self::to(node, BrokerQuestion::Offers { offers, is_passed_on: false })
+        Self::to(node, BrokerQuestion::Offers { offers, is_forwarded: false })
     }
 }
 
@@ -372,13 +379,13 @@ mod tests {
         let alone = Owners::new(FixedNodes(vec![1]));
         let again = alone.retry::<()>(outgoing.clone());
         assert!(
-            matches!(&again[..], [BrokerMessage::Here(Input::Offer { offer, .. })] if *offer == task)
+            matches!(&again[..], [BrokerMessage::Local(Input::Offer { offer, .. })] if *offer == task)
         );
         let again = owners.retry::<()>(outgoing.clone());
         let [BrokerMessage::There(next)] = &again[..] else { panic!("{again:?}") };
         assert_eq!((next.node, next.attempts), (owner, outgoing.attempts - 1));
         let last = owners.retry::<()>(OutgoingQuestion { attempts: 1, ..outgoing });
-        let asks = |node: u64, message: &BrokerMessage<()>| match message {
+        let is_refresh = |node: u64, message: &BrokerMessage<()>| match message {
             BrokerMessage::There(OutgoingQuestion {
                 node: to,
                 question: BrokerQuestion::Refresh { shard },
@@ -386,7 +393,7 @@ mod tests {
             }) => (*to, *shard) == (node, ShardId(7)),
             _ => false,
         };
-        assert!(last.len() == 2 && asks(2, &last[0]) && asks(3, &last[1]), "{last:?}");
+        assert!(last.len() == 2 && is_refresh(2, &last[0]) && is_refresh(3, &last[1]), "{last:?}");
     }
 
     #[test]
@@ -394,8 +401,8 @@ mod tests {
         let owners = Owners::new(FixedNodes(vec![1, 2, 3]));
         let (queue, owner) = queue(&owners);
         let offers = vec![Offer { queue, ..offer(7, 1, 3, "") }];
-        let receive = |is_passed_on| {
-            let question = BrokerQuestion::Offers { offers: offers.clone(), is_passed_on };
+        let receive = |is_forwarded| {
+            let question = BrokerQuestion::Offers { offers: offers.clone(), is_forwarded };
             match owners.receive::<()>(Time::ZERO, question) {
                 IncomingQuestion::Messages(messages) => messages,
                 other => panic!("{other:?}"),
@@ -404,6 +411,6 @@ mod tests {
         assert!(
             matches!(&receive(false)[..], [BrokerMessage::There(outgoing)] if outgoing.node == owner)
         );
-        assert!(matches!(&receive(true)[..], [BrokerMessage::Here(Input::Offer { .. })]));
+        assert!(matches!(&receive(true)[..], [BrokerMessage::Local(Input::Offer { .. })]));
     }
 }

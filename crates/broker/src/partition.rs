@@ -57,7 +57,7 @@ pub struct Partition {
     /// Interval until the request after that.
     want_every: Duration,
     /// When another partition last handed shards over to this one.
-    asked: Option<Time>,
+    handed_over_at: Option<Time>,
 }
 
 impl Partition {
@@ -84,7 +84,7 @@ impl Partition {
             wanting,
             next_want: None,
             want_every: WANT_AFTER,
-            asked: None,
+            handed_over_at: None,
         }
     }
 
@@ -134,7 +134,7 @@ impl Partition {
 
     /// Another partition hands these shards over to this one.
     pub fn take_over_shards(&mut self, now: Time, shards: &[ShardId]) -> PartitionEffects {
-        self.asked = Some(now);
+        self.handed_over_at = Some(now);
         self.with(now, |queue| shards.iter().flat_map(|shard| queue.refresh(now, *shard)).collect())
     }
 
@@ -170,8 +170,9 @@ impl Partition {
     pub fn leave(&mut self, now: Time) -> (Handover, Vec<QueueAction>) {
         self.next_want = None;
         let mut left = self.queue.keep(|_| false);
-        let was_asked = self.asked.is_some_and(|at| now.since(at) < HANDOVER_MEMORY);
-        if !was_asked && !self.queue.was_offered(now) {
+        let is_recent_handover =
+            self.handed_over_at.is_some_and(|at| now.since(at) < HANDOVER_MEMORY);
+        if !is_recent_handover && !self.queue.was_offered(now) {
             left.shards.clear();
         }
         (left, self.queue.release(|_| true))

@@ -30,7 +30,7 @@ enum TestMessage {
         by: u32,
         polls: usize,
     },
-    Ask {
+    Refresh {
         to: u32,
         shard: ShardId,
     },
@@ -184,8 +184,8 @@ impl PartitionHarness {
 
     fn pass_on(&mut self, left: Handover) {
         assert!(left.offers.is_empty(), "all tasks have rows");
-        let ask = |shard| TestMessage::Ask { to: self.division.partition_of(shard), shard };
-        self.letters.extend(left.shards.into_iter().map(ask));
+        let refresh = |shard| TestMessage::Refresh { to: self.division.partition_of(shard), shard };
+        self.letters.extend(left.shards.into_iter().map(refresh));
     }
 
     fn settle(&mut self, number: u32) {
@@ -230,7 +230,7 @@ impl PartitionHarness {
                 self.work(to, |p, now| p.with(now, |queue| queue.poll(now, id, poller, until)));
             }
             TestMessage::Want { to, by, polls } => self.work(to, |p, now| p.wanted(now, by, polls)),
-            TestMessage::Ask { to, shard } => {
+            TestMessage::Refresh { to, shard } => {
                 let to = if to < self.of() { to } else { self.division.partition_of(shard) };
                 self.work(to, |p, now| p.take_over_shards(now, &[shard]));
             }
@@ -296,7 +296,7 @@ impl PartitionHarness {
                 self.now = self.now + Duration::from_millis(millis);
                 self.tick();
                 if self.now.since(T0).as_secs() / 5 > before.since(T0).as_secs() / 5 {
-                    self.tend();
+                    self.reconcile();
                 }
             }
             TestEvent::Divide(division, is_known) => {
@@ -330,7 +330,7 @@ impl PartitionHarness {
                 for (number, shard) in numbers.iter().flat_map(|n| SHARDS.map(|shard| (*n, shard)))
                 {
                     if self.division.partition_of(shard) == number {
-                        self.letters.push(TestMessage::Ask { to: number, shard });
+                        self.letters.push(TestMessage::Refresh { to: number, shard });
                     }
                 }
             }
@@ -345,13 +345,13 @@ impl PartitionHarness {
             self.now = self.now + Duration::from_millis(50);
             self.tick();
             if self.now.since(T0).as_millis().is_multiple_of(2_500) {
-                self.tend();
+                self.reconcile();
             }
         }
     }
 
     /// What brokers do every few seconds.
-    fn tend(&mut self) {
+    fn reconcile(&mut self) {
         let all: Vec<u32> = self.partitions.keys().copied().collect();
         all.into_iter().for_each(|number| self.settle(number));
     }

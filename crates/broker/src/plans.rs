@@ -103,7 +103,7 @@ impl Plans {
     /// The partition that replaces one that no longer exists. Its number is always lower, so tasks and polls
     /// are not forwarded forever.
     #[must_use]
-    pub fn instead(&self, partition: &PartitionKey) -> Option<u32> {
+    pub fn replacement_for(&self, partition: &PartitionKey) -> Option<u32> {
         if partition.number == 0 {
             return None;
         }

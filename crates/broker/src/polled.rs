@@ -51,7 +51,7 @@ mod tests {
     use super::*;
     use crate::{
         Broker, PartitionLimits, PollReply, QueueConfig, ShardLeaders,
-        broker::message::{Action, Driver, Input, Moment, News},
+        broker::message::{Action, Broadcast, Driver, Input, Moment},
         plans::{PartitionKey, Plans},
         tests::{RATE_MAX, T0, offer},
     };
@@ -73,7 +73,7 @@ mod tests {
             &self.0
         }
 
-        fn is_here(&self, _: &PartitionKey) -> bool {
+        fn is_local(&self, _: &PartitionKey) -> bool {
             true
         }
 
@@ -93,7 +93,10 @@ mod tests {
             name: "orders".into(),
         };
         let (queues, worker_instance_key, identity) = (vec![queue(1)], "key".into(), String::new());
-        broker.handle(at, Input::News(News::ShutDown { queues, worker_instance_key, identity }));
+        broker.handle(
+            at,
+            Input::Broadcast(Broadcast::ShutDown { queues, worker_instance_key, identity }),
+        );
         for (namespace, is_refused) in [(1, true), (2, false)] {
             let partition = PartitionKey { queue: queue(namespace), number: 0 };
             let poller = Poller { worker_instance_key: "key".into(), ..Poller::default() };

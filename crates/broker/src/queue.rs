@@ -219,8 +219,8 @@ impl Queue {
         if self.waiting.count() >= OFFERS_MAX && !self.make_room(&offer, &place) {
             self.known.remove(&(offer.run_id, offer.task.clone()));
             if has_row {
-                let here = self.waiting.in_lane(place.lane);
-                self.unread.lane_goes_on(offer.shard, place, here);
+                let in_memory = self.waiting.in_lane(place.lane);
+                self.unread.resume_lane(offer.shard, place, in_memory);
             }
             return;
         }
@@ -251,10 +251,10 @@ impl Queue {
         let has_room = !evicted.is_empty();
         for old in evicted {
             let place = BacklogPosition::of(&old);
-            let here = self.waiting.in_lane(place.lane);
+            let in_memory = self.waiting.in_lane(place.lane);
             // The task may have moved to another shard since.
             let shard = self.known.remove(&(old.run_id, old.task)).unwrap_or(old.shard);
-            self.unread.lane_goes_on(shard, place, here);
+            self.unread.resume_lane(shard, place, in_memory);
         }
         has_room
     }
@@ -337,7 +337,7 @@ impl Queue {
         }
         if offered_by != start.shard {
             // Another shard offered the task meanwhile, but that offer was dropped. So read that shard again.
-            self.unread.begins_anew(offered_by);
+            self.unread.restart_shard(offered_by);
         }
         actions.extend(self.work(now));
         actions
@@ -382,11 +382,11 @@ impl Queue {
     pub fn backlog(&mut self, now: Time, shard: ShardId, page: BacklogPage) -> Vec<QueueAction> {
         self.unread.answered(shard);
         for place in page.more {
-            let here = self.waiting.in_lane(place.lane);
-            self.unread.lane_goes_on(shard, place, here);
+            let in_memory = self.waiting.in_lane(place.lane);
+            self.unread.resume_lane(shard, place, in_memory);
         }
         if let Some(from) = page.survey {
-            self.unread.survey_goes_on(shard, from);
+            self.unread.resume_survey(shard, from);
         }
         for offer in page.offers {
             self.take_in(now, offer);
@@ -403,7 +403,7 @@ impl Queue {
     /// A shard has a new leader. The old leader may have lost offers that were on their way, so the queue reads
     /// the shard's backlog again.
     pub fn refresh(&mut self, now: Time, shard: ShardId) -> Vec<QueueAction> {
-        self.unread.begins_anew(shard);
+        self.unread.restart_shard(shard);
         self.work(now)
     }
 

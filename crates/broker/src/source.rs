@@ -33,7 +33,7 @@ pub trait TaskSource: Send + Sync + 'static {
     fn backlog(
         &self,
         shard: ShardId,
-        ask: BacklogRequest,
+        request: BacklogRequest,
         done: Box<dyn FnOnce(Result<BacklogPage, Error>) + Send>,
     );
     /// Counts waiting tasks.
@@ -56,7 +56,7 @@ pub(crate) async fn count(source: &dyn TaskSource, queue: &QueueKey) -> Result<B
     let mut pending = source.shards();
     let mut all = BacklogCounts { is_complete: true, ..BacklogCounts::default() };
     while !pending.is_empty() {
-        let asked: Vec<_> = pending
+        let requests: Vec<_> = pending
             .drain(..)
             .map(|shard| {
                 let (tx, rx) = oneshot::channel();
@@ -68,7 +68,7 @@ pub(crate) async fn count(source: &dyn TaskSource, queue: &QueueKey) -> Result<B
                 (shard, rx)
             })
             .collect();
-        for (shard, rx) in asked {
+        for (shard, rx) in requests {
             let counts = rx
                 .await
                 .map_err(|_| Error::unavailable("a shard stopped before it answered"))??;

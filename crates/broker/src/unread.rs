@@ -60,7 +60,7 @@ impl UnreadBacklog {
     }
 
     /// A lane continues at `from`. `in_memory` of its tasks are in memory.
-    pub(crate) fn lane_goes_on(&mut self, shard: ShardId, from: BacklogPosition, in_memory: usize) {
+    pub(crate) fn resume_lane(&mut self, shard: ShardId, from: BacklogPosition, in_memory: usize) {
         let at = self.lanes.entry(from.lane).or_default().entry(shard).or_insert(from);
         *at = from.min(*at);
         self.lane_holds(from.lane, in_memory);
@@ -76,7 +76,7 @@ impl UnreadBacklog {
     }
 
     /// A survey continues at `from`.
-    pub(crate) fn survey_goes_on(&mut self, shard: ShardId, from: BacklogPosition) {
+    pub(crate) fn resume_survey(&mut self, shard: ShardId, from: BacklogPosition) {
         let at = self.surveys.entry(shard).or_insert(from);
         *at = from.min(*at);
     }
@@ -126,7 +126,7 @@ impl UnreadBacklog {
     }
 
     /// Reads all of a shard again.
-    pub(crate) fn begins_anew(&mut self, shard: ShardId) {
+    pub(crate) fn restart_shard(&mut self, shard: ShardId) {
         self.surveys.insert(shard, BacklogPosition::FIRST);
     }
 

@@ -20,13 +20,13 @@ pub enum BrokerQuestion {
         /// Longest wait, in nanoseconds.
         wait: u64,
         /// True if another node forwarded the poll.
-        is_passed_on: bool,
+        is_forwarded: bool,
     },
     /// Offers tasks. The answer is empty, as for all variants below that name none.
     Offers {
         offers: Vec<Offer>,
         /// True if another node forwarded the tasks.
-        is_passed_on: bool,
+        is_forwarded: bool,
     },
     /// Makes all queues ask a shard for its tasks.
     Refresh { shard: ShardId },
@@ -50,10 +50,10 @@ pub enum BrokerQuestion {
         version: u64,
     },
     /// A note from one partition to another.
-    Note {
+    ToPartition {
         /// The partition that receives the note.
         to: PartitionKey,
-        note: Note,
+        message: PartitionMessage,
     },
     /// A shard's tasks now go to other worker versions. Since [`everspan_types::wire::VERSIONS`].
     Rerouted {
@@ -70,7 +70,7 @@ pub enum BrokerQuestion {
         /// Longest wait, in nanoseconds.
         wait: u64,
         /// True if another node forwarded the poll.
-        is_passed_on: bool,
+        is_forwarded: bool,
     },
     /// Like `Poll`, for a sticky queue. Since [`everspan_types::wire::QUEUE_LISTS`].
     PollSticky {
@@ -80,7 +80,7 @@ pub enum BrokerQuestion {
         /// Longest wait, in nanoseconds.
         wait: u64,
         /// True if another node forwarded the poll.
-        is_passed_on: bool,
+        is_forwarded: bool,
     },
     /// Asks for the queues of a namespace that workers poll, or that had tasks lately. The answer is a list of
     /// [`crate::PolledQueue`]. Since [`everspan_types::wire::QUEUE_LISTS`].
@@ -103,21 +103,21 @@ impl BrokerQuestion {
     /// The question for a poll: `PollSticky`, `PollBy` if the SDK is known, or else `Poll`. Polls of sticky queues are for
     /// workflow tasks, whose SDK is not recorded.
     #[must_use]
-    pub fn poll(partition: PartitionKey, poller: Poller, wait: u64, is_passed_on: bool) -> Self {
+    pub fn poll(partition: PartitionKey, poller: Poller, wait: u64, is_forwarded: bool) -> Self {
         if poller.is_sticky {
-            return Self::PollSticky { partition, poller, wait, is_passed_on };
+            return Self::PollSticky { partition, poller, wait, is_forwarded };
         }
         let sdk = poller.sdk.clone();
         if sdk == Sdk::default() {
-            return Self::Poll { partition, poller, wait, is_passed_on };
+            return Self::Poll { partition, poller, wait, is_forwarded };
         }
-        Self::PollBy { partition, poller, sdk, wait, is_passed_on }
+        Self::PollBy { partition, poller, sdk, wait, is_forwarded }
     }
 }
 
 /// A message from one partition of a queue to another.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub enum Note {
+pub enum PartitionMessage {
     /// A partition has tasks and no polls. It asks the others for polls.
     Want {
         by: u32,
@@ -125,7 +125,7 @@ pub enum Note {
         polls: usize,
     },
     /// The partition has to ask these shards for tasks.
-    Ask { shards: Vec<ShardId> },
+    Refresh { shards: Vec<ShardId> },
     /// The load of a partition. Goes to the first partition.
     Load { of: u32, tasks_per_second: f64 },
 }

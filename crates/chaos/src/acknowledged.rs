@@ -59,7 +59,7 @@ pub fn acknowledged(
     answer: &[u8],
 ) -> Result<Vec<Acknowledgement>, DecodeError> {
     let mut found = Vec::new();
-    let mut note = |namespace: &str, workflow_id: &str, run_id: &str, promise| {
+    let mut record = |namespace: &str, workflow_id: &str, run_id: &str, promise| {
         found.push(Acknowledgement {
             namespace: namespace.to_owned(),
             workflow_id: workflow_id.to_owned(),
@@ -73,16 +73,16 @@ pub fn acknowledged(
                 api::StartWorkflowExecutionRequest,
                 api::StartWorkflowExecutionResponse,
             >(request, answer)?;
-            note(&r.namespace, &r.workflow_id, &a.run_id, Promise::Started);
+            record(&r.namespace, &r.workflow_id, &a.run_id, Promise::Started);
         }
         "SignalWithStartWorkflowExecution" => {
             let (r, a) = pair::<
                 api::SignalWithStartWorkflowExecutionRequest,
                 api::SignalWithStartWorkflowExecutionResponse,
             >(request, answer)?;
-            note(&r.namespace, &r.workflow_id, &a.run_id, Promise::Started);
+            record(&r.namespace, &r.workflow_id, &a.run_id, Promise::Started);
             if !r.request_id.is_empty() {
-                note(&r.namespace, &r.workflow_id, "", Promise::Signaled(r.request_id));
+                record(&r.namespace, &r.workflow_id, "", Promise::Signaled(r.request_id));
             }
         }
         "SignalWorkflowExecution" => {
@@ -91,7 +91,7 @@ pub fn acknowledged(
                 r.workflow_execution.unwrap_or_default();
             // Without an ID, nobody can tell the signal from others.
             if !r.request_id.is_empty() {
-                note(&r.namespace, &workflow_id, &run_id, Promise::Signaled(r.request_id));
+                record(&r.namespace, &workflow_id, &run_id, Promise::Signaled(r.request_id));
             }
         }
         "UpdateWorkflowExecution" => {
@@ -100,7 +100,7 @@ pub fn acknowledged(
                 api::UpdateWorkflowExecutionResponse,
             >(request, answer)?;
             if let Some((promise, run)) = updated(a) {
-                note(&r.namespace, &run.workflow_id, &run.run_id, promise);
+                record(&r.namespace, &run.workflow_id, &run.run_id, promise);
             }
         }
         "ExecuteMultiOperation" => {
@@ -113,11 +113,11 @@ pub fn acknowledged(
             for pair in operations.zip(responses) {
                 match pair {
                     (Some(Operation::StartWorkflow(start)), Some(Response::StartWorkflow(a))) => {
-                        note(&r.namespace, &start.workflow_id, &a.run_id, Promise::Started);
+                        record(&r.namespace, &start.workflow_id, &a.run_id, Promise::Started);
                     }
                     (_, Some(Response::UpdateWorkflow(a))) => {
                         if let Some((promise, run)) = updated(a) {
-                            note(&r.namespace, &run.workflow_id, &run.run_id, promise);
+                            record(&r.namespace, &run.workflow_id, &run.run_id, promise);
                         }
                     }
                     _ => {}
@@ -127,12 +127,12 @@ pub fn acknowledged(
         "RequestCancelWorkflowExecution" => {
             let r = api::RequestCancelWorkflowExecutionRequest::decode(request)?;
             let run = r.workflow_execution.unwrap_or_default();
-            note(&r.namespace, &run.workflow_id, &run.run_id, Promise::CancelRequested);
+            record(&r.namespace, &run.workflow_id, &run.run_id, Promise::CancelRequested);
         }
         "TerminateWorkflowExecution" => {
             let r = api::TerminateWorkflowExecutionRequest::decode(request)?;
             let run = r.workflow_execution.unwrap_or_default();
-            note(&r.namespace, &run.workflow_id, &run.run_id, Promise::Terminated);
+            record(&r.namespace, &run.workflow_id, &run.run_id, Promise::Terminated);
         }
         "ResetWorkflowExecution" => {
             let (r, a) = pair::<
@@ -140,12 +140,12 @@ pub fn acknowledged(
                 api::ResetWorkflowExecutionResponse,
             >(request, answer)?;
             let run = r.workflow_execution.unwrap_or_default();
-            note(&r.namespace, &run.workflow_id, &a.run_id, Promise::Started);
+            record(&r.namespace, &run.workflow_id, &a.run_id, Promise::Started);
         }
         "RespondActivityTaskCompleted" => {
             let r = api::RespondActivityTaskCompletedRequest::decode(request)?;
             if let Some((id, run, event)) = activity(&r.task_token) {
-                note(&r.namespace, &id, &run, Promise::ActivityCompleted(event));
+                record(&r.namespace, &id, &run, Promise::ActivityCompleted(event));
             }
         }
         "PollActivityTaskQueue" => {
@@ -154,7 +154,7 @@ pub fn acknowledged(
                 api::PollActivityTaskQueueResponse,
             >(request, answer)?;
             if let Some((id, run, event)) = activity(&a.task_token) {
-                note(&r.namespace, &id, &run, Promise::ActivityGiven(event, attempt(&a)));
+                record(&r.namespace, &id, &run, Promise::ActivityGiven(event, attempt(&a)));
             }
         }
         "RespondWorkflowTaskCompleted" => {
@@ -164,14 +164,14 @@ pub fn acknowledged(
             >(request, answer)?;
             for task in a.activity_tasks {
                 if let Some((id, run, event)) = activity(&task.task_token) {
-                    note(&r.namespace, &id, &run, Promise::ActivityGiven(event, attempt(&task)));
+                    record(&r.namespace, &id, &run, Promise::ActivityGiven(event, attempt(&task)));
                 }
             }
         }
         "DeleteWorkflowExecution" => {
             let r = api::DeleteWorkflowExecutionRequest::decode(request)?;
             let run = r.workflow_execution.unwrap_or_default();
-            note(&r.namespace, &run.workflow_id, "", Promise::Deleted);
+            record(&r.namespace, &run.workflow_id, "", Promise::Deleted);
         }
         _ => {}
     }
@@ -259,16 +259,19 @@ mod tests {
             stage: stage.into(),
             ..Default::default()
         };
-        let said = |answer| {
+        let promises_of = |answer| {
             let request = api::UpdateWorkflowExecutionRequest::default();
             promises("UpdateWorkflowExecution", &request, &answer)
         };
         let done = update(Some(outcome::Value::Success(Default::default())), Stage::Completed);
-        assert_eq!(said(done), [Promise::UpdateCompleted("u".into())]);
-        assert_eq!(said(update(None, Stage::Accepted)), [Promise::UpdateAccepted("u".into())]);
+        assert_eq!(promises_of(done), [Promise::UpdateCompleted("u".into())]);
+        assert_eq!(
+            promises_of(update(None, Stage::Accepted)),
+            [Promise::UpdateAccepted("u".into())]
+        );
         let failed = update(Some(outcome::Value::Failure(Default::default())), Stage::Completed);
-        assert_eq!(said(failed), []);
-        assert_eq!(said(update(None, Stage::Admitted)), []);
+        assert_eq!(promises_of(failed), []);
+        assert_eq!(promises_of(update(None, Stage::Admitted)), []);
     }
 
     #[test]
@@ -288,15 +291,15 @@ mod tests {
                 ..Default::default()
             }
         };
-        let said = |answer| {
+        let promises_of = |answer| {
             let request = api::PollActivityTaskQueueRequest::default();
             promises("PollActivityTaskQueue", &request, &answer)
         };
-        let first = said(task("order", 7, 1));
+        let first = promises_of(task("order", 7, 1));
         assert!(matches!(first[..], [Promise::ActivityGiven(5, _)]), "{first:?}");
-        assert_eq!(said(task("order", 8, 1)), first, "a second start of the same attempt");
-        assert_ne!(said(task("order", 7, 2)), first);
-        assert_eq!(said(task("temporal-sys-activity:a", 7, 1)), [], "it has no workflow");
-        assert_eq!(said(Default::default()), [], "the poll was in vain");
+        assert_eq!(promises_of(task("order", 8, 1)), first, "a second start of the same attempt");
+        assert_ne!(promises_of(task("order", 7, 2)), first);
+        assert_eq!(promises_of(task("temporal-sys-activity:a", 7, 1)), [], "it has no workflow");
+        assert_eq!(promises_of(Default::default()), [], "the poll was in vain");
     }
 }

@@ -201,7 +201,7 @@ pub enum DrillQuestion {
     /// End the drill with this ID.
     End(u64),
     /// Say how the drill with this ID goes.
-    Look(u64),
+    Describe(u64),
 }
 
 /// An answer to that.
@@ -235,7 +235,7 @@ mod tests {
         let kinds = [DrillKind::StepBack, DrillKind::CutOff, DrillKind::Stop];
         MessageSamples::default()
             .and(kinds.map(join))
-            .and([DrillQuestion::End(7), DrillQuestion::Look(7)])
+            .and([DrillQuestion::End(7), DrillQuestion::Describe(7)])
             .check(env!("CARGO_MANIFEST_DIR"), "drill-questions");
         let mut calls = CallSums::default();
         calls.add(Duration::from_millis(3), true);

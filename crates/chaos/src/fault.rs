@@ -182,7 +182,7 @@ mod tests {
             node: 2,
             lasts: Duration::from_millis(4_260),
         };
-        for (breakage, told) in [
+        for (breakage, line) in [
             (Breakage::Kill, "node 2 is killed, and starts again in 4.3 s"),
             (
                 Breakage::Cut { hears: true, is_heard: false },
@@ -193,7 +193,7 @@ mod tests {
                 "the clock of node 2 is 5 s ahead for 4.3 s",
             ),
         ] {
-            assert_eq!(fault(breakage).to_string(), told);
+            assert_eq!(fault(breakage).to_string(), line);
         }
     }
 }

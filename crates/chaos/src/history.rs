@@ -74,10 +74,10 @@ impl RunFacts {
     }
 
     /// Notes something that happens once for the event that asked for it.
-    fn happens_once(&mut self, event: &HistoryEvent, asked: i64) {
-        if !self.once.insert((event.event_type, asked)) {
+    fn happens_once(&mut self, event: &HistoryEvent, requested: i64) {
+        if !self.once.insert((event.event_type, requested)) {
             let kind = event.event_type().as_str_name().trim_start_matches("EVENT_TYPE_");
-            self.wrong.push(format!("{kind} came twice for event {asked}"));
+            self.wrong.push(format!("{kind} came twice for event {requested}"));
         }
     }
 

@@ -100,7 +100,7 @@ pub fn record(change: impl FnOnce(&mut Skipping)) {
 pub fn skip(due: Option<Time>) -> SkipDecision {
     with_skipping(|skipping, now| {
         let next = skipping.next(now, counted(), due);
-        if let SkipDecision::Goes(at) = next {
+        if let SkipDecision::Skip(at) = next {
             let by = u64::try_from(at.since(now).as_nanos()).unwrap_or(u64::MAX);
             let _ = SKIPPED.fetch_update(Relaxed, Relaxed, |all| Some(all.saturating_add(by)));
             // Callers that sleep until then lock before anything else happens.

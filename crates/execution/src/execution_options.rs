@@ -250,14 +250,14 @@ impl Turn<'_> {
             return self.hold_event(event);
         }
         self.rerouting(|turn| {
-            let went_with = (turn.state.behavior(), turn.state.version().cloned());
+            let versioning_before = (turn.state.behavior(), turn.state.version().cloned());
             turn.hold_event(event);
-            let goes_with = (turn.state.behavior(), turn.state.version().cloned());
-            if went_with != goes_with {
+            let versioning_after = (turn.state.behavior(), turn.state.version().cloned());
+            if versioning_before != versioning_after {
                 turn.leave_worker();
                 turn.settle_activities(None);
             }
-            if has_other_priority || went_with != goes_with {
+            if has_other_priority || versioning_before != versioning_after {
                 turn.restamp_waiting_tasks();
             }
         });

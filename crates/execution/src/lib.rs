@@ -26,7 +26,7 @@
 //! data       state: what is stored    message: what executions tell each other
 //! ```
 //!
-//! `describe`, `stuck` and `under_way` only read the state. A `schedule` has no history, and a turn of its own.
+//! `describe`, `stuck` and `in_flight` only read the state. A `schedule` has no history, and a turn of its own.
 //!
 //! Architecture invariant: the history is the truth. Only [`fold`] changes the state that events describe.
 //! Other state (attempts, heartbeats, task stamps) changes elsewhere; see the documentation of
@@ -50,6 +50,7 @@ mod field_mask;
 mod finish;
 pub mod fold;
 pub mod import;
+mod in_flight;
 pub mod message;
 pub mod nexus;
 mod outcome;
@@ -69,7 +70,6 @@ mod stuck;
 mod time_skipping;
 mod timers;
 mod turn;
-mod under_way;
 pub mod update;
 pub mod versioning;
 mod wake;
@@ -81,11 +81,11 @@ pub use activity::{
 };
 pub use cron::validate as validate_cron;
 pub use describe::{describe, visibility_status};
+pub use in_flight::{InFlightTasks, TAKEN_WITHIN};
 pub use responses::WorkflowTaskCompletion;
 pub use start::{Chain, Start, may_repeat, start};
 pub use state::State;
 pub use stuck::{FailingPart, StuckReason, stuck_reasons};
 pub use timers::next_deadline;
 pub use turn::{Ctx, NextRun, PendingTask, TaskChange, Transition, Turn, soft_task, waiting_tasks};
-pub use under_way::{InFlightTasks, TAKEN_WITHIN};
 pub use workflow_task::{TransientEvents, speculative_deadline, transient_events};

@@ -27,7 +27,7 @@ use everspan_proto::{
 use everspan_types::{Error, Result, Time};
 use prost::Message as _;
 
-pub use crate::turn::{UpdateChange, UpdateNews};
+pub use crate::turn::{UpdateChange, UpdateEvent};
 
 use crate::{
     errors::{closed, server_application_failure, workflow_closed_failure, workflow_closing},
@@ -235,7 +235,7 @@ impl Turn<'_> {
     /// since its admission is in history.
     pub(crate) fn report_rejection(&mut self, id: String, failure: Failure) {
         self.update_rejected(&id, &failure);
-        self.report_update(id, UpdateNews::Rejected(failure));
+        self.report_update(id, UpdateEvent::Rejected(failure));
     }
 
     /// Aborts updates that went out with a workflow task whose response was bad. Updates that wait for the
@@ -251,7 +251,7 @@ impl Turn<'_> {
                  failure."
                     .into(),
             );
-            self.report_update(id, UpdateNews::Aborted(error));
+            self.report_update(id, UpdateEvent::Aborted(error));
         }
     }
 
@@ -260,9 +260,9 @@ impl Turn<'_> {
         let is_continued = self.events.last().is_some_and(has_new_run);
         for id in self.state.registry.ids() {
             let what = if is_continued {
-                UpdateNews::Continued
+                UpdateEvent::Continued
             } else {
-                UpdateNews::Aborted(aborted_by_close())
+                UpdateEvent::Aborted(aborted_by_close())
             };
             self.report_update(id, what);
         }
@@ -270,7 +270,7 @@ impl Turn<'_> {
         let open = self.state.updates.iter().filter(|(_, u)| u.is_open());
         let open: Vec<String> = open.map(|(id, _)| id.clone()).collect();
         for id in open {
-            self.report_update(id, UpdateNews::Recorded);
+            self.report_update(id, UpdateEvent::Recorded);
         }
     }
 

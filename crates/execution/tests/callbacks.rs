@@ -119,11 +119,11 @@ fn a_request_that_is_not_made_is_no_attempt() {
         for wait in [10, 20, 40] {
             let blocked = BlockReason::Unanswered.failure(second * 10);
             life.answer(HandlerReply::Error(Box::new(blocked)));
-            let told = life.described();
-            assert_eq!(told.state, CallbackState::Blocked as i32);
-            assert_eq!(told.blocked_reason, "The circuit breaker is open.");
-            assert_eq!(told.attempt, 1);
-            let failure = told.last_attempt_failure.unwrap();
+            let reported = life.described();
+            assert_eq!(reported.state, CallbackState::Blocked as i32);
+            assert_eq!(reported.blocked_reason, "The circuit breaker is open.");
+            assert_eq!(reported.attempt, 1);
+            let failure = reported.last_attempt_failure.unwrap();
             assert_eq!(failure.message, "handler error (UNAVAILABLE): busy");
             assert_eq!(life.wait(), second * wait);
             assert_eq!(life.described().state, CallbackState::Scheduled as i32);

@@ -252,7 +252,7 @@ proptest! {
     fn what_changes_nothing_changes_no_time(
         durations in durations(),
         has_started in any::<bool>(),
-        asked in 0..3_u8,
+        requested in 0..3_u8,
     ) {
         let mut life = Life::new(durations);
         if has_started {
@@ -262,7 +262,7 @@ proptest! {
         life.wait(Duration::from_secs(1));
         let (before, left) = (life.stands(), next_deadline(&life.state).map(|at| at.since(life.now)));
         let pause = Pause { time: life.now, request_id: "p".into(), ..Pause::default() };
-        match asked {
+        match requested {
             0 => life.change(durations),
             1 => {
                 life.turn(|t| t.pause(&Default::default())).unwrap();
@@ -311,9 +311,10 @@ fn a_longer_whole_takes_what_was_derived_from_it_along() {
             update_mask: Some(prost_types::FieldMask { paths }),
             ..Default::default()
         };
-        let told = life.turn(|t| t.update_activity_options(Selector::All, &request, &[])).unwrap();
+        let reported =
+            life.turn(|t| t.update_activity_options(Selector::All, &request, &[])).unwrap();
         let seconds = |d: Option<prost_types::Duration>| d.unwrap_or_default().seconds;
-        [seconds(told.start_to_close_timeout), seconds(told.schedule_to_start_timeout)]
+        [seconds(reported.start_to_close_timeout), seconds(reported.schedule_to_start_timeout)]
     };
     assert_eq!(change(&mut life, 1_000), [1_000, 1_000]);
     life.wait(Duration::from_secs(999));

@@ -345,7 +345,7 @@ fn golden_import_row() {
     *sample.import = Some(Import {
         source: "old:7233".into(),
         stage: ImportStage::Begun { at: at(40), next_event_id: 21 },
-        has_news: true,
+        needs_workflow_task: true,
     });
     let rows = sample.take_changed_rows().into_iter().filter_map(|(k, v)| Some((k, v?)));
     let rows: Rows = rows.collect();

@@ -412,7 +412,7 @@ impl Before {
         let first = state.clone();
         let mut before = Self { limits, now: NOW, first, state, events: transition.events };
         before.take_task();
-        before.complete(asks_for_everything());
+        before.complete(commands_of_every_kind());
         before.change();
         before.now = NOW + Duration::from_secs(70);
         before.take_task();
@@ -475,7 +475,7 @@ impl Before {
         };
         let (token, first) = (token(&self.state), Arc::new(self.events[0].clone()));
         let turn = Turn::new(&mut self.state, ctx(self.now, &self.limits));
-        let mut turn = turn.knowing(Some(first));
+        let mut turn = turn.with_first_event(Some(first));
         turn.complete_workflow_task(&token, &request).unwrap().reply.unwrap();
         let transition = turn.finish();
         self.events.extend(transition.events);
@@ -493,7 +493,7 @@ impl Before {
 }
 
 /// One pending item of each type, and changes to the values from the start.
-fn asks_for_everything() -> Vec<(CommandType, Commands)> {
+fn commands_of_every_kind() -> Vec<(CommandType, Commands)> {
     let execution = Some(WorkflowExecution { workflow_id: "other".into(), run_id: String::new() });
     vec![
         (
@@ -647,7 +647,7 @@ fn after(close: impl FnOnce(&Before) -> (CommandType, Commands)) -> (HistoryEven
 
 #[test]
 fn the_last_outcome_is_told() {
-    let told = |close: fn(&Before) -> (CommandType, Commands)| {
+    let reported = |close: fn(&Before) -> (CommandType, Commands)| {
         let event = after(close).0;
         let a = started(&event).clone();
         let text = |result: Payloads| String::from_utf8(result.payloads[0].data.to_vec()).unwrap();
@@ -655,10 +655,10 @@ fn the_last_outcome_is_told() {
         (result, a.continued_failure.map(|f| f.message).unwrap_or_default())
     };
     let outcome = |result: &str, failure: &str| (result.to_owned(), failure.to_owned());
-    assert_eq!(told(continues), outcome("earlier", "earlier"));
-    assert_eq!(told(|_| fails(failure("again"))), outcome("earlier", "again"));
-    assert_eq!(told(|_| fails_for_good()), outcome("earlier", "for good"), "by cron");
-    assert_eq!(told(|_| completes()), outcome("result", ""));
+    assert_eq!(reported(continues), outcome("earlier", "earlier"));
+    assert_eq!(reported(|_| fails(failure("again"))), outcome("earlier", "again"));
+    assert_eq!(reported(|_| fails_for_good()), outcome("earlier", "for good"), "by cron");
+    assert_eq!(reported(|_| completes()), outcome("result", ""));
 }
 
 #[test]
@@ -666,8 +666,9 @@ fn who_waits_for_a_result() {
     let all = [callback("https://first"), callback("https://second")];
     let waiting = |close: fn(&Before) -> (CommandType, Commands)| {
         let (event, closed) = after(close);
-        let is_told = closed.callbacks.values().all(|c| c.state == CallbackState::Scheduled as i32);
-        (started(&event).completion_callbacks.clone(), is_told)
+        let is_scheduled =
+            closed.callbacks.values().all(|c| c.state == CallbackState::Scheduled as i32);
+        (started(&event).completion_callbacks.clone(), is_scheduled)
     };
     // Callers that wait for the end of the workflow now wait for the next run.
     assert_eq!(waiting(continues), (all.to_vec(), false));

@@ -229,8 +229,8 @@ fn who_waits_for_an_update_hears_that_the_new_run_refused_it() {
     // The callback's content comes from the event that the request names.
     let event_id = base.state.deliveries.get(n).unwrap().event_id;
     let event = base.events.iter().rev().find(|event| event.event_id == event_id).unwrap();
-    let told = base.state.completion(*n, event).unwrap().event;
-    let Some(Attributes::WorkflowExecutionUpdateCompletedEventAttributes(a)) = told.attributes
+    let reported = base.state.completion(*n, event).unwrap().event;
+    let Some(Attributes::WorkflowExecutionUpdateCompletedEventAttributes(a)) = reported.attributes
     else {
         panic!()
     };

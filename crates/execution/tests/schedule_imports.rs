@@ -145,7 +145,7 @@ fn golden_schedule_steps() {
         ScheduleStep::Put(Box::new(whole))
     };
     let mut steps =
-        vec![ScheduleStep::Look, ScheduleStep::Begin(vec![closed_at(9)]), ScheduleStep::Return];
+        vec![ScheduleStep::Describe, ScheduleStep::Begin(vec![closed_at(9)]), ScheduleStep::Return];
     steps.extend([Copied, Held, Ready, Begun, Returning].map(put));
     let rows: Rows = (0..).zip(&steps).map(|(key, step)| (vec![key], step.to_bytes())).collect();
     kind("schedule-steps", &rows).check(&steps, &rows, |rows| {

@@ -203,10 +203,10 @@ fn a_reset_waits_for_the_attempt_under_way() {
     life.change(|turn| turn.reset_the_activity(&reset("one"), None)).unwrap();
     life.change(|turn| turn.reset_the_activity(&reset("one"), None)).unwrap();
     assert!(life.change(|turn| turn.reset_the_activity(&reset("two"), None)).is_err());
-    let told = life
+    let reported = life
         .change(|turn| turn.heartbeat_activity(ActivityRef::Token(&second), None, "worker"))
         .unwrap();
-    assert!(told.reset);
+    assert!(reported.reset);
     life.fail(&second, true).unwrap();
     let token = life.start_attempt();
     assert_eq!(token.attempt, 1, "at once, whatever the failure says");
@@ -240,10 +240,10 @@ fn a_cancellation_ends_a_pause() {
     life.change(|turn| turn.pause_the_activity(&pause())).unwrap();
     life.change(|turn| turn.request_cancel_activity(&cancel)).unwrap();
     assert!(life.change(|turn| turn.unpause_the_activity(&unpause())).is_err());
-    let told = life
+    let reported = life
         .change(|turn| turn.heartbeat_activity(ActivityRef::Token(&token), None, "worker"))
         .unwrap();
-    assert!(told.cancel_requested && !told.paused);
+    assert!(reported.cancel_requested && !reported.paused);
     assert_eq!(life.described().run_state(), Standing::CancelRequested);
 }
 

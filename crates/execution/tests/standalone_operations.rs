@@ -390,8 +390,8 @@ fn callbacks_are_told_of_the_end_as_of_a_workflow() {
 
     life.change(|turn| turn.terminate_operation(&terminate("one"))).unwrap();
     assert_eq!(states(&life), [CallbackState::Scheduled; 2]);
-    let told: Vec<&str> = life.messages.iter().map(|m| m.workflow_id.as_str()).collect();
-    assert_eq!(told, ["first", "later"]);
+    let reported: Vec<&str> = life.messages.iter().map(|m| m.workflow_id.as_str()).collect();
+    assert_eq!(reported, ["first", "later"]);
     for message in &life.messages {
         let Body::Complete(completion) = &message.body else { panic!("{}", message.name()) };
         assert_eq!(completion.request_id, "of the caller");

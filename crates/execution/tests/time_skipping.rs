@@ -162,9 +162,9 @@ impl Life {
 fn time_is_skipped_to_the_next_timer_alone() {
     let mut life = Life::skipping(skipping());
     life.work([timer("a", HOUR), timer("b", HOUR * 3)]);
-    let told = life.transitioned().unwrap();
-    assert_eq!(told.target_time, Some((NOW + HOUR).to_proto()));
-    assert_eq!(told.wall_clock_time, Some(NOW.to_proto()));
+    let reported = life.transitioned().unwrap();
+    assert_eq!(reported.target_time, Some((NOW + HOUR).to_proto()));
+    assert_eq!(reported.wall_clock_time, Some(NOW.to_proto()));
     assert!(life.last.events.last().unwrap().worker_may_ignore);
     assert_eq!((life.skipped(), next_deadline(&life.state)), (HOUR, Some(NOW)));
 
@@ -212,9 +212,9 @@ fn a_fast_forward_ends_where_it_is_to() {
     life.work([timer("a", HOUR), timer("b", HOUR * 3)]);
     life.wake();
     life.work([]);
-    let told = life.transitioned().unwrap();
-    assert_eq!(told.target_time, Some((NOW + HOUR * 2).to_proto()));
-    assert!(told.disabled_after_fast_forward);
+    let reported = life.transitioned().unwrap();
+    assert_eq!(reported.target_time, Some((NOW + HOUR * 2).to_proto()));
+    assert!(reported.disabled_after_fast_forward);
     assert_eq!(next_deadline(&life.state), Some(NOW + HOUR), "from here on in real time");
     let known = life.state.time_skipping.fast_forward().unwrap();
     assert!(known.has_completed && !life.state.time_skipping.is_enabled());
@@ -233,8 +233,8 @@ fn a_fast_forward_ends_in_real_time_where_none_is_skipped() {
     assert_eq!(next_deadline(&life.state), Some(NOW + HOUR));
     life.now = NOW + HOUR;
     life.wake();
-    let told = life.transitioned().unwrap();
-    assert_eq!((told.target_time, told.disabled_after_fast_forward), (None, true));
+    let reported = life.transitioned().unwrap();
+    assert_eq!((reported.target_time, reported.disabled_after_fast_forward), (None, true));
     assert!(!life.state.time_skipping.is_enabled());
 }
 

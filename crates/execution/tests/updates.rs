@@ -9,7 +9,7 @@ use std::time::Duration;
 use common::{NOW, begin, ctx, token};
 use everspan_execution::{
     State, TaskChange, Transition, Turn, speculative_deadline,
-    update::{UpdateNews, UpdateStatus},
+    update::{UpdateEvent, UpdateStatus},
 };
 use everspan_proto::{
     enums::{EventType, SuggestContinueAsNewReason},
@@ -42,7 +42,7 @@ impl Life {
         Ok((value, turn.finish()))
     }
 
-    fn ask(&mut self, id: &str) -> Result<Transition> {
+    fn request_update(&mut self, id: &str) -> Result<Transition> {
         let meta = Some(update::Meta { update_id: id.into(), ..Default::default() });
         let request = update::Request { meta, ..Default::default() };
         Ok(self.turn(|t| t.admit_update(&request))?.1)
@@ -64,7 +64,7 @@ impl Life {
 
     /// One update from the call to the outcome.
     fn update(&mut self, id: &str) {
-        self.ask(id).unwrap();
+        self.request_update(id).unwrap();
         self.take();
         self.complete(&[accept(id), respond(id)]);
     }
@@ -112,14 +112,14 @@ fn kinds(t: &Transition) -> Vec<EventType> {
 fn a_refused_update_leaves_nothing_to_store() {
     let mut life = Life::idle(Limits::default());
     let before = life.state.stored();
-    let asked = life.ask("u").unwrap();
-    assert!(asked.is_soft);
-    assert!(matches!(asked.tasks.as_slice(), [TaskChange::Add(_)]));
+    let admitted = life.request_update("u").unwrap();
+    assert!(admitted.is_soft);
+    assert!(matches!(admitted.tasks.as_slice(), [TaskChange::Add(_)]));
     assert!(life.take().is_soft);
     assert_eq!(life.state.registry.messages(6)[0].id, "u/request");
     let done = life.complete(&[reject("u")]);
     assert!(done.is_soft);
-    assert!(matches!(done.updates[0].what, UpdateNews::Rejected(_)));
+    assert!(matches!(done.updates[0].what, UpdateEvent::Rejected(_)));
     assert_eq!(life.state.update_status("u"), None);
     let mut after = life.state.stored();
     after.info.workflow_task_stamp = before.info.workflow_task_stamp;
@@ -129,7 +129,7 @@ fn a_refused_update_leaves_nothing_to_store() {
 #[test]
 fn a_poll_that_asks_again_for_a_speculative_task_writes_nothing() {
     let mut life = Life::idle(Limits::default());
-    life.ask("u").unwrap();
+    life.request_update("u").unwrap();
     let stamp = life.state.info.workflow_task.as_ref().unwrap().stamp;
     let poller = Poller { request_id: "poll".into(), ..Poller::default() };
     for _ in 0..2 {
@@ -143,7 +143,7 @@ fn a_poll_that_asks_again_for_a_speculative_task_writes_nothing() {
 #[test]
 fn an_accepted_update_writes_the_whole_task() {
     let mut life = Life::idle(Limits::default());
-    life.ask("u").unwrap();
+    life.request_update("u").unwrap();
     life.take();
     let done = life.complete(&[accept("u")]);
     assert_eq!(
@@ -161,13 +161,13 @@ fn an_accepted_update_writes_the_whole_task() {
 #[test]
 fn a_lost_speculative_task_cannot_be_completed() {
     let mut life = Life::idle(Limits::default());
-    life.ask("u").unwrap();
+    life.request_update("u").unwrap();
     life.take();
     let old = token(&life.state);
     life.crash();
     assert_eq!(life.state.update_status("u"), None);
     life.now = life.now + Duration::from_secs(1);
-    life.ask("u").unwrap();
+    life.request_update("u").unwrap();
     life.take();
     let request = api::RespondWorkflowTaskCompletedRequest::default();
     let refused = life.turn(|t| t.complete_workflow_task(&old, &request));
@@ -178,7 +178,7 @@ fn a_lost_speculative_task_cannot_be_completed() {
 #[test]
 fn a_speculative_task_waits_five_seconds() {
     let mut life = Life::idle(Limits::default());
-    life.ask("u").unwrap();
+    life.request_update("u").unwrap();
     assert_eq!(speculative_deadline(&life.state), Some(life.now + Duration::from_secs(5)));
     assert_eq!(everspan_execution::next_deadline(&life.state), None, "no row for it");
     life.now = life.now + Duration::from_secs(5);
@@ -206,7 +206,7 @@ fn limits_are_kept_and_told_before() {
     for id in ["a", "b"] {
         life.update(id);
     }
-    life.ask("c").unwrap();
+    life.request_update("c").unwrap();
     life.take();
     let done = life.complete(&[accept("c"), respond("c")]);
     let Some(Attributes::WorkflowTaskStartedEventAttributes(started)) = &done.events[1].attributes
@@ -216,8 +216,8 @@ fn limits_are_kept_and_told_before() {
     let too_many = SuggestContinueAsNewReason::TooManyUpdates as i32;
     assert_eq!(started.suggest_continue_as_new_reasons, [too_many]);
     life.update("d");
-    assert!(life.ask("d").is_ok(), "a known one is not another");
-    let refused = life.ask("e").unwrap_err();
+    assert!(life.request_update("d").is_ok(), "a known one is not another");
+    let refused = life.request_update("e").unwrap_err();
     assert!(matches!(&refused, Error::FailedPrecondition(m) if m.starts_with(
         "The limit on the total number of distinct updates in this workflow has been reached (4)."
     )));
@@ -227,7 +227,7 @@ fn limits_are_kept_and_told_before() {
 fn refused_updates_do_not_count() {
     let mut life = Life::idle(Limits { updates_max: 1, ..Limits::default() });
     for id in ["a", "b", "c"] {
-        life.ask(id).unwrap();
+        life.request_update(id).unwrap();
         life.take();
         life.complete(&[reject(id)]);
     }
@@ -237,16 +237,16 @@ fn refused_updates_do_not_count() {
 #[test]
 fn bytes_in_flight_are_bounded() {
     let mut life = Life::idle(Limits { updates_in_flight_bytes_max: 12, ..Limits::default() });
-    life.ask("u").unwrap();
-    let refused = life.ask("v").unwrap_err();
+    life.request_update("u").unwrap();
+    let refused = life.request_update("v").unwrap_err();
     assert!(refused.to_string().contains("total payload size of in-flight updates"), "{refused}");
 }
 
 #[test]
 fn an_update_that_nobody_waits_for_is_forgotten() {
     let mut life = Life::idle(Limits::default());
-    life.ask("wanted").unwrap();
-    life.ask("unwanted").unwrap();
+    life.request_update("wanted").unwrap();
+    life.request_update("unwanted").unwrap();
     let later = life.now + Duration::from_secs(1);
     let (_, t) = life
         .turn(|t| {
@@ -263,9 +263,9 @@ fn an_update_that_nobody_waits_for_is_forgotten() {
 fn a_failing_workflow_refuses_only_new_updates() {
     let mut life = Life::idle(Limits::default());
     life.update("done");
-    life.ask("waits").unwrap();
+    life.request_update("waits").unwrap();
     life.state.info.workflow_task_attempt = 3;
-    assert!(life.ask("done").is_ok());
-    assert!(life.ask("waits").is_ok());
-    assert!(life.ask("new").is_err());
+    assert!(life.request_update("done").is_ok());
+    assert!(life.request_update("waits").is_ok());
+    assert!(life.request_update("new").is_err());
 }

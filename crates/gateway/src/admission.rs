@@ -85,7 +85,7 @@ impl Frontend {
     /// Updates the usage metrics of namespaces, from the shards that this node leads.
     fn record_usage(&self) {
         let snapshot = self.meta().snapshot();
-        let usage = self.shards().tally().led_here().into_iter();
+        let usage = self.shards().tally().led_locally().into_iter();
         let name = |id: &NamespaceId| Some(snapshot.by_id.get(id)?.name.clone());
         metrics::record_usage(usage.filter_map(|(id, usage)| Some((name(&id)?, usage))).collect());
     }

@@ -17,7 +17,7 @@ use everspan_broker::{
 };
 use everspan_execution::nexus::{handler_error, task_not_found};
 use everspan_meta::MetaHandle;
-use everspan_peers::{AskError, Peers, Topic};
+use everspan_peers::{PeerRequestError, Peers, Topic};
 use everspan_proto::{
     failure::Failure,
     nexus_api::{Request, Response},
@@ -256,7 +256,9 @@ async fn request_peer<T: serde::de::DeserializeOwned>(
         match peers.request(node, Topic::Frontend, question.clone(), ASK_MAX).await {
             Ok(answer) => return wire::from_bytes(&answer).ok(),
             // The question was not delivered, so the call may still wait there.
-            Err(AskError::NotAsked(_)) if peers.is_reachable(node) && Instant::now() < until => {
+            Err(PeerRequestError::NotSent(_))
+                if peers.is_reachable(node) && Instant::now() < until =>
+            {
                 tokio::time::sleep(ASK_AGAIN).await;
             }
             Err(_) => return None,

@@ -97,7 +97,7 @@ impl TimeSkippingService {
         loop {
             let is_handing_out = self.frontend.brokers().are_handing_out().await;
             match self.frontend.shards().skip_time(is_handing_out).await {
-                SkipDecision::Goes(to) => {
+                SkipDecision::Skip(to) => {
                     tracing::debug!(?to, "time was skipped");
                     self.skipped.send_replace(());
                     pause = LOOK.0;

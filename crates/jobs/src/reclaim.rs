@@ -98,7 +98,7 @@ impl NamespaceCleaner {
             return Ok(false);
         }
         if is_over {
-            self.meta.bury(namespace.id, now()).await?;
+            self.meta.purge(namespace.id, now()).await?;
             info!(namespace = namespace.name, "a deleted namespace was removed completely");
         }
         Ok(true)
@@ -106,10 +106,10 @@ impl NamespaceCleaner {
 
     /// Deletes late runs of removed namespaces. Forgets namespaces that were removed long ago.
     async fn sweep_removed(&self) -> Result<()> {
-        let buried = self.meta.snapshot().buried.clone();
+        let purged = self.meta.snapshot().purged.clone();
         let now = now();
         let mut old = Vec::new();
-        for (id, since) in &buried {
+        for (id, since) in &purged {
             let late = self.delete_runs(*id).await?;
             if late > 0 {
                 info!(namespace = %id, runs = late, "runs that started late in a deleted namespace were deleted");
@@ -120,7 +120,7 @@ impl NamespaceCleaner {
         if old.is_empty() {
             return Ok(());
         }
-        self.meta.forget_buried(old).await
+        self.meta.forget_purged(old).await
     }
 
     /// Deletes the current runs of a namespace, and returns their number. Skips runs that cannot be deleted now.

@@ -18,9 +18,9 @@ use crate::throttle::LogThrottle;
 /// Delay before the next try, if the process cannot open another file for a connection.
 const FULL_WAIT: Duration = Duration::from_millis(100);
 /// Longest time for a refused client to read the reason.
-const HEAR_MAX: Duration = Duration::from_secs(1);
+const REFUSAL_READ_MAX: Duration = Duration::from_secs(1);
 /// Most clients that are told the reason at a time. Others find the connection closed.
-const TOLD_MAX: usize = 64;
+const REFUSALS_MAX: usize = 64;
 
 /// Accepts connections on some sockets, without delay for small messages. The stream never ends, and has no
 /// errors: a failure concerns one connection, or passes.
@@ -43,7 +43,7 @@ pub fn accepted(
 }
 
 async fn next(listener: &TcpListener) -> TcpStream {
-    static SAID: LogThrottle = LogThrottle::new();
+    static THROTTLE: LogThrottle = LogThrottle::new();
     loop {
         match listener.accept().await {
             Ok((connection, _)) => {
@@ -55,7 +55,7 @@ async fn next(listener: &TcpListener) -> TcpStream {
             Err(error) if is_of_one(&error) => debug!(%error, "a new connection broke"),
             Err(error) => {
                 // The client still waits, so the system would report the same error at once.
-                if SAID.may_say(()) {
+                if THROTTLE.may_log(()) {
                     warn!(%error, "connections cannot be accepted now; they wait");
                 }
                 tokio::time::sleep(FULL_WAIT).await;
@@ -79,22 +79,22 @@ fn is_of_one(error: &io::Error) -> bool {
 
 /// Closes a connection that got no permit, and tells an HTTP/2 client why. The reason is also logged.
 pub fn refuse(connection: TcpStream, places: usize) {
-    static SAID: LogThrottle = LogThrottle::new();
-    static TOLD: AtomicUsize = AtomicUsize::new(0);
+    static THROTTLE: LogThrottle = LogThrottle::new();
+    static REFUSALS: AtomicUsize = AtomicUsize::new(0);
     let reason = format!(
         "the server has {places} connections, as many as its limit of open files has room for"
     );
-    if SAID.may_say(()) {
+    if THROTTLE.may_log(()) {
         warn!("connections are refused: {reason}; raise the limit (ulimit -n, LimitNOFILE)");
     }
-    if TOLD.fetch_add(1, Ordering::Relaxed) >= TOLD_MAX {
-        TOLD.fetch_sub(1, Ordering::Relaxed);
+    if REFUSALS.fetch_add(1, Ordering::Relaxed) >= REFUSALS_MAX {
+        REFUSALS.fetch_sub(1, Ordering::Relaxed);
         return;
     }
     tokio::spawn(async move {
         // A client that does not read misses the reason.
-        let _ = tokio::time::timeout(HEAR_MAX, send_refusal(connection, &reason)).await;
-        TOLD.fetch_sub(1, Ordering::Relaxed);
+        let _ = tokio::time::timeout(REFUSAL_READ_MAX, send_refusal(connection, &reason)).await;
+        REFUSALS.fetch_sub(1, Ordering::Relaxed);
     });
 }
 

@@ -13,17 +13,17 @@
 
 mod accept;
 mod address;
+mod connection_limit;
 mod handshakes;
 mod metrics;
-mod places;
 mod stream;
 mod throttle;
 mod tls;
 
 pub use accept::{accepted, refuse};
 pub use address::{Address, AddressError, bind, own_address};
+pub use connection_limit::{Permit, Permits, raise_open_files};
 pub use handshakes::Handshakes;
-pub use places::{Permit, Permits, raise_open_files};
 pub use stream::Stream;
 pub use tls::{
     ClientTls, ClientTlsFiles, HANDSHAKE_MAX, Tls, TlsError, TlsFailure, TlsFailureKind, TlsFiles,

@@ -35,7 +35,7 @@ impl Stream {
     ///
     /// # Errors
     /// If the process has too many open files.
-    pub fn move_here(&mut self) -> io::Result<()> {
+    pub fn move_to_current_runtime(&mut self) -> io::Result<()> {
         let socket = match self {
             Self::Plain(socket) => socket,
             Self::Secure(stream) => stream.get_mut().0,

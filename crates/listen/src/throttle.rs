@@ -8,7 +8,7 @@ use std::{
 use parking_lot::Mutex;
 
 /// Shortest interval between log lines about the same problem.
-const SAY_EVERY: Duration = Duration::from_secs(60);
+const LOG_INTERVAL: Duration = Duration::from_secs(60);
 
 /// When each problem was last logged. There must be few kinds of them.
 #[derive(Debug)]
@@ -20,11 +20,11 @@ impl<P: Ord> LogThrottle<P> {
     }
 
     /// True if the caller should log this problem now.
-    pub(crate) fn may_say(&self, problem: P) -> bool {
-        let mut said = self.0.lock();
-        let may = said.get(&problem).is_none_or(|at| at.elapsed() >= SAY_EVERY);
+    pub(crate) fn may_log(&self, problem: P) -> bool {
+        let mut logged = self.0.lock();
+        let may = logged.get(&problem).is_none_or(|at| at.elapsed() >= LOG_INTERVAL);
         if may {
-            said.insert(problem, Instant::now());
+            logged.insert(problem, Instant::now());
         }
         may
     }
@@ -37,7 +37,7 @@ mod tests {
     #[test]
     fn the_log_says_each_problem_once() {
         let seldom = LogThrottle::new();
-        assert!(seldom.may_say("one") && seldom.may_say("other"));
-        assert!(!seldom.may_say("one") && !seldom.may_say("other"));
+        assert!(seldom.may_log("one") && seldom.may_log("other"));
+        assert!(!seldom.may_log("one") && !seldom.may_log("other"));
     }
 }

@@ -47,7 +47,7 @@ use validity::{ValidityState, ValidityWatch};
 /// Longest time for a handshake.
 pub const HANDSHAKE_MAX: Duration = Duration::from_secs(10);
 /// Interval at which the files are read. New contents count once two reads are the same.
-const LOOK: Duration = Duration::from_secs(2);
+const RELOAD_INTERVAL: Duration = Duration::from_secs(2);
 /// Time for a gRPC server to begin HTTP/2 after the handshake, beyond a round trip.
 const FIRST_WORDS_MAX: Duration = Duration::from_millis(50);
 /// The protocol of gRPC.
@@ -137,13 +137,13 @@ impl Tls {
         let mut validity = ValidityWatch::default();
         loop {
             self.report_validity(&mut validity);
-            sleep(LOOK).await;
+            sleep(RELOAD_INTERVAL).await;
             let files = self.files.clone();
             // A slow disk would block.
             let Ok(found) = tokio::task::spawn_blocking(move || files.read()).await else { return };
-            let Some(news) = watch.observe(found) else { continue };
+            let Some(changed) = watch.observe(found) else { continue };
             let certificate = self.files.certificate.display();
-            match news.and_then(|contents| TlsCredentials::new(&self.files, &contents)) {
+            match changed.and_then(|contents| TlsCredentials::new(&self.files, &contents)) {
                 Ok(loaded) => {
                     self.loaded.store(Arc::new(loaded));
                     info!(%certificate, "new connections get the new certificate");
@@ -249,12 +249,12 @@ fn late() -> io::Error {
 }
 
 fn server_config(current: CurrentCredentials) -> Result<ServerConfig, String> {
-    let asks_clients = current.loaded.load().clients.is_some();
+    let verifies_clients = current.loaded.load().clients.is_some();
     let current = Arc::new(current);
     let builder = ServerConfig::builder_with_provider(files::provider())
         .with_safe_default_protocol_versions()
         .map_err(|e| e.to_string())?;
-    let builder = if asks_clients {
+    let builder = if verifies_clients {
         builder.with_client_cert_verifier(current.clone())
     } else {
         builder.with_no_client_auth()

@@ -56,10 +56,10 @@ pub enum Change {
     Deprecate(String),
     /// See [`Meta::delete`].
     Delete(NamespaceId, Time),
-    /// See [`Meta::bury`].
-    Bury(NamespaceId, Time),
-    /// See [`Meta::forget_buried`].
-    ForgetBuried(Vec<NamespaceId>),
+    /// See [`Meta::purge`].
+    Purge(NamespaceId, Time),
+    /// See [`Meta::forget_purged`].
+    ForgetPurged(Vec<NamespaceId>),
     /// See [`Meta::configure_queue`].
     ConfigureQueue {
         /// When the request arrived.
@@ -83,7 +83,7 @@ pub enum Change {
     /// See [`Meta::start_batch`].
     StartBatch(BatchName, BatchOrder, u64),
     /// See [`Meta::record_batch_progress`].
-    NoteBatch(BatchName, Uuid, BatchProgress),
+    RecordBatchProgress(BatchName, Uuid, BatchProgress),
     /// See [`Meta::stop_batch`].
     StopBatch(Time, BatchName),
     /// See [`Meta::forget_batches`].
@@ -93,9 +93,9 @@ pub enum Change {
     /// See [`Meta::renew`].
     Renew(Time, u32, ShardId, Vec<u64>, Vec<u64>),
     /// See [`Meta::record_lost`].
-    NoteLost(BTreeSet<u64>),
+    RecordLost(BTreeSet<u64>),
     /// See [`Meta::record_settled`].
-    NoteSettled(Vec<(ShardId, Vec<u64>)>),
+    RecordSettled(Vec<(ShardId, Vec<u64>)>),
     /// See [`Meta::deploy`].
     Deploy(Time, DeploymentName, DeploymentOrder),
     /// See [`Meta::create_rule`].
@@ -130,8 +130,8 @@ impl Change {
             Change::Register(id, request, max) => {
                 meta.register(id, &request, usize::try_from(max).unwrap_or(usize::MAX))
             }
-            Change::NoteLost(nodes) => Ok(meta.record_lost(nodes)),
-            Change::NoteSettled(shards) => Ok(meta.record_settled(shards)),
+            Change::RecordLost(nodes) => Ok(meta.record_lost(nodes)),
+            Change::RecordSettled(shards) => Ok(meta.record_settled(shards)),
             Change::Cut => Ok(meta.cut()),
             Change::BeginRestore(backup, added) => meta.begin_restore(backup, added),
             Change::EndRestore(backup, rows) => meta.end_restore(backup, &rows),
@@ -139,8 +139,8 @@ impl Change {
             Change::Update(request) => meta.update(&request),
             Change::Deprecate(name) => meta.deprecate(&name),
             Change::Delete(id, kept_until) => meta.delete(id, kept_until),
-            Change::Bury(id, now) => meta.bury(id, now),
-            Change::ForgetBuried(ids) => Ok(meta.forget_buried(&ids)),
+            Change::Purge(id, now) => meta.purge(id, now),
+            Change::ForgetPurged(ids) => Ok(meta.forget_purged(&ids)),
             Change::ConfigureQueue { now, queue, request, id_length_max } => {
                 let max = usize::try_from(id_length_max).unwrap_or(usize::MAX);
                 meta.configure_queue(now, queue, &request, max)
@@ -159,7 +159,7 @@ impl Change {
             Change::StartBatch(name, order, running_max) => {
                 meta.start_batch(name, order, usize::try_from(running_max).unwrap_or(usize::MAX))
             }
-            Change::NoteBatch(name, id, progress) => {
+            Change::RecordBatchProgress(name, id, progress) => {
                 meta.record_batch_progress(&name, id, progress)
             }
             Change::StopBatch(now, name) => meta.stop_batch(now, &name),

@@ -81,8 +81,8 @@ fn golden_meta_questions() {
                 Change::Update(Box::default()),
                 Change::Deprecate(name()),
                 Change::Delete(id, now),
-                Change::Bury(id, now),
-                Change::ForgetBuried(vec![id]),
+                Change::Purge(id, now),
+                Change::ForgetPurged(vec![id]),
                 Change::ConfigureQueue {
                     now,
                     queue: QueueName { namespace: id, kind: 1, name: "money".into() },
@@ -103,17 +103,17 @@ fn golden_meta_questions() {
                     },
                     5,
                 ),
-                Change::NoteBatch(batch.clone(), uuid, progress),
+                Change::RecordBatchProgress(batch.clone(), uuid, progress),
                 Change::StopBatch(now, batch),
                 Change::ForgetBatches(now),
                 Change::RaiseProtocol(3),
                 Change::Renew(now, 4, shard, vec![1, 2], vec![4, 5]),
-                Change::NoteLost([2].into()),
-                Change::NoteSettled(vec![(shard, vec![1, 2, 3])]),
+                Change::RecordLost([2].into()),
+                Change::RecordSettled(vec![(shard, vec![1, 2, 3])]),
             ]
             .map(MetaQuestion::Change),
         )
-        .and([MetaQuestion::See(5), MetaQuestion::Rows(5, b"k"[..].into())])
+        .and([MetaQuestion::AwaitIndex(5), MetaQuestion::Rows(5, b"k"[..].into())])
         .and(
             [
                 deploy(DeploymentOrder::Register(build(), ("money".into(), 1))),

@@ -32,7 +32,7 @@ pub(crate) type MetaReplySender = oneshot::Sender<Result<MetaReply>>;
 
 /// The status of a replica.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct MetaStanding {
+pub(crate) struct MetaGroupStatus {
     /// The leading node; 0 if unknown.
     pub(crate) leader: u64,
     /// The snapshot includes all committed entries up to this index.
@@ -47,7 +47,7 @@ pub(crate) struct MetaGroup {
     log: Handle,
     peers: Peers,
     snapshot: Arc<ArcSwap<Snapshot>>,
-    standing: watch::Sender<MetaStanding>,
+    status: watch::Sender<MetaGroupStatus>,
     inputs: mpsc::UnboundedSender<Input<MetaReplySender>>,
 }
 
@@ -82,13 +82,13 @@ impl MetaGroup {
         };
         let replica = Replica::open(table, options, &moment(&log, &peers))?;
         let events = inputs.clone();
-        let sink = Box::new(move |told| {
+        let sink = Box::new(move |batch| {
             // The receiver lives as long as the server.
-            let _ = events.send(Input::News(told));
+            let _ = events.send(Input::LogEvents(batch));
         });
         log.register(GROUP, rows, founders, sink).map_err(|e| internal(e.to_string()))?;
-        let (snapshot, standing) = (Arc::default(), watch::channel(MetaStanding::default()).0);
-        let mut this = Self { replica, store, log, peers, snapshot, standing, inputs };
+        let (snapshot, status) = (Arc::default(), watch::channel(MetaGroupStatus::default()).0);
+        let mut this = Self { replica, store, log, peers, snapshot, status, inputs };
         let actions = this.replica.begin();
         this.act(actions);
         Ok(this)
@@ -98,8 +98,8 @@ impl MetaGroup {
         self.snapshot.clone()
     }
 
-    pub(crate) fn standing(&self) -> watch::Receiver<MetaStanding> {
-        self.standing.subscribe()
+    pub(crate) fn status(&self) -> watch::Receiver<MetaGroupStatus> {
+        self.status.subscribe()
     }
 
     /// Runs until all senders are gone.
@@ -125,9 +125,9 @@ impl MetaGroup {
                         }
                     }
                 }
-                MetaAction::Show(snapshot, applied) => self.show(snapshot, applied),
-                MetaAction::Learn(leader) => {
-                    self.standing.send_modify(|standing| standing.leader = leader);
+                MetaAction::Publish(snapshot, applied) => self.publish(snapshot, applied),
+                MetaAction::SetLeader(leader) => {
+                    self.status.send_modify(|status| status.leader = leader);
                 }
                 MetaAction::Fetch(fetch) => self.fetch(fetch),
                 MetaAction::Checkpoint(checkpoint) => {
@@ -143,14 +143,14 @@ impl MetaGroup {
         }
     }
 
-    fn show(&self, snapshot: Arc<Snapshot>, applied: u64) {
+    fn publish(&self, snapshot: Arc<Snapshot>, applied: u64) {
         if !self.peers.is_alone() {
             self.peers.raise_protocol(snapshot.protocol);
         }
         let is_founded = !snapshot.cluster_id.is_nil();
         self.snapshot.store(snapshot);
-        self.standing.send_modify(|standing| {
-            (standing.applied, standing.is_founded) = (applied, is_founded);
+        self.status.send_modify(|status| {
+            (status.applied, status.is_founded) = (applied, is_founded);
         });
     }
 
@@ -158,7 +158,7 @@ impl MetaGroup {
         let inputs = self.inputs.clone();
         tokio::spawn(async move {
             tokio::time::sleep(wait).await;
-            let _ = inputs.send(Input::Own(own));
+            let _ = inputs.send(Input::FromSelf(own));
         });
     }
 
@@ -171,7 +171,7 @@ impl MetaGroup {
                     .unwrap_or_else(|e| Err(Error::internal(e.to_string()))),
                 Err(error) => Err(Error::unavailable(error.to_string())),
             };
-            let others = peers.standings().into_keys().collect();
+            let others = peers.statuses().into_keys().collect();
             let _ = inputs.send(Input::Fetched { number, page, others });
         });
     }

@@ -10,7 +10,7 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use arc_swap::ArcSwap;
 use bytes::Bytes;
-use everspan_peers::{AskError, Peers, RawAnswer, SearchLimit, Topic};
+use everspan_peers::{PeerRequestError, Peers, RawAnswer, SearchLimit, Topic};
 use everspan_replication::{Handle, Votes};
 use everspan_storage::Store;
 use everspan_types::{Error, Result, ShardId, wire};
@@ -23,7 +23,7 @@ use uuid::Uuid;
 
 use crate::{
     change::Change,
-    group::{GROUP, MetaGroup, MetaReplySender, MetaStanding},
+    group::{GROUP, MetaGroup, MetaGroupStatus, MetaReplySender},
     replica::{Input, MetaReply, MetaRequest},
     state::{
         Snapshot,
@@ -54,7 +54,7 @@ fn misfit(answer: &MetaReply) -> Error {
 #[derive(Clone, Debug)]
 pub struct MetaHandle {
     snapshot: Arc<ArcSwap<Snapshot>>,
-    standing: watch::Receiver<MetaStanding>,
+    status: watch::Receiver<MetaGroupStatus>,
     inputs: mpsc::UnboundedSender<Input<MetaReplySender>>,
     peers: Peers,
     log: Handle,
@@ -76,16 +76,16 @@ impl MetaHandle {
         let (tx, inputs) = mpsc::unbounded_channel();
         let group =
             MetaGroup::open(peers.clone(), replicas, log.clone(), store, tx.clone(), is_system)?;
-        let (snapshot, standing) = (group.snapshot(), group.standing());
+        let (snapshot, status) = (group.snapshot(), group.status());
         tokio::spawn(group.run(inputs));
-        let this = Self { snapshot, standing, inputs: tx, peers, log };
-        let is_open = |standing: &MetaStanding| {
+        let this = Self { snapshot, status, inputs: tx, peers, log };
+        let is_open = |status: &MetaGroupStatus| {
             // A single node becomes the leader in a moment, and takes no calls before that.
-            standing.is_founded && (standing.leader != 0 || !this.peers.is_alone())
+            status.is_founded && (status.leader != 0 || !this.peers.is_alone())
         };
-        let mut standing = this.standing.clone();
+        let mut status = this.status.clone();
         loop {
-            match tokio::time::timeout(REMIND, standing.wait_for(is_open)).await {
+            match tokio::time::timeout(REMIND, status.wait_for(is_open)).await {
                 Ok(Ok(_)) => break,
                 Ok(Err(_)) => {
                     return Err(Error::internal("the meta group has stopped on this node"));
@@ -95,7 +95,7 @@ impl MetaHandle {
                     return Err(Error::internal("the log cannot be written"));
                 }
                 Err(_) => {
-                    let there: Vec<u64> = this.peers.standings().into_keys().collect();
+                    let there: Vec<u64> = this.peers.statuses().into_keys().collect();
                     info!(?there, ?replicas, "waiting for most of the cluster's nodes");
                 }
             }
@@ -132,10 +132,10 @@ impl MetaHandle {
 
     /// Waits for the next change after this call, even if the future is awaited later.
     pub fn changed(&self) -> impl Future<Output = ()> + use<> {
-        let mut standing = self.standing.clone();
-        let before = standing.borrow_and_update().applied;
+        let mut status = self.status.clone();
+        let before = status.borrow_and_update().applied;
         async move {
-            if standing.wait_for(|now| now.applied != before).await.is_err() {
+            if status.wait_for(|now| now.applied != before).await.is_err() {
                 // The group's task has ended, so the process ends, too.
                 std::future::pending::<()>().await;
             }
@@ -150,7 +150,7 @@ impl MetaHandle {
     /// The leading node; 0 if unknown.
     #[must_use]
     pub fn leader(&self) -> u64 {
-        self.standing.borrow().leader
+        self.status.borrow().leader
     }
 
     /// True if this node leads the group, as far as it knows.
@@ -162,11 +162,11 @@ impl MetaHandle {
     /// The voters of the group, as far as this node knows. A node gets its vote some time after
     /// [`Snapshot::meta_members`] names it.
     pub async fn votes(&self) -> Votes {
-        let (tx, standings) = oneshot::channel();
-        self.log.standings(move |standings| drop(tx.send(standings)));
-        let standings = standings.await.unwrap_or_default();
-        let own = standings.into_iter().find(|standing| standing.group == GROUP);
-        own.map(|standing| standing.votes).unwrap_or_default()
+        let (tx, statuses) = oneshot::channel();
+        self.log.statuses(move |statuses| drop(tx.send(statuses)));
+        let statuses = statuses.await.unwrap_or_default();
+        let own = statuses.into_iter().find(|status| status.group == GROUP);
+        own.map(|status| status.votes).unwrap_or_default()
     }
 
     /// Waits until this node sees all changes that the leader has now.
@@ -177,8 +177,8 @@ impl MetaHandle {
         // The cluster is founded, so this changes nothing. The leader of any release answers with its index.
         let cluster_id = self.snapshot().cluster_id;
         let index = self.decide(Change::Found(cluster_id)).await?;
-        let mut standing = self.standing.clone();
-        let seen = standing.wait_for(|now| now.applied >= index);
+        let mut status = self.status.clone();
+        let seen = status.wait_for(|now| now.applied >= index);
         match tokio::time::timeout(SEEN_MAX, seen).await {
             Ok(Ok(_)) => Ok(()),
             _ => Err(Error::unavailable("this node lacks changes of the meta group")),
@@ -187,12 +187,12 @@ impl MetaHandle {
 
     /// Those of `nodes` that see all changes which this node sees, except this node.
     pub async fn caught_up_of(&self, nodes: &BTreeSet<u64>) -> BTreeSet<u64> {
-        let question = wire::to_bytes(&MetaQuestion::See(self.standing.borrow().applied));
-        let asked = nodes.iter().filter(|node| **node != self.peers.me()).map(async |node| {
+        let question = wire::to_bytes(&MetaQuestion::AwaitIndex(self.status.borrow().applied));
+        let requests = nodes.iter().filter(|node| **node != self.peers.me()).map(async |node| {
             let answer = self.peers.request(*node, Topic::Meta, question.clone(), SEEN_MAX).await;
             answer.is_ok().then_some(*node)
         });
-        futures::future::join_all(asked).await.into_iter().flatten().collect()
+        futures::future::join_all(requests).await.into_iter().flatten().collect()
     }
 
     /// Registers this node with the cluster, before it opens its own replica. `founded` lists the nodes that
@@ -221,7 +221,7 @@ impl MetaHandle {
     /// # Errors
     /// See [`crate::Meta::join`].
     pub async fn joined(&self, dir: Uuid, address: &str, zone: &str) -> Result<()> {
-        self.patiently(async || self.try_joined(dir, address, zone).await).await
+        self.retry_until_answered(async || self.try_joined(dir, address, zone).await).await
     }
 
     async fn try_joined(&self, dir: Uuid, address: &str, zone: &str) -> Result<()> {
@@ -236,9 +236,8 @@ impl MetaHandle {
             snapshot.nodes.get(&me) == Some(&dir) && member.is_some_and(is_same)
         };
         // This node may have been removed while it was away. Then the others ignore it, and no leader answers.
-        let standings = self.peers.standings().into_iter();
-        let who: Vec<u64> =
-            standings.filter(|(_, s)| s.is_stranger).map(|(node, _)| node).collect();
+        let statuses = self.peers.statuses().into_iter();
+        let who: Vec<u64> = statuses.filter(|(_, s)| s.is_stranger).map(|(node, _)| node).collect();
         if let Err(error @ Error::FailedPrecondition(_)) =
             Self::join(&self.peers, &who, dir, address).await
         {
@@ -256,8 +255,8 @@ impl MetaHandle {
     ///
     /// # Errors
     /// Those of `call` that no leader would change.
-    pub async fn patiently(&self, call: impl AsyncFn() -> Result<()>) -> Result<()> {
-        let mut told: Option<Instant> = None;
+    pub async fn retry_until_answered(&self, call: impl AsyncFn() -> Result<()>) -> Result<()> {
+        let mut logged_at: Option<Instant> = None;
         loop {
             let reason = match call().await {
                 Err(Error::Unavailable(reason)) if !self.peers.is_alone() => reason,
@@ -266,9 +265,9 @@ impl MetaHandle {
             if self.log.has_failed() {
                 return Err(Error::Unavailable(reason));
             }
-            if told.is_none_or(|told| told.elapsed() >= REMIND) {
-                told = Some(Instant::now());
-                let there: Vec<u64> = self.peers.standings().into_keys().collect();
+            if logged_at.is_none_or(|logged_at| logged_at.elapsed() >= REMIND) {
+                logged_at = Some(Instant::now());
+                let there: Vec<u64> = self.peers.statuses().into_keys().collect();
                 info!(?there, reason, "waiting until the cluster can take changes");
             }
             tokio::time::sleep(AGAIN).await;
@@ -279,13 +278,13 @@ impl MetaHandle {
     /// very slow ones.
     pub(crate) async fn change(&self, change: Change) -> Result<()> {
         let index = self.decide(change).await?;
-        let mut standing = self.standing.clone();
-        let seen = standing.wait_for(|now| now.applied >= index);
+        let mut status = self.status.clone();
+        let seen = status.wait_for(|now| now.applied >= index);
         // A node that lags far behind sees the change later.
         let _ = tokio::time::timeout(SEEN_MAX, seen).await;
         if !self.peers.is_alone() {
-            let question = wire::to_bytes(&MetaQuestion::See(index));
-            let others = self.peers.standings().into_keys();
+            let question = wire::to_bytes(&MetaQuestion::AwaitIndex(index));
+            let others = self.peers.statuses().into_keys();
             let seen = others
                 .map(|node| self.peers.request(node, Topic::Meta, question.clone(), SEEN_MAX));
             // Unreachable nodes see the change later.
@@ -295,18 +294,18 @@ impl MetaHandle {
     }
 
     async fn decide(&self, change: Change) -> Result<u64> {
-        let mut patience = SearchLimit::new(Instant::now(), SEARCH_MAX);
+        let mut search_limit = SearchLimit::new(Instant::now(), SEARCH_MAX);
         loop {
             let leader = self.leader();
-            patience.record_attempt(Instant::now());
+            search_limit.record_attempt(Instant::now());
             let outcome = if leader == self.peers.me() || self.peers.is_alone() {
-                self.decide_here(change.clone()).await
+                self.decide_locally(change.clone()).await
             } else {
                 self.decide_there(leader, &change).await
             };
             let Err(Error::Moved { .. }) = outcome else { return outcome };
             let now = Instant::now();
-            if now >= patience.refused(now) {
+            if now >= search_limit.refused(now) {
                 return Err(Error::unavailable("the meta group has no leader now"));
             }
             tokio::time::sleep(AGAIN).await;
@@ -317,11 +316,11 @@ impl MetaHandle {
     async fn request(&self, request: MetaRequest) -> Result<MetaReply> {
         let gone = || Error::unavailable("the meta group has stopped on this node");
         let (done, answer) = oneshot::channel();
-        self.inputs.send(Input::Ask(request, done)).map_err(|_| gone())?;
+        self.inputs.send(Input::Request(request, done)).map_err(|_| gone())?;
         answer.await.map_err(|_| gone())?
     }
 
-    async fn decide_here(&self, change: Change) -> Result<u64> {
+    async fn decide_locally(&self, change: Change) -> Result<u64> {
         match tokio::time::timeout(CHANGE_MAX, self.request(MetaRequest::Change(change))).await {
             Ok(Ok(MetaReply::Committed(index))) => Ok(index),
             Ok(Ok(other)) => Err(misfit(&other)),
@@ -334,8 +333,8 @@ impl MetaHandle {
         let question = wire::to_bytes(&MetaQuestion::Change(change.clone()));
         let answer = self.peers.request(leader, Topic::Meta, question, CHANGE_MAX).await;
         let answer = answer.map_err(|e| match e {
-            AskError::NotAsked(_) => Error::Moved { shard: ShardId(0), leader: 0 },
-            AskError::Unknown(reason) => Error::unavailable(reason),
+            PeerRequestError::NotSent(_) => Error::Moved { shard: ShardId(0), leader: 0 },
+            PeerRequestError::Unknown(reason) => Error::unavailable(reason),
         })?;
         wire::from_bytes::<Result<u64>>(&answer)
             .map_err(|e| Error::internal(format!("node {leader} answered with {e}")))?
@@ -352,7 +351,7 @@ impl MetaHandle {
             MetaQuestion::Change(change @ Change::Join(..)) => {
                 wire::to_bytes(&self.decide(change).await)
             }
-            MetaQuestion::Change(change) => wire::to_bytes(&self.decide_here(change).await),
+            MetaQuestion::Change(change) => wire::to_bytes(&self.decide_locally(change).await),
             MetaQuestion::Rows(index, from) => {
                 let page = self.request(MetaRequest::Rows(index, from)).await.and_then(|answer| {
                     match answer {
@@ -362,9 +361,9 @@ impl MetaHandle {
                 });
                 wire::to_bytes(&page)
             }
-            MetaQuestion::See(index) => {
-                let mut standing = self.standing.clone();
-                let _ = standing.wait_for(|now| now.applied >= index).await;
+            MetaQuestion::AwaitIndex(index) => {
+                let mut status = self.status.clone();
+                let _ = status.wait_for(|now| now.applied >= index).await;
                 wire::to_bytes(&Ok::<_, Error>(()))
             }
         })

@@ -57,12 +57,12 @@ impl Namespace {
     /// # Errors
     /// `FAILED_PRECONDITION` with the namespace's state.
     pub fn check(&self, begins_work: bool) -> Result<()> {
-        let is_fit = match self.state {
+        let can_lead = match self.state {
             NamespaceLifecycle::Registered => true,
             NamespaceLifecycle::Deprecated => !begins_work,
             NamespaceLifecycle::Deleted => false,
         };
-        if is_fit {
+        if can_lead {
             return Ok(());
         }
         Err(Error::NamespaceInvalidState {

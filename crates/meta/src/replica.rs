@@ -23,7 +23,7 @@ use uuid::Uuid;
 
 use crate::{
     change::Change,
-    state::{Meta, Snapshot, backup::is_kept, members::Member},
+    state::{Meta, Snapshot, backup::is_backed_up, members::Member},
 };
 
 /// Delay before a failed step is tried again.
@@ -79,9 +79,9 @@ pub enum MetaReply {
 #[derive(Debug)]
 pub enum Input<C> {
     /// A request. Its caller waits for a [`MetaAction::Answer`].
-    Ask(MetaRequest, C),
+    Request(MetaRequest, C),
     /// Events from the log.
-    News(Vec<LogEvent>),
+    LogEvents(Vec<LogEvent>),
     /// The result of a [`MetaAction::Fetch`].
     Fetched {
         /// The number from the action.
@@ -93,7 +93,7 @@ pub enum Input<C> {
     /// The end of a [`MetaAction::Checkpoint`], and whether it was written.
     CheckpointDone(bool),
     /// The message of a [`MetaAction::After`].
-    Own(MetaSelfMessage),
+    FromSelf(MetaSelfMessage),
 }
 
 /// A message that a replica sends to itself after a delay.
@@ -116,14 +116,14 @@ pub enum MetaAction<C> {
     /// Talk to these nodes, but not to removed ones.
     Know(BTreeMap<u64, Member>),
     /// Publish this state on the node. It includes all entries up to this index.
-    Show(Arc<Snapshot>, u64),
+    Publish(Arc<Snapshot>, u64),
     /// Note the leader: this node, or 0 if the leader is unknown.
-    Learn(u64),
+    SetLeader(u64),
     /// Fetch rows from another node's replica. The result is [`Input::Fetched`].
     Fetch(Fetch),
     /// Write a checkpoint. The result is [`Input::CheckpointDone`].
     Checkpoint(Checkpoint),
-    /// Send this message back to the replica after a delay, as [`Input::Own`].
+    /// Send this message back to the replica after a delay, as [`Input::FromSelf`].
     After(Duration, MetaSelfMessage),
     /// Stop the node, because its rows are unreadable for good.
     Fail(String),
@@ -228,32 +228,32 @@ impl<C> Replica<C> {
     /// Handles an input and returns the side effects in order.
     pub fn handle(&mut self, at: &NodeStatus, input: Input<C>) -> Vec<MetaAction<C>> {
         let done = match input {
-            Input::Ask(MetaRequest::Change(change), caller) => {
+            Input::Request(MetaRequest::Change(change), caller) => {
                 self.waiting.push_back((change, Some(caller)));
                 Ok(())
             }
-            Input::Ask(MetaRequest::Backup, caller) => {
+            Input::Request(MetaRequest::Backup, caller) => {
                 let rows = self.backup(at).map(MetaReply::Backup);
                 self.answer(Some(caller), rows);
                 Ok(())
             }
-            Input::Ask(MetaRequest::Rows(index, from), caller) => {
+            Input::Request(MetaRequest::Rows(index, from), caller) => {
                 let page = self.page(at, index, &from).map(MetaReply::Rows);
                 self.answer(Some(caller), page);
                 Ok(())
             }
-            Input::News(events) => self.news(at, events),
+            Input::LogEvents(events) => self.handle_log_events(at, events),
             Input::Fetched { number, page, others } => self.take_page(at, number, page, &others),
             Input::CheckpointDone(is_written) => self.end_checkpoint(at, is_written),
-            Input::Own(MetaSelfMessage::Reread) if std::mem::take(&mut self.is_stale) => {
+            Input::FromSelf(MetaSelfMessage::Reread) if std::mem::take(&mut self.is_stale) => {
                 self.reread(at)
             }
-            Input::Own(MetaSelfMessage::Reread) => Ok(()),
-            Input::Own(MetaSelfMessage::Fetch) => {
+            Input::FromSelf(MetaSelfMessage::Reread) => Ok(()),
+            Input::FromSelf(MetaSelfMessage::Fetch) => {
                 self.fetch();
                 Ok(())
             }
-            Input::Own(MetaSelfMessage::EndCopy) => self.end_copy_later(at),
+            Input::FromSelf(MetaSelfMessage::EndCopy) => self.end_copy_later(at),
         };
         match done {
             Ok(()) => self.next(at),
@@ -298,7 +298,7 @@ impl<C> Replica<C> {
         }
     }
 
-    fn news(&mut self, at: &NodeStatus, events: Vec<LogEvent>) -> Result<()> {
+    fn handle_log_events(&mut self, at: &NodeStatus, events: Vec<LogEvent>) -> Result<()> {
         let (mut is_changed, mut is_followed) = (false, true);
         for event in events {
             match event {
@@ -396,7 +396,7 @@ impl<C> Replica<C> {
         let (start, end) = Meta::ROWS;
         let rows = self.table.scan_committed(start, end, usize::MAX);
         let mut rows = rows.map_err(|error| self.unread(at, &error))?;
-        rows.retain(|(key, _)| is_kept(key));
+        rows.retain(|(key, _)| is_backed_up(key));
         Ok(rows)
     }
 
@@ -421,7 +421,7 @@ impl<C> Replica<C> {
 
     fn set_leader(&mut self, leader: u64) {
         self.leader = leader;
-        self.act(MetaAction::Learn(leader));
+        self.act(MetaAction::SetLeader(leader));
     }
 
     /// Publishes the state, and updates the known nodes and the members of the group.
@@ -433,7 +433,7 @@ impl<C> Replica<C> {
             let members = Members { voters, learners, ..Members::default() };
             self.log(LogAction::SetMembers(members));
         }
-        self.act(MetaAction::Show(snapshot, self.table.applied()));
+        self.act(MetaAction::Publish(snapshot, self.table.applied()));
     }
 
     /// Decides on waiting changes until some need the log. Those go there in one entry.

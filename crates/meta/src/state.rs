@@ -63,7 +63,7 @@ pub struct Snapshot {
     /// Namespaces by ID.
     pub by_id: SharedMap<NamespaceId, Arc<Namespace>>,
     /// Namespaces that were removed, and when. Data that still arrives for them is deleted, too.
-    pub buried: SharedMap<NamespaceId, Time>,
+    pub purged: SharedMap<NamespaceId, Time>,
     /// The ID of each node's data directory. Includes all nodes that ever joined.
     pub nodes: BTreeMap<u64, Uuid>,
     /// The address and state of each node.

@@ -11,7 +11,7 @@ pub(crate) enum MetaQuestion {
     /// Decide on a change. The answer is a `Result` with its index.
     Change(Change),
     /// Wait until the node sees changes up to this index. The answer is an empty `Result`.
-    See(u64),
+    AwaitIndex(u64),
     /// Read a page of the replica's rows, as of this index or later, starting at this key.
     Rows(u64, Bytes),
 }

@@ -58,7 +58,7 @@ fn golden_meta_rows() {
     let request = api::RegisterNamespaceRequest { namespace: "shipping".into(), ..request };
     ops.extend(meta.register(gone, &request, 10).unwrap().ops);
     ops.extend(meta.delete(gone, at).unwrap().ops);
-    ops.extend(meta.bury(gone, at).unwrap().ops);
+    ops.extend(meta.purge(gone, at).unwrap().ops);
     ops.extend(meta.cut().ops);
     let name =
         BatchName { namespace: NamespaceId(Uuid::from_u128(2)), job_id: "close the month".into() };

@@ -64,15 +64,15 @@ fn a_deleted_namespace_goes_in_steps() {
     let other = NamespaceId(Uuid::from_u128(8));
     batches.push(meta.register(other, &request("a"), 2).unwrap());
     assert!(meta.register(NamespaceId(Uuid::from_u128(9)), &request("b"), 2).is_err());
-    assert!(meta.bury(other, until).is_err());
-    assert!(meta.bury(ID, Time::from_millis(4_999)).is_err());
-    batches.push(meta.bury(ID, until).unwrap());
+    assert!(meta.purge(other, until).is_err());
+    assert!(meta.purge(ID, Time::from_millis(4_999)).is_err());
+    batches.push(meta.purge(ID, until).unwrap());
     assert!(meta.snapshot().namespace(name).is_err());
     assert!(meta.snapshot().queue_configs.is_empty());
-    assert!(meta.snapshot().buried.contains_key(&ID));
+    assert!(meta.snapshot().purged.contains_key(&ID));
     check(&meta, batches.clone());
-    batches.push(meta.forget_buried(&[ID]));
-    assert!(meta.snapshot().buried.is_empty());
+    batches.push(meta.forget_purged(&[ID]));
+    assert!(meta.snapshot().purged.is_empty());
     check(&meta, batches);
 }
 

@@ -40,7 +40,7 @@ use everspan_config::ClusterNode;
 use everspan_config::Config;
 
 /// Interval between checks of the reachable nodes.
-const LOOK: Duration = Duration::from_millis(100);
+const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// Checks between two log lines of a waiting node.
 const REMIND: u32 = 100;
 /// Time after which most founders create the cluster without a silent one.
@@ -139,10 +139,10 @@ impl Service for NodeServices {
 /// The answer of one part of the node, if that is open.
 fn answer<P: Clone, F: Future<Output = RawAnswer> + Send + 'static>(
     part: &OnceLock<P>,
-    ask: impl FnOnce(P) -> F,
+    request: impl FnOnce(P) -> F,
 ) -> BoxFuture<'static, RawAnswer> {
     match part.get() {
-        Some(part) => ask(part.clone()).boxed(),
+        Some(part) => request(part.clone()).boxed(),
         None => future::err(AnswerError::Starting).boxed(),
     }
 }
@@ -156,13 +156,13 @@ pub(crate) async fn enter(peers: &Peers, data: &DataDir, config: &Config) -> Res
     let nodes = founders.len();
     let founds = founders.contains(&peers.me());
     let address = config.cluster.own_address();
-    let mut looks = 0;
+    let mut checks = 0;
     let began = tokio::time::Instant::now();
     while !data.has_joined() {
-        let there = peers.standings();
-        let known = there.iter().filter(|(_, standing)| !standing.founded.is_empty());
+        let there = peers.statuses();
+        let known = there.iter().filter(|(_, status)| !status.founded.is_empty());
         let founded: Vec<u64> = known.map(|(node, _)| *node).collect();
-        let is_new = !there.values().any(|standing| standing.is_old);
+        let is_new = !there.values().any(|status| status.is_old);
         // Other nodes may be reachable that do not know the cluster either.
         let with = there.keys().filter(|node| founders.contains(node)).count();
         // A silent founder may still be reading its data of an older cluster, which the others have lost.
@@ -180,7 +180,7 @@ pub(crate) async fn enter(peers: &Peers, data: &DataDir, config: &Config) -> Res
                 Err(_) => {}
             }
         }
-        if looks % REMIND == 1 {
+        if checks % REMIND == 1 {
             let there: Vec<u64> = there.into_keys().collect();
             if founds {
                 info!(?there, of = nodes, "waiting for most of the cluster's nodes");
@@ -188,8 +188,8 @@ pub(crate) async fn enter(peers: &Peers, data: &DataDir, config: &Config) -> Res
                 info!(?there, ?founders, "waiting for the cluster to let this node join");
             }
         }
-        looks += 1;
-        tokio::time::sleep(LOOK).await;
+        checks += 1;
+        tokio::time::sleep(CHECK_INTERVAL).await;
     }
     Ok(())
 }
@@ -206,7 +206,7 @@ pub(crate) async fn check_clock(peers: &Peers, nodes: usize) -> Result<(), Strin
             ClockCheck::Right => return Ok(()),
             ClockCheck::Wrong(reason) => return Err(reason),
             ClockCheck::Unknown if tokio::time::Instant::now() >= until => return Ok(()),
-            ClockCheck::Unknown => tokio::time::sleep(LOOK).await,
+            ClockCheck::Unknown => tokio::time::sleep(CHECK_INTERVAL).await,
         }
     }
 }
@@ -219,14 +219,14 @@ pub(crate) async fn clock_found_wrong(peers: Peers, nodes: usize) -> String {
             ClockCheck::Wrong(reason) => return reason,
             // Later jumps are bounded by `everspan-clock`.
             ClockCheck::Right => std::future::pending().await,
-            ClockCheck::Unknown => tokio::time::sleep(LOOK).await,
+            ClockCheck::Unknown => tokio::time::sleep(CHECK_INTERVAL).await,
         }
     }
 }
 
 /// How far the other nodes' clocks are ahead, in milliseconds.
 fn ahead(peers: &Peers) -> BTreeMap<u64, i64> {
-    peers.standings().into_iter().map(|(node, standing)| (node, standing.ahead_ms)).collect()
+    peers.statuses().into_iter().map(|(node, status)| (node, status.ahead_ms)).collect()
 }
 
 /// The result of a check of this node's clock.

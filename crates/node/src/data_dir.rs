@@ -35,7 +35,7 @@ const JOINED: &str = "everspan.joined";
 /// system has freed its memory.
 const ENDING_MAX: Duration = Duration::from_secs(5);
 /// Interval between checks of the lock.
-const LOOK: Duration = Duration::from_millis(50);
+const LOCK_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 /// Directory in the root of a new file system.
 const LOST_AND_FOUND: &str = "lost+found";
 
@@ -392,15 +392,15 @@ fn lock(path: &Path, wait: Duration, waits: impl FnOnce()) -> Result<(File, Eras
         waits();
         let until = Instant::now() + wait;
         while matches!(locked, Err(TryLockError::WouldBlock)) && Instant::now() < until {
-            thread::sleep(LOOK);
+            thread::sleep(LOCK_CHECK_INTERVAL);
             locked = file.try_lock();
         }
     }
-    let mut said = String::new();
+    let mut content = String::new();
     // An unreadable file counts as empty.
-    let _ = file.read_to_string(&mut said);
-    let mut said = said.lines();
-    let holder = said.next().and_then(|pid| pid.parse().ok());
+    let _ = file.read_to_string(&mut content);
+    let mut content = content.lines();
+    let holder = content.next().and_then(|pid| pid.parse().ok());
     match locked {
         Ok(()) => {}
         Err(TryLockError::WouldBlock) => {
@@ -409,13 +409,13 @@ fn lock(path: &Path, wait: Duration, waits: impl FnOnce()) -> Result<(File, Eras
         Err(TryLockError::Error(e)) => return Err(failed("lock it")(e)),
     }
     // Each release writes only the eras of the rows that it maintains.
-    let mut era = || said.next().and_then(|era| era.parse().ok()).unwrap_or_else(Uuid::new_v4);
+    let mut era = || content.next().and_then(|era| era.parse().ok()).unwrap_or_else(Uuid::new_v4);
     let eras = Eras { usage: era(), lists: era(), extra_index: era() };
     let Eras { usage, lists, extra_index } = eras;
-    let says = format!("{}\n{usage}\n{lists}\n{extra_index}\n", std::process::id());
+    let lines = format!("{}\n{usage}\n{lists}\n{extra_index}\n", std::process::id());
     file.set_len(0)
         .and_then(|()| file.rewind())
-        .and_then(|()| file.write_all(says.as_bytes()))
+        .and_then(|()| file.write_all(lines.as_bytes()))
         .map_err(failed("write to it"))?;
     Ok((file, eras))
 }

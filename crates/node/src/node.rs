@@ -59,7 +59,7 @@ pub struct Node {
 }
 
 /// Interval between checks for a permanent failure of the log.
-const DISK_LOOK: Duration = Duration::from_secs(1);
+const DISK_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 fn state(e: impl std::fmt::Display) -> Error {
     Error::State(e.to_string())
@@ -68,7 +68,7 @@ fn state(e: impl std::fmt::Display) -> Error {
 /// Free disk space below which a failed start may be due to a full disk, in bytes.
 const LITTLE_ROOM: u64 = 16 << 20;
 /// Interval between checks of the free disk space.
-const ROOM_LOOK: Duration = Duration::from_secs(1);
+const FREE_SPACE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Free disk space for the data directory, in bytes; `u64::MAX` if unknown.
 fn room(data: &DataDir) -> u64 {
@@ -87,7 +87,7 @@ impl Node {
         let log = self.log.handle();
         let disk_failed = async {
             while !log.has_failed() && !self.database.has_failed() {
-                tokio::time::sleep(DISK_LOOK).await;
+                tokio::time::sleep(DISK_CHECK_INTERVAL).await;
             }
         };
         tokio::select! {
@@ -115,7 +115,7 @@ impl Node {
             let left = room(data);
             warn!(%error, left, "the disk is nearly full: the node waits for free space, and then starts");
             while room(data) <= left {
-                actix_rt::time::sleep(ROOM_LOOK).await;
+                actix_rt::time::sleep(FREE_SPACE_CHECK_INTERVAL).await;
             }
         }
     }

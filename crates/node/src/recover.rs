@@ -46,8 +46,8 @@ pub fn recover(config: &Config, left: &[u64], accept_loss: bool) -> Result<Strin
     if !config.cluster.is_set() || !left.contains(&me) {
         return Err(RecoverError::NotLeft(me));
     }
-    let asked = config.chosen_shards();
-    let mut data = DataDir::open(&config.node.data_dir, asked)?;
+    let configured = config.chosen_shards();
+    let mut data = DataDir::open(&config.node.data_dir, configured)?;
     data.take(cluster::membership(config).as_ref())?;
     if !data.has_joined() {
         return Err(RecoverError::NeverJoined);

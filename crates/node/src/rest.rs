@@ -12,7 +12,7 @@ use crate::{DataDir, cluster, traces};
 use everspan_config::Config;
 
 /// Interval between questions whether the drill is still on.
-const LOOK: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Waits until the drill is over: its time is up, or another node says so.
 pub(crate) async fn rest(config: &Config, data: &DataDir, drill: &Drill) {
@@ -23,12 +23,12 @@ pub(crate) async fn rest(config: &Config, data: &DataDir, drill: &Drill) {
             return std::future::pending().await;
         };
         loop {
-            sleep(LOOK).await;
-            for node in peers.standings().into_keys() {
-                let question = wire::to_bytes(&DrillQuestion::Look(drill.id));
-                let answer = peers.request(node, Topic::Drills, question, LOOK).await;
-                let said = answer.ok().and_then(|raw| wire::from_bytes::<DrillAnswer>(&raw).ok());
-                if said == Some(DrillAnswer::Over) {
+            sleep(POLL_INTERVAL).await;
+            for node in peers.statuses().into_keys() {
+                let question = wire::to_bytes(&DrillQuestion::Describe(drill.id));
+                let answer = peers.request(node, Topic::Drills, question, POLL_INTERVAL).await;
+                let reply = answer.ok().and_then(|raw| wire::from_bytes::<DrillAnswer>(&raw).ok());
+                if reply == Some(DrillAnswer::Over) {
                     return;
                 }
             }

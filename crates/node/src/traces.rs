@@ -150,7 +150,7 @@ struct Collector {
     client: Outbound,
     runtime: Option<Runtime>,
     /// Latest error. It is logged once.
-    trouble: Mutex<String>,
+    last_error: Mutex<String>,
 }
 
 impl Collector {
@@ -160,7 +160,7 @@ impl Collector {
             // The operator configured this URL, so any address is allowed.
             client: Outbound::new(Policy::trusting(url)),
             runtime: Some(runtime.map_err(|e| e.to_string())?),
-            trouble: Mutex::default(),
+            last_error: Mutex::default(),
         })
     }
 
@@ -172,15 +172,15 @@ impl Collector {
         runtime.block_on(posted).map_err(|e| e.to_string())
     }
 
-    fn log_trouble(&self, trouble: String) {
-        let mut last = self.trouble.lock();
-        if !trouble.is_empty() && trouble != *last {
+    fn log_error_once(&self, last_error: String) {
+        let mut last = self.last_error.lock();
+        if !last_error.is_empty() && last_error != *last {
             warn!(
-                reason = trouble,
+                reason = last_error,
                 "traces cannot be sent: they are lost until the collector takes them"
             );
         }
-        *last = trouble;
+        *last = last_error;
     }
 }
 
@@ -197,7 +197,7 @@ impl Drop for Collector {
 impl HttpClient for Collector {
     async fn send_bytes(&self, request: Request<Bytes>) -> Result<Response<Bytes>, HttpError> {
         let answer = self.post(request);
-        self.log_trouble(match &answer {
+        self.log_error_once(match &answer {
             Ok(answer) if answer.status().is_success() => String::new(),
             Ok(answer) => format!("the collector answers with the status {}", answer.status()),
             Err(reason) => reason.clone(),

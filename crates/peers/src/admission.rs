@@ -89,7 +89,7 @@ mod tests {
 
     #[test]
     fn who_speaks_another_protocol_or_is_of_another_cluster_is_told_so() {
-        let said = |protocol: u8, speaks: u8, cluster: &str| {
+        let outcome = |protocol: u8, speaks: u8, cluster: &str| {
             let mut head = MetadataMap::new();
             head.insert(PROTOCOL_HEADER, u64::from(protocol).into());
             if speaks > 0 {
@@ -101,14 +101,14 @@ mod tests {
             Peers::alone().check_stranger(&caller).map(|()| caller.node)
         };
         // A node without others speaks the newest protocol.
-        assert_eq!(said(PROTOCOL, 0, ""), Ok(7));
-        assert_eq!(said(PROTOCOL_OLDEST, PROTOCOL, ""), Ok(7), "it has yet to hear");
-        assert_eq!(said(PROTOCOL, PROTOCOL + 1, ""), Ok(7), "it is newer, and knows ours");
-        let newer = said(PROTOCOL + 1, 0, "").unwrap_err();
+        assert_eq!(outcome(PROTOCOL, 0, ""), Ok(7));
+        assert_eq!(outcome(PROTOCOL_OLDEST, PROTOCOL, ""), Ok(7), "it has yet to hear");
+        assert_eq!(outcome(PROTOCOL, PROTOCOL + 1, ""), Ok(7), "it is newer, and knows ours");
+        let newer = outcome(PROTOCOL + 1, 0, "").unwrap_err();
         assert!(newer.contains(&format!("speaks protocol {}", PROTOCOL + 1)), "{newer}");
-        let older = said(PROTOCOL_OLDEST, PROTOCOL - 1, "").unwrap_err();
+        let older = outcome(PROTOCOL_OLDEST, PROTOCOL - 1, "").unwrap_err();
         assert!(older.contains("needs a newer release"), "{older}");
-        let other = said(PROTOCOL, 0, "elsewhere").unwrap_err();
+        let other = outcome(PROTOCOL, 0, "elsewhere").unwrap_err();
         assert!(other.contains("the calling node to elsewhere"), "{other}");
     }
 }

@@ -138,9 +138,9 @@ impl NodeStream {
         Ok(())
     }
 
-    /// See [`Stream::move_here`].
-    pub(crate) fn move_here(&mut self) -> io::Result<()> {
-        self.stream.move_here()
+    /// See [`Stream::move_to_current_runtime`].
+    pub(crate) fn move_to_current_runtime(&mut self) -> io::Result<()> {
+        self.stream.move_to_current_runtime()
     }
 
     pub(crate) fn ahead(&self) -> Option<u8> {

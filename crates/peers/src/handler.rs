@@ -85,7 +85,7 @@ impl Handler {
         };
         let serving = async move {
             drop(place);
-            match line.moved_here() {
+            match line.on_current_runtime() {
                 Ok(line) => self.serve_open(line, node, kind).await,
                 Err(error) => error,
             }
@@ -171,7 +171,7 @@ impl Conversation {
                 (FrameKind::Question, None) => {
                     self.answering.begin(frame.id, async { Err("unknown topic".to_owned()) });
                 }
-                (FrameKind::Dropped | FrameKind::Said | FrameKind::Refused, _) => {
+                (FrameKind::Dropped | FrameKind::Answer | FrameKind::Refused, _) => {
                     self.answering.end(frame.id);
                 }
             }
@@ -188,8 +188,8 @@ impl peers_server::Peers for Handler {
             self.peers.meet(request.get_ref());
         }
         let is_stranger = !self.peers.knows(node);
-        let misses_asker = !self.peers.view().has(node);
-        Ok(Response::new(Hello { is_stranger, misses_asker, ..self.peers.hello() }))
+        let misses_caller = !self.peers.view().has(node);
+        Ok(Response::new(Hello { is_stranger, misses_caller, ..self.peers.hello() }))
     }
 
     async fn log(

@@ -56,9 +56,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> PeerLine<S> {
     pub(crate) async fn greet(mut stream: S) -> io::Result<Self> {
         stream.write_all(GREETING).await?;
         stream.flush().await?;
-        let mut heard = [0; GREETING.len()];
-        stream.read_exact(&mut heard).await?;
-        if heard != *GREETING {
+        let mut received = [0; GREETING.len()];
+        stream.read_exact(&mut received).await?;
+        if received != *GREETING {
             return Err(io::Error::new(ErrorKind::InvalidData, "this is no line between nodes"));
         }
         Ok(Self::over(stream))
@@ -109,11 +109,11 @@ impl PeerLine {
     ///
     /// # Errors
     /// If the process has too many open files.
-    pub(crate) fn moved_here(mut self) -> io::Result<Self> {
+    pub(crate) fn on_current_runtime(mut self) -> io::Result<Self> {
         let unread = self.reader.read_buffer_mut().split();
         let mut stream = self.reader.into_inner().unsplit(self.writer.into_inner());
         stream
-            .move_here()
+            .move_to_current_runtime()
             .inspect_err(|error| warn!(%error, "a connection between nodes cannot be kept"))?;
         let mut line = Self::over(stream);
         line.reader.read_buffer_mut().extend_from_slice(&unread);
@@ -189,9 +189,9 @@ mod tests {
         let (near, mut far) = duplex(1 << 16);
         far.write_all(GREETING).await.unwrap();
         let line = PeerLine::greet(near).await.unwrap();
-        let mut heard = [0; 16];
-        far.read_exact(&mut heard).await.unwrap();
-        assert_eq!(&heard, b"everspan line 1\n");
+        let mut received = [0; 16];
+        far.read_exact(&mut received).await.unwrap();
+        assert_eq!(&received, b"everspan line 1\n");
         (line, far)
     }
 
@@ -211,9 +211,12 @@ mod tests {
         let (cluster, founded) = ("c".into(), "f".into());
         let by = Introduction { node: 2, cluster, founded, protocol: 7, speaks: 8 };
         line.send(&Opening { by, kind: LineKind::Questions.into() }).await.unwrap();
-        let mut heard = [0; 20];
-        far.read_exact(&mut heard).await.unwrap();
-        assert_eq!(&heard, b"\0\0\0\x10\x0a\x0c\x08\x02\x12\x01c\x1a\x01f\x20\x07\x28\x08\x10\x01");
+        let mut received = [0; 20];
+        far.read_exact(&mut received).await.unwrap();
+        assert_eq!(
+            &received,
+            b"\0\0\0\x10\x0a\x0c\x08\x02\x12\x01c\x1a\x01f\x20\x07\x28\x08\x10\x01"
+        );
         far.write_all(b"\0\0\0\x04\x0a\x02no\0\0\0\0").await.unwrap();
         assert_eq!(line.receive::<Verdict>().await.unwrap().refusal.as_deref(), Some("no"));
         assert_eq!(line.receive::<Verdict>().await.unwrap().refusal, None);

@@ -36,7 +36,7 @@ use crate::{
         CLUSTER, Envelope, FOUNDED, Hello, Introduction, LineKind, MESSAGE_MAX, NODE, NodeUsage,
         PROTOCOL_HEADER, SPEAKS, StopStage, Topic,
     },
-    questions::{AskError, QuestionSender},
+    questions::{PeerRequestError, QuestionSender},
     stubs::peers_client::PeersClient,
     tls::{Dialer, TIMEOUT},
     view::{PeerStatus, PeerTable, View},
@@ -134,9 +134,9 @@ struct Link {
     address: String,
     tasks: [AbortHandle; 3],
     /// Client for the meta group. Heartbeats have a connection of their own.
-    freight: PeersClient<Channel>,
+    meta_client: PeersClient<Channel>,
     /// Sends questions for shards and brokers.
-    asking: QuestionSender,
+    sender: QuestionSender,
     log: mpsc::UnboundedSender<Bytes>,
     queued: Arc<AtomicUsize>,
 }
@@ -146,7 +146,7 @@ impl Drop for Link {
         for task in &self.tasks {
             task.abort();
         }
-        self.asking.close("the node was removed");
+        self.sender.close("the node was removed");
     }
 }
 
@@ -287,19 +287,20 @@ impl Peers {
         let uri =
             uri.map_err(|source| PeersError::Address { address: address.to_owned(), source })?;
         let dialer = Dialer { node, uri, tls, cuts };
-        let (express, freight) = (client(dialer.clone()), client(dialer.clone()));
+        let (heartbeat_client, meta_client) = (client(dialer.clone()), client(dialer.clone()));
         let stream = |client| StreamDialer::new(self.clone(), dialer.clone(), client);
         let (log, batches) = mpsc::unbounded_channel();
         let queued = Arc::new(AtomicUsize::new(0));
         self.inner.watch.lock().know(node);
-        let feeding = stream(express.clone()).feed(LogQueue { batches, queued: queued.clone() });
-        let greeting = self.clone().greet(node, express);
-        let asking = QuestionSender::default();
-        let conversing = stream(freight.clone()).converse(asking.clone());
+        let feeding =
+            stream(heartbeat_client.clone()).feed(LogQueue { batches, queued: queued.clone() });
+        let greeting = self.clone().greet(node, heartbeat_client);
+        let sender = QuestionSender::default();
+        let conversing = stream(meta_client.clone()).converse(sender.clone());
         let tasks = [runtime.spawn(feeding), runtime.spawn(greeting), runtime.spawn(conversing)];
         let tasks = tasks.map(|task| task.abort_handle());
         let address = address.to_owned();
-        links.insert(node, Link { address, tasks, freight, asking, log, queued });
+        links.insert(node, Link { address, tasks, meta_client, sender, log, queued });
         Ok(())
     }
 
@@ -384,8 +385,8 @@ impl Peers {
 
     /// What the reachable nodes report about themselves.
     #[must_use]
-    pub fn standings(&self) -> BTreeMap<u64, PeerStatus> {
-        self.inner.watch.lock().standings(now())
+    pub fn statuses(&self) -> BTreeMap<u64, PeerStatus> {
+        self.inner.watch.lock().statuses(now())
     }
 
     /// The unreachable nodes that answered before, and for how long each has been silent.
@@ -478,46 +479,47 @@ impl Peers {
     /// Asks another node, and waits for its answer, for at most `wait`.
     ///
     /// # Errors
-    /// If there is no answer: see [`AskError`].
+    /// If there is no answer: see [`PeerRequestError`].
     pub async fn request(
         &self,
         to: u64,
         topic: Topic,
         question: Bytes,
         wait: Duration,
-    ) -> Result<Bytes, AskError> {
-        let asking = self.link(to, |link| link.asking.clone())?;
+    ) -> Result<Bytes, PeerRequestError> {
+        let sender = self.link(to, |link| link.sender.clone())?;
         if !self.is_reachable(to) {
-            return Err(AskError::NotAsked(format!("node {to} cannot be reached")));
+            return Err(PeerRequestError::NotSent(format!("node {to} cannot be reached")));
         }
         let answer = async {
             match topic {
                 // Boxed, since all other questions would carry the size of its future.
                 Topic::Meta => Box::pin(self.request_unary(to, question)).await,
-                _ => asking.request(topic.number(), question).await,
+                _ => sender.request(topic.number(), question).await,
             }
         };
-        let late = || Err(AskError::Unknown(format!("node {to} did not answer in time")));
+        let late = || Err(PeerRequestError::Unknown(format!("node {to} did not answer in time")));
         tokio::time::timeout(wait, answer).await.unwrap_or_else(|_| late())
     }
 
-    fn link<T>(&self, to: u64, part: impl FnOnce(&Link) -> T) -> Result<T, AskError> {
+    fn link<T>(&self, to: u64, part: impl FnOnce(&Link) -> T) -> Result<T, PeerRequestError> {
         let part = self.inner.links.read().get(&to).map(part);
-        part.ok_or_else(|| AskError::NotAsked(format!("there is no node {to}")))
+        part.ok_or_else(|| PeerRequestError::NotSent(format!("there is no node {to}")))
     }
 
     /// Asks the meta group on a node, which may not know this one.
-    async fn request_unary(&self, to: u64, body: Bytes) -> Result<Bytes, AskError> {
-        let mut freight = self.link(to, |link| link.freight.clone())?;
+    async fn request_unary(&self, to: u64, body: Bytes) -> Result<Bytes, PeerRequestError> {
+        let mut meta_client = self.link(to, |link| link.meta_client.clone())?;
         let envelope = Envelope { topic: Topic::Meta.number(), body };
-        match freight.ask(self.head(envelope)).await {
+        match meta_client.ask(self.head(envelope)).await {
             Ok(answer) => Ok(answer.into_inner().body),
             Err(status) if status.code() == Code::FailedPrecondition => {
-                Err(AskError::NotAsked(status.message().to_owned()))
+                Err(PeerRequestError::NotSent(status.message().to_owned()))
             }
-            Err(status) => {
-                Err(AskError::Unknown(format!("node {to} did not answer: {}", cause(&status))))
-            }
+            Err(status) => Err(PeerRequestError::Unknown(format!(
+                "node {to} did not answer: {}",
+                cause(&status)
+            ))),
         }
     }
 

@@ -142,7 +142,7 @@ pub(crate) struct Hello {
     pub(crate) stop: i32,
     /// In an answer: true if the asking node is missing from the view of the answering one.
     #[prost(bool, tag = "15")]
-    pub(crate) misses_asker: bool,
+    pub(crate) misses_caller: bool,
 }
 
 /// How far a node is with its stop. Earlier releases always say that they stay.
@@ -221,7 +221,7 @@ pub(crate) enum FrameKind {
     Question = 0,
     /// The asking node no longer waits.
     Dropped = 1,
-    Said = 2,
+    Answer = 2,
     /// The node cannot answer, and did nothing.
     Refused = 3,
 }

@@ -32,10 +32,10 @@ const QUEUED_MAX: usize = 64 << 20;
 
 /// Why a question has no answer.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum AskError {
+pub enum PeerRequestError {
     /// The other node did nothing.
     #[error("{0}")]
-    NotAsked(String),
+    NotSent(String),
     /// The other node may have acted.
     #[error("{0}")]
     Unknown(String),
@@ -160,7 +160,7 @@ struct PendingQuestions {
     next: u64,
     /// The queue of the open stream.
     out: Option<FrameSender>,
-    waiting: HashMap<u64, oneshot::Sender<Result<Bytes, AskError>>>,
+    waiting: HashMap<u64, oneshot::Sender<Result<Bytes, PeerRequestError>>>,
 }
 
 impl QuestionSender {
@@ -177,7 +177,7 @@ impl QuestionSender {
             std::mem::take(&mut inner.waiting)
         };
         for (_, answer) in waiting {
-            let _ = answer.send(Err(AskError::Unknown(reason.to_owned())));
+            let _ = answer.send(Err(PeerRequestError::Unknown(reason.to_owned())));
         }
     }
 
@@ -186,21 +186,21 @@ impl QuestionSender {
         let waiting = self.inner.lock().waiting.remove(&frame.id);
         let Some(waiting) = waiting else { return };
         let _ = waiting.send(match frame.kind() {
-            FrameKind::Said => Ok(frame.body),
+            FrameKind::Answer => Ok(frame.body),
             FrameKind::Refused | FrameKind::Question | FrameKind::Dropped => {
-                Err(AskError::NotAsked(String::from_utf8_lossy(&frame.body).into_owned()))
+                Err(PeerRequestError::NotSent(String::from_utf8_lossy(&frame.body).into_owned()))
             }
         });
     }
 
     /// Asks, and waits for the answer. If the caller stops waiting, the other end drops the question too.
-    pub(crate) async fn request(&self, topic: u32, body: Bytes) -> Result<Bytes, AskError> {
+    pub(crate) async fn request(&self, topic: u32, body: Bytes) -> Result<Bytes, PeerRequestError> {
         let (answer, answered) = oneshot::channel();
         let id = {
             let mut inner = self.inner.lock();
             inner.next += 1;
             let id = inner.next;
-            let not_now = |why: &str| Err(AskError::NotAsked(why.to_owned()));
+            let not_now = |why: &str| Err(PeerRequestError::NotSent(why.to_owned()));
             let Some(out) = &inner.out else {
                 return not_now("there is no connection to the node yet");
             };
@@ -213,21 +213,21 @@ impl QuestionSender {
             inner.waiting.insert(id, answer);
             id
         };
-        let _unless_answered = QuestionGuard { asking: self, id };
-        let lost = || Err(AskError::Unknown("the connection ended".into()));
+        let _unless_answered = QuestionGuard { sender: self, id };
+        let lost = || Err(PeerRequestError::Unknown("the connection ended".into()));
         answered.await.unwrap_or_else(|_| lost())
     }
 }
 
 /// Withdraws a question if its caller stops waiting.
 struct QuestionGuard<'a> {
-    asking: &'a QuestionSender,
+    sender: &'a QuestionSender,
     id: u64,
 }
 
 impl Drop for QuestionGuard<'_> {
     fn drop(&mut self) {
-        let mut inner = self.asking.inner.lock();
+        let mut inner = self.sender.inner.lock();
         if inner.waiting.remove(&self.id).is_some()
             && let Some(out) = &inner.out
         {
@@ -260,16 +260,16 @@ impl RunningAnswers {
     ) {
         let (out, running) = (self.out.clone(), self.running.clone());
         // Hold the lock until the task is recorded, so that it cannot end before.
-        let mut noted = self.running.lock();
+        let mut guard = self.running.lock();
         let task = self.tracker.spawn(async move {
             let frame = match answer.await {
-                Ok(body) => Frame { id, body, ..Frame::of(FrameKind::Said) },
+                Ok(body) => Frame { id, body, ..Frame::of(FrameKind::Answer) },
                 Err(reason) => Frame { id, body: reason.into(), ..Frame::of(FrameKind::Refused) },
             };
             running.lock().remove(&id);
             out.send(frame);
         });
-        noted.insert(id, task.abort_handle());
+        guard.insert(id, task.abort_handle());
     }
 
     /// Cancels an answer, because nobody waits for it.
@@ -300,10 +300,10 @@ mod tests {
     fn pair<F: Future<Output = Result<Bytes, String>> + Send + 'static>(
         answer: impl Fn(u32, Bytes) -> F + Send + 'static,
     ) -> QuestionSender {
-        let asking = QuestionSender::default();
+        let sender = QuestionSender::default();
         let (answering, answers) = RunningAnswers::new(TaskTracker::new());
         let (out, questions) = FrameSender::new();
-        asking.open(out);
+        sender.open(out);
         tokio::spawn(async move {
             let (mut questions, mut incoming) = (Box::pin(questions), FrameAssembler::default());
             while let Some(frames) = questions.next().await {
@@ -317,39 +317,39 @@ mod tests {
                 }
             }
         });
-        let told = asking.clone();
+        let answers_to = sender.clone();
         tokio::spawn(async move {
             let (mut answers, mut incoming) = (Box::pin(answers), FrameAssembler::default());
             while let Some(frames) = answers.next().await {
                 for frame in incoming.whole(frames) {
-                    told.answered(frame);
+                    answers_to.answered(frame);
                 }
             }
         });
-        asking
+        sender
     }
 
     #[tokio::test]
     async fn each_question_has_its_answer_whatever_its_length() {
-        let asking = pair(|topic, body| async move {
+        let sender = pair(|topic, body| async move {
             if topic == 2 { Err("not now".into()) } else { Ok(body) }
         });
         let bodies = (0..300_usize).map(|n| Bytes::from(vec![n as u8; n * n * 6]));
-        let asked = bodies.map(|body| {
-            let asking = asking.clone();
-            async move { assert!(asking.request(1, body.clone()).await == Ok(body)) }
+        let request = bodies.map(|body| {
+            let sender = sender.clone();
+            async move { assert!(sender.request(1, body.clone()).await == Ok(body)) }
         });
-        futures::future::join_all(asked).await;
-        let refused = asking.request(2, Bytes::new()).await;
-        assert_eq!(refused, Err(AskError::NotAsked("not now".into())));
-        assert!(asking.inner.lock().waiting.is_empty());
+        futures::future::join_all(request).await;
+        let refused = sender.request(2, Bytes::new()).await;
+        assert_eq!(refused, Err(PeerRequestError::NotSent("not now".into())));
+        assert!(sender.inner.lock().waiting.is_empty());
     }
 
     #[tokio::test]
     async fn a_question_that_nobody_waits_for_is_dropped_at_the_other_end_too() {
         let (gone, is_gone) = oneshot::channel::<()>();
         let gone = Mutex::new(Some(gone));
-        let asking = pair(move |_, _| {
+        let sender = pair(move |_, _| {
             let gone = gone.lock().take();
             async move {
                 // Dropped with the task that holds it.
@@ -357,39 +357,39 @@ mod tests {
                 std::future::pending().await
             }
         });
-        let asked = asking.request(1, Bytes::from_static(b"when?"));
-        assert!(tokio::time::timeout(Duration::from_millis(20), asked).await.is_err());
+        let request = sender.request(1, Bytes::from_static(b"when?"));
+        assert!(tokio::time::timeout(Duration::from_millis(20), request).await.is_err());
         let waited = tokio::time::timeout(Duration::from_secs(10), is_gone).await;
         assert!(waited.is_ok_and(|gone| gone.is_err()));
     }
 
     #[tokio::test]
     async fn questions_on_a_stream_that_ends_are_open_and_later_ones_were_not_asked() {
-        let asking = pair(|_, _| std::future::pending());
+        let sender = pair(|_, _| std::future::pending());
         let open = {
-            let asking = asking.clone();
-            tokio::spawn(async move { asking.request(1, Bytes::new()).await })
+            let sender = sender.clone();
+            tokio::spawn(async move { sender.request(1, Bytes::new()).await })
         };
-        while asking.inner.lock().waiting.is_empty() {
+        while sender.inner.lock().waiting.is_empty() {
             tokio::task::yield_now().await;
         }
-        asking.close("gone");
-        assert_eq!(open.await.ok(), Some(Err(AskError::Unknown("gone".into()))));
-        let later = asking.request(1, Bytes::new()).await;
-        assert!(matches!(later, Err(AskError::NotAsked(_))), "{later:?}");
+        sender.close("gone");
+        assert_eq!(open.await.ok(), Some(Err(PeerRequestError::Unknown("gone".into()))));
+        let later = sender.request(1, Bytes::new()).await;
+        assert!(matches!(later, Err(PeerRequestError::NotSent(_))), "{later:?}");
     }
 
     #[tokio::test]
     async fn no_more_is_asked_than_the_way_takes() {
-        let asking = QuestionSender::default();
+        let sender = QuestionSender::default();
         let (out, questions) = FrameSender::new();
         let queued = out.queued.clone();
-        asking.open(out);
+        sender.open(out);
         let body = Bytes::from(vec![0; QUEUED_MAX]);
-        let mut open = Box::pin(asking.request(1, body.clone()));
+        let mut open = Box::pin(sender.request(1, body.clone()));
         assert!(futures::poll!(&mut open).is_pending());
-        let refused = asking.request(1, Bytes::from_static(b"?")).await;
-        assert!(matches!(refused, Err(AskError::NotAsked(_))), "{refused:?}");
+        let refused = sender.request(1, Bytes::from_static(b"?")).await;
+        assert!(matches!(refused, Err(PeerRequestError::NotSent(_))), "{refused:?}");
         // The first parts are sent, and then the caller stops waiting.
         let mut questions = Box::pin(questions);
         for _ in 0..3 {
@@ -405,9 +405,9 @@ mod tests {
     #[test]
     fn a_short_answer_does_not_wait_for_a_long_one() {
         let (out, batches) = FrameSender::new();
-        let said =
-            |id, size| Frame { id, body: vec![7; size].into(), ..Frame::of(FrameKind::Said) };
-        for frame in [said(1, 3 * PART), said(2, 10), said(3, 2 * PART)] {
+        let reply =
+            |id, size| Frame { id, body: vec![7; size].into(), ..Frame::of(FrameKind::Answer) };
+        for frame in [reply(1, 3 * PART), reply(2, 10), reply(3, 2 * PART)] {
             assert!(out.send(frame));
         }
         drop(out);

@@ -95,16 +95,16 @@ pub struct PeerStatus {
 /// The last known state of another node.
 #[derive(Debug, Default)]
 struct Peer {
-    heard: Option<Time>,
+    replied_at: Option<Time>,
     failures: u32,
     is_open: bool,
-    standing: PeerStatus,
+    status: PeerStatus,
 }
 
 impl Peer {
     fn is_reachable(&self, now: Time) -> bool {
         self.failures < FAILURES_MAX
-            && self.heard.is_some_and(|heard| now.since(heard) < SILENCE_MAX)
+            && self.replied_at.is_some_and(|replied_at| now.since(replied_at) < SILENCE_MAX)
     }
 }
 
@@ -138,22 +138,22 @@ impl PeerTable {
     }
 
     /// Records a node's answer.
-    pub(crate) fn heard(&mut self, now: Time, node: u64, is_open: bool, standing: PeerStatus) {
+    pub(crate) fn record_reply(&mut self, now: Time, node: u64, is_open: bool, status: PeerStatus) {
         if let Some(peer) = self.peers.get_mut(&node) {
-            *peer = Peer { heard: Some(now), failures: 0, is_open, standing };
+            *peer = Peer { replied_at: Some(now), failures: 0, is_open, status };
         }
     }
 
     /// What the reachable nodes report about themselves.
-    pub(crate) fn standings(&self, now: Time) -> BTreeMap<u64, PeerStatus> {
+    pub(crate) fn statuses(&self, now: Time) -> BTreeMap<u64, PeerStatus> {
         let there = self.peers.iter().filter(|(_, peer)| peer.is_reachable(now));
-        there.map(|(node, peer)| (*node, peer.standing.clone())).collect()
+        there.map(|(node, peer)| (*node, peer.status.clone())).collect()
     }
 
     /// The unreachable nodes that answered before, and for how long each has been silent.
     pub(crate) fn silences(&self, now: Time) -> BTreeMap<u64, Duration> {
         let silent = self.peers.iter().filter(|(_, peer)| !peer.is_reachable(now));
-        silent.filter_map(|(node, peer)| Some((*node, now.since(peer.heard?)))).collect()
+        silent.filter_map(|(node, peer)| Some((*node, now.since(peer.replied_at?)))).collect()
     }
 
     /// Records that a node did not answer.
@@ -188,8 +188,8 @@ mod tests {
         assert_eq!(watch.view(T0), View::default(), "it starts");
         watch.open(true);
         assert_eq!(watch.view(T0), View::of([1]));
-        watch.heard(T0, 2, true, PeerStatus::default());
-        watch.heard(T0, 3, true, PeerStatus::default());
+        watch.record_reply(T0, 2, true, PeerStatus::default());
+        watch.record_reply(T0, 3, true, PeerStatus::default());
         assert_eq!(watch.view(T0), View::of([1, 2, 3]));
         watch.missed(2);
         assert_eq!(watch.view(T0), View::of([1, 2, 3]), "once is no proof");
@@ -197,9 +197,9 @@ mod tests {
         assert_eq!(watch.view(T0), View::of([1, 3]));
         let later = T0 + Duration::from_secs(48);
         assert_eq!(watch.silences(later).get(&2), Some(&Duration::from_secs(48)));
-        watch.heard(T0 + SILENCE_MAX, 2, true, PeerStatus::default());
+        watch.record_reply(T0 + SILENCE_MAX, 2, true, PeerStatus::default());
         assert_eq!(watch.view(T0 + SILENCE_MAX), View::of([1, 2]));
-        watch.heard(T0 + SILENCE_MAX, 2, false, PeerStatus::default());
+        watch.record_reply(T0 + SILENCE_MAX, 2, false, PeerStatus::default());
         watch.open(false);
         assert_eq!(watch.view(T0 + SILENCE_MAX), View::default());
     }

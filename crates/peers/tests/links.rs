@@ -15,7 +15,7 @@ use std::{
 use bytes::Bytes;
 use everspan_base::wire::LINES;
 use everspan_peers::{
-    AskError, LineRuntimes, PeerListener, PeerOptions, Peers, RawAnswer, Service, Topic,
+    LineRuntimes, PeerListener, PeerOptions, PeerRequestError, Peers, RawAnswer, Service, Topic,
 };
 use futures::future::BoxFuture;
 use tokio::{
@@ -28,7 +28,7 @@ use tokio::{
 
 /// Longer than any test takes.
 const LONG: Duration = Duration::from_secs(60);
-const LOOK: Duration = Duration::from_millis(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Answers each question with itself, and passes batches on.
 struct Mirror(mpsc::UnboundedSender<Bytes>);
@@ -100,14 +100,14 @@ async fn exchange(from: &Peers, to: &mut TestNode) {
     let (other, long) = (to.peers.me(), Bytes::from(vec![7; 3 << 20]));
     let answer = loop {
         match from.request(other, Topic::Shards, long.clone(), LONG).await {
-            Err(AskError::NotAsked(_)) => sleep(LOOK).await,
+            Err(PeerRequestError::NotSent(_)) => sleep(POLL_INTERVAL).await,
             answer => break answer,
         }
     };
     assert!(answer == Ok(long));
     let batch = loop {
         from.send(other, Bytes::from_static(b"b"));
-        if let Ok(batch) = timeout(LOOK, to.batches.recv()).await {
+        if let Ok(batch) = timeout(POLL_INTERVAL, to.batches.recv()).await {
             break batch.unwrap();
         }
     };
@@ -137,10 +137,10 @@ async fn a_line_opens_only_for_a_member() {
     line.write_all(&[b"everspan line 1\n", &opening[..], b"\0\0\0\x05batch"].concat())
         .await
         .unwrap();
-    let mut heard = Vec::new();
-    timeout(LONG, line.read_to_end(&mut heard)).await.unwrap().unwrap();
-    let heard = String::from_utf8_lossy(&heard);
-    assert!(heard.contains("node 1 is not a member of this cluster"), "{heard}");
+    let mut received = Vec::new();
+    timeout(LONG, line.read_to_end(&mut received)).await.unwrap().unwrap();
+    let received = String::from_utf8_lossy(&received);
+    assert!(received.contains("node 1 is not a member of this cluster"), "{received}");
     assert!(two.batches.is_empty());
     two.peers.know(1, &one.listener.address().to_string()).unwrap();
     timeout(LONG, exchange(&one.peers, &mut two)).await.unwrap();
@@ -156,12 +156,12 @@ fn thread() -> (Handle, oneshot::Sender<()>) {
 
 /// Blocks a runtime's thread until the returned sender is dropped.
 async fn block(runtime: &Handle) -> std::sync::mpsc::Sender<()> {
-    let ((hold, held), (tell, told)) = (std::sync::mpsc::channel(), oneshot::channel());
+    let ((hold, held), (sender, receiver)) = (std::sync::mpsc::channel(), oneshot::channel());
     runtime.spawn(async move {
-        tell.send(()).unwrap();
+        sender.send(()).unwrap();
         let _ = held.recv();
     });
-    told.await.unwrap();
+    receiver.await.unwrap();
     hold
 }
 
@@ -194,10 +194,10 @@ async fn a_log_that_hangs_stops_no_questions_and_gets_its_messages_afterwards() 
     let hanging = async {
         while lines.load(Relaxed) < 3 {
             one.peers.send(2, Bytes::from_static(b"b"));
-            sleep(LOOK).await;
+            sleep(POLL_INTERVAL).await;
         }
         while one.peers.request(2, Topic::Shards, Bytes::new(), LONG).await.is_err() {
-            sleep(LOOK).await;
+            sleep(POLL_INTERVAL).await;
         }
     };
     timeout(LONG, hanging).await.unwrap();
@@ -206,7 +206,7 @@ async fn a_log_that_hangs_stops_no_questions_and_gets_its_messages_afterwards() 
     let arrival = async {
         while !two.batches.try_recv().is_ok_and(|batch| batch.contains(&b'n')) {
             one.peers.send(2, Bytes::from_static(b"n"));
-            sleep(LOOK).await;
+            sleep(POLL_INTERVAL).await;
         }
     };
     timeout(LONG, arrival).await.unwrap();

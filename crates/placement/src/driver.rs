@@ -8,7 +8,7 @@ use std::{
 
 use everspan_meta::{MetaHandle, Snapshot};
 use everspan_peers::Peers;
-use everspan_shard::{ReplicaStanding, Routes, Shards};
+use everspan_shard::{ReplicaStatus, Routes, Shards};
 use everspan_types::{Error, ShardId};
 use tracing::{info, warn};
 
@@ -19,10 +19,10 @@ use crate::{
 
 /// Shortest and longest interval between rounds. Rounds are rare while nothing happens, because their cost
 /// grows with the number of shards.
-const LOOK: Duration = Duration::from_secs(1);
-const LOOK_MAX: Duration = Duration::from_secs(15);
+const ROUND_INTERVAL_MIN: Duration = Duration::from_secs(1);
+const ROUND_INTERVAL_MAX: Duration = Duration::from_secs(15);
 /// Rounds without work after which they become rare.
-const QUIET_LOOKS: u32 = 10;
+const QUIET_ROUNDS: u32 = 10;
 
 /// Knows where the cluster's shards are, and can move them. Cloning is cheap.
 #[derive(Clone, Debug)]
@@ -49,11 +49,11 @@ pub fn update_routes(routes: &Routes, snapshot: &Snapshot) {
     routes.set_placed(snapshot.placements.clone());
 }
 
-/// Updates the slot map of the shards. Starts pending moves only if `is_news`: slots that moved and have moved
+/// Updates the slot map of the shards. Starts pending moves only if `is_current`: slots that moved and have moved
 /// back since must not move again.
-pub fn update_slots(shards: &Shards, snapshot: &Snapshot, is_news: bool) {
+pub fn update_slots(shards: &Shards, snapshot: &Snapshot, is_current: bool) {
     if let Some(map) = &snapshot.slots {
-        shards.set_slots(map, if is_news { snapshot.moves.clone() } else { Vec::new() });
+        shards.set_slots(map, if is_current { snapshot.moves.clone() } else { Vec::new() });
     }
 }
 
@@ -71,7 +71,7 @@ impl Placement {
     pub async fn run(self) {
         let mut memory = DriverMemory::default();
         let mut views = self.peers.watch();
-        let mut quiet_looks = 0;
+        let mut quiet_rounds = 0;
         loop {
             // Subscribe before the round, to catch changes during it.
             let changed = self.meta.changed();
@@ -81,21 +81,21 @@ impl Placement {
             } else {
                 memory = DriverMemory::default();
             }
-            quiet_looks = if is_quiet { quiet_looks + 1 } else { 0 };
+            quiet_rounds = if is_quiet { quiet_rounds + 1 } else { 0 };
             tokio::select! {
-                () = changed => quiet_looks = 0,
-                Ok(()) = views.changed() => quiet_looks = 0,
-                () = tokio::time::sleep(self.pause(quiet_looks)) => {}
+                () = changed => quiet_rounds = 0,
+                Ok(()) = views.changed() => quiet_rounds = 0,
+                () = tokio::time::sleep(self.pause(quiet_rounds)) => {}
             }
         }
     }
 
     /// The delay until the next round.
-    fn pause(&self, quiet_looks: u32) -> Duration {
+    fn pause(&self, quiet_rounds: u32) -> Duration {
         // The driver has to notice an unreachable node in time.
-        let longest = LOOK_MAX.min(self.replace_after / 4).max(LOOK);
-        let rare = quiet_looks.saturating_sub(QUIET_LOOKS).min(8);
-        (LOOK * 2_u32.pow(rare)).min(longest)
+        let longest = ROUND_INTERVAL_MAX.min(self.replace_after / 4).max(ROUND_INTERVAL_MIN);
+        let rare = quiet_rounds.saturating_sub(QUIET_ROUNDS).min(8);
+        (ROUND_INTERVAL_MIN * 2_u32.pow(rare)).min(longest)
     }
 
     /// Applies the meta group's current placement to this node. True if nothing is left to do.
@@ -103,15 +103,15 @@ impl Placement {
         let snapshot = self.meta.snapshot().clone();
         update_routes(&self.routes, &snapshot);
         let leader = self.meta.leader();
-        let is_news = leader == self.peers.me() || self.peers.is_reachable(leader);
-        update_slots(&self.shards, &snapshot, is_news);
-        self.shards.tend().await
+        let is_current = leader == self.peers.me() || self.peers.is_reachable(leader);
+        update_slots(&self.shards, &snapshot, is_current);
+        self.shards.reconcile_replicas().await
     }
 
     /// The status of the replicas on all reachable nodes, by node.
-    pub async fn standings(&self) -> BTreeMap<u64, Vec<ReplicaStanding>> {
+    pub async fn statuses(&self) -> BTreeMap<u64, Vec<ReplicaStatus>> {
         let view = self.peers.view();
-        self.shards.standings(view.nodes()).await
+        self.shards.statuses(view.nodes()).await
     }
 
     /// The nodes that should have each shard's replicas, as far as this node knows.
@@ -126,12 +126,12 @@ impl Placement {
     }
 
     async fn drive(&self, memory: &mut DriverMemory) -> PlacementRound {
-        let standings = self.standings().await;
+        let statuses = self.statuses().await;
         let (snapshot, view) = (self.meta.snapshot().clone(), self.peers.view());
-        let others = self.peers.standings().into_iter();
-        let speaks = others.map(|(node, standing)| (node, standing.speaks));
+        let others = self.peers.statuses().into_iter();
+        let speaks = others.map(|(node, status)| (node, status.speaks));
         let cluster = ClusterView {
-            standings: &standings,
+            statuses: &statuses,
             snapshot: &snapshot,
             view: &view,
             speaks: speaks.chain([(self.peers.me(), self.peers.speaks())]).collect(),

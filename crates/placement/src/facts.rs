@@ -10,7 +10,7 @@ use everspan_types::ShardId;
 pub struct NodeFacts {
     pub state: MemberState,
     /// True if the node is reachable.
-    pub is_there: bool,
+    pub is_reachable: bool,
     /// True if the node reports that it can take more replicas, because its disk is writable.
     pub can_take: bool,
     /// True if the node reports that it cannot write.
@@ -23,7 +23,7 @@ pub struct NodeFacts {
 
 impl NodeFacts {
     pub(crate) fn may_have_more(&self) -> bool {
-        self.state == MemberState::Up && self.is_there && self.can_take
+        self.state == MemberState::Up && self.is_reachable && self.can_take
     }
 
     pub(crate) fn is_to_be_left(&self) -> bool {
@@ -41,7 +41,7 @@ pub struct ShardFacts {
     /// True if exactly the wanted nodes have replicas, according to the leader.
     pub is_settled: bool,
     /// Nodes with all entries except the latest, according to the leader.
-    pub close: BTreeSet<u64>,
+    pub caught_up: BTreeSet<u64>,
     /// Entries committed each second, if known: see [`crate::Loads`].
     pub load: Option<u64>,
 }

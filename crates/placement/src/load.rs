@@ -12,13 +12,13 @@ use crate::facts::{PlacementAction, ShardFacts};
 /// How long a shard is watched before its load counts. A short peak is not worth a move.
 const WATCHED: Duration = Duration::from_secs(60);
 /// Shortest interval between two measurements.
-const LOOK_MIN: Duration = Duration::from_millis(500);
+const MEASURE_INTERVAL_MIN: Duration = Duration::from_millis(500);
 /// Load of a node, in entries a second, below which it is never relieved.
 const LOAD_MIN: u64 = 100;
 /// Smallest gain that justifies a swap: one part in this many of the busiest node's load.
 const GAIN: u64 = 5;
 /// Most shards compared on each node: the busiest ones, or the least busy.
-const LOOKED_AT: usize = 32;
+const COMPARED_MAX: usize = 32;
 
 /// The load of each shard.
 #[derive(Debug, Default)]
@@ -40,7 +40,7 @@ impl Loads {
         let new = || ShardLoad { at: now, committed, watched: Duration::ZERO, per_second: 0.0 };
         let seen = self.seen.entry(shard).or_insert_with(new);
         let passed = now.saturating_duration_since(seen.at);
-        if passed < LOOK_MIN {
+        if passed < MEASURE_INTERVAL_MIN {
             return;
         }
         let rate = committed.saturating_sub(seen.committed) as f64 / passed.as_secs_f64();
@@ -84,14 +84,15 @@ pub(crate) fn level(
     }
     let may = |id: ShardId, node: u64| {
         let is_fit = |shard: &ShardFacts| {
-            shard.is_settled && shard.wanted.contains(&node) && shard.close.contains(&node)
+            shard.is_settled && shard.wanted.contains(&node) && shard.caught_up.contains(&node)
         };
         shards.get(&id).is_some_and(is_fit) && !tried.contains(&(id, node))
     };
     let mut best: Option<(u64, [PlacementAction; 2])> = None;
     for (other, (load, calm)) in nodes.iter().filter(|(node, _)| *node != most) {
-        for (heavy, one) in busy.iter().rev().take(LOOKED_AT).filter(|(_, id)| may(*id, *other)) {
-            for (light, two) in calm.iter().take(LOOKED_AT).filter(|(_, id)| may(*id, *most)) {
+        for (heavy, one) in busy.iter().rev().take(COMPARED_MAX).filter(|(_, id)| may(*id, *other))
+        {
+            for (light, two) in calm.iter().take(COMPARED_MAX).filter(|(_, id)| may(*id, *most)) {
                 let relief = heavy.saturating_sub(*light);
                 let gain = much.saturating_sub((much - relief).max(load + relief));
                 if gain * GAIN >= *much && best.as_ref().is_none_or(|(known, _)| gain > *known) {
@@ -114,7 +115,7 @@ mod tests {
             wanted: vec![1, 2, 3],
             leader: *leader,
             is_settled: true,
-            close: [1, 2, 3].into(),
+            caught_up: [1, 2, 3].into(),
             load: Some(*load),
         };
         (1..).map(ShardId).zip(of.iter().map(facts)).collect()

@@ -20,7 +20,7 @@ use crate::{
 
 /// How long a node may take to become a shard's leader, and the interval between checks.
 const LED_MAX: Duration = Duration::from_secs(5);
-const LED_LOOK: Duration = Duration::from_millis(50);
+const LEADER_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 impl Placement {
     /// The slots of each shard.
@@ -85,9 +85,9 @@ impl Placement {
         let until = Instant::now() + LED_MAX;
         loop {
             let replicas = self.routes.shards().map(|id| (id, self.routes.replicas(id))).collect();
-            match orders::check_unneeded(node, &self.standings().await, &replicas) {
+            match orders::check_unneeded(node, &self.statuses().await, &replicas) {
                 Err(Error::Unavailable(_)) if Instant::now() < until => {
-                    tokio::time::sleep(LED_LOOK).await;
+                    tokio::time::sleep(LEADER_CHECK_INTERVAL).await;
                 }
                 checked => {
                     checked?;
@@ -99,14 +99,14 @@ impl Placement {
         // that was just drained may keep its vote for a moment.
         let until = Instant::now() + LED_MAX;
         let is_left = |other| other != node && self.peers.view().has(other);
-        while !self.meta.votes().await.suffice(is_left) {
+        while !self.meta.votes().await.has_quorum(is_left) {
             if Instant::now() >= until {
                 return Err(Error::FailedPrecondition(format!(
                     "the meta group has no majority without node {node}: drain the node, and start those \
                      that do not answer"
                 )));
             }
-            tokio::time::sleep(LED_LOOK).await;
+            tokio::time::sleep(LEADER_CHECK_INTERVAL).await;
         }
         self.set_member(node, MemberState::Removed).await
     }
@@ -114,7 +114,7 @@ impl Placement {
     /// The facts about each shard.
     async fn facts(&self) -> BTreeMap<ShardId, ShardFacts> {
         let wanted = self.wanted();
-        shard_facts(&self.standings().await, &wanted)
+        shard_facts(&self.statuses().await, &wanted)
     }
 
     /// Makes a node the leader of a shard, and waits until it leads.
@@ -135,15 +135,15 @@ impl Placement {
             if Instant::now() >= until {
                 return Err(Error::unavailable(format!("shard {shard} has no leader now")));
             }
-            tokio::time::sleep(LED_LOOK).await;
+            tokio::time::sleep(LEADER_CHECK_INTERVAL).await;
         };
         if facts.leader == node {
             return Ok(());
         }
-        if !facts.wanted.contains(&node) || !facts.close.contains(&node) {
+        if !facts.wanted.contains(&node) || !facts.caught_up.contains(&node) {
             return Err(Error::FailedPrecondition(format!(
                 "node {node} cannot lead shard {shard} now; these nodes can: {:?}",
-                facts.close
+                facts.caught_up
             )));
         }
         let mut leader = facts.leader;
@@ -163,7 +163,7 @@ impl Placement {
                     leader = now;
                     let _ = self.shards.transfer(shard, leader, node).await;
                 }
-                tokio::time::sleep(LED_LOOK).await;
+                tokio::time::sleep(LEADER_CHECK_INTERVAL).await;
             }
         };
         let late = |_| Error::unavailable(format!("node {node} does not lead shard {shard} yet"));
@@ -182,20 +182,20 @@ impl Placement {
             let what = "some nodes run a release without this command";
             return Err(Error::FailedPrecondition(what.into()));
         }
-        let standings = self.standings().await;
-        let bereft = OrphanedShard {
+        let statuses = self.statuses().await;
+        let orphaned = OrphanedShard {
             shard,
             replicas: self.routes.replicas(shard),
             lost,
-            standings: &standings,
+            statuses: &statuses,
             states: self.meta.snapshot().states(&self.founders),
         };
-        let nodes = bereft.heirs(|node| self.peers.is_reachable(node))?;
+        let nodes = orphaned.successors(|node| self.peers.is_reachable(node))?;
         info!(%shard, ?nodes, "the shard is recreated, empty");
         self.meta.renew(now(), self.founded, shard, before, nodes).await?;
         let led = async {
-            while !leaders(&self.standings().await).contains_key(&shard) {
-                tokio::time::sleep(LED_LOOK).await;
+            while !leaders(&self.statuses().await).contains_key(&shard) {
+                tokio::time::sleep(LEADER_CHECK_INTERVAL).await;
             }
         };
         let late = |_| Error::unavailable(format!("shard {shard} has no leader yet"));

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use everspan_meta::{MemberState, Snapshot};
 use everspan_types::{Error, REPLICAS, Result, ShardId, SlotMap, SlotMove, Slots};
 
-use crate::reconcile::{Standings, leaders};
+use crate::reconcile::{Statuses, leaders};
 
 /// The shards with slots, in the order of their slots.
 pub(crate) fn holders(map: &SlotMap) -> Vec<(ShardId, Slots)> {
@@ -68,10 +68,10 @@ pub(crate) fn spare(snapshot: &Snapshot, map: &SlotMap, founded: u32) -> ShardId
 /// `UNAVAILABLE` if a shard has no leader to ask, `FAILED_PRECONDITION` if a shard needs the node.
 pub(crate) fn check_unneeded(
     node: u64,
-    standings: &Standings,
+    statuses: &Statuses,
     replicas: &BTreeMap<ShardId, Vec<u64>>,
 ) -> Result<()> {
-    let leaders = leaders(standings);
+    let leaders = leaders(statuses);
     let mut unled = replicas.iter().filter(|(id, _)| !leaders.contains_key(id));
     if let Some((id, _)) = unled.find(|(_, nodes)| nodes.contains(&node)) {
         return Err(Error::unavailable(format!(
@@ -79,7 +79,7 @@ pub(crate) fn check_unneeded(
         )));
     }
     // The shard needs the node's vote until it has moved.
-    match leaders.iter().find(|(_, (_, standing))| standing.voters.contains(&node)) {
+    match leaders.iter().find(|(_, (_, status))| status.voters.contains(&node)) {
         Some((id, _)) => Err(Error::FailedPrecondition(format!(
             "node {node} has a replica of shard {id}: drain the node first, and wait until it has no replicas"
         ))),
@@ -95,7 +95,7 @@ pub(crate) struct OrphanedShard<'a> {
     pub(crate) replicas: Vec<u64>,
     /// The nodes that the operator declared lost for good.
     pub(crate) lost: BTreeSet<u64>,
-    pub(crate) standings: &'a Standings,
+    pub(crate) statuses: &'a Statuses,
     /// The state of each node.
     pub(crate) states: BTreeMap<u64, MemberState>,
 }
@@ -106,20 +106,20 @@ impl OrphanedShard<'_> {
     ///
     /// # Errors
     /// `FAILED_PRECONDITION` if a node may still have the shard's data, or if no node can take the shard.
-    pub(crate) fn heirs(&self, is_reachable: impl Fn(u64) -> bool) -> Result<Vec<u64>> {
-        let Self { shard, replicas, lost, standings, states } = self;
+    pub(crate) fn successors(&self, is_reachable: impl Fn(u64) -> bool) -> Result<Vec<u64>> {
+        let Self { shard, replicas, lost, statuses, states } = self;
         let refuse = |what: String| Err(Error::FailedPrecondition(what));
         let committed = |node: &u64| {
-            let standing = standings.get(node)?.iter().find(|s| s.shard == *shard);
-            standing.map(|standing| standing.committed)
+            let status = statuses.get(node)?.iter().find(|s| s.shard == *shard);
+            status.map(|status| status.committed)
         };
         // A new replica that never received anything holds no data.
-        if let Some(node) = standings.keys().find(|node| committed(node).is_some_and(|n| n > 0)) {
+        if let Some(node) = statuses.keys().find(|node| committed(node).is_some_and(|n| n > 0)) {
             return refuse(format!(
                 "node {node} still has a replica of shard {shard}: its data is not lost"
             ));
         }
-        let away = replicas.iter().copied().filter(|node| !standings.contains_key(node));
+        let away = replicas.iter().copied().filter(|node| !statuses.contains_key(node));
         let away: BTreeSet<u64> = away.collect();
         let stays = |node: &u64| is_reachable(*node) || states.get(node) == Some(&MemberState::Up);
         if let Some(node) = away.iter().copied().find(stays) {
@@ -137,7 +137,7 @@ impl OrphanedShard<'_> {
                  them can return, the data is not lost"
             ));
         }
-        let fit = standings.iter().filter(|(node, all)| {
+        let fit = statuses.iter().filter(|(node, all)| {
             let can_write = all.iter().all(|s| s.can_write);
             states.get(node) == Some(&MemberState::Up) && can_write && committed(node).is_none()
         });
@@ -155,7 +155,7 @@ impl OrphanedShard<'_> {
 
 #[cfg(test)]
 mod tests {
-    use everspan_shard::ReplicaStanding;
+    use everspan_shard::ReplicaStatus;
 
     use super::*;
 
@@ -195,8 +195,8 @@ mod tests {
         assert_eq!(spare(&snapshot, &map, 2), ShardId(3));
     }
 
-    fn standing(shard: u32, leader: u64, voters: &[u64], committed: u64) -> ReplicaStanding {
-        ReplicaStanding {
+    fn status(shard: u32, leader: u64, voters: &[u64], committed: u64) -> ReplicaStatus {
+        ReplicaStatus {
             shard: ShardId(shard),
             leader,
             term: 1,
@@ -204,7 +204,7 @@ mod tests {
             voters: voters.iter().copied().collect(),
             learners: BTreeSet::new(),
             is_settled: true,
-            close: BTreeSet::new(),
+            caught_up: BTreeSet::new(),
             can_write: true,
             is_damaged: false,
             slots: None,
@@ -214,11 +214,11 @@ mod tests {
     #[test]
     fn a_node_is_needed_while_a_shard_may_have_its_replica() {
         let replicas = [(ShardId(1), vec![1, 2, 3]), (ShardId(2), vec![2, 3, 4])].into();
-        let led = [(2, vec![standing(1, 2, &[1, 2, 3], 9), standing(2, 2, &[2, 3], 9)])];
-        let check = |node, led: &Standings| check_unneeded(node, led, &replicas);
+        let led = [(2, vec![status(1, 2, &[1, 2, 3], 9), status(2, 2, &[2, 3], 9)])];
+        let check = |node, led: &Statuses| check_unneeded(node, led, &replicas);
         assert!(matches!(check(1, &led.clone().into()), Err(Error::FailedPrecondition(_))));
         assert_eq!(check(4, &led.into()), Ok(()), "the shard moved away from it");
-        let unled = [(2, vec![standing(1, 2, &[2, 3], 9), standing(2, 0, &[2, 3], 9)])].into();
+        let unled = [(2, vec![status(1, 2, &[2, 3], 9), status(2, 0, &[2, 3], 9)])].into();
         assert_eq!(check(1, &unled), Ok(()));
         assert!(matches!(check(4, &unled), Err(Error::Unavailable(_))));
     }
@@ -226,34 +226,35 @@ mod tests {
     #[test]
     fn a_shard_begins_anew_only_where_nobody_can_have_its_data() {
         use MemberState::{Draining, Up};
-        let standings: Standings = [(4, vec![]), (5, vec![standing(2, 5, &[5], 9)])].into();
-        let bereft = |lost: &[u64], states: [MemberState; 5], standings| OrphanedShard {
+        let statuses: Statuses = [(4, vec![]), (5, vec![status(2, 5, &[5], 9)])].into();
+        let orphaned = |lost: &[u64], states: [MemberState; 5], statuses| OrphanedShard {
             shard: ShardId(1),
             replicas: vec![1, 2, 3],
             lost: lost.iter().copied().collect(),
-            standings,
+            statuses,
             states: (1..).zip(states).collect(),
         };
         let drained = [Draining, Draining, Draining, Up, Up];
-        let refused =
-            |bereft: &OrphanedShard<'_>, reachable: u64| match bereft.heirs(|n| n == reachable) {
-                Err(Error::FailedPrecondition(what)) => what,
-                other => panic!("{other:?}"),
-            };
+        let refused = |orphaned: &OrphanedShard<'_>, reachable: u64| match orphaned
+            .successors(|n| n == reachable)
+        {
+            Err(Error::FailedPrecondition(what)) => what,
+            other => panic!("{other:?}"),
+        };
         let all = &[1, 2, 3][..];
         assert_eq!(
-            bereft(all, drained, &standings).heirs(|_| false),
+            orphaned(all, drained, &statuses).successors(|_| false),
             Ok(vec![4]),
             "two are too few"
         );
         let one_is_up = [Draining, Up, Draining, Up, Up];
-        assert!(refused(&bereft(all, one_is_up, &standings), 0).contains("node 2 may have"));
-        assert!(refused(&bereft(all, drained, &standings), 3).contains("node 3 may have"));
-        assert!(refused(&bereft(&[1, 2], drained, &standings), 0).contains("--lost names {1, 2}"));
-        let has_it = [(4, vec![standing(1, 0, &[1, 2, 3], 7)])].into();
-        assert!(refused(&bereft(all, drained, &has_it), 0).contains("its data is not lost"));
-        let full = ReplicaStanding { can_write: false, ..standing(2, 4, &[4], 1) };
+        assert!(refused(&orphaned(all, one_is_up, &statuses), 0).contains("node 2 may have"));
+        assert!(refused(&orphaned(all, drained, &statuses), 3).contains("node 3 may have"));
+        assert!(refused(&orphaned(&[1, 2], drained, &statuses), 0).contains("--lost names {1, 2}"));
+        let has_it = [(4, vec![status(1, 0, &[1, 2, 3], 7)])].into();
+        assert!(refused(&orphaned(all, drained, &has_it), 0).contains("its data is not lost"));
+        let full = ReplicaStatus { can_write: false, ..status(2, 4, &[4], 1) };
         let full = [(4, vec![full])].into();
-        assert!(refused(&bereft(all, drained, &full), 0).contains("add a node"));
+        assert!(refused(&orphaned(all, drained, &full), 0).contains("add a node"));
     }
 }

@@ -31,7 +31,7 @@ pub fn plan(
 ) -> Vec<PlacementAction> {
     // Shards without a leader, or on their way to a node that takes nothing now, wait for their nodes. They do
     // not count, so that other shards need not wait for them.
-    let takes = |node: &u64| nodes.get(node).is_some_and(|node| node.is_there && node.can_take);
+    let takes = |node: &u64| nodes.get(node).is_some_and(|node| node.is_reachable && node.can_take);
     let moves = |s: &&ShardFacts| !s.is_settled && s.leader != 0 && s.wanted.iter().all(takes);
     let moving = shards.values().filter(moves).count();
     let mut left = MOVES_MAX.saturating_sub(moving);
@@ -49,7 +49,7 @@ pub fn plan(
         // If a shard cannot settle because a node is gone or full, do not wait for that node.
         let is_stuck = |node: u64| {
             let is_full = nodes.get(&node).is_some_and(|facts| facts.is_full);
-            is_full && !shard.is_settled && !shard.close.contains(&node)
+            is_full && !shard.is_settled && !shard.caught_up.contains(&node)
         };
         let must_go: Vec<u64> =
             shard.wanted.iter().copied().filter(|n| is_left(nodes, *n) || is_stuck(*n)).collect();
@@ -157,8 +157,8 @@ fn part(
         if now == 0 {
             continue;
         }
-        let news = counts.keys().filter(|node| !shard.wanted.contains(node));
-        let swaps = news.flat_map(|to| shard.wanted.iter().map(move |from| (*from, *to)));
+        let newcomers = counts.keys().filter(|node| !shard.wanted.contains(node));
+        let swaps = newcomers.flat_map(|to| shard.wanted.iter().map(move |from| (*from, *to)));
         let better = swaps.filter(|(from, to)| together(nodes, &swapped(shard, *from, *to)) < now);
         // Prefer a replica that does not lead, and a node with few replicas.
         let best = better.min_by_key(|(from, to)| (*from == shard.leader, counts[to], *from, *to));
@@ -213,21 +213,23 @@ fn lead(
         }
     }
     // The best next leader of a shard, and how many more shards the current leader has.
-    let heir = |counts: &BTreeMap<u64, usize>, id: ShardId, shard: &ShardFacts| {
+    let successor = |counts: &BTreeMap<u64, usize>, id: ShardId, shard: &ShardFacts| {
         // Treat a node that must go as the busiest one.
         let many = counts.get(&shard.leader).copied().unwrap_or(usize::MAX);
         let is_new = |node: &u64| !tried.contains(&(id, *node));
-        let heirs = shard.wanted.iter().filter(|n| shard.close.contains(n) && may(n) && is_new(n));
-        let heir = heirs.filter(|n| **n != shard.leader).min_by_key(|n| (counts[n], **n))?;
-        Some((many.saturating_sub(counts[heir]), *heir)).filter(|(gain, _)| *gain >= 2)
+        let successors =
+            shard.wanted.iter().filter(|n| shard.caught_up.contains(n) && may(n) && is_new(n));
+        let successor =
+            successors.filter(|n| **n != shard.leader).min_by_key(|n| (counts[n], **n))?;
+        Some((many.saturating_sub(counts[successor]), *successor)).filter(|(gain, _)| *gain >= 2)
     };
     let led = || shards.iter().filter(|(_, s)| s.is_settled && s.leader != 0);
-    let gains = led().filter_map(|(id, shard)| heir(&counts, *id, shard));
+    let gains = led().filter_map(|(id, shard)| successor(&counts, *id, shard));
     let Some(most) = gains.map(|(gain, _)| gain).max() else { return Vec::new() };
     let at_once = (shards.len() / LEADS_SHARE).max(1);
     let mut actions = Vec::new();
     for (id, shard) in led() {
-        let Some((gain, to)) = heir(&counts, *id, shard) else { continue };
+        let Some((gain, to)) = successor(&counts, *id, shard) else { continue };
         if gain < most - most / 4 {
             continue;
         }

@@ -10,12 +10,12 @@ struct ClusterModel {
 
 impl ClusterModel {
     fn new(nodes: u64, shards: u32) -> Self {
-        let there = NodeFacts { is_there: true, can_take: true, ..NodeFacts::default() };
+        let there = NodeFacts { is_reachable: true, can_take: true, ..NodeFacts::default() };
         let shard = |n: u32| {
             let node = |k: u32| u64::from((n + k - 1) % 3 + 1);
             let wanted: Vec<u64> = (0..3).map(node).collect();
-            let (leader, close) = (wanted[0], wanted.iter().copied().collect());
-            (ShardId(n), ShardFacts { wanted, leader, is_settled: true, close, load: None })
+            let (leader, caught_up) = (wanted[0], wanted.iter().copied().collect());
+            (ShardId(n), ShardFacts { wanted, leader, is_settled: true, caught_up, load: None })
         };
         Self {
             nodes: (1..=nodes).map(|node| (node, there.clone())).collect(),
@@ -44,7 +44,7 @@ impl ClusterModel {
                         if !replicas.contains(&facts.leader) {
                             facts.leader = replicas[0];
                         }
-                        facts.close = replicas.iter().copied().collect();
+                        facts.caught_up = replicas.iter().copied().collect();
                         facts.wanted = replicas;
                     }
                     PlacementAction::Lead { shard, leader, to } => {
@@ -136,9 +136,9 @@ fn what_a_lost_node_had_is_elsewhere_and_a_silent_one_is_waited_for() {
     let had = world.replicas(1);
     assert!(had > 0);
     let one = world.nodes.entry(1).or_default();
-    one.is_there = false;
+    one.is_reachable = false;
     for shard in world.shards.values_mut() {
-        shard.close.remove(&1);
+        shard.caught_up.remove(&1);
         if shard.leader == 1 {
             shard.leader = *shard.wanted.iter().find(|n| **n != 1).expect("another");
         }
@@ -156,13 +156,14 @@ fn shards_without_a_leader_stay_and_hold_nobody_up() {
     world.settle();
     for node in [1, 2] {
         let facts = world.nodes.entry(node).or_default();
-        (facts.is_there, facts.is_lost) = (false, true);
+        (facts.is_reachable, facts.is_lost) = (false, true);
     }
     let is_left = |shard: &ShardFacts| shard.wanted.iter().filter(|n| **n > 2).count() > 1;
     for shard in world.shards.values_mut() {
-        shard.close.retain(|node| *node > 2);
-        let heir = shard.wanted.iter().find(|n| **n > 2).copied().unwrap_or(0);
-        (shard.leader, shard.is_settled) = if is_left(shard) { (heir, true) } else { (0, false) };
+        shard.caught_up.retain(|node| *node > 2);
+        let successor = shard.wanted.iter().find(|n| **n > 2).copied().unwrap_or(0);
+        (shard.leader, shard.is_settled) =
+            if is_left(shard) { (successor, true) } else { (0, false) };
     }
     let stuck: Vec<_> = world.shards.values().filter(|s| s.leader == 0).cloned().collect();
     assert!(stuck.len() >= MOVES_MAX && stuck.len() < 12, "{}", stuck.len());
@@ -202,21 +203,21 @@ fn thousands_of_leaders_spread_soon() {
     for shard in world.shards.values_mut() {
         shard.leader = 1;
     }
-    let mut looks = 0;
+    let mut rounds = 0;
     loop {
         let actions = plan(&world.nodes, &world.shards, &BTreeSet::new(), REPLICAS);
         assert!(actions.len() <= 30);
         if actions.is_empty() {
             break;
         }
-        looks += 1;
+        rounds += 1;
         for action in actions {
             let PlacementAction::Lead { shard, to, .. } = action else { panic!("{action:?}") };
             world.shards.get_mut(&shard).expect("a known shard").leader = to;
         }
     }
     assert_eq!([1, 2, 3].map(|node| world.leads(node)), [1_000; 3]);
-    assert!(looks < 100, "{looks}");
+    assert!(rounds < 100, "{rounds}");
 }
 
 #[test]
@@ -252,10 +253,10 @@ fn no_two_replicas_are_in_one_zone_where_that_can_be_avoided() {
     // A zone fails. Two replicas in one zone are better than one fewer.
     for node in [5, 6] {
         let facts = world.nodes.entry(node).or_default();
-        (facts.is_there, facts.is_lost) = (false, true);
+        (facts.is_reachable, facts.is_lost) = (false, true);
     }
     for shard in world.shards.values_mut() {
-        shard.close.retain(|node| *node < 5);
+        shard.caught_up.retain(|node| *node < 5);
         shard.leader = *shard.wanted.iter().find(|n| **n < 5).expect("another");
     }
     world.settle();
@@ -264,7 +265,7 @@ fn no_two_replicas_are_in_one_zone_where_that_can_be_avoided() {
     // The zone returns.
     for node in [5, 6] {
         let facts = world.nodes.entry(node).or_default();
-        (facts.is_there, facts.is_lost) = (true, false);
+        (facts.is_reachable, facts.is_lost) = (true, false);
     }
     world.settle();
     assert_eq!(apart(&world), 12);
@@ -289,7 +290,7 @@ fn shards_that_a_full_node_cannot_take_hold_nobody_up() {
     let had = world.replicas(5);
     world.nodes.entry(5).or_default().is_full = true;
     for shard in world.shards.values_mut().filter(|s| !s.is_settled) {
-        shard.close.remove(&5);
+        shard.caught_up.remove(&5);
     }
     world.settle();
     assert_eq!(world.replicas(5), had - MOVES_MAX);

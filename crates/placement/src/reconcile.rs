@@ -7,7 +7,7 @@ use std::{
 
 use everspan_meta::{MemberState, Snapshot};
 use everspan_peers::View;
-use everspan_shard::ReplicaStanding;
+use everspan_shard::ReplicaStatus;
 use everspan_types::{
     ShardId, SlotMove,
     wire::{LOST_NODES, PROTOCOL_OLDEST},
@@ -23,12 +23,12 @@ use crate::{
 const TRY_AGAIN: Duration = Duration::from_secs(60);
 
 /// The status of the replicas on each reachable node.
-pub(crate) type Standings = BTreeMap<u64, Vec<ReplicaStanding>>;
+pub(crate) type Statuses = BTreeMap<u64, Vec<ReplicaStatus>>;
 
 /// The cluster, as the driver sees it.
 #[derive(Debug)]
 pub(crate) struct ClusterView<'a> {
-    pub(crate) standings: &'a Standings,
+    pub(crate) statuses: &'a Statuses,
     /// The state of the meta group.
     pub(crate) snapshot: &'a Snapshot,
     /// The reachable nodes.
@@ -82,10 +82,10 @@ pub(crate) struct DriverMemory {
 impl DriverMemory {
     /// Decides what to do now.
     pub(crate) fn decide(&mut self, now: Instant, cluster: &ClusterView<'_>) -> Decision {
-        let leaders = leaders(cluster.standings);
-        let mut shards = shard_facts(cluster.standings, &cluster.wanted);
-        for (shard, (_, standing)) in &leaders {
-            self.loads.record(now, *shard, standing.committed);
+        let leaders = leaders(cluster.statuses);
+        let mut shards = shard_facts(cluster.statuses, &cluster.wanted);
+        for (shard, (_, status)) in &leaders {
+            self.loads.record(now, *shard, status.committed);
             if let Some(facts) = shards.get_mut(shard) {
                 facts.load = self.loads.of(*shard);
             }
@@ -111,22 +111,22 @@ impl DriverMemory {
     }
 
     fn node_facts(&mut self, now: Instant, cluster: &ClusterView<'_>) -> BTreeMap<u64, NodeFacts> {
-        let ClusterView { standings, snapshot, view, .. } = cluster;
+        let ClusterView { statuses, snapshot, view, .. } = cluster;
         self.away.retain(|node, _| !view.has(*node));
         let facts = |(node, state)| {
-            let is_there = view.has(node);
+            let is_reachable = view.has(node);
             // The previous leader of the meta group may have recorded the loss.
             let mut is_away = || {
                 let since = *self.away.entry(node).or_insert(now);
                 let is_long = now.saturating_duration_since(since) >= cluster.replace_after;
                 is_long || snapshot.lost.contains(&node)
             };
-            let is_lost = !is_there && is_away();
-            let all = standings.get(&node);
+            let is_lost = !is_reachable && is_away();
+            let all = statuses.get(&node);
             let can_take = all.is_some_and(|all| all.iter().all(|s| s.can_write));
             let is_full = all.is_some_and(|all| all.iter().any(|s| !s.can_write));
             let zone = snapshot.members.get(&node).map(|m| m.zone.clone()).unwrap_or_default();
-            (node, NodeFacts { state, is_there, can_take, is_full, is_lost, zone })
+            (node, NodeFacts { state, is_reachable, can_take, is_full, is_lost, zone })
         };
         snapshot.states(cluster.founders).into_iter().map(facts).collect()
     }
@@ -135,14 +135,14 @@ impl DriverMemory {
 /// The leader of each shard and its status. If several nodes claim to lead, the latest term counts.
 #[must_use]
 pub fn leaders(
-    standings: &BTreeMap<u64, Vec<ReplicaStanding>>,
-) -> BTreeMap<ShardId, (u64, &ReplicaStanding)> {
-    let all = standings.iter().flat_map(|(node, all)| all.iter().map(move |s| (*node, s)));
-    let mut leaders: BTreeMap<ShardId, (u64, &ReplicaStanding)> = BTreeMap::new();
-    for (node, standing) in all.filter(|(node, s)| s.leader == *node) {
-        let known = leaders.entry(standing.shard).or_insert((node, standing));
-        if standing.term > known.1.term {
-            *known = (node, standing);
+    statuses: &BTreeMap<u64, Vec<ReplicaStatus>>,
+) -> BTreeMap<ShardId, (u64, &ReplicaStatus)> {
+    let all = statuses.iter().flat_map(|(node, all)| all.iter().map(move |s| (*node, s)));
+    let mut leaders: BTreeMap<ShardId, (u64, &ReplicaStatus)> = BTreeMap::new();
+    for (node, status) in all.filter(|(node, s)| s.leader == *node) {
+        let known = leaders.entry(status.shard).or_insert((node, status));
+        if status.term > known.1.term {
+            *known = (node, status);
         }
     }
     leaders
@@ -150,21 +150,21 @@ pub fn leaders(
 
 /// The facts about each shard, from its leader's status. `wanted` lists the nodes that should have replicas.
 pub(crate) fn shard_facts(
-    standings: &Standings,
+    statuses: &Statuses,
     wanted: &BTreeMap<ShardId, Vec<u64>>,
 ) -> BTreeMap<ShardId, ShardFacts> {
-    let leaders = leaders(standings);
-    let all = standings.iter().flat_map(|(node, all)| all.iter().map(move |s| (*node, s)));
+    let leaders = leaders(statuses);
+    let all = statuses.iter().flat_map(|(node, all)| all.iter().map(move |s| (*node, s)));
     let unfit: BTreeSet<(u64, ShardId)> =
-        all.filter(|(_, s)| !s.is_fit()).map(|(node, s)| (node, s.shard)).collect();
+        all.filter(|(_, s)| !s.can_lead()).map(|(node, s)| (node, s.shard)).collect();
     let facts = |(id, wanted): (&ShardId, &Vec<u64>)| {
         let leader = leaders.get(id);
-        let close = leader.into_iter().flat_map(|(_, s)| s.close.iter().copied());
+        let caught_up = leader.into_iter().flat_map(|(_, s)| s.caught_up.iter().copied());
         let facts = ShardFacts {
             wanted: wanted.clone(),
             leader: leader.map_or(0, |(node, _)| *node),
             is_settled: leader.is_some_and(|(_, s)| s.is_settled_on(wanted)),
-            close: close.filter(|node| !unfit.contains(&(*node, *id))).collect(),
+            caught_up: caught_up.filter(|node| !unfit.contains(&(*node, *id))).collect(),
             load: None,
         };
         (*id, facts)
@@ -175,9 +175,9 @@ pub(crate) fn shard_facts(
 /// Slot moves that are complete.
 fn moved_slots(
     cluster: &ClusterView<'_>,
-    leaders: &BTreeMap<ShardId, (u64, &ReplicaStanding)>,
+    leaders: &BTreeMap<ShardId, (u64, &ReplicaStatus)>,
 ) -> Vec<MetaUpdate> {
-    let has = |shard| leaders.get(&shard).and_then(|(_, standing)| standing.slots);
+    let has = |shard| leaders.get(&shard).and_then(|(_, status)| status.slots);
     let is_done = |order: &&SlotMove| {
         let SlotMove { slots, from, to } = **order;
         has(from).is_some_and(|own| own.shared(slots).is_empty())
@@ -199,10 +199,10 @@ fn settled_shards(
     cluster: &ClusterView<'_>,
     shards: &BTreeMap<ShardId, ShardFacts>,
 ) -> Option<MetaUpdate> {
-    let is_news = |id: &ShardId| {
+    let was_moving = |id: &ShardId| {
         cluster.snapshot.placements.get(id).is_some_and(|placed| !placed.before.is_empty())
     };
-    let settled = shards.iter().filter(|(id, shard)| shard.is_settled && is_news(id));
+    let settled = shards.iter().filter(|(id, shard)| shard.is_settled && was_moving(id));
     let settled: Vec<_> = settled.map(|(id, shard)| (*id, shard.wanted.clone())).collect();
     (!settled.is_empty()).then_some(MetaUpdate::Settled(settled))
 }
@@ -234,16 +234,16 @@ mod tests {
 
     /// Three nodes with two shards that node 1 leads. Only the nodes in `there` answer.
     struct Scene {
-        standings: Standings,
+        statuses: Statuses,
         snapshot: Snapshot,
         there: View,
         speaks: BTreeMap<u64, u8>,
         protocol: u8,
     }
 
-    fn standing(shard: u32) -> ReplicaStanding {
+    fn status(shard: u32) -> ReplicaStatus {
         let all: BTreeSet<u64> = [1, 2, 3].into();
-        ReplicaStanding {
+        ReplicaStatus {
             shard: ShardId(shard),
             leader: 1,
             term: 1,
@@ -251,7 +251,7 @@ mod tests {
             voters: all.clone(),
             learners: BTreeSet::new(),
             is_settled: true,
-            close: all,
+            caught_up: all,
             can_write: true,
             is_damaged: false,
             slots: None,
@@ -260,9 +260,9 @@ mod tests {
 
     impl Scene {
         fn new(there: &[u64]) -> Self {
-            let on = |node: &u64| (*node, vec![standing(1), standing(2)]);
+            let on = |node: &u64| (*node, vec![status(1), status(2)]);
             Self {
-                standings: there.iter().map(on).collect(),
+                statuses: there.iter().map(on).collect(),
                 snapshot: Snapshot::default(),
                 there: View::of(there.iter().copied()),
                 speaks: there.iter().map(|node| (*node, PROTOCOL_OLDEST)).collect(),
@@ -274,7 +274,7 @@ mod tests {
             memory.decide(
                 now,
                 &ClusterView {
-                    standings: &self.standings,
+                    statuses: &self.statuses,
                     snapshot: &self.snapshot,
                     view: &self.there,
                     speaks: self.speaks.clone(),
@@ -343,8 +343,8 @@ mod tests {
         let order = SlotMove { slots: half, from: ShardId(1), to: ShardId(2) };
         scene.snapshot.moves.push(order);
         let has = |scene: &mut Scene, slots: [Slots; 2]| {
-            let led = scene.standings.get_mut(&1).expect("node 1 leads");
-            led.iter_mut().zip(slots).for_each(|(standing, slots)| standing.slots = Some(slots));
+            let led = scene.statuses.get_mut(&1).expect("node 1 leads");
+            led.iter_mut().zip(slots).for_each(|(status, slots)| status.slots = Some(slots));
         };
         assert_eq!(updates(&scene), [], "nobody says who has them");
         has(&mut scene, [Slots { start: 5, end: 20 }, Slots { start: 0, end: 5 }]);

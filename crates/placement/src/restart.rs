@@ -9,22 +9,22 @@ use std::{
 };
 
 use everspan_peers::{Presence, StopStage};
-use everspan_shard::ReplicaStanding;
+use everspan_shard::ReplicaStatus;
 use everspan_types::ShardId;
 
-use crate::reconcile::{Standings, leaders};
+use crate::reconcile::{Statuses, leaders};
 
 /// How long it counts that a replica had caught up. A leader forgets once a second which replicas answer, so it
 /// may never report all of them at the same moment.
-const CLOSE_LASTS: Duration = Duration::from_secs(2);
+const CAUGHT_UP_TTL: Duration = Duration::from_secs(2);
 /// How long a stopping node still expects a node to stay that fell silent. A busy node misses heartbeats.
-const STAY_LASTS: Duration = Duration::from_secs(3);
+const STAYING_TTL: Duration = Duration::from_secs(3);
 
 /// What the nodes answered in one round.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct RestartReport {
     pub(crate) me: u64,
-    pub(crate) standings: Standings,
+    pub(crate) statuses: Statuses,
     /// The other reachable nodes; `None` for those that did not answer.
     pub(crate) presences: BTreeMap<u64, Option<Presence>>,
 }
@@ -64,7 +64,7 @@ pub(crate) struct RestartMemory {
     staying: BTreeMap<u64, Instant>,
 }
 
-type Replicas<'a> = BTreeMap<(ShardId, u64), &'a ReplicaStanding>;
+type Replicas<'a> = BTreeMap<(ShardId, u64), &'a ReplicaStatus>;
 
 impl RestartMemory {
     /// What a starting node waits for: its replicas that vote and lag, and nodes that do not reach it yet.
@@ -72,7 +72,7 @@ impl RestartMemory {
     /// A shard whose other replicas are gone does not count. It would keep the node from serving all other shards.
     pub(crate) fn before_ready(&mut self, now: Instant, report: &RestartReport) -> Obstacles {
         let replicas = self.record(now, report);
-        let leaders = leaders(&report.standings);
+        let leaders = leaders(&report.statuses);
         let lags = |(shard, voters): &(ShardId, &BTreeSet<u64>)| {
             let can_vote = |node| replicas.get(&(*shard, node)).is_some_and(|s| s.can_write);
             let works = leaders.contains_key(shard) || is_majority(voters, can_vote);
@@ -82,7 +82,7 @@ impl RestartMemory {
         let misses_me = |presence: &Option<Presence>| presence.is_none_or(|p| p.misses_me);
         let mut nodes: BTreeSet<u64> =
             report.presences.iter().filter(|(_, p)| misses_me(p)).map(|(node, _)| *node).collect();
-        if !report.standings.contains_key(&report.me) {
+        if !report.statuses.contains_key(&report.me) {
             nodes.insert(report.me);
         }
         Obstacles { shards, nodes }
@@ -101,7 +101,7 @@ impl RestartMemory {
         let (me, replicas) = (report.me, self.record(now, report));
         let mut obstacles = Obstacles::default();
         // A node that cannot write is in no majority.
-        if !report.standings.get(&me).is_some_and(|own| own.iter().all(|s| s.can_write)) {
+        if !report.statuses.get(&me).is_some_and(|own| own.iter().all(|s| s.can_write)) {
             return obstacles;
         }
         let remains = |node: u64| {
@@ -129,7 +129,7 @@ impl RestartMemory {
         for (shard, voters) in own_shards(report) {
             check(shard, voters, &|node| {
                 self.caught_up.contains_key(&(shard, node))
-                    && replicas.get(&(shard, node)).is_some_and(|replica| replica.is_fit())
+                    && replicas.get(&(shard, node)).is_some_and(|replica| replica.can_lead())
             });
         }
         obstacles
@@ -137,21 +137,21 @@ impl RestartMemory {
 
     /// Remembers a report, and returns its replicas by shard and node.
     fn record<'a>(&mut self, now: Instant, report: &'a RestartReport) -> Replicas<'a> {
-        let nodes = report.standings.iter();
+        let nodes = report.statuses.iter();
         let replicas: Replicas<'a> =
             nodes.flat_map(|(node, all)| all.iter().map(|s| ((s.shard, *node), s))).collect();
-        self.caught_up.retain(|_, at| now.saturating_duration_since(*at) < CLOSE_LASTS);
-        for (shard, (_, leader)) in leaders(&report.standings) {
+        self.caught_up.retain(|_, at| now.saturating_duration_since(*at) < CAUGHT_UP_TTL);
+        for (shard, (_, leader)) in leaders(&report.statuses) {
             let goal = self.goals.entry(shard).or_insert(leader.committed);
             // A shard that was renewed counts from the start.
             *goal = leader.committed.min(*goal);
-            for node in &leader.close {
+            for node in &leader.caught_up {
                 if replicas.get(&(shard, *node)).is_some_and(|replica| replica.committed >= *goal) {
                     self.caught_up.insert((shard, *node), now);
                 }
             }
         }
-        self.staying.retain(|_, at| now.saturating_duration_since(*at) < STAY_LASTS);
+        self.staying.retain(|_, at| now.saturating_duration_since(*at) < STAYING_TTL);
         for (node, presence) in &report.presences {
             match presence.map(|presence| presence.stop) {
                 Some(StopStage::Waits | StopStage::Leaves) => self.staying.remove(node),
@@ -164,8 +164,8 @@ impl RestartMemory {
 
 /// The shards in which the asking node votes, with their voters. The leader knows them best.
 fn own_shards(report: &RestartReport) -> BTreeMap<ShardId, &BTreeSet<u64>> {
-    let own = report.standings.get(&report.me).into_iter().flatten();
-    let led = leaders(&report.standings).into_values().map(|(_, leader)| leader);
+    let own = report.statuses.get(&report.me).into_iter().flatten();
+    let led = leaders(&report.statuses).into_values().map(|(_, leader)| leader);
     let mut shards: BTreeMap<_, _> = own.chain(led).map(|s| (s.shard, &s.voters)).collect();
     shards.retain(|_, voters| voters.contains(&report.me));
     shards

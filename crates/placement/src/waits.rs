@@ -127,13 +127,13 @@ impl Placement {
 
     async fn restart_report(&self) -> RestartReport {
         let me = self.peers.me();
-        let (own, mut standings, presences) = tokio::join!(
-            timeout(LOG_MAX, self.shards.standings_here()),
-            self.shards.standings(self.peers.standings().into_keys()),
+        let (own, mut statuses, presences) = tokio::join!(
+            timeout(LOG_MAX, self.shards.local_statuses()),
+            self.shards.statuses(self.peers.statuses().into_keys()),
             self.peers.presences(),
         );
-        standings.extend(own.ok().map(|own| (me, own)));
-        RestartReport { me, standings, presences }
+        statuses.extend(own.ok().map(|own| (me, own)));
+        RestartReport { me, statuses, presences }
     }
 
     async fn meta_report(&self) -> MetaReport {

@@ -43,5 +43,5 @@ pub struct Beat {
     /// Sleeping groups that the sender leads and the receiver follows.
     pub(crate) leads: GroupSet,
     /// Groups that the receiver reported as sleeping, but that cannot sleep at the sender.
-    pub(crate) strange: GroupSet,
+    pub(crate) cannot_sleep: GroupSet,
 }

@@ -250,7 +250,7 @@ impl RaftGroup {
 
     /// Records a sign that a replica is fetching rows. If another leader offered them, their index is
     /// unknown, so the log keeps all entries that it has.
-    pub(crate) fn heard_fetching(&mut self, node: u64) {
+    pub(crate) fn record_fetch_progress(&mut self, node: u64) {
         let oldest = self.raw.store().before.0;
         self.fetching.entry(node).or_insert((oldest, 0)).1 = 0;
     }
@@ -321,8 +321,8 @@ impl RaftGroup {
         let raft = &mut self.raw.raft;
         let leads = raft.state == StateRole::Leader;
         // A random part keeps two damaged replicas apart.
-        let patience = DAMAGED_TICKS + raft.randomized_election_timeout();
-        if self.is_damaged && !leads && raft.election_elapsed < patience {
+        let ticks_max = DAMAGED_TICKS + raft.randomized_election_timeout();
+        if self.is_damaged && !leads && raft.election_elapsed < ticks_max {
             // The replica still votes for others as if it were a candidate.
             raft.election_elapsed += 1;
             return false;
@@ -369,7 +369,7 @@ fn lacks_restored<F: FileSystem>(id: u64, rows: RowsAt, engine: &Engine<F>) -> R
 }
 
 /// Restarts the log after `index`. One entry replaces all earlier ones.
-pub(crate) fn begin_anew(
+pub(crate) fn restart_log(
     batch: &mut LogBatch,
     id: u64,
     at: (u64, u64),
@@ -467,7 +467,7 @@ fn read<F: FileSystem>(
         hard_state.term = hard_state.term.max(term);
         hard_state.commit = index;
         let mut batch = LogBatch::default();
-        begin_anew(&mut batch, id, (index, term), &hard_state, &conf_state)?;
+        restart_log(&mut batch, id, (index, term), &hard_state, &conf_state)?;
         engine.write(&mut batch, true)?;
         let before = (index, term);
         let conf_index = index;

@@ -80,8 +80,8 @@ pub(crate) struct GuardedWriter<W> {
 
 fn explain(path: &Path, what: &str, e: &Error) -> Error {
     // Remove the marker by which raft-engine recognises a full disk.
-    let told = e.to_string().replace("nospace", "write");
-    Error::new(e.kind(), format!("{}: {what}: {} ({told})", path.display(), e.kind()))
+    let message = e.to_string().replace("nospace", "write");
+    Error::new(e.kind(), format!("{}: {what}: {} ({message})", path.display(), e.kind()))
 }
 
 impl<H: Handle> Handle for GuardedHandle<H> {

@@ -13,9 +13,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::mpsc::UnboundedSender;
 
-use crate::{
-    Error, GroupStanding, LogEvent, Members, Result, RowsAt, Trace, log::PROPOSAL_OVERHEAD,
-};
+use crate::{Error, GroupStatus, LogEvent, Members, Result, RowsAt, Trace, log::PROPOSAL_OVERHEAD};
 
 /// Receives a group's events, in order. The log's thread calls it, so it must not block or wait for the log.
 pub type Sink = Box<dyn FnMut(Vec<LogEvent>) + Send>;
@@ -72,7 +70,7 @@ pub(crate) enum LogCall {
         group: u64,
         wanted: Members,
     },
-    Standings(Box<dyn FnOnce(Vec<GroupStanding>) + Send>),
+    Standings(Box<dyn FnOnce(Vec<GroupStatus>) + Send>),
     Silence {
         group: u64,
         is_silent: bool,
@@ -207,7 +205,7 @@ impl Handle {
 
     /// True if the queue is so full that callers should wait. A proposal that no longer fits ends the term.
     #[must_use]
-    pub fn is_crowded(&self) -> bool {
+    pub fn is_congested(&self) -> bool {
         self.shared.queued_bytes.load(Ordering::Relaxed) >= QUEUED_BYTES_MAX / 2
     }
 
@@ -252,9 +250,9 @@ impl Handle {
         let _ = self.tx.send(LogCall::SetMembers { group, wanted });
     }
 
-    /// See [`crate::RaftNode::standings`]. The log's thread calls `tell`, so it must not block.
-    pub fn standings(&self, tell: impl FnOnce(Vec<GroupStanding>) + Send + 'static) {
-        let _ = self.tx.send(LogCall::Standings(Box::new(tell)));
+    /// See [`crate::RaftNode::statuses`]. The log's thread calls `reply`, so it must not block.
+    pub fn statuses(&self, reply: impl FnOnce(Vec<GroupStatus>) + Send + 'static) {
+        let _ = self.tx.send(LogCall::Standings(Box::new(reply)));
     }
 
     /// See [`crate::RaftNode::silence`].

@@ -18,7 +18,7 @@ pub(crate) type GroupEvents = HashMap<u64, Vec<LogEvent>>;
 #[derive(Debug, Default)]
 pub(crate) struct HeldEvents {
     /// The groups whose entries may be held.
-    patient: HashSet<u64>,
+    holdable: HashSet<u64>,
     /// The followers that got entries in this period, and what came for them since.
     groups: GroupEvents,
     /// End of this period.
@@ -27,13 +27,13 @@ pub(crate) struct HeldEvents {
 
 impl HeldEvents {
     pub(crate) fn allow(&mut self, group: u64) {
-        self.patient.insert(group);
+        self.holdable.insert(group);
     }
 
     /// Takes new events, and returns those to deliver now. A group's first entries after a pause are not held.
-    pub(crate) fn pass(&mut self, now: Instant, mut news: GroupEvents) -> GroupEvents {
-        news.retain(|group, events| {
-            let may_wait = events.iter().all(is_entry_of_another) && self.patient.contains(group);
+    pub(crate) fn pass(&mut self, now: Instant, mut incoming: GroupEvents) -> GroupEvents {
+        incoming.retain(|group, events| {
+            let may_wait = events.iter().all(is_entry_of_another) && self.holdable.contains(group);
             match self.groups.get_mut(group) {
                 Some(held) => {
                     held.append(events);
@@ -49,13 +49,13 @@ impl HeldEvents {
         if self.until.is_none_or(|until| until <= now) {
             self.groups.retain(|group, held| {
                 if !held.is_empty() {
-                    news.insert(*group, std::mem::take(held));
+                    incoming.insert(*group, std::mem::take(held));
                 }
-                news.contains_key(group)
+                incoming.contains_key(group)
             });
             self.until = (!self.groups.is_empty()).then(|| now + PERIOD);
         }
-        news
+        incoming
     }
 
     /// When to call [`HeldEvents::pass`] at the latest.
@@ -86,7 +86,7 @@ mod tests {
         LogEvent::Committed { index, term: 1, seq: None, data: Bytes::new() }
     }
 
-    fn patient() -> HeldEvents {
+    fn holdable() -> HeldEvents {
         let mut held = HeldEvents::default();
         held.allow(7);
         held.allow(8);
@@ -99,7 +99,7 @@ mod tests {
 
     #[test]
     fn a_busy_follower_gets_its_entries_once_a_period() {
-        let (mut held, start, none) = (patient(), Instant::now(), GroupEvents::default);
+        let (mut held, start, none) = (holdable(), Instant::now(), GroupEvents::default);
         assert_eq!(held.pass(start, of(7, [entry(1)])), of(7, [entry(1)]));
         assert_eq!(held.pass(start, of(7, [entry(2)])), none());
         assert_eq!(held.pass(start + PERIOD / 2, of(7, [entry(3)])), none());
@@ -114,7 +114,7 @@ mod tests {
 
     #[test]
     fn other_groups_never_wait() {
-        let (mut held, now) = (patient(), Instant::now());
+        let (mut held, now) = (holdable(), Instant::now());
         for index in 1..4 {
             assert_eq!(held.pass(now, of(0, [entry(index)])), of(0, [entry(index)]));
         }
@@ -124,7 +124,7 @@ mod tests {
     fn other_events_come_at_once_and_in_order() {
         let own = LogEvent::Committed { index: 3, term: 2, seq: Some(1), data: Bytes::new() };
         for urgent in [own, LogEvent::Leader { term: 2 }, LogEvent::Follows { leader: 0 }] {
-            let (mut held, now) = (patient(), Instant::now());
+            let (mut held, now) = (holdable(), Instant::now());
             held.pass(now, of(7, [entry(1)]));
             held.pass(now, of(7, [entry(2)]));
             assert_eq!(held.pass(now, of(7, [urgent.clone()])), of(7, [entry(2), urgent]));

@@ -62,7 +62,7 @@ pub use error::{Error, Result};
 pub use event::LogEvent;
 pub use group::RowsAt;
 pub use handle::{Handle, QUEUED_BYTES_MAX, Sink};
-pub use members::{GroupStanding, Members, Trace, Votes};
+pub use members::{GroupStatus, Members, Trace, Votes};
 pub use node::{Config, RaftNode, WAITING_BYTES_MAX, recover::OrphanedGroup, turn::BeforeWrite};
 pub use outbox::Outgoing;
 pub use raft::eraftpb::Message;

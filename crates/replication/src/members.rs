@@ -70,9 +70,9 @@ impl Votes {
 
     /// True if the present nodes have a majority.
     #[must_use]
-    pub fn suffice(&self, is_there: impl Fn(u64) -> bool) -> bool {
+    pub fn has_quorum(&self, is_reachable: impl Fn(u64) -> bool) -> bool {
         let most = |nodes: &BTreeSet<u64>| {
-            nodes.iter().filter(|node| is_there(**node)).count() * 2 > nodes.len()
+            nodes.iter().filter(|node| is_reachable(**node)).count() * 2 > nodes.len()
         };
         most(&self.now) && (self.before.is_empty() || most(&self.before))
     }
@@ -80,7 +80,7 @@ impl Votes {
 
 /// The state of a replica.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct GroupStanding {
+pub struct GroupStatus {
     pub group: u64,
     /// The leader that this node knows; 0 if unknown.
     pub leader: u64,
@@ -96,7 +96,7 @@ pub struct GroupStanding {
     /// True if the wanted membership is reached. Only a leader knows.
     pub is_settled: bool,
     /// Reachable nodes with all entries but the latest. Only a leader knows.
-    pub close: BTreeSet<u64>,
+    pub caught_up: BTreeSet<u64>,
     /// True if rows of the replica are damaged; see [`crate::RaftNode::set_damaged`].
     pub is_damaged: bool,
 }
@@ -136,13 +136,13 @@ fn change(changes: impl IntoIterator<Item = (ConfChangeType, u64)>) -> MemberSte
     MemberStep::Change(change)
 }
 
-/// Returns the leader's next step from the current to the wanted membership. `me` is the leader. `is_close`
+/// Returns the leader's next step from the current to the wanted membership. `me` is the leader. `is_caught_up`
 /// tells whether a node is reachable and has all entries but the latest.
 pub(crate) fn next_step(
     now: &ConfState,
     wanted: &Members,
     me: u64,
-    is_close: impl Fn(u64) -> bool,
+    is_caught_up: impl Fn(u64) -> bool,
 ) -> MemberStep {
     if !now.voters_outgoing.is_empty() {
         // raft-rs leaves the joint membership by itself, except after a change of leader. It refuses a second
@@ -151,18 +151,18 @@ pub(crate) fn next_step(
     }
     let set = |nodes: &[u64]| nodes.iter().copied().collect::<BTreeSet<u64>>();
     let (voters, learners) = (set(&now.voters), set(&now.learners));
-    let is_here = |node: &u64| voters.contains(node) || learners.contains(node);
-    let mut newcomers = wanted.voters.union(&wanted.learners).filter(|node| !is_here(node));
+    let is_member = |node: &u64| voters.contains(node) || learners.contains(node);
+    let mut newcomers = wanted.voters.union(&wanted.learners).filter(|node| !is_member(node));
     if let Some(node) = newcomers.next() {
         return change([(ConfChangeType::AddLearnerNode, *node)]);
     }
     let promoted: Vec<u64> = wanted.voters.difference(&voters).copied().collect();
-    if !promoted.iter().all(|node| is_close(*node)) {
+    if !promoted.iter().all(|node| is_caught_up(*node)) {
         return MemberStep::Wait;
     }
     let mut leaving = voters.difference(&wanted.voters).filter(|node| **node != me).peekable();
-    let close = wanted.voters.iter().filter(|node| is_close(**node)).count();
-    if leaving.peek().is_some() && close * 2 <= wanted.voters.len() {
+    let caught_up = wanted.voters.iter().filter(|node| is_caught_up(**node)).count();
+    if leaving.peek().is_some() && caught_up * 2 <= wanted.voters.len() {
         // Without the leaving nodes, the rest would have no majority.
         return MemberStep::Wait;
     }
@@ -179,8 +179,8 @@ pub(crate) fn next_step(
         if wanted.waits_to_transfer {
             return MemberStep::Wait;
         }
-        let heir = wanted.voters.iter().find(|node| is_close(**node));
-        return heir.map_or(MemberStep::Wait, |node| MemberStep::Transfer(*node));
+        let successor = wanted.voters.iter().find(|node| is_caught_up(**node));
+        return successor.map_or(MemberStep::Wait, |node| MemberStep::Transfer(*node));
     }
     match learners.difference(&wanted.learners).next() {
         Some(node) => change([(ConfChangeType::RemoveNode, *node)]),
@@ -224,8 +224,8 @@ mod tests {
         Members { voters: set(voters), learners: set(learners), ..Members::default() }
     }
 
-    fn step(now: &ConfState, wanted: &Members, close: &[u64]) -> MemberStep {
-        next_step(now, wanted, 1, |node| node == 1 || close.contains(&node))
+    fn step(now: &ConfState, wanted: &Members, caught_up: &[u64]) -> MemberStep {
+        next_step(now, wanted, 1, |node| node == 1 || caught_up.contains(&node))
     }
 
     #[test]
@@ -252,14 +252,14 @@ mod tests {
         members.voters_outgoing = vec![1];
         let votes = Votes::of(&members);
         assert!(votes.has(1) && !votes.has(2) && !votes.has(3));
-        assert!(!votes.suffice(|node| node != 1), "node 1 alone decided before");
-        assert!(votes.suffice(|node| node != 2));
+        assert!(!votes.has_quorum(|node| node != 1), "node 1 alone decided before");
+        assert!(votes.has_quorum(|node| node != 2));
         let votes = Votes::of(&conf(&[1, 2, 3], &[4]));
         assert!(votes.has(2) && !votes.has(4));
-        assert!(votes.suffice(|node| node != 1));
-        assert!(!votes.suffice(|node| node == 3 || node == 4));
-        assert!(!Votes::of(&conf(&[1, 2], &[])).suffice(|node| node == 1));
-        assert!(!Votes::default().suffice(|_| true), "nobody is known to vote");
+        assert!(votes.has_quorum(|node| node != 1));
+        assert!(!votes.has_quorum(|node| node == 3 || node == 4));
+        assert!(!Votes::of(&conf(&[1, 2], &[])).has_quorum(|node| node == 1));
+        assert!(!Votes::default().has_quorum(|_| true), "nobody is known to vote");
     }
 
     #[test]

@@ -149,7 +149,7 @@ pub struct RaftNode<F: FileSystem = DefaultFileSystem> {
     /// For followers: node, group, and the index up to which all replicas have the entries.
     pub(crate) shared_indexes: Vec<(u64, u64, u64)>,
     /// Events to report with the next poll.
-    pub(crate) news: Vec<(u64, LogEvent)>,
+    pub(crate) pending_events: Vec<(u64, LogEvent)>,
     pub(crate) logger: slog::Logger,
 }
 
@@ -230,7 +230,7 @@ impl<F: FileSystem> RaftNode<F> {
             written_bytes: 0,
             outbox: Vec::new(),
             shared_indexes: Vec::new(),
-            news: Vec::new(),
+            pending_events: Vec::new(),
             logger: slog::Logger::root(slog::Discard, o!()),
         })
     }
@@ -332,7 +332,7 @@ impl<F: FileSystem> RaftNode<F> {
     /// Appends a proposal to its group's log, in memory.
     pub(crate) fn append(&mut self, proposal: Proposal) -> Result<()> {
         let Proposal { group, seq, data } = proposal;
-        self.stir(group);
+        self.keep_awake(group);
         let Some(opened) = self.groups.get_mut(&group) else { return Ok(()) };
         if opened.raw.raft.state != StateRole::Leader {
             // raft-rs would forward it to the leader, which does not know its number.
@@ -359,7 +359,7 @@ impl<F: FileSystem> RaftNode<F> {
     /// Makes the group refuse proposals until it leads again. Call it when a proposal was dropped before it
     /// arrived here, because later ones may depend on it.
     pub fn fence(&mut self, group: u64) {
-        self.stir(group);
+        self.keep_awake(group);
         if let Some(opened) = self.groups.get_mut(&group) {
             opened.is_fenced = true;
             self.fenced.insert(group);

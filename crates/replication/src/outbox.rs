@@ -85,7 +85,7 @@ mod tests {
     /// An outbox, and a function that returns the groups in each batch since its last call.
     fn outbox() -> (LogOutbox, impl Fn() -> Vec<Vec<u64>>) {
         let (tx, rx) = mpsc::channel();
-        let group = |said| match said {
+        let group = |message| match message {
             PeerMessage::Message(group, _) | PeerMessage::SharedIndex(group, _) => group,
             other => panic!("{other:?}"),
         };

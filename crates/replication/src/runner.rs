@@ -68,17 +68,17 @@ impl Runner {
             proposals: 0,
             drained_at: Instant::now(),
         };
-        let (tell, told) = std::sync::mpsc::channel();
+        let (sender, receiver) = std::sync::mpsc::channel();
         let run = move || match runtime::Builder::new_current_thread().enable_all().build() {
             Ok(runtime) => {
-                let _ = tell.send(Ok(runtime.handle().clone()));
+                let _ = sender.send(Ok(runtime.handle().clone()));
                 // As a task, the driver resumes from a yield after the connections that have input.
                 let _ = runtime.block_on(runtime.spawn(driver.run()));
             }
-            Err(error) => drop(tell.send(Err(error))),
+            Err(error) => drop(sender.send(Err(error))),
         };
         let thread = std::thread::Builder::new().name("log".into()).spawn(run).map_err(cannot)?;
-        let runtime = told.recv().map_err(std::io::Error::other).flatten().map_err(cannot)?;
+        let runtime = receiver.recv().map_err(std::io::Error::other).flatten().map_err(cannot)?;
         Ok(Self { handle, runtime, thread: Some(thread) })
     }
 
@@ -241,7 +241,7 @@ impl<F: FileSystem> LogDriver<F> {
                     self.has_peers = None;
                     self.node.set_members(group, wanted);
                 }
-                LogCall::Standings(reply) => reply(self.node.standings()),
+                LogCall::Standings(reply) => reply(self.node.statuses()),
                 LogCall::Silence { group, is_silent } => self.node.silence(group, is_silent),
                 LogCall::Damaged { group, is_damaged } => self.node.set_damaged(group, is_damaged),
                 LogCall::Remove { group, committed, done } => {
@@ -298,12 +298,12 @@ impl<F: FileSystem> LogDriver<F> {
     fn receive(&mut self, batch: Bytes) {
         let size = batch.len() + PROPOSAL_OVERHEAD;
         self.shared.received_bytes.fetch_sub(size, Ordering::SeqCst);
-        let said = match wire::read(batch) {
-            Ok(said) => said,
+        let received = match wire::read(batch) {
+            Ok(received) => received,
             Err(error) => return warn!(%error, "messages from another node were dropped"),
         };
-        for said in said {
-            match said {
+        for received in received {
+            match received {
                 PeerMessage::SharedIndex(group, index) => {
                     self.node.receive_shared_index(group, index)
                 }

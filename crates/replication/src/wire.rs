@@ -67,7 +67,7 @@ pub(crate) fn put_fetching(out: &mut BytesMut, group: u64, node: u64) {
 pub(crate) fn put_beat(out: &mut BytesMut, node: u64, beat: &Beat) {
     out.put_u8(BEAT);
     out.put_u64_le(node);
-    for GroupSet(words) in [&beat.leads, &beat.strange] {
+    for GroupSet(words) in [&beat.leads, &beat.cannot_sleep] {
         out.put_u32_le(u32::try_from(words.len()).unwrap_or(u32::MAX));
         for (at, word) in words {
             out.put_u64_le(*at);
@@ -115,7 +115,7 @@ pub(crate) fn read(mut raw: Bytes) -> Result<Vec<PeerMessage>> {
             FETCHING => PeerMessage::Fetching(group, raw.try_get_u64_le().map_err(|_| bad())?),
             BEAT => {
                 let mut groups = || read_groups(&mut raw).ok_or_else(bad);
-                PeerMessage::Beat(group, Beat { leads: groups()?, strange: groups()? })
+                PeerMessage::Beat(group, Beat { leads: groups()?, cannot_sleep: groups()? })
             }
             _ => return Err(bad()),
         });
@@ -141,13 +141,17 @@ mod tests {
         put_shared_index(&mut out, 8, 9);
         put_message(&mut out, 0, &message).unwrap();
         put_fetching(&mut out, 5, 6);
-        let beat = Beat { leads: GroupSet([(0, 6), (9, 1)].into()), strange: GroupSet::default() };
+        let beat =
+            Beat { leads: GroupSet([(0, 6), (9, 1)].into()), cannot_sleep: GroupSet::default() };
         put_beat(&mut out, 2, &beat);
         let raw = out.freeze();
-        let said = read(raw.clone()).unwrap();
+        let received = read(raw.clone()).unwrap();
         let message = |group| PeerMessage::Message(group, message.clone());
         let (shared, fetching) = (PeerMessage::SharedIndex(8, 9), PeerMessage::Fetching(5, 6));
-        assert_eq!(said, [message(7), shared, message(0), fetching, PeerMessage::Beat(2, beat)]);
+        assert_eq!(
+            received,
+            [message(7), shared, message(0), fetching, PeerMessage::Beat(2, beat)]
+        );
         for length in 1..raw.len() {
             // A prefix decodes only if it ends after one of the five messages.
             let part = read(raw.slice(..length));

@@ -13,7 +13,7 @@ const VERSION: u8 = 1;
 const GROUPS: [u64; 2] = [0, 3];
 
 /// Returns the entries that a log reports when it is opened, with their group.
-fn told(dir: &Path) -> Result<Vec<(u64, Bytes)>, everspan_replication::Error> {
+fn committed(dir: &Path) -> Result<Vec<(u64, Bytes)>, everspan_replication::Error> {
     let mut node = RaftNode::open(&Config::new(dir))?;
     for group in GROUPS {
         node.add_group(group, 0)?;
@@ -65,6 +65,6 @@ fn golden_log() {
             let name = String::from_utf8(name.clone()).unwrap();
             fs::write(dir.path().join(name), contents).unwrap();
         }
-        told(dir.path())
+        committed(dir.path())
     });
 }

@@ -177,7 +177,7 @@ fn a_crash_keeps_what_was_told_in_order() {
             (state >> 33) % n
         };
         // All proposals, and the reported entries by index.
-        let mut told: Vec<String> = Vec::new();
+        let mut reported: Vec<String> = Vec::new();
         let mut applied = 0;
         for life in 0..5u64 {
             let mut node = disk.open();
@@ -202,11 +202,11 @@ fn a_crash_keeps_what_was_told_in_order() {
                     };
                     here = index;
                     let index = index as usize;
-                    if index <= told.len() {
-                        assert_eq!(told[index - 1], text, "seed {seed}: entry {index} changed");
+                    if index <= reported.len() {
+                        assert_eq!(reported[index - 1], text, "seed {seed}: entry {index} changed");
                     } else {
-                        assert_eq!(told.len() + 1, index, "seed {seed}: a gap");
-                        told.push(text);
+                        assert_eq!(reported.len() + 1, index, "seed {seed}: a gap");
+                        reported.push(text);
                     }
                 }
                 if random(4) == 0 && here > 0 {
@@ -225,7 +225,7 @@ fn a_crash_keeps_what_was_told_in_order() {
         assert!(leads(&events));
         let found = replayed(&events);
         let expected: Vec<&String> =
-            told[applied as usize..].iter().filter(|t| !t.is_empty()).collect();
+            reported[applied as usize..].iter().filter(|t| !t.is_empty()).collect();
         assert!(found.len() >= expected.len(), "seed {seed}: lost {expected:?} {found:?}");
         assert!(found.iter().zip(expected).all(|(f, e)| f == e), "seed {seed}");
     }
@@ -279,7 +279,7 @@ fn a_disk_that_refuses_is_waited_for() {
 fn a_disk_that_fills_up_in_the_middle_of_a_write_is_waited_for() {
     let disk = Disk::new();
     let (mut node, _) = disk.open_group(1, 0);
-    let mut told = 0;
+    let mut reported = 0;
     let mut seq = 0;
     for free in (0..3_000).step_by(171) {
         let used: usize = disk.fs.files().iter().map(|(_, n)| n).sum();
@@ -289,7 +289,7 @@ fn a_disk_that_fills_up_in_the_middle_of_a_write_is_waited_for() {
             seq += 1;
             propose(&mut node, 1, seq);
             match node.poll() {
-                Ok(events) => told += own(&events).len(),
+                Ok(events) => reported += own(&events).len(),
                 Err(_) => {
                     stalled = true;
                     break;
@@ -298,13 +298,13 @@ fn a_disk_that_fills_up_in_the_middle_of_a_write_is_waited_for() {
         }
         assert!(stalled);
         disk.fs.set_capacity(None);
-        told += own(&node.poll().unwrap()).len();
-        assert_eq!(told as u64, seq);
+        reported += own(&node.poll().unwrap()).len();
+        assert_eq!(reported as u64, seq);
     }
     disk.fs.crash(1);
     drop(node);
     let (_node, events) = disk.open_group(1, 0);
-    assert_eq!(replayed(&events).len(), told);
+    assert_eq!(replayed(&events).len(), reported);
 }
 
 #[test]

@@ -15,12 +15,12 @@ const ENOSPC: i32 = 28;
 const EIO: i32 = 5;
 
 /// Limit for waiting for an expected event.
-const PATIENCE: Duration = Duration::from_secs(20);
+const WAIT_MAX: Duration = Duration::from_secs(20);
 
 struct Group {
     handle: Handle,
     events: mpsc::Receiver<Vec<LogEvent>>,
-    told: std::collections::VecDeque<LogEvent>,
+    reported: std::collections::VecDeque<LogEvent>,
 }
 
 impl Group {
@@ -34,14 +34,14 @@ impl Group {
         handle
             .register(1, RowsAt::default(), founders, Box::new(move |e| drop(tx.send(e))))
             .unwrap();
-        Self { handle, events, told: Default::default() }
+        Self { handle, events, reported: Default::default() }
     }
 
     fn next(&mut self) -> LogEvent {
-        while self.told.is_empty() {
-            self.told.extend(self.events.recv_timeout(PATIENCE).unwrap());
+        while self.reported.is_empty() {
+            self.reported.extend(self.events.recv_timeout(WAIT_MAX).unwrap());
         }
-        self.told.pop_front().unwrap()
+        self.reported.pop_front().unwrap()
     }
 
     /// Waits for the next term as leader. Returns the term and the events before it.
@@ -56,7 +56,7 @@ impl Group {
     }
 
     fn wait_for_stall(&self, is_stalled: bool) {
-        let until = std::time::Instant::now() + PATIENCE;
+        let until = std::time::Instant::now() + WAIT_MAX;
         while self.handle.stalled().is_some() != is_stalled {
             assert!(std::time::Instant::now() < until);
             std::thread::yield_now();
@@ -185,11 +185,11 @@ fn a_task_on_the_logs_thread_sends_entries_before_the_leader_writes_them() {
     let ((leader, mut appends), (follower, mut answers)) =
         (start_node(&disks[0], 1), start_node(&disks[1], 2));
     let (to_leader, to_follower, fs) = (leader.handle(), follower.handle(), disks[0].fs.clone());
-    let (tell, was_written) = mpsc::channel();
+    let (sender, was_written) = mpsc::channel();
     leader.runtime().spawn(async move {
         while let Some(batch) = appends.recv().await {
             if has_data(&batch) {
-                tell.send(is_written(&fs)).unwrap();
+                sender.send(is_written(&fs)).unwrap();
             }
             to_follower.receive(batch);
         }
@@ -221,5 +221,5 @@ fn a_dropped_runner_ends_although_its_own_task_has_a_handle() {
         std::future::pending::<()>().await;
     });
     drop(runner);
-    assert_eq!(ended.recv_timeout(PATIENCE), Err(mpsc::RecvTimeoutError::Disconnected));
+    assert_eq!(ended.recv_timeout(WAIT_MAX), Err(mpsc::RecvTimeoutError::Disconnected));
 }

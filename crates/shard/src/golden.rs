@@ -19,7 +19,7 @@ use everspan_visibility as visibility;
 use uuid::Uuid;
 
 use crate::{
-    CallAttempt, ReplicaStanding,
+    CallAttempt, ReplicaStatus,
     backup::{change_feed::Changes, restore::Fill},
     call::{
         Call, Request,
@@ -145,7 +145,7 @@ fn golden_slots() {
         }),
         ..SlotRecord::default()
     };
-    sample.gave(slots(80, 90), ShardId(2));
+    sample.record_given(slots(80, 90), ShardId(2));
     let mut map = SlotMap::founded(2);
     let order = SlotMove { slots: slots(0, 80), from: ShardId(1), to: ShardId(3) };
     assert_eq!(map.give(order), Ok(()));
@@ -283,7 +283,7 @@ fn import_steps() -> [ImportCall; 7] {
     let history = b"events"[..].into();
     let description = b"description"[..].into();
     [
-        ImportStep::Look,
+        ImportStep::Describe,
         ImportStep::Events { first_event_id: 3, history, is_closed: true },
         ImportStep::Complete { description, parent_run_id: Some(RUN) },
         ImportStep::Keep,
@@ -312,7 +312,7 @@ fn golden_shard_questions() {
     let query = || visibility::Query::parse(text, &kinds).expect("a query");
     let letters = vec![(4, Letter::Slots(Slots { start: 5, end: 90 }))];
     let fills = [
-        Fill::Look { backup: id },
+        Fill::Check { backup: id },
         Fill::Begin { backup: id, attempt: id },
         Fill::Rows { attempt: id, number: 2, rows: b"rows"[..].into() },
         Fill::Full { attempt: id },
@@ -375,7 +375,7 @@ fn golden_shard_questions() {
 #[test]
 fn golden_shard_answers() {
     let nodes = [1, 2].into_iter().collect::<std::collections::BTreeSet<u64>>();
-    let standing = ReplicaStanding {
+    let status = ReplicaStatus {
         shard: SHARD,
         leader: 1,
         term: 2,
@@ -383,7 +383,7 @@ fn golden_shard_answers() {
         voters: nodes.clone(),
         learners: nodes.clone(),
         is_settled: true,
-        close: nodes,
+        caught_up: nodes,
         can_write: true,
         is_damaged: false,
         slots: Some(Slots { start: 5, end: 90 }),
@@ -392,7 +392,7 @@ fn golden_shard_answers() {
     let sum = RowSum { index: 1, rows: 2, sum: (3, 4), next: None };
     let mut sums = sums::Sums::new(7);
     sums.add(NAMESPACE, Usage { open: 3, bytes: 400 });
-    let heard = sums.since(sums::SumsPosition::default());
+    let sums_page = sums.since(sums::SumsPosition::default());
     let (name, detail, since) = ("pay".into(), "refused".into(), Time::from_millis(9));
     let failing = [FailingPart::Activity, FailingPart::WorkflowCode].map(|part| FailingRuns {
         namespace: NAMESPACE,
@@ -421,12 +421,12 @@ fn golden_shard_answers() {
         .and([Ok::<_, Error>(page)])
         .and([Ok::<_, Error>(BacklogCounts::default())])
         .and([Ok::<_, Error>(Receipt { last: 5, cut: 6 })])
-        .and([Ok::<_, Error>(vec![standing])])
+        .and([Ok::<_, Error>(vec![status])])
         .and([Ok::<_, Error>(sum)])
         .and([Ok::<_, Error>(Changes { applied: 4, entries: vec![(3, b"rows"[..].into())] })])
-        .and([Ok::<_, Error>(heard)])
+        .and([Ok::<_, Error>(sums_page)])
         .and([Ok::<_, Error>(ImportProgress {
-            is_here: true,
+            exists: true,
             stage: Some(ImportStage::Ready),
             next_event_id: 5,
             last_task_id: 6,

@@ -65,8 +65,8 @@ pub use call::{
 pub use decisions::start::StartParams;
 pub use node::{
     client::Shards,
-    members::ReplicaStanding,
-    opening::{Machinery, ShardOptions},
+    members::ReplicaStatus,
+    opening::{ReplicaServices, ShardOptions},
     tasks::ShardTasks,
 };
 pub use outcome::{Effect, Outcome};

@@ -46,7 +46,9 @@ use crate::{
         leadership::Role,
         lease::Lease,
         loaded_runs::LoadedRuns,
-        message::{Action, Answer, Ask, Driver, Input, ReplicaContext, RunInput, SelfMessage},
+        message::{
+            Action, Answer, Driver, Input, ReplicaContext, RunInput, SelfMessage, ShardRequest,
+        },
         pipeline::Pipeline,
         slot_transfer::SlotGiver,
         verify::{RowSums, mark_of},
@@ -179,9 +181,9 @@ impl<D: Driver> Replica<D> {
             self.act(Action::After(TICK, SelfMessage::Tick));
         }
         match input {
-            Input::Ask(ask, caller) => self.handle_request(at, ask, caller),
-            Input::News(events) => {
-                events.into_iter().for_each(|event| self.news(at, event));
+            Input::Request(shard_request, caller) => self.handle_request(at, shard_request, caller),
+            Input::LogEvents(events) => {
+                events.into_iter().for_each(|event| self.handle_log_event(at, event));
                 self.checkpoint_if_large(at);
             }
             Input::Give { slots, to } => self.order_giving(at, slots, to),
@@ -191,57 +193,70 @@ impl<D: Driver> Replica<D> {
             Input::CheckpointDone { outcome, took } => self.end_checkpoint(at, outcome, took),
             Input::Stop(caller) => self.stop(at, caller),
             Input::Close(caller) => self.close(at, caller),
-            Input::Own(own) => self.own(at, own),
+            Input::FromSelf(own) => self.own(at, own),
         }
         std::mem::take(&mut self.actions)
     }
 
-    fn handle_request(&mut self, at: &ReplicaContext<'_, D>, ask: Ask, caller: D::Caller) {
+    fn handle_request(
+        &mut self,
+        at: &ReplicaContext<'_, D>,
+        shard_request: ShardRequest,
+        caller: D::Caller,
+    ) {
         if !self.is_damaged {
             self.see_to_damage(at);
         }
-        let answer = match ask {
-            Ask::Call(request) => return self.call(at, request, caller),
-            Ask::Start { offer, poller } => return self.start_task(at, offer, poller, caller),
-            Ask::StickyUnavailable(offer) => {
+        let answer = match shard_request {
+            ShardRequest::Call(request) => return self.call(at, request, caller),
+            ShardRequest::Start { offer, poller } => {
+                return self.start_task(at, offer, poller, caller);
+            }
+            ShardRequest::StickyUnavailable(offer) => {
                 self.sticky_unavailable(at, offer);
                 Ok(Answer::Done(()))
             }
-            Ask::Backlog(ask) => match self
+            ShardRequest::Backlog(backlog_request) => match self
                 .refusal(at)
-                .map_or_else(|| self.shard.backlog(&ask), Err)
+                .map_or_else(|| self.shard.backlog(&backlog_request), Err)
             {
                 // Wait for a leadership check: a deposed leader may miss tasks, and the broker would
                 // not ask again.
                 Ok(page) => return self.answer_after_pending(at, caller, Answer::Backlog(page)),
                 Err(error) => Err(error),
             },
-            Ask::CountBacklog(queue) => {
+            ShardRequest::CountBacklog(queue) => {
                 let counts = self.readable(at).and_then(|()| self.shard.count_backlog(&queue));
                 counts.map(Answer::BacklogCounts)
             }
-            Ask::Import(call) => return self.import(at, call, caller),
-            Ask::ImportSchedule(call) => return self.import_schedule(at, call, caller),
-            Ask::IsRunIdTaken(run) => return self.check_run_id(at, &run, caller),
-            Ask::Deliver(delivery) => return self.deliver(at, delivery, caller),
-            Ask::List(list) => return self.list(at, list, caller),
-            Ask::Count(count) => return self.count(at, count, caller),
-            Ask::Stuck(namespace) => return self.report_stuck(at, namespace, at.now, caller),
-            Ask::Backlogs(namespace) => return self.list_backlogs(at, namespace, at.now, caller),
-            Ask::Rows { index, from } => self.rows(index, &from).map(Answer::Rows),
-            Ask::Mark { from } => return self.mark(at, from, caller),
-            Ask::Sum { index } => self.sums.at(index).map(Answer::Sum),
-            Ask::Slots => match self.readable(at) {
+            ShardRequest::Import(call) => return self.import(at, call, caller),
+            ShardRequest::ImportSchedule(call) => return self.import_schedule(at, call, caller),
+            ShardRequest::IsRunIdTaken(run) => return self.check_run_id(at, &run, caller),
+            ShardRequest::Deliver(delivery) => return self.deliver(at, delivery, caller),
+            ShardRequest::List(list) => return self.list(at, list, caller),
+            ShardRequest::Count(count) => return self.count(at, count, caller),
+            ShardRequest::Stuck(namespace) => {
+                return self.report_stuck(at, namespace, at.now, caller);
+            }
+            ShardRequest::Backlogs(namespace) => {
+                return self.list_backlogs(at, namespace, at.now, caller);
+            }
+            ShardRequest::Rows { index, from } => self.rows(index, &from).map(Answer::Rows),
+            ShardRequest::Mark { from } => return self.mark(at, from, caller),
+            ShardRequest::Sum { index } => self.sums.at(index).map(Answer::Sum),
+            ShardRequest::Slots => match self.readable(at) {
                 Ok(()) => {
                     let slots = Answer::Slots(self.shard.slot_record().slots);
                     return self.answer_after_pending(at, caller, slots);
                 }
                 Err(error) => Err(error),
             },
-            Ask::Changes { copy, after } => self.changes(at, copy, after).map(Answer::Changes),
-            Ask::Cut { number } => return self.cut(at, number, caller),
-            Ask::Fill(step) => return self.fill(at, &step, caller),
-            Ask::HandOver { to } => return self.hand_over(to, caller),
+            ShardRequest::Changes { copy, after } => {
+                self.changes(at, copy, after).map(Answer::Changes)
+            }
+            ShardRequest::Cut { number } => return self.cut(at, number, caller),
+            ShardRequest::Fill(step) => return self.fill(at, &step, caller),
+            ShardRequest::HandOver { to } => return self.hand_over(to, caller),
         };
         self.act(Action::Answer(caller, answer));
     }
@@ -253,8 +268,12 @@ impl<D: Driver> Replica<D> {
             SelfMessage::Route(..) => {}
             SelfMessage::List(list, caller) => self.list(at, list, caller),
             SelfMessage::Count(count, caller) => self.count(at, count, caller),
-            SelfMessage::Stuck(of, asked, caller) => self.report_stuck(at, of, asked, caller),
-            SelfMessage::Backlogs(of, asked, caller) => self.list_backlogs(at, of, asked, caller),
+            SelfMessage::Stuck(of, requested_at, caller) => {
+                self.report_stuck(at, of, requested_at, caller)
+            }
+            SelfMessage::Backlogs(of, requested_at, caller) => {
+                self.list_backlogs(at, of, requested_at, caller)
+            }
             SelfMessage::Send(lanes) => lanes.into_iter().for_each(|to| self.send_messages(to)),
             SelfMessage::Received(received) => self.received(at, received),
             SelfMessage::Rearm => self.rearm(at),
@@ -274,7 +293,7 @@ impl<D: Driver> Replica<D> {
         }
     }
 
-    fn news(&mut self, at: &ReplicaContext<'_, D>, event: LogEvent) {
+    fn handle_log_event(&mut self, at: &ReplicaContext<'_, D>, event: LogEvent) {
         match event {
             LogEvent::Committed { index, seq: Some(seq), data, .. } => {
                 self.committed(at, seq, index, &data);
@@ -361,7 +380,7 @@ impl<D: Driver> Replica<D> {
         for (run, loaded) in self.runs.iter() {
             if loaded.is_unused(tick, idle_ticks) {
                 let (number, input) = (loaded.number, RunInput::Passivate);
-                self.actions.push(Action::Tell { run, number, input });
+                self.actions.push(Action::SendToRun { run, number, input });
             }
         }
         self.checkpoint_if_due(at);

@@ -111,7 +111,7 @@ impl SlotRecord {
     }
 
     /// Records that slots were given to a shard.
-    pub(crate) fn gave(&mut self, slots: Slots, to: ShardId) {
+    pub(crate) fn record_given(&mut self, slots: Slots, to: ShardId) {
         self.given.retain(|(old, _)| !slots.has_all(*old));
         self.given.push((slots, to));
         // Merges adjacent ranges that went to the same shard.
@@ -129,7 +129,7 @@ impl SlotRecord {
 /// The owner of a workflow ID, from this shard's view.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Ownership {
-    Here,
+    Owned,
     /// Its slot is on its way to another shard. Callers wait.
     Leaving,
     /// Another shard owns its slot.
@@ -200,11 +200,11 @@ mod tests {
     fn what_went_to_one_shard_piece_by_piece_is_one_piece() {
         let mut slot_record = SlotRecord { slots: slots(0, 50), ..SlotRecord::default() };
         for (start, end) in [(90, 100), (70, 90), (50, 70)] {
-            slot_record.gave(slots(start, end), ShardId(2));
+            slot_record.record_given(slots(start, end), ShardId(2));
         }
         assert_eq!(slot_record.given, [(slots(50, 100), ShardId(2))]);
         // The slots came back, then went to another shard.
-        slot_record.gave(slots(40, 100), ShardId(3));
+        slot_record.record_given(slots(40, 100), ShardId(3));
         assert_eq!(slot_record.given, [(slots(40, 100), ShardId(3))]);
     }
 

@@ -28,7 +28,7 @@ use everspan_replication::{LogAction, LogEvent};
 use everspan_shard::{
     Execution, Replica, ReplicaOptions, Retention, Shard, ShardMap,
     call::{Call, Request, ShardCall},
-    message::{Action, Answer, Ask, Driver, Input, ReplicaContext, SelfMessage},
+    message::{Action, Answer, Driver, Input, ReplicaContext, SelfMessage, ShardRequest},
 };
 use everspan_storage::{Batch, MemStore, Ops, Store, Table};
 use everspan_types::{Limits, Offer, Poller, Routing, ShardId, StartedTask, TaskKind, Time};
@@ -155,7 +155,7 @@ impl Leader {
             offers: Vec::new(),
             answers: Vec::new(),
         };
-        leader.take(Input::News(vec![LogEvent::Leader { term: 1 }]));
+        leader.take(Input::LogEvents(vec![LogEvent::Leader { term: 1 }]));
         leader
     }
 
@@ -173,11 +173,11 @@ impl Leader {
                     self.log.push(data.clone());
                     let (index, seq) = (self.log.len() as u64, Some(seq));
                     let committed = LogEvent::Committed { index, term: 1, seq, data };
-                    self.take(Input::News(vec![committed]));
+                    self.take(Input::LogEvents(vec![committed]));
                 }
                 Action::Offer(offers) => self.offers.extend(offers),
                 Action::Load(run) => drop(self.runs.insert(run.number(), *run)),
-                Action::Tell { number, input, .. } => {
+                Action::SendToRun { number, input, .. } => {
                     let at = context(self.now, self.counted, &self.ids);
                     let Some(run) = self.runs.get_mut(&number) else { continue };
                     let turn = self.replica.turn(&at, run, input);
@@ -186,7 +186,7 @@ impl Leader {
                     }
                     self.act(turn.actions);
                 }
-                Action::TellSelf(own) => self.take(Input::Own(own)),
+                Action::SendToSelf(own) => self.take(Input::FromSelf(own)),
                 Action::Checkpoint(checkpoint) => {
                     checkpoint.write(&*self.store, 1_000).unwrap();
                     self.take(Input::CheckpointDone { outcome: Ok(()), took: Duration::ZERO });
@@ -198,7 +198,7 @@ impl Leader {
 
     fn checkpoint(&mut self) {
         self.counted += Duration::from_secs(60);
-        self.take(Input::Own(SelfMessage::Tick));
+        self.take(Input::FromSelf(SelfMessage::Tick));
     }
 
     fn call<C: ShardCall>(&mut self, workflow_id: &str, call: C) -> C::Response {
@@ -206,7 +206,7 @@ impl Leader {
         let call: Call = call.into_call();
         let (workflow_id, deadline) = (workflow_id.to_owned(), self.now + Duration::from_secs(10));
         let request = Request { namespace: NAMESPACE, workflow_id, call, deadline, attempt: None };
-        self.take(Input::Ask(Ask::Call(request), ()));
+        self.take(Input::Request(ShardRequest::Call(request), ()));
         match self.answers.pop() {
             Some(Answer::Reply(reply)) => C::from_reply(reply).unwrap(),
             other => panic!("{other:?}"),
@@ -223,7 +223,7 @@ impl Leader {
             queue: "q".into(),
             ..Poller::default()
         };
-        self.take(Input::Ask(Ask::Start { offer, poller }, ()));
+        self.take(Input::Request(ShardRequest::Start { offer, poller }, ()));
         match self.answers.pop() {
             Some(Answer::Started(Ok(StartedTask::Workflow(task)))) => task.response.task_token,
             Some(Answer::Started(Ok(StartedTask::Activity(task)))) => task.task_token,
@@ -289,7 +289,7 @@ impl Leader {
 }
 
 fn context(now: Time, counted: Duration, driver: &Ids) -> ReplicaContext<'_, Ids> {
-    ReplicaContext { now, counted, stalled: None, is_crowded: false, leader: 1, driver }
+    ReplicaContext { now, counted, stalled: None, is_congested: false, leader: 1, driver }
 }
 
 fn payload() -> Option<Payloads> {

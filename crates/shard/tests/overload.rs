@@ -13,7 +13,7 @@ use everspan_replication::{LogAction, LogEvent};
 use everspan_shard::{
     Replica, ReplicaOptions, Shard, ShardMap,
     call::{Request, ShardCall},
-    message::{Action, Ask, Driver, Input, ReplicaContext, SelfMessage},
+    message::{Action, Driver, Input, ReplicaContext, SelfMessage, ShardRequest},
 };
 use everspan_storage::{Checkpoint, MemStore, Table};
 use everspan_types::{Error, Limits, NamespaceId, ShardId, Time};
@@ -25,9 +25,9 @@ const SMALL: usize = 1 << 10;
 const OVERLOADED: &str = "shard 1 is overloaded";
 const OVERLOADED_WITH_LARGE: &str = "shard 1 is overloaded with large payloads";
 
-struct PatientCallers;
+struct WaitingCallers;
 
-impl Driver for PatientCallers {
+impl Driver for WaitingCallers {
     type Caller = ();
 
     fn is_gone(&self, (): &()) -> bool {
@@ -41,7 +41,7 @@ impl Driver for PatientCallers {
 
 /// A leader whose log commits at once, and whose checkpoints wait for the test.
 struct SlowLeader {
-    replica: Replica<PatientCallers>,
+    replica: Replica<WaitingCallers>,
     store: Arc<MemStore>,
     checkpoint: Option<Checkpoint>,
     index: u64,
@@ -66,7 +66,7 @@ impl SlowLeader {
         };
         let replica = Replica::new(shard, options, Duration::ZERO);
         let mut leader = Self { replica, store, checkpoint: None, index: 0 };
-        leader.handle(Input::News(vec![LogEvent::Leader { term: 1 }]));
+        leader.handle(Input::LogEvents(vec![LogEvent::Leader { term: 1 }]));
         leader
     }
 
@@ -76,9 +76,9 @@ impl SlowLeader {
             now: Time::from_millis(1_000),
             counted: Duration::ZERO,
             stalled: None,
-            is_crowded: false,
+            is_congested: false,
             leader: 1,
-            driver: &PatientCallers,
+            driver: &WaitingCallers,
         };
         let mut refusal = None;
         for action in self.replica.handle(&at, input) {
@@ -86,7 +86,12 @@ impl SlowLeader {
                 Action::Log(LogAction::Propose { term, seq, data }) => {
                     self.index += 1;
                     let (index, seq) = (self.index, Some(seq));
-                    self.handle(Input::News(vec![LogEvent::Committed { index, term, seq, data }]));
+                    self.handle(Input::LogEvents(vec![LogEvent::Committed {
+                        index,
+                        term,
+                        seq,
+                        data,
+                    }]));
                 }
                 Action::Checkpoint(checkpoint) => self.checkpoint = Some(checkpoint),
                 Action::Answer((), Err(Error::ResourceExhausted { message, .. })) => {
@@ -112,7 +117,7 @@ impl SlowLeader {
         .into_call();
         let (namespace, deadline) = (NamespaceId(Uuid::nil()), Time::from_millis(9_000));
         let request = Request { namespace, workflow_id, call, deadline, attempt: None };
-        self.handle(Input::Ask(Ask::Call(request), ()))
+        self.handle(Input::Request(ShardRequest::Call(request), ()))
     }
 
     /// Starts workflows until one is refused. Returns how many were not, and the message.
@@ -175,7 +180,7 @@ fn a_failed_checkpoint_is_tried_again_at_the_next_tick() {
     leader.handle(Input::CheckpointDone { outcome, took: Duration::ZERO });
     assert_eq!(leader.start(LARGE), None);
     assert!(leader.checkpoint.is_none());
-    leader.handle(Input::Own(SelfMessage::Tick));
+    leader.handle(Input::FromSelf(SelfMessage::Tick));
     leader.write_checkpoints();
     assert_eq!(leader.replica.shard.table.memory_bytes(), 0);
     leader.start(LARGE);

@@ -163,7 +163,7 @@ fn a_query_goes_to_the_version_that_has_the_runs_tasks() {
         ..Default::default()
     };
     life.call(10, done.into_call());
-    let mut asked = |id| {
+    let mut query = |id| {
         let request =
             api::QueryWorkflowRequest { execution: Life::execution(), ..Default::default() };
         let call = request.into_call();
@@ -173,9 +173,9 @@ fn a_query_goes_to_the_version_that_has_the_runs_tasks() {
             _ => None,
         })
     };
-    assert_eq!(asked(11), Some("sticky".into()));
+    assert_eq!(query(11), Some("sticky".into()));
     *current.lock().unwrap() = "2";
-    assert_eq!(asked(12), Some(version("2").queue("q")));
+    assert_eq!(query(12), Some(version("2").queue("q")));
 }
 
 /// Start parameters of a run.

@@ -13,7 +13,7 @@ use everspan_proto::{
 };
 use everspan_shard::{
     call::{Reply, ShardCall},
-    message::Ask,
+    message::ShardRequest,
 };
 use everspan_types::{Error, TaskRef};
 use leader::{Leader, latest, queue, start};
@@ -57,7 +57,7 @@ impl Leader {
 
     fn query(&mut self) -> u64 {
         let call = api::QueryWorkflowRequest { execution: latest(), ..Default::default() };
-        self.ask(Ask::Call(self.request("w", call.into_call())))
+        self.submit(ShardRequest::Call(self.request("w", call.into_call())))
     }
 
     fn take_query(&mut self) -> Option<api::PollWorkflowTaskQueueResponse> {

@@ -18,7 +18,7 @@ use everspan_proto::{
 };
 use everspan_shard::{
     call::{Call, Reply, Request, ShardCall},
-    message::Ask,
+    message::ShardRequest,
 };
 use everspan_types::{
     Error, Result,
@@ -151,7 +151,7 @@ impl Leader {
 
     /// Sends a request. If it waits, a worker completes its update.
     fn attempt(&mut self, request: Request) -> Result<Reply> {
-        let caller = self.ask(Ask::Call(request));
+        let caller = self.submit(ShardRequest::Call(request));
         if let Some(answer) = self.answer(caller) {
             return answer;
         }

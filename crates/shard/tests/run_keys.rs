@@ -14,7 +14,7 @@ use everspan_proto::{
 use everspan_shard::{
     ImportCall, ImportProgress, ImportStep, Letter,
     call::{Request, ShardCall},
-    message::Ask,
+    message::ShardRequest,
 };
 use everspan_storage::Batch;
 use everspan_types::{Error, NamespaceId, Result, RunId, ShardId};
@@ -46,7 +46,7 @@ impl Leader {
             run_id,
             source: String::new(),
         };
-        let caller = self.ask(Ask::Import(ImportCall { run, step }));
+        let caller = self.submit(ShardRequest::Import(ImportCall { run, step }));
         self.answer(caller).unwrap()
     }
 
@@ -70,8 +70,10 @@ fn an_import_neither_sees_nor_replaces_a_run_of_another_namespace() {
             leader.fail_over();
         }
         let changes = leader.changes;
-        for step in [ImportStep::Look, ImportStep::Keep, ImportStep::Return, ImportStep::Discard] {
-            assert!(!leader.import(run, step).unwrap().is_here);
+        for step in
+            [ImportStep::Describe, ImportStep::Keep, ImportStep::Return, ImportStep::Discard]
+        {
+            assert!(!leader.import(run, step).unwrap().exists);
         }
         assert!(matches!(leader.import(run, first(events, false)), Err(Error::AlreadyExists(_))));
         assert_eq!(leader.changes, changes);

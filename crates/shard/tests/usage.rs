@@ -50,7 +50,7 @@ struct Life {
     changes: u64,
     runs: u128,
     /// The sum of all changes reported to the node.
-    told: Usage,
+    reported: Usage,
     /// False for earlier releases.
     keeps_sums: bool,
 }
@@ -76,7 +76,7 @@ impl Life {
         let mut shard = shard.with_admission(admission).with_protocol(protocol);
         shard.load_usage();
         shard.load_derived_rows();
-        Self { shard, changes: 0, runs: 0, told: Usage::default(), keeps_sums: true }
+        Self { shard, changes: 0, runs: 0, reported: Usage::default(), keeps_sums: true }
     }
 
     /// Another release uses the data from now on.
@@ -95,8 +95,8 @@ impl Life {
             self.shard.count_usage(&mut batch);
             self.shard.add_derived_rows(&mut batch);
         }
-        for (_, change) in self.shard.take_usage_news() {
-            self.told += change;
+        for (_, change) in self.shard.take_usage_changes() {
+            self.reported += change;
         }
         self.changes += 1;
         self.shard.table.stage(self.changes, batch);
@@ -137,16 +137,16 @@ impl Life {
         self.shard.forget_proposed();
         self.shard.load_usage();
         self.shard.load_derived_rows();
-        for (_, change) in self.shard.take_usage_news() {
-            self.told += change;
+        for (_, change) in self.shard.take_usage_changes() {
+            self.reported += change;
         }
     }
 
     /// Does the next step of counting. Returns true if nothing is left.
     fn count(&mut self) -> bool {
-        let counting = self.shard.count_on().unwrap();
-        for (_, change) in self.shard.take_usage_news() {
-            self.told += change;
+        let counting = self.shard.continue_counting().unwrap();
+        for (_, change) in self.shard.take_usage_changes() {
+            self.reported += change;
         }
         if let CountingStep::Write(outcome) = counting {
             self.write(*outcome, true);
@@ -217,7 +217,7 @@ impl Life {
         assert_eq!(stored, real);
         let mut sum = Usage::default();
         stored.into_values().for_each(|usage| sum += usage);
-        assert_eq!(self.told, sum);
+        assert_eq!(self.reported, sum);
         assert_eq!(self.shard.wrong_sums().unwrap(), []);
         assert!(self.shard.wrong_index_rows().unwrap().is_empty());
         (0..3).for_each(|of| self.check_count(namespace(of)));
@@ -329,5 +329,5 @@ fn many_runs_are_counted_while_they_change() {
     }
     assert!(steps > 5, "calls have their turn in between");
     life.check();
-    assert_eq!(life.told.open, 1_200 + 2 * i64::try_from(steps).unwrap());
+    assert_eq!(life.reported.open, 1_200 + 2 * i64::try_from(steps).unwrap());
 }

@@ -31,18 +31,18 @@ pub(crate) fn check(record: &Observations, histories: &Histories) -> Vec<String>
     let ops: BTreeMap<&str, &CallRecord> =
         record.ops.iter().map(|op| (op.name.as_str(), op)).collect();
     for run in histories.runs.values() {
-        let mut complain = |what: String| wrong.push(format!("run {}: {what}", run.id));
-        shape(run, &mut complain);
-        workflow_tasks(run, &mut complain);
-        activities(run, &mut complain);
-        timers(run, record, &mut complain);
-        causes(run, &ops, &mut complain);
+        let mut report = |what: String| wrong.push(format!("run {}: {what}", run.id));
+        shape(run, &mut report);
+        workflow_tasks(run, &mut report);
+        activities(run, &mut report);
+        timers(run, record, &mut report);
+        causes(run, &ops, &mut report);
         for event in &run.events {
             if !record.is_as_seen(&run.id, event) {
-                complain(format!("event {} is not what was shown before", event.event_id));
+                report(format!("event {} is not what was shown before", event.event_id));
             }
         }
-        folded(run, &mut complain);
+        folded(run, &mut report);
     }
     for (run, event) in record.seen.keys() {
         let is_there = histories
@@ -100,14 +100,14 @@ fn promises(record: &Observations, histories: &Histories, wrong: &mut Vec<String
 }
 
 /// Event IDs ascend from 1. A run has one start event, the first, and one closing event, the last.
-fn shape(run: &Run, complain: &mut dyn FnMut(String)) {
+fn shape(run: &Run, report: &mut dyn FnMut(String)) {
     for (event, expected) in run.events.iter().zip(1..) {
         if event.event_id != expected {
-            complain(format!("event {} stands where {expected} should", event.event_id));
+            report(format!("event {} stands where {expected} should", event.event_id));
         }
         let is_first = event.event_type() == EventType::WorkflowExecutionStarted;
         if is_first != (expected == 1) {
-            complain(format!("event {expected} is {:?}", event.event_type()));
+            report(format!("event {expected} is {:?}", event.event_type()));
         }
     }
     let closes: Vec<i64> = run
@@ -118,22 +118,22 @@ fn shape(run: &Run, complain: &mut dyn FnMut(String)) {
         .collect();
     let last = run.events.last().map_or(0, |e| e.event_id);
     match closes[..] {
-        [] => complain("it is still open".into()),
+        [] => report("it is still open".into()),
         [close] if close == last => {}
-        _ => complain(format!("it closes at {closes:?}, and ends at {last}")),
+        _ => report(format!("it closes at {closes:?}, and ends at {last}")),
     }
-    let asked = run
+    let requested = run
         .events
         .iter()
         .filter(|e| e.event_type() == EventType::WorkflowExecutionCancelRequested)
         .count();
-    if asked > 1 {
-        complain(format!("it was asked to cancel {asked} times"));
+    if requested > 1 {
+        report(format!("it was asked to cancel {requested} times"));
     }
 }
 
 /// Workflow tasks follow each other: scheduled, started, closed.
-fn workflow_tasks(run: &Run, complain: &mut dyn FnMut(String)) {
+fn workflow_tasks(run: &Run, report: &mut dyn FnMut(String)) {
     let (mut scheduled, mut started) = (0, 0);
     for event in &run.events {
         let id = event.event_id;
@@ -174,13 +174,13 @@ fn workflow_tasks(run: &Run, complain: &mut dyn FnMut(String)) {
             _ => true,
         };
         if !is_right {
-            complain(format!("event {id}, {:?}, does not follow", event.event_type()));
+            report(format!("event {id}, {:?}, does not follow", event.event_type()));
         }
     }
 }
 
 /// Each activity is scheduled, may be started, and is closed at most once.
-fn activities(run: &Run, complain: &mut dyn FnMut(String)) {
+fn activities(run: &Run, report: &mut dyn FnMut(String)) {
     let mut open: BTreeMap<i64, Option<i64>> = BTreeMap::new();
     for event in &run.events {
         match &event.attributes {
@@ -190,7 +190,7 @@ fn activities(run: &Run, complain: &mut dyn FnMut(String)) {
             Some(Attributes::ActivityTaskStartedEventAttributes(a)) => {
                 match open.get_mut(&a.scheduled_event_id) {
                     Some(started @ None) => *started = Some(event.event_id),
-                    _ => complain(format!("event {} starts no activity", event.event_id)),
+                    _ => report(format!("event {} starts no activity", event.event_id)),
                 }
             }
             _ => {}
@@ -198,7 +198,7 @@ fn activities(run: &Run, complain: &mut dyn FnMut(String)) {
         if let Some((scheduled, started)) = closes_activity(event) {
             let expected = open.remove(&scheduled).map(Option::unwrap_or_default);
             if expected != Some(started) {
-                complain(format!(
+                report(format!(
                     "event {} closes activity {scheduled}, started by {started}; that is {expected:?}",
                     event.event_id
                 ));
@@ -208,7 +208,7 @@ fn activities(run: &Run, complain: &mut dyn FnMut(String)) {
 }
 
 /// Timers fire once and not early, by the times in the history and by the node's clock.
-fn timers(run: &Run, record: &Observations, complain: &mut dyn FnMut(String)) {
+fn timers(run: &Run, record: &Observations, report: &mut dyn FnMut(String)) {
     let mut running: BTreeMap<i64, &HistoryEvent> = BTreeMap::new();
     for event in &run.events {
         match &event.attributes {
@@ -218,11 +218,11 @@ fn timers(run: &Run, record: &Observations, complain: &mut dyn FnMut(String)) {
             Some(Attributes::TimerCanceledEventAttributes(a))
                 if running.remove(&a.started_event_id).is_none() =>
             {
-                complain(format!("event {} cancels no timer", event.event_id));
+                report(format!("event {} cancels no timer", event.event_id));
             }
             Some(Attributes::TimerFiredEventAttributes(a)) => {
                 let Some(begun) = running.remove(&a.started_event_id) else {
-                    complain(format!("event {} fires no timer", event.event_id));
+                    report(format!("event {} fires no timer", event.event_id));
                     continue;
                 };
                 let Some(Attributes::TimerStartedEventAttributes(b)) = &begun.attributes else {
@@ -230,19 +230,12 @@ fn timers(run: &Run, record: &Observations, complain: &mut dyn FnMut(String)) {
                 };
                 let due = time(begun) + duration(b.start_to_fire_timeout.as_ref());
                 if time(event) < due {
-                    complain(format!(
-                        "timer {} fired at {:?}, due {due:?}",
-                        a.timer_id,
-                        time(event)
-                    ));
+                    report(format!("timer {} fired at {:?}, due {due:?}", a.timer_id, time(event)));
                 }
                 let seen = record.seen.get(&(run.id.clone(), event.event_id));
                 if let Some(seen) = seen.filter(|s| s.node_time + record.skew < due) {
                     let at = seen.node_time;
-                    complain(format!(
-                        "timer {} was seen to fire at {at:?}, due {due:?}",
-                        a.timer_id
-                    ));
+                    report(format!("timer {} was seen to fire at {at:?}, due {due:?}", a.timer_id));
                 }
             }
             _ => {}
@@ -251,7 +244,7 @@ fn timers(run: &Run, record: &Observations, complain: &mut dyn FnMut(String)) {
 }
 
 /// An event that a call causes names a call that was sent to this workflow.
-fn causes(run: &Run, ops: &BTreeMap<&str, &CallRecord>, complain: &mut dyn FnMut(String)) {
+fn causes(run: &Run, ops: &BTreeMap<&str, &CallRecord>, report: &mut dyn FnMut(String)) {
     for event in &run.events {
         let by = match &event.attributes {
             Some(Attributes::WorkflowExecutionStartedEventAttributes(a)) if run.is_first() => {
@@ -282,13 +275,13 @@ fn causes(run: &Run, ops: &BTreeMap<&str, &CallRecord>, complain: &mut dyn FnMut
             .get(by.as_str())
             .is_some_and(|op| op.first_sent.is_some() && op.request.workflow_id == run.workflow_id);
         if !is_caused && !is_taken_over {
-            complain(format!("event {} was caused by nobody ({by})", event.event_id));
+            report(format!("event {} was caused by nobody ({by})", event.event_id));
         }
     }
 }
 
 /// Replaying the events gives the stored state.
-fn folded(run: &Run, complain: &mut dyn FnMut(String)) {
+fn folded(run: &Run, report: &mut dyn FnMut(String)) {
     let held = run.state.buffered.values().map(|b| &b.0);
     let (mut read, mut stored) = (fold::replay(&run.events, held), run.state.clone());
     for state in [&mut read, &mut stored] {
@@ -299,7 +292,7 @@ fn folded(run: &Run, complain: &mut dyn FnMut(String)) {
     }
     let (folded, stored) = (fold::durable(&read), fold::durable(&stored));
     if folded != stored {
-        complain(format!("history folds to {folded:?}, and stored is {stored:?}"));
+        report(format!("history folds to {folded:?}, and stored is {stored:?}"));
     }
 }
 

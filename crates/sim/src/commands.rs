@@ -111,7 +111,9 @@ impl RunView {
                 self.operations.insert(event.event_id, false);
             }
             Some(EventAttributes::NexusOperationCancelRequestedEventAttributes(a)) => {
-                self.operations.entry(a.scheduled_event_id).and_modify(|asked| *asked = true);
+                self.operations
+                    .entry(a.scheduled_event_id)
+                    .and_modify(|requested| *requested = true);
             }
             _ => {
                 if let Some(id) = closes_operation(event) {

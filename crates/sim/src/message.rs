@@ -6,7 +6,7 @@ use everspan_broker::{BrokerQuestion, PollReply};
 use everspan_replication::Message;
 use everspan_shard::{
     call::Request,
-    message::{self, Ask},
+    message::{self, ShardRequest},
 };
 use everspan_types::{Poller, QueueKey, Result, ShardId};
 
@@ -48,10 +48,10 @@ pub(crate) enum PeerMessage {
     /// Messages of Raft groups.
     Log(Vec<(u64, Message)>),
     /// All replicas of a group have the entries up to this index.
-    Note(u64, u64),
+    Compactable(u64, u64),
     /// The sender's replica of this group fetches rows.
     Fetching(u64),
-    Ask(QuestionId, Box<Question>),
+    Question(QuestionId, Box<Question>),
     Answer(QuestionId, Box<ReplyResult>),
     /// The sender no longer waits for the answer.
     Drop(QuestionId),
@@ -68,7 +68,7 @@ pub(crate) struct QuestionId {
 
 #[derive(Clone, Debug)]
 pub(crate) enum Question {
-    Shard(ShardId, Ask),
+    Shard(ShardId, ShardRequest),
     Broker(BrokerQuestion),
     /// For the meta group's replica.
     Meta(everspan_meta::replica::MetaRequest),
@@ -91,15 +91,18 @@ pub(crate) type ReplyResult = Result<NodeReply>;
 /// The caller of a replica, if there is one.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ShardCaller {
-    pub(crate) asker: Option<QuestionId>,
+    pub(crate) question_id: Option<QuestionId>,
     /// True if the caller wants to start a task.
     pub(crate) is_start: bool,
 }
 
 impl ShardCaller {
-    pub(crate) fn new(asker: QuestionId, ask: &Ask) -> Self {
-        Self { asker: Some(asker), is_start: matches!(ask, Ask::Start { .. }) }
+    pub(crate) fn new(question_id: QuestionId, request: &ShardRequest) -> Self {
+        Self {
+            question_id: Some(question_id),
+            is_start: matches!(request, ShardRequest::Start { .. }),
+        }
     }
 
-    pub(crate) const NOBODY: Self = Self { asker: None, is_start: false };
+    pub(crate) const NOBODY: Self = Self { question_id: None, is_start: false };
 }

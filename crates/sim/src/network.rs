@@ -44,7 +44,7 @@ impl Network {
     }
 
     /// Removes all faults.
-    pub(crate) fn mend(&mut self) {
+    pub(crate) fn repair(&mut self) {
         *self = Self::default();
     }
 }

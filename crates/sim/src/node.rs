@@ -102,7 +102,7 @@ pub(crate) enum LogMessage {
     Poll,
     /// Messages from the logs of other nodes; see `everspan_replication`.
     Received(Vec<(u64, LogTalk)>),
-    Note(u64, u64),
+    Compactable(u64, u64),
     Fetching(u64, u64),
 }
 
@@ -116,7 +116,7 @@ pub(crate) struct Mailboxes {
     pub(crate) routes: Routes<SimNodes>,
     pub(crate) owners: Owners<SimNodes>,
     /// Shards with a replica on this node.
-    pub(crate) here: BTreeSet<u32>,
+    pub(crate) local_shards: BTreeSet<u32>,
     /// Which shard owns which slots, as far as the node knows.
     pub(crate) map: ShardMap,
     /// Why the log cannot be written now. All parts of the node see it.
@@ -134,7 +134,7 @@ impl Mailboxes {
             routes: Routes::new(nodes.clone(), setup.nodes(), setup.all_shards()),
             owners: Owners::new(nodes.clone()),
             nodes,
-            here: BTreeSet::new(),
+            local_shards: BTreeSet::new(),
             map: ShardMap::founded(setup.shards),
             stalled: None,
             meta: MetaStatus::default(),
@@ -195,9 +195,9 @@ impl Mailboxes {
     /// Sends events of the log to a group's replica.
     fn report(&mut self, cx: &mut NodeContext<'_>, group: u32, events: Vec<LogEvent>) {
         if group == META {
-            return self.send_to_meta(cx, MetaInput::News(events));
+            return self.send_to_meta(cx, MetaInput::LogEvents(events));
         }
-        self.send(cx, Addr::Shard(group), MailboxMessage::Shard(Input::News(events)));
+        self.send(cx, Addr::Shard(group), MailboxMessage::Shard(Input::LogEvents(events)));
     }
 
     /// Number of messages in a mailbox.
@@ -397,14 +397,14 @@ impl NodeProcess {
                     }
                     // The replica was removed meanwhile.
                     (
-                        Some(MailboxMessage::Shard(Input::Ask(
+                        Some(MailboxMessage::Shard(Input::Request(
                             _,
-                            ShardCaller { asker: Some(asker), .. },
+                            ShardCaller { question_id: Some(question_id), .. },
                         ))),
                         None,
                     ) => {
                         let error = Error::unavailable(format!("shard {id} is not here"));
-                        self.post.answer(cx, asker, Err(error));
+                        self.post.answer(cx, question_id, Err(error));
                     }
                     _ => {}
                 }
@@ -421,9 +421,9 @@ impl NodeProcess {
                     shard.wake(&mut self.post, cx, armed);
                 }
             }
-            NodeEvent::Own(id, own) => {
+            NodeEvent::FromSelf(id, own) => {
                 if let Some(shard) = self.shards.get_mut(&id) {
-                    shard.handle(&mut self.post, cx, Input::Own(*own));
+                    shard.handle(&mut self.post, cx, Input::FromSelf(*own));
                 }
             }
             NodeEvent::RunTimer(id, actor, armed) => {
@@ -438,9 +438,9 @@ impl NodeProcess {
                 self.log.tick();
                 return Ok(self.log_retries || self.write_log(cx));
             }
-            NodeEvent::Broken { number, was_asked } => self.post.broken(cx, number, was_asked),
+            NodeEvent::Broken { number, was_sent } => self.post.broken(cx, number, was_sent),
             NodeEvent::Gone(node) => self.post.gone(cx, node),
-            NodeEvent::AskAgain(number) => self.post.retry_request(cx, number),
+            NodeEvent::Retry(number) => self.post.retry_request(cx, number),
             NodeEvent::OfferSoft => {
                 for shard in self.shards.values_mut() {
                     shard.handle(&mut self.post, cx, Input::NodesChanged);
@@ -476,7 +476,7 @@ impl NodeProcess {
                         }
                     }
                 }
-                MailboxMessage::Log(LogMessage::Note(group, index)) => {
+                MailboxMessage::Log(LogMessage::Compactable(group, index)) => {
                     self.log.receive_shared_index(group, index)
                 }
                 MailboxMessage::Log(LogMessage::Fetching(group, node)) => {
@@ -533,25 +533,25 @@ impl NodeProcess {
     fn write_log(&mut self, cx: &mut NodeContext<'_>) -> bool {
         // Some messages and events leave before this node has written to its disk, and so even if the write
         // fails.
-        let (mut said, mut told) = (Vec::new(), Vec::new());
+        let (mut outgoing, mut reported) = (Vec::new(), Vec::new());
         let later = self.log.poll_sending(&mut |messages, events| {
-            said.append(messages);
-            told.append(events);
+            outgoing.append(messages);
+            reported.append(events);
         });
-        told.extend(later.unwrap_or_default());
-        said.append(&mut self.log.take_messages());
+        reported.extend(later.unwrap_or_default());
+        outgoing.append(&mut self.log.take_messages());
         let mut by_node: BTreeMap<u64, Vec<(u64, LogTalk)>> = BTreeMap::new();
-        for (group, message) in said {
+        for (group, message) in outgoing {
             by_node.entry(message.to).or_default().push((group, message));
         }
         for (node, messages) in by_node {
             cx.send(node, PeerMessage::Log(messages));
         }
         for (node, group, index) in self.log.take_shared_indexes() {
-            cx.send(node, PeerMessage::Note(group, index));
+            cx.send(node, PeerMessage::Compactable(group, index));
         }
         let mut by_shard: BTreeMap<u32, Vec<LogEvent>> = BTreeMap::new();
-        for (group, event) in told {
+        for (group, event) in reported {
             by_shard.entry(group as u32).or_default().push(event);
         }
         for (shard, events) in by_shard {

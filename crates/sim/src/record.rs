@@ -117,7 +117,7 @@ pub(crate) struct HeartbeatProgress {
 #[derive(Debug)]
 pub(crate) struct RunList {
     /// True time of the request.
-    pub(crate) asked: Time,
+    pub(crate) requested_at: Time,
     /// Status of each run, by run ID.
     pub(crate) runs: BTreeMap<String, i32>,
 }
@@ -286,10 +286,10 @@ impl Observations {
     }
 
     /// Records a list that a node returns.
-    pub(crate) fn listed(&mut self, sched: &mut Scheduler, asked: Time, runs: &[Record]) {
+    pub(crate) fn listed(&mut self, sched: &mut Scheduler, requested_at: Time, runs: &[Record]) {
         sched.log(|| format!("{} runs are listed", runs.len()));
         let runs = runs.iter().map(|run| (run.run_id.to_string(), run.status)).collect();
-        self.lists.push(RunList { asked, runs });
+        self.lists.push(RunList { requested_at, runs });
     }
 
     /// True if another heartbeat of the same attempt is on its way. Either may arrive last.

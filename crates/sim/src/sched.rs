@@ -36,7 +36,7 @@ pub(crate) enum NodeEvent {
     /// The shard's wake-up timer. Only the latest number counts.
     Wake(u32, u64),
     /// An input that a replica scheduled for itself.
-    Own(u32, Box<SelfMessage<ShardCaller>>),
+    FromSelf(u32, Box<SelfMessage<ShardCaller>>),
     /// The timer of a loaded run: shard, actor, and number of the timer.
     RunTimer(u32, u64, u64),
     BrokerTimer(u64),
@@ -44,15 +44,15 @@ pub(crate) enum NodeEvent {
     Measure,
     /// A tick of Raft.
     LogTick,
-    /// A question gets no answer. `was_asked` is false if it never arrived.
+    /// A question gets no answer. `was_sent` is false if it never arrived.
     Broken {
         number: u64,
-        was_asked: bool,
+        was_sent: bool,
     },
     /// The connection to a node broke.
     Gone(u64),
     /// A question is repeated.
-    AskAgain(u64),
+    Retry(u64),
     /// Shards offer their tasks again, because brokers came or went with their nodes.
     OfferSoft,
     /// An input that the meta group's replica scheduled for itself.
@@ -77,7 +77,7 @@ pub(crate) enum SimEvent {
         wire: Box<PeerMessage>,
     },
     /// A node looks which other nodes answer.
-    Look(u64),
+    Probe(u64),
     /// Decisions of the meta group are carried out.
     Place,
     /// A client lists all runs.
@@ -102,7 +102,7 @@ pub(crate) enum SimEvent {
     PollGiveUp(PollId),
     Fault,
     /// A machine's disks are repaired.
-    Mend(u64),
+    Repair(u64),
     /// A machine restarts, if it has not done so since this crash.
     Restart(Incarnation),
     /// The power fails, if this process still runs.

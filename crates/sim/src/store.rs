@@ -36,7 +36,7 @@ impl SimStore {
         self.fails_reads.store(fails_reads, Ordering::Relaxed);
     }
 
-    pub(crate) fn mend(&self) {
+    pub(crate) fn clear_faults(&self) {
         self.rows.fail_after(None);
         self.fails_reads.store(false, Ordering::Relaxed);
         self.has_failed.store(false, Ordering::Relaxed);
@@ -58,7 +58,7 @@ impl SimStore {
 
     pub(crate) fn crash_keeping(&self, kept: usize) {
         self.rows.crash_keeping(kept);
-        self.mend();
+        self.clear_faults();
     }
 
     /// Rows of a shard that can be damaged.
@@ -100,7 +100,7 @@ impl SimStore {
         Err(Error::Corrupt(format!("the row with key {}", key.escape_ascii())))
     }
 
-    fn noted<T>(&self, written: Result<T>) -> Result<T> {
+    fn record_outcome<T>(&self, written: Result<T>) -> Result<T> {
         self.has_failed.fetch_or(written.is_err(), Ordering::Relaxed);
         written
     }
@@ -134,7 +134,7 @@ impl Store for SimStore {
     }
 
     fn write(&self, ops: Ops<'_>) -> Result<()> {
-        self.noted(self.rows.write(ops))?;
+        self.record_outcome(self.rows.write(ops))?;
         self.rotten.lock().retain(|key| !ops.iter().any(|(written, _)| written == key));
         Ok(())
     }
@@ -143,7 +143,7 @@ impl Store for SimStore {
         if self.skips_flushes.load(Ordering::Relaxed) {
             return Ok(());
         }
-        self.noted(self.rows.flush())
+        self.record_outcome(self.rows.flush())
     }
 
     fn size_on_disk(&self) -> u64 {

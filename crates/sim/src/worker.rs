@@ -62,7 +62,7 @@ pub(crate) struct Workers {
     pub(crate) workers: Vec<Worker>,
     pub(crate) pollers: Vec<PollLoop>,
     /// Task tokens of activities whose cancellation was requested.
-    pub(crate) told_to_stop: BTreeSet<Vec<u8>>,
+    pub(crate) cancel_requested: BTreeSet<Vec<u8>>,
     /// Tokens of Nexus requests that are answered once their workflow has started, by workflow ID.
     pub(crate) beginning: BTreeMap<String, Bytes>,
     beats: u64,
@@ -152,25 +152,25 @@ impl WorkerContext<'_> {
         wait: Duration,
         make: impl FnOnce(&str) -> Call,
     ) {
-        let patience = RetryBudget { wait: Duration::from_secs(5), attempts_max: 4 };
-        let op = new_op(self.record, kind, by, workflow_id, patience, make);
+        let budget = RetryBudget { wait: Duration::from_secs(5), attempts_max: 4 };
+        let op = new_op(self.record, kind, by, workflow_id, budget, make);
         self.sched.after(wait, SimEvent::Send(op));
     }
 }
 
 impl Workers {
     /// Handles a task of any kind.
-    pub(crate) fn take(&mut self, desk: &mut WorkerContext<'_>, worker: usize, task: StartedTask) {
+    pub(crate) fn take(&mut self, cx: &mut WorkerContext<'_>, worker: usize, task: StartedTask) {
         match task {
             StartedTask::Workflow(task) => {
                 let task = decoded(&task);
                 match task.query {
-                    Some(_) => self.take_query(desk, worker, &task),
-                    None => self.take_workflow_task(desk, worker, &task),
+                    Some(_) => self.take_query(cx, worker, &task),
+                    None => self.take_workflow_task(cx, worker, &task),
                 }
             }
-            StartedTask::Activity(task) => self.take_activity(desk, worker, &task),
-            StartedTask::Nexus(task) => self.take_request(desk, worker, &task),
+            StartedTask::Activity(task) => self.take_activity(cx, worker, &task),
+            StartedTask::Nexus(task) => self.take_request(cx, worker, &task),
         }
     }
 
@@ -180,14 +180,14 @@ impl Workers {
 
     fn take_query(
         &mut self,
-        desk: &mut WorkerContext<'_>,
+        cx: &mut WorkerContext<'_>,
         worker: usize,
         task: &api::PollWorkflowTaskQueueResponse,
     ) {
-        if desk.is_lazy() {
+        if cx.is_lazy() {
             return;
         }
-        let wait = desk.think();
+        let wait = cx.think();
         let execution = task.workflow_execution.clone().unwrap_or_default();
         let args = task.query.as_ref().and_then(|q| q.query_args.clone());
         let task_token = task.task_token.clone();
@@ -197,7 +197,7 @@ impl Workers {
             self.sticky_queries.insert(task_token.clone(), moment);
         }
         let id = execution.workflow_id;
-        desk.respond(self.by(worker), &calls::ANSWER_QUERY, &id, wait, |_| {
+        cx.respond(self.by(worker), &calls::ANSWER_QUERY, &id, wait, |_| {
             Call::RespondQueryTaskCompleted(Box::new(api::RespondQueryTaskCompletedRequest {
                 task_token,
                 completed_type: QueryResultType::Answered as i32,
@@ -209,7 +209,7 @@ impl Workers {
 
     pub(crate) fn take_workflow_task(
         &mut self,
-        desk: &mut WorkerContext<'_>,
+        cx: &mut WorkerContext<'_>,
         worker: usize,
         task: &api::PollWorkflowTaskQueueResponse,
     ) {
@@ -231,14 +231,14 @@ impl Workers {
         let is_whole = view.extend(&events[..known]) && view.last_event > 0;
         view.shown_up_to = events.last().map_or(0, |e| e.event_id);
         view.started = task.started_event_id;
-        if desk.is_lazy() {
+        if cx.is_lazy() {
             return;
         }
-        let wait = desk.think();
+        let wait = cx.think();
         let task_token = task.task_token.clone();
-        if !is_whole || (!desk.is_calm && desk.sched.rng.chance(4)) {
+        if !is_whole || (!cx.is_calm && cx.sched.rng.chance(4)) {
             // The worker cannot continue from here. The next attempt shows the history from its start.
-            return desk.respond(by, &calls::FAIL_TASK, &execution.workflow_id, wait, |name| {
+            return cx.respond(by, &calls::FAIL_TASK, &execution.workflow_id, wait, |name| {
                 Call::RespondWorkflowTaskFailed(Box::new(api::RespondWorkflowTaskFailedRequest {
                     task_token,
                     cause: WorkflowTaskFailedCause::WorkflowWorkerUnhandledFailure as i32,
@@ -250,23 +250,23 @@ impl Workers {
         }
         let is_paged = !task.next_page_token.is_empty();
         let query_results = answers(task);
-        let force = !desk.is_calm && desk.sched.rng.chance(8);
-        let inline = desk.sched.rng.chance(50);
-        let stays = is_cached && !is_paged && (desk.is_calm || desk.sched.rng.chance(80));
-        let wait_sticky = Duration::from_millis(desk.sched.rng.between(200, 5_000));
-        let calm = desk.is_calm;
+        let force = !cx.is_calm && cx.sched.rng.chance(8);
+        let inline = cx.sched.rng.chance(50);
+        let stays = is_cached && !is_paged && (cx.is_calm || cx.sched.rng.chance(80));
+        let wait_sticky = Duration::from_millis(cx.sched.rng.between(200, 5_000));
+        let calm = cx.is_calm;
         if calm && !view.is_quiet() {
             let run = &execution.run_id;
-            desk.sched.log(|| format!("{run} waits for {view:?}"));
+            cx.sched.log(|| format!("{run} waits for {view:?}"));
         }
         let is_scheduled = task.workflow_type.as_ref().is_some_and(|t| t.name == schedules::TYPE);
-        let ends_soon = is_scheduled && desk.sched.rng.chance(60);
-        let version = versions::of_worker(desk.setup, worker);
+        let ends_soon = is_scheduled && cx.sched.rng.chance(60);
+        let version = versions::of_worker(cx.setup, worker);
         let behavior = versions::behavior(&execution.workflow_id);
-        let mut rng = desk.sched.rng.clone();
+        let mut rng = cx.sched.rng.clone();
         let decided = &view;
         let updates = updates::decide(&mut rng, task, decided, calm);
-        desk.respond(by, &calls::COMPLETE_TASK, &execution.workflow_id, wait, |name| {
+        cx.respond(by, &calls::COMPLETE_TASK, &execution.workflow_id, wait, |name| {
             let mut commands = updates.commands;
             let more: Vec<Command> = if !calm && !ends_soon {
                 commands::draw(&mut rng, decided, name)
@@ -296,7 +296,7 @@ impl Workers {
                 ..Default::default()
             }))
         });
-        desk.sched.rng = rng;
+        cx.sched.rng = rng;
         if stays {
             self.workers[worker].views.insert(execution.run_id, view);
         }
@@ -304,21 +304,21 @@ impl Workers {
 
     fn take_activity(
         &mut self,
-        desk: &mut WorkerContext<'_>,
+        cx: &mut WorkerContext<'_>,
         worker: usize,
         task: &api::PollActivityTaskQueueResponse,
     ) {
         let by = self.by(worker);
         let id = task.workflow_execution.clone().unwrap_or_default().workflow_id;
         let token = &task.task_token;
-        let mut wait = desk.think();
-        if desk.is_lazy() {
+        let mut wait = cx.think();
+        if cx.is_lazy() {
             return;
         }
-        while desk.sched.rng.chance(if desk.is_calm { 10 } else { 35 }) {
+        while cx.sched.rng.chance(if cx.is_calm { 10 } else { 35 }) {
             self.beats += 1;
             let (task_token, details) = (token.clone(), payload::text(&self.beats.to_string()));
-            desk.respond(by, &calls::HEARTBEAT, &id, wait, |name| {
+            cx.respond(by, &calls::HEARTBEAT, &id, wait, |name| {
                 Call::RecordActivityTaskHeartbeat(Box::new(
                     api::RecordActivityTaskHeartbeatRequest {
                         task_token,
@@ -328,16 +328,16 @@ impl Workers {
                     },
                 ))
             });
-            wait += desk.sched.rng.millis(500, 3_000);
+            wait += cx.sched.rng.millis(500, 3_000);
         }
-        if desk.is_lazy() {
+        if cx.is_lazy() {
             return;
         }
         let task_token = token.clone();
-        let fails = !desk.is_calm && desk.sched.rng.chance(30);
+        let fails = !cx.is_calm && cx.sched.rng.chance(30);
         if fails {
-            let is_final = desk.sched.rng.chance(25);
-            return desk.respond(by, &calls::FAIL_ACTIVITY, &id, wait, |name| {
+            let is_final = cx.sched.rng.chance(25);
+            return cx.respond(by, &calls::FAIL_ACTIVITY, &id, wait, |name| {
                 Call::RespondActivityTaskFailed(Box::new(api::RespondActivityTaskFailedRequest {
                     task_token,
                     failure: failure(name, is_final),
@@ -346,11 +346,11 @@ impl Workers {
                 }))
             });
         }
-        if desk.sched.rng.chance(8)
+        if cx.sched.rng.chance(8)
             && let Ok(run) = TaskToken::from_bytes(token).map(|t| t.run_id)
         {
             let activity_id = task.activity_id.clone();
-            return desk.respond(by, &calls::COMPLETE_ACTIVITY_BY_ID, &id, wait, |name| {
+            return cx.respond(by, &calls::COMPLETE_ACTIVITY_BY_ID, &id, wait, |name| {
                 Call::RespondActivityTaskCompletedById(Box::new(
                     api::RespondActivityTaskCompletedByIdRequest {
                         workflow_id: id.clone(),
@@ -363,7 +363,7 @@ impl Workers {
                 ))
             });
         }
-        desk.respond(by, &calls::COMPLETE_ACTIVITY, &id, wait, |name| {
+        cx.respond(by, &calls::COMPLETE_ACTIVITY, &id, wait, |name| {
             Call::RespondActivityTaskCompleted(Box::new(api::RespondActivityTaskCompletedRequest {
                 task_token,
                 result: payload::text(name),
@@ -376,7 +376,7 @@ impl Workers {
     /// Handles the answer to a worker's call.
     pub(crate) fn answered(
         &mut self,
-        desk: &mut WorkerContext<'_>,
+        cx: &mut WorkerContext<'_>,
         worker: usize,
         call: &Call,
         reply: &Reply,
@@ -385,12 +385,12 @@ impl Workers {
             (Call::RecordActivityTaskHeartbeat(r), Reply::RecordActivityTaskHeartbeat(reply))
                 if reply.cancel_requested =>
             {
-                self.told_to_stop.insert(r.task_token.to_vec());
+                self.cancel_requested.insert(r.task_token.to_vec());
             }
-            (Call::StartWorkflowExecution(r), _) => self.begun(desk, worker, &r.workflow_id),
+            (Call::StartWorkflowExecution(r), _) => self.begun(cx, worker, &r.workflow_id),
             (_, Reply::RespondWorkflowTaskCompleted(reply)) => {
                 if let Some(task) = &reply.workflow_task {
-                    self.take_workflow_task(desk, worker, task);
+                    self.take_workflow_task(cx, worker, task);
                 }
             }
             _ => {}
@@ -411,7 +411,7 @@ impl Workers {
             r.query_result = payload::text("a state that never existed");
         }
         let Call::RespondActivityTaskCompleted(r) = &request.call else { return None };
-        if !self.told_to_stop.contains(&r.task_token.to_vec()) {
+        if !self.cancel_requested.contains(&r.task_token.to_vec()) {
             return None;
         }
         request.call =

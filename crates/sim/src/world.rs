@@ -43,7 +43,7 @@ const EVENTS_MAX: u64 = 1_000_000;
 /// Interval at which replicas are compared.
 const COMPARE_EVERY: Duration = Duration::from_secs(5);
 /// Interval at which a node checks which others answer.
-const LOOK_EVERY: Duration = Duration::from_millis(500);
+const PROBE_INTERVAL: Duration = Duration::from_millis(500);
 /// After a pause of this length a node counts as absent.
 const SILENCE_MAX: Duration = Duration::from_millis(1_500);
 
@@ -168,7 +168,7 @@ impl Simulation {
         for node in self.setup.nodes() {
             self.start_node(node);
             if self.setup.nodes > 1 {
-                self.sched.after(Duration::ZERO, SimEvent::Look(node));
+                self.sched.after(Duration::ZERO, SimEvent::Probe(node));
             }
         }
         self.sched.after(Duration::ZERO, SimEvent::Place);
@@ -257,7 +257,7 @@ impl Simulation {
     fn place_of(event: &SimEvent) -> Option<u64> {
         match event {
             SimEvent::Node(at, _) => Some(at.node),
-            SimEvent::Arrive(node, _) | SimEvent::Look(node) => Some(*node),
+            SimEvent::Arrive(node, _) | SimEvent::Probe(node) => Some(*node),
             SimEvent::Wire { to, .. } => Some(*to),
             _ => None,
         }
@@ -277,8 +277,8 @@ impl Simulation {
                     self.node_event(at.node, event);
                 }
             }
-            SimEvent::Wire { from, to, wire } => self.hear(from, to, *wire),
-            SimEvent::Look(node) => self.update_view(node),
+            SimEvent::Wire { from, to, wire } => self.receive(from, to, *wire),
+            SimEvent::Probe(node) => self.update_view(node),
             SimEvent::Place => self.place(),
             SimEvent::List => self.list(),
             SimEvent::Compare => self.compare(),
@@ -297,7 +297,7 @@ impl Simulation {
             SimEvent::Poll(id) => self.poll(id),
             SimEvent::PollGiveUp(id) => self.poll_give_up(id),
             SimEvent::Fault => self.fault(),
-            SimEvent::Mend(node) => self.mend(node),
+            SimEvent::Repair(node) => self.repair(node),
             SimEvent::Restart(at) => {
                 if at == self.at(at.node).0.at() {
                     self.start_node(at.node);
@@ -324,15 +324,15 @@ impl Simulation {
         }
     }
 
-    fn hear(&mut self, from: u64, to: u64, wire: PeerMessage) {
+    fn receive(&mut self, from: u64, to: u64, wire: PeerMessage) {
         let (machine, mut cx) = self.at(to);
         match &mut machine.up {
-            Some(up) => up.post.hear(&mut cx, from, wire),
+            Some(up) => up.post.receive(&mut cx, from, wire),
             None => {
-                if let PeerMessage::Ask(asker, _) = wire {
-                    let refused = NodeEvent::Broken { number: asker.number, was_asked: false };
+                if let PeerMessage::Question(question_id, _) = wire {
+                    let refused = NodeEvent::Broken { number: question_id.number, was_sent: false };
                     let wait = cx.sched.rng.micros(50, 2_000);
-                    cx.sched.after(wait, SimEvent::Node(asker.at, refused));
+                    cx.sched.after(wait, SimEvent::Node(question_id.at, refused));
                 }
             }
         }
@@ -401,7 +401,7 @@ impl Simulation {
     }
 
     /// True if a node would answer another one.
-    pub(crate) fn is_there(&self, node: u64, for_other: u64) -> bool {
+    pub(crate) fn is_reachable(&self, node: u64, for_other: u64) -> bool {
         let machine = &self.machines[node as usize - 1];
         let now = self.sched.now;
         machine.up.is_some()
@@ -412,13 +412,14 @@ impl Simulation {
     /// Updates a node's view of the other nodes.
     fn update_view(&mut self, node: u64) {
         let others = self.setup.nodes().into_iter();
-        let view = View::of(others.filter(|other| *other == node || self.is_there(*other, node)));
+        let view =
+            View::of(others.filter(|other| *other == node || self.is_reachable(*other, node)));
         let (machine, mut cx) = self.at(node);
         if let Some(up) = &mut machine.up {
             up.post.see(&mut cx, view);
         }
         self.lead_elsewhere(node);
-        self.sched.after(LOOK_EVERY, SimEvent::Look(node));
+        self.sched.after(PROBE_INTERVAL, SimEvent::Probe(node));
     }
 
     fn arrive(&mut self, node: u64, packet: Packet) {
@@ -458,12 +459,12 @@ impl Simulation {
         self.sched.after(wait, SimEvent::Fault);
     }
 
-    pub(crate) fn mend(&mut self, node: u64) {
+    pub(crate) fn repair(&mut self, node: u64) {
         let machine = self.at(node).0;
         machine.fs.set_capacity(None);
         machine.fs.fail_writes(None);
         machine.fs.fail_syncs(None);
-        machine.store.mend();
+        machine.store.clear_faults();
         machine.is_broken = machine.dies_on_error;
     }
 

@@ -33,7 +33,7 @@ pub use batch::Batch;
 pub use copy::{Page, TableCopy};
 pub use disk_switch::{DiskSwitch, SwitchedStore};
 pub use engine::{
-    Engine, SledMode, SledOptions, SledStore, SqliteOptions, SqliteStore, is_there,
+    Engine, SledMode, SledOptions, SledStore, SqliteOptions, SqliteStore, database_exists,
     open as open_store, set_aside,
 };
 pub use mem::MemStore;

@@ -41,14 +41,14 @@ pub struct RowCopy {
     from: u64,
     bytes: u64,
     /// Number of the latest request; other pages belong to earlier copies.
-    asked: u64,
+    requested: u64,
 }
 
 impl RowCopy {
     /// Starts a copy from this node.
     #[must_use]
     pub fn new(copying: TableCopy, from: u64) -> Self {
-        Self { copying, from, bytes: 0, asked: 0 }
+        Self { copying, from, bytes: 0, requested: 0 }
     }
 
     /// The node that sends the rows.
@@ -93,7 +93,7 @@ impl RowCopy {
 
     /// Requests the next page. Each request needs its own `number`.
     pub fn fetch(&mut self, table: &Table, number: u64) -> Fetch {
-        self.asked = number;
+        self.requested = number;
         let (index, from) = self.copying.begin_request(table);
         Fetch { node: self.from, index, from, number }
     }
@@ -106,7 +106,7 @@ impl RowCopy {
         page: Result<Page, E>,
         others: &[u64],
     ) -> PageOutcome<E> {
-        if number != self.asked {
+        if number != self.requested {
             return PageOutcome::Ignored;
         }
         let page = match page {
@@ -149,14 +149,14 @@ mod tests {
     fn every_node_is_asked_in_turn() {
         let mut table = table();
         let mut copy = RowCopy::new(TableCopy::new(5, 1), 9);
-        let mut asked = Vec::new();
+        let mut requested = Vec::new();
         for number in 1..=4 {
-            asked.push(copy.fetch(&table, number).node);
+            requested.push(copy.fetch(&table, number).node);
             let refused = Err("not now");
             let taken = copy.take(&mut table, number, refused, &[1, 2]);
             assert!(matches!(taken, PageOutcome::Refused(..)), "{taken:?}");
         }
-        assert_eq!(asked, [9, 1, 2, 1]);
+        assert_eq!(requested, [9, 1, 2, 1]);
         let taken = copy.take(&mut table, 5, Err("not now"), &[]);
         assert!(matches!(taken, PageOutcome::Ignored), "{taken:?}");
     }

@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use everspan_openid::{IdentityProvider, ProviderTokens, SignInError};
-use everspan_peers::{AnswerError, AskError, Peers, RawAnswer, Topic};
+use everspan_peers::{AnswerError, PeerRequestError, Peers, RawAnswer, Topic};
 use everspan_types::wire;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use tokio::time::Instant;
@@ -72,9 +72,11 @@ impl PageNodes {
             match self.request(node, &PageQuestion::Renew(refresh.to_owned())).await {
                 Ok(renewed) => return renewed,
                 // Other nodes turn to the same next owner.
-                Err(AskError::NotAsked(_)) => {}
+                Err(PeerRequestError::NotSent(_)) => {}
                 // The token may be used up, and only that node has the new one.
-                Err(AskError::Unknown(reason)) => return Err(SignInError::Unavailable(reason)),
+                Err(PeerRequestError::Unknown(reason)) => {
+                    return Err(SignInError::Unavailable(reason));
+                }
             }
         }
         provider.renew(refresh).await
@@ -97,10 +99,10 @@ impl PageNodes {
         &self,
         node: u64,
         question: &PageQuestion,
-    ) -> Result<T, AskError> {
+    ) -> Result<T, PeerRequestError> {
         let answer =
             self.peers.request(node, Topic::Page, wire::to_bytes(question), ANSWER_MAX).await?;
-        wire::from_bytes(&answer).map_err(|e| AskError::Unknown(e.to_string()))
+        wire::from_bytes(&answer).map_err(|e| PeerRequestError::Unknown(e.to_string()))
     }
 }
 

@@ -64,7 +64,7 @@ struct CurrentDrill {
 struct WatchedDrill {
     drill: Drill,
     progress: DrillProgress,
-    noted: Instant,
+    recorded_at: Instant,
 }
 
 impl DrillMember {
@@ -109,13 +109,14 @@ impl DrillMember {
     /// Notes how a drill goes over which this node watches.
     pub(crate) fn record_progress(&self, drill: &Drill, progress: &DrillProgress) {
         let (drill, progress) = (drill.clone(), progress.clone());
-        *self.0.watched.lock() = Some(WatchedDrill { drill, progress, noted: Instant::now() });
+        *self.0.watched.lock() =
+            Some(WatchedDrill { drill, progress, recorded_at: Instant::now() });
     }
 
     /// The drill that is on, or else the one that this node has just watched over.
     pub(crate) fn known(&self) -> Option<KnownDrill> {
         let (current, watched) = (self.0.current.lock(), self.0.watched.lock());
-        let watched = watched.as_ref().filter(|watched| watched.noted.elapsed() < REMEMBERED);
+        let watched = watched.as_ref().filter(|watched| watched.recorded_at.elapsed() < REMEMBERED);
         let (drill, left) = match current.as_ref() {
             Some(current) => (&current.drill, current.until - Instant::now()),
             None => (&watched?.drill, Duration::ZERO),
@@ -147,7 +148,7 @@ impl DrillMember {
                 }
                 DrillAnswer::Done
             }
-            DrillQuestion::Look(id) => match calls::call_watch() {
+            DrillQuestion::Describe(id) => match calls::call_watch() {
                 Some(calls) if self.current() == Some(id) => DrillAnswer::On(calls.sums()),
                 _ => DrillAnswer::Over,
             },

@@ -27,7 +27,7 @@ use crate::drills::BEGIN;
 /// Longest time of a drill.
 const LASTS_MAX: Duration = Duration::from_secs(600);
 /// Interval between looks at the nodes.
-const LOOK: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// How often in a row a node may not answer before it counts as missing.
 const SILENT_MAX: u32 = 3;
 /// How long the cluster may take to be whole again.
@@ -102,11 +102,11 @@ pub(super) async fn start(
         return Err(Error::FailedPrecondition(what));
     }
     tracing::info!(drill = ?watch.drill, caller, "a drill was ordered");
-    let (tell, told) = mpsc::channel(WAITING_MAX);
-    tokio::spawn(watch.run(until, request.failures_max, tell));
-    let messages = stream::unfold(told, |mut told| async move {
-        let message = told.recv().await?;
-        Some((Ok(message), told))
+    let (sender, receiver) = mpsc::channel(WAITING_MAX);
+    tokio::spawn(watch.run(until, request.failures_max, sender));
+    let messages = stream::unfold(receiver, |mut receiver| async move {
+        let message = receiver.recv().await?;
+        Some((Ok(message), receiver))
     });
     Ok(messages.boxed())
 }
@@ -139,15 +139,20 @@ impl DrillWatch {
         }
     }
 
-    async fn run(self, until: Instant, failures_max: u64, tell: mpsc::Sender<DrillProgress>) {
+    async fn run(self, until: Instant, failures_max: u64, sender: mpsc::Sender<DrillProgress>) {
         let mut calls: BTreeMap<u64, CallSums> = BTreeMap::new();
         let mut silent: BTreeMap<u64, u32> = BTreeMap::new();
         let mut ended_because = String::new();
         loop {
-            sleep(LOOK).await;
+            sleep(POLL_INTERVAL).await;
             let mut is_over = Instant::now() >= until;
             for node in self.serving() {
-                match self.service.drills.request(node, DrillQuestion::Look(self.drill.id)).await {
+                match self
+                    .service
+                    .drills
+                    .request(node, DrillQuestion::Describe(self.drill.id))
+                    .await
+                {
                     DrillAnswer::On(sums) => {
                         calls.insert(node, sums);
                         silent.remove(&node);
@@ -172,13 +177,13 @@ impl DrillWatch {
                 break;
             }
             // A caller that is gone, or slow, changes nothing.
-            let _ = tell.try_send(progress);
+            let _ = sender.try_send(progress);
         }
         self.end().await;
         let until = Instant::now() + WHOLE_MAX;
         let mut is_whole_again = false;
         while !is_whole_again && Instant::now() < until {
-            sleep(LOOK).await;
+            sleep(POLL_INTERVAL).await;
             is_whole_again = is_whole(&self.service.cluster().await);
         }
         // They could not hear of an early end.
@@ -193,7 +198,7 @@ impl DrillWatch {
             ..self.progress(&sum(&calls))
         };
         self.service.drills.record_progress(&self.drill, &last);
-        let _ = tell.send(last).await;
+        let _ = sender.send(last).await;
     }
 
     fn progress(&self, calls: &CallSums) -> DrillProgress {

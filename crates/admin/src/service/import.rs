@@ -30,7 +30,7 @@ fn requested(step: Option<Requested>) -> Result<ImportStep> {
             },
         },
         Requested::Order(order) => match ImportOrder::try_from(order) {
-            Ok(ImportOrder::Look) => ImportStep::Look,
+            Ok(ImportOrder::Look) => ImportStep::Describe,
             Ok(ImportOrder::Keep) => ImportStep::Keep,
             Ok(ImportOrder::Begin) => ImportStep::Begin,
             Ok(ImportOrder::Return) => ImportStep::Return,
@@ -49,7 +49,7 @@ fn imported_run(progress: &ImportProgress) -> ImportedRun {
         Some(ImportStage::Copy) => Stage::Copy,
     };
     ImportedRun {
-        is_here: progress.is_here,
+        is_here: progress.exists,
         stage: stage.into(),
         next_event_id: progress.next_event_id,
         last_task_id: progress.last_task_id,

@@ -8,14 +8,14 @@ use std::{
 };
 
 use actix::Addr;
-use everspan_peers::{AskError, Peers, Topic};
+use everspan_peers::{PeerRequestError, Peers, Topic};
 use everspan_types::{Error, Offer, Result, ShardId, wire};
 use serde::de::DeserializeOwned;
 use tokio::sync::mpsc::{self, error::TrySendError};
 
 use super::{BrokerActor, BrokerInput, PollReplySender};
 use crate::{
-    broker::message::News,
+    broker::message::Broadcast,
     owners::{BrokerMessage, OutgoingQuestion, Owners, RETRY_PAUSE},
     plans::PartitionKey,
     wire::BrokerQuestion,
@@ -83,7 +83,7 @@ impl Dispatcher {
     }
 
     /// True if this node owns a partition and this actor holds it.
-    pub(crate) fn is_here(&self, partition: &PartitionKey, thread: usize) -> bool {
+    pub(crate) fn is_local(&self, partition: &PartitionKey, thread: usize) -> bool {
         self.owners.elsewhere(partition).is_none() && self.thread(partition) == thread
     }
 
@@ -93,9 +93,9 @@ impl Dispatcher {
     }
 
     /// Sends a message to all actors of this node.
-    pub(crate) fn send_all(&self, news: &News) {
+    pub(crate) fn send_all(&self, broadcast: &Broadcast) {
         for addr in self.addrs() {
-            addr.do_send(BrokerInput::News(news.clone()));
+            addr.do_send(BrokerInput::Broadcast(broadcast.clone()));
         }
     }
 
@@ -109,13 +109,13 @@ impl Dispatcher {
     /// Sends one message without waiting for it to arrive.
     pub(crate) fn send(&self, message: BrokerMessage<PollReplySender>) {
         match message {
-            BrokerMessage::Here(input) => {
+            BrokerMessage::Local(input) => {
                 // While the node is starting, no poll waits. The first poll makes the queue ask all shards.
                 if let Some(addr) = input.partition().and_then(|partition| self.addr(partition)) {
                     addr.do_send(input);
                 }
             }
-            BrokerMessage::AllHere(news) => self.send_all(&news),
+            BrokerMessage::AllLocal(broadcast) => self.send_all(&broadcast),
             BrokerMessage::Offer(node, offer) => self.offer_there(node, offer),
             BrokerMessage::There(outgoing) => {
                 let this = self.clone();
@@ -143,10 +143,10 @@ impl Dispatcher {
         node: u64,
         question: &BrokerQuestion,
         wait: Duration,
-    ) -> Result<T, AskError> {
+    ) -> Result<T, PeerRequestError> {
         let question = wire::to_bytes(question);
         let answer = self.owners.nodes.request(node, Topic::Brokers, question, wait).await?;
-        let bad = |e| AskError::Unknown(format!("node {node} answered with {e}"));
+        let bad = |e| PeerRequestError::Unknown(format!("node {node} answered with {e}"));
         wire::from_bytes(&answer).map_err(bad)
     }
 

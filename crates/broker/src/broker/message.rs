@@ -10,7 +10,7 @@ use crate::{
     division::ShardLeaders,
     plans::{PartitionKey, Plans},
     source::StartError,
-    wire::{BrokerQuestion, Note, PollReply},
+    wire::{BrokerQuestion, PartitionMessage, PollReply},
 };
 
 /// Runs a broker, in the server or in the simulator, and answers its questions about the node.
@@ -22,7 +22,7 @@ pub trait Driver {
     /// The partitions of each queue.
     fn plans(&self) -> &Plans;
     /// True if this broker should hold the partition.
-    fn is_here(&self, partition: &PartitionKey) -> bool;
+    fn is_local(&self, partition: &PartitionKey) -> bool;
     /// See [`crate::Owners::leaders`].
     fn leaders(&self) -> Option<ShardLeaders>;
 
@@ -107,12 +107,12 @@ pub enum Input<C> {
     /// The worker of a sticky queue is gone.
     Abandon(PartitionKey),
     /// A message to all brokers of a node.
-    News(News),
+    Broadcast(Broadcast),
     /// A note from another partition.
-    Note {
+    ToPartition {
         /// The partition that receives the note.
         to: PartitionKey,
-        note: Note,
+        message: PartitionMessage,
     },
     /// The time of [`Action::TickAt`] has come.
     Tick,
@@ -129,7 +129,7 @@ impl<C> Input<C> {
             | Input::Poll { partition, .. }
             | Input::Cancel { partition, .. }
             | Input::Abandon(partition)
-            | Input::Note { to: partition, .. } => Some(partition),
+            | Input::ToPartition { to: partition, .. } => Some(partition),
             _ => None,
         }
     }
@@ -137,7 +137,7 @@ impl<C> Input<C> {
 
 /// A message to all brokers of a node.
 #[derive(Clone, Debug)]
-pub enum News {
+pub enum Broadcast {
     /// The configuration of a queue, or of all queues, has changed.
     Reconfigured(Option<QueueKey>),
     /// A worker shuts down. Its polls get empty replies.
@@ -180,17 +180,17 @@ pub enum Action<C> {
         /// The partition that reads.
         partition: Arc<PartitionKey>,
         shard: ShardId,
-        ask: BacklogRequest,
+        request: BacklogRequest,
     },
     /// Give a sticky task back to its shard.
     StickyUnavailable(Offer),
     /// Offer a task to the partition that is now responsible for its shard.
     Offer(Offer),
     /// Send a note to a partition.
-    Note(PartitionKey, Note),
+    ToPartition(PartitionKey, PartitionMessage),
     /// Tell the other nodes a queue's partitions.
     AnnouncePlan(BrokerQuestion),
-    /// Send [`News::Planned`] to all brokers of this node.
+    /// Send [`Broadcast::Planned`] to all brokers of this node.
     Planned(QueueKey),
     /// Count a queue's waiting tasks in all shards. The result is [`Input::Counted`].
     Count(QueueKey),

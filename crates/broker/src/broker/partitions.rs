@@ -15,7 +15,7 @@ use crate::{
     plans::PartitionKey,
     queue::Handover,
     scale::PartitionLimits,
-    wire::{BrokerQuestion, Note, PollReply},
+    wire::{BrokerQuestion, PartitionMessage, PollReply},
 };
 
 impl<C, S: BuildHasher + Default> Broker<C, S> {
@@ -59,7 +59,7 @@ impl<C, S: BuildHasher + Default> Broker<C, S> {
 
     /// Repairs the effects of lost or late messages: opens missing partitions and releases misplaced ones. Then
     /// tells the other nodes the plans again, or better ones if leaders have moved.
-    pub(super) fn tend(&mut self, at: Moment<'_>) {
+    pub(super) fn reconcile(&mut self, at: Moment<'_>) {
         let plans = at.driver.plans();
         plans.expire(at.now);
         for key in self.keys() {
@@ -83,10 +83,10 @@ impl<C, S: BuildHasher + Default> Broker<C, S> {
     fn settle(&mut self, at: Moment<'_>, key: &PartitionKey) -> bool {
         let division = at.driver.plans().division(&key.queue);
         let partitions = division.partitions();
-        let is_here = key.number < partitions && at.driver.is_here(key);
+        let is_local = key.number < partitions && at.driver.is_local(key);
         let Some(slot) = self.slots.get_mut(key) else { return false };
-        let was_leaving = std::mem::replace(&mut slot.is_leaving, !is_here);
-        if !is_here {
+        let was_leaving = std::mem::replace(&mut slot.is_leaving, !is_local);
+        if !is_local {
             self.with_known(at, key, |_, _| Vec::new());
         } else if partitions > 1 || slot.partition.of() > 1 {
             let shards = at.driver.shards();
@@ -98,10 +98,10 @@ impl<C, S: BuildHasher + Default> Broker<C, S> {
             });
             self.pass_on(at, key, left);
         }
-        if is_here && was_leaving {
+        if is_local && was_leaving {
             self.refresh_all_shards(at, key);
         }
-        is_here
+        is_local
     }
 
     /// Opens this broker's partitions of divided queues. They cannot wait for a poll to open them, because all
@@ -116,7 +116,7 @@ impl<C, S: BuildHasher + Default> Broker<C, S> {
         let partitions = at.driver.plans().partitions(queue);
         for number in (0..partitions).filter(|_| partitions > 1) {
             let key = PartitionKey { queue: queue.clone(), number };
-            if !self.slots.contains_key(&key) && at.driver.is_here(&key) {
+            if !self.slots.contains_key(&key) && at.driver.is_local(&key) {
                 self.with(at, &key, |_, _| Vec::new());
             }
         }
@@ -126,13 +126,13 @@ impl<C, S: BuildHasher + Default> Broker<C, S> {
     pub(super) fn pass_on(&mut self, at: Moment<'_>, key: &PartitionKey, left: Handover) {
         self.actions.extend(left.offers.into_iter().map(Action::Offer));
         let division = at.driver.plans().division(&key.queue);
-        let mut asks: BTreeMap<u32, Vec<ShardId>> = BTreeMap::new();
+        let mut refreshes: BTreeMap<u32, Vec<ShardId>> = BTreeMap::new();
         for shard in left.shards {
-            asks.entry(division.partition_of(shard)).or_default().push(shard);
+            refreshes.entry(division.partition_of(shard)).or_default().push(shard);
         }
-        for (number, shards) in asks {
+        for (number, shards) in refreshes {
             let to = PartitionKey { queue: key.queue.clone(), number };
-            self.actions.push(Action::Note(to, Note::Ask { shards }));
+            self.actions.push(Action::ToPartition(to, PartitionMessage::Refresh { shards }));
         }
     }
 
@@ -150,27 +150,37 @@ impl<C, S: BuildHasher + Default> Broker<C, S> {
                 let partitions = at.driver.plans().partitions(&key.queue);
                 for number in (0..partitions).filter(|number| *number != key.number) {
                     let to = PartitionKey { queue: key.queue.clone(), number };
-                    self.actions.push(Action::Note(to, Note::Want { by: key.number, polls }));
+                    self.actions.push(Action::ToPartition(
+                        to,
+                        PartitionMessage::Want { by: key.number, polls },
+                    ));
                 }
             }
         }
     }
 
     /// Handles a note from another partition.
-    pub(super) fn handle_note(&mut self, at: Moment<'_>, to: &PartitionKey, note: Note) {
-        match note {
-            Note::Want { by, polls } => {
+    pub(super) fn handle_partition_message(
+        &mut self,
+        at: Moment<'_>,
+        to: &PartitionKey,
+        message: PartitionMessage,
+    ) {
+        match message {
+            PartitionMessage::Want { by, polls } => {
                 self.work(at, to, |partition| partition.wanted(at.now, by, polls));
             }
-            Note::Ask { shards } if at.driver.plans().instead(to).is_some() => {
+            PartitionMessage::Refresh { shards }
+                if at.driver.plans().replacement_for(to).is_some() =>
+            {
                 let left = Handover { shards: shards.into_iter().collect(), ..Handover::default() };
                 self.pass_on(at, to, left);
             }
-            Note::Ask { shards } => {
+            PartitionMessage::Refresh { shards } => {
                 self.with(at, to, |_, _| Vec::new());
                 self.work(at, to, |partition| partition.take_over_shards(at.now, &shards));
             }
-            Note::Load { of, tasks_per_second } => {
+            PartitionMessage::Load { of, tasks_per_second } => {
                 if let Some(slot) = self.slots.get_mut(to) {
                     slot.scale.record_load(at.now, of, tasks_per_second);
                 }
@@ -197,8 +207,8 @@ impl<C, S: BuildHasher + Default> Broker<C, S> {
             let (queue, current) = (&key.queue, slot.partition.of());
             if key.number > 0 {
                 let first = PartitionKey { queue: queue.clone(), number: 0 };
-                let note = Note::Load { of: key.number, tasks_per_second: load };
-                self.actions.push(Action::Note(first, note));
+                let message = PartitionMessage::Load { of: key.number, tasks_per_second: load };
+                self.actions.push(Action::ToPartition(first, message));
                 continue;
             }
             let partitions = slot.scale.decide(now, load, current, limits);

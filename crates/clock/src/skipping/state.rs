@@ -38,7 +38,7 @@ pub enum SkipDecision {
     Locked,
     /// Something is in progress, or nothing is due later than now.
     Stays,
-    Goes(Time),
+    Skip(Time),
 }
 
 /// The callers that hold time, and those that release it. Durations are times of [`counted`](crate::counted),
@@ -270,7 +270,7 @@ impl Skipping {
         // Until then, a caller wakes, but the server does nothing. No activity times out.
         let is_harmless = due.is_none_or(|due| at < due);
         if self.attempts.all_wait(counted, &spare, is_harmless) {
-            SkipDecision::Goes(at)
+            SkipDecision::Skip(at)
         } else {
             SkipDecision::Stays
         }

@@ -40,13 +40,13 @@ fn locks_are_counted() {
     skipping.unlock(ms(0), None).unwrap();
     assert_eq!(skipping.decide(ms(0), 1), SkipDecision::Locked);
     skipping.unlock(ms(0), None).unwrap();
-    assert_eq!(skipping.decide(ms(0), 2), SkipDecision::Goes(at(9)));
+    assert_eq!(skipping.decide(ms(0), 2), SkipDecision::Skip(at(9)));
     assert_eq!(skipping.next(at(9), ms(0), Some(at(9))), SkipDecision::Stays, "it is due now");
     assert_eq!(skipping.next(at(9), ms(0), None), SkipDecision::Stays);
     let mut open = Skipping::new(0);
     assert_eq!(open.unlock(ms(0), None), Err(SkippingError::Unbalanced));
     assert_eq!(open.sleep(at(5), ms(0), true), Err(SkippingError::Unbalanced));
-    assert_eq!(open.decide(ms(0), 0), SkipDecision::Goes(at(9)));
+    assert_eq!(open.decide(ms(0), 0), SkipDecision::Skip(at(9)));
 }
 
 #[test]
@@ -54,11 +54,11 @@ fn several_clients_await_results_at_a_time() {
     let mut skipping = locked();
     for waiting in 1..=3 {
         skipping.unlock(ms(0), None).unwrap();
-        assert_eq!(skipping.decide(ms(0), waiting), SkipDecision::Goes(at(9)));
+        assert_eq!(skipping.decide(ms(0), waiting), SkipDecision::Skip(at(9)));
     }
     for waiting in [2, 1] {
         skipping.lock(None);
-        assert_eq!(skipping.decide(ms(0), waiting), SkipDecision::Goes(at(9)), "others wait on");
+        assert_eq!(skipping.decide(ms(0), waiting), SkipDecision::Skip(at(9)), "others wait on");
     }
     skipping.lock(None);
     assert_eq!(skipping.decide(ms(0), 0), SkipDecision::Locked);
@@ -69,7 +69,7 @@ fn time_stands_before_and_after_the_wait_that_it_was_unlocked_for() {
     let mut skipping = locked();
     skipping.unlock(ms(0), None).unwrap();
     assert_eq!(skipping.decide(ms(20), 0), SkipDecision::Stays, "the client is about to wait");
-    assert_eq!(skipping.decide(ms(40), 1), SkipDecision::Goes(at(9)));
+    assert_eq!(skipping.decide(ms(40), 1), SkipDecision::Skip(at(9)));
     assert_eq!(skipping.decide(ms(60_000), 0), SkipDecision::Stays, "the client is about to lock");
     skipping.lock(None);
     assert_eq!(skipping.decide(ms(60_010), 0), SkipDecision::Locked);
@@ -80,10 +80,10 @@ fn who_unlocks_by_hand_does_not_wait() {
     let mut skipping = locked();
     skipping.unlock(ms(0), None).unwrap();
     assert_eq!(skipping.decide(ms(4_900), 0), SkipDecision::Stays);
-    assert_eq!(skipping.decide(ms(5_000), 0), SkipDecision::Goes(at(9)));
+    assert_eq!(skipping.decide(ms(5_000), 0), SkipDecision::Skip(at(9)));
     // Other clients that await results make no difference.
-    assert_eq!(skipping.decide(ms(5_010), 1), SkipDecision::Goes(at(9)));
-    assert_eq!(skipping.decide(ms(5_020), 0), SkipDecision::Goes(at(9)));
+    assert_eq!(skipping.decide(ms(5_010), 1), SkipDecision::Skip(at(9)));
+    assert_eq!(skipping.decide(ms(5_020), 0), SkipDecision::Skip(at(9)));
     skipping.lock(None);
     assert_eq!(skipping.decide(ms(5_030), 0), SkipDecision::Locked);
 }
@@ -94,8 +94,8 @@ fn who_sleeps_unlocked_locks_at_the_end() {
     let long = skipping.sleep(at(50), ms(0), false).unwrap();
     assert_eq!(skipping.decide(ms(0), 0), SkipDecision::Locked, "it waits as time goes on");
     let short = skipping.sleep(at(20), ms(0), true).unwrap();
-    assert_eq!(skipping.decide(ms(0), 0), SkipDecision::Goes(at(9)));
-    assert_eq!(skipping.next(at(9), ms(0), Some(at(90))), SkipDecision::Goes(at(20)));
+    assert_eq!(skipping.decide(ms(0), 0), SkipDecision::Skip(at(9)));
+    assert_eq!(skipping.next(at(9), ms(0), Some(at(90))), SkipDecision::Skip(at(20)));
     skipping.wake(at(19), ms(0));
     assert!(skipping.sleeps(short));
     skipping.wake(at(20), ms(0));
@@ -118,13 +118,13 @@ fn an_activity_holds_time_unless_it_sleeps_itself() {
         SkipDecision::Stays,
         "it may be the test that sleeps"
     );
-    assert_eq!(skipping.next(at(1), ms(60_100), Some(at(30))), SkipDecision::Goes(at(20)));
-    assert_eq!(skipping.decide(ms(60_500), 1), SkipDecision::Goes(at(9)), "such as its timeout");
+    assert_eq!(skipping.next(at(1), ms(60_100), Some(at(30))), SkipDecision::Skip(at(20)));
+    assert_eq!(skipping.decide(ms(60_500), 1), SkipDecision::Skip(at(9)), "such as its timeout");
     // The next attempt has not called, but the sleep of the last one continues.
     skipping.set_attempts(RUN, ms(60_510), &[(5, 2)]);
     assert_eq!(skipping.decide(ms(90_000), 1), SkipDecision::Stays);
     skipping.set_attempts(RUN, ms(90_010), &[]);
-    assert_eq!(skipping.decide(ms(90_010), 1), SkipDecision::Goes(at(9)));
+    assert_eq!(skipping.decide(ms(90_010), 1), SkipDecision::Skip(at(9)));
 }
 
 /// An activity that began at 10 ms, and somebody who sleeps since 20 ms.
@@ -144,7 +144,7 @@ fn the_sleep_of_an_abandoned_activity_releases_no_lock() {
     assert_eq!(skipping.decide(ms(60_000), 0), SkipDecision::Locked);
     skipping.unlock(ms(60_000), None).unwrap();
     assert_eq!(skipping.decide(ms(60_000), 0), SkipDecision::Stays, "the test is about to wait");
-    assert_eq!(skipping.decide(ms(60_010), 1), SkipDecision::Goes(at(9)));
+    assert_eq!(skipping.decide(ms(60_010), 1), SkipDecision::Skip(at(9)));
     skipping.wake(at(20), ms(60_020));
     assert!(!skipping.is_locked(), "the test's own call counts");
 
@@ -189,7 +189,7 @@ fn the_sleep_of_a_test_outlasts_activities() {
         before(&mut skipping);
         skipping.set_attempts(RUN, ms(40), &[]);
         after(&mut skipping);
-        assert_eq!(skipping.decide(ms(50), 0), SkipDecision::Goes(at(9)), "{case}");
+        assert_eq!(skipping.decide(ms(50), 0), SkipDecision::Skip(at(9)), "{case}");
     }
 }
 
@@ -200,7 +200,7 @@ fn an_activity_may_await_a_result() {
     skipping.unlock(ms(20), None).unwrap();
     assert_eq!(skipping.decide(ms(60_000), 1), SkipDecision::Stays, "the other one works");
     skipping.set_attempts(RUN, ms(60_000), &[(5, 1)]);
-    assert_eq!(skipping.decide(ms(60_000), 1), SkipDecision::Goes(at(9)));
+    assert_eq!(skipping.decide(ms(60_000), 1), SkipDecision::Skip(at(9)));
     assert_eq!(skipping.decide(ms(60_010), 0), SkipDecision::Stays, "it has its result");
     skipping.lock(None);
     assert_eq!(skipping.decide(ms(90_000), 0), SkipDecision::Stays, "it works on");
@@ -212,13 +212,13 @@ fn what_a_client_did_ends_when_it_is_cut_off() {
     let (test, other) = (skipping.connect(), skipping.connect());
     skipping.unlock(ms(0), Some(test)).unwrap();
     skipping.begin_call(test);
-    assert_eq!(skipping.decide(ms(0), 1), SkipDecision::Goes(at(9)));
+    assert_eq!(skipping.decide(ms(0), 1), SkipDecision::Skip(at(9)));
     skipping.lock(Some(other));
     skipping.lock(Some(other));
     skipping.begin_call(other);
     skipping.end_call(other, ms(0), false);
     skipping.disconnect(other, ms(10));
-    assert_eq!(skipping.decide(ms(0), 1), SkipDecision::Goes(at(9)), "its locks are gone");
+    assert_eq!(skipping.decide(ms(0), 1), SkipDecision::Skip(at(9)), "its locks are gone");
     skipping.disconnect(test, ms(10));
     assert_eq!(skipping.decide(ms(10), 0), SkipDecision::Locked);
     // A client that disconnects by itself has finished its work.
@@ -227,7 +227,7 @@ fn what_a_client_did_ends_when_it_is_cut_off() {
     skipping.unlock(ms(20), Some(tool)).unwrap();
     skipping.end_call(tool, ms(20), true);
     skipping.disconnect(tool, ms(20));
-    assert_eq!(skipping.decide(ms(20), 1), SkipDecision::Goes(at(9)));
+    assert_eq!(skipping.decide(ms(20), 1), SkipDecision::Skip(at(9)));
 }
 
 #[test]
@@ -239,11 +239,11 @@ fn an_activity_does_not_outlive_its_worker() {
     skipping.record_given((RUN, 5, 1), worker);
     assert_eq!(skipping.decide(ms(60_000), 1), SkipDecision::Stays);
     skipping.disconnect(worker, ms(60_000));
-    assert_eq!(skipping.decide(ms(60_000), 1), SkipDecision::Goes(at(9)));
+    assert_eq!(skipping.decide(ms(60_000), 1), SkipDecision::Skip(at(9)));
     // The worker disconnected before its task came.
     skipping.set_attempts(RUN, ms(60_010), &[(5, 2)]);
     skipping.record_given((RUN, 5, 2), worker);
-    assert_eq!(skipping.decide(ms(60_010), 1), SkipDecision::Goes(at(9)));
+    assert_eq!(skipping.decide(ms(60_010), 1), SkipDecision::Skip(at(9)));
 }
 
 #[test]

@@ -326,13 +326,13 @@ impl Turn<'_> {
         if !identity.is_empty() {
             identity.clone_into(&mut activity.last_worker_identity);
         }
-        let told = Heartbeat {
+        let heartbeat = Heartbeat {
             cancel_requested: activity.cancel_requested,
             paused: activity.paused.is_some(),
             reset: activity.reset,
         };
         self.count_heartbeat();
-        Ok(told)
+        Ok(heartbeat)
     }
 
     /// Applies a timeout. Returns true if the activity closed.

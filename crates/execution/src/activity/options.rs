@@ -138,8 +138,11 @@ impl Activity {
         let ended_attempt = self.attempt - 1;
         let interval = self.retry.interval(ended_attempt);
         // The worker may have asked for exactly the wait of the policy.
-        let is_asked = self.last_failure.as_ref().and_then(next_retry_delay).is_some();
-        if interval.is_zero() || is_asked || as_it_is != ended + before.interval(ended_attempt) {
+        let has_requested_delay = self.last_failure.as_ref().and_then(next_retry_delay).is_some();
+        if interval.is_zero()
+            || has_requested_delay
+            || as_it_is != ended + before.interval(ended_attempt)
+        {
             return as_it_is;
         }
         ended + interval

@@ -17,7 +17,7 @@ use super::CommandError;
 use crate::{
     convert::cut_causes,
     state::registry::{Stage, request_message_id},
-    turn::{Turn, UpdateNews},
+    turn::{Turn, UpdateEvent},
     update::links_of,
 };
 
@@ -162,7 +162,7 @@ fn resurrect(turn: &mut Turn<'_>, id: &str, body: Option<&UpdateBody>) -> Result
 
 /// True if an earlier message of this completion rejected the update.
 fn is_rejected_now(turn: &Turn<'_>, id: &str) -> bool {
-    let is_rejection = |what: &UpdateNews| matches!(what, UpdateNews::Rejected(_));
+    let is_rejection = |what: &UpdateEvent| matches!(what, UpdateEvent::Rejected(_));
     turn.updates.iter().any(|u| u.update_id == id && is_rejection(&u.what))
 }
 
@@ -223,7 +223,7 @@ fn accept(turn: &mut Turn<'_>, id: &str, a: &Acceptance) -> Result<(), CommandEr
         ),
         links,
     );
-    turn.report_update(id.to_owned(), UpdateNews::Recorded);
+    turn.report_update(id.to_owned(), UpdateEvent::Recorded);
     Ok(())
 }
 
@@ -265,6 +265,6 @@ fn respond(turn: &mut Turn<'_>, id: &str, mut r: Response) -> Result<(), Command
         ),
     );
     turn.update_completed(id);
-    turn.report_update(id.to_owned(), UpdateNews::Recorded);
+    turn.report_update(id.to_owned(), UpdateEvent::Recorded);
     Ok(())
 }

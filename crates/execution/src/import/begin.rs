@@ -41,8 +41,8 @@ impl Turn<'_> {
     /// # Errors
     /// `FAILED_PRECONDITION` if the run is not ready.
     pub fn begin_import(&mut self, events: &[HistoryEvent]) -> Result<()> {
-        let has_news = match self.state.import.as_ref() {
-            Some(import) if import.stage == ImportStage::Ready => import.has_news,
+        let needs_workflow_task = match self.state.import.as_ref() {
+            Some(import) if import.stage == ImportStage::Ready => import.needs_workflow_task,
             Some(import) if matches!(import.stage, ImportStage::Begun { .. }) => {
                 self.is_soft = true;
                 return Ok(());
@@ -69,7 +69,7 @@ impl Turn<'_> {
             self.repeat_request(event);
         }
         self.offer_imported();
-        if self.state.info.workflow_task.is_none() && has_news {
+        if self.state.info.workflow_task.is_none() && needs_workflow_task {
             let is_first = self.state.info.workflow_task_stamp == 0;
             let starts_at = self.state.info.execution_time;
             if is_first && starts_at > self.ctx.now {

@@ -66,7 +66,7 @@ impl State {
             ..State::default()
         };
         let stage = ImportStage::Arriving;
-        *state.import = Some(Import { source: run.source, stage, has_news: false });
+        *state.import = Some(Import { source: run.source, stage, needs_workflow_task: false });
         state
     }
 
@@ -198,10 +198,10 @@ impl State {
             }
             _ => {}
         }
-        if let Some(has_news) = brings_news(event.event_type())
+        if let Some(needs_workflow_task) = calls_for_workflow_task(event.event_type())
             && let Some(import) = &mut *self.import
         {
-            import.has_news = has_news;
+            import.needs_workflow_task = needs_workflow_task;
         }
     }
 
@@ -241,7 +241,7 @@ pub fn begins_batch(event: &HistoryEvent) -> bool {
 
 /// True if the workflow has to see this event, false if it has seen all events before it. None if the event
 /// changes neither.
-fn brings_news(kind: EventType) -> Option<bool> {
+fn calls_for_workflow_task(kind: EventType) -> Option<bool> {
     match kind {
         EventType::WorkflowTaskScheduled | EventType::WorkflowTaskCompleted => Some(false),
         EventType::WorkflowExecutionStarted

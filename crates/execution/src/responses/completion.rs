@@ -248,13 +248,13 @@ impl Turn<'_> {
         let is_moved = !self.state.versioning.stays_with(&attributes);
         let attributes = Attributes::WorkflowTaskCompletedEventAttributes(attributes);
         let id = if is_moved {
-            let went_with = (self.state.behavior(), self.state.version().cloned());
+            let versioning_before = (self.state.behavior(), self.state.version().cloned());
             let was_on_its_way = self.state.versioning.transition.is_some();
             self.rerouting(|turn| {
                 let id = turn.write(EventType::WorkflowTaskCompleted, attributes);
                 let has_arrived = was_on_its_way && turn.state.versioning.transition.is_none();
-                let goes_with = (turn.state.behavior(), turn.state.version().cloned());
-                if has_arrived || went_with != goes_with {
+                let versioning_after = (turn.state.behavior(), turn.state.version().cloned());
+                if has_arrived || versioning_before != versioning_after {
                     turn.settle_activities(has_arrived.then_some(task.scheduled_time));
                 }
                 id

@@ -86,8 +86,8 @@ impl ScheduleTurn<'_> {
     /// Triggers an action, begins backfills, pauses or unpauses.
     pub fn apply(&mut self, patch: &SchedulePatch) {
         if let Some(trigger) = &patch.trigger_immediately {
-            let asked = trigger.scheduled_time.as_ref();
-            let time = self.schedule.progress.moment_of(asked, self.now);
+            let requested = trigger.scheduled_time.as_ref();
+            let time = self.schedule.progress.moment_of(requested, self.now);
             let policy = trigger.overlap_policy;
             self.buffer(DueAction { nominal: time, actual: time, policy, is_manual: true });
         }

@@ -32,7 +32,7 @@ use crate::{
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum ScheduleStep {
     /// Changes nothing.
-    Look,
+    Describe,
     /// Creates a schedule that stands still, or replaces one.
     Put(Box<ScheduleSnapshot>),
     /// Lets it act. Names those of its running workflows that have closed since the snapshot.

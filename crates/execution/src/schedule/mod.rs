@@ -15,8 +15,8 @@
 mod changes;
 mod describe;
 mod import;
-mod news;
 mod overlap;
+mod reports;
 mod snapshot;
 mod turn;
 
@@ -97,8 +97,8 @@ impl ScheduleProgress {
     /// The time in the workflow ID of a triggered action. A client may ask for a whole second. Otherwise it
     /// is the time of the call with a fraction, which no other action has: times of the spec are whole
     /// seconds.
-    fn moment_of(&self, asked: Option<&prost_types::Timestamp>, now: Time) -> Time {
-        if let Some(second) = asked.filter(|time| time.nanos == 0) {
+    fn moment_of(&self, requested: Option<&prost_types::Timestamp>, now: Time) -> Time {
+        if let Some(second) = requested.filter(|time| time.nanos == 0) {
             return Time::from_proto(second);
         }
         let is_taken = |time: Time| {
@@ -106,7 +106,7 @@ impl ScheduleProgress {
                 || self.starting.values().any(|starting| starting.time == time)
                 || self.recent.iter().any(|taken| taken.time == time)
         };
-        let mut time = asked.map_or(now, Time::from_proto);
+        let mut time = requested.map_or(now, Time::from_proto);
         while time.to_proto().nanos == 0 || is_taken(time) {
             time = time + Duration::from_nanos(1);
         }

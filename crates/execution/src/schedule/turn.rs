@@ -87,8 +87,8 @@ impl<'a> ScheduleTurn<'a> {
         let overlapping = |start: &&DueAction| schedule.policy(start.policy) == Policy::AllowAll;
         let waiting = schedule.progress.buffer.iter().filter(overlapping).count();
         // Count workflows without a report too. Otherwise each report would start as many again.
-        let unheard = schedule.progress.starting.len();
-        self.room = self.room.min(room(schedule).saturating_sub(unheard));
+        let unconfirmed = schedule.progress.starting.len();
+        self.room = self.room.min(room(schedule).saturating_sub(unconfirmed));
         self.starts_left = self.room.saturating_sub(waiting);
     }
 
@@ -346,12 +346,12 @@ impl<'a> ScheduleTurn<'a> {
 
     /// Asks the running workflows to stop, once each.
     fn end_running(&mut self, end: StopMode) {
-        let mut asked = Vec::new();
+        let mut requested = Vec::new();
         for running in self.schedule.progress.running.iter_mut().filter(|r| r.end < end) {
             running.end = end;
-            asked.push(running.clone());
+            requested.push(running.clone());
         }
-        for RunningWorkflow { number, workflow_id, run_id, .. } in asked {
+        for RunningWorkflow { number, workflow_id, run_id, .. } in requested {
             let is_terminate = end == StopMode::Terminate;
             let how = if is_terminate { "terminated" } else { "cancelled" };
             let body = Body::EndScheduled {

@@ -15,7 +15,7 @@ pub struct Import {
     pub source: String,
     pub stage: ImportStage,
     /// True if the history has news for the workflow, and no workflow task brings them yet.
-    pub has_news: bool,
+    pub needs_workflow_task: bool,
 }
 
 impl Import {

@@ -77,7 +77,7 @@ pub struct Turn<'a> {
     pub(crate) tasks: Vec<TaskChange>,
     pub(crate) messages: Vec<Message>,
     pub(crate) next: Option<Box<NextRun>>,
-    /// The run's first event, if it may be needed: see [`Turn::knowing`].
+    /// The run's first event, if it may be needed: see [`Turn::with_first_event`].
     pub(crate) started: Option<Arc<HistoryEvent>>,
     /// First event ID that this change can write.
     pub(crate) first_event_id: i64,
@@ -122,7 +122,7 @@ impl<'a> Turn<'a> {
     /// Gives the change the run's first event. It is needed if the run may close and another may follow (see
     /// [`crate::may_repeat`], and continue-as-new).
     #[must_use]
-    pub fn knowing(mut self, started: Option<Arc<HistoryEvent>>) -> Self {
+    pub fn with_first_event(mut self, started: Option<Arc<HistoryEvent>>) -> Self {
         self.started = started;
         self
     }
@@ -161,7 +161,7 @@ impl<'a> Turn<'a> {
         }
     }
 
-    pub(crate) fn report_update(&mut self, update_id: String, what: UpdateNews) {
+    pub(crate) fn report_update(&mut self, update_id: String, what: UpdateEvent) {
         self.updates.push(UpdateChange { update_id, what });
     }
 }
@@ -178,12 +178,12 @@ pub struct NextRun {
 #[derive(Clone, Debug, PartialEq)]
 pub struct UpdateChange {
     pub update_id: String,
-    pub what: UpdateNews,
+    pub what: UpdateEvent,
 }
 
 /// See [`UpdateChange`].
 #[derive(Clone, Debug, PartialEq)]
-pub enum UpdateNews {
+pub enum UpdateEvent {
     /// Accepted or completed; the state has the details.
     Recorded,
     /// The workflow rejected it.

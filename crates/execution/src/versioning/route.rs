@@ -14,9 +14,9 @@ use crate::{
 };
 
 /// First wait before a run looks again for late workers of its version.
-const LOOK_AGAIN_MIN: Duration = Duration::from_secs(10);
+const RECHECK_MIN: Duration = Duration::from_secs(10);
 /// Later waits are this fraction of the time that the activity has waited already.
-const LOOK_AGAIN_PART: u32 = 8;
+const RECHECK_DIVISOR: u32 = 8;
 /// After this long, the run stops looking.
 const LATE_MAX: Duration = Duration::from_secs(365 * 24 * 60 * 60);
 
@@ -70,7 +70,7 @@ impl State {
     pub(crate) fn next_worker_check(&self, now: Time) -> Option<Time> {
         self.pinned().filter(|_| self.is_running())?;
         let elsewhere = &self.versioning.elsewhere;
-        let earliest = self.wall_clock(now + LOOK_AGAIN_MIN);
+        let earliest = self.wall_clock(now + RECHECK_MIN);
         // If the run wakes before that, it looks then.
         if elsewhere.is_empty() || self.info.wake_at.is_some_and(|at| at <= earliest) {
             return None;
@@ -78,7 +78,7 @@ impl State {
         let activities = self.activities.values();
         let waiting = activities.filter(|a| a.is_offered() && elsewhere.contains(&a.task_queue));
         let waited = now.since(waiting.map(|activity| activity.attempt_scheduled_time).max()?);
-        let wait = (waited / LOOK_AGAIN_PART).max(LOOK_AGAIN_MIN);
+        let wait = (waited / RECHECK_DIVISOR).max(RECHECK_MIN);
         (waited < LATE_MAX).then(|| self.wall_clock(now + wait))
     }
 

@@ -13,14 +13,14 @@ use everspan_proto::{
 
 use super::{
     Model,
-    steps::{Ask, Word},
+    steps::{CommandDraft, UpdateMessage},
 };
 
 impl Model {
-    pub(crate) fn command(&self, ask: Ask) -> Command {
+    pub(crate) fn command(&self, draft: CommandDraft) -> Command {
         let seconds = |n: u32| (n > 0).then(|| proto_duration(Duration::from_secs(n.into())));
-        let (kind, attributes) = match ask {
-            Ask::Activity { id, attempts, close, beat, eager } => (
+        let (kind, attributes) = match draft {
+            CommandDraft::Activity { id, attempts, close, beat, eager } => (
                 CommandType::ScheduleActivityTask,
                 Attributes::ScheduleActivityTaskCommandAttributes(
                     #[allow(deprecated)]
@@ -40,7 +40,7 @@ impl Model {
                     },
                 ),
             ),
-            Ask::CancelActivity(n) => (
+            CommandDraft::CancelActivity(n) => (
                 CommandType::RequestCancelActivityTask,
                 Attributes::RequestCancelActivityTaskCommandAttributes(
                     commandpb::RequestCancelActivityTaskCommandAttributes {
@@ -48,24 +48,24 @@ impl Model {
                     },
                 ),
             ),
-            Ask::Timer(id, s) => (
+            CommandDraft::Timer(id, s) => (
                 CommandType::StartTimer,
                 Attributes::StartTimerCommandAttributes(commandpb::StartTimerCommandAttributes {
                     timer_id: format!("t{id}"),
                     start_to_fire_timeout: seconds(s),
                 }),
             ),
-            Ask::CancelTimer(id) => (
+            CommandDraft::CancelTimer(id) => (
                 CommandType::CancelTimer,
                 Attributes::CancelTimerCommandAttributes(commandpb::CancelTimerCommandAttributes {
                     timer_id: format!("t{id}"),
                 }),
             ),
-            Ask::BadTimer => (
+            CommandDraft::BadTimer => (
                 CommandType::StartTimer,
                 Attributes::StartTimerCommandAttributes(Default::default()),
             ),
-            Ask::Marker => (
+            CommandDraft::Marker => (
                 CommandType::RecordMarker,
                 Attributes::RecordMarkerCommandAttributes(
                     commandpb::RecordMarkerCommandAttributes {
@@ -74,7 +74,7 @@ impl Model {
                     },
                 ),
             ),
-            Ask::Upsert => (
+            CommandDraft::Upsert => (
                 CommandType::UpsertWorkflowSearchAttributes,
                 Attributes::UpsertWorkflowSearchAttributesCommandAttributes(
                     commandpb::UpsertWorkflowSearchAttributesCommandAttributes {
@@ -92,7 +92,7 @@ impl Model {
                     },
                 ),
             ),
-            Ask::Memo => (
+            CommandDraft::Memo => (
                 CommandType::ModifyWorkflowProperties,
                 Attributes::ModifyWorkflowPropertiesCommandAttributes(
                     commandpb::ModifyWorkflowPropertiesCommandAttributes {
@@ -102,7 +102,7 @@ impl Model {
                     },
                 ),
             ),
-            Ask::Child(id, policy) => (
+            CommandDraft::Child(id, policy) => (
                 CommandType::StartChildWorkflowExecution,
                 Attributes::StartChildWorkflowExecutionCommandAttributes(
                     commandpb::StartChildWorkflowExecutionCommandAttributes {
@@ -113,7 +113,7 @@ impl Model {
                     },
                 ),
             ),
-            Ask::SignalOther(id) => (
+            CommandDraft::SignalOther(id) => (
                 CommandType::SignalExternalWorkflowExecution,
                 Attributes::SignalExternalWorkflowExecutionCommandAttributes(
                     commandpb::SignalExternalWorkflowExecutionCommandAttributes {
@@ -126,7 +126,7 @@ impl Model {
                     },
                 ),
             ),
-            Ask::CancelOther(id) => (
+            CommandDraft::CancelOther(id) => (
                 CommandType::RequestCancelExternalWorkflowExecution,
                 Attributes::RequestCancelExternalWorkflowExecutionCommandAttributes(
                     commandpb::RequestCancelExternalWorkflowExecutionCommandAttributes {
@@ -135,7 +135,7 @@ impl Model {
                     },
                 ),
             ),
-            Ask::Nexus(close) => (
+            CommandDraft::Nexus(close) => (
                 CommandType::ScheduleNexusOperation,
                 Attributes::ScheduleNexusOperationCommandAttributes(
                     commandpb::ScheduleNexusOperationCommandAttributes {
@@ -147,7 +147,7 @@ impl Model {
                     },
                 ),
             ),
-            Ask::CancelNexus(n) => (
+            CommandDraft::CancelNexus(n) => (
                 CommandType::RequestCancelNexusOperation,
                 Attributes::RequestCancelNexusOperationCommandAttributes(
                     commandpb::RequestCancelNexusOperationCommandAttributes {
@@ -160,16 +160,16 @@ impl Model {
                     },
                 ),
             ),
-            Ask::Finish(3) => (
+            CommandDraft::Finish(3) => (
                 CommandType::ContinueAsNewWorkflowExecution,
                 Attributes::ContinueAsNewWorkflowExecutionCommandAttributes(Default::default()),
             ),
-            Ask::Say(..) => unreachable!("it is a message"),
-            Ask::Finish(0) => (
+            CommandDraft::SendMessage(..) => unreachable!("it is a message"),
+            CommandDraft::Finish(0) => (
                 CommandType::CompleteWorkflowExecution,
                 Attributes::CompleteWorkflowExecutionCommandAttributes(Default::default()),
             ),
-            Ask::Finish(1) => (
+            CommandDraft::Finish(1) => (
                 CommandType::FailWorkflowExecution,
                 Attributes::FailWorkflowExecutionCommandAttributes(
                     commandpb::FailWorkflowExecutionCommandAttributes {
@@ -177,7 +177,7 @@ impl Model {
                     },
                 ),
             ),
-            Ask::Finish(_) => (
+            CommandDraft::Finish(_) => (
                 CommandType::CancelWorkflowExecution,
                 Attributes::CancelWorkflowExecutionCommandAttributes(Default::default()),
             ),
@@ -186,10 +186,10 @@ impl Model {
     }
 }
 
-pub(crate) fn messages(ask: &Ask) -> Vec<everspan_proto::protocol::Message> {
+pub(crate) fn messages(draft: &CommandDraft) -> Vec<everspan_proto::protocol::Message> {
     use everspan_proto::update;
     use prost::Message as _;
-    let Ask::Say(n, word) = ask else { return Vec::new() };
+    let CommandDraft::SendMessage(n, update_message) = draft else { return Vec::new() };
     let id = format!("u{n}");
     let message = |kind: &str, value: Vec<u8>| everspan_proto::protocol::Message {
         id: format!("{id}/{kind}"),
@@ -215,10 +215,12 @@ pub(crate) fn messages(ask: &Ask) -> Vec<everspan_proto::protocol::Message> {
         };
         message("Response", body.encode_to_vec())
     };
-    match word {
-        Word::Accept => vec![accept()],
-        Word::Reject => vec![message("Rejection", update::Rejection::default().encode_to_vec())],
-        Word::Respond => vec![respond()],
-        Word::AcceptAndRespond => vec![accept(), respond()],
+    match update_message {
+        UpdateMessage::Accept => vec![accept()],
+        UpdateMessage::Reject => {
+            vec![message("Rejection", update::Rejection::default().encode_to_vec())]
+        }
+        UpdateMessage::Respond => vec![respond()],
+        UpdateMessage::AcceptAndRespond => vec![accept(), respond()],
     }
 }

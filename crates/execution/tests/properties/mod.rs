@@ -36,7 +36,7 @@ use everspan_types::{
     Limits, NamespaceId, Poller, Result, Routing, RunId, TaskKind, TaskRef, TaskToken, Time,
 };
 use proptest::prelude::*;
-use steps::{Ask, Step, step};
+use steps::{CommandDraft, Step, step};
 
 fn ctx(now: Time, limits: &Limits) -> Ctx<'_> {
     static ROUTING: LazyLock<Routing> = LazyLock::new(Routing::default);
@@ -115,7 +115,7 @@ impl Model {
         let before = self.state.clone();
         let limits = self.limits.clone();
         let started = self.history.first().cloned().map(Arc::new);
-        let mut turn = Turn::new(&mut self.state, ctx(self.now, &limits)).knowing(started);
+        let mut turn = Turn::new(&mut self.state, ctx(self.now, &limits)).with_first_event(started);
         match decide(&mut turn) {
             Ok(value) => {
                 let t = turn.finish();
@@ -133,8 +133,8 @@ impl Model {
     fn keep(&mut self, mut t: Transition) {
         let next = t.next.take();
         if t.closed {
-            let told = t.messages.iter().any(|m| matches!(m.body, Body::ChildClosed { .. }));
-            assert_eq!(told, next.is_none(), "the parent hears of the last run's close");
+            let is_reported = t.messages.iter().any(|m| matches!(m.body, Body::ChildClosed { .. }));
+            assert_eq!(is_reported, next.is_none(), "the parent hears of the last run's close");
         }
         self.messages.append(&mut t.messages);
         for event in &t.events {
@@ -341,7 +341,7 @@ impl Model {
                 let messages = commands.iter().flat_map(messages).collect();
                 let commands = commands
                     .into_iter()
-                    .filter(|a| !matches!(a, Ask::Say(..)))
+                    .filter(|a| !matches!(a, CommandDraft::SendMessage(..)))
                     .map(|a| self.command(a))
                     .collect();
                 let queue = TaskQueue { name: "sticky".into(), ..TaskQueue::default() };

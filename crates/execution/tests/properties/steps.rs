@@ -8,7 +8,7 @@ pub(crate) enum Step {
     Cancel,
     StartTask,
     Complete {
-        commands: Vec<Ask>,
+        commands: Vec<CommandDraft>,
         sticky: bool,
         force: bool,
         inline: bool,
@@ -56,7 +56,7 @@ pub(crate) enum Operation {
 }
 
 #[derive(Clone, Debug)]
-pub(crate) enum Ask {
+pub(crate) enum CommandDraft {
     Activity {
         id: u8,
         attempts: i32,
@@ -78,42 +78,42 @@ pub(crate) enum Ask {
     Nexus(u32),
     CancelNexus(u8),
     Finish(u8),
-    Say(u8, Word),
+    SendMessage(u8, UpdateMessage),
 }
 
 /// A worker's response to an update.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Word {
+pub(crate) enum UpdateMessage {
     Accept,
     Reject,
     Respond,
     AcceptAndRespond,
 }
 
-fn ask() -> impl Strategy<Value = Ask> {
+fn draft() -> impl Strategy<Value = CommandDraft> {
     prop_oneof![
         4 => (0u8..4, 0i32..4, 0u32..20, 0u32..4, any::<bool>()).prop_map(
-            |(id, attempts, close, beat, eager)| Ask::Activity { id, attempts, close, beat, eager }
+            |(id, attempts, close, beat, eager)| CommandDraft::Activity { id, attempts, close, beat, eager }
         ),
-        2 => (0u8..4).prop_map(Ask::CancelActivity),
-        3 => (0u8..4, 0u32..10).prop_map(|(id, s)| Ask::Timer(id, s)),
-        2 => (0u8..4).prop_map(Ask::CancelTimer),
-        1 => Just(Ask::Marker),
-        1 => Just(Ask::Upsert),
-        1 => Just(Ask::Memo),
-        1 => Just(Ask::BadTimer),
-        3 => (0u8..3, 0i32..4).prop_map(|(id, policy)| Ask::Child(id, policy)),
-        1 => (0u8..3).prop_map(Ask::SignalOther),
-        1 => (0u8..3).prop_map(Ask::CancelOther),
-        3 => (0u32..30).prop_map(Ask::Nexus),
-        2 => (0u8..3).prop_map(Ask::CancelNexus),
-        1 => (0u8..5).prop_map(Ask::Finish),
+        2 => (0u8..4).prop_map(CommandDraft::CancelActivity),
+        3 => (0u8..4, 0u32..10).prop_map(|(id, s)| CommandDraft::Timer(id, s)),
+        2 => (0u8..4).prop_map(CommandDraft::CancelTimer),
+        1 => Just(CommandDraft::Marker),
+        1 => Just(CommandDraft::Upsert),
+        1 => Just(CommandDraft::Memo),
+        1 => Just(CommandDraft::BadTimer),
+        3 => (0u8..3, 0i32..4).prop_map(|(id, policy)| CommandDraft::Child(id, policy)),
+        1 => (0u8..3).prop_map(CommandDraft::SignalOther),
+        1 => (0u8..3).prop_map(CommandDraft::CancelOther),
+        3 => (0u32..30).prop_map(CommandDraft::Nexus),
+        2 => (0u8..3).prop_map(CommandDraft::CancelNexus),
+        1 => (0u8..5).prop_map(CommandDraft::Finish),
         6 => (0u8..6, prop_oneof![
-            3 => Just(Word::Accept),
-            3 => Just(Word::Reject),
-            3 => Just(Word::Respond),
-            3 => Just(Word::AcceptAndRespond),
-        ]).prop_map(|(id, word)| Ask::Say(id, word)),
+            3 => Just(UpdateMessage::Accept),
+            3 => Just(UpdateMessage::Reject),
+            3 => Just(UpdateMessage::Respond),
+            3 => Just(UpdateMessage::AcceptAndRespond),
+        ]).prop_map(|(id, update_message)| CommandDraft::SendMessage(id, update_message)),
     ]
 }
 
@@ -125,7 +125,7 @@ pub(crate) fn step() -> impl Strategy<Value = Step> {
         1 => Just(Step::Move),
         1 => Just(Step::Cancel),
         8 => Just(Step::StartTask),
-        8 => (prop::collection::vec(ask(), 0..4), any::<bool>(), any::<bool>(), any::<bool>())
+        8 => (prop::collection::vec(draft(), 0..4), any::<bool>(), any::<bool>(), any::<bool>())
             .prop_map(|(commands, sticky, force, inline)| Step::Complete {
                 commands, sticky, force, inline
             }),

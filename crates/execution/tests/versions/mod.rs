@@ -95,7 +95,7 @@ fn a_pinned_run_stays_and_hears_of_the_target_once() {
         ..Default::default()
     };
     let (began, token) = (next.transition.events[0].clone(), token_of(&next.state));
-    let mut turn = Turn::new(&mut next.state, world.ctx()).knowing(Some(Arc::new(began)));
+    let mut turn = Turn::new(&mut next.state, world.ctx()).with_first_event(Some(Arc::new(began)));
     turn.complete_workflow_task(&token, &request).unwrap().reply.unwrap();
     let retry = turn.finish().next.unwrap();
     let declined = retry.state.versioning.declined.as_ref().unwrap();

@@ -98,7 +98,7 @@ impl Migration {
         let (old, new) = (self.old_schedules(), self.new_schedules());
         let there = self.original(id).await?;
         let has_moved = there.as_ref().map(has_moved);
-        let copy = match new.step(id, &ScheduleStep::Look).await {
+        let copy = match new.step(id, &ScheduleStep::Describe).await {
             Err(Error::Call { code: Code::Unimplemented | Code::FailedPrecondition, .. }) => {
                 let reason = format!("upgrade all nodes of {} first", self.to.address());
                 return if has_moved == Some(false) {

@@ -29,7 +29,7 @@ pub(super) struct Reading {
 impl Schedules<'_> {
     /// The snapshot of a schedule, if the server is an Everspan that gives it.
     pub(super) async fn snapshot(&self, id: &str) -> Result<Option<ScheduleSnapshot>> {
-        match self.step(id, &ScheduleStep::Look).await {
+        match self.step(id, &ScheduleStep::Describe).await {
             Err(error) if lacks_steps(&error) => Ok(None),
             snapshot => snapshot,
         }

@@ -103,7 +103,7 @@ impl Migration {
 
     async fn release(&self, id: &str) -> Result<()> {
         let new = self.new_schedules();
-        let copy = new.change(id, &ScheduleStep::Look).await?;
+        let copy = new.change(id, &ScheduleStep::Describe).await?;
         let fates = self.fates(&copy).await?;
         for fate in &fates {
             let reason = match fate {

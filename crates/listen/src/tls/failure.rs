@@ -103,9 +103,9 @@ impl TlsFailure {
 
     /// Counts the failure. Logs it if an operator can do something, each kind at most once a minute.
     pub(super) fn record(&self, side: TlsSide, from: Option<SocketAddr>) {
-        static SAID: LogThrottle<(TlsSide, TlsFailureKind)> = LogThrottle::new();
+        static THROTTLE: LogThrottle<(TlsSide, TlsFailureKind)> = LogThrottle::new();
         metrics::tls_failed(side.as_str(), self.kind.as_str());
-        if self.kind.is_for_operators(side) && SAID.may_say((side, self.kind)) {
+        if self.kind.is_for_operators(side) && THROTTLE.may_log((side, self.kind)) {
             let from = from.map(|from| from.to_string());
             warn!(side = side.as_str(), from, reason = %self, "a TLS connection failed");
         }

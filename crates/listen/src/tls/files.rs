@@ -162,12 +162,12 @@ pub(super) fn certificates(
 /// two reads.
 pub(super) struct FileWatch {
     found: Result<TlsFileContents, String>,
-    is_told: bool,
+    is_reported: bool,
 }
 
 impl FileWatch {
     pub(super) fn new(found: Result<TlsFileContents, String>) -> Self {
-        Self { found, is_told: true }
+        Self { found, is_reported: true }
     }
 
     /// Returns new contents once they are stable, or why they cannot be read. Reports each change once.
@@ -176,10 +176,10 @@ impl FileWatch {
         found: Result<TlsFileContents, String>,
     ) -> Option<Result<TlsFileContents, String>> {
         if found != self.found {
-            *self = Self { found, is_told: false };
+            *self = Self { found, is_reported: false };
             return None;
         }
-        (!mem::replace(&mut self.is_told, true)).then(|| self.found.clone())
+        (!mem::replace(&mut self.is_reported, true)).then(|| self.found.clone())
     }
 }
 

@@ -74,8 +74,8 @@ impl ValidityWatch {
     /// Returns the state if it should be logged now.
     pub(super) fn observe(&mut self, now: Duration, validity: Validity) -> Option<ValidityState> {
         let state = validity.state(now);
-        let is_known = self.0.is_some_and(|(last, said, at)| {
-            (last, said) == (validity, state) && now.saturating_sub(at) < DAY
+        let is_known = self.0.is_some_and(|(last, logged, at)| {
+            (last, logged) == (validity, state) && now.saturating_sub(at) < DAY
         });
         if is_known {
             return None;

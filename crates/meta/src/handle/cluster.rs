@@ -52,8 +52,8 @@ impl MetaHandle {
     /// `UNAVAILABLE` if the cut cannot be counted now, or does not reach this node in time.
     pub async fn cut(&self) -> Result<u64> {
         let index = self.decide(Change::Cut).await?;
-        let mut standing = self.standing.clone();
-        let seen = tokio::time::timeout(SEEN_MAX, standing.wait_for(|now| now.applied >= index));
+        let mut status = self.status.clone();
+        let seen = tokio::time::timeout(SEEN_MAX, status.wait_for(|now| now.applied >= index));
         match seen.await {
             Ok(Ok(_)) => Ok(index),
             _ => Err(Error::unavailable("this node lags behind the meta group")),
@@ -96,7 +96,7 @@ impl MetaHandle {
     /// # Errors
     /// `UNAVAILABLE` without a leader.
     pub async fn record_lost(&self, nodes: BTreeSet<u64>) -> Result<()> {
-        self.change(Change::NoteLost(nodes)).await
+        self.change(Change::RecordLost(nodes)).await
     }
 
     /// Records that the replicas of shards arrived on these nodes.
@@ -104,7 +104,7 @@ impl MetaHandle {
     /// # Errors
     /// `UNAVAILABLE` without a leader.
     pub async fn record_settled(&self, shards: Vec<(ShardId, Vec<u64>)>) -> Result<()> {
-        self.change(Change::NoteSettled(shards)).await
+        self.change(Change::RecordSettled(shards)).await
     }
 
     /// Records that all nodes speak a protocol. This is final.

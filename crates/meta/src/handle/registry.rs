@@ -93,17 +93,17 @@ impl MetaHandle {
     /// Removes a deleted namespace without executions.
     ///
     /// # Errors
-    /// See [`crate::Meta::bury`].
-    pub async fn bury(&self, id: NamespaceId, now: Time) -> Result<()> {
-        self.change(Change::Bury(id, now)).await
+    /// See [`crate::Meta::purge`].
+    pub async fn purge(&self, id: NamespaceId, now: Time) -> Result<()> {
+        self.change(Change::Purge(id, now)).await
     }
 
     /// Forgets the IDs of removed namespaces.
     ///
     /// # Errors
     /// `UNAVAILABLE` if the group has no leader.
-    pub async fn forget_buried(&self, ids: Vec<NamespaceId>) -> Result<()> {
-        self.change(Change::ForgetBuried(ids)).await
+    pub async fn forget_purged(&self, ids: Vec<NamespaceId>) -> Result<()> {
+        self.change(Change::ForgetPurged(ids)).await
     }
 
     /// Adds custom search attributes to a namespace.
@@ -194,7 +194,7 @@ impl MetaHandle {
         id: Uuid,
         progress: BatchProgress,
     ) -> Result<()> {
-        self.decide(Change::NoteBatch(name.clone(), id, progress)).await.map(drop)
+        self.decide(Change::RecordBatchProgress(name.clone(), id, progress)).await.map(drop)
     }
 
     /// Stops a batch operation.

@@ -52,13 +52,18 @@ impl TestReplica {
 
     /// Makes the replica the leader in this term, and founds the cluster.
     fn lead(&mut self, term: u64) {
-        let actions = self.take(Input::News(vec![LogEvent::Leader { term }]));
+        let actions = self.take(Input::LogEvents(vec![LogEvent::Leader { term }]));
         let (seq, data) = proposed(&actions).unwrap();
         self.commit(1, seq, data);
     }
 
     fn commit(&mut self, index: u64, seq: u64, data: Bytes) -> Vec<MetaAction<CallerId>> {
-        self.take(Input::News(vec![LogEvent::Committed { index, term: 1, seq: Some(seq), data }]))
+        self.take(Input::LogEvents(vec![LogEvent::Committed {
+            index,
+            term: 1,
+            seq: Some(seq),
+            data,
+        }]))
     }
 }
 
@@ -79,7 +84,7 @@ fn answers(actions: Vec<MetaAction<CallerId>>) -> Vec<(CallerId, Result<MetaRepl
 
 fn namespace(name: &str, caller: CallerId) -> Input<CallerId> {
     let id = NamespaceId(Uuid::from_u128(u128::from(caller)));
-    Input::Ask(MetaRequest::Change(Change::Ensure(id, name.to_owned())), caller)
+    Input::Request(MetaRequest::Change(Change::Ensure(id, name.to_owned())), caller)
 }
 
 #[test]
@@ -93,7 +98,7 @@ fn changes_are_decided_one_at_a_time() {
     assert_eq!(answers(actions), [(1, Ok(MetaReply::Committed(2)))]);
     assert_eq!(answers(node.commit(3, seq, data)), [(2, Ok(MetaReply::Committed(3)))]);
     // A change without effect needs no entry.
-    let again = Input::Ask(MetaRequest::Change(Change::Found(Uuid::from_u128(9))), 3);
+    let again = Input::Request(MetaRequest::Change(Change::Found(Uuid::from_u128(9))), 3);
     assert_eq!(answers(node.take(again)), [(3, Ok(MetaReply::Committed(3)))]);
 }
 
@@ -113,28 +118,28 @@ fn changes_that_wait_share_an_entry() {
             }),
             ..Default::default()
         };
-        Input::Ask(MetaRequest::Change(Change::Register(id, Box::new(request), 100)), caller)
+        Input::Request(MetaRequest::Change(Change::Register(id, Box::new(request), 100)), caller)
     };
     for input in [register("b", 2), register("b", 3), register("c", 4)] {
         assert!(node.take(input).is_empty());
     }
-    node.take(Input::Ask(MetaRequest::Change(Change::Cut), 5));
+    node.take(Input::Request(MetaRequest::Change(Change::Cut), 5));
     let actions = node.commit(2, seq, data);
     let (seq, data) = proposed(&actions).unwrap();
     assert_eq!(answers(actions).len(), 1);
     let actions = node.commit(3, seq, data);
     let (seq, data) = proposed(&actions).unwrap();
-    let told = answers(actions);
+    let replies = answers(actions);
     assert!(
         matches!(
-            &told[..],
+            &replies[..],
             [
                 (2, Ok(MetaReply::Committed(3))),
                 (3, Err(Error::NamespaceAlreadyExists(_))),
                 (4, Ok(MetaReply::Committed(3)))
             ]
         ),
-        "{told:?}"
+        "{replies:?}"
     );
     // The number of a cut is the index of its entry.
     assert_eq!(answers(node.commit(4, seq, data)), [(5, Ok(MetaReply::Committed(4)))]);
@@ -161,14 +166,14 @@ fn a_follower_takes_changes_over() {
         Change::Delete(id(2), Time::ZERO),
         Change::Ensure(id(3), "b".into()),
         Change::SetLimits(id(1), limits(None)),
-        Change::Bury(id(2), Time::from_millis(9)),
+        Change::Purge(id(2), Time::from_millis(9)),
     ];
     for (index, change) in (2..).zip(changes) {
-        let actions = leader.take(Input::Ask(MetaRequest::Change(change), 1));
+        let actions = leader.take(Input::Request(MetaRequest::Change(change), 1));
         let (seq, data) = proposed(&actions).unwrap();
         leader.commit(index, seq, data.clone());
         let event = LogEvent::Committed { index, term: 1, seq: None, data };
-        follower.take(Input::News(vec![event]));
+        follower.take(Input::LogEvents(vec![event]));
         let has = |replica: &Replica<CallerId>| {
             let found = replica.meta.snapshot().clone();
             format!("{:?}", Snapshot { cluster_id: Uuid::nil(), ..found })
@@ -187,16 +192,18 @@ fn who_loses_the_term_forgets_what_was_under_way() {
     let mut node = TestReplica::new(1);
     node.lead(1);
     let (_, data) = proposed(&node.take(namespace("a", 1))).unwrap();
-    let told = answers(node.take(Input::News(vec![LogEvent::Lost])));
-    assert!(matches!(&told[..], [(1, Err(Error::Unavailable(_)))]), "{told:?}");
-    node.take(Input::News(vec![LogEvent::Follows { leader: 2 }]));
-    let told = answers(node.take(namespace("b", 2)));
-    assert_eq!(told, [(2, Err(Error::Moved { shard: ShardId(0), leader: 2 }))]);
+    let replies = answers(node.take(Input::LogEvents(vec![LogEvent::Lost])));
+    assert!(matches!(&replies[..], [(1, Err(Error::Unavailable(_)))]), "{replies:?}");
+    node.take(Input::LogEvents(vec![LogEvent::Follows { leader: 2 }]));
+    let replies = answers(node.take(namespace("b", 2)));
+    assert_eq!(replies, [(2, Err(Error::Moved { shard: ShardId(0), leader: 2 }))]);
     // The entry was committed after all, as the next leader reports.
     let event = LogEvent::Committed { index: 2, term: 2, seq: None, data };
-    let actions = node.take(Input::News(vec![event]));
+    let actions = node.take(Input::LogEvents(vec![event]));
     let shown = actions.iter().find_map(|action| match action {
-        MetaAction::Show(snapshot, applied) => Some((snapshot.by_name.contains_key("a"), *applied)),
+        MetaAction::Publish(snapshot, applied) => {
+            Some((snapshot.by_name.contains_key("a"), *applied))
+        }
         _ => None,
     });
     assert_eq!(shown, Some((true, 2)));
@@ -208,15 +215,15 @@ fn a_change_that_is_refused_goes_to_the_next_leader() {
     node.lead(1);
     let (seq, _) = proposed(&node.take(namespace("a", 1))).unwrap();
     let refused = || LogEvent::Refused { seq, reason: "raft: proposal dropped".into() };
-    let told = answers(node.take(Input::News(vec![refused()])));
-    assert_eq!(told, [(1, Err(Error::Moved { shard: ShardId(0), leader: 0 }))]);
+    let replies = answers(node.take(Input::LogEvents(vec![refused()])));
+    assert_eq!(replies, [(1, Err(Error::Moved { shard: ShardId(0), leader: 0 }))]);
 
     // If the disk is full, another leader does not help. The caller gets the error of the disk.
-    node.take(Input::News(vec![LogEvent::Lost, LogEvent::Leader { term: 2 }]));
+    node.take(Input::LogEvents(vec![LogEvent::Lost, LogEvent::Leader { term: 2 }]));
     proposed(&node.take(namespace("b", 2))).unwrap();
     node.at.stalled = Some("the disk is full".into());
-    let told = answers(node.take(Input::News(vec![refused()])));
-    assert!(matches!(&told[..], [(2, Err(Error::Unavailable(_)))]), "{told:?}");
+    let replies = answers(node.take(Input::LogEvents(vec![refused()])));
+    assert!(matches!(&replies[..], [(2, Err(Error::Unavailable(_)))]), "{replies:?}");
 }
 
 #[test]
@@ -225,7 +232,8 @@ fn a_replica_that_is_behind_copies_rows() {
     source.lead(1);
     let (seq, data) = proposed(&source.take(namespace("a", 1))).unwrap();
     source.commit(2, seq, data);
-    let mut actions = node.take(Input::News(vec![LogEvent::Behind { index: 2, term: 1, from: 1 }]));
+    let mut actions =
+        node.take(Input::LogEvents(vec![LogEvent::Behind { index: 2, term: 1, from: 1 }]));
     let fetch = actions.drain(..).find_map(|action| match action {
         MetaAction::Fetch(fetch) => Some(fetch),
         _ => None,
@@ -233,10 +241,10 @@ fn a_replica_that_is_behind_copies_rows() {
     let Fetch { node: from, index, from: row, number } = fetch.unwrap();
     assert_eq!((from, index), (1, 2));
     // Other replicas cannot copy from one that is copying.
-    let told = answers(node.take(Input::Ask(MetaRequest::Rows(0, Bytes::new()), 5)));
-    assert!(matches!(&told[..], [(5, Err(Error::Unavailable(_)))]), "{told:?}");
-    let told = answers(source.take(Input::Ask(MetaRequest::Rows(index, row), 6)));
-    let [(6, Ok(MetaReply::Rows(page)))] = &told[..] else { panic!("{told:?}") };
+    let replies = answers(node.take(Input::Request(MetaRequest::Rows(0, Bytes::new()), 5)));
+    assert!(matches!(&replies[..], [(5, Err(Error::Unavailable(_)))]), "{replies:?}");
+    let replies = answers(source.take(Input::Request(MetaRequest::Rows(index, row), 6)));
+    let [(6, Ok(MetaReply::Rows(page)))] = &replies[..] else { panic!("{replies:?}") };
     let page = Ok(page.clone());
     let actions = node.take(Input::Fetched { number, page, others: vec![1, 3] });
     assert!(

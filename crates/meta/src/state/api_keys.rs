@@ -182,7 +182,7 @@ pub(crate) mod tests {
         meta.create_api_key(key("a", Some(id))).unwrap();
         meta.create_api_key(key("b", None)).unwrap();
         meta.delete(id, T0).unwrap();
-        meta.bury(id, T0).unwrap();
+        meta.purge(id, T0).unwrap();
         let left: Vec<&String> = meta.snapshot().api_keys.keys().collect();
         assert_eq!(left, ["b"]);
     }

@@ -46,7 +46,7 @@ pub fn rows_as_of_a_cut(
 }
 
 /// True if backups include a row.
-pub(crate) fn is_kept(key: &[u8]) -> bool {
+pub(crate) fn is_backed_up(key: &[u8]) -> bool {
     key.first().is_some_and(|kind| !OWN.contains(kind))
 }
 
@@ -119,7 +119,7 @@ impl Meta {
             return Ok(batch);
         }
         let bad = |what: String| Error::invalid(format!("rows of a backup: {what}"));
-        if !rows.iter().all(|(key, _)| is_kept(key)) {
+        if !rows.iter().all(|(key, _)| is_backed_up(key)) {
             return Err(bad("a row describes nodes of another cluster".into()));
         }
         let mut new = Meta::load(rows).map_err(|e| bad(e.to_string()))?.snapshot;
@@ -204,7 +204,7 @@ mod tests {
         ops.extend(old.set_limits(id(4), &limit(5)).unwrap().ops);
         let rows: BTreeMap<Bytes, Option<Bytes>> = ops.into_iter().collect();
         let rows: Vec<_> = rows.into_iter().filter_map(|(k, v)| Some((k, v?))).collect();
-        let kept: Vec<_> = rows.iter().filter(|(key, _)| is_kept(key)).cloned().collect();
+        let kept: Vec<_> = rows.iter().filter(|(key, _)| is_backed_up(key)).cloned().collect();
 
         let mut new = Meta::default();
         new.found(Uuid::from_u128(5));

@@ -361,9 +361,9 @@ mod tests {
     fn one_node_alone_notes_what_it_does() {
         let mut meta = meta();
         meta.start_batch(name("a"), order(1), 2).unwrap();
-        let (id, note) = (Uuid::from_u128(1), BatchProgress { done: 3, ..Default::default() });
-        meta.record_batch_progress(&name("a"), id, note.clone()).unwrap();
-        let late = meta.record_batch_progress(&name("a"), id, note.clone());
+        let (id, partial) = (Uuid::from_u128(1), BatchProgress { done: 3, ..Default::default() });
+        meta.record_batch_progress(&name("a"), id, partial.clone()).unwrap();
+        let late = meta.record_batch_progress(&name("a"), id, partial.clone());
         assert!(matches!(late, Err(Error::FailedPrecondition(_))), "{late:?}");
         // Progress from before the stop still counts, but changes nothing else.
         meta.stop_batch(T0, &name("a")).unwrap();

@@ -115,7 +115,7 @@ mod tests {
         meta.set_limits(id, &vec![(LimitKind::Starts, Some(5))]).unwrap();
         meta.delete(id, T0).unwrap();
         assert!(meta.set_limits(id, &vec![(LimitKind::Starts, None)]).is_err());
-        meta.bury(id, T0).unwrap();
+        meta.purge(id, T0).unwrap();
         assert!(meta.snapshot().limits.is_empty());
     }
 }

@@ -16,7 +16,7 @@ const RESERVED: &str = "Temporal";
 /// Fewest characters of its ID in the new name of a deleted namespace. As in the Temporal server.
 const SUFFIX: usize = 5;
 /// Most removed namespaces remembered. The oldest are forgotten first.
-const BURIED_MAX: usize = 10_000;
+const PURGED_MAX: usize = 10_000;
 
 impl Snapshot {
     /// The new name of a deleted namespace.
@@ -131,7 +131,7 @@ impl Meta {
     ///
     /// # Errors
     /// `FAILED_PRECONDITION` if it is not deleted, or must stay longer.
-    pub fn bury(&mut self, id: NamespaceId, now: Time) -> Result<Batch> {
+    pub fn purge(&mut self, id: NamespaceId, now: Time) -> Result<Batch> {
         let Some(namespace) = self.snapshot.by_id.get(&id).cloned() else {
             return Ok(Batch::default());
         };
@@ -159,10 +159,10 @@ impl Meta {
         self.forget_rules(id, &mut batch);
         self.forget_api_keys(id, &mut batch);
         self.forget_limits(id, &mut batch);
-        self.snapshot.buried.insert(id, now);
-        batch.put(buried_row(id), encode(VERSION, &now));
-        if self.snapshot.buried.len() > BURIED_MAX {
-            let oldest = self.snapshot.buried.iter().min_by_key(|(_, at)| **at);
+        self.snapshot.purged.insert(id, now);
+        batch.put(purged_row(id), encode(VERSION, &now));
+        if self.snapshot.purged.len() > PURGED_MAX {
+            let oldest = self.snapshot.purged.iter().min_by_key(|(_, at)| **at);
             if let Some(oldest) = oldest.map(|(id, _)| *id) {
                 self.forget(&[oldest], &mut batch);
             }
@@ -171,7 +171,7 @@ impl Meta {
     }
 
     /// Forgets the IDs of removed namespaces.
-    pub fn forget_buried(&mut self, ids: &[NamespaceId]) -> Batch {
+    pub fn forget_purged(&mut self, ids: &[NamespaceId]) -> Batch {
         let mut batch = Batch::default();
         self.forget(ids, &mut batch);
         batch
@@ -179,8 +179,8 @@ impl Meta {
 
     fn forget(&mut self, ids: &[NamespaceId], batch: &mut Batch) {
         for id in ids {
-            if self.snapshot.buried.remove(id).is_some() {
-                batch.delete(buried_row(*id));
+            if self.snapshot.purged.remove(id).is_some() {
+                batch.delete(purged_row(*id));
             }
         }
     }
@@ -278,6 +278,6 @@ pub fn type_name(kind: IndexedValueType) -> &'static str {
     }
 }
 
-fn buried_row(id: NamespaceId) -> Vec<u8> {
+fn purged_row(id: NamespaceId) -> Vec<u8> {
     [&b"b"[..], id.0.as_bytes()].concat()
 }

@@ -99,7 +99,7 @@ impl Meta {
             }
             Some((b'b', id)) => {
                 let id = NamespaceId(Uuid::from_slice(id).map_err(|_| bad())?);
-                self.snapshot.buried.insert(id, decode(VERSION, value)?);
+                self.snapshot.purged.insert(id, decode(VERSION, value)?);
             }
             _ => return Err(bad()),
         }

@@ -25,7 +25,7 @@ use everspan_peers::{LineRuntimes, PeerListener, Peers};
 use everspan_placement::{Placement, update_routes, update_slots};
 use everspan_replication::{Config as LogConfig, RaftNode as Log, Runner, TICK};
 use everspan_rpcs::HttpRoutes;
-use everspan_shard::{ListEras, Machinery, Retention, Routes, ShardTasks, Shards, Tally};
+use everspan_shard::{ListEras, ReplicaServices, Retention, Routes, ShardTasks, Shards, Tally};
 use everspan_storage::{self as storage, Store, SwitchedStore};
 use everspan_types::{Limits, wire};
 use everspan_web::{PageNodes, PageOptions};
@@ -201,7 +201,7 @@ fn open_database(config: &Config, data: &DataDir) -> Result<Arc<dyn Store>, Erro
     let knows_others = config.cluster.node_ids().len() > 1 || !config.cluster.seeds.is_empty();
     // The database may be missing although the node took part in its cluster. But the log continues where the
     // database ended.
-    let is_gone = data.cluster_id().is_some() && !storage::is_there(&path);
+    let is_gone = data.cluster_id().is_some() && !storage::database_exists(&path);
     let opened = if is_gone && knows_others {
         Err(storage::Error::Corrupt("it is missing".into()))
     } else {
@@ -330,7 +330,9 @@ impl StartContext<'_> {
     async fn create_namespaces(&self, meta: &MetaHandle) -> Result<(), Error> {
         let Config { namespaces, search_attributes, .. } = self.config;
         for name in &namespaces.create {
-            meta.patiently(async || meta.ensure(name.as_str()).await).await.map_err(state)?;
+            meta.retry_until_answered(async || meta.ensure(name.as_str()).await)
+                .await
+                .map_err(state)?;
             if everspan_clock::skipping::can_skip() {
                 time_skipping::keep_runs(meta, name.as_str()).await.map_err(state)?;
             }
@@ -345,7 +347,7 @@ impl StartContext<'_> {
         for name in &namespaces.create {
             if !attributes.is_empty() && !has_all(name.as_str()) {
                 let add = async || meta.add_attributes(name.as_str(), &attributes).await;
-                meta.patiently(add).await.map_err(state)?;
+                meta.retry_until_answered(add).await.map_err(state)?;
             }
         }
         Ok(())
@@ -405,7 +407,7 @@ impl StartContext<'_> {
             checkpoint_bytes: config.storage.checkpoint_bytes,
             table_bytes_max: config.storage.table_bytes_max,
         };
-        let machinery = Machinery {
+        let services = ReplicaServices {
             arbiters,
             store: database.clone(),
             log: log.handle(),
@@ -413,7 +415,7 @@ impl StartContext<'_> {
             options,
             tasks,
         };
-        let shards = Shards::start(founded, routes.clone(), machinery).await.map_err(state)?;
+        let shards = Shards::start(founded, routes.clone(), services).await.map_err(state)?;
         update_slots(&shards, &meta.snapshot(), false);
         let _ = self.parts.shards.set(shards.clone());
         let _ = self.parts.brokers.set(brokers.clone());

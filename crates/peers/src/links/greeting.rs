@@ -58,13 +58,13 @@ impl Peers {
             is_breakable: self.inner.cuts.is_some(),
             usage: *self.inner.usage.lock(),
             stop: (*self.inner.stop.lock()).into(),
-            misses_asker: false,
+            misses_caller: false,
         }
     }
 
     /// What this node reports about itself.
     #[must_use]
-    pub fn standing(&self) -> PeerStatus {
+    pub fn status(&self) -> PeerStatus {
         PeerStatus {
             founded: self.founded(),
             is_old: self.inner.is_old,
@@ -78,12 +78,13 @@ impl Peers {
     }
 
     /// Sends heartbeats to a node, for ever.
-    pub(super) async fn greet(self, node: u64, mut express: PeersClient<Channel>) {
+    pub(super) async fn greet(self, node: u64, mut heartbeat_client: PeersClient<Channel>) {
         let mut refused = String::new();
         loop {
-            let asked = wall();
+            let sent_at = wall();
             let answer =
-                tokio::time::timeout(TIMEOUT, express.hello(self.head(self.hello()))).await;
+                tokio::time::timeout(TIMEOUT, heartbeat_client.hello(self.head(self.hello())))
+                    .await;
             match answer {
                 Ok(Ok(hello)) => {
                     let hello = hello.into_inner();
@@ -105,10 +106,10 @@ impl Peers {
                             usage,
                             ..
                         } = hello;
-                        let ahead_ms = hello.millis - asked.midpoint(wall());
+                        let ahead_ms = hello.millis - sent_at.midpoint(wall());
                         let speaks = protocol(hello.speaks).max(PROTOCOL_OLDEST);
                         self.raise_protocol(protocol(hello.protocol));
-                        let standing = PeerStatus {
+                        let peer_status = PeerStatus {
                             founded,
                             is_old,
                             ahead_ms,
@@ -119,7 +120,9 @@ impl Peers {
                             is_breakable,
                             usage,
                         };
-                        self.update_table(|watch| watch.heard(now(), node, !is_closed, standing));
+                        self.update_table(|watch| {
+                            watch.record_reply(now(), node, !is_closed, peer_status)
+                        });
                     } else {
                         warn!(node, found = hello.node, "another node answers at a node's address");
                         self.update_table(|watch| watch.missed(node));
@@ -148,6 +151,6 @@ impl Peers {
     }
 }
 
-fn protocol(said: u32) -> u8 {
-    u8::try_from(said).unwrap_or(u8::MAX)
+fn protocol(announced: u32) -> u8 {
+    u8::try_from(announced).unwrap_or(u8::MAX)
 }

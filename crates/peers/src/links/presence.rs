@@ -24,19 +24,19 @@ impl Peers {
 
     /// Asks all reachable nodes that know this one. `None` stands for a node that does not answer in time.
     pub async fn presences(&self) -> BTreeMap<u64, Option<Presence>> {
-        let others = self.standings().into_iter().filter(|(_, status)| !status.is_stranger);
-        let asked = others.map(|(node, _)| async move { (node, self.presence(node).await) });
-        futures::future::join_all(asked).await.into_iter().collect()
+        let others = self.statuses().into_iter().filter(|(_, status)| !status.is_stranger);
+        let requests = others.map(|(node, _)| async move { (node, self.presence(node).await) });
+        futures::future::join_all(requests).await.into_iter().collect()
     }
 
     async fn presence(&self, node: u64) -> Option<Presence> {
-        let mut client = self.link(node, |link| link.freight.clone()).ok()?;
+        let mut client = self.link(node, |link| link.meta_client.clone()).ok()?;
         let answer = tokio::time::timeout(TIMEOUT, client.hello(self.head(self.hello()))).await;
         let hello = answer.ok()?.ok()?.into_inner();
         (hello.node == node).then(|| Presence {
             takes_work: !hello.is_closed,
             stop: hello.stop(),
-            misses_me: hello.misses_asker,
+            misses_me: hello.misses_caller,
         })
     }
 }

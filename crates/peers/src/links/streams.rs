@@ -96,26 +96,26 @@ impl StreamDialer {
     }
 
     /// Keeps the stream for questions open.
-    pub(super) async fn converse(mut self, asking: QuestionSender) {
+    pub(super) async fn converse(mut self, sender: QuestionSender) {
         loop {
             let reason = match self.line(LineKind::Questions).await {
                 Ok(Some(line)) => {
-                    let conversing = converse_on(line, asking.clone());
+                    let conversing = converse_on(line, sender.clone());
                     let Some(error) = self.run(LineKind::Questions, conversing).await else {
-                        return asking.close("this node has stopped");
+                        return sender.close("this node has stopped");
                     };
                     error.to_string()
                 }
-                Ok(None) => self.converse_by_grpc(&asking).await,
+                Ok(None) => self.converse_by_grpc(&sender).await,
                 Err(error) => error.to_string(),
             };
-            asking.close(&format!("the other node did not answer: {reason}"));
+            sender.close(&format!("the other node did not answer: {reason}"));
             sleep(RECONNECT).await;
         }
     }
 
     /// Returns why the stream ended.
-    async fn converse_by_grpc(&mut self, asking: &QuestionSender) -> String {
+    async fn converse_by_grpc(&mut self, sender: &QuestionSender) -> String {
         let (out, questions) = FrameSender::new();
         let opened = timeout(TIMEOUT, self.client.converse(self.peers.head(questions))).await;
         let mut answers = match opened {
@@ -123,11 +123,11 @@ impl StreamDialer {
             Ok(Err(status)) => return cause(&status),
             Err(_) => return TOO_LONG.to_owned(),
         };
-        asking.open(out);
+        sender.open(out);
         let mut incoming = FrameAssembler::default();
         loop {
             match answers.message().await {
-                Ok(Some(frames)) => incoming.whole(frames).for_each(|frame| asking.answered(frame)),
+                Ok(Some(frames)) => incoming.whole(frames).for_each(|frame| sender.answered(frame)),
                 Ok(None) => return "the connection ended".to_owned(),
                 Err(status) => return cause(&status),
             }
@@ -172,16 +172,16 @@ impl StreamDialer {
 }
 
 /// Returns why the line ended.
-async fn converse_on(line: PeerLine, asking: QuestionSender) -> io::Error {
-    let line = match line.moved_here() {
+async fn converse_on(line: PeerLine, sender: QuestionSender) -> io::Error {
+    let line = match line.on_current_runtime() {
         Ok(line) => line,
         Err(error) => return error,
     };
     let (out, questions) = FrameSender::new();
-    asking.open(out);
+    sender.open(out);
     let mut incoming = FrameAssembler::default();
     let answered = |raw: Bytes| {
-        incoming.whole(Frames::decode(raw)?).for_each(|frame| asking.answered(frame));
+        incoming.whole(Frames::decode(raw)?).for_each(|frame| sender.answered(frame));
         Ok(())
     };
     line.run(questions.map(|frames| frames.encode_to_vec().into()), answered).await
@@ -190,7 +190,7 @@ async fn converse_on(line: PeerLine, asking: QuestionSender) -> io::Error {
 impl LogQueue {
     /// Sends batches until the line ends.
     async fn send_on(mut self, line: PeerLine) -> Self {
-        if let Ok(line) = line.moved_here() {
+        if let Ok(line) = line.on_current_runtime() {
             line.run(self.stream(), |_| Ok(())).await;
         }
         self

@@ -18,12 +18,12 @@ use State::{Gone, Lags, Leaves, Serves, Waits};
 /// What node `me` hears of one shard on nodes 1, 2 and so on. The first node that has all entries leads.
 fn report(me: u64, states: &[State]) -> RestartReport {
     let nodes = || (1..).zip(states.iter().copied());
-    let close: BTreeSet<u64> =
+    let caught_up: BTreeSet<u64> =
         nodes().filter(|(_, state)| ![Gone, Lags].contains(state)).map(|(node, _)| node).collect();
-    let leader = close.first().copied().unwrap_or(0);
+    let leader = caught_up.first().copied().unwrap_or(0);
     let mut report = RestartReport { me, ..RestartReport::default() };
     for (node, state) in nodes().filter(|(_, state)| *state != Gone) {
-        let standing = ReplicaStanding {
+        let status = ReplicaStatus {
             shard: SHARD,
             leader,
             term: 1,
@@ -31,12 +31,12 @@ fn report(me: u64, states: &[State]) -> RestartReport {
             voters: nodes().map(|(node, _)| node).collect(),
             learners: BTreeSet::new(),
             is_settled: node == leader,
-            close: if node == leader { close.clone() } else { BTreeSet::new() },
+            caught_up: if node == leader { caught_up.clone() } else { BTreeSet::new() },
             can_write: true,
             is_damaged: false,
             slots: None,
         };
-        report.standings.insert(node, vec![standing]);
+        report.statuses.insert(node, vec![status]);
         let stop = match state {
             Waits => StopStage::Waits,
             Leaves => StopStage::Leaves,
@@ -51,8 +51,8 @@ fn report(me: u64, states: &[State]) -> RestartReport {
     report
 }
 
-fn change(report: &mut RestartReport, node: u64, change: impl Fn(&mut ReplicaStanding)) {
-    report.standings.get_mut(&node).into_iter().flatten().for_each(change);
+fn change(report: &mut RestartReport, node: u64, change: impl Fn(&mut ReplicaStatus)) {
+    report.statuses.get_mut(&node).into_iter().flatten().for_each(change);
 }
 
 fn may_stop(report: &RestartReport) -> bool {
@@ -98,14 +98,14 @@ fn of_two_nodes_that_wait_one_goes() {
 #[test]
 fn a_stopping_node_names_what_it_waits_for() {
     for other in [Gone, Lags] {
-        let heard = report(2, &[Serves, Leaves, other]);
+        let reported = report(2, &[Serves, Leaves, other]);
         let found =
-            RestartMemory::default().before_stop(Instant::now(), &heard, &MetaReport::default());
+            RestartMemory::default().before_stop(Instant::now(), &reported, &MetaReport::default());
         assert_eq!(found, Obstacles { shards: [SHARD].into(), nodes: [3].into() });
     }
-    let heard = report(2, &[Serves, Leaves, Serves]);
+    let reported = report(2, &[Serves, Leaves, Serves]);
     let meta = MetaReport { voters: [1, 2, 3].into(), caught_up: [3].into() };
-    let found = RestartMemory::default().before_stop(Instant::now(), &heard, &meta);
+    let found = RestartMemory::default().before_stop(Instant::now(), &reported, &meta);
     assert_eq!(found, Obstacles { shards: [ShardId(0)].into(), nodes: [1].into() });
 }
 
@@ -133,32 +133,32 @@ fn a_moment_of_silence_does_not_end_the_wait() {
     let (mut memory, now, meta) = (RestartMemory::default(), Instant::now(), MetaReport::default());
     assert!(!memory.before_stop(now, &report(1, &[Leaves, Serves, Gone]), &meta).is_empty());
     let alone = report(1, &[Waits, Gone, Gone]);
-    assert!(!memory.before_stop(now + STAY_LASTS / 2, &alone, &meta).is_empty());
-    assert!(memory.before_stop(now + STAY_LASTS, &alone, &meta).is_empty());
+    assert!(!memory.before_stop(now + STAYING_TTL / 2, &alone, &meta).is_empty());
+    assert!(memory.before_stop(now + STAYING_TTL, &alone, &meta).is_empty());
 }
 
 #[test]
 fn a_node_is_ready_once_it_has_what_was_committed_when_it_began() {
     assert!(!is_ready(&report(3, &[Serves, Serves, Lags])));
     let (mut memory, now) = (RestartMemory::default(), Instant::now());
-    let mut heard = report(3, &[Serves, Serves, Serves]);
-    change(&mut heard, 3, |replica| replica.committed = COMMITTED - 1);
-    assert_eq!(memory.before_ready(now, &heard).shards, [SHARD].into());
+    let mut reported = report(3, &[Serves, Serves, Serves]);
+    change(&mut reported, 3, |replica| replica.committed = COMMITTED - 1);
+    assert_eq!(memory.before_ready(now, &reported).shards, [SHARD].into());
     // The leader is always a little ahead.
-    change(&mut heard, 1, |replica| replica.committed = COMMITTED + 50);
-    change(&mut heard, 3, |replica| replica.committed = COMMITTED);
-    assert!(memory.before_ready(now, &heard).is_empty());
-    change(&mut heard, 1, |replica| replica.close = [1].into());
-    assert!(memory.before_ready(now + CLOSE_LASTS / 2, &heard).is_empty());
-    assert!(!memory.before_ready(now + CLOSE_LASTS, &heard).is_empty());
+    change(&mut reported, 1, |replica| replica.committed = COMMITTED + 50);
+    change(&mut reported, 3, |replica| replica.committed = COMMITTED);
+    assert!(memory.before_ready(now, &reported).is_empty());
+    change(&mut reported, 1, |replica| replica.caught_up = [1].into());
+    assert!(memory.before_ready(now + CAUGHT_UP_TTL / 2, &reported).is_empty());
+    assert!(!memory.before_ready(now + CAUGHT_UP_TTL, &reported).is_empty());
 }
 
 #[test]
 fn a_node_is_not_ready_before_the_others_reach_it() {
     for presence in [None, Some(Presence { misses_me: true, ..Presence::default() })] {
-        let mut heard = report(3, &[Serves, Serves, Serves]);
-        heard.presences.insert(2, presence);
-        assert!(!is_ready(&heard));
+        let mut reported = report(3, &[Serves, Serves, Serves]);
+        reported.presences.insert(2, presence);
+        assert!(!is_ready(&reported));
     }
 }
 

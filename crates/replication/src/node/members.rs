@@ -8,7 +8,7 @@ use super::RaftNode;
 use crate::{
     error::{Error, Result},
     group::{RaftGroup, put_removed, trace},
-    members::{CLOSE, GroupStanding, MemberStep, Members, Trace, Votes, apply, next_step},
+    members::{CLOSE, GroupStatus, MemberStep, Members, Trace, Votes, apply, next_step},
 };
 
 /// Takes the next membership step if this replica leads. Returns true if there is something to write or send.
@@ -18,7 +18,7 @@ pub(crate) fn see_to(me: u64, group: &mut RaftGroup) -> bool {
     }
     let Some(wanted) = &group.wanted else { return false };
     let store = group.raw.store();
-    match next_step(store.conf_state(), wanted, me, |node| is_close(group, node)) {
+    match next_step(store.conf_state(), wanted, me, |node| is_caught_up(group, node)) {
         MemberStep::Done | MemberStep::Wait => false,
         // The next tick retries a refused change.
         MemberStep::Change(change) => group.raw.propose_conf_change(Vec::new(), change).is_ok(),
@@ -30,7 +30,7 @@ pub(crate) fn see_to(me: u64, group: &mut RaftGroup) -> bool {
 }
 
 /// True if a node is reachable and has all entries but the latest.
-fn is_close(group: &RaftGroup, node: u64) -> bool {
+fn is_caught_up(group: &RaftGroup, node: u64) -> bool {
     let raft = &group.raw.raft;
     let progress = raft.prs().get(node);
     // A node in the probe state may be up to date. raft-rs notices that with the next entry.
@@ -73,22 +73,23 @@ impl<F: FileSystem> RaftNode<F> {
         let found = self.groups.get_mut(&group).filter(|_| !wanted.voters.is_empty());
         if let Some(found) = found.filter(|found| found.wanted.as_ref() != Some(&wanted)) {
             found.wanted = Some(wanted);
-            self.stir(group);
+            self.keep_awake(group);
         }
     }
 
     /// The state of all replicas on this node.
     #[must_use]
-    pub fn standings(&self) -> Vec<GroupStanding> {
-        let standing = |(id, group): (&u64, &RaftGroup)| {
+    pub fn statuses(&self) -> Vec<GroupStatus> {
+        let status = |(id, group): (&u64, &RaftGroup)| {
             let (raft, conf) = (&group.raw.raft, group.raw.store().conf_state());
             let does_lead = group.leads();
             let is_done = |wanted: &Members| {
-                next_step(conf, wanted, self.id, |node| is_close(group, node)) == MemberStep::Done
+                next_step(conf, wanted, self.id, |node| is_caught_up(group, node))
+                    == MemberStep::Done
             };
             let votes = Votes::of(conf);
             let all = || conf.voters.iter().chain(&conf.learners).copied();
-            GroupStanding {
+            GroupStatus {
                 group: *id,
                 leader: if raft.state == StateRole::Leader && !does_lead {
                     0
@@ -101,11 +102,11 @@ impl<F: FileSystem> RaftNode<F> {
                 votes,
                 learners: conf.learners.iter().copied().collect(),
                 is_settled: does_lead && group.wanted.as_ref().is_none_or(is_done),
-                close: all().filter(|node| does_lead && is_close(group, *node)).collect(),
+                caught_up: all().filter(|node| does_lead && is_caught_up(group, *node)).collect(),
                 is_damaged: group.is_damaged,
             }
         };
-        self.groups.iter().map(standing).collect()
+        self.groups.iter().map(status).collect()
     }
 
     /// Silences this node's replica of a group before its removal, or ends that. A silent replica neither
@@ -114,7 +115,7 @@ impl<F: FileSystem> RaftNode<F> {
         let found = self.groups.get_mut(&group);
         if let Some(found) = found.filter(|found| found.is_silent != is_silent) {
             found.is_silent = is_silent;
-            self.stir(group);
+            self.keep_awake(group);
         }
     }
 
@@ -122,10 +123,10 @@ impl<F: FileSystem> RaftNode<F> {
     pub fn resign(&mut self, group: u64) {
         let Some(found) = self.groups.get(&group) else { return };
         let voters = found.raw.store().conf_state().voters.iter();
-        let others = voters.filter(|node| **node != self.id && is_close(found, **node));
+        let others = voters.filter(|node| **node != self.id && is_caught_up(found, **node));
         let matched = |node: &&u64| found.raw.raft.prs().get(**node).map(|p| p.matched);
-        if let Some(heir) = others.max_by_key(matched).copied() {
-            self.transfer(group, heir);
+        if let Some(successor) = others.max_by_key(matched).copied() {
+            self.transfer(group, successor);
         }
     }
 
@@ -150,7 +151,7 @@ impl<F: FileSystem> RaftNode<F> {
         let mut batch = LogBatch::default();
         put_removed(&mut batch, group, &found.raw.raft.hard_state(), committed)?;
         self.guarded(|engine| engine.write(&mut batch, true))?;
-        self.stir(group);
+        self.keep_awake(group);
         self.groups.remove(&group);
         self.awake.remove(&group);
         self.touched.remove(&group);
@@ -159,7 +160,7 @@ impl<F: FileSystem> RaftNode<F> {
         self.compactions.remove(&group);
         self.confirms.remove(&group);
         self.outbox.retain(|(id, _)| *id != group);
-        self.news.retain(|(id, _)| *id != group);
+        self.pending_events.retain(|(id, _)| *id != group);
         self.offered.retain(|(id, _)| *id != group);
         Ok(())
     }

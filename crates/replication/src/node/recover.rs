@@ -48,7 +48,7 @@ impl<F: FileSystem> RaftNode<F> {
 
     /// Returns the groups of this log that have no majority among the nodes `left`, and a voting replica
     /// here. In the group `followed`, some nodes are permanent learners. If no voter of it is left, a learner
-    /// here counts as well. With `goes_on`, the remaining replicas become the only voters, and the lost nodes
+    /// here counts as well. With `apply`, the remaining replicas become the only voters, and the lost nodes
     /// must never return. Call it before any group is opened, on each remaining node, with the same nodes.
     ///
     /// # Errors
@@ -57,7 +57,7 @@ impl<F: FileSystem> RaftNode<F> {
         &mut self,
         left: &BTreeSet<u64>,
         followed: u64,
-        goes_on: bool,
+        apply: bool,
     ) -> Result<Vec<OrphanedGroup>> {
         let mut found = Vec::new();
         let mut batch = LogBatch::default();
@@ -67,7 +67,7 @@ impl<F: FileSystem> RaftNode<F> {
             let conf: Option<ConfState> = self.engine.get_message(group, CONF_STATE)?;
             let Some(conf) = conf else { continue };
             let votes = Votes::of(&conf);
-            let is_whole = votes.suffice(|node| left.contains(&node));
+            let is_whole = votes.has_quorum(|node| left.contains(&node));
             let voters = votes.all();
             let mut survivors: BTreeSet<u64> = voters.intersection(left).copied().collect();
             if survivors.is_empty() && group == followed {
@@ -91,7 +91,7 @@ impl<F: FileSystem> RaftNode<F> {
             put_members(&mut batch, group, &ConfState { voters, ..ConfState::default() }, 0)?;
             forget_changes(group, &self.engine, &mut batch)?;
         }
-        if goes_on && !batch.is_empty() {
+        if apply && !batch.is_empty() {
             self.engine.write(&mut batch, true)?;
         }
         Ok(found)

@@ -119,7 +119,7 @@ impl<F: FileSystem> RaftNode<F> {
         if let Some(found) = self.groups.get_mut(&group)
             && found.raw.raft.state == StateRole::Leader
         {
-            found.heard_fetching(node);
+            found.record_fetch_progress(node);
         }
     }
 
@@ -132,7 +132,7 @@ impl<F: FileSystem> RaftNode<F> {
 
     /// Passes a peer's message to its group.
     fn step(&mut self, id: u64, message: Message) -> Result<()> {
-        self.stir_for(id, &message);
+        self.keep_awake_for(id, &message);
         let Some(group) = self.groups.get_mut(&id) else { return Ok(()) };
         let from = message.from;
         // raft-rs panics if a leader does not know what this replica has acknowledged.
@@ -178,7 +178,7 @@ impl<F: FileSystem> RaftNode<F> {
             self.confirms.insert(group, token);
             return;
         }
-        self.stir(group);
+        self.keep_awake(group);
         if let Some(found) = self.groups.get_mut(&group)
             && found.broken.is_none()
             && found.leads()
@@ -191,7 +191,7 @@ impl<F: FileSystem> RaftNode<F> {
     /// Transfers the leadership to the replica on another node, as soon as that has all entries. Until then
     /// the group refuses proposals.
     pub fn transfer(&mut self, group: u64, to: u64) {
-        self.stir(group);
+        self.keep_awake(group);
         // raft-rs accepts no input between `ready` and `advance`.
         if self.unwritten.is_empty()
             && let Some(found) = self.groups.get_mut(&group)

@@ -54,11 +54,11 @@ pub(crate) struct Neighbour {
     led: GroupSet,
     /// Sleeping groups that the other node leads and this one follows.
     followed: GroupSet,
-    strange: GroupSet,
+    cannot_sleep: GroupSet,
     /// Ticks since its last beat.
     silence: usize,
     /// The last beat listed sleeping groups, so one more beat must follow when none are left.
-    is_told: bool,
+    listed_sleepers: bool,
 }
 
 impl RaftGroup {
@@ -120,7 +120,7 @@ impl RaftGroup {
     }
 
     /// True if a message answers the leader's last heartbeat before it fell asleep.
-    fn is_old_news(&self, message: &Message) -> bool {
+    fn is_late_reply(&self, message: &Message) -> bool {
         matches!(&self.sleep, Sleep::Leads(followers) if followers.contains(&message.from))
             && message.get_msg_type() == MessageType::MsgHeartbeatResponse
             && message.term == self.raw.raft.term
@@ -131,7 +131,7 @@ impl RaftGroup {
 
 impl<F: FileSystem> RaftNode<F> {
     /// Wakes a group because of some activity. It stays awake for a while.
-    pub(crate) fn stir(&mut self, id: u64) {
+    pub(crate) fn keep_awake(&mut self, id: u64) {
         let Some(group) = self.groups.get_mut(&id) else { return };
         group.idle_ticks = 0;
         match std::mem::take(&mut group.sleep) {
@@ -153,15 +153,15 @@ impl<F: FileSystem> RaftNode<F> {
         self.awake.insert(id);
     }
 
-    /// Like [`RaftNode::stir`], for a received message.
-    pub(crate) fn stir_for(&mut self, id: u64, message: &Message) {
+    /// Like [`RaftNode::keep_awake`], for a received message.
+    pub(crate) fn keep_awake_for(&mut self, id: u64, message: &Message) {
         let kind = message.get_msg_type();
         let is_beat = matches!(kind, MessageType::MsgHeartbeat | MessageType::MsgHeartbeatResponse);
         match self.groups.get(&id) {
-            Some(group) if group.is_old_news(message) => {}
+            Some(group) if group.is_late_reply(message) => {}
             // Heartbeats do not keep an awake group from falling asleep.
             Some(group) if is_beat && matches!(group.sleep, Sleep::Awake) => {}
-            _ => self.stir(id),
+            _ => self.keep_awake(id),
         }
     }
 
@@ -206,30 +206,30 @@ impl<F: FileSystem> RaftNode<F> {
             return;
         }
         self.ticks += 1;
-        let mut unheard = Vec::new();
+        let mut silent = Vec::new();
         for neighbour in self.neighbours.values_mut() {
             neighbour.silence += 1;
             if neighbour.silence >= FOLLOWER_TICKS {
-                unheard.extend(neighbour.followed.those(false, &GroupSet::default()));
+                silent.extend(neighbour.followed.those(false, &GroupSet::default()));
             }
             if neighbour.silence >= LEADER_TICKS {
-                unheard.extend(neighbour.led.those(false, &GroupSet::default()));
+                silent.extend(neighbour.led.those(false, &GroupSet::default()));
             }
         }
-        for id in unheard {
-            self.stir(id);
+        for id in silent {
+            self.keep_awake(id);
         }
         let is_time = self.ticks.is_multiple_of(HEARTBEAT_TICKS);
         for (node, neighbour) in &mut self.neighbours {
-            if !is_time && neighbour.strange.is_empty() {
+            if !is_time && neighbour.cannot_sleep.is_empty() {
                 continue;
             }
-            let strange = std::mem::take(&mut neighbour.strange);
+            let cannot_sleep = std::mem::take(&mut neighbour.cannot_sleep);
             let has_any = !neighbour.led.is_empty() || !neighbour.followed.is_empty();
-            if has_any || neighbour.is_told || !strange.is_empty() {
-                self.beats.push((*node, Beat { leads: neighbour.led.clone(), strange }));
+            if has_any || neighbour.listed_sleepers || !cannot_sleep.is_empty() {
+                self.beats.push((*node, Beat { leads: neighbour.led.clone(), cannot_sleep }));
             }
-            neighbour.is_told = has_any;
+            neighbour.listed_sleepers = has_any;
         }
     }
 
@@ -242,9 +242,9 @@ impl<F: FileSystem> RaftNode<F> {
         let neighbour = self.neighbours.entry(from).or_default();
         neighbour.silence = 0;
         let woken = neighbour.followed.those(false, &beat.leads);
-        let strange = neighbour.led.those(true, &beat.strange);
-        for id in woken.into_iter().chain(strange) {
-            self.stir(id);
+        let cannot_sleep = neighbour.led.those(true, &beat.cannot_sleep);
+        for id in woken.into_iter().chain(cannot_sleep) {
+            self.keep_awake(id);
         }
         let Some(neighbour) = self.neighbours.get_mut(&from) else { return };
         for id in beat.leads.those(false, &neighbour.followed) {
@@ -255,7 +255,7 @@ impl<F: FileSystem> RaftNode<F> {
                     neighbour.followed.insert(id);
                     self.awake.remove(&id);
                 }
-                _ => neighbour.strange.insert(id),
+                _ => neighbour.cannot_sleep.insert(id),
             }
         }
     }

@@ -16,7 +16,7 @@ use super::{PendingInput, RaftNode, members};
 use crate::{
     error::{Error, Result},
     event::LogEvent,
-    group::{EntryExt, HARD_STATE, RaftGroup, begin_anew, put_members, put_offered},
+    group::{EntryExt, HARD_STATE, RaftGroup, put_members, put_offered, restart_log},
     guard::GuardedFs,
     metrics,
 };
@@ -46,11 +46,11 @@ impl<F: FileSystem> RaftNode<F> {
         if let Some(error @ Error::Unsynced(_)) = &self.stalled {
             return Err(error.clone());
         }
-        let mut reported = std::mem::take(&mut self.news);
+        let mut reported = std::mem::take(&mut self.pending_events);
         loop {
             if self.unwritten.is_empty() {
                 self.collect(&mut reported);
-                reported.append(&mut self.news);
+                reported.append(&mut self.pending_events);
             }
             if self.unwritten.is_empty() && self.fenced.is_empty() && self.offered.is_empty() {
                 return Ok(reported);
@@ -68,7 +68,7 @@ impl<F: FileSystem> RaftNode<F> {
             }
             self.advance(&mut reported);
             self.append_waiting(&mut reported);
-            self.lead_anew()?;
+            self.start_new_terms()?;
         }
     }
 
@@ -78,11 +78,11 @@ impl<F: FileSystem> RaftNode<F> {
         if self.stalled.is_some() || !self.unwritten.is_empty() {
             return None;
         }
-        let mut reported = std::mem::take(&mut self.news);
+        let mut reported = std::mem::take(&mut self.pending_events);
         self.collect(&mut reported);
-        reported.append(&mut self.news);
+        reported.append(&mut self.pending_events);
         if self.unwritten.is_empty() {
-            self.news = reported;
+            self.pending_events = reported;
             return None;
         }
         Some((self.take_messages(), reported))
@@ -130,7 +130,7 @@ impl<F: FileSystem> RaftNode<F> {
                 let meta = ready.snapshot().get_metadata();
                 let hard_state = ready.hs().unwrap_or(group.raw.store().hard_state());
                 let at = (meta.index, meta.term);
-                begin_anew(&mut batch, *id, at, hard_state, meta.get_conf_state())?;
+                restart_log(&mut batch, *id, at, hard_state, meta.get_conf_state())?;
                 self.compactions.remove(id);
                 self.reconfigured.remove(id);
             }
@@ -257,7 +257,7 @@ impl<F: FileSystem> RaftNode<F> {
 
     /// Starts a new term in groups with a refused proposal, so that their shards restart from the committed
     /// state.
-    fn lead_anew(&mut self) -> Result<()> {
+    fn start_new_terms(&mut self) -> Result<()> {
         for id in std::mem::take(&mut self.fenced) {
             let Some(group) = self.groups.get_mut(&id) else { continue };
             let term = group.raw.raft.term;

@@ -3,14 +3,14 @@
 use bytes::Bytes;
 use everspan_replication::{Config, LogEvent, RaftNode, RowsAt, faulty::FaultyFs};
 
-use super::{ENOSPC, GROUP, PATIENCE, REPLICAS};
+use super::{ENOSPC, GROUP, REPLICAS, WAIT_MAX};
 use crate::common::Disk;
 
 /// Three replicas that receive each other's messages at once.
 struct ThreeReplicas {
     nodes: Vec<(RaftNode<FaultyFs>, Disk)>,
     /// Index of the last entry that each replica reported.
-    told: [u64; 3],
+    reported: [u64; 3],
     leader: Option<usize>,
     proposed: u64,
 }
@@ -24,8 +24,8 @@ impl ThreeReplicas {
             node.add_replica(GROUP, RowsAt::default(), &REPLICAS).unwrap();
             (node, disk)
         });
-        let mut three = Self { nodes: nodes.into(), told: [0; 3], leader: None, proposed: 0 };
-        for _ in 0..PATIENCE {
+        let mut three = Self { nodes: nodes.into(), reported: [0; 3], leader: None, proposed: 0 };
+        for _ in 0..WAIT_MAX {
             three.tick();
             if three.leader.is_some() {
                 return three;
@@ -42,7 +42,7 @@ impl ThreeReplicas {
             for (place, (node, _)) in self.nodes.iter_mut().enumerate() {
                 for (_, event) in node.poll().unwrap() {
                     match event {
-                        LogEvent::Committed { index, .. } => self.told[place] = index,
+                        LogEvent::Committed { index, .. } => self.reported[place] = index,
                         LogEvent::Leader { .. } => self.leader = Some(place),
                         _ => {}
                     }
@@ -82,21 +82,21 @@ fn followers_of_a_busy_group_are_told_with_the_next_entries() {
     // The group is not busy. The leader sends the entry and then the commit index to two followers, and both
     // answer each.
     assert_eq!(three.propose(), 8);
-    assert_eq!(three.told, [three.told[leader]; 3]);
+    assert_eq!(three.reported, [three.reported[leader]; 3]);
     for _ in 0..3 {
         three.propose();
     }
     three.tick();
     assert_eq!(three.propose(), 4);
-    let last = three.told[leader];
-    for (place, told) in three.told.iter().enumerate() {
-        assert_eq!(*told, if place == leader { last } else { last - 1 });
+    let last = three.reported[leader];
+    for (place, reported) in three.reported.iter().enumerate() {
+        assert_eq!(*reported, if place == leader { last } else { last - 1 });
     }
     // No more entries come, so the next heartbeat has the commit index.
     for _ in 0..3 {
         three.tick();
     }
-    assert_eq!(three.told, [last; 3]);
+    assert_eq!(three.reported, [last; 3]);
     assert_eq!(three.propose(), 8);
 }
 

@@ -12,7 +12,7 @@ impl World {
                 if replica.node.take().is_some() {
                     replica.disk.fs.crash(seed);
                     replica.leads = None;
-                    replica.asked = None;
+                    replica.requested = None;
                     replica.behind = None;
                     replica.silent_since = None;
                     replica.pending.clear();

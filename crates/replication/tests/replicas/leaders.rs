@@ -4,7 +4,7 @@ use bytes::Bytes;
 use everspan_replication::{Error, RowsAt};
 use raft::eraftpb::Message;
 
-use super::{GROUP, NODES, PATIENCE, REPLICAS, World};
+use super::{GROUP, NODES, REPLICAS, WAIT_MAX, World};
 use crate::common::Disk;
 
 #[test]
@@ -25,7 +25,7 @@ fn a_majority_goes_on_and_a_minority_does_not() {
     world.are_faults_on = false;
     while world.acknowledged.len() < 5 {
         world.tick().unwrap();
-        assert!(world.now < PATIENCE, "no leader");
+        assert!(world.now < WAIT_MAX, "no leader");
     }
     // Both other replicas are gone, so nothing is committed and the leader steps down.
     let leader = world.replicas.iter().position(|r| r.leads.is_some()).unwrap();
@@ -36,14 +36,14 @@ fn a_majority_goes_on_and_a_minority_does_not() {
     }
     world.network.clear();
     let before = world.log.len();
-    for _ in 0..PATIENCE {
+    for _ in 0..WAIT_MAX {
         world.tick().unwrap();
     }
     assert_eq!(world.log.len(), before);
     assert!(world.replicas[leader].leads.is_none(), "it still believes that it leads");
     // One replica returns. That is enough for a majority.
     world.replicas[(leader + 1) % 3].returns_at = 0;
-    let until = world.now + PATIENCE;
+    let until = world.now + WAIT_MAX;
     let acknowledged = world.acknowledged.len();
     while world.acknowledged.len() < acknowledged + 5 {
         world.tick().unwrap();
@@ -57,7 +57,7 @@ fn a_replica_with_damaged_rows_leads_only_where_no_other_can() {
         let mut world = World::new(seed);
         world.are_faults_on = false;
         let commit = |world: &mut World| {
-            let (enough, until) = (world.acknowledged.len() + 2, world.now + PATIENCE);
+            let (enough, until) = (world.acknowledged.len() + 2, world.now + WAIT_MAX);
             while world.acknowledged.len() < enough {
                 world.tick().unwrap();
                 assert!(world.now < until, "{seed}: no leader");
@@ -94,8 +94,8 @@ fn what_is_not_for_this_node_is_refused() {
     node.add_replica(8, RowsAt::default(), &[2, 3, 4]).unwrap();
     assert_eq!(node.poll().unwrap(), [], "who is no member waits to become one");
     node.add_replica(GROUP, RowsAt::default(), &REPLICAS).unwrap();
-    let told = node.poll().unwrap();
-    assert_eq!(told, [], "one of three does not lead by itself");
+    let reported = node.poll().unwrap();
+    assert_eq!(reported, [], "one of three does not lead by itself");
     assert!(node.has_peers());
     let error = node.propose(GROUP, 1, Bytes::from_static(b"x")).unwrap_err();
     assert!(matches!(error, Error::Refused(_)), "{error}");

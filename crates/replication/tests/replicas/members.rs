@@ -13,8 +13,8 @@ impl World {
     /// The commit index of a leader that has reached the wanted membership.
     pub(crate) fn settled_at(&self) -> Option<u64> {
         let nodes = self.replicas.iter().filter_map(|r| r.node.as_ref());
-        let standings = nodes.flat_map(RaftNode::standings).filter(|s| s.group == GROUP);
-        let settled = standings.filter(|s| s.is_settled && s.voters == self.members.voters);
+        let statuses = nodes.flat_map(RaftNode::statuses).filter(|s| s.group == GROUP);
+        let settled = statuses.filter(|s| s.is_settled && s.voters == self.members.voters);
         settled.map(|s| s.committed).max()
     }
 
@@ -42,8 +42,8 @@ impl World {
             }
             let is_member = self.members.voters.contains(&replica.id)
                 || self.members.learners.contains(&replica.id);
-            let is_here = node.standings().iter().any(|s| s.group == GROUP);
-            if !is_here && is_member {
+            let has_replica = node.statuses().iter().any(|s| s.group == GROUP);
+            if !has_replica && is_member {
                 assert!(matches!(node.trace(GROUP).unwrap(), Trace::Removed(_)));
                 node.add_replica(GROUP, RowsAt::default(), self.founders).unwrap();
             }
@@ -55,8 +55,8 @@ impl World {
             node.silence(GROUP, true);
             let since = *replica.silent_since.get_or_insert(self.now);
             let is_quiet = self.now > since + DELAY_MAX;
-            if is_here && is_quiet && node.remove_replica(GROUP, committed).is_ok() {
-                (replica.applied, replica.told) = (0, 0);
+            if has_replica && is_quiet && node.remove_replica(GROUP, committed).is_ok() {
+                (replica.applied, replica.reported) = (0, 0);
                 (replica.restored, replica.behind) = (None, None);
                 self.removals += 1;
             }

@@ -31,7 +31,7 @@ const REPLICAS: [u64; 3] = [1, 2, 3];
 const NODES: [u64; 5] = [1, 2, 3, 4, 5];
 const ENOSPC: i32 = 28;
 /// Ticks within which a healed group must have a leader and complete replicas.
-const PATIENCE: u64 = 400;
+const WAIT_MAX: u64 = 400;
 
 /// Longest delay of a message, in ticks.
 const DELAY_MAX: u64 = 12;
@@ -69,10 +69,10 @@ struct Replica {
     /// Index and term of the rows to copy, and whether the store has them.
     behind: Option<(u64, u64, bool)>,
     /// Index of the last reported entry.
-    told: u64,
+    reported: u64,
     leads: Option<u64>,
     /// Token of the pending leadership check, and the highest term of any leader at that time.
-    asked: Option<(u64, u64)>,
+    requested: Option<(u64, u64)>,
     /// Proposals made as leader and not reported yet.
     pending: BTreeMap<u64, Bytes>,
     /// Tick at which a crashed replica returns.
@@ -132,9 +132,9 @@ impl World {
             disk: Disk::new(),
             node: None,
             applied: 0,
-            told: 0,
+            reported: 0,
             leads: None,
-            asked: None,
+            requested: None,
             restored: None,
             behind: None,
             pending: BTreeMap::new(),
@@ -178,19 +178,19 @@ impl World {
             replica.disk.fs.fail_writes(None);
         }
         let last = self.proposed;
-        let until = self.now + PATIENCE;
+        let until = self.now + WAIT_MAX;
         loop {
             self.tick()?;
             let newest = self.log.keys().next_back().copied().unwrap_or(0);
             let is_all = self.replicas.iter().all(|r| {
-                !self.members.voters.contains(&r.id) || r.node.is_some() && r.told == newest
+                !self.members.voters.contains(&r.id) || r.node.is_some() && r.reported == newest
             });
             if is_all && self.proposed > last && self.pending() == 0 && self.is_settled() {
                 break;
             }
             if self.now > until {
-                let told: Vec<u64> = self.replicas.iter().map(|r| r.told).collect();
-                return Err(format!("after the faults: told {told:?} of {newest}"));
+                let reported: Vec<u64> = self.replicas.iter().map(|r| r.reported).collect();
+                return Err(format!("after the faults: told {reported:?} of {newest}"));
             }
         }
         let mut seen = BTreeMap::new();
@@ -241,7 +241,7 @@ impl World {
 
 #[test]
 fn three_replicas_agree_whatever_happens() {
-    let (mut acknowledged, mut crashes, mut elections, mut copies, mut asked) = (0, 0, 0, 0, 0);
+    let (mut acknowledged, mut crashes, mut elections, mut copies, mut requested) = (0, 0, 0, 0, 0);
     let mut slept = 0;
     // For more seeds: EVERSPAN_SEEDS=20000 cargo test --release -p everspan-replication replicas::
     let seeds = std::env::var("EVERSPAN_SEEDS").ok().and_then(|s| s.parse().ok()).unwrap_or(150);
@@ -254,7 +254,7 @@ fn three_replicas_agree_whatever_happens() {
         crashes += world.crashes;
         elections += world.elections;
         copies += world.copies;
-        asked += world.confirmed;
+        requested += world.confirmed;
         slept += world.slept;
     }
     // A run without activity would prove nothing.
@@ -262,6 +262,6 @@ fn three_replicas_agree_whatever_happens() {
     assert!(crashes > 300, "{crashes} crashes");
     assert!(elections > 450, "{elections} elections");
     assert!(copies > 40, "{copies} copies of rows");
-    assert!(asked > 1_000, "{asked} questions");
+    assert!(requested > 1_000, "{requested} questions");
     assert!(slept > 5_000, "{slept} ticks asleep");
 }

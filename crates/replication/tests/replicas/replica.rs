@@ -20,7 +20,7 @@ impl World {
             node.add_replica(GROUP, rows, self.founders)?;
             Ok(node)
         });
-        replica.told = replica.applied;
+        replica.reported = replica.applied;
         let node = opened.map_err(|e| format!("{} does not open: {e}", replica.id))?;
         replica.node = Some(node);
         Ok(())
@@ -43,10 +43,10 @@ impl World {
             }
         }
         if let Some(term) = replica.leads.filter(|_| !self.is_calm && self.rng.one_in(30)) {
-            self.confirmed += u64::from(replica.asked.is_none());
+            self.confirmed += u64::from(replica.requested.is_none());
             let latest = self.leaders.keys().copied().max().unwrap_or(0);
             assert!(latest >= term);
-            replica.asked.get_or_insert((self.now, latest));
+            replica.requested.get_or_insert((self.now, latest));
             node.confirm(GROUP, self.now);
         }
         if self.are_faults_on && self.rng.one_in(300) {
@@ -55,7 +55,7 @@ impl World {
             node.transfer(GROUP, NODES[to as usize]);
         }
         // The next turn retries a failed write.
-        let told = node.poll().unwrap_or_default();
+        let reported = node.poll().unwrap_or_default();
         let messages = node.take_messages();
         let beats = node.take_beats();
         for (to, group, index) in node.take_shared_indexes() {
@@ -65,9 +65,9 @@ impl World {
                 node.receive_shared_index(group, index);
             }
         }
-        for (group, event) in told {
+        for (group, event) in reported {
             assert_eq!(group, GROUP);
-            self.hear(place, event)?;
+            self.handle_event(place, event)?;
         }
         for (_, message) in messages {
             self.send(message);
@@ -88,7 +88,7 @@ impl World {
             if fetches && !are_written {
                 // A crash may come before the log knows about the restored rows.
                 (replica.applied, replica.restored) = (index, Some((index, term)));
-                replica.told = index;
+                replica.reported = index;
                 replica.behind = Some((index, term, true));
                 self.copies += 1;
             } else if fetches {
@@ -104,14 +104,14 @@ impl World {
             return Ok(());
         }
         if let Some(node) = replica.node.as_mut().filter(|_| writes) {
-            replica.applied = replica.told;
+            replica.applied = replica.reported;
             let compacted = node.compact(GROUP, replica.applied);
             compacted.map_err(|e| e.to_string())?;
         }
         Ok(())
     }
 
-    pub(crate) fn hear(&mut self, place: usize, event: LogEvent) -> CheckResult {
+    pub(crate) fn handle_event(&mut self, place: usize, event: LogEvent) -> CheckResult {
         let replica = &mut self.replicas[place];
         let id = replica.id;
         match event {
@@ -133,7 +133,7 @@ impl World {
             }
             LogEvent::Lost => {
                 replica.leads = None;
-                replica.asked = None;
+                replica.requested = None;
                 replica.pending.clear();
             }
             LogEvent::Refused { .. } => replica.pending.clear(),
@@ -143,13 +143,17 @@ impl World {
                 }
             }
             LogEvent::Behind { index, term, from } => {
-                if index <= replica.told || replica.leads.is_some() || from == id {
-                    return Err(format!("{id}, at {}, is behind {from}: {index}", replica.told));
+                if index <= replica.reported || replica.leads.is_some() || from == id {
+                    return Err(format!(
+                        "{id}, at {}, is behind {from}: {index}",
+                        replica.reported
+                    ));
                 }
                 replica.behind = Some((index, term, false));
             }
             LogEvent::Confirmed { token } => {
-                if let Some((_, latest)) = replica.asked.take_if(|(asked, _)| token >= *asked)
+                if let Some((_, latest)) =
+                    replica.requested.take_if(|(requested, _)| token >= *requested)
                     && replica.leads.is_none_or(|term| term < latest)
                 {
                     return Err(format!("{id} is told that it leads after term {latest} began"));
@@ -168,10 +172,10 @@ impl World {
             LogEvent::Committed { index, .. }
                 if replica.behind.is_some_and(|(at, _, is_written)| is_written && index <= at) => {}
             LogEvent::Committed { index, term, seq, data } => {
-                if index != replica.told + 1 {
-                    return Err(format!("{id} was told {index} after {}", replica.told));
+                if index != replica.reported + 1 {
+                    return Err(format!("{id} was told {index} after {}", replica.reported));
                 }
-                replica.told = index;
+                replica.reported = index;
                 let known = self.log.entry(index).or_insert_with(|| (term, data.clone()));
                 if *known != (term, data.clone()) {
                     return Err(format!("{id} has {term} {data:?} at {index}, another {known:?}"));

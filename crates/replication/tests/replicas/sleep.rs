@@ -2,7 +2,7 @@
 
 use everspan_replication::RaftNode;
 
-use super::{DELAY_MAX, NODES, PATIENCE, World};
+use super::{DELAY_MAX, NODES, WAIT_MAX, World};
 
 /// Events that wake a sleeping group.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -19,19 +19,19 @@ fn a_group_that_sleeps_is_silent_and_wakes() {
     use WakeCause::{FollowerDies, FollowerIsCutOff, LeaderDies, LeaderIsCutOff, Proposal};
     let (mut waits, mut commits) = (Vec::new(), 0);
     let all = [Proposal, LeaderDies, FollowerDies, FollowerIsCutOff, LeaderIsCutOff];
-    for (seed, stir) in (0..30).flat_map(|seed| all.map(|stir| (seed, stir))) {
+    for (seed, keep_awake) in (0..30).flat_map(|seed| all.map(|keep_awake| (seed, keep_awake))) {
         let mut world = World::new(seed);
         world.run(100).unwrap();
         world.is_calm = true;
         let sleep = |world: &mut World, count: usize| {
-            let until = world.now + PATIENCE;
+            let until = world.now + WAIT_MAX;
             loop {
                 world.tick().unwrap();
                 let nodes = world.replicas.iter().filter_map(|r| r.node.as_ref());
                 if nodes.map(RaftNode::asleep).sum::<usize>() == count {
                     break;
                 }
-                assert!(world.now < until, "{seed} {stir:?}: {count} do not sleep");
+                assert!(world.now < until, "{seed} {keep_awake:?}: {count} do not sleep");
             }
         };
         sleep(&mut world, 3);
@@ -46,9 +46,10 @@ fn a_group_that_sleeps_is_silent_and_wakes() {
         }
         let leader = world.replicas.iter().position(|r| r.leads.is_some()).unwrap();
         let (follower, elections) = ((leader + 1) % 3, world.elections);
-        let place = if matches!(stir, LeaderDies | LeaderIsCutOff) { leader } else { follower };
+        let place =
+            if matches!(keep_awake, LeaderDies | LeaderIsCutOff) { leader } else { follower };
         let began = world.now;
-        match stir {
+        match keep_awake {
             Proposal => {}
             LeaderDies | FollowerDies => {
                 let replica = &mut world.replicas[place];
@@ -66,10 +67,10 @@ fn a_group_that_sleeps_is_silent_and_wakes() {
         if place == leader {
             while world.elections == elections {
                 world.tick().unwrap();
-                assert!(world.now < began + 100, "{seed} {stir:?}: nobody leads");
+                assert!(world.now < began + 100, "{seed} {keep_awake:?}: nobody leads");
             }
             waits.push(world.now - began);
-        } else if stir != Proposal {
+        } else if keep_awake != Proposal {
             // The others notice, and then continue to sleep without it.
             for _ in 0..60 {
                 world.tick().unwrap();
@@ -80,8 +81,8 @@ fn a_group_that_sleeps_is_silent_and_wakes() {
         world.is_calm = false;
         while world.acknowledged.len() == acknowledged {
             world.tick().unwrap();
-            commits += u64::from(stir == Proposal && world.proposed > proposed);
-            assert!(world.now < now + PATIENCE, "{seed} {stir:?}: nothing is committed");
+            commits += u64::from(keep_awake == Proposal && world.proposed > proposed);
+            assert!(world.now < now + WAIT_MAX, "{seed} {keep_awake:?}: nothing is committed");
         }
         // A node that returns gets all entries.
         world.replicas[place].returns_at = 0;

@@ -19,7 +19,7 @@ use crate::{
     replica::{
         Replica, ReplicaOptions,
         execution::Execution,
-        message::{Action, Ask, Input, ReplicaContext, RunInput, RunTimer, SelfMessage},
+        message::{Action, Input, ReplicaContext, RunInput, RunTimer, SelfMessage, ShardRequest},
     },
     routes::Routes,
     shard::{
@@ -103,7 +103,7 @@ macro_rules! now_of {
             now: now(),
             counted: counted(),
             stalled: $host.log.stalled(),
-            is_crowded: $host.log.is_crowded(),
+            is_congested: $host.log.is_congested(),
             leader: $host.routes.leader(id),
             driver: &Server,
         };
@@ -141,7 +141,7 @@ impl Host {
     /// Passes an input to the replica. Returns true if the replica is finished.
     pub(super) fn handle(&mut self, shared: &Shared, input: Input<Caller>) -> bool {
         let (replica, at) = now_of!(self);
-        if let Input::Ask(Ask::Call(_) | Ask::Start { .. }, _) = &input {
+        if let Input::Request(ShardRequest::Call(_) | ShardRequest::Start { .. }, _) = &input {
             self.load.record_call(at.counted);
         }
         let actions = replica.handle(&at, input);
@@ -203,7 +203,7 @@ impl Host {
                     };
                     (self.checkpointer)(checkpoint, Box::new(done));
                 }
-                Action::Learn(leader) => {
+                Action::SetLeader(leader) => {
                     self.tally.on_leader_change();
                     self.routes.learn(self.id(), leader);
                 }
@@ -214,12 +214,12 @@ impl Host {
                     let actor = ExecutionActor::new(shared.clone(), execution);
                     self.runs.insert(number, actor.start());
                 }
-                Action::Tell { number, input, .. } => {
+                Action::SendToRun { number, input, .. } => {
                     if let Some(run) = self.runs.get(&number) {
                         run.do_send(input);
                     }
                 }
-                Action::TellSelf(own) => self.send_to_self(own),
+                Action::SendToSelf(own) => self.send_to_self(own),
                 Action::After(wait, own) => drop(self.send_to_self_after(wait, own)),
                 Action::WakeAfter(wait) => {
                     let timer =
@@ -229,8 +229,8 @@ impl Host {
                     }
                 }
                 Action::Leads(outcome) => {
-                    if let Some(tell) = self.on_leading.take() {
-                        tell(outcome);
+                    if let Some(notify) = self.on_leading.take() {
+                        notify(outcome);
                     }
                 }
                 Action::Fail(reason) => panic!("{reason}"),
@@ -246,13 +246,13 @@ impl Host {
     fn send_to_self(&self, own: SelfMessage<Caller>) {
         let Some(addr) = &self.own else { return };
         if !own.continues_read() {
-            return addr.do_send(Input::Own(own));
+            return addr.do_send(Input::FromSelf(own));
         }
         // An actor keeps its thread until its mailbox is empty. Runs, brokers and other shards share that thread.
         let addr = addr.clone();
         actix::spawn(async move {
             tokio::task::yield_now().await;
-            addr.do_send(Input::Own(own));
+            addr.do_send(Input::FromSelf(own));
         });
     }
 
@@ -264,7 +264,7 @@ impl Host {
         let addr = self.own.clone()?;
         Some(actix::spawn(async move {
             tokio::time::sleep(wait).await;
-            addr.do_send(Input::Own(own));
+            addr.do_send(Input::FromSelf(own));
         }))
     }
 }

@@ -31,7 +31,7 @@ pub(super) struct RunActivity {
     closed: HashSet<RunId>,
     /// Runs that may wake only to look for workers, with the next time that changes their state.
     /// The look for workers does not count as pending work.
-    looking: HashMap<RunId, Option<Time>>,
+    awaiting_workers: HashMap<RunId, Option<Time>>,
     /// Clients that wait for the result of a run.
     awaited: HashMap<RunId, Vec<CallId>>,
     /// When a worker last completed an activity of a task queue. The worker is about to poll again,
@@ -52,9 +52,9 @@ impl RunActivity {
             self.closed.remove(&id);
         }
         if is_there && run.state().may_recheck_workers() {
-            self.looking.insert(id, next_deadline(run.state()));
+            self.awaiting_workers.insert(id, next_deadline(run.state()));
         } else {
-            self.looking.remove(&id);
+            self.awaiting_workers.remove(&id);
         }
         let awaiting = run.awaiting_close();
         if awaiting.is_empty() {
@@ -96,7 +96,7 @@ impl RunActivity {
 
     /// The next time something is due. `wake` is the first wake-up among the runs that count.
     fn next_due(&self, wake: Option<Time>) -> Option<Time> {
-        wake.into_iter().chain(self.looking.values().copied().flatten()).min()
+        wake.into_iter().chain(self.awaiting_workers.values().copied().flatten()).min()
     }
 
     fn are_over(&self, now: Time) -> bool {
@@ -119,8 +119,8 @@ impl Host {
         if is_handing_out || !self.replica.is_at_rest() || !self.activity.are_over(now) {
             return SkipDecision::Stays;
         }
-        let RunActivity { closed, looking, .. } = &self.activity;
-        let is_left_out = |run: &RunId| closed.contains(run) || looking.contains_key(run);
+        let RunActivity { closed, awaiting_workers, .. } = &self.activity;
+        let is_left_out = |run: &RunId| closed.contains(run) || awaiting_workers.contains_key(run);
         let wake = self.replica.next_due(is_left_out);
         let next = match wake.map(|wake| self.activity.next_due(wake)) {
             // Work that is due now is about to run.
@@ -131,8 +131,8 @@ impl Host {
                 SkipDecision::Stays
             }
         };
-        if let SkipDecision::Goes(_) = next {
-            self.handle(shared, Input::Own(SelfMessage::Wake));
+        if let SkipDecision::Skip(_) = next {
+            self.handle(shared, Input::FromSelf(SelfMessage::Wake));
         }
         next
     }

@@ -36,7 +36,7 @@ struct Feed {
     entries: VecDeque<(u64, Bytes)>,
     bytes: usize,
     /// Time of the last request, on the boot-time clock.
-    asked: Duration,
+    requested_at: Duration,
 }
 
 impl Feeds {
@@ -55,7 +55,7 @@ impl Feeds {
 
     /// Drops the feeds of abandoned copies.
     pub(crate) fn forget_idle(&mut self, now: Duration) {
-        self.0.retain(|feed| now.saturating_sub(feed.asked) < IDLE_MAX);
+        self.0.retain(|feed| now.saturating_sub(feed.requested_at) < IDLE_MAX);
     }
 
     /// Drops all feeds, since the rows are about to be replaced without log entries.
@@ -68,7 +68,7 @@ impl Feeds {
         if self.0.len() >= FEEDS_MAX {
             return Err(Error::unavailable(format!("{FEEDS_MAX} copies are made here already")));
         }
-        self.0.push(Feed { copy, entries: VecDeque::new(), bytes: 0, asked: now });
+        self.0.push(Feed { copy, entries: VecDeque::new(), bytes: 0, requested_at: now });
         Ok(())
     }
 
@@ -86,7 +86,7 @@ impl Feeds {
             self.0.retain(|feed| feed.copy != copy);
             return Ok(Vec::new());
         }
-        feed.asked = now;
+        feed.requested_at = now;
         while feed.entries.front().is_some_and(|(index, _)| *index <= after) {
             feed.bytes -= feed.entries.pop_front().map_or(0, |(_, data)| data.len());
         }

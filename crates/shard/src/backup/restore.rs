@@ -17,7 +17,7 @@ use crate::{
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Fill {
     /// Checks that the shard is new, or partly filled with this same backup.
-    Look { backup: Uuid },
+    Check { backup: Uuid },
     Begin {
         backup: Uuid,
         /// Identifies the client that fills the shard.
@@ -83,7 +83,7 @@ impl Shard {
         let mut out = Outcome::default();
         let is_full = self.filling.as_ref().is_some_and(|filling| filling.is_full);
         let filling = match step {
-            Fill::Look { backup } => return self.may_fill(*backup).map(|()| out),
+            Fill::Check { backup } => return self.may_fill(*backup).map(|()| out),
             Fill::Begin { backup, attempt } => {
                 self.may_fill(*backup)?;
                 if is_full {
@@ -185,7 +185,7 @@ mod tests {
         let (backup, first, second) = (Uuid::from_u128(1), Uuid::from_u128(2), Uuid::from_u128(3));
         let begin = |attempt| Fill::Begin { backup, attempt };
         let write = |attempt, number, key| Fill::Rows { attempt, number, rows: rows(key) };
-        does(&mut shard, &Fill::Look { backup }).unwrap();
+        does(&mut shard, &Fill::Check { backup }).unwrap();
         assert!(!shard.is_filling());
         does(&mut shard, &begin(first)).unwrap();
         does(&mut shard, &write(first, 0, b"c1")).unwrap();
@@ -196,7 +196,7 @@ mod tests {
         does(&mut shard, &write(second, 0, b"c3")).unwrap();
         assert_eq!(shard.get(b"c3"), Ok(None), "it was there before");
         assert!(does(&mut shard, &write(second, 1, b"\0")).is_err(), "a row of the table's own");
-        let other = Fill::Look { backup: first };
+        let other = Fill::Check { backup: first };
         assert!(does(&mut shard, &other).unwrap_err().to_string().contains("with the same backup"));
         assert!(shard.refusal_while_filling().is_some());
         assert!(does(&mut shard, &Fill::End { backup }).is_err(), "more may come");

@@ -16,7 +16,7 @@ use crate::run_key::RunKey;
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum ImportStep {
     /// Changes nothing.
-    Look,
+    Describe,
     /// Adds the next events. The first ones create the run.
     Events {
         first_event_id: i64,
@@ -91,7 +91,7 @@ pub(crate) fn run_id_taken(run: RunId) -> Error {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ImportProgress {
     /// False if there is no such run.
-    pub is_here: bool,
+    pub exists: bool,
     /// None for a run that did not come from another server, and for a closed one that did.
     pub stage: Option<ImportStage>,
     /// ID of the next event; 1 without a run.
@@ -111,7 +111,7 @@ impl ImportProgress {
 
     pub(crate) fn of(state: &State) -> Self {
         Self {
-            is_here: true,
+            exists: true,
             stage: state.import.as_ref().map(|import| import.stage),
             next_event_id: state.info.next_event_id,
             last_task_id: state.info.last_task_id,

@@ -44,7 +44,7 @@ impl Run {
         let retention = shard.retention.of(self.state.info.namespace).unwrap_or_default();
         let routing = shard.routing.clone();
         let ctx = Ctx { now, limits: &limits, retention, endpoints: &endpoints, routing: &routing };
-        let mut turn = Turn::new(&mut self.state, ctx).knowing(started);
+        let mut turn = Turn::new(&mut self.state, ctx).with_first_event(started);
         let value = decide(&mut turn)?;
         let mut transition = turn.finish();
         let next = transition.next.take();
@@ -208,11 +208,11 @@ impl Run {
         if !is_visible_change {
             return;
         }
-        self.list_anew(shard, batch);
+        self.write_list_record(shard, batch);
     }
 
     /// Writes the run's list record.
-    pub(crate) fn list_anew(&mut self, shard: &mut Shard, batch: &mut Batch) {
+    pub(crate) fn write_list_record(&mut self, shard: &mut Shard, batch: &mut Batch) {
         let new = list_record::record(&self.state);
         shard.lists.record_change(self.record.as_ref(), Some(&new));
         for (key, value) in visibility::change(keys::VISIBILITY, self.record.as_ref(), Some(&new)) {

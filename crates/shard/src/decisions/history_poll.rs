@@ -62,19 +62,19 @@ impl Run {
             // is incomplete without it. A query's history stays that of one moment.
             token.to = token.to.max(end);
         }
-        let has_news = if close_only { !is_running } else { token.from < token.to };
-        if r.waits() && is_running && !has_news {
+        let has_events = if close_only { !is_running } else { token.from < token.to };
+        if r.waits() && is_running && !has_events {
             if self.waiters.len() >= WAITERS_MAX {
                 return Err(Error::unavailable("too many readers wait on this workflow"));
             }
             let deadline = (now + LONG_POLL_MAX).min(deadline - LONG_POLL_MARGIN).max(now);
-            let goes_on = r.wait_new_event;
+            let continues = r.wait_new_event;
             self.waiters.push(HistoryWaiter {
                 call: id,
                 deadline,
                 token,
                 close_only,
-                goes_on,
+                continues,
                 limit,
             });
             return Ok(None);
@@ -115,8 +115,8 @@ impl Run {
         if !has_more && token.from < token.to && token.is_running {
             events.extend(execution::transient_events(&self.state, false));
         }
-        let goes_on = has_more || (wait && token.is_running);
-        let next = if goes_on { Token { from, ..token }.to_bytes() } else { Bytes::new() };
+        let continues = has_more || (wait && token.is_running);
+        let next = if continues { Token { from, ..token }.to_bytes() } else { Bytes::new() };
         Ok(reply(events, self.bookmark(shard, &Batch::default(), next)?))
     }
 
@@ -180,9 +180,9 @@ impl Run {
                 let ids = waiter.token.from..end;
                 shard.events_with(&out.batch, self.id(), ids, waiter.limit).and_then(|events| {
                     let from = events.last().map_or(waiter.token.from, |e| e.event_id + 1);
-                    let goes_on = from < end || is_running;
+                    let continues = from < end || is_running;
                     let next = Token { from, ..waiter.token };
-                    let next = if goes_on { next.to_bytes() } else { Bytes::new() };
+                    let next = if continues { next.to_bytes() } else { Bytes::new() };
                     Ok(reply(events, self.bookmark(shard, &out.batch, next)?))
                 })
             };
@@ -198,16 +198,16 @@ impl Run {
             .partition(|w: &HistoryWaiter| w.deadline <= now);
         self.waiters = rest;
         for waiter in due {
-            let next = if waiter.goes_on { waiter.token.to_bytes() } else { Bytes::new() };
+            let next = if waiter.continues { waiter.token.to_bytes() } else { Bytes::new() };
             let answer = self.bookmark(shard, &out.batch, next).map(|next| reply(Vec::new(), next));
             out.effects.push(Effect::Reply(waiter.call, answer));
         }
     }
 }
 
-fn page_limit(asked: i32, shard: &Shard) -> usize {
+fn page_limit(requested: i32, shard: &Shard) -> usize {
     let default = shard.limits.history_page_default;
-    match usize::try_from(asked) {
+    match usize::try_from(requested) {
         Ok(n) if n > 0 => n.min(default),
         _ => default,
     }

@@ -99,7 +99,7 @@ impl Run {
 
     /// Keeps files away from a run that moves here: the other server may have ended it already.
     fn check_source(&self, call: &ImportCall) -> Result<()> {
-        let is_change_by_file = call.run.source.is_empty() && call.step != ImportStep::Look;
+        let is_change_by_file = call.run.source.is_empty() && call.step != ImportStep::Describe;
         match self.state.import.as_ref().filter(|i| is_change_by_file && !i.source.is_empty()) {
             Some(import) => Err(Error::FailedPrecondition(format!(
                 "the run comes from {}, so a file cannot change it",
@@ -125,7 +125,7 @@ impl Run {
             None => !matches!(step, ImportStep::Events { .. }),
         };
         match step {
-            ImportStep::Look => return Ok(()),
+            ImportStep::Describe => return Ok(()),
             ImportStep::Events { first_event_id, history, .. } => {
                 if *first_event_id != self.state.info.next_event_id {
                     // The caller learns which events are missing.
@@ -238,7 +238,7 @@ impl Run {
         }
         self.record_wake(shard, None, &mut out.batch);
         self.record_rows(shard, out);
-        self.list_anew(shard, &mut out.batch);
+        self.write_list_record(shard, &mut out.batch);
     }
 
     /// Checks that a call may use this run, although it stands still.

@@ -27,7 +27,7 @@ impl Run {
         cx: CallCx<'_>,
         r: api::PauseActivityRequest,
     ) -> CallResult {
-        let which = match r.activity.as_ref().ok_or_else(nobody)? {
+        let which = match r.activity.as_ref().ok_or_else(no_activity_named)? {
             pause::Activity::Id(id) => Selector::Id(id),
             pause::Activity::Type(name) => Selector::Type(name),
         };
@@ -46,7 +46,7 @@ impl Run {
         cx: CallCx<'_>,
         r: api::UnpauseActivityRequest,
     ) -> CallResult {
-        let which = match r.activity.as_ref().ok_or_else(nobody)? {
+        let which = match r.activity.as_ref().ok_or_else(no_activity_named)? {
             unpause::Activity::Id(id) => Selector::Id(id),
             unpause::Activity::Type(name) => Selector::Type(name),
             unpause::Activity::UnpauseAll(_) => Selector::All,
@@ -65,7 +65,7 @@ impl Run {
         cx: CallCx<'_>,
         r: api::ResetActivityRequest,
     ) -> CallResult {
-        let which = match r.activity.as_ref().ok_or_else(nobody)? {
+        let which = match r.activity.as_ref().ok_or_else(no_activity_named)? {
             reset::Activity::Id(id) => Selector::Id(id),
             reset::Activity::Type(name) => Selector::Type(name),
             reset::Activity::MatchAll(_) => Selector::All,
@@ -85,7 +85,7 @@ impl Run {
         cx: CallCx<'_>,
         r: api::UpdateActivityOptionsRequest,
     ) -> CallResult {
-        let which = match r.activity.as_ref().ok_or_else(nobody)? {
+        let which = match r.activity.as_ref().ok_or_else(no_activity_named)? {
             options::Activity::Id(id) => Selector::Id(id),
             options::Activity::Type(name) => Selector::Type(name),
             options::Activity::MatchAll(_) => Selector::All,
@@ -200,6 +200,6 @@ impl Run {
     }
 }
 
-fn nobody() -> Error {
+fn no_activity_named() -> Error {
     Error::invalid("Either Activity.Id or Activity.Type should be set on request.")
 }

@@ -63,7 +63,7 @@ impl Shard {
     }
 
     /// Answers a message that no run takes.
-    pub fn receive_for_nobody(&mut self, message: &Message) -> Outcome {
+    pub fn receive_without_run(&mut self, message: &Message) -> Outcome {
         let mut out = Outcome::default();
         let answer = if message.start().is_some() {
             Some(message.not_started())
@@ -88,7 +88,7 @@ impl Run {
         }
         let is_of_nexus = matches!(message.body, Body::Complete(_) | Body::CompleteAnswer { .. });
         if self.state.is_standalone() && !is_of_nexus {
-            return Ok(shard.receive_for_nobody(message));
+            return Ok(shard.receive_without_run(message));
         }
         if let Body::WatchScheduled { first_run_id } = message.body {
             return self.watch_for_schedule(shard, now, message, first_run_id);
@@ -102,7 +102,7 @@ impl Run {
         if self.state.stands_still()
             && (is_stray(&self.state) || !self.begin_for_message(shard, now, &mut out)?)
         {
-            return Ok(shard.receive_for_nobody(message));
+            return Ok(shard.receive_without_run(message));
         }
         let id = message.sender.initiated_event_id;
         if let Some(to) =
@@ -114,51 +114,51 @@ impl Run {
             shard.post(&Message { run_id: Some(to.run_id), ..message.clone() }, &mut out);
             return Ok(out);
         }
-        let mut told = |run: &mut Run, shard: &mut Shard, tell: &dyn Fn(&mut Turn<'_>)| {
+        let mut record = |run: &mut Run, shard: &mut Shard, change: &dyn Fn(&mut Turn<'_>)| {
             run.change(shard, now, &mut out, |turn| {
-                tell(turn);
+                change(turn);
                 Ok(())
             })
         };
         match &message.body {
             Body::ChildStarted { run_id, header } => {
-                told(self, shard, &|t| t.child_started(id, *run_id, header.clone()))?;
+                record(self, shard, &|t| t.child_started(id, *run_id, header.clone()))?;
                 return Ok(out);
             }
             Body::ChildNotStarted { cause } => {
-                told(self, shard, &|t| t.child_not_started(id, *cause))?;
+                record(self, shard, &|t| t.child_not_started(id, *cause))?;
                 return Ok(out);
             }
             Body::ChildClosed { first_run_id, run_id, event } => {
-                told(self, shard, &|t| {
+                record(self, shard, &|t| {
                     t.child_closed(id, *first_run_id, *run_id, event);
                 })?;
                 return Ok(out);
             }
             Body::SignalAnswer { failed } => {
-                told(self, shard, &|t| t.signal_answered(id, *failed))?;
+                record(self, shard, &|t| t.signal_answered(id, *failed))?;
                 return Ok(out);
             }
             Body::CancelAnswer { failed } => {
-                told(self, shard, &|t| t.cancel_answered(id, *failed))?;
+                record(self, shard, &|t| t.cancel_answered(id, *failed))?;
                 return Ok(out);
             }
             Body::StartChild { request, .. }
             | Body::StartVersionedChild { request, .. }
             | Body::StartChildAhead { request, .. }
             | Body::StartScheduled { request } => {
-                let is_here = self.state.info.start_request_id == request.request_id;
+                let is_same_start = self.state.info.start_request_id == request.request_id;
                 let makes_room = request.workflow_id_reuse_policy == TERMINATE_IF_RUNNING;
-                if !is_here && makes_room && self.state.is_running() {
+                if !is_same_start && makes_room && self.state.is_running() {
                     return self.make_room(shard, now, message);
                 }
                 let answer =
-                    if is_here { message.started(self.id()) } else { message.not_started() };
+                    if is_same_start { message.started(self.id()) } else { message.not_started() };
                 shard.post(&answer, &mut out);
                 return Ok(out);
             }
             Body::CompleteAnswer { callback, is_taken } => {
-                told(self, shard, &|t| t.callback_answered(*callback, *is_taken))?;
+                record(self, shard, &|t| t.callback_answered(*callback, *is_taken))?;
                 return Ok(out);
             }
             Body::Signal { .. }

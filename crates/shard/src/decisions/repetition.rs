@@ -215,7 +215,7 @@ impl Run {
             }
         }
         for waiter in self.update_waiters.iter_mut().filter(|waiter| waiter.call == id) {
-            if let UpdateCall::Multi(multi) = &mut waiter.ask {
+            if let UpdateCall::Multi(multi) = &mut waiter.update_call {
                 as_first_start(&mut multi.start, started);
             }
         }

@@ -158,14 +158,14 @@ impl Run {
         r: api::RecordActivityTaskHeartbeatRequest,
     ) -> CallResult {
         let token = TaskToken::from_bytes(&r.task_token)?;
-        let told = self.change(cx.shard, cx.now, cx.out, |t| {
+        let heartbeat = self.change(cx.shard, cx.now, cx.out, |t| {
             t.heartbeat_activity(ActivityRef::Token(&token), r.details, &r.identity)
         })?;
         Ok(Some(Reply::RecordActivityTaskHeartbeat(Box::new(
             api::RecordActivityTaskHeartbeatResponse {
-                cancel_requested: told.cancel_requested,
-                activity_paused: told.paused,
-                activity_reset: told.reset,
+                cancel_requested: heartbeat.cancel_requested,
+                activity_paused: heartbeat.paused,
+                activity_reset: heartbeat.reset,
             },
         ))))
     }
@@ -175,14 +175,14 @@ impl Run {
         cx: CallCx<'_>,
         r: api::RecordActivityTaskHeartbeatByIdRequest,
     ) -> CallResult {
-        let told = self.change(cx.shard, cx.now, cx.out, |t| {
+        let heartbeat = self.change(cx.shard, cx.now, cx.out, |t| {
             t.heartbeat_activity(ActivityRef::Id(&r.activity_id), r.details, &r.identity)
         })?;
         Ok(Some(Reply::RecordActivityTaskHeartbeatById(Box::new(
             api::RecordActivityTaskHeartbeatByIdResponse {
-                cancel_requested: told.cancel_requested,
-                activity_paused: told.paused,
-                activity_reset: told.reset,
+                cancel_requested: heartbeat.cancel_requested,
+                activity_paused: heartbeat.paused,
+                activity_reset: heartbeat.reset,
             },
         ))))
     }

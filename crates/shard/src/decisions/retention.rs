@@ -9,7 +9,7 @@ use crate::{outcome::Outcome, run::Run, shard::Shard};
 
 /// How often a closed run that skipped time looks whether its retention became shorter. Lists have
 /// its close by its own clock, so the shard's search for overdue runs would find it too late.
-const OWN_CLOCK_LOOK: Duration = Duration::from_secs(24 * 3_600);
+const OWN_CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(24 * 3_600);
 
 impl Run {
     /// When a closed run will be deleted, by the current retention.
@@ -24,7 +24,7 @@ impl Run {
         if self.state.time_skipping.skipped.is_zero() {
             return Some(expires);
         }
-        Some(expires.min(woken.or(self.state.retained_since())? + OWN_CLOCK_LOOK))
+        Some(expires.min(woken.or(self.state.retained_since())? + OWN_CLOCK_CHECK_INTERVAL))
     }
 
     /// True if a closed run would wake after the end of its retention, or never.

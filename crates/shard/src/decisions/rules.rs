@@ -62,9 +62,9 @@ impl Run {
             Some(Rule::Id(id)) => {
                 let rule = shard.rules.named(self.state.info.namespace, now, &id);
                 // The gateway has found the rule, so this node is only late.
-                let unheard =
+                let unknown_rule =
                     || Error::unavailable("this node has yet to hear of the workflow rule");
-                let rule = rule.ok_or_else(unheard)?;
+                let rule = rule.ok_or_else(unknown_rule)?;
                 let by = (rule.created_by_identity.clone(), rule.description.clone());
                 (rule, Pause::by_rule(now, &id, by.0, by.1))
             }

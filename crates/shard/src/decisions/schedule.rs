@@ -224,7 +224,7 @@ impl Run {
         }
         self.record_wake(shard, None, &mut out.batch);
         self.record_rows(shard, out);
-        self.list_anew(shard, &mut out.batch);
+        self.write_list_record(shard, &mut out.batch);
         self.answer_describers(now, out);
         Ok(())
     }
@@ -266,7 +266,7 @@ impl Run {
         });
         match taken {
             Ok(()) => out,
-            Err(_) => shard.receive_for_nobody(message),
+            Err(_) => shard.receive_without_run(message),
         }
     }
 

@@ -56,7 +56,7 @@ impl Run {
         let mut out = Outcome::default();
         let stands_still = self.state.schedule.as_deref().is_some_and(Schedule::stands_still);
         let done = match step {
-            ScheduleStep::Look => Ok(()),
+            ScheduleStep::Describe => Ok(()),
             ScheduleStep::Put(_) if !stands_still => Err(Error::AlreadyExists(format!(
                 "the schedule ID {:?} is in use",
                 schedule::id_of(&self.state.info)
@@ -89,7 +89,7 @@ impl Run {
         first_run_id: RunId,
     ) -> Result<Outcome> {
         if self.state.info.first_run_id != first_run_id || self.state.stands_still() {
-            return Ok(shard.receive_for_nobody(message));
+            return Ok(shard.receive_without_run(message));
         }
         let mut out = Outcome::default();
         if self.state.is_running() {

@@ -14,7 +14,7 @@ use crate::{
 // SDKs recognize the first error by its text.
 const OTHER: &str =
     "the requested fast_forward_id does not match the execution's current fast-forward";
-const BEGUN_ANEW: &str = "the fast-forward was reset";
+const WAS_RESET: &str = "the fast-forward was reset";
 const ENDED: &str = "the execution ended before the fast-forward completed";
 const DISABLED: &str = "time skipping was disabled before the fast-forward completed";
 
@@ -39,7 +39,7 @@ impl Run {
             skipping.fast_forward().filter(|known| known.fast_forward_id == r.fast_forward_id);
         let failed = match current {
             None => OTHER,
-            Some(_) if target != skipping.target => BEGUN_ANEW,
+            Some(_) if target != skipping.target => WAS_RESET,
             Some(known) if known.has_completed => {
                 return Some(self.fast_forward_reply(Result::FastForwardCompleted, ""));
             }
@@ -66,8 +66,12 @@ impl Run {
     }
 
     /// Repeats the call on the run that continued this one and its fast-forward.
-    pub(crate) fn request_for_next_run(&self, asks: &Call, deadline: Time) -> Option<Request> {
-        let Call::PollWorkflowExecutionTimeSkipping(r) = asks else { return None };
+    pub(crate) fn request_for_next_run(
+        &self,
+        watched_call: &Call,
+        deadline: Time,
+    ) -> Option<Request> {
+        let Call::PollWorkflowExecutionTimeSkipping(r) = watched_call else { return None };
         let info = &self.state.info;
         let is_pending = self.state.time_skipping.pending_target().is_some();
         let has_next = !self.state.is_running() && !info.new_run_id.is_empty();

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use everspan_execution::{
     Transition,
-    update::{UpdateNews, UpdateStatus},
+    update::{UpdateEvent, UpdateStatus},
 };
 use everspan_proto::{
     common::{Link, WorkflowExecution},
@@ -25,7 +25,7 @@ use crate::{
     outcome::{Effect, Outcome},
     run::{
         Run,
-        waiters::{UPDATES_KEPT, UpdateCall, UpdateWaiter},
+        waiters::{UPDATE_TTL, UpdateCall, UpdateWaiter},
     },
     shard::Shard,
 };
@@ -49,9 +49,9 @@ impl Run {
         self.admit_and_wait(cx, UpdateCall::Update(Box::new(r)))
     }
 
-    pub(crate) fn admit_and_wait(&mut self, cx: CallCx<'_>, ask: UpdateCall) -> CallResult {
+    pub(crate) fn admit_and_wait(&mut self, cx: CallCx<'_>, update_call: UpdateCall) -> CallResult {
         let CallCx { shard, now, id, deadline, out } = cx;
-        let update = match &ask {
+        let update = match &update_call {
             UpdateCall::Update(r) => Some(&**r),
             UpdateCall::Multi(m) => m.update(),
             UpdateCall::Poll => None,
@@ -65,9 +65,10 @@ impl Run {
         }
         let update_id = request.meta.unwrap_or_default().update_id;
         let until = now + WAIT_MAX;
-        let mut waiter = UpdateWaiter { call: id, until, update_id, stage: wanted, ask, deadline };
+        let mut waiter =
+            UpdateWaiter { call: id, until, update_id, stage: wanted, update_call, deadline };
         let Some(earlier) = earlier else { return self.wait_for_update(shard, waiter, out) };
-        if let UpdateCall::Multi(multi) = &mut waiter.ask {
+        if let UpdateCall::Multi(multi) = &mut waiter.update_call {
             multi.start.run_id = earlier.id().to_string();
         }
         // That run is closed, so the update has its outcome.
@@ -88,7 +89,7 @@ impl Run {
             until: now + WAIT_MAX,
             update_id,
             stage: stage(r.wait_policy.as_ref()),
-            ask: UpdateCall::Poll,
+            update_call: UpdateCall::Poll,
             deadline,
         };
         self.wait_for_update(shard, waiter, out)
@@ -151,7 +152,7 @@ impl Run {
         waiter: &UpdateWaiter,
         reached: Result<UpdateProgress>,
     ) -> Result<Reply> {
-        match &waiter.ask {
+        match &waiter.update_call {
             UpdateCall::Update(_) => {
                 let response = self.update_response(&waiter.update_id, reached?);
                 Ok(Reply::UpdateWorkflowExecution(Box::new(response)))
@@ -203,16 +204,16 @@ impl Run {
             return;
         }
         for waiter in std::mem::take(&mut self.update_waiters) {
-            let news = t.updates.iter().rev().find(|u| u.update_id == waiter.update_id);
-            let reached = match news.map(|u| &u.what) {
+            let change = t.updates.iter().rev().find(|u| u.update_id == waiter.update_id);
+            let reached = match change.map(|u| &u.what) {
                 None => {
                     self.update_waiters.push(waiter);
                     continue;
                 }
-                Some(UpdateNews::Recorded) => self.update_reached(shard, out, &waiter.update_id),
-                Some(UpdateNews::Rejected(f)) => Ok((Stage::Completed, Some(failed(f.clone())))),
-                Some(UpdateNews::Aborted(error)) => Err(error.clone()),
-                Some(UpdateNews::Continued) => {
+                Some(UpdateEvent::Recorded) => self.update_reached(shard, out, &waiter.update_id),
+                Some(UpdateEvent::Rejected(f)) => Ok((Stage::Completed, Some(failed(f.clone())))),
+                Some(UpdateEvent::Aborted(error)) => Err(error.clone()),
+                Some(UpdateEvent::Continued) => {
                     // The reply says that the workflow is closing.
                     self.update_reached(shard, out, &waiter.update_id)
                 }
@@ -221,7 +222,7 @@ impl Run {
                 self.update_waiters.push(waiter);
                 continue;
             }
-            let is_aborted = matches!(news.map(|u| &u.what), Some(UpdateNews::Aborted(_)));
+            let is_aborted = matches!(change.map(|u| &u.what), Some(UpdateEvent::Aborted(_)));
             let again = if t.closed && is_aborted { self.again(&waiter) } else { None };
             let effect = match again {
                 Some(request) => Effect::Route(waiter.call, Box::new(request)),
@@ -234,7 +235,7 @@ impl Run {
     /// The same call again, if it can start a new run for its update, as in the Temporal server. If
     /// the run continues in another one, the caller must find that itself.
     fn again(&self, waiter: &UpdateWaiter) -> Option<Request> {
-        let UpdateCall::Multi(multi) = &waiter.ask else { return None };
+        let UpdateCall::Multi(multi) = &waiter.update_call else { return None };
         let info = &self.state.info;
         (!multi.start.started).then(|| Request {
             namespace: info.namespace,
@@ -264,7 +265,7 @@ impl Run {
             let wanted: Vec<String> =
                 self.update_waiters.iter().map(|w| w.update_id.clone()).collect();
             let forgotten = self.change(shard, now, out, |t| {
-                t.forget_updates(t.state().clock(now) - UPDATES_KEPT, |id| {
+                t.forget_updates(t.state().clock(now) - UPDATE_TTL, |id| {
                     wanted.iter().any(|w| w == id)
                 });
                 Ok(())

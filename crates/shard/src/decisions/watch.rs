@@ -22,21 +22,21 @@ const WATCHERS_MAX: usize = 1_000;
 
 impl Run {
     /// Answers a client at once if possible. Otherwise the client waits.
-    pub(crate) fn watch(&mut self, cx: CallCx<'_>, asks: Call) -> CallResult {
+    pub(crate) fn watch(&mut self, cx: CallCx<'_>, watched_call: Call) -> CallResult {
         let CallCx { shard, now, id: call, deadline: caller_deadline, out } = cx;
-        if let Some(request) = self.request_for_next_run(&asks, caller_deadline) {
+        if let Some(request) = self.request_for_next_run(&watched_call, caller_deadline) {
             out.effects.push(Effect::Route(call, Box::new(request)));
             return Ok(None);
         }
         let target = self.state.time_skipping.target;
-        if let Some(reply) = self.view(shard, &Batch::default(), now, (&asks, target))? {
+        if let Some(reply) = self.view(shard, &Batch::default(), now, (&watched_call, target))? {
             return Ok(Some(reply));
         }
         if self.watchers.len() >= WATCHERS_MAX {
             return Err(Error::unavailable("too many clients wait on this execution"));
         }
         let deadline = (now + LONG_POLL_MAX).min(caller_deadline - LONG_POLL_MARGIN).max(now);
-        self.watchers.push(Watcher { call, deadline, caller_deadline, asks, target });
+        self.watchers.push(Watcher { call, deadline, caller_deadline, watched_call, target });
         Ok(None)
     }
 
@@ -47,16 +47,16 @@ impl Run {
         shard: &Shard,
         batch: &Batch,
         now: Time,
-        (asks, target): (&Call, Option<Time>),
+        (watched_call, target): (&Call, Option<Time>),
     ) -> Result<Option<Reply>> {
-        match asks {
+        match watched_call {
             Call::DescribeActivityExecution(r)
-                if self.has_news(shard, batch, &r.long_poll_token)? =>
+                if self.has_changed(shard, batch, &r.long_poll_token)? =>
             {
                 self.description_of_activity(shard, batch, now, r).map(Some)
             }
             Call::DescribeNexusOperationExecution(r)
-                if self.has_news(shard, batch, &r.long_poll_token)? =>
+                if self.has_changed(shard, batch, &r.long_poll_token)? =>
             {
                 self.description_of_operation(shard, batch, now, r).map(Some)
             }
@@ -69,7 +69,7 @@ impl Run {
 
     /// True if the execution is other than the client has seen. After a restore, it may be older. Always true
     /// without a token.
-    fn has_news(&self, shard: &Shard, batch: &Batch, token: &[u8]) -> Result<bool> {
+    fn has_changed(&self, shard: &Shard, batch: &Batch, token: &[u8]) -> Result<bool> {
         if token.is_empty() {
             return Ok(true);
         }
@@ -87,27 +87,28 @@ impl Run {
     /// Answers clients whose event happened or whose wait is over. The latter ask again.
     pub(crate) fn answer_watchers(&mut self, shard: &Shard, now: Time, out: &mut Outcome) {
         for watcher in std::mem::take(&mut self.watchers) {
-            if let Some(request) = self.request_for_next_run(&watcher.asks, watcher.caller_deadline)
+            if let Some(request) =
+                self.request_for_next_run(&watcher.watched_call, watcher.caller_deadline)
             {
                 out.effects.push(Effect::Route(watcher.call, Box::new(request)));
                 continue;
             }
-            let asked = (&watcher.asks, watcher.target);
-            let answer = match self.view(shard, &out.batch, now, asked).transpose() {
+            let watched = (&watcher.watched_call, watcher.target);
+            let answer = match self.view(shard, &out.batch, now, watched).transpose() {
                 Some(answer) => answer,
                 None if watcher.deadline > now => {
                     self.watchers.push(watcher);
                     continue;
                 }
-                None => self.nothing_yet(&watcher.asks),
+                None => self.nothing_yet(&watcher.watched_call),
             };
             out.effects.push(Effect::Reply(watcher.call, answer));
         }
     }
 
     /// The reply to a client whose wait timed out.
-    fn nothing_yet(&self, asks: &Call) -> Result<Reply> {
-        Ok(match asks {
+    fn nothing_yet(&self, watched_call: &Call) -> Result<Reply> {
+        Ok(match watched_call {
             Call::DescribeActivityExecution(_) => Reply::DescribeActivityExecution(Box::default()),
             Call::PollActivityExecution(_) => Reply::PollActivityExecution(Box::default()),
             Call::DescribeNexusOperationExecution(_) => {

@@ -14,13 +14,13 @@ use crate::{
         client::Shards,
         wire::{ShardQuestion, answer_bytes},
     },
-    replica::message::{Ask, Input},
+    replica::message::{Input, ShardRequest},
     shard::{queue_sums::BacklogSurvey, stuck::StuckSurvey},
 };
 
 impl Shards {
     /// The task that a poll through another node's broker took from a shard led here.
-    pub(crate) fn taken_here(&self, poll: &str) -> Option<(Duration, Offer)> {
+    pub(crate) fn locally_started_task(&self, poll: &str) -> Option<(Duration, Offer)> {
         self.taken_tasks().lock().get(now(), poll)
     }
 
@@ -36,12 +36,12 @@ impl Shards {
                 self.start_for(offer, Poller { sdk, ..poller }).await
             }
             ShardQuestion::Taken { poll } => {
-                wire::to_bytes(&Ok::<_, Error>(self.taken_here(&poll)))
+                wire::to_bytes(&Ok::<_, Error>(self.locally_started_task(&poll)))
             }
             ShardQuestion::Standings => {
-                wire::to_bytes(&Ok::<_, Error>(self.standings_here().await))
+                wire::to_bytes(&Ok::<_, Error>(self.local_statuses().await))
             }
-            ShardQuestion::Loads => wire::to_bytes(&Ok::<_, Error>(self.loads_here())),
+            ShardQuestion::Loads => wire::to_bytes(&Ok::<_, Error>(self.local_loads())),
             ShardQuestion::Usage { place } => {
                 wire::to_bytes(&Ok::<_, Error>(self.tally().since(place)))
             }
@@ -50,17 +50,22 @@ impl Shards {
             }
             ShardQuestion::StickyUnavailable { offer } => {
                 if let Some(addr) = self.addr(offer.shard) {
-                    addr.do_send(Input::Ask(Ask::StickyUnavailable(offer), Caller::Detached));
+                    addr.do_send(Input::Request(
+                        ShardRequest::StickyUnavailable(offer),
+                        Caller::Detached,
+                    ));
                 }
                 wire::to_bytes(&Ok::<_, Error>(()))
             }
             ShardQuestion::Stuck { shard, namespace } => {
-                let survey = self.here::<StuckSurvey>(shard, Ask::Stuck(namespace)).await;
+                let survey =
+                    self.request_local::<StuckSurvey>(shard, ShardRequest::Stuck(namespace)).await;
                 wire::to_bytes(&survey.map(|survey| survey.report))
             }
             ShardQuestion::Backlogs { shard, namespace } => {
-                let survey =
-                    self.here::<BacklogSurvey>(shard, Ask::Backlogs(Some(namespace))).await;
+                let survey = self
+                    .request_local::<BacklogSurvey>(shard, ShardRequest::Backlogs(Some(namespace)))
+                    .await;
                 wire::to_bytes(&survey.map(|survey| survey.queues))
             }
             question => {
@@ -79,7 +84,7 @@ impl Shards {
         // Recorded before the commit, since the asking node may fail at any moment.
         self.taken_tasks().lock().add(now(), poll.clone(), offer.clone());
         let started: Result<std::result::Result<StartedTask, StartError>> =
-            self.here(shard, Ask::Start { offer, poller }).await;
+            self.request_local(shard, ShardRequest::Start { offer, poller }).await;
         if matches!(started, Ok(Err(StartError::Stale | StartError::Elsewhere(_)))) {
             self.taken_tasks().lock().forget(&poll);
         }

@@ -11,7 +11,7 @@ use uuid::Uuid;
 use crate::{
     backup::{change_feed::Changes, restore::Fill},
     node::{client::Shards, questions::ANSWER_MAX, wire::ShardQuestion},
-    replica::message::Ask,
+    replica::message::ShardRequest,
 };
 
 /// Timeout for one step of filling a shard. It may have to write earlier rows first.
@@ -31,7 +31,7 @@ impl Shards {
         after: Option<u64>,
     ) -> Result<Changes> {
         if node == self.routes().peers().me() {
-            return self.here(shard, Ask::Changes { copy, after }).await;
+            return self.request_local(shard, ShardRequest::Changes { copy, after }).await;
         }
         let question = ShardQuestion::Changes { shard, copy, after };
         self.routes().request(node, shard, &question, ANSWER_MAX).await
@@ -43,7 +43,7 @@ impl Shards {
     /// If the replica cannot be reached, or its rows cannot be read.
     pub async fn page(&self, node: u64, shard: ShardId, index: u64, from: Bytes) -> Result<Page> {
         if node == self.routes().peers().me() {
-            return self.here(shard, Ask::Rows { index, from }).await;
+            return self.request_local(shard, ShardRequest::Rows { index, from }).await;
         }
         let question = ShardQuestion::Rows { shard, index, from };
         self.routes().request(node, shard, &question, ANSWER_MAX).await
@@ -57,7 +57,7 @@ impl Shards {
         self.request_from_leader(
             shard,
             ANSWER_MAX,
-            &Ask::Cut { number },
+            &ShardRequest::Cut { number },
             &ShardQuestion::Cut { shard, number },
         )
         .await
@@ -70,9 +70,9 @@ impl Shards {
     pub async fn fill(&self, shard: ShardId, step: Fill) -> Result<()> {
         let until = Instant::now() + FILL_MAX;
         loop {
-            let here = Ask::Fill(step.clone());
+            let local = ShardRequest::Fill(step.clone());
             let question = ShardQuestion::Fill { shard, step: step.clone() };
-            match self.request_from_leader(shard, FILL_MAX, &here, &question).await {
+            match self.request_from_leader(shard, FILL_MAX, &local, &question).await {
                 // The shard must write earlier rows first, or is about to start.
                 Err(Error::ResourceExhausted { .. } | Error::Unavailable(_))
                     if Instant::now() < until =>
@@ -88,17 +88,17 @@ impl Shards {
         &self,
         shard: ShardId,
         wait: Duration,
-        here: &Ask,
+        local: &ShardRequest,
         question: &ShardQuestion,
     ) -> Result<()> {
         let routes = self.routes();
         let me = routes.peers().me();
-        let ask = |node| async move {
+        let send = |node| async move {
             if node == me {
-                return self.here(shard, here.clone()).await;
+                return self.request_local(shard, local.clone()).await;
             }
             routes.request(node, shard, question, wait).await
         };
-        routes.find(shard, Instant::now() + wait, true, ask).await
+        routes.find(shard, Instant::now() + wait, true, send).await
     }
 }

@@ -27,7 +27,7 @@ const STEP_MIN: Duration = Duration::from_millis(3);
 /// Length of a rest, as a multiple of the step before it.
 const REST_FACTOR: u32 = 2;
 /// Longest time in which a checkpoint may rest. Urgent checkpoints and the node's stop wait behind it.
-const PATIENCE_MAX: Duration = Duration::from_secs(1);
+const PACING_MAX: Duration = Duration::from_secs(1);
 
 /// A callback with the result of a checkpoint and its duration.
 pub(crate) type OnWritten = Box<dyn FnOnce(std::result::Result<(), String>, Duration) + Send>;
@@ -38,14 +38,14 @@ pub(crate) struct Checkpoints {
     jobs: mpsc::Sender<QueuedCheckpoint>,
     fail: watch::Receiver<bool>,
     /// Time after which a checkpoint rests no more, and the size in bytes from which it never does.
-    patience: (Duration, usize),
+    pacing: (Duration, usize),
 }
 
 struct QueuedCheckpoint {
     checkpoint: Checkpoint,
     written: OnWritten,
     /// Until when it may rest.
-    patient_until: Instant,
+    paced_until: Instant,
 }
 
 impl Checkpoints {
@@ -56,20 +56,19 @@ impl Checkpoints {
     /// If the thread cannot be started.
     pub(crate) fn start(store: Arc<dyn Store>, every: Duration, bytes: usize) -> Result<Self> {
         let (jobs, inbox) = mpsc::channel();
-        let (tell_failure, fail) = watch::channel(false);
+        let (report_failure, fail) = watch::channel(false);
         std::thread::Builder::new()
             .name("checkpoint".into())
-            .spawn(move || run(&*store, &inbox, &tell_failure))
+            .spawn(move || run(&*store, &inbox, &report_failure))
             .map_err(|e| Error::internal(format!("cannot start the checkpoint thread: {e}")))?;
-        Ok(Self { jobs, fail, patience: (patience(every), bytes) })
+        Ok(Self { jobs, fail, pacing: (pacing(every), bytes) })
     }
 
     /// Queues a checkpoint.
     pub(crate) fn write(&self, checkpoint: Checkpoint, written: OnWritten) {
-        let (time, bytes) = self.patience;
-        let patience = if checkpoint.bytes() < bytes { time } else { Duration::ZERO };
-        let job =
-            QueuedCheckpoint { checkpoint, written, patient_until: Instant::now() + patience };
+        let (time, bytes) = self.pacing;
+        let pacing = if checkpoint.bytes() < bytes { time } else { Duration::ZERO };
+        let job = QueuedCheckpoint { checkpoint, written, paced_until: Instant::now() + pacing };
         if let Err(mpsc::SendError(job)) = self.jobs.send(job) {
             (job.written)(Err("the checkpoint thread has stopped".into()), Duration::ZERO);
         }
@@ -84,12 +83,11 @@ impl Checkpoints {
 fn run(
     store: &dyn Store,
     inbox: &mpsc::Receiver<QueuedCheckpoint>,
-    tell_failure: &watch::Sender<bool>,
+    report_failure: &watch::Sender<bool>,
 ) {
     let mut wait = TIDY_EVERY;
     loop {
-        let QueuedCheckpoint { checkpoint, written, patient_until } = match inbox.recv_timeout(wait)
-        {
+        let QueuedCheckpoint { checkpoint, written, paced_until } = match inbox.recv_timeout(wait) {
             Ok(job) => job,
             Err(RecvTimeoutError::Timeout) => {
                 wait = tidy(store);
@@ -97,7 +95,7 @@ fn run(
             }
             Err(RecvTimeoutError::Disconnected) => return,
         };
-        let mut steps = StepClock::new(Instant::now(), patient_until);
+        let mut steps = StepClock::new(Instant::now(), paced_until);
         let rows = if steps.has_time(Instant::now()) { STEP_ROWS } else { usize::MAX };
         let outcome = checkpoint.write_with(store, rows.min(store.rows_per_write()), || {
             if steps.is_rest_due(Instant::now()) {
@@ -107,7 +105,7 @@ fn run(
             Ok(())
         });
         let is_failing = outcome.is_err();
-        tell_failure.send_if_modified(|was| std::mem::replace(was, is_failing) != is_failing);
+        report_failure.send_if_modified(|was| std::mem::replace(was, is_failing) != is_failing);
         written(outcome.map_err(|e| e.to_string()), steps.worked(Instant::now()));
         wait = wait.min(tidy(store));
         if steps.is_rest_due(Instant::now()) {
@@ -117,13 +115,13 @@ fn run(
 }
 
 /// For how long a checkpoint may rest, if one is due `every` so often.
-fn patience(every: Duration) -> Duration {
-    (every / 2).min(PATIENCE_MAX)
+fn pacing(every: Duration) -> Duration {
+    (every / 2).min(PACING_MAX)
 }
 
 /// Decides when a checkpoint rests, and for how long.
 struct StepClock {
-    patient_until: Instant,
+    paced_until: Instant,
     /// Start of the current step.
     began: Instant,
     /// Length of the steps before it.
@@ -131,12 +129,12 @@ struct StepClock {
 }
 
 impl StepClock {
-    fn new(now: Instant, patient_until: Instant) -> Self {
-        Self { patient_until, began: now, earlier: Duration::ZERO }
+    fn new(now: Instant, paced_until: Instant) -> Self {
+        Self { paced_until, began: now, earlier: Duration::ZERO }
     }
 
     fn has_time(&self, now: Instant) -> bool {
-        now < self.patient_until
+        now < self.paced_until
     }
 
     fn is_rest_due(&self, now: Instant) -> bool {
@@ -146,7 +144,7 @@ impl StepClock {
     /// Ends a step. Returns the length of its rest.
     fn rest(&mut self, now: Instant) -> Duration {
         let step = now - self.began;
-        let rest = (step * REST_FACTOR).min(self.patient_until - now);
+        let rest = (step * REST_FACTOR).min(self.paced_until - now);
         (self.began, self.earlier) = (now + rest, self.earlier + step);
         rest
     }
@@ -176,7 +174,7 @@ mod tests {
     #[test]
     fn a_disk_that_hung_earns_no_long_rest() {
         let (start, seconds) = (Instant::now(), Duration::from_secs);
-        let steps = StepClock::new(start, start + patience(seconds(3_600)));
+        let steps = StepClock::new(start, start + pacing(seconds(3_600)));
         assert!(!steps.is_rest_due(start + seconds(60)));
     }
 

@@ -22,11 +22,11 @@ use crate::{
         checkpoints::Checkpoints,
         lists::SearchTurns,
         members::LeavingReplicas,
-        opening::Machinery,
+        opening::ReplicaServices,
         started_tasks::StartedTasks,
         wire::{SentCall, ShardQuestion},
     },
-    replica::message::{Answer, Ask, FromAnswer, Input},
+    replica::message::{Answer, FromAnswer, Input, ShardRequest},
     routes::{Routes, slot_search::SlotSearch},
     slots::ShardMap,
     usage::load::LoadMeter,
@@ -47,7 +47,7 @@ struct ShardsInner {
     routes: Routes,
     /// Replicas on this node, by shard.
     addrs: RwLock<BTreeMap<ShardId, Addr<ShardActor>>>,
-    machinery: Machinery,
+    services: ReplicaServices,
     checkpoints: Checkpoints,
     leaving: LeavingReplicas,
     /// Planned moves of slots between shards.
@@ -88,10 +88,10 @@ fn remote_span(node: u64) -> Span {
 /// Sends a request to a replica on this node.
 pub(crate) fn send_request(
     addr: &Addr<ShardActor>,
-    what: Ask,
+    what: ShardRequest,
 ) -> oneshot::Receiver<Result<Answer>> {
     let (reply, answer) = oneshot::channel();
-    addr.do_send(Input::Ask(what, Caller::Channel(reply).traced()));
+    addr.do_send(Input::Request(what, Caller::Channel(reply).traced()));
     answer
 }
 
@@ -108,14 +108,14 @@ impl Shards {
     pub(crate) fn new(
         count: u32,
         routes: Routes,
-        machinery: Machinery,
+        services: ReplicaServices,
         checkpoints: Checkpoints,
     ) -> Self {
         let inner = ShardsInner {
             map: ShardMap::founded(count),
             routes,
             addrs: RwLock::default(),
-            machinery,
+            services,
             checkpoints,
             leaving: LeavingReplicas::default(),
             moves: RwLock::default(),
@@ -127,8 +127,8 @@ impl Shards {
         Self { inner: Arc::new(inner) }
     }
 
-    pub(crate) fn machinery(&self) -> &Machinery {
-        &self.inner.machinery
+    pub(crate) fn services(&self) -> &ReplicaServices {
+        &self.inner.services
     }
 
     pub(crate) fn checkpoints(&self) -> &Checkpoints {
@@ -175,7 +175,7 @@ impl Shards {
     }
 
     pub(crate) fn log(&self) -> &Handle {
-        &self.inner.machinery.log
+        &self.inner.services.log
     }
 
     /// True while rows cannot be written on this node. They may be unreadable, too.
@@ -184,7 +184,7 @@ impl Shards {
     }
 
     pub(crate) fn store(&self) -> Arc<dyn Store> {
-        self.inner.machinery.store.clone()
+        self.inner.services.store.clone()
     }
 
     pub(crate) fn sent_members(&self) -> &Mutex<BTreeMap<ShardId, Vec<u64>>> {
@@ -214,11 +214,15 @@ impl Shards {
     }
 
     /// Sends a request to this node's replica of a shard.
-    pub(crate) async fn here<T: FromAnswer>(&self, shard: ShardId, what: Ask) -> Result<T> {
+    pub(crate) async fn request_local<T: FromAnswer>(
+        &self,
+        shard: ShardId,
+        what: ShardRequest,
+    ) -> Result<T> {
         self.answer_of(shard, what).await.and_then(T::from_answer)
     }
 
-    pub(crate) async fn answer_of(&self, shard: ShardId, what: Ask) -> Result<Answer> {
+    pub(crate) async fn answer_of(&self, shard: ShardId, what: ShardRequest) -> Result<Answer> {
         let addr = self.addr(shard).ok_or_else(|| self.inner.routes.elsewhere(shard))?;
         send_request(&addr, what).await.map_err(|_| no_replica(shard))?
     }
@@ -281,7 +285,10 @@ impl Shards {
             return (Err(self.inner.routes.elsewhere(shard)), None);
         };
         let (reply, outcome) = oneshot::channel();
-        addr.do_send(Input::Ask(Ask::Call(request), Caller::Moved(reply, None).traced()));
+        addr.do_send(Input::Request(
+            ShardRequest::Call(request),
+            Caller::Moved(reply, None).traced(),
+        ));
         match tokio::time::timeout_at(until, outcome).await {
             Ok(Ok((answer, request))) => {
                 (answer.and_then(Reply::from_answer), request.map(|request| *request))
@@ -303,7 +310,10 @@ impl Shards {
         let me = routes.peers().me();
         let send = |node, attempt| async move {
             if node == me {
-                let answer = self.here(shard, Ask::Call(Request { attempt, ..request.clone() }));
+                let answer = self.request_local(
+                    shard,
+                    ShardRequest::Call(Request { attempt, ..request.clone() }),
+                );
                 let answer = tokio::time::timeout_at(until, answer).await;
                 return answer.unwrap_or_else(|_| Err(late()));
             }
@@ -314,17 +324,17 @@ impl Shards {
                 None => ShardQuestion::Call(call),
             };
             let wait = request.deadline.since(now);
-            let asked = routes.request(node, shard, &question, wait);
-            let body: Bytes = asked.instrument(remote_span(node)).await?;
+            let reply = routes.request(node, shard, &question, wait);
+            let body: Bytes = reply.instrument(remote_span(node)).await?;
             Reply::from_bytes(request.call.name(), body)
         };
-        let ask = |node| async move {
+        let send_to = |node| async move {
             let attempt = *next_attempt.lock();
             let answer = send(node, attempt).await;
             *next_attempt.lock() = attempt.map(|attempt| attempt.after(request, &answer));
             answer
         };
-        routes.find(shard, until, request.is_repeatable(), ask).await
+        routes.find(shard, until, request.is_repeatable(), send_to).await
     }
 
     /// Offers tasks again as nodes and their brokers come and go. Never returns.
@@ -346,7 +356,7 @@ impl Shards {
         for (id, addr) in self.addrs() {
             // The shard's leader does the same on its own node, since it may learn of the change
             // later.
-            self.inner.machinery.brokers.rerouted(queues, id);
+            self.inner.services.brokers.rerouted(queues, id);
             addr.do_send(Input::NodesChanged);
         }
     }

@@ -14,7 +14,7 @@ use crate::{
 };
 
 /// How often the clocks are compared.
-const LOOK: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Smaller differences are normal corrections of the clock.
 const JUMP_MIN: Duration = Duration::from_millis(500);
 
@@ -42,11 +42,11 @@ impl Shards {
     pub async fn follow_clock(self) {
         let mut last = Clocks::read();
         loop {
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(CHECK_INTERVAL).await;
             let now = Clocks::read();
             if now.have_jumped_since(last) {
                 for (_, shard) in self.addrs() {
-                    shard.do_send(Input::Own(SelfMessage::Wake));
+                    shard.do_send(Input::FromSelf(SelfMessage::Wake));
                 }
             }
             last = now;

@@ -7,13 +7,13 @@ use everspan_types::{Error, Result, ShardId};
 
 use crate::{
     node::{client::Shards, wire::ShardQuestion},
-    replica::{message::Ask, verify::RowSum},
+    replica::{message::ShardRequest, verify::RowSum},
 };
 
 /// Timeout for committing a mark, and again for applying it on other nodes.
 const MARK_MAX: Duration = Duration::from_secs(5);
 /// How often to ask a replica that has not applied the mark yet.
-const LOOK: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 impl Shards {
     /// Checksums some rows, beginning at `from`, on all replicas of a shard. Returns the most common
@@ -28,11 +28,11 @@ impl Shards {
     ) -> Result<(RowSum, BTreeMap<u64, RowSum>)> {
         let routes = self.routes();
         let me = routes.peers().me();
-        let ask = |node| {
+        let send = |node| {
             let from = from.clone();
             async move {
                 if node == me {
-                    let made = self.here(shard, Ask::Mark { from });
+                    let made = self.request_local(shard, ShardRequest::Mark { from });
                     let late = |_| Err(Error::unavailable("the mark is not committed"));
                     return tokio::time::timeout(MARK_MAX, made).await.unwrap_or_else(late);
                 }
@@ -40,13 +40,13 @@ impl Shards {
             }
         };
         let until = tokio::time::Instant::now() + MARK_MAX * 2;
-        let sum: RowSum = routes.find(shard, until, true, ask).await?;
+        let sum: RowSum = routes.find(shard, until, true, send).await?;
         let others = routes.replicas(shard).into_iter().map(|node| async move {
             let until = std::time::Instant::now() + MARK_MAX;
             loop {
                 let index = sum.index;
                 let found: Result<RowSum> = if node == me {
-                    self.here(shard, Ask::Sum { index }).await
+                    self.request_local(shard, ShardRequest::Sum { index }).await
                 } else {
                     routes
                         .request(node, shard, &ShardQuestion::Sum { shard, index }, MARK_MAX)
@@ -56,7 +56,7 @@ impl Shards {
                     Ok(found) => return Some((node, found)),
                     // The replica applies the mark a little later, or was not running.
                     Err(_) if std::time::Instant::now() >= until => return None,
-                    Err(_) => tokio::time::sleep(LOOK).await,
+                    Err(_) => tokio::time::sleep(POLL_INTERVAL).await,
                 }
             }
         });

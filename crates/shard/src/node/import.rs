@@ -11,7 +11,7 @@ use serde::de::DeserializeOwned;
 use crate::{
     call::import::{ImportCall, ImportProgress, ImportStep, ScheduleImportCall, run_id_taken},
     node::{client::Shards, wire::ShardQuestion},
-    replica::message::{Ask, FromAnswer},
+    replica::message::{FromAnswer, ShardRequest},
     routes::slot_search::SlotSearch,
 };
 
@@ -47,19 +47,24 @@ impl Shards {
         if self.routes().peers().protocol() < wire::UNIQUE_RUN_IDS {
             return Ok(());
         }
-        let ask = |shard| {
+        let send = |shard| {
             let question = move || ShardQuestion::IsRunIdTaken { shard, run: run.clone() };
-            self.read(shard, STEP_MAX, Ask::IsRunIdTaken(run.clone()), question)
+            self.read(shard, STEP_MAX, ShardRequest::IsRunIdTaken(run.clone()), question)
         };
-        let (_, taken): (_, Vec<bool>) = self.request_from_all_slots(ask).await?;
+        let (_, taken): (_, Vec<bool>) = self.request_from_all_slots(send).await?;
         if taken.contains(&true) { Err(run_id_taken(run.run_id)) } else { Ok(()) }
     }
 
     async fn import_step(&self, call: ImportCall) -> Result<ImportProgress> {
         let question = |shard| ShardQuestion::Import { shard, call: call.clone() };
         let ImportedRun { namespace, workflow_id, .. } = &call.run;
-        self.request_from_owner(*namespace, workflow_id, || Ask::Import(call.clone()), question)
-            .await
+        self.request_from_owner(
+            *namespace,
+            workflow_id,
+            || ShardRequest::Import(call.clone()),
+            question,
+        )
+        .await
     }
 
     /// Does a step of taking a schedule over from another server, and returns the schedule, if there is one. Each step
@@ -72,8 +77,8 @@ impl Shards {
         call: ScheduleImportCall,
     ) -> Result<Option<Box<ScheduleSnapshot>>> {
         let question = |shard| ShardQuestion::ImportSchedule { shard, call: call.clone() };
-        let ask = || Ask::ImportSchedule(call.clone());
-        self.request_from_owner(call.namespace, &call.workflow_id(), ask, question).await
+        let local = || ShardRequest::ImportSchedule(call.clone());
+        self.request_from_owner(call.namespace, &call.workflow_id(), local, question).await
     }
 
     /// Asks the leader of the shard that owns a workflow ID.
@@ -81,7 +86,7 @@ impl Shards {
         &self,
         namespace: NamespaceId,
         workflow_id: &str,
-        local: impl Fn() -> Ask,
+        local: impl Fn() -> ShardRequest,
         question: impl Fn(ShardId) -> ShardQuestion,
     ) -> Result<T> {
         let until = tokio::time::Instant::now() + STEP_MAX;
@@ -91,13 +96,13 @@ impl Shards {
         let (local, question) = (&local, &question);
         loop {
             let shard = self.of(namespace, workflow_id);
-            let ask = |node| async move {
+            let send = |node| async move {
                 if node == me {
-                    return self.here(shard, local()).await;
+                    return self.request_local(shard, local()).await;
                 }
                 routes.request(node, shard, &question(shard), STEP_MAX).await
             };
-            let answer = routes.find(shard, until, true, ask).await;
+            let answer = routes.find(shard, until, true, send).await;
             let Err(Error::Elsewhere { slots, shard: owner }) = answer else { return answer };
             let now = tokio::time::Instant::now();
             let pause = search.moved(now, self.map(), shard, (slots, owner))?;

@@ -20,7 +20,7 @@ use crate::{
     node::{client::Shards, questions::ANSWER_MAX, wire::ShardQuestion},
     replica::{
         lists::{CountCall, ListCall},
-        message::{Ask, FromAnswer},
+        message::{FromAnswer, ShardRequest},
     },
     routes::slot_search::SLOTS_MOVE,
 };
@@ -62,17 +62,18 @@ impl Shards {
         limit: usize,
     ) -> Result<ListPage> {
         let query = &query;
-        let ask = |shard, after| async move {
+        let send = |shard, after| async move {
             let list = ListCall { namespace, query: query.clone(), after, limit, part: None };
             let question = || {
                 let (query, limit) = ((**query).clone(), limit as u64);
                 ShardQuestion::List { shard, namespace, query, after, limit }
             };
-            self.read::<(Slots, ListPage)>(shard, ANSWER_MAX, Ask::List(list), question).await
+            self.read::<(Slots, ListPage)>(shard, ANSWER_MAX, ShardRequest::List(list), question)
+                .await
         };
         'search: loop {
             let (owners, mut pages) =
-                self.request_from_all_slots(|shard| ask(shard, after)).await?;
+                self.request_from_all_slots(|shard| send(shard, after)).await?;
             loop {
                 let lagging = visibility::lagging_pages(&pages);
                 if lagging.is_empty() {
@@ -81,9 +82,9 @@ impl Shards {
                 after = lagging.iter().filter_map(|n| pages[*n].next).min();
                 let turns = self.search_turns().of(namespace);
                 let _turn = turns.acquire().await;
-                let asked: Vec<_> =
-                    lagging.iter().map(|n| ask(owners[*n].0, pages[*n].next)).collect();
-                for (n, (slots, page)) in lagging.into_iter().zip(try_join_all(asked).await?) {
+                let requests: Vec<_> =
+                    lagging.iter().map(|n| send(owners[*n].0, pages[*n].next)).collect();
+                for (n, (slots, page)) in lagging.into_iter().zip(try_join_all(requests).await?) {
                     if slots != owners[n].1 {
                         // Runs moved between shards. Nothing matches up to `after`.
                         continue 'search;
@@ -100,26 +101,26 @@ impl Shards {
     /// If any shard cannot answer.
     pub async fn count(&self, namespace: NamespaceId, query: Arc<Query>) -> Result<Counts> {
         let query = &query;
-        let ask = |shard| {
+        let send = |shard| {
             let count = CountCall { namespace, query: query.clone(), part: None };
             let question =
                 move || ShardQuestion::Count { shard, namespace, query: (**query).clone() };
-            self.read(shard, COUNT_MAX, Ask::Count(count), question)
+            self.read(shard, COUNT_MAX, ShardRequest::Count(count), question)
         };
-        Ok(visibility::merge_counts(self.request_from_all_slots(ask).await?.1))
+        Ok(visibility::merge_counts(self.request_from_all_slots(send).await?.1))
     }
 
     /// Asks all shards, and returns each one's slots and answer. Asks again if slots moved
     /// meanwhile, since two shards or none may have reported them.
     pub(super) async fn request_from_all_slots<T, F: Future<Output = Result<(Slots, T)>>>(
         &self,
-        ask: impl Fn(ShardId) -> F,
+        send: impl Fn(ShardId) -> F,
     ) -> Result<(Vec<(ShardId, Slots)>, Vec<T>)> {
         let until = Instant::now() + ANSWER_MAX;
         loop {
             let shards: Vec<ShardId> = self.routes().shards().collect();
-            let asked: Vec<F> = shards.iter().copied().map(&ask).collect();
-            let (slots, answers): (Vec<_>, _) = try_join_all(asked).await?.into_iter().unzip();
+            let requests: Vec<F> = shards.iter().copied().map(&send).collect();
+            let (slots, answers): (Vec<_>, _) = try_join_all(requests).await?.into_iter().unzip();
             if Slots::are_all(slots.iter().copied()) {
                 return Ok((shards.into_iter().zip(slots).collect(), answers));
             }
@@ -135,17 +136,17 @@ impl Shards {
         &self,
         shard: ShardId,
         wait: Duration,
-        here: Ask,
+        local: ShardRequest,
         question: impl Fn() -> ShardQuestion,
     ) -> Result<T> {
-        let (routes, here, question) = (self.routes(), &here, &question);
-        let ask = |node| async move {
+        let (routes, local, question) = (self.routes(), &local, &question);
+        let send = |node| async move {
             if node == routes.peers().me() {
-                self.here(shard, here.clone()).await
+                self.request_local(shard, local.clone()).await
             } else {
                 routes.request(node, shard, &question(), wait).await
             }
         };
-        routes.find(shard, Instant::now() + wait, true, ask).await
+        routes.find(shard, Instant::now() + wait, true, send).await
     }
 }

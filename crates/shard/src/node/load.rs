@@ -15,7 +15,7 @@ const ANSWER_MAX: Duration = Duration::from_millis(500);
 
 impl Shards {
     /// The load of the shards that this node leads.
-    pub(crate) fn loads_here(&self) -> Vec<ShardLoad> {
+    pub(crate) fn local_loads(&self) -> Vec<ShardLoad> {
         let (routes, now) = (self.routes(), counted());
         let me = routes.peers().me();
         let meters = self.meters().lock();
@@ -33,15 +33,15 @@ impl Shards {
         if !peers.is_alone() && peers.protocol() < SHARD_LOADS {
             return BTreeMap::new();
         }
-        let asked = nodes.into_iter().map(|node| async move {
+        let requests = nodes.into_iter().map(|node| async move {
             if node == peers.me() {
-                return self.loads_here();
+                return self.local_loads();
             }
             let question = &ShardQuestion::Loads;
             let answer = self.routes().request(node, ShardId(0), question, ANSWER_MAX).await;
             answer.unwrap_or_default()
         });
-        let loads = futures::future::join_all(asked).await;
+        let loads = futures::future::join_all(requests).await;
         loads.into_iter().flatten().map(|load| (load.shard, load)).collect()
     }
 }

@@ -1,6 +1,6 @@
 //! Adds and removes the replicas on this node.
 //!
-//! The meta group assigns shards to nodes. [`Shards::tend`] opens missing replicas, tells the log
+//! The meta group assigns shards to nodes. [`Shards::reconcile_replicas`] opens missing replicas, tells the log
 //! its members, and removes a replica once it is no longer a member. Before the removal the replica
 //! stays silent for a while, so that none of its messages is still in flight
 //! (`everspan_replication` says why).
@@ -10,7 +10,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use everspan_replication::{GroupStanding, Members};
+use everspan_replication::{GroupStatus, Members};
 use everspan_storage::remove_rows;
 use everspan_types::{Result, ShardId, SlotMove, Slots};
 use parking_lot::Mutex;
@@ -21,7 +21,7 @@ use tracing::{info, warn};
 use crate::{
     actors::Caller,
     node::{client::Shards, wire::ShardQuestion},
-    replica::message::{Ask, Input},
+    replica::message::{Input, ShardRequest},
 };
 
 /// How long a replica stays silent before it is removed. No message travels that long, since a
@@ -33,11 +33,11 @@ pub(crate) const STANDINGS_MAX: Duration = Duration::from_secs(2);
 /// Timeout for a shard to report its slots.
 const SLOTS_WAIT: Duration = Duration::from_millis(500);
 /// How often a starting node checks whether its shards have leaders.
-const LEADERS_LOOK: Duration = Duration::from_millis(20);
+const LEADER_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The state of a replica.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ReplicaStanding {
+pub struct ReplicaStatus {
     pub shard: ShardId,
     /// The leader, as far as the replica's node knows; 0 if unknown.
     pub leader: u64,
@@ -51,7 +51,7 @@ pub struct ReplicaStanding {
     /// True if the members are as assigned; only a leader knows.
     pub is_settled: bool,
     /// Nodes that respond and lack at most the latest entries; only a leader knows.
-    pub close: BTreeSet<u64>,
+    pub caught_up: BTreeSet<u64>,
     /// True if the node can write its log and its rows.
     pub can_write: bool,
     /// True if the replica has damaged rows.
@@ -60,8 +60,8 @@ pub struct ReplicaStanding {
     pub slots: Option<Slots>,
 }
 
-impl ReplicaStanding {
-    fn new(s: GroupStanding, can_write: bool) -> Option<Self> {
+impl ReplicaStatus {
+    fn new(s: GroupStatus, can_write: bool) -> Option<Self> {
         Some(Self {
             shard: ShardId(u32::try_from(s.group).ok().filter(|id| *id > 0)?),
             leader: s.leader,
@@ -70,7 +70,7 @@ impl ReplicaStanding {
             voters: s.voters,
             learners: s.learners,
             is_settled: s.is_settled,
-            close: s.close,
+            caught_up: s.caught_up,
             can_write,
             is_damaged: s.is_damaged,
             slots: None,
@@ -85,7 +85,7 @@ impl ReplicaStanding {
 
     /// True if the replica can lead: its rows are readable and writable.
     #[must_use]
-    pub fn is_fit(&self) -> bool {
+    pub fn can_lead(&self) -> bool {
         self.can_write && !self.is_damaged
     }
 }
@@ -96,58 +96,58 @@ pub(crate) struct LeavingReplicas(Mutex<BTreeMap<ShardId, Instant>>);
 
 impl Shards {
     /// The state of all replicas on this node.
-    pub async fn standings_here(&self) -> Vec<ReplicaStanding> {
+    pub async fn local_statuses(&self) -> Vec<ReplicaStatus> {
         let (tx, rx) = oneshot::channel();
-        self.log().standings(move |standings| drop(tx.send(standings)));
-        let standings = rx.await.unwrap_or_default();
+        self.log().statuses(move |statuses| drop(tx.send(statuses)));
+        let statuses = rx.await.unwrap_or_default();
         let can_write = self.log().stalled().is_none() && !*self.rows_fail().borrow();
         let me = self.routes().peers().me();
-        let standings = standings.into_iter();
-        let mut standings: Vec<ReplicaStanding> =
-            standings.filter_map(|s| ReplicaStanding::new(s, can_write)).collect();
+        let statuses = statuses.into_iter();
+        let mut statuses: Vec<ReplicaStatus> =
+            statuses.filter_map(|s| ReplicaStatus::new(s, can_write)).collect();
         // For other shards the map is right, and a request would wake them.
         let moving: BTreeSet<ShardId> = self.moves().iter().flat_map(|m| [m.from, m.to]).collect();
-        let asked = standings.iter_mut().filter(|s| s.leader == me && moving.contains(&s.shard));
-        let asked = asked.map(|standing| async {
-            let slots = self.here::<Slots>(standing.shard, Ask::Slots);
+        let requests = statuses.iter_mut().filter(|s| s.leader == me && moving.contains(&s.shard));
+        let requests = requests.map(|status| async {
+            let slots = self.request_local::<Slots>(status.shard, ShardRequest::Slots);
             // A stopping replica may not answer.
             let slots = tokio::time::timeout(SLOTS_WAIT, slots).await;
-            standing.slots = slots.ok().and_then(Result::ok);
+            status.slots = slots.ok().and_then(Result::ok);
         });
-        futures::future::join_all(asked).await;
-        standings
+        futures::future::join_all(requests).await;
+        statuses
     }
 
     /// The state of the replicas on other nodes, by node. Nodes that do not answer are missing.
-    pub async fn standings(
+    pub async fn statuses(
         &self,
         nodes: impl IntoIterator<Item = u64>,
-    ) -> BTreeMap<u64, Vec<ReplicaStanding>> {
+    ) -> BTreeMap<u64, Vec<ReplicaStatus>> {
         let me = self.routes().peers().me();
-        let asked = nodes.into_iter().map(|node| async move {
+        let requests = nodes.into_iter().map(|node| async move {
             if node == me {
-                return Some((node, self.standings_here().await));
+                return Some((node, self.local_statuses().await));
             }
             let question = &ShardQuestion::Standings;
             let answer = self.routes().request(node, ShardId(0), question, STANDINGS_MAX).await;
-            answer.ok().map(|standings| (node, standings))
+            answer.ok().map(|statuses| (node, statuses))
         });
-        futures::future::join_all(asked).await.into_iter().flatten().collect()
+        futures::future::join_all(requests).await.into_iter().flatten().collect()
     }
 
     /// Waits until every shard with a replica here has a leader, at most for `at_most`. With too
     /// few nodes there is no leader.
     pub async fn await_leaders(&self, at_most: Duration) {
         let routes = self.routes();
-        let here = routes.shards().filter(|id| self.addr(*id).is_some());
-        let mut left: Vec<ShardId> = here.collect();
+        let local = routes.shards().filter(|id| self.addr(*id).is_some());
+        let mut left: Vec<ShardId> = local.collect();
         let all = async {
             loop {
                 left.retain(|id| routes.leader(*id) == 0);
                 if left.is_empty() {
                     return;
                 }
-                tokio::time::sleep(LEADERS_LOOK).await;
+                tokio::time::sleep(LEADER_CHECK_INTERVAL).await;
             }
         };
         let _ = tokio::time::timeout(at_most, all).await;
@@ -155,7 +155,7 @@ impl Shards {
 
     /// Opens and removes replicas until this node has exactly those assigned to it. Call it
     /// regularly, and again soon if it returns false.
-    pub async fn tend(&self) -> bool {
+    pub async fn reconcile_replicas(&self) -> bool {
         let routes = self.routes();
         let me = routes.peers().me();
         let mut elsewhere = Vec::new();
@@ -195,13 +195,13 @@ impl Shards {
         }
         self.hand_over_to_stay(&elsewhere).await;
         let nodes: BTreeSet<u64> = elsewhere.iter().flat_map(|id| routes.wanted(*id)).collect();
-        let standings = self.standings(nodes).await;
+        let statuses = self.statuses(nodes).await;
         for id in elsewhere {
             let wanted = routes.wanted(id);
             // Only a leader knows the members. A former leader that does not know them would need
             // these same members to be settled, too.
             let settled =
-                standings.iter().flat_map(|(node, all)| all.iter().map(move |s| (node, s)));
+                statuses.iter().flat_map(|(node, all)| all.iter().map(move |s| (node, s)));
             let settled = settled.filter(|(node, s)| {
                 s.shard == id && s.leader == **node && s.is_settled_on(&wanted)
             });
@@ -219,14 +219,14 @@ impl Shards {
         let me = routes.peers().me();
         let given = self.moves().into_iter().map(|SlotMove { slots, from, to }| async move {
             let addr = self.addr(from).filter(|_| routes.leader(from) == me)?;
-            let ask = |node| async move {
+            let send = |node| async move {
                 if node == me {
-                    return self.here(to, Ask::Slots).await;
+                    return self.request_local(to, ShardRequest::Slots).await;
                 }
                 routes.request(node, to, &ShardQuestion::Slots { shard: to }, SLOTS_WAIT).await
             };
             let until = tokio::time::Instant::now() + SLOTS_WAIT;
-            let answer: Result<Slots> = routes.find(to, until, true, ask).await;
+            let answer: Result<Slots> = routes.find(to, until, true, send).await;
             if let Err(error) = answer {
                 info!(%from, %to, %error, "slots wait for their new shard");
                 return None;

@@ -61,7 +61,7 @@ pub struct ShardOptions {
 }
 
 /// Everything that the replicas on a node share.
-pub struct Machinery {
+pub struct ReplicaServices {
     /// The threads of the actors.
     pub arbiters: Vec<ArbiterHandle>,
     pub store: Arc<dyn Store>,
@@ -73,9 +73,9 @@ pub struct Machinery {
     pub tasks: ShardTasks,
 }
 
-impl std::fmt::Debug for Machinery {
+impl std::fmt::Debug for ReplicaServices {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Machinery").field("options", &self.options).finish_non_exhaustive()
+        f.debug_struct("ReplicaServices").field("options", &self.options).finish_non_exhaustive()
     }
 }
 
@@ -85,15 +85,15 @@ impl Shards {
     ///
     /// # Errors
     /// If a shard's rows or log cannot be read.
-    pub async fn start(count: u32, routes: Routes, machinery: Machinery) -> Result<Shards> {
+    pub async fn start(count: u32, routes: Routes, services: ReplicaServices) -> Result<Shards> {
         crate::metrics::register();
-        let tasks = machinery.tasks.clone();
+        let tasks = services.tasks.clone();
         let checkpoints = Checkpoints::start(
-            machinery.store.clone(),
-            machinery.options.checkpoint_every,
-            machinery.options.checkpoint_bytes,
+            services.store.clone(),
+            services.options.checkpoint_every,
+            services.options.checkpoint_bytes,
         )?;
-        let shards = Shards::new(count, routes, machinery, checkpoints);
+        let shards = Shards::new(count, routes, services, checkpoints);
         let routes = shards.routes();
         let me = routes.peers().me();
         let mut leading = Vec::new();
@@ -125,7 +125,7 @@ impl Shards {
     /// Opens this node's replica of a shard. The receiver gets one message, when the replica first
     /// leads or fails to.
     pub(crate) async fn open_replica(&self, id: ShardId) -> Result<oneshot::Receiver<Result<()>>> {
-        let Machinery { store, log, options, .. } = self.machinery();
+        let ReplicaServices { store, log, options, .. } = self.services();
         let routes = self.routes();
         let failed = |e: String| Error::internal(format!("shard {id}: {e}"));
         let group = u64::from(id.0);
@@ -161,7 +161,7 @@ impl Shards {
         let (tx, rx) = oneshot::channel();
         let addr = self.spawn(shard, tx).await?;
         let sink = addr.clone();
-        let sink = Box::new(move |events| sink.do_send(Input::News(events)));
+        let sink = Box::new(move |events| sink.do_send(Input::LogEvents(events)));
         let registered = log.register(group, rows, &routes.founding(id), sink);
         if let Err(error) = registered {
             addr.do_send(Input::Close(Caller::Detached));
@@ -179,7 +179,7 @@ impl Shards {
         leading: oneshot::Sender<Result<()>>,
     ) -> Result<Addr<ShardActor>> {
         let (tx, rx) = oneshot::channel();
-        let Machinery { arbiters, log, brokers, options, tasks, .. } = self.machinery();
+        let ReplicaServices { arbiters, log, brokers, options, tasks, .. } = self.services();
         let arbiter = &arbiters[shard.id.0 as usize % arbiters.len()];
         let (log, brokers, tasks) = (log.clone(), brokers.clone(), tasks.clone());
         let tally = options.tally.clone();

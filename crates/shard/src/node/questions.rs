@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use everspan_peers::{AskError, Topic};
+use everspan_peers::{PeerRequestError, Topic};
 use everspan_types::{Error, Result, ShardId, wire};
 use tokio::time::Instant;
 
@@ -18,7 +18,7 @@ use crate::{
 pub(crate) const ANSWER_MAX: Duration = Duration::from_secs(10);
 
 impl Routes {
-    /// Sends a request to the leader of a shard, and finds the leader if necessary. `ask` sends it
+    /// Sends a request to the leader of a shard, and finds the leader if necessary. `send` sends it
     /// to the given node. If the result of an attempt is unknown, the request is sent again only if
     /// it `repeats` without harm.
     ///
@@ -30,32 +30,32 @@ impl Routes {
         shard: ShardId,
         until: Instant,
         repeats: bool,
-        ask: impl Fn(u64) -> F,
+        send: impl Fn(u64) -> F,
     ) -> Result<T> {
-        self.find_within(SEARCH_MAX, shard, until, repeats, ask).await
+        self.find_within(SEARCH_MAX, shard, until, repeats, send).await
     }
 
-    /// Like `find`, but searches for a leader no longer than `unled_max`.
+    /// Like `find`, but searches for a leader no longer than `leaderless_max`.
     pub(crate) async fn find_within<T, F: Future<Output = Result<T>>>(
         &self,
-        unled_max: Duration,
+        leaderless_max: Duration,
         shard: ShardId,
         until: Instant,
         repeats: bool,
-        ask: impl Fn(u64) -> F,
+        send: impl Fn(u64) -> F,
     ) -> Result<T> {
         if self.peers().is_alone() {
-            return ask(self.peers().me()).await;
+            return send(self.peers().me()).await;
         }
-        let mut search = LeaderSearch::new(Instant::now(), unled_max, until, repeats);
+        let mut search = LeaderSearch::new(Instant::now(), leaderless_max, until, repeats);
         loop {
             let outcome = match search.next_node(Instant::now(), self, shard) {
-                Some(node) => ask(node).await,
+                Some(node) => send(node).await,
                 None => Err(Error::Moved { shard, leader: 0 }),
             };
-            match search.heard(Instant::now(), self, shard, outcome) {
+            match search.handle_reply(Instant::now(), self, shard, outcome) {
                 SearchStep::Done(answer) => return answer,
-                SearchStep::AskAgain(pause) => tokio::time::sleep(pause).await,
+                SearchStep::Retry(pause) => tokio::time::sleep(pause).await,
             }
         }
     }
@@ -71,8 +71,8 @@ impl Routes {
         let question = wire::to_bytes(question);
         let answer = self.peers().request(node, Topic::Shards, question, wait).await;
         let answer = answer.map_err(|e| match e {
-            AskError::NotAsked(_) => Error::Moved { shard, leader: 0 },
-            AskError::Unknown(reason) => Error::unavailable(reason),
+            PeerRequestError::NotSent(_) => Error::Moved { shard, leader: 0 },
+            PeerRequestError::Unknown(reason) => Error::unavailable(reason),
         })?;
         wire::from_bytes::<Result<T>>(&answer)
             .map_err(|e| Error::internal(format!("node {node} answered with {e}")))?

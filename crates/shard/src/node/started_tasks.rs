@@ -27,7 +27,7 @@ impl StartedTasks {
         while self.order.len() >= TAKEN_MAX || self.order.front().is_some_and(is_old) {
             let Some((at, poll)) = self.order.pop_front() else { break };
             // The poll may have a newer entry.
-            if self.by_poll.get(&poll).is_some_and(|(noted, _)| *noted == at) {
+            if self.by_poll.get(&poll).is_some_and(|(recorded, _)| *recorded == at) {
                 self.by_poll.remove(&poll);
             }
         }

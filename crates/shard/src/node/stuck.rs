@@ -13,7 +13,7 @@ use tracing::debug;
 
 use crate::{
     node::{client::Shards, questions::ANSWER_MAX, wire::ShardQuestion},
-    replica::message::{Ask, FromAnswer},
+    replica::message::{FromAnswer, ShardRequest},
     shard::{
         queue_sums::{BacklogSurvey, QueueBacklog},
         stuck::{StuckReport, StuckSurvey},
@@ -33,7 +33,7 @@ impl Shards {
         namespace: Option<NamespaceId>,
     ) -> Result<Vec<(ShardId, Option<StuckSurvey>)>> {
         self.check_protocol(STUCK_REPORTS, "does not know what is stuck")?;
-        let ask = Ask::Stuck(namespace);
+        let ask = ShardRequest::Stuck(namespace);
         if self.speaks(SURVEYS) {
             let question = |shard| ShardQuestion::SurveyStuck { shard, namespace };
             return self.request_from_leaders::<_, StuckSurvey>(&ask, question).await;
@@ -51,7 +51,7 @@ impl Shards {
         &self,
         namespace: Option<NamespaceId>,
     ) -> Result<Vec<(ShardId, Option<BacklogSurvey>)>> {
-        let ask = Ask::Backlogs(namespace);
+        let ask = ShardRequest::Backlogs(namespace);
         if let Some(namespace) = namespace.filter(|_| !self.speaks(SURVEYS)) {
             self.check_protocol(QUEUE_LISTS, "cannot list task queues")?;
             let question = |shard| ShardQuestion::Backlogs { shard, namespace };
@@ -80,16 +80,16 @@ impl Shards {
     /// or is slow only counts as silent there, so that the figures of the others stay current.
     async fn request_from_leaders<T: FromAnswer + From<W>, W: DeserializeOwned>(
         &self,
-        here: &Ask,
+        here: &ShardRequest,
         question: impl Fn(ShardId) -> ShardQuestion,
     ) -> Result<Vec<(ShardId, Option<T>)>> {
         let (routes, question) = (self.routes(), &question);
-        let is_of_all = matches!(here, Ask::Stuck(None) | Ask::Backlogs(None));
+        let is_of_all = matches!(here, ShardRequest::Stuck(None) | ShardRequest::Backlogs(None));
         let me = routes.peers().me();
         let asked = routes.shards().map(|shard| async move {
             let ask = move |node| async move {
                 if node == me {
-                    return self.here::<T>(shard, here.clone()).await;
+                    return self.request_local::<T>(shard, here.clone()).await;
                 }
                 routes.request::<W>(node, shard, &question(shard), ANSWER_MAX).await.map(T::from)
             };

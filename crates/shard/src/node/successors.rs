@@ -12,7 +12,7 @@ use crate::{
         members::STANDINGS_MAX,
         wire::ShardQuestion,
     },
-    replica::message::Ask,
+    replica::message::ShardRequest,
 };
 
 /// Longest wait for other replicas to take over when a node stops.
@@ -20,7 +20,7 @@ const HAND_OVER_MAX: Duration = Duration::from_secs(3);
 /// Longest wait for another node to take over one shard. It is shorter than a caller waits.
 const LED_MAX: Duration = Duration::from_millis(1_500);
 /// How often a node with unwritable rows looks for new leaders.
-const HEIRS_LOOK: Duration = Duration::from_secs(1);
+const SUCCESSOR_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 impl Shards {
     /// Hands all shards led here to other nodes, where possible. Call it before the node stops, so
@@ -31,15 +31,15 @@ impl Shards {
         let view = routes.peers().view();
         let mut ends = Vec::new();
         // A hanging disk never answers.
-        let here = tokio::time::timeout(HAND_OVER_MAX, self.standings_here()).await;
-        for standing in here.unwrap_or_default().into_iter().filter(|s| s.leader == me) {
-            let shard = standing.shard;
+        let local = tokio::time::timeout(HAND_OVER_MAX, self.local_statuses()).await;
+        for status in local.unwrap_or_default().into_iter().filter(|s| s.leader == me) {
+            let shard = status.shard;
             // Raft silently ignores a transfer to a node without a vote.
-            let may = |node: &u64| *node != me && view.has(*node) && standing.voters.contains(node);
-            let heirs = routes.wanted(shard).into_iter().filter(may);
-            let heir = heirs.min_by_key(|node| !standing.close.contains(node));
-            let Some((to, addr)) = heir.zip(self.addr(shard)) else { continue };
-            ends.push((shard, send_request(&addr, Ask::HandOver { to })));
+            let may = |node: &u64| *node != me && view.has(*node) && status.voters.contains(node);
+            let successors = routes.wanted(shard).into_iter().filter(may);
+            let successor = successors.min_by_key(|node| !status.caught_up.contains(node));
+            let Some((to, addr)) = successor.zip(self.addr(shard)) else { continue };
+            ends.push((shard, send_request(&addr, ShardRequest::HandOver { to })));
         }
         let all = async {
             for (shard, end) in ends {
@@ -61,13 +61,13 @@ impl Shards {
     /// over in time.
     pub async fn hand_over_one(&self, shard: ShardId, to: u64) -> Result<()> {
         let me = self.routes().peers().me();
-        let is_here = self.routes().leader(shard) == me;
-        let Some(addr) = self.addr(shard).filter(|_| is_here) else {
+        let is_leader = self.routes().leader(shard) == me;
+        let Some(addr) = self.addr(shard).filter(|_| is_leader) else {
             return Err(Error::FailedPrecondition(format!(
                 "this node does not lead shard {shard}"
             )));
         };
-        let end = send_request(&addr, Ask::HandOver { to });
+        let end = send_request(&addr, ShardRequest::HandOver { to });
         let led = async {
             let _ = end.await;
             while [0, me].contains(&self.routes().leader(shard)) {
@@ -97,7 +97,7 @@ impl Shards {
         loop {
             if *failing.borrow_and_update() {
                 self.lead_elsewhere(|_| true).await;
-                tokio::time::sleep(HEIRS_LOOK).await;
+                tokio::time::sleep(SUCCESSOR_CHECK_INTERVAL).await;
             } else if failing.changed().await.is_err() {
                 return;
             }
@@ -107,22 +107,22 @@ impl Shards {
     /// Hands over those of `shards` that this node leads, where others can lead.
     pub(crate) async fn lead_elsewhere(&self, shards: impl Fn(ShardId) -> bool) {
         let me = self.routes().peers().me();
-        let here = self.standings_here().await.into_iter();
-        let led: Vec<_> = here.filter(|s| s.leader == me && shards(s.shard)).collect();
+        let local = self.local_statuses().await.into_iter();
+        let led: Vec<_> = local.filter(|s| s.leader == me && shards(s.shard)).collect();
         if led.is_empty() {
             return;
         }
         let view = self.routes().peers().view();
-        let others = self.standings(view.nodes().filter(|node| *node != me)).await;
-        let is_fit = |node: &u64, shard| {
+        let others = self.statuses(view.nodes().filter(|node| *node != me)).await;
+        let can_lead = |node: &u64, shard| {
             let all = others.get(node);
-            all.is_some_and(|all| all.iter().any(|s| s.shard == shard && s.is_fit()))
+            all.is_some_and(|all| all.iter().any(|s| s.shard == shard && s.can_lead()))
         };
-        let handed = led.into_iter().map(|standing| async move {
-            let mut heirs = standing.voters.intersection(&standing.close);
-            let heir = heirs.find(|node| is_fit(node, standing.shard)).copied();
-            if let Some((to, addr)) = heir.zip(self.addr(standing.shard)) {
-                let _ = send_request(&addr, Ask::HandOver { to }).await;
+        let handed = led.into_iter().map(|status| async move {
+            let mut successors = status.voters.intersection(&status.caught_up);
+            let successor = successors.find(|node| can_lead(node, status.shard)).copied();
+            if let Some((to, addr)) = successor.zip(self.addr(status.shard)) {
+                let _ = send_request(&addr, ShardRequest::HandOver { to }).await;
             }
         });
         futures::future::join_all(handed).await;
@@ -131,15 +131,15 @@ impl Shards {
     /// Hands over shards that this node leads but must give up, once their new nodes have them.
     pub(crate) async fn hand_over_to_stay(&self, shards: &[ShardId]) {
         let me = self.routes().peers().me();
-        for standing in self.standings_here().await {
-            let id = standing.shard;
-            if standing.leader != me || !shards.contains(&id) {
+        for status in self.local_statuses().await {
+            let id = status.shard;
+            if status.leader != me || !shards.contains(&id) {
                 continue;
             }
             let wanted = self.routes().wanted(id);
-            let is_ready = wanted.iter().all(|node| standing.voters.contains(node));
-            let heir = wanted.into_iter().find(|node| standing.close.contains(node));
-            if let Some(to) = heir.filter(|_| is_ready)
+            let is_ready = wanted.iter().all(|node| status.voters.contains(node));
+            let successor = wanted.into_iter().find(|node| status.caught_up.contains(node));
+            if let Some(to) = successor.filter(|_| is_ready)
                 && let Err(error) = self.hand_over_one(id, to).await
             {
                 info!(shard = %id, to, %error, "the shard cannot be handed over");

@@ -20,7 +20,7 @@ use crate::{
         questions::ANSWER_MAX,
         wire::{SentDelivery, ShardQuestion},
     },
-    replica::message::{Ask, Input},
+    replica::message::{Input, ShardRequest},
     routes::leader_search::{BACKLOG_SEARCH_MAX, SEARCH_MAX},
     shard::outbox::{Delivery, Receipt},
 };
@@ -51,7 +51,7 @@ impl ShardTasks {
     }
 
     /// Sends a request to a shard with a remote leader, in the background.
-    fn far<T: DeserializeOwned + Send + 'static>(
+    fn request_remote<T: DeserializeOwned + Send + 'static>(
         &self,
         shard: ShardId,
         question: ShardQuestion,
@@ -60,11 +60,13 @@ impl ShardTasks {
         let Some(shards) = self.shards.get().cloned() else {
             return done(Err(Error::unavailable("the shard is starting")));
         };
-        let unled_max = match question {
+        let leaderless_max = match question {
             ShardQuestion::Backlog { .. } => BACKLOG_SEARCH_MAX,
             _ => SEARCH_MAX,
         };
-        tokio::spawn(async move { done(shards.far(shard, &question, false, unled_max).await) });
+        tokio::spawn(async move {
+            done(shards.request_remote(shard, &question, false, leaderless_max).await)
+        });
     }
 }
 
@@ -80,7 +82,7 @@ impl Shards {
             // The poll may ask again. It gets the same task then.
             let shard = offer.shard;
             let question = ShardQuestion::start(offer, poller);
-            let started = self.far(shard, &question, true, SEARCH_MAX).await;
+            let started = self.request_remote(shard, &question, true, SEARCH_MAX).await;
             done(started.unwrap_or_else(|e| Err(StartError::Unavailable(e.to_string()))));
         });
     }
@@ -91,29 +93,29 @@ impl Shards {
         let peers = routes.peers();
         tokio::time::sleep(TAKEN_AFTER).await;
         let question = ShardQuestion::Taken { poll: poll.to_owned() };
-        let others = peers.standings().into_keys();
-        let asked = others.map(|node| {
+        let others = peers.statuses().into_keys();
+        let requests = others.map(|node| {
             // The shard ID appears only in errors.
             routes.request::<Option<(Duration, Offer)>>(node, ShardId(0), &question, TAKEN_WAIT)
         });
-        let found = join_all(asked).await.into_iter().filter_map(|answer| answer.ok().flatten());
-        let newest = found.chain(self.taken_here(poll)).min_by_key(|(age, _)| *age);
+        let found = join_all(requests).await.into_iter().filter_map(|answer| answer.ok().flatten());
+        let newest = found.chain(self.locally_started_task(poll)).min_by_key(|(age, _)| *age);
         newest.map(|(_, offer)| offer)
     }
 
     /// Finds the remote leader of a shard and sends it a request. If the result is unknown, the
     /// request is repeated only if it `repeats` without harm. The search for a leader takes at most
-    /// `unled_max`.
-    async fn far<T: DeserializeOwned>(
+    /// `leaderless_max`.
+    async fn request_remote<T: DeserializeOwned>(
         &self,
         shard: ShardId,
         question: &ShardQuestion,
         repeats: bool,
-        unled_max: Duration,
+        leaderless_max: Duration,
     ) -> Result<T> {
         let routes = &self.routes();
         let me = routes.peers().me();
-        let ask = |node| async move {
+        let send = |node| async move {
             if node == me && routes.leader(shard) == me {
                 // The leadership has moved to this node.
                 let answer = self
@@ -129,8 +131,8 @@ impl Shards {
             routes.request(node, shard, question, ANSWER_MAX).await
         };
         // One reply may take its full timeout before the leader is lost.
-        let until = tokio::time::Instant::now() + ANSWER_MAX + unled_max;
-        routes.find_within(unled_max, shard, until, repeats, ask).await
+        let until = tokio::time::Instant::now() + ANSWER_MAX + leaderless_max;
+        routes.find_within(leaderless_max, shard, until, repeats, send).await
     }
 }
 
@@ -142,10 +144,11 @@ impl ClusterAccess for ShardTasks {
         done: Box<dyn FnOnce(Result<Receipt>) + Send>,
     ) {
         if let Some(addr) = self.leading(to) {
-            return addr.do_send(Input::Ask(Ask::Deliver(delivery), Caller::callback(done)));
+            return addr
+                .do_send(Input::Request(ShardRequest::Deliver(delivery), Caller::callback(done)));
         }
         let delivery = SentDelivery::new(&delivery);
-        self.far(to, ShardQuestion::Deliver { shard: to, delivery }, done);
+        self.request_remote(to, ShardQuestion::Deliver { shard: to, delivery }, done);
     }
 
     fn rows(
@@ -188,7 +191,10 @@ impl TaskSource for ShardTasks {
             return shards.start_far(offer, poller, done);
         };
         if shards.routes().peers().is_alone() {
-            return addr.do_send(Input::Ask(Ask::Start { offer, poller }, Caller::starts(done)));
+            return addr.do_send(Input::Request(
+                ShardRequest::Start { offer, poller },
+                Caller::starts(done),
+            ));
         }
         let again = (offer.clone(), poller.clone());
         let done = Box::new(move |started| match started {
@@ -196,7 +202,7 @@ impl TaskSource for ShardTasks {
             Err(StartError::Unavailable(_)) => shards.start_far(again.0, again.1, done),
             started => done(started),
         });
-        addr.do_send(Input::Ask(Ask::Start { offer, poller }, Caller::starts(done)));
+        addr.do_send(Input::Request(ShardRequest::Start { offer, poller }, Caller::starts(done)));
     }
 
     fn taken(&self, poller: Poller, done: Box<dyn FnOnce(Option<StartedTask>) + Send>) {
@@ -211,12 +217,16 @@ impl TaskSource for ShardTasks {
     fn backlog(
         &self,
         shard: ShardId,
-        ask: BacklogRequest,
+        request: BacklogRequest,
         done: Box<dyn FnOnce(Result<BacklogPage, Error>) + Send>,
     ) {
         match self.leading(shard) {
-            Some(addr) => addr.do_send(Input::Ask(Ask::Backlog(ask), Caller::callback(done))),
-            None => self.far(shard, ShardQuestion::Backlog { shard, ask }, done),
+            Some(addr) => {
+                addr.do_send(Input::Request(ShardRequest::Backlog(request), Caller::callback(done)))
+            }
+            None => {
+                self.request_remote(shard, ShardQuestion::Backlog { shard, ask: request }, done)
+            }
         }
     }
 
@@ -227,19 +237,23 @@ impl TaskSource for ShardTasks {
         done: Box<dyn FnOnce(Result<BacklogCounts, Error>) + Send>,
     ) {
         match self.leading(shard) {
-            Some(addr) => {
-                addr.do_send(Input::Ask(Ask::CountBacklog(queue), Caller::callback(done)))
-            }
-            None => self.far(shard, ShardQuestion::CountBacklog { shard, queue }, done),
+            Some(addr) => addr
+                .do_send(Input::Request(ShardRequest::CountBacklog(queue), Caller::callback(done))),
+            None => self.request_remote(shard, ShardQuestion::CountBacklog { shard, queue }, done),
         }
     }
 
     fn sticky_unavailable(&self, offer: Offer) {
         let shard = offer.shard;
         match self.leading(shard) {
-            Some(addr) => addr.do_send(Input::Ask(Ask::StickyUnavailable(offer), Caller::Detached)),
+            Some(addr) => addr
+                .do_send(Input::Request(ShardRequest::StickyUnavailable(offer), Caller::Detached)),
             // If this request is lost, the task times out of its sticky queue.
-            None => self.far(shard, ShardQuestion::StickyUnavailable { offer }, |_: Result<()>| {}),
+            None => self.request_remote(
+                shard,
+                ShardQuestion::StickyUnavailable { offer },
+                |_: Result<()>| {},
+            ),
         }
     }
 

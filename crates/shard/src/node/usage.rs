@@ -11,7 +11,7 @@ use crate::{
 };
 
 /// How often a node asks the others for their sums.
-const ASK_EVERY: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Timeout of such a request.
 const ANSWER_MAX: Duration = Duration::from_secs(2);
 
@@ -19,7 +19,7 @@ impl Shards {
     /// The usage of namespaces.
     #[must_use]
     pub fn tally(&self) -> &Tally {
-        &self.machinery().options.tally
+        &self.services().options.tally
     }
 
     /// Polls the other nodes for their sums. Returns when the node stops.
@@ -32,17 +32,17 @@ impl Shards {
             self.tally().sums.lock().keep(|node| view.has(node));
             if peers.protocol() >= NAMESPACE_LIMITS {
                 let others = view.nodes().filter(|node| *node != peers.me());
-                futures::future::join_all(others.map(|node| self.hear_usage_of(node))).await;
+                futures::future::join_all(others.map(|node| self.fetch_usage_of(node))).await;
             }
             self.tally().sums.lock().end_exchange(everspan_clock::counted());
             // A node that has just started may lead a shard before the next regular exchange.
-            if let Ok(Err(_)) = tokio::time::timeout(ASK_EVERY, views.changed()).await {
+            if let Ok(Err(_)) = tokio::time::timeout(POLL_INTERVAL, views.changed()).await {
                 return;
             }
         }
     }
 
-    async fn hear_usage_of(&self, node: u64) {
+    async fn fetch_usage_of(&self, node: u64) {
         loop {
             let place = self.tally().sums.lock().place_of(node);
             let question = ShardQuestion::Usage { place };

@@ -22,7 +22,7 @@ use crate::{
     },
     replica::{
         lists::{CountCall, ListCall},
-        message::{Answer, Ask},
+        message::{Answer, ShardRequest},
     },
     rows::letter::Letter,
     shard::outbox::Delivery,
@@ -75,7 +75,7 @@ pub(crate) enum ShardQuestion {
         after: Option<visibility::Cursor>,
         limit: u64,
     },
-    /// The state of the node's replicas: `ReplicaStanding`s.
+    /// The state of the node's replicas: `ReplicaStatus`s.
     Standings,
     /// Writes a mark into the log and checksums rows from `from` on: a `RowSum`.
     Mark {
@@ -186,48 +186,65 @@ impl ShardQuestion {
     ///
     /// # Errors
     /// If the bytes are invalid, or the request is not for a single shard.
-    pub(crate) fn into_request(self, now: Time) -> Result<(ShardId, Ask)> {
+    pub(crate) fn into_request(self, now: Time) -> Result<(ShardId, ShardRequest)> {
         Ok(match self {
-            ShardQuestion::Call(sent) => (sent.shard, Ask::Call(sent.request(now)?)),
-            ShardQuestion::Attempt(sent, attempt) => {
-                (sent.shard, Ask::Call(Request { attempt: Some(attempt), ..sent.request(now)? }))
+            ShardQuestion::Call(sent) => (sent.shard, ShardRequest::Call(sent.request(now)?)),
+            ShardQuestion::Attempt(sent, attempt) => (
+                sent.shard,
+                ShardRequest::Call(Request { attempt: Some(attempt), ..sent.request(now)? }),
+            ),
+            ShardQuestion::Start { offer, poller } => {
+                (offer.shard, ShardRequest::Start { offer, poller })
             }
-            ShardQuestion::Start { offer, poller } => (offer.shard, Ask::Start { offer, poller }),
             ShardQuestion::StartBy { offer, poller, sdk } => {
-                (offer.shard, Ask::Start { offer, poller: Poller { sdk, ..poller } })
+                (offer.shard, ShardRequest::Start { offer, poller: Poller { sdk, ..poller } })
             }
             ShardQuestion::StickyUnavailable { offer } => {
-                (offer.shard, Ask::StickyUnavailable(offer))
+                (offer.shard, ShardRequest::StickyUnavailable(offer))
             }
-            ShardQuestion::Backlog { shard, ask } => (shard, Ask::Backlog(ask)),
-            ShardQuestion::CountBacklog { shard, queue } => (shard, Ask::CountBacklog(queue)),
+            ShardQuestion::Backlog { shard, ask } => (shard, ShardRequest::Backlog(ask)),
+            ShardQuestion::CountBacklog { shard, queue } => {
+                (shard, ShardRequest::CountBacklog(queue))
+            }
             ShardQuestion::Deliver { shard, delivery } => {
-                (shard, Ask::Deliver(delivery.delivery()?))
+                (shard, ShardRequest::Deliver(delivery.delivery()?))
             }
-            ShardQuestion::Rows { shard, index, from } => (shard, Ask::Rows { index, from }),
+            ShardQuestion::Rows { shard, index, from } => {
+                (shard, ShardRequest::Rows { index, from })
+            }
             ShardQuestion::List { shard, namespace, query, after, limit } => {
                 let limit = usize::try_from(limit).unwrap_or(usize::MAX);
                 let query = Arc::new(query);
-                (shard, Ask::List(ListCall { namespace, query, after, limit, part: None }))
+                (shard, ShardRequest::List(ListCall { namespace, query, after, limit, part: None }))
             }
             ShardQuestion::Count { shard, namespace, query } => {
                 let query = Arc::new(query);
-                (shard, Ask::Count(CountCall { namespace, query, part: None }))
+                (shard, ShardRequest::Count(CountCall { namespace, query, part: None }))
             }
             ShardQuestion::Stuck { shard, namespace }
-            | ShardQuestion::SurveyStuck { shard, namespace } => (shard, Ask::Stuck(namespace)),
-            ShardQuestion::Backlogs { shard, namespace } => (shard, Ask::Backlogs(Some(namespace))),
-            ShardQuestion::SurveyBacklogs { shard, namespace } => (shard, Ask::Backlogs(namespace)),
-            ShardQuestion::Mark { shard, from } => (shard, Ask::Mark { from }),
-            ShardQuestion::Sum { shard, index } => (shard, Ask::Sum { index }),
-            ShardQuestion::Slots { shard } => (shard, Ask::Slots),
-            ShardQuestion::HandOver { shard, to } => (shard, Ask::HandOver { to }),
-            ShardQuestion::Changes { shard, copy, after } => (shard, Ask::Changes { copy, after }),
-            ShardQuestion::Cut { shard, number } => (shard, Ask::Cut { number }),
-            ShardQuestion::Fill { shard, step } => (shard, Ask::Fill(step)),
-            ShardQuestion::Import { shard, call } => (shard, Ask::Import(call)),
-            ShardQuestion::ImportSchedule { shard, call } => (shard, Ask::ImportSchedule(call)),
-            ShardQuestion::IsRunIdTaken { shard, run } => (shard, Ask::IsRunIdTaken(run)),
+            | ShardQuestion::SurveyStuck { shard, namespace } => {
+                (shard, ShardRequest::Stuck(namespace))
+            }
+            ShardQuestion::Backlogs { shard, namespace } => {
+                (shard, ShardRequest::Backlogs(Some(namespace)))
+            }
+            ShardQuestion::SurveyBacklogs { shard, namespace } => {
+                (shard, ShardRequest::Backlogs(namespace))
+            }
+            ShardQuestion::Mark { shard, from } => (shard, ShardRequest::Mark { from }),
+            ShardQuestion::Sum { shard, index } => (shard, ShardRequest::Sum { index }),
+            ShardQuestion::Slots { shard } => (shard, ShardRequest::Slots),
+            ShardQuestion::HandOver { shard, to } => (shard, ShardRequest::HandOver { to }),
+            ShardQuestion::Changes { shard, copy, after } => {
+                (shard, ShardRequest::Changes { copy, after })
+            }
+            ShardQuestion::Cut { shard, number } => (shard, ShardRequest::Cut { number }),
+            ShardQuestion::Fill { shard, step } => (shard, ShardRequest::Fill(step)),
+            ShardQuestion::Import { shard, call } => (shard, ShardRequest::Import(call)),
+            ShardQuestion::ImportSchedule { shard, call } => {
+                (shard, ShardRequest::ImportSchedule(call))
+            }
+            ShardQuestion::IsRunIdTaken { shard, run } => (shard, ShardRequest::IsRunIdTaken(run)),
             ShardQuestion::Taken { .. }
             | ShardQuestion::Standings
             | ShardQuestion::Loads

@@ -14,15 +14,16 @@ impl<D: Driver> Replica<D> {
         &mut self,
         at: &ReplicaContext<'_, D>,
         namespace: Option<NamespaceId>,
-        asked: Time,
+        requested_at: Time,
         caller: D::Caller,
     ) {
         if at.driver.is_gone(&caller) {
             return;
         }
-        let backlogs = self.readable(at).and_then(|()| self.shard.backlogs(asked, namespace));
+        let backlogs =
+            self.readable(at).and_then(|()| self.shard.backlogs(requested_at, namespace));
         self.act(match backlogs {
-            Ok(None) => Action::TellSelf(SelfMessage::Backlogs(namespace, asked, caller)),
+            Ok(None) => Action::SendToSelf(SelfMessage::Backlogs(namespace, requested_at, caller)),
             Ok(Some(backlogs)) => Action::Answer(caller, Ok(Answer::Backlogs(backlogs))),
             Err(error) => Action::Answer(caller, Err(error)),
         });

@@ -34,7 +34,7 @@ impl<D: Driver> Replica<D> {
     }
 
     /// Cuts the shard if another one has a newer cut.
-    pub(super) fn hear_of_cut(&mut self, at: &ReplicaContext<'_, D>, number: u64) {
+    pub(super) fn catch_up_with_cut(&mut self, at: &ReplicaContext<'_, D>, number: u64) {
         if !at.driver.has(ReplicaBug::IgnoreCuts) {
             self.cut_at(at, number);
         }

@@ -59,7 +59,7 @@ impl<D: Driver> Replica<D> {
     pub(super) fn route(&mut self, at: &ReplicaContext<'_, D>, id: CallId, request: Request) {
         let namespace = request.namespace;
         match self.shard.ownership(namespace, &request.workflow_id) {
-            Ownership::Here => {}
+            Ownership::Owned => {}
             Ownership::Leaving => return self.giver.wait(id, request),
             Ownership::There(slots, shard) => {
                 let checked = request
@@ -150,7 +150,7 @@ impl<D: Driver> Replica<D> {
         }
         let (namespace, workflow_id) = (offer.namespace(), &offer.workflow_id);
         match self.shard.ownership(namespace, workflow_id) {
-            Ownership::Here => {}
+            Ownership::Owned => {}
             Ownership::Leaving => {
                 return Err(StartError::Unavailable("the run is moving to another shard".into()));
             }
@@ -174,7 +174,7 @@ impl<D: Driver> Replica<D> {
     pub(super) fn sticky_unavailable(&mut self, at: &ReplicaContext<'_, D>, offer: Offer) {
         let (namespace, workflow_id) = (offer.namespace(), &offer.workflow_id);
         if self.term().is_some()
-            && self.shard.ownership(namespace, workflow_id) == Ownership::Here
+            && self.shard.ownership(namespace, workflow_id) == Ownership::Owned
             && let Ok(run) = self.load(at, RunKey { namespace, workflow_id, run_id: offer.run_id })
         {
             self.send_to_run(run, RunInput::StickyUnavailable(offer.task));
@@ -197,7 +197,7 @@ mod tests {
         call::ShardCall,
         replica::{
             ReplicaOptions,
-            message::{Ask, Input},
+            message::{Input, ShardRequest},
         },
         rows::keys,
         shard::Shard,
@@ -226,7 +226,7 @@ mod tests {
     #[test]
     fn a_request_comes_back_if_another_shard_has_its_slot() {
         let mut slot_record = SlotRecord::default();
-        slot_record.gave(Slots::ALL, ShardId(2));
+        slot_record.record_given(Slots::ALL, ShardId(2));
         let mut batch = Batch::default();
         batch.put(keys::SLOT_RECORD, slot_record.to_bytes());
         let mut table = Table::open(ShardId(1), Arc::<MemStore>::default()).unwrap();
@@ -249,11 +249,11 @@ mod tests {
             now: Time::from_millis(1_000),
             counted: Duration::ZERO,
             stalled: None,
-            is_crowded: false,
+            is_congested: false,
             leader: 1,
             driver: &Lenders,
         };
-        replica.handle(&at, Input::News(vec![LogEvent::Leader { term: 1 }]));
+        replica.handle(&at, Input::LogEvents(vec![LogEvent::Leader { term: 1 }]));
         let request = Request {
             namespace: NamespaceId(Uuid::nil()),
             workflow_id: "w".into(),
@@ -261,7 +261,8 @@ mod tests {
             deadline: Time::from_millis(9_000),
             attempt: None,
         };
-        let actions = replica.handle(&at, Input::Ask(Ask::Call(request.clone()), None));
+        let actions =
+            replica.handle(&at, Input::Request(ShardRequest::Call(request.clone()), None));
         let answers = actions.into_iter().filter_map(|action| match action {
             Action::Answer(caller, answer) => Some((caller, answer.err())),
             _ => None,

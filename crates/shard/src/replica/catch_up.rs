@@ -95,7 +95,7 @@ impl<D: Driver> Replica<D> {
             }
             PageOutcome::All => {
                 self.restored_at = self.restored_at.max(copy.index());
-                self.act(Action::TellSelf(SelfMessage::Checkpoint));
+                self.act(Action::SendToSelf(SelfMessage::Checkpoint));
             }
         }
     }

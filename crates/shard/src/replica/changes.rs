@@ -80,7 +80,7 @@ impl<D: Driver> Replica<D> {
         }
         if self.shard.next_wake() < self.armed {
             self.armed = self.shard.next_wake();
-            self.act(Action::TellSelf(SelfMessage::Rearm));
+            self.act(Action::SendToSelf(SelfMessage::Rearm));
         }
         for run in runs {
             self.load_run(run);
@@ -238,14 +238,14 @@ impl<D: Driver> Replica<D> {
                 Effect::Adopt => self.adopt(),
                 Effect::Filled => {
                     if let Some(term) = self.term() {
-                        self.act(Action::TellSelf(SelfMessage::Filled(term)));
+                        self.act(Action::SendToSelf(SelfMessage::Filled(term)));
                     }
                 }
                 Effect::Route(id, request) => {
                     if self.is_gone(at, id) {
                         self.callers.remove(&id);
                     } else {
-                        self.act(Action::TellSelf(SelfMessage::Route(id, *request)));
+                        self.act(Action::SendToSelf(SelfMessage::Route(id, *request)));
                     }
                 }
             }
@@ -254,14 +254,14 @@ impl<D: Driver> Replica<D> {
             self.act(Action::Offer(offers));
         }
         if !lanes.is_empty() {
-            self.act(Action::TellSelf(SelfMessage::Send(lanes.into_iter().collect())));
+            self.act(Action::SendToSelf(SelfMessage::Send(lanes.into_iter().collect())));
         }
     }
 
     /// Takes over runs, new or returned: offers their tasks and wakes them.
     pub(super) fn adopt(&mut self) {
         self.act(Action::Refresh { is_adopted: true });
-        self.act(Action::TellSelf(SelfMessage::Rearm));
+        self.act(Action::SendToSelf(SelfMessage::Rearm));
     }
 
     /// True if the caller went away.

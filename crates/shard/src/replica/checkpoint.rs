@@ -18,13 +18,13 @@ use crate::{
 /// How many times longer a follower may go without a checkpoint. Its rows on disk are not urgent,
 /// and rows deleted meanwhile are never written. The cost is a longer replay after a restart, which
 /// [`crate::replica::ReplicaOptions::checkpoint_bytes`] limits.
-const FOLLOWER_PATIENCE: u32 = 4;
+const FOLLOWER_INTERVAL_FACTOR: u32 = 4;
 
 impl<D: Driver> Replica<D> {
     pub(super) fn checkpoint_if_due(&mut self, at: &ReplicaContext<'_, D>) {
         let bytes = self.shard.table.memory_bytes();
-        let patience = if self.term().is_some() { 1 } else { FOLLOWER_PATIENCE };
-        let every = self.options.checkpoint_every * patience;
+        let factor = if self.term().is_some() { 1 } else { FOLLOWER_INTERVAL_FACTOR };
+        let every = self.options.checkpoint_every * factor;
         let is_due = self.stopping.is_some()
             || self.copy.as_ref().is_some_and(RowCopy::is_done)
             || bytes >= self.options.checkpoint_bytes

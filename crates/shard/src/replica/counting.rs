@@ -44,7 +44,7 @@ impl<D: Driver> Replica<D> {
             // These rows can wait for a checkpoint. A full table would refuse calls.
             return self.count_after(SOON);
         }
-        let wait = match self.shard.count_on() {
+        let wait = match self.shard.continue_counting() {
             Ok(CountingStep::Done) => None,
             Ok(CountingStep::Later) => Some(LATER),
             Ok(CountingStep::Again) => Some(SOON),
@@ -65,7 +65,7 @@ impl<D: Driver> Replica<D> {
 
     /// Reports changed sums to the node.
     pub(super) fn report_usage(&mut self) {
-        let news = self.shard.take_usage_news();
-        self.actions.extend(news.map(|(namespace, change)| Action::Usage(namespace, change)));
+        let changes = self.shard.take_usage_changes();
+        self.actions.extend(changes.map(|(namespace, change)| Action::Usage(namespace, change)));
     }
 }

@@ -71,7 +71,7 @@ impl<D: Driver> Replica<D> {
         self.outbox = Outbox::load(&self.shard)?;
         let lanes = self.outbox.lanes();
         if !lanes.is_empty() && !at.driver.has(ReplicaBug::ForgetMessages) {
-            self.act(Action::TellSelf(SelfMessage::Send(lanes)));
+            self.act(Action::SendToSelf(SelfMessage::Send(lanes)));
         }
         Ok(())
     }
@@ -87,7 +87,7 @@ impl<D: Driver> Replica<D> {
             return self.act(Action::Answer(caller, Err(error)));
         }
         let Delivery { from, messages, cut } = delivery;
-        self.hear_of_cut(at, cut);
+        self.catch_up_with_cut(at, cut);
         let taken = match self.shard.taken(from) {
             Ok(taken) => taken,
             Err(error) => return self.act(Action::Answer(caller, Err(error))),
@@ -165,7 +165,7 @@ impl<D: Driver> Replica<D> {
                         return self
                             .send_to_run(run, RunInput::Receive { from, sequence, message });
                     }
-                    Err(Error::NotFound(_)) => Ok(self.shard.receive_for_nobody(&message)),
+                    Err(Error::NotFound(_)) => Ok(self.shard.receive_without_run(&message)),
                     Err(error) => Err(error),
                 }
             }
@@ -176,12 +176,12 @@ impl<D: Driver> Replica<D> {
                     Err(Error::InvalidArgument(reason)) => {
                         warn!(shard = %self.shard.id, workflow_id = message.workflow_id, reason,
                             "a child cannot be started");
-                        Ok(self.shard.receive_for_nobody(&message))
+                        Ok(self.shard.receive_without_run(&message))
                     }
                     other => other,
                 }
             }
-            Ok(None) => Ok(self.shard.receive_for_nobody(&message)),
+            Ok(None) => Ok(self.shard.receive_without_run(&message)),
             Err(error) => Err(error),
         };
         match taken {
@@ -243,7 +243,7 @@ impl<D: Driver> Replica<D> {
             return;
         }
         if let Ok(Receipt { cut, .. }) = taken {
-            self.hear_of_cut(at, cut);
+            self.catch_up_with_cut(at, cut);
         }
         let last = taken.as_ref().ok().map(|taken| taken.last);
         match self.outbox.delivered(&self.shard, to, last) {

@@ -94,7 +94,7 @@ impl<D: Driver> Replica<D> {
         loaded.pending += 1;
         loaded.last_used = self.tick;
         let number = loaded.number;
-        self.act(Action::Tell { run: run.run_id(), number, input });
+        self.act(Action::SendToRun { run: run.run_id(), number, input });
     }
 
     /// Makes loaded runs repeat offers that have no row. This does not keep a run in memory.
@@ -102,7 +102,7 @@ impl<D: Driver> Replica<D> {
         for (run, loaded) in self.runs.iter_mut() {
             loaded.pending += 1;
             let (number, input) = (loaded.number, RunInput::OfferSoft);
-            self.actions.push(Action::Tell { run, number, input });
+            self.actions.push(Action::SendToRun { run, number, input });
         }
     }
 
@@ -236,7 +236,7 @@ impl<D: Driver> Replica<D> {
         }
         if run.is_overtaken(&self.shard, &request.call) {
             // The run closed after the call was sent here, so the shard routes it again.
-            self.act(Action::TellSelf(SelfMessage::Route(id, request)));
+            self.act(Action::SendToSelf(SelfMessage::Route(id, request)));
             return None;
         }
         if at.driver.has(ReplicaBug::TrustCaches) {
@@ -278,7 +278,7 @@ impl<D: Driver> Replica<D> {
     fn refuse(&mut self, at: &ReplicaContext<'_, D>, input: RunInput) {
         match input {
             RunInput::Call(id, request) => {
-                self.act(Action::TellSelf(SelfMessage::Route(id, request)))
+                self.act(Action::SendToSelf(SelfMessage::Route(id, request)))
             }
             RunInput::Start { id, .. } => {
                 let stale = Error::not_found("Workflow task not found.");
@@ -295,7 +295,7 @@ impl<D: Driver> Replica<D> {
                 self.submit(at, Outcome { effects, ..Outcome::default() });
             }
             RunInput::Receive { .. } => {
-                self.act(Action::TellSelf(SelfMessage::Received(ReceiveOutcome::Again)));
+                self.act(Action::SendToSelf(SelfMessage::Received(ReceiveOutcome::Again)));
             }
             _ => {}
         }
@@ -325,7 +325,7 @@ impl<D: Driver> Replica<D> {
                 Err(error) => (ReceiveOutcome::NotNow { from, error }, None),
             }
         };
-        self.act(Action::TellSelf(SelfMessage::Received(received)));
+        self.act(Action::SendToSelf(SelfMessage::Received(received)));
         outcome
     }
 

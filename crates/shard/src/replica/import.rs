@@ -108,7 +108,7 @@ impl<D: Driver> Replica<D> {
 
     fn check_owns(&self, namespace: NamespaceId, workflow_id: &str) -> Result<()> {
         match self.shard.ownership(namespace, workflow_id) {
-            Ownership::Here => Ok(()),
+            Ownership::Owned => Ok(()),
             Ownership::Leaving => {
                 Err(Error::unavailable("the workflow's slot is moving to another shard"))
             }

@@ -107,7 +107,7 @@ impl<D: Driver> Replica<D> {
         self.role = Role::Leading { term };
         // Offers that were in flight when the leadership was lost reached nobody.
         self.act(Action::Refresh { is_adopted: false });
-        self.act(Action::Learn(self.options.me));
+        self.act(Action::SetLeader(self.options.me));
         info!(shard = %self.shard.id, term, "this node leads the shard");
         if !at.driver.has(ReplicaBug::ForgetTimers) {
             self.wake_due(at);
@@ -143,7 +143,7 @@ impl<D: Driver> Replica<D> {
         if leader != 0 && matches!(self.role, Role::HandedOver) {
             self.role = Role::Following;
         }
-        self.act(Action::Learn(leader));
+        self.act(Action::SetLeader(leader));
     }
 
     /// Hands the leadership to node `to`. The replica takes no new work, and waits until its
@@ -155,8 +155,8 @@ impl<D: Driver> Replica<D> {
                 self.role = Role::HandingOver { term, to, callers };
                 self.act(Action::After(SETTLE, SelfMessage::Settle));
             }
-            Role::HandingOver { to: heir, callers, .. } => {
-                *heir = to;
+            Role::HandingOver { to: successor, callers, .. } => {
+                *successor = to;
                 callers.push(caller);
             }
             Role::NotReady { .. } => {
@@ -216,7 +216,7 @@ impl<D: Driver> Replica<D> {
     pub(super) fn abandon(&mut self, at: &ReplicaContext<'_, D>, error: &Error) {
         self.refuse_deliveries("leadership of the shard was lost");
         self.giver.end();
-        self.act(Action::Learn(0));
+        self.act(Action::SetLeader(0));
         if self.end_role() {
             metrics::add(&metrics::SHARD_ACTORS, -1);
             metrics::add(&metrics::OPEN_EXECUTIONS, -self.shard.open_runs());
@@ -227,7 +227,7 @@ impl<D: Driver> Replica<D> {
         }
         for (run, loaded) in std::mem::take(&mut self.runs).iter() {
             let (number, input) = (loaded.number, RunInput::Abandon);
-            self.act(Action::Tell { run, number, input });
+            self.act(Action::SendToRun { run, number, input });
         }
         if at.driver.has(ReplicaBug::KeepWakes) {
             self.shard.table.discard_staged();
@@ -252,7 +252,7 @@ impl<D: Driver> Replica<D> {
             self.log(LogAction::GiveUp);
             // If the disk hangs, so does the log's thread. Then only this tells waiting callers and
             // local task queues to ask the next leader.
-            self.act(Action::Learn(0));
+            self.act(Action::SetLeader(0));
             let error = Error::unavailable("the shard's log cannot be written now");
             self.refuse_callers(at, &error);
         }

@@ -23,7 +23,7 @@ pub(crate) struct Lease<H> {
     is_alone: bool,
     until: Option<Duration>,
     /// Pending requests in order, and when they were sent.
-    asked: VecDeque<(u64, Duration)>,
+    pending: VecDeque<(u64, Duration)>,
     next_token: u64,
     held: VecDeque<(Duration, H)>,
 }
@@ -32,7 +32,13 @@ impl<H> Lease<H> {
     /// A lease that is always valid if the replica `is_alone`.
     #[must_use]
     pub(crate) fn new(is_alone: bool) -> Self {
-        Self { is_alone, until: None, asked: VecDeque::new(), next_token: 0, held: VecDeque::new() }
+        Self {
+            is_alone,
+            until: None,
+            pending: VecDeque::new(),
+            next_token: 0,
+            held: VecDeque::new(),
+        }
     }
 
     /// True if a read from time `now` may be answered.
@@ -44,12 +50,12 @@ impl<H> Lease<H> {
     /// The token of a new request, if it is time for one.
     pub(crate) fn renew(&mut self, now: Duration) -> Option<u64> {
         let is_fresh = self.until.is_some_and(|until| now + RENEW <= until);
-        let is_asked = self.asked.back().is_some_and(|(_, at)| now < *at + AGAIN);
-        if self.is_alone || is_fresh || is_asked {
+        let is_pending = self.pending.back().is_some_and(|(_, at)| now < *at + AGAIN);
+        if self.is_alone || is_fresh || is_pending {
             return None;
         }
         self.next_token += 1;
-        self.asked.push_back((self.next_token, now));
+        self.pending.push_back((self.next_token, now));
         Some(self.next_token)
     }
 
@@ -66,11 +72,11 @@ impl<H> Lease<H> {
 
     /// Handles a majority's confirmation of request `token`. Returns what may be answered now.
     pub(crate) fn confirmed(&mut self, token: u64) -> Vec<H> {
-        while let Some((asked, at)) = self.asked.front().copied() {
-            if asked > token {
+        while let Some((oldest, at)) = self.pending.front().copied() {
+            if oldest > token {
                 break;
             }
-            self.asked.pop_front();
+            self.pending.pop_front();
             self.until = self.until.max(Some(at + LEASE));
         }
         let mut released = Vec::new();
@@ -92,7 +98,7 @@ impl<H> Lease<H> {
     /// items.
     pub(crate) fn end(&mut self) -> Vec<H> {
         self.until = None;
-        self.asked.clear();
+        self.pending.clear();
         self.held.drain(..).map(|(_, held)| held).collect()
     }
 }

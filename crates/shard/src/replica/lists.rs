@@ -88,7 +88,7 @@ impl<D: Driver> Replica<D> {
         match next {
             Ok(Some(next)) if at.counted.saturating_sub(began) < SEARCH_MAX => {
                 list.part = Some(ListPart { found, next, began, slots, term });
-                self.act(Action::TellSelf(SelfMessage::List(list, caller)));
+                self.act(Action::SendToSelf(SelfMessage::List(list, caller)));
             }
             Ok(next) => {
                 let page = match next {
@@ -121,7 +121,7 @@ impl<D: Driver> Replica<D> {
         match next {
             Ok(Some(next)) => {
                 count.part = Some(CountPart { counts, next, slots, term });
-                self.act(Action::TellSelf(SelfMessage::Count(count, caller)));
+                self.act(Action::SendToSelf(SelfMessage::Count(count, caller)));
             }
             Ok(None) => {
                 self.answer_after_pending(at, caller, Answer::Counted((slots, counts)));
@@ -143,7 +143,7 @@ mod tests {
     use crate::{
         replica::{
             ReplicaOptions,
-            message::{Ask, Input},
+            message::{Input, ShardRequest},
         },
         rows::keys,
         shard::Shard,
@@ -152,9 +152,9 @@ mod tests {
 
     const NAMESPACE: NamespaceId = NamespaceId(Uuid::from_u128(1));
 
-    struct Patient;
+    struct WaitingCallers;
 
-    impl Driver for Patient {
+    impl Driver for WaitingCallers {
         type Caller = ();
 
         fn is_gone(&self, (): &()) -> bool {
@@ -167,7 +167,7 @@ mod tests {
     }
 
     /// A replica of a shard with 100 closed runs, two of which have a rare task queue.
-    fn replica() -> Replica<Patient> {
+    fn replica() -> Replica<WaitingCallers> {
         let mut batch = Batch::default();
         for n in 1..=100 {
             let record = Record {
@@ -199,18 +199,22 @@ mod tests {
     }
 
     /// Lists a page while each step takes this long.
-    fn list(replica: &mut Replica<Patient>, after: Option<Cursor>, step: Duration) -> ListPage {
+    fn list(
+        replica: &mut Replica<WaitingCallers>,
+        after: Option<Cursor>,
+        step: Duration,
+    ) -> ListPage {
         let mut at = ReplicaContext {
             now: Time::from_millis(1_000),
             counted: Duration::ZERO,
             stalled: None,
-            is_crowded: false,
+            is_congested: false,
             leader: 1,
-            driver: &Patient,
+            driver: &WaitingCallers,
         };
         let query = Arc::new(Query::parse("TaskQueue = 'rare'", &|_| None).unwrap());
         let call = ListCall { namespace: NAMESPACE, query, after, limit: 5, part: None };
-        let mut input = Input::Ask(Ask::List(call), ());
+        let mut input = Input::Request(ShardRequest::List(call), ());
         loop {
             let mut next = None;
             for action in replica.handle(&at, input) {
@@ -219,7 +223,9 @@ mod tests {
                         let Ok(Answer::Listed((_, page))) = answer else { panic!("{answer:?}") };
                         return page;
                     }
-                    Action::TellSelf(own @ SelfMessage::List(..)) => next = Some(Input::Own(own)),
+                    Action::SendToSelf(own @ SelfMessage::List(..)) => {
+                        next = Some(Input::FromSelf(own))
+                    }
                     _ => {}
                 }
             }
@@ -235,11 +241,11 @@ mod tests {
             now: Time::from_millis(1_000),
             counted: Duration::ZERO,
             stalled: None,
-            is_crowded: false,
+            is_congested: false,
             leader: 1,
-            driver: &Patient,
+            driver: &WaitingCallers,
         };
-        replica.handle(&at, Input::News(vec![LogEvent::Leader { term: 1 }]));
+        replica.handle(&at, Input::LogEvents(vec![LogEvent::Leader { term: 1 }]));
         let whole = list(&mut replica, None, Duration::ZERO);
         assert_eq!((whole.records.len(), whole.next), (2, None));
 

@@ -35,8 +35,8 @@ pub(super) struct LoadedRun {
 impl LoadedRun {
     /// True if the run has had no input for so long that it may leave memory. An open run waits `idle_ticks`.
     pub(super) fn is_unused(&self, tick: u64, idle_ticks: u64) -> bool {
-        let patience = if self.is_closed { idle_ticks.min(CLOSED_TICKS) } else { idle_ticks };
-        tick - self.last_used >= patience
+        let ticks_max = if self.is_closed { idle_ticks.min(CLOSED_TICKS) } else { idle_ticks };
+        tick - self.last_used >= ticks_max
     }
 }
 

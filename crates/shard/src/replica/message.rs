@@ -124,7 +124,7 @@ pub struct ReplicaContext<'a, D> {
     /// Why the log cannot be written, if so.
     pub stalled: Option<String>,
     /// True if many writes wait for the log.
-    pub is_crowded: bool,
+    pub is_congested: bool,
     /// The node that leads the shard, as far as this node knows; 0 if unknown.
     pub leader: u64,
     /// The driver of the replica.
@@ -133,7 +133,7 @@ pub struct ReplicaContext<'a, D> {
 
 /// A request to a shard.
 #[derive(Clone, Debug)]
-pub enum Ask {
+pub enum ShardRequest {
     /// A call on one execution: [`Answer::Reply`].
     Call(Request),
     /// Record a task as started: [`Answer::Started`].
@@ -284,9 +284,9 @@ from_answer! {
 #[derive(Debug)]
 pub enum Input<C> {
     /// A request. Its caller waits for an [`Action::Answer`].
-    Ask(Ask, C),
+    Request(ShardRequest, C),
     /// Events from the log.
-    News(Vec<LogEvent>),
+    LogEvents(Vec<LogEvent>),
     /// Give these slots to another shard, as far as this one has them.
     Give { slots: Slots, to: ShardId },
     /// Task-queue brokers came or went with their nodes, or task queues changed their worker
@@ -320,7 +320,7 @@ pub enum Input<C> {
     /// Remove the replica. Answered once no write is in progress.
     Close(C),
     /// A message of the replica to itself.
-    Own(SelfMessage<C>),
+    FromSelf(SelfMessage<C>),
 }
 
 /// A message of a replica to itself. It arrives after the inputs already waiting, or after a delay.
@@ -477,20 +477,20 @@ pub enum Action<C> {
     /// Write a checkpoint; ends with [`Input::CheckpointDone`].
     Checkpoint(Checkpoint),
     /// This node leads. With 0, no leader is known.
-    Learn(u64),
+    SetLeader(u64),
     /// Change the usage of a namespace by this amount.
     Usage(NamespaceId, Usage),
     /// Give a run its own mailbox.
     Load(Box<Execution>),
     /// Send an input to a run.
-    Tell {
+    SendToRun {
         run: RunId,
         /// The number of its [`Execution`].
         number: u64,
         input: RunInput,
     },
     /// Send a message to the replica itself.
-    TellSelf(SelfMessage<C>),
+    SendToSelf(SelfMessage<C>),
     /// Send a message to the replica itself after a delay.
     After(Duration, SelfMessage<C>),
     /// Send [`SelfMessage::Wake`] after a delay. Replaces any earlier timer.

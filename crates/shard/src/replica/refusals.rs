@@ -67,7 +67,7 @@ impl<D: Driver> Replica<D> {
         }
         if self.callers.len() >= CALLS_MAX
             || self.shard.table.memory_bytes() >= self.options.table_bytes_max
-            || at.is_crowded
+            || at.is_congested
         {
             return Some(overloaded(format!("shard {} is overloaded", self.shard.id)));
         }

@@ -20,7 +20,7 @@ const SOON: Duration = Duration::from_millis(1);
 /// Delay before the next step while letters are in flight.
 const LATER: Duration = Duration::from_millis(3);
 /// Delay before runs are asked again to leave memory.
-const ASK_AGAIN: Duration = Duration::from_millis(20);
+const EVICT_INTERVAL: Duration = Duration::from_millis(20);
 /// Longest quiet period before slots are given. Calls wait meanwhile.
 const QUIET_MAX: Duration = Duration::from_millis(200);
 /// How long an order is valid unless it is repeated. The receiver may have failed since.
@@ -59,7 +59,7 @@ struct QuietSlots {
     /// The last message sent while one of their runs was in memory.
     sent: u64,
     /// When their runs were last asked to leave memory.
-    asked: Option<Duration>,
+    evicted_at: Option<Duration>,
 }
 
 impl SlotGiver {
@@ -125,7 +125,7 @@ impl<D: Driver> Replica<D> {
             }
             Ok(TransferStep::Again) => Some(SOON),
             Ok(TransferStep::Wait) => {
-                self.say_what_waits(at);
+                self.log_blockers(at);
                 Some(LATER)
             }
             Ok(TransferStep::Quiet) => Some(self.be_quiet(at)),
@@ -149,7 +149,7 @@ impl<D: Driver> Replica<D> {
         }
     }
 
-    fn say_what_waits(&mut self, at: &ReplicaContext<'_, D>) {
+    fn log_blockers(&mut self, at: &ReplicaContext<'_, D>) {
         if self.shard.slot_record().giving.is_some() {
             self.giver.held_up = None;
             return;
@@ -163,7 +163,7 @@ impl<D: Driver> Replica<D> {
 
     /// Unloads the runs of quiet slots and waits until their messages arrive. Then gives the slots.
     fn be_quiet(&mut self, at: &ReplicaContext<'_, D>) -> Duration {
-        let begin = QuietSlots { since: at.counted, sent: self.shard.sent(), asked: None };
+        let begin = QuietSlots { since: at.counted, sent: self.shard.sent(), evicted_at: None };
         let mut quiet = self.giver.quiet.take().unwrap_or(begin);
         let (is_ready, since) = (self.is_quiet(at, &mut quiet), quiet.since);
         if is_ready && let Some(TransferOrder { to, .. }) = self.giver.order {
@@ -199,10 +199,13 @@ impl<D: Driver> Replica<D> {
         let loaded: Vec<_> = loaded.collect();
         if !loaded.is_empty() {
             // A run with pending input stays loaded, so it is asked again later.
-            if quiet.asked.is_none_or(|asked| at.counted.saturating_sub(asked) >= ASK_AGAIN) {
-                quiet.asked = Some(at.counted);
+            if quiet
+                .evicted_at
+                .is_none_or(|evicted_at| at.counted.saturating_sub(evicted_at) >= EVICT_INTERVAL)
+            {
+                quiet.evicted_at = Some(at.counted);
                 for (run, number) in loaded {
-                    self.act(Action::Tell { run, number, input: RunInput::Evict });
+                    self.act(Action::SendToRun { run, number, input: RunInput::Evict });
                 }
             }
             quiet.sent = self.shard.sent();

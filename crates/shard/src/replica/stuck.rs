@@ -22,7 +22,7 @@ impl<D: Driver> Replica<D> {
         }
         let report = self.readable(at).and_then(|()| self.shard.stuck(asked, namespace));
         self.act(match report {
-            Ok(None) => Action::TellSelf(SelfMessage::Stuck(namespace, asked, caller)),
+            Ok(None) => Action::SendToSelf(SelfMessage::Stuck(namespace, asked, caller)),
             Ok(Some(report)) => Action::Answer(caller, Ok(Answer::Stuck(report))),
             Err(error) => Action::Answer(caller, Err(error)),
         });

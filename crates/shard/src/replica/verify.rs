@@ -27,7 +27,7 @@ const BYTES_MAX: usize = 1 << 20;
 /// Rows read at a time.
 const PAGE: usize = 50;
 /// Checksums that a replica keeps.
-const KEPT: usize = 64;
+const SUMS_MAX: usize = 64;
 
 /// The row of the last mark.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -140,7 +140,7 @@ impl<D: Driver> Replica<D> {
             let sum = made.clone().map_err(Error::internal).map(Answer::Sum);
             self.actions.push(Action::Answer(caller, sum));
         }
-        if self.sums.made.len() >= KEPT {
+        if self.sums.made.len() >= SUMS_MAX {
             self.sums.made.pop_front();
         }
         self.sums.made.push_back(made);

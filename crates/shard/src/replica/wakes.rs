@@ -54,7 +54,7 @@ impl<D: Driver> Replica<D> {
             }
         };
         let info = &loaded.state().info;
-        if self.shard.ownership(info.namespace, &info.workflow_id) != Ownership::Here {
+        if self.shard.ownership(info.namespace, &info.workflow_id) != Ownership::Owned {
             // The run is woken once its slot has moved or stays.
             return None;
         }

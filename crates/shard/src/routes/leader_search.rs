@@ -22,13 +22,13 @@ pub enum SearchStep<A> {
     /// Return this answer to the caller.
     Done(Result<A>),
     /// Ask the shard again after this delay.
-    AskAgain(Duration),
+    Retry(Duration),
 }
 
 /// The search for a shard's leader, for one request. `T` is the time of any clock.
 #[derive(Debug)]
 pub struct LeaderSearch<T> {
-    patience: SearchLimit<T>,
+    search_limit: SearchLimit<T>,
     until: T,
     repeats: bool,
     pause: Duration,
@@ -36,11 +36,11 @@ pub struct LeaderSearch<T> {
 }
 
 impl<T: Copy + Ord + Add<Duration, Output = T>> LeaderSearch<T> {
-    /// Searches for a leader no longer than `unled_max` and asks no node after `until`. If the
+    /// Searches for a leader no longer than `leaderless_max` and asks no node after `until`. If the
     /// result of the request is unknown, it is repeated only if it `repeats` without harm.
-    pub fn new(now: T, unled_max: Duration, until: T, repeats: bool) -> Self {
-        let patience = SearchLimit::new(now, unled_max);
-        Self { patience, until, repeats, pause: PAUSES.0, target: None }
+    pub fn new(now: T, leaderless_max: Duration, until: T, repeats: bool) -> Self {
+        let search_limit = SearchLimit::new(now, leaderless_max);
+        Self { search_limit, until, repeats, pause: PAUSES.0, target: None }
     }
 
     /// The node that currently has the request.
@@ -55,13 +55,13 @@ impl<T: Copy + Ord + Add<Duration, Output = T>> LeaderSearch<T> {
         routes: &Routes<N>,
         shard: ShardId,
     ) -> Option<u64> {
-        self.patience.record_attempt(now);
+        self.search_limit.record_attempt(now);
         self.target = routes.target(shard);
         self.target
     }
 
     /// Handles an answer and records the shard's leader.
-    pub fn heard<A, N: Nodes>(
+    pub fn handle_reply<A, N: Nodes>(
         &mut self,
         now: T,
         routes: &Routes<N>,
@@ -83,9 +83,9 @@ impl<T: Copy + Ord + Add<Duration, Output = T>> LeaderSearch<T> {
         }
         let pause = self.pause;
         self.pause = (pause * 2).min(PAUSES.1);
-        let end = self.patience.refused(now);
+        let end = self.search_limit.refused(now);
         if now + pause < end.min(self.until) {
-            return SearchStep::AskAgain(pause);
+            return SearchStep::Retry(pause);
         }
         SearchStep::Done(match answer {
             // Only the caller's time is over. Another replica may be about to take over.
@@ -163,8 +163,8 @@ mod tests {
         let routes = routes();
         loop {
             search.next_node(now, &routes, SHARD);
-            match search.heard(now, &routes, SHARD, moved(0)) {
-                SearchStep::AskAgain(pause) => now = now + pause,
+            match search.handle_reply(now, &routes, SHARD, moved(0)) {
+                SearchStep::Retry(pause) => now = now + pause,
                 SearchStep::Done(answer) => {
                     let error = Error::unavailable("shard 1 has no leader now");
                     assert_eq!(answer, Err(error));
@@ -181,17 +181,20 @@ mod tests {
         routes.learn(SHARD, 2);
         assert_eq!(search.next_node(at(0), &routes, SHARD), Some(2));
         // The leader had the request for 20 s, then hands over.
-        let next = search.heard(at(20_000), &routes, SHARD, moved(0));
-        assert_eq!(next, SearchStep::AskAgain(PAUSES.0));
+        let next = search.handle_reply(at(20_000), &routes, SHARD, moved(0));
+        assert_eq!(next, SearchStep::Retry(PAUSES.0));
         assert_eq!(routes.leader(SHARD), 0);
         // The next leader takes the request and fails.
         routes.learn(SHARD, 3);
         assert_eq!(search.next_node(at(20_500), &routes, SHARD), Some(3));
         let lost = Err::<(), _>(Error::unavailable("lost"));
-        let next = search.heard(at(40_000), &routes, SHARD, lost);
-        assert!(matches!(next, SearchStep::AskAgain(_)));
+        let next = search.handle_reply(at(40_000), &routes, SHARD, lost);
+        assert!(matches!(next, SearchStep::Retry(_)));
         search.next_node(at(41_000), &routes, SHARD);
-        assert_eq!(search.heard(at(59_000), &routes, SHARD, Ok(())), SearchStep::Done(Ok(())));
+        assert_eq!(
+            search.handle_reply(at(59_000), &routes, SHARD, Ok(())),
+            SearchStep::Done(Ok(()))
+        );
     }
 
     #[test]
@@ -199,7 +202,12 @@ mod tests {
         let answer = |until, now| {
             let mut search = LeaderSearch::new(at(0), SEARCH_MAX, at(until), true);
             search.next_node(at(now), &routes(), SHARD);
-            search.heard(at(now), &routes(), SHARD, Err::<(), _>(Error::Damaged("a row".into())))
+            search.handle_reply(
+                at(now),
+                &routes(),
+                SHARD,
+                Err::<(), _>(Error::Damaged("a row".into())),
+            )
         };
         assert!(matches!(answer(300, 299), SearchStep::Done(Err(Error::Unavailable(_)))));
         assert!(matches!(answer(60_000, 8_000), SearchStep::Done(Err(Error::Damaged(_)))));
@@ -216,7 +224,7 @@ mod tests {
         assert!(late(at(0), ended), "{ended:?}");
         let mut search = LeaderSearch::new(at(0), SEARCH_MAX, at(60_000), true);
         search.next_node(at(0), &routes(), SHARD);
-        search.heard(at(30_000), &routes(), SHARD, moved(0));
+        search.handle_reply(at(30_000), &routes(), SHARD, moved(0));
         let ended = gives_up(&mut search, at(30_000));
         assert!(late(at(30_000), ended), "{ended:?}");
         let mut search = LeaderSearch::new(at(0), SEARCH_MAX, at(1_000), true);

@@ -23,7 +23,7 @@ impl<T: Copy + PartialOrd + Add<Duration, Output = T>> SlotSearch<T> {
         Self { until, was_moved: false }
     }
 
-    /// Handles [`Error::Elsewhere`]: the shard `asked` says that another one has the slots. Returns
+    /// Handles [`Error::Elsewhere`]: the shard `target` says that another one has the slots. Returns
     /// the delay before that one is asked.
     ///
     /// # Errors
@@ -32,10 +32,10 @@ impl<T: Copy + PartialOrd + Add<Duration, Output = T>> SlotSearch<T> {
         &mut self,
         now: T,
         map: &ShardMap,
-        asked: ShardId,
+        target: ShardId,
         (slots, owner): (Slots, ShardId),
     ) -> Result<Duration> {
-        if owner != asked {
+        if owner != target {
             map.learn(slots, owner);
         }
         if !std::mem::replace(&mut self.was_moved, true) {

@@ -12,7 +12,7 @@ use crate::{
 };
 
 /// How long an update without waiting callers is kept until a worker takes it.
-pub(crate) const UPDATES_KEPT: Duration = Duration::from_secs(60 * 60);
+pub(crate) const UPDATE_TTL: Duration = Duration::from_secs(60 * 60);
 
 /// A reader that waits for events.
 #[derive(Debug)]
@@ -24,7 +24,7 @@ pub(crate) struct HistoryWaiter {
     /// True if it waits only for the close event.
     pub(crate) close_only: bool,
     /// True if it gets a token to continue when no event came in time.
-    pub(crate) goes_on: bool,
+    pub(crate) continues: bool,
     pub(crate) limit: usize,
 }
 
@@ -37,7 +37,7 @@ pub(crate) struct UpdateWaiter {
     pub(crate) update_id: String,
     /// An `UpdateWorkflowExecutionLifecycleStage`.
     pub(crate) stage: i32,
-    pub(crate) ask: UpdateCall,
+    pub(crate) update_call: UpdateCall,
     /// When the caller stops waiting.
     pub(crate) deadline: Time,
 }
@@ -67,7 +67,7 @@ pub(crate) struct Watcher {
     /// When the caller stops waiting.
     pub(crate) caller_deadline: Time,
     /// Its request.
-    pub(crate) asks: Call,
+    pub(crate) watched_call: Call,
     /// End of the fast-forward when the client began to wait.
     pub(crate) target: Option<Time>,
 }
@@ -84,7 +84,7 @@ impl Run {
         let is_wanted = |id: &str| self.update_waiters.iter().any(|w| w.update_id == id);
         let alone = self.state.registry.alive().filter(|(_, p)| p.request.is_some());
         let alone = alone.filter(|(id, _)| !is_wanted(id));
-        alone.map(|(_, p)| self.state.wall_clock(p.admitted_time) + UPDATES_KEPT).min()
+        alone.map(|(_, p)| self.state.wall_clock(p.admitted_time) + UPDATE_TTL).min()
     }
 
     /// Calls that wait for the run to close.

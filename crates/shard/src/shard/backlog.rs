@@ -133,18 +133,18 @@ impl Shard {
     ///
     /// # Errors
     /// If rows cannot be read.
-    pub fn backlog(&self, ask: &BacklogRequest) -> Result<BacklogPage> {
-        let sources = self.sources(&ask.queue);
+    pub fn backlog(&self, request: &BacklogRequest) -> Result<BacklogPage> {
+        let sources = self.sources(&request.queue);
         let mut page = BacklogPage::default();
-        for place in &ask.lanes {
-            match ask.limit.saturating_sub(page.offers.len()) {
+        for place in &request.lanes {
+            match request.limit.saturating_sub(page.offers.len()) {
                 0 => page.more.push(*place),
-                room => self.read_lane(ask, &sources, *place, room, &mut page)?,
+                room => self.read_lane(request, &sources, *place, room, &mut page)?,
             }
         }
-        let Some(mut from) = ask.survey else { return Ok(page) };
+        let Some(mut from) = request.survey else { return Ok(page) };
         for _ in 0..LANES_MAX {
-            let room = ask.limit.saturating_sub(page.offers.len());
+            let room = request.limit.saturating_sub(page.offers.len());
             if room == 0 {
                 page.survey = Some(from);
                 return Ok(page);
@@ -152,7 +152,7 @@ impl Shard {
             let firsts = sources.iter().map(|source| self.first_place(&source.prefix, from));
             let firsts = firsts.collect::<Result<Vec<_>>>()?;
             let Some(first) = firsts.into_iter().flatten().min() else { return Ok(page) };
-            self.read_lane(ask, &sources, first, room, &mut page)?;
+            self.read_lane(request, &sources, first, room, &mut page)?;
             match past_lane(first.lane) {
                 Some(next) => from = next,
                 None => return Ok(page),
@@ -170,17 +170,17 @@ impl Shard {
 
     fn read_lane(
         &self,
-        ask: &BacklogRequest,
+        request: &BacklogRequest,
         sources: &[Source],
         from: BacklogPosition,
         room: usize,
         page: &mut BacklogPage,
     ) -> Result<()> {
-        let limit = room.min(ask.lane_limit);
+        let limit = room.min(request.lane_limit);
         let part = (from, past_lane(from.lane));
         let (mut offers, mut next) = (Vec::new(), None);
         for source in sources {
-            let found = self.read_source(ask, source, part, limit)?;
+            let found = self.read_source(request, source, part, limit)?;
             offers.extend(found.offers);
             next = [next, found.next].into_iter().flatten().min();
         }
@@ -259,14 +259,14 @@ impl Shard {
     pub(crate) fn oldest(&self, prefix: &[u8]) -> Result<[Option<Time>; PRIORITY_LAST as usize]> {
         let mut oldest = [None; PRIORITY_LAST as usize];
         let mut from = Some(BacklogPosition::FIRST);
-        let mut looked_at = 0;
-        while let Some(place) = from.filter(|_| looked_at < LANES_MAX) {
+        let mut scanned = 0;
+        while let Some(place) = from.filter(|_| scanned < LANES_MAX) {
             let Some(first) = self.first_place(prefix, place)? else { break };
             let slot = &mut oldest[usize::from(first.lane.priority.clamp(1, PRIORITY_LAST)) - 1];
             let at = Time::from_nanos(first.sequence);
             *slot = Some(slot.map_or(at, |old: Time| old.min(at)));
             from = past_lane(first.lane);
-            looked_at += 1;
+            scanned += 1;
         }
         Ok(oldest)
     }

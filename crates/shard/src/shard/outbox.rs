@@ -57,7 +57,7 @@ pub(crate) struct Mail {
     /// The slot map by which messages are posted; none for the founding map.
     pub(crate) posting: Option<PostingMap>,
     /// The last sequence sent when the shard last checked for messages posted by older maps.
-    pub(crate) looked_at: u64,
+    pub(crate) checked_sequence: u64,
     /// Sequence of the last forwarded message, by original sender and receiver.
     pub(crate) forwarded: BTreeMap<(ShardId, ShardId), u64>,
     /// The last forwarded message of a slot, by original sender and slot: its receiver and

@@ -63,7 +63,7 @@ impl Shard {
             posting.follow(&latest, self.mail.sent);
         }
         let none = Outcome::default();
-        if posting.leads_by(to) && !self.is_under_way(to, self.mail.looked_at, &none) {
+        if posting.leads_by(to) && !self.is_under_way(to, self.mail.checked_sequence, &none) {
             for (slots, lane, last) in std::mem::take(&mut posting.draining) {
                 if lane != to {
                     posting.draining.push((slots, lane, last));
@@ -79,7 +79,7 @@ impl Shard {
                     is_changed = true;
                 }
             }
-            self.mail.looked_at = self.mail.sent;
+            self.mail.checked_sequence = self.mail.sent;
         }
         let step = match is_changed {
             true => {

@@ -75,7 +75,7 @@ struct Reading {
     /// The queue's `changes` then; 0 if they were never read.
     changes: u64,
     /// The time of the question that they were read for.
-    asked: Time,
+    requested_at: Time,
 }
 
 #[derive(Debug)]
@@ -109,8 +109,8 @@ impl QueueSum {
     }
 
     /// True if the rows must be read again. A question reads each queue once at most, so it ends on a busy shard, too.
-    fn is_outdated(&self, read: Reading, asked: Time) -> bool {
-        read.changes != self.changes && read.asked < asked
+    fn is_outdated(&self, read: Reading, requested_at: Time) -> bool {
+        read.changes != self.changes && read.requested_at < requested_at
     }
 
     fn set_tasks(&mut self, tasks: u64) {
@@ -233,13 +233,14 @@ impl Shard {
     /// The queues of a namespace in which tasks wait, with the age of their oldest task. Without a namespace, the queues
     /// of all, without ages, and also those that had tasks lately.
     ///
-    /// Returns none while rows remain to be read: call it again with the same time `asked`. Each call does one step.
+    /// Returns none while rows remain to be read: call it again with the same `requested_at`. Each call does
+    /// one step.
     ///
     /// # Errors
     /// If rows cannot be read.
     pub fn backlogs(
         &mut self,
-        asked: Time,
+        requested_at: Time,
         namespace: Option<NamespaceId>,
     ) -> Result<Option<BacklogSurvey>> {
         if !self.sum_queues()? {
@@ -247,17 +248,18 @@ impl Shard {
         }
         let is_list = namespace.is_some();
         if !is_list {
-            self.queue_sums.drop_empty(asked);
+            self.queue_sums.drop_empty(requested_at);
         }
         let sums = self.queue_sums.of(namespace).flat_map(|(_, sums)| sums.named.values());
         let mut sums: Vec<&QueueSum> = sums.filter(|sum| sum.tasks > 0 || !is_list).collect();
         sums.sort_by_key(|sum| Reverse(sum.tasks));
         let limit = if is_list { LISTED_MAX } else { SURVEYED_MAX };
         let FairShare { kept, cut } = FairShare::of(sums, limit, |sum| sum.queue.namespace);
-        let outdated =
-            next_step(kept.iter().filter(|sum| is_list && sum.is_outdated(sum.oldest_read, asked)));
+        let outdated = next_step(
+            kept.iter().filter(|sum| is_list && sum.is_outdated(sum.oldest_read, requested_at)),
+        );
         if !outdated.is_empty() {
-            outdated.iter().try_for_each(|queue| self.read_oldest(queue, asked))?;
+            outdated.iter().try_for_each(|queue| self.read_oldest(queue, requested_at))?;
             return Ok(None);
         }
         let mut others = BTreeMap::new();
@@ -279,7 +281,7 @@ impl Shard {
     /// have more such queues. Works in steps, like [`Shard::backlogs`].
     pub(super) fn long_waits(
         &mut self,
-        asked: Time,
+        requested_at: Time,
         namespace: Option<NamespaceId>,
     ) -> Result<Option<(Vec<WaitingRuns>, BTreeSet<NamespaceId>)>> {
         if !self.sum_queues()? {
@@ -288,16 +290,17 @@ impl Shard {
         // The server polls its own queues.
         let of_users = || self.queue_sums.of(namespace).filter(|(id, _)| **id != OWN_NAMESPACE);
         let wait_max = self.limits.unpolled_task_wait_max;
-        let is_late = |sum: &&QueueSum| sum.tasks > 0 && asked.since(sum.oldest) >= wait_max;
+        let is_late = |sum: &&QueueSum| sum.tasks > 0 && requested_at.since(sum.oldest) >= wait_max;
         let mut late: Vec<&QueueSum> =
             of_users().flat_map(|(_, sums)| sums.named.values()).filter(is_late).collect();
         late.sort_by_key(|sum| sum.oldest);
         let FairShare { kept, cut } = FairShare::of(late, LATE_MAX, |sum| sum.queue.namespace);
-        let outdated = next_step(kept.iter().filter(|sum| sum.is_outdated(sum.sample_read, asked)));
+        let outdated =
+            next_step(kept.iter().filter(|sum| sum.is_outdated(sum.sample_read, requested_at)));
         if !outdated.is_empty() {
             for queue in &outdated {
-                self.read_oldest(queue, asked)?;
-                self.read_sample(queue, asked)?;
+                self.read_oldest(queue, requested_at)?;
+                self.read_sample(queue, requested_at)?;
             }
             return Ok(None);
         }
@@ -333,21 +336,21 @@ impl Shard {
         Ok(is_done)
     }
 
-    fn read_oldest(&mut self, queue: &QueueKey, asked: Time) -> Result<()> {
+    fn read_oldest(&mut self, queue: &QueueKey, requested_at: Time) -> Result<()> {
         let oldest = self.oldest(&keys::queue(queue))?.into_iter().flatten().min();
         if let Some(sum) = self.queue_sums.get_mut(queue) {
             sum.oldest = oldest.unwrap_or(sum.oldest);
-            let asked = asked.max(sum.oldest_read.asked);
-            sum.oldest_read = Reading { changes: sum.changes, asked };
+            let requested_at = requested_at.max(sum.oldest_read.requested_at);
+            sum.oldest_read = Reading { changes: sum.changes, requested_at };
         }
         Ok(())
     }
 
-    fn read_sample(&mut self, queue: &QueueKey, asked: Time) -> Result<()> {
+    fn read_sample(&mut self, queue: &QueueKey, requested_at: Time) -> Result<()> {
         let (runs, read) = self.runs_in(queue, TASKS_READ)?;
         if let Some(sum) = self.queue_sums.get_mut(queue) {
             sum.sample = (runs.into_iter().collect(), read as u64);
-            sum.sample_read = Reading { changes: sum.changes, asked };
+            sum.sample_read = Reading { changes: sum.changes, requested_at };
         }
         Ok(())
     }

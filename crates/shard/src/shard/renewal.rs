@@ -27,7 +27,7 @@ pub(crate) fn is_new(renewal: &Renewal, trace: Trace, node: u64) -> bool {
 pub(crate) fn first_rows(renewal: &Renewal) -> Batch {
     let mut slot_record = SlotRecord { slots: renewal.slots, ..SlotRecord::default() };
     for (slots, shard) in &renewal.others {
-        slot_record.gave(*slots, *shard);
+        slot_record.record_given(*slots, *shard);
     }
     let mut batch = Batch::default();
     batch.put(keys::SLOT_RECORD.to_vec(), Bytes::from(slot_record.to_bytes()));
@@ -84,14 +84,14 @@ mod tests {
         assert_eq!(shard.sent(), 1_700_000_000_000_000_000);
         let namespace = NamespaceId(Uuid::from_u128(1));
         let found = (0..99).map(|n| shard.ownership_of_message(namespace, &n.to_string()));
-        let mut here = 0;
+        let mut owned = 0;
         for ownership in found {
             match ownership {
-                Ownership::Here => here += 1,
+                Ownership::Owned => owned += 1,
                 Ownership::There(_, shard) => assert_eq!(shard, ShardId(2)),
                 Ownership::Leaving => panic!("nobody would ever take it"),
             }
         }
-        assert!((1..99).contains(&here));
+        assert!((1..99).contains(&owned));
     }
 }

@@ -238,8 +238,8 @@ impl Shard {
         let current = self.current(message.namespace, &message.workflow_id)?;
         Ok(match (message.start(), current) {
             (Some(request), Some(current)) => {
-                let is_here = current.start_request_id == request.request_id;
-                if is_here || current.is_running() {
+                let is_same_start = current.start_request_id == request.request_id;
+                if is_same_start || current.is_running() {
                     Some(CallRoute::Run(current.run_id))
                 } else {
                     let policy = request.workflow_id_reuse_policy();

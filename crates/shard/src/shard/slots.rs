@@ -64,7 +64,7 @@ impl Shard {
     #[must_use]
     pub fn ownership(&self, namespace: NamespaceId, workflow_id: &str) -> Ownership {
         if self.slots.slot_record.slots == Slots::ALL && self.slots.quiet.is_empty() {
-            return Ownership::Here;
+            return Ownership::Owned;
         }
         let slot = slot(namespace, workflow_id);
         let is_leaving =
@@ -73,7 +73,7 @@ impl Shard {
             return Ownership::Leaving;
         }
         if self.slots.slot_record.slots.has(slot) {
-            return Ownership::Here;
+            return Ownership::Owned;
         }
         match self.slots.slot_record.given.iter().rev().find(|(slots, _)| slots.has(slot)) {
             Some((slots, to)) => Ownership::There(*slots, *to),
@@ -87,7 +87,7 @@ impl Shard {
     pub fn ownership_of_message(&self, namespace: NamespaceId, workflow_id: &str) -> Ownership {
         let slot = slot(namespace, workflow_id);
         if self.slots.slot_record.slots.has(slot) {
-            return Ownership::Here;
+            return Ownership::Owned;
         }
         if self.slots.slot_record.giving.as_ref().is_some_and(|giving| giving.slots.has(slot)) {
             return Ownership::Leaving;

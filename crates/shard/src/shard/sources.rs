@@ -14,7 +14,7 @@ use crate::{rows::keys, shard::Shard};
 
 /// Most rows of a plain queue that one read visits to find those of a version. The next read
 /// continues after them.
-const LOOKED_AT_MAX: usize = 10_000;
+const SCANNED_MAX: usize = 10_000;
 
 /// Least number of rows read at a time.
 const STEP: usize = 100;
@@ -54,7 +54,7 @@ impl Shard {
     /// Reads at most `limit` tasks of a source, from a place up to `end`.
     pub(crate) fn read_source(
         &self,
-        ask: &BacklogRequest,
+        request: &BacklogRequest,
         source: &Source,
         (from, end): (BacklogPosition, Option<BacklogPosition>),
         limit: usize,
@@ -64,7 +64,7 @@ impl Shard {
         let end = end.map_or_else(|| keys::past(prefix), |next| keys::backlog_place(prefix, &next));
         let step = if source.part.is_some() { limit.max(STEP) } else { limit };
         let mut found = SourcePage::default();
-        let mut looked_at = 0;
+        let mut scanned = 0;
         loop {
             let rows = self.scan(&start, &end, step + 1)?;
             found.next = None;
@@ -74,7 +74,7 @@ impl Shard {
                     found.next = Some(place);
                     break;
                 }
-                let offer = self.offer_of_row(&ask.queue, place.run, place.sequence, value);
+                let offer = self.offer_of_row(&request.queue, place.run, place.sequence, value);
                 let is_meant = |offer: &Offer| {
                     source.part.as_ref().is_none_or(|(route, version)| {
                         route.target(&offer.workflow_id, false).version == *version
@@ -82,9 +82,9 @@ impl Shard {
                 };
                 found.offers.extend(offer.filter(is_meant).map(|offer| (place, offer)));
             }
-            looked_at += step;
+            scanned += step;
             match found.next {
-                Some(next) if found.offers.len() < limit && looked_at < LOOKED_AT_MAX => {
+                Some(next) if found.offers.len() < limit && scanned < SCANNED_MAX => {
                     start = keys::backlog_place(prefix, &next);
                 }
                 _ => return Ok(found),

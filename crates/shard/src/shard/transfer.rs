@@ -55,7 +55,7 @@ const PAGE: usize = 64;
 pub(crate) struct RunIndex {
     slots: Slots,
     /// True if the last slots are given first.
-    goes_up: bool,
+    is_from_end: bool,
     runs: BTreeMap<u16, BTreeSet<RunId>>,
     count: usize,
     /// Where to continue reading; none once all runs are read.
@@ -71,7 +71,7 @@ impl RunIndex {
         self.count += 1;
         // Drop the slots that are given last. They are indexed later.
         while self.count > INDEX_MAX && self.slots.len() > 1 {
-            let far = if self.goes_up { self.slots.start } else { self.slots.end - 1 };
+            let far = if self.is_from_end { self.slots.start } else { self.slots.end - 1 };
             self.slots = self.slots.without(Slots::one(far)).unwrap_or(self.slots);
             self.forget(Slots::one(far));
         }
@@ -150,9 +150,9 @@ impl Shard {
         }
         // The receiver's slots must stay contiguous too, so its neighbors go first.
         let others = self.map.latest().slots(to);
-        let goes_up =
+        let is_from_end =
             if others.is_empty() { left.end == own.end } else { others.start >= left.end };
-        let is_at_end = if goes_up { left.end == own.end } else { left.start == own.start };
+        let is_at_end = if is_from_end { left.end == own.end } else { left.start == own.start };
         if to == self.id || !is_at_end {
             return Err(Error::internal(format!(
                 "shard {} has slots {own}, and cannot give {slots} to shard {to}",
@@ -162,12 +162,12 @@ impl Shard {
         if let Some(step) = self.end_ways(to) {
             return Ok(step);
         }
-        let end = if goes_up { left.end - 1 } else { left.start };
+        let end = if is_from_end { left.end - 1 } else { left.start };
         let index = match &mut self.slots.index {
-            Some(index) if index.slots.has(end) && index.goes_up == goes_up => index,
+            Some(index) if index.slots.has(end) && index.is_from_end == is_from_end => index,
             index => index.insert(RunIndex {
                 slots: left,
-                goes_up,
+                is_from_end,
                 runs: BTreeMap::new(),
                 count: 0,
                 next: Some(vec![b'r']),
@@ -180,7 +180,7 @@ impl Shard {
         let mut quiet = Slots { start: end, end: end + 1 };
         let mut runs = index.runs.get(&end).map_or(0, BTreeSet::len);
         while quiet.len() < SLOTS_MAX {
-            let next = if goes_up { quiet.start.wrapping_sub(1) } else { quiet.end };
+            let next = if is_from_end { quiet.start.wrapping_sub(1) } else { quiet.end };
             if !left.has(next) || !index.slots.has(next) {
                 break;
             }
@@ -300,7 +300,7 @@ impl Shard {
             if self.get(&keys::outbox_message(to, last))?.is_some() {
                 return Ok(TransferStep::Wait);
             }
-            self.slots.slot_record.gave(giving.slots, to);
+            self.slots.slot_record.record_given(giving.slots, to);
             self.slots.slot_record.giving = None;
             self.put_slot_record(&mut out);
             return Ok(TransferStep::Given(Box::new(out)));
@@ -421,10 +421,10 @@ impl Shard {
             Letter::Slots(slots) => self.take_slots(*slots).map(Some),
             Letter::Message(message) | Letter::Forwarded(_, message) => {
                 match self.ownership_of_message(message.namespace, &message.workflow_id) {
-                    Ownership::Here if self.is_behind(from, message)? => Err(Error::unavailable(
+                    Ownership::Owned if self.is_behind(from, message)? => Err(Error::unavailable(
                         "an earlier message was forwarded, and has to return first",
                     )),
-                    Ownership::Here => Ok(None),
+                    Ownership::Owned => Ok(None),
                     Ownership::Leaving => {
                         Err(Error::unavailable("the slots are moving to another shard"))
                     }

@@ -45,7 +45,7 @@ pub(crate) struct Ledger {
     /// Changes by the current decision.
     changes: Vec<(NamespaceId, Usage)>,
     /// Changes not yet reported to the node.
-    news: Vec<(NamespaceId, Usage)>,
+    unreported: Vec<(NamespaceId, Usage)>,
 }
 
 /// Sums by namespace, in order.
@@ -82,7 +82,7 @@ impl Ledger {
 
     /// Drops all sums, and subtracts them from the node's.
     fn clear(&mut self) {
-        self.news.extend(self.sums.drain().map(|(namespace, sum)| (namespace, -sum)));
+        self.unreported.extend(self.sums.drain().map(|(namespace, sum)| (namespace, -sum)));
         self.changes.clear();
         (self.extent, self.unread) = (None, None);
     }
@@ -169,7 +169,7 @@ impl Shard {
         }
         let Some(raw) = self.get(&keys::usage(namespace))? else { return Ok(Usage::default()) };
         let sum = read_sum(&raw)?;
-        self.usage.news.push((namespace, sum));
+        self.usage.unreported.push((namespace, sum));
         Ok(sum)
     }
 
@@ -190,7 +190,7 @@ impl Shard {
                 }
             };
             sum += change;
-            self.usage.news.push((namespace, change));
+            self.usage.unreported.push((namespace, change));
             let row = (!sum.is_none()).then(|| sum_to_bytes(sum).into());
             match row {
                 Some(_) => self.usage.sums.insert(namespace, sum),
@@ -208,8 +208,8 @@ impl Shard {
     }
 
     /// Takes the changes that the node must add to its own sums.
-    pub fn take_usage_news(&mut self) -> std::vec::Drain<'_, (NamespaceId, Usage)> {
-        self.usage.news.drain(..)
+    pub fn take_usage_changes(&mut self) -> std::vec::Drain<'_, (NamespaceId, Usage)> {
+        self.usage.unreported.drain(..)
     }
 
     /// Drops the sums when the shard stops leading. The node must subtract them.
@@ -229,7 +229,7 @@ impl Shard {
     ///
     /// # Errors
     /// If rows cannot be read. You can try again.
-    pub fn count_on(&mut self) -> Result<CountingStep> {
+    pub fn continue_counting(&mut self) -> Result<CountingStep> {
         if self.is_filling() {
             // The shard starts leading again once it is filled.
             return Ok(CountingStep::Done);
@@ -257,7 +257,7 @@ impl Shard {
             // Sums that changed meanwhile are already loaded.
             if let Entry::Vacant(unread) = self.usage.sums.entry(namespace) {
                 unread.insert(sum);
-                self.usage.news.push((namespace, sum));
+                self.usage.unreported.push((namespace, sum));
             }
         }
         let last = rows.last().filter(|_| rows.len() == SUMS_STEP);

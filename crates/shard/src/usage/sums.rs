@@ -226,7 +226,7 @@ mod tests {
     }
 
     /// Sends the changed sums of one node to another.
-    fn hear(to: &mut Sums, node: u64, from: &mut Sums) {
+    fn sync(to: &mut Sums, node: u64, from: &mut Sums) {
         while {
             let page = from.since(to.place_of(node));
             let has_more = page.has_more;
@@ -241,7 +241,7 @@ mod tests {
         one.add(id(1), usage(2, 20));
         two.add(id(1), usage(1, 10));
         two.add(id(2), usage(5, 50));
-        hear(&mut one, 2, &mut two);
+        sync(&mut one, 2, &mut two);
         assert_eq!((one.total(id(1)), one.total(id(2))), (usage(3, 30), usage(5, 50)));
         two.add(id(2), usage(-5, -50));
         let page = two.since(one.place_of(2));
@@ -252,7 +252,7 @@ mod tests {
         // The node restarts with lower sums, then disappears.
         let mut again = Sums::new(9);
         again.add(id(3), usage(1, 1));
-        hear(&mut one, 2, &mut again);
+        sync(&mut one, 2, &mut again);
         assert_eq!((one.total(id(1)), one.total(id(3))), (usage(2, 20), usage(1, 1)));
         one.end_exchange(Duration::ZERO);
         one.keep(|node| node != 2);
@@ -270,7 +270,7 @@ mod tests {
         one.add(id(1), usage(-4, -40));
         assert_eq!(one.total(id(1)), usage(9, 90));
         two.add(id(1), usage(4, 40));
-        hear(&mut one, 2, &mut two);
+        sync(&mut one, 2, &mut two);
         assert_eq!(one.total(id(1)), usage(9, 90), "and only once");
         one.add(id(1), usage(-2, 5));
         assert_eq!(one.total(id(1)), usage(9, 95));
@@ -290,7 +290,7 @@ mod tests {
         // A sum of the first page changes before the other pages are read.
         two.add(id(1), usage(6, 0));
         two.add(id(count), usage(6, 0));
-        hear(&mut one, 2, &mut two);
+        sync(&mut one, 2, &mut two);
         assert!((2..count).all(|n| one.total(id(n)) == usage(1, 0)));
         assert_eq!((one.total(id(1)), one.total(id(count))), (usage(7, 0), usage(7, 0)));
         assert!(two.since(one.place_of(2)).sums.is_empty());
@@ -300,14 +300,14 @@ mod tests {
     fn namespaces_that_have_nothing_are_forgotten() {
         let (mut one, mut two) = (Sums::new(7), Sums::new(8));
         two.add(id(1), usage(1, 0));
-        hear(&mut one, 2, &mut two);
+        sync(&mut one, 2, &mut two);
         two.add(id(1), usage(-1, 0));
         for n in 2..EMPTY_MAX as u128 + 3 {
             two.add(id(n), usage(1, 0));
             two.add(id(n), usage(-1, 0));
         }
         assert!(two.own.len() <= 2 && two.changes.len() == two.own.len());
-        hear(&mut one, 2, &mut two);
+        sync(&mut one, 2, &mut two);
         assert_eq!(one.total(id(1)), Usage::default(), "also where it was told before");
     }
 }

@@ -40,7 +40,7 @@ impl Tally {
 
     /// The usage of namespaces on the shards that this node leads, without the empty ones.
     #[must_use]
-    pub fn led_here(&self) -> Vec<(NamespaceId, Usage)> {
+    pub fn led_locally(&self) -> Vec<(NamespaceId, Usage)> {
         self.sums.lock().own().collect()
     }
 

@@ -17,7 +17,7 @@ use everspan_replication::{LogAction, LogEvent};
 use everspan_shard::{
     Execution, Replica, ReplicaOptions, Shard, ShardMap,
     call::{Call, Reply, Request, ShardCall},
-    message::{Action, Answer, Ask, Driver, FromAnswer, Input, ReplicaContext},
+    message::{Action, Answer, Driver, FromAnswer, Input, ReplicaContext, ShardRequest},
 };
 use everspan_storage::{MemStore, Table};
 use everspan_types::{
@@ -100,14 +100,14 @@ impl Leader {
             last_caller: 0,
             term: 1,
         };
-        leader.handle(Input::News(vec![LogEvent::Leader { term: 1 }]));
+        leader.handle(Input::LogEvents(vec![LogEvent::Leader { term: 1 }]));
         leader
     }
 
     /// Loses the leadership and gets it back, so that only the rows are left.
     pub(crate) fn fail_over(&mut self) {
         self.term += 1;
-        self.handle(Input::News(vec![LogEvent::Lost, LogEvent::Leader { term: self.term }]));
+        self.handle(Input::LogEvents(vec![LogEvent::Lost, LogEvent::Leader { term: self.term }]));
     }
 
     fn handle(&mut self, input: Input<u64>) {
@@ -115,7 +115,7 @@ impl Leader {
             now: self.now,
             counted: Duration::ZERO,
             stalled: None,
-            is_crowded: false,
+            is_congested: false,
             leader: 1,
             driver: &Numbers,
         };
@@ -127,11 +127,11 @@ impl Leader {
                     self.changes += 1;
                     let (index, seq) = (self.changes, Some(seq));
                     let committed = LogEvent::Committed { index, term, seq, data };
-                    actions.extend(self.replica.handle(&at, Input::News(vec![committed])));
+                    actions.extend(self.replica.handle(&at, Input::LogEvents(vec![committed])));
                 }
                 Action::Offer(offers) => self.offers.extend(offers),
                 Action::Load(run) => drop(self.runs.insert(run.number(), *run)),
-                Action::Tell { number, input, .. } => {
+                Action::SendToRun { number, input, .. } => {
                     let Some(run) = self.runs.get_mut(&number) else { continue };
                     let turn = self.replica.turn(&at, run, input);
                     if turn.is_over {
@@ -139,17 +139,19 @@ impl Leader {
                     }
                     actions.extend(turn.actions);
                 }
-                Action::TellSelf(own) => actions.extend(self.replica.handle(&at, Input::Own(own))),
+                Action::SendToSelf(own) => {
+                    actions.extend(self.replica.handle(&at, Input::FromSelf(own)))
+                }
                 _ => {}
             }
         }
     }
 
     /// Returns the caller, for [`Leader::answer`].
-    pub(crate) fn ask(&mut self, ask: Ask) -> u64 {
+    pub(crate) fn submit(&mut self, request: ShardRequest) -> u64 {
         self.now = self.now + Duration::from_millis(1);
         self.last_caller += 1;
-        self.handle(Input::Ask(ask, self.last_caller));
+        self.handle(Input::Request(request, self.last_caller));
         self.last_caller
     }
 
@@ -165,7 +167,7 @@ impl Leader {
 
     /// Sends a request that is answered at once.
     pub(crate) fn send(&mut self, request: Request) -> Result<Reply> {
-        let caller = self.ask(Ask::Call(request));
+        let caller = self.submit(ShardRequest::Call(request));
         self.answer(caller).expect("an answer")
     }
 
@@ -182,7 +184,7 @@ impl Leader {
         let offer = self.offers.iter().rev().find(|offer| is_kind(&offer.task))?.clone();
         let (queue, request_id) = (offer.queue.name.clone(), self.last_caller.to_string());
         let poller = Poller { queue, request_id, ..Poller::default() };
-        let caller = self.ask(Ask::Start { offer, poller });
+        let caller = self.submit(ShardRequest::Start { offer, poller });
         match self.answer(caller).expect("an answer").unwrap() {
             Ok(StartedTask::Workflow(task)) => Some(task.decode_events().unwrap()),
             _ => None,

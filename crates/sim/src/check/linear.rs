@@ -15,7 +15,7 @@ use everspan_types::Time;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct TimedCall {
     pub(crate) name: String,
-    pub(crate) asked: Time,
+    pub(crate) requested_at: Time,
     pub(crate) answered: Time,
     /// Ranges of places at which its answer is true, in order. The end is exclusive.
     pub(crate) places: Vec<(u64, u64)>,
@@ -24,13 +24,13 @@ pub(crate) struct TimedCall {
 /// Returns two calls that contradict each other, if there are any. The first ended before the second began,
 /// but the second's answer was only true before the first.
 pub(crate) fn contradiction(mut calls: Vec<TimedCall>) -> Option<(TimedCall, TimedCall)> {
-    calls.sort_by_key(|call| (call.asked, call.answered));
+    calls.sort_by_key(|call| (call.requested_at, call.answered));
     // Calls that have a place, the one that was answered first on top.
     let mut open: BinaryHeap<Reverse<(Time, u64, usize)>> = BinaryHeap::new();
     let (mut bound, mut by) = (0, None);
     for (number, call) in calls.iter().enumerate() {
         while let Some(Reverse((answered, place, other))) = open.peek().copied()
-            && answered < call.asked
+            && answered < call.requested_at
         {
             open.pop();
             if place > bound {
@@ -49,15 +49,16 @@ pub(crate) fn contradiction(mut calls: Vec<TimedCall>) -> Option<(TimedCall, Tim
 mod tests {
     use super::*;
 
-    fn call(name: &str, asked: u64, answered: u64, places: &[(u64, u64)]) -> TimedCall {
-        let (asked, answered) = (Time::from_millis(asked), Time::from_millis(answered));
-        TimedCall { name: name.into(), asked, answered, places: places.to_vec() }
+    fn call(name: &str, requested_at: u64, answered: u64, places: &[(u64, u64)]) -> TimedCall {
+        let (requested_at, answered) =
+            (Time::from_millis(requested_at), Time::from_millis(answered));
+        TimedCall { name: name.into(), requested_at, answered, places: places.to_vec() }
     }
 
     #[test]
     fn a_read_after_a_write_sees_it() {
         let write = call("write", 10, 20, &[(5, 6)]);
-        let old = |asked, answered| call("read", asked, answered, &[(0, 5)]);
+        let old = |requested_at, answered| call("read", requested_at, answered, &[(0, 5)]);
         assert_eq!(contradiction(vec![write.clone(), old(15, 30)]), None, "at the same time");
         let stale = old(21, 30);
         assert_eq!(contradiction(vec![stale.clone(), write.clone()]), Some((write, stale)));

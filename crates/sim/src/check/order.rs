@@ -26,19 +26,19 @@ pub(crate) fn check(record: &Observations, histories: &Histories, wrong: &mut Ve
         let order = RunOrder::new(histories, id);
         let ops = record.ops.iter().filter(|op| op.request.workflow_id == *id);
         let calls = ops.flat_map(|op| calls(op, &order)).collect();
-        complain(id, contradiction(calls), wrong);
+        report(id, contradiction(calls), wrong);
     }
     for run in histories.runs.values() {
-        complain(&run.id, contradiction(sights(record, run)), wrong);
+        report(&run.id, contradiction(sights(record, run)), wrong);
     }
     lists(record, histories, wrong);
 }
 
-fn complain(of: &str, found: Option<(TimedCall, TimedCall)>, wrong: &mut Vec<String>) {
+fn report(of: &str, found: Option<(TimedCall, TimedCall)>, wrong: &mut Vec<String>) {
     if let Some((first, second)) = found {
         wrong.push(format!(
             "{of}: {} was answered at {:?}, and {}, asked at {:?}, was answered as if before that",
-            first.name, first.answered, second.name, second.asked
+            first.name, first.answered, second.name, second.requested_at
         ));
     }
 }
@@ -118,9 +118,10 @@ fn calls<'a>(op: &'a CallRecord, order: &'a RunOrder<'a>) -> impl Iterator<Item 
         if is_write && std::mem::replace(&mut is_written, true) {
             return None;
         }
-        let asked = if is_write { op.sent.first() } else { op.sent.get(left.attempt as usize - 1) };
+        let requested_at =
+            if is_write { op.sent.first() } else { op.sent.get(left.attempt as usize - 1) };
         let name = format!("{} ({})", op.name, op.kind.name);
-        Some(TimedCall { name, asked: *asked?, answered: left.sent, places })
+        Some(TimedCall { name, requested_at: *requested_at?, answered: left.sent, places })
     })
 }
 
@@ -176,7 +177,7 @@ fn places(
             // Success means that a cancel was requested, by this call or before, or that the run is closed.
             let named = r.workflow_execution.as_ref().map_or("", |e| e.run_id.as_str());
             let runs = order.runs.iter().filter(|p| named.is_empty() || p.run.id == named);
-            read(runs.filter_map(|placed| asked_or_closed(placed, !named.is_empty())).collect())
+            read(runs.filter_map(|placed| requested_or_closed(placed, !named.is_empty())).collect())
         }
         (Call::DescribeWorkflowExecution(r), Ok(reply)) => {
             let Reply::DescribeWorkflowExecution(reply) = &**reply else { return None };
@@ -195,12 +196,12 @@ fn places(
 }
 
 /// The range in which a run's cancel was requested already, or the run is closed.
-fn asked_or_closed(placed: &PlacedRun<'_>, is_named: bool) -> Option<(u64, u64)> {
+fn requested_or_closed(placed: &PlacedRun<'_>, is_named: bool) -> Option<(u64, u64)> {
     let is_request =
         |e: &&HistoryEvent| e.event_type() == EventType::WorkflowExecutionCancelRequested;
-    let asked = placed.run.events.iter().find(is_request);
-    let asked = asked.map(|event| placed.base + place_of_id(event.event_id));
-    let from = asked.unwrap_or(placed.close);
+    let requested_at = placed.run.events.iter().find(is_request);
+    let requested_at = requested_at.map(|event| placed.base + place_of_id(event.event_id));
+    let from = requested_at.unwrap_or(placed.close);
     let to = if is_named { u64::MAX } else { placed.next };
     (from < to).then_some((from, to))
 }
@@ -214,7 +215,7 @@ fn sights(record: &Observations, run: &Run) -> Vec<TimedCall> {
     let events = record.seen.range((run.id.clone(), 0)..=(run.id.clone(), i64::MAX));
     let shown = events.map(|((_, event), seen)| TimedCall {
         name: format!("event {event}"),
-        asked: seen.first,
+        requested_at: seen.first,
         answered: seen.first,
         places: vec![(place_of_id(*event), u64::MAX)],
     });
@@ -227,7 +228,7 @@ fn sights(record: &Observations, run: &Run) -> Vec<TimedCall> {
             let length = place_of_id(info.history_length);
             (info.execution.as_ref()?.run_id == run.id).then(|| TimedCall {
                 name: format!("{}, which has {length} events,", op.name),
-                asked: op.sent.get(left.attempt as usize - 1).copied().unwrap_or(Time::ZERO),
+                requested_at: op.sent.get(left.attempt as usize - 1).copied().unwrap_or(Time::ZERO),
                 answered: left.sent,
                 places: vec![(length, length + 1)],
             })
@@ -266,16 +267,16 @@ fn lists(record: &Observations, histories: &Histories, wrong: &mut Vec<String>) 
     for list in &record.lists {
         for (run, (there, closed)) in &known {
             let status = list.runs.get(*run);
-            if *there < list.asked && status.is_none() {
+            if *there < list.requested_at && status.is_none() {
                 wrong.push(format!(
                     "run {run} was known at {there:?}, and a list of {:?} lacks it",
-                    list.asked
+                    list.requested_at
                 ));
             }
-            if *closed < list.asked && status.is_some_and(|status| is_open(*status)) {
+            if *closed < list.requested_at && status.is_some_and(|status| is_open(*status)) {
                 wrong.push(format!(
                     "run {run} was closed at {closed:?}, and is open in a list of {:?}",
-                    list.asked
+                    list.requested_at
                 ));
             }
         }

@@ -19,7 +19,7 @@ use prost_types::Timestamp;
 use crate::{
     histories::{Histories, Run},
     record::{CallRecord, Observations},
-    workload::schedules::{LAST_LOOK, id_of},
+    workload::schedules::{LAST_DESCRIBE, id_of},
 };
 
 /// A catch-up window longer than any seed, in seconds.
@@ -81,7 +81,7 @@ struct SchedulePeriod {
 struct ScheduleTimeline {
     eras: Vec<SchedulePeriod>,
     /// Times that triggers and backfills requested, and whether each one must lead to an action.
-    asked: BTreeMap<(i64, i32), bool>,
+    requested: BTreeMap<(i64, i32), bool>,
     /// Requested times whose actions may overlap others.
     overlapping: BTreeSet<(i64, i32)>,
     /// The schedule at the end.
@@ -102,11 +102,11 @@ pub(crate) fn check(record: &Observations, histories: &Histories, wrong: &mut Ve
         }
     }
     for (id, ops) in by_id {
-        let mut complain = |what: String| wrong.push(format!("schedule {id}: {what}"));
-        let life = ScheduleTimeline::new(&ops, record, &mut complain);
+        let mut report = |what: String| wrong.push(format!("schedule {id}: {what}"));
+        let life = ScheduleTimeline::new(&ops, record, &mut report);
         let runs = taken.remove(id).unwrap_or_default();
         if !life.is_raised() {
-            life.check(id, &runs, histories, &mut complain);
+            life.check(id, &runs, histories, &mut report);
         }
     }
     for (id, _) in taken {
@@ -120,7 +120,7 @@ fn effect(op: &CallRecord) -> Option<Time> {
 }
 
 impl ScheduleTimeline {
-    fn new(ops: &[&CallRecord], record: &Observations, complain: &mut dyn FnMut(String)) -> Self {
+    fn new(ops: &[&CallRecord], record: &Observations, report: &mut dyn FnMut(String)) -> Self {
         let mut life = ScheduleTimeline::default();
         for (n, op) in ops.iter().enumerate() {
             let Some(first_sent) = op.first_sent else { continue };
@@ -130,10 +130,10 @@ impl ScheduleTimeline {
             for left in op.left.iter().filter(|left| left.sent < next) {
                 match &left.result {
                     Err(Error::NotFound(what)) if !deletes => {
-                        complain(format!("{} was refused: {what}", op.name));
+                        report(format!("{} was refused: {what}", op.name));
                     }
                     Err(Error::FailedPrecondition(what)) if !life.may_change_by_itself() => {
-                        complain(format!("{} was refused: {what}", op.name));
+                        report(format!("{} was refused: {what}", op.name));
                     }
                     _ => {}
                 }
@@ -179,17 +179,17 @@ impl ScheduleTimeline {
                     let time = trigger.scheduled_time.unwrap_or_default();
                     self.expect_action((time.seconds, time.nanos), true, trigger.overlap_policy());
                 }
-                for asked in &patch.backfill_request {
+                for requested in &patch.backfill_request {
                     let second = |time: Option<Timestamp>| time.map_or(0, |time| time.seconds);
-                    let (start, end) = (second(asked.start_time), second(asked.end_time));
+                    let (start, end) = (second(requested.start_time), second(requested.end_time));
                     let Some(rule) = &rule else { continue };
                     for at in (start - rule.jitter..=end).filter(|at| rule.has(*at)) {
                         let is_sure = at >= start && at + rule.jitter <= end;
-                        self.expect_action((at, 0), is_sure, asked.overlap_policy());
+                        self.expect_action((at, 0), is_sure, requested.overlap_policy());
                     }
                 }
             }
-            Call::DescribeSchedule(_) if op.kind.name == LAST_LOOK.name => {
+            Call::DescribeSchedule(_) if op.kind.name == LAST_DESCRIBE.name => {
                 if let Some((_, Reply::DescribeSchedule(r))) = op.acknowledged().last() {
                     self.last = Some((**r).clone());
                 }
@@ -199,7 +199,7 @@ impl ScheduleTimeline {
     }
 
     fn expect_action(&mut self, time: (i64, i32), is_sure: bool, policy: Policy) {
-        self.asked.insert(time, is_sure);
+        self.requested.insert(time, is_sure);
         let is_overlapping = match policy {
             Policy::Unspecified => self.may_overlap(),
             policy => policy == Policy::AllowAll,
@@ -248,31 +248,31 @@ impl ScheduleTimeline {
         id: &str,
         runs: &[&Run],
         histories: &Histories,
-        complain: &mut dyn FnMut(String),
+        report: &mut dyn FnMut(String),
     ) {
         let own = self.own_times();
         let mut taken: BTreeMap<(i64, i32), &Run> = BTreeMap::new();
         for run in runs {
             let time = run.workflow_id.strip_prefix(id).and_then(|rest| rest.strip_prefix('-'));
             let Some(time) = time.and_then(|time| time.parse::<Timestamp>().ok()) else {
-                complain(format!("{} is named for no time", run.workflow_id));
+                report(format!("{} is named for no time", run.workflow_id));
                 continue;
             };
             let time = (time.seconds, time.nanos);
             let is_own = time.1 == 0 && own.contains_key(&time.0);
-            if !is_own && !self.asked.contains_key(&time) {
-                complain(format!("{} is for no time of it", run.workflow_id));
+            if !is_own && !self.requested.contains_key(&time) {
+                report(format!("{} is for no time of it", run.workflow_id));
             }
             if let Some(other) = taken.insert(time, run) {
-                complain(format!("runs {} and {} are the same action", other.id, run.id));
+                report(format!("runs {} and {} are the same action", other.id, run.id));
             }
         }
-        self.no_overlap(&taken, histories, complain);
+        self.no_overlap(&taken, histories, report);
         let is_gone = self.eras.iter().any(|era| era.rule.is_none());
         match &self.last {
-            Some(last) => self.counts(last, &own, &taken, complain),
+            Some(last) => self.counts(last, &own, &taken, report),
             None if is_gone || self.eras.is_empty() => {}
-            None => complain("it is no more".into()),
+            None => report("it is no more".into()),
         }
     }
 
@@ -282,23 +282,23 @@ impl ScheduleTimeline {
         last: &DescribeScheduleResponse,
         own: &BTreeMap<i64, bool>,
         taken: &BTreeMap<(i64, i32), &Run>,
-        complain: &mut dyn FnMut(String),
+        report: &mut dyn FnMut(String),
     ) {
         let info = last.info.clone().unwrap_or_default();
         let ScheduleInfo { action_count, missed_catchup_window: missed, .. } = info;
         let (skipped, dropped) = (info.overlap_skipped, info.buffer_dropped);
         if action_count != taken.len() as i64 {
-            complain(format!("it counts {action_count} actions, and took {}", taken.len()));
+            report(format!("it counts {action_count} actions, and took {}", taken.len()));
         }
         if info.buffer_size != 0 || !info.running_workflows.is_empty() {
-            complain(format!("it waits for ever: {info:?}"));
+            report(format!("it waits for ever: {info:?}"));
         }
         if missed > 0 && !self.eras.iter().flat_map(|era| &era.rule).any(|rule| rule.is_short) {
-            complain(format!("it missed {missed} times, for which it had a year"));
+            report(format!("it missed {missed} times, for which it had a year"));
         }
         let sure = |all: &mut dyn Iterator<Item = &bool>| all.filter(|is_sure| **is_sure).count();
-        let least = sure(&mut own.values()) + sure(&mut self.asked.values());
-        let most = own.len() + self.asked.len();
+        let least = sure(&mut own.values()) + sure(&mut self.requested.values());
+        let most = own.len() + self.requested.len();
         let all = usize::try_from(action_count + missed + skipped + dropped).unwrap_or(0);
         if !(least..=most).contains(&all) {
             let lost: Vec<&i64> = own
@@ -306,12 +306,12 @@ impl ScheduleTimeline {
                 .filter(|(at, sure)| **sure && !taken.contains_key(&(**at, 0)))
                 .map(|(at, _)| at)
                 .collect();
-            complain(format!(
+            report(format!(
                 "{action_count} actions taken, {missed} missed, {skipped} skipped and {dropped} dropped \
                  are not the {least} to {most} that there were; not taken: {lost:?}"
             ));
         }
-        self.limit(last, taken, complain);
+        self.limit(last, taken, report);
     }
 
     /// The remaining actions are the limit minus the actions taken since it was set.
@@ -319,7 +319,7 @@ impl ScheduleTimeline {
         &self,
         last: &DescribeScheduleResponse,
         taken: &BTreeMap<(i64, i32), &Run>,
-        complain: &mut dyn FnMut(String),
+        report: &mut dyn FnMut(String),
     ) {
         let Some(era) = self.eras.iter().rfind(|era| era.is_defined) else { return };
         let Some(given) = era.rule.as_ref().map(|rule| &rule.state) else { return };
@@ -327,12 +327,12 @@ impl ScheduleTimeline {
         if !given.limited_actions {
             return;
         }
-        let own = || taken.iter().filter(|(time, _)| !self.asked.contains_key(time));
+        let own = || taken.iter().filter(|(time, _)| !self.requested.contains_key(time));
         let least = own().filter(|((at, _), _)| *at > era.by.to_proto().seconds).count() as i64;
         let most = own().filter(|(_, run)| run.started_at >= era.from).count() as i64;
         let (left, given) = (state.remaining_actions, given.remaining_actions);
         if left < 0 || left > given - least || left < given - most {
-            complain(format!(
+            report(format!(
                 "it has {left} of {given} actions left, and took {least} to {most} of them"
             ));
         }
@@ -343,7 +343,7 @@ impl ScheduleTimeline {
         &self,
         taken: &BTreeMap<(i64, i32), &Run>,
         histories: &Histories,
-        complain: &mut dyn FnMut(String),
+        report: &mut dyn FnMut(String),
     ) {
         if self.may_overlap() {
             return;
@@ -359,7 +359,7 @@ impl ScheduleTimeline {
         for pair in alone.windows(2) {
             let ((one, end_of_one), (two, end_of_two)) = (pair[0], pair[1]);
             if !is_before(end_of_one.closed_at, two) && !is_before(end_of_two.closed_at, one) {
-                complain(format!("{} and {} overlap", one.workflow_id, two.workflow_id));
+                report(format!("{} and {} overlap", one.workflow_id, two.workflow_id));
             }
         }
     }

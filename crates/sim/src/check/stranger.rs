@@ -8,14 +8,14 @@ use crate::record::{Issuer, Observations};
 pub(crate) fn check(record: &Observations, wrong: &mut Vec<String>) {
     for op in record.ops.iter().filter(|op| op.issuer == Issuer::Stranger) {
         for left in &op.left {
-            let tells_nothing = matches!(
+            let reveals_nothing = matches!(
                 left.result,
                 Err(Error::NotFound(_)
                     | Error::Unavailable(_)
                     | Error::Moved { .. }
                     | Error::ResourceExhausted { .. })
             );
-            if !tells_nothing {
+            if !reveals_nothing {
                 let (name, rpc, answer) = (&op.name, op.request.call.name(), left.result.as_ref());
                 wrong.push(format!("{name} ({rpc}) reached a run of others: {:?}", answer.err()));
             }

@@ -36,7 +36,7 @@ pub(crate) fn operation(d: &mut CommandDraft<'_>) -> Option<Command> {
 }
 
 pub(crate) fn operation_cancel(d: &mut CommandDraft<'_>) -> Option<Command> {
-    let open = d.view.operations.iter().filter(|(_, is_asked)| !**is_asked);
+    let open = d.view.operations.iter().filter(|(_, is_cancel_requested)| !**is_cancel_requested);
     let open: Vec<i64> = open.map(|(id, _)| *id).collect();
     let scheduled_event_id = *d.rng.pick(&open)?;
     command(

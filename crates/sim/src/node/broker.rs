@@ -10,11 +10,11 @@ use everspan_broker::{
     Broker, Owners, PartitionKey, Plans, QueueConfig, ShardLeaders,
     broker::{
         MEASURE,
-        message::{Action, Bug, Driver, Input, Moment, News},
+        message::{Action, Broadcast, Bug, Driver, Input, Moment},
     },
     owners::BrokerMessage,
 };
-use everspan_shard::{Routes, message::Ask};
+use everspan_shard::{Routes, message::ShardRequest};
 use everspan_types::{QueueKey, ShardId, wire::PROTOCOL};
 
 use super::{Mailboxes, NodeContext, nodes::SimNodes, questions::Purpose};
@@ -49,7 +49,7 @@ impl Driver for SimBrokerDriver<'_> {
         &self.owners.plans
     }
 
-    fn is_here(&self, partition: &PartitionKey) -> bool {
+    fn is_local(&self, partition: &PartitionKey) -> bool {
         self.owners.elsewhere(partition).is_none()
     }
 
@@ -108,23 +108,35 @@ impl BrokerShell {
 
     fn act(&mut self, post: &mut Mailboxes, cx: &mut NodeContext<'_>, action: Action<QuestionId>) {
         match action {
-            Action::Answer(asker, polled) => post.end_poll(cx, asker, polled),
+            Action::Answer(question_id, polled) => post.end_poll(cx, question_id, polled),
             Action::Start { partition, match_id, offer, poller } => {
                 let (shard, purpose) = (offer.shard, Purpose::Task { partition, match_id });
-                post.request_shard(cx, shard, Ask::Start { offer, poller }, purpose);
+                post.request_shard(cx, shard, ShardRequest::Start { offer, poller }, purpose);
             }
-            Action::Read { partition, shard, ask } => {
-                post.request_shard(cx, shard, Ask::Backlog(ask), Purpose::Page(partition));
+            Action::Read { partition, shard, request } => {
+                post.request_shard(
+                    cx,
+                    shard,
+                    ShardRequest::Backlog(request),
+                    Purpose::Page(partition),
+                );
             }
             Action::StickyUnavailable(offer) => {
-                post.request_shard(cx, offer.shard, Ask::StickyUnavailable(offer), Purpose::Nobody);
+                post.request_shard(
+                    cx,
+                    offer.shard,
+                    ShardRequest::StickyUnavailable(offer),
+                    Purpose::Nobody,
+                );
             }
             Action::Offer(offer) => post.send_to_broker(cx, post.owners.offer(offer)),
-            Action::Note(to, note) => post.send_to_broker(cx, post.owners.route_note(to, note)),
+            Action::ToPartition(to, message) => {
+                post.send_to_broker(cx, post.owners.route_to_partition(to, message))
+            }
             Action::AnnouncePlan(plan) => post.send_each(cx, post.owners.broadcast(&plan)),
             Action::Planned(queue) => {
                 self.check_plan(post, cx, &queue);
-                post.send_to_broker(cx, BrokerMessage::AllHere(News::Planned(queue)));
+                post.send_to_broker(cx, BrokerMessage::AllLocal(Broadcast::Planned(queue)));
             }
             // Only the metrics need it.
             Action::Count(_) => {}
@@ -160,7 +172,7 @@ impl BrokerShell {
     pub(crate) fn measure(&mut self, post: &mut Mailboxes, cx: &mut NodeContext<'_>) {
         cx.after(MEASURE, NodeEvent::Measure);
         if std::mem::replace(&mut self.is_limited, Self::is_limited(cx)) != self.is_limited {
-            self.handle(post, cx, Input::News(News::Reconfigured(None)));
+            self.handle(post, cx, Input::Broadcast(Broadcast::Reconfigured(None)));
         }
         self.handle(post, cx, Input::Measure);
     }

@@ -17,7 +17,7 @@ impl NodeContext<'_> {
         let (loss, duplication) = (network.loss, network.duplication);
         let late = network.delay(from, to, now);
         let loss = match &wire {
-            PeerMessage::Answer(asker, _) if asker.attempt.is_some() => {
+            PeerMessage::Answer(question_id, _) if question_id.attempt.is_some() => {
                 loss + 10 * network.answer_loss
             }
             _ => loss,
@@ -25,9 +25,11 @@ impl NodeContext<'_> {
         if network.is_cut(from, to, now) || self.sched.rng.below(1_000) < loss as usize {
             // The node that waits for the answer notices later that the connection broke.
             let wait = self.sched.rng.millis(1, NOTICED_MAX_MS);
-            if let PeerMessage::Ask(asker, _) | PeerMessage::Answer(asker, _) = wire {
-                let broken = NodeEvent::Broken { number: asker.number, was_asked: true };
-                self.sched.after(wait, SimEvent::Node(asker.at, broken));
+            if let PeerMessage::Question(question_id, _) | PeerMessage::Answer(question_id, _) =
+                wire
+            {
+                let broken = NodeEvent::Broken { number: question_id.number, was_sent: true };
+                self.sched.after(wait, SimEvent::Node(question_id.at, broken));
             }
             return;
         }

@@ -1,4 +1,4 @@
-//! Adds and removes replicas on a node, as the meta group wants them. Follows `Shards::tend` of
+//! Adds and removes replicas on a node, as the meta group wants them. Follows `Shards::reconcile_replicas` of
 //! `everspan-shard`.
 
 use std::{
@@ -7,7 +7,7 @@ use std::{
 };
 
 use everspan_peers::Nodes;
-use everspan_replication::{GroupStanding, Members, RowsAt, Trace};
+use everspan_replication::{GroupStatus, Members, RowsAt, Trace};
 use everspan_shard::{Retention, Shard, message::Input};
 use everspan_storage::{Table, remove_rows};
 use everspan_types::{ShardId, ShardPlacement, Time, founding};
@@ -85,7 +85,7 @@ impl NodeProcess {
             .with_routing(self.routing.clone());
         let is_alone = self.post.nodes.is_alone();
         self.shards.insert(id, ShardShell::new(id, shard, cx, is_alone));
-        self.post.here.insert(id);
+        self.post.local_shards.insert(id);
         Ok(())
     }
 
@@ -108,11 +108,11 @@ impl NodeProcess {
 
     /// Opens missing replicas and removes those that belong elsewhere. `others` are the standings of the
     /// nodes that answer. Returns false on a disk error.
-    pub(crate) fn tend(
+    pub(crate) fn reconcile_replicas(
         &mut self,
         cx: &mut NodeContext<'_>,
         machine: &Disk,
-        others: &[(u64, Vec<GroupStanding>)],
+        others: &[(u64, Vec<GroupStatus>)],
     ) -> bool {
         let me = cx.at.node;
         for id in 1..=cx.setup.all_shards() {
@@ -139,7 +139,7 @@ impl NodeProcess {
                 continue;
             }
             self.hand_over_to_stay(cx, id, &voters);
-            let of_shard = |(node, all): &(u64, Vec<GroupStanding>)| {
+            let of_shard = |(node, all): &(u64, Vec<GroupStatus>)| {
                 let mut settled = all.iter().filter(|s| {
                     s.group == group && s.leader == *node && s.is_settled && s.voters == voters
                 });
@@ -158,11 +158,11 @@ impl NodeProcess {
 
     /// Hands a shard's leadership to a node that keeps its replica, once all such nodes vote.
     fn hand_over_to_stay(&mut self, cx: &mut NodeContext<'_>, id: u32, wanted: &BTreeSet<u64>) {
-        let standings = self.log.standings();
-        let own = standings.iter().find(|s| s.group == u64::from(id) && s.leader == cx.at.node);
+        let statuses = self.log.statuses();
+        let own = statuses.iter().find(|s| s.group == u64::from(id) && s.leader == cx.at.node);
         let Some(own) = own.filter(|own| wanted.is_subset(&own.voters)) else { return };
-        let heir = wanted.iter().find(|node| own.close.contains(node));
-        if let (Some(to), Some(shell)) = (heir, self.shards.get_mut(&id)) {
+        let successor = wanted.iter().find(|node| own.caught_up.contains(node));
+        if let (Some(to), Some(shell)) = (successor, self.shards.get_mut(&id)) {
             shell.hand_over(&mut self.post, cx, *to);
         }
     }
@@ -180,7 +180,7 @@ impl NodeProcess {
             return false;
         }
         self.leaving.remove(&id);
-        self.post.here.remove(&id);
+        self.post.local_shards.remove(&id);
         if let Some(mut shell) = self.shards.remove(&id) {
             shell.handle(&mut self.post, cx, Input::Close(ShardCaller::NOBODY));
         }

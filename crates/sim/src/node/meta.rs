@@ -46,7 +46,7 @@ pub(crate) struct PendingChange {
     change: Change,
     /// The node that was asked last; none for this node or an unknown leader.
     pub(crate) target: Option<u64>,
-    patience: SearchLimit<Time>,
+    search_limit: SearchLimit<Time>,
 }
 
 /// The state of the meta group, as a node knows it.
@@ -129,8 +129,8 @@ impl MetaShell {
         let me = cx.at.node;
         for action in actions {
             match action {
-                MetaAction::Answer(asker, answer) => {
-                    post.answer(cx, asker, answer.map(NodeReply::Meta));
+                MetaAction::Answer(question_id, answer) => {
+                    post.answer(cx, question_id, answer.map(NodeReply::Meta));
                 }
                 MetaAction::Log(LogAction::Fetching(from)) => {
                     let leader = post.meta.leader;
@@ -144,8 +144,8 @@ impl MetaShell {
                 }
                 // All nodes know each other from the start.
                 MetaAction::Know(_) => {}
-                MetaAction::Show(snapshot, applied) => self.show(post, cx, snapshot, applied),
-                MetaAction::Learn(leader) => {
+                MetaAction::Publish(snapshot, applied) => self.publish(post, cx, snapshot, applied),
+                MetaAction::SetLeader(leader) => {
                     cx.sched.log(|| format!("node {me} knows that {leader} leads the meta group"));
                     post.meta.leader = leader;
                 }
@@ -160,7 +160,7 @@ impl MetaShell {
         }
     }
 
-    fn show(
+    fn publish(
         &self,
         post: &mut Mailboxes,
         cx: &mut NodeContext<'_>,
@@ -214,7 +214,7 @@ impl MetaShell {
         cx: &mut NodeContext<'_>,
         own: MetaSelfMessage,
     ) {
-        self.handle(post, cx, Input::Own(own));
+        self.handle(post, cx, Input::FromSelf(own));
     }
 }
 
@@ -232,25 +232,25 @@ impl Mailboxes {
         self.send(cx, Addr::Meta, MailboxMessage::Meta(MetaMessage::Input(input)));
     }
 
-    pub(crate) fn request_meta_here(
+    pub(crate) fn request_local_meta(
         &mut self,
         cx: &mut NodeContext<'_>,
-        asker: QuestionId,
-        ask: MetaRequest,
+        question_id: QuestionId,
+        request: MetaRequest,
     ) {
-        self.send_to_meta(cx, Input::Ask(ask, asker));
+        self.send_to_meta(cx, Input::Request(request, question_id));
     }
 
     fn fetch_meta(&mut self, cx: &mut NodeContext<'_>, Fetch { node, index, from, number }: Fetch) {
-        let asker = self.open(cx, PendingQuestion::MetaRows { node, number }, None);
+        let question_id = self.open(cx, PendingQuestion::MetaRows { node, number }, None);
         if node == 0 {
-            let nobody = NodeEvent::Broken { number: asker.number, was_asked: false };
+            let nobody = NodeEvent::Broken { number: question_id.number, was_sent: false };
             return cx.after(AGAIN, nobody);
         }
         self.request_node(
             cx,
             node,
-            asker,
+            question_id,
             Question::Meta(MetaRequest::Rows(index, from)),
             ANSWER_MAX,
         );
@@ -273,25 +273,25 @@ impl Mailboxes {
 
     /// Begins a client's change on this node. `number` is its index in the record.
     pub(crate) fn change(&mut self, cx: &mut NodeContext<'_>, number: usize, change: Change) {
-        let patience = SearchLimit::new(cx.sched.now, SEARCH_MAX);
-        self.decide(cx, PendingChange { number, change, target: None, patience });
+        let search_limit = SearchLimit::new(cx.sched.now, SEARCH_MAX);
+        self.decide(cx, PendingChange { number, change, target: None, search_limit });
     }
 
     pub(crate) fn decide(&mut self, cx: &mut NodeContext<'_>, mut changing: PendingChange) {
         let leader = self.meta.leader;
-        let ask = MetaRequest::Change(changing.change.clone());
-        let is_here = leader == cx.at.node || self.nodes.is_alone();
-        changing.patience.record_attempt(cx.sched.now);
-        changing.target = Some(leader).filter(|leader| *leader != 0 && !is_here);
-        let asker = self.open(cx, PendingQuestion::Change(changing), None);
-        let number = asker.number;
-        if is_here {
-            self.request_meta_here(cx, asker, ask);
-            cx.after(ANSWER_MAX, NodeEvent::Broken { number, was_asked: true });
+        let request = MetaRequest::Change(changing.change.clone());
+        let is_local = leader == cx.at.node || self.nodes.is_alone();
+        changing.search_limit.record_attempt(cx.sched.now);
+        changing.target = Some(leader).filter(|leader| *leader != 0 && !is_local);
+        let question_id = self.open(cx, PendingQuestion::Change(changing), None);
+        let number = question_id.number;
+        if is_local {
+            self.request_local_meta(cx, question_id, request);
+            cx.after(ANSWER_MAX, NodeEvent::Broken { number, was_sent: true });
         } else if leader == 0 {
-            cx.after(AGAIN, NodeEvent::Broken { number, was_asked: false });
+            cx.after(AGAIN, NodeEvent::Broken { number, was_sent: false });
         } else {
-            self.request_node(cx, leader, asker, Question::Meta(ask), ANSWER_MAX);
+            self.request_node(cx, leader, question_id, Question::Meta(request), ANSWER_MAX);
         }
     }
 
@@ -316,9 +316,9 @@ impl Mailboxes {
                 return;
             }
             Ok(other) => Error::internal(format!("no change: {other:?}")),
-            Err(Error::Moved { .. }) if now < changing.patience.refused(now) => {
-                let asker = self.open(cx, PendingQuestion::Change(changing), None);
-                return cx.after(AGAIN, NodeEvent::AskAgain(asker.number));
+            Err(Error::Moved { .. }) if now < changing.search_limit.refused(now) => {
+                let question_id = self.open(cx, PendingQuestion::Change(changing), None);
+                return cx.after(AGAIN, NodeEvent::Retry(question_id.number));
             }
             Err(Error::Moved { .. }) => Error::unavailable("the meta group has no leader now"),
             Err(error) => error,

@@ -8,14 +8,14 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use everspan_broker::{
     BrokerQuestion, PartitionKey, PollReply, PollSearch,
-    broker::message::News,
+    broker::message::Broadcast,
     owners::{BrokerMessage, OutgoingQuestion, came_back},
 };
 use everspan_peers::{Nodes, View};
 use everspan_shard::{
     SlotSearch,
     leader_search::LeaderSearch,
-    message::{Ask, FromAnswer, Input},
+    message::{FromAnswer, Input, ShardRequest},
 };
 use everspan_storage::Fetch;
 use everspan_types::{Error, Poller, Result, ShardId, Slots, Time};
@@ -58,7 +58,7 @@ pub(crate) enum Purpose {
 #[derive(Debug)]
 pub(crate) struct LeaderQuestion {
     shard: ShardId,
-    asked: Ask,
+    shard_request: ShardRequest,
     purpose: Purpose,
     search: LeaderSearch<Time>,
     /// True if only the replica on this node is asked, and only once.
@@ -77,7 +77,7 @@ pub(crate) struct PendingPoll {
 
 #[derive(Debug)]
 pub(crate) enum PendingQuestion {
-    Asking(Box<LeaderQuestion>),
+    ToLeader(Box<LeaderQuestion>),
     /// The call waits while its slot moves to another shard.
     Moving(Box<LeaderQuestion>),
     Poll(PendingPoll),
@@ -101,8 +101,8 @@ pub(crate) enum PendingQuestion {
 impl PendingQuestion {
     fn target(&self) -> Option<u64> {
         match self {
-            PendingQuestion::Asking(asking) | PendingQuestion::Moving(asking) => {
-                asking.search.target()
+            PendingQuestion::ToLeader(pending) | PendingQuestion::Moving(pending) => {
+                pending.search.target()
             }
             PendingQuestion::Poll(poll) => poll.target,
             PendingQuestion::Change(changing) => changing.target,
@@ -118,7 +118,7 @@ impl PendingQuestion {
 #[derive(Debug)]
 struct PendingList {
     query: Arc<Query>,
-    asked: Time,
+    requested_at: Time,
     /// Number of shards that have not answered.
     left: usize,
     answers: Vec<(Slots, ListPage)>,
@@ -136,7 +136,7 @@ pub(crate) struct Questions {
 
 /// Converts a deadline for another node's clock. On the wire it is the remaining time.
 fn travel(question: &mut Question, to_other: impl Fn(Time) -> Time) {
-    if let Question::Shard(_, Ask::Call(request)) = question {
+    if let Question::Shard(_, ShardRequest::Call(request)) = question {
         request.deadline = to_other(request.deadline);
     }
 }
@@ -166,29 +166,32 @@ impl Mailboxes {
         &mut self,
         cx: &mut NodeContext<'_>,
         node: u64,
-        asker: QuestionId,
+        question_id: QuestionId,
         mut question: Question,
         wait: Duration,
     ) {
         let now = cx.now();
         travel(&mut question, |time| Time::ZERO + time.since(now));
-        cx.after(wait, NodeEvent::Broken { number: asker.number, was_asked: true });
-        cx.send(node, PeerMessage::Ask(asker, Box::new(question)));
+        cx.after(wait, NodeEvent::Broken { number: question_id.number, was_sent: true });
+        cx.send(node, PeerMessage::Question(question_id, Box::new(question)));
     }
 
-    fn request_here(
+    fn request_local(
         &mut self,
         cx: &mut NodeContext<'_>,
-        asker: QuestionId,
+        question_id: QuestionId,
         shard: ShardId,
-        asked: Ask,
+        shard_request: ShardRequest,
     ) {
-        if self.here.contains(&shard.0) {
-            let message = Input::Ask(asked.clone(), ShardCaller::new(asker, &asked));
+        if self.local_shards.contains(&shard.0) {
+            let message = Input::Request(
+                shard_request.clone(),
+                ShardCaller::new(question_id, &shard_request),
+            );
             self.send(cx, Addr::Shard(shard.0), MailboxMessage::Shard(message));
         } else {
             let error = self.routes.elsewhere(shard);
-            self.answer(cx, asker, Err(error));
+            self.answer(cx, question_id, Err(error));
         }
     }
 
@@ -196,51 +199,60 @@ impl Mailboxes {
     pub(crate) fn answer(
         &mut self,
         cx: &mut NodeContext<'_>,
-        asker: QuestionId,
+        question_id: QuestionId,
         outcome: ReplyResult,
     ) {
-        if asker.at == cx.at {
-            self.answered(cx, asker.number, outcome);
-        } else if asker.at.node != cx.at.node {
-            cx.send(asker.at.node, PeerMessage::Answer(asker, Box::new(outcome)));
+        if question_id.at == cx.at {
+            self.answered(cx, question_id.number, outcome);
+        } else if question_id.at.node != cx.at.node {
+            cx.send(question_id.at.node, PeerMessage::Answer(question_id, Box::new(outcome)));
         }
     }
 
     /// Handles a message of another node.
-    pub(crate) fn hear(&mut self, cx: &mut NodeContext<'_>, from: u64, wire: PeerMessage) {
+    pub(crate) fn receive(&mut self, cx: &mut NodeContext<'_>, from: u64, wire: PeerMessage) {
         use crate::node::LogMessage;
-        let told = match wire {
+        let message = match wire {
             PeerMessage::Log(messages) => LogMessage::Received(messages),
-            PeerMessage::Note(group, index) => LogMessage::Note(group, index),
+            PeerMessage::Compactable(group, index) => LogMessage::Compactable(group, index),
             PeerMessage::Fetching(group) => LogMessage::Fetching(group, from),
-            PeerMessage::Ask(asker, question) => return self.asked(cx, asker, *question),
-            PeerMessage::Answer(asker, outcome) => {
-                if asker.at == cx.at {
-                    self.answered(cx, asker.number, *outcome);
+            PeerMessage::Question(question_id, question) => {
+                return self.handle_question(cx, question_id, *question);
+            }
+            PeerMessage::Answer(question_id, outcome) => {
+                if question_id.at == cx.at {
+                    self.answered(cx, question_id.number, *outcome);
                 }
                 return;
             }
-            PeerMessage::Drop(asker) => return self.drop_poll(cx, asker),
+            PeerMessage::Drop(question_id) => return self.drop_poll(cx, question_id),
         };
-        self.send(cx, Addr::Log, MailboxMessage::Log(told));
+        self.send(cx, Addr::Log, MailboxMessage::Log(message));
     }
 
     /// Handles another node's question.
-    fn asked(&mut self, cx: &mut NodeContext<'_>, asker: QuestionId, mut question: Question) {
+    fn handle_question(
+        &mut self,
+        cx: &mut NodeContext<'_>,
+        question_id: QuestionId,
+        mut question: Question,
+    ) {
         let now = cx.now();
         travel(&mut question, |time| now + time.since(Time::ZERO));
         match question {
-            Question::Shard(shard, asked) => self.request_here(cx, asker, shard, asked),
-            Question::Meta(ask) => self.request_meta_here(cx, asker, ask),
-            Question::Broker(question) => self.request_broker_here(cx, asker, question),
+            Question::Shard(shard, shard_request) => {
+                self.request_local(cx, question_id, shard, shard_request)
+            }
+            Question::Meta(request) => self.request_local_meta(cx, question_id, request),
+            Question::Broker(question) => self.request_local_broker(cx, question_id, question),
         }
     }
 
     /// Ends a question with its answer or an error.
     fn answered(&mut self, cx: &mut NodeContext<'_>, number: u64, outcome: ReplyResult) {
         match self.questions.open.remove(&number) {
-            Some(PendingQuestion::Asking(asking) | PendingQuestion::Moving(asking)) => {
-                self.found(cx, asking, outcome)
+            Some(PendingQuestion::ToLeader(pending) | PendingQuestion::Moving(pending)) => {
+                self.found(cx, pending, outcome)
             }
             Some(PendingQuestion::Poll(poll)) => {
                 let polled = match outcome {
@@ -266,13 +278,13 @@ impl Mailboxes {
         }
     }
 
-    /// Ends a question that gets no answer. `was_asked` is false if the question never arrived.
-    pub(crate) fn broken(&mut self, cx: &mut NodeContext<'_>, number: u64, was_asked: bool) {
+    /// Ends a question that gets no answer. `was_sent` is false if the question never arrived.
+    pub(crate) fn broken(&mut self, cx: &mut NodeContext<'_>, number: u64, was_sent: bool) {
         let error = match self.questions.open.get(&number) {
-            Some(PendingQuestion::Asking(asking)) if !was_asked => {
-                Error::Moved { shard: asking.shard, leader: 0 }
+            Some(PendingQuestion::ToLeader(pending)) if !was_sent => {
+                Error::Moved { shard: pending.shard, leader: 0 }
             }
-            Some(PendingQuestion::Change(_)) if !was_asked => {
+            Some(PendingQuestion::Change(_)) if !was_sent => {
                 Error::Moved { shard: ShardId(0), leader: 0 }
             }
             _ => Error::unavailable("no answer came"),
@@ -295,15 +307,15 @@ impl Mailboxes {
         match self.questions.open.remove(&number) {
             None | Some(PendingQuestion::Rows { .. } | PendingQuestion::MetaRows { .. }) => {}
             Some(PendingQuestion::Change(changing)) => self.decide(cx, changing),
-            Some(PendingQuestion::Asking(asking)) => {
+            Some(PendingQuestion::ToLeader(pending)) => {
                 let is_gone = |attempt| !cx.record.is_waiting(attempt);
-                if !matches!(asking.purpose, Purpose::Call(attempt, _) if is_gone(attempt)) {
-                    self.search(cx, asking);
+                if !matches!(pending.purpose, Purpose::Call(attempt, _) if is_gone(attempt)) {
+                    self.search(cx, pending);
                 }
             }
-            Some(PendingQuestion::Moving(asking)) => {
-                if let (Purpose::Call(attempt, slots), Ask::Call(request)) =
-                    (asking.purpose, asking.asked)
+            Some(PendingQuestion::Moving(pending)) => {
+                if let (Purpose::Call(attempt, slots), ShardRequest::Call(request)) =
+                    (pending.purpose, pending.shard_request)
                     && cx.record.is_waiting(attempt)
                 {
                     self.call_owner(cx, attempt, request, slots);
@@ -324,9 +336,9 @@ impl Mailboxes {
         shard: ShardId,
         Fetch { node, index, from, number }: Fetch,
     ) {
-        let asker = self.open(cx, PendingQuestion::Rows { shard, node, number }, None);
-        let question = Question::Shard(shard, Ask::Rows { index, from });
-        self.request_node(cx, node, asker, question, ANSWER_MAX);
+        let question_id = self.open(cx, PendingQuestion::Rows { shard, node, number }, None);
+        let question = Question::Shard(shard, ShardRequest::Rows { index, from });
+        self.request_node(cx, node, question_id, question, ANSWER_MAX);
     }
 
     /// Updates the reachable nodes, and tells brokers and shards.
@@ -340,9 +352,9 @@ impl Mailboxes {
         for node in before.nodes().filter(|node| !view.has(*node)) {
             self.gone(cx, node);
         }
-        self.send_to_broker(cx, BrokerMessage::AllHere(News::NodesChanged));
-        let is_told = !cx.mutated(Mutation::ForgetAbsence);
-        for node in came_back(&before, &view, me).into_iter().filter(|_| is_told) {
+        self.send_to_broker(cx, BrokerMessage::AllLocal(Broadcast::NodesChanged));
+        let is_notified = !cx.mutated(Mutation::ForgetAbsence);
+        for node in came_back(&before, &view, me).into_iter().filter(|_| is_notified) {
             for shard in (1..=cx.setup.all_shards()).map(ShardId) {
                 let letter = OutgoingQuestion::to(node, BrokerQuestion::Refresh { shard });
                 self.send_to_broker(cx, BrokerMessage::There(letter));

@@ -9,8 +9,8 @@ use everspan_shard::{
     call::Call,
     cut_of,
     message::{
-        Action, Answer, Ask, Driver, FromAnswer, Input, ReplicaBug, ReplicaContext, RunInput,
-        RunTimer, SelfMessage,
+        Action, Answer, Driver, FromAnswer, Input, ReplicaBug, ReplicaContext, RunInput, RunTimer,
+        SelfMessage, ShardRequest,
     },
 };
 use everspan_storage::Batch;
@@ -29,7 +29,7 @@ use crate::{
 /// Page size for rows in bytes, small so that copies take many pages.
 const PAGE_BYTES: usize = 2 << 10;
 /// Number of messages in the log's mailbox at which a shard refuses calls.
-const CROWDED: usize = 200;
+const CONGESTED: usize = 200;
 
 /// Gives the replica new IDs and the planted bugs, and collects internal errors that it reports.
 #[derive(Debug)]
@@ -45,7 +45,7 @@ impl Driver for SimReplicaDriver {
     type Caller = ShardCaller;
 
     fn is_gone(&self, caller: &ShardCaller) -> bool {
-        let attempt = caller.asker.and_then(|asker| asker.attempt);
+        let attempt = caller.question_id.and_then(|question_id| question_id.attempt);
         attempt.is_some_and(|attempt| !self.waiting.has(attempt))
     }
 
@@ -106,7 +106,7 @@ pub(crate) struct ShardShell {
     wake: u64,
     last_now: Time,
     /// Usage of each namespace, as the replica reported it.
-    pub(crate) told: BTreeMap<NamespaceId, Usage>,
+    pub(crate) reported: BTreeMap<NamespaceId, Usage>,
 }
 
 impl ShardShell {
@@ -129,7 +129,7 @@ impl ShardShell {
             timers: 0,
             wake: 0,
             last_now: Time::ZERO,
-            told: BTreeMap::new(),
+            reported: BTreeMap::new(),
         }
     }
 
@@ -157,7 +157,7 @@ impl ShardShell {
             now: driver.now,
             counted: cx.sched.counted(),
             stalled: post.stalled.clone(),
-            is_crowded: post.pending(Addr::Log) >= CROWDED,
+            is_congested: post.pending(Addr::Log) >= CONGESTED,
             leader: post.routes.leader(self.replica.shard.id),
             driver,
         }
@@ -174,7 +174,7 @@ impl ShardShell {
             cx.record.copied.insert((cx.at.node, self.id), None);
         }
         let input = match input {
-            Input::News(events)
+            Input::LogEvents(events)
                 if events.len() > 1
                     && events
                         .iter()
@@ -184,20 +184,22 @@ impl ShardShell {
                 // after it.
                 return events
                     .into_iter()
-                    .for_each(|event| self.handle(post, cx, Input::News(vec![event])));
+                    .for_each(|event| self.handle(post, cx, Input::LogEvents(vec![event])));
             }
             input => input,
         };
-        if let Input::News(events) = &input {
+        if let Input::LogEvents(events) = &input {
             for batch in events.iter().filter_map(change_of) {
                 cx.record.cuts.record_sent(self.replica.shard.id, MessageProgress::sent_in(&batch));
             }
         }
         let change = match &input {
-            Input::News(events) => events.first().filter(|_| events.len() == 1).and_then(change_of),
+            Input::LogEvents(events) => {
+                events.first().filter(|_| events.len() == 1).and_then(change_of)
+            }
             _ => None,
         };
-        let player = self.player(cx, matches!(input, Input::Own(SelfMessage::Wake)));
+        let player = self.player(cx, matches!(input, Input::FromSelf(SelfMessage::Wake)));
         let at = self.moment(post, cx, &player);
         let actions = self.replica.handle(&at, input);
         if let Some(number) = change.and_then(|batch| cut_of(&batch)) {
@@ -274,7 +276,7 @@ impl ShardShell {
     /// Handles the wake-up timer, if it is the latest one.
     pub(crate) fn wake(&mut self, post: &mut Mailboxes, cx: &mut NodeContext<'_>, timer: u64) {
         if timer == self.wake {
-            self.handle(post, cx, Input::Own(SelfMessage::Wake));
+            self.handle(post, cx, Input::FromSelf(SelfMessage::Wake));
         }
     }
 
@@ -317,7 +319,7 @@ impl ShardShell {
                     post.request_shard(
                         cx,
                         to,
-                        Ask::Deliver(delivery),
+                        ShardRequest::Deliver(delivery),
                         Purpose::Delivery(shard, term),
                     );
                 }
@@ -327,7 +329,7 @@ impl ShardShell {
                 Action::Checkpoint(checkpoint) => {
                     post.send(cx, Addr::Checkpoint, MailboxMessage::Checkpoint(id, checkpoint));
                 }
-                Action::Learn(leader) => {
+                Action::SetLeader(leader) => {
                     if leader == 0 {
                         cx.sched
                             .log(|| format!("shard {id} is led by nobody that node {me} knows"));
@@ -340,7 +342,7 @@ impl ShardShell {
                     post.routes.learn(shard, leader);
                 }
                 Action::Usage(namespace, change) => {
-                    *self.told.entry(namespace).or_default() += change;
+                    *self.reported.entry(namespace).or_default() += change;
                 }
                 Action::Load(execution) => {
                     let mut loaded = LoadedRun { execution: *execution, timer: 0 };
@@ -348,19 +350,19 @@ impl ShardShell {
                     self.arm(cx, &mut loaded, timer);
                     self.runs.insert(loaded.execution.number(), loaded);
                 }
-                Action::Tell { number, input, .. } => {
+                Action::SendToRun { number, input, .. } => {
                     let is_forgotten = matches!(input, RunInput::Wake)
                         && cx.mutated(Mutation::ForgetWakes)
                         && cx.sched.rng.chance(10);
                     let input = if is_forgotten { RunInput::Refresh } else { input };
                     post.send(cx, Addr::Run(id, number), MailboxMessage::Run(input));
                 }
-                Action::TellSelf(own) => {
-                    post.send(cx, Addr::Shard(id), MailboxMessage::Shard(Input::Own(own)));
+                Action::SendToSelf(own) => {
+                    post.send(cx, Addr::Shard(id), MailboxMessage::Shard(Input::FromSelf(own)));
                 }
                 Action::After(wait, own) => {
                     let wait = wait.max(Duration::from_micros(1));
-                    cx.after(wait, NodeEvent::Own(id, Box::new(own)));
+                    cx.after(wait, NodeEvent::FromSelf(id, Box::new(own)));
                 }
                 Action::WakeAfter(wait) => {
                     self.wake += 1;
@@ -391,14 +393,14 @@ impl ShardShell {
         waiter: ShardCaller,
         answer: Result<Answer>,
     ) {
-        let Some(asker) = waiter.asker else { return };
+        let Some(question_id) = waiter.question_id else { return };
         let answer = if waiter.is_start {
             let started = answer.and_then(FromAnswer::from_answer);
             post.routes.started(self.replica.shard.id, started).map(Answer::Started)
         } else {
             answer
         };
-        post.answer(cx, asker, answer.map(|answer| NodeReply::Shard(Box::new(answer))));
+        post.answer(cx, question_id, answer.map(|answer| NodeReply::Shard(Box::new(answer))));
     }
 
     fn send_to_log(&self, post: &mut Mailboxes, cx: &mut NodeContext<'_>, action: LogAction) {
@@ -419,7 +421,7 @@ impl ShardShell {
 
     /// Asks the replica to hand its leadership to another node.
     pub(crate) fn hand_over(&mut self, post: &mut Mailboxes, cx: &mut NodeContext<'_>, to: u64) {
-        self.handle(post, cx, Input::Ask(Ask::HandOver { to }, ShardCaller::NOBODY));
+        self.handle(post, cx, Input::Request(ShardRequest::HandOver { to }, ShardCaller::NOBODY));
     }
 
     /// Asks the replica to give slots to another shard.

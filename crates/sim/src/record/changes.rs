@@ -29,14 +29,16 @@ impl Changes {
 
     /// Records the outcome of a change.
     pub(crate) fn end(&mut self, now: Time, number: usize, outcome: Result<u64>) {
-        if let Some(asked) = self.0.get_mut(number) {
-            asked.ended.get_or_insert((now, outcome));
+        if let Some(requested) = self.0.get_mut(number) {
+            requested.ended.get_or_insert((now, outcome));
         }
     }
 
     /// True if a change may still be made.
     pub(crate) fn are_under_way(&self, now: Time) -> bool {
-        self.0.iter().any(|asked| asked.ended.is_none() && now.since(asked.began) < CHANGE_MAX)
+        self.0
+            .iter()
+            .any(|requested| requested.ended.is_none() && now.since(requested.began) < CHANGE_MAX)
     }
 
     /// The namespace that a change created, if a snapshot lacks it.
@@ -54,13 +56,13 @@ impl Changes {
     /// at the end.
     pub(crate) fn faults(&self, shown: &[(u64, Arc<Snapshot>)]) -> Vec<String> {
         let mut wrong = Vec::new();
-        for (number, asked) in self.0.iter().enumerate() {
-            match &asked.ended {
+        for (number, requested) in self.0.iter().enumerate() {
+            match &requested.ended {
                 Some((_, Ok(_))) => {
                     let lacks =
                         |(_, shown): &&(u64, Arc<Snapshot>)| self.missing(number, shown).is_some();
                     if let Some((node, _)) = shown.iter().find(lacks) {
-                        wrong.push(format!("node {node} lost change {number}: {asked:?}"));
+                        wrong.push(format!("node {node} lost change {number}: {requested:?}"));
                     }
                 }
                 Some((_, Err(Error::Internal(what)))) => {
@@ -83,9 +85,9 @@ impl Changes {
     /// If a change was requested after another was acknowledged, its log entry must come later.
     fn order(&self, wrong: &mut Vec<String>) {
         let made = || {
-            let made = self.0.iter().filter(|asked| asked.namespace.is_some());
-            made.filter_map(|asked| match &asked.ended {
-                Some((ended, Ok(index))) => Some((asked.began, *ended, *index)),
+            let made = self.0.iter().filter(|requested| requested.namespace.is_some());
+            made.filter_map(|requested| match &requested.ended {
+                Some((ended, Ok(index))) => Some((requested.began, *ended, *index)),
                 _ => None,
             })
         };

@@ -132,11 +132,11 @@ fn heartbeat(p: &AcknowledgedCall<'_>) -> CheckResult {
     }
     let (run, token) = run_of(p, &r.task_token)?;
     let TaskRef::Activity { scheduled_event_id, .. } = token.task else { return Ok(()) };
-    let was_asked = run.events.iter().any(|e| match &e.attributes {
+    let was_requested = run.events.iter().any(|e| match &e.attributes {
         Some(Attributes::ActivityTaskCancelRequestedEventAttributes(a)) => {
             a.scheduled_event_id == scheduled_event_id
         }
         _ => false,
     });
-    if was_asked { Ok(()) } else { Err("nobody asked the activity to stop".into()) }
+    if was_requested { Ok(()) } else { Err("nobody asked the activity to stop".into()) }
 }

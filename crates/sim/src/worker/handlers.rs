@@ -42,25 +42,25 @@ impl Workers {
     /// Handles a Nexus request.
     pub(crate) fn take_request(
         &mut self,
-        desk: &mut WorkerContext<'_>,
+        cx: &mut WorkerContext<'_>,
         worker: usize,
         task: &api::PollNexusTaskQueueResponse,
     ) {
         let Ok(caller) = NexusToken::from_bytes(&task.task_token) else {
-            return desk.record.fail("a Nexus request's token does not decode");
+            return cx.record.fail("a Nexus request's token does not decode");
         };
-        if desk.is_lazy() {
+        if cx.is_lazy() {
             return;
         }
-        let (by, wait, caller) = (self.by(worker), desk.think(), caller.workflow_id);
+        let (by, wait, caller) = (self.by(worker), cx.think(), caller.workflow_id);
         let token = task.task_token.clone();
         match task.request.as_ref().and_then(|request| request.variant.as_ref()) {
             Some(Request::StartOperation(start)) => {
-                self.start_operation(desk, worker, &caller, token, start);
+                self.start_operation(cx, worker, &caller, token, start);
             }
             Some(Request::CancelOperation(cancel)) => {
                 let begun = cancel.operation_token.clone();
-                desk.respond(by, &calls::END_OPERATION, &begun, wait, |name| {
+                cx.respond(by, &calls::END_OPERATION, &begun, wait, |name| {
                     let workflow_id = begun.clone();
                     let execution = WorkflowExecution { workflow_id, run_id: String::new() };
                     Call::RequestCancelWorkflowExecution(Box::new(
@@ -72,43 +72,43 @@ impl Workers {
                         },
                     ))
                 });
-                desk.respond(by, &calls::ANSWER_REQUEST, &caller, wait, |name| {
+                cx.respond(by, &calls::ANSWER_REQUEST, &caller, wait, |name| {
                     let done = Variant::CancelOperation(CancelOperationResponse::default());
                     answered(token, name, done)
                 });
             }
-            None => desk.record.fail("a Nexus request asks for nothing"),
+            None => cx.record.fail("a Nexus request asks for nothing"),
         }
     }
 
     fn start_operation(
         &mut self,
-        desk: &mut WorkerContext<'_>,
+        cx: &mut WorkerContext<'_>,
         worker: usize,
         caller: &str,
         token: bytes::Bytes,
         start: &StartOperationRequest,
     ) {
-        let (by, wait) = (self.by(worker), desk.think());
-        let answer = |desk: &mut WorkerContext<'_>, outcome: Outcome| {
+        let (by, wait) = (self.by(worker), cx.think());
+        let answer = |cx: &mut WorkerContext<'_>, outcome: Outcome| {
             let token = token.clone();
-            desk.respond(by, &calls::ANSWER_REQUEST, caller, wait, |name| {
+            cx.respond(by, &calls::ANSWER_REQUEST, caller, wait, |name| {
                 answered(token, name, started(outcome))
             });
         };
-        match desk.sched.rng.below(if desk.is_calm { 8 } else { 11 }) {
+        match cx.sched.rng.below(if cx.is_calm { 8 } else { 11 }) {
             0..=2 => {
                 let payload = Some(Payload { data: "done".into(), ..Payload::default() });
                 let done = Sync { payload, ..Sync::default() };
-                return answer(desk, Outcome::SyncSuccess(done));
+                return answer(cx, Outcome::SyncSuccess(done));
             }
             10 => {
                 let failure = failure("no", true).unwrap_or_default();
-                return answer(desk, Outcome::Failure(failure));
+                return answer(cx, Outcome::Failure(failure));
             }
             8..=9 => {
-                let kind = if desk.sched.rng.chance(20) { "NOT_FOUND" } else { "UNAVAILABLE" };
-                return desk.respond(by, &calls::ANSWER_REQUEST, caller, wait, |name| {
+                let kind = if cx.sched.rng.chance(20) { "NOT_FOUND" } else { "UNAVAILABLE" };
+                return cx.respond(by, &calls::ANSWER_REQUEST, caller, wait, |name| {
                     Call::RespondNexusTaskFailed(Box::new(api::RespondNexusTaskFailedRequest {
                         task_token: token,
                         identity: name.to_owned(),
@@ -126,7 +126,7 @@ impl Workers {
         let header = start.callback_header.clone();
         let to_caller = callback::Nexus { url: SYSTEM_URL.into(), header };
         self.beginning.insert(workflow_id.clone(), token);
-        desk.respond(by, &calls::BEGIN_OPERATION, &workflow_id, wait, |name| {
+        cx.respond(by, &calls::BEGIN_OPERATION, &workflow_id, wait, |name| {
             Call::StartWorkflowExecution(Box::new(api::StartWorkflowExecutionRequest {
                 namespace: "simulated".into(),
                 workflow_id: workflow_id.clone(),
@@ -146,15 +146,15 @@ impl Workers {
     }
 
     /// Tells the caller that the operation's workflow has started.
-    pub(crate) fn begun(&mut self, desk: &mut WorkerContext<'_>, worker: usize, workflow_id: &str) {
+    pub(crate) fn begun(&mut self, cx: &mut WorkerContext<'_>, worker: usize, workflow_id: &str) {
         let Some(token) = self.beginning.remove(workflow_id) else { return };
         let Ok(caller) = NexusToken::from_bytes(&token) else { return };
-        if desk.is_lazy() {
+        if cx.is_lazy() {
             return;
         }
-        let (by, wait) = (self.by(worker), desk.think());
+        let (by, wait) = (self.by(worker), cx.think());
         let operation_token = workflow_id.to_owned();
-        desk.respond(by, &calls::ANSWER_REQUEST, &caller.workflow_id, wait, |name| {
+        cx.respond(by, &calls::ANSWER_REQUEST, &caller.workflow_id, wait, |name| {
             let begun = Async { operation_token, ..Async::default() };
             answered(token, name, started(Outcome::AsyncSuccess(begun)))
         });

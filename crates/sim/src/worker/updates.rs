@@ -28,7 +28,7 @@ pub(crate) struct UpdateDecisions {
 }
 
 impl UpdateDecisions {
-    fn say(&mut self, update_id: &str, kind: &str, type_name: &str, body: Vec<u8>, named: bool) {
+    fn send(&mut self, update_id: &str, kind: &str, type_name: &str, body: Vec<u8>, named: bool) {
         let id = format!("{update_id}/{kind}");
         if named {
             // This command gives the message its place among the commands.
@@ -59,7 +59,7 @@ impl UpdateDecisions {
             meta: Some(Meta { update_id: update_id.to_owned(), ..Meta::default() }),
             outcome: Some(Outcome { value }),
         };
-        self.say(update_id, "respond", "Response", response.encode_to_vec(), named);
+        self.send(update_id, "respond", "Response", response.encode_to_vec(), named);
     }
 }
 
@@ -96,7 +96,7 @@ pub(crate) fn decide(
                 rejected_request: request,
                 failure: failure("refused", false),
             };
-            decided.say(id, "reject", "Rejection", rejection.encode_to_vec(), false);
+            decided.send(id, "reject", "Rejection", rejection.encode_to_vec(), false);
             continue;
         }
         let named = rng.chance(80);
@@ -105,7 +105,7 @@ pub(crate) fn decide(
             accepted_request_sequencing_event_id: sequencing,
             accepted_request: request,
         };
-        decided.say(id, "accept", "Acceptance", acceptance.encode_to_vec(), named);
+        decided.send(id, "accept", "Acceptance", acceptance.encode_to_vec(), named);
         if answers(rng) {
             decided.answer(rng, id, named);
         } else {

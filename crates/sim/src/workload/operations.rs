@@ -80,8 +80,8 @@ pub(crate) fn updated(p: &AcknowledgedCall<'_>) -> CheckResult {
         (Call::UpdateWorkflowExecution(_), Reply::UpdateWorkflowExecution(r)) => {
             reached(p, &p.op.name, r.stage(), r.outcome.as_ref())
         }
-        (Call::PollWorkflowExecutionUpdate(asked), Reply::PollWorkflowExecutionUpdate(r)) => {
-            let id = asked.update_ref.as_ref().map_or("", |u| u.update_id.as_str());
+        (Call::PollWorkflowExecutionUpdate(requested), Reply::PollWorkflowExecutionUpdate(r)) => {
+            let id = requested.update_ref.as_ref().map_or("", |u| u.update_id.as_str());
             reached(p, id, r.stage(), r.outcome.as_ref())
         }
         (Call::ExecuteMultiOperation(_), Reply::ExecuteMultiOperation(r)) => {

@@ -58,7 +58,7 @@ pub(crate) const CREATE: CallKind = row("create-schedule", create);
 /// Pauses a schedule at the end.
 pub(crate) const STOP: CallKind = row("closing pause of a schedule", pause);
 /// Describes a schedule after its last action.
-pub(crate) const LAST_LOOK: CallKind =
+pub(crate) const LAST_DESCRIBE: CallKind =
     CallKind { check: described, ..row("closing description of a schedule", describe) };
 
 /// The schedule ID in the API, from the ID of the schedule's workflow.
@@ -168,22 +168,22 @@ fn patch(d: &CallDraft<'_>, patch: SchedulePatch) -> Call {
 fn trigger(d: &mut CallDraft<'_>) -> Call {
     let number = number(d);
     let nanos = i32::try_from((number + 1) * 1_000).unwrap_or(1);
-    let asked = TriggerImmediatelyRequest {
+    let requested = TriggerImmediatelyRequest {
         overlap_policy: if d.rng.chance(50) { 0 } else { policy(d) },
         scheduled_time: Some(Timestamp { seconds: TRIGGERED + number, nanos }),
     };
-    patch(d, SchedulePatch { trigger_immediately: Some(asked), ..Default::default() })
+    patch(d, SchedulePatch { trigger_immediately: Some(requested), ..Default::default() })
 }
 
 fn backfill(d: &mut CallDraft<'_>) -> Call {
     let start = BACKFILLED + number(d) * BACKFILL_EVERY;
     let time = |seconds| Some(Timestamp { seconds, nanos: 0 });
-    let asked = BackfillRequest {
+    let requested = BackfillRequest {
         start_time: time(start),
         end_time: time(start + d.rng.between(0, 12) as i64),
         overlap_policy: if d.rng.chance(50) { 0 } else { policy(d) },
     };
-    patch(d, SchedulePatch { backfill_request: vec![asked], ..Default::default() })
+    patch(d, SchedulePatch { backfill_request: vec![requested], ..Default::default() })
 }
 
 fn pause(d: &mut CallDraft<'_>) -> Call {
@@ -202,11 +202,12 @@ pub(crate) fn started_for(schedule: &str, time: &Timestamp) -> String {
 /// A trigger that allows overlap starts its action at once.
 fn triggered(p: &AcknowledgedCall<'_>) -> CheckResult {
     let Call::PatchSchedule(r) = &p.op.request.call else { return Ok(()) };
-    let Some(asked) = r.patch.as_ref().and_then(|patch| patch.trigger_immediately.as_ref()) else {
+    let Some(requested) = r.patch.as_ref().and_then(|patch| patch.trigger_immediately.as_ref())
+    else {
         return Ok(());
     };
-    let id = started_for(&r.schedule_id, &asked.scheduled_time.unwrap_or_default());
-    if asked.overlap_policy() == Policy::AllowAll && p.histories.of(&id).next().is_none() {
+    let id = started_for(&r.schedule_id, &requested.scheduled_time.unwrap_or_default());
+    if requested.overlap_policy() == Policy::AllowAll && p.histories.of(&id).next().is_none() {
         return Err(format!("workflow {id} does not exist"));
     }
     Ok(())
@@ -222,9 +223,9 @@ fn described(p: &AcknowledgedCall<'_>) -> CheckResult {
     for taken in &info.recent_actions {
         let execution = taken.start_workflow_result.clone().unwrap_or_default();
         let last = p.histories.last_of_chain(p.histories.run(&execution.run_id)?);
-        let told = taken.start_workflow_status;
-        if told != Status::Running as i32 && told != last.status {
-            return Err(format!("run {} had status {told}, and has {}", last.id, last.status));
+        let reported = taken.start_workflow_status;
+        if reported != Status::Running as i32 && reported != last.status {
+            return Err(format!("run {} had status {reported}, and has {}", last.id, last.status));
         }
     }
     Ok(())

@@ -107,8 +107,8 @@ impl Simulation {
                 {
                     let call = op.request.call.clone();
                     let Self { sched, record, setup, workers, is_calm, .. } = self;
-                    let mut desk = WorkerContext { sched, record, setup, is_calm: *is_calm };
-                    workers.answered(&mut desk, worker, &call, &reply);
+                    let mut cx = WorkerContext { sched, record, setup, is_calm: *is_calm };
+                    workers.answered(&mut cx, worker, &call, &reply);
                 }
                 self.finished(attempt.op);
             }
@@ -121,7 +121,7 @@ impl Simulation {
                 let wait = self.sched.rng.millis(1, self.setup.think_ms);
                 self.sched.after(wait, SimEvent::Client(client));
             }
-            Issuer::Keeper(keeper) => self.kept(keeper),
+            Issuer::Keeper(keeper) => self.handle_schedule_reply(keeper),
             Issuer::Worker(..) | Issuer::Closer | Issuer::Stranger => {}
         }
     }

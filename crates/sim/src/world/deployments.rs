@@ -20,7 +20,7 @@ const FOLLOWED_AFTER: Duration = Duration::from_secs(10);
 pub(crate) struct Deployments {
     left: VecDeque<Change>,
     /// Number of the change that registers the first of them.
-    asked: Option<usize>,
+    requested: Option<usize>,
 }
 
 impl Deployments {
@@ -36,7 +36,7 @@ impl Deployments {
         if !left.is_empty() {
             left.push_front(Change::Ensure(NAMESPACE, "simulated".into()));
         }
-        Self { left, asked: None }
+        Self { left, requested: None }
     }
 }
 
@@ -52,12 +52,12 @@ fn work() -> QueueKey {
 impl Simulation {
     /// Registers the next version, as its first worker would. Returns false if all are registered.
     pub(crate) fn register_versions(&mut self, node: u64) -> bool {
-        if let Some(asked) = self.deployments.asked {
-            match self.record.changes.is_made(asked) {
+        if let Some(requested) = self.deployments.requested {
+            match self.record.changes.is_made(requested) {
                 // The change is still pending.
                 None => return true,
                 Some(is_made) => {
-                    self.deployments.asked = None;
+                    self.deployments.requested = None;
                     if is_made {
                         self.deployments.left.pop_front();
                     }
@@ -65,7 +65,7 @@ impl Simulation {
             }
         }
         let Some(change) = self.deployments.left.front().cloned() else { return false };
-        self.deployments.asked = Some(self.request_change(node, None, change));
+        self.deployments.requested = Some(self.request_change(node, None, change));
         true
     }
 

@@ -9,7 +9,7 @@ use std::{
 
 use everspan_meta::{Change, MemberState};
 use everspan_placement::{Loads, NodeFacts, PlacementAction, ShardFacts, plan};
-use everspan_replication::GroupStanding;
+use everspan_replication::GroupStatus;
 use everspan_types::{REPLICAS, ShardId, ShardPlacement, Time, founding};
 
 use super::Simulation;
@@ -55,13 +55,13 @@ impl PlacementDriver {
 }
 
 /// Each shard's leader. If several nodes claim to lead, the one with the latest term counts.
-fn leaders(standings: &[(u64, Vec<GroupStanding>)]) -> BTreeMap<ShardId, (u64, &GroupStanding)> {
-    let all = standings.iter().flat_map(|(node, all)| all.iter().map(move |s| (*node, s)));
-    let mut leaders: BTreeMap<ShardId, (u64, &GroupStanding)> = BTreeMap::new();
-    for (node, standing) in all.filter(|(node, s)| s.leader == *node) {
-        let known = leaders.entry(ShardId(standing.group as u32)).or_insert((node, standing));
-        if standing.term > known.1.term {
-            *known = (node, standing);
+fn leaders(statuses: &[(u64, Vec<GroupStatus>)]) -> BTreeMap<ShardId, (u64, &GroupStatus)> {
+    let all = statuses.iter().flat_map(|(node, all)| all.iter().map(move |s| (*node, s)));
+    let mut leaders: BTreeMap<ShardId, (u64, &GroupStatus)> = BTreeMap::new();
+    for (node, status) in all.filter(|(node, s)| s.leader == *node) {
+        let known = leaders.entry(ShardId(status.group as u32)).or_insert((node, status));
+        if status.term > known.1.term {
+            *known = (node, status);
         }
     }
     leaders
@@ -87,9 +87,9 @@ impl Simulation {
         let late = std::mem::take(&mut self.driver.late);
         self.act(late);
         self.driver.is_quiet = false;
-        let standings = self.standings(node);
-        let nodes = self.node_facts(&standings);
-        let shards = self.shard_facts(&standings);
+        let statuses = self.statuses(node);
+        let nodes = self.node_facts(&statuses);
+        let shards = self.shard_facts(&statuses);
         let now = self.sched.now;
         let tried = &mut self.driver.memory.tried;
         tried.retain(|_, at| now.since(*at) < TRY_AGAIN);
@@ -104,20 +104,20 @@ impl Simulation {
         }
     }
 
-    fn node_facts(&mut self, standings: &[(u64, Vec<GroupStanding>)]) -> BTreeMap<u64, NodeFacts> {
+    fn node_facts(&mut self, statuses: &[(u64, Vec<GroupStatus>)]) -> BTreeMap<u64, NodeFacts> {
         let (now, replace_after) = (self.sched.now, self.setup.replace_after);
-        let there: BTreeSet<u64> = standings.iter().map(|(node, _)| *node).collect();
+        let there: BTreeSet<u64> = statuses.iter().map(|(node, _)| *node).collect();
         let away = &mut self.driver.memory.away;
         away.retain(|node, _| !there.contains(node));
         let facts = |node: u64| {
-            let is_there = there.contains(&node);
-            let since = if is_there { now } else { *away.entry(node).or_insert(now) };
+            let is_reachable = there.contains(&node);
+            let since = if is_reachable { now } else { *away.entry(node).or_insert(now) };
             let facts = NodeFacts {
                 state: self.driver.states.get(&node).copied().unwrap_or_default(),
-                is_there,
-                can_take: is_there && can_write(&self.machines, node),
-                is_full: is_there && !can_write(&self.machines, node),
-                is_lost: !is_there && now.since(since) >= replace_after,
+                is_reachable,
+                can_take: is_reachable && can_write(&self.machines, node),
+                is_full: is_reachable && !can_write(&self.machines, node),
+                is_lost: !is_reachable && now.since(since) >= replace_after,
                 // Odd nodes are in one zone, even nodes in the other.
                 zone: if self.setup.has_zones { (node % 2).to_string() } else { String::new() },
             };
@@ -128,27 +128,27 @@ impl Simulation {
 
     fn shard_facts(
         &mut self,
-        standings: &[(u64, Vec<GroupStanding>)],
+        statuses: &[(u64, Vec<GroupStatus>)],
     ) -> BTreeMap<ShardId, ShardFacts> {
-        let leaders = leaders(standings);
+        let leaders = leaders(statuses);
         let now = self.driver.began + self.sched.now.since(BEGIN);
-        for (shard, (_, standing)) in &leaders {
-            self.driver.memory.loads.record(now, *shard, standing.committed);
+        for (shard, (_, status)) in &leaders {
+            self.driver.memory.loads.record(now, *shard, status.committed);
         }
         let is_damaged = |node: u64, id: ShardId| {
-            let all = standings.iter().filter(|(other, _)| *other == node).flat_map(|(_, all)| all);
+            let all = statuses.iter().filter(|(other, _)| *other == node).flat_map(|(_, all)| all);
             all.filter(|s| s.group == u64::from(id.0)).any(|s| s.is_damaged)
         };
-        let is_fit = |node: &u64, id| can_write(&self.machines, *node) && !is_damaged(*node, id);
+        let can_lead = |node: &u64, id| can_write(&self.machines, *node) && !is_damaged(*node, id);
         let facts = |id: ShardId| {
             let wanted = self.placed(id).wanted;
             let voters: BTreeSet<u64> = wanted.iter().copied().collect();
             let leader = leaders.get(&id);
-            let close = leader.map(|(_, s)| s.close.iter().copied()).into_iter().flatten();
+            let caught_up = leader.map(|(_, s)| s.caught_up.iter().copied()).into_iter().flatten();
             let facts = ShardFacts {
                 leader: leader.map_or(0, |(node, _)| *node),
                 is_settled: leader.is_some_and(|(_, s)| s.is_settled && s.voters == voters),
-                close: close.filter(|node| is_fit(node, id)).collect(),
+                caught_up: caught_up.filter(|node| can_lead(node, id)).collect(),
                 load: self.driver.memory.loads.of(id),
                 wanted,
             };

@@ -34,14 +34,14 @@ impl Simulation {
             let is_steady = self.setup.hiccup_every == 0;
             let now = self.record.clock(self.sched.now);
             self.record.calm_since = is_steady.then_some(now);
-            self.sched.network.mend();
+            self.sched.network.repair();
             for node in self.setup.nodes() {
-                self.mend(node);
+                self.repair(node);
                 if self.at(node).0.dies_on_error {
                     self.power_off(node);
                 }
             }
-            self.repair_what_nobody_met();
+            self.repair_unnoticed_damage();
         }
         let settled_for = SETTLE_STEP * step;
         let open = self.open_runs();
@@ -114,7 +114,7 @@ impl Simulation {
 
     /// Repairs damaged rows that no replica has noticed, so that the checks do not find them. Replicas must
     /// recover from the damage that they noticed.
-    fn repair_what_nobody_met(&self) {
+    fn repair_unnoticed_damage(&self) {
         for machine in &self.machines {
             for shard in META..=self.setup.all_shards() {
                 let is_known = |up: &NodeProcess| up.has_replica(shard) && !up.has_whole(shard);
@@ -142,8 +142,8 @@ impl Simulation {
 
     pub(crate) fn close(&mut self, kind: &'static CallKind, workflow_id: &str, run_id: String) {
         let Self { record, sched, .. } = self;
-        let patience = RetryBudget { wait: Duration::from_secs(3), attempts_max: 1 };
-        let op = new_op(record, kind, Issuer::Closer, workflow_id, patience, |name| {
+        let budget = RetryBudget { wait: Duration::from_secs(3), attempts_max: 1 };
+        let op = new_op(record, kind, Issuer::Closer, workflow_id, budget, |name| {
             let update_id = String::new();
             let mut draft = CallDraft { rng: &mut sched.rng, name, workflow_id, run_id, update_id };
             kind.make.map_or_else(|| Call::ResetStickyTaskQueue(Box::default()), |f| f(&mut draft))
@@ -219,7 +219,7 @@ impl Simulation {
         {
             if let SimEvent::Node(..)
             | SimEvent::Wire { .. }
-            | SimEvent::Look(_)
+            | SimEvent::Probe(_)
             | SimEvent::Place = event
             {
                 self.handle(event);

@@ -1,7 +1,7 @@
 //! Faults. To add one, add a row to [`FAULTS`] with a function that causes it.
 
 use everspan_meta::GROUP;
-use everspan_shard::message::{Ask, Input};
+use everspan_shard::message::{Input, ShardRequest};
 
 use super::{Simulation, slots};
 use crate::{message::ShardCaller, node::Machine, sched::SimEvent};
@@ -104,10 +104,10 @@ fn dies_soon(world: &mut Simulation, node: u64) {
     cx.sched.after(wait, SimEvent::PowerOff(cx.at));
 }
 
-fn mend_later(world: &mut Simulation, node: u64) {
+fn repair_later(world: &mut Simulation, node: u64) {
     world.at(node).0.is_broken = true;
     let wait = world.sched.rng.millis(10, 8_000);
-    world.sched.after(wait, SimEvent::Mend(node));
+    world.sched.after(wait, SimEvent::Repair(node));
 }
 
 fn crash_in_log(world: &mut Simulation, node: u64) {
@@ -126,13 +126,13 @@ fn disk_full(world: &mut Simulation, node: u64) {
     let used: usize = world.at(node).0.fs.files().iter().map(|(_, size)| size).sum();
     let free = world.sched.rng.below(4 << 10);
     world.at(node).0.fs.set_capacity(Some((used + free) as u64));
-    mend_later(world, node);
+    repair_later(world, node);
 }
 
 fn writes_fail(world: &mut Simulation, node: u64) {
     let errno = if world.sched.rng.chance(50) { 5 } else { 30 };
     world.at(node).0.fs.fail_writes(Some(errno));
-    mend_later(world, node);
+    repair_later(world, node);
 }
 
 /// The log writes nothing more until the process restarts.
@@ -145,7 +145,7 @@ fn checkpoints_fail(world: &mut Simulation, node: u64) {
     let writes = world.sched.rng.below(8) as u64;
     let fails_reads = world.sched.rng.chance(50);
     world.at(node).0.store.fail_after(writes, fails_reads);
-    mend_later(world, node);
+    repair_later(world, node);
 }
 
 /// Damages rows of one replica of a shard. At least two other replicas must be whole, and none damaged: a
@@ -214,7 +214,7 @@ pub(crate) fn back_up(world: &mut Simulation, _: u64) {
                 shell.handle(
                     &mut up.post,
                     &mut cx,
-                    Input::Ask(Ask::Cut { number }, ShardCaller::NOBODY),
+                    Input::Request(ShardRequest::Cut { number }, ShardCaller::NOBODY),
                 );
             }
         }

@@ -3,31 +3,31 @@
 use std::collections::BTreeSet;
 
 use everspan_meta::Change;
-use everspan_replication::GroupStanding;
+use everspan_replication::GroupStatus;
 use everspan_types::ShardId;
 
 use super::Simulation;
 
 impl Simulation {
     /// Standings of all replicas, from the nodes that answer this one.
-    pub(crate) fn standings(&self, for_node: u64) -> Vec<(u64, Vec<GroupStanding>)> {
+    pub(crate) fn statuses(&self, for_node: u64) -> Vec<(u64, Vec<GroupStatus>)> {
         let nodes = self.setup.nodes().into_iter();
-        let there = nodes.filter(|node| *node == for_node || self.is_there(*node, for_node));
-        let standings = there.filter_map(|node| {
-            Some((node, self.machines[node as usize - 1].up.as_ref()?.log.standings()))
+        let there = nodes.filter(|node| *node == for_node || self.is_reachable(*node, for_node));
+        let statuses = there.filter_map(|node| {
+            Some((node, self.machines[node as usize - 1].up.as_ref()?.log.statuses()))
         });
-        standings.collect()
+        statuses.collect()
     }
 
     /// Tells a node where replicas belong, and has it add and remove its own.
-    pub(crate) fn tend(&mut self, node: u64) {
-        let standings = self.standings(node);
+    pub(crate) fn reconcile_replicas(&mut self, node: u64) {
+        let statuses = self.statuses(node);
         let (machine, mut cx) = self.at(node);
         let disk = machine.disk();
         let placing = machine.versions.snapshot().placements.clone();
         let Some(up) = &mut machine.up else { return };
         up.post.routes.set_placed(placing);
-        if !up.tend(&mut cx, &disk, &standings) && machine.dies_on_error {
+        if !up.reconcile_replicas(&mut cx, &disk, &statuses) && machine.dies_on_error {
             self.power_off(node);
         }
     }
@@ -43,7 +43,7 @@ impl Simulation {
             let wanted: BTreeSet<u64> = placed.wanted.iter().copied().collect();
             let up = self.machines.iter().filter_map(|m| Some((m.id, m.up.as_ref()?)));
             let is_settled = up.flat_map(|(node, up)| {
-                up.log.standings().into_iter().map(move |standing| (node, standing))
+                up.log.statuses().into_iter().map(move |status| (node, status))
             });
             let mut is_settled = is_settled.filter(|(node, s)| {
                 s.group == group && s.leader == *node && s.is_settled && s.voters == wanted
@@ -53,7 +53,7 @@ impl Simulation {
             }
         }
         if !settled.is_empty() {
-            self.request_change(node, None, Change::NoteSettled(settled));
+            self.request_change(node, None, Change::RecordSettled(settled));
         }
     }
 

@@ -21,17 +21,17 @@ impl Simulation {
         }
         let name = self.workers.queue_of(poller);
         let version = versions::of_worker(&self.setup, poller.worker);
-        let asked = if self.setup.mutation == Some(Mutation::MixVersions) {
+        let requested = if self.setup.mutation == Some(Mutation::MixVersions) {
             versions::of_worker(&self.setup, self.sched.rng.below(self.setup.workers))
         } else {
             version.clone()
         };
         // Workers with a version poll their own queue, as in the gateway.
-        let name = match &asked {
+        let name = match &requested {
             Some(version) if !poller.is_sticky => version.queue(&name),
             _ => name,
         };
-        let deployment_options = versions::options(asked.as_ref());
+        let deployment_options = versions::options(requested.as_ref());
         let queue = QueueKey { namespace: NAMESPACE, kind: poller.kind, name: name.clone() };
         let identity = self.workers.identity(poller.worker);
         let request_id = format!("poll{}.{}", id.poller, id.number);
@@ -80,8 +80,8 @@ impl Simulation {
         self.next_poll(id, wait);
         if let Some(task) = task {
             let Self { sched, record, setup, workers, is_calm, .. } = self;
-            let mut desk = WorkerContext { sched, record, setup, is_calm: *is_calm };
-            workers.take(&mut desk, worker, task);
+            let mut cx = WorkerContext { sched, record, setup, is_calm: *is_calm };
+            workers.take(&mut cx, worker, task);
         }
     }
 }

@@ -12,15 +12,15 @@ impl Simulation {
         for (node, shard) in std::mem::take(&mut self.record.refused) {
             let up = self.machines.iter().filter_map(|m| Some((m.id, m.up.as_ref()?)));
             let leaders = up.flat_map(|(id, up)| {
-                up.log.standings().into_iter().filter(move |standing| standing.leader == id)
+                up.log.statuses().into_iter().filter(move |status| status.leader == id)
             });
-            let of_shard = leaders.filter(|standing| standing.group == u64::from(shard.0));
-            let Some(leader) = of_shard.max_by_key(|standing| standing.term) else { continue };
+            let of_shard = leaders.filter(|status| status.group == u64::from(shard.0));
+            let Some(leader) = of_shard.max_by_key(|status| status.term) else { continue };
             let Some(up) = &self.machines[node as usize - 1].up else { continue };
             // A node that does not know where the shard moved cannot ask there.
             let known: BTreeSet<u64> = up.post.routes.replicas(shard).into_iter().collect();
             let view = up.post.nodes.view();
-            if leader.voters.is_subset(&known) && leader.votes.suffice(|voter| view.has(voter)) {
+            if leader.voters.is_subset(&known) && leader.votes.has_quorum(|voter| view.has(voter)) {
                 let voters = &leader.voters;
                 self.record.fail(format!(
                     "node {node} refuses calls for shard {shard}, and sees most of {voters:?}"

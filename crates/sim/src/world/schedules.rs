@@ -12,11 +12,11 @@ use crate::{
         calls::{CallDraft, RetryBudget, new_op},
     },
     sched::SimEvent,
-    workload::schedules::{BACKFILL, CREATE, LAST_LOOK, SCHEDULING, STOP, TRIGGER, describe},
+    workload::schedules::{BACKFILL, CREATE, LAST_DESCRIBE, SCHEDULING, STOP, TRIGGER, describe},
 };
 
 /// How long schedules keep acting after the faults.
-const GOES_ON: Duration = Duration::from_secs(15);
+const ACTIVE_AFTER_FAULTS: Duration = Duration::from_secs(15);
 
 /// A client with a schedule.
 #[derive(Debug, Default)]
@@ -84,7 +84,8 @@ impl Simulation {
         }
         let all = format!("TemporalNamespaceDivision = '{DIVISION}'");
         let Some(all) = self.listed(&all) else { return false };
-        if settled_for < GOES_ON || self.keepers.iter().any(|keeper| keeper.is_waiting) {
+        if settled_for < ACTIVE_AFTER_FAULTS || self.keepers.iter().any(|keeper| keeper.is_waiting)
+        {
             return false;
         }
         let later = self.record.clock(self.sched.now) + Duration::from_secs(3_600);
@@ -93,13 +94,14 @@ impl Simulation {
             let state = self.owner(&id).and_then(|shard| self.state_of(shard, run));
             let Some(state) = state else { return false };
             let is_paused = state.schedule.is_some_and(|schedule| schedule.is_paused());
-            let is_look =
-                |op: &CallRecord| op.kind.name == LAST_LOOK.name && op.request.workflow_id == id;
-            let is_seen = self.record.ops.iter().any(|op| is_look(op) && !op.left.is_empty());
+            let is_describe = |op: &CallRecord| {
+                op.kind.name == LAST_DESCRIBE.name && op.request.workflow_id == id
+            };
+            let is_seen = self.record.ops.iter().any(|op| is_describe(op) && !op.left.is_empty());
             if !is_paused {
                 self.close(&STOP, &id, String::new());
             } else if rests && !is_seen {
-                self.close(&LAST_LOOK, &id, String::new());
+                self.close(&LAST_DESCRIBE, &id, String::new());
             }
             // A paused schedule keeps the wake-up for its next time, which changes it once more. A schedule
             // that had nothing to do wakes only after days.
@@ -109,7 +111,7 @@ impl Simulation {
     }
 
     /// Handles the answer to the client's call.
-    pub(crate) fn kept(&mut self, number: usize) {
+    pub(crate) fn handle_schedule_reply(&mut self, number: usize) {
         self.keepers[number].is_waiting = false;
         let wait = self.sched.rng.millis(1, self.setup.think_ms);
         self.sched.after(wait, SimEvent::Keep(number));

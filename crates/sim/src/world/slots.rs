@@ -64,7 +64,7 @@ impl Simulation {
             if self.setup.nodes > 1 && !self.is_calm && self.sched.rng.chance(30) {
                 continue;
             }
-            self.tend(node);
+            self.reconcile_replicas(node);
             let (machine, mut cx) = self.at(node);
             let shown = machine.versions.snapshot();
             let Some(up) = &mut machine.up else { continue };

@@ -7,29 +7,30 @@ impl Simulation {
     /// Hands over shards whose rows the node may be unable to read, if another node can lead them. These
     /// are all shards while the node cannot write rows, and otherwise the damaged ones.
     pub(crate) fn lead_elsewhere(&mut self, node: u64) {
-        let standings = self.standings(node);
+        let statuses = self.statuses(node);
         let fails = |node: u64| {
             let up = self.machines[node as usize - 1].up.as_ref();
             up.is_none_or(|up| up.rows_fail || up.post.stalled.is_some())
         };
         let can_lead = |node: &u64, group| {
-            let all = standings.iter().filter(|(other, _)| other == node && !fails(*node));
+            let all = statuses.iter().filter(|(other, _)| other == node && !fails(*node));
             all.flat_map(|(_, all)| all).any(|s| s.group == group && !s.is_damaged)
         };
-        let own = standings.iter().filter(|(other, _)| *other == node).flat_map(|(_, all)| all);
+        let own = statuses.iter().filter(|(other, _)| *other == node).flat_map(|(_, all)| all);
         let rows_fail = self.machines[node as usize - 1].up.as_ref().is_some_and(|up| up.rows_fail);
         let led = own.filter(|s| s.leader == node && (rows_fail || s.is_damaged));
-        let heirs: Vec<(u32, u64)> = led
+        let successors: Vec<(u32, u64)> = led
             .filter_map(|s| {
-                let mut heirs = s.voters.intersection(&s.close).filter(|heir| **heir != node);
-                Some((s.group as u32, *heirs.find(|heir| can_lead(heir, s.group))?))
+                let mut successors =
+                    s.voters.intersection(&s.caught_up).filter(|successor| **successor != node);
+                Some((s.group as u32, *successors.find(|successor| can_lead(successor, s.group))?))
             })
             .collect();
         let (machine, mut cx) = self.at(node);
         let Some(up) = &mut machine.up else { return };
-        for (id, heir) in heirs {
+        for (id, successor) in successors {
             if let Some(shell) = up.shards.get_mut(&id) {
-                shell.hand_over(&mut up.post, &mut cx, heir);
+                shell.hand_over(&mut up.post, &mut cx, successor);
             }
         }
     }

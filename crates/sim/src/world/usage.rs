@@ -20,13 +20,13 @@ impl Simulation {
         let mut faults = Vec::new();
         for (machine, shell) in self.shells() {
             let (node, shard) = (machine.id, shell.id);
-            let told = shell.told.iter().filter(|(_, usage)| !usage.is_none());
-            let told: BTreeMap<NamespaceId, Usage> =
-                told.map(|(id, usage)| (*id, *usage)).collect();
+            let reported = shell.reported.iter().filter(|(_, usage)| !usage.is_none());
+            let reported: BTreeMap<NamespaceId, Usage> =
+                reported.map(|(id, usage)| (*id, *usage)).collect();
             if shell.replica.term().is_none() {
-                if !told.is_empty() {
+                if !reported.is_empty() {
                     faults.push(format!(
-                        "node {node} counts what shard {shard} had when it led it: {told:?}"
+                        "node {node} counts what shard {shard} had when it led it: {reported:?}"
                     ));
                 }
                 continue;
@@ -35,8 +35,8 @@ impl Simulation {
                 Ok((stored, real)) if stored != real => faults.push(format!(
                     "namespaces have {real:?} on shard {shard}, but its rows say {stored:?}"
                 )),
-                Ok((stored, _)) if stored != told => faults.push(format!(
-                    "namespaces have {stored:?} on shard {shard}, but node {node} was told {told:?}"
+                Ok((stored, _)) if stored != reported => faults.push(format!(
+                    "namespaces have {stored:?} on shard {shard}, but node {node} was told {reported:?}"
                 )),
                 Ok(_) => {}
                 Err(error) => faults.push(format!("usage of shard {shard}: {error}")),

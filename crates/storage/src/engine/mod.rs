@@ -39,7 +39,7 @@ impl Engine {
 
 /// True if the directory `path` has a database.
 #[must_use]
-pub fn is_there(path: &Path) -> bool {
+pub fn database_exists(path: &Path) -> bool {
     Engine::of(path).is_some() || convert::is_complete(path)
 }
 
@@ -120,7 +120,7 @@ mod tests {
         convert::set_aside(&path).unwrap();
         SqliteStore::open(&dir.path().join("store.new"), &SqliteOptions { cache_bytes: 1 << 20 })
             .unwrap();
-        assert!(!is_there(&path));
+        assert!(!database_exists(&path));
         drop(set_aside(&path, 1 << 20).unwrap());
         assert!(
             dir.path().join("store.damaged").exists() && !dir.path().join("store.new").exists()

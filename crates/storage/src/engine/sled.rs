@@ -162,7 +162,7 @@ impl SledStore {
     }
 
     /// Reopens the database after a failed write. Unflushed rows may be lost, as after any failed write.
-    fn mend(&self) -> Result<()> {
+    fn repair_after_failure(&self) -> Result<()> {
         if !self.is_broken.load(Ordering::SeqCst) {
             return Ok(());
         }
@@ -230,10 +230,10 @@ impl SledStore {
         thread::Builder::new()
             .name("sled-flush".into())
             .spawn(move || {
-                let said = db.flush().map(drop);
+                let flush_result = db.flush().map(drop);
                 // Another handle exists, so this does not close the database.
                 drop(db);
-                let _ = done.send(said);
+                let _ = done.send(flush_result);
             })
             .map_err(|e| self.io(&e))?;
         Ok(flushed.recv_timeout(FLUSH_MAX).ok())
@@ -407,7 +407,7 @@ impl Store for SledStore {
     }
 
     fn write(&self, ops: Ops<'_>) -> Result<()> {
-        self.mend()?;
+        self.repair_after_failure()?;
         // One at a time: sled applies a batch in no particular order, and keeps all replaced values until its
         // end.
         let mut raw = Vec::new();
@@ -495,8 +495,8 @@ mod tests {
         store.write(&[put(b"a", b"1"), put(b"k", &value)]).unwrap();
         store.flush().unwrap();
         let is_marked = || unsynced::is_marked(dir.path());
-        let told = store.unsynced(Error::Io("the sync failed".into()));
-        assert!(is_marked() && store.flush().is_err(), "{told}");
+        let reported = store.unsynced(Error::Io("the sync failed".into()));
+        assert!(is_marked() && store.flush().is_err(), "{reported}");
         store.write(&[put(b"b", b"2")]).unwrap();
         assert!(!is_marked());
         store.flush().unwrap();

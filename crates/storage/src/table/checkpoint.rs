@@ -108,7 +108,7 @@ impl Checkpoint {
 
 impl Table {
     /// True if there are committed changes in no checkpoint yet.
-    fn has_news(&self) -> bool {
+    fn has_new_changes(&self) -> bool {
         self.applied > self.durable || !self.committed.is_empty()
     }
 
@@ -119,13 +119,13 @@ impl Table {
 
     /// True if that checkpoint is on disk.
     pub(crate) fn is_written(&self, checkpoint: u64) -> bool {
-        self.checkpoints.1 >= checkpoint || (self.frozen.is_none() && !self.has_news())
+        self.checkpoints.1 >= checkpoint || (self.frozen.is_none() && !self.has_new_changes())
     }
 
     /// Starts a checkpoint of all committed rows. Returns `None` if nothing changed, or if a checkpoint is
     /// already running.
     pub fn begin_checkpoint(&mut self) -> Option<Checkpoint> {
-        if self.frozen.is_some() || !self.has_news() {
+        if self.frozen.is_some() || !self.has_new_changes() {
             return None;
         }
         self.checkpoints.0 += 1;

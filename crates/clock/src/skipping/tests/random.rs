@@ -161,7 +161,7 @@ impl Simulation {
         };
         let is_working = callers().any(|c| c.timeout.is_some() && works(c));
         self.skipping.record_waits(waiting, self.counted);
-        if let SkipDecision::Goes(to) = self.skipping.next(self.now, self.counted, due) {
+        if let SkipDecision::Skip(to) = self.skipping.next(self.now, self.counted, due) {
             assert!(to > self.now && due.is_none_or(|due| to <= due));
             assert!(waiting + sleeping > 0, "time goes on, and nobody waits");
             assert!(!is_working || Some(to) != due, "something happens while an activity works");

@@ -220,7 +220,7 @@ impl Meta {
             changed.extend(queues(&new));
             self.snapshot.deployments.insert(name.clone(), Arc::new(new));
         }
-        self.route_anew(name.namespace, changed);
+        self.update_routes(name.namespace, changed);
         batch
     }
 

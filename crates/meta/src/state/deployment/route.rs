@@ -108,7 +108,11 @@ fn queue_key(name: &QueueName) -> Option<QueueKey> {
 
 impl Meta {
     /// Updates the routes of these queues.
-    pub(super) fn route_anew(&mut self, namespace: NamespaceId, queues: BTreeSet<(String, i32)>) {
+    pub(super) fn update_routes(
+        &mut self,
+        namespace: NamespaceId,
+        queues: BTreeSet<(String, i32)>,
+    ) {
         for queue in queues {
             let all = self.snapshot.deployments_of(namespace);
             let new = route(all.map(|(name, deployment)| (name, &**deployment)), &queue);
@@ -128,7 +132,7 @@ impl Meta {
             all.push((name.namespace, queues.collect()));
         }
         for (namespace, queues) in all {
-            self.route_anew(namespace, queues);
+            self.update_routes(namespace, queues);
         }
     }
 }

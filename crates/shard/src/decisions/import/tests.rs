@@ -151,7 +151,7 @@ fn a_run_stands_still_until_it_begins() {
     assert!(importing.step(ImportStep::Discard).is_err());
     assert_eq!(importing.step(ImportStep::Return).unwrap().stage, Some(ImportStage::Ready));
     assert_eq!(importing.rows(b"q"), 0);
-    assert!(!importing.step(ImportStep::Discard).unwrap().is_here);
+    assert!(!importing.step(ImportStep::Discard).unwrap().exists);
     assert_eq!(importing.shard.open_runs(), 0);
     let left: usize = [b"c", b"h", b"r", b"t", b"v"].map(|kind| importing.rows(kind)).iter().sum();
     assert_eq!(left, 0, "nothing is left of it");
@@ -221,5 +221,5 @@ fn a_file_does_not_change_a_run_that_moves() {
     for step in [part(3, &events(true), true), ImportStep::Keep, ImportStep::Discard] {
         assert!(matches!(importing.step(step), Err(Error::FailedPrecondition(_))));
     }
-    assert_eq!(importing.step(ImportStep::Look), Ok(arrived));
+    assert_eq!(importing.step(ImportStep::Describe), Ok(arrived));
 }

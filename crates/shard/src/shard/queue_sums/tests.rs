@@ -60,8 +60,8 @@ fn in_steps<T>(mut step: impl FnMut() -> Result<Option<T>>) -> T {
     (0..1_000).find_map(|_| step().unwrap()).unwrap()
 }
 
-fn tasks(shard: &mut Shard, asked: Time) -> Vec<u64> {
-    let mut survey = in_steps(|| shard.backlogs(asked, None));
+fn tasks(shard: &mut Shard, requested_at: Time) -> Vec<u64> {
+    let mut survey = in_steps(|| shard.backlogs(requested_at, None));
     assert!(survey.others.is_empty());
     survey.queues.sort_by(|a, b| a.queue.cmp(&b.queue));
     survey.queues.iter().map(|queue| queue.tasks).collect()

@@ -51,11 +51,11 @@ impl Mailboxes {
         message: BrokerMessage<QuestionId>,
     ) {
         match message {
-            BrokerMessage::Here(input) => {
+            BrokerMessage::Local(input) => {
                 self.send(cx, Addr::Broker, MailboxMessage::Broker(input))
             }
-            BrokerMessage::AllHere(news) => {
-                self.send(cx, Addr::Broker, MailboxMessage::Broker(Input::News(news)));
+            BrokerMessage::AllLocal(broadcast) => {
+                self.send(cx, Addr::Broker, MailboxMessage::Broker(Input::Broadcast(broadcast)));
             }
             BrokerMessage::Offer(node, offer) => {
                 self.post(cx, OutgoingQuestion::offers(node, vec![offer]))
@@ -66,35 +66,35 @@ impl Mailboxes {
 
     fn post(&mut self, cx: &mut NodeContext<'_>, letter: OutgoingQuestion) {
         let (node, question) = (letter.node, Question::Broker(letter.question.clone()));
-        let asker = self.open(cx, PendingQuestion::OutgoingQuestion(letter), None);
-        self.request_node(cx, node, asker, question, ANSWER_MAX);
+        let question_id = self.open(cx, PendingQuestion::OutgoingQuestion(letter), None);
+        self.request_node(cx, node, question_id, question, ANSWER_MAX);
     }
 
     /// Sends a letter again later, because it did not arrive.
     pub(super) fn retry_later(&mut self, cx: &mut NodeContext<'_>, letter: OutgoingQuestion) {
-        let asker = self.open(cx, PendingQuestion::OutgoingQuestion(letter), None);
-        cx.after(RETRY_PAUSE, NodeEvent::AskAgain(asker.number));
+        let question_id = self.open(cx, PendingQuestion::OutgoingQuestion(letter), None);
+        cx.after(RETRY_PAUSE, NodeEvent::Retry(question_id.number));
     }
 
     /// Handles another node's question to the broker here.
-    pub(super) fn request_broker_here(
+    pub(super) fn request_local_broker(
         &mut self,
         cx: &mut NodeContext<'_>,
-        asker: QuestionId,
-        asked: BrokerQuestion,
+        question_id: QuestionId,
+        sent: BrokerQuestion,
     ) {
-        match self.owners.receive(cx.now(), asked) {
+        match self.owners.receive(cx.now(), sent) {
             IncomingQuestion::Poll { owner: Some(node), partition, poller, wait } => {
                 let poll = question(partition, poller, wait, true);
-                cx.send(node, PeerMessage::Ask(asker, Box::new(poll)));
+                cx.send(node, PeerMessage::Question(question_id, Box::new(poll)));
             }
             IncomingQuestion::Poll { owner: None, partition, poller, wait } => {
-                self.poll_here(cx, asker, partition, poller, wait);
+                self.poll_locally(cx, question_id, partition, poller, wait);
             }
             // The simulation never describes queues.
             IncomingQuestion::Describe(_) | IncomingQuestion::Polled(_) => {}
             IncomingQuestion::Messages(messages) => {
-                self.answer(cx, asker, Ok(NodeReply::Done));
+                self.answer(cx, question_id, Ok(NodeReply::Done));
                 self.send_each(cx, messages);
             }
         }
@@ -118,13 +118,13 @@ impl Mailboxes {
         let wait = poll.search.until().since(cx.sched.now);
         let (poller, target) = (poll.poller.clone(), self.owners.elsewhere(&partition));
         poll.target = target;
-        let asker = self.open(cx, PendingQuestion::Poll(poll), None);
+        let question_id = self.open(cx, PendingQuestion::Poll(poll), None);
         match target {
             Some(node) => {
                 let question = question(partition, poller, wait, false);
-                self.request_node(cx, node, asker, question, wait + POLL_GRACE);
+                self.request_node(cx, node, question_id, question, wait + POLL_GRACE);
             }
-            None => self.poll_here(cx, asker, partition, poller, wait),
+            None => self.poll_locally(cx, question_id, partition, poller, wait),
         }
     }
 
@@ -143,25 +143,27 @@ impl Mailboxes {
             PollStep::PollAgain(pause) if pause.is_zero() => self.go_on_polling(cx, poll),
             PollStep::PollAgain(pause) => {
                 poll.target = None;
-                let asker = self.open(cx, PendingQuestion::Poll(poll), None);
-                cx.after(pause, NodeEvent::AskAgain(asker.number));
+                let question_id = self.open(cx, PendingQuestion::Poll(poll), None);
+                cx.after(pause, NodeEvent::Retry(question_id.number));
             }
         }
     }
 
     /// Adds a poll to the broker on this node.
-    fn poll_here(
+    fn poll_locally(
         &mut self,
         cx: &mut NodeContext<'_>,
-        asker: QuestionId,
+        question_id: QuestionId,
         partition: PartitionKey,
         poller: Poller,
         wait: Duration,
     ) {
         self.questions.next += 1;
         let poll_id = self.questions.next;
-        self.questions.polls.insert((asker.at, asker.number), (partition.clone(), poll_id));
-        let poll = Input::Poll { partition, poll_id, poller, wait, caller: asker };
+        self.questions
+            .polls
+            .insert((question_id.at, question_id.number), (partition.clone(), poll_id));
+        let poll = Input::Poll { partition, poll_id, poller, wait, caller: question_id };
         self.send(cx, Addr::Broker, MailboxMessage::Broker(poll));
     }
 
@@ -169,16 +171,16 @@ impl Mailboxes {
     pub(crate) fn end_poll(
         &mut self,
         cx: &mut NodeContext<'_>,
-        asker: QuestionId,
+        question_id: QuestionId,
         polled: PollReply,
     ) {
-        self.questions.polls.remove(&(asker.at, asker.number));
-        self.answer(cx, asker, Ok(NodeReply::PollReply(Box::new(polled))));
+        self.questions.polls.remove(&(question_id.at, question_id.number));
+        self.answer(cx, question_id, Ok(NodeReply::PollReply(Box::new(polled))));
     }
 
     /// Cancels a poll at this node's broker.
-    pub(super) fn drop_poll(&mut self, cx: &mut NodeContext<'_>, asker: QuestionId) {
-        let found = self.questions.polls.remove(&(asker.at, asker.number));
+    pub(super) fn drop_poll(&mut self, cx: &mut NodeContext<'_>, question_id: QuestionId) {
+        let found = self.questions.polls.remove(&(question_id.at, question_id.number));
         if let Some((partition, poll_id)) = found {
             let cancel = Input::Cancel { partition, poll_id };
             self.send(cx, Addr::Broker, MailboxMessage::Broker(cancel));
@@ -191,10 +193,10 @@ impl Mailboxes {
             |open: &PendingQuestion| matches!(open, PendingQuestion::Poll(poll) if poll.id == id);
         let found = self.questions.open.iter().find(|(_, open)| is_it(open)).map(|(n, _)| *n);
         let Some(number) = found else { return };
-        let asker = QuestionId { at: cx.at, number, attempt: None };
+        let question_id = QuestionId { at: cx.at, number, attempt: None };
         match self.questions.open.remove(&number).and_then(|open| open.target()) {
-            Some(node) => cx.send(node, PeerMessage::Drop(asker)),
-            None => self.drop_poll(cx, asker),
+            Some(node) => cx.send(node, PeerMessage::Drop(question_id)),
+            None => self.drop_poll(cx, question_id),
         }
     }
 }

@@ -8,7 +8,7 @@ use everspan_shard::{
     ListCall, SlotSearch,
     call::{Call, Request},
     leader_search::{BACKLOG_SEARCH_MAX, LeaderSearch, SEARCH_MAX, SearchStep},
-    message::{self, Ask, Input},
+    message::{self, Input, ShardRequest},
 };
 use everspan_types::{Error, ShardId, Slots, Time, wire::PROTOCOL};
 use everspan_visibility::{Query, merge_pages};
@@ -50,15 +50,15 @@ impl Mailboxes {
         let now = cx.sched.now;
         let deadline = now + request.deadline.since(cx.now());
         let repeats = request.is_repeatable();
-        let asking = LeaderQuestion {
+        let pending = LeaderQuestion {
             shard,
-            asked: Ask::Call(request),
+            shard_request: ShardRequest::Call(request),
             purpose: Purpose::Call(attempt, slots),
             search: LeaderSearch::new(now, SEARCH_MAX, deadline, repeats),
             is_direct: self.nodes.is_alone(),
             deadline,
         };
-        self.search(cx, Box::new(asking));
+        self.search(cx, Box::new(pending));
     }
 
     /// Lists all runs.
@@ -66,18 +66,22 @@ impl Mailboxes {
         self.list_since(cx, query, cx.sched.now);
     }
 
-    fn list_since(&mut self, cx: &mut NodeContext<'_>, query: Arc<Query>, asked: Time) {
+    fn list_since(&mut self, cx: &mut NodeContext<'_>, query: Arc<Query>, requested_at: Time) {
         self.questions.next += 1;
         let number = self.questions.next;
         let shards = cx.setup.all_shards();
-        let listing =
-            PendingList { query: query.clone(), asked, left: shards as usize, answers: Vec::new() };
+        let listing = PendingList {
+            query: query.clone(),
+            requested_at,
+            left: shards as usize,
+            answers: Vec::new(),
+        };
         self.questions.lists.insert(number, listing);
         for shard in (1..=shards).map(ShardId) {
             let now = cx.sched.now;
-            let asking = LeaderQuestion {
+            let pending = LeaderQuestion {
                 shard,
-                asked: Ask::List(ListCall {
+                shard_request: ShardRequest::List(ListCall {
                     namespace: NAMESPACE,
                     query: query.clone(),
                     after: None,
@@ -89,7 +93,7 @@ impl Mailboxes {
                 is_direct: self.nodes.is_alone(),
                 deadline: now + ANSWER_MAX,
             };
-            self.search(cx, Box::new(asking));
+            self.search(cx, Box::new(pending));
         }
     }
 
@@ -105,7 +109,8 @@ impl Mailboxes {
         if listing.left > 0 {
             return;
         }
-        let Some(PendingList { query, asked, answers, .. }) = self.questions.lists.remove(&number)
+        let Some(PendingList { query, requested_at, answers, .. }) =
+            self.questions.lists.remove(&number)
         else {
             return;
         };
@@ -114,11 +119,11 @@ impl Mailboxes {
             let list = merge_pages(pages, usize::MAX);
             // A long search ends early.
             if list.next.is_none() {
-                cx.record.listed(cx.sched, asked, &list.records);
+                cx.record.listed(cx.sched, requested_at, &list.records);
             }
-        } else if cx.sched.now.since(asked) < ANSWER_MAX {
+        } else if cx.sched.now.since(requested_at) < ANSWER_MAX {
             // Slots moved meanwhile, so that no shard had them, or two did.
-            self.list_since(cx, query, asked);
+            self.list_since(cx, query, requested_at);
         }
     }
 
@@ -127,95 +132,97 @@ impl Mailboxes {
         &mut self,
         cx: &mut NodeContext<'_>,
         shard: ShardId,
-        asked: Ask,
+        shard_request: ShardRequest,
         purpose: Purpose,
     ) {
-        let is_here = self.here.contains(&shard.0);
+        let is_local = self.local_shards.contains(&shard.0);
         let now = cx.sched.now;
         // Idempotent: if the same poll asks again, it gets the same task.
-        let repeats = matches!(asked, Ask::Start { .. });
-        let unled_max = match asked {
-            Ask::Backlog(_) => BACKLOG_SEARCH_MAX,
+        let repeats = matches!(shard_request, ShardRequest::Start { .. });
+        let leaderless_max = match shard_request {
+            ShardRequest::Backlog(_) => BACKLOG_SEARCH_MAX,
             _ => SEARCH_MAX,
         };
         // One answer may use its whole time limit before the leader is lost.
-        let until = now + ANSWER_MAX + unled_max;
-        let asking = LeaderQuestion {
+        let until = now + ANSWER_MAX + leaderless_max;
+        let pending = LeaderQuestion {
             shard,
-            asked,
+            shard_request,
             purpose,
-            search: LeaderSearch::new(now, unled_max, until, repeats),
-            is_direct: self.nodes.is_alone() || is_here && self.routes.leads(shard),
+            search: LeaderSearch::new(now, leaderless_max, until, repeats),
+            is_direct: self.nodes.is_alone() || is_local && self.routes.leads(shard),
             deadline: until,
         };
-        self.search(cx, Box::new(asking));
+        self.search(cx, Box::new(pending));
     }
 
-    pub(super) fn search(&mut self, cx: &mut NodeContext<'_>, mut asking: Box<LeaderQuestion>) {
-        let (me, shard, now) = (cx.at.node, asking.shard, cx.sched.now);
-        let is_direct = asking.is_direct;
+    pub(super) fn search(&mut self, cx: &mut NodeContext<'_>, mut pending: Box<LeaderQuestion>) {
+        let (me, shard, now) = (cx.at.node, pending.shard, cx.sched.now);
+        let is_direct = pending.is_direct;
         let target =
-            if is_direct { Some(me) } else { asking.search.next_node(now, &self.routes, shard) };
-        let asked = asking.asked.clone();
-        let (attempt, wait) = match asking.purpose {
-            Purpose::Call(attempt, _) => (Some(attempt), asking.deadline.since(now)),
+            if is_direct { Some(me) } else { pending.search.next_node(now, &self.routes, shard) };
+        let shard_request = pending.shard_request.clone();
+        let (attempt, wait) = match pending.purpose {
+            Purpose::Call(attempt, _) => (Some(attempt), pending.deadline.since(now)),
             _ => (None, ANSWER_MAX),
         };
-        let is_of_client = matches!(asking.purpose, Purpose::Call(..) | Purpose::List(_));
-        let asker = self.open(cx, PendingQuestion::Asking(asking), attempt);
+        let is_of_client = matches!(pending.purpose, Purpose::Call(..) | Purpose::List(_));
+        let question_id = self.open(cx, PendingQuestion::ToLeader(pending), attempt);
         let failed = match target {
             None => Error::Moved { shard, leader: 0 },
             Some(node) if node != me => {
-                let question = Question::Shard(shard, asked);
-                return self.request_node(cx, node, asker, question, wait);
+                let question = Question::Shard(shard, shard_request);
+                return self.request_node(cx, node, question_id, question, wait);
             }
             Some(_) if is_direct || is_of_client || self.routes.leads(shard) => {
-                return self.request_here(cx, asker, shard, asked);
+                return self.request_local(cx, question_id, shard, shard_request);
             }
             Some(_) => self.routes.elsewhere(shard),
         };
-        self.answered(cx, asker.number, Err(failed));
+        self.answered(cx, question_id.number, Err(failed));
     }
 
     /// Handles the answer of a shard's leader, or of a replica that does not lead.
     pub(super) fn found(
         &mut self,
         cx: &mut NodeContext<'_>,
-        mut asking: Box<LeaderQuestion>,
+        mut pending: Box<LeaderQuestion>,
         outcome: ReplyResult,
     ) {
-        if let Ask::Call(request) = &mut asking.asked {
+        if let ShardRequest::Call(request) = &mut pending.shard_request {
             request.attempt = request.attempt.map(|attempt| attempt.after(request, &outcome));
         }
-        if asking.is_direct {
+        if pending.is_direct {
             let is_started = match &outcome {
                 Ok(NodeReply::Shard(answer)) => {
                     !matches!(**answer, message::Answer::Started(Err(StartError::Unavailable(_))))
                 }
                 _ => false,
             };
-            let is_start = matches!(asking.asked, Ask::Start { .. });
+            let is_start = matches!(pending.shard_request, ShardRequest::Start { .. });
             if is_start && !is_started && !self.nodes.is_alone() {
                 // The start may have been committed before the shard lost its leader. The next leader
                 // knows.
-                asking.is_direct = false;
-                return self.search(cx, asking);
+                pending.is_direct = false;
+                return self.search(cx, pending);
             }
-            return self.end(cx, asking, outcome);
+            return self.end(cx, pending, outcome);
         }
-        match asking.search.heard(cx.sched.now, &self.routes, asking.shard, outcome) {
+        match pending.search.handle_reply(cx.sched.now, &self.routes, pending.shard, outcome) {
             SearchStep::Done(outcome) => {
-                refusals::record(cx, asking.shard, &outcome);
-                self.end(cx, asking, outcome);
+                refusals::record(cx, pending.shard, &outcome);
+                self.end(cx, pending, outcome);
             }
-            SearchStep::AskAgain(pause) => {
-                if let Ask::Call(Request { call: Call::RecordActivityTaskHeartbeat(r), .. }) =
-                    &asking.asked
+            SearchStep::Retry(pause) => {
+                if let ShardRequest::Call(Request {
+                    call: Call::RecordActivityTaskHeartbeat(r),
+                    ..
+                }) = &pending.shard_request
                 {
                     cx.record.confuse_beats(&r.task_token);
                 }
-                let asker = self.open(cx, PendingQuestion::Asking(asking), None);
-                cx.after(pause, NodeEvent::AskAgain(asker.number));
+                let question_id = self.open(cx, PendingQuestion::ToLeader(pending), None);
+                cx.after(pause, NodeEvent::Retry(question_id.number));
             }
         }
     }
@@ -224,11 +231,11 @@ impl Mailboxes {
     fn end(
         &mut self,
         cx: &mut NodeContext<'_>,
-        mut asking: Box<LeaderQuestion>,
+        mut pending: Box<LeaderQuestion>,
         outcome: ReplyResult,
     ) {
-        let shard = asking.shard;
-        let message = match asking.purpose {
+        let shard = pending.shard;
+        let message = match pending.purpose {
             Purpose::Nobody => return,
             Purpose::List(number) => return self.listed(cx, number, outcome),
             Purpose::Call(attempt, mut slots) => {
@@ -236,10 +243,10 @@ impl Mailboxes {
                     Err(Error::Elsewhere { slots: moved, shard: owner }) => {
                         match slots.moved(cx.sched.now, &self.map, shard, (moved, owner)) {
                             Ok(pause) => {
-                                asking.purpose = Purpose::Call(attempt, slots);
-                                let asker =
-                                    self.open(cx, PendingQuestion::Moving(asking), Some(attempt));
-                                return cx.after(pause, NodeEvent::AskAgain(asker.number));
+                                pending.purpose = Purpose::Call(attempt, slots);
+                                let question_id =
+                                    self.open(cx, PendingQuestion::Moving(pending), Some(attempt));
+                                return cx.after(pause, NodeEvent::Retry(question_id.number));
                             }
                             Err(error) => Err(error),
                         }

@@ -47,7 +47,7 @@ const PAGE: i64 = 8192;
 /// sync of the Raft log may have to wait for the same disk.
 const WAL_BYTES: i64 = 1 << 20;
 /// Bytes of the write-ahead log that stay allocated after a reset. Overwriting them is cheaper than appending.
-const WAL_KEPT: i64 = 8 << 20;
+const WAL_RETAINED_BYTES: i64 = 8 << 20;
 /// Most rows in one transaction. The write-ahead log can only be emptied between two.
 const TRANSACTION_ROWS: usize = 2_000;
 /// Connections kept for readers, and the cache of each. Changes empty that cache, so a larger one would not
@@ -180,7 +180,7 @@ impl SqliteStore {
     }
 
     /// Repairs what an earlier change found: files that may not be on disk, or damage.
-    fn mend(&self) -> Result<()> {
+    fn repair_after_failure(&self) -> Result<()> {
         let (is_in_doubt, is_torn) =
             (self.is_in_doubt.load(Ordering::SeqCst), self.is_torn.load(Ordering::SeqCst));
         // The database is closed if it did not reopen after an earlier attempt, which may have repaired it.
@@ -277,7 +277,7 @@ fn writer(file: &Path, cache_bytes: u64) -> rusqlite::Result<Connection> {
     // `flush` syncs the write-ahead log, and so does SQLite before it copies the log into the database.
     db.pragma_update(None, "synchronous", "NORMAL")?;
     db.pragma_update_and_check(None, "wal_autocheckpoint", 0, |_| Ok(()))?;
-    db.pragma_update_and_check(None, "journal_size_limit", WAL_KEPT, |_| Ok(()))?;
+    db.pragma_update_and_check(None, "journal_size_limit", WAL_RETAINED_BYTES, |_| Ok(()))?;
     db.pragma_update(None, "cache_size", cache_size(cache_bytes))?;
     create_tables(&mut db)?;
     Ok(db)
@@ -404,7 +404,7 @@ impl Store for SqliteStore {
 
     fn write(&self, ops: Ops<'_>) -> Result<()> {
         let _changes = self.changes.lock();
-        self.mend()?;
+        self.repair_after_failure()?;
         self.with(|db| {
             for (number, some) in ops.chunks(TRANSACTION_ROWS).enumerate() {
                 if number > 0 {

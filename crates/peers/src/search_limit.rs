@@ -13,28 +13,28 @@ const REFUSAL_MAX: Duration = Duration::from_secs(1);
 pub struct SearchLimit<T> {
     max: Duration,
     /// When a node was last asked.
-    asked: T,
+    last_attempt: T,
     /// Since when no leader has the question.
-    unled_since: T,
+    leaderless_since: T,
 }
 
 impl<T: Copy + PartialOrd + Add<Duration, Output = T>> SearchLimit<T> {
     /// Starts the search for a question that no node has yet. It takes at most `max`.
     pub fn new(now: T, max: Duration) -> Self {
-        Self { max, asked: now, unled_since: now }
+        Self { max, last_attempt: now, leaderless_since: now }
     }
 
     /// Records that a node is asked.
     pub fn record_attempt(&mut self, now: T) {
-        self.asked = now;
+        self.last_attempt = now;
     }
 
     /// Records that this node does not lead, or did not answer. Returns when the search ends.
     pub fn refused(&mut self, now: T) -> T {
-        if now >= self.asked + REFUSAL_MAX {
-            self.unled_since = now;
+        if now >= self.last_attempt + REFUSAL_MAX {
+            self.leaderless_since = now;
         }
-        self.unled_since + self.max
+        self.leaderless_since + self.max
     }
 }
 
@@ -50,23 +50,23 @@ mod tests {
 
     #[test]
     fn the_limit_counts_from_the_loss_of_the_leader() {
-        let mut patience = SearchLimit::new(at(0), Duration::from_secs(8));
-        patience.record_attempt(at(0));
-        assert_eq!(patience.refused(at(20)), at(28), "the leader had the question for 20 s");
+        let mut search_limit = SearchLimit::new(at(0), Duration::from_secs(8));
+        search_limit.record_attempt(at(0));
+        assert_eq!(search_limit.refused(at(20)), at(28), "the leader had the question for 20 s");
         for second in 21..28 {
-            patience.record_attempt(at(second));
-            assert_eq!(patience.refused(at(second)), at(28), "no node leads");
+            search_limit.record_attempt(at(second));
+            assert_eq!(search_limit.refused(at(second)), at(28), "no node leads");
         }
-        patience.record_attempt(at(27));
-        assert_eq!(patience.refused(at(50)), at(58), "the next leader had it, too");
+        search_limit.record_attempt(at(27));
+        assert_eq!(search_limit.refused(at(50)), at(58), "the next leader had it, too");
     }
 
     #[test]
     fn a_question_that_no_leader_takes_ends() {
-        let mut patience = SearchLimit::new(at(3), Duration::from_secs(8));
+        let mut search_limit = SearchLimit::new(at(3), Duration::from_secs(8));
         for second in 3..11 {
-            patience.record_attempt(at(second));
-            assert_eq!(patience.refused(at(second)), at(11));
+            search_limit.record_attempt(at(second));
+            assert_eq!(search_limit.refused(at(second)), at(11));
         }
     }
 }
