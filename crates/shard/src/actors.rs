@@ -1,4 +1,4 @@
-//! The actors around a replica. Their mailboxes feed it inputs, and they carry out its actions.
+//! The actors around a replica. They pass it the inputs from their mailboxes, and execute its actions.
 //!
 //! The replica and each loaded run have a mailbox. All of them run on one arbiter, so a `RefCell`
 //! is enough for the state they share, the [`Host`].

@@ -73,8 +73,8 @@ macro_rules! calls {
             /// Decodes a request by the RPC's name.
             ///
             /// # Errors
-            /// `UNIMPLEMENTED` for an RPC that this release does not know, `INTERNAL` for bytes
-            /// that are no such request.
+            /// `UNIMPLEMENTED` for an RPC that this release does not know, `INTERNAL` if the bytes do not
+            /// decode.
             pub fn from_bytes(name: &str, body: Bytes) -> Result<Self> {
                 match name {
                     $(stringify!($name) => {
@@ -103,7 +103,7 @@ macro_rules! calls {
             }
         }
 
-        /// The answers to [`Call`].
+        /// The responses to a [`Call`].
         #[derive(Clone, Debug, PartialEq)]
         pub enum Reply { $(
             #[doc = concat!("`", stringify!($name), "`")]

@@ -1,5 +1,5 @@
-//! What happens to a run: the methods of `Run` that take a call, a task, a message or a timer, with
-//! the time and the run's shard, and return an `Outcome`.
+//! The decisions of a run. Each is a method of `Run` that takes a call, a task, a message or a timer,
+//! together with the time and the shard. It returns an `Outcome`.
 
 mod activity;
 mod bookmarks;

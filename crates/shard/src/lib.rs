@@ -16,7 +16,7 @@
 //! The modules form layers. Each imports only those below it, so none depends on itself:
 //!
 //! ```text
-//! node        all shards, as one node reaches them: the way to a leader, questions between nodes
+//! node        a node's access to all shards: routing to leaders, requests between nodes
 //! actors      threads and mailboxes around a replica
 //! replica     one replica: its log, its leadership, its loaded runs
 //! decisions   what a run does with a call, a task, a message │ backup  cuts, copies, restores
@@ -24,7 +24,7 @@
 //! shard       the pure shard: its rows, and what its leader keeps in memory of them
 //! outcome     the rows of a decision, and the effects that follow their commit
 //! run         one loaded run, and the callers that wait on it
-//! call        what clients ask, and the replies              │ routes  where the shards are
+//! call        clients' requests, and the replies             │ routes  where the shards are
 //! rows        what a shard stores: keys and records          │ slots   which shard has which slots
 //!                                                            │ usage   sums of namespaces
 //! ```

@@ -14,7 +14,7 @@ use crate::{
 pub enum Effect {
     /// Answer a call.
     Reply(CallId, Result<Reply>),
-    /// Hand a task to the broker that asked for it, or tell it that the offer is stale.
+    /// Hand a task to the broker that requested it, or reply that the offer is stale.
     Task(CallId, Result<StartedTask>),
     /// Answer a step of an import.
     Imported(CallId, Result<ImportProgress>),

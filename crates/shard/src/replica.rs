@@ -220,8 +220,8 @@ impl<D: Driver> Replica<D> {
                 .refusal(at)
                 .map_or_else(|| self.shard.backlog(&backlog_request), Err)
             {
-                // Wait for a leadership check: a deposed leader may miss tasks, and the broker would
-                // not ask again.
+                // Wait for a leadership check: a deposed leader may miss tasks, and the broker would not
+                // retry.
                 Ok(page) => return self.answer_after_pending(at, caller, Answer::Backlog(page)),
                 Err(error) => Err(error),
             },

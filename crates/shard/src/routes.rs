@@ -174,7 +174,7 @@ impl<N: Nodes> Routes<N> {
         }
     }
 
-    /// The error of a node that does not lead the shard.
+    /// The error to return if this node does not lead the shard.
     #[must_use]
     pub fn elsewhere(&self, shard: ShardId) -> Error {
         if self.inner.nodes.is_alone() {
@@ -193,7 +193,7 @@ impl<N: Nodes> Routes<N> {
         self.inner.nodes.is_alone() || self.leader(shard) == self.inner.nodes.me()
     }
 
-    /// The node to ask next: the known leader if it is reachable, otherwise each replica in turn.
+    /// The node for the next attempt: the known leader if it is reachable, otherwise each replica in turn.
     /// None if no replica can be reached.
     pub(crate) fn target(&self, shard: ShardId) -> Option<u64> {
         let nodes = &self.inner.nodes;

@@ -118,7 +118,7 @@ impl Run {
             .min()
     }
 
-    /// Drops calls whose callers went away.
+    /// Drops calls whose callers have disconnected.
     pub fn forget(&mut self, is_gone: impl Fn(CallId) -> bool) {
         self.waiters.retain(|w| !is_gone(w.call));
         self.queries.open.retain(|_, q| !is_gone(q.call));

@@ -6,8 +6,8 @@ use everspan_execution::{
 };
 use everspan_types::{Error, NamespaceId, RunId};
 
-/// A run is its namespace, its workflow ID and its run ID together. Rows are stored by the run ID alone. But callers,
-/// workflows and imported histories can name any run ID, so every lookup for them takes a key, and checks all of it.
+/// Identifies a run by namespace, workflow ID and run ID. Rows are stored by the run ID alone. But callers, workflows
+/// and imported histories can name any run ID, so every lookup for them takes a key, and checks all of it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RunKey<'a> {
     pub namespace: NamespaceId,

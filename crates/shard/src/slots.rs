@@ -67,7 +67,7 @@ impl ShardMap {
         }
     }
 
-    /// Records that `shard` owns `slots`, as another shard said.
+    /// Records another shard's report that `shard` owns `slots`.
     pub fn learn(&self, slots: Slots, shard: ShardId) {
         let mut known = self.known.write();
         known.hints.retain(|(old, _)| !slots.has_all(*old));

@@ -1,5 +1,5 @@
-//! Usage of each namespace: open executions, and bytes of history. What shards store of it, and what
-//! a node knows of all shards.
+//! Usage of each namespace: open executions, and bytes of history. Covers the sums that each shard stores,
+//! and each node's totals over all shards.
 
 pub(crate) mod admission;
 mod floors;

@@ -36,7 +36,7 @@ pub(crate) type Checkpointer =
 /// Called once, when the shard leads or fails to read the rows it needs for that.
 pub(crate) type OnLeading = Box<dyn FnOnce(Result<()>) + Send>;
 
-/// The way from a shard's actors to other shards, and to its replicas on other nodes.
+/// Gives a shard's actors access to other shards, and to its replicas on other nodes.
 pub(crate) trait ClusterAccess {
     /// Delivers messages to their receiving shard.
     fn deliver(

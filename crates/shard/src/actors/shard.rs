@@ -1,5 +1,5 @@
-//! The actor of one shard. All inputs of the shard go through this mailbox; those for a run
-//! continue to the run's own.
+//! The actor of one shard. Every input of the shard goes through its mailbox. It forwards a run's inputs to
+//! that run's mailbox.
 
 use std::{cell::RefCell, rc::Rc};
 

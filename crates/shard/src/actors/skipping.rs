@@ -29,8 +29,8 @@ pub(super) struct RunActivity {
     busy: HashMap<RunId, (NamespaceId, InFlightTasks)>,
     /// Closed runs that still exist. The end of their retention does not count as pending work.
     closed: HashSet<RunId>,
-    /// Runs that may wake only to look for workers, with the next time that changes their state.
-    /// The look for workers does not count as pending work.
+    /// Runs that may wake only to check for workers, with the next time that changes their state. That check
+    /// does not count as pending work.
     awaiting_workers: HashMap<RunId, Option<Time>>,
     /// Clients that wait for the result of a run.
     awaited: HashMap<RunId, Vec<CallId>>,

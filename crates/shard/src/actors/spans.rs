@@ -1,4 +1,4 @@
-//! Spans of traced calls: the time in the shard, and the part of it in which the log writes the change.
+//! Spans of traced calls: one for the time in the shard, and within it one for the write to the log.
 
 use everspan_types::TRACE_TARGET;
 use tracing::{Level, Span, info_span, span_enabled};

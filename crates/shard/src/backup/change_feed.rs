@@ -12,7 +12,7 @@ use uuid::Uuid;
 const BYTES_MAX: usize = 64 << 20;
 /// Most copies at a time.
 const FEEDS_MAX: usize = 4;
-/// A copy that asks for nothing for this long is abandoned.
+/// A copy that requests nothing for this long is abandoned.
 const IDLE_MAX: Duration = Duration::from_secs(30);
 /// Bytes in one reply. The last entry may exceed it.
 const ANSWER_BYTES: usize = 1 << 20;

@@ -1,10 +1,10 @@
 //! Cuts: one consistent point in all shards for a backup, without stopping them.
 //!
-//! A *cut* is a row with an ascending number. The backup of a shard ends at the cut's entry in the
-//! shard's log. Cuts with the same number are consistent: if a shard took a message before its cut,
-//! the sender sent it before its own cut. To ensure that, each delivery contains the sender's last
-//! cut, and each receipt the receiver's. A shard that sees a newer number cuts itself first. Only
-//! then does it take the messages, or delete those that were taken. Nothing ever waits for a cut.
+//! A *cut* is a row with an ascending number. The backup of a shard ends at the cut's entry in the shard's
+//! log. Cuts with the same number are consistent: if a shard applied a message before its cut, the sender
+//! sent it before its own cut. To ensure that, each delivery contains the sender's last cut, and each receipt
+//! the receiver's. A shard that sees a newer number cuts itself first. Only then does it apply the messages,
+//! or delete the acknowledged ones. Nothing ever waits for a cut.
 //!
 //! A shard may skip numbers, since another shard's newer cut can arrive first. So to find a cut in
 //! a log, look for the first number that is not lower.
@@ -32,7 +32,7 @@ pub struct MessageProgress {
     pub sent: u64,
     /// Undelivered messages: receiving shard and sequence.
     pub waiting: BTreeSet<(ShardId, u64)>,
-    /// Sequence of the last message taken from each shard.
+    /// Sequence of the last message applied from each shard.
     pub taken: BTreeMap<ShardId, u64>,
 }
 
@@ -62,8 +62,8 @@ impl MessageProgress {
         sent.filter_map(|(key, _)| keys::parse_outbox(key))
     }
 
-    /// Checks one message from shard `from` to another. `self` is the sender's state at its cut,
-    /// `receiver` the other's at the same cut. Returns the fault, if any.
+    /// Checks one message from shard `from` to another. `self` is the sender's state at its cut, `receiver`
+    /// the other's at the same cut. Returns the inconsistency, if any.
     #[must_use]
     pub fn fault(&self, from: ShardId, receiver: &Self, (to, n): (ShardId, u64)) -> Option<String> {
         let is_taken = receiver.taken.get(&from).is_some_and(|last| n <= *last);

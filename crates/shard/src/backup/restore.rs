@@ -1,4 +1,4 @@
-//! Fills a new shard with the rows of a backup. Until all shards are full, it takes no calls, wakes
+//! Fills a new shard with the rows of a backup. Until all shards are full, the shard accepts no calls, wakes
 //! no runs and sends no messages. A stored row marks this state for every leader.
 
 use bytes::Bytes;
@@ -31,7 +31,7 @@ pub enum Fill {
         /// An encoded batch.
         rows: Bytes,
     },
-    /// The shard has all of its rows. It takes no others, and later attempts leave it as it is.
+    /// The shard has all of its rows. It accepts no more, and later attempts leave it as it is.
     Full {
         /// As in `Begin`.
         attempt: Uuid,

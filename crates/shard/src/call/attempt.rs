@@ -1,7 +1,7 @@
-//! Attempts of a call that a node repeats by itself, because a shard's answer was lost.
+//! Identifies the attempts of a call that a node retries because the shard's reply was lost.
 //!
-//! The caller must get the answer to the first attempt that took effect. So the node tells the shard that it repeats
-//! the call, and the shard looks for that effect first; see [`crate::decisions::repetition`].
+//! The caller must get the reply of the first attempt that took effect. So the node marks the request as a retry,
+//! and the shard first searches for the effect of an earlier attempt; see [`crate::decisions::repetition`].
 
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ const UNKNOWN_OUTCOME: &str = "the shard's answer was lost, and the call may hav
 /// One attempt of a call that changes something.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CallAttempt {
-    /// The same in all attempts that one node makes for one call of a client.
+    /// Identifies the client's call. It is the same in all of one node's attempts.
     pub call: Uuid,
     /// Earlier attempts whose outcome is unknown.
     pub lost: u32,
@@ -38,7 +38,8 @@ impl CallAttempt {
     }
 }
 
-/// The error if a shard cannot tell whether an earlier attempt took effect. A further attempt would not help.
+/// The error if a shard cannot determine whether an earlier attempt took effect. A further attempt would not
+/// help.
 pub(crate) fn unknown_outcome() -> Error {
     Error::unavailable(UNKNOWN_OUTCOME)
 }
@@ -48,7 +49,8 @@ pub(crate) fn is_unknown_outcome(error: &Error) -> bool {
 }
 
 impl Request {
-    /// Prepares a client's call for a node that may have to repeat it. `protocol` is the one that all nodes speak.
+    /// Gives a client's call an attempt ID, so that this node can retry it. `protocol` is the one that all nodes
+    /// speak.
     pub fn identify(&mut self, now: Time, protocol: u8, fresh_id: impl FnOnce() -> Uuid) {
         let rpc = self.call.rpc();
         if rpc.effect != RpcEffect::Changes {

@@ -1,4 +1,4 @@
-//! The steps in which a run or a schedule from another server arrives.
+//! The steps that import a run or a schedule from another server.
 
 use bytes::Bytes;
 use everspan_execution::{
@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::run_key::RunKey;
 
-/// A step of an import. Each can be repeated.
+/// A step of an import. Every step is idempotent.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum ImportStep {
     /// Changes nothing.
@@ -54,14 +54,14 @@ impl ImportStep {
     }
 }
 
-/// A call to take a run over from another server.
+/// A call that imports a run from another server.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct ImportCall {
     pub run: ImportedRun,
     pub step: ImportStep,
 }
 
-/// A call to take a schedule over from another server.
+/// A call that imports a schedule from another server.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct ScheduleImportCall {
     pub namespace: NamespaceId,
@@ -80,14 +80,14 @@ pub(crate) fn key_of(run: &ImportedRun) -> RunKey<'_> {
     RunKey { namespace: run.namespace, workflow_id: &run.workflow_id, run_id: run.run_id }
 }
 
-/// The error if a run cannot come over because another one has its ID.
+/// The error if a run cannot be imported because another one has its ID.
 pub(crate) fn run_id_taken(run: RunId) -> Error {
     Error::AlreadyExists(format!(
         "a run of another namespace or workflow ID has the run ID {run} here"
     ))
 }
 
-/// How far an import is.
+/// The progress of an import.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ImportProgress {
     /// False if there is no such run.

@@ -1,5 +1,5 @@
-//! Starts of standalone executions, which are not workflows: what the starts of all kinds have in
-//! common, and whether an ID is free for them.
+//! Start requests of standalone executions (activities and Nexus operations without a workflow): their common
+//! fields, and the check that the ID is free.
 
 use everspan_execution::standalone::StandaloneKind;
 use everspan_proto::{

@@ -1,4 +1,4 @@
-//! What the start of a workflow does to the open run that it finds.
+//! Decides what a start does if the workflow ID already has an open run.
 
 use everspan_proto::{
     enums::{WorkflowIdConflictPolicy, WorkflowIdReusePolicy},

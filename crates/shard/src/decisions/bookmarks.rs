@@ -1,4 +1,4 @@
-//! Gives readers their bookmarks, and compares those that they bring with the run.
+//! Issues bookmarks to readers, and validates returned bookmarks against the run.
 
 use bytes::Bytes;
 use everspan_storage::Batch;

@@ -1,5 +1,4 @@
-//! Answers calls on a run, with the method of the RPC's name. The run must be of the kind that the
-//! RPC is for.
+//! Dispatches a call on a run to the method named after the RPC. The RPC must match the run's kind.
 
 use everspan_types::{Result, Time, rpc::RpcSubject};
 

@@ -1,4 +1,4 @@
-//! Deletes a run. One change removes everything that the shard has of it.
+//! Deletes a run. One change removes all of its rows.
 
 use bytes::Bytes;
 use everspan_execution::{TaskChange, nexus::delivery::waiting_deliveries};

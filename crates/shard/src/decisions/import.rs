@@ -1,5 +1,4 @@
-//! Takes runs over from other servers, step by step. What each step does to the state is in
-//! `everspan_execution::import`.
+//! Imports runs from other servers in steps. `everspan_execution::import` applies each step to the state.
 
 #[cfg(test)]
 mod tests;
@@ -253,7 +252,7 @@ impl Run {
         let is_copy = import.stage == ImportStage::Copy;
         let is_free = match call {
             Call::RespondQueryTaskCompleted(_) | Call::DeleteWorkflowExecution(_) => true,
-            // Who waits for news of a run on its way has to wait until it begins.
+            // A long poll on a run that is being imported waits until the run begins.
             call => call.is_read() || (is_copy && call.rpc().effect == RpcEffect::Reads),
         };
         if is_free {

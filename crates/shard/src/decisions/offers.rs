@@ -1,4 +1,4 @@
-//! Offers to workers that one change makes and withdraws.
+//! Collects the task offers that one change adds and withdraws.
 
 use everspan_types::{Offer, QueueKey, TaskRef};
 use foldhash::{HashMap, HashSet};

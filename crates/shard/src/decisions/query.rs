@@ -1,5 +1,5 @@
-//! Queries of a loaded run: when they go to a worker, and whether its answer counts. [`crate::run::query`] has their
-//! states.
+//! Queries of a loaded run: when they go to a worker, and whether the worker's result is still valid.
+//! [`crate::run::query`] has their states.
 
 use bytes::Bytes;
 use everspan_execution::{self as execution, convert};

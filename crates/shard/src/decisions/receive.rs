@@ -12,7 +12,7 @@ use everspan_types::{Error, Result, RunId, Time};
 use crate::{call::start::TERMINATE_IF_RUNNING, outcome::Outcome, run::Run, shard::Shard};
 
 impl Shard {
-    /// Starts a child, or a schedule's workflow, as `new_run`, and tells its parent.
+    /// Starts a child, or a schedule's workflow, as `new_run`, and notifies its parent.
     ///
     /// # Errors
     /// `INVALID_ARGUMENT` for invalid settings, although the parent's shard has already checked
@@ -25,7 +25,7 @@ impl Shard {
         Ok(out)
     }
 
-    /// Starts a child without telling its parent, so that a later failure leaves no trace.
+    /// Starts a child without notifying its parent, so that a later failure leaves no trace.
     fn begin_child(
         &mut self,
         now: Time,
@@ -62,7 +62,7 @@ impl Shard {
         self.begin_for(now, start, schedule, out)
     }
 
-    /// Answers a message that no run takes.
+    /// Handles a message for which there is no run.
     pub fn receive_without_run(&mut self, message: &Message) -> Outcome {
         let mut out = Outcome::default();
         let answer = if message.start().is_some() {

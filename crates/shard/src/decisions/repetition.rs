@@ -1,8 +1,8 @@
-//! Gives a call that a node repeats the answer of its first attempt.
+//! Deduplicates calls that a node retries: a retry gets the reply of the attempt that took effect.
 //!
 //! The workflow ID may have other runs by then. So the shard searches the recent runs for the one that handled the
 //! call. If there is none, no attempt took effect, and this one is handled as a new call. A deleted run cannot be
-//! searched: after a deletion, the shard may have to say that it does not know.
+//! searched: after a deletion, the shard may have to report the outcome as unknown.
 //!
 //! First attempts pay nothing for this. [`super::repeated_call`] has the cheaper checks for calls that a client
 //! repeats, which look like first attempts.
@@ -39,7 +39,7 @@ impl Shard {
     /// took effect here.
     ///
     /// # Errors
-    /// `UNAVAILABLE` if the shard cannot tell.
+    /// `UNAVAILABLE` if the shard cannot determine that.
     pub(crate) fn find_handler(&self, request: &Request, since: Time) -> Result<Option<RunId>> {
         let (runs, mut is_certain) = self.recent_runs(request, since)?;
         let (namespace, workflow_id) = (request.namespace, &*request.workflow_id);
@@ -223,7 +223,7 @@ impl Run {
     }
 }
 
-/// Makes the reply to a repeated start tell what the first attempt did, not how the run is now.
+/// Makes the reply to a retried start report what the first attempt did, not the run's current state.
 fn as_first_reply(reply: &mut Reply, started: bool) {
     match reply {
         Reply::StartWorkflowExecution(r) => as_first_start(r, started),

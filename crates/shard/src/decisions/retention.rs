@@ -7,8 +7,8 @@ use everspan_types::Time;
 
 use crate::{outcome::Outcome, run::Run, shard::Shard};
 
-/// How often a closed run that skipped time looks whether its retention became shorter. Lists have
-/// its close by its own clock, so the shard's search for overdue runs would find it too late.
+/// How often a closed run that skipped time checks whether its retention became shorter. Lists have its close
+/// by its own clock, so the shard's search for overdue runs would find it too late.
 const OWN_CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(24 * 3_600);
 
 impl Run {

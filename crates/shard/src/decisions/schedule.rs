@@ -244,7 +244,7 @@ impl Run {
         }
     }
 
-    /// Handles news of a workflow that the schedule started. Ignores other messages.
+    /// Handles a report from a workflow that the schedule started. Ignores other messages.
     pub(crate) fn receive_as_schedule(
         &mut self,
         shard: &mut Shard,

@@ -1,5 +1,5 @@
-//! Takes schedules over from other servers, and lets them watch the workflows that they started there. What each step
-//! does to the state is in `everspan_execution::schedule`.
+//! Imports schedules from other servers, and subscribes them to the workflows that they started there.
+//! `everspan_execution::schedule` applies each step to the state.
 
 use everspan_execution::{
     message::{Body, Message},

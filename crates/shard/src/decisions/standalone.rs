@@ -1,6 +1,5 @@
-//! Standalone executions, which are not workflows. Turns decisions of
-//! `everspan_execution::standalone` into rows and replies, as far as all kinds have them in common.
-//! `watch.rs` has the clients that wait for them.
+//! Standalone executions, which are not workflows. Turns decisions of `everspan_execution::standalone` into
+//! rows and replies. This module has the code that all kinds share; `watch.rs` has their long polls.
 
 use everspan_execution::{
     Ctx, State, Transition,

@@ -1,4 +1,4 @@
-//! Clients that wait until a workflow's clock reaches the end of a fast-forward.
+//! Long polls that wait until a workflow's clock reaches the end of a fast-forward.
 
 use everspan_proto::{
     common::WorkflowExecution, enums::FastForwardPollingResult as Result, workflowservice as api,

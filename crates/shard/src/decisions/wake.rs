@@ -1,4 +1,4 @@
-//! Wakes a run when its time comes.
+//! Wakes a run at its deadline.
 
 use everspan_execution as execution;
 use everspan_types::Time;

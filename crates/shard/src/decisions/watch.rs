@@ -1,5 +1,4 @@
-//! Clients that wait for an execution to change, start or end, or for its clock to be
-//! fast-forwarded.
+//! Long polls that wait for an execution to change, start or end, or for its clock to be fast-forwarded.
 
 use everspan_execution::standalone::LongPollToken;
 use everspan_storage::Batch;
@@ -84,7 +83,7 @@ impl Run {
         seen.map_or(Ok(false), |seen| Ok(self.seen(shard, batch)? != seen))
     }
 
-    /// Answers clients whose event happened or whose wait is over. The latter ask again.
+    /// Answers clients whose event happened or whose wait is over. The latter poll again.
     pub(crate) fn answer_watchers(&mut self, shard: &Shard, now: Time, out: &mut Outcome) {
         for watcher in std::mem::take(&mut self.watchers) {
             if let Some(request) =

@@ -81,7 +81,7 @@ impl Shards {
     /// Starts a task for a poll through another node's broker.
     async fn start_for(&self, offer: Offer, poller: Poller) -> Bytes {
         let (shard, poll) = (offer.shard, poller.request_id.clone());
-        // Recorded before the commit, since the asking node may fail at any moment.
+        // Recorded before the commit, since the requesting node may fail at any moment.
         self.taken_tasks().lock().add(now(), poll.clone(), offer.clone());
         let started: Result<std::result::Result<StartedTask, StartError>> =
             self.request_local(shard, ShardRequest::Start { offer, poller }).await;

@@ -1,4 +1,4 @@
-//! Requests of a backup, and of a restore, to the shards on all nodes.
+//! Sends the requests of a backup or a restore to the shards on all nodes.
 
 use std::time::Duration;
 

@@ -1,7 +1,7 @@
 //! The thread that writes checkpoints of all replicas on a node, and returns free disk space.
 //!
-//! A sync of the log waits for the checkpoint's syncs, since both use the same disk. So a checkpoint that has time
-//! writes in short steps, and rests after each. A caller then waits for one step at most.
+//! A sync of the log waits for the checkpoint's syncs, since both use the same disk. So a checkpoint that is not
+//! urgent writes in short steps, and pauses after each. A caller then waits for one step at most.
 
 use std::{
     sync::{
@@ -22,11 +22,11 @@ const TIDY_EVERY: Duration = Duration::from_secs(10);
 const TIDY_REST: Duration = Duration::from_millis(50);
 /// Most rows that a checkpoint with time writes at once.
 const STEP_ROWS: usize = 2_000;
-/// Shortest step that gets a rest.
+/// Shortest step that is followed by a pause.
 const STEP_MIN: Duration = Duration::from_millis(3);
-/// Length of a rest, as a multiple of the step before it.
+/// Length of a pause, as a multiple of the step before it.
 const REST_FACTOR: u32 = 2;
-/// Longest time in which a checkpoint may rest. Urgent checkpoints and the node's stop wait behind it.
+/// Longest time in which a checkpoint may pause. Urgent checkpoints and the node's stop wait behind it.
 const PACING_MAX: Duration = Duration::from_secs(1);
 
 /// A callback with the result of a checkpoint and its duration.
@@ -37,14 +37,14 @@ pub(crate) type OnWritten = Box<dyn FnOnce(std::result::Result<(), String>, Dura
 pub(crate) struct Checkpoints {
     jobs: mpsc::Sender<QueuedCheckpoint>,
     fail: watch::Receiver<bool>,
-    /// Time after which a checkpoint rests no more, and the size in bytes from which it never does.
+    /// Time after which a checkpoint stops pausing, and the size in bytes from which it never pauses.
     pacing: (Duration, usize),
 }
 
 struct QueuedCheckpoint {
     checkpoint: Checkpoint,
     written: OnWritten,
-    /// Until when it may rest.
+    /// Until when it may pause.
     paced_until: Instant,
 }
 
@@ -114,12 +114,12 @@ fn run(
     }
 }
 
-/// For how long a checkpoint may rest, if one is due `every` so often.
+/// For how long a checkpoint may pause, given the interval `every` between checkpoints.
 fn pacing(every: Duration) -> Duration {
     (every / 2).min(PACING_MAX)
 }
 
-/// Decides when a checkpoint rests, and for how long.
+/// Decides when a checkpoint pauses, and for how long.
 struct StepClock {
     paced_until: Instant,
     /// Start of the current step.
@@ -141,7 +141,7 @@ impl StepClock {
         self.has_time(now) && now >= self.began + STEP_MIN
     }
 
-    /// Ends a step. Returns the length of its rest.
+    /// Ends a step. Returns the length of the pause after it.
     fn rest(&mut self, now: Instant) -> Duration {
         let step = now - self.began;
         let rest = (step * REST_FACTOR).min(self.paced_until - now);
@@ -149,7 +149,7 @@ impl StepClock {
         rest
     }
 
-    /// Time of all steps, without the rests.
+    /// Time of all steps, without the pauses.
     fn worked(&self, now: Instant) -> Duration {
         self.earlier + (now - self.began)
     }

@@ -1,7 +1,7 @@
-//! Wakes the shards after the node's clock went ahead of their timers.
+//! Wakes the shards after the node's clock has jumped forward.
 //!
-//! A shard waits for its next timer by a clock that only counts, and that stands still while the machine sleeps. If
-//! somebody sets the machine's clock, or the machine resumes, timers would be late by the rest of that wait.
+//! A shard waits for its next timer on a monotonic clock, which stops while the machine is suspended. If somebody
+//! sets the machine's clock, or the machine resumes, timers would be late by the rest of that wait.
 
 use std::time::{Duration, Instant};
 
@@ -30,7 +30,7 @@ impl Clocks {
         Self { node: unskipped(), waits: Instant::now() }
     }
 
-    /// True if the node's clock has gone ahead of the other one since an earlier look.
+    /// True if the node's clock has gone ahead of the other one since an earlier reading.
     fn have_jumped_since(self, last: Self) -> bool {
         let waited = self.waits.saturating_duration_since(last.waits);
         self.node.since(last.node) >= waited + JUMP_MIN
@@ -38,7 +38,7 @@ impl Clocks {
 }
 
 impl Shards {
-    /// Has the shards of this node set their timers again after each jump of the clock, for ever.
+    /// Makes this node's shards rearm their timers after each clock jump. Never returns.
     pub async fn follow_clock(self) {
         let mut last = Clocks::read();
         loop {

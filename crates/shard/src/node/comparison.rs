@@ -12,7 +12,7 @@ use crate::{
 
 /// Timeout for committing a mark, and again for applying it on other nodes.
 const MARK_MAX: Duration = Duration::from_secs(5);
-/// How often to ask a replica that has not applied the mark yet.
+/// How often to poll a replica that has not applied the mark yet.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 impl Shards {

@@ -19,7 +19,7 @@ use crate::{
 const STEP_MAX: Duration = Duration::from_secs(30);
 
 impl Shards {
-    /// Does a step of taking a run over from another server. Each step can be repeated.
+    /// Does one step of importing a run from another server. Every step is idempotent.
     ///
     /// # Errors
     /// The shard's error, or `UNAVAILABLE` if it has no leader. `ALREADY_EXISTS` if another run has the run's ID, on
@@ -67,8 +67,8 @@ impl Shards {
         .await
     }
 
-    /// Does a step of taking a schedule over from another server, and returns the schedule, if there is one. Each step
-    /// can be repeated.
+    /// Does one step of importing a schedule from another server, and returns the schedule, if there is one. Every
+    /// step is idempotent.
     ///
     /// # Errors
     /// The shard's error, or `UNAVAILABLE` if it has no leader.
@@ -81,7 +81,7 @@ impl Shards {
         self.request_from_owner(call.namespace, &call.workflow_id(), local, question).await
     }
 
-    /// Asks the leader of the shard that owns a workflow ID.
+    /// Sends a request to the leader of the shard that owns a workflow ID.
     async fn request_from_owner<T: FromAnswer + DeserializeOwned>(
         &self,
         namespace: NamespaceId,

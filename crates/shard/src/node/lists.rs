@@ -1,7 +1,7 @@
 //! Lists and counts over all shards.
 //!
-//! A shard ends its search for a page after a short time, with what it has found. Clients take an
-//! empty page for the end of the list. So this node asks again until it has a record, or the end.
+//! A shard stops searching after a short time, and returns what it has found. But clients treat an empty page
+//! as the end of the list. So this node requests more until it has a record or reaches the end.
 
 use std::{
     collections::HashMap,
@@ -27,11 +27,11 @@ use crate::{
 
 /// Timeout of a count on another node, which may read millions of records. A caller that gives up ends it sooner.
 const COUNT_MAX: Duration = Duration::from_secs(3_600);
-/// Long searches of a namespace that go on at the same time, through one node.
+/// Long searches of a namespace that may run concurrently through one node.
 const SEARCHES_MAX: usize = 2;
 
-/// Lets the long searches of each namespace take turns. Each search that goes on delays the other
-/// calls of a shard by one step, and clients may begin many before the first one ends.
+/// Lets the long searches of each namespace take turns. Each running search delays the other calls of a shard
+/// by one step, and clients may begin many before the first one ends.
 #[derive(Debug, Default)]
 pub(crate) struct SearchTurns(Mutex<HashMap<NamespaceId, Weak<Semaphore>>>);
 
@@ -110,7 +110,7 @@ impl Shards {
         Ok(visibility::merge_counts(self.request_from_all_slots(send).await?.1))
     }
 
-    /// Asks all shards, and returns each one's slots and answer. Asks again if slots moved
+    /// Sends a request to all shards, and returns each one's slots and reply. Retries if slots moved
     /// meanwhile, since two shards or none may have reported them.
     pub(super) async fn request_from_all_slots<T, F: Future<Output = Result<(Slots, T)>>>(
         &self,

@@ -1,4 +1,4 @@
-//! Asks the nodes how much their shards have to do.
+//! Collects the load of the shards from all nodes.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -23,8 +23,8 @@ impl Shards {
         led.map(|(shard, meter)| meter.read(*shard, now)).collect()
     }
 
-    /// The load of the shards that some nodes lead, as far as these answer. Empty while nodes of earlier releases are
-    /// there.
+    /// The load of the shards that the given nodes lead. Omits nodes that do not reply. Empty while the cluster has
+    /// nodes of earlier releases.
     pub async fn loads(
         &self,
         nodes: impl IntoIterator<Item = u64>,

@@ -1,9 +1,8 @@
 //! Adds and removes the replicas on this node.
 //!
-//! The meta group assigns shards to nodes. [`Shards::reconcile_replicas`] opens missing replicas, tells the log
-//! its members, and removes a replica once it is no longer a member. Before the removal the replica
-//! stays silent for a while, so that none of its messages is still in flight
-//! (`everspan_replication` says why).
+//! The meta group assigns shards to nodes. [`Shards::reconcile_replicas`] opens missing replicas, sets their
+//! members in the log, and removes a replica once it is no longer a member. Before the removal the replica
+//! stays silent for a while, so that none of its messages is still in flight (`everspan_replication` says why).
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -77,7 +76,7 @@ impl ReplicaStatus {
         })
     }
 
-    /// True if the leader says that exactly these nodes have the shard.
+    /// True if the leader reports exactly these nodes as the shard's members.
     #[must_use]
     pub fn is_settled_on(&self, wanted: &[u64]) -> bool {
         self.is_settled && self.voters == wanted.iter().copied().collect()

@@ -1,5 +1,5 @@
-//! Hands the leadership of shards to other nodes: when this node stops, must give up a shard, is
-//! told to, or cannot read its rows.
+//! Transfers the leadership of shards to other nodes. This happens when this node stops, must give up a
+//! shard, receives a transfer request, or cannot read its rows.
 
 use std::time::Duration;
 
@@ -19,7 +19,7 @@ use crate::{
 const HAND_OVER_MAX: Duration = Duration::from_secs(3);
 /// Longest wait for another node to take over one shard. It is shorter than a caller waits.
 const LED_MAX: Duration = Duration::from_millis(1_500);
-/// How often a node with unwritable rows looks for new leaders.
+/// How often a node with unwritable rows checks for successors.
 const SUCCESSOR_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 impl Shards {

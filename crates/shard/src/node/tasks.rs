@@ -1,4 +1,5 @@
-//! The shards' background work for brokers and for each other. A local replica is asked directly.
+//! Background requests to shards, from brokers and from other shards. Requests to a local replica bypass the
+//! network.
 
 use std::{
     sync::{Arc, OnceLock},
@@ -25,8 +26,8 @@ use crate::{
     shard::outbox::{Delivery, Receipt},
 };
 
-/// How long after a broker's node disappears the other nodes are asked which task it had started.
-/// The start may still be on its way to their disks.
+/// Delay between the loss of a broker's node and the search on the other nodes for the task that it had
+/// started. The start may still be on its way to their disks.
 const TAKEN_AFTER: Duration = Duration::from_millis(100);
 /// Timeout of that request.
 const TAKEN_WAIT: Duration = Duration::from_secs(1);
@@ -79,7 +80,7 @@ impl Shards {
         done: impl FnOnce(Result<StartedTask, StartError>) + Send + 'static,
     ) {
         tokio::spawn(async move {
-            // The poll may ask again. It gets the same task then.
+            // The poll may retry. It gets the same task then.
             let shard = offer.shard;
             let question = ShardQuestion::start(offer, poller);
             let started = self.request_remote(shard, &question, true, SEARCH_MAX).await;
@@ -87,7 +88,7 @@ impl Shards {
         });
     }
 
-    /// Asks all nodes which task a poll took, after its broker failed to answer.
+    /// Searches all nodes for the task that a poll took, after its broker failed to answer.
     async fn taken(&self, poll: &str) -> Option<Offer> {
         let routes = self.routes();
         let peers = routes.peers();

@@ -1,4 +1,4 @@
-//! Keeps this node's sums of all namespaces up to date: asks the other nodes for theirs.
+//! Polls the other nodes for their usage sums, to keep this node's totals up to date.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use crate::{
     usage::{sums::SumsPage, tally::Tally},
 };
 
-/// How often a node asks the others for their sums.
+/// How often a node polls the others for their sums.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Timeout of such a request.
 const ANSWER_MAX: Duration = Duration::from_secs(2);

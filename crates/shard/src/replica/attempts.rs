@@ -1,4 +1,4 @@
-//! Routes calls that their nodes repeat, and stops attempts that a later one has overtaken.
+//! Routes calls that a node retries, and stops attempts that a later one has superseded.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -23,7 +23,7 @@ use crate::{
 const CALLS_MAX: usize = 4_096;
 
 /// The latest attempts of repeated calls. An earlier attempt may still be on its way. It must not take effect after
-/// the caller was told otherwise.
+/// the caller got a reply that says it did not.
 #[derive(Debug, Default)]
 pub(super) struct LatestAttempts {
     lost: BTreeMap<Uuid, u32>,
@@ -51,8 +51,8 @@ impl LatestAttempts {
     }
 }
 
-/// The answer to a call that the shard does not take now. A refusal says that nothing happened, which is not known
-/// of a repeated call.
+/// The reply to a call that the shard cannot accept now. A refusal promises that nothing happened, which is not
+/// certain for a retried call.
 pub(super) fn refusal_of_attempt(request: &Request, refusal: Error) -> Error {
     match refusal {
         Error::ResourceExhausted { .. } if request.repeated_since().is_some() => unknown_outcome(),

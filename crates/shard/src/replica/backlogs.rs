@@ -1,4 +1,4 @@
-//! Lists the queues in which tasks of a shard wait. The first question counts the tasks in steps, and other inputs are
+//! Lists the queues in which tasks of a shard wait. The first request counts the tasks in steps, and other inputs are
 //! handled in between.
 
 use everspan_types::{NamespaceId, Time};

@@ -1,5 +1,5 @@
-//! Copies rows from another replica when this one was away so long that the log no longer has the
-//! entries it lacks. `everspan_storage` says why that is correct.
+//! Copies rows from another replica when this one lags so far that the log no longer has the entries it
+//! needs. `everspan_storage` says why that is correct.
 //!
 //! Pages arrive one at a time, no faster than checkpoints write them. Once all are on disk, the log
 //! continues after them. A replica with damaged rows copies them in the same way, while its log
@@ -50,7 +50,7 @@ impl<D: Driver> Replica<D> {
         self.fetch(at);
     }
 
-    /// Tells the replica that offered the copy that it is still running.
+    /// Reports to the replica that offered the copy that the copy is still running.
     pub(super) fn sign_of_copy(&mut self) {
         if let Some(copy) = &self.copy {
             let from = copy.from();

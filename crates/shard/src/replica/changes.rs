@@ -36,8 +36,8 @@ pub(crate) enum LeaseWaiter<C> {
 }
 
 impl<D: Driver> Replica<D> {
-    /// Proposes an outcome's rows. Its effects follow their commit. Without the leadership, the
-    /// outcome is dropped: its callers were already told.
+    /// Proposes an outcome's rows. Its effects follow their commit. Without the leadership, the outcome is
+    /// dropped: its callers were already notified.
     pub(crate) fn submit(&mut self, at: &ReplicaContext<'_, D>, mut outcome: Outcome) {
         let Some(term) = self.term() else { return };
         let has_rows = !outcome.batch.is_empty();
@@ -150,7 +150,7 @@ impl<D: Driver> Replica<D> {
         self.lease.is_valid(at.counted) || at.driver.has(ReplicaBug::StaleReads)
     }
 
-    /// A majority confirmed that this replica led when it asked with `token`.
+    /// A majority confirmed that this replica led when it sent the request with `token`.
     pub(super) fn confirmed(&mut self, at: &ReplicaContext<'_, D>, token: u64) {
         for held in self.lease.confirmed(token) {
             match held {
@@ -180,8 +180,7 @@ impl<D: Driver> Replica<D> {
         self.lease.end();
     }
 
-    /// Tells all waiting callers that the result of their call is unknown. It may still take
-    /// effect.
+    /// Replies to all waiting callers that the result of their call is unknown. It may still take effect.
     pub(super) fn refuse_callers(&mut self, at: &ReplicaContext<'_, D>, error: &Error) {
         for read in self.pipeline.take_reads() {
             self.refuse_read(at, read, error);

@@ -1,7 +1,7 @@
-//! Repairs damaged rows in a cluster. Another replica takes over the leadership, and callers that
-//! met the damage ask that one. Then this replica replaces all of its rows with copies, since
-//! damage seldom comes alone. Until then it leads only if no other replica can, and callers get the
-//! error. A single-node server returns the error at once.
+//! Repairs damaged rows in a cluster. Another replica takes over the leadership, and calls that hit the
+//! damage are retried there. Then this replica replaces all of its rows with copies, since more rows are
+//! likely to be damaged. Until then it leads only if no other replica can, and callers get the error. A
+//! single-node server returns the error at once.
 
 use std::mem;
 

@@ -47,7 +47,7 @@ impl Execution {
         &self.run
     }
 
-    /// Tells this execution apart from others of the same run.
+    /// Distinguishes this execution from others of the same run.
     #[must_use]
     pub fn number(&self) -> u64 {
         self.number
@@ -161,7 +161,7 @@ impl<D: Driver> Replica<D> {
         }
         let is_of_now = execution.term.is_some() && self.term() == execution.term;
         if !is_of_now && !at.driver.has(ReplicaBug::KeepRuns) {
-            // The leadership was lost since this was sent. The caller was told.
+            // The leadership was lost since this was sent. The caller was notified.
             return;
         }
         if execution.run.is_deleted() {
@@ -173,7 +173,7 @@ impl<D: Driver> Replica<D> {
         }
     }
 
-    /// Drops calls whose callers went away.
+    /// Drops calls whose callers have disconnected.
     fn prune(&mut self, at: &ReplicaContext<'_, D>, run: &mut Run) {
         let gone: Vec<CallId> =
             run.waiting().into_iter().filter(|id| self.is_gone(at, *id)).collect();
@@ -358,7 +358,7 @@ impl<D: Driver> Replica<D> {
         }
         let info = &execution.run.state().info;
         let slots = Slots::one(slot(info.namespace, &info.workflow_id));
-        // The callers ask this shard again, and wait until the slot has moved.
+        // The callers retry on this shard, and wait until the slot has moved.
         let again = Error::Elsewhere { slots, shard: self.shard.id };
         let refuse = |call| Effect::Reply(call, Err(again.clone()));
         let effects: Vec<Effect> = execution.run.waiting().into_iter().map(refuse).collect();

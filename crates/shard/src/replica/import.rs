@@ -116,7 +116,7 @@ impl<D: Driver> Replica<D> {
         }
     }
 
-    /// Answers whether a run of another namespace or workflow ID has the ID of a run that comes over.
+    /// Answers whether a run of another namespace or workflow ID has the ID of a run that is being imported.
     pub(super) fn check_run_id(
         &mut self,
         at: &ReplicaContext<'_, D>,

@@ -1,5 +1,4 @@
-//! How this replica gains and loses the leadership of its shard: by election, by a hand-over, or by
-//! losing it.
+//! Handles changes of leadership: this replica wins an election, hands the leadership over, or loses it.
 
 use std::time::Duration;
 
@@ -212,7 +211,7 @@ impl<D: Driver> Replica<D> {
         led
     }
 
-    /// Drops all state that depends on the leadership, and tells the callers.
+    /// Drops all state that depends on the leadership, and notifies the callers.
     pub(super) fn abandon(&mut self, at: &ReplicaContext<'_, D>, error: &Error) {
         self.refuse_deliveries("leadership of the shard was lost");
         self.giver.end();
@@ -250,8 +249,8 @@ impl<D: Driver> Replica<D> {
         self.stalled_ticks += 1;
         if self.stalled_ticks == STALLED_TICKS_MAX {
             self.log(LogAction::GiveUp);
-            // If the disk hangs, so does the log's thread. Then only this tells waiting callers and
-            // local task queues to ask the next leader.
+            // If the disk hangs, so does the log's thread. Then only this redirects waiting callers and local
+            // task queues to the next leader.
             self.act(Action::SetLeader(0));
             let error = Error::unavailable("the shard's log cannot be written now");
             self.refuse_callers(at, &error);

@@ -13,7 +13,7 @@ use std::{collections::VecDeque, time::Duration};
 const LEASE: Duration = Duration::from_millis(700);
 /// A lease with less time left than this is renewed on use.
 const RENEW: Duration = Duration::from_millis(350);
-/// Delay before asking again.
+/// Delay before the request is repeated.
 const AGAIN: Duration = Duration::from_millis(100);
 
 /// The lease of one shard. `H` is what waits for it.

@@ -1,8 +1,8 @@
 //! Lists and counts. A shard with many runs reads them in steps and handles other inputs in
 //! between.
 //!
-//! A filter that no index serves may match few of many runs. So a search ends after [`SEARCH_MAX`].
-//! The page has the runs found until then, and the node that asked continues there.
+//! A filter that no index serves may match few of many runs. So a search ends after [`SEARCH_MAX`]. The page
+//! has the runs found until then, and the requesting node continues from there.
 
 use std::{sync::Arc, time::Duration};
 

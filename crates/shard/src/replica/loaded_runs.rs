@@ -1,5 +1,5 @@
-//! The runs that a replica has in memory. An input reaches one only with a [`RunHandle`], and a call or a message
-//! gets that only for the run's whole [`RunKey`].
+//! The runs that a replica has in memory. An input needs a [`RunHandle`] to reach a run. A call or a message gets
+//! that handle only by the run's whole [`RunKey`].
 
 use everspan_types::{NamespaceId, RunId};
 

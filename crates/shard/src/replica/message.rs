@@ -92,7 +92,7 @@ pub enum ReplicaBug {
     ForgetStart,
     /// After a restart, the shard forgets its undelivered messages to other shards.
     ForgetMessages,
-    /// The sender of messages is not told that they may be lost.
+    /// The sender of messages is not notified that they may be lost.
     ForgetReceipts,
     /// A shard ignores the cuts of other shards.
     IgnoreCuts,
@@ -102,13 +102,13 @@ pub enum ReplicaBug {
     ForgetTimers,
     /// A node still counts the namespace usage of shards that it no longer leads.
     KeepUsage,
-    /// A new leader takes workflow IDs for unused whose latest run is in the database alone.
+    /// A new leader treats a workflow ID as unused if its latest run is only in the database.
     ForgetWorkflowIds,
     /// A loaded run is found by its run ID alone.
     FindByRunId,
     /// A repeated call goes to the latest run, although an earlier one handled it.
     RepeatOnLatestRun,
-    /// A repeated termination takes another caller's for its own.
+    /// A retried termination mistakes another caller's termination for its own.
     AnyTermination,
     /// A worker's answer to a query without history counts, although the run has changed since.
     TrustCaches,
@@ -148,13 +148,13 @@ pub enum ShardRequest {
     Backlog(BacklogRequest),
     /// The number of waiting tasks: [`Answer::BacklogCounts`].
     CountBacklog(QueueKey),
-    /// Do a step of taking a run over from another server: [`Answer::Imported`].
+    /// Do one step of importing a run from another server: [`Answer::Imported`].
     Import(ImportCall),
-    /// Do a step of taking a schedule over from another server: [`Answer::Schedule`].
+    /// Do one step of importing a schedule from another server: [`Answer::Schedule`].
     ImportSchedule(ScheduleImportCall),
     /// Whether another run has this run's ID: [`Answer::RunIdTaken`].
     IsRunIdTaken(ImportedRun),
-    /// Take messages of another shard: [`Answer::Taken`].
+    /// Apply messages from another shard: [`Answer::Taken`].
     Deliver(Delivery),
     /// A page of a list: [`Answer::Listed`].
     List(ListCall),
@@ -211,7 +211,7 @@ pub enum Answer {
     Backlog(BacklogPage),
     /// Numbers of waiting tasks.
     BacklogCounts(BacklogCounts),
-    /// How far an import is.
+    /// The progress of an import.
     Imported(ImportProgress),
     /// The schedule after a step of its import, if there is one.
     Schedule(Option<Box<ScheduleSnapshot>>),
@@ -287,7 +287,7 @@ pub enum Input<C> {
     Request(ShardRequest, C),
     /// Events from the log.
     LogEvents(Vec<LogEvent>),
-    /// Give these slots to another shard, as far as this one has them.
+    /// Transfer these slots to another shard. Slots that this shard does not own are ignored.
     Give { slots: Slots, to: ShardId },
     /// Task-queue brokers came or went with their nodes, or task queues changed their worker
     /// versions.
@@ -332,9 +332,9 @@ pub enum SelfMessage<C> {
     List(ListCall, C),
     /// Continue a count.
     Count(CountCall, C),
-    /// Continue to find stuck runs, for a question of this time.
+    /// Continue to find stuck runs, for a request made at this time.
     Stuck(Option<NamespaceId>, Time, C),
-    /// Continue to count waiting tasks, for a question of this time.
+    /// Continue to count waiting tasks, for a request made at this time.
     Backlogs(Option<NamespaceId>, Time, C),
     /// Send messages to these shards.
     Send(Vec<ShardId>),

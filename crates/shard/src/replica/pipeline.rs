@@ -1,5 +1,5 @@
-//! Keeps effects and reads behind the changes that they depend on. Rows are staged and proposed.
-//! Effects wait until their own rows and those of all earlier changes are committed. Pure: the
+//! Delays effects and reads until the changes that they depend on are committed. Rows are staged and
+//! proposed. Effects wait until their own rows and those of all earlier changes are committed. Pure: the
 //! server and the simulator both use it.
 
 use std::collections::VecDeque;
@@ -112,8 +112,8 @@ impl<R> Pipeline<R> {
         self.gates.is_empty()
     }
 
-    /// Drops everything that waits, since its result is unknown. Returns the reads, so that their
-    /// callers can be told.
+    /// Drops everything that waits, since its result is unknown. Returns the reads, so that their callers can
+    /// be notified.
     #[must_use]
     pub(crate) fn clear(&mut self) -> Vec<R> {
         self.gates.drain(..).flat_map(|gate| gate.reads).collect()

@@ -19,7 +19,7 @@ use crate::{
 const SOON: Duration = Duration::from_millis(1);
 /// Delay before the next step while letters are in flight.
 const LATER: Duration = Duration::from_millis(3);
-/// Delay before runs are asked again to leave memory.
+/// Delay before the eviction of runs is retried.
 const EVICT_INTERVAL: Duration = Duration::from_millis(20);
 /// Longest quiet period before slots are given. Calls wait meanwhile.
 const QUIET_MAX: Duration = Duration::from_millis(200);
@@ -58,7 +58,7 @@ struct QuietSlots {
     since: Duration,
     /// The last message sent while one of their runs was in memory.
     sent: u64,
-    /// When their runs were last asked to leave memory.
+    /// Time of the last attempt to evict their runs.
     evicted_at: Option<Duration>,
 }
 
@@ -191,14 +191,14 @@ impl<D: Driver> Replica<D> {
         self.end_quiet(at)
     }
 
-    /// True if no run of the quiet slots is in memory and none of their messages is in flight. Asks
-    /// loaded runs to leave memory.
+    /// True if no run of the quiet slots is in memory and none of their messages is in flight. Evicts the
+    /// loaded runs.
     fn is_quiet(&mut self, at: &ReplicaContext<'_, D>, quiet: &mut QuietSlots) -> bool {
         let runs = self.shard.quiet_runs().into_iter();
         let loaded = runs.filter_map(|run| Some((run, self.runs.number(run)?)));
         let loaded: Vec<_> = loaded.collect();
         if !loaded.is_empty() {
-            // A run with pending input stays loaded, so it is asked again later.
+            // A run with pending input stays loaded, so its eviction is retried later.
             if quiet
                 .evicted_at
                 .is_none_or(|evicted_at| at.counted.saturating_sub(evicted_at) >= EVICT_INTERVAL)

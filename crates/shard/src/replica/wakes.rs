@@ -1,4 +1,4 @@
-//! Wakes runs and schedules when their time comes.
+//! Wakes runs and schedules at their deadlines.
 
 use everspan_types::RunId;
 use tracing::error;

@@ -1,4 +1,4 @@
-//! Finds the leader of a shard: which node to ask next, and what its answer says about the leader.
+//! Finds the leader of a shard: picks the node for each attempt, and learns the leader from the replies.
 //! Pure: the server and the simulator carry out its decisions.
 
 use std::{ops::Add, time::Duration};
@@ -13,7 +13,7 @@ pub const SEARCH_MAX: Duration = Duration::from_secs(8);
 /// The same limit for reading a backlog. It is shorter, since a task queue waits for its first read
 /// and repeats it later.
 pub const BACKLOG_SEARCH_MAX: Duration = Duration::from_secs(1);
-/// Shortest and longest delay before a shard is asked again.
+/// Shortest and longest delay before a retry.
 const PAUSES: (Duration, Duration) = (Duration::from_millis(5), Duration::from_millis(100));
 
 /// What to do after an answer.
@@ -21,7 +21,7 @@ const PAUSES: (Duration, Duration) = (Duration::from_millis(5), Duration::from_m
 pub enum SearchStep<A> {
     /// Return this answer to the caller.
     Done(Result<A>),
-    /// Ask the shard again after this delay.
+    /// Retry after this delay.
     Retry(Duration),
 }
 
@@ -36,8 +36,8 @@ pub struct LeaderSearch<T> {
 }
 
 impl<T: Copy + Ord + Add<Duration, Output = T>> LeaderSearch<T> {
-    /// Searches for a leader no longer than `leaderless_max` and asks no node after `until`. If the
-    /// result of the request is unknown, it is repeated only if it `repeats` without harm.
+    /// Searches for a leader for at most `leaderless_max`, and sends nothing after `until`. A request with an
+    /// unknown result is retried only if `repeats` marks it as idempotent.
     pub fn new(now: T, leaderless_max: Duration, until: T, repeats: bool) -> Self {
         let search_limit = SearchLimit::new(now, leaderless_max);
         Self { search_limit, until, repeats, pause: PAUSES.0, target: None }

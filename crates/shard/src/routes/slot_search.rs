@@ -6,7 +6,7 @@ use everspan_types::{Error, Result, ShardId, Slots};
 
 use crate::slots::ShardMap;
 
-/// Delay before asking again about slots in transit.
+/// Delay before a retry while slots are in transit.
 pub(crate) const SLOTS_MOVE: Duration = Duration::from_millis(5);
 
 /// Finds the shard that has a call's workflow. `T` is the time of any clock.
@@ -23,8 +23,8 @@ impl<T: Copy + PartialOrd + Add<Duration, Output = T>> SlotSearch<T> {
         Self { until, was_moved: false }
     }
 
-    /// Handles [`Error::Elsewhere`]: the shard `target` says that another one has the slots. Returns
-    /// the delay before that one is asked.
+    /// Handles [`Error::Elsewhere`]: the shard `target` reports that another one has the slots. Returns the
+    /// delay before the retry there.
     ///
     /// # Errors
     /// `UNAVAILABLE` if the caller stops waiting before that.

@@ -1,7 +1,8 @@
 //! The token of a client that reads a run in several calls: pages of its history, or changes of its description.
 //!
-//! A position counts events or changes, and these numbers repeat after a restore. So a bookmark also says what
-//! the run was like when the client got it. The run then notices a client that comes from a past that it lacks.
+//! A position counts events or changes, and these numbers repeat after a restore. So a bookmark also records the
+//! run's state at the time it was issued. The run can then detect a client that has read events which the
+//! restore lost.
 
 use bytes::Bytes;
 use everspan_types::{Time, decode, encode};

@@ -1,5 +1,5 @@
-//! Queries of one run, from the call to the reply. They are only in memory. If the run moves or its
-//! node stops, the caller asks again.
+//! Queries of one run, from the call to the reply. They are only in memory. If the run moves or its node stops, the
+//! caller retries.
 //!
 //! If the run has no workflow task pending, the query goes to a worker alone
 //! ([`QueryPlace::Direct`]). Otherwise new events may be on their way that the reply must reflect.
@@ -7,7 +7,7 @@
 //!
 //! A worker that gets a query on its sticky queue gets no history with it. It answers from its cache, or reads the
 //! history itself. If the run has changed by then, the worker may mix two moments: the Go SDK applies later signals,
-//! and skips later updates. So such an answer counts only if the run is still at the same [`RunMoment`].
+//! and skips later updates. So such a result is valid only if the run is still at the same [`RunMoment`].
 
 use std::collections::BTreeMap;
 

@@ -53,8 +53,8 @@ impl RecentEvents {
         self.batches.front().map(|(first, _)| *first)
     }
 
-    /// Adds the rows that end right before the oldest event, as far as they fit. Returns the encoded events of all
-    /// these rows and of the cache.
+    /// Adds as many of the rows right before the oldest event as fit. Returns the encoded events of all these rows
+    /// and of the cache.
     pub(crate) fn add_older(&mut self, rows: &[(i64, Bytes)]) -> Bytes {
         let all = rows.iter().chain(&self.batches).map(|(_, batch)| &batch[..]);
         let all = all.collect::<Vec<_>>().concat();
@@ -69,7 +69,7 @@ impl RecentEvents {
         all.into()
     }
 
-    /// Keeps only the last batch. Nobody reads on in a closed run, but many ask how it ended.
+    /// Keeps only the last batch. A closed run has no further steps, but many callers read its last event.
     pub(crate) fn forget_earlier(&mut self) {
         self.batches.drain(..self.batches.len().saturating_sub(1));
         self.batches.shrink_to_fit();

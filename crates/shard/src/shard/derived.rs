@@ -3,9 +3,9 @@
 //! A change of a record writes them in the same batch. They never leave the shard: the shard that
 //! gets a record derives them itself.
 //!
-//! Earlier releases and backups have no such rows. The leader then derives them in steps, in the
-//! order of the records' keys, and ignores changes of records that it has not reached. Lists and
-//! counts do without them until it is done.
+//! Earlier releases and backups have no such rows. The leader then derives them in steps, in the order of the
+//! records' keys, and ignores changes of records that it has not reached. Lists and counts do not use them
+//! until the leader has finished.
 
 use std::collections::BTreeSet;
 

@@ -74,8 +74,7 @@ impl Shard {
         Ok(())
     }
 
-    /// Namespaces whose stored sums differ from what their records say. For checks: it reads every
-    /// record.
+    /// Namespaces whose stored sums differ from their records. For checks: it reads every record.
     ///
     /// # Errors
     /// If rows cannot be read.

@@ -1,9 +1,9 @@
 //! Finds closed runs that have outlived their retention.
 //!
-//! A closed run wakes at the end of the retention that its namespace had at the close. If the
-//! retention is shorter by now, that is too late. So the leader looks at the oldest closed runs of
-//! each namespace in rounds, and wakes those whose time is over. It stores nothing for that: any
-//! leader finds them, whichever release closed them.
+//! A closed run wakes at the end of the retention that its namespace had at the close. If the retention is
+//! shorter by now, that is too late. So the leader scans the oldest closed runs of each namespace in rounds,
+//! and wakes those that have expired. It stores nothing for that: any leader finds them, whichever release
+//! closed them.
 
 use std::{collections::BTreeMap, ops::Bound, time::Duration};
 

@@ -1,4 +1,4 @@
-//! The ways of messages to other shards, so that none overtakes another while slots move.
+//! Routes messages to other shards so that they stay in order while slots move.
 
 use everspan_types::{NamespaceId, ShardId, Slots, slot};
 

@@ -1,4 +1,4 @@
-//! The protocol of the cluster, which decides the form of some rows.
+//! The cluster's protocol version, which determines the format of some rows.
 
 use std::{fmt, sync::Arc};
 

@@ -1,7 +1,7 @@
 //! How many tasks wait in each queue of a shard. Metrics, lists of queues and reports of stuck runs read these sums.
 //!
-//! A leader counts the rows of the backlog once, in steps, when it is first asked. From then on it follows their changes.
-//! So a question reads no row of a queue that has not changed, however long its backlog is.
+//! A leader counts the rows of the backlog once, in steps, at the first request. From then on it tracks their changes.
+//! So a request reads no row of a queue that has not changed, however long its backlog is.
 
 use std::{
     cmp::Reverse,
@@ -49,7 +49,7 @@ pub struct QueueBacklog {
 pub struct BacklogSurvey {
     /// The longest backlogs first.
     pub queues: Vec<QueueBacklog>,
-    /// The tasks of the queues that a bound cut off.
+    /// The tasks of the queues that the limit excluded from the list.
     pub others: BTreeMap<(NamespaceId, TaskKind), u64>,
 }
 
@@ -65,7 +65,7 @@ pub struct WaitingRuns {
     pub queue: QueueKey,
     /// How many there are.
     pub runs: u64,
-    /// Since when the first task waits.
+    /// When the first task began to wait.
     pub since: Time,
 }
 
@@ -154,7 +154,7 @@ impl NamespaceSums {
 /// Which rows the sums include.
 #[derive(Debug, Default)]
 enum CountedRows {
-    /// Nobody has asked yet.
+    /// No request has come yet.
     #[default]
     None,
     Before(Vec<u8>),
@@ -230,8 +230,8 @@ fn next_step<'a>(outdated: impl Iterator<Item = &'a &'a QueueSum>) -> Vec<QueueK
 }
 
 impl Shard {
-    /// The queues of a namespace in which tasks wait, with the age of their oldest task. Without a namespace, the queues
-    /// of all, without ages, and also those that had tasks lately.
+    /// Lists a namespace's queues that have waiting tasks, with the age of each oldest task. Without a namespace, it
+    /// lists the queues of all namespaces, omits the ages, and includes queues that had tasks recently.
     ///
     /// Returns none while rows remain to be read: call it again with the same `requested_at`. Each call does
     /// one step.

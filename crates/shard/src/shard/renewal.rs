@@ -1,4 +1,4 @@
-//! Starts a shard again after all of its replicas were lost for good.
+//! Recreates a shard after all of its replicas were permanently lost.
 //!
 //! The meta group decides when, and on which nodes: [`Renewal`]. The new log starts at an index and
 //! a term derived from that time, and so do the sequences of messages. So every vote, entry and

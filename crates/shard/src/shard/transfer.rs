@@ -5,10 +5,10 @@
 //! 1. *Index.* Find the runs of the next slots. This reads all runs, a few at a time.
 //! 2. *Quiet.* Hold back calls and tasks for a few slots. Their runs leave memory, and the messages
 //!    that they sent arrive, so that later ones cannot overtake them.
-//! 3. *Giving.* One change removes the slots from the shard. The next changes delete their rows and
-//!    put them into letters to the other shard. Letters are taken in order and exactly once,
-//!    whatever crashes. The last letter makes the receiver the owner.
-//! 4. Once that letter is taken, waiting callers are told which shard to ask.
+//! 3. *Giving.* One change removes the slots from the shard. The next changes delete their rows and put them
+//!    into letters to the other shard. Letters are applied in order and exactly once, whatever crashes. The
+//!    last letter makes the receiver the owner.
+//! 4. Once that letter is applied, waiting callers are redirected to the receiver.
 //!
 //! Messages that arrive for slots already given away are forwarded in the same way.
 
@@ -119,19 +119,20 @@ pub enum TransferStep {
     Done,
     /// Call again at once.
     Again,
-    /// Call again when letters were taken, or after a while.
+    /// Call again when letters were acknowledged, or after a while.
     Wait,
     /// The slots are quiet now. Unload their runs, which [`Shard::quiet_runs`] lists, then call
     /// [`Shard::begin_giving`].
     Quiet,
     /// Commit these rows, then call again.
     Write(Box<Outcome>),
-    /// Like [`TransferStep::Write`]. In addition, callers that waited for the slots can go on.
+    /// Like [`TransferStep::Write`]. In addition, callers that waited for the slots can continue.
     Given(Box<Outcome>),
 }
 
 impl Shard {
-    /// Does the next step of giving another shard those of `slots` that this one owns.
+    /// Does the next step of transferring `slots` to another shard. Ignores slots that this shard does not
+    /// own.
     ///
     /// # Errors
     /// If rows cannot be read, or the slots are not at an end of the shard's range.

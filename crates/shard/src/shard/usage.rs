@@ -159,7 +159,7 @@ impl Shard {
         Ok(())
     }
 
-    /// The sum of a namespace. The node is told of a sum when it is first read.
+    /// The sum of a namespace. A sum is reported to the node when it is first read.
     fn sum_of(&mut self, namespace: NamespaceId) -> Result<Usage> {
         if let Some(sum) = self.usage.sums.get(&namespace) {
             return Ok(*sum);

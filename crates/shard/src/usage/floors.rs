@@ -1,7 +1,7 @@
 //! Keeps the usage of namespaces from falling while shards change their leaders. Pure.
 //!
-//! A shard is in the sums of its leader only. So it is missing from a node's totals from the end of
-//! one leader until the node hears the next one.
+//! Only a shard's leader reports its usage. So a node's totals lack the shard from the loss of one leader
+//! until the next leader's first report.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! How much a shard has to do: calls per second, and open executions.
+//! The load of a shard: calls per second, and open executions.
 
 use std::{
     sync::atomic::{AtomicI64, Ordering},
@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 /// Time over which calls are counted, in seconds.
 const WINDOW: u64 = 10;
 
-/// How much a shard has to do.
+/// The load of a shard.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub struct ShardLoad {
     pub shard: ShardId,

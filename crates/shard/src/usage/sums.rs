@@ -1,5 +1,5 @@
-//! Usage of each namespace over all shards. Each node adds up the shards that it leads and asks the
-//! other nodes for their sums. Pure.
+//! Usage of each namespace over all shards. Each node adds up the shards that it leads and polls the other
+//! nodes for their sums. Pure.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -190,7 +190,7 @@ impl Sums {
         }
     }
 
-    /// Records that this node has asked all others for their sums. `now` is of the boot-time clock.
+    /// Records that this node has polled all others for their sums. `now` is of the boot-time clock.
     pub(crate) fn end_exchange(&mut self, now: Duration) {
         self.totals.floors.on_exchange(now);
     }

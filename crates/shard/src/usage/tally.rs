@@ -44,8 +44,8 @@ impl Tally {
         self.sums.lock().own().collect()
     }
 
-    /// The part of the cluster's slots that this node leads, from 0 to 1. The node decides on that
-    /// part of all starts.
+    /// The fraction of the cluster's slots that this node leads, from 0 to 1. The node admits or refuses the
+    /// same fraction of all starts.
     #[must_use]
     pub fn share(&self) -> f64 {
         f64::from(self.share.load(Ordering::Relaxed)) / f64::from(WHOLE)

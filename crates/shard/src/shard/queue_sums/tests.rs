@@ -1,4 +1,4 @@
-//! The sums against the rows, while both change.
+//! Compares the sums with the rows while both change.
 
 #![allow(clippy::unwrap_used)]
 
