@@ -1,4 +1,4 @@
-//! The message that replaces the heartbeats of sleeping groups; see `node/sleep.rs`.
+//! The one message that replaces the heartbeats of sleeping groups; see `node/sleep.rs`.
 
 use std::collections::BTreeMap;
 
@@ -24,7 +24,7 @@ impl GroupSet {
         self.0.is_empty()
     }
 
-    /// The groups that are also in `others`, or those that are not, as `are_among` says.
+    /// The groups that are also in `others`, or those that are not, depending on `are_among`.
     pub(crate) fn those(&self, are_among: bool, others: &Self) -> Vec<u64> {
         let words = self.0.iter().map(|(at, word)| {
             let other = others.0.get(at).copied().unwrap_or(0);

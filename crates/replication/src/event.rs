@@ -17,9 +17,9 @@ pub enum LogEvent {
         /// The proposed data; empty for Raft's own entries.
         data: Bytes,
     },
-    /// A proposal was refused for good. Later proposals may depend on it, so the group refuses them too until
-    /// it leads again. `Lost` and `Leader` follow as soon as the log can be written. Earlier proposals that
-    /// are still pending come as `Committed` without `seq`.
+    /// A proposal was definitively refused. Later proposals may depend on it, so the group refuses them too
+    /// until it leads again. `Lost` and `Leader` follow as soon as the log can be written. Earlier proposals
+    /// that are still pending come as `Committed` without `seq`.
     ///
     /// The proposer drops its staged batches, as on `Lost`.
     Refused {

@@ -123,8 +123,8 @@ fn failure(errno: i32) -> Error {
 }
 
 impl FaultyFs {
-    /// Simulates a power cut and restart. `seed` decides which unsynced sectors were written. Failures set
-    /// before end, and earlier handles stop working.
+    /// Simulates a power cut and restart. `seed` decides which unsynced sectors were written. Clears the
+    /// injected failures, and invalidates open handles.
     pub fn crash(&self, seed: u64) {
         let mut state = self.state.lock();
         let mut seed = seed;
@@ -136,7 +136,7 @@ impl FaultyFs {
         (state.fail_writes, state.fail_syncs, state.skip_sync) = (None, None, false);
     }
 
-    /// Makes all writes and syncs after this many fail, until the next crash.
+    /// Allows this many more writes and syncs. Later ones fail, until the next crash.
     pub fn stop_after(&self, operations: u64) {
         self.state.lock().left = Some(operations);
     }
@@ -147,7 +147,7 @@ impl FaultyFs {
         self.state.lock().fail_writes = errno;
     }
 
-    /// Makes syncs fail with an error number, or work again. After a failed sync, data reads well, but
+    /// Makes syncs fail with an error number, or work again. After a failed sync, data stays readable, but
     /// reaches the disk only if it is written again.
     pub fn fail_syncs(&self, errno: Option<i32>) {
         self.state.lock().fail_syncs = errno;

@@ -283,7 +283,7 @@ impl RaftGroup {
         }
     }
 
-    /// The message that tells the leader that this replica has fetched the rows.
+    /// The message that reports to the leader that this replica has fetched the rows.
     pub(crate) fn has_restored(&self) -> Option<Message> {
         let raft = &self.raw.raft;
         let mut message = Message { from: raft.id, to: raft.leader_id, ..Message::default() };

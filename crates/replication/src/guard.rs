@@ -1,9 +1,9 @@
 //! A layer between raft-engine and the file system.
 //!
-//! raft-engine 0.4.2 panics when a sync fails, and answers a full disk with a new file at each attempt. This
-//! layer records a failed sync instead, and then refuses all writes. It reports a full disk like any other
-//! error, also one that is full on purpose ([`DiskSwitch`]). It also adds the file's name and the reason to error texts, which raft-engine's own file system
-//! omits.
+//! raft-engine 0.4.2 panics when a sync fails, and creates a new file at each attempt to write to a full disk. This
+//! layer records a failed sync instead, and then refuses all writes. It reports a full disk like any other error,
+//! including one that fault injection simulates ([`DiskSwitch`]). It also adds the file's name and the reason to error
+//! texts, which raft-engine's own file system omits.
 
 use std::{
     io::{Error, Read, Result, Seek, SeekFrom, Write},

@@ -150,8 +150,8 @@ impl Handle {
         opened.recv().map_err(|_| gone())?
     }
 
-    /// Lets the log hold a group's entries back for some milliseconds while this replica follows, and pass many to
-    /// the sink at a time.
+    /// Lets the log buffer a group's entries for some milliseconds while this replica follows, and pass them to
+    /// the sink in batches.
     pub fn allow_holding(&self, group: u64) {
         let _ = self.tx.send(LogCall::AllowHolding { group });
     }
@@ -276,8 +276,8 @@ impl Handle {
         let _ = self.tx.send(LogCall::Remove { group, committed, done: Box::new(done) });
     }
 
-    /// Tells the leader that this replica is fetching rows, or tells `from` if no leader is known. Call it at
-    /// least once a second while the replica fetches rows.
+    /// Reports that this replica is fetching rows: to the leader, or to `from` if no leader is known. Call it
+    /// at least once a second while the replica fetches rows.
     pub fn fetching(&self, group: u64, from: u64) {
         let _ = self.tx.send(LogCall::Fetching { group, from });
     }

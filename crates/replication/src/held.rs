@@ -1,4 +1,4 @@
-//! Holds back what a busy follower hears of its group, so that its shard applies many entries at a time. Pure.
+//! Buffers the committed entries of a busy follower, so that its shard applies many entries at a time. Pure.
 //!
 //! No caller waits for the rows of a shard's follower. Waking its shard for each entry would take longer than the entry does.
 

@@ -1,9 +1,9 @@
 //! Checks the log's files before raft-engine opens them.
 //!
-//! A crash leaves the last write incomplete. raft-engine truncates the last file at the first batch with a
-//! wrong checksum, wherever that batch is. So a damaged sector in the middle of that file would silently
-//! remove everything after it. If a file is missing, raft-engine ignores all files before it. This module
-//! tells both cases apart from a crash.
+//! A crash leaves the last write incomplete. raft-engine truncates the last file at the first batch with a wrong
+//! checksum, wherever that batch is. So a damaged sector in the middle of that file would silently remove
+//! everything after it. If a file is missing, raft-engine ignores all files before it. This module distinguishes
+//! both cases from a crash.
 //!
 //! It relies on the order of writes: `RaftNode` syncs every write to the append files before it begins the next.
 //! So no intact batch can follow an incomplete one.

@@ -1,10 +1,10 @@
 //! The members of a group, and how they change.
 //!
-//! [`crate::RaftNode::set_members`] tells every replica which members are wanted. With each tick, the leader takes the
-//! next step ([`next_step`]). A new replica first learns, without a vote. Once it has all entries, one change
-//! gives it its vote and takes the vote from replicas that leave, by way of a joint membership. A leader that
-//! has to leave first hands over the leadership. (Raft, section 4; the joint form is in section 6 of Ongaro
-//! and Ousterhout's paper.)
+//! [`crate::RaftNode::set_members`] sets the wanted members on every replica. With each tick, the leader takes the
+//! next step ([`next_step`]). A new replica starts as a learner, without a vote. Once it has all entries, one change
+//! gives it its vote and takes the vote from replicas that leave, by way of a joint membership. A leader that has to
+//! leave first hands over the leadership. (Raft, section 4; the joint form is in section 6 of Ongaro and Ousterhout's
+//! paper.)
 //!
 //! Each replica applies a change when it is committed, at the same index, and stores that index. So an entry
 //! that is reported again changes nothing.
@@ -137,7 +137,7 @@ fn change(changes: impl IntoIterator<Item = (ConfChangeType, u64)>) -> MemberSte
 }
 
 /// Returns the leader's next step from the current to the wanted membership. `me` is the leader. `is_caught_up`
-/// tells whether a node is reachable and has all entries but the latest.
+/// returns whether a node is reachable and has all entries but the latest.
 pub(crate) fn next_step(
     now: &ConfState,
     wanted: &Members,

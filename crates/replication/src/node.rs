@@ -65,7 +65,7 @@ pub struct Config {
     pub lag_bytes_max: usize,
     /// Idle ticks before a group sleeps; 0: never.
     pub sleep_ticks: usize,
-    /// Switches faults of the disk on and off, for servers that are broken on purpose.
+    /// Injects disk faults, on servers that allow fault injection.
     pub disk: Option<DiskSwitch>,
 }
 
@@ -368,7 +368,7 @@ impl<F: FileSystem> RaftNode<F> {
 
     /// Compacts entries up to `index`, whose rows are in the store: in memory now, on disk with the next
     /// write. In a cluster, it drops only entries that all replicas have, and more if the entries use too
-    /// much memory. The leader knows which these are, and tells the others.
+    /// much memory. The leader knows which these are, and informs the followers.
     ///
     /// # Errors
     /// [`Error::Raft`] if the entries have not been reported yet.

@@ -1,4 +1,4 @@
-//! Puts a log's messages into batches for other nodes.
+//! Batches the log's messages to other nodes.
 //!
 //! A busy log has messages just after each write, and more just before the next. One batch for both saves each
 //! end a wake-up and a system call.

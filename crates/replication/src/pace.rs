@@ -1,4 +1,4 @@
-//! Spaces the writes of a busy log, so that more proposals share a sync.
+//! Paces the writes of a busy log, so that more proposals share a sync.
 //!
 //! A fast disk syncs before many proposals have gathered. Each sync then wakes all threads for a few of them, and
 //! takes more processor time than they do.

@@ -88,8 +88,8 @@ impl Runner {
         self.handle.clone()
     }
 
-    /// The thread's runtime. Its tasks must not block, and stand still while the disk does. A task that
-    /// [`Outgoing`] wakes runs before the next write.
+    /// The thread's runtime. Its tasks must not block, and do not run while the thread waits for the disk. A
+    /// task that [`Outgoing`] wakes runs before the next write.
     #[must_use]
     pub fn runtime(&self) -> runtime::Handle {
         self.runtime.clone()

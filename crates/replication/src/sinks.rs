@@ -17,7 +17,7 @@ pub(crate) struct Sinks {
 }
 
 impl Sinks {
-    /// Passes on these events and those that were held, as far as they are due.
+    /// Delivers these events, and the held ones that are due.
     pub(crate) fn deliver(&mut self, reported: Vec<(u64, LogEvent)>) {
         let mut by_group = GroupEvents::default();
         for (group, event) in reported {

@@ -1,11 +1,12 @@
-//! The messages between the logs of two nodes, as bytes: Raft messages of many groups, and news about them.
+//! The messages between the logs of two nodes, as bytes: Raft messages of many groups, and status reports
+//! about them.
 //!
 //! ```text
 //! 1  group (8 bytes)  length (4 bytes)  the message, as protobuf
 //! 2  group (8 bytes)  index (8 bytes)   every replica has the entries up to it
 //! 3  group (8 bytes)  node (8 bytes)    the replica on that node is fetching rows
-//! 4  node (8 bytes)   two sets          sleeping groups: those that the node leads, and those that it
-//!                                       heard of but cannot sleep in
+//! 4  node (8 bytes)   two sets          sleeping groups: those that the node leads, and those that the
+//!                                       receiver listed but that cannot sleep at the sender
 //! ```
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};

@@ -15,7 +15,7 @@ use std::{
 
 use raft_engine::env::WriteExt;
 
-/// Zeros are written in pieces of this size. After larger ones, Linux has more to look through at each sync.
+/// Zeros are written in pieces of this size. After larger ones, Linux has more to scan at each sync.
 static PIECE: [u8; 64 << 10] = [0; 64 << 10];
 /// Bytes of zeros after a write that has used up the earlier ones.
 const AHEAD: usize = 512 << 10;

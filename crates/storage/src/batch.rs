@@ -88,7 +88,8 @@ impl Batch {
     }
 
     /// Encodes the batch, and lets its rows share the memory of the result. Each row then needs no memory of its
-    /// own. Of a large batch, only large values do, since a few small ones would hold all of it.
+    /// own. In a large batch, only large values share it, since a few small ones would keep the whole buffer
+    /// alive.
     #[must_use]
     pub fn encode_shared(&mut self) -> Bytes {
         let data = self.encode();

@@ -1,4 +1,4 @@
-//! A disk that is slow or full on purpose, to show what that does to a cluster.
+//! Injects disk faults: slow syncs, or a full disk.
 
 use std::{
     io,
@@ -24,23 +24,24 @@ struct DiskFaults {
 }
 
 impl DiskSwitch {
-    /// Sets how much longer each sync of the log takes, and whether all writes fail, until the next call.
+    /// Sets the delay added to each sync of the log, and whether all writes fail. Both apply until the next
+    /// call.
     pub fn set(&self, sync_delay: Duration, is_full: bool) {
         let micros = u64::try_from(sync_delay.as_micros()).unwrap_or(u64::MAX);
         self.0.sync_delay_micros.store(micros, Relaxed);
         self.0.is_full.store(is_full, Relaxed);
     }
 
-    /// How much longer a sync of the log takes on purpose.
+    /// The delay injected into each sync of the log.
     #[must_use]
     pub fn sync_delay(&self) -> Duration {
         Duration::from_micros(self.0.sync_delay_micros.load(Relaxed))
     }
 
-    /// Checks that the disk takes a write.
+    /// Checks that the disk accepts writes.
     ///
     /// # Errors
-    /// If it is full on purpose.
+    /// If a full disk is being simulated.
     pub fn check_room(&self) -> io::Result<()> {
         match self.0.is_full.load(Relaxed) {
             true => Err(io::Error::new(io::ErrorKind::StorageFull, "the disk is full on purpose")),
@@ -49,7 +50,7 @@ impl DiskSwitch {
     }
 }
 
-/// A store on a disk with a switch.
+/// A store whose writes a [`DiskSwitch`] can make fail.
 #[derive(Debug)]
 pub struct SwitchedStore {
     store: Arc<dyn Store>,
@@ -57,7 +58,7 @@ pub struct SwitchedStore {
 }
 
 impl SwitchedStore {
-    /// Puts the switch before the store's writes.
+    /// Wraps a store so that each write checks the switch first.
     #[must_use]
     pub fn new(store: Arc<dyn Store>, disk: DiskSwitch) -> Self {
         Self { store, disk }

@@ -1,10 +1,14 @@
 //! The rows that a node keeps on disk beside the log.
 //!
-//! What lives here: [`Batch`], one atomic change; the narrow [`Store`] trait; its engines [`SqliteStore`] for
-//! new directories, [`SledStore`] for earlier ones, and [`MemStore`], which forgets unflushed rows;
-//! [`SwitchedStore`], whose disk can be full on purpose; and [`Table`], a shard's view of its rows. The view
-//! shows, newest first, proposed rows, committed rows, rows in the current checkpoint, and stored rows.
-//! [`RowCopy`] fills it from another replica. What may not: the meaning of rows, threads, clocks.
+//! What lives here:
+//! - [`Batch`] is one atomic change.
+//! - [`Store`] is the narrow trait of an engine: [`SqliteStore`] for new directories, [`SledStore`] for
+//!   earlier ones, and [`MemStore`], which loses unflushed rows. [`SwitchedStore`] can simulate a full disk.
+//! - [`Table`] is a shard's view of its rows. It shows, newest first, proposed rows, committed rows, rows in
+//!   the current checkpoint, and stored rows.
+//! - [`RowCopy`] fills a table from another replica.
+//!
+//! What may not: the meaning of rows, threads, clocks.
 //!
 //! ```text
 //! stage(seq, batch) ─▶ staged ─ commit(seq) ─▶ committed ─ begin_checkpoint ─▶ frozen

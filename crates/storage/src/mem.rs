@@ -51,7 +51,7 @@ impl MemRows {
 }
 
 impl MemStore {
-    /// Loses unflushed rows, and ends failures set before.
+    /// Loses unflushed rows, and clears the injected failures.
     pub fn crash(&self) {
         self.crash_keeping(0);
     }

@@ -1,5 +1,5 @@
-//! Copies another replica's rows to this one, a page at a time. It picks the next page and the node to ask.
-//! [`TableCopy`] says why the result is correct.
+//! Copies another replica's rows to this one, a page at a time. It picks the next page and the node to
+//! request it from. [`TableCopy`] says why the result is correct.
 
 use bytes::Bytes;
 
@@ -8,7 +8,7 @@ use crate::{Batch, Error as StoreError, Page, Table, TableCopy};
 /// A request for one page of rows.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Fetch {
-    /// The node to ask.
+    /// The node that serves the page.
     pub node: u64,
     /// Log index that the rows must have at least.
     pub index: u64,
@@ -37,7 +37,7 @@ pub enum PageOutcome<E> {
 #[derive(Debug)]
 pub struct RowCopy {
     copying: TableCopy,
-    /// The node to ask.
+    /// The node that serves the page.
     from: u64,
     bytes: u64,
     /// Number of the latest request; other pages belong to earlier copies.

@@ -129,12 +129,12 @@ impl Table {
     }
 
     /// Prepares for frequent reads of single rows whose keys begin with `kind`. Most of them then need no read of
-    /// the store, also if there is no such row.
+    /// the store, even if there is no such row.
     pub fn expect_lookups(&mut self, kind: u8) {
         self.lookups = Some(Lookups::new(kind));
     }
 
-    /// Forgets which of these rows are stored, and takes all of them for missing. Only the simulator plants this
+    /// Forgets which of these rows are stored, and treats all of them as missing. Only the simulator plants this
     /// bug.
     pub fn forget_stored_keys(&mut self) {
         self.lookups.iter().for_each(Lookups::forget);

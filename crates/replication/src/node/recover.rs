@@ -1,8 +1,8 @@
 //! The last resort: groups that have permanently lost most of their replicas continue with the remaining
 //! ones.
 //!
-//! An entry is committed once a majority has it. When that majority is lost, nobody can tell what it had.
-//! Only the lost replicas may have had some acknowledged entry. The remaining replicas continue with the
+//! An entry is committed once a majority has it. If that majority is lost, its entries are unknown: an
+//! acknowledged entry may have existed only on the lost replicas. The remaining replicas continue with the
 //! entries that they have.
 
 use std::collections::BTreeSet;

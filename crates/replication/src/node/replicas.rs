@@ -93,8 +93,8 @@ impl<F: FileSystem> RaftNode<F> {
         Ok(())
     }
 
-    /// Reports that the rows have been copied from another replica as of `index`, as `Behind` asked, and are
-    /// on disk. The group then accepts the entries that follow.
+    /// Reports that the rows have been copied from another replica as of `index`, as `Behind` requested, and
+    /// are on disk. The group then accepts the entries that follow.
     pub fn restored(&mut self, group: u64, index: u64) {
         if !self.unwritten.is_empty() {
             return self.waiting.push_back(PendingInput::Restored { group, index });
@@ -211,7 +211,7 @@ impl<F: FileSystem> RaftNode<F> {
         }
     }
 
-    /// Handles the leader's news that every replica of a group has the entries up to `index`. Then
+    /// Handles the leader's report that every replica of a group has the entries up to `index`. Then
     /// [`RaftNode::compact`] may drop them here too.
     pub fn receive_shared_index(&mut self, group: u64, index: u64) {
         if let Some(found) = self.groups.get_mut(&group) {

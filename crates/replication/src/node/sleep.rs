@@ -4,24 +4,24 @@
 //! sender leads and that the receiver follows. Each such replica treats it as a heartbeat.
 //!
 //! ```text
-//! leader                                     follower
+//! leader                                                      follower
 //! idle for a while, and all reachable
-//! replicas are complete: sleeps ──Beat { leads: 7 }──▶ follows in 7 and is complete: sleeps
-//!                               ◀──Beat { }─────────── is reachable
-//! a proposal, a question: wakes ──Raft message───────▶ wakes
-//!                               ◀─Beat { strange: 7 }─ heard of 7, but cannot sleep in it
+//! replicas are complete: sleeps ──Beat { leads: 7 }─────────▶ follows in 7 and is complete: sleeps
+//!                               ◀─Beat { }─────────────────── is reachable
+//! a proposal or a read: wakes   ──Raft message──────────────▶ wakes
+//!                               ◀─Beat { cannot_sleep: 7 }─── cannot sleep in 7
 //! ```
 //!
 //! Why this is safe: sleep never votes, appends or commits. The lease of a leader
 //! (`shard/src/replica/lease.rs`) relies on one rule: a follower that answered the leader does not vote for
 //! another one within an election timeout. A sleeping follower votes later, never earlier, because its clock
-//! continues from the last beat, which came after that answer. A sleeping leader that gets a question first
-//! asks the others, like any leader without a lease.
+//! continues from the last beat, which came after that answer. A sleeping leader that gets a read first
+//! confirms its leadership, like any leader without a lease.
 //!
 //! Why the group always wakes again: each beat carries the complete list and depends on no earlier one. So
 //! the next beat corrects any loss or restart. A follower sleeps only while its leader repeats, several times
-//! a second, that it leads. If the leader stops saying so, or its node falls silent, the follower's clock
-//! continues as if it had never stopped. A leader sleeps only while it hears from its followers' nodes.
+//! a second, that it leads. If the leader's beats omit the group, or stop, the follower's clock continues as
+//! if it had never stopped. A leader sleeps only while it receives beats from its followers' nodes.
 
 use std::collections::HashSet;
 
@@ -236,7 +236,7 @@ impl<F: FileSystem> RaftNode<F> {
     /// Handles a beat from another node.
     pub fn receive_beat(&mut self, from: u64, beat: &Beat) {
         if !self.unwritten.is_empty() {
-            // The Raft clock stands still until the log can be written.
+            // The Raft clock pauses until the log can be written.
             return;
         }
         let neighbour = self.neighbours.entry(from).or_default();

@@ -21,7 +21,7 @@ use crate::{
     metrics,
 };
 
-/// Takes what need not wait for a write: messages to other nodes, and events. Each has its group.
+/// Receives the messages and events that need not wait for a write, each with its group.
 pub type BeforeWrite<'a> = dyn FnMut(&mut Vec<(u64, Message)>, &mut Vec<(u64, LogEvent)>) + 'a;
 type ByGroup<T> = Vec<(u64, T)>;
 
@@ -135,7 +135,7 @@ impl<F: FileSystem> RaftNode<F> {
                 self.reconfigured.remove(id);
             }
             batch.add_entries::<EntryExt>(*id, ready.entries())?;
-            // The commit index alone is not worth a write: after a restart, the leader or the rows tell it.
+            // The commit index alone is not worth a write: after a restart, the leader or the rows supply it.
             // The next write includes it.
             if let Some(group) = self.groups.get(id).filter(|_| ready.must_sync()) {
                 let hard_state = ready.hs().unwrap_or(group.raw.store().hard_state());

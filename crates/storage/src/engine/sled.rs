@@ -434,7 +434,7 @@ impl Store for SledStore {
         }
         let flushed = |db: &sled::Db| match db.flush() {
             Ok(_) => Ok(()),
-            // Sled met a full disk in a write, not in a sync.
+            // Sled hit a full disk in a write, not in a sync.
             Err(sled::Error::Io(e)) if !unsynced::is_full(&e) => Err(self.unsynced(self.io(&e))),
             Err(e) => Err(self.broke(self.error(&e))),
         };

@@ -33,7 +33,7 @@ pub struct Checkpoint {
     rows: Arc<Layer>,
     applied: u64,
     bytes: usize,
-    /// The keys for which lookups may have to ask the store.
+    /// The keys for which lookups may have to read the store.
     keys: Option<Arc<StoredKeys>>,
 }
 

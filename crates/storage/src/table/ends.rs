@@ -1,6 +1,6 @@
-//! Knows where the stored rows end, so that new rows need no read of the store and no deletion there.
+//! Tracks where the stored rows end, so that new rows need no read of the store and no deletion there.
 //!
-//! Many keys end with a time, or with an ID that ascends. The owner of a table tells where that part begins:
+//! Many keys end with a time, or with an ID that ascends. The owner of a table declares where that part begins:
 //! [`Table::expect_ascending`]. Keys that are equal before it form a group. For each group, the table knows the
 //! last key that may be in the store or in the current checkpoint. Beyond that key,
 //! - a read needs no store;
@@ -34,7 +34,7 @@ impl StoredEnds {
         key.get(..(self.group_length)(key)?)
     }
 
-    /// Notes rows that a checkpoint is about to write.
+    /// Records rows that a checkpoint is about to write.
     pub(super) fn include(&self, rows: &Layer) {
         for (group, end) in self.ends.lock().iter_mut() {
             let last = last_of(rows, group);
@@ -45,8 +45,8 @@ impl StoredEnds {
         }
     }
 
-    /// Notes that the store has these rows. Forgets the groups whose last row they deleted, and all groups if they are
-    /// too many. The next use of a group reads the store again.
+    /// Records that the store has these rows. Forgets the groups whose last row they deleted, and all groups if they
+    /// are too many. The next use of a group reads the store again.
     pub(super) fn stored(&self, rows: &Layer) {
         let mut ends = self.ends.lock();
         let is_full = ends.len() >= GROUPS_MAX;
@@ -56,7 +56,7 @@ impl StoredEnds {
 }
 
 impl Table {
-    /// Tells which keys ascend within their groups, so that new rows need no read of the store.
+    /// Declares which keys ascend within their groups, so that new rows need no read of the store.
     pub fn expect_ascending(&mut self, group_length: GroupLength) {
         self.ends = Some(StoredEnds { group_length, ends: Mutex::default() });
     }

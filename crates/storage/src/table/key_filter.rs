@@ -1,4 +1,4 @@
-//! A filter of keys that grows with them.
+//! A Bloom filter of keys that grows as keys are added.
 
 use std::hash::{DefaultHasher, Hasher};
 
@@ -6,7 +6,7 @@ use std::hash::{DefaultHasher, Hasher};
 const FIRST_PART: usize = 1 << 13;
 /// Most parts. Together they take 33 million keys in 59 MB.
 const PARTS_MAX: usize = 12;
-/// Bits for each key. A full part takes about one in 300 other keys for its own.
+/// Bits for each key. A full part has about one false positive in 300.
 const KEY_BITS: usize = 14;
 /// Bits that a key sets in its block.
 const PROBES: u32 = 7;
@@ -14,7 +14,7 @@ const PROBES: u32 = 7;
 /// All bits of a key are in one block, which is a line of the processor's cache.
 type FilterBlock = [u64; 8];
 
-/// A Bloom filter in parts. It knows every key that was added, and takes few others for known.
+/// A Bloom filter in parts. It has no false negatives, and few false positives.
 #[derive(Debug, Default)]
 pub(super) struct KeyFilter {
     parts: Vec<FilterPart>,

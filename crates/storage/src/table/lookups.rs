@@ -1,13 +1,13 @@
-//! Answers most reads of one kind of rows without the store: of rows that calls look up by their keys.
+//! Serves most point lookups of one kind of rows without reading the store.
 //!
 //! The owner of a table names the kind with [`Table::expect_lookups`](super::Table::expect_lookups). Two things
 //! save a read:
 //! - the values that were stored or read last;
 //! - a filter of the stored keys. A key that it does not know has no stored row.
 //!
-//! Rows reach the store only through checkpoints. A checkpoint adds its keys to the filter before it writes them. It
-//! also adds the next of the keys that were stored before the table was opened. The filter is of use once it has
-//! all of them.
+//! Rows reach the store only through checkpoints. A checkpoint adds its keys to the filter before it writes them.
+//! Each checkpoint also adds some of the keys that were stored before the table was opened. Reads use the filter
+//! once it has all of them.
 
 use std::{ops::Bound, sync::Arc};
 
@@ -51,7 +51,7 @@ impl Lookups {
         self.keys.clone()
     }
 
-    /// The stored value under `key`. Calls `read` if only the store can tell.
+    /// The stored value under `key`. Calls `read` if the value must come from the store.
     pub(super) fn get(
         &self,
         key: &[u8],
@@ -70,7 +70,7 @@ impl Lookups {
         Ok(value)
     }
 
-    /// Notes the rows of a checkpoint that the store has.
+    /// Records the rows of a checkpoint that the store has.
     pub(super) fn stored(&self, rows: &Layer) {
         let mut values = self.values.lock();
         for (key, value) in of_kind(rows, self.kind) {

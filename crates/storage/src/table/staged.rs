@@ -1,7 +1,7 @@
 //! The rows of batches that are proposed and not committed yet.
 //!
-//! Most of them are committed before anybody reads them. So a read looks through the newest batches row by row, and
-//! only rows beyond a limit get an index.
+//! Most of them are committed before anybody reads them. So a read scans the newest batches linearly, and only rows
+//! beyond a limit are indexed.
 
 use std::{
     collections::{BTreeMap, VecDeque, btree_map::Entry},

@@ -82,7 +82,7 @@ impl<'a> Row<'a> {
                     Ok(value.optional()?.and_then(|value| value.ok().flatten()))
                 };
                 // SQLite can report a failed read of the disk as damage, which a repair would make permanent.
-                // A second read tells them apart.
+                // A second read distinguishes the two.
                 match read() {
                     Ok(Some(value)) => Ok(Some(value)),
                     Ok(None) | Err(_) => read(),
@@ -234,7 +234,7 @@ pub(super) fn lost(db: &Connection) -> Result<Lost> {
     Ok(Lost::new(ranges.collect::<Result<_>>()?))
 }
 
-/// True if there are such ranges. A number in the database's first page tells.
+/// True if there are such ranges. A number in the database's first page records that.
 pub(super) fn has_lost(db: &Connection) -> Result<bool> {
     db.query_row("PRAGMA application_id", [], |row| row.get(0)).map(|count: i64| count > 0)
 }
