@@ -1,5 +1,5 @@
-//! The task that drives this node's replica of Raft group 0. It feeds inputs to the replica and runs its side
-//! effects.
+//! The task that drives this node's replica of Raft group 0. It passes inputs to the replica and executes its
+//! actions.
 
 use std::{sync::Arc, time::Duration};
 

@@ -32,7 +32,7 @@ use crate::{
     wire::MetaQuestion,
 };
 
-/// How long to look for a leader after the last one was lost.
+/// How long to search for a leader after the last one was lost.
 const SEARCH_MAX: Duration = Duration::from_secs(8);
 /// How long a reader waits for a leader.
 const LED_MAX: Duration = Duration::from_secs(5);
@@ -90,7 +90,7 @@ impl MetaHandle {
                 Ok(Err(_)) => {
                     return Err(Error::internal("the meta group has stopped on this node"));
                 }
-                // The log has failed for good, so this node cannot write anything.
+                // The log has failed permanently, so this node cannot write anything.
                 Err(_) if this.log.has_failed() => {
                     return Err(Error::internal("the log cannot be written"));
                 }
@@ -185,7 +185,7 @@ impl MetaHandle {
         }
     }
 
-    /// Those of `nodes` that see all changes which this node sees, except this node.
+    /// The other nodes among `nodes` that have applied every change that this node has.
     pub async fn caught_up_of(&self, nodes: &BTreeSet<u64>) -> BTreeSet<u64> {
         let question = wire::to_bytes(&MetaQuestion::AwaitIndex(self.status.borrow().applied));
         let requests = nodes.iter().filter(|node| **node != self.peers.me()).map(async |node| {
@@ -199,7 +199,7 @@ impl MetaHandle {
     /// report a founded cluster.
     ///
     /// # Errors
-    /// See [`crate::Meta::join`]; `UNAVAILABLE` if none of them can say now.
+    /// See [`crate::Meta::join`]; `UNAVAILABLE` if none of them can decide now.
     pub async fn join(peers: &Peers, founded: &[u64], dir: Uuid, address: &str) -> Result<()> {
         let change = Change::Join(peers.me(), dir, address.to_owned(), None);
         let question = wire::to_bytes(&MetaQuestion::Change(change));
@@ -250,11 +250,11 @@ impl MetaHandle {
         self.change(Change::Join(me, dir, address.to_owned(), zone)).await
     }
 
-    /// Repeats a call until the meta group answers, and logs the reason for the wait. Starting nodes use it,
-    /// because they can do nothing before. A node without a cluster does not wait.
+    /// Retries a call until the meta group replies, and logs the reason for the wait. A starting node uses
+    /// it, because it cannot continue without the reply. A node without a cluster does not wait.
     ///
     /// # Errors
-    /// Those of `call` that no leader would change.
+    /// The errors of `call` that do not come from a missing leader.
     pub async fn retry_until_answered(&self, call: impl AsyncFn() -> Result<()>) -> Result<()> {
         let mut logged_at: Option<Instant> = None;
         loop {
@@ -343,7 +343,7 @@ impl MetaHandle {
     /// Answers a question from another node.
     ///
     /// # Errors
-    /// If it is no question.
+    /// If the bytes do not decode.
     pub async fn answer(&self, question: Bytes) -> RawAnswer {
         let question: MetaQuestion = wire::from_bytes(&question)?;
         Ok(match question {

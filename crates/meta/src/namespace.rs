@@ -46,7 +46,7 @@ pub struct Namespace {
     pub state: NamespaceLifecycle,
     /// Custom search attributes.
     pub attributes: AttributeTypes,
-    /// How long a deleted namespace can still be described, at least.
+    /// A deleted namespace can be described at least until this time.
     pub kept_until: Option<Time>,
 }
 

@@ -1,8 +1,8 @@
 //! This node's replica of Raft group 0, as the server and the simulator run it. [`Replica::handle`] takes an
 //! input and returns side effects. It knows no threads, clocks or network.
 //!
-//! The leader decides on the changes that wait, and writes them in one entry. Then it waits for the commit. A replica
-//! that follows takes each change over from its rows, and reads all rows only if one of them was deleted.
+//! The leader decides on all pending changes, and writes them in one entry. Then it waits for the commit. A follower
+//! updates its state from the rows of each entry. It reloads all rows only if the entry deletes one.
 
 mod copy;
 #[cfg(test)]
@@ -101,7 +101,7 @@ pub enum Input<C> {
 pub enum MetaSelfMessage {
     /// Read the rows again after a failure.
     Reread,
-    /// Ask for the next page of another replica's rows.
+    /// Request the next page of another replica's rows.
     Fetch,
     /// Check again if the copied rows are on disk.
     EndCopy,
@@ -117,7 +117,7 @@ pub enum MetaAction<C> {
     Know(BTreeMap<u64, Member>),
     /// Publish this state on the node. It includes all entries up to this index.
     Publish(Arc<Snapshot>, u64),
-    /// Note the leader: this node, or 0 if the leader is unknown.
+    /// Record the leader: this node, or 0 if the leader is unknown.
     SetLeader(u64),
     /// Fetch rows from another node's replica. The result is [`Input::Fetched`].
     Fetch(Fetch),
@@ -125,7 +125,7 @@ pub enum MetaAction<C> {
     Checkpoint(Checkpoint),
     /// Send this message back to the replica after a delay, as [`Input::FromSelf`].
     After(Duration, MetaSelfMessage),
-    /// Stop the node, because its rows are unreadable for good.
+    /// Stop the node, because its rows are permanently unreadable.
     Fail(String),
 }
 
@@ -257,7 +257,7 @@ impl<C> Replica<C> {
         };
         match done {
             Ok(()) => self.next(at),
-            // Do not go on: the state would miss an entry.
+            // Do not continue: the state would miss an entry.
             Err(error) => self.act(MetaAction::Fail(error.to_string())),
         }
         std::mem::take(&mut self.actions)
@@ -400,7 +400,7 @@ impl<C> Replica<C> {
         Ok(rows)
     }
 
-    /// The log refused the proposed change for good. If the log is writable, the next leader can take the
+    /// The log definitively refused the proposed change. If the log is writable, the next leader can take the
     /// change, because this replica may be handing over.
     fn refused(&mut self, at: &NodeStatus, reason: &str) {
         self.lose(match at.stalled {

@@ -1,5 +1,5 @@
-//! An ordered map whose copies share their entries. Each change of the cluster's state makes a copy for readers, which
-//! must not cost more where there are more namespaces.
+//! An ordered map whose copies share their entries. Each change of the cluster's state makes a copy for readers. The
+//! cost of that copy must not grow with the number of namespaces.
 
 use std::{borrow::Borrow, fmt, ops::Deref};
 

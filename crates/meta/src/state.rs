@@ -54,7 +54,7 @@ const QUEUE_CONFIGS_MAX: usize = 10_000;
 /// The committed state, for all readers on a node. A copy costs the same however many namespaces there are.
 #[derive(Clone, Debug, Default)]
 pub struct Snapshot {
-    /// Identifies this cluster for good.
+    /// The cluster's permanent ID.
     pub cluster_id: Uuid,
     /// The protocol that all nodes speak, if recorded: see `everspan_peers::Peers::protocol`.
     pub protocol: u8,
@@ -280,8 +280,8 @@ impl Meta {
         batch
     }
 
-    /// Records that the replicas of shards arrived on these nodes, so the previous nodes are no longer asked.
-    /// Ignores shards that were placed again since.
+    /// Records that the replicas of shards arrived on these nodes, so requests no longer go to the previous
+    /// nodes. Ignores shards that were placed again since.
     pub fn record_settled(&mut self, shards: Vec<(ShardId, Vec<u64>)>) -> Batch {
         let mut batch = Batch::default();
         for (shard, replicas) in shards {
@@ -372,8 +372,8 @@ impl Meta {
         Ok(batch)
     }
 
-    /// Recreates a shard, empty, on these nodes. All of its replicas on the nodes `before` must be lost for
-    /// good.
+    /// Recreates a shard, empty, on these nodes. All of its replicas on the nodes `before` must be permanently
+    /// lost.
     ///
     /// # Errors
     /// Like [`Meta::place`]: of two simultaneous requests, one is refused. Also `FAILED_PRECONDITION` if slots

@@ -1,4 +1,4 @@
-//! What the plan knows about nodes and shards, and the steps that it may choose.
+//! The planner's inputs (facts about nodes and shards), and the actions that it may choose.
 
 use std::collections::BTreeSet;
 

@@ -75,11 +75,11 @@ impl Placement {
         self.meta.set_member(node, state, &founding).await
     }
 
-    /// Removes a node from the cluster for good.
+    /// Removes a node from the cluster permanently.
     ///
     /// # Errors
     /// `FAILED_PRECONDITION` while a shard or the meta group needs the node, `UNAVAILABLE` if a shard has no
-    /// leader to ask.
+    /// leader.
     pub async fn remove(&self, node: u64) -> Result<()> {
         // A shard may be without a leader for a moment.
         let until = Instant::now() + LED_MAX;

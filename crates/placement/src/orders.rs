@@ -93,7 +93,7 @@ pub(crate) struct OrphanedShard<'a> {
     pub(crate) shard: ShardId,
     /// The nodes that may have a replica.
     pub(crate) replicas: Vec<u64>,
-    /// The nodes that the operator declared lost for good.
+    /// The nodes that the operator declared permanently lost.
     pub(crate) lost: BTreeSet<u64>,
     pub(crate) statuses: &'a Statuses,
     /// The state of each node.

@@ -20,7 +20,7 @@ const MOVES_MAX: usize = 2;
 const LEADS_SHARE: usize = 100;
 
 /// The next steps towards `count` replicas of each shard. Empty if everything is in place or under way. `tried` lists
-/// nodes that were recently asked to lead a shard. They are not asked again at once, because each attempt interrupts
+/// the targets of recent leadership transfers. The plan does not retry them at once, because each attempt interrupts
 /// the shard for a moment.
 #[must_use]
 pub fn plan(

@@ -19,7 +19,7 @@ use crate::{
     plan::plan,
 };
 
-/// Delay before a node is asked again to lead a shard.
+/// Delay before a leadership transfer to the same node is retried.
 const TRY_AGAIN: Duration = Duration::from_secs(60);
 
 /// The status of the replicas on each reachable node.
@@ -74,7 +74,7 @@ pub(crate) struct Decision {
 pub(crate) struct DriverMemory {
     /// Since when each unreachable node has been away.
     away: BTreeMap<u64, Instant>,
-    /// When each node was last asked to lead a shard.
+    /// Time of the last attempt to transfer each shard's leadership to each node.
     tried: BTreeMap<(ShardId, u64), Instant>,
     loads: Loads,
 }
@@ -105,7 +105,7 @@ impl DriverMemory {
         Decision { updates, actions, is_quiet }
     }
 
-    /// Remembers that a node was asked to lead a shard.
+    /// Records an attempt to transfer a shard's leadership to a node.
     pub(crate) fn record_transfer_attempt(&mut self, now: Instant, shard: ShardId, to: u64) {
         self.tried.insert((shard, to), now);
     }

@@ -1,7 +1,7 @@
-//! When a node that starts has caught up, and when the others can do without a node that stops. Pure.
+//! Decides when a starting node has caught up, and when a node can stop safely. Pure.
 //!
-//! Together, the two keep the majority of every group while a supervisor restarts one node after the other. Each
-//! is enough by itself, so an upgrade is also safe if the other end is of an earlier release.
+//! These two checks preserve the quorum of every group during a rolling restart. Either check is sufficient
+//! alone. So an upgrade is safe even if the stopping or the starting node runs an earlier release.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -162,7 +162,7 @@ impl RestartMemory {
     }
 }
 
-/// The shards in which the asking node votes, with their voters. The leader knows them best.
+/// The shards in which the requesting node votes, with their voters. The leader knows them best.
 fn own_shards(report: &RestartReport) -> BTreeMap<ShardId, &BTreeSet<u64>> {
     let own = report.statuses.get(&report.me).into_iter().flatten();
     let led = leaders(&report.statuses).into_values().map(|(_, leader)| leader);

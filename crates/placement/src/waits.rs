@@ -1,4 +1,4 @@
-//! The waits of a node that starts or stops: it asks the other nodes, until [`crate::restart`] finds no obstacle.
+//! Makes a starting or stopping node wait. It polls the other nodes until [`crate::restart`] finds no obstacle.
 
 use std::time::{Duration, Instant};
 
@@ -50,8 +50,8 @@ fn shown(obstacles: &Obstacles) -> String {
 }
 
 impl Placement {
-    /// Waits until this node's replicas have caught up, and the other nodes reach it. That never happens without
-    /// most of the meta group.
+    /// Waits until this node's replicas have caught up, and the other nodes reach it. That requires a quorum of
+    /// the meta group.
     pub async fn await_caught_up(&self) {
         if self.peers.is_alone() {
             return;
@@ -81,8 +81,8 @@ impl Placement {
         }
     }
 
-    /// Waits until no group loses its majority if this node stops, for `at_most`. The node works as usual
-    /// meanwhile. It has to stop afterwards, because the others no longer count on it.
+    /// Waits until this node can stop without any group losing its quorum, but no longer than `at_most`. The
+    /// node works as usual meanwhile. It has to stop afterwards, because the others no longer count on it.
     pub async fn await_dispensable(&self, at_most: Duration) {
         let mut last = Obstacles::default();
         let is_waiting = !self.peers.is_alone() && !at_most.is_zero();
@@ -96,8 +96,8 @@ impl Placement {
         self.peers.set_stop_stage(StopStage::Leaves);
     }
 
-    /// A node says that it leaves before it asks the others. So of two that decide at the same time, at least one
-    /// hears of the other.
+    /// A node announces that it leaves before it polls the others. So if two decide at the same time, at least
+    /// one sees the other's announcement.
     async fn take_turn(&self, at_most: Duration, last: &mut Obstacles) {
         let (mut memory, mut reminder) = (RestartMemory::default(), Reminder::new());
         let mut stage = StopStage::Leaves;

@@ -46,10 +46,11 @@ impl MetaHandle {
         self.change(Change::SlotsMoved(founded, order)).await
     }
 
-    /// Counts a cut, and returns the number for cutting the shards. The snapshot then includes the cut.
+    /// Records a new cut, and returns the number with which to cut the shards. The snapshot then includes the
+    /// cut.
     ///
     /// # Errors
-    /// `UNAVAILABLE` if the cut cannot be counted now, or does not reach this node in time.
+    /// `UNAVAILABLE` if the cut cannot be recorded now, or does not reach this node in time.
     pub async fn cut(&self) -> Result<u64> {
         let index = self.decide(Change::Cut).await?;
         let mut status = self.status.clone();

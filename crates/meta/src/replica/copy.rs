@@ -1,5 +1,5 @@
-//! Copies another replica's rows to this one. This is necessary if the log does not reach back far enough, or
-//! if rows are damaged on disk. The state is published only after all rows are here.
+//! Copies another replica's rows to this one. This is necessary if the log no longer has the entries that it
+//! needs, or if rows are damaged on disk. The state is published only after all rows are here.
 
 use std::{mem, time::Duration};
 
@@ -13,7 +13,7 @@ use crate::replica::{AGAIN, MetaAction, MetaSelfMessage, NodeStatus, Replica, re
 
 /// Bytes of a page of rows.
 const PAGE_BYTES: usize = 512 << 10;
-/// Delay before asking again for a page that could not be stored because the disk is full or damaged.
+/// Delay before the retry of a page that could not be stored because the disk is full or damaged.
 const TAKE_AGAIN: Duration = Duration::from_secs(2);
 
 impl<C> Replica<C> {
@@ -61,7 +61,7 @@ impl<C> Replica<C> {
         self.fetch();
     }
 
-    /// Asks for the next page. Ignores the replies to earlier requests.
+    /// Requests the next page. Ignores the replies to earlier requests.
     pub(super) fn fetch(&mut self) {
         let Some(copy) = self.copy.as_mut().filter(|copy| !copy.is_done()) else { return };
         self.last_fetch += 1;

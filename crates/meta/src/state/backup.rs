@@ -27,7 +27,8 @@ pub struct Restore {
 }
 
 /// The meta group's rows for a backup. `older` is from before the shards were cut, `newer` from after it. The
-/// progress of batch operations comes from `older`. The backup lacks what they did since, so they repeat it.
+/// progress of batch operations comes from `older`. The backup lacks their later work, so they repeat it
+/// after a restore.
 #[must_use]
 pub fn rows_as_of_a_cut(
     older: Vec<(Bytes, Bytes)>,
@@ -51,7 +52,7 @@ pub(crate) fn is_backed_up(key: &[u8]) -> bool {
 }
 
 impl Meta {
-    /// Counts a cut. The index of its entry is the number for cutting the shards.
+    /// Records a new cut. The index of its entry is the number with which to cut the shards.
     pub fn cut(&mut self) -> Batch {
         self.snapshot.cuts += 1;
         let mut batch = Batch::default();

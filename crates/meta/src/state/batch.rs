@@ -1,8 +1,8 @@
 //! Batch operations and their progress.
 //!
-//! A job has two rows. The order never changes. The node that runs the job writes the progress from time to
-//! time, with the executions under way. The next leader repeats those executions, which is idempotent, and
-//! counts each once.
+//! A job has two rows: its request, which never changes, and its progress. The node that runs the job saves
+//! the progress periodically, with the executions in flight. The next leader retries those executions, which
+//! is idempotent, and counts each once.
 
 use std::{cmp::Reverse, sync::Arc};
 
@@ -91,9 +91,9 @@ pub struct BatchProgress {
     pub total: u64,
     /// Executions that succeeded.
     pub done: u64,
-    /// Executions that failed for good.
+    /// Executions that failed permanently.
     pub failed: u64,
-    /// Executions under way or next.
+    /// Executions in flight, or next in line.
     pub pending: Vec<BatchTarget>,
     /// Where to find further executions.
     pub next: BatchCursor,

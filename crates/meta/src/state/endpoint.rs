@@ -14,7 +14,7 @@ use crate::namespace::{Namespace, NamespaceLifecycle};
 /// A Nexus endpoint.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Endpoint {
-    /// Identifies the endpoint for good.
+    /// The endpoint's permanent ID.
     pub id: Uuid,
     /// Increases with each change, from 1.
     pub version: i64,

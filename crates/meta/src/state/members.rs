@@ -18,7 +18,7 @@ pub enum MemberState {
     Up,
     /// The node's replicas move to other nodes.
     Draining,
-    /// The node left the cluster for good.
+    /// The node left the cluster permanently.
     Removed,
 }
 
@@ -49,7 +49,8 @@ impl Snapshot {
 
     /// The voters of the meta group, and the nodes that only follow it. Of three or more nodes, an odd number
     /// votes, five at most, because an even number tolerates no more failures. Voters are spread over as many
-    /// zones as possible. A node that is draining or lost votes only if there are not three others.
+    /// zones as possible. A node that is draining or lost votes only if fewer than three others are
+    /// available.
     #[must_use]
     pub fn meta_members(&self, founders: &[u64]) -> (BTreeSet<u64>, BTreeSet<u64>) {
         let states = self.states(founders);

@@ -1,4 +1,4 @@
-//! Reads the cluster's state back from its rows, and follows changes of them.
+//! Loads the cluster's state from its rows, and updates it when they change.
 
 use std::sync::Arc;
 

@@ -167,7 +167,8 @@ impl Deployment {
         })
     }
 
-    /// The token that callers return to change only what they saw.
+    /// The conflict token. A caller sends it back so that its change fails if the deployment has changed
+    /// since.
     #[must_use]
     pub fn conflict_token(&self) -> Vec<u8> {
         self.head.token.to_be_bytes().to_vec()

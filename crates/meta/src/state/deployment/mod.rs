@@ -73,12 +73,13 @@ pub struct DeploymentHead {
     pub modifier: String,
     /// The only identity that may change the deployment. Empty if all may.
     pub manager: String,
-    /// Differs after each change. Callers return it to change only what they saw.
+    /// The conflict token, which differs after each change. A caller sends it back to detect concurrent
+    /// changes.
     pub token: u64,
     pub routing: DeploymentRouting,
 }
 
-/// Tells if a version still has open pinned runs.
+/// Whether a version still has open pinned runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Drainage {
     /// True if the last check found none.

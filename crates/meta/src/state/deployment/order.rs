@@ -1,4 +1,5 @@
-//! Applies the orders of callers and workers to deployments. Error messages are those of the Temporal server.
+//! Applies the changes that callers and workers request to deployments. Error messages are those of the
+//! Temporal server.
 
 use std::{collections::BTreeSet, sync::Arc};
 
