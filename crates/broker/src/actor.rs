@@ -33,7 +33,7 @@ impl actix::Message for BrokerInput {
     type Result = ();
 }
 
-/// Asks for the status of a partition.
+/// Requests the status of a partition.
 #[derive(actix::Message)]
 #[rtype(result = "()")]
 pub(crate) struct DescribePartition {
@@ -41,12 +41,12 @@ pub(crate) struct DescribePartition {
     pub(crate) tx: oneshot::Sender<QueueStatus>,
 }
 
-/// Asks if any queue is handing out tasks.
+/// Checks whether any queue is handing out tasks.
 #[derive(actix::Message)]
 #[rtype(result = "bool")]
 pub(crate) struct IsHandingOut;
 
-/// Asks for the queues of a namespace: see [`Broker::polled`].
+/// Requests the queues of a namespace: see [`Broker::polled`].
 #[derive(actix::Message)]
 #[rtype(result = "Vec<PolledQueue>")]
 pub(crate) struct ListPolled(pub(crate) NamespaceId);

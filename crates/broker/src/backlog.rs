@@ -3,7 +3,7 @@
 use everspan_types::{Offer, PRIORITY_LAST, QueueKey, RunId, ShardId, TaskRef, Time};
 use serde::{Deserialize, Serialize};
 
-/// Most tasks that a broker asks of a shard at a time.
+/// Most tasks that a broker requests from a shard at a time.
 pub const BACKLOG_PAGE: usize = 1_000;
 
 /// Part of a queue's backlog: one priority and one lane of fairness keys. Sorted in reading order.
@@ -56,7 +56,7 @@ impl BacklogPosition {
     }
 }
 
-/// Asks a shard for part of its backlog.
+/// A request for part of a shard's backlog.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct BacklogRequest {
     pub queue: QueueKey,
@@ -86,7 +86,7 @@ pub struct BacklogCounts {
     pub counts: [u64; PRIORITY_LAST as usize],
     /// When the oldest task was scheduled.
     pub oldest: [Option<Time>; PRIORITY_LAST as usize],
-    /// False while the shard is still counting: ask again.
+    /// False while the shard is still counting: repeat the request.
     pub is_complete: bool,
 }
 

@@ -51,7 +51,7 @@ struct Slot {
     offered: u32,
     given: u32,
     /// True once a task was there that is not of a sticky queue. SDKs make a sticky queue for each worker, which would
-    /// flood the metrics, and polls of older nodes do not tell which kind of queue they are for.
+    /// flood the metrics, and polls of older nodes do not carry the kind of their queue.
     has_metric: bool,
     /// True if a poll or a task was for a sticky queue. Lists of queues leave it out.
     is_sticky: bool,
@@ -214,7 +214,7 @@ impl<C, S: BuildHasher + Default> Broker<C, S> {
         (status, std::mem::take(&mut self.actions))
     }
 
-    /// The queues of a namespace that workers poll, or that had tasks lately, without sticky ones.
+    /// The queues of a namespace that workers poll, or that had tasks recently, without sticky ones.
     #[must_use]
     pub fn polled(&self, now: Time, namespace: NamespaceId) -> Vec<PolledQueue> {
         let own = self.slots.iter().filter(|(key, slot)| {
@@ -270,7 +270,7 @@ impl<C, S: BuildHasher + Default> Broker<C, S> {
         }
     }
 
-    /// Makes the queues that match ask a shard for its tasks.
+    /// Makes the matching queues reread a shard's backlog.
     fn refresh(&mut self, at: Moment<'_>, shard: ShardId, is_meant: impl Fn(&QueueKey) -> bool) {
         let slots = self.slots.iter();
         let meant = slots.filter(|(key, slot)| slot.partition.has(shard) && is_meant(&key.queue));
@@ -291,7 +291,7 @@ impl<C, S: BuildHasher + Default> Broker<C, S> {
             let shards = at.driver.shards();
             if shards.is_empty() {
                 // The node is starting. The first poll finds the tasks that are offered now. Do not open the
-                // queue yet: without shards it would never ask any.
+                // queue yet: without shards it would never read a backlog.
                 return;
             }
             let config = at.driver.config(&key.queue);

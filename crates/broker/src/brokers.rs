@@ -36,7 +36,8 @@ use crate::{
     wire::{BrokerQuestion, PollReply},
 };
 
-/// How long to look for the new owner of a partition after the last one failed, and the delay between attempts.
+/// How long to search for the new owner of a partition after the last one failed, and the delay between
+/// attempts.
 const OWNER_SEARCH: (Duration, Duration) = (Duration::from_secs(3), Duration::from_millis(50));
 /// Extra time for another node's reply after the poll's own wait.
 const POLL_GRACE: Duration = Duration::from_secs(1);
@@ -222,7 +223,7 @@ impl Brokers {
     /// Answers a question from another node's brokers.
     ///
     /// # Errors
-    /// If it is no question, or the broker is gone.
+    /// If the bytes do not decode, or the broker is gone.
     pub async fn answer(&self, question: Bytes) -> RawAnswer {
         let question: BrokerQuestion = wire::from_bytes(&question)?;
         match self.owners().receive(now(), question) {
@@ -296,11 +297,12 @@ impl Brokers {
         rx.await.map_err(|_| gone())
     }
 
-    /// The queues of a namespace that workers poll, or that had tasks lately. A queue of several partitions appears
-    /// several times.
+    /// The queues of a namespace that workers poll, or that had tasks recently. A queue of several partitions
+    /// appears several times.
     ///
     /// # Errors
-    /// `FAILED_PRECONDITION` while nodes of earlier releases are there. `UNAVAILABLE` if a node does not answer.
+    /// `FAILED_PRECONDITION` while the cluster has nodes of earlier releases. `UNAVAILABLE` if a node does not
+    /// answer.
     pub async fn polled(&self, namespace: NamespaceId) -> Result<Vec<PolledQueue>> {
         let peers = &self.owners().nodes;
         if peers.is_alone() {
@@ -383,13 +385,13 @@ impl Brokers {
         self.dispatcher.send(self.owners().abandon(sticky));
     }
 
-    /// Makes every queue on every node ask a shard for its tasks. For shards with a new leader.
+    /// Makes every queue on every node reread a shard's backlog. Call it when the shard has a new leader.
     pub fn refresh(&self, shard: ShardId) {
         self.dispatcher.send_each(self.owners().refresh(shard));
     }
 
-    /// Makes these queues ask a shard for its tasks again, because the tasks now go to other worker versions.
-    /// The queues are given by their plain names.
+    /// Makes these queues reread a shard's backlog, because the tasks now go to other worker versions. The
+    /// queues are given by their plain names.
     pub fn rerouted(&self, queues: &[QueueKey], shard: ShardId) {
         self.dispatcher.send_each(self.owners().reroute(queues, shard));
     }

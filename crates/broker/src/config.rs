@@ -69,7 +69,7 @@ impl Limits {
         self.apply(now);
     }
 
-    /// Notes the rate that a worker asks for. The last poll decides.
+    /// Records the rate that a worker requests. The last poll decides.
     pub(crate) fn polled(&mut self, wish: Option<f64>, now: Time) {
         if self.worker != wish {
             self.worker = wish;

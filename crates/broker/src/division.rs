@@ -1,7 +1,7 @@
 //! Assigns the shards of a queue to its partitions, and the partitions to nodes. Pure.
 //!
-//! A task goes from its shard to its partition, and its start goes back there. Neither crosses the network if the
-//! partition is on the node that leads the shard.
+//! A shard sends each offer to its partition, and the partition sends the start request back to the shard.
+//! Neither crosses the network if the partition is on the node that leads the shard.
 
 use std::{cmp::Reverse, collections::BTreeMap, sync::Arc};
 
@@ -19,7 +19,7 @@ pub struct Division {
     layout: Option<Arc<PartitionLayout>>,
 }
 
-/// Partitions beside the leaders of their shards.
+/// Places each partition on the node that leads its shards.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PartitionLayout {
     /// The node of each partition; 0 for any.
@@ -49,7 +49,7 @@ impl Division {
     /// One partition with all shards.
     pub const WHOLE: Self = Self { partitions: 1, layout: None };
 
-    /// Partitions that ignore where shards are led.
+    /// A division that ignores which nodes lead the shards.
     #[must_use]
     pub fn plain(partitions: u32) -> Self {
         Self { partitions: partitions.max(1), layout: None }

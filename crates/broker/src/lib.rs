@@ -2,7 +2,7 @@
 //!
 //! What lives here:
 //! - [`Queue`] matches the tasks and polls of one task queue. Pure.
-//! - [`Broker`] holds some partitions of queues, decides their number and passes notes between them. Pure.
+//! - [`Broker`] holds some partitions of queues, decides their number and passes messages between them. Pure.
 //! - [`Brokers`] runs a node's brokers as actors.
 //!
 //! What may not: any copy of the backlog that has to survive a crash. The shard of an execution stores its
@@ -25,9 +25,10 @@
 //! Architecture invariants:
 //! - Each poll gets one answer.
 //! - The broker starts each offer once.
-//! - No task that could start waits beside a waiting poll, except in three cases: a rate limit holds it back,
-//!   a better task may be on its way from a shard, or the poll may be on its way from another partition.
-//! - Each partition holds at most [`queue::OFFERS_MAX`] tasks in memory. These are the best ones, and
+//! - A task that could start and a poll never wait at the same time, except in three cases: a rate limit holds it
+//!   back, a task that comes first may be in flight from a shard, or the poll may be on its way from another
+//!   partition.
+//! - Each partition holds at most [`queue::OFFERS_MAX`] tasks in memory. These are the next in dispatch order, and
 //!   `unread` records where the others are.
 
 mod actor;

@@ -14,7 +14,7 @@ pub(crate) static TASKS_STARTED: LazyLock<Option<IntCounterVec>> = LazyLock::new
     register_int_counter_vec!("everspan_tasks_started_total", help, &["kind"]).ok()
 });
 
-/// Tasks that met a waiting poll as soon as they were offered.
+/// Tasks that matched a waiting poll as soon as they were offered.
 pub(crate) static TASKS_SYNC_MATCHED: LazyLock<Option<IntCounterVec>> = LazyLock::new(|| {
     let help = "Tasks handed to workers whose poll was already waiting when the task was offered";
     register_int_counter_vec!("everspan_tasks_sync_matched_total", help, &["kind"]).ok()

@@ -1,9 +1,9 @@
 //! Finds the node whose broker holds a partition of a queue, and decides what goes there. Pure.
 //!
 //! Nodes with the same plans and list of reachable nodes compute the same owner for each partition. While they
-//! differ, two nodes may hold the same partition. Either may then hand out its tasks, but each task only
-//! once, because its shard records the start. When a node comes or goes, some partitions get another owner.
-//! The old owner releases their polls and tasks. The remaining partitions ask all shards again.
+//! differ, two nodes may hold the same partition. Either may then hand out its tasks, but each task only once,
+//! because its shard records the start. When a node comes or goes, some partitions get another owner. The old
+//! owner releases their polls and tasks. The remaining partitions reread the backlogs of all shards.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -41,7 +41,7 @@ pub enum BrokerMessage<C> {
     Local(Input<C>),
     /// To all brokers of this node.
     AllLocal(Broadcast),
-    /// A task for another node. Several may go together, by [`OutgoingQuestion::offers`].
+    /// A task for another node. Several may be batched with [`OutgoingQuestion::offers`].
     Offer(u64, Offer),
     /// To the brokers of another node.
     There(OutgoingQuestion),
@@ -86,8 +86,8 @@ fn hash(queue: &QueueKey) -> u32 {
     hasher.finalize()
 }
 
-/// Nodes that are reachable again. Each has to ask the shards for the tasks of its queues, which other nodes
-/// owned meanwhile. A node that was only slow to answer does not know that others took over.
+/// Nodes that are reachable again. Each must reread the backlogs of its queues, which other nodes owned
+/// meanwhile. A node that was only slow to answer does not know that others took over.
 pub fn came_back(before: &View, view: &View, me: u64) -> Vec<u64> {
     view.nodes().filter(|node| *node != me && !before.has(*node)).collect()
 }
@@ -112,7 +112,8 @@ impl<N: Nodes> Owners<N> {
         owner.filter(|owner| *owner != self.nodes.me())
     }
 
-    /// The leaders that partitions go to. None on a single node, and in a `protocol` of earlier releases.
+    /// The shard leaders by which partitions are placed. None on a single node, and in a `protocol` of
+    /// earlier releases.
     #[must_use]
     pub fn leaders(&self, protocol: u8, nodes: Vec<u64>) -> Option<ShardLeaders> {
         let is_possible = !self.nodes.is_alone() && protocol >= wire::PARTITION_LAYOUTS;
@@ -135,7 +136,7 @@ impl<N: Nodes> Owners<N> {
         }
     }
 
-    /// Sends a note to a partition.
+    /// Routes a message to a partition.
     #[must_use]
     pub fn route_to_partition<C>(
         &self,
@@ -145,7 +146,7 @@ impl<N: Nodes> Owners<N> {
         let Some(node) = self.elsewhere(&to) else {
             return BrokerMessage::Local(Input::ToPartition { to, message });
         };
-        // Only this note names the shards to ask. Other notes are repeated anyway.
+        // Only this message names the shards to reread, so it is retried. The others are repeated anyway.
         let attempts =
             if matches!(message, PartitionMessage::Refresh { .. }) { ATTEMPTS } else { 1 };
         BrokerMessage::There(OutgoingQuestion {
@@ -177,7 +178,7 @@ impl<N: Nodes> Owners<N> {
             .collect()
     }
 
-    /// Makes all queues on all nodes ask a shard for its tasks.
+    /// Makes all queues on all nodes reread a shard's backlog.
     pub fn refresh<C>(&self, shard: ShardId) -> Vec<BrokerMessage<C>> {
         let mut messages = self.broadcast(&BrokerQuestion::Refresh { shard });
         messages.push(BrokerMessage::AllLocal(Broadcast::Refresh(shard)));
@@ -203,7 +204,7 @@ impl<N: Nodes> Owners<N> {
             return if attempts > 0 { vec![BrokerMessage::There(outgoing)] } else { Vec::new() };
         };
         if attempts == 0 {
-            // The nodes that own the queues now ask for the tasks themselves.
+            // The nodes that own the queues now read the tasks from the shards themselves.
             let shards: BTreeSet<ShardId> = offers.iter().map(|offer| offer.shard).collect();
             let refresh = |shard| self.broadcast(&BrokerQuestion::Refresh { shard });
             return shards.into_iter().flat_map(refresh).collect();

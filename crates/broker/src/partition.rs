@@ -2,9 +2,9 @@
 //!
 //! A queue has one partition, or several while its load requires them ([`crate::scale`]). Each partition has
 //! the tasks of some shards ([`Division`]) and matches them like a separate queue. Polls spread over the
-//! partitions. A partition with waiting tasks and no polls tells the others that it wants polls. Partitions
-//! with polls and no tasks send theirs. So no poll waits for long while a task waits elsewhere. Partitions
-//! that have both send nothing.
+//! partitions. A partition with waiting tasks and no polls requests polls from the others. Partitions with
+//! polls and no tasks redirect their polls to it. So no poll waits for long while a task waits elsewhere.
+//! Partitions that have both send nothing.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -16,7 +16,7 @@ use crate::{
     queue::{Handover, Queue, QueueAction, Surplus},
 };
 
-/// Delay before a partition without polls asks for some. Mostly the next poll comes earlier.
+/// Delay before a partition without polls requests some. Usually the next poll arrives earlier.
 const WANT_AFTER: Duration = Duration::from_millis(5);
 /// Longest interval between two requests for polls. The interval doubles up to this.
 const WANT_EVERY_MAX: Duration = Duration::from_secs(1);
@@ -25,7 +25,7 @@ const WANT_MEMORY: Duration = Duration::from_secs(2);
 /// How long a partition that moves away still passes on the shards that others handed to it. After that, the
 /// new owner has read all shards.
 const HANDOVER_MEMORY: Duration = Duration::from_secs(30);
-/// Most polls that one request asks of each partition.
+/// Most polls requested from each partition at a time.
 const WANT_MAX: usize = 100;
 
 /// Side effects of a partition, beside the [`QueueAction`]s of its queue.
@@ -33,7 +33,7 @@ const WANT_MAX: usize = 100;
 pub enum PartitionStep {
     /// Send a waiting poll to another partition.
     Lend { poll_id: u64, to: u32 },
-    /// Ask each other partition for this many polls.
+    /// Request this many polls from each other partition.
     Want { polls: usize },
 }
 
@@ -52,7 +52,7 @@ pub struct Partition {
     division: Division,
     /// Partitions that want polls: how many, and until when the request is valid.
     wanting: BTreeMap<u32, (Time, usize)>,
-    /// When this partition asks for polls next.
+    /// When this partition next requests polls.
     next_want: Option<Time>,
     /// Interval until the request after that.
     want_every: Duration,
@@ -124,7 +124,7 @@ impl Partition {
         self.queue.next_tick().into_iter().chain(self.next_want).min()
     }
 
-    /// Another partition asks for this many polls.
+    /// Another partition requests this many polls.
     pub fn wanted(&mut self, now: Time, by: u32, polls: usize) -> PartitionEffects {
         if by != self.number && self.of() > 1 {
             self.wanting.insert(by, (now + WANT_MEMORY, polls.min(WANT_MAX)));
@@ -139,8 +139,8 @@ impl Partition {
     }
 
     /// Applies a division. Reads the shards that this partition gains, and hands over the tasks of those it
-    /// loses. Some tasks may be foreign even if the division is the same, because another node sent them by an
-    /// outdated one. `shards` lists all shards.
+    /// loses. Even if the division is unchanged, the partition may hold tasks of other shards, because another
+    /// node used an outdated division. `shards` lists all shards.
     pub fn divide(
         &mut self,
         now: Time,
@@ -186,7 +186,7 @@ impl Partition {
             }
             Surplus::Tasks(tasks) => self.want(now, tasks),
             Surplus::Held => {
-                // Ticks go on only while one is due. So schedule one to look again.
+                // Ticks continue only while one is due. So schedule one to check again.
                 self.next_want =
                     self.next_want.filter(|at| *at > now).or(Some(now + WANT_EVERY_MAX / 2));
                 Vec::new()

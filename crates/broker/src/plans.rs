@@ -1,8 +1,9 @@
 //! The partitions of each queue, as one node knows them.
 //!
-//! The first partition of a queue decides their number ([`crate::scale`]) and their shards ([`Division`]), tells all
-//! nodes, and repeats this every few seconds. A queue without a known plan has one partition. For a moment, nodes
-//! may know different plans. So a partition accepts every offer, and leaves foreign tasks to the right partition.
+//! The first partition of a queue decides their number ([`crate::scale`]) and their shards ([`Division`]), and
+//! broadcasts this plan to all nodes every few seconds. A queue without a known plan has one partition. For a
+//! moment, nodes may know different plans. So a partition accepts every offer, and hands tasks of other shards over
+//! to the right partition.
 
 use std::{
     collections::HashMap,
@@ -39,7 +40,7 @@ struct Plan {
     until: AtomicU64,
     /// This node's waiting polls at each partition.
     polls: Vec<AtomicU32>,
-    /// Where the next poll starts to look for the partition with the fewest polls.
+    /// Where the next poll starts its search for the partition with the fewest polls.
     next: AtomicUsize,
 }
 
@@ -111,8 +112,8 @@ impl Plans {
         (partition.number >= partitions).then(|| partition.number % partitions)
     }
 
-    /// A queue's partitions and the version of its plan, to tell other nodes. None if the queue has one
-    /// partition.
+    /// A queue's partitions and the version of its plan, to broadcast to other nodes. None if the queue has
+    /// one partition.
     #[must_use]
     pub fn to_announce(&self, queue: &QueueKey) -> Option<(Division, u64)> {
         let plan = self.get(queue).filter(|plan| plan.division.partitions() > 1)?;
@@ -127,7 +128,7 @@ impl Plans {
         version
     }
 
-    /// Takes over a plan from another node. True if the partitions changed.
+    /// Applies a plan from another node. True if the partitions changed.
     pub fn learn(&self, now: Time, queue: &QueueKey, division: Division, version: u64) -> bool {
         let until = (now + PLAN_MEMORY).as_nanos();
         let mut known = self.write();
@@ -151,7 +152,7 @@ impl Plans {
         is_changed
     }
 
-    /// Drops plans that no node repeated.
+    /// Drops plans that were not broadcast again in time.
     pub fn expire(&self, now: Time) {
         if self.count.load(Ordering::Relaxed) == 0 {
             return;

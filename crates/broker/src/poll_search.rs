@@ -1,4 +1,4 @@
-//! Finds a partition with a task for a poll. Pure.
+//! Moves a poll between partitions until it finds a task. Pure.
 
 use std::time::Duration;
 

@@ -1,19 +1,19 @@
-//! What brokers know of a queue without its backlog, for lists of queues.
+//! The pollers and rates of a queue, for lists of queues. The backlog is not included.
 
 use everspan_types::{QueueKey, Time};
 use serde::{Deserialize, Serialize};
 
 use crate::queue::QueueStatus;
 
-/// Most queues of a namespace that a broker lists. A list of so many may lack some.
+/// Most queues of a namespace that a broker lists. A list of this length may be truncated.
 pub const POLLED_QUEUES_MAX: usize = 10_000;
 
 /// A queue, or one of its partitions.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct PolledQueue {
     pub queue: QueueKey,
-    /// A hash of the identity of each poller of the last five minutes. A worker may poll several queues and partitions;
-    /// by its hash, it counts once.
+    /// A hash of the identity of each poller of the last five minutes. The hash lets a worker that polls several queues
+    /// and partitions count once.
     pub workers: Vec<u32>,
     /// When a worker last polled.
     pub last_poll: Option<Time>,

@@ -30,13 +30,14 @@ const READ_BELOW: usize = OFFERS_MAX / 4 * 3;
 const EVICT: usize = 100;
 /// Time without polls after which a sticky queue gives its tasks back. As in the Temporal server.
 pub const STICKY_WINDOW: Duration = Duration::from_secs(10);
-/// Delay before a failed shard is asked again.
+/// Delay before a failed read of a shard is retried.
 const SHARD_RETRY: Duration = Duration::from_millis(500);
-/// Wait after which a poller is told to scale down. As in the Temporal server.
+/// Wait after which a poller is advised to scale down. As in the Temporal server.
 const SCALE_DOWN_WAIT: Duration = Duration::from_secs(1);
-/// Age of a task from which a poller is told to scale up. As in the Temporal server.
+/// Age of a task from which a poller is advised to scale up. As in the Temporal server.
 const SCALE_UP_AGE: Duration = Duration::from_millis(200);
-/// Ratio of tasks added to tasks handed out from which a poller is told to scale up. As in the Temporal server.
+/// Ratio of tasks added to tasks handed out from which a poller is advised to scale up. As in the Temporal
+/// server.
 const SCALE_UP_RATIO: f64 = 1.2;
 /// Most scaling suggestions a second to each poller. As in the Temporal server.
 const SCALE_RATE: f64 = 10.0;
@@ -44,7 +45,7 @@ const SCALE_RATE: f64 = 10.0;
 /// A side effect of a queue, for its caller to run.
 #[derive(Debug, PartialEq)]
 pub enum QueueAction {
-    /// Ask the offer's shard to record that this poller started the task.
+    /// Start the task for this poller in the offer's shard.
     Start {
         /// Identifies the start in [`Queue::started`].
         match_id: u64,
@@ -56,10 +57,10 @@ pub enum QueueAction {
     Answer {
         poll_id: u64,
         task: Option<StartedTask>,
-        /// True if the task met a waiting poll as soon as it was offered.
+        /// True if the task matched a waiting poll as soon as it was offered.
         is_sync: bool,
     },
-    /// Ask a shard for waiting tasks.
+    /// Read waiting tasks from a shard.
     Read(BacklogRead),
     /// Give a sticky task back to its shard.
     StickyUnavailable(Offer),
@@ -343,7 +344,7 @@ impl Queue {
         actions
     }
 
-    /// Tells the worker the size of the backlog, and whether to poll more or less.
+    /// Reports to the worker the size of the backlog, and whether to poll more or less.
     fn advise(&mut self, now: Time, poll_since: Time, task: &mut StartedTask) {
         let decision = self
             .poll_delta(now, poll_since)
@@ -378,7 +379,7 @@ impl Queue {
         (is_late || added > SCALE_UP_RATIO * dispatched).then_some(1)
     }
 
-    /// Takes in a page of a shard's backlog.
+    /// Handles a page of a shard's backlog.
     pub fn backlog(&mut self, now: Time, shard: ShardId, page: BacklogPage) -> Vec<QueueAction> {
         self.unread.answered(shard);
         for place in page.more {

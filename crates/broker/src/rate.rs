@@ -1,4 +1,4 @@
-//! Measures events a second over the last half minute, and limits them.
+//! Measures the rate of events over the last 30 s, and limits it.
 
 use std::{collections::VecDeque, time::Duration};
 

@@ -20,7 +20,7 @@ pub struct PartitionLimits {
     /// Most partitions of a queue; 1 turns partitions off. A queue never has more partitions than there are
     /// shards.
     pub max: u32,
-    /// Load of one partition, in tasks a second, from which a queue gets more.
+    /// A queue gets more partitions when the load of one reaches this many tasks a second.
     pub tasks_per_second: f64,
 }
 

@@ -9,9 +9,9 @@ use crate::backlog::{BACKLOG_PAGE, BacklogPosition, BacklogRead, Lane};
 
 /// Most lanes in one read of a shard.
 const LANES_AT_ONCE: usize = 64;
-/// Most tasks of one lane in a survey. A survey looks for lanes and does not empty them.
+/// Most tasks of one lane in a survey. A survey discovers lanes and does not drain them.
 const SURVEY_LANE: usize = 32;
-/// Fewest tasks of a lane that a read asks for.
+/// Fewest tasks of a lane that a read requests.
 const LANE_MIN: usize = 16;
 
 /// Where each shard's backlog continues.
@@ -25,7 +25,7 @@ pub(crate) struct UnreadBacklog {
     drained: BTreeSet<Lane>,
     /// Reads under way, each with the first position that it may return.
     reading: HashMap<ShardId, BacklogPosition>,
-    /// Shards that failed to answer, and when to ask them again.
+    /// Shards that failed to answer, and when to retry them.
     retry: BTreeMap<ShardId, Time>,
     /// Shards that failed to answer the last time. Matching does not wait for them: they may be looking for a
     /// leader for a long time.
@@ -86,7 +86,7 @@ impl UnreadBacklog {
         self.reading.keys().any(|shard| !self.silent.contains(shard))
     }
 
-    /// True if there is a shard to ask for more tasks.
+    /// True if there is a shard from which to read more tasks.
     pub(crate) fn is_readable(&self, now: Time) -> bool {
         let rests = |shard: &ShardId| self.retry.get(shard).is_some_and(|at| *at > now);
         self.surveys.keys().chain(self.lanes.values().flat_map(BTreeMap::keys)).any(|s| !rests(s))
@@ -147,7 +147,7 @@ impl UnreadBacklog {
         self.surveys.is_empty() && self.lanes.is_empty() && self.reading.is_empty()
     }
 
-    /// When to ask a failed shard again.
+    /// When to retry a failed shard.
     pub(crate) fn next_retry(&self) -> Option<Time> {
         let is_wanted = |shard: &ShardId| {
             self.surveys.contains_key(shard) || self.lanes.values().any(|l| l.contains_key(shard))

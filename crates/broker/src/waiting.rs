@@ -2,8 +2,8 @@
 //! the fairness keys by weight, then by time.
 //!
 //! The turns use stride scheduling. Each key has a pass, and the key with the lowest pass is next. Each task
-//! then advances the pass by the inverse of the key's weight. An idle key saves no turns: it returns at the
-//! current pass of its level.
+//! then advances the pass by the inverse of the key's weight. An idle key accumulates no credit: it returns
+//! at the current pass of its level.
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},

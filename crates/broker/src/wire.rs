@@ -28,9 +28,9 @@ pub enum BrokerQuestion {
         /// True if another node forwarded the tasks.
         is_forwarded: bool,
     },
-    /// Makes all queues ask a shard for its tasks.
+    /// Makes all queues reread a shard's backlog.
     Refresh { shard: ShardId },
-    /// Asks for the state of a partition. The answer is a `QueueStatus`.
+    /// Requests the state of a partition. The answer is a `QueueStatus`.
     Describe { partition: PartitionKey },
     /// A worker shuts down.
     ShutDown {
@@ -49,9 +49,9 @@ pub enum BrokerQuestion {
         /// The version of this plan. The highest version applies.
         version: u64,
     },
-    /// A note from one partition to another.
+    /// A message from one partition to another.
     ToPartition {
-        /// The partition that receives the note.
+        /// The receiving partition.
         to: PartitionKey,
         message: PartitionMessage,
     },
@@ -82,8 +82,8 @@ pub enum BrokerQuestion {
         /// True if another node forwarded the poll.
         is_forwarded: bool,
     },
-    /// Asks for the queues of a namespace that workers poll, or that had tasks lately. The answer is a list of
-    /// [`crate::PolledQueue`]. Since [`everspan_types::wire::QUEUE_LISTS`].
+    /// Requests the queues of a namespace that workers poll, or that had tasks recently. The answer is a list
+    /// of [`crate::PolledQueue`]. Since [`everspan_types::wire::QUEUE_LISTS`].
     Polled { namespace: NamespaceId },
     /// Like `Plan`, with the shards and the node of each partition. Since
     /// [`everspan_types::wire::PARTITION_LAYOUTS`].
@@ -91,7 +91,7 @@ pub enum BrokerQuestion {
 }
 
 impl BrokerQuestion {
-    /// The question that tells a plan: `PlanWith` or `Plan`.
+    /// The question that carries a plan: `PlanWith` or `Plan`.
     #[must_use]
     pub fn plan(queue: QueueKey, division: &Division, version: u64) -> Self {
         match division.layout() {
@@ -118,13 +118,13 @@ impl BrokerQuestion {
 /// A message from one partition of a queue to another.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum PartitionMessage {
-    /// A partition has tasks and no polls. It asks the others for polls.
+    /// A partition has tasks and no polls. It requests polls from the others.
     Want {
         by: u32,
         /// Polls wanted from each other partition.
         polls: usize,
     },
-    /// The partition has to ask these shards for tasks.
+    /// The partition must reread the backlogs of these shards.
     Refresh { shards: Vec<ShardId> },
     /// The load of a partition. Goes to the first partition.
     Load { of: u32, tasks_per_second: f64 },

@@ -1,7 +1,7 @@
-//! Connections to other nodes that carry nothing on purpose, as if the network had failed.
+//! Injects network partitions (*cuts*) into the connections to other nodes.
 //!
-//! A cut holds bytes back, in one direction or in both. They arrive when it ends. If it lasts, the keepalive ends
-//! the connection, and no new one opens. So everything above sees what it sees when packets are lost.
+//! A cut holds bytes back, in one direction or in both. The bytes arrive when the cut ends. During a long cut,
+//! the keepalive closes the connection, and no new one opens. So higher layers see the same as with packet loss.
 
 use std::{
     collections::BTreeSet,
@@ -26,9 +26,9 @@ use tonic::{Request, transport::server::Connected};
 /// The nodes from which a node is cut off.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Cut {
-    /// Nodes from which nothing arrives.
+    /// Nodes whose incoming traffic is blocked.
     pub from: BTreeSet<u64>,
-    /// Nodes to which nothing leaves.
+    /// Nodes to which outgoing traffic is blocked.
     pub to: BTreeSet<u64>,
 }
 
@@ -152,7 +152,7 @@ impl NodeStream {
     }
 }
 
-/// The wire of the connection that a call came by.
+/// The wire of the connection on which a call arrived.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct CallWire(Option<Arc<Wire>>);
 
@@ -165,7 +165,7 @@ impl Connected for NodeStream {
 }
 
 impl CallWire {
-    /// Notes which node a call is from, and waits while this node is cut off from there.
+    /// Records which node a call is from, and waits while this node is cut off from there.
     pub(crate) async fn arrival(&self, node: u64) {
         if let Some(wire) = &self.0 {
             wire.node.store(node, Relaxed);

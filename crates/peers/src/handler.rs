@@ -33,7 +33,7 @@ pub type RawAnswer = Result<Bytes, AnswerError>;
 pub trait Service: Send + Sync + 'static {
     /// Takes log messages of another node. Must not block.
     fn log(&self, batch: Bytes);
-    /// Answers a question. The future is dropped if the asking node gives up.
+    /// Answers a question. The future is dropped if the requesting node gives up.
     fn answer(&self, topic: Topic, question: Bytes) -> BoxFuture<'static, RawAnswer>;
 }
 

@@ -1,23 +1,28 @@
 //! The connections between the nodes of a cluster.
 //!
-//! What lives here: [`Peers`], one node's connections to the others; [`View`], the list of reachable nodes;
-//! [`Nodes`], what the server and the simulator tell of a cluster's nodes; [`SearchLimit`], the limit on the
-//! search for a leader; [`CutSwitch`], which cuts a node off on purpose. What may not: the content of
-//! messages, which the crates above encode.
+//! What lives here:
+//! - [`Peers`] has one node's connections to the others.
+//! - [`View`] lists the reachable nodes.
+//! - [`Nodes`] is the interface to the cluster's nodes, which the server and the simulator implement.
+//! - [`SearchLimit`] limits the search for a leader.
+//! - [`CutSwitch`] injects network partitions.
+//!
+//! What may not: the content of messages, which the crates above encode.
 //!
 //! ```text
 //! log thread ─ batch ─▶ Peers::send ─ stream, lossy, in order ─▶ Service::log
-//! any caller ─ question ─▶ Peers::ask ── stream, many at a time ──▶ Service::ask ─▶ answer
+//! any caller ─ question ─▶ Peers::request ─ stream, multiplexed ─▶ Service::answer
 //! every 200 ms ───────▶ hello ─────── a heartbeat ─────────────▶ View, at both ends
 //! ```
 //!
-//! Each node has two lasting streams to each other node. One carries the log, which must not wait behind large
-//! answers. On the other, questions for shards and brokers get their answers in any order. Each stream is a
-//! connection of its own, a line, on the thread that uses it ([`LineRuntimes`]). To a node of an earlier release,
-//! it is a gRPC stream. Heartbeats and the rare questions for the meta group are gRPC calls.
+//! Each node has two long-lived streams to each other node. One carries the log, which must not wait behind large
+//! answers. The other carries requests to shards and brokers (*questions*) and their replies (*answers*), in any
+//! order. Each stream has its own connection (a *line*), which runs on the thread that uses it
+//! ([`LineRuntimes`]). To a node of an earlier release, it is a gRPC stream. Heartbeats and the rare questions
+//! for the meta group are gRPC calls.
 //!
-//! With [`everspan_listen::Tls`], both ends show a certificate of the same authority. Without it, a node trusts
-//! everyone who reaches its port.
+//! With [`everspan_listen::Tls`], both ends present a certificate from the same authority. Without it, a node
+//! trusts everyone who reaches its port.
 //!
 //! Nodes of several releases use the newest protocol that each of them speaks: [`Peers::protocol`].
 //!

@@ -1,6 +1,7 @@
 //! Lines: connections between nodes that carry a single stream of messages, without HTTP/2.
 //!
-//! Log traffic and questions are thousands of short messages a second. HTTP/2 and gRPC would cost more than they do.
+//! Log traffic and questions are thousands of short messages a second. The overhead of HTTP/2 and gRPC would exceed
+//! the cost of the messages.
 //!
 //! ```text
 //! the node that dials                 the node that listens
@@ -8,11 +9,11 @@
 //!            ◀─────────────────────── GREETING
 //!   Opening ────────────────────────▶
 //!            ◀─────────────────────── Verdict     after a refusal, another Opening may follow
-//!   messages ◀──────────────────────▶ messages    an empty one is a sign of life
+//!   messages ◀──────────────────────▶ messages    an empty one is a keepalive
 //! ```
 //!
-//! Each message has its length ahead, in four bytes, big-endian. Lines share their port with HTTP/2, whose clients
-//! send another first byte. An earlier release ends the connection, and the dialing node then uses gRPC streams.
+//! Each message has a four-byte, big-endian length prefix. Lines share their port with HTTP/2, whose clients send
+//! another first byte. An earlier release ends the connection, and the dialing node then uses gRPC streams.
 
 use std::{
     io::{self, ErrorKind},

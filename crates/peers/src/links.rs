@@ -69,19 +69,20 @@ pub struct PeerOptions {
     pub cluster: String,
     /// The ID of the cluster, if this node already knows it.
     pub founded: Option<String>,
-    /// True if this node was in a cluster before, so that others may rely on what it said.
+    /// True if this node was in a cluster before, so that others may rely on what it acknowledged.
     pub is_old: bool,
     /// True if clients on other machines can reach it without credentials.
     pub is_open: bool,
     /// Its certificate for other nodes, if they use TLS.
     pub tls: Option<Tls>,
-    /// Cuts it off from others, if it may be broken on purpose.
+    /// Injects network partitions, if the node allows fault injection.
     pub cuts: Option<CutSwitch>,
     /// Where open lines run, unless they stay on the runtime that starts the connections.
     pub line_runtimes: Option<LineRuntimes>,
 }
 
-/// The runtimes of the threads that use what lines carry. A line there saves a wake-up for each message.
+/// The runtimes of the threads that consume the lines' messages. Running a line there saves a thread wake-up
+/// for each message.
 #[derive(Clone, Debug)]
 pub struct LineRuntimes {
     /// For the log's messages.
@@ -184,7 +185,7 @@ fn client(dialer: Dialer) -> PeersClient<Channel> {
 }
 
 impl Peers {
-    /// The peers of a node that is a cluster by itself.
+    /// The peers of a node that forms a single-node cluster.
     #[must_use]
     pub fn alone() -> Self {
         let (me, cluster) = (1, String::new());
@@ -215,7 +216,7 @@ impl Peers {
         Self { inner: Arc::new(inner) }
     }
 
-    /// Connects to the other nodes. Call it on a tokio runtime, where the links stay.
+    /// Connects to the other nodes. The links run on the caller's tokio runtime.
     ///
     /// # Errors
     /// If an address or the cluster's name is invalid.
@@ -304,7 +305,7 @@ impl Peers {
         Ok(())
     }
 
-    /// Connects to a node that says it is in this cluster and knows the cluster's ID, while this node does
+    /// Connects to a node that claims to be in this cluster and knows the cluster's ID, while this node does
     /// not know that ID yet. This node is joining, and the meta group's leader may not be a founder.
     pub(crate) fn meet(&self, hello: &Hello) {
         let is_one = !hello.founded.is_empty() && !hello.address.is_empty();
@@ -334,7 +335,7 @@ impl Peers {
         self.inner.me
     }
 
-    /// True if this node is a cluster by itself.
+    /// True if this node forms a single-node cluster.
     #[must_use]
     pub fn is_alone(&self) -> bool {
         self.inner.is_alone
@@ -469,14 +470,14 @@ impl Peers {
         let Some(link) = links.get(&to) else { return };
         let size = batch.len();
         let queued = link.queued.fetch_add(size, Ordering::Relaxed);
-        // A batch above the limit is sent if it is alone. Otherwise, Raft would send it for ever.
+        // A batch above the limit is sent if it is alone. Otherwise, Raft would resend it forever.
         let is_full = queued > 0 && queued + size > QUEUED_BYTES_MAX;
         if is_full || link.log.send(batch).is_err() {
             link.queued.fetch_sub(size, Ordering::Relaxed);
         }
     }
 
-    /// Asks another node, and waits for its answer, for at most `wait`.
+    /// Sends a question to another node, and waits up to `wait` for the answer.
     ///
     /// # Errors
     /// If there is no answer: see [`PeerRequestError`].
@@ -507,7 +508,7 @@ impl Peers {
         part.ok_or_else(|| PeerRequestError::NotSent(format!("there is no node {to}")))
     }
 
-    /// Asks the meta group on a node, which may not know this one.
+    /// Sends a request to the meta group on a node, which may not know this one.
     async fn request_unary(&self, to: u64, body: Bytes) -> Result<Bytes, PeerRequestError> {
         let mut meta_client = self.link(to, |link| link.meta_client.clone())?;
         let envelope = Envelope { topic: Topic::Meta.number(), body };
@@ -530,7 +531,7 @@ impl Peers {
     }
 }
 
-/// The innermost cause of a transport error, which says little by itself.
+/// The innermost cause of a transport error, whose own message is vague.
 fn cause(status: &Status) -> String {
     let mut text = status.message().to_owned();
     let mut source = std::error::Error::source(status);

@@ -25,7 +25,7 @@ pub enum Topic {
     Meta,
     /// The part that serves clients.
     Frontend,
-    /// Drills, in which nodes fail on kind. Earlier releases refuse this topic.
+    /// Drills, in which nodes fail on purpose. Earlier releases refuse this topic.
     Drills,
     /// Sign-ins to the web page. Earlier releases refuse this topic.
     Page,
@@ -51,7 +51,7 @@ impl Topic {
     }
 }
 
-/// What a node says about itself when it calls another.
+/// How a node identifies itself when it calls another.
 #[derive(Clone, PartialEq, prost::Message)]
 pub(crate) struct Introduction {
     #[prost(uint64, tag = "1")]
@@ -70,7 +70,7 @@ pub(crate) struct Introduction {
     pub(crate) speaks: u32,
 }
 
-/// Asks to open a line.
+/// A request to open a line.
 #[derive(Clone, PartialEq, prost::Message)]
 pub(crate) struct Opening {
     #[prost(message, required, tag = "1")]
@@ -112,7 +112,7 @@ pub(crate) struct Hello {
     /// True if it was in a cluster before it started.
     #[prost(bool, tag = "5")]
     pub(crate) is_old: bool,
-    /// In an answer: true if the answering node does not know the asking one.
+    /// In an answer: true if the answering node does not know the requesting one.
     #[prost(bool, tag = "6")]
     pub(crate) is_stranger: bool,
     /// `HOST:PORT` where other nodes reach it.
@@ -132,7 +132,7 @@ pub(crate) struct Hello {
     /// True if clients on other machines can reach it without credentials.
     #[prost(bool, tag = "11")]
     pub(crate) is_open: bool,
-    /// True if it may be broken on kind.
+    /// True if it allows fault injection.
     #[prost(bool, tag = "12")]
     pub(crate) is_breakable: bool,
     /// Missing from earlier releases, and while a node starts.
@@ -140,32 +140,32 @@ pub(crate) struct Hello {
     pub(crate) usage: Option<NodeUsage>,
     #[prost(enumeration = "StopStage", tag = "14")]
     pub(crate) stop: i32,
-    /// In an answer: true if the asking node is missing from the view of the answering one.
+    /// In an answer: true if the requesting node is missing from the view of the answering one.
     #[prost(bool, tag = "15")]
     pub(crate) misses_caller: bool,
 }
 
-/// How far a node is with its stop. Earlier releases always say that they stay.
+/// A node's stage of shutdown. Earlier releases always report that they stay.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, prost::Enumeration)]
 #[repr(i32)]
 pub enum StopStage {
     Stays = 0,
-    /// It was told to stop, and works on until the others can do without it.
+    /// It is shutting down, and keeps serving until the others no longer need it.
     Waits = 1,
     /// It may stop at any moment.
     Leaves = 2,
 }
 
-/// What a node uses of its machine.
+/// A node's use of its machine's resources.
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
 pub struct NodeUsage {
     /// Size of the disk with the node's data.
     #[prost(uint64, tag = "1")]
     pub disk_bytes: u64,
-    /// What of it the node can still fill.
+    /// Free space that the node can use.
     #[prost(uint64, tag = "2")]
     pub disk_free_bytes: u64,
-    /// Part of the available processors, in percent.
+    /// Use of the available processors, in percent.
     #[prost(uint32, tag = "3")]
     pub processor_percent: u32,
 }
@@ -191,7 +191,7 @@ pub(crate) struct Frames {
 /// A question, an answer, or a part of one.
 #[derive(Clone, PartialEq, prost::Message)]
 pub(crate) struct Frame {
-    /// Number of the question on its stream, from the asking node.
+    /// Number of the question on its stream, from the requesting node.
     #[prost(uint64, tag = "1")]
     pub(crate) id: u64,
     #[prost(enumeration = "FrameKind", tag = "2")]
@@ -219,7 +219,7 @@ impl Frame {
 #[repr(i32)]
 pub(crate) enum FrameKind {
     Question = 0,
-    /// The asking node no longer waits.
+    /// The requesting node no longer waits.
     Dropped = 1,
     Answer = 2,
     /// The node cannot answer, and did nothing.

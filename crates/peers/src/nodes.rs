@@ -1,4 +1,4 @@
-//! The nodes of a cluster, real or simulated, for code that looks for one of them.
+//! The nodes of a cluster, real or simulated, for code that must pick a node.
 
 use std::sync::Arc;
 
@@ -24,7 +24,7 @@ pub trait Nodes {
 /// A bug that a test may plant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PlantedBug {
-    /// A shard that moves several times needs most of all nodes that had it, and not most of three.
+    /// A shard that moves several times needs a majority of all nodes that had it, not a majority of three.
     CountAllMoves,
 }
 

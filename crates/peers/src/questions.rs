@@ -1,5 +1,5 @@
-//! Questions and answers on one stream. A separate call for each question would cost both ends more than most
-//! answers do.
+//! Multiplexes questions and answers on one stream. The overhead of a separate call for each question would
+//! exceed the cost of most answers.
 
 use std::{
     collections::VecDeque,
@@ -149,7 +149,7 @@ impl FrameAssembler {
     }
 }
 
-/// The asking end of a stream. Cloning is cheap.
+/// The requesting end of a stream. Cloning is cheap.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct QuestionSender {
     inner: Arc<Mutex<PendingQuestions>>,
@@ -193,7 +193,8 @@ impl QuestionSender {
         });
     }
 
-    /// Asks, and waits for the answer. If the caller stops waiting, the other end drops the question too.
+    /// Sends a question, and waits for the answer. If the caller stops waiting, the other end drops the
+    /// question too.
     pub(crate) async fn request(&self, topic: u32, body: Bytes) -> Result<Bytes, PeerRequestError> {
         let (answer, answered) = oneshot::channel();
         let id = {

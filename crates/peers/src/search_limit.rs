@@ -2,17 +2,17 @@
 
 use std::{ops::Add, time::Duration};
 
-/// A node that does not lead says so within this time. If it takes longer, it led in the meantime.
+/// A node that does not lead refuses within this time. If it takes longer, it led in the meantime.
 const REFUSAL_MAX: Duration = Duration::from_secs(1);
 
 /// The limit on the search for a leader, on behalf of one question.
 ///
-/// A leader may keep a question for as long as its caller waits. So the limit counts from when that leader was
-/// lost, and not from when the question was first asked. `T` is the time of any clock.
+/// A leader may keep a question for as long as its caller waits. So the limit counts from the loss of that
+/// leader, not from the first attempt. `T` is the time of any clock.
 #[derive(Clone, Copy, Debug)]
 pub struct SearchLimit<T> {
     max: Duration,
-    /// When a node was last asked.
+    /// Time of the last attempt.
     last_attempt: T,
     /// Since when no leader has the question.
     leaderless_since: T,
@@ -24,7 +24,7 @@ impl<T: Copy + PartialOrd + Add<Duration, Output = T>> SearchLimit<T> {
         Self { max, last_attempt: now, leaderless_since: now }
     }
 
-    /// Records that a node is asked.
+    /// Records an attempt.
     pub fn record_attempt(&mut self, now: T) {
         self.last_attempt = now;
     }

@@ -29,7 +29,7 @@ pub struct PeerListener {
 }
 
 impl PeerListener {
-    /// Listens for other nodes. Call it on a tokio runtime, where it stays.
+    /// Listens for other nodes. The listener runs on the caller's tokio runtime.
     ///
     /// # Errors
     /// If the address is not available.

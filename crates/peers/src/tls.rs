@@ -1,4 +1,4 @@
-//! How connections between nodes begin. With TLS, both sides show a certificate of the same authority.
+//! Establishes connections between nodes. With TLS, both sides present a certificate from the same authority.
 
 use std::{io, time::Duration};
 
@@ -50,7 +50,7 @@ async fn begin(
         Some(tls) => Stream::secure(tls.accept(stream).await?),
         None => Stream::Plain(stream),
     };
-    // The other end says later which node it is.
+    // The other end identifies itself later.
     let mut stream = NodeStream::new(stream, cuts.as_ref(), 0);
     timeout(HANDSHAKE_MAX, stream.read_ahead()).await??;
     Ok(stream)

@@ -1,4 +1,4 @@
-//! The reachable nodes, as one node sees them, and the owners that follow from them. Pure.
+//! The reachable nodes, as one node sees them, and the assignment of hashes to those nodes. Pure.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -38,7 +38,7 @@ impl View {
         self.alive.iter().copied()
     }
 
-    /// The owner of a hash: highest random weight (Thaler and Ravishankar). If a node comes or goes, only
+    /// The owner of a hash, by rendezvous hashing (Thaler and Ravishankar). If a node comes or goes, only
     /// what it owns moves. Nodes with the same view agree. `None` if the view is empty, as when all nodes are
     /// about to stop.
     #[must_use]
@@ -79,14 +79,14 @@ pub struct PeerStatus {
     pub is_old: bool,
     /// Milliseconds by which its clock is ahead of this machine's. May include the round trip.
     pub ahead_ms: i64,
-    /// True if it does not know this node: it has not heard of it yet, or has heard that it was removed.
+    /// True if it does not know this node: it has not learned of it yet, or knows that it was removed.
     pub is_stranger: bool,
     /// The newest protocol that it may speak.
     pub speaks: u8,
     pub release: String,
     /// True if clients on other machines can reach it without credentials.
     pub is_open: bool,
-    /// True if it may be broken on purpose.
+    /// True if it allows fault injection.
     pub is_breakable: bool,
     /// Missing if the node runs an earlier release, or has just started.
     pub usage: Option<NodeUsage>,

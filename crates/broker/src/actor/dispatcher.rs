@@ -23,7 +23,7 @@ use crate::{
 
 /// Timeout of questions to other nodes, except polls.
 const ANSWER_MAX: Duration = Duration::from_secs(5);
-/// Most tasks on their way to one node. That node asks the shards for further ones.
+/// Most tasks on their way to one node. That node reads further ones from the shards.
 const OFFERS_MAX: usize = 50_000;
 /// Most tasks in one message.
 const OFFERS_AT_ONCE: usize = 512;
@@ -41,7 +41,7 @@ pub(crate) struct Dispatcher {
 #[derive(Debug)]
 struct OfferBuffer {
     offers: mpsc::Sender<Offer>,
-    /// Shards whose tasks did not fit. The node has to ask them.
+    /// Shards whose tasks did not fit. The node must read their backlogs.
     unsent: Arc<Mutex<BTreeSet<ShardId>>>,
 }
 
@@ -110,7 +110,8 @@ impl Dispatcher {
     pub(crate) fn send(&self, message: BrokerMessage<PollReplySender>) {
         match message {
             BrokerMessage::Local(input) => {
-                // While the node is starting, no poll waits. The first poll makes the queue ask all shards.
+                // While the node is starting, no poll waits. The first poll makes the queue read all shards'
+                // backlogs.
                 if let Some(addr) = input.partition().and_then(|partition| self.addr(partition)) {
                     addr.do_send(input);
                 }

@@ -26,8 +26,8 @@ pub trait Driver {
     /// See [`crate::Owners::leaders`].
     fn leaders(&self) -> Option<ShardLeaders>;
 
-    /// True while nodes of earlier releases are there. Each broker then reports the waiting tasks of its queues, as theirs
-    /// do. Otherwise one node counts them in the shards.
+    /// True while the cluster has nodes of earlier releases. Each broker then reports the waiting tasks of its queues,
+    /// as theirs do. Otherwise one node counts them in the shards.
     fn reports_backlog(&self) -> bool {
         false
     }
@@ -41,7 +41,7 @@ pub trait Driver {
 /// A bug that tests plant to check that they find it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Bug {
-    /// Partitions with tasks and no polls do not ask for polls.
+    /// Partitions with tasks and no polls do not request polls.
     ForgetWants,
     /// Tasks that the rate limit delays count as load.
     CountHeldTasks,
@@ -108,9 +108,9 @@ pub enum Input<C> {
     Abandon(PartitionKey),
     /// A message to all brokers of a node.
     Broadcast(Broadcast),
-    /// A note from another partition.
+    /// A message from another partition.
     ToPartition {
-        /// The partition that receives the note.
+        /// The receiving partition.
         to: PartitionKey,
         message: PartitionMessage,
     },
@@ -150,7 +150,7 @@ pub enum Broadcast {
     },
     /// The node stops. All polls get empty replies.
     Stops,
-    /// A shard has a new leader. The queues ask it for its tasks.
+    /// A shard has a new leader. The queues reread its backlog.
     Refresh(ShardId),
     /// A shard's tasks now go to other worker versions. The queues are given by their plain names.
     Rerouted(Vec<QueueKey>, ShardId),
@@ -186,9 +186,9 @@ pub enum Action<C> {
     StickyUnavailable(Offer),
     /// Offer a task to the partition that is now responsible for its shard.
     Offer(Offer),
-    /// Send a note to a partition.
+    /// Send a message to a partition.
     ToPartition(PartitionKey, PartitionMessage),
-    /// Tell the other nodes a queue's partitions.
+    /// Broadcast a queue's plan to the other nodes.
     AnnouncePlan(BrokerQuestion),
     /// Send [`Broadcast::Planned`] to all brokers of this node.
     Planned(QueueKey),

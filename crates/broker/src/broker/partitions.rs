@@ -1,4 +1,4 @@
-//! How a broker manages partitions: which ones it holds, how many a queue has, and their notes to each other.
+//! How a broker manages partitions: which ones it holds, how many a queue has, and the messages between them.
 
 use std::{collections::BTreeMap, hash::BuildHasher, sync::Arc};
 
@@ -31,7 +31,7 @@ impl<C, S: BuildHasher + Default> Broker<C, S> {
         found
     }
 
-    /// Makes a partition ask all of its shards for their tasks.
+    /// Makes a partition reread the backlogs of all its shards.
     pub(super) fn refresh_all_shards(&mut self, at: Moment<'_>, key: &PartitionKey) {
         for shard in at.driver.shards() {
             if self.slots.get(key).is_some_and(|slot| slot.partition.has(shard)) {
@@ -40,7 +40,7 @@ impl<C, S: BuildHasher + Default> Broker<C, S> {
         }
     }
 
-    /// Releases the partitions that other nodes own now. The remaining ones ask all shards again.
+    /// Releases the partitions that other nodes own now. The remaining ones reread all backlogs.
     pub(super) fn nodes_changed(&mut self, at: Moment<'_>) {
         for key in self.keys() {
             if self.settle(at, &key) {
@@ -58,7 +58,7 @@ impl<C, S: BuildHasher + Default> Broker<C, S> {
     }
 
     /// Repairs the effects of lost or late messages: opens missing partitions and releases misplaced ones. Then
-    /// tells the other nodes the plans again, or better ones if leaders have moved.
+    /// broadcasts the plans again, or better ones if leaders have moved.
     pub(super) fn reconcile(&mut self, at: Moment<'_>) {
         let plans = at.driver.plans();
         plans.expire(at.now);
@@ -159,7 +159,7 @@ impl<C, S: BuildHasher + Default> Broker<C, S> {
         }
     }
 
-    /// Handles a note from another partition.
+    /// Handles a message from another partition.
     pub(super) fn handle_partition_message(
         &mut self,
         at: Moment<'_>,
@@ -229,7 +229,7 @@ impl<C, S: BuildHasher + Default> Broker<C, S> {
     }
 }
 
-/// Gives a queue a new plan. Returns the actions that tell all brokers.
+/// Gives a queue a new plan. Returns the actions that notify all brokers.
 fn replan<C>(at: Moment<'_>, queue: &QueueKey, division: Division) -> [Action<C>; 2] {
     let version = at.driver.plans().decide(at.now, queue, division.clone());
     let plan = BrokerQuestion::plan(queue.clone(), &division, version);

@@ -1,4 +1,4 @@
-//! Workers that shut down a moment ago. Their late polls get no tasks.
+//! Workers that shut down recently. Their late polls get no tasks.
 
 use std::{collections::HashMap, time::Duration};
 

@@ -17,17 +17,17 @@ pub(crate) enum Surplus {
     /// Tasks wait without polls, but cannot start now: the rate limit delays them, or their shard does not
     /// answer.
     Held,
-    /// Nothing, or reads that are under way will tell.
+    /// No surplus, or it is unknown until pending reads finish.
     Nothing,
 }
 
 /// What a partition hands over when another one takes its shards.
 #[derive(Debug, Default, PartialEq)]
 pub struct Handover {
-    /// Tasks that the other partition would not find by asking their shard, or not soon: sticky tasks, and
+    /// Tasks that the other partition would find late, or never, by reading their shard: sticky tasks, and
     /// tasks without a row.
     pub offers: Vec<Offer>,
-    /// Shards with further tasks. The other partition has to ask them.
+    /// Shards with further tasks. The other partition must read their backlogs.
     pub shards: BTreeSet<ShardId>,
 }
 
@@ -69,7 +69,7 @@ impl Queue {
         self.limits.divide(partitions, now);
     }
 
-    /// Drops the tasks of shards that `is_kept` rejects. Starts that are under way go on.
+    /// Drops the tasks of shards that `is_kept` rejects. Starts in flight continue.
     pub(crate) fn keep(&mut self, is_kept: impl Fn(ShardId) -> bool) -> Handover {
         let mut left = Handover { shards: self.unread.keep(&is_kept), ..Handover::default() };
         // The task may have moved to another shard since.

@@ -34,7 +34,7 @@ impl Peers {
         self.inner.protocol.load(Ordering::Relaxed)
     }
 
-    /// Records that all nodes speak a protocol. They do so for ever.
+    /// Records that all nodes speak a protocol. This is final.
     pub fn raise_protocol(&self, to: u8) {
         let to = to.min(self.inner.speaks);
         if self.inner.protocol.fetch_max(to, Ordering::Relaxed) < to {
@@ -77,7 +77,7 @@ impl Peers {
         }
     }
 
-    /// Sends heartbeats to a node, for ever.
+    /// Sends heartbeats to a node, and never returns.
     pub(super) async fn greet(self, node: u64, mut heartbeat_client: PeersClient<Channel>) {
         let mut refused = String::new();
         loop {

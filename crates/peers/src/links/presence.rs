@@ -1,5 +1,4 @@
-//! What other nodes say about themselves at this moment. A node that starts or stops cannot rely on the last
-//! heartbeat.
+//! Requests the current status of other nodes. A node that starts or stops cannot rely on the last heartbeat.
 
 use std::collections::BTreeMap;
 
@@ -12,17 +11,18 @@ pub struct Presence {
     /// True if it takes new work: see [`Peers::open`].
     pub takes_work: bool,
     pub stop: StopStage,
-    /// True if the asking node is missing from its view. Earlier releases do not tell.
+    /// True if the requesting node is missing from its view. Earlier releases do not report this.
     pub misses_me: bool,
 }
 
 impl Peers {
-    /// Tells other nodes how far this one is with its stop.
+    /// Sets the stage of shutdown that this node reports to others.
     pub fn set_stop_stage(&self, stage: StopStage) {
         *self.inner.stop.lock() = stage;
     }
 
-    /// Asks all reachable nodes that know this one. `None` stands for a node that does not answer in time.
+    /// Requests the presence of all reachable nodes that know this one. `None` stands for a node that does
+    /// not answer in time.
     pub async fn presences(&self) -> BTreeMap<u64, Option<Presence>> {
         let others = self.statuses().into_iter().filter(|(_, status)| !status.is_stranger);
         let requests = others.map(|(node, _)| async move { (node, self.presence(node).await) });

@@ -1,5 +1,5 @@
-//! The two lasting streams to another node: one for the log, and one for questions. Each is a line, or a gRPC
-//! stream if that node has no lines.
+//! The two long-lived streams to another node: one for the log, and one for questions. Each is a line, or a
+//! gRPC stream if that node has no lines.
 
 use std::{
     io,
@@ -44,7 +44,7 @@ pub(super) struct StreamDialer {
     peers: Peers,
     dialer: Dialer,
     client: PeersClient<Channel>,
-    /// A line that the node refused to open. Asking again there saves a handshake.
+    /// A line that the node refused to open. Retrying on it saves a handshake.
     refused: Option<PeerLine>,
 }
 
