@@ -285,7 +285,7 @@ fn folded(run: &Run, report: &mut dyn FnMut(String)) {
     let held = run.state.buffered.values().map(|b| &b.0);
     let (mut read, mut stored) = (fold::replay(&run.events, held), run.state.clone());
     for state in [&mut read, &mut stored] {
-        // The encoding tells in which order the entries were written, and that order is random.
+        // The encoding reveals in which order the entries were written, and that order is random.
         for value in state.info.search_attributes.indexed_fields.values_mut() {
             value.metadata.remove("encoding");
         }

@@ -57,7 +57,7 @@ pub(crate) enum PeerMessage {
     Drop(QuestionId),
 }
 
-/// Identifies a question and the process that asked it.
+/// Identifies a question and the process that sent it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct QuestionId {
     pub(crate) at: Incarnation,

@@ -1,5 +1,5 @@
-//! What clients and workers saw. The checker believes only this and the final histories. An answer counts
-//! once it leaves the node, even if it is lost, because the server has promised it then.
+//! What clients and workers saw. The checker trusts only this and the final histories. An answer counts once
+//! it leaves the node, even if it is lost, because the server has promised it then.
 
 mod backups;
 pub(crate) mod calls;
@@ -184,7 +184,7 @@ pub(crate) struct Observations {
     /// Tasks that workers received, recorded only if workers have versions.
     pub(crate) handed_out: Vec<DeliveredTask>,
     pub(crate) has_versions: bool,
-    /// When a node last heard that tasks go to other worker versions.
+    /// When a node last learned that tasks go to other worker versions.
     pub(crate) rerouted_at: Time,
     pub(crate) changes: Changes,
     /// The routing of tasks to worker versions, if all nodes agree on it.
@@ -302,7 +302,7 @@ impl Observations {
         })
     }
 
-    /// Notes that heartbeats of this task may arrive twice or out of order.
+    /// Records that heartbeats of this task may arrive twice or out of order.
     pub(crate) fn confuse_beats(&mut self, token: &[u8]) {
         if let Some(beats) = beats_of(&mut self.beats, token) {
             beats.is_confused = true;
@@ -501,7 +501,8 @@ impl Observations {
                 task.started_event_id
             ));
         }
-        // Each start has another token. A task that leaves no events is told from the next by its time.
+        // Each start has another token. A task that leaves no events is distinguished from the next by its
+        // time.
         let scheduled = task.scheduled_time.as_ref().map(Time::from_proto);
         if !self.workflow_tasks.insert((
             run.clone(),

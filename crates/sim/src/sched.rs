@@ -76,7 +76,7 @@ pub(crate) enum SimEvent {
         to: u64,
         wire: Box<PeerMessage>,
     },
-    /// A node looks which other nodes answer.
+    /// A node probes which other nodes are reachable.
     Probe(u64),
     /// Decisions of the meta group are carried out.
     Place,

@@ -38,7 +38,7 @@ pub enum Mutation {
     ForgetWakes,
     /// Wake-ups keep the times that refused changes gave them.
     KeepWakes,
-    /// Brokers do not hear that a shard has a new leader.
+    /// Brokers are not notified that a shard has a new leader.
     ForgetOffers,
     /// Loaded runs are kept when their term ends.
     KeepRuns,
@@ -48,27 +48,27 @@ pub enum Mutation {
     ForgetStarts,
     /// A new leader forgets messages to other shards that its predecessor did not deliver.
     ForgetMessages,
-    /// A shard that sent messages does not hear that they may be lost.
+    /// A shard that sent messages is not notified that they may be lost.
     ForgetReceipts,
     /// When slots move, the tasks of their runs are not offered again.
     ForgetAdopted,
-    /// Shards do not tell each other of a backup's cut.
+    /// Shards do not propagate a backup's cut.
     IgnoreCuts,
     /// A deposed leader answers reads.
     StaleReads,
-    /// A node that others could not reach is not told so afterwards.
+    /// A node that others could not reach is not notified of that afterwards.
     ForgetAbsence,
     /// A replica is removed before the shard has moved.
     LeaveEarly,
-    /// A new leader does not look for due timers.
+    /// A new leader does not load due timers.
     ForgetTimers,
     /// A node still counts the usage of namespaces on shards that it no longer leads.
     KeepUsage,
-    /// A new leader takes workflow IDs for unused that it has not seen itself.
+    /// A new leader treats workflow IDs as unused if it has not seen them itself.
     ForgetWorkflowIds,
     /// A schedule applies a repeated patch twice.
     RepeatPatches,
-    /// Partitions of a queue do not hear which others have tasks but no polls.
+    /// Partitions of a queue do not learn which others have tasks but no polls.
     ForgetWants,
     /// Workers get tasks of other worker versions.
     MixVersions,
@@ -82,7 +82,7 @@ pub enum Mutation {
     FindByRunId,
     /// A call that a node repeats goes to the latest run, although an earlier one handled it.
     RepeatOnLatestRun,
-    /// A termination that a node repeats takes another caller's for its own.
+    /// A termination that a node retries mistakes another caller's termination for its own.
     AnyTermination,
     /// A worker's answer to a query without history counts, although the run has changed since.
     TrustCaches,

@@ -31,7 +31,7 @@ pub(crate) fn options(version: Option<&Version>) -> Option<WorkerDeploymentOptio
     })
 }
 
-/// Whether a workflow is pinned. All workers say the same for one workflow ID.
+/// Whether a workflow is pinned. All workers report the same for one workflow ID.
 pub(crate) fn behavior(workflow_id: &str) -> Behavior {
     let sum: u32 = workflow_id.bytes().map(u32::from).sum();
     if sum.is_multiple_of(2) { Behavior::Pinned } else { Behavior::AutoUpgrade }

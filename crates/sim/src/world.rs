@@ -51,7 +51,7 @@ const SILENCE_MAX: Duration = Duration::from_millis(1_500);
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Report {
     pub seed: u64,
-    /// Violations in words; empty if the seed passed.
+    /// Descriptions of the violations; empty if the seed passed.
     pub violations: Vec<String>,
     /// A hash of the trace. It is the same each time the seed runs.
     pub digest: u64,

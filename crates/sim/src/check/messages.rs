@@ -135,7 +135,7 @@ fn answers(run: &Run, histories: &Histories, report: &mut dyn FnMut(String)) {
     }
 }
 
-/// The close that a parent is told is the close of the last run in the child's chain.
+/// The close that is reported to a parent is the close of the last run in the child's chain.
 fn child_close(
     event: &HistoryEvent,
     requested: &ExternalRequest<'_>,
@@ -212,7 +212,7 @@ fn parent(run: &Run, record: &Observations, histories: &Histories, report: &mut 
     }
     // The closer waits a minute before it terminates a run, so the parent closed long before.
     let ended_by = record.ops.iter().find(|op| op.name == run.terminated_for);
-    // The policy does not apply to a child that closed, as its parent heard, and was then reset.
+    // The policy does not apply to a child that closed, as its parent recorded, and was then reset.
     let has_answer = |e| answer(e).is_some_and(|a| a.is_last && a.initiated_event_id == *initiated);
     // Nor does it apply to a child that a client reset after it was terminated with its parent.
     let is_reset = record.reset_runs.contains(&run.workflow_id);

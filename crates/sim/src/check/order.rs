@@ -1,5 +1,5 @@
-//! Checks of order in time. Each workflow ID behaves as if its calls had come one after the other. Events
-//! that were shown stay visible. Lists contain every run that was acknowledged before.
+//! Checks the order of calls and events. Each workflow ID behaves as if its calls had come one after the
+//! other. Events that were shown stay visible. Lists contain every run that was acknowledged before.
 
 use std::collections::{BTreeMap, BTreeSet};
 

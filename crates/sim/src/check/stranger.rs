@@ -1,4 +1,4 @@
-//! Checks that the guesses of a second tenant reach no run.
+//! Checks that a second tenant cannot reach a run by guessing IDs or tokens.
 
 use everspan_types::Error;
 

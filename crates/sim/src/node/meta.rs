@@ -35,7 +35,7 @@ const SEARCH_MAX: Duration = Duration::from_secs(8);
 const AGAIN: Duration = Duration::from_millis(50);
 /// Time limit for an answer.
 const ANSWER_MAX: Duration = Duration::from_secs(10);
-/// Longest delay until a node's brokers hear that tasks go to other worker versions.
+/// Longest delay until a node's brokers learn that tasks go to other worker versions.
 const REROUTED_MAX_MS: u64 = 2_000;
 
 /// A change that waits for the leader's answer.
@@ -44,7 +44,7 @@ pub(crate) struct PendingChange {
     /// Index of the change in the record.
     number: usize,
     change: Change,
-    /// The node that was asked last; none for this node or an unknown leader.
+    /// The target of the last attempt; none for this node or an unknown leader.
     pub(crate) target: Option<u64>,
     search_limit: SearchLimit<Time>,
 }

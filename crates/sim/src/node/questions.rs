@@ -61,7 +61,7 @@ pub(crate) struct LeaderQuestion {
     shard_request: ShardRequest,
     purpose: Purpose,
     search: LeaderSearch<Time>,
-    /// True if only the replica on this node is asked, and only once.
+    /// True if the request goes only to the local replica, without retries.
     is_direct: bool,
     /// Later answers are useless.
     deadline: Time,
@@ -195,7 +195,7 @@ impl Mailboxes {
         }
     }
 
-    /// Sends an answer to the process that asked.
+    /// Sends an answer to the requesting process.
     pub(crate) fn answer(
         &mut self,
         cx: &mut NodeContext<'_>,
@@ -329,7 +329,7 @@ impl Mailboxes {
         }
     }
 
-    /// Asks another replica for a page of rows, as of a log entry and from a given row on.
+    /// Requests a page of rows from another replica, as of a log entry and from a given row on.
     pub(crate) fn request_rows(
         &mut self,
         cx: &mut NodeContext<'_>,
@@ -341,7 +341,7 @@ impl Mailboxes {
         self.request_node(cx, node, question_id, question, ANSWER_MAX);
     }
 
-    /// Updates the reachable nodes, and tells brokers and shards.
+    /// Updates the reachable nodes, and notifies brokers and shards.
     pub(crate) fn see(&mut self, cx: &mut NodeContext<'_>, view: View) {
         if *self.nodes.view() == view {
             return;

@@ -1,4 +1,4 @@
-//! What a node knows of the meta group's state, and how its tasks follow a change of worker versions.
+//! A node's snapshot of the meta group's state, and the rerouting of its tasks when worker versions change.
 
 use std::sync::Arc;
 
@@ -37,7 +37,7 @@ impl SharedSnapshot {
 }
 
 impl NodeProcess {
-    /// Tells brokers and shards that tasks of these queues go to other worker versions.
+    /// Notifies brokers and shards that tasks of these queues go to other worker versions.
     pub(crate) fn reroute(&mut self, cx: &mut NodeContext<'_>, queues: &[QueueKey]) {
         for shell in self.shards.values_mut() {
             let rerouted = self.post.owners.reroute(queues, shell.replica.shard.id);

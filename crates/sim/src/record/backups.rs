@@ -43,7 +43,7 @@ impl BackupCuts {
         self.posted.entry((shard, number)).or_insert(posted);
     }
 
-    /// A shard's messages as of a cut. If the shard heard of a later cut first, that one counts.
+    /// A shard's messages as of a cut. If the shard learned of a later cut first, that one counts.
     fn at(&self, shard: ShardId, number: u64) -> Option<&MessageProgress> {
         let first = self.posted.range((shard, number)..=(shard, u64::MAX)).next();
         first.and_then(|(_, posted)| posted.as_ref())

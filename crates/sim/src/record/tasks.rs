@@ -1,10 +1,10 @@
-//! What the record keeps about polls and the tasks that they got.
+//! Records polls and the tasks that they received.
 
 use std::{sync::Arc, time::Duration};
 
 use everspan_types::{QueueKey, QueueRoute, Time, Version};
 
-/// Longest time that a task and a poll need to meet, even if messages are slow.
+/// Longest time that a task and a poll need to be matched, even if messages are slow.
 pub(crate) const MATCHED_AFTER: Duration = Duration::from_secs(9);
 
 /// A poll that waited longer than [`MATCHED_AFTER`].

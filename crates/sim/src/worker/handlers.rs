@@ -145,7 +145,7 @@ impl Workers {
         });
     }
 
-    /// Tells the caller that the operation's workflow has started.
+    /// Notifies the caller that the operation's workflow has started.
     pub(crate) fn begun(&mut self, cx: &mut WorkerContext<'_>, worker: usize, workflow_id: &str) {
         let Some(token) = self.beginning.remove(workflow_id) else { return };
         let Ok(caller) = NexusToken::from_bytes(&token) else { return };

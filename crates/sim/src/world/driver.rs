@@ -15,7 +15,7 @@ use everspan_types::{REPLICAS, ShardId, ShardPlacement, Time, founding};
 use super::Simulation;
 use crate::sched::BEGIN;
 
-/// Wait before a node is asked again to lead the same shard.
+/// Delay before a leadership transfer to the same node is retried.
 const TRY_AGAIN: Duration = Duration::from_secs(60);
 
 /// The driver's state. The memory is lost when the driver moves to another node.

@@ -202,7 +202,7 @@ fn worker_restarts(world: &mut Simulation, _: u64) {
     world.workers.restart(worker);
 }
 
-/// Cuts the shards that have a leader, one after the other. The other shards hear of the cut from them.
+/// Cuts the shards that have a leader, one after the other. The other shards learn of the cut from them.
 pub(crate) fn back_up(world: &mut Simulation, _: u64) {
     let number = world.record.cuts.begin();
     world.sched.log(|| format!("the shards are cut: {number}"));

@@ -1,4 +1,4 @@
-//! Moves replicas between nodes, and has the nodes follow.
+//! Changes the placement of replicas, and makes the nodes apply it.
 
 use std::collections::BTreeSet;
 
@@ -19,7 +19,7 @@ impl Simulation {
         statuses.collect()
     }
 
-    /// Tells a node where replicas belong, and has it add and remove its own.
+    /// Gives a node the placement, and makes it add and remove its replicas.
     pub(crate) fn reconcile_replicas(&mut self, node: u64) {
         let statuses = self.statuses(node);
         let (machine, mut cx) = self.at(node);
@@ -32,7 +32,8 @@ impl Simulation {
         }
     }
 
-    /// Tells the meta group which shards have finished moving. Nodes then stop asking the former replicas.
+    /// Reports to the meta group which shards have finished moving. Nodes then stop sending requests to the
+    /// former replicas.
     pub(crate) fn settle_members(&mut self, node: u64) {
         let mut settled = Vec::new();
         for (id, placed) in &self.decided().placements {

@@ -17,7 +17,7 @@ impl Simulation {
             let of_shard = leaders.filter(|status| status.group == u64::from(shard.0));
             let Some(leader) = of_shard.max_by_key(|status| status.term) else { continue };
             let Some(up) = &self.machines[node as usize - 1].up else { continue };
-            // A node that does not know where the shard moved cannot ask there.
+            // A node that does not know where the shard moved cannot send requests there.
             let known: BTreeSet<u64> = up.post.routes.replicas(shard).into_iter().collect();
             let view = up.post.nodes.view();
             if leader.voters.is_subset(&known) && leader.votes.has_quorum(|voter| view.has(voter)) {

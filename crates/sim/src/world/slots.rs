@@ -48,8 +48,8 @@ impl Simulation {
         (1..=self.setup.all_shards()).find(has)
     }
 
-    /// Carries out the decisions of the meta group, as its placement driver does. It records finished
-    /// moves, tells each node its replicas, and has shards give slots away.
+    /// Carries out the decisions of the meta group, as its placement driver does. It records finished moves,
+    /// gives each node its replicas, and makes shards give slots away.
     pub(crate) fn place(&mut self) {
         if let Some(node) = self.meta_leader() {
             self.report_moved_slots(node);
@@ -60,7 +60,7 @@ impl Simulation {
             }
         }
         for node in self.setup.nodes() {
-            // Not all nodes hear of it at once.
+            // Not all nodes learn of it at once.
             if self.setup.nodes > 1 && !self.is_calm && self.sched.rng.chance(30) {
                 continue;
             }
@@ -83,7 +83,7 @@ impl Simulation {
         self.sched.after(PLACE_EVERY, SimEvent::Place);
     }
 
-    /// Tells the meta group which slots have finished moving.
+    /// Reports to the meta group which slots have finished moving.
     fn report_moved_slots(&mut self, node: u64) {
         for order in self.decided().moves.clone() {
             let SlotMove { slots, from, to } = order;

@@ -1,5 +1,5 @@
-//! Checks the usage of namespaces: a shard's stored sums equal those of its runs, and those that its node
-//! was told. Checks the numbers of runs that a shard stores for counts.
+//! Checks the usage of namespaces: a shard's stored sums equal those of its runs, and those reported to its
+//! node. Checks the numbers of runs that a shard stores for counts.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! Sends offers, notes and polls to the brokers.
+//! Sends offers, partition messages and polls to the brokers.
 
 use std::time::Duration;
 

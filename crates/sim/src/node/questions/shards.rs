@@ -127,7 +127,7 @@ impl Mailboxes {
         }
     }
 
-    /// Asks a shard something for this node's broker or for one of its shards.
+    /// Sends a request to a shard on behalf of this node's broker or one of its shards.
     pub(crate) fn request_shard(
         &mut self,
         cx: &mut NodeContext<'_>,
@@ -137,7 +137,7 @@ impl Mailboxes {
     ) {
         let is_local = self.local_shards.contains(&shard.0);
         let now = cx.sched.now;
-        // Idempotent: if the same poll asks again, it gets the same task.
+        // Idempotent: if the same poll retries, it gets the same task.
         let repeats = matches!(shard_request, ShardRequest::Start { .. });
         let leaderless_max = match shard_request {
             ShardRequest::Backlog(_) => BACKLOG_SEARCH_MAX,
