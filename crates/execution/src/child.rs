@@ -63,7 +63,7 @@ impl Turn<'_> {
         }
     }
 
-    /// Tells the workflow why a child does not start.
+    /// Reports to the workflow why a child cannot start.
     pub(crate) fn refuse_child(
         &mut self,
         initiated_event_id: i64,

@@ -1,4 +1,4 @@
-//! Errors and failures that several features give. The texts are the Temporal server's.
+//! Errors and failures that several features return. The texts are the Temporal server's.
 
 use everspan_proto::{
     enums::{ResourceExhaustedCause, ResourceExhaustedScope},

@@ -81,7 +81,7 @@ impl OptionsUpdate {
         is_named.then_some(self.given.time_skipping_config.as_ref())
     }
 
-    /// Checks the change for a run on this task queue. `has` tells which worker versions the queue has.
+    /// Checks the change for a run on this task queue. `has` returns whether the queue has a worker version.
     ///
     /// # Errors
     /// Same as [`versioning::check`].

@@ -178,7 +178,7 @@ impl Turn<'_> {
         })
     }
 
-    /// Notes the schedule that started this workflow on another server.
+    /// Records the schedule that started this workflow on another server.
     pub fn watch_for(&mut self, schedule: Parent) {
         self.state.info.scheduled_by = Some(schedule);
     }

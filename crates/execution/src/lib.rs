@@ -23,7 +23,7 @@
 //!            workflow_task    versioning    time_skipping
 //! writing    turn: events, tasks for workers, messages to other executions
 //! effects    fold: what events change, a file for each family of events
-//! data       state: what is stored    message: what executions tell each other
+//! data       state: what is stored    message: what executions send each other
 //! ```
 //!
 //! `describe`, `stuck` and `in_flight` only read the state. A `schedule` has no history, and a turn of its own.

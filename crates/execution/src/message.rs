@@ -157,7 +157,7 @@ pub enum Body {
     },
     /// A Nexus operation of the receiver ended.
     Complete(Box<Completion>),
-    /// Tells whether a completion found its operation.
+    /// Reports whether a completion found its operation.
     CompleteAnswer {
         /// Number of the callback in the receiver.
         callback: u64,
@@ -235,7 +235,7 @@ impl Message {
         }
     }
 
-    /// True for an answer to a request of the receiver, and for news of a child.
+    /// True for an answer to a request of the receiver, and for a child's reports.
     #[must_use]
     pub fn is_answer(&self) -> bool {
         matches!(

@@ -61,7 +61,7 @@ pub fn activity_outcome(state: &State, last: &HistoryEvent) -> Option<ActivityEx
     Some(ActivityExecutionOutcome { value: Some(value), retry_state })
 }
 
-/// Removes the note that the server detected a timeout. The Temporal server omits it here.
+/// Removes the marker that the server detected a timeout. The Temporal server omits it here.
 pub(crate) fn without_source(failure: Failure) -> Failure {
     match &failure.failure_info {
         Some(FailureInfo::TimeoutFailureInfo(_)) => Failure { source: String::new(), ..failure },

@@ -1,4 +1,4 @@
-//! The workflow IDs of standalone executions. A prefix tells the type; the client's ID follows.
+//! The workflow IDs of standalone executions. A prefix identifies the type; the client's ID follows.
 
 use everspan_types::Error;
 

@@ -95,7 +95,8 @@ impl Turn<'_> {
             self.is_soft = true;
             return Ok(());
         }
-        // A known update has taken effect, or still may. A refusal would tell its caller otherwise.
+        // A known update has taken effect, or still may. A refusal would wrongly suggest to its caller that
+        // it has not.
         if !is_known && self.state.info.workflow_task_attempt >= ATTEMPT_MAX {
             return Err(Error::WorkflowNotReady(
                 "Unable to perform workflow execution update due to Workflow Task in failed state."
@@ -231,8 +232,8 @@ impl Turn<'_> {
         }
     }
 
-    /// Tells the caller that the workflow rejected the update. An update from a reset already has callbacks,
-    /// since its admission is in history.
+    /// Reports to the caller that the workflow rejected the update. An update from a reset already has
+    /// callbacks, since its admission is in history.
     pub(crate) fn report_rejection(&mut self, id: String, failure: Failure) {
         self.update_rejected(&id, &failure);
         self.report_update(id, UpdateEvent::Rejected(failure));

@@ -20,7 +20,7 @@ use crate::{
     rows::{self, DURATION, HIDDEN, STATUS},
 };
 
-/// Index rows that are counted in the time of a look at a record.
+/// Index rows that can be counted in the time of reading one record.
 const ROWS_PER_READ: usize = 8;
 /// Conditions that are checked in the time that an index row takes.
 const TESTS_PER_ROW: usize = 8;
@@ -110,7 +110,7 @@ impl CountCursor {
 }
 
 /// Adds to a count from a position on, and reads about `reads` index rows, or fewer records. Returns where to continue
-/// if that was not enough. Runs that close between two parts may count twice.
+/// if the limit was reached. Runs that close between two parts may count twice.
 ///
 /// # Errors
 /// If rows are unreadable.
@@ -131,7 +131,7 @@ pub fn count_part(
         })?;
         return Ok(end.map(|position| CountCursor { index: 0, position, has_extra }));
     };
-    // Rows of these queries tell the status and the start of their run. Those of other queries all match.
+    // Rows of these queries contain the status and the start of their run. Those of other queries all match.
     let is_checked = query.is_about_start();
     let reads_per_row = 1 + query.tests().len() / TESTS_PER_ROW;
     let mut sample = Record::default();

@@ -1,5 +1,5 @@
-//! Reads index rows in the order of lists: those of one value, of several values merged, and what several conditions
-//! have in common. Nothing is sorted but the rows of a prefix.
+//! Scans index rows in list order. A scan covers one value, the union of several values, or the intersection of
+//! several conditions. Only the rows of a prefix need sorting.
 
 use std::{
     cmp::Reverse,
@@ -25,9 +25,9 @@ const CHUNK_MIN: usize = 8;
 const CHUNK_FIRST: usize = 32;
 /// Approximate size of the rows in one read, in bytes.
 const CHUNK_BYTES: usize = 1 << 20;
-/// Most index rows that are sorted in memory. If values with a prefix have more, the query does without them.
+/// Most index rows that are sorted in memory. If values with a prefix have more, the query does not use them.
 const PREFIX_ROWS_MAX: usize = 16_384;
-/// Steps in the index that take as long as a look at a record.
+/// Steps in the index that take as long as reading one record.
 const STEPS_PER_READ: usize = 8;
 /// Steps in the index that take as long as reading the state of a run.
 const STEPS_PER_RUN: usize = 24;
@@ -341,7 +341,7 @@ impl<'a> Merged<'a> {
 /// The next position that all sets have.
 enum Meeting {
     At(Sort),
-    /// None before this position, and the search has looked at enough rows.
+    /// None before this position, and the search has scanned enough rows.
     NotBefore(Sort),
     End,
 }
@@ -410,8 +410,8 @@ fn sets_of<'a>(
     Ok(sets)
 }
 
-/// Returns the steps that a look at a record takes with this query. So a part of a search takes about the same time with
-/// any filter.
+/// Returns the steps that reading one record costs with this query. So a part of a search takes about the same time
+/// with any filter.
 fn steps_per_record(query: &Query) -> impl Fn(&Record) -> usize {
     let tests = query.tests();
     let texts = tests.iter().filter(|test| test.field.kind() == AttributeType::Text).count();
@@ -421,7 +421,7 @@ fn steps_per_record(query: &Query) -> impl Fn(&Record) -> usize {
     }
 }
 
-/// Visits matching records in order until `visit` returns false, or until the search has looked at about `reads`
+/// Visits matching records in order until `visit` returns false, or until the search has scanned about `reads`
 /// records. In the second case, returns where to continue.
 pub(crate) fn walk(
     search: Search<'_>,

@@ -1,4 +1,4 @@
-//! Pages of lists, and how those of several shards become one.
+//! Pages of lists, and the merge of several shards' pages.
 
 use std::collections::HashSet;
 
@@ -24,7 +24,7 @@ pub struct ListPage {
     pub next: Option<Cursor>,
 }
 
-/// Tells where a client's next page starts.
+/// The position at which a client's next page starts.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct PageToken {
     /// Checksum of the query that the token belongs to.
@@ -58,8 +58,8 @@ pub fn list(search: Search<'_>, after: Option<&Cursor>, limit: usize) -> Result<
     Ok(page_of(found, limit))
 }
 
-/// Continues a page in `found`, and looks at a limited number of records. Returns where to continue if that was
-/// not enough. Otherwise [`page_of`] builds the page.
+/// Continues a page in `found`, and scans a limited number of records. Returns where to continue if the limit
+/// was reached. Otherwise [`page_of`] builds the page.
 ///
 /// # Errors
 /// If rows are unreadable.
@@ -111,8 +111,8 @@ fn cut(mut records: Vec<Record>, limit: usize, next: Option<Cursor>) -> ListPage
     ListPage { records, next: last.or(next) }
 }
 
-/// The numbers of the pages whose search must go on before [`merge_pages`] has a record or the end of the list. Such a
-/// page is empty, and ends before the first record of the others.
+/// The numbers of the pages whose search must continue before [`merge_pages`] has a record or the end of the list.
+/// Such a page is empty, and ends before the first record of the others.
 #[must_use]
 pub fn lagging_pages(pages: &[ListPage]) -> Vec<usize> {
     let first = pages.iter().filter_map(|page| page.records.first()).map(rows::sort).min();

@@ -1,7 +1,7 @@
 //! Selects the rows to read for a query: a superset of the matches, in the order of lists.
 //!
-//! Each condition that an index serves gives a set of index rows, and the search reads what all sets have in common.
-//! Without such a condition, it reads the records themselves. Either way, the query's status and times limit the range
+//! Each condition that an index serves gives a set of index rows, and the search scans the intersection of these sets.
+//! Without such a condition, it scans the records themselves. Either way, the query's status and times limit the range
 //! of rows.
 
 use std::{collections::BTreeSet, slice::from_ref};
@@ -150,7 +150,7 @@ impl Query {
     }
 
     /// True if the query has conditions on the start time, and no others but on the status. The index of start times
-    /// then tells which runs match.
+    /// then determines which runs match.
     pub(crate) fn is_about_start(&self) -> bool {
         let tests = self.tests();
         !self.names_division
@@ -158,7 +158,7 @@ impl Query {
             && tests.iter().all(|test| matches!(test.field, Field::StartTime | Field::Status))
     }
 
-    /// True if the query only has conditions on what [`crate::Sum`]s tell apart.
+    /// True if the query only has conditions on what [`crate::Sum`]s distinguish.
     #[must_use]
     pub fn has_sums(&self) -> bool {
         let is_summed = |test: &Test| match &test.field {

@@ -1,12 +1,12 @@
 //! The index of start times.
 //!
 //! Lists have open runs by their start, but closed runs by their close. So each closed run has an index row under the
-//! class of its duration. The runs of one class that started in a span closed in a span that is hardly longer. A search
-//! merges these spans of all classes, and still reads in the order of lists.
+//! class of its duration. Within one class, a range of start times maps to a range of close times that is only slightly
+//! wider. A search merges these ranges of all classes, and still reads in the order of lists.
 
 /// Durations below two to this power, in microseconds, share class 0. That is about a second.
 const SHORT_BITS: u32 = 20;
-/// Bits after the highest one that tell classes apart. The durations of a class differ by an eighth at most.
+/// Bits after the highest one that distinguish classes. The durations of a class differ by an eighth at most.
 const FINE_BITS: u32 = 3;
 
 /// The class of a duration in microseconds. The last one has all durations from about 130 years on.

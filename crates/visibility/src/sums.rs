@@ -1,4 +1,4 @@
-//! Numbers of a namespace's records by type, namespace division and status. They have rows of their own, so most counts
+//! Counts of a namespace's records by type, namespace division and status. They have rows of their own, so most counts
 //! read no records.
 //!
 //! ```text
@@ -63,7 +63,7 @@ impl Sum {
 }
 
 /// Counts the records of a query from the sums under the search's prefix. None if the namespace has too many sums, or
-/// they do not tell the query's matches from others: see [`crate::Query::has_sums`].
+/// they do not separate the query's matches from other runs: see [`crate::Query::has_sums`].
 ///
 /// # Errors
 /// If rows are unreadable.

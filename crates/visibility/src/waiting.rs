@@ -1,6 +1,6 @@
 //! Conditions on the task queue in which a run waits for a worker. Tasks come and go without a change of the run's
 //! record. If few wait, the shard finds their runs in its backlog, and the condition becomes one on run IDs. Otherwise,
-//! the search asks the shard about each open run that it comes to.
+//! the search checks each open run that it visits against the shard.
 
 use everspan_types::{Result, RunId};
 
@@ -16,8 +16,8 @@ impl Query {
         self.names().contains(&WAITS_IN_QUEUE)
     }
 
-    /// The query with these conditions resolved as far as possible, or none if it has none. `runs` returns the runs with
-    /// a task in a queue, or none if they are many.
+    /// The query with its conditions on waiting tasks resolved as far as possible; none if it has no such conditions.
+    /// `runs` returns the runs with a task in a queue, or none if there are too many.
     ///
     /// # Errors
     /// Those of `runs`.

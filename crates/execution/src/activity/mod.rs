@@ -52,7 +52,7 @@ pub struct Heartbeat {
     pub reset: bool,
 }
 
-/// Data for a worker besides the scheduled event.
+/// What a worker receives in addition to the scheduled event.
 #[derive(Clone, Debug, PartialEq)]
 pub struct ActivityTask {
     /// The current state of the activity.

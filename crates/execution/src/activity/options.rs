@@ -201,8 +201,8 @@ impl Activity {
 }
 
 impl Turn<'_> {
-    /// Pauses activities. A started attempt goes on, and its heartbeats get the news. No other attempt
-    /// follows.
+    /// Pauses activities. A started attempt continues, and its heartbeat responses report the pause. No other
+    /// attempt follows.
     ///
     /// # Errors
     /// `NOT_FOUND` if no activity matches or the run is closed; `FAILED_PRECONDITION` if another request

@@ -1,4 +1,5 @@
-//! What an attempt changes in a standalone activity only: a delayed start, counts, a reset that waits.
+//! The parts of an attempt that only standalone activities have: a delayed start, counters, and a pending
+//! reset.
 
 use everspan_proto::{activity::ActivityOptions, enums::TimeoutType, failure::Failure};
 use everspan_types::{Sdk, Time};
@@ -44,8 +45,8 @@ impl Turn<'_> {
         }
     }
 
-    /// Records that the last attempt timed out. The outcome may not show it, since it first says that no time
-    /// was left for another attempt.
+    /// Records that the last attempt timed out. The outcome may not show it, since it first reports that no
+    /// time was left for another attempt.
     pub(super) fn record_timeout(&mut self, kind: TimeoutType) {
         let name = match kind {
             TimeoutType::StartToClose => "StartToClose",

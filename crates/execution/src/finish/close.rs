@@ -21,7 +21,7 @@ use crate::{
 const RESETTER_IDENTITY: &str = "history-resetter";
 
 impl Turn<'_> {
-    /// Terminates the run at once, without asking a worker.
+    /// Terminates the run at once, without involving a worker.
     ///
     /// # Errors
     /// `NOT_FOUND` on a closed run.

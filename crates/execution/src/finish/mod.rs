@@ -1,5 +1,5 @@
-//! What ends a change, and what ends a run. [`Turn::finish`] is the last step of each change: it applies the
-//! limits on history, skips time, and tells others if the run closed.
+//! Finishes changes and closes runs. [`Turn::finish`] is the last step of each change: it applies the limits
+//! on history, skips time, and notifies other executions if the run closed.
 
 mod close;
 mod notify;

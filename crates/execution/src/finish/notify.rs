@@ -1,4 +1,4 @@
-//! Tells others that a run closed: its starter, its children, and those that wait for callbacks.
+//! Notifies others that a run closed: its starter, its children, and the targets of its callbacks.
 
 use everspan_proto::{
     enums::ParentClosePolicy, history::HistoryEvent,
@@ -14,8 +14,8 @@ use crate::{
 };
 
 impl Turn<'_> {
-    /// Tells others that the run closed: the parent, unless another run follows, and the children, by their
-    /// close policies.
+    /// Notifies others that the run closed: the parent, unless another run follows, and the children, by
+    /// their close policies.
     pub(super) fn notify_of_close(&mut self) {
         // Drop the starts of children that this very change initiated.
         self.messages.retain(|m| !m.is_start());
@@ -57,7 +57,7 @@ impl Turn<'_> {
         }
     }
 
-    /// Tells the parent or the schedule of this chain that it closed.
+    /// Notifies the parent or the schedule of this chain that it closed.
     fn notify_starter(&mut self, starter: Option<Parent>) {
         let Some(starter) = starter else { return };
         let closes = |event: &&HistoryEvent| closing_status(event.event_type()).is_some();
@@ -78,7 +78,7 @@ impl Turn<'_> {
         });
     }
 
-    /// Tells the starter (a parent, a schedule or an operation) that its workflow ended with this run. A
+    /// Notifies the starter (a parent, a schedule or an operation) that its workflow ended with this run. A
     /// reset closed the run, but the workflow ID continues as another workflow.
     pub fn abandon_starters(&mut self) {
         self.notify_starter(self.state.info.parent.clone());

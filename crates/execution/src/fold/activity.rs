@@ -1,4 +1,4 @@
-//! Activities: scheduled, asked to stop, closed.
+//! Activities: scheduled, cancel requested, closed.
 
 use everspan_proto::{
     enums::WorkflowExecutionStatus as Status,

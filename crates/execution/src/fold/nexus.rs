@@ -1,4 +1,4 @@
-//! Nexus operations: scheduled, started, asked to stop, closed.
+//! Nexus operations: scheduled, started, cancel requested, closed.
 
 use everspan_proto::{
     enums::WorkflowExecutionStatus as Status,

@@ -84,8 +84,8 @@ pub(super) fn memo_changed(state: &mut State, a: &WorkflowPropertiesModifiedEven
 }
 
 impl State {
-    /// Restarts the timeouts at `now` for the run, its pending activities and its Nexus operations, whatever
-    /// the first event says.
+    /// Restarts the timeouts at `now` for the run, its pending activities and its Nexus operations,
+    /// regardless of the first event.
     pub(crate) fn begin_again(&mut self, now: Time) {
         let info = &mut self.info;
         info.original_start_time.get_or_insert(info.start_time);

@@ -1,4 +1,4 @@
-//! The moment when a run from another server begins here, and the way back.
+//! Activates an imported run, and reverts that.
 
 use everspan_proto::history::HistoryEvent;
 use everspan_types::{Error, Result, Time};
@@ -15,7 +15,7 @@ use crate::{
 };
 
 impl State {
-    /// True if the run began here, and neither workers nor anybody else has changed it since.
+    /// True if the imported run has begun here, and nothing has changed it since.
     #[must_use]
     pub fn is_untouched(&self) -> bool {
         let Some(ImportStage::Begun { at, next_event_id }) = self.import.as_ref().map(|i| i.stage)
@@ -55,7 +55,7 @@ impl Turn<'_> {
             return Ok(());
         }
         self.mark_begun();
-        // From now on, its end is news for others.
+        // From now on, others are notified when it closes.
         self.was_running = true;
         self.state.registry = Registry::default();
         self.state.restore_registry();
@@ -89,7 +89,7 @@ impl Turn<'_> {
         }
     }
 
-    /// Tells the parent of a child that closed on the other server after the parent had ended there.
+    /// Notifies the parent of a child that closed on the other server after the parent had ended there.
     fn notify_of_earlier_close(&mut self, events: &[HistoryEvent]) {
         let info = &self.state.info;
         let (Some(parent), Some(event)) = (info.parent.clone(), events.last()) else { return };
@@ -120,8 +120,8 @@ impl Turn<'_> {
         }
     }
 
-    /// Stops a run that began here and has not gone on, so that it can continue on the other server. The call is
-    /// idempotent.
+    /// Stops a run that began here and has not changed since, so that it can continue on the other server. The
+    /// call is idempotent.
     ///
     /// # Errors
     /// `FAILED_PRECONDITION` if something has happened to the run here.
@@ -134,7 +134,7 @@ impl Turn<'_> {
             Some(ImportStage::Begun { .. }) if self.state.is_untouched() => {}
             _ => return Err(Error::FailedPrecondition("the run has gone on here".into())),
         }
-        // It goes on elsewhere, so nobody may learn of an end.
+        // It continues on another server, so nobody may be notified of a close.
         self.was_running = false;
         self.withdraw_all();
         if let Some(import) = &mut *self.state.import {

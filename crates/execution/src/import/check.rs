@@ -42,7 +42,7 @@ pub(super) fn is_opaque(state: &State, event: &HistoryEvent) -> bool {
     state.is_from_file() && event.event_id > 1 && event.event_type() == EventType::Unspecified
 }
 
-/// Returns why a run with this event can be read here but cannot go on, if so.
+/// Returns why a run with this event can be read here but cannot continue, if so.
 #[must_use]
 pub fn obstacle_to_begin(event: &HistoryEvent) -> Option<&'static str> {
     if event.event_type() == EventType::Unspecified {
@@ -73,7 +73,7 @@ fn unsupported(attributes: &Attributes) -> Option<&'static str> {
     }
 }
 
-/// Checks that what the event ends or continues is there.
+/// Checks that the item which the event ends or continues exists.
 fn dangling(state: &State, attributes: &Attributes) -> Option<String> {
     let (what, id, is_there) = match attributes {
         Attributes::ActivityTaskStartedEventAttributes(a) => activity(state, a.scheduled_event_id),

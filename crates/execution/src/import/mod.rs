@@ -1,4 +1,4 @@
-//! Runs that come over from another server, or from a file.
+//! Imports runs from another server, or from a file.
 //!
 //! The history arrives in parts, and each part is folded into the state at once. So a long history needs no more
 //! memory than a short one. Meanwhile the run *stands still*: it has no timers and no tasks, and refuses calls.
@@ -38,7 +38,7 @@ use crate::{
     },
 };
 
-/// Identifies a run that comes over.
+/// Identifies a run that is being imported.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ImportedRun {
     pub namespace: NamespaceId,
@@ -51,7 +51,7 @@ pub struct ImportedRun {
 }
 
 impl State {
-    /// The state of a run of which nothing has arrived yet.
+    /// The state of an imported run before its first events arrive.
     #[must_use]
     pub fn importing(run: ImportedRun) -> Self {
         let mut state = State {

@@ -1,5 +1,5 @@
-//! What the other server knew of the run besides its history: attempts, heartbeats and pauses of activities, and
-//! request IDs. Its description of the run has them.
+//! Imports the state that is not in the history: attempts, heartbeats and pauses of activities, and request IDs.
+//! It comes from the other server's description of the run.
 
 use everspan_proto::{
     enums::{EventType, PendingActivityState as Phase},
@@ -56,7 +56,7 @@ impl State {
         Ok(())
     }
 
-    /// Ends the import of a run that never begins: a copy to look at, or a closed run.
+    /// Ends the import of a run that never begins: a read-only copy, or a closed run.
     ///
     /// # Errors
     /// `FAILED_PRECONDITION` if the run does not wait for events.

@@ -1,5 +1,5 @@
-//! Requests that the run had sent to other workflows without an answer yet. The other server can no longer deliver
-//! the answer, so the run sends them again.
+//! The run's outstanding requests to other workflows. The other server can no longer deliver the replies, so the
+//! run sends them again.
 
 // Events still carry deprecated fields.
 #![allow(deprecated)]

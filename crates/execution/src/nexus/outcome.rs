@@ -115,7 +115,7 @@ impl Completion {
     }
 }
 
-/// The answer to a worker whose reply no request waits for.
+/// The error for a worker's reply that matches no pending request.
 #[must_use]
 pub fn task_not_found() -> Error {
     Error::not_found("Nexus task not found or already expired")

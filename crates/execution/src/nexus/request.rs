@@ -31,7 +31,7 @@ const MISSED: Duration = Duration::from_secs(5);
 /// Longest delay. This and [`RETRY_MIN`] are as in the Temporal server.
 pub(super) const RETRY_MAX: Duration = Duration::from_secs(3600);
 
-/// Data for a worker besides the operation's scheduled event.
+/// What a worker receives in addition to the operation's scheduled event.
 #[derive(Clone, Debug, PartialEq)]
 pub struct NexusTask {
     /// The current state of the operation.

@@ -1,4 +1,4 @@
-//! Schedules that come over from another server, or go back to it.
+//! Imports schedules from another server, and returns them to it.
 //!
 //! ```text
 //!        put                              begin            return
@@ -7,7 +7,7 @@
 //!                                                    └───────────────────┘
 //! ```
 //!
-//! In each stage but `Begun` the schedule *stands still*: its times wait, and clients cannot change it.
+//! In each stage but `Begun` the schedule *stands still*: its due actions wait, and clients cannot change it.
 
 use everspan_proto::{
     common::WorkflowExecution, history::HistoryEvent, schedule::ScheduleActionResult,
@@ -28,7 +28,7 @@ use crate::{
     },
 };
 
-/// A step of a schedule's import. Each can be repeated.
+/// A step of a schedule's import. Every step is idempotent.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum ScheduleStep {
     /// Changes nothing.
@@ -37,7 +37,7 @@ pub enum ScheduleStep {
     Put(Box<ScheduleSnapshot>),
     /// Lets it act. Names those of its running workflows that have closed since the snapshot.
     Begin(Vec<ClosedWorkflow>),
-    /// Lets it stand still, so that it can go on elsewhere.
+    /// Suspends it, so that it can continue on another server.
     Return,
 }
 
@@ -87,7 +87,8 @@ impl ScheduleTurn<'_> {
         Ok(())
     }
 
-    /// Lets a schedule act that stands still. The times that passed meanwhile meet the workflows that ran then.
+    /// Activates a schedule that stands still. The times that passed meanwhile are checked for overlap with the
+    /// workflows that ran then.
     ///
     /// # Errors
     /// `FAILED_PRECONDITION` if the schedule may still act on the other server.
@@ -119,7 +120,7 @@ impl ScheduleTurn<'_> {
         Ok(())
     }
 
-    /// Lets the schedule stand still. Actions that are due run first.
+    /// Suspends the schedule. Actions that are due run first.
     pub fn return_import(&mut self) {
         self.take_due();
         let (stage, seed) = (ScheduleStage::Returning, self.schedule.seed(self.info));
@@ -134,7 +135,8 @@ impl ScheduleTurn<'_> {
     }
 }
 
-/// The progress in a snapshot. Its actions get numbers after those of `before`, so late news cannot be taken for theirs.
+/// The progress in a snapshot. Its actions get numbers after those of `before`, so a late report cannot be mistaken for
+/// theirs.
 fn progress_of(snapshot: &ScheduleSnapshot, before: &ScheduleProgress) -> Result<ScheduleProgress> {
     let info = &snapshot.info;
     let lengths = [snapshot.buffer.len(), snapshot.backfills.len(), info.running_workflows.len()];

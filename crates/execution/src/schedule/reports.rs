@@ -40,8 +40,8 @@ impl ScheduleTurn<'_> {
         }
     }
 
-    /// Handles an action whose workflow ID is in use, which counts as skipped. Or a workflow from another server
-    /// that is not here.
+    /// Handles an action whose workflow ID is in use, which counts as skipped. Also handles an imported workflow
+    /// that does not exist here.
     pub fn not_started(&mut self, number: i64) {
         let progress = &mut self.schedule.progress;
         progress.skipped += i64::from(progress.starting.remove(&number).is_some());

@@ -1,4 +1,4 @@
-//! All that a schedule knows, in the form in which it moves between servers.
+//! A schedule's complete state, in the form in which it moves between servers.
 
 use everspan_calendar::{SEARCH_MAX, Spec, fill_defaults};
 use everspan_proto::{
@@ -113,7 +113,7 @@ impl ScheduleSnapshot {
         }
     }
 
-    /// The actions that the spec has after a time, with jitter. It has none if it cannot be read.
+    /// The spec's actions after a time, with jitter. Empty if the spec is invalid.
     pub fn actions_after(&self, mut after: Time) -> impl Iterator<Item = DueAction> + '_ {
         let spec = self.schedule.spec.as_ref().and_then(|spec| Spec::compile(spec).ok());
         std::iter::from_fn(move || {

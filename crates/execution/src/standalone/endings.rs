@@ -31,7 +31,7 @@ impl Turn<'_> {
         Ok(true)
     }
 
-    /// Terminates the execution at once, without asking a worker.
+    /// Terminates the execution at once, without involving a worker.
     ///
     /// # Errors
     /// `FAILED_PRECONDITION` if another request terminated it, and `closed` if it closed otherwise.

@@ -63,7 +63,7 @@ pub struct Activity {
     pub last_worker_identity: String,
     /// When the previous attempt ended.
     pub last_attempt_complete_time: Option<Time>,
-    /// True if a worker reported that end. Descriptions show no other.
+    /// True if a worker reported that end. Descriptions show the end only then.
     pub last_attempt_reported: bool,
     /// Priority of its tasks.
     #[serde(with = "proto_serde::option")]
@@ -71,12 +71,12 @@ pub struct Activity {
     /// [`Activity::expiration`] at its last change. Nodes of the first release start no attempt after it;
     /// nothing else uses it.
     pub retry_expiration: Option<Time>,
-    /// Set while the activity is paused: it is not offered, and its timeouts stand still.
+    /// Set while the activity is paused: it is not offered, and its timeouts are suspended.
     pub paused: Option<Pause>,
     /// True if the activity is not offered for an outside reason: the whole run is paused, or a worker is
     /// about to get the activity without a poll.
     pub withheld: bool,
-    /// True if the activity was reset while a worker had it. Heartbeat responses say so until the next
+    /// True if the activity was reset while a worker had it. Heartbeat responses report that until the next
     /// attempt.
     pub reset: bool,
     /// True if the next attempt starts without the heartbeat details of this one.
@@ -90,7 +90,7 @@ pub struct ActivityStarted {
     pub identity: String,
     /// Request ID of the poll.
     pub request_id: String,
-    /// Tells this start from all others. Tokens carry it, and stay valid when options change later.
+    /// Uniquely identifies this start. Tokens carry it, and stay valid when options change later.
     pub stamp: u32,
     /// Worker version stamp of the poll.
     #[serde(with = "proto_serde::option")]

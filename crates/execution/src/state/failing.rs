@@ -37,7 +37,7 @@ impl State {
     /// Updates the attribute. Call it at the end of each change, before the changed rows are taken.
     pub(crate) fn report_failing_activities(&mut self) {
         let is_reported = self.info.search_attributes.indexed_fields.contains_key(ATTRIBUTE);
-        // A run may have thousands of activities. Look at all of them only if some fail.
+        // A run may have thousands of activities. Scan them only if some fail.
         if !is_reported && !self.activities.changed().any(Activity::keeps_failing) {
             return;
         }

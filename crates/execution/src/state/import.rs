@@ -1,4 +1,4 @@
-//! How a run came over from another server.
+//! The import state of a run from another server.
 
 use everspan_types::Time;
 use serde::{Deserialize, Serialize};
@@ -8,13 +8,13 @@ use super::State;
 /// Namespace division in lists of the runs that have not begun here.
 pub const DIVISION: &str = "EverspanImport";
 
-/// How a run came over from another server.
+/// The import state of a run from another server.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Import {
     /// Address of the other server; empty for a file.
     pub source: String,
     pub stage: ImportStage,
-    /// True if the history has news for the workflow, and no workflow task brings them yet.
+    /// True if the history has new events for the workflow, and no workflow task delivers them yet.
     pub needs_workflow_task: bool,
 }
 
@@ -36,7 +36,7 @@ pub enum ImportStage {
         /// [`super::Info::next_event_id`] at that moment.
         next_event_id: i64,
     },
-    /// A copy to look at. It never begins.
+    /// A read-only copy. It never begins.
     Copy,
 }
 
@@ -58,7 +58,7 @@ impl State {
         self.import.as_ref().is_some_and(|import| import.source.is_empty())
     }
 
-    /// True if the run only shows a file: it is a copy, or was closed when it came.
+    /// True if the run is a read-only view of a file: it is a copy, or was imported closed.
     #[must_use]
     pub fn only_shows_file(&self) -> bool {
         self.is_from_file()

@@ -122,7 +122,8 @@ pub struct Info {
     pub attached_requests: BTreeMap<String, AttachedRequest>,
     /// The run that continues the workflow, if it was reset to a point of this run.
     pub reset_to: Option<ResetTo>,
-    /// When the history began that this run took over in a reset. `start_time` is then the time of the reset.
+    /// The start time of the history that this run inherited in a reset. `start_time` is then the time of the
+    /// reset.
     pub original_start_time: Option<Time>,
     /// Request ID of the reset that made this run; may be empty.
     pub reset_request_id: String,

@@ -83,7 +83,7 @@ pub enum Phase {
     Taken {
         /// Deadline of the answer.
         until: Time,
-        /// Tells this start from all others. Tokens carry it.
+        /// Uniquely identifies this start. Tokens carry it.
         stamp: u32,
         /// Request ID of the poll.
         poll: String,

@@ -48,7 +48,7 @@ pub struct ScheduleImport {
     pub stage: ScheduleStage,
     /// ID of the namespace on the other server.
     pub source: String,
-    /// The run of the Temporal server's scheduler workflow that began with the state that moved; may be empty.
+    /// The run of the Temporal server's scheduler workflow that began with the imported state; may be empty.
     pub held_run: String,
 }
 

@@ -239,7 +239,7 @@ impl<K: Ord + Clone, V: Entry> Tracked<K, V> {
         self.index.iter().flat_map(|index| index.touched.keys()).filter_map(|key| self.get(key))
     }
 
-    /// The unfinished entries, in no particular order. It does not look at the others.
+    /// The unfinished entries, in no particular order. It does not visit the others.
     pub fn unfinished(&self) -> impl Iterator<Item = &V> {
         let candidates = self.index.iter().flat_map(|index| {
             let others = index.unfinished.iter().filter(|key| !index.touched.contains_key(key));

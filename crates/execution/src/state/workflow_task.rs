@@ -17,8 +17,8 @@ pub struct WorkflowTask {
     pub started_event_id: i64,
     /// From 1; above 1 the task is transient.
     pub attempt: i32,
-    /// [`super::Info::workflow_task_stamp`] while the task waits. From its start on, it tells that start from
-    /// all others, and tokens carry it.
+    /// [`super::Info::workflow_task_stamp`] while the task waits. From its start on, it uniquely identifies
+    /// that start, and tokens carry it.
     pub stamp: u32,
     /// When this task was scheduled.
     pub scheduled_time: Time,

@@ -1,11 +1,11 @@
-//! The stamp by which a task's token names one start of that task, and no other.
+//! The stamp that binds a task's token to exactly one start of that task.
 //!
 //! Event IDs, attempts and the stamps of offers are counters. They repeat when data goes back in time: after a
 //! restore, after `recover`, or in a copy of a data directory. So whatever hands a task to a worker stores a
-//! [`start_stamp`], and the token has the same. A start that the data still has keeps its token. The token of a
-//! start that was lost fits no other, except by a chance of one in 2³¹.
+//! [`start_stamp`], and the token has the same. If a start survives the rollback, its token stays valid. The
+//! token of a lost start matches another start only by a chance of one in 2³¹.
 //!
-//! The stamp takes the place of the offer's, in rows and tokens. Earlier releases compare the two as well.
+//! In rows and tokens, this stamp replaces the offer's stamp. Earlier releases compare the two as well.
 
 use everspan_types::{Time, checksum};
 
@@ -22,7 +22,7 @@ pub(crate) fn took_offer(stamp: u32, at: Time, poll: &str, offer: u32) -> bool {
     stamp == start_stamp(offer, at, poll) || stamp == offer
 }
 
-/// True if a start with this stamp and poll came over with its run. No poll of this server made it.
+/// True if a start with this stamp and poll was imported with its run. No poll of this server made it.
 pub(crate) fn started_elsewhere(stamp: u32, poll: &str) -> bool {
     stamp & IS_START == 0 && poll.is_empty()
 }

@@ -1,4 +1,4 @@
-//! Writes events, at once or when no worker has a workflow task.
+//! Writes events, or buffers them while a worker has a workflow task.
 
 use std::collections::HashMap;
 

@@ -1,6 +1,6 @@
 //! Which worker version runs a workflow.
 //!
-//! With each workflow task, workers tell whether the run stays on their version (pinned) or moves to the
+//! With each workflow task, workers report whether the run stays on their version (pinned) or moves to the
 //! current one (auto-upgrade). Callers may override either. The tasks of a pinned run wait in the queue of
 //! its version, all others in the plain queue: see [`everspan_types::Version`].
 //!

@@ -13,7 +13,7 @@ use crate::{
     turn::{PendingTask, TaskChange, Turn, waiting_tasks},
 };
 
-/// First wait before a run looks again for late workers of its version.
+/// First wait before a run checks again for late workers of its version.
 const RECHECK_MIN: Duration = Duration::from_secs(10);
 /// Later waits are this fraction of the time that the activity has waited already.
 const RECHECK_DIVISOR: u32 = 8;
@@ -59,19 +59,19 @@ impl State {
         queues.any(|queue| routing.has(&self.activity_queue(queue), version))
     }
 
-    /// True if the run may wake only to look for late workers.
+    /// True if the run may wake only to check for late workers.
     #[must_use]
     pub fn may_recheck_workers(&self) -> bool {
         self.pinned().is_some() && !self.versioning.elsewhere.is_empty()
     }
 
-    /// When to look for late workers again, if an activity waits for them. The interval grows with the time
+    /// When to check for late workers again, if an activity waits for them. The interval grows with the time
     /// that it has waited.
     pub(crate) fn next_worker_check(&self, now: Time) -> Option<Time> {
         self.pinned().filter(|_| self.is_running())?;
         let elsewhere = &self.versioning.elsewhere;
         let earliest = self.wall_clock(now + RECHECK_MIN);
-        // If the run wakes before that, it looks then.
+        // If the run wakes before that, it checks then.
         if elsewhere.is_empty() || self.info.wake_at.is_some_and(|at| at <= earliest) {
             return None;
         }
@@ -144,8 +144,7 @@ impl State {
 
 impl Turn<'_> {
     /// Runs a change that may affect the routing of waiting tasks, and offers them on their new queues.
-    /// `change` only changes the state. Each call looks at all waiting tasks, so do not call it once per
-    /// task.
+    /// `change` only changes the state. Each call scans all waiting tasks, so do not call it once per task.
     pub(crate) fn rerouting<T>(&mut self, change: impl FnOnce(&mut Self) -> T) -> T {
         let before = waiting_tasks(self.state);
         let value = change(self);

@@ -106,8 +106,8 @@ impl Turn<'_> {
         }
     }
 
-    /// Hands the workflow task to a worker. The call is idempotent for one poll, which may ask again if it
-    /// got no answer.
+    /// Hands the workflow task to a worker. The call is idempotent for one poll, which may retry if it got no
+    /// reply.
     ///
     /// # Errors
     /// `NOT_FOUND` if the offer is stale.

@@ -25,7 +25,7 @@ use crate::{
 };
 
 impl Turn<'_> {
-    /// Pauses the activity. A started attempt goes on, but no other follows. The call is idempotent, even
+    /// Pauses the activity. A started attempt continues, but no other follows. The call is idempotent, even
     /// after the activity is unpaused.
     ///
     /// # Errors

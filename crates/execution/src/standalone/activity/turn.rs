@@ -44,7 +44,7 @@ impl Turn<'_> {
         Ok(())
     }
 
-    /// Terminates the activity at once, without asking a worker. The call is idempotent.
+    /// Terminates the activity at once, without involving a worker. The call is idempotent.
     ///
     /// # Errors
     /// `FAILED_PRECONDITION` if the activity is closed.

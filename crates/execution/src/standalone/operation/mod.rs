@@ -76,7 +76,7 @@ pub fn start(
         identity: request.identity.clone(),
         endings: EndRequests::default(),
     });
-    // This node may not know the endpoint yet. It looks again before the first request.
+    // This node may not know the endpoint yet. The lookup is repeated before the first request.
     let endpoint = ctx.endpoints.find(EndpointQuery::Name(&request.endpoint));
     let attributes = NexusOperationScheduledEventAttributes {
         endpoint: request.endpoint.clone(),

@@ -49,7 +49,7 @@ impl Turn<'_> {
         Ok(())
     }
 
-    /// Terminates the operation at once, without telling the handler. The call is idempotent.
+    /// Terminates the operation at once, without notifying the handler. The call is idempotent.
     ///
     /// # Errors
     /// `FAILED_PRECONDITION` if the operation is closed.
