@@ -31,7 +31,7 @@ pub struct BackupParts<R> {
 }
 
 impl<R: Read> BackupParts<R> {
-    /// Begins to read. Returns `None` if this is no such file.
+    /// Begins to read. Returns `None` if the file is not a backup.
     ///
     /// # Errors
     /// If the file cannot be read.

@@ -1,4 +1,4 @@
-//! Frames, of which the files of a backup consist.
+//! The frames that make up the files of a backup.
 //!
 //! A frame holds a length and a CRC-32 (32 bits each, little-endian), and then its deflated content.
 
@@ -46,7 +46,7 @@ impl BackupFrame {
             [a, b, c, d, e, f, g, h] => [[a, b, c, d], [e, f, g, h]].map(u32::from_le_bytes),
             _ => return Err(damaged("the file ends too early")),
         };
-        // The length may be damaged, so memory grows only with the bytes that are there.
+        // The length may be damaged, so memory grows only with the bytes that are actually read.
         if file.take(length.into()).read_to_end(&mut frame)? != length as usize {
             return Err(damaged("the file ends too early, or the length of a frame is damaged"));
         }

@@ -1,9 +1,9 @@
-//! What commands and pages alike work out of the answers.
+//! Values that both the commands and the web page derive from the responses.
 
 use crate::{NewNode, Node};
 
 impl Node {
-    /// The used part of the disk, in percent. `None` if the node does not tell.
+    /// The used part of the disk, in percent. `None` if the node does not report it.
     #[must_use]
     pub fn disk_used_percent(&self) -> Option<u64> {
         let (all, free) = (self.disk_bytes?, self.disk_free_bytes?);

@@ -1,14 +1,14 @@
 //! The admin service, `everspan.admin.v1.Admin`: an operator's commands to a cluster.
 //!
-//! What lives here: the service's protobuf source, the code generated from it, its descriptors, and what clients make of
-//! the answers. What may not: the answers themselves, which are in `everspan-admin`.
+//! What lives here: the service's protobuf source, the code generated from it, its descriptors, and the values that
+//! clients derive from its responses. What may not: the handlers, which are in `everspan-admin`.
 //!
 //! ```text
 //! everspan cluster … ─ AdminClient ─ gRPC, a node's client port ─▶ AdminServer ─▶ crates/admin
 //! ```
 //!
-//! Any node answers for the whole cluster. A single node without a cluster has only backup, restore, API keys,
-//! the limits of namespaces and what is stuck. The protobuf source lists the errors.
+//! Any node answers for the whole cluster. A single node without a cluster has only backup, restore, API keys, the
+//! limits of namespaces and the report of stuck executions. The protobuf source lists the errors.
 
 pub mod backup_file;
 pub mod backup_frame;

@@ -1,8 +1,8 @@
-//! Faults that a node has on purpose, to show what they do to a cluster.
+//! Fault injection on one node, to show how a cluster copes.
 //!
-//! A process has switches for them only if it was started for that, and then says so: in its log, in `everspan cluster
-//! status` and in `/metrics`. Otherwise nothing can be broken: every call here refuses. Each fault has an end, which
-//! this process keeps even if nobody calls it again.
+//! A process has fault switches only if it was started with fault injection enabled. It then reports that in its log,
+//! in `everspan cluster status` and in `/metrics`. Otherwise every call here is refused. Each fault has a deadline,
+//! which this process enforces even without a further call.
 
 use std::{
     collections::BTreeSet,
@@ -54,7 +54,7 @@ pub enum Breaker {
 pub struct FaultSwitches {
     pub cuts: CutSwitch,
     pub disk: DiskSwitch,
-    /// Notes what the node acknowledges.
+    /// Records what the node acknowledges.
     observer: Option<Arc<dyn CallObserver>>,
     breaker: Breaker,
     current: Mutex<CurrentFault>,
@@ -88,7 +88,7 @@ pub fn switches() -> Option<&'static FaultSwitches> {
     SWITCHES.get()
 }
 
-/// What looks at answered calls, if this process may be broken.
+/// The observer of answered calls, if this process allows fault injection.
 pub fn observer() -> Option<Arc<dyn CallObserver>> {
     switches()?.observer.clone()
 }

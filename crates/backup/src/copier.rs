@@ -149,7 +149,7 @@ impl Copier {
             }
             let latest = *wanted.borrow_and_update();
             if latest == DONE {
-                // Tell the replica that the copy is done. Otherwise it notices only after a while.
+                // Notify the replica that the copy is done. Otherwise it notices only after a while.
                 let _ = shards.changes(node, shard, copy, Some(DONE)).await;
                 return Ok(());
             }

@@ -107,7 +107,7 @@ impl<'a> RestoreAttempt<'a> {
         self.placement.shards.fill(ShardId(shard), step).await
     }
 
-    /// Tells all shards that they have all their rows.
+    /// Marks all shards as completely restored.
     async fn seal(&self) -> Result<()> {
         let (shards, attempt) = (&self.placement.shards, self.attempt);
         let full = |id| shards.fill(ShardId(id), Fill::Full { attempt });

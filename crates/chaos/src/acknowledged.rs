@@ -1,4 +1,4 @@
-//! What the server promises with its answers.
+//! Derives the server's promises from its responses.
 
 use everspan_proto::{
     common::WorkflowExecution,
@@ -43,13 +43,13 @@ pub enum Promise {
     Terminated,
     /// The activity of this event is completed.
     ActivityCompleted(i64),
-    /// A worker got an attempt of the activity of this event. The second number tells the attempts apart.
+    /// A worker got an attempt of the activity of this event. The second number identifies the attempt.
     ActivityGiven(i64, u32),
     /// Somebody deletes the workflow. Nothing else is promised then.
     Deleted,
 }
 
-/// Tells what an answer promises. `rpc` is the name of the method; the messages are encoded.
+/// Returns the promises of a response. `rpc` is the name of the method; the messages are encoded.
 ///
 /// # Errors
 /// If a message is not one of this method.
@@ -89,7 +89,7 @@ pub fn acknowledged(
             let r = api::SignalWorkflowExecutionRequest::decode(request)?;
             let WorkflowExecution { workflow_id, run_id } =
                 r.workflow_execution.unwrap_or_default();
-            // Without an ID, nobody can tell the signal from others.
+            // Without an ID, the signal cannot be distinguished from others.
             if !r.request_id.is_empty() {
                 record(&r.namespace, &workflow_id, &run_id, Promise::Signaled(r.request_id));
             }
@@ -198,7 +198,8 @@ fn updated(answer: api::UpdateWorkflowExecutionResponse) -> Option<(Promise, Wor
     Some((promise, update.workflow_execution?))
 }
 
-/// Tells the attempts of an activity apart, also after a reset. Tokens cannot: each start has another one.
+/// Identifies an activity's attempt, even after a reset. Tokens cannot do that: each start has a different
+/// one.
 fn attempt(task: &api::PollActivityTaskQueueResponse) -> u32 {
     checksum(&(task.attempt, task.current_attempt_scheduled_time.as_ref().map(Time::from_proto)))
 }

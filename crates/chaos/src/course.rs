@@ -1,4 +1,4 @@
-//! The course of the faults: which comes next.
+//! Chooses the next fault.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -53,7 +53,7 @@ pub fn survives(cluster: &Cluster, lost: &BTreeSet<u64>) -> bool {
             .all(|shard| has_majority(&shard.voters, &|node| shard.close.contains(node)))
 }
 
-/// Draws faults from a seed. All kinds come before one comes again.
+/// Draws faults from a seed. Every kind occurs once before any repeats.
 #[derive(Clone, Debug)]
 pub struct Course {
     draw: Draw,
@@ -69,7 +69,7 @@ impl Course {
         Self { draw: Draw::new(seed), kinds, due: Vec::new(), every }
     }
 
-    /// The next fault, or `None` while the cluster could not bear it. The course then stays where it is.
+    /// The next fault, or `None` while the cluster could not tolerate it. The sequence then does not advance.
     pub fn next(&mut self, cluster: &Cluster) -> Option<PlannedFault> {
         if !is_whole(cluster) {
             return None;

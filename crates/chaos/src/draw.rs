@@ -1,4 +1,4 @@
-//! Random numbers that follow from a seed.
+//! Seeded random numbers.
 
 use std::ops::RangeInclusive;
 

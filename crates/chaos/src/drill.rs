@@ -15,7 +15,7 @@ use crate::course::{is_whole, survives};
 pub enum DrillKind {
     /// They lead nothing, and take no new work.
     StepBack,
-    /// They and the other nodes do not hear each other.
+    /// No traffic passes between them and the other nodes.
     CutOff,
     /// They stop in good order, and start again.
     Stop,
@@ -37,8 +37,8 @@ pub enum DrillPart {
     /// It only counts its calls.
     Watch,
     StepBack,
-    /// It hears nothing of these nodes, and tells them nothing. So the nodes that can still be reached keep the cut,
-    /// and can end it.
+    /// It blocks all traffic to and from these nodes. So the nodes that can still be reached keep the cut, and can
+    /// end it.
     CutOff(BTreeSet<u64>),
     Stop,
 }
@@ -90,7 +90,7 @@ impl Drill {
         self.kind != DrillKind::StepBack && self.nodes.contains(&node)
     }
 
-    /// Checks that the cluster can bear this drill now, if node `me` watches over it.
+    /// Checks that the cluster can tolerate this drill now, with node `me` as its supervisor.
     ///
     /// # Errors
     /// Why not.
@@ -125,10 +125,10 @@ impl Drill {
     }
 }
 
-/// What callers have met.
+/// The outcomes of calls, summed up.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CallSums {
-    /// Calls that failed because of the cluster, not of what they asked for.
+    /// Calls that failed because of the cluster, not because of the request itself.
     pub failed: u64,
     /// Microseconds that the longest call took.
     longest_us: u64,
@@ -168,7 +168,7 @@ impl CallSums {
         Duration::from_micros(self.longest_us)
     }
 
-    /// How long half of the calls took at most. A fifth more than the exact time at most.
+    /// The median duration of the calls. It may exceed the exact value by up to a fifth.
     #[must_use]
     pub fn median(&self) -> Duration {
         let half = self.count().div_ceil(2);
@@ -183,8 +183,8 @@ impl CallSums {
     }
 }
 
-/// Why a drill has to end before its time; `None` if it may go on. `missing` are nodes that do not answer, and are not
-/// in the drill.
+/// Why a drill has to end early; `None` if it may continue. `missing` are nodes that do not answer, and are not in the
+/// drill.
 #[must_use]
 pub fn reason_to_end(calls: &CallSums, failures_max: u64, missing: &[u64]) -> Option<String> {
     if let Some(node) = missing.first() {
@@ -193,14 +193,14 @@ pub fn reason_to_end(calls: &CallSums, failures_max: u64, missing: &[u64]) -> Op
     (calls.failed > failures_max).then(|| format!("{} calls failed", calls.failed))
 }
 
-/// What the node that watches over a drill says to the others.
+/// A request from a drill's supervising node to the others.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum DrillQuestion {
     /// Take part in this drill, which begins soon.
     Join(Drill),
     /// End the drill with this ID.
     End(u64),
-    /// Say how the drill with this ID goes.
+    /// Report the progress of the drill with this ID.
     Describe(u64),
 }
 
@@ -210,7 +210,7 @@ pub enum DrillAnswer {
     Done,
     /// The node does not take part, for this reason.
     Refused(String),
-    /// The drill goes on, and callers of the node met this.
+    /// The drill is running. Carries the outcomes of the node's calls.
     On(CallSums),
     /// The drill is over, or never was.
     Over,

@@ -1,4 +1,4 @@
-//! The faults of a cluster: their names, and what people are told of them.
+//! The faults of a cluster: their names and descriptions.
 
 use std::{fmt, str::FromStr, time::Duration};
 
@@ -7,13 +7,13 @@ use std::{fmt, str::FromStr, time::Duration};
 pub enum FaultKind {
     /// A node ends at once, and starts again later.
     Kill,
-    /// A node stands still, and does not notice.
+    /// A node's process is suspended without noticing it.
     Pause,
-    /// A node and the others do not hear each other.
+    /// No traffic passes between a node and the others.
     Cut,
-    /// The others do not hear a node.
+    /// A node's outgoing traffic is blocked.
     Mute,
-    /// A node does not hear the others.
+    /// A node's incoming traffic is blocked.
     Deaf,
     /// The disk of a node is slow.
     SlowDisk,
@@ -148,7 +148,7 @@ impl fmt::Display for PlannedFault {
     }
 }
 
-/// A time in seconds, with one digit after the point where that tells something.
+/// A time in seconds, with one digit after the point where that digit is significant.
 pub(crate) struct Seconds(pub(crate) Duration);
 
 impl fmt::Display for Seconds {

@@ -1,4 +1,4 @@
-//! What the history of a run holds, and what is wrong with it by itself.
+//! Extracts facts from a run's history, and finds inconsistencies within it.
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap, HashSet},
@@ -73,7 +73,7 @@ impl RunFacts {
         }
     }
 
-    /// Notes something that happens once for the event that asked for it.
+    /// Records something that must happen only once for the event that requested it.
     fn happens_once(&mut self, event: &HistoryEvent, requested: i64) {
         if !self.once.insert((event.event_type, requested)) {
             let kind = event.event_type().as_str_name().trim_start_matches("EVENT_TYPE_");

@@ -1,13 +1,15 @@
 //! Chooses what breaks in a cluster, and checks afterwards what the cluster promised.
 //!
 //! What lives here:
-//! - [`Course`] draws the faults of `everspan dev --chaos` from a seed, never more than the cluster can bear.
-//! - [`acknowledged`] tells what the server has promised with an answer, and [`RunFacts`] what a history holds.
-//!   [`breaches`] compares the two.
-//! - [`ChaosReport`] sums it all up for people.
+//! - [`Course`] draws the faults of `everspan dev --chaos` from a seed, never more than the cluster can
+//!   tolerate.
+//! - [`acknowledged`] derives the server's promises from a response, and [`RunFacts`] has the facts of a
+//!   history. [`breaches`] compares the two.
+//! - [`ChaosReport`] summarizes the results for the user.
 //! - [`Drill`] decides what each node does in `everspan cluster drill`, and when that is refused or ends.
 //!
-//! What may not: clocks, processes, files and the network. The server breaks, asks and notes.
+//! What may not: clocks, processes, files and the network. The server injects the faults, sends the requests
+//! and records the responses.
 //!
 //! ```text
 //! seed, state of the cluster ─▶ Course ─▶ PlannedFault ─▶ server: a node dies, a disk is full …

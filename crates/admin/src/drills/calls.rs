@@ -1,4 +1,4 @@
-//! Sums up what callers of this node meet during a drill.
+//! Summarizes the outcomes of this node's calls during a drill.
 
 use std::sync::{Arc, OnceLock};
 

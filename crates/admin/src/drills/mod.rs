@@ -1,7 +1,7 @@
 //! Drills: nodes of a running cluster fail on purpose, for a limited time.
 //!
-//! All nodes know of a drill, and each keeps its end by itself. So it ends though the command, or the node that watches
-//! over it, is gone. [`everspan_chaos::Drill`] decides who does what.
+//! Every node knows of a drill, and enforces its deadline independently. So the drill ends even if the command or the
+//! supervising node is gone. [`everspan_chaos::Drill`] decides who does what.
 
 mod calls;
 mod stop;
@@ -31,11 +31,12 @@ use tracing::info;
 
 pub use self::{calls::allow, stop::stop_ordered};
 
-/// Time from the moment at which a node hears of a drill to its begin. So all can refuse before anything fails.
+/// Delay between a node's learning of a drill and the drill's start. It lets every node refuse before anything
+/// fails.
 pub(crate) const BEGIN: Duration = Duration::from_secs(1);
 /// Longest wait for a node's answer.
 const ANSWER_MAX: Duration = Duration::from_secs(2);
-/// How long the node that watched over a drill tells how it went.
+/// How long the supervising node keeps reporting a drill's outcome.
 const REMEMBERED: Duration = Duration::from_secs(600);
 
 /// A node's part in drills. Cloning is cheap.
@@ -74,7 +75,7 @@ impl DrillMember {
         Self(Arc::new(DrillState { placement, log, current, watched, is_leaving }))
     }
 
-    /// Has the node take no more new work after a drill. Call it before the node stops.
+    /// Makes the node stop accepting new work after a drill. Call it before the node stops.
     pub fn leave(&self) {
         self.0.is_leaving.store(true, SeqCst);
     }
@@ -88,7 +89,7 @@ impl DrillMember {
         Ok(wire::to_bytes(&self.take(question)))
     }
 
-    /// Asks a node, which may be this one.
+    /// Sends a request to a node, which may be this one.
     pub(crate) async fn request(&self, node: u64, question: DrillQuestion) -> DrillAnswer {
         let peers = &self.0.placement.peers;
         if node == peers.me() {
@@ -106,7 +107,7 @@ impl DrillMember {
         self.0.current.lock().as_ref().map(|current| current.drill.id)
     }
 
-    /// Notes how a drill goes over which this node watches.
+    /// Records the progress of a drill that this node supervises.
     pub(crate) fn record_progress(&self, drill: &Drill, progress: &DrillProgress) {
         let (drill, progress) = (drill.clone(), progress.clone());
         *self.0.watched.lock() =

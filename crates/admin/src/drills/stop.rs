@@ -1,4 +1,4 @@
-//! The order of a drill that stops this node.
+//! A drill's request to stop this node.
 
 use std::sync::LazyLock;
 

@@ -1,4 +1,4 @@
-//! Drills, as the admin service begins them and watches over them.
+//! Starts and supervises drills.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -26,7 +26,7 @@ use crate::drills::BEGIN;
 
 /// Longest time of a drill.
 const LASTS_MAX: Duration = Duration::from_secs(600);
-/// Interval between looks at the nodes.
+/// Interval at which the nodes are polled.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// How often in a row a node may not answer before it counts as missing.
 const SILENT_MAX: u32 = 3;
@@ -43,7 +43,7 @@ fn members(cluster: &Cluster) -> BTreeSet<u64> {
     members.map(|node| node.id).collect()
 }
 
-/// The drill that a request asks for.
+/// The drill that a request describes.
 fn requested(
     request: &StartDrillRequest,
     cluster: &Cluster,
@@ -75,7 +75,7 @@ fn requested(
     Ok(Drill { id, kind, nodes, lasts_ms: request.lasts_ms })
 }
 
-/// Begins a drill, and tells how it goes. It goes on if nobody listens.
+/// Starts a drill, and streams its progress. The drill continues if the client disconnects.
 ///
 /// # Errors
 /// `INVALID_ARGUMENT`, or `FAILED_PRECONDITION` if the cluster cannot bear it or a node does not take part.
@@ -186,7 +186,7 @@ impl DrillWatch {
             sleep(POLL_INTERVAL).await;
             is_whole_again = is_whole(&self.service.cluster().await);
         }
-        // They could not hear of an early end.
+        // They could not be notified of an early end.
         for node in &self.drill.nodes {
             self.service.drills.request(*node, DrillQuestion::End(self.drill.id)).await;
         }

@@ -1,4 +1,4 @@
-//! Steps of taking runs and schedules over from other servers, as the admin service gets them.
+//! Handles the steps that import runs and schedules from other servers.
 
 use everspan_admin_api::{
     ImportOrder, ImportRunRequest, ImportScheduleRequest, ImportStage as Stage,

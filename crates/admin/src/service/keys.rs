@@ -1,4 +1,4 @@
-//! API keys, as the admin service issues them.
+//! The admin service's handlers for API keys.
 
 use std::time::Duration;
 

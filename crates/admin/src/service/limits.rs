@@ -1,4 +1,4 @@
-//! Limits of single namespaces, as the admin service sets and shows them.
+//! Sets and shows the limits of single namespaces.
 
 use std::sync::Arc;
 
