@@ -1,15 +1,15 @@
-//! ID tokens: what an identity provider says of somebody who signs in there.
+//! ID tokens: an identity provider's claims about a user who signs in.
 
 use crate::{
     AccessError, Keys, Tokens,
     token::{bad, is_for},
 };
 
-/// What an ID token has to say, so that it answers one sign-in.
+/// The claims that an ID token must have to match one sign-in.
 #[derive(Clone, Copy, Debug)]
 pub struct IdentityClaims<'c> {
     pub issuer: &'c str,
-    /// ID of the client that asked the provider.
+    /// ID of the client that requested the token.
     pub client: &'c str,
     /// The random text that the client sent along.
     pub nonce: &'c str,

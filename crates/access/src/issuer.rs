@@ -1,6 +1,6 @@
-//! Whose tokens count, and which key may vouch for whom.
+//! Decides which issuers are trusted, and which keys may sign for each.
 //!
-//! A good signature does not say whose token it is: Entra ID signs the tokens of all its customers with the same keys.
+//! A valid signature does not identify the issuer: Entra ID signs the tokens of all its customers with the same keys.
 
 use crate::AccessError;
 
@@ -17,7 +17,7 @@ const ANY_TENANT: &str = "{tenantid}";
 /// Longest issuer in a refusal, in characters.
 const SHOWN_MAX: usize = 200;
 
-/// What the settings say of a key set.
+/// The settings of a key set.
 #[derive(Clone, Debug, Default)]
 pub struct KeySetOrigin {
     /// `None` for a file.
@@ -29,7 +29,7 @@ pub struct KeySetOrigin {
 /// Whose keys a key set has.
 #[derive(Clone, Debug)]
 enum KeySetOwner {
-    /// The operator said so.
+    /// The operator configured it.
     Named(String),
     /// Its address is below this issuer's.
     Below(String),
@@ -195,7 +195,8 @@ fn are_of_entra(one: &str, other: &str) -> bool {
     entra_tenant(one).is_some() && entra_tenant(other).is_some()
 }
 
-/// True for two names of one issuer. A URL in the settings cannot say whether it ends with a slash.
+/// True for two names of one issuer. A URL in the settings does not determine whether the name ends with a
+/// slash.
 fn is_same(one: &str, other: &str) -> bool {
     one.trim_end_matches('/') == other.trim_end_matches('/')
         || entra_tenant(one).is_some_and(|tenant| entra_tenant(other) == Some(tenant))

@@ -203,7 +203,7 @@ pub struct Caller {
     pub name: String,
     pub method: AuthMethod,
     pub permissions: Permissions,
-    /// Why it has no permissions, if its credentials or the configuration may be wrong.
+    /// The reason why it has no permissions, if that points to wrong credentials or configuration.
     pub why_none: Option<String>,
 }
 

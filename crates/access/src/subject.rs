@@ -1,7 +1,7 @@
 //! Subjects of certificates as people write them.
 //!
-//! `openssl x509 -subject` prints `O = Acme, CN = worker`, or `CN=worker,O=Acme` in the order of RFC 2253. Earlier
-//! releases of it print `/O=Acme/CN=worker`, and so do the logs of this server.
+//! `openssl x509 -subject` prints `O = Acme, CN = worker`, or `CN=worker,O=Acme` in the order of RFC 2253. Older
+//! versions of OpenSSL print `/O=Acme/CN=worker`, and so do the logs of this server.
 
 /// Bytes that a printed subject has a backslash before.
 const ESCAPED: &[u8] = b",+\"\\<>;=# ";

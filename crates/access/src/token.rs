@@ -31,7 +31,7 @@ struct TokenKey {
     algorithms: Vec<Algorithm>,
     /// Position of its key set in the settings.
     set: usize,
-    /// Entra ID says in its key sets whose tokens a key signs.
+    /// Entra ID's key sets name the issuer for which each key signs.
     issuer: Option<String>,
 }
 
@@ -117,7 +117,7 @@ fn algorithms(key: &Jwk) -> Option<Vec<Algorithm>> {
 /// Requirements for tokens.
 #[derive(Clone, Debug)]
 pub struct Tokens {
-    /// The claim with the permissions: its name, or the names on the way to it with dots between them.
+    /// The claim with the permissions: its name, or a dotted path to it.
     pub claim: String,
     /// Accepted audiences; any if this is empty.
     pub audiences: Vec<String>,

@@ -17,13 +17,13 @@
 //!     cron strings, calendars ─ text ─▶ structured calendars, intervals
 //! ```
 //!
-//! Cron strings of a Schedule differ from a workflow's. They may have seconds and years, and accept the
-//! beginnings of names. A day must match both of its fields.
+//! Cron strings of a Schedule differ from a workflow's. They may have seconds and years, and accept prefixes
+//! of names. A day must match both of its fields.
 //!
 //! A text means the same as in the Temporal server. For workflows, that server uses the library `robfig/cron`
 //! 3.0.1 (`ParseStandard`); for Schedules, code of its own. `tests/robfig.rs` and `tests/temporal.rs` compare
-//! with answers of both, so a workflow that moves over keeps its hours. There is one difference: where clocks
-//! change, both miss times that the clocks do show. Here (`literal.rs`) every one counts.
+//! with answers of both, so a migrated workflow keeps its times. There is one difference: around a change of
+//! the zone's offset, both skip some local times that do occur. This crate (`literal.rs`) skips none.
 
 mod civil;
 mod cron;

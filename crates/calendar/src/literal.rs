@@ -1,4 +1,4 @@
-//! The first second at which a zone shows a date and a clock that match.
+//! Finds the first second whose local date and time match a pattern.
 //!
 //! Matching is literal, as the API defines it for Schedules. Times that the clocks skip are not due, and
 //! times that they show twice are due twice. Between two changes of its offset, a zone skips and repeats

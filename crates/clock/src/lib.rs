@@ -16,7 +16,7 @@
 //! A test server may skip time ([`skipping`]): a timer of a year fires at once. Then [`now`] is ahead of the
 //! machine's clock. Connections use [`unskipped`], because their time passes at normal speed for clients.
 //!
-//! A server that is broken on purpose may have a clock that is ahead ([`set_ahead`]).
+//! Fault injection may set a server's clock ahead ([`set_ahead`]).
 
 pub mod skipping;
 mod wrong;
@@ -36,7 +36,7 @@ pub use wrong::set_ahead;
 const JUMP_MIN: Duration = Duration::from_secs(1);
 
 /// A jump ahead of this size counts only once it has lasted for [`LEAP_WAIT`]. If the clock is wrong, closed
-/// runs would pass their retention, and be deleted for good.
+/// runs would pass their retention, and be deleted permanently.
 const LEAP_MIN: Duration = Duration::from_secs(24 * 60 * 60);
 const LEAP_WAIT: Duration = Duration::from_secs(60);
 
@@ -51,7 +51,7 @@ pub enum Jump {
     Over,
 }
 
-/// Calculates the time from two clocks: the wall clock, which is right but jumps, and one that only counts.
+/// Calculates the time from two clocks: the wall clock, which is right but jumps, and a monotonic one.
 #[derive(Debug, Default)]
 pub struct Clock {
     /// The last result, and the counting clock at that moment.

@@ -17,8 +17,9 @@
 //! true: more callers released time than there are locks, one of them called after the activity began, and
 //! the activity does not end soon.
 //!
-//! An attempt may end while its activity sleeps on: it times out, or its workflow closes. That sleep then releases
-//! no lock. It is taken for the activity's if another caller has released time, or has changed an execution meanwhile.
+//! An attempt may end while its activity sleeps on: it times out, or its workflow closes. That sleep then releases no
+//! lock. The server attributes a sleep to the activity if another caller has released time, or has changed an
+//! execution meanwhile.
 //!
 //! Only the shard knows what else is in progress.
 
@@ -87,7 +88,7 @@ pub fn with_skipping<T>(
     change(skipping, now)
 }
 
-/// Records something if time can be skipped. Otherwise, it does not matter.
+/// Records something if time can be skipped. Otherwise it does nothing.
 pub fn record(change: impl FnOnce(&mut Skipping)) {
     let _ = with_skipping(|skipping, _| {
         change(skipping);

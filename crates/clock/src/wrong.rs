@@ -1,4 +1,4 @@
-//! A clock that is ahead on purpose, to show what a wrong clock does to a cluster.
+//! Injects clock skew: sets this node's clock ahead.
 
 use std::{
     sync::atomic::{AtomicU64, Ordering::Relaxed},
@@ -7,12 +7,12 @@ use std::{
 
 static AHEAD_NANOS: AtomicU64 = AtomicU64::new(0);
 
-/// Has this process take the machine's clock for so much ahead, until the next call.
+/// Adds this skew to the machine's clock in this process, until the next call.
 pub fn set_ahead(by: Duration) {
     AHEAD_NANOS.store(u64::try_from(by.as_nanos()).unwrap_or(u64::MAX), Relaxed);
 }
 
-/// How far the machine's clock is ahead on purpose.
+/// The skew that fault injection adds to the machine's clock.
 pub(crate) fn ahead() -> Duration {
     Duration::from_nanos(AHEAD_NANOS.load(Relaxed))
 }

@@ -19,11 +19,11 @@ use crate::throttle::LogThrottle;
 const FULL_WAIT: Duration = Duration::from_millis(100);
 /// Longest time for a refused client to read the reason.
 const REFUSAL_READ_MAX: Duration = Duration::from_secs(1);
-/// Most clients that are told the reason at a time. Others find the connection closed.
+/// Most refused clients that are sent the reason at a time. Others find the connection closed.
 const REFUSALS_MAX: usize = 64;
 
-/// Accepts connections on some sockets, without delay for small messages. The stream never ends, and has no
-/// errors: a failure concerns one connection, or passes.
+/// Accepts connections on some sockets, with `TCP_NODELAY` set. The stream never ends, and has no errors: a
+/// failure affects only one connection, or is transient.
 ///
 /// # Errors
 /// If this runtime cannot poll a socket.
@@ -77,7 +77,7 @@ fn is_of_one(error: &io::Error) -> bool {
     )
 }
 
-/// Closes a connection that got no permit, and tells an HTTP/2 client why. The reason is also logged.
+/// Closes a connection that got no permit, and sends an HTTP/2 client the reason. The reason is also logged.
 pub fn refuse(connection: TcpStream, places: usize) {
     static THROTTLE: LogThrottle = LogThrottle::new();
     static REFUSALS: AtomicUsize = AtomicUsize::new(0);

@@ -107,7 +107,7 @@ impl Address {
         self.ip().is_some_and(|ip| ip.is_unspecified())
     }
 
-    /// Resolves the host, IPv4 addresses first. Asks the system, and may block.
+    /// Resolves the host, IPv4 addresses first. Uses the system's resolver, and may block.
     ///
     /// # Errors
     /// If the name is unknown.

@@ -1,15 +1,19 @@
 //! The addresses where a node listens, and the connections that it accepts.
 //!
-//! What lives here: [`Address`], the name or IP address of a host with a port; [`bind`], which opens a socket
-//! for each address of the host, IPv4 and IPv6; [`accepted`], the connections to these sockets; [`Permits`],
-//! a limit on open connections; [`Handshakes`], a limit on TLS handshakes in progress; [`Tls`], which secures
-//! connections with certificates that may change; [`ClientTls`], the same for clients that are not nodes;
-//! [`TlsFailure`], why a TLS connection failed; [`Stream`], a connection with or without TLS. What may not: the
-//! content of connections.
+//! What lives here:
+//! - [`Address`] is the name or IP address of a host, with a port.
+//! - [`bind`] opens a socket for each address of the host, IPv4 and IPv6. [`accepted`] yields their
+//!   connections.
+//! - [`Permits`] limits open connections, and [`Handshakes`] the TLS handshakes in progress.
+//! - [`Tls`] secures connections with certificates that may change. [`ClientTls`] does so for clients that are
+//!   not nodes. [`TlsFailure`] is the reason why a TLS connection failed.
+//! - [`Stream`] is a connection with or without TLS.
+//!
+//! What may not: the content of connections.
 //!
 //! Each connection is an open file. A process at its limit of open files can neither accept connections nor
-//! open its storage files, and the system keeps reporting the client that waits. So there are fewer permits
-//! for connections than files. A client that gets none is told why.
+//! open its storage files, and the system keeps reporting the client that waits. So there are fewer permits for
+//! connections than files. A client that gets none receives the reason.
 
 mod accept;
 mod address;

@@ -107,9 +107,9 @@ impl Tls {
         Ok(Self { files: Arc::new(files), side, loaded, grpc: Arc::new(grpc) })
     }
 
-    /// The configuration of an HTTP server, which makes the handshakes itself. It asks clients for a certificate,
-    /// but also takes those without one, because health checks have none. The server must refuse them everything
-    /// else if [`Self::needs_certificate`].
+    /// The configuration of an HTTP server, which performs the handshakes itself. It asks clients for a
+    /// certificate, but also accepts those without one, because health checks have none. The server must refuse
+    /// them everything else if [`Self::needs_certificate`].
     ///
     /// # Errors
     /// If the library supports no version of TLS: a defect of the build.
@@ -118,20 +118,20 @@ impl Tls {
             .map_err(TlsError)
     }
 
-    /// True if clients have to show a certificate.
+    /// True if clients must present a certificate.
     #[must_use]
     pub fn needs_certificate(&self) -> bool {
         let loaded = self.loaded.load();
         loaded.clients.as_ref().is_some_and(|clients| clients.signed.client_auth_mandatory())
     }
 
-    /// Counts and logs a client that has to show a certificate, and does not.
+    /// Counts and logs a client that must present a certificate, and does not.
     pub fn record_no_certificate(&self) {
         failure::no_certificate().record(self.side, None);
     }
 
-    /// Loads new files when they change, for ever. Ignores an invalid pair, and logs why. Also logs when the
-    /// certificate ends.
+    /// Reloads the files whenever they change, and never returns. Ignores an invalid pair, and logs why. Also
+    /// logs when the certificate expires.
     pub async fn follow(self) {
         let mut watch = FileWatch::new(self.files.read());
         let mut validity = ValidityWatch::default();
@@ -177,7 +177,7 @@ impl Tls {
         }
     }
 
-    /// Makes the handshake with a gRPC client that has connected. Counts and logs failures.
+    /// Performs the handshake with a gRPC client that has connected. Counts and logs failures.
     ///
     /// # Errors
     /// If it fails, or takes too long.
@@ -193,7 +193,7 @@ impl Tls {
         accepted
     }
 
-    /// Makes the handshake with a gRPC server. It must have a certificate of the authority for `host`.
+    /// Performs the handshake with a gRPC server. It must have a certificate of the authority for `host`.
     ///
     /// # Errors
     /// If it fails, or takes too long.
@@ -214,7 +214,7 @@ impl Tls {
     }
 }
 
-/// Makes the handshake with a server that has a certificate for `host`.
+/// Performs the handshake with a server that has a certificate for `host`.
 async fn connect(
     config: Arc<ClientConfig>,
     host: &str,
@@ -228,7 +228,7 @@ async fn connect(
 }
 
 /// The same for a gRPC server. With TLS 1.3, it refuses a client's certificate only after the handshake. So this waits
-/// for what the server says first: a refusal, or the beginning of HTTP/2.
+/// for the server's first bytes: a refusal, or the beginning of HTTP/2.
 async fn connect_grpc(
     config: Arc<ClientConfig>,
     host: &str,
@@ -236,7 +236,7 @@ async fn connect_grpc(
 ) -> io::Result<ClientStream<TcpStream>> {
     let began = Instant::now();
     let mut stream = connect(config, host, stream).await?;
-    // The handshake took a round trip or more. Some proxies say nothing first.
+    // The handshake took a round trip or more. Some proxies send nothing first.
     let wait = began.elapsed() + FIRST_WORDS_MAX;
     if let Ok(Err(refusal)) = timeout(wait, stream.fill_buf()).await {
         return Err(refusal);
@@ -285,7 +285,7 @@ fn client_config(
 /// The last valid contents of the files.
 struct CurrentCredentials {
     loaded: Arc<ArcSwap<TlsCredentials>>,
-    /// Set for an HTTP server, which does not tell why handshakes fail; see [`Tls::http_config`].
+    /// Set for an HTTP server, which does not report why handshakes fail; see [`Tls::http_config`].
     http: Option<TlsSide>,
 }
 

@@ -1,13 +1,13 @@
 //! How a node joins its cluster. It listens to the other nodes, and takes part only when that is safe.
 //!
 //! A node that lost its disk must not return as if it were new: the others may rely on what it acknowledged.
-//! So a node with a new data directory first hears from most nodes.
+//! So a node with a new data directory first waits for replies from a majority of nodes.
 //!
 //! - If one of them knows the cluster, the cluster records the new directory before the node takes part. It
 //!   refuses a second directory of the same node.
 //! - If one of them took part before but does not know the cluster's ID yet, the node waits for it.
-//! - Otherwise the founders create the cluster, once all of them answer. After [`SILENT_MAX`], most of them
-//!   are enough. All use the same list of voters, so two majorities cannot create two clusters.
+//! - Otherwise the founders create the cluster, once all of them answer. After [`SILENT_MAX`], a majority is
+//!   enough. All use the same list of voters, so two majorities cannot create two clusters.
 //!
 //! A node that is not a founder only ever joins.
 
@@ -211,8 +211,8 @@ pub(crate) async fn check_clock(peers: &Peers, nodes: usize) -> Result<(), Strin
     }
 }
 
-/// Returns the reason once this node's clock turns out to be wrong. Nodes that can tell may start after this
-/// one.
+/// Returns the reason once this node's clock turns out to be wrong. Nodes that can detect it may start after
+/// this one.
 pub(crate) async fn clock_found_wrong(peers: Peers, nodes: usize) -> String {
     loop {
         match clock(&ahead(&peers), nodes) {

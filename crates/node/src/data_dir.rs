@@ -4,7 +4,7 @@
 //! everspan.json   format version, node, number of shards; written once
 //! everspan.joined exists once the node has taken part in its cluster; holds the cluster's ID
 //! everspan.lock   locked while a process uses the directory; holds its process ID and its [`Eras`]
-//! everspan.ephemeral  there if the directory goes with that process
+//! everspan.ephemeral  exists if the directory is removed when that process ends
 //! log/            the Raft log of all shards
 //! store/          the database, which receives checkpoints
 //! ```

@@ -139,8 +139,8 @@ impl Node {
         self.gateway.set_ready(true);
     }
 
-    /// Reports that the node is no longer ready, and serves until the others can do without it (for
-    /// `cluster.stop_wait_ms_max` at most).
+    /// Reports that the node is no longer ready, and serves until it can stop without any group losing its
+    /// quorum (for `cluster.stop_wait_ms_max` at most).
     pub(crate) async fn await_dispensable(&self) {
         self.gateway.set_ready(false);
         self.placement.await_dispensable(self.stop_wait_max).await;

@@ -1,4 +1,4 @@
-//! Measures what the node uses of its machine, and tells the other nodes.
+//! Measures the node's use of its machine's resources, and reports it to the other nodes.
 
 use std::{path::PathBuf, time::Duration};
 
@@ -8,7 +8,7 @@ use tokio::time::Instant;
 
 /// Interval between two measurements. The part of the processors is that of an interval.
 const EVERY: Duration = Duration::from_secs(5);
-/// The first interval, so that a node soon tells something.
+/// The first interval, so that a node reports its usage soon after its start.
 const FIRST: Duration = Duration::from_secs(1);
 
 /// Processor time that this process has taken so far.
@@ -23,14 +23,14 @@ fn percent(taken: Duration, passed: Duration, count: usize) -> u32 {
     if available > 0.0 { (taken.as_secs_f64() * 100.0 / available).round() as u32 } else { 0 }
 }
 
-/// Measures the disk of a directory. `None` if it does not tell.
+/// Measures the disk of a directory. `None` if the system does not report it.
 fn disk(dir: &PathBuf) -> Option<(u64, u64)> {
     let disk = rustix::fs::statvfs(dir).ok()?;
     let bytes = |blocks: u64| blocks.saturating_mul(disk.f_frsize);
     Some((bytes(disk.f_blocks), bytes(disk.f_bavail)))
 }
 
-/// Measures for ever. `dir` has the node's data.
+/// Measures periodically, and never returns. `dir` has the node's data.
 pub(crate) async fn follow(peers: Peers, dir: PathBuf) {
     let count = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
     let (mut at, mut taken, mut pause) = (Instant::now(), processor_time(), FIRST);

@@ -1,4 +1,4 @@
-//! Who on the machine can read what a node stores: its own user, and the group that an operator chose.
+//! File permissions of a node's data. Only its own user, and a group that the operator chose, may read it.
 
 use std::{
     fs::{self, Permissions},

@@ -1,4 +1,4 @@
-//! A node that stops in a drill, rests, and starts again in the same process.
+//! Keeps a node stopped during a drill, and then restarts it in the same process.
 
 use std::{os::unix::process::CommandExt, process::Command, time::Duration};
 
@@ -14,7 +14,7 @@ use everspan_config::Config;
 /// Interval between questions whether the drill is still on.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Waits until the drill is over: its time is up, or another node says so.
+/// Waits until the drill is over: its time is up, or another node reports its end.
 pub(crate) async fn rest(config: &Config, data: &DataDir, drill: &Drill) {
     info!(lasts_ms = drill.lasts_ms, "the node rests until the drill is over");
     let ended = async {

@@ -77,7 +77,7 @@ fn unusable(error: node::Error, data: &DataDir) -> ServeError {
 /// Starts logs and traces, and keeps the files of this process private.
 ///
 /// # Errors
-/// If traces cannot be sent where the configuration says.
+/// If traces cannot be sent to the configured address.
 pub fn init_process(config: &Config) -> Result<(), ServeError> {
     logs::init(&config.log, traces::start(config).map_err(ServeError::Traces)?);
     privacy::keep_private();

@@ -1,6 +1,6 @@
 //! SIGINT and SIGTERM: the first stops the node, the second ends the process at once.
 //!
-//! A server outlives SIGHUP, by which custom asks daemons to read their files again. `everspan dev` does not, so that it
+//! A server survives SIGHUP, which by convention asks a daemon to reload its files. `everspan dev` does not, so that it
 //! ends with its terminal.
 //!
 //! The node ignores SIGXFSZ, which the system sends for a write beyond `ulimit -f`. So the write fails as on
@@ -34,7 +34,7 @@ impl Signals {
         })
     }
 
-    /// Has the process go on after SIGHUP, for ever. Call it on a tokio runtime.
+    /// Makes the process survive SIGHUP from now on. Call it on a tokio runtime.
     ///
     /// # Errors
     /// If the system refuses.

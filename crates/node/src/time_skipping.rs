@@ -1,4 +1,4 @@
-//! What a node prepares if its time can be skipped.
+//! Prepares a node for time skipping.
 
 use std::time::Duration;
 

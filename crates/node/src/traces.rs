@@ -1,7 +1,7 @@
 //! Traces of calls, for OpenTelemetry.
 //!
-//! A caller decides by the trace context that it sends (`traceparent`) whether its call is traced. Of the calls without
-//! one, `traces.sampled_one_in` decides. All others cost nothing.
+//! The caller's trace context (`traceparent`) decides whether a call is traced. Calls without one are sampled by
+//! `traces.sampled_one_in`. Calls that are not traced cost nothing.
 
 use std::{
     sync::{
@@ -37,7 +37,7 @@ use everspan_config::Config;
 
 /// Path of traces at a collector.
 const PATH: &str = "/v1/traces";
-/// Name of the service, unless the variables of OpenTelemetry say otherwise.
+/// Name of the service, unless OpenTelemetry's environment variables override it.
 const SERVICE: &str = "everspan";
 /// Time for a collector to answer.
 const ANSWER_MAX: Duration = Duration::from_secs(10);

@@ -1,4 +1,4 @@
-//! What a provider answers: to the browser that it sends back, and to this server.
+//! The provider's responses: the redirect of the browser, and the replies to this server.
 
 use std::fmt;
 
@@ -18,7 +18,7 @@ pub struct CodeAnswer {
     code: String,
     error: String,
     error_description: String,
-    /// The provider's name, if it says so.
+    /// The provider's name, if the response has it.
     iss: String,
 }
 
@@ -65,10 +65,10 @@ impl CodeAnswer {
 /// The tokens of somebody who signed in. Nodes send them to each other, so the fields never change.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ProviderTokens {
-    /// Says who it is. A renewal may come without one.
+    /// Identifies the user. A renewal may come without one.
     #[serde(rename = "id_token")]
     pub identity: Option<String>,
-    /// For APIs. Not each provider has them in a form that others can read.
+    /// The access token, for APIs. Some providers issue it in a form that others cannot read.
     #[serde(rename = "access_token")]
     pub access: Option<String>,
     /// Renews the tokens, if the provider gives one.

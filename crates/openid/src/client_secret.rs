@@ -1,4 +1,4 @@
-//! The secret by which the provider knows this server.
+//! The secret that authenticates this server to the provider.
 
 use std::{fmt, path::PathBuf};
 

@@ -1,4 +1,4 @@
-//! What a provider says of itself at `/.well-known/openid-configuration`.
+//! The provider's discovery document, at `/.well-known/openid-configuration`.
 
 use serde::Deserialize;
 use url::Url;

@@ -1,7 +1,7 @@
 //! Sign-in with an identity provider: the authorization code flow of OpenID Connect, with PKCE.
 //!
-//! What lives here: what the provider is asked, by way of the browser and directly, and what its answers mean. What may
-//! not: cookies and pages, and the decision what a token allows.
+//! What lives here: the requests to the provider, both through the browser and direct, and the parsing of its
+//! responses. What may not: cookies and pages, and the decision what a token allows.
 //!
 //! ```text
 //! IdentityProvider::begin ─▶ SignIn ─ cookie ─────────────────────────────┐
@@ -10,7 +10,7 @@
 //!                                                                              renew ◀───────┘
 //! ```
 //!
-//! A node remembers nothing of a sign-in that has begun, so any node can end it.
+//! A node keeps no state for a sign-in in progress, so any node can complete it.
 
 mod answer;
 mod client_secret;
@@ -44,7 +44,7 @@ pub enum SignInError {
     /// What the reader brings is used up, or too old.
     #[error("This sign-in is over. Begin it again ({0}).")]
     Over(String),
-    /// The server asks the provider as often as it can.
+    /// The server has reached its limit of requests to the provider.
     #[error("Too many people sign in at this moment. Try again.")]
     Busy,
 }

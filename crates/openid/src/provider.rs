@@ -1,4 +1,4 @@
-//! The provider, as this server asks it.
+//! This server's client for the identity provider.
 
 use std::{
     fmt,
@@ -64,7 +64,7 @@ struct ProviderState {
     last_error: Mutex<String>,
 }
 
-/// What the provider said of itself, and when.
+/// The cached discovery document, and when it was fetched.
 struct Found {
     at: Instant,
     discovery: Result<Discovery, SignInError>,
@@ -77,7 +77,7 @@ impl fmt::Debug for IdentityProvider {
 }
 
 impl IdentityProvider {
-    /// Asks nothing yet: the provider may start later than this server.
+    /// Sends no request yet: the provider may start later than this server.
     #[must_use]
     pub fn new(mut options: ProviderOptions) -> Self {
         if !options.scopes.iter().any(|scope| scope == OPENID) {
@@ -98,11 +98,11 @@ impl IdentityProvider {
         &self.0.options.client_id
     }
 
-    /// Begins a sign-in: what the browser keeps, and the provider's address that it goes to. From there it comes back to
-    /// `callback`, and at last to `to`.
+    /// Begins a sign-in. Returns the state that the browser keeps, and the provider's address to redirect it to. The
+    /// browser then returns to `callback`, and finally to `to`.
     ///
     /// # Errors
-    /// If the provider does not say where that is.
+    /// If the provider's address for sign-ins cannot be discovered.
     pub async fn begin(&self, callback: &str, to: &str) -> Result<(SignIn, Url), SignInError> {
         let ProviderOptions { client_id, scopes, parameters, .. } = &self.0.options;
         let found = self.discovery().await?;
@@ -150,8 +150,8 @@ impl IdentityProvider {
         renewed.await.map_err(|e| SignInError::Unavailable(e.to_string()))?
     }
 
-    /// Address at which the reader signs out from the provider, and from which the browser comes back to `after`. `None`
-    /// if the provider offers none. Without the ID token, a provider asks the reader first.
+    /// Address at which the reader signs out from the provider, and from which the browser comes back to `after`.
+    /// `None` if the provider offers none. Without the ID token, a provider prompts the reader first.
     pub async fn sign_out_address(&self, identity: Option<&str>, after: &str) -> Option<Url> {
         let mut url = self.discovery().await.ok()?.end_session?;
         url.query_pairs_mut()
@@ -161,7 +161,7 @@ impl IdentityProvider {
         Some(url)
     }
 
-    /// What the provider says of itself. One reader asks, and the others wait for the answer.
+    /// The provider's discovery document. One caller fetches it, and the others wait for the result.
     async fn discovery(&self) -> Result<Discovery, SignInError> {
         let mut known = self.0.discovery.lock().await;
         if let Some(Found { at, discovery }) = &*known {
@@ -186,7 +186,7 @@ impl IdentityProvider {
         discovery
     }
 
-    /// Asks the provider for tokens.
+    /// Requests tokens from the provider.
     async fn request_tokens(
         &self,
         found: &Discovery,
@@ -227,7 +227,7 @@ impl IdentityProvider {
         ProviderTokens::read(answer.status().as_u16(), answer.body())
     }
 
-    /// Logs what an operator has to mend, once.
+    /// Logs an error that an operator must fix, once.
     fn log_error_once<T>(&self, outcome: &Result<T, SignInError>) {
         let mut last_error = self.0.last_error.lock().unwrap_or_else(PoisonError::into_inner);
         match outcome {

@@ -1,7 +1,7 @@
-//! Renewals that are under way or just done.
+//! Deduplicates token renewals that are in flight or have just finished.
 //!
-//! The tabs of a browser renew the same session at the same time. Many providers take a refresh token once, and end the
-//! session if it comes again. So all of them get the answer to the first.
+//! The tabs of a browser renew the same session at the same time. Many providers accept a refresh token only once, and
+//! end the session if it is reused. So all tabs get the result of the first renewal.
 
 use std::{
     collections::HashMap,
@@ -44,7 +44,7 @@ impl Renewals {
         cached.entry(key).or_insert_with(|| (now, RenewalAnswer::default())).1.clone()
     }
 
-    /// Renews a token once for all callers that ask for it at the same time. Forgets a failure.
+    /// Renews a token once for all concurrent callers. Failures are not cached.
     pub(crate) async fn once(
         &self,
         token: &str,

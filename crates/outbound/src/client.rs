@@ -61,8 +61,8 @@ pub enum Error {
 
 /// Makes requests to addresses outside the cluster. Cloning is cheap.
 ///
-/// It follows no redirects, and uses no proxies unless it is told to. So it calls only what the caller asked for, and
-/// connects only to addresses that the policy has checked. The caller limits the number of requests.
+/// It follows no redirects, and uses no proxies unless they are configured. So it calls only what the caller asked
+/// for, and connects only to addresses that the policy has checked. The caller limits the number of requests.
 #[derive(Clone, Debug)]
 pub struct HttpClient {
     policy: Arc<Policy>,

@@ -1,4 +1,4 @@
-//! Requests to addresses that the operator named.
+//! Requests to addresses that the operator configured.
 
 use std::{io::Read, time::Duration};
 
@@ -37,8 +37,8 @@ pub enum DocumentError {
     Compression(String),
 }
 
-/// Gets a document of at most `bytes_max` bytes within `time`, as the tools that operators compare it with: through
-/// the proxy that the environment names, along redirects, and compressed.
+/// Gets a document of at most `bytes_max` bytes within `time`, like the tools that operators compare it with: it
+/// uses the environment's proxy, follows redirects, and accepts compression.
 ///
 /// # Errors
 /// If there is no such document. The text has no secrets of the URL.

@@ -1,12 +1,11 @@
 //! HTTP requests to addresses outside the cluster.
 //!
 //! What lives here: the [`Policy`], which decides from the settings whether an address may be called, and the
-//! [`HttpClient`], which calls no other; [`get_document`] and [`post_form`], for addresses that the operator named. What
-//! may not: what the requests mean.
+//! [`HttpClient`], which calls no other; [`get_document`] and [`post_form`], for addresses that the operator
+//! configured. What may not: what the requests mean.
 //!
-//! Clients choose the addresses that the server calls, and the server can reach networks that they cannot. So
-//! nothing is allowed by default. A host name does not say where it leads, so the policy checks the address
-//! that it resolved to.
+//! Clients choose the addresses that the server calls, and the server can reach networks that they cannot. So nothing
+//! is allowed by default. A host name may resolve to any address, so the policy checks the address that it resolved to.
 
 mod client;
 mod document;

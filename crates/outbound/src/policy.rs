@@ -14,7 +14,7 @@ use crate::{
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Policy {
     rules: Vec<AddressRule>,
-    /// A target that the operator named. It is allowed at any address.
+    /// A target that the operator configured. It is allowed at any address.
     trusted: Option<HttpTarget>,
 }
 

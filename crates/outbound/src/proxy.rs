@@ -1,4 +1,4 @@
-//! The proxies that the environment names.
+//! The proxies from the environment variables.
 
 use std::{fmt, io, sync::Arc};
 

@@ -10,7 +10,8 @@ use super::{
     unlocks::Unlocks,
 };
 
-/// Most callers that sleep at a time, and most calls to unlock that no lock has followed. More are refused.
+/// At most this many callers may sleep at a time, and at most this many unlocks may be outstanding. More are
+/// refused.
 pub const CALLERS_MAX: usize = 10_000;
 
 /// Why a call is refused.
@@ -50,7 +51,7 @@ pub struct Skipping {
     /// When each sleeper released time, if it did.
     sleepers: BTreeMap<Sleeper, Option<Duration>>,
     last_sleeper: u64,
-    /// Sleepers that are taken for activities whose attempts have ended. They release no lock.
+    /// Sleepers that are attributed to activities whose attempts have ended. They release no lock.
     abandoned: BTreeMap<Sleeper, AttemptId>,
     /// When a client last changed an execution.
     changed: Option<Duration>,
@@ -177,8 +178,8 @@ impl Skipping {
         }
     }
 
-    /// The sleeper that is taken for an activity which began at `began`, because the test is elsewhere. Of several,
-    /// it is the first to wake: if that is the test after all, the others release time for long enough.
+    /// The sleeper that is attributed to an activity which began at `began`, because the test is elsewhere. Of
+    /// several, it is the first to wake: if that is the test after all, the others release time for long enough.
     fn sleeper_of(&self, began: Duration) -> Option<Sleeper> {
         let has_surplus = self.releases() > self.locks as usize;
         let fits = |since: Duration| since >= began && (has_surplus || self.changed >= Some(since));

@@ -1,9 +1,9 @@
-//! Calls to unlock time that no lock has followed yet.
+//! Outstanding unlocks: calls to unlock time that no lock has followed yet.
 //!
 //! SDKs unlock time, wait for a workflow's result, and lock it again. Time must not jump before or after the
 //! wait: the result may come before the client waits, and work that is due a day later must not run before
-//! the client locks. People who unlock time by hand neither wait nor lock. The time that passes tells them
-//! from SDKs.
+//! the client locks. People who unlock time by hand neither wait nor lock. The elapsed time distinguishes
+//! them from SDKs.
 
 use std::time::Duration;
 

@@ -12,11 +12,11 @@ use super::{
 };
 use crate::Stream;
 
-/// What a client of a gRPC server knows about its certificate, and shows itself.
+/// The TLS files of a gRPC client: how it verifies the server, and its own certificate.
 #[derive(Clone, Debug, Default)]
 pub struct ClientTlsFiles {
-    /// The authority that signed the server's certificate, or that certificate itself. Without it, the authorities
-    /// that the machine trusts count.
+    /// The authority that signed the server's certificate, or that certificate itself. Without it, the client uses
+    /// the authorities that the machine trusts.
     pub authority: Option<PathBuf>,
     /// The client's certificate and its key.
     pub identity: Option<(PathBuf, PathBuf)>,
@@ -68,7 +68,7 @@ impl ClientTls {
         Ok(Self { config: Arc::new(config), is_grpc: false })
     }
 
-    /// Makes the handshake with a server, which must have a certificate for `host`.
+    /// Performs the handshake with a server, which must have a certificate for `host`.
     ///
     /// # Errors
     /// If it fails, or takes too long.

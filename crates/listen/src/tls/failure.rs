@@ -13,7 +13,7 @@ use tracing::warn;
 use super::TlsSide;
 use crate::{metrics, throttle::LogThrottle};
 
-/// The kinds of failures that the metrics tell apart.
+/// The kinds of failures that the metrics distinguish.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum TlsFailureKind {
     /// The other side's certificate has expired.
@@ -172,7 +172,7 @@ fn certificate(error: &CertificateError) -> (TlsFailureKind, String) {
     (kind, reason)
 }
 
-/// What the other side says before it ends the connection.
+/// Classifies the alert that the other side sends before it closes the connection.
 fn refused(alert: Alert) -> TlsFailure {
     let why = match alert {
         Alert::CertificateRequired => {

@@ -45,7 +45,7 @@ pub(super) struct TlsFileContents {
 }
 
 impl TlsFiles {
-    /// The files `tls.crt`, `tls.key` and `ca.crt` of a directory, for nodes that all show certificates.
+    /// The files `tls.crt`, `tls.key` and `ca.crt` of a directory, for nodes that all present certificates.
     #[must_use]
     pub fn in_directory(dir: &Path) -> Self {
         Self {
@@ -132,7 +132,7 @@ pub(super) fn certified_key(
     })?;
     let both = CertifiedKey::new(chain, key);
     match both.keys_match() {
-        // Some keys do not tell their public half.
+        // Some keys do not expose their public half.
         Ok(()) | Err(Error::InconsistentKeys(InconsistentKeys::Unknown)) => Ok(both),
         Err(Error::InconsistentKeys(_)) => Err(bad_key(&format!(
             "the key does not belong to the certificate in {}",

@@ -1,4 +1,4 @@
-//! Watches when the node's certificate ends, because everything stops then.
+//! Monitors the expiry of the node's certificate, because everything stops once it expires.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 

@@ -386,7 +386,8 @@ impl StartContext<'_> {
         update_routes(&routes, &meta.snapshot());
         let (namespaces, endpoints, others) = (meta.clone(), meta.clone(), peers.clone());
         let tally = Tally::default();
-        // In a cluster, the protocol version tells whether all nodes maintain the sums. That never changes back.
+        // In a cluster, the protocol version determines whether all nodes maintain the sums. That never changes
+        // back.
         let eras = if config.cluster.is_set() { Eras::default() } else { self.data.eras() };
         let options = everspan_shard::ShardOptions {
             retention: Retention::new(move |id| namespaces.snapshot().kept_for(id)),

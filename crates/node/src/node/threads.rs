@@ -6,7 +6,7 @@ use tokio::runtime::{Builder, Handle, Runtime};
 use super::{Error, state};
 use everspan_config::Threads;
 
-/// Tasks that a thread with calls and actors runs before it looks at its sockets. Their output waits until then, and
+/// Tasks that a thread with calls and actors runs before it polls its sockets. Their output waits until then, and
 /// shares a packet.
 const TURN_TASKS: u32 = 500;
 
