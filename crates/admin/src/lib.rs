@@ -6,6 +6,7 @@
 pub mod drills;
 pub mod faults;
 pub mod roles;
+mod routes;
 mod service;
 
 pub use service::AdminService;

@@ -91,10 +91,21 @@ pub fn init_process(config: &Config) -> Result<(), ServeError> {
 /// If the node does not start, or does not stop in order.
 pub fn serve(
     config: &Config,
-    mut data: DataDir,
+    data: DataDir,
     daemon: Option<Daemon>,
     faults: Option<FaultPlan>,
     serving: impl FnOnce(&Node, &DataDir),
+) -> Result<(), ServeError> {
+    serve_boxed(config, data, daemon, faults, Box::new(serving))
+}
+
+/// Not generic: each caller would compile every task of the node again.
+fn serve_boxed(
+    config: &Config,
+    mut data: DataDir,
+    daemon: Option<Daemon>,
+    faults: Option<FaultPlan>,
+    serving: Box<dyn FnOnce(&Node, &DataDir) + '_>,
 ) -> Result<(), ServeError> {
     data.take(cluster::membership(config).as_ref())?;
     let open_files_max = everspan_listen::raise_open_files();

@@ -15,7 +15,7 @@ use everspan_types::{
     Error, Result,
     rpc::{Request, Rpc},
 };
-use futures::{TryFutureExt, future};
+use futures::{FutureExt, future};
 use prost::{DecodeError, Message, Name};
 
 use super::{CallContext, Frontend, message::FramedMessage, refusals::RefusalContext};
@@ -77,8 +77,10 @@ where
     }
     call_tracking::record_call(R::RPC, request.task_token());
     let refusal = RefusalContext::of(&request, frontend.meta());
-    let answer = answer(request).map_ok(|response| FramedMessage::encode(&response));
-    let answer = answer.map_err(|error| refusal.explain(error, frontend.meta()));
+    let answer = answer(request).map(|response| match response {
+        Ok(response) => Ok(FramedMessage::encode(&response)),
+        Err(error) => Err(refusal.explain(error, frontend.meta())),
+    });
     Ok(DecodedCall { waits, about, answer: Box::pin(answer) })
 }
 

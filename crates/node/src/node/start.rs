@@ -5,7 +5,7 @@ use std::{
     time::Duration,
 };
 
-use everspan_admin_api::{AdminServer, DESCRIPTORS, PART_BYTES_MAX};
+use everspan_admin_api::DESCRIPTORS;
 use everspan_broker::{Brokers, PartitionLimits};
 use everspan_execution::nexus::{
     Endpoint, EndpointQuery, Endpoints,
@@ -30,7 +30,6 @@ use everspan_storage::{self as storage, Store, SwitchedStore};
 use everspan_types::{Limits, wire};
 use everspan_web::{PageNodes, PageOptions};
 use everspan_worker_faults::FaultPlan;
-use tonic::codec::CompressionEncoding;
 use tracing::{error, warn};
 
 use super::{
@@ -510,19 +509,16 @@ impl StartContext<'_> {
             observer: faults::observer(),
             faults: injected,
         });
-        let admin = AdminServer::new(AdminService {
+        let admin = AdminService {
             name: if cluster.is_set() { cluster.name.as_str().to_owned() } else { String::new() },
             founders: cluster.nodes.iter().map(ToString::to_string).collect(),
             placement,
             frontend: frontend.clone(),
             limits: limits.clone(),
             drills,
-        });
-        let admin = admin
-            .max_decoding_message_size(PART_BYTES_MAX)
-            .accept_compressed(CompressionEncoding::Gzip);
+        };
         let others = ExtraServices {
-            routes: tonic::service::Routes::default().add_service(admin),
+            routes: admin.into_routes(),
             descriptors: DESCRIPTORS,
             needs: everspan_admin_api::needs,
         };
