@@ -361,7 +361,7 @@ mod tests {
     }
 
     /// Parses a message and writes it again.
-    fn there_and_back(name: &str, text: &str) -> Result<String, String> {
+    fn round_trip(name: &str, text: &str) -> Result<String, String> {
         let kind = kind(name);
         let message = read(&kind, text.as_bytes(), true).map_err(|e| e.to_string())?;
         Ok(String::from_utf8(output::write(&kind, &message, Form::DEFAULT).unwrap()).unwrap())
@@ -390,7 +390,7 @@ mod tests {
             ("taskqueue.v1.PollerInfo", r#"{"ratePerSecond":100000.0}"#),
             ("taskqueue.v1.PollerInfo", r#"{"ratePerSecond":"Infinity"}"#),
         ] {
-            assert_eq!(there_and_back(name, text).unwrap(), text);
+            assert_eq!(round_trip(name, text).unwrap(), text);
         }
     }
 
@@ -414,13 +414,13 @@ mod tests {
             (HISTORY, "{\"nextPageToken\":\"AQID_w\"}", r#"{"nextPageToken":"AQID/w=="}"#),
             (START, r#"{"input":{"payloads":[5]}}"#, r#"{"input":[5]}"#),
         ] {
-            assert_eq!(there_and_back(name, text).unwrap(), canonical);
+            assert_eq!(round_trip(name, text).unwrap(), canonical);
         }
     }
 
     #[test]
-    fn errors_tell_where() {
-        for (text, told) in [
+    fn errors_give_the_position() {
+        for (text, expected) in [
             ("{\"input\": ", "(line 1:10): EOF while parsing a value"),
             ("{\n  \"nobodyKnowsThis\": 1}", "(line 2:19): unknown field \"nobodyKnowsThis\""),
             (r#"{"signalName": 5}"#, "(line 1:16): invalid value for signalName of type string: 5"),
@@ -438,7 +438,7 @@ mod tests {
                 "(line 1:24): invalid type: string \"w\", expected an object (WorkflowExecution)",
             ),
         ] {
-            assert_eq!(there_and_back(SIGNAL, text).unwrap_err(), told, "{text}");
+            assert_eq!(round_trip(SIGNAL, text).unwrap_err(), expected, "{text}");
         }
     }
 
@@ -459,7 +459,7 @@ mod tests {
             (START, r#"{"links":[null]}"#),
             (EVENT, r#"{"timerFiredEventAttributes":{},"timerCanceledEventAttributes":{}}"#),
         ] {
-            assert!(there_and_back(name, text).is_err(), "{text}");
+            assert!(round_trip(name, text).is_err(), "{text}");
         }
     }
 
@@ -477,6 +477,6 @@ mod tests {
     #[test]
     fn depth_is_bounded() {
         let deep = format!(r#"{{"input":{}1{}}}"#, "[".repeat(500), "]".repeat(500));
-        assert!(there_and_back(START, &deep).unwrap_err().contains("recursion limit"));
+        assert!(round_trip(START, &deep).unwrap_err().contains("recursion limit"));
     }
 }

@@ -178,8 +178,8 @@ fn scalar_key(kind: &Kind) -> Option<MapKey> {
 /// Path of a field in which two messages differ. An empty message equals a missing one.
 fn differing(a: &DynamicMessage, b: &DynamicMessage) -> Option<String> {
     let fields = a.descriptor().fields().collect::<Vec<_>>();
-    let is_there = |field: &&FieldDescriptor| a.has_field(field) || b.has_field(field);
-    fields.iter().filter(is_there).find_map(|field| {
+    let is_set = |field: &&FieldDescriptor| a.has_field(field) || b.has_field(field);
+    fields.iter().filter(is_set).find_map(|field| {
         let (one, other) = (a.get_field(field), b.get_field(field));
         let deeper = match (one.as_ref(), other.as_ref()) {
             _ if a.has_field(field) != b.has_field(field) => Some(String::new()),
@@ -215,12 +215,12 @@ fn every_message_comes_back_from_json() {
             let sent = message(&kind, &mut dice, DEPTH);
             let form = Form { pretty: n % 2 == 0, shorthand: n % 4 < 2 };
             let text = output::write(&kind, &sent.encode_to_vec(), form).unwrap();
-            let told = String::from_utf8_lossy(&text);
+            let json_text = String::from_utf8_lossy(&text);
             let read = input::read(&kind, &text, form.shorthand);
-            let read = read.unwrap_or_else(|e| panic!("{}: {e}: {told}", kind.name()));
+            let read = read.unwrap_or_else(|e| panic!("{}: {e}: {json_text}", kind.name()));
             let read = DynamicMessage::decode(kind.clone(), &read[..]).unwrap();
             let other = differing(&sent, &read);
-            assert!(other.is_none(), "{}: {other:?} in {told}", kind.name());
+            assert!(other.is_none(), "{}: {other:?} in {json_text}", kind.name());
         }
     }
 }

@@ -101,9 +101,9 @@ impl Course {
         let breakage = match kind {
             FaultKind::Kill => Breakage::Kill,
             FaultKind::Pause => Breakage::Pause,
-            FaultKind::Cut => Breakage::Cut { hears: false, is_heard: false },
-            FaultKind::Mute => Breakage::Cut { hears: true, is_heard: false },
-            FaultKind::Deaf => Breakage::Cut { hears: false, is_heard: true },
+            FaultKind::Cut => Breakage::Cut { can_receive: false, can_send: false },
+            FaultKind::Mute => Breakage::Cut { can_receive: true, can_send: false },
+            FaultKind::Deaf => Breakage::Cut { can_receive: false, can_send: true },
             FaultKind::SlowDisk => Breakage::SlowDisk(Duration::from_millis(delay)),
             FaultKind::FullDisk => Breakage::FullDisk,
             FaultKind::Clock => Breakage::ClockAhead(Duration::from_secs(ahead)),

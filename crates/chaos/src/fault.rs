@@ -78,8 +78,8 @@ pub enum Breakage {
     Pause,
     /// Messages from or to the other nodes are held back.
     Cut {
-        hears: bool,
-        is_heard: bool,
+        can_receive: bool,
+        can_send: bool,
     },
     /// Each sync of the log takes longer.
     SlowDisk(Duration),
@@ -124,10 +124,10 @@ impl fmt::Display for PlannedFault {
         match &self.breakage {
             Breakage::Kill => write!(f, "node {node} is killed, and starts again in {lasts}"),
             Breakage::Pause => write!(f, "node {node} stands still for {lasts}"),
-            Breakage::Cut { hears: true, .. } => {
+            Breakage::Cut { can_receive: true, .. } => {
                 write!(f, "the other nodes do not hear node {node} for {lasts}")
             }
-            Breakage::Cut { is_heard: true, .. } => {
+            Breakage::Cut { can_send: true, .. } => {
                 write!(f, "node {node} does not hear the other nodes for {lasts}")
             }
             Breakage::Cut { .. } => {
@@ -185,7 +185,7 @@ mod tests {
         for (breakage, line) in [
             (Breakage::Kill, "node 2 is killed, and starts again in 4.3 s"),
             (
-                Breakage::Cut { hears: true, is_heard: false },
+                Breakage::Cut { can_receive: true, can_send: false },
                 "the other nodes do not hear node 2 for 4.3 s",
             ),
             (

@@ -42,8 +42,9 @@ pub fn breaches(
                 (!some_run(&|run| run.is_terminated)).then(|| "termination".to_owned())
             }
             Promise::ActivityCompleted(event) => {
-                let is_there = runs.get(run_id).is_some_and(|run| run.activities.contains(event));
-                (!is_there).then(|| format!("result of the activity of event {event}"))
+                let is_recorded =
+                    runs.get(run_id).is_some_and(|run| run.activities.contains(event));
+                (!is_recorded).then(|| format!("result of the activity of event {event}"))
             }
             Promise::ActivityGiven(event, stamp) => {
                 *given.entry((run_id, *event, *stamp)).or_default() += 1;

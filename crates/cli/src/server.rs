@@ -9,7 +9,7 @@ use everspan_admin::{
 };
 use everspan_client::output::println;
 use everspan_config::{Config, environment};
-use everspan_dev::{StartDevArgs, chaos::NoteWriter};
+use everspan_dev::{StartDevArgs, chaos::AckLogWriter};
 use everspan_node::{Daemon, DataDir, init_process, privacy, serve};
 
 use crate::error::CommandError;
@@ -57,7 +57,7 @@ pub(crate) fn run(args: &ServerArgs) -> Result<(), CommandError> {
     let config = Config::load(args.config.as_deref(), environment())?;
     init_process(&config)?;
     if let Some(path) = &args.chaos {
-        let notes = NoteWriter::open(path);
+        let notes = AckLogWriter::open(path);
         let notes = notes.map_err(|e| CommandError::Message(format!("{}: {e}", path.display())))?;
         faults::allow(Some(Arc::new(notes)), Breaker::Chaos);
     } else if config.drills.enabled {

@@ -29,7 +29,7 @@ use everspan_config::{self as config, ClusterNode};
 /// Time limit for the start of the nodes.
 const READY_MAX: Duration = Duration::from_secs(60);
 /// Interval between checks of the nodes.
-const LOOK: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Number of log lines shown if a node ends before it is ready.
 const TAIL: usize = 5;
 
@@ -192,7 +192,7 @@ impl LocalCluster {
                     let dir = self.nodes[n].log.parent().unwrap_or(Path::new(".")).to_owned();
                     return Err(Error::Late { dir });
                 }
-                thread::sleep(LOOK);
+                thread::sleep(POLL_INTERVAL);
             }
         }
         Ok(())
@@ -220,7 +220,7 @@ impl LocalCluster {
                 return;
             }
             self.ended();
-            thread::sleep(LOOK);
+            thread::sleep(POLL_INTERVAL);
         }
     }
 }
@@ -282,11 +282,11 @@ fn spawn(config: &Config, acknowledged: Option<PathBuf>) -> Result<LocalNode, Er
     };
     let (grpc, http) = (first(&config.grpc.address)?, first(&config.http.address)?);
     let is_ready = Arc::new(AtomicBool::new(false));
-    if let Some(mut said) = child.stdout.take() {
+    if let Some(mut child_stdout) = child.stdout.take() {
         let is_ready = is_ready.clone();
         // The node prints one line, when it is ready.
         thread::spawn(move || {
-            if said.read_exact(&mut [0]).is_ok() {
+            if child_stdout.read_exact(&mut [0]).is_ok() {
                 is_ready.store(true, Ordering::Release);
             }
         });

@@ -199,11 +199,11 @@ fn dev_cluster(args: &DevArgs, mut config: Config, tls: Option<&DevTls>) -> Resu
 
 /// Tells of nodes that end, until the first signal.
 async fn watch(cluster: &mut LocalCluster, signals: &mut Signals) {
-    let mut looks = tokio::time::interval(Duration::from_millis(500));
+    let mut checks = tokio::time::interval(Duration::from_millis(500));
     loop {
         tokio::select! {
             () = signals.first() => break,
-            _ = looks.tick() => for n in cluster.ended() {
+            _ = checks.tick() => for n in cluster.ended() {
                 let node = &cluster.nodes[n];
                 println(&format!(
                     "Node {} ended; the other nodes continue. Its log is {}. To start it again, run\n  \

@@ -35,7 +35,7 @@ const PORT_ABOVE: u16 = 1000;
 /// Most connections at a time to the server's own page at the Web UI's address.
 const CONNECTIONS_MAX: usize = 500;
 /// Interval between checks that the Web UI still runs.
-const LOOK: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Flags of the Web UI.
 #[derive(Clone, Debug, Args)]
@@ -222,11 +222,11 @@ pub fn attend(program: &Path) -> Result<(), DevError> {
         let _ = io::copy(&mut io::stdin(), &mut io::sink());
         drop(ended);
     });
-    while input.recv_timeout(LOOK) == Err(RecvTimeoutError::Timeout) {
+    while input.recv_timeout(POLL_INTERVAL) == Err(RecvTimeoutError::Timeout) {
         if let Ok(Some(status)) = ui.try_wait() {
-            let said = fs::read_to_string(&log).unwrap_or_default();
+            let logged = fs::read_to_string(&log).unwrap_or_default();
             let last =
-                said.lines().rfind(|line| !line.trim().is_empty()).unwrap_or("it said nothing");
+                logged.lines().rfind(|line| !line.trim().is_empty()).unwrap_or("it said nothing");
             return Err(DevError::WebUiEnded { status, last: last.to_owned() });
         }
     }

@@ -455,9 +455,11 @@ mod tests {
         let (audit, go, written) = slow(SOON);
         (0..2).for_each(|_| go.send(()).unwrap());
         drop(audit.begin(&CallerIdentity::Anyone, "Terminate", CallSubject::default()));
-        let small = audit.begin_rpc(&CallerIdentity::Anyone, &looks(), CallSubject::default());
+        let small =
+            audit.begin_rpc(&CallerIdentity::Anyone, &read_only_rpc(), CallSubject::default());
         small.end(Code::Ok).await;
-        let denied = audit.begin_rpc(&CallerIdentity::Anyone, &looks(), CallSubject::default());
+        let denied =
+            audit.begin_rpc(&CallerIdentity::Anyone, &read_only_rpc(), CallSubject::default());
         denied.end(Code::PermissionDenied).await;
         audit.settle(Duration::from_secs(60)).await;
         let outcomes: Vec<String> = written
@@ -483,7 +485,7 @@ mod tests {
         );
     }
 
-    fn looks() -> Rpc {
+    fn read_only_rpc() -> Rpc {
         **everspan_types::rpc::RPCS.iter().find(|rpc| rpc.effect == RpcEffect::Reads).unwrap()
     }
 }

@@ -50,7 +50,7 @@ pub(crate) struct GrpcConnection {
     seen: Arc<ConnectionInfo>,
     _place: Permit,
     /// On a test server, reports the end of the connection when dropped.
-    _noted: Option<skipping::Connection>,
+    _tracked: Option<skipping::Connection>,
 }
 
 impl GrpcConnection {
@@ -59,16 +59,16 @@ impl GrpcConnection {
     fn new(stream: Transport, place: Permit, stop: StopSignal) -> Self {
         let late = Box::pin(tokio::time::sleep(HANDSHAKE_MAX));
         let end = future::select(stop.given().boxed(), late).map(drop).boxed().fuse();
-        let noted = skipping::Connection::begin();
+        let tracked = skipping::Connection::begin();
         let certificate = stream.certificate().map(|shown| CertificateSubject::of(&shown));
-        let seen = ConnectionInfo::new(certificate, noted.as_ref().map(skipping::Connection::id));
+        let seen = ConnectionInfo::new(certificate, tracked.as_ref().map(skipping::Connection::id));
         Self {
             stream,
-            beginning: Some(PendingPreface { heard: 0, end }),
+            beginning: Some(PendingPreface { received_bytes: 0, end }),
             write_buffer: WriteBuffer::default(),
             seen: Arc::new(seen),
             _place: place,
-            _noted: noted,
+            _tracked: tracked,
         }
     }
 
@@ -87,7 +87,7 @@ impl GrpcConnection {
 /// A client whose HTTP/2 preface is incomplete.
 struct PendingPreface {
     /// Bytes of the preface received so far.
-    heard: usize,
+    received_bytes: usize,
     /// Ends at the handshake timeout or the server's stop. Before the preface, the server cannot send GOAWAY.
     end: Fuse<BoxFuture<'static, ()>>,
 }
@@ -159,7 +159,7 @@ impl ConnectionInfo {
     }
 
     /// Ends the connection if the status of a call says so.
-    pub(crate) fn end_if_asked(&self, status: &Status) {
+    pub(crate) fn end_if_requested(&self, status: &Status) {
         if status.source().is_some_and(|source| source.is::<ConnectionEnd>()) {
             self.ends.store(true, Ordering::Relaxed);
         }
@@ -219,8 +219,8 @@ impl AsyncRead for GrpcConnection {
         let count = buffer.filled().len() - before;
         self.seen.intake.record_read(count);
         let Some(beginning) = &mut self.beginning else { return read };
-        beginning.heard += count;
-        if beginning.heard >= PREFACE {
+        beginning.received_bytes += count;
+        if beginning.received_bytes >= PREFACE {
             self.beginning = None;
         } else if read.is_pending() && beginning.is_over(cx) {
             // Report EOF, as if the client had disconnected.

@@ -85,7 +85,7 @@ impl Dispatcher {
         };
         let answer = self.services.answer(method, who, headers, &mut body).await;
         let answer = answer.unwrap_or_else(|status| {
-            connection.end_if_asked(&status);
+            connection.end_if_requested(&status);
             status.into_http()
         });
         answer.map(|body| ResponseBody { body: Either::Left(body), _place: place })

@@ -169,16 +169,16 @@ mod tests {
     fn serve(limits: ConnectionLimits) -> (Server, DuplexStream) {
         let (client, stream) = duplex(1 << 16);
         let ((stop, stopping), (may_answer, allowed)) = (StopSignal::new(), StopSignal::new());
-        let (tell, slow) = mpsc::unbounded_channel();
+        let (slow_sender, slow) = mpsc::unbounded_channel();
         let info = Arc::new(ConnectionInfo::new(None, None));
         let known = info.clone();
         let ended = tokio::spawn(async move {
             let answer = |call: Request<Incoming>| {
-                let (allowed, tell) = (allowed.clone(), tell.clone());
+                let (allowed, slow_sender) = (allowed.clone(), slow_sender.clone());
                 async move {
                     if call.uri().path() == "/slow" {
-                        let _ = tell.send(true);
-                        let _call = SlowCall(tell);
+                        let _ = slow_sender.send(true);
+                        let _call = SlowCall(slow_sender);
                         allowed.given().await;
                     }
                     Response::new(Empty::new())
@@ -306,9 +306,9 @@ mod tests {
         const SETTINGS: [u8; 9] = [0, 0, 0, 4, 0, 0, 0, 0, 0];
         client.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n").await.unwrap();
         client.write_all(&SETTINGS).await.unwrap();
-        let mut heard = Vec::new();
-        timeout(LONG, client.read_to_end(&mut heard)).await.unwrap().unwrap();
-        assert!(!heard.is_empty());
+        let mut received = Vec::new();
+        timeout(LONG, client.read_to_end(&mut received)).await.unwrap().unwrap();
+        assert!(!received.is_empty());
         timeout(LONG, server.ended).await.unwrap().unwrap();
     }
 }

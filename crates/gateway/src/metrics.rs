@@ -192,7 +192,7 @@ pub(crate) fn rounds(rounds: &[(&str, usize, Time)]) -> impl Iterator<Item = Met
     let series = rounds.iter().map(|(list, silent, _)| ([*list], *silent as u64));
     let silent = gauge(("everspan_uncounted_shards", help), ["list"], series);
     let help = "When the last count of waiting tasks or of stuck executions began";
-    let series = rounds.iter().map(|(list, _, asked)| ([*list], asked.since(Time::ZERO).as_secs()));
+    let series = rounds.iter().map(|(list, _, began)| ([*list], began.since(Time::ZERO).as_secs()));
     silent.into_iter().chain(gauge(("everspan_count_timestamp_seconds", help), ["list"], series))
 }
 

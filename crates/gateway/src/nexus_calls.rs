@@ -41,9 +41,9 @@ const CALLS_MAX: usize = 10_000;
 /// Interval at which an unanswered call is offered again, in case the broker lost the offer.
 const OFFER_AGAIN: Duration = Duration::from_secs(5);
 /// Timeout of a question to another node.
-const ASK_MAX: Duration = Duration::from_secs(5);
+const PEER_REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// Wait before a node is asked again while its connection is being restored.
-const ASK_AGAIN: Duration = Duration::from_millis(50);
+const PEER_RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// A worker's response, or the handler's error.
 pub(crate) type HandlerResult = std::result::Result<Response, Failure>;
@@ -111,8 +111,8 @@ impl Calls {
     ///
     /// # Errors
     /// If a message in the question is malformed.
-    pub(crate) fn asked(&self, question: CallQuestion) -> everspan_peers::RawAnswer {
-        let is_there = match question {
+    pub(crate) fn handle_question(&self, question: CallQuestion) -> everspan_peers::RawAnswer {
+        let was_waiting = match question {
             CallQuestion::Take(id, poll) => {
                 let task = self.take(id, &poll).map(|task| Bytes::from(task.encode_to_vec()));
                 return Ok(wire::to_bytes(&task));
@@ -126,7 +126,7 @@ impl Calls {
                 self.answer(id, Err(failure))
             }
         };
-        Ok(wire::to_bytes(&is_there))
+        Ok(wire::to_bytes(&was_waiting))
     }
 }
 
@@ -232,7 +232,7 @@ impl Calls {
         if !is_call_for(id, token.of_worker) {
             return Err(task_not_found());
         }
-        let is_there = if node == peers.me() {
+        let was_waiting = if node == peers.me() {
             self.answer(id, answered)
         } else {
             let question = match answered {
@@ -241,7 +241,7 @@ impl Calls {
             };
             request_peer(peers, node, question).await.unwrap_or_default()
         };
-        if is_there { Ok(()) } else { Err(task_not_found()) }
+        if was_waiting { Ok(()) } else { Err(task_not_found()) }
     }
 }
 
@@ -251,15 +251,15 @@ async fn request_peer<T: serde::de::DeserializeOwned>(
     question: CallQuestion,
 ) -> Option<T> {
     let question = wire::to_bytes(&Question::Calls(question));
-    let until = Instant::now() + ASK_MAX;
+    let until = Instant::now() + PEER_REQUEST_TIMEOUT;
     loop {
-        match peers.request(node, Topic::Frontend, question.clone(), ASK_MAX).await {
+        match peers.request(node, Topic::Frontend, question.clone(), PEER_REQUEST_TIMEOUT).await {
             Ok(answer) => return wire::from_bytes(&answer).ok(),
             // The question was not delivered, so the call may still wait there.
             Err(PeerRequestError::NotSent(_))
                 if peers.is_reachable(node) && Instant::now() < until =>
             {
-                tokio::time::sleep(ASK_AGAIN).await;
+                tokio::time::sleep(PEER_RETRY_DELAY).await;
             }
             Err(_) => return None,
         }
@@ -311,14 +311,14 @@ impl TaskSource for GatewayTaskSource {
     fn backlog(
         &self,
         shard: ShardId,
-        ask: BacklogRequest,
+        request: BacklogRequest,
         done: Box<dyn FnOnce(std::result::Result<BacklogPage, Error>) + Send>,
     ) {
         if shard == CALLS {
             // These calls have no backlog. Their node offers them again.
             return done(Ok(BacklogPage::default()));
         }
-        self.tasks.backlog(shard, ask, done);
+        self.tasks.backlog(shard, request, done);
     }
 
     fn count(
@@ -376,14 +376,14 @@ mod tests {
     }
 
     #[test]
-    fn other_nodes_ask_for_calls() {
+    fn other_nodes_request_calls() {
         let calls = Calls::default();
         let (id, mut answered) = waiting(&calls);
-        let taken = calls.asked(CallQuestion::Take(id, "one".into())).unwrap();
+        let taken = calls.handle_question(CallQuestion::Take(id, "one".into())).unwrap();
         assert!(wire::from_bytes::<Option<Bytes>>(&taken).unwrap().is_some());
         let failure = handler_error("INTERNAL", "no");
         let failed = CallQuestion::Failed(id, failure.encode_to_vec().into());
-        assert!(wire::from_bytes::<bool>(&calls.asked(failed).unwrap()).unwrap());
+        assert!(wire::from_bytes::<bool>(&calls.handle_question(failed).unwrap()).unwrap());
         assert_eq!(answered.try_recv().unwrap(), Err(failure));
     }
 }

@@ -57,7 +57,7 @@ impl MeteredCall {
             // A history read that waits for new events.
             RpcClass::Other if self.waits => 5,
             RpcClass::Other => 2,
-            RpcClass::Look => 3,
+            RpcClass::Fetch => 3,
             RpcClass::Poll => 4,
             // List calls have a limit of their own, with one class.
             RpcClass::List => 0,

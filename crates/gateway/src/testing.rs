@@ -23,7 +23,7 @@ use crate::{Frontend, call_tracking, errors, grpc::CallContext};
 
 /// Shortest and longest delay between two checks whether time can be skipped. The delay doubles after each check.
 /// So a workflow's step waits little, and a long activity costs nothing.
-const LOOK: (Duration, Duration) = (Duration::from_millis(1), Duration::from_millis(16));
+const POLL_INTERVALS: (Duration, Duration) = (Duration::from_millis(1), Duration::from_millis(16));
 /// Longest wait for a call that unlocks time. A lock may also end when its client disconnects.
 const LOCKED_MAX: Duration = Duration::from_millis(500);
 /// Longest sleep of a timer. A longer sleep checks the time in between.
@@ -93,21 +93,21 @@ impl TimeSkippingService {
 
     /// Skips time whenever possible, for as long as the server lives.
     async fn skip(self) {
-        let mut pause = LOOK.0;
+        let mut pause = POLL_INTERVALS.0;
         loop {
             let is_handing_out = self.frontend.brokers().are_handing_out().await;
             match self.frontend.shards().skip_time(is_handing_out).await {
                 SkipDecision::Skip(to) => {
                     tracing::debug!(?to, "time was skipped");
                     self.skipped.send_replace(());
-                    pause = LOOK.0;
+                    pause = POLL_INTERVALS.0;
                 }
                 SkipDecision::Locked => {
                     let _ = tokio::time::timeout(LOCKED_MAX, self.unlocked.notified()).await;
-                    pause = LOOK.0;
+                    pause = POLL_INTERVALS.0;
                     continue;
                 }
-                SkipDecision::Stays => pause = (pause * 2).min(LOOK.1),
+                SkipDecision::Stays => pause = (pause * 2).min(POLL_INTERVALS.1),
             }
             tokio::time::sleep(pause).await;
         }

@@ -8,7 +8,7 @@ use crate::{
     obstacles,
     schedules::HeldSchedules,
     source::{Ending, Member, Source},
-    steps::There,
+    steps::SourceStatus,
     twins::TwinAction,
     unknown_fields::{self, UnknownFields},
 };
@@ -20,7 +20,7 @@ impl Migration {
         family: &[&Member],
         held: &HeldSchedules,
     ) -> Result<Option<TwinAction>> {
-        let open = || family.iter().copied().filter(|one| one.there == There::Open);
+        let open = || family.iter().copied().filter(|one| one.on_source == SourceStatus::Open);
         self.check_obstacles(open(), held)?;
         let mut replacing = Vec::new();
         for member in open() {
@@ -46,7 +46,7 @@ impl Migration {
         members: impl IntoIterator<Item = &'m Member>,
         held: &HeldSchedules,
     ) -> Result<()> {
-        for member in members.into_iter().filter(|member| member.there == There::Open) {
+        for member in members.into_iter().filter(|member| member.on_source == SourceStatus::Open) {
             let description = &member.description;
             let why = obstacles::obstacle(description)
                 .or_else(|| member.distant_relative.clone())
@@ -64,11 +64,14 @@ impl Migration {
         if runs.iter().any(|(_, stage)| *stage == ImportStage::Begun) {
             return Ok(());
         }
-        let here = self.to.destination().await?;
-        match runs.iter().find_map(|(member, _)| Some((member, member.moved_elsewhere(here)?))) {
+        let this_server = self.to.destination().await?;
+        match runs
+            .iter()
+            .find_map(|(member, _)| Some((member, member.moved_elsewhere(this_server)?)))
+        {
             Some((member, to)) => Err(Error::Invalid(format!(
                 "the workflow {:?} has moved to {to}, which is another cluster: delete its copy on {}",
-                member.execution.workflow_id, here.address
+                member.execution.workflow_id, this_server.address
             ))),
             None => Ok(()),
         }
@@ -76,8 +79,9 @@ impl Migration {
 
     /// Explains a run that is open on the old server, although it has begun here.
     pub(crate) async fn on_both_servers(&self, member: &Member) -> Result<String> {
-        let here = Source { remote: &self.to, namespace: &self.namespace };
-        let ending = found(here.inspect(&member.execution, None).await)?.and_then(|run| run.ending);
+        let new_server = Source { remote: &self.to, namespace: &self.namespace };
+        let ending =
+            found(new_server.inspect(&member.execution, None).await)?.and_then(|run| run.ending);
         Ok(match ending {
             Some(Ending::Moved(_)) => format!(
                 "it came from {0}, which still has its terminated run: delete the run {1} on {0}, and repeat the command",

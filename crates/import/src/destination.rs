@@ -48,7 +48,7 @@ mod tests {
 
     #[test]
     fn a_cluster_is_known_by_its_id_or_its_address() {
-        let here = Destination::parse("one:7233 (cluster a)");
+        let this_server = Destination::parse("one:7233 (cluster a)");
         for (text, is_same, differs) in [
             ("one:7233 (cluster a)", true, false),
             ("two:7233 (cluster a)", true, false),
@@ -59,7 +59,11 @@ mod tests {
         ] {
             let other = Destination::parse(text);
             assert_eq!(other.to_string(), text);
-            assert_eq!((other.is(&here), other.differs_from(&here)), (is_same, differs), "{text}");
+            assert_eq!(
+                (other.is(&this_server), other.differs_from(&this_server)),
+                (is_same, differs),
+                "{text}"
+            );
         }
     }
 }

@@ -11,7 +11,7 @@ use tokio::time::sleep;
 use crate::{
     error::{Error, Result, found},
     source::{Ending, Member, Source, execution},
-    steps::There,
+    steps::SourceStatus,
 };
 
 /// Most runs in a family.
@@ -33,7 +33,7 @@ impl Source<'_> {
             if parent.ending == Some(Ending::ByParent) {
                 parent = self.inspect(&parent.execution, None).await?;
             }
-            if !matches!(parent.there, There::Open | There::Ended) {
+            if !matches!(parent.on_source, SourceStatus::Open | SourceStatus::Ended) {
                 break;
             }
             top = parent;
@@ -63,7 +63,7 @@ impl Source<'_> {
         known: &mut BTreeSet<String>,
     ) -> Result<Vec<Member>> {
         let (mut children, mut missing) = (Vec::new(), None);
-        if !matches!(parent.there, There::Open | There::Ended) {
+        if !matches!(parent.on_source, SourceStatus::Open | SourceStatus::Ended) {
             return Ok(children);
         }
         for pending in &parent.description.pending_children {
@@ -71,7 +71,7 @@ impl Source<'_> {
                 continue;
             }
             // A family that has begun to end has to move, whatever its size.
-            if known.len() >= MEMBERS_MAX && parent.there == There::Open {
+            if known.len() >= MEMBERS_MAX && parent.on_source == SourceStatus::Open {
                 return Err(Error::Invalid(format!(
                     "more than {MEMBERS_MAX} workflows are parent and child of each other"
                 )));
@@ -99,28 +99,31 @@ impl Source<'_> {
         parent: &Member,
         pending: &PendingChildExecutionInfo,
     ) -> Result<Option<Member>> {
-        let look = async |run_id: &str| {
+        let inspect_child = async |run_id: &str| {
             found(self.inspect(&execution(&pending.workflow_id, run_id), None).await)
         };
-        let latest = look("").await?.filter(|latest| latest.is_child(pending, parent));
+        let latest = inspect_child("").await?.filter(|latest| latest.is_child(pending, parent));
         if pending.run_id.is_empty() {
             // A closed one may be an earlier child with the same ID.
-            return Ok(latest.filter(|child| matches!(child.there, There::Open | There::Ended)));
+            return Ok(latest.filter(|child| {
+                matches!(child.on_source, SourceStatus::Open | SourceStatus::Ended)
+            }));
         }
         if latest.is_some() {
             return Ok(latest);
         }
         // The child has closed, and somebody else uses its ID.
-        let mut run = look(&pending.run_id).await?;
+        let mut run = inspect_child(&pending.run_id).await?;
         while let Some(next) = run.as_ref().and_then(|run| run.next_run.clone()) {
-            run = look(&next).await?;
+            run = inspect_child(&next).await?;
         }
         Ok(run)
     }
 
     /// Names the parent of an open run, if it waits in another namespace or cannot be read there.
     async fn foreign_parent(&self, child: &Member) -> Result<Option<String>> {
-        let Some(named) = child.named_parent().filter(|_| child.there == There::Open) else {
+        let Some(named) = child.named_parent().filter(|_| child.on_source == SourceStatus::Open)
+        else {
             return Ok(None);
         };
         let Some(id) = self.foreign_namespace_id(child).await? else { return Ok(None) };
@@ -134,7 +137,7 @@ impl Source<'_> {
             while let Some(next) = parent.next_run.as_ref().filter(|_| parent.is_reset) {
                 parent = source.inspect(&parent.sibling(next), None).await?;
             }
-            Ok(parent.there == There::Open && parent.pending_child(child).is_some())
+            Ok(parent.on_source == SourceStatus::Open && parent.pending_child(child).is_some())
         };
         let id = &named.workflow_id;
         Ok(match found(waits.await) {
@@ -152,7 +155,7 @@ impl Source<'_> {
         let Some(parent) = self.waiting_parent(child).await? else { return Ok(()) };
         let policy =
             parent.pending_child(child).map(PendingChildExecutionInfo::parent_close_policy);
-        if parent.there == There::Open || policy == Some(ParentClosePolicy::Abandon) {
+        if parent.on_source == SourceStatus::Open || policy == Some(ParentClosePolicy::Abandon) {
             return Ok(());
         }
         for _ in 0..QUIET_TRIES {
@@ -160,7 +163,7 @@ impl Source<'_> {
             let extended = now.description.workflow_extended_info.as_ref();
             let is_cancelled = policy == Some(ParentClosePolicy::RequestCancel)
                 && extended.is_some_and(|info| info.cancel_requested);
-            if now.there != There::Open || is_cancelled {
+            if now.on_source != SourceStatus::Open || is_cancelled {
                 break;
             }
             sleep(QUIET_PAUSE).await;

@@ -17,8 +17,8 @@ use crate::{
     report::MovedFamily,
     schedules::HeldSchedules,
     source::{Ending, Member},
-    steps::{Checks, Here, Standing, Step, There, next_step},
-    target::standing_here,
+    steps::{Checks, MoveStatus, SourceStatus, Step, TargetStatus, next_step},
+    target::target_status,
     task_queues::UsedQueues,
     unknown_fields::UnknownFields,
 };
@@ -29,18 +29,20 @@ const CHANGES_MAX: usize = 5 * QUIET_TRIES;
 /// A run on both servers, while it moves.
 struct MovingRun {
     member: Member,
-    here: ImportedRun,
+    on_target: ImportedRun,
     /// What this command found as it copied the history. None for the copy of an earlier command.
     requests: Option<Requests>,
 }
 
 impl MovingRun {
-    fn standing(&self, has_ended: bool) -> Standing {
-        let there = self.member.there;
-        let is_stale = self.requests.is_none() && there == There::Open && !has_ended;
-        match standing_here(&self.here) {
-            Here::Arriving if is_stale => Standing { here: Here::Missing, there },
-            here => Standing { here, there },
+    fn move_status(&self, has_ended: bool) -> MoveStatus {
+        let on_source = self.member.on_source;
+        let is_stale = self.requests.is_none() && on_source == SourceStatus::Open && !has_ended;
+        match target_status(&self.on_target) {
+            TargetStatus::Arriving if is_stale => {
+                MoveStatus { on_target: TargetStatus::Missing, on_source }
+            }
+            on_target => MoveStatus { on_target, on_source },
         }
     }
 }
@@ -50,16 +52,16 @@ fn members(runs: &[MovingRun]) -> Vec<&Member> {
 }
 
 fn stages(runs: &[MovingRun]) -> Vec<(&Member, ImportStage)> {
-    runs.iter().map(|run| (&run.member, run.here.stage())).collect()
+    runs.iter().map(|run| (&run.member, run.on_target.stage())).collect()
 }
 
 fn has_ended(runs: &[MovingRun]) -> bool {
-    runs.iter().any(|run| run.member.there == There::Ended)
+    runs.iter().any(|run| run.member.on_source == SourceStatus::Ended)
 }
 
 /// A history that was copied.
 pub(crate) struct CopiedHistory {
-    here: ImportedRun,
+    on_target: ImportedRun,
     requests: Requests,
     queues: UsedQueues,
     pub(crate) unknown_fields: UnknownFields,
@@ -77,18 +79,18 @@ impl Migration {
     ) -> Result<MovedFamily> {
         let mut runs = Vec::new();
         self.join(&mut runs, family).await?;
-        if let Some(run) = runs.iter().find(|run| run.here.stage() == ImportStage::Copy) {
+        if let Some(run) = runs.iter().find(|run| run.on_target.stage() == ImportStage::Copy) {
             return Err(Error::Invalid(format!(
                 "a copy of the run {} is here: delete it first",
                 run.member.execution.run_id
             )));
         }
         // The end of its relatives would be news for a run that stays open.
-        let on_both = Standing { here: Here::Begun, there: There::Open };
-        if let Some(run) = runs.iter().find(|run| run.standing(false) == on_both)
+        let on_both = MoveStatus { on_target: TargetStatus::Begun, on_source: SourceStatus::Open };
+        if let Some(run) = runs.iter().find(|run| run.move_status(false) == on_both)
             && !has_ended(&runs)
             // The family may have moved since it was read.
-            && self.source().inspect(&run.member.execution, None).await?.there == There::Open
+            && self.source().inspect(&run.member.execution, None).await?.on_source == SourceStatus::Open
         {
             let why = self.on_both_servers(&run.member).await?;
             return Err(about(&run.member, Error::Invalid(why)));
@@ -125,9 +127,9 @@ impl Migration {
         let (mut changes, mut pauses) = (0, 0);
         loop {
             let is_committed = has_ended(runs);
-            let standings: Vec<Standing> =
-                runs.iter().map(|run| run.standing(is_committed)).collect();
-            let step = next_step(&standings, checks);
+            let statuses: Vec<MoveStatus> =
+                runs.iter().map(|run| run.move_status(is_committed)).collect();
+            let step = next_step(&statuses, checks);
             if step != Step::Done {
                 self.check_destination(&stages(runs)).await?;
             }
@@ -163,7 +165,7 @@ impl Migration {
                 }
                 Step::End(at) => {
                     self.end(runs, at).await?;
-                    has_changed = runs[at].member.there != There::Ended;
+                    has_changed = runs[at].member.on_source != SourceStatus::Ended;
                 }
                 Step::Complete(at) => self.complete(runs, at).await?,
                 Step::Begin(at) => self.begin(&mut runs[at], &mut moved).await?,
@@ -184,8 +186,8 @@ impl Migration {
     /// Adds members to a family, with what this server has of them.
     async fn join(&self, runs: &mut Vec<MovingRun>, members: Vec<Member>) -> Result<()> {
         for member in members {
-            let here = self.target().order(&member.execution, ImportOrder::Look).await?;
-            runs.push(MovingRun { member, here, requests: None });
+            let on_target = self.target().order(&member.execution, ImportOrder::Look).await?;
+            runs.push(MovingRun { member, on_target, requests: None });
         }
         Ok(())
     }
@@ -198,7 +200,7 @@ impl Migration {
         let mut has_changed = false;
         for member in family {
             if let Some(run) = before.remove(&member.execution.run_id) {
-                has_changed |= run.member.there != member.there;
+                has_changed |= run.member.on_source != member.on_source;
                 runs.push(MovingRun { member, ..run });
             } else {
                 has_changed = true;
@@ -213,7 +215,7 @@ impl Migration {
     /// Deletes the copies of runs that go on where they are.
     async fn discard(&self, runs: &[MovingRun]) -> Result<()> {
         let waiting = |run: &&MovingRun| {
-            matches!(run.here.stage(), ImportStage::Arriving | ImportStage::Ready)
+            matches!(run.on_target.stage(), ImportStage::Arriving | ImportStage::Ready)
         };
         for run in runs.iter().filter(waiting) {
             self.target().order(&run.member.execution, ImportOrder::Discard).await?;
@@ -222,16 +224,17 @@ impl Migration {
     }
 
     async fn copy(&self, run: &mut MovingRun, is_committed: bool) -> Result<()> {
-        let copied = self.copy_history(&run.member, run.here).await;
+        let copied = self.copy_history(&run.member, run.on_target).await;
         let copied = match copied {
             Err(error) if !error.is_of_all() => {
                 // A part of the history may have arrived.
-                run.here = self.target().order(&run.member.execution, ImportOrder::Look).await?;
+                run.on_target =
+                    self.target().order(&run.member.execution, ImportOrder::Look).await?;
                 return Err(error);
             }
             copied => copied?,
         };
-        (run.here, run.requests) = (copied.here, Some(copied.requests));
+        (run.on_target, run.requests) = (copied.on_target, Some(copied.requests));
         if is_committed {
             return Ok(());
         }
@@ -243,10 +246,10 @@ impl Migration {
     pub(crate) async fn copy_history(
         &self,
         member: &Member,
-        mut here: ImportedRun,
+        mut on_target: ImportedRun,
     ) -> Result<CopiedHistory> {
         let execution = &member.execution;
-        let is_closed = matches!(member.there, There::Closed | There::Continued);
+        let is_closed = matches!(member.on_source, SourceStatus::Closed | SourceStatus::Continued);
         let mut reader = HistoryReader::new(&self.from, &self.namespace, execution);
         let (mut last, mut requests, mut queues) =
             (Vec::new(), Requests::default(), UsedQueues::default());
@@ -257,24 +260,24 @@ impl Migration {
             }
             if !page.is_empty() {
                 let page = std::mem::replace(&mut last, page);
-                here = self.target().send(execution, here, page, is_closed).await?;
+                on_target = self.target().send(execution, on_target, page, is_closed).await?;
             }
         }
         // An open run may have ended since it was described: with its parent, or by another command.
         if !is_closed {
             drop_end(&mut last);
         }
-        here = self.target().send(execution, here, last, is_closed).await?;
-        Ok(CopiedHistory { here, requests, queues, unknown_fields: reader.unknown_fields })
+        on_target = self.target().send(execution, on_target, last, is_closed).await?;
+        Ok(CopiedHistory { on_target, requests, queues, unknown_fields: reader.unknown_fields })
     }
 
     async fn follow(&self, run: &mut MovingRun) -> Result<()> {
-        if run.here.is_here {
+        if run.on_target.is_here {
             self.target().order(&run.member.execution, ImportOrder::Discard).await?;
         }
         let next = run.member.sibling(&run.member.next_run.clone().unwrap_or_default());
         run.member = self.source().inspect(&next, run.member.parent).await?;
-        run.here = self.target().order(&run.member.execution, ImportOrder::Look).await?;
+        run.on_target = self.target().order(&run.member.execution, ImportOrder::Look).await?;
         run.requests = None;
         Ok(())
     }
@@ -287,7 +290,7 @@ impl Migration {
         let ending = Ending::Moved(self.to.destination().await?.clone());
         let member = &mut runs[at].member;
         // Whatever the answer is, the run may have ended.
-        member.there = There::Ended;
+        member.on_source = SourceStatus::Ended;
         *member = self.source().end(member, ending, self.to.address()).await?;
         Ok(())
     }
@@ -296,28 +299,28 @@ impl Migration {
     async fn complete(&self, runs: &mut Vec<MovingRun>, at: usize) -> Result<()> {
         self.join_late_children(runs, at).await?;
         let parent_run_id = ended_parent(runs, at).map(|parent| parent.execution.run_id.clone());
-        let MovingRun { member, here, .. } = &mut runs[at];
+        let MovingRun { member, on_target, .. } = &mut runs[at];
         let execution = &member.execution;
         let length = member.info().map_or(i64::MAX, |info| info.history_length);
-        let known = (here.next_event_id, here.last_task_id);
+        let known = (on_target.next_event_id, on_target.last_task_id);
         let tail = histories::tail(&self.from, &self.namespace, execution, known, length).await?;
         if matches!(tail, Tail::Changed) {
-            *here = self.target().order(execution, ImportOrder::Discard).await?;
+            *on_target = self.target().order(execution, ImportOrder::Discard).await?;
         }
-        *here = match tail {
+        *on_target = match tail {
             Tail::Events(mut events) => {
-                if member.there == There::Ended {
+                if member.on_source == SourceStatus::Ended {
                     drop_end(&mut events);
                 }
-                self.target().send(execution, *here, events, false).await?
+                self.target().send(execution, *on_target, events, false).await?
             }
-            Tail::Long | Tail::Changed => self.copy_history(member, *here).await?.here,
+            Tail::Long | Tail::Changed => self.copy_history(member, *on_target).await?.on_target,
         };
         let description = ImportDescription {
             description: member.description.encode_to_vec().into(),
             parent_run_id: parent_run_id.unwrap_or_default(),
         };
-        *here = self.target().import(execution, ImportStep::Description(description)).await?;
+        *on_target = self.target().import(execution, ImportStep::Description(description)).await?;
         Ok(())
     }
 
@@ -334,12 +337,12 @@ impl Migration {
     }
 
     async fn begin(&self, run: &mut MovingRun, moved: &mut MovedFamily) -> Result<()> {
-        if run.member.there == There::Ended {
+        if run.member.on_source == SourceStatus::Ended {
             moved.runs += 1;
-            moved.events += u64::try_from(run.here.next_event_id - 1).unwrap_or(0);
+            moved.events += u64::try_from(run.on_target.next_event_id - 1).unwrap_or(0);
             moved.started_activities += obstacles::started_activities(&run.member.description);
         }
-        run.here = self.target().order(&run.member.execution, ImportOrder::Begin).await?;
+        run.on_target = self.target().order(&run.member.execution, ImportOrder::Begin).await?;
         Ok(())
     }
 }
@@ -348,13 +351,14 @@ impl Migration {
 fn ended_parent(runs: &[MovingRun], at: usize) -> Option<&Member> {
     let child = &runs[at].member;
     let parent = &runs[child.parent?].member;
-    (parent.there == There::Ended && parent.pending_child(child).is_some()).then_some(parent)
+    (parent.on_source == SourceStatus::Ended && parent.pending_child(child).is_some())
+        .then_some(parent)
 }
 
 /// What the old server is doing for a family now. The run that waits for it is copied again.
 fn in_progress(runs: &mut [MovingRun]) -> Option<String> {
     let mut what = None;
-    for run in runs.iter_mut().filter(|run| run.member.there == There::Open) {
+    for run in runs.iter_mut().filter(|run| run.member.on_source == SourceStatus::Open) {
         what = what.or_else(|| obstacles::in_progress(&run.member.description));
         if let Some(requests) = run.requests.take_if(|requests| requests.in_progress().is_some()) {
             what = requests.in_progress();

@@ -20,7 +20,7 @@ use crate::{
     lists::{self, runs_of},
     migration::Migration,
     source::{Ending, IDENTITY, Member, execution, is_open},
-    steps::There,
+    steps::SourceStatus,
     twins::{self, Messages, Original, Twin, TwinAction},
 };
 
@@ -29,7 +29,7 @@ const CLOCK_SKEW: Duration = Duration::from_secs(60);
 
 impl Migration {
     /// The latest run of a workflow ID here.
-    pub(crate) async fn latest_here(&self, id: &str) -> Result<Option<WorkflowExecutionInfo>> {
+    pub(crate) async fn latest_on_target(&self, id: &str) -> Result<Option<WorkflowExecutionInfo>> {
         let described = found(self.to.description(&self.namespace, &execution(id, "")).await)?;
         Ok(described.and_then(|(description, _)| description.workflow_execution_info))
     }
@@ -39,23 +39,23 @@ impl Migration {
     /// # Errors
     /// With the reason why it stays.
     pub(crate) async fn twin_action(&self, member: &Member) -> Result<TwinAction> {
-        let Some(here) = self.latest_here(&member.execution.workflow_id).await? else {
+        let Some(on_target) = self.latest_on_target(&member.execution.workflow_id).await? else {
             return Ok(TwinAction::Move);
         };
-        let latest = here.execution.clone().unwrap_or_default();
+        let latest = on_target.execution.clone().unwrap_or_default();
         // The copy of a file leaves its workflow ID free.
         if latest == member.execution
             || self.target().order(&latest, ImportOrder::Look).await?.stage() == ImportStage::Copy
         {
             return Ok(TwinAction::Move);
         }
-        let closed = time(here.close_time.as_ref());
-        let original = match here.status() {
+        let closed = time(on_target.close_time.as_ref());
+        let original = match on_target.status() {
             status if is_open(status) => Original::Open,
             Status::Completed => Original::Completed(closed),
             _ => Original::Failed(closed),
         };
-        if !self.has_moved(&here).await? {
+        if !self.has_moved(&on_target).await? {
             if original != Original::Open {
                 return Ok(TwinAction::Move);
             }
@@ -63,7 +63,7 @@ impl Migration {
             let why = format!("{address} has the open run {run_id} of this workflow ID");
             return Err(Error::Invalid(why));
         }
-        match twins::decide(self.options.twins, self.twin(member, &here).await?, original) {
+        match twins::decide(self.options.twins, self.twin(member, &on_target).await?, original) {
             TwinAction::Refuse(why) => Err(Error::Invalid(why.into())),
             TwinAction::Merge | TwinAction::Drop if member.parent.is_some() => Err(Error::Invalid(
                 "its parent started it after a workflow with its ID had moved: \
@@ -75,16 +75,16 @@ impl Migration {
     }
 
     /// True if a run here, or an earlier one of its workflow ID, has moved from the old server.
-    async fn has_moved(&self, here: &WorkflowExecutionInfo) -> Result<bool> {
-        let latest = here.execution.clone().unwrap_or_default();
+    async fn has_moved(&self, on_target: &WorkflowExecutionInfo) -> Result<bool> {
+        let latest = on_target.execution.clone().unwrap_or_default();
         let source = self.source();
-        if let Some(there) = found(source.inspect(&latest, None).await)? {
-            return Ok(there.there == There::Ended);
+        if let Some(source_run) = found(source.inspect(&latest, None).await)? {
+            return Ok(source_run.on_source == SourceStatus::Ended);
         }
-        if self.is_listed(&latest.workflow_id, |run| run.there == There::Ended).await? {
+        if self.is_listed(&latest.workflow_id, |run| run.on_source == SourceStatus::Ended).await? {
             return Ok(true);
         }
-        let first = &here.first_run_id;
+        let first = &on_target.first_run_id;
         if first.is_empty() || found(source.describe(&latest.workflow_id, first).await)?.is_none() {
             return Ok(false);
         }
@@ -106,17 +106,17 @@ impl Migration {
         Ok(false)
     }
 
-    async fn twin(&self, member: &Member, here: &WorkflowExecutionInfo) -> Result<Twin> {
+    async fn twin(&self, member: &Member, on_target: &WorkflowExecutionInfo) -> Result<Twin> {
         let events = histories::filtered(&self.from, &self.namespace, &member.execution, |event| {
             event.event_id == 1
                 || is_message(event)
                 || event.event_type() == EventType::WorkflowTaskCompleted
         })
         .await?;
-        let latest = here.execution.clone().unwrap_or_default();
+        let latest = on_target.execution.clone().unwrap_or_default();
         let mut is_same_start = false;
         // A client's request is in the first run of a chain. Either server may have that one, or none.
-        let first = execution(&latest.workflow_id, &here.first_run_id);
+        let first = execution(&latest.workflow_id, &on_target.first_run_id);
         for (remote, run) in [(&self.to, &latest), (&self.to, &first), (&self.from, &first)] {
             if is_same_start || run.run_id.is_empty() {
                 break;

@@ -19,8 +19,8 @@ use crate::{
     report::{MovedFamily, Purpose, Report},
     schedules::HeldSchedules,
     source::is_open,
-    steps::{Here, There},
-    target::standing_here,
+    steps::{SourceStatus, TargetStatus},
+    target::target_status,
     verify::Verification,
 };
 
@@ -153,7 +153,7 @@ impl Migration {
                 return Ok(MovedFamily::default());
             }
             let family = self.source().family_of(top).await?;
-            let open = family.iter().filter(|member| member.there == There::Open);
+            let open = family.iter().filter(|member| member.on_source == SourceStatus::Open);
             refused.extend(open.map(|member| member.execution.clone()).filter(|one| *one != run));
             let moved = self.move_family(family, &movement.held).await;
             if moved.is_ok() || refused.len() == 1 {
@@ -188,16 +188,16 @@ impl Migration {
     /// True if a listed run needs no move. It may have begun here: lists of the old server lag, and relatives come before
     /// their turn. Or it was copied by an interrupted command, and another run has followed it since.
     async fn is_settled(&self, run: &WorkflowExecution) -> Result<bool> {
-        let here = self.target().order(run, ImportOrder::Look).await?;
-        if here.stage() == ImportStage::Arriving
-            && !here.is_closed
+        let on_target = self.target().order(run, ImportOrder::Look).await?;
+        if on_target.stage() == ImportStage::Arriving
+            && !on_target.is_closed
             && self.source().is_superseded(run).await?
         {
             // The copy holds the workflow ID that the next run needs.
             self.target().order(run, ImportOrder::Discard).await?;
             return Ok(true);
         }
-        Ok(standing_here(&here) == Here::Begun)
+        Ok(target_status(&on_target) == TargetStatus::Begun)
     }
 
     /// Copies closed runs, latest first.
@@ -230,16 +230,16 @@ impl Migration {
     }
 
     async fn copy_closed_run(&self, run: &WorkflowExecution) -> Result<bool> {
-        let here = self.target().order(run, ImportOrder::Look).await?;
-        if here.is_here && here.stage() != ImportStage::Arriving {
+        let on_target = self.target().order(run, ImportOrder::Look).await?;
+        if on_target.is_here && on_target.stage() != ImportStage::Arriving {
             return Ok(false);
         }
         let member = self.source().inspect(run, None).await?;
         // The workflow goes on here, or did.
-        if member.there == There::Ended || member.is_ended_twin() {
+        if member.on_source == SourceStatus::Ended || member.is_ended_twin() {
             return Ok(false);
         }
-        let copied = self.copy_history(&member, here).await?;
+        let copied = self.copy_history(&member, on_target).await?;
         if let Err(error) = self.check_known(&copied.unknown_fields) {
             self.target().order(run, ImportOrder::Discard).await?;
             return Err(error);

@@ -24,8 +24,8 @@ use crate::{
     report::{QueueReport, Report},
     schedules::HeldSchedules,
     source::Member,
-    steps::{Here, There},
-    target::standing_here,
+    steps::{SourceStatus, TargetStatus},
+    target::target_status,
     task_queues::UsedQueues,
     twins::TwinAction,
 };
@@ -92,7 +92,7 @@ impl Migration {
             }
             Ok(family) => family,
         };
-        family.retain(|member| member.there == There::Open);
+        family.retain(|member| member.on_source == SourceStatus::Open);
         let examined = match self.examine_family(&family, held).await {
             Err(error) if error.is_of_all() => return Err(error),
             examined => examined,
@@ -130,8 +130,8 @@ impl Migration {
         self.check_obstacles(family.iter(), held)?;
         let mut runs = Vec::new();
         for member in family {
-            let here = found(self.target().order(&member.execution, ImportOrder::Look).await)?;
-            if here.is_some_and(|here| standing_here(&here) == Here::Begun) {
+            let on_target = found(self.target().order(&member.execution, ImportOrder::Look).await)?;
+            if on_target.is_some_and(|on_target| target_status(&on_target) == TargetStatus::Begun) {
                 return Err(about(member, Error::Invalid(self.on_both_servers(member).await?)));
             }
             let action = self.twin_action(member).await.map_err(|error| about(member, error))?;

@@ -51,7 +51,7 @@ use crate::{
 
 /// Begins the notes of a schedule that the migration paused on the old server. Its [`Destination`] follows.
 const MOVED: &str = "this schedule moved to ";
-const DELETED_HERE: &str = "it has left the old server, and the new one lacks it: \
+const DELETED_ON_TARGET: &str = "it has left the old server, and the new one lacks it: \
     delete it on the old server too, or unpause it there";
 const IDENTITY: &str = "everspan import";
 /// Schedules that are handled at the same time.
@@ -130,19 +130,20 @@ impl Migration {
     /// # Errors
     /// If such a copy waits here, which would act beside the other one.
     async fn original(&self, id: &str) -> Result<Option<api::DescribeScheduleResponse>> {
-        let here = self.to.destination().await?;
-        let there = self.old_schedules().describe(id).await?;
-        let Some(to) = there.as_ref().and_then(destination).filter(|to| to.differs_from(here))
+        let this_server = self.to.destination().await?;
+        let on_source = self.old_schedules().describe(id).await?;
+        let Some(to) =
+            on_source.as_ref().and_then(destination).filter(|to| to.differs_from(this_server))
         else {
-            return Ok(there);
+            return Ok(on_source);
         };
         match self.new_schedules().snapshot(id).await?.and_then(|copy| copy.import) {
             None => Ok(None),
             // This cluster was restored from a backup of that one.
-            Some(import) if import.stage == ScheduleStage::Begun => Ok(there),
+            Some(import) if import.stage == ScheduleStage::Begun => Ok(on_source),
             Some(_) => Err(Error::Invalid(format!(
                 "it has moved to {to}, which is another cluster: delete it on {}",
-                here.address
+                this_server.address
             ))),
         }
     }
@@ -201,10 +202,10 @@ impl Schedules<'_> {
         &self,
         id: &str,
         what: &str,
-        is_met: impl Fn(&api::DescribeScheduleResponse) -> bool,
+        condition: impl Fn(&api::DescribeScheduleResponse) -> bool,
     ) -> Result<api::DescribeScheduleResponse> {
-        let met = poll(async || Ok(self.describe(id).await?.filter(&is_met))).await?;
-        met.ok_or_else(|| {
+        let matching = poll(async || Ok(self.describe(id).await?.filter(&condition))).await?;
+        matching.ok_or_else(|| {
             Error::Invalid(format!("{} did not {what}: repeat the command", self.remote.address()))
         })
     }
@@ -265,10 +266,10 @@ impl Schedules<'_> {
 }
 
 /// Asks until there is an answer, for [`PATIENCE`] at most.
-async fn poll<T>(ask: impl AsyncFn() -> Result<Option<T>>) -> Result<Option<T>> {
+async fn poll<T>(attempt: impl AsyncFn() -> Result<Option<T>>) -> Result<Option<T>> {
     let (until, mut pause) = (Instant::now() + PATIENCE, POLL_PAUSE);
     loop {
-        let answer = ask().await?;
+        let answer = attempt().await?;
         if answer.is_some() || Instant::now() >= until {
             return Ok(answer);
         }

@@ -21,7 +21,7 @@ use crate::{
 /// The namespace of a Temporal server's own workflows.
 const SYSTEM: &str = "temporal-system";
 /// IDs of a run that no server has: run IDs are random.
-const NOBODY: (&str, &str) = ("everspan-import", "00000000-0000-4000-8000-000000000000");
+const MISSING_RUN: (&str, &str) = ("everspan-import", "00000000-0000-4000-8000-000000000000");
 
 impl Remote {
     /// Names of the namespaces, without that of the server itself.
@@ -84,16 +84,16 @@ impl Migration {
     /// # Errors
     /// If a server refuses the caller.
     pub async fn check_roles(&self) -> Result<()> {
-        let (workflow_id, run_id) = NOBODY;
-        let nobody = execution(workflow_id, run_id);
-        let looked = self.target().order(&nobody, ImportOrder::Look).await.map(drop);
+        let (workflow_id, run_id) = MISSING_RUN;
+        let missing_run = execution(workflow_id, run_id);
+        let lookup = self.target().order(&missing_run, ImportOrder::Look).await.map(drop);
         let request = api::TerminateWorkflowExecutionRequest {
             namespace: self.namespace.clone(),
-            workflow_execution: Some(nobody),
+            workflow_execution: Some(missing_run),
             ..Default::default()
         };
         let ended = self.from.terminate_workflow_execution(request).await.map(drop);
-        for answer in [looked, ended] {
+        for answer in [lookup, ended] {
             match answer {
                 // The namespace or the run is missing, and the caller may ask for it.
                 Err(error) if error.is_not_found() => {}
@@ -105,7 +105,7 @@ impl Migration {
 
     /// Checks that the caller may reset runs on the old server, before any is stopped here.
     pub(crate) async fn check_may_reset(&self) -> Result<()> {
-        let (workflow_id, run_id) = NOBODY;
+        let (workflow_id, run_id) = MISSING_RUN;
         let request = api::ResetWorkflowExecutionRequest {
             namespace: self.namespace.clone(),
             workflow_execution: Some(execution(workflow_id, run_id)),
@@ -136,10 +136,10 @@ impl Migration {
     /// If a server does not answer or refuses the caller, or if a search attribute has another type here.
     pub(crate) async fn settings(&self, is_plan: bool) -> Result<Report> {
         let mut report = Report { namespace: self.namespace.clone(), ..Report::default() };
-        let here = self.namespace_of(&self.to).await?;
-        if let Some(here) = &here {
-            let there = self.namespace_of(&self.from).await?.unwrap_or_default();
-            let (old, new) = (retention_hours(&there), retention_hours(here));
+        let on_target = self.namespace_of(&self.to).await?;
+        if let Some(on_target) = &on_target {
+            let on_source = self.namespace_of(&self.from).await?.unwrap_or_default();
+            let (old, new) = (retention_hours(&on_source), retention_hours(on_target));
             if old != new {
                 let line = format!("the retention is {new} h here, and {old} h on the old server");
                 report.differing_settings.push(line);
@@ -147,7 +147,7 @@ impl Migration {
         } else {
             report.settings.push(self.make_namespace(is_plan).await?);
         }
-        self.make_search_attributes(is_plan, here.is_some(), &mut report.settings).await?;
+        self.make_search_attributes(is_plan, on_target.is_some(), &mut report.settings).await?;
         self.make_endpoints(is_plan, &mut report).await?;
         Ok(report)
     }
@@ -188,7 +188,7 @@ impl Migration {
     async fn make_search_attributes(
         &self,
         is_plan: bool,
-        is_here: bool,
+        exists_on_target: bool,
         made: &mut Vec<String>,
     ) -> Result<()> {
         let wanted = match self.search_attributes(&self.from).await {
@@ -199,7 +199,7 @@ impl Migration {
             }
             wanted => wanted?,
         };
-        let known = match is_here || !is_plan {
+        let known = match exists_on_target || !is_plan {
             true => self.search_attributes(&self.to).await?,
             false => BTreeMap::new(),
         };

@@ -13,7 +13,7 @@ use crate::{
     error::{Result, found},
     histories,
     remote::Remote,
-    steps::There,
+    steps::SourceStatus,
     unknown_fields::UnknownFields,
 };
 
@@ -78,7 +78,7 @@ pub(crate) struct Member {
     pub(crate) execution: WorkflowExecution,
     /// Number of its parent in the family.
     pub(crate) parent: Option<usize>,
-    pub(crate) there: There,
+    pub(crate) on_source: SourceStatus,
     pub(crate) description: api::DescribeWorkflowExecutionResponse,
     /// What the description has beyond this release's.
     pub(crate) unknown_fields: UnknownFields,
@@ -101,10 +101,12 @@ impl Member {
         self.info()?.parent_execution.as_ref()
     }
 
-    /// Where it went, if a move to another server than `here` has ended it.
-    pub(crate) fn moved_elsewhere(&self, here: &Destination) -> Option<&Destination> {
+    /// Where it went, if a move to another server than `this_server` has ended it.
+    pub(crate) fn moved_elsewhere(&self, this_server: &Destination) -> Option<&Destination> {
         match &self.ending {
-            Some(Ending::Moved(to)) if self.there == There::Ended && to.differs_from(here) => {
+            Some(Ending::Moved(to))
+                if self.on_source == SourceStatus::Ended && to.differs_from(this_server) =>
+            {
                 Some(to)
             }
             _ => None,
@@ -178,8 +180,8 @@ impl Source<'_> {
         }
         if let Some(ending @ Ending::Moved(_)) = above.and_then(|above| above.ending) {
             member.ending = Some(ending);
-            if member.there == There::Closed {
-                member.there = There::Ended;
+            if member.on_source == SourceStatus::Closed {
+                member.on_source = SourceStatus::Ended;
             }
         }
         Ok(member)
@@ -188,10 +190,10 @@ impl Source<'_> {
     /// True if a run closed by itself, and another one has its workflow ID now.
     pub(crate) async fn is_superseded(&self, execution: &WorkflowExecution) -> Result<bool> {
         let run = self.inspect(execution, None).await?;
-        Ok(match run.there {
-            There::Open | There::Ended => false,
-            There::Continued => true,
-            There::Closed => found(self.described(&run.sibling("")).await)?
+        Ok(match run.on_source {
+            SourceStatus::Open | SourceStatus::Ended => false,
+            SourceStatus::Continued => true,
+            SourceStatus::Closed => found(self.described(&run.sibling("")).await)?
                 .is_some_and(|latest| latest.execution != run.execution),
         })
     }
@@ -199,7 +201,7 @@ impl Source<'_> {
     /// Looks at a run, without asking what closed its parent.
     async fn inspect_alone(&self, execution: &WorkflowExecution) -> Result<Member> {
         let mut member = self.described(execution).await?;
-        if member.there == There::Open {
+        if member.on_source == SourceStatus::Open {
             return Ok(member);
         }
         let event = histories::close_event(self.remote, self.namespace, &member.execution).await?;
@@ -211,10 +213,10 @@ impl Source<'_> {
         let reset = self.reset_run(&member).await?;
         member.is_reset = reset.is_some();
         member.next_run = reset.or(event.as_ref().and_then(histories::next_run).map(str::to_owned));
-        member.there = match member.ending {
-            _ if member.next_run.is_some() => There::Continued,
-            Some(Ending::Moved(_)) => There::Ended,
-            _ => There::Closed,
+        member.on_source = match member.ending {
+            _ if member.next_run.is_some() => SourceStatus::Continued,
+            Some(Ending::Moved(_)) => SourceStatus::Ended,
+            _ => SourceStatus::Closed,
         };
         Ok(member)
     }
@@ -228,7 +230,7 @@ impl Source<'_> {
         Ok(Member {
             execution: info.and_then(|info| info.execution.as_ref()).unwrap_or(execution).clone(),
             parent: None,
-            there: if is_open { There::Open } else { There::Closed },
+            on_source: if is_open { SourceStatus::Open } else { SourceStatus::Closed },
             description,
             unknown_fields,
             next_run: None,
@@ -302,8 +304,12 @@ impl Source<'_> {
         if found(self.remote.terminate_workflow_execution(request).await)?.is_none() {
             return self.inspect(&run.execution, run.parent).await;
         }
-        let there = if matches!(ending, Ending::Moved(_)) { There::Ended } else { There::Closed };
+        let on_source = if matches!(ending, Ending::Moved(_)) {
+            SourceStatus::Ended
+        } else {
+            SourceStatus::Closed
+        };
         let ended = self.described(&run.execution).await?;
-        Ok(Member { parent: run.parent, there, ending: Some(ending), ..ended })
+        Ok(Member { parent: run.parent, on_source, ending: Some(ending), ..ended })
     }
 }

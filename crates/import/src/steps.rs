@@ -5,7 +5,7 @@
 
 /// What the old server has of a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum There {
+pub enum SourceStatus {
     Open,
     /// The migration ended it, or its parent's end did.
     Ended,
@@ -17,7 +17,7 @@ pub enum There {
 
 /// What this server has of a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Here {
+pub enum TargetStatus {
     Missing,
     /// It stands still, and its history may be incomplete.
     Arriving,
@@ -29,9 +29,9 @@ pub enum Here {
 
 /// A run on both servers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Standing {
-    pub here: Here,
-    pub there: There,
+pub struct MoveStatus {
+    pub on_target: TargetStatus,
+    pub on_source: SourceStatus,
 }
 
 /// Which checks a family has passed since it last changed.
@@ -67,27 +67,32 @@ pub enum Step {
 
 /// Decides the next step of a family, whose parents come before their children.
 #[must_use]
-pub fn next_step(family: &[Standing], checks: Checks) -> Step {
-    let find = |wanted: &dyn Fn(&Standing) -> bool| family.iter().position(wanted);
-    let is_pending = |run: &Standing| matches!(run.here, Here::Arriving | Here::Ready);
+pub fn next_step(family: &[MoveStatus], checks: Checks) -> Step {
+    let find = |wanted: &dyn Fn(&MoveStatus) -> bool| family.iter().position(wanted);
+    let is_pending =
+        |run: &MoveStatus| matches!(run.on_target, TargetStatus::Arriving | TargetStatus::Ready);
     // A run that began here, closed and was deleted is missing, too. It must not begin again.
-    let has_begun = find(&|run| run.here == Here::Begun).is_some()
-        || find(&is_pending).is_none() && find(&|run| run.there == There::Open).is_none();
-    let is_lacking = |run: &Standing| {
-        run.here == Here::Missing
-            && match run.there {
-                There::Open => true,
+    let has_begun = find(&|run| run.on_target == TargetStatus::Begun).is_some()
+        || find(&is_pending).is_none()
+            && find(&|run| run.on_source == SourceStatus::Open).is_none();
+    let is_lacking = |run: &MoveStatus| {
+        run.on_target == TargetStatus::Missing
+            && match run.on_source {
+                SourceStatus::Open => true,
                 // Its parent may not know of its end.
-                There::Ended | There::Closed => !has_begun,
-                There::Continued => false,
+                SourceStatus::Ended | SourceStatus::Closed => !has_begun,
+                SourceStatus::Continued => false,
             }
     };
-    if let Some(run) = find(&|run| run.there == There::Continued && run.here != Here::Begun) {
+    if let Some(run) = find(&|run| {
+        run.on_source == SourceStatus::Continued && run.on_target != TargetStatus::Begun
+    }) {
         return Step::Follow(run);
     }
     // Once a run has ended, the only way leads forward.
-    let can_stay = find(&|run| run.there == There::Ended).is_none();
-    let open = find(&|run| run.there == There::Open && run.here != Here::Begun);
+    let can_stay = find(&|run| run.on_source == SourceStatus::Ended).is_none();
+    let open =
+        find(&|run| run.on_source == SourceStatus::Open && run.on_target != TargetStatus::Begun);
     if can_stay && open.is_none() {
         return if find(&is_pending).is_some() { Step::Discard } else { Step::Done };
     }
@@ -103,10 +108,10 @@ pub fn next_step(family: &[Standing], checks: Checks) -> Step {
     if let Some(run) = open {
         return Step::End(run);
     }
-    if let Some(run) = find(&|run| run.here == Here::Arriving) {
+    if let Some(run) = find(&|run| run.on_target == TargetStatus::Arriving) {
         return Step::Complete(run);
     }
-    if let Some(run) = find(&|run| run.here == Here::Ready) {
+    if let Some(run) = find(&|run| run.on_target == TargetStatus::Ready) {
         return Step::Begin(run);
     }
     Step::Done
@@ -117,55 +122,63 @@ mod tests {
     use super::*;
 
     /// Does what a step says, as the servers would. Returns false if there was nothing to do.
-    fn walk(family: &mut [Standing], checks: &mut Checks) -> bool {
+    fn walk(family: &mut [MoveStatus], checks: &mut Checks) -> bool {
         match next_step(family, *checks) {
             Step::Admit => *checks = Checks::Admitted,
             Step::Confirm => *checks = Checks::Confirmed,
-            Step::Discard => family.iter_mut().for_each(|run| run.here = Here::Missing),
-            Step::Copy(n) => family[n].here = Here::Arriving,
-            Step::Follow(n) => family[n] = Standing { here: Here::Missing, there: There::Open },
-            Step::End(n) => family[n].there = There::Ended,
-            Step::Complete(n) => family[n].here = Here::Ready,
-            Step::Begin(n) => family[n].here = Here::Begun,
+            Step::Discard => {
+                family.iter_mut().for_each(|run| run.on_target = TargetStatus::Missing)
+            }
+            Step::Copy(n) => family[n].on_target = TargetStatus::Arriving,
+            Step::Follow(n) => {
+                family[n] =
+                    MoveStatus { on_target: TargetStatus::Missing, on_source: SourceStatus::Open }
+            }
+            Step::End(n) => family[n].on_source = SourceStatus::Ended,
+            Step::Complete(n) => family[n].on_target = TargetStatus::Ready,
+            Step::Begin(n) => family[n].on_target = TargetStatus::Begun,
             Step::Done => return false,
         }
         true
     }
 
-    fn check(family: &[Standing]) {
-        let begun = family.iter().any(|run| run.here == Here::Begun);
-        let open = family.iter().any(|run| run.there == There::Open);
+    fn check(family: &[MoveStatus]) {
+        let begun = family.iter().any(|run| run.on_target == TargetStatus::Begun);
+        let open = family.iter().any(|run| run.on_source == SourceStatus::Open);
         assert!(!(begun && open), "alive on both servers: {family:?}");
     }
 
     #[test]
     fn every_family_arrives_and_never_lives_twice() {
-        let new = Standing { here: Here::Missing, there: There::Open };
+        let new = MoveStatus { on_target: TargetStatus::Missing, on_source: SourceStatus::Open };
         for size in 1..5 {
             let mut family = vec![new; size];
             let (mut steps, mut checks) = (0, Checks::None);
             while walk(&mut family, &mut checks) {
-                if family.iter().any(|run| run.there == There::Ended) {
+                if family.iter().any(|run| run.on_source == SourceStatus::Ended) {
                     assert_eq!(checks, Checks::Confirmed);
-                    assert!(family.iter().all(|run| run.here != Here::Missing), "{family:?}");
+                    assert!(
+                        family.iter().all(|run| run.on_target != TargetStatus::Missing),
+                        "{family:?}"
+                    );
                 }
                 check(&family);
                 steps += 1;
                 assert!(steps <= 4 * size + 2, "it never ends: {family:?}");
             }
-            assert!(family.iter().all(|run| run.here == Here::Begun), "{family:?}");
+            assert!(family.iter().all(|run| run.on_target == TargetStatus::Begun), "{family:?}");
         }
     }
 
     #[test]
     fn children_that_close_or_go_on_meanwhile_do_not_hold_the_others_up() {
-        let new = Standing { here: Here::Missing, there: There::Open };
-        for change in [There::Closed, There::Continued, There::Ended] {
+        let new = MoveStatus { on_target: TargetStatus::Missing, on_source: SourceStatus::Open };
+        for change in [SourceStatus::Closed, SourceStatus::Continued, SourceStatus::Ended] {
             for at in 0..8 {
                 let (mut family, mut checks) = (vec![new; 3], Checks::None);
                 for step in 0..40 {
-                    if step == at && family[2].there == There::Open {
-                        family[2].there = change;
+                    if step == at && family[2].on_source == SourceStatus::Open {
+                        family[2].on_source = change;
                     }
                     if !walk(&mut family, &mut checks) {
                         break;
@@ -177,19 +190,23 @@ mod tests {
                     Step::Done,
                     "{change:?} at {at}: {family:?}"
                 );
-                assert!(family[..2].iter().all(|run| run.here == Here::Begun), "{family:?}");
+                assert!(
+                    family[..2].iter().all(|run| run.on_target == TargetStatus::Begun),
+                    "{family:?}"
+                );
             }
         }
     }
 
     #[test]
     fn what_ended_long_ago_does_not_come_back() {
-        let gone = Standing { here: Here::Missing, there: There::Ended };
+        let gone = MoveStatus { on_target: TargetStatus::Missing, on_source: SourceStatus::Ended };
         assert_eq!(next_step(&[gone], Checks::None), Step::Done);
-        let begun = Standing { here: Here::Begun, there: There::Ended };
+        let begun = MoveStatus { on_target: TargetStatus::Begun, on_source: SourceStatus::Ended };
         assert_eq!(next_step(&[begun, gone], Checks::None), Step::Done);
         // A child that the copy missed, and that its parent's end terminated.
-        let parent = Standing { here: Here::Arriving, there: There::Ended };
+        let parent =
+            MoveStatus { on_target: TargetStatus::Arriving, on_source: SourceStatus::Ended };
         assert_eq!(next_step(&[parent, gone], Checks::None), Step::Copy(1));
     }
 }

@@ -9,7 +9,7 @@ use crate::{
     error::{Error, Result},
     histories,
     remote::Remote,
-    steps::Here,
+    steps::TargetStatus,
 };
 
 /// This server, and the namespace that the runs come to.
@@ -50,33 +50,33 @@ impl Target<'_> {
     pub(crate) async fn send(
         &self,
         execution: &WorkflowExecution,
-        mut here: ImportedRun,
+        mut on_target: ImportedRun,
         mut events: Vec<HistoryEvent>,
         is_closed: bool,
     ) -> Result<ImportedRun> {
-        events.retain(|event| event.event_id >= here.next_event_id);
+        events.retain(|event| event.event_id >= on_target.next_event_id);
         for part in histories::parts(events) {
             let first_event_id = part.first().map_or(0, |event| event.event_id);
             let next_event_id = part.last().map_or(0, |event| event.event_id + 1);
             let history = histories::encoded(part);
             let events = ImportEvents { first_event_id, history, is_closed };
-            here = self.import(execution, ImportStep::Events(events)).await?;
-            if here.next_event_id != next_event_id {
+            on_target = self.import(execution, ImportStep::Events(events)).await?;
+            if on_target.next_event_id != next_event_id {
                 return Err(Error::Invalid(format!(
                     "the history of {:?} has a gap: event {} is missing",
-                    execution.workflow_id, here.next_event_id
+                    execution.workflow_id, on_target.next_event_id
                 )));
             }
         }
-        Ok(here)
+        Ok(on_target)
     }
 }
 
-pub(crate) fn standing_here(run: &ImportedRun) -> Here {
+pub(crate) fn target_status(run: &ImportedRun) -> TargetStatus {
     match (run.is_here, run.stage()) {
-        (false, _) => Here::Missing,
-        (true, ImportStage::Arriving | ImportStage::Copy) => Here::Arriving,
-        (true, ImportStage::Ready) => Here::Ready,
-        (true, ImportStage::Begun | ImportStage::None) => Here::Begun,
+        (false, _) => TargetStatus::Missing,
+        (true, ImportStage::Arriving | ImportStage::Copy) => TargetStatus::Arriving,
+        (true, ImportStage::Ready) => TargetStatus::Ready,
+        (true, ImportStage::Begun | ImportStage::None) => TargetStatus::Begun,
     }
 }

@@ -16,7 +16,7 @@ use crate::{
     reset_point::{self, UndoPoint, UndoPointSearch},
     schedules::HeldSchedules,
     source::{Ending, IDENTITY, Member, RETURNED},
-    steps::There,
+    steps::SourceStatus,
 };
 
 /// What became of a run that was to go back.
@@ -122,8 +122,8 @@ impl Migration {
         self.check_destination(&[(&member, stage)]).await?;
         let has_relatives = !member.description.pending_children.is_empty()
             || self.source().top(run).await?.execution != *run;
-        let point = match member.there {
-            There::Ended if !has_relatives => self.reset_point(&member, held).await,
+        let point = match member.on_source {
+            SourceStatus::Ended if !has_relatives => self.reset_point(&member, held).await,
             _ if has_relatives && self.has_ended_family(&member).await? => Err(Error::Invalid(
                 "it has a parent or children, whose relation the old server cannot restore".into(),
             )),
@@ -153,7 +153,7 @@ impl Migration {
             // The reset may have happened. The next command finds out.
             Err(error) if !error.is_definite() => Err(error),
             Err(error) => {
-                if self.source().inspect(run, None).await?.there == There::Continued {
+                if self.source().inspect(run, None).await?.on_source == SourceStatus::Continued {
                     // Another command has reset it.
                     self.target().order(run, ImportOrder::Discard).await?;
                     return Ok(GivenBack::Discarded);
@@ -169,11 +169,11 @@ impl Migration {
     }
 
     async fn has_ended_family(&self, member: &Member) -> Result<bool> {
-        if member.there == There::Ended {
+        if member.on_source == SourceStatus::Ended {
             return Ok(true);
         }
         let family = self.source().family(&member.execution).await?;
-        Ok(family.iter().any(|member| member.there == There::Ended))
+        Ok(family.iter().any(|member| member.on_source == SourceStatus::Ended))
     }
 
     async fn reset(&self, run: &WorkflowExecution, point: UndoPoint) -> Result<()> {
@@ -204,14 +204,14 @@ impl Migration {
         }
         if !description.pending_activities.is_empty() {
             // A pause or new options leave no event, so the run does not count as gone on.
-            let (here, _) = self.to.description(&self.namespace, &member.execution).await?;
+            let (on_target, _) = self.to.description(&self.namespace, &member.execution).await?;
             let scheduled =
                 histories::filtered(&self.to, &self.namespace, &member.execution, |e| {
                     e.event_type() == EventType::ActivityTaskScheduled
                 })
                 .await?;
-            let why = reset_point::obstacle(&here)
-                .or_else(|| reset_point::changed_activity(&here, &scheduled));
+            let why = reset_point::obstacle(&on_target)
+                .or_else(|| reset_point::changed_activity(&on_target, &scheduled));
             why.map_or(Ok(()), |why| Err(Error::Invalid(why)))?;
         }
         let (mut token, mut search) = (Bytes::new(), UndoPointSearch::new(description));

@@ -15,7 +15,7 @@ use crate::{
     lists,
     migration::{Migration, Selection},
     report::{Purpose, Report},
-    steps::Here,
+    steps::TargetStatus,
 };
 use findings::Finding;
 
@@ -210,7 +210,10 @@ impl<'v, T: Fn(&Report)> Verification<'v, T> {
         let source = self.migration.source();
         let Some(top) = found(source.top(run).await)? else {
             // Its retention on the old server is over.
-            let waits = matches!(self.here(run).await?, Here::Arriving | Here::Ready);
+            let waits = matches!(
+                self.status_on_target(run).await?,
+                TargetStatus::Arriving | TargetStatus::Ready
+            );
             let why =
                 "it waits here, and the old server does not have it: export it before you delete it here, since this \
                  may be its only copy; `everspan import --begin` lets the file go on".to_owned();

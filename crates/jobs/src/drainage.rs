@@ -54,8 +54,9 @@ impl<R: Rpcs> Drainage<R> {
                         continue;
                     }
                     let was_drained = version.drainage.map(|drainage| drainage.is_drained);
-                    let looked = self.reconcile(&namespace.name, name, build_id, was_drained).await;
-                    if let Err(error) = looked {
+                    let reconciled =
+                        self.reconcile(&namespace.name, name, build_id, was_drained).await;
+                    if let Err(error) = reconciled {
                         debug!(deployment = name.name, build_id, error, "looked at again later");
                     }
                 }

@@ -21,7 +21,7 @@ use tokio::time::{Instant, sleep};
 use tracing::{debug, info};
 
 /// Interval at which deleted namespaces are looked for.
-const LOOK: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Page size for listing runs.
 const PAGE: usize = 256;
 /// Number of runs that are deleted concurrently.
@@ -31,7 +31,7 @@ const REST: u32 = 1;
 /// Timeout for deleting one run.
 const DELETE_MAX: Duration = Duration::from_secs(10);
 /// Interval at which removed namespaces are checked for late runs.
-const LOOK_BACK: Duration = Duration::from_secs(60);
+const RECHECK_INTERVAL: Duration = Duration::from_secs(60);
 /// Time for which removed namespaces are checked.
 const REMEMBERED: Duration = Duration::from_secs(24 * 3600);
 
@@ -45,14 +45,14 @@ pub(crate) struct NamespaceCleaner {
 impl NamespaceCleaner {
     /// Runs while the server lives. Works only while this node leads the meta group.
     pub(crate) async fn run(self) {
-        let mut looked_back = Instant::now();
+        let mut rechecked_at = Instant::now();
         // Empty namespaces whose delete delay has not ended yet.
         let mut empty: BTreeMap<NamespaceId, Instant> = BTreeMap::new();
         let mut changed = self.meta.changed();
         loop {
             tokio::select! {
                 () = changed => {}
-                () = sleep(LOOK) => {}
+                () = sleep(POLL_INTERVAL) => {}
             }
             // Subscribe before reading, so that no change is missed.
             changed = self.meta.changed();
@@ -60,7 +60,7 @@ impl NamespaceCleaner {
                 continue;
             }
             let all = self.meta.snapshot().by_id.clone();
-            empty.retain(|_, since| since.elapsed() < LOOK_BACK);
+            empty.retain(|_, since| since.elapsed() < RECHECK_INTERVAL);
             for namespace in all.values().filter(|n| n.state == NamespaceLifecycle::Deleted) {
                 let is_over = namespace.kept_until.is_none_or(|until| until <= now());
                 if empty.contains_key(&namespace.id) && !is_over {
@@ -75,8 +75,8 @@ impl NamespaceCleaner {
                     }
                 }
             }
-            if looked_back.elapsed() >= LOOK_BACK {
-                looked_back = Instant::now();
+            if rechecked_at.elapsed() >= RECHECK_INTERVAL {
+                rechecked_at = Instant::now();
                 if let Err(error) = self.sweep_removed().await {
                     debug!(%error, "removed namespaces cannot be checked now");
                 }

@@ -103,7 +103,7 @@ pub enum RpcClass {
     /// All other calls.
     Other,
     /// Calls that describe something.
-    Look,
+    Fetch,
     /// Polls for work, and calls that can wait.
     Poll,
     /// Lists, which have a limit of their own.
@@ -258,8 +258,8 @@ macro_rules! waits {
     ($request:expr; Always) => {
         true
     };
-    ($request:expr; If $tells:ident) => {
-        $tells($request)
+    ($request:expr; If $predicate:ident) => {
+        $predicate($request)
     };
 }
 
@@ -329,7 +329,7 @@ macro_rules! names {
 macro_rules! rows {
     ($($section:ident { $(
         $name:ident: $service:ident, $state:ident, $subject:ident $(($($names:tt)+))?,
-        $id:ident $(($($field:tt)+))?, $effect:ident, $waits:ident $(($tells:ident))?, $class:ident,
+        $id:ident $(($($field:tt)+))?, $effect:ident, $waits:ident $(($predicate:ident))?, $class:ident,
         $needs:ident $(($($scope:ident),+))?;
     )* })*) => { pastey::paste! {
         /// The row of every RPC.
@@ -353,7 +353,7 @@ macro_rules! rows {
                 is_in_namespace: !stringify!($($($scope)+)?).is_empty(),
             };
             fn waits(&self) -> bool {
-                waits!(self; $waits $($tells)?)
+                waits!(self; $waits $($predicate)?)
             }
             fn scope(&self) -> Scope<'_> {
                 scope!(self; $($($scope),+)?)

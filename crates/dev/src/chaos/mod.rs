@@ -3,8 +3,8 @@
 //! [`everspan_chaos`] chooses the faults and judges. Here is what acts: processes are killed and paused from outside,
 //! everything else the nodes do to themselves ([`everspan_admin::faults`]).
 
+mod ack_log;
 mod clients;
-mod notes;
 mod pulses;
 mod verify;
 
@@ -25,7 +25,7 @@ use everspan_types::duration;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use uuid::Uuid;
 
-pub use self::notes::NoteWriter;
+pub use self::ack_log::AckLogWriter;
 pub(crate) use self::pulses::NAMESPACE;
 use self::{clients::NodeClient, pulses::Pulses};
 use crate::local_cluster::LocalCluster;
@@ -37,7 +37,7 @@ pub(crate) const NODES_MIN: u64 = 3;
 /// How long the cluster may take to be whole again after a fault.
 const WHOLE_MAX: Duration = Duration::from_secs(180);
 /// Interval between looks at the cluster.
-const LOOK: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// After the end of a fault: calls that waited for it get their answers.
 const SETTLE: Duration = Duration::from_millis(300);
 
@@ -192,7 +192,7 @@ impl<'c> Chaos<'c> {
             {
                 return Some(fault);
             }
-            sleep(LOOK).await;
+            sleep(POLL_INTERVAL).await;
         }
         self.breach("it can bear no fault any more");
         None
@@ -244,9 +244,9 @@ impl<'c> Chaos<'c> {
                 let request = MergeShardsRequest { shard: *shard };
                 return command(self.clients[n].admin.merge_shards(request)).await;
             }
-            Breakage::Cut { hears, is_heard } => StartFaultRequest {
-                cut_from: if *hears { Vec::new() } else { others() },
-                cut_to: if *is_heard { Vec::new() } else { others() },
+            Breakage::Cut { can_receive, can_send } => StartFaultRequest {
+                cut_from: if *can_receive { Vec::new() } else { others() },
+                cut_to: if *can_send { Vec::new() } else { others() },
                 ..request
             },
             Breakage::SlowDisk(delay) => {
@@ -270,7 +270,7 @@ impl<'c> Chaos<'c> {
         } else {
             for client in &mut self.clients {
                 // A node that does not answer ends its fault by itself.
-                let _ = timeout(LOOK, client.admin.end_fault(EndFaultRequest {})).await;
+                let _ = timeout(POLL_INTERVAL, client.admin.end_fault(EndFaultRequest {})).await;
             }
         }
         self.is_killing = false;
@@ -296,7 +296,7 @@ impl<'c> Chaos<'c> {
             if self.fetch_cluster().await.is_some_and(|cluster| is_whole(&cluster)) {
                 return true;
             }
-            sleep(LOOK).await;
+            sleep(POLL_INTERVAL).await;
         }
         self.breach(&format!("it is not whole again {} s after: {after}", WHOLE_MAX.as_secs()));
         false

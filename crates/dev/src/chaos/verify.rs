@@ -20,7 +20,7 @@ use futures::{StreamExt, stream};
 use tokio::time::{Instant, sleep};
 use tonic::{Code, Status};
 
-use super::{clients::NodeClient, notes::Notes};
+use super::{ack_log::AckLogs, clients::NodeClient};
 
 /// Most workflows whose histories are read: the last ones.
 const WORKFLOWS_MAX: usize = 50_000;
@@ -53,7 +53,7 @@ struct Finding {
 
 /// Checks what the nodes noted in `files`, and adds it to the report.
 pub(crate) async fn verify(client: &NodeClient, files: &[PathBuf], report: &mut ChaosReport) {
-    let Notes { acknowledged, missing } = Notes::read(files, now());
+    let AckLogs { acknowledged, missing } = AckLogs::read(files, now());
     report.unchecked.extend(missing);
     let mut counts = AcknowledgedCounts::default();
     // By the last note about each, so that the last ones can be chosen.
@@ -127,8 +127,8 @@ async fn read_runs(
     has_list: bool,
     runs: &mut BTreeMap<String, RunFacts>,
 ) -> Result<bool, Status> {
-    let noted = subject.acknowledged.iter().map(|one| one.run_id.clone());
-    let mut left: BTreeSet<String> = noted.filter(|run| !run.is_empty()).collect();
+    let run_ids = subject.acknowledged.iter().map(|one| one.run_id.clone());
+    let mut left: BTreeSet<String> = run_ids.filter(|run| !run.is_empty()).collect();
     let mut is_busy = false;
     let request = DescribeWorkflowExecutionRequest {
         namespace: subject.namespace.clone(),

@@ -258,7 +258,7 @@ impl TranslatedSettings {
     /// or is empty.
     fn take(&mut self, known: &str, (key, value): &(String, Value)) -> Result<(), String> {
         let named = |table: &'static [(&str, &'static str)]| {
-            table.iter().find(|(name, _)| *name == known).map(|(_, here)| *here)
+            table.iter().find(|(name, _)| *name == known).map(|(_, ours)| *ours)
         };
         if ALLOWED_ADDRESSES.contains(&known) {
             let (rules, wrong) = allowed_addresses(value);
@@ -412,7 +412,7 @@ mod tests {
             ("system.forceSearchAttributesCacheRefreshOnRead", "true"),
         ]);
         assert!(quiet.warnings.is_empty() && quiet.settings.is_empty(), "{quiet:?}");
-        let told = translated(&[
+        let translation = translated(&[
             ("frontend.enableSchedules", "false"),
             ("frontend.workerVersioningDataAPIs", "true"),
             ("history.unheardOf", "x"),
@@ -420,7 +420,7 @@ mod tests {
         ]);
         let beginning = "--dynamic-config-value ";
         assert_eq!(
-            told.warnings.join("\n").replace(beginning, ""),
+            translation.warnings.join("\n").replace(beginning, ""),
             format!(
                 "frontend.enableSchedules=false has no effect: this is always on\n\
                  frontend.workerVersioningDataAPIs=true has no effect: {REPLACED}\n\

@@ -213,9 +213,9 @@ impl Frontend {
         cx: CallContext,
         r: api::ListActivityExecutionsRequest,
     ) -> Result<api::ListActivityExecutionsResponse> {
-        let asked = (r.namespace.as_str(), r.query.as_str());
+        let selection = (r.namespace.as_str(), r.query.as_str());
         let (found, next_page_token) =
-            self.page_within(&cx, &LISTS, asked, r.page_size, &r.next_page_token).await?;
+            self.page_within(&cx, &LISTS, selection, r.page_size, &r.next_page_token).await?;
         let executions = found.into_iter().map(entry).collect();
         Ok(api::ListActivityExecutionsResponse { executions, next_page_token })
     }

@@ -25,7 +25,7 @@ use super::{
 use crate::{paging::take_page, validate};
 
 /// Longest time to query a version's pollers, for all its queues together.
-const ASK_MAX: Duration = Duration::from_secs(5);
+const DESCRIBE_TIMEOUT: Duration = Duration::from_secs(5);
 
 fn not_found(name: &str) -> Error {
     Error::not_found(format!(
@@ -342,13 +342,13 @@ impl Frontend {
         let Some(known) = deployment.and_then(|d| d.versions.get(&version.build_id)) else {
             return Ok(false);
         };
-        let asked = known.queues.iter().filter_map(|(queue, kind)| {
+        let descriptions = known.queues.iter().filter_map(|(queue, kind)| {
             let (kind, name) = (task_queues::kind_of(*kind)?, version.queue(queue));
             Some(self.inner.brokers.describe(QueueKey { namespace, kind, name }))
         });
-        let asked = tokio::time::timeout(ASK_MAX, join_all(asked)).await;
-        let all =
-            asked.map_err(|_| Error::unavailable("the version's task queues do not answer"))?;
+        let descriptions = tokio::time::timeout(DESCRIBE_TIMEOUT, join_all(descriptions)).await;
+        let all = descriptions
+            .map_err(|_| Error::unavailable("the version's task queues do not answer"))?;
         for status in all {
             if !status?.pollers.is_empty() {
                 return Ok(true);

@@ -18,25 +18,25 @@ use super::{Frontend, MetaQueueConfigs};
 /// remembers its pollers.
 #[derive(Debug, Default)]
 pub(crate) struct StatedLimits {
-    noted: RwLock<HashMap<QueueKey, Instant>>,
+    recorded: RwLock<HashMap<QueueKey, Instant>>,
 }
 
 impl StatedLimits {
     fn record(&self, queue: &QueueKey, now: Instant) {
-        let is_new = |noted: &Instant| now.duration_since(*noted) < POLLER_MEMORY / 10;
-        let noted = self.noted.read().unwrap_or_else(PoisonError::into_inner);
-        if noted.get(queue).is_some_and(is_new) {
+        let is_new = |recorded: &Instant| now.duration_since(*recorded) < POLLER_MEMORY / 10;
+        let recorded = self.recorded.read().unwrap_or_else(PoisonError::into_inner);
+        if recorded.get(queue).is_some_and(is_new) {
             return;
         }
-        drop(noted);
-        let mut noted = self.noted.write().unwrap_or_else(PoisonError::into_inner);
-        noted.retain(|_, at| now.duration_since(*at) < POLLER_MEMORY);
-        noted.insert(queue.clone(), now);
+        drop(recorded);
+        let mut recorded = self.recorded.write().unwrap_or_else(PoisonError::into_inner);
+        recorded.retain(|_, at| now.duration_since(*at) < POLLER_MEMORY);
+        recorded.insert(queue.clone(), now);
     }
 
     fn has(&self, queue: &QueueKey, now: Instant) -> bool {
-        let noted = self.noted.read().unwrap_or_else(PoisonError::into_inner);
-        noted.get(queue).is_some_and(|at| now.duration_since(*at) < POLLER_MEMORY)
+        let recorded = self.recorded.read().unwrap_or_else(PoisonError::into_inner);
+        recorded.get(queue).is_some_and(|at| now.duration_since(*at) < POLLER_MEMORY)
     }
 }
 
@@ -88,6 +88,6 @@ mod tests {
         assert!(stated.has(&queue("a"), later + POLLER_MEMORY / 2), "it was stated again");
         stated.record(&queue("b"), later + POLLER_MEMORY);
         assert!(!stated.has(&queue("a"), later + POLLER_MEMORY));
-        assert_eq!(stated.noted.read().map(|noted| noted.len()).unwrap_or_default(), 1);
+        assert_eq!(stated.recorded.read().map(|recorded| recorded.len()).unwrap_or_default(), 1);
     }
 }

@@ -309,7 +309,7 @@ mod tests {
 
     /// Every RPC's response is searched, wherever it may contain such a value.
     #[test]
-    fn every_answer_is_looked_through() {
+    fn every_response_is_searched() {
         let mut seen = Vec::new();
         for service in pool().unwrap().services().filter(|s| s.full_name().starts_with("temporal."))
         {
@@ -325,8 +325,8 @@ mod tests {
                     Some(true),
                     "{name}"
                 );
-                let told = DynamicMessage::decode(answer.clone(), &raw[..]).unwrap();
-                assert_eq!(told, filled(&answer, 1, 9), "{name}");
+                let decoded = DynamicMessage::decode(answer.clone(), &raw[..]).unwrap();
+                assert_eq!(decoded, filled(&answer, 1, 9), "{name}");
             }
         }
         for rpc in ["ListWorkflowExecutions", "DescribeWorkflowExecution", "DescribeSchedule"] {

@@ -106,7 +106,7 @@ macro_rules! answer {
 macro_rules! methods {
     ($($section:ident { $(
         $name:ident: $service:ident, $state:ident, $subject:ident $(($($names:tt)+))?,
-        $id:ident $(($($field:tt)+))?, $effect:ident, $waits:ident $(($tells:ident))?, $class:ident,
+        $id:ident $(($($field:tt)+))?, $effect:ident, $waits:ident $(($predicate:ident))?, $class:ident,
         $needs:ident $(($($scope:ident),+))?;
     )* })*) => { pastey::paste! {
         fn all() -> Vec<Method> {

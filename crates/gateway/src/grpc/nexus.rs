@@ -269,7 +269,7 @@ impl Frontend {
     ) -> Result<api::PollNexusTaskQueueResponse> {
         let namespace = self.namespace(&r.namespace)?;
         r.worker_heartbeat.iter().try_for_each(|h| validate::heartbeat(h, self.limits()))?;
-        self.hear(cx.now, namespace.id, r.worker_heartbeat).await;
+        self.replicate_heartbeats(cx.now, namespace.id, r.worker_heartbeat).await;
         let poller = Poller {
             identity: r.identity,
             worker_instance_key: r.worker_instance_key,

@@ -194,9 +194,9 @@ impl Frontend {
         cx: CallContext,
         r: api::ListNexusOperationExecutionsRequest,
     ) -> Result<api::ListNexusOperationExecutionsResponse> {
-        let asked = (r.namespace.as_str(), r.query.as_str());
+        let selection = (r.namespace.as_str(), r.query.as_str());
         let (found, next_page_token) =
-            self.page_within(&cx, &LISTS, asked, r.page_size, &r.next_page_token).await?;
+            self.page_within(&cx, &LISTS, selection, r.page_size, &r.next_page_token).await?;
         let operations = found.into_iter().map(entry).collect();
         Ok(api::ListNexusOperationExecutionsResponse { operations, next_page_token })
     }

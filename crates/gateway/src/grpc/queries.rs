@@ -18,7 +18,7 @@ use crate::validate;
 /// Time before its deadline at which a query fails with an error that gives the reason.
 const QUERY_MARGIN: Duration = Duration::from_millis(5);
 /// Wait after which the server checks whether any worker could answer a query.
-const LOOK_AFTER: Duration = Duration::from_secs(1);
+const POLLER_CHECK_DELAY: Duration = Duration::from_secs(1);
 
 impl Frontend {
     pub(crate) async fn query_workflow(
@@ -39,8 +39,8 @@ impl Frontend {
         let end = Instant::now() + cx.wait().saturating_sub(QUERY_MARGIN);
         let answer = self.unless_stopping(self.send_request(&cx, &namespace, &workflow_id, r));
         tokio::pin!(answer);
-        if Instant::now() + LOOK_AFTER < end {
-            if let Ok(answer) = timeout(LOOK_AFTER, &mut answer).await {
+        if Instant::now() + POLLER_CHECK_DELAY < end {
+            if let Ok(answer) = timeout(POLLER_CHECK_DELAY, &mut answer).await {
                 return answer;
             }
             tokio::select! {

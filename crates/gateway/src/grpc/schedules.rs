@@ -246,10 +246,10 @@ fn schedules(namespace: &Namespace, text: &str) -> Result<Query> {
     if text.trim().is_empty() {
         return Query::parse(&all, &custom);
     }
-    let asked = Query::parse(text, &custom)?;
+    let parsed_query = Query::parse(text, &custom)?;
     let is_reserved =
         |name: &&&str| everspan_visibility::is_system_attribute(name) && **name != PAUSED;
-    if let Some(name) = asked.names().iter().find(is_reserved) {
+    if let Some(name) = parsed_query.names().iter().find(is_reserved) {
         return Err(Error::invalid(format!(
             "invalid query filter for schedules: cannot filter on {name:?}"
         )));

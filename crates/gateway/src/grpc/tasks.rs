@@ -392,18 +392,18 @@ impl Frontend {
         failure: &mut Option<Failure>,
         heartbeat: &mut Option<Payloads>,
     ) -> Vec<Failure> {
-        let mut told = Vec::new();
+        let mut reported = Vec::new();
         cut_causes(failure.as_mut());
         if validate::blob(heartbeat.as_ref(), self.limits()).is_err() {
             *heartbeat = None;
-            told.push(server_failure(HEARTBEAT_TOO_LARGE, true));
+            reported.push(server_failure(HEARTBEAT_TOO_LARGE, true));
         }
         if validate::blob(failure.as_ref(), self.limits()).is_err() {
             let too_large = server_failure(FAILURE_TOO_LARGE, true);
-            told.push(too_large.clone());
+            reported.push(too_large.clone());
             *failure = Some(too_large);
         }
-        told
+        reported
     }
 
     pub(crate) async fn respond_activity_task_canceled(

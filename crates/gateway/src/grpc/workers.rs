@@ -22,7 +22,7 @@ use super::{CallContext, Frontend};
 use crate::{questions::Question, validate, workers::WorkerRegistry};
 
 /// Longest time for other nodes to receive a heartbeat.
-const HEARD_MAX: Duration = Duration::from_millis(500);
+const HEARTBEAT_FORWARD_TIMEOUT: Duration = Duration::from_millis(500);
 
 fn list_info(h: &WorkerHeartbeat) -> WorkerListInfo {
     let host = h.host_info.clone().unwrap_or_default();
@@ -50,7 +50,12 @@ impl Frontend {
     }
 
     /// Records heartbeats here and on the other nodes, so that every node can list all workers.
-    pub(super) async fn hear(&self, now: Time, of: NamespaceId, heartbeats: Vec<WorkerHeartbeat>) {
+    pub(super) async fn replicate_heartbeats(
+        &self,
+        now: Time,
+        of: NamespaceId,
+        heartbeats: Vec<WorkerHeartbeat>,
+    ) {
         let peers = &self.inner.peers;
         if heartbeats.is_empty() {
             return;
@@ -62,10 +67,9 @@ impl Frontend {
         }
         let question = wire::to_bytes(&Question::Heartbeats(of, encoded));
         let view = peers.view();
-        let others = view
-            .nodes()
-            .filter(|node| *node != peers.me())
-            .map(|node| peers.request(node, Topic::Frontend, question.clone(), HEARD_MAX));
+        let others = view.nodes().filter(|node| *node != peers.me()).map(|node| {
+            peers.request(node, Topic::Frontend, question.clone(), HEARTBEAT_FORWARD_TIMEOUT)
+        });
         // A node that misses this heartbeat gets the next.
         let _ = join_all(others).await;
     }
@@ -78,7 +82,7 @@ impl Frontend {
         let question = wire::from_bytes(question)?;
         let (of, heartbeats) = match question {
             Question::Heartbeats(of, heartbeats) => (of, heartbeats),
-            Question::Calls(question) => return self.inner.calls.asked(question),
+            Question::Calls(question) => return self.inner.calls.handle_question(question),
         };
         let heartbeats = heartbeats.into_iter().map(WorkerHeartbeat::decode);
         let heartbeats = heartbeats.collect::<std::result::Result<_, prost::DecodeError>>()?;
@@ -93,7 +97,7 @@ impl Frontend {
     ) -> Result<api::RecordWorkerHeartbeatResponse> {
         let namespace = self.namespace(&r.namespace)?;
         r.worker_heartbeat.iter().try_for_each(|h| validate::heartbeat(h, self.limits()))?;
-        self.hear(unskipped(), namespace.id, r.worker_heartbeat).await;
+        self.replicate_heartbeats(unskipped(), namespace.id, r.worker_heartbeat).await;
         Ok(api::RecordWorkerHeartbeatResponse::default())
     }
 
@@ -187,7 +191,7 @@ impl Frontend {
             self.inner.brokers.abandon(key(TaskKind::Workflow, &r.sticky_task_queue));
         }
         if let Some(heartbeat) = r.worker_heartbeat {
-            self.hear(unskipped(), namespace.id, vec![heartbeat]).await;
+            self.replicate_heartbeats(unskipped(), namespace.id, vec![heartbeat]).await;
         }
         Ok(api::ShutdownWorkerResponse::default())
     }

@@ -14,7 +14,7 @@ use tokio::time::sleep;
 use tracing::{info, warn};
 
 /// Interval at which the file is read.
-const LOOK: Duration = Duration::from_secs(2);
+const RELOAD_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The hash of the key in a file. Clones share it.
 #[derive(Clone)]
@@ -67,7 +67,7 @@ impl AdminKey {
     pub(super) async fn follow(self) {
         let mut trouble = String::new();
         loop {
-            sleep(LOOK).await;
+            sleep(RELOAD_INTERVAL).await;
             let path = self.path.clone();
             // A slow disk would block.
             let Ok(found) = tokio::task::spawn_blocking(move || read(&path)).await else { return };

@@ -54,8 +54,8 @@ impl Gate {
     ) -> Response<Body> {
         let path = request.uri().path();
         let needs = self.needs(path);
-        let is_noted = !matches!(needs, Needs::Nothing | Needs::Credentials);
-        let entry = is_noted.then(|| self.audit.begin(&who, path, CallSubject::default()));
+        let is_audited = !matches!(needs, Needs::Nothing | Needs::Credentials);
+        let entry = is_audited.then(|| self.audit.begin(&who, path, CallSubject::default()));
         let answer = match who.check(needs, None) {
             Err(refused) => errors::status(&refused).into_http(),
             Ok(()) => {

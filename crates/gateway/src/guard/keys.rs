@@ -21,7 +21,7 @@ use tracing::{info, warn};
 use url::Url;
 
 /// Interval at which files are read.
-const LOOK: Duration = Duration::from_secs(2);
+const RELOAD_INTERVAL: Duration = Duration::from_secs(2);
 /// Timeout of a fetch.
 const FETCH_MAX: Duration = Duration::from_secs(5);
 /// Largest key document, in bytes.
@@ -252,7 +252,7 @@ impl KeyRing {
         let mut last = Instant::now();
         loop {
             let is_wanted = tokio::select! {
-                () = sleep(LOOK) => false,
+                () = sleep(RELOAD_INTERVAL) => false,
                 () = self.wanted.notified() => true,
             };
             let is_due = is_wanted || last.elapsed() >= refresh;

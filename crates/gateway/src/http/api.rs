@@ -352,7 +352,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_there() {
+    fn unknown_routes() {
         for (method, path, status, text) in [
             ("GET", "/api/v1/nope", 404, r#"{"code":5,"message":"Not Found"}"#),
             ("GET", "/", 404, r#"{"code":5,"message":"Not Found"}"#),
@@ -364,7 +364,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_is_told() {
+    fn errors_name_the_cause() {
         for (uri, body, timeout, text) in [
             ("/cluster/namespaces", "{\"a\":1}", None, "(line 1:4): unknown field \\\"a\\\""),
             ("/cluster/namespaces", "{}", Some("soon"), "invalid grpc-timeout: soon"),

@@ -41,7 +41,7 @@ impl StartingPort {
         let tls = tls.map(|config| TlsAcceptor::from(Arc::new(config)));
         let own = duplicates(&listeners)?;
         let (stop, stopping) = StopSignal::new();
-        let (tell, told) = std::sync::mpsc::channel();
+        let (opened_sender, opened_receiver) = std::sync::mpsc::channel();
         let run = move || {
             let opened = runtime::Builder::new_current_thread().enable_all().build();
             let opened = opened.and_then(|runtime| {
@@ -50,14 +50,14 @@ impl StartingPort {
             });
             match opened {
                 Ok((runtime, accepted)) => {
-                    let _ = tell.send(Ok(()));
+                    let _ = opened_sender.send(Ok(()));
                     runtime.block_on(serve(accepted, tls, stopping));
                 }
-                Err(error) => drop(tell.send(Err(error))),
+                Err(error) => drop(opened_sender.send(Err(error))),
             }
         };
         std::thread::Builder::new().name("starting".into()).spawn(run)?;
-        told.recv().map_err(io::Error::other).flatten()?;
+        opened_receiver.recv().map_err(io::Error::other).flatten()?;
         Ok(Self { listeners: Arc::new(listeners), stop })
     }
 

@@ -31,7 +31,7 @@ pub(super) struct Arrival<'a> {
 #[derive(Debug)]
 struct StoredRun {
     run: WorkflowExecution,
-    here: ImportedRun,
+    on_target: ImportedRun,
     events: Vec<HistoryEvent>,
     relation: Relation,
 }
@@ -62,7 +62,9 @@ impl Arrival<'_> {
                         .push(format!("its copy {} has other events, and stays", other.run.run_id));
                 }
                 OpenRun::Copy
-                    if stored.is_none() && has_file && other.here.stage() == ImportStage::Begun =>
+                    if stored.is_none()
+                        && has_file
+                        && other.on_target.stage() == ImportStage::Begun =>
                 {
                     self.notes.push("made no copy: the run itself was imported before".into());
                     return Ok(other.run);
@@ -96,8 +98,8 @@ impl Arrival<'_> {
         let Target { remote, namespace, .. } = self.target;
         // An earlier import may have taken the second ID, although the first one is free again.
         for run in self.identity.executions(open, namespace).into_iter().rev() {
-            let here = self.target.order(&run, ImportOrder::Look).await?;
-            if !here.is_here {
+            let on_target = self.target.order(&run, ImportOrder::Look).await?;
+            if !on_target.is_here {
                 continue;
             }
             let (mut reader, mut events) =
@@ -105,8 +107,8 @@ impl Arrival<'_> {
             while let Some(page) = reader.next().await? {
                 events.extend(page);
             }
-            let relation = relation(self.events, &here, &events);
-            return Ok(Some(StoredRun { run, here, events, relation }));
+            let relation = relation(self.events, &on_target, &events);
+            return Ok(Some(StoredRun { run, on_target, events, relation }));
         }
         Ok(None)
     }
@@ -127,9 +129,9 @@ impl Arrival<'_> {
         stored: StoredRun,
         obsolete: Option<&WorkflowExecution>,
     ) -> Result<WorkflowExecution> {
-        let StoredRun { run, here, events, relation } = stored;
-        let (stage, length) = (here.stage(), here.next_event_id - 1);
-        match decide(&here, relation, self.identity.is_closed) {
+        let StoredRun { run, on_target, events, relation } = stored;
+        let (stage, length) = (on_target.stage(), on_target.next_event_id - 1);
+        match decide(&on_target, relation, self.identity.is_closed) {
             FileAction::Refuse(reason) => return Err(Error::Invalid(reason)),
             FileAction::Leave => {
                 if relation == Relation::Earlier {
@@ -218,9 +220,9 @@ impl Arrival<'_> {
     /// Removes what arrived of a run if a step failed.
     async fn discard_if_failed(&self, run: &WorkflowExecution, done: Result<()>) -> Result<()> {
         if done.as_ref().is_err_and(|error| !error.is_of_all())
-            && let Ok(here) = self.target.order(run, ImportOrder::Look).await
+            && let Ok(on_target) = self.target.order(run, ImportOrder::Look).await
             // Another command may have completed it.
-            && matches!(here.stage(), ImportStage::Arriving | ImportStage::Ready)
+            && matches!(on_target.stage(), ImportStage::Arriving | ImportStage::Ready)
         {
             // The first error tells more. If this call fails too, the next import of the file removes the run.
             let _ = self.target.order(run, ImportOrder::Discard).await;

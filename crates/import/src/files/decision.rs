@@ -31,7 +31,7 @@ pub(super) enum FileAction {
 /// Compares a file with a run. `events` is its history, in which a reader may have left out transient events.
 pub(super) fn relation(
     file: &[HistoryEvent],
-    here: &ImportedRun,
+    on_target: &ImportedRun,
     events: &[HistoryEvent],
 ) -> Relation {
     let (ours, theirs) = (settled(file), settled(events));
@@ -40,7 +40,7 @@ pub(super) fn relation(
         pair.map(|(event, _)| Relation::Differs(event.event_id))
     };
     let next_event_id = file.last().map_or(1, |event| event.event_id.saturating_add(1));
-    let order = ours.len().cmp(&theirs.len()).then(next_event_id.cmp(&here.next_event_id));
+    let order = ours.len().cmp(&theirs.len()).then(next_event_id.cmp(&on_target.next_event_id));
     match order {
         // It replaces all events, so it may have their payloads in another form.
         Ordering::Greater => {
@@ -69,9 +69,9 @@ fn settled(mut events: &[HistoryEvent]) -> &[HistoryEvent] {
 }
 
 /// Decides about a file and the run here. `is_closed` is true if the file's last event closes the run.
-pub(super) fn decide(here: &ImportedRun, relation: Relation, is_closed: bool) -> FileAction {
+pub(super) fn decide(on_target: &ImportedRun, relation: Relation, is_closed: bool) -> FileAction {
     const DELETE: &str = "delete that run, or import the file into another namespace";
-    match (here.stage(), relation) {
+    match (on_target.stage(), relation) {
         (ImportStage::Arriving | ImportStage::Ready, Relation::Same) => FileAction::Resume,
         (ImportStage::Arriving | ImportStage::Ready, _) | (ImportStage::Copy, Relation::Later) => {
             FileAction::Replace
@@ -79,13 +79,13 @@ pub(super) fn decide(here: &ImportedRun, relation: Relation, is_closed: bool) ->
         (_, Relation::Earlier | Relation::Same) => FileAction::Leave,
         // A closed file must not end the run: people terminate the original once it goes on here.
         (ImportStage::Begun, Relation::Later)
-            if here.is_untouched && !here.is_closed && !is_closed =>
+            if on_target.is_untouched && !on_target.is_closed && !is_closed =>
         {
             FileAction::Replace
         }
         (_, Relation::Later) => FileAction::Refuse(format!(
             "the run has begun here, and lacks the file's events from {} on: {DELETE}",
-            here.next_event_id
+            on_target.next_event_id
         )),
         (_, Relation::Differs(id)) => {
             FileAction::Refuse(format!("the run is here with another event {id}: {DELETE}"))
@@ -127,8 +127,8 @@ mod tests {
         ] {
             let events = history(run);
             let next_event_id = events.last().map_or(1, |event| event.event_id + 1);
-            let here = ImportedRun { next_event_id, ..ImportedRun::default() };
-            assert_eq!(relation(&history(file), &here, &events), expected, "{file} {run}");
+            let on_target = ImportedRun { next_event_id, ..ImportedRun::default() };
+            assert_eq!(relation(&history(file), &on_target, &events), expected, "{file} {run}");
         }
     }
 
@@ -139,8 +139,9 @@ mod tests {
             for (relation, flags) in relations.into_iter().flat_map(|r| (0..4).map(move |f| (r, f)))
             {
                 let (is_untouched, is_closed) = (flags & 1 == 1, flags & 2 == 2);
-                let here = ImportedRun { stage: stage.into(), is_untouched, ..Default::default() };
-                let action = decide(&here, relation, is_closed);
+                let on_target =
+                    ImportedRun { stage: stage.into(), is_untouched, ..Default::default() };
+                let action = decide(&on_target, relation, is_closed);
                 let is_known = matches!(relation, Relation::Earlier | Relation::Same);
                 assert_eq!(action == FileAction::Leave, is_known);
                 if action == FileAction::Replace {

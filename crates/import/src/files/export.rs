@@ -31,7 +31,7 @@ pub enum ExportOutcome {
     Failed(Error),
 }
 
-/// Writes the histories of all runs that `query` names into a directory. `tell` gets the outcome of each.
+/// Writes the histories of all runs that `query` names into a directory. `on_result` gets the outcome of each.
 ///
 /// # Errors
 /// If the server or the directory fails for all runs.
@@ -40,7 +40,7 @@ pub async fn export(
     namespace: &str,
     query: &str,
     to: &Path,
-    mut tell: impl FnMut(&WorkflowExecution, ExportOutcome),
+    mut on_result: impl FnMut(&WorkflowExecution, ExportOutcome),
 ) -> Result<()> {
     std::fs::create_dir_all(to).map_err(|e| Error::file(to, e))?;
     let mut token = Bytes::new();
@@ -55,7 +55,7 @@ pub async fn export(
                 }
                 Err(error) => ExportOutcome::Failed(error),
             };
-            tell(&run, outcome);
+            on_result(&run, outcome);
         }
         token = next;
         if token.is_empty() {

@@ -46,20 +46,20 @@ struct SurveyedFile<'p> {
     history: Option<FileHistory>,
 }
 
-/// Brings the histories of files to a namespace of this server. `tell` gets the result of each file, in the order of
+/// Brings the histories of files to a namespace of this server. `on_result` gets the result of each file, in the order of
 /// `paths`. A file that fails changes nothing, and does not stop the others.
 pub async fn import(
     to: &Remote,
     namespace: &str,
     paths: &[PathBuf],
     open: OpenRun,
-    mut tell: impl FnMut(&Path, Result<ImportedFile>),
+    mut on_result: impl FnMut(&Path, Result<ImportedFile>),
 ) {
     let (mut waiting, mut next) = (BTreeMap::new(), 0);
     let mut report = |index: usize, result: Result<ImportedFile, String>| {
         waiting.insert(index, result);
         while let Some((result, path)) = waiting.remove(&next).zip(paths.get(next)) {
-            tell(path, result.map_err(|reason| Error::file(path, reason)));
+            on_result(path, result.map_err(|reason| Error::file(path, reason)));
             next += 1;
         }
     };

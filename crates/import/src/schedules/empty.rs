@@ -18,7 +18,7 @@ use prost_types::Timestamp;
 use tokio::time::sleep;
 use uuid::Uuid;
 
-use super::{IDENTITY, found, release::has_open_there};
+use super::{IDENTITY, found, release::has_open_on_source};
 use crate::{error::Result, migration::Migration};
 
 /// Longer than the time between two starts of a scheduler that does not know of its deletion yet.
@@ -80,7 +80,7 @@ impl Migration {
         if policies.any(|policy| overlaps(copy, policy)) {
             return Ok(false);
         }
-        Ok(has_open_there(&self.fates(copy).await?))
+        Ok(has_open_on_source(&self.fates(copy).await?))
     }
 
     async fn advance_backfills(&self, copy: &mut ScheduleSnapshot) -> Result<()> {

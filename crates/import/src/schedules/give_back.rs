@@ -8,9 +8,9 @@ use everspan_proto::workflowservice as api;
 use uuid::Uuid;
 
 use super::{
-    DELETED_HERE, HeldSchedules, IDENTITY, destination, has_moved,
+    DELETED_ON_TARGET, HeldSchedules, IDENTITY, destination, has_moved,
     owed::OwedActions,
-    release::{WorkflowFate, closed, has_open_there},
+    release::{WorkflowFate, closed, has_open_on_source},
     scheduler::SchedulerRun,
     stage_of,
 };
@@ -51,10 +51,10 @@ impl Migration {
     /// Returns false if the schedule did not come from the old server. `returned` counts its workflows.
     async fn return_schedule(&self, id: &str, source: &str, returned: &mut u64) -> Result<bool> {
         let (old, new) = (self.old_schedules(), self.new_schedules());
-        let there = self.original(id).await?;
+        let on_source = self.original(id).await?;
         let Some(copy) = new.snapshot(id).await? else {
-            let here = self.to.destination().await?;
-            if !there.as_ref().and_then(destination).is_some_and(|to| to.is(here)) {
+            let this_server = self.to.destination().await?;
+            if !on_source.as_ref().and_then(destination).is_some_and(|to| to.is(this_server)) {
                 return Ok(false);
             }
             if new.describe(id).await?.is_some() {
@@ -63,11 +63,11 @@ impl Migration {
                     self.to.address()
                 )));
             }
-            return Err(Error::Invalid(DELETED_HERE.into()));
+            return Err(Error::Invalid(DELETED_ON_TARGET.into()));
         };
         // An earlier release moved schedules without a trace here.
         let is_returning = stage_of(&copy, "") == Some(Stage::Returning);
-        match (there.as_ref().map(has_moved), stage_of(&copy, source)) {
+        match (on_source.as_ref().map(has_moved), stage_of(&copy, source)) {
             (None | Some(false), Some(Stage::Copied)) => {
                 return new.delete(id).await.map(|()| true);
             }
@@ -102,7 +102,7 @@ impl Migration {
             let fates = self.fates(&copy).await?;
             if fates
                 .iter()
-                .all(|f| matches!(f, WorkflowFate::OpenHere(_) | WorkflowFate::Closed(_)))
+                .all(|f| matches!(f, WorkflowFate::OpenOnTarget(_) | WorkflowFate::Closed(_)))
             {
                 new.change(id, &ScheduleStep::Begin(closed(&fates))).await?;
             }
@@ -123,7 +123,7 @@ impl Migration {
         returned: &mut u64,
     ) -> Result<()> {
         for fate in self.fates(copy).await? {
-            let (WorkflowFate::OpenHere(run) | WorkflowFate::Underway(run)) = fate else {
+            let (WorkflowFate::OpenOnTarget(run) | WorkflowFate::Underway(run)) = fate else {
                 continue;
             };
             let why = match can_watch {
@@ -191,8 +191,10 @@ impl Migration {
             };
             self.from.update_schedule(request).await?;
         }
-        let there = old.describe_when(id, "update it", |there| !has_moved(there)).await?;
-        for (number, patch) in owed.patches(&there.info.unwrap_or_default()).into_iter().enumerate()
+        let on_source =
+            old.describe_when(id, "update it", |on_source| !has_moved(on_source)).await?;
+        for (number, patch) in
+            owed.patches(&on_source.info.unwrap_or_default()).into_iter().enumerate()
         {
             old.patch(id, patch, request_id(&number.to_string())).await?;
             // Of two patches that wait, the Temporal server takes only the last. A description waits for its turn.
@@ -210,7 +212,7 @@ impl Migration {
         is_paused: bool,
     ) -> Result<ScheduleSnapshot> {
         let old = self.old_schedules();
-        let has_open = has_open_there(&self.fates(copy).await?);
+        let has_open = has_open_on_source(&self.fates(copy).await?);
         if let Some(held) = held_run {
             let is_reset =
                 |run: SchedulerRun| run.original_run_id == held.run_id && run.run_id != held.run_id;
@@ -225,14 +227,17 @@ impl Migration {
         }
         let mut kept = ScheduleSnapshot::default();
         if is_paused {
-            let size = |there: &api::DescribeScheduleResponse| {
-                there.info.as_ref().map_or(0, |info| usize::try_from(info.buffer_size).unwrap_or(0))
+            let size = |on_source: &api::DescribeScheduleResponse| {
+                on_source
+                    .info
+                    .as_ref()
+                    .map_or(0, |info| usize::try_from(info.buffer_size).unwrap_or(0))
             };
-            let is_settled = |there: &_| has_open || size(there) == 0;
-            let there = old.describe_when(id, "drop its buffer", is_settled).await?;
+            let is_settled = |on_source: &_| has_open || size(on_source) == 0;
+            let on_source = old.describe_when(id, "drop its buffer", is_settled).await?;
             let buffered = copy.buffer.iter().filter(|due| !due.is_manual).cloned();
             kept.buffer =
-                buffered.chain(copy.actions_after(copy.reached)).take(size(&there)).collect();
+                buffered.chain(copy.actions_after(copy.reached)).take(size(&on_source)).collect();
         }
         Ok(kept)
     }

@@ -20,7 +20,7 @@ use super::{
     empty::has_manual_work,
     found, has_moved,
     read::{Reading, nominal_of},
-    release::{has_open_there, is_open},
+    release::{has_open_on_source, is_open},
     seam, stage_of,
 };
 use crate::{
@@ -96,8 +96,8 @@ impl Migration {
     /// Brings a copy to the stage `Ready`. Returns false if the schedule needs no move.
     async fn hold_schedule(&self, id: &str, source: &str, is_plan: bool) -> Result<bool> {
         let (old, new) = (self.old_schedules(), self.new_schedules());
-        let there = self.original(id).await?;
-        let has_moved = there.as_ref().map(has_moved);
+        let on_source = self.original(id).await?;
+        let has_moved = on_source.as_ref().map(has_moved);
         let copy = match new.step(id, &ScheduleStep::Describe).await {
             Err(Error::Call { code: Code::Unimplemented | Code::FailedPrecondition, .. }) => {
                 let reason = format!("upgrade all nodes of {} first", self.to.address());
@@ -113,7 +113,7 @@ impl Migration {
         let copy = match (has_moved, stage, copy) {
             (_, Some(Stage::Returning), Some(copy)) => {
                 if is_plan
-                    || (has_moved == Some(true) && !has_open_there(&self.fates(&copy).await?))
+                    || (has_moved == Some(true) && !has_open_on_source(&self.fates(&copy).await?))
                 {
                     return Ok(true);
                 }
@@ -177,8 +177,8 @@ impl Migration {
         mut copy: ScheduleSnapshot,
     ) -> Result<ScheduleSnapshot> {
         let (old, new) = (self.old_schedules(), self.new_schedules());
-        if let Some(there) = old.describe(id).await? {
-            if there.info.unwrap_or_default().create_time != copy.info.create_time {
+        if let Some(on_source) = old.describe(id).await? {
+            if on_source.info.unwrap_or_default().create_time != copy.info.create_time {
                 // An interrupted command has created it again.
                 return new.put(id, copy, Stage::Ready).await;
             }

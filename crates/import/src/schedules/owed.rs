@@ -34,8 +34,8 @@ impl OwedActions<'_> {
         Schedule { state: Some(state), ..self.copy.schedule.clone() }
     }
 
-    /// The patches that run them. `there` describes the original after the update that gave it its definition.
-    pub(super) fn patches(&self, there: &ScheduleInfo) -> Vec<SchedulePatch> {
+    /// The patches that run them. `on_source` describes the original after the update that gave it its definition.
+    pub(super) fn patches(&self, on_source: &ScheduleInfo) -> Vec<SchedulePatch> {
         let (mut patches, mut ranges) = (Vec::new(), Vec::new());
         for due in self.manual() {
             let next = self.copy.actions_after(due.nominal - INCLUSIVE).next();
@@ -48,7 +48,7 @@ impl OwedActions<'_> {
             patches
                 .push(SchedulePatch { trigger_immediately: Some(trigger), ..Default::default() });
         }
-        self.of_spec(there).for_each(|due| self.extend(&mut ranges, &due));
+        self.of_spec(on_source).for_each(|due| self.extend(&mut ranges, &due));
         let is_kept =
             |range: &Backfill| self.kept.backfills.iter().any(|kept| kept.end == range.end);
         ranges.extend(self.copy.backfills.iter().filter(|range| !is_kept(range)).cloned());
@@ -74,16 +74,16 @@ impl OwedActions<'_> {
     }
 
     /// The actions of the spec: those in the buffer, then those that were due while neither server acted.
-    fn of_spec<'a>(&'a self, there: &'a ScheduleInfo) -> impl Iterator<Item = DueAction> + 'a {
+    fn of_spec<'a>(&'a self, on_source: &'a ScheduleInfo) -> impl Iterator<Item = DueAction> + 'a {
         let (copy, state) = (self.copy, self.copy.state());
         // The remaining actions are set before the time of the update is known. So later times get none.
-        let resumed = there.update_time.as_ref().filter(|_| !state.limited_actions);
+        let resumed = on_source.update_time.as_ref().filter(|_| !state.limited_actions);
         let until = resumed.map_or(copy.taken, Time::from_proto);
         // An earlier Everspan runs an action itself whose jitter outlasts the update.
         let is_of_original = move |due: &DueAction| {
             let recent =
-                there.recent_actions.iter().filter_map(|action| action.schedule_time.as_ref());
-            let mut known = recent.chain(&there.future_action_times);
+                on_source.recent_actions.iter().filter_map(|action| action.schedule_time.as_ref());
+            let mut known = recent.chain(&on_source.future_action_times);
             due.actual > until
                 && (resumed.is_none() || known.any(|at| Time::from_proto(at) == due.actual))
         };

@@ -27,10 +27,10 @@ use crate::{
 /// What has become of a workflow that a schedule watches. Each has the latest run.
 #[derive(Debug)]
 pub(super) enum WorkflowFate {
-    OpenThere(WorkflowExecution),
+    OpenOnSource(WorkflowExecution),
     /// It has ended on the old server, and has not begun here.
     Underway(WorkflowExecution),
-    OpenHere(WorkflowExecution),
+    OpenOnTarget(WorkflowExecution),
     Closed(Box<ClosedWorkflow>),
 }
 
@@ -40,8 +40,8 @@ pub(super) fn is_open(described: &DescribeWorkflowExecutionResponse) -> bool {
 }
 
 /// True if one of the workflows runs on the old server.
-pub(super) fn has_open_there(fates: &[WorkflowFate]) -> bool {
-    fates.iter().any(|fate| matches!(fate, WorkflowFate::OpenThere(_)))
+pub(super) fn has_open_on_source(fates: &[WorkflowFate]) -> bool {
+    fates.iter().any(|fate| matches!(fate, WorkflowFate::OpenOnSource(_)))
 }
 
 /// The workflows that have closed.
@@ -107,8 +107,8 @@ impl Migration {
         let fates = self.fates(&copy).await?;
         for fate in &fates {
             let reason = match fate {
-                WorkflowFate::OpenHere(_) | WorkflowFate::Closed(_) => continue,
-                WorkflowFate::OpenThere(run) => {
+                WorkflowFate::OpenOnTarget(_) | WorkflowFate::Closed(_) => continue,
+                WorkflowFate::OpenOnSource(run) => {
                     self.hand_back(id, &mut 0).await?;
                     format!("its workflow {:?} did not move, so it goes on there", run.workflow_id)
                 }
@@ -144,21 +144,21 @@ impl Migration {
         copy: &ScheduleSnapshot,
         first: &WorkflowExecution,
     ) -> Result<WorkflowFate> {
-        let there = self.old_schedules().latest_run(first).await?;
-        let closed = match (there, self.new_schedules().latest_run(first).await?) {
-            (Some((run, true)), _) => return Ok(WorkflowFate::OpenThere(run)),
-            (there, Some((run, true))) => {
+        let on_source = self.old_schedules().latest_run(first).await?;
+        let closed = match (on_source, self.new_schedules().latest_run(first).await?) {
+            (Some((run, true)), _) => return Ok(WorkflowFate::OpenOnSource(run)),
+            (on_source, Some((run, true))) => {
                 let stage = self.target().order(&run, ImportOrder::Look).await?.stage();
                 if !matches!(stage, ImportStage::Arriving | ImportStage::Ready) {
-                    return Ok(WorkflowFate::OpenHere(run));
+                    return Ok(WorkflowFate::OpenOnTarget(run));
                 }
-                match there {
+                match on_source {
                     Some((last, _)) if last != run => Some((&self.from, last)),
                     _ => return Ok(WorkflowFate::Underway(run)),
                 }
             }
             (_, Some((run, false))) => Some((&self.to, run)),
-            (there, None) => there.map(|(run, _)| (&self.from, run)),
+            (on_source, None) => on_source.map(|(run, _)| (&self.from, run)),
         };
         let event = match closed {
             Some((remote, run)) => histories::close_event(remote, &self.namespace, &run).await?,

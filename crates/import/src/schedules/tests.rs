@@ -60,8 +60,8 @@ fn start(snapshot: &mut ScheduleSnapshot, seconds: u64) {
 
 /// The first and last second of each backfill that is owed, if the original resumes at second 145.
 fn owed(copy: &ScheduleSnapshot, kept: &ScheduleSnapshot) -> Vec<(i64, i64)> {
-    let there = ScheduleInfo { update_time: Some(at(145).to_proto()), ..Default::default() };
-    let patches = OwedActions { copy, kept }.patches(&there);
+    let on_source = ScheduleInfo { update_time: Some(at(145).to_proto()), ..Default::default() };
+    let patches = OwedActions { copy, kept }.patches(&on_source);
     let ranges = patches.into_iter().flat_map(|patch| patch.backfill_request);
     ranges
         .map(|range| (range.start_time.unwrap().seconds, range.end_time.unwrap().seconds))

@@ -11,7 +11,7 @@ use everspan_types::Time;
 use futures::{StreamExt, stream};
 use prost_types::Timestamp;
 
-use super::{AT_ONCE, DELETED_HERE, Schedules, has_moved, read::now};
+use super::{AT_ONCE, DELETED_ON_TARGET, Schedules, has_moved, read::now};
 use crate::{
     error::{Error, Result},
     migration::Migration,
@@ -56,22 +56,23 @@ impl Migration {
                 "it stands still on the new server: repeat the command that was interrupted",
             );
         }
-        let Some(there) = self.original(id).await? else { return Ok(false) };
-        let here = match (has_moved(&there), new.describe(id).await?) {
-            (true, Some(here)) => here,
-            (true, None) => return fault(DELETED_HERE),
+        let Some(on_source) = self.original(id).await? else { return Ok(false) };
+        let on_target = match (has_moved(&on_source), new.describe(id).await?) {
+            (true, Some(on_target)) => on_target,
+            (true, None) => return fault(DELETED_ON_TARGET),
             (false, Some(_)) => return self.on_both().await,
             (false, None) if purpose == Purpose::Move => return fault("it has not moved"),
             (false, None) => return Ok(false),
         };
-        let info = here.info.clone().unwrap_or_default();
+        let info = on_target.info.clone().unwrap_or_default();
         let changed = info.update_time.as_ref().map(Time::from_proto);
-        let original = there.info.as_ref().and_then(|info| info.update_time.or(info.create_time));
+        let original =
+            on_source.info.as_ref().and_then(|info| info.update_time.or(info.create_time));
         if changed > original.as_ref().map(Time::from_proto) {
             // A client has given it another definition since.
             return Ok(true);
         }
-        if let Some(what) = difference(&there, &here) {
+        if let Some(what) = difference(&on_source, &on_target) {
             return fault(&format!("its {what} is not the same"));
         }
         let start = now();
@@ -106,8 +107,8 @@ impl Schedules<'_> {
 
 /// Names the part in which two schedules differ, besides their times.
 fn difference(
-    there: &DescribeScheduleResponse,
-    here: &DescribeScheduleResponse,
+    on_source: &DescribeScheduleResponse,
+    on_target: &DescribeScheduleResponse,
 ) -> Option<&'static str> {
     let policies = |found: &DescribeScheduleResponse| found.schedule.as_ref()?.policies;
     let action = |found: &DescribeScheduleResponse| {
@@ -115,8 +116,8 @@ fn difference(
         let queue = start.task_queue.map(|queue| queue.name);
         Some((start.workflow_id, start.workflow_type, queue, start.input))
     };
-    if action(there) != action(here) {
+    if action(on_source) != action(on_target) {
         return Some("action");
     }
-    (policies(there) != policies(here)).then_some("policy")
+    (policies(on_source) != policies(on_target)).then_some("policy")
 }

@@ -19,8 +19,8 @@ use crate::{
     obstacles::{self, Requests},
     report::Purpose,
     source::{Ending, Member},
-    steps::{Here, There},
-    target::standing_here,
+    steps::{SourceStatus, TargetStatus},
+    target::target_status,
     twins::TwinAction,
     unknown_fields,
 };
@@ -48,49 +48,59 @@ enum Side {
 }
 
 impl<T> Verification<'_, T> {
-    pub(super) async fn here(&self, run: &WorkflowExecution) -> Result<Here> {
-        let here = found(self.migration.target().order(run, ImportOrder::Look).await)?;
-        Ok(here.as_ref().map_or(Here::Missing, standing_here))
+    pub(super) async fn status_on_target(&self, run: &WorkflowExecution) -> Result<TargetStatus> {
+        let on_target = found(self.migration.target().order(run, ImportOrder::Look).await)?;
+        Ok(on_target.as_ref().map_or(TargetStatus::Missing, target_status))
     }
 
     pub(super) async fn findings(&self, member: &Member) -> Result<Vec<Finding>> {
-        let here = self.here(&member.execution).await?;
+        let on_target = self.status_on_target(&member.execution).await?;
         let is_copy = async || {
             let run = self.migration.target().order(&member.execution, ImportOrder::Look).await?;
             Result::<_>::Ok(run.stage() == ImportStage::None)
         };
         let destination = self.migration.to.destination().await?;
         let fault = |why: &str| Finding::Fault(why.to_owned());
-        let finding = match (member.there, &member.ending, here) {
-            (There::Open, _, Here::Begun) => {
+        let finding = match (member.on_source, &member.ending, on_target) {
+            (SourceStatus::Open, _, TargetStatus::Begun) => {
                 Finding::Fault(self.migration.on_both_servers(member).await?)
             }
-            (There::Open, ..) if self.report.lock().is_refused(&member.execution) => {
+            (SourceStatus::Open, ..) if self.report.lock().is_refused(&member.execution) => {
                 Finding::Remaining
             }
-            (There::Ended, Some(Ending::Moved(to)), Here::Arriving | Here::Ready)
-                if to.differs_from(destination) =>
-            {
+            (
+                SourceStatus::Ended,
+                Some(Ending::Moved(to)),
+                TargetStatus::Arriving | TargetStatus::Ready,
+            ) if to.differs_from(destination) => {
                 Finding::Fault(format!("it moved to {to}, and a copy waits here: delete that"))
             }
-            (_, _, Here::Arriving | Here::Ready) => {
+            (_, _, TargetStatus::Arriving | TargetStatus::Ready) => {
                 Finding::Unfinished("its move was interrupted, and its copy stands still".into())
             }
-            (There::Open, _, Here::Missing) => self.compare_open(member).await?,
-            (There::Ended, _, Here::Begun) => return self.compare_moved(member).await,
-            (There::Ended, Some(Ending::Moved(to)), _) if !to.is(destination) => {
+            (SourceStatus::Open, _, TargetStatus::Missing) => self.compare_open(member).await?,
+            (SourceStatus::Ended, _, TargetStatus::Begun) => {
+                return self.compare_moved(member).await;
+            }
+            (SourceStatus::Ended, Some(Ending::Moved(to)), _) if !to.is(destination) => {
                 Finding::Warning(format!("it moved to {to}, and is not here"))
             }
-            (There::Ended, ..) => fault(
+            (SourceStatus::Ended, ..) => fault(
                 "it has ended on the old server, and is not here: unless it was deleted on purpose, reset it there",
             ),
-            (There::Continued, Some(Ending::Moved(_)), Here::Begun) if !is_copy().await? => fault(
-                "it has begun here, and a reset has begun it again on the old server: terminate one",
-            ),
-            (There::Continued, Some(Ending::Moved(_)), _) => self.compare_returned(member).await?,
-            (There::Closed, Some(Ending::Merged), _) => self.compare_merged(member).await?,
-            (There::Closed, Some(Ending::Dropped), _) => {
-                match self.events_there(&member.execution, is_message).await?.len() {
+            (SourceStatus::Continued, Some(Ending::Moved(_)), TargetStatus::Begun)
+                if !is_copy().await? =>
+            {
+                fault(
+                    "it has begun here, and a reset has begun it again on the old server: terminate one",
+                )
+            }
+            (SourceStatus::Continued, Some(Ending::Moved(_)), _) => {
+                self.compare_returned(member).await?
+            }
+            (SourceStatus::Closed, Some(Ending::Merged), _) => self.compare_merged(member).await?,
+            (SourceStatus::Closed, Some(Ending::Dropped), _) => {
+                match self.source_events(&member.execution, is_message).await?.len() {
                     0 => Finding::Verified,
                     count => Finding::Warning(format!(
                         "it was ended as a repetition, and no workflow got its {count} signals"
@@ -106,12 +116,12 @@ impl<T> Verification<'_, T> {
                     )),
                 }
             }
-            (There::Closed | There::Continued, ..) => Finding::Closed,
+            (SourceStatus::Closed | SourceStatus::Continued, ..) => Finding::Closed,
         };
         Ok(vec![finding])
     }
 
-    async fn events_there(
+    async fn source_events(
         &self,
         run: &WorkflowExecution,
         is_wanted: impl Fn(&HistoryEvent) -> bool,
@@ -160,8 +170,8 @@ impl<T> Verification<'_, T> {
             }
             _ => None,
         };
-        let before = self.events_there(&member.execution, is_signal).await?;
-        let Some(after) = found(self.events_there(&next, is_signal).await)? else {
+        let before = self.source_events(&member.execution, is_signal).await?;
+        let Some(after) = found(self.source_events(&next, is_signal).await)? else {
             return Ok(Finding::Verified);
         };
         self.later_runs.lock().push(next);
@@ -240,15 +250,15 @@ impl<T> Verification<'_, T> {
         let Some(receiver) = receiver.as_ref().filter(|run| !run.workflow_id.is_empty()) else {
             return Ok(None);
         };
-        let Some(there) = found(self.migration.source().inspect(receiver, None).await)? else {
+        let Some(source_run) = found(self.migration.source().inspect(receiver, None).await)? else {
             return Ok(None);
         };
         let at = time(event.event_time.as_ref());
-        let was_there = there.info().is_some_and(|info| was_open(info, at));
-        let had_begun = there.info().is_some_and(|info| time(info.start_time.as_ref()) <= at);
+        let was_open_then = source_run.info().is_some_and(|info| was_open(info, at));
+        let had_begun = source_run.info().is_some_and(|info| time(info.start_time.as_ref()) <= at);
         let is_lost = match side {
-            Side::Old => there.there == There::Ended && had_begun && !was_there,
-            Side::New => was_there,
+            Side::Old => source_run.on_source == SourceStatus::Ended && had_begun && !was_open_then,
+            Side::New => was_open_then,
         };
         Ok(is_lost.then(|| {
             Finding::Fault(format!(
@@ -270,7 +280,7 @@ impl<T> Verification<'_, T> {
         };
         self.later_runs.lock().extend(latest.execution.clone());
         let query = lists::runs_of(&member.execution.workflow_id);
-        let here = lists::all(to, namespace, &query).await?;
+        let on_target = lists::all(to, namespace, &query).await?;
         let ended = time(member.info().and_then(|info| info.close_time.as_ref()));
         let mut twins = lists::all(from, namespace, &query).await?;
         twins.retain(|twin| twin.execution != latest.execution);
@@ -278,7 +288,7 @@ impl<T> Verification<'_, T> {
         for twin in twins.into_iter().chain([latest]) {
             let began = time(twin.start_time.as_ref());
             let overlaps =
-                here.iter().any(|run| run.execution != twin.execution && was_open(run, began));
+                on_target.iter().any(|run| run.execution != twin.execution && was_open(run, began));
             let run = twin.execution.unwrap_or_default();
             if twin.close_time.is_none() || began < ended || run == member.execution {
                 continue;
@@ -290,7 +300,7 @@ impl<T> Verification<'_, T> {
             let is_work = |event: &HistoryEvent| {
                 is_message(event) || event.event_type() == EventType::WorkflowTaskCompleted
             };
-            let what = match self.events_there(&run, is_work).await? {
+            let what = match self.source_events(&run, is_work).await? {
                 events if events.is_empty() => continue,
                 events if events.iter().all(is_message) => "closed with signals",
                 _ => "ran",

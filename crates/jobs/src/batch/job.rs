@@ -6,7 +6,7 @@ use everspan_meta::{BatchCursor, BatchProgress, BatchState, BatchTarget};
 use everspan_types::Time;
 
 /// Interval at which progress is stored in the meta group.
-const NOTE_EVERY: Duration = Duration::from_secs(2);
+const SAVE_INTERVAL: Duration = Duration::from_secs(2);
 /// Most attempts for one execution, as in the Temporal server.
 const ATTEMPTS_MAX: u32 = 50;
 /// Delay before the second attempt. It doubles for each further one.
@@ -43,8 +43,8 @@ pub(super) enum AttemptOutcome {
 pub(super) enum JobStep {
     /// List executions from this position on, then call [`Job::found`].
     Find(BatchCursor),
-    /// Store the progress, then call [`Job::noted`].
-    Note(BatchProgress),
+    /// Store the progress, then call [`Job::saved`].
+    Save(BatchProgress),
     /// Apply the operation to this execution, then call [`Job::answered`].
     Do(u64, BatchTarget),
     /// Wait for outcomes, until this time at the latest.
@@ -75,9 +75,9 @@ pub(super) struct Job {
     /// Earliest time at which the next execution may start.
     next_at: Time,
     /// True if the progress must be stored before the next step.
-    must_note: bool,
+    must_save: bool,
     is_changed: bool,
-    noted_at: Time,
+    saved_at: Time,
     find_at: Time,
     is_stopped: bool,
 }
@@ -94,9 +94,9 @@ impl Job {
             tasks: BTreeMap::new(),
             count: 0,
             next_at: now,
-            must_note: false,
+            must_save: false,
             is_changed: false,
-            noted_at: now,
+            saved_at: now,
             find_at: now,
             is_stopped: false,
         };
@@ -130,7 +130,7 @@ impl Job {
                 _ => JobStep::Wait(None),
             };
         }
-        if self.must_note {
+        if self.must_save {
             return self.save_progress();
         }
         if self.progress.state != BatchState::Running {
@@ -147,18 +147,18 @@ impl Job {
             }
             return JobStep::Find(self.progress.next.clone());
         }
-        let note_at = self.is_changed.then(|| self.noted_at + NOTE_EVERY);
-        if note_at.is_some_and(|at| at <= now) {
+        let save_at = self.is_changed.then(|| self.saved_at + SAVE_INTERVAL);
+        if save_at.is_some_and(|at| at <= now) {
             return self.save_progress();
         }
         let waiting = self.tasks.iter_mut().filter(|(_, task)| !task.is_under_way);
         let first = waiting.min_by_key(|(id, task)| (task.at, **id));
         let Some((id, task)) = first.filter(|_| under_way < self.at_once) else {
-            return JobStep::Wait(note_at);
+            return JobStep::Wait(save_at);
         };
         let at = task.at.max(self.next_at);
         if at > now {
-            return JobStep::Wait(Some(note_at.map_or(at, |note_at| at.min(note_at))));
+            return JobStep::Wait(Some(save_at.map_or(at, |save_at| at.min(save_at))));
         }
         task.is_under_way = true;
         self.next_at = self.next_at.max(now - CATCH_UP) + self.gap;
@@ -167,14 +167,14 @@ impl Job {
 
     fn save_progress(&self) -> JobStep {
         let pending = self.tasks.values().map(|task| task.target.clone()).collect();
-        JobStep::Note(BatchProgress { pending, ..self.progress.clone() })
+        JobStep::Save(BatchProgress { pending, ..self.progress.clone() })
     }
 
-    /// Confirms that the progress of a [`JobStep::Note`] is stored.
-    pub(super) fn noted(&mut self, now: Time) {
+    /// Confirms that the progress of a [`JobStep::Save`] is stored.
+    pub(super) fn saved(&mut self, now: Time) {
         self.progress.version += 1;
-        self.noted_at = now;
-        (self.must_note, self.is_changed) = (false, false);
+        self.saved_at = now;
+        (self.must_save, self.is_changed) = (false, false);
     }
 
     /// Adds the next executions. `total` is an estimate of the job's size, if one was made.
@@ -188,13 +188,13 @@ impl Job {
         self.progress.next = next;
         self.progress.total = total.unwrap_or(self.progress.total);
         // The operation may remove executions from the list, so store them first.
-        self.must_note = !targets.is_empty();
+        self.must_save = !targets.is_empty();
         self.take(now, targets);
     }
 
     /// Reports that the executions could not be listed.
     pub(super) fn not_found(&mut self, now: Time) {
-        self.find_at = now + BACKOFF_MAX.min(NOTE_EVERY);
+        self.find_at = now + BACKOFF_MAX.min(SAVE_INTERVAL);
     }
 
     /// Ends the job as failed.
@@ -204,7 +204,7 @@ impl Job {
 
     fn end(&mut self, now: Time, state: BatchState) {
         (self.progress.state, self.progress.close_time) = (state, Some(now));
-        self.must_note = true;
+        self.must_save = true;
     }
 
     /// Records the outcome of an attempt. Returns true if there will be no retry.
@@ -248,13 +248,13 @@ mod tests {
         took: Duration,
         /// Executions with their start times.
         begun: Vec<(Time, String)>,
-        notes: usize,
+        saves: usize,
     }
 
     impl JobSimulation {
         fn new(total: u64, took: Duration) -> Self {
             let stored = BatchProgress::default();
-            Self { now: T0, stored, total, took, begun: Vec::new(), notes: 0 }
+            Self { now: T0, stored, total, took, begun: Vec::new(), saves: 0 }
         }
 
         /// Runs until the job ends, or until it crashes after `begun_max` executions.
@@ -278,12 +278,12 @@ mod tests {
                         };
                         job.found(self.now, targets(from, count), next, Some(self.total));
                     }
-                    JobStep::Note(progress) => {
+                    JobStep::Save(progress) => {
                         assert_eq!(progress.version, self.stored.version);
                         self.stored = progress;
                         self.stored.version += 1;
-                        self.notes += 1;
-                        job.noted(self.now);
+                        self.saves += 1;
+                        job.saved(self.now);
                     }
                     JobStep::Do(id, target) => {
                         if self.begun.len() == begun_max {
@@ -319,7 +319,7 @@ mod tests {
         assert!((4.7..5.1).contains(&took), "{took}");
         assert_eq!((play.stored.state, play.stored.done), (BatchState::Completed, 50));
         // Stored once for each page, every two seconds, and at the end.
-        assert!(play.notes < 14, "{}", play.notes);
+        assert!(play.saves < 14, "{}", play.saves);
     }
 
     #[test]
@@ -354,14 +354,14 @@ mod tests {
         let mut job = Job::new(T0, PACE, BatchProgress::default());
         assert_eq!(job.next(T0), JobStep::Find(BatchCursor::Start));
         job.found(T0, targets(0, 5), BatchCursor::End, Some(5));
-        assert!(matches!(job.next(T0), JobStep::Note(p) if p.pending.len() == 5));
-        job.noted(T0);
+        assert!(matches!(job.next(T0), JobStep::Save(p) if p.pending.len() == 5));
+        job.saved(T0);
         let JobStep::Do(id, _) = job.next(T0) else { panic!("nothing to do") };
         job.stop();
         assert_eq!(job.next(T0 + Duration::from_secs(9)), JobStep::Wait(None));
         job.answered(T0, id, AttemptOutcome::Done);
-        assert!(matches!(job.next(T0), JobStep::Note(p) if p.done == 1 && p.pending.is_empty()));
-        job.noted(T0);
+        assert!(matches!(job.next(T0), JobStep::Save(p) if p.done == 1 && p.pending.is_empty()));
+        job.saved(T0);
         assert_eq!(job.next(T0), JobStep::End);
     }
 
@@ -369,7 +369,7 @@ mod tests {
     fn what_may_work_later_is_tried_again() {
         let mut job = Job::new(T0, PACE, BatchProgress::default());
         job.found(T0, targets(0, 1), BatchCursor::End, Some(1));
-        job.noted(T0);
+        job.saved(T0);
         let (mut now, mut tries) = (T0, 0);
         while tries < ATTEMPTS_MAX {
             match job.next(now) {
@@ -382,7 +382,7 @@ mod tests {
             }
         }
         assert!(now.since(T0) > Duration::from_secs(300));
-        assert!(matches!(job.next(now), JobStep::Note(p) if (p.done, p.failed) == (0, 1)));
+        assert!(matches!(job.next(now), JobStep::Save(p) if (p.done, p.failed) == (0, 1)));
     }
 
     #[test]
@@ -390,7 +390,7 @@ mod tests {
         for per_second in [f64::MIN_POSITIVE, 1e-30, 0.5, 1e300] {
             let mut job = Job::new(T0, Pace { per_second, at_once: 1 }, BatchProgress::default());
             job.found(T0, targets(0, 1), BatchCursor::End, None);
-            job.noted(T0);
+            job.saved(T0);
             assert!(matches!(job.next(T0), JobStep::Do(..)), "{per_second}");
         }
     }

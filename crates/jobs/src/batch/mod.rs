@@ -8,7 +8,7 @@
 //! ```text
 //! StartBatchOperation ─▶ MetaHandle ─ order ─▶ BatchRunner ─▶ Job ─ Find ─▶ a page of the list
 //!                            ▲                                  ├─── Do ───▶ a call, for each
-//! Describe, List ◀─ snapshot └────────── progress ──────────────┴─── Note
+//! Describe, List ◀─ snapshot └────────── progress ──────────────┴─── Save
 //! ```
 
 mod activities;
@@ -35,7 +35,7 @@ use self::{
 use crate::metrics;
 
 /// Longest time until a job notices that it was stopped, or that another node leads.
-const LOOK: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Delay before progress is stored again after a failure.
 const AGAIN: Duration = Duration::from_secs(1);
 
@@ -87,7 +87,7 @@ impl<R: Rpcs + Clone> BatchRunner<R> {
                     }
                 }
                 () = changed => {}
-                () = tokio::time::sleep(LOOK) => {}
+                () = tokio::time::sleep(POLL_INTERVAL) => {}
             }
         }
     }
@@ -95,10 +95,11 @@ impl<R: Rpcs + Clone> BatchRunner<R> {
     fn state_of(&self, name: &BatchName, order: &BatchOrder) -> JobState {
         let snapshot = self.meta.snapshot();
         let known = snapshot.batches.get(name).filter(|job| job.order.id == order.id);
-        let is_there = snapshot.by_id.get(&name.namespace).is_some_and(|n| n.check(false).is_ok());
+        let has_namespace =
+            snapshot.by_id.get(&name.namespace).is_some_and(|n| n.check(false).is_ok());
         match known {
             Some(_) if !self.meta.leads() => JobState::Gone,
-            Some(job) if job.is_running() && is_there => JobState::Wanted,
+            Some(job) if job.is_running() && has_namespace => JobState::Wanted,
             Some(job) if !job.is_running() => JobState::Stopped,
             _ => JobState::Gone,
         }
@@ -113,7 +114,7 @@ impl<R: Rpcs + Clone> BatchRunner<R> {
     ) -> Option<Result<TargetPage, Status>> {
         let mut found = pin!(find(&self.rpcs, order, place));
         loop {
-            if let Ok(found) = tokio::time::timeout(LOOK, &mut found).await {
+            if let Ok(found) = tokio::time::timeout(POLL_INTERVAL, &mut found).await {
                 return Some(found);
             }
             if !matches!(self.state_of(name, order), JobState::Wanted) {
@@ -126,8 +127,8 @@ impl<R: Rpcs + Clone> BatchRunner<R> {
     async fn run_job(self, name: BatchName, known: BatchJob) -> BatchName {
         let BatchJob { order, progress } = known;
         let most = self.limits.batch_executions_per_second_max as f64;
-        let asked = f64::from(order.request.max_operations_per_second);
-        let per_second = if asked > 0.0 { asked.min(most) } else { most };
+        let requested = f64::from(order.request.max_operations_per_second);
+        let per_second = if requested > 0.0 { requested.min(most) } else { most };
         let pace = Pace { per_second, at_once: self.limits.batch_executions_at_once_max };
         let mut job = Job::new(now(), pace, (*progress).clone());
         let mut calls: JoinSet<(u64, AttemptOutcome)> = JoinSet::new();
@@ -158,9 +159,9 @@ impl<R: Rpcs + Clone> BatchRunner<R> {
                         job.not_found(now());
                     }
                 },
-                JobStep::Note(progress) => {
+                JobStep::Save(progress) => {
                     match self.meta.record_batch_progress(&name, order.id, progress).await {
-                        Ok(()) => job.noted(now()),
+                        Ok(()) => job.saved(now()),
                         // Another node runs the job.
                         Err(Error::FailedPrecondition(_)) => return name,
                         Err(error) => {
@@ -186,7 +187,8 @@ impl<R: Rpcs + Clone> BatchRunner<R> {
                     });
                 }
                 JobStep::Wait(until) => {
-                    let wait = until.map_or(LOOK, |until| until.since(now()).min(LOOK));
+                    let wait =
+                        until.map_or(POLL_INTERVAL, |until| until.since(now()).min(POLL_INTERVAL));
                     tokio::select! {
                         Some(answer) = calls.join_next() => answered(&mut job, answer),
                         () = changed => {}

@@ -91,13 +91,13 @@ fn outcome(answer: &Result<http::Response<Bytes>, CallError>) -> RequestOutcome 
 /// The handler error for a response with an error status.
 fn error_of(answer: &http::Response<Bytes>) -> Failure {
     let (status, header) = (answer.status(), answer.headers());
-    let told = nexus_failure::from_json(answer.body()).and_then(nexus_failure::of_failure).ok();
-    if let Some(failure) = &told
+    let reported = nexus_failure::from_json(answer.body()).and_then(nexus_failure::of_failure).ok();
+    if let Some(failure) = &reported
         && matches!(failure.failure_info, Some(FailureInfo::NexusHandlerFailureInfo(_)))
     {
         return failure.clone();
     }
-    let message = told.as_ref().map_or("", |failure| failure.message.as_str());
+    let message = reported.as_ref().map_or("", |failure| failure.message.as_str());
     let Some(kind) = kind_of(status.as_u16()) else {
         let mut text = format!("unexpected response status: {:?}", status.to_string());
         if !message.is_empty() {
@@ -116,7 +116,7 @@ fn error_of(answer: &http::Response<Bytes>) -> Failure {
             _ => RetryBehavior::Unspecified,
         } as i32;
     }
-    failure.cause = told.map(Box::new);
+    failure.cause = reported.map(Box::new);
     failure
 }
 
@@ -435,7 +435,7 @@ mod tests {
     }
 
     #[test]
-    fn what_handlers_errors_say() {
+    fn handler_errors_become_failures() {
         let answer = |status: u16, retryable: &str, body: &'static str| {
             let mut answer = http::Response::builder().status(status);
             if !retryable.is_empty() {
@@ -449,13 +449,13 @@ mod tests {
             }
             _ => (String::new(), 0, failure.message),
         };
-        let told = r#"{"message":"why"}"#;
-        assert_eq!(info(answer(404, "", told)), ("NOT_FOUND".into(), 0, "why".into()));
+        let json = r#"{"message":"why"}"#;
+        assert_eq!(info(answer(404, "", json)), ("NOT_FOUND".into(), 0, "why".into()));
         assert_eq!(info(answer(503, "false", "")), ("UNAVAILABLE".into(), 2, String::new()));
         let kind = r#"{"message":"m","metadata":{"type":"nexus.HandlerError"},
             "details":{"type":"CONFLICT","retryableOverride":true}}"#;
         assert_eq!(info(answer(500, "", kind)), ("CONFLICT".into(), 1, "m".into()));
-        let unknown = info(answer(418, "", told));
+        let unknown = info(answer(418, "", json));
         assert_eq!(unknown.0, "");
         assert!(unknown.2.contains("418") && unknown.2.ends_with(": why"), "{}", unknown.2);
     }

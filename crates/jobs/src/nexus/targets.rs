@@ -115,7 +115,7 @@ struct ActiveRequest {
 /// The state of all targets.
 #[derive(Debug, Default)]
 struct Targets {
-    standings: HashMap<Destination, TargetState>,
+    states: HashMap<Destination, TargetState>,
     under_way: usize,
     probes: usize,
 }
@@ -133,33 +133,33 @@ impl Targets {
         self.forget();
         let free = REQUESTS_MAX - self.under_way;
         let may_probe = free > 0 && self.probes < PROBES_MAX;
-        let standing = self.standings.entry(to.clone()).or_insert(TargetState {
+        let state = self.states.entry(to.clone()).or_insert(TargetState {
             under_way: 0,
             breaker: Breaker::Closed { failures: 0 },
             line: now,
             answer_time: ANSWER_TIME,
             last_used: now,
         });
-        standing.last_used = now;
-        let is_probe = match &mut standing.breaker {
+        state.last_used = now;
+        let is_probe = match &mut state.breaker {
             Breaker::Open { until, .. } if *until > now => {
                 let until = *until;
-                return Err((BlockReason::Unanswered, standing.wait(now, until)));
+                return Err((BlockReason::Unanswered, state.wait(now, until)));
             }
             Breaker::Open { is_probed, .. } if *is_probed || !may_probe => {
-                return Err((BlockReason::Unanswered, standing.wait(now, now + PROBED_WAIT)));
+                return Err((BlockReason::Unanswered, state.wait(now, now + PROBED_WAIT)));
             }
             Breaker::Open { is_probed, .. } => {
                 *is_probed = true;
                 true
             }
             // One target may use only as many places as stay free, so that the next target always finds some.
-            Breaker::Closed { .. } if standing.under_way >= free.min(REQUESTS_OF_TARGET_MAX) => {
-                return Err((BlockReason::Busy, standing.wait(now, now + WAIT_MIN)));
+            Breaker::Closed { .. } if state.under_way >= free.min(REQUESTS_OF_TARGET_MAX) => {
+                return Err((BlockReason::Busy, state.wait(now, now + WAIT_MIN)));
             }
             Breaker::Closed { .. } => false,
         };
-        standing.under_way += 1;
+        state.under_way += 1;
         self.under_way += 1;
         self.probes += usize::from(is_probe);
         Ok(ActiveRequest { at: now, is_probe })
@@ -175,14 +175,14 @@ impl Targets {
     ) -> Option<bool> {
         self.under_way -= 1;
         self.probes -= usize::from(begun.is_probe);
-        let standing = self.standings.get_mut(to)?;
-        standing.under_way -= 1;
+        let state = self.states.get_mut(to)?;
+        state.under_way -= 1;
         let mut is_open = None;
-        match (outcome, &mut standing.breaker) {
+        match (outcome, &mut state.breaker) {
             (RequestOutcome::Answered, breaker) => {
-                standing.answer_time = (standing.answer_time * 7 + now.since(begun.at)) / 8;
+                state.answer_time = (state.answer_time * 7 + now.since(begun.at)) / 8;
                 if matches!(breaker, Breaker::Open { .. }) {
-                    standing.line = now;
+                    state.line = now;
                     is_open = Some(false);
                 }
                 *breaker = Breaker::Closed { failures: 0 };
@@ -191,7 +191,7 @@ impl Targets {
                 *failures += 1;
                 if *failures >= FAILURES_MAX {
                     let (until, rest) = (now + REST_MIN, REST_MIN);
-                    standing.breaker = Breaker::Open { until, rest, is_probed: false };
+                    state.breaker = Breaker::Open { until, rest, is_probed: false };
                     is_open = Some(true);
                 }
             }
@@ -204,22 +204,22 @@ impl Targets {
             }
             _ => {}
         }
-        let is_new = matches!(standing.breaker, Breaker::Closed { failures: 0 });
-        if is_new && standing.under_way == 0 && standing.line <= now {
-            self.standings.remove(to);
+        let is_new = matches!(state.breaker, Breaker::Closed { failures: 0 });
+        if is_new && state.under_way == 0 && state.line <= now {
+            self.states.remove(to);
         }
         is_open
     }
 
     /// Forgets the least recently used targets, if there are too many.
     fn forget(&mut self) {
-        if self.standings.len() < TARGETS_MAX {
+        if self.states.len() < TARGETS_MAX {
             return;
         }
-        let mut times: Vec<Time> = self.standings.values().map(|s| s.last_used).collect();
+        let mut times: Vec<Time> = self.states.values().map(|s| s.last_used).collect();
         let (_, middle, _) = times.select_nth_unstable(TARGETS_MAX / 2);
         let middle = *middle;
-        self.standings.retain(|_, standing| standing.under_way > 0 || standing.last_used > middle);
+        self.states.retain(|_, state| state.under_way > 0 || state.last_used > middle);
     }
 }
 
@@ -339,7 +339,7 @@ mod tests {
         for begun in many {
             targets.end(now, &gone, begun, RequestOutcome::Answered);
         }
-        assert!(targets.standings.is_empty() && targets.under_way == 0 && targets.probes == 0);
+        assert!(targets.states.is_empty() && targets.under_way == 0 && targets.probes == 0);
     }
 
     #[test]
@@ -357,9 +357,9 @@ mod tests {
         let mut targets = Targets::default();
         for address in 0..25 {
             while targets.begin(T0, &to(address)).is_ok() {}
-            assert!(targets.standings[&to(address)].under_way > 0, "{address}");
+            assert!(targets.states[&to(address)].under_way > 0, "{address}");
         }
-        let first = &targets.standings[&to(0)];
+        let first = &targets.states[&to(0)];
         assert_eq!(first.under_way, REQUESTS_OF_TARGET_MAX);
         let other = Destination { namespace: NamespaceId(Uuid::from_u128(7)), address: "0".into() };
         assert!(targets.begin(T0, &other).is_ok(), "another namespace has its own places");
@@ -406,7 +406,7 @@ mod tests {
         for address in 0..10_000 {
             fail_until_open(&mut targets, &address.to_string());
         }
-        assert_eq!(targets.standings.len(), 10_000);
+        assert_eq!(targets.states.len(), 10_000);
         let later = T0 + REST_MAX;
         let probes = (0..10_000).filter(|address| targets.begin(later, &to(address)).is_ok());
         assert_eq!(probes.count(), PROBES_MAX);
@@ -414,6 +414,6 @@ mod tests {
         for address in 10_000..100_000 {
             call(&mut targets, later, &address.to_string(), RequestOutcome::Unanswered, SECOND);
         }
-        assert!(targets.standings.len() <= TARGETS_MAX);
+        assert!(targets.states.len() <= TARGETS_MAX);
     }
 }

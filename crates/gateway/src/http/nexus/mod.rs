@@ -68,8 +68,8 @@ impl NexusError {
         code_of(self.status)
     }
 
-    /// Writes the error in the protocol's form. `asked` is the header of the request.
-    fn answer(&self, asked: &HeaderMap) -> HttpResponse {
+    /// Writes the error in the protocol's form. `request_headers` is the header of the request.
+    fn answer(&self, request_headers: &HeaderMap) -> HttpResponse {
         let status = StatusCode::from_u16(self.status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
         let mut answer = HttpResponseBuilder::new(status);
         if let Some(FailureInfo::NexusHandlerFailureInfo(info)) = &self.failure.failure_info {
@@ -79,7 +79,11 @@ impl NexusError {
                 RetryBehavior::Unspecified => &mut answer,
             };
         }
-        let cause = self.failure.cause.as_deref().filter(|_| get(asked, FAILURE_SUPPORT) != "true");
+        let cause = self
+            .failure
+            .cause
+            .as_deref()
+            .filter(|_| get(request_headers, FAILURE_SUPPORT) != "true");
         let json = failure::to_json(cause.unwrap_or(&self.failure));
         let body = json.map(|json| json.to_string()).unwrap_or_default();
         answer.content_type("application/json").body(body)

@@ -92,13 +92,14 @@ pub(crate) async fn operation(
         let gone = || handler_error("NOT_FOUND", "namespace not found");
         frontend.charge(&*namespace.ok_or_else(gone)?).map_err(|e| failure_of(&e))?;
         let body = read_body(body, limit.0).await?;
-        let (asked, time) = asked(&called, &header, request.query_string(), body, &frontend)?;
+        let (for_worker, time) =
+            worker_request(&called, &header, request.query_string(), body, &frontend)?;
         let route = CallRoute {
             node: frontend.peers().me(),
             meta: frontend.meta(),
             brokers: frontend.brokers(),
         };
-        let call = frontend.calls().call(route, called.queue, asked, time);
+        let call = frontend.calls().call(route, called.queue, for_worker, time);
         call.await.map_err(NexusError::from)
     });
     let (outcome, answer) = match call.await {
@@ -188,7 +189,7 @@ fn called(
 }
 
 /// Builds the request for the worker, and the time that the worker has.
-fn asked(
+fn worker_request(
     called: &CallTarget,
     header: &HeaderMap,
     query: &str,
@@ -262,17 +263,17 @@ fn asked(
     Ok((request, time))
 }
 
-/// Writes a worker's error as HTTP. `asked` is the header of the request.
-fn failed(refused: &NexusError, asked: &HeaderMap) -> HttpResponse {
-    let mut answer = refused.answer(asked);
+/// Writes a worker's error as HTTP. `request_headers` is the header of the request.
+fn failed(refused: &NexusError, request_headers: &HeaderMap) -> HttpResponse {
+    let mut answer = refused.answer(request_headers);
     let source = (HeaderName::from_static(FAILURE_SOURCE), HeaderValue::from_static(OF_WORKER));
     answer.headers_mut().insert(source.0, source.1);
     answer
 }
 
-/// Writes a worker's response as HTTP. `asked` is the header of the request.
-fn answer(response: Response, asked: &HeaderMap) -> HttpResponse {
-    let empty = || failed(&handler_error("INTERNAL", "empty outcome").into(), asked);
+/// Writes a worker's response as HTTP. `request_headers` is the header of the request.
+fn answer(response: Response, request_headers: &HeaderMap) -> HttpResponse {
+    let empty = || failed(&handler_error("INTERNAL", "empty outcome").into(), request_headers);
     let mut header = HeaderMap::new();
     let (status, body) = match response.variant {
         Some(response::Variant::CancelOperation(_)) => (202, Bytes::new()),

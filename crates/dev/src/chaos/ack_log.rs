@@ -22,24 +22,24 @@ const AGE_MAX: Duration = Duration::from_secs(20 * 3_600);
 
 /// A line of the file.
 #[derive(Debug, Serialize, Deserialize)]
-struct NoteLine {
+struct AckLogLine {
     /// When the answer left, in milliseconds since 1970.
     at_ms: u64,
     #[serde(flatten)]
-    told: Acknowledgement,
+    acknowledgement: Acknowledgement,
 }
 
 /// Writes the notes of a node.
 #[derive(Debug)]
-pub struct NoteWriter(Mutex<OpenNotes>);
+pub struct AckLogWriter(Mutex<OpenAckLog>);
 
 #[derive(Debug)]
-struct OpenNotes {
+struct OpenAckLog {
     file: File,
     bytes: u64,
 }
 
-impl NoteWriter {
+impl AckLogWriter {
     /// Continues the file, or creates it.
     ///
     /// # Errors
@@ -47,29 +47,30 @@ impl NoteWriter {
     pub fn open(path: &Path) -> io::Result<Self> {
         let file = OpenOptions::new().create(true).append(true).open(path)?;
         let bytes = file.metadata()?.len();
-        Ok(Self(Mutex::new(OpenNotes { file, bytes })))
+        Ok(Self(Mutex::new(OpenAckLog { file, bytes })))
     }
 
     fn write(&self, lines: &str) {
-        let mut notes = self.0.lock();
-        if notes.bytes > BYTES_MAX {
+        let mut log = self.0.lock();
+        if log.bytes > BYTES_MAX {
             return;
         }
         // The system keeps what is written even if this process is killed at once.
-        match notes.file.write_all(lines.as_bytes()) {
-            Ok(()) => notes.bytes += lines.len() as u64,
+        match log.file.write_all(lines.as_bytes()) {
+            Ok(()) => log.bytes += lines.len() as u64,
             Err(error) => info!(%error, "what was acknowledged cannot be noted"),
         }
     }
 }
 
-impl CallObserver for NoteWriter {
+impl CallObserver for AckLogWriter {
     fn answered(&self, call: &AnsweredCall<'_>) {
         let Ok(answer) = call.answer else { return };
         let at_ms = now().as_nanos() / 1_000_000;
         let mut lines = String::new();
-        for told in acknowledged(call.rpc.name, call.request, answer).unwrap_or_default() {
-            if let Ok(line) = serde_json::to_string(&NoteLine { at_ms, told }) {
+        for acknowledgement in acknowledged(call.rpc.name, call.request, answer).unwrap_or_default()
+        {
+            if let Ok(line) = serde_json::to_string(&AckLogLine { at_ms, acknowledgement }) {
                 lines += &line;
                 lines.push('\n');
             }
@@ -82,24 +83,24 @@ impl CallObserver for NoteWriter {
 
 /// The notes of several nodes.
 #[derive(Debug, Default)]
-pub(crate) struct Notes {
+pub(crate) struct AckLogs {
     pub(crate) acknowledged: Vec<Acknowledgement>,
     /// What is missing, and why.
     pub(crate) missing: Vec<String>,
 }
 
-impl Notes {
+impl AckLogs {
     /// Reads the notes of nodes that may still write.
     pub(crate) fn read(files: &[PathBuf], now: Time) -> Self {
-        let mut notes = Self::default();
+        let mut log = Self::default();
         for path in files {
             let shown = path.display();
-            match notes.read_file(path, now) {
+            match log.read_file(path, now) {
                 Ok(()) => {}
-                Err(e) => notes.missing.push(format!("what {shown} would hold: {e}")),
+                Err(e) => log.missing.push(format!("what {shown} would hold: {e}")),
             }
         }
-        notes
+        log
     }
 
     fn read_file(&mut self, path: &Path, now: Time) -> io::Result<()> {
@@ -109,9 +110,9 @@ impl Notes {
         }
         for line in BufReader::new(file).lines() {
             // The last line of a node that was killed, or is writing, may be incomplete.
-            let Ok(line) = serde_json::from_str::<NoteLine>(&line?) else { continue };
+            let Ok(line) = serde_json::from_str::<AckLogLine>(&line?) else { continue };
             if now.since(Time::from_millis(line.at_ms)) < AGE_MAX {
-                self.acknowledged.push(line.told);
+                self.acknowledged.push(line.acknowledgement);
             }
         }
         Ok(())
@@ -130,7 +131,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn notes_survive_their_node() {
+    fn the_log_survives_its_node() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("node-1.acknowledged");
         let request = api::SignalWorkflowExecutionRequest {
@@ -150,16 +151,15 @@ mod tests {
             waits: false,
             took: Duration::ZERO,
         };
-        let writer = NoteWriter::open(&path).unwrap();
+        let writer = AckLogWriter::open(&path).unwrap();
         writer.answered(&call(Ok(&[])));
         writer.answered(&call(Err(Code::Unavailable)));
         writer.write("{\"at_ms\":1");
-        let notes = Notes::read(std::slice::from_ref(&path), now());
-        let promises: Vec<Promise> =
-            notes.acknowledged.into_iter().map(|one| one.promise).collect();
+        let log = AckLogs::read(std::slice::from_ref(&path), now());
+        let promises: Vec<Promise> = log.acknowledged.into_iter().map(|one| one.promise).collect();
         assert_eq!(promises, [Promise::Signaled("r".into())]);
-        assert!(notes.missing.is_empty());
-        let absent = Notes::read(&[dir.path().join("none")], now());
+        assert!(log.missing.is_empty());
+        let absent = AckLogs::read(&[dir.path().join("none")], now());
         assert_eq!(absent.missing.len(), 1);
     }
 }
