@@ -1,5 +1,5 @@
-//! Vocabulary that needs none of the API's messages. Crates that need no more build beside `everspan-proto`, and all
-//! others find these items in `everspan-types`.
+//! Basic types that need none of the API's messages. Crates that need only these compile in parallel with
+//! `everspan-proto`. All others use them through `everspan-types`.
 //!
 //! What lives here: time and durations, identifiers, the versioned envelope around stored and sent bytes, the
 //! protocols between nodes, and the roles that calls need. What may not: I/O, clocks, unseeded randomness, decisions.

@@ -64,7 +64,7 @@ pub const WORKER_SDKS: u8 = 7;
 /// First protocol in which callbacks to the outside take turns by namespace, scheme, host and port, and not by
 /// host alone. Their rows have other positions in the backlog than in older protocols.
 pub const CALLBACK_TARGETS: u8 = 8;
-/// First protocol in which a run may have a row that tells how it came over from another server.
+/// First protocol in which a run may have a row that records its import from another server.
 pub const IMPORTS: u8 = 8;
 /// First protocol in which a shard can be asked which of its runs are stuck.
 pub const STUCK_REPORTS: u8 = 8;
@@ -80,7 +80,7 @@ pub const LINES: u8 = 8;
 pub const PARTITION_LAYOUTS: u8 = 8;
 /// First protocol in which shards have rows with the numbers of their runs by type and status.
 pub const LIST_SUMS: u8 = 8;
-/// First protocol in which shards tell whether a run ID is taken.
+/// First protocol in which shards report whether a run ID is taken.
 pub const UNIQUE_RUN_IDS: u8 = 9;
 /// First protocol in which a call says whether an earlier attempt may have taken effect.
 pub const ATTEMPTS: u8 = 9;
@@ -88,12 +88,12 @@ pub const ATTEMPTS: u8 = 9;
 pub const SURVEYS: u8 = 9;
 /// First protocol in which one node renews a session of the page for all, and any node continues a handover of cookies.
 pub const SIGN_INS: u8 = 9;
-/// First protocol in which tokens for pages of a history and for long polls say what their client has seen.
+/// First protocol in which tokens for pages of a history and for long polls record what their client has seen.
 pub const BOOKMARKS: u8 = 9;
 /// First protocol in which shards have an index of parents, roots and start times.
 pub const EXTRA_INDEX: u8 = 9;
-/// First protocol in which a schedule may have a row that tells how it came over from another server, and may ask a
-/// workflow for news of its end.
+/// First protocol in which a schedule may have a row that records its import from another server, and may request a
+/// workflow to report its end.
 pub const SCHEDULE_IMPORTS: u8 = 10;
 /// Format version of the envelope, in every protocol.
 const FORM: u8 = 2;

@@ -1,7 +1,7 @@
 //! Servers for development and tests: `everspan dev`, `everspan server start-dev` and `everspan PORT`.
 //!
-//! What lives here: their flags, local clusters, and what breaks those on purpose. What may not: anything that a server
-//! in production needs.
+//! What lives here: their flags, local clusters, and fault injection for those. What may not: anything that a server in
+//! production needs.
 
 mod addresses;
 mod args;

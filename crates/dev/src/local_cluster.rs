@@ -69,7 +69,7 @@ pub(crate) struct LocalNode {
     /// Address of the HTTP API.
     pub(crate) http: SocketAddr,
     pub(crate) log: PathBuf,
-    /// What the node acknowledged, if it may be broken on purpose.
+    /// The node's log of acknowledgements, if faults may be injected into it.
     pub(crate) acknowledged: Option<PathBuf>,
     config: Config,
     child: Child,
@@ -158,8 +158,8 @@ impl LocalCluster {
         Ok(())
     }
 
-    /// Has a node stand still until the returned process ends, which it does after `lasts`, or when its standard input
-    /// ends. So the node goes on however this process ends.
+    /// Pauses a node until the returned process ends, which it does after `lasts`, or when its standard input ends. So
+    /// the node resumes however this process ends.
     ///
     /// # Errors
     /// If that process does not start.
@@ -235,7 +235,7 @@ impl Drop for LocalCluster {
     }
 }
 
-/// Where a node notes what it acknowledged.
+/// Path of a node's log of acknowledgements.
 fn acknowledged_path(config: &Config) -> PathBuf {
     config.node.data_dir.with_extension("acknowledged")
 }

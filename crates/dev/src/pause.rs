@@ -1,4 +1,4 @@
-//! Has another process stand still, and go on by itself.
+//! Pauses another process, and makes sure that it resumes.
 
 use std::{
     io, process,

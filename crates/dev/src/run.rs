@@ -197,7 +197,7 @@ fn dev_cluster(args: &DevArgs, mut config: Config, tls: Option<&DevTls>) -> Resu
     report.and_then(|report| report.verdict()).map_or(Ok(()), |broken| Err(DevError::Chaos(broken)))
 }
 
-/// Tells of nodes that end, until the first signal.
+/// Reports nodes that exit, until the first signal.
 async fn watch(cluster: &mut LocalCluster, signals: &mut Signals) {
     let mut checks = tokio::time::interval(Duration::from_millis(500));
     loop {

@@ -158,7 +158,7 @@ impl ConnectionInfo {
         self.stays.load(Ordering::Relaxed)
     }
 
-    /// Ends the connection if the status of a call says so.
+    /// Ends the connection if the status of a call requests that.
     pub(crate) fn end_if_requested(&self, status: &Status) {
         if status.source().is_some_and(|source| source.is::<ConnectionEnd>()) {
             self.ends.store(true, Ordering::Relaxed);

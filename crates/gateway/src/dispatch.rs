@@ -1,4 +1,4 @@
-//! Takes each call of the gRPC port to its service.
+//! Routes each call of the gRPC port to its service.
 //!
 //! ```text
 //! Http2 ─▶ Dispatcher ─▶ Guard::who ─┬─▶ Services      the API
@@ -38,7 +38,7 @@ use crate::{
 const OPERATORS: &str = "/everspan.";
 /// Path prefix of gRPC reflection, whose streams last as long as the client wants.
 const REFLECTION: &str = "/grpc.reflection.";
-/// What the content type of a gRPC call begins with.
+/// Prefix of the content type of a gRPC call.
 const GRPC: &str = "application/grpc";
 
 /// Takes calls to their services.
@@ -163,7 +163,7 @@ fn refused(status: Status) -> Response<ResponseBody> {
     refusal.map(|body| ResponseBody { body: Either::Left(body), _place: None })
 }
 
-/// Refuses a request that says that it is no gRPC call.
+/// Refuses a request whose content type is not gRPC's.
 fn check_content_type(headers: &HeaderMap) -> Result<(), Response<ResponseBody>> {
     let Some(kind) = headers.get(CONTENT_TYPE) else { return Ok(()) };
     let rest = kind.as_bytes().strip_prefix(GRPC.as_bytes());

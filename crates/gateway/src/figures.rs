@@ -1,5 +1,5 @@
-//! Figures of the whole cluster for metrics: waiting tasks by queue, and stuck executions. Pure: rounds of the shards'
-//! reports come in, and series come out.
+//! Cluster-wide figures for metrics: waiting tasks by queue, and stuck executions. Pure: it turns each round of the
+//! shards' reports into series.
 
 use std::{
     cmp::Reverse,
@@ -29,7 +29,7 @@ pub(crate) struct Figures<K> {
     pub(crate) asked: Time,
 }
 
-/// The latest report of each shard. Tasks go on waiting while their shard does not answer, so its report stays.
+/// The latest report of each shard. Tasks keep waiting while their shard does not answer, so its report stays.
 #[derive(Debug, Default)]
 pub(crate) struct LatestReports<T>(BTreeMap<ShardId, T>);
 

@@ -1,4 +1,4 @@
-//! Reads a connection in turns, so that a client cannot send calls faster than the server begins them.
+//! Throttles the reading of a connection, so that a client cannot send calls faster than the server begins them.
 //!
 //! A call may have 14 bytes on the wire, and takes some kilobytes in memory. The server can refuse it only once its
 //! task has begun. The HTTP/2 library would read and accept tens of thousands before it lets any of them run.

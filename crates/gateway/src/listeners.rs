@@ -185,7 +185,7 @@ impl Gateway {
         &self.services
     }
 
-    /// Sets what `/readyz` says. Calls are served either way.
+    /// Sets the result of `/readyz`. Calls are served either way.
     pub fn set_ready(&self, is_ready: bool) {
         self.http_server.set_ready(is_ready);
     }

@@ -42,7 +42,7 @@ const CALLS_MAX: usize = 10_000;
 const OFFER_AGAIN: Duration = Duration::from_secs(5);
 /// Timeout of a question to another node.
 const PEER_REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
-/// Wait before a node is asked again while its connection is being restored.
+/// Delay before a request to a node is retried while its connection is being restored.
 const PEER_RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// A worker's response, or the handler's error.

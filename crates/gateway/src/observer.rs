@@ -1,4 +1,4 @@
-//! Lets the server look at the calls that it answers, if it is broken on purpose.
+//! A hook that observes the calls that the server answers, for chaos tests.
 
 use std::{fmt::Debug, time::Duration};
 
@@ -19,8 +19,8 @@ pub struct AnsweredCall<'a> {
     pub took: Duration,
 }
 
-/// Looks at answered calls. It must not block: the answer leaves afterwards.
+/// Observes answered calls. It must not block: the answer is sent afterwards.
 pub trait CallObserver: Debug + Send + Sync + 'static {
-    /// Takes note of a call.
+    /// Records a call.
     fn answered(&self, call: &AnsweredCall<'_>);
 }

@@ -32,6 +32,6 @@ pub struct Options {
     pub pages: Option<HttpRoutes>,
     /// Number of HTTP threads.
     pub http_threads: usize,
-    /// What `/readyz` says until [`crate::Gateway::set_ready`].
+    /// The result of `/readyz` until [`crate::Gateway::set_ready`] is called.
     pub is_ready: bool,
 }

@@ -1,4 +1,4 @@
-//! The server as pages on the HTTP port see it.
+//! The gateway's backend for the web pages on the HTTP port.
 
 use std::{fmt, net::SocketAddr};
 

@@ -1,4 +1,4 @@
-//! Pages of lists that a node has in memory. [`everspan_shard::Shards::list`] makes those of executions.
+//! Paginates lists that a node has in memory. [`everspan_shard::Shards::list`] paginates executions.
 
 /// Takes a page from the entries that are left of a list. Returns it with the token of its last entry, if more follow.
 ///

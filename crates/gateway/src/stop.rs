@@ -2,7 +2,7 @@
 
 use tokio::sync::watch;
 
-/// Tells everything that would keep a port open that it stops. Clones get the same signal.
+/// Signals the stop of a port to everything that would keep it open. Clones get the same signal.
 #[derive(Clone, Debug)]
 pub(crate) struct StopSignal(watch::Receiver<bool>);
 

@@ -1,4 +1,4 @@
-//! The checks that a family passes before anything of it ends.
+//! The checks that a family must pass before the migration terminates any of its runs.
 
 use everspan_admin_api::ImportStage;
 
@@ -14,7 +14,7 @@ use crate::{
 };
 
 impl Migration {
-    /// Checks that a family may come. Returns an action if its first member is a twin that ends instead.
+    /// Checks that a family may move. Returns an action if its first member is a twin that ends instead of moving.
     pub(crate) async fn admit(
         &self,
         family: &[&Member],
@@ -40,7 +40,7 @@ impl Migration {
         Ok(None)
     }
 
-    /// Checks what the old server's descriptions tell of the open ones among these runs.
+    /// Checks the open runs among these for obstacles, by their descriptions on the old server.
     pub(crate) fn check_obstacles<'m>(
         &self,
         members: impl IntoIterator<Item = &'m Member>,
@@ -103,7 +103,7 @@ impl Migration {
     }
 }
 
-/// Names the member of a family that keeps all from moving.
+/// Names the member that blocks the move of its family.
 pub(crate) fn about(member: &Member, error: Error) -> Error {
     match error {
         Error::Invalid(why) => {

@@ -9,7 +9,7 @@ const CLUSTER: &str = " (cluster ";
 pub(crate) struct Destination {
     /// As the user named it.
     pub(crate) address: String,
-    /// None in what release 0.3 wrote.
+    /// None in records that release 0.3 wrote.
     pub(crate) cluster_id: Option<String>,
 }
 
@@ -21,13 +21,14 @@ impl Destination {
         }
     }
 
-    /// True if both are the same server for certain. A cluster has many addresses, and a restore keeps the address.
+    /// True if both are certainly the same server. The address cannot decide: a cluster has many addresses, and a
+    /// restore keeps the address.
     pub(crate) fn is(&self, other: &Self) -> bool {
         self.address == other.address
             || self.cluster_id.is_some() && self.cluster_id == other.cluster_id
     }
 
-    /// True if they are two servers for certain.
+    /// True if they are certainly different servers.
     pub(crate) fn differs_from(&self, other: &Self) -> bool {
         self.cluster_id.is_some() && other.cluster_id.is_some() && !self.is(other)
     }

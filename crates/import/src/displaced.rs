@@ -1,4 +1,5 @@
-//! A twin that begins between the last check of an undo and its reset. The reset terminates it, with its signals.
+//! Handles a twin that starts between the last check of an undo and its reset. The reset terminates that twin, so its
+//! signals have to be sent again.
 
 use everspan_proto::{
     history::{HistoryEvent, history_event::Attributes},

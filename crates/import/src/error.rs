@@ -14,7 +14,7 @@ pub enum Error {
         code: Code,
         message: String,
     },
-    /// The command makes no sense, or cannot go on.
+    /// The command is invalid, or cannot continue.
     #[error("{0}")]
     Invalid(String),
     #[error("{path}: {reason}")]
@@ -39,12 +39,12 @@ impl Error {
         matches!(self, Self::Call { code: Code::NotFound, .. })
     }
 
-    /// True if a run cannot come over because another one has its run ID.
+    /// True if a run cannot be imported because another run has its run ID.
     pub(crate) fn is_run_id_taken(&self) -> bool {
         matches!(self, Self::Call { code: Code::AlreadyExists, .. })
     }
 
-    /// True if the server lacks the call or this use of it, or keeps it from all of its users.
+    /// True if the server does not support the call or this use of it, or denies it to all users.
     pub(crate) fn is_unsupported(&self) -> bool {
         matches!(
             self,
@@ -88,7 +88,7 @@ impl Error {
 /// A result of this crate.
 pub(crate) type Result<T, E = Error> = std::result::Result<T, E>;
 
-/// An answer, or none if the server does not have what the call names.
+/// Turns the error for a missing entity into `None`.
 pub(crate) fn found<T>(answer: Result<T>) -> Result<Option<T>> {
     match answer {
         Err(error) if error.is_not_found() => Ok(None),

@@ -16,7 +16,7 @@ use crate::{
 
 /// Most runs in a family.
 const MEMBERS_MAX: usize = 10_000;
-/// How long the command waits for something that a server does in a moment.
+/// How long the command waits for something that a server normally does at once.
 pub(crate) const QUIET_TRIES: usize = 20;
 pub(crate) const QUIET_PAUSE: Duration = Duration::from_millis(250);
 
@@ -26,7 +26,7 @@ impl Source<'_> {
         self.family_of(self.top(execution).await?).await
     }
 
-    /// Finds the first member of a run's family: no parent in this namespace waits for that one.
+    /// Finds the root of a run's family: the member that no parent in this namespace waits for.
     pub(crate) async fn top(&self, execution: &WorkflowExecution) -> Result<Member> {
         let mut top = self.inspect(execution, None).await?;
         while let Some(mut parent) = self.waiting_parent(&top).await? {
@@ -54,8 +54,8 @@ impl Source<'_> {
         Ok(family)
     }
 
-    /// Finds the children of the member with the number `at`, and notes in it one that is missing. `known` has the
-    /// workflow IDs of the family: these children are left out, and the others are added.
+    /// Finds the children of the member at index `at`, and records in that member if one is missing. `known` has the
+    /// workflow IDs of the family: children that it has are skipped, and the others are added to it.
     pub(crate) async fn children(
         &self,
         parent: &mut Member,
@@ -149,8 +149,8 @@ impl Source<'_> {
         })
     }
 
-    /// Waits until the old server has told a child that its parent closed by itself. Otherwise the child would escape
-    /// its `ParentClosePolicy`.
+    /// Waits until the old server has notified a child that its parent closed by itself. Otherwise the child would
+    /// escape its `ParentClosePolicy`.
     pub(crate) async fn await_close_policy(&self, child: &Member) -> Result<()> {
         let Some(parent) = self.waiting_parent(child).await? else { return Ok(()) };
         let policy =

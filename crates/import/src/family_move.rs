@@ -1,4 +1,4 @@
-//! Does the steps that move one family. [`crate::steps`] decides their order.
+//! Performs the steps that move one family. [`crate::steps`] decides their order.
 
 use std::collections::{BTreeSet, HashMap};
 
@@ -30,7 +30,7 @@ const CHANGES_MAX: usize = 5 * QUIET_TRIES;
 struct MovingRun {
     member: Member,
     on_target: ImportedRun,
-    /// What this command found as it copied the history. None for the copy of an earlier command.
+    /// The requests that this command found while it copied the history. None if an earlier command made the copy.
     requests: Option<Requests>,
 }
 
@@ -68,7 +68,7 @@ pub(crate) struct CopiedHistory {
 }
 
 impl Migration {
-    /// Moves a family, or goes on where an earlier command stood.
+    /// Moves a family, or resumes the move of an interrupted command.
     ///
     /// # Errors
     /// With the reason why it stays on the old server, or waits here.
@@ -183,7 +183,7 @@ impl Migration {
         }
     }
 
-    /// Adds members to a family, with what this server has of them.
+    /// Adds members to a family, each with its state on this server.
     async fn join(&self, runs: &mut Vec<MovingRun>, members: Vec<Member>) -> Result<()> {
         for member in members {
             let on_target = self.target().order(&member.execution, ImportOrder::Look).await?;
@@ -212,7 +212,7 @@ impl Migration {
         Ok(has_changed || !gone.is_empty())
     }
 
-    /// Deletes the copies of runs that go on where they are.
+    /// Deletes the copies of runs that stay on the old server.
     async fn discard(&self, runs: &[MovingRun]) -> Result<()> {
         let waiting = |run: &&MovingRun| {
             matches!(run.on_target.stage(), ImportStage::Arriving | ImportStage::Ready)
@@ -242,7 +242,7 @@ impl Migration {
         self.copy_queue_settings(copied.queues).await
     }
 
-    /// Copies the events that are missing here. If the migration ended the run, that last event stays behind.
+    /// Copies the events that this server lacks. If the migration terminated the run, that last event is not copied.
     pub(crate) async fn copy_history(
         &self,
         member: &Member,
@@ -295,7 +295,7 @@ impl Migration {
         Ok(())
     }
 
-    /// Copies what happened to a run since it was copied, and what else the old server knows of it.
+    /// Copies the events that a run got after its first copy, and its description on the old server.
     async fn complete(&self, runs: &mut Vec<MovingRun>, at: usize) -> Result<()> {
         self.join_late_children(runs, at).await?;
         let parent_run_id = ended_parent(runs, at).map(|parent| parent.execution.run_id.clone());
@@ -324,8 +324,8 @@ impl Migration {
         Ok(())
     }
 
-    /// Adds the children that a run started after its family was read. Its end may have ended them, and then no list
-    /// of open runs has them.
+    /// Adds the children that a run started after its family was read. Terminating the run may have terminated them
+    /// too, and then no list of open runs shows them.
     async fn join_late_children(&self, runs: &mut Vec<MovingRun>, at: usize) -> Result<()> {
         if runs[at].member.description.pending_children.is_empty() {
             return Ok(());

@@ -32,7 +32,7 @@ pub(crate) struct HistoryReader<'r> {
     /// None once all is read.
     token: Option<Bytes>,
     has_events: bool,
-    /// What the events that were read had beyond this release's.
+    /// Fields of the events so far that this release does not know.
     pub(crate) unknown_fields: UnknownFields,
 }
 
@@ -72,7 +72,7 @@ impl<'r> HistoryReader<'r> {
     }
 }
 
-/// The events of a page, and where the history goes on.
+/// The events of a page, and the token of the next page.
 async fn read_page(
     remote: &Remote,
     request: api::GetWorkflowExecutionHistoryRequest,
@@ -127,7 +127,7 @@ pub(crate) async fn first_events(
     Ok(read_page(remote, request, &mut UnknownFields::new()).await?.0)
 }
 
-/// What a history that begins with these events tells of its start.
+/// The attributes of the start event, if these events begin with one.
 pub(crate) fn started(events: &[HistoryEvent]) -> Option<&WorkflowExecutionStartedEventAttributes> {
     match events.first()?.attributes.as_ref()? {
         Attributes::WorkflowExecutionStartedEventAttributes(a) => Some(a),
@@ -236,7 +236,7 @@ pub(crate) async fn tail(
     }
 }
 
-/// The run that follows a closed one, as its last event tells.
+/// The run that follows a closed one, according to its last event.
 pub(crate) fn next_run(event: &HistoryEvent) -> Option<&str> {
     let id = match event.attributes.as_ref()? {
         Attributes::WorkflowExecutionCompletedEventAttributes(a) => &a.new_execution_run_id,

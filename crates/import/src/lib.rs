@@ -1,7 +1,11 @@
-//! Takes workflows and settings over from a Temporal server, gives them back, and reads and writes histories as files.
+//! Migrates workflows and settings from a Temporal server, undoes a migration, and imports and exports history files.
 //!
-//! What lives here: which steps move a run, in which order, and the calls that do them. What may not: the command line,
-//! TLS, and how a run begins on this server (`everspan_execution::import`).
+//! What lives here: the steps that move a run, their order, and the calls that perform them. What may not: the command
+//! line, TLS, and how a run begins on this server (`everspan_execution::import`).
+//!
+//! The *source* is the old server, and the *target* is this server ("here"). A *family* is a set of open workflows that
+//! are parents and children of each other, and moves together. A *twin* is a run on the source whose workflow ID is
+//! already in use on the target.
 //!
 //! ```text
 //!              old server                                    this server
@@ -14,8 +18,8 @@
 //! verify       list, describe, read ◀───────── compare ─────▶ read
 //! ```
 //!
-//! Architecture invariant: [`steps::next_step`] alone decides what happens next, from the state of both servers. So a
-//! command that was interrupted can be repeated, and a run never lives on both.
+//! Architecture invariant: [`steps::next_step`] alone decides what happens next, from the state of both servers. So the
+//! user can repeat an interrupted command, and a run is never active on both servers.
 
 mod admission;
 mod destination;

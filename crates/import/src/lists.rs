@@ -14,7 +14,7 @@ const PAGE: i32 = 200;
 /// Listed runs that are worked on at the same time.
 const AT_ONCE: usize = 8;
 
-/// A page of a list, and where it goes on.
+/// A page of a list, and the token of the next page.
 pub(crate) async fn page(
     remote: &Remote,
     namespace: &str,
@@ -66,7 +66,7 @@ pub(crate) async fn for_each(
     }
 }
 
-/// The same for the open runs that a user's filter finds.
+/// Calls `visit` for each open run that a user's filter matches.
 pub(crate) async fn for_each_open(
     remote: &Remote,
     namespace: &str,
@@ -96,7 +96,7 @@ pub(crate) async fn visit_all(
     Ok(())
 }
 
-/// The filter for the runs that are on their way to this server.
+/// The filter for runs whose import to this server is incomplete.
 pub(crate) fn pending() -> String {
     format!("TemporalNamespaceDivision = '{DIVISION}'")
 }

@@ -28,13 +28,13 @@ use crate::{
 const CLOCK_SKEW: Duration = Duration::from_secs(60);
 
 impl Migration {
-    /// The latest run of a workflow ID here.
+    /// The latest run of a workflow ID on this server.
     pub(crate) async fn latest_on_target(&self, id: &str) -> Result<Option<WorkflowExecutionInfo>> {
         let described = found(self.to.description(&self.namespace, &execution(id, "")).await)?;
         Ok(described.and_then(|(description, _)| description.workflow_execution_info))
     }
 
-    /// Decides on an open run that has not been copied, by the runs of its workflow ID here.
+    /// Decides about an open run that has not been copied, by the runs of its workflow ID on this server.
     ///
     /// # Errors
     /// With the reason why it stays.
@@ -155,7 +155,7 @@ impl Migration {
         Ok(ended.ending == Some(ending))
     }
 
-    /// Terminates the run here whose place a twin takes.
+    /// Terminates the run on this server that a twin replaces.
     pub(crate) async fn replace_by_twin(&self, twin: &Member) -> Result<()> {
         let request = api::TerminateWorkflowExecutionRequest {
             namespace: self.namespace.clone(),
@@ -208,8 +208,8 @@ impl Migration {
         Ok(())
     }
 
-    /// The messages of a twin that no history of its workflow ID has here. None if the run that would have them is
-    /// deleted.
+    /// The messages of a twin that no history of its workflow ID has on this server. None if the run that would have
+    /// them is deleted.
     pub(crate) async fn missing_messages(
         &self,
         twin: &Member,

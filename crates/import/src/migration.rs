@@ -1,4 +1,4 @@
-//! The two servers of a migration, and what the user asks of it.
+//! The two servers of a migration, and the user's options.
 
 use std::collections::HashSet;
 
@@ -21,14 +21,14 @@ impl Selection {
         self.query.trim().is_empty()
     }
 
-    /// True if the filter asks for something that the end of a run changes.
+    /// True if the filter depends on something that changes when a run ends.
     pub(crate) fn depends_on_end(&self) -> bool {
         let names = ["ExecutionStatus", "CloseTime", "ExecutionDuration"];
         names.iter().any(|name| self.query.contains(name))
     }
 }
 
-/// What the user allows where a migration would refuse.
+/// Options that override refusals of a migration.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Options {
     pub twins: TwinPolicy,
@@ -45,7 +45,7 @@ pub struct Migration {
     pub to: Remote,
     pub namespace: String,
     pub options: Options,
-    /// Task queues whose settings are here.
+    /// Task queues whose settings this server has.
     pub(crate) settled_queues: Mutex<HashSet<(String, TaskQueueType)>>,
 }
 

@@ -24,11 +24,11 @@ use crate::{
     verify::Verification,
 };
 
-/// How often the command lists the runs that began meanwhile.
+/// How many times the command lists the runs that started during the move.
 const PASSES_MAX: usize = 10;
-/// How often it moves what the comparison of both servers finds left over.
+/// How many times the command moves runs that the comparison of both servers finds left over.
 const ROUNDS_MAX: usize = 3;
-/// How many of the runs that it ended last have to be listed as ended. Each shard of a Temporal server has its own lag.
+/// How many of the last terminated runs must be listed as closed. Each shard of a Temporal server has its own lag.
 const WITNESSES: usize = 16;
 /// How long the command waits for that.
 const LIST_LAG_MAX: Duration = Duration::from_secs(300);
@@ -37,17 +37,17 @@ const LIST_LAG_MAX: Duration = Duration::from_secs(300);
 struct Movement {
     held: HeldSchedules,
     report: Mutex<Report>,
-    /// Workflow IDs of the first members of the families that are under way or were refused, so that their other
-    /// members do not read them again.
+    /// Workflow IDs of the roots of families that are moving or were refused, so that their other members do not read
+    /// them again.
     claimed: Mutex<BTreeSet<String>>,
-    /// The runs that a user's filter found. It may not find them once they have ended.
+    /// The runs that a user's filter matched. It may no longer match them once they have ended.
     selected: Option<Mutex<Vec<WorkflowExecution>>>,
     ended_last: Mutex<VecDeque<WorkflowExecution>>,
 }
 
 impl Migration {
-    /// Moves all selected runs and the settings that they need, and compares both servers. `progress` gets the report now
-    /// and then.
+    /// Moves all selected runs and the settings that they need, and compares both servers. `progress` gets the report
+    /// periodically.
     ///
     /// # Errors
     /// If a server does not answer, or refuses the caller. The command can be repeated.
@@ -112,7 +112,7 @@ impl Migration {
         Ok(movement.report.into_inner())
     }
 
-    /// Waits until the lists of the old server have caught up with the move, and so with all that began before it.
+    /// Waits until the lists of the old server show the move, and thus all runs that started before it.
     async fn await_listed_as_ended(&self, runs: VecDeque<WorkflowExecution>) -> Result<()> {
         let until = Instant::now() + LIST_LAG_MAX;
         for run in runs {
@@ -140,7 +140,7 @@ impl Migration {
         Ok(())
     }
 
-    /// Moves the family of a run, and reports what became of it.
+    /// Moves the family of a run, and reports the outcome.
     async fn move_one(&self, run: WorkflowExecution, movement: &Movement) -> Result<()> {
         let mut refused = vec![run.clone()];
         let moved = async {
@@ -185,8 +185,8 @@ impl Migration {
         Ok(())
     }
 
-    /// True if a listed run needs no move. It may have begun here: lists of the old server lag, and relatives come before
-    /// their turn. Or it was copied by an interrupted command, and another run has followed it since.
+    /// True if a listed run needs no move. It may have begun here already: lists of the old server lag, and relatives
+    /// move before their turn. Or an interrupted command copied it, and another run has followed it since.
     async fn is_settled(&self, run: &WorkflowExecution) -> Result<bool> {
         let on_target = self.target().order(run, ImportOrder::Look).await?;
         if on_target.stage() == ImportStage::Arriving

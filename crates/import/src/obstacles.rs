@@ -1,4 +1,4 @@
-//! Why a run cannot move, as far as the old server's description and history of it tell.
+//! Finds the reasons why a run cannot move, in its description and its history on the old server.
 
 use std::collections::BTreeMap;
 
@@ -35,14 +35,14 @@ pub fn obstacle(description: &DescribeWorkflowExecutionResponse) -> Option<Strin
     })
 }
 
-/// Returns what is in progress now and would make the end of the run ambiguous, if anything. It passes in a moment.
+/// Returns the work in progress, if any, whose outcome would be unknown if the run ended now. It finishes shortly.
 #[must_use]
 pub fn in_progress(description: &DescribeWorkflowExecutionResponse) -> Option<String> {
     let child = description.pending_children.iter().find(|child| child.run_id.is_empty())?;
     Some(format!("its child {:?} is starting", child.workflow_id))
 }
 
-/// True if a worker has the activity, or somebody who completes it later.
+/// True if a worker runs the activity, or if it waits for an asynchronous completion.
 pub(crate) fn is_started(activity: &PendingActivityInfo) -> bool {
     matches!(
         activity.state(),
@@ -56,8 +56,8 @@ pub(crate) fn started_activities(description: &DescribeWorkflowExecutionResponse
     description.pending_activities.iter().filter(|activity| is_started(activity)).count() as u64
 }
 
-/// The signals and requests to cancel that a run has sent to others, and that have no answer. If the run ends now,
-/// nobody knows whether they arrived.
+/// The signals and cancel requests that a run has sent to other workflows, and that have no reply yet. If the run ends
+/// now, it is unknown whether they arrived.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Requests {
     /// The workflow IDs of the receivers, by the ID of the event.

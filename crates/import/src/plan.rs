@@ -1,4 +1,4 @@
-//! Tells what a migration would do. It reads everything and changes nothing.
+//! The dry run of a migration. It reads everything and changes nothing.
 
 use std::{
     collections::{BTreeMap, HashSet},
@@ -42,7 +42,7 @@ struct Findings {
     known: HashSet<Uuid>,
 }
 
-/// What the history of a run tells.
+/// The findings in the history of one run.
 pub(crate) struct ExaminedRun {
     events: u64,
     bytes: u64,

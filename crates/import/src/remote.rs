@@ -1,4 +1,4 @@
-//! Calls to one of the two servers, with its credentials, within its rate, and repeated while it is busy.
+//! Calls to one of the two servers: authenticated, rate-limited, and retried while the server is busy.
 
 use std::time::Duration;
 
@@ -29,7 +29,7 @@ use crate::{
 };
 
 const PACKAGE: &str = "temporal.api.workflowservice.v1";
-/// How long calls to a busy or absent server are repeated.
+/// How long calls to a busy or unreachable server are retried.
 const PATIENCE: Duration = Duration::from_secs(60);
 /// First pause between two attempts. It doubles up to [`PAUSE_MAX`].
 const PAUSE: Duration = Duration::from_millis(100);
@@ -37,10 +37,10 @@ const PAUSE_MAX: Duration = Duration::from_secs(5);
 /// Time limit of one attempt.
 const CALL_MAX: Duration = Duration::from_secs(30);
 
-/// A connection to a server, and what to show it.
+/// A connection to a server, with its credentials and its rate limit.
 #[derive(Clone, Debug)]
 pub struct Access {
-    /// The address, for people.
+    /// The address, for messages.
     pub address: String,
     pub channel: Channel,
     /// Value of the header `authorization`.
@@ -75,8 +75,8 @@ macro_rules! calls {
     )*};
 }
 
-/// A failure of the connection as UNAVAILABLE. The gRPC library gives it other codes, too. Servers end their connections
-/// every few minutes.
+/// Maps a failure of the connection to UNAVAILABLE, because the gRPC library also reports it with other codes. Servers
+/// close their connections every few minutes.
 fn with_connection_code(status: Status) -> Status {
     match std::error::Error::source(&status) {
         Some(_) => Status::unavailable(status.message()),
@@ -84,7 +84,7 @@ fn with_connection_code(status: Status) -> Status {
     }
 }
 
-/// True if the call may succeed later. All calls here can be repeated.
+/// True if a retry may succeed. All calls of this crate are safe to retry.
 fn is_passing(code: Code) -> bool {
     matches!(
         code,
@@ -115,7 +115,7 @@ impl Remote {
         Self::new(self.access.clone(), namespace)
     }
 
-    /// The address, for people.
+    /// The address, for messages.
     #[must_use]
     pub fn address(&self) -> &str {
         &self.access.address
@@ -178,8 +178,8 @@ impl Remote {
         Ok((answer, unknown))
     }
 
-    /// Describes a run. A new field at the top is a new kind of thing that the run may wait for. Those below it only
-    /// tell more of known things.
+    /// Describes a run. An unknown top-level field is a new kind of thing that the run may wait for. Unknown nested
+    /// fields only add detail to known things.
     pub(crate) async fn description(
         &self,
         namespace: &str,
@@ -211,7 +211,7 @@ impl Remote {
         self.namespace_id.get_or_try_init(describe).await.map(String::as_str)
     }
 
-    /// This server, as a move to it is recorded.
+    /// This server, in the form in which the old server records a move to it.
     pub(crate) async fn destination(&self) -> Result<&Destination> {
         let describe = async || {
             let info = self.get_cluster_info(api::GetClusterInfoRequest {}).await?;

@@ -1,4 +1,4 @@
-//! What a command did or would do, for people and as JSON.
+//! The report of what a command did or would do, as text and as JSON.
 
 use std::{
     collections::{BTreeMap, HashSet},
@@ -34,7 +34,7 @@ pub struct QueueReport {
     pub has_workers: bool,
 }
 
-/// What became of a family.
+/// The outcome of a family's move.
 #[derive(Debug, Default)]
 pub(crate) struct MovedFamily {
     /// Its first member.
@@ -47,7 +47,7 @@ pub(crate) struct MovedFamily {
     pub(crate) merged: u64,
 }
 
-/// What came before the comparison.
+/// The command that preceded the comparison.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Purpose {
     /// A move: no selected run may be left on the old server, unless it was refused.
@@ -60,13 +60,13 @@ pub(crate) enum Purpose {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Report {
     pub namespace: String,
-    /// Settings that were or would be made here: namespaces, search attributes, Nexus endpoints, schedules.
+    /// Settings that were or would be created here: namespaces, search attributes, Nexus endpoints, schedules.
     pub settings: Vec<String>,
     /// Settings that are here already with other values. They stay as they are.
     pub differing_settings: Vec<String>,
     /// Open runs that moved or can move.
     pub runs: u64,
-    /// Runs among them that the query did not name: they are parents or children of those that it names.
+    /// Those among them that the query did not match: they are parents or children of runs that it matched.
     pub relatives: u64,
     /// Closed runs that were or would be copied.
     pub closed: u64,
@@ -79,8 +79,8 @@ pub struct Report {
     pub events: u64,
     /// Size of all histories.
     pub bytes: u64,
-    /// Activities that a worker of the old server has now. Their attempt ends here with its timeout, unless somebody
-    /// completes it here.
+    /// Activities that a worker of the old server is running. Their attempt times out here, unless it is completed
+    /// here.
     pub started_activities: u64,
     pub task_queues: BTreeMap<String, QueueReport>,
     /// Number of runs that cannot move, or did not.
@@ -90,19 +90,19 @@ pub struct Report {
     /// A hash of each refused run. The IDs of a million would take ten times the memory.
     #[serde(skip)]
     pub(crate) refused_hashes: HashSet<u64>,
-    /// True if workflows began on the old server until the command gave up. Some may still be there.
+    /// True if workflows kept starting on the old server until the command gave up. Some may still be there.
     pub has_new_starts: bool,
-    /// How long the move takes at the given rate, by estimate.
+    /// Estimated duration of the move at the given rate.
     pub seconds: u64,
     /// Runs that a migration ended, and in which the comparison of both servers found no fault.
     pub verified: u64,
-    /// Selected runs that the comparison found open on the old server alone.
+    /// Selected runs that the comparison found open only on the old server.
     pub remaining: u64,
     /// Number of the faults that it found.
     pub fault_count: u64,
     /// The first of them.
     pub faults: Vec<RunReport>,
-    /// Number of the things that the user should know, and that are no faults.
+    /// Number of findings that the user should know, but that are no faults.
     pub warning_count: u64,
     /// The first of them.
     pub warnings: Vec<RunReport>,

@@ -1,7 +1,7 @@
-//! Decides whether a reset brings a terminated run back as it was, and to which event.
+//! Decides whether a reset restores a terminated run as it was, and finds the event to reset to.
 //!
-//! A reset drops the events from a workflow task on, and a worker does that task again. The old server brings signals
-//! and updates back, but not the outcomes of updates. Whatever else was dropped has to be harmless to repeat.
+//! A reset drops a workflow task and all later events, and a worker runs that task again. The old server reapplies
+//! signals and updates, but not the outcomes of updates. All other dropped events must be harmless to repeat.
 
 use everspan_proto::{
     activity::ActivityOptions,
@@ -25,7 +25,7 @@ pub(crate) struct UndoPoint {
     pub(crate) restarts_timer: bool,
 }
 
-/// Why a reset would repeat work, as far as the description of a run tells.
+/// Why a reset would repeat work, judged by the description of a run.
 pub(crate) fn obstacle(description: &DescribeWorkflowExecutionResponse) -> Option<String> {
     let activity = description.pending_activities.iter().find(|activity| {
         obstacles::is_started(activity) || activity.attempt > 1 || activity.paused
@@ -72,7 +72,7 @@ fn has_options(a: &ActivityTaskScheduledEventAttributes, b: &ActivityOptions) ->
 /// A search for the reset point, from the last event backwards.
 #[derive(Debug, Default)]
 pub(crate) struct UndoPointSearch {
-    /// ID of the event after the next one to look at.
+    /// ID of the event after the next one to inspect.
     later: Option<i64>,
     restarts_timer: bool,
 }
@@ -87,7 +87,7 @@ impl UndoPointSearch {
         Self { later: None, restarts_timer }
     }
 
-    /// Looks at the next event. Returns the reset point if that event gives one.
+    /// Inspects the next event. Returns the reset point if that event gives one.
     ///
     /// # Errors
     /// With the reason, if a reset cannot drop this event.

@@ -1,4 +1,4 @@
-//! Schedules move with all that they know: the seed of their jitter, their buffer, and the workflows that they watch.
+//! Moves schedules with their whole state: the seed of their jitter, their buffer, and the workflows that they watch.
 //!
 //! ```text
 //!            old server                                       this server
@@ -10,7 +10,7 @@
 //! give back  unpause, backfill what is owed ◀──────────────── Returning, then deleted
 //! ```
 //!
-//! The stage of the copy and the notes of the original tell a repeated command where it stood.
+//! A repeated command finds where to resume from the stage of the copy and the `notes` field of the original.
 
 mod empty;
 mod give_back;
@@ -49,7 +49,7 @@ use crate::{
     remote::Remote,
 };
 
-/// Begins the notes of a schedule that the migration paused on the old server. Its [`Destination`] follows.
+/// Prefix of the notes of a schedule that the migration paused on the old server. Its [`Destination`] follows.
 const MOVED: &str = "this schedule moved to ";
 const DELETED_ON_TARGET: &str = "it has left the old server, and the new one lacks it: \
     delete it on the old server too, or unpause it there";
@@ -90,7 +90,7 @@ impl HeldSchedules {
         ))
     }
 
-    /// Notes the running workflows of a schedule that stays.
+    /// Records the running workflows of a schedule that stays.
     fn watch(&mut self, id: &str, found: &api::DescribeScheduleResponse) {
         let running = found.info.iter().flat_map(|info| &info.running_workflows);
         self.watched.extend(running.map(|run| (run.workflow_id.clone(), id.to_owned())));
@@ -113,7 +113,7 @@ impl Migration {
         Schedules { remote: &self.to, namespace: &self.namespace }
     }
 
-    /// The schedule IDs of both servers. An interrupted command may have left a schedule on one alone.
+    /// The schedule IDs of both servers. An interrupted command may have left a schedule on only one.
     async fn all_schedule_ids(&self) -> Result<BTreeSet<String>> {
         let mut ids = self.old_schedules().ids().await?;
         ids.extend(self.new_schedules().ids().await?);
@@ -148,7 +148,7 @@ impl Migration {
         }
     }
 
-    /// For an original that a client took back before its copy began.
+    /// The error for an original that a client took back before its copy began.
     fn unpaused(&self) -> Error {
         Error::Invalid(format!(
             "it was unpaused or got another note during its move: delete its copy on {}, and repeat the command",
@@ -156,7 +156,7 @@ impl Migration {
         ))
     }
 
-    /// For an original that a client took back after its copy began.
+    /// The error for an original that a client took back after its copy began.
     async fn on_both<T>(&self) -> Result<T> {
         Err(Error::Invalid(format!(
             "both servers have it: delete one of them, or pause it on the old server with the note {:?}",
@@ -230,7 +230,7 @@ impl Schedules<'_> {
         found(self.remote.delete_schedule(request).await).map(drop)
     }
 
-    /// Does a step of an import on an Everspan, and returns the schedule, if there is one.
+    /// Performs a step of an import on an Everspan server, and returns the schedule, if there is one.
     async fn step(&self, id: &str, step: &ScheduleStep) -> Result<Option<ScheduleSnapshot>> {
         let request = ImportScheduleRequest {
             namespace: self.namespace.to_owned(),
@@ -249,7 +249,7 @@ impl Schedules<'_> {
         self.step(id, step).await?.ok_or_else(|| self.deleted())
     }
 
-    /// Stores a copy that stands still at this stage.
+    /// Stores an inactive copy at this stage.
     async fn put(
         &self,
         id: &str,
@@ -265,7 +265,7 @@ impl Schedules<'_> {
     }
 }
 
-/// Asks until there is an answer, for [`PATIENCE`] at most.
+/// Retries until `attempt` returns a value, for [`PATIENCE`] at most.
 async fn poll<T>(attempt: impl AsyncFn() -> Result<Option<T>>) -> Result<Option<T>> {
     let (until, mut pause) = (Instant::now() + PATIENCE, POLL_PAUSE);
     loop {
@@ -278,7 +278,7 @@ async fn poll<T>(attempt: impl AsyncFn() -> Result<Option<T>>) -> Result<Option<
     }
 }
 
-/// True if a server has no steps for schedules: it is no Everspan, an earlier release, or keeps them from the caller.
+/// True if a server does not import schedules: it is no Everspan, is an earlier release, or denies it to the caller.
 fn lacks_steps(error: &Error) -> bool {
     error.is_unsupported() || matches!(error, Error::Call { code: Code::FailedPrecondition, .. })
 }

@@ -130,7 +130,7 @@ impl Migration {
         }
     }
 
-    /// Makes the settings here that are missing, and begins a report with them. With `is_plan`, it only names them.
+    /// Creates the settings that this server lacks, and begins a report with them. With `is_plan`, it only lists them.
     ///
     /// # Errors
     /// If a server does not answer or refuses the caller, or if a search attribute has another type here.
@@ -234,7 +234,7 @@ impl Migration {
         Ok(())
     }
 
-    /// Makes the Nexus endpoints whose workers are in the namespace, and those outside the cluster.
+    /// Creates the Nexus endpoints whose workers are in the namespace, and those outside the cluster.
     async fn make_endpoints(&self, is_plan: bool, report: &mut Report) -> Result<()> {
         let list = async |remote: &Remote| {
             let (mut specs, mut token): (Vec<EndpointSpec>, _) = (Vec::new(), bytes::Bytes::new());

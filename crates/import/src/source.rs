@@ -1,4 +1,4 @@
-//! What the old server knows of a run: whether it is open, and what closed it.
+//! Reads the state of a run on the old server: whether it is open, and what closed it.
 
 use everspan_proto::{
     common::WorkflowExecution,
@@ -17,11 +17,11 @@ use crate::{
     unknown_fields::UnknownFields,
 };
 
-/// Begin the reasons with which a migration ends a run. The new address follows.
+/// Prefixes of the reasons with which a migration terminates a run. The new address follows.
 const MOVED: &str = "this workflow moved to ";
 const MERGED: &str = "this run's signals went to its workflow at ";
 const DROPPED: &str = "this run repeated the start of its workflow at ";
-/// Begins the reason of an undo's reset. The new address follows.
+/// Prefix of the reason of an undo's reset. The new address follows.
 pub(crate) const RETURNED: &str = "returned from ";
 /// Reason in the event when the server terminates a child, since its parent closed.
 const BY_PARENT: &str = "by parent close policy";
@@ -38,7 +38,7 @@ pub(crate) struct Source<'r> {
 /// Why a run was terminated on the old server, if a migration may be the cause.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Ending {
-    /// It goes on at another server.
+    /// It continues on another server.
     Moved(Destination),
     /// It is a twin, and its signals went to the workflow that had moved.
     Merged,
@@ -76,11 +76,11 @@ impl Ending {
 #[derive(Clone, Debug)]
 pub(crate) struct Member {
     pub(crate) execution: WorkflowExecution,
-    /// Number of its parent in the family.
+    /// Index of its parent in the family.
     pub(crate) parent: Option<usize>,
     pub(crate) on_source: SourceStatus,
     pub(crate) description: api::DescribeWorkflowExecutionResponse,
-    /// What the description has beyond this release's.
+    /// Fields of its description that this release does not know.
     pub(crate) unknown_fields: UnknownFields,
     /// The run that follows it, if it closed.
     pub(crate) next_run: Option<String>,
@@ -101,7 +101,7 @@ impl Member {
         self.info()?.parent_execution.as_ref()
     }
 
-    /// Where it went, if a move to another server than `this_server` has ended it.
+    /// Its destination, if a move to a server other than `this_server` has ended it.
     pub(crate) fn moved_elsewhere(&self, this_server: &Destination) -> Option<&Destination> {
         match &self.ending {
             Some(Ending::Moved(to))
@@ -139,7 +139,7 @@ impl Member {
             }
     }
 
-    /// Its entry for a child whose end it has not learned of.
+    /// Its entry for a child that it still counts as running.
     pub(crate) fn pending_child(&self, child: &Self) -> Option<&PendingChildExecutionInfo> {
         self.description.pending_children.iter().find(|pending| child.is_child(pending, self))
     }
@@ -163,7 +163,7 @@ impl Source<'_> {
         Ok(self.remote.description(self.namespace, &execution).await?.0)
     }
 
-    /// Looks at a run. `parent` is the number of its parent in the family.
+    /// Reads the state of a run. `parent` is the index of its parent in the family.
     pub(crate) async fn inspect(
         &self,
         execution: &WorkflowExecution,
@@ -198,7 +198,7 @@ impl Source<'_> {
         })
     }
 
-    /// Looks at a run, without asking what closed its parent.
+    /// Reads the state of a run, without checking what closed its parent.
     async fn inspect_alone(&self, execution: &WorkflowExecution) -> Result<Member> {
         let mut member = self.described(execution).await?;
         if member.on_source == SourceStatus::Open {
@@ -260,7 +260,7 @@ impl Source<'_> {
         Ok(is_reset.then_some(latest.execution.run_id))
     }
 
-    /// The run that waits for a child, or did when something else than itself closed it.
+    /// The parent run that waits for a child, or that waited when it was closed from outside.
     ///
     /// The latest run of the parent's ID need not be that one: a client may have started another since.
     pub(crate) async fn waiting_parent(&self, child: &Member) -> Result<Option<Member>> {
@@ -291,8 +291,8 @@ impl Source<'_> {
         Ok(Some(id.to_owned()))
     }
 
-    /// Terminates a run, and looks at it again. It may have closed by itself, or with its parent. `address` is that of
-    /// this server.
+    /// Terminates a run, and reads its state again: it may have closed by itself, or with its parent. `address` is that
+    /// of this server.
     pub(crate) async fn end(&self, run: &Member, ending: Ending, address: &str) -> Result<Member> {
         let request = api::TerminateWorkflowExecutionRequest {
             namespace: self.namespace.to_owned(),

@@ -1,9 +1,10 @@
-//! The order in which a family of runs moves: workflows that are parent and child of each other.
+//! Decides the order of the steps that move a family: workflows that are parents and children of each other.
 //!
-//! All of them are checked, copied and checked again. Then they end on the old server, parents first: the end of a child would be news for
-//! its parent. Once all have ended, the rest of their histories follows, and they begin here.
+//! The migration checks all runs, copies them, and checks them again. Then it terminates them on the old server,
+//! parents first, because a parent would react to the end of its child. Once all have ended, it copies the rest of
+//! their histories, and they begin on this server.
 
-/// What the old server has of a run.
+/// The status of a run on the old server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SourceStatus {
     Open,
@@ -15,19 +16,19 @@ pub enum SourceStatus {
     Continued,
 }
 
-/// What this server has of a run.
+/// The status of a run on this server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TargetStatus {
     Missing,
-    /// It stands still, and its history may be incomplete.
+    /// It is inactive, and its history may be incomplete.
     Arriving,
-    /// It stands still, and its history is complete.
+    /// It is inactive, and its history is complete.
     Ready,
     /// It has begun, or it is closed.
     Begun,
 }
 
-/// A run on both servers.
+/// The status of a run on both servers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MoveStatus {
     pub on_target: TargetStatus,
@@ -42,22 +43,22 @@ pub enum Checks {
     Confirmed,
 }
 
-/// The next thing to do, with the number of the run in its family.
+/// The next step, with the index of the run in its family.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Step {
     /// Check that nothing keeps the family from moving.
     Admit,
-    /// Check that the family is still what was copied.
+    /// Check that the family has not changed since it was copied.
     Confirm,
     /// Delete the copies: all runs have closed by themselves.
     Discard,
-    /// Copy the history that there is.
+    /// Copy the history so far.
     Copy(usize),
     /// Replace the run by the one that follows it.
     Follow(usize),
     /// End the run on the old server.
     End(usize),
-    /// Copy the rest of the history, and what else the old server knows of the run.
+    /// Copy the rest of the history, and the run's description on the old server.
     Complete(usize),
     /// Let the run begin here.
     Begin(usize),
@@ -121,7 +122,7 @@ pub fn next_step(family: &[MoveStatus], checks: Checks) -> Step {
 mod tests {
     use super::*;
 
-    /// Does what a step says, as the servers would. Returns false if there was nothing to do.
+    /// Applies a step as the servers would. Returns false if there was nothing to do.
     fn walk(family: &mut [MoveStatus], checks: &mut Checks) -> bool {
         match next_step(family, *checks) {
             Step::Admit => *checks = Checks::Admitted,

@@ -12,7 +12,7 @@ use crate::{
     steps::TargetStatus,
 };
 
-/// This server, and the namespace that the runs come to.
+/// This server, and the namespace that receives the runs.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Target<'r> {
     pub(crate) remote: &'r Remote,
@@ -22,7 +22,7 @@ pub(crate) struct Target<'r> {
 }
 
 impl Target<'_> {
-    /// Does a step of a run's import.
+    /// Performs a step of a run's import.
     pub(crate) async fn import(
         &self,
         execution: &WorkflowExecution,
@@ -46,7 +46,7 @@ impl Target<'_> {
         self.import(execution, ImportStep::Order(order.into())).await
     }
 
-    /// Sends events, without those that are here. `is_closed` is also true for a copy.
+    /// Sends the events that this server lacks. `is_closed` is also true for a copy.
     pub(crate) async fn send(
         &self,
         execution: &WorkflowExecution,

@@ -44,7 +44,7 @@ impl UsedQueues {
 }
 
 impl Migration {
-    /// Gives these queues the rate limits and fairness weights of the old server, unless they have settings here.
+    /// Copies the rate limits and fairness weights of these queues from the old server, unless they have settings here.
     pub(crate) async fn copy_queue_settings(&self, queues: UsedQueues) -> Result<()> {
         for queue in queues.0 {
             if self.settled_queues.lock().contains(&queue) {

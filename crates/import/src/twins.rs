@@ -1,17 +1,17 @@
-//! Decides what becomes of a twin: a run on the old server whose workflow ID is in use here.
+//! Decides what to do with a twin: a run on the old server whose workflow ID is in use on this server.
 //!
-//! The end of a run frees its ID on the old server. A client that repeats a start there, or signals with a start, then
-//! begins a second run where it would have reached the first. No history tells which ID policy the client named. So the
-//! command acts only where the usual policies agree, and otherwise asks.
+//! Terminating a run frees its workflow ID on the old server. If a client then retries a start there, or sends a
+//! signal-with-start, it starts a second run instead of reaching the first. Histories do not record the client's ID
+//! policy. So the command acts only where the usual policies agree, and otherwise leaves the choice to the user.
 
 use everspan_types::Time;
 
-/// What the user says of twins.
+/// How the user wants twins to be treated.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum TwinPolicy {
     #[default]
     Unspecified,
-    /// They repeat a start.
+    /// They are retries of a start.
     End,
     /// They are new runs, if the workflow has closed here.
     Run,
@@ -30,7 +30,7 @@ pub(crate) struct Twin {
     pub(crate) messages: Messages,
 }
 
-/// The signals and the request to cancel that a twin got.
+/// The signals and the cancel request that a twin received.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Messages {
     None,
@@ -62,7 +62,7 @@ pub(crate) enum TwinAction {
     Refuse(&'static str),
 }
 
-/// Decides on the twin of a workflow that came from the old server.
+/// Decides about the twin of a workflow that came from the old server.
 pub(crate) fn decide(policy: TwinPolicy, twin: Twin, original: Original) -> TwinAction {
     match (policy, original) {
         (TwinPolicy::End, Original::Open) => TwinAction::Merge,

@@ -1,4 +1,4 @@
-//! Gives runs back to the old server, as long as nothing has happened to them here.
+//! Undoes a migration: returns runs to the old server, as long as they have made no progress on this server.
 
 use bytes::Bytes;
 use everspan_admin_api::{ImportOrder, ImportStage};
@@ -19,7 +19,7 @@ use crate::{
     steps::SourceStatus,
 };
 
-/// What became of a run that was to go back.
+/// The outcome of the undo for one run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum GivenBack {
     /// It did not come from the old server.
@@ -36,7 +36,7 @@ impl GivenBack {
 }
 
 impl Migration {
-    /// Gives the selected runs back, and compares both servers. Those that cannot go back go on here.
+    /// Returns the selected runs to the old server, and compares both servers. Runs that cannot return continue here.
     ///
     /// # Errors
     /// If a server does not answer, or refuses the caller. The command can be repeated.
@@ -105,10 +105,10 @@ impl Migration {
         Ok(Report { open_here: open.count.unsigned_abs(), ..report.into_inner() })
     }
 
-    /// Gives a run back.
+    /// Returns a run to the old server.
     ///
     /// # Errors
-    /// With the reason why it goes on here.
+    /// With the reason why it continues here.
     pub(crate) async fn give_back(
         &self,
         run: &WorkflowExecution,

@@ -1,4 +1,4 @@
-//! Finds the fields of a newer server that this release does not know. Decoding drops them without a word.
+//! Finds the fields of a newer server that this release does not know. Decoding drops them silently.
 
 use std::{collections::BTreeSet, sync::LazyLock};
 
@@ -52,7 +52,7 @@ fn collect_in(value: &Value, found: &mut UnknownFields) {
     }
 }
 
-/// The fields as a list for people.
+/// The fields as a readable list.
 pub(crate) fn listed(fields: &UnknownFields) -> String {
     fields.iter().map(String::as_str).collect::<Vec<_>>().join(", ")
 }

@@ -1,5 +1,5 @@
 //! Compares both servers: each workflow is open on exactly one, or has closed by itself, and each signal is in one
-//! history that counts. It changes nothing, and trusts nothing that a move remembers.
+//! history that counts. The comparison changes nothing, and relies on no state of the move.
 
 mod findings;
 
@@ -35,7 +35,7 @@ pub(crate) struct Verification<'v, T> {
     seen: Mutex<HashSet<Uuid>>,
     /// Later runs of the workflow IDs that were compared. Lists may not have them yet.
     later_runs: Mutex<Vec<WorkflowExecution>>,
-    /// Families that a move has to see again.
+    /// Families that the move has to process again.
     leftovers: Mutex<Vec<Findings>>,
 }
 
@@ -69,7 +69,7 @@ impl Migration {
         verification.finish(selection).await
     }
 
-    /// Waits until the lists of the old server have what happened before `since`.
+    /// Waits until the lists of the old server show everything that happened before `since`.
     pub(crate) async fn await_lists(&self, since: Instant) {
         let info = self.from.get_cluster_info(api::GetClusterInfoRequest {}).await;
         if !info.is_ok_and(|info| info.persistence_store == "everspan") {
@@ -130,7 +130,7 @@ impl<'v, T: Fn(&Report)> Verification<'v, T> {
         }
     }
 
-    /// A run of each family that a move has to see again. They count as not compared.
+    /// One run of each family that the move has to process again. They count as not compared.
     pub(crate) fn take_leftovers(&self) -> Vec<WorkflowExecution> {
         let mut seen = self.seen.lock();
         let mut runs = Vec::new();

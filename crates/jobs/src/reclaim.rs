@@ -20,7 +20,7 @@ use everspan_visibility::{Query, Record};
 use tokio::time::{Instant, sleep};
 use tracing::{debug, info};
 
-/// Interval at which deleted namespaces are looked for.
+/// Interval between checks for deleted namespaces.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Page size for listing runs.
 const PAGE: usize = 256;

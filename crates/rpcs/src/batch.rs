@@ -1,4 +1,4 @@
-//! Which executions the request for a batch operation selects.
+//! Finds which executions the request for a batch operation selects.
 
 use everspan_proto::{
     batch::batch_operation_unpause_activities,

@@ -1,4 +1,4 @@
-//! Who makes a call, and whether it may.
+//! The identity of a caller, and the checks of its permissions.
 
 use std::{fmt, sync::Arc};
 

@@ -1,8 +1,8 @@
-//! The interface by which the page and the server's own jobs call the API within the process. The gateway implements
-//! it, so they build beside the gateway, and tests put a fake in its place.
+//! The interface by which the web pages and the server's own jobs call the API within the process. The gateway
+//! implements it. So both compile in parallel with the gateway, and tests put a fake in its place.
 //!
-//! What lives here: [`Rpcs`], [`PageBackend`], who makes a call, and the plain data that both sides exchange. What may
-//! not: answers.
+//! What lives here: [`Rpcs`], [`PageBackend`], the caller's identity, and the plain data that both sides exchange. What
+//! may not: implementations of the RPCs.
 //!
 //! ```text
 //! jobs ─▶ Rpcs ────────┐

@@ -1,4 +1,4 @@
-//! What another crate needs to serve pages for people on the HTTP port.
+//! The interface by which another crate serves web pages on the HTTP port.
 
 use std::{
     convert::Infallible,
@@ -46,13 +46,13 @@ impl fmt::Debug for HttpRoutes {
     }
 }
 
-/// All that pages know of the server. Each call needs the same permission as one from outside, and appears in the
+/// The pages' only access to the server. Each call needs the same permission as one from outside, and appears in the
 /// audit log.
 pub trait PageBackend: fmt::Debug + Send + Sync {
     /// The sender with these credentials.
     fn authenticate<'a>(&'a self, credentials: &'a ReaderCredentials) -> BoxFuture<'a, Sender>;
 
-    /// Checks the ID token of somebody who signs in just now.
+    /// Checks the ID token of a user who is signing in.
     fn check_identity<'a>(
         &'a self,
         token: &'a str,
@@ -67,7 +67,7 @@ pub trait PageBackend: fmt::Debug + Send + Sync {
         sender: &'a Sender,
     ) -> BoxFuture<'a, Result<Bytes, Status>>;
 
-    /// Calls a gRPC service beside the API's.
+    /// Calls a gRPC service that is not part of the API.
     fn call_service<'a>(
         &'a self,
         request: http::Request<Body>,
@@ -89,7 +89,7 @@ pub trait PageBackend: fmt::Debug + Send + Sync {
     /// Address of the gRPC port.
     fn grpc_address(&self) -> Option<SocketAddr>;
 
-    /// Returns once the server stops, when answers that wait for something must end.
+    /// Returns once the server stops. Responses that wait for something must end then.
     fn stopping(&self) -> BoxFuture<'_, ()>;
 }
 
@@ -108,7 +108,7 @@ impl dyn PageBackend {
     }
 }
 
-/// A gRPC channel to the services beside the API's, which ends in this process.
+/// An in-process gRPC channel to the services that are not part of the API.
 #[derive(Clone)]
 pub struct LocalChannel {
     backend: Arc<dyn PageBackend>,
@@ -138,7 +138,7 @@ impl Service<http::Request<Body>> for LocalChannel {
     }
 }
 
-/// The credentials of somebody who reads pages. An answer that goes on for long has to check them again.
+/// The credentials of a user of the pages. A long-running response has to check them again.
 #[derive(Clone)]
 pub struct ReaderCredentials {
     /// The value of the header `authorization`.
@@ -153,7 +153,8 @@ impl fmt::Debug for ReaderCredentials {
 }
 
 impl ReaderCredentials {
-    /// Those of a request, which may have its key or token elsewhere, such as in a cookie. The header comes first.
+    /// The credentials of a request, which may have its key or token elsewhere, such as in a cookie. The header has
+    /// precedence.
     #[must_use]
     pub fn of(request: &HttpRequest, token: Option<&str>) -> Self {
         let header = request.headers().get(AUTHORIZATION).map(|value| value.as_bytes().to_vec());

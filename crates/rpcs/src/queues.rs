@@ -14,9 +14,9 @@ pub struct ListedQueue {
     pub tasks: u64,
     /// When the oldest of them was scheduled.
     pub oldest: Option<Time>,
-    /// Tasks a second that came, over the last 30 s.
+    /// Tasks added per second, over the last 30 s.
     pub added: f64,
-    /// Tasks a second that workers took, over the last 30 s.
+    /// Tasks dispatched to workers per second, over the last 30 s.
     pub taken: f64,
     /// The rate limit, in tasks a second, if it delayed tasks in the last 30 s.
     pub held_to: Option<f64>,
@@ -25,7 +25,7 @@ pub struct ListedQueue {
 /// The task queues of a namespace.
 #[derive(Clone, Debug)]
 pub struct QueueListing {
-    /// By name.
+    /// Sorted by name.
     pub queues: Vec<ListedQueue>,
     /// How many shards did not answer. The figures lack the tasks that wait there.
     pub silent_shards: usize,

@@ -82,16 +82,16 @@ pub enum Error {
     /// UNAVAILABLE: safe to retry; nothing is known to have happened.
     #[error("{0}")]
     Unavailable(String),
-    /// UNAVAILABLE: the replica does not lead the shard, and did nothing. The asking node looks for the
-    /// leader. Callers see this error only if there is none for long.
+    /// UNAVAILABLE: the replica does not lead the shard, and did nothing. The calling node searches for the leader.
+    /// Callers see this error only if there is none for long.
     #[error("shard {shard} has no leader here")]
     Moved {
         shard: ShardId,
         /// The leader's node, as far as the replica knows; 0 if it does not.
         leader: u64,
     },
-    /// UNAVAILABLE: the shard does not own the workflow's slot, and did nothing. The asking node asks the
-    /// owner. Callers see this error only if that takes too long.
+    /// UNAVAILABLE: the shard does not own the workflow's slot, and did nothing. The calling node retries at the owner.
+    /// Callers see this error only if that takes too long.
     #[error("slots {slots} belong to shard {shard}")]
     Elsewhere {
         /// Slots around the workflow's.
@@ -115,8 +115,8 @@ pub enum Error {
     /// INTERNAL: a bug or damaged data; the message says what was found.
     #[error("{0}")]
     Internal(String),
-    /// INTERNAL: a row on the replica's disk is damaged, and the replica did nothing. Another replica should
-    /// take the lead, so the asking node asks again. Callers see this error only if no replica can answer.
+    /// INTERNAL: a row on the replica's disk is damaged, and the replica did nothing. Another replica should take the
+    /// lead, so the calling node retries. Callers see this error only if no replica can answer.
     #[error("{0}")]
     Damaged(String),
     /// ALREADY_EXISTS with `ActivityExecutionAlreadyStartedFailure`.

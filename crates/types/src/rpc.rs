@@ -177,7 +177,8 @@ pub trait ExecutionRequest: Request {
     fn run(&self) -> Result<Option<RunId>>;
 }
 
-/// True if a call may wait for new events: it says so, or it asks only for the event that closes the run.
+/// True if a call may wait for new events: it sets the flag for that, or it requests only the event that closes the
+/// run.
 #[must_use]
 pub fn waits_for_events(r: &api::GetWorkflowExecutionHistoryRequest) -> bool {
     r.wait_new_event || r.history_event_filter_type() == HistoryEventFilterType::CloseEvent

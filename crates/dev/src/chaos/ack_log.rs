@@ -1,4 +1,4 @@
-//! Notes of what a node has acknowledged, in a file that outlives it. A line of JSON for each.
+//! A log of what a node has acknowledged, in a file that outlives the node. Each acknowledgement is a line of JSON.
 
 use std::{
     fs::{File, OpenOptions},
@@ -15,9 +15,9 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tracing::info;
 
-/// Size at which a node stops noting, in bytes.
+/// Size at which a node stops logging, in bytes.
 const BYTES_MAX: u64 = 512 << 20;
-/// Older notes do not count: their workflows may have passed their retention, which is a day at least.
+/// Older lines do not count: their workflows may have passed their retention, which is a day at least.
 const AGE_MAX: Duration = Duration::from_secs(20 * 3_600);
 
 /// A line of the file.
@@ -29,7 +29,7 @@ struct AckLogLine {
     acknowledgement: Acknowledgement,
 }
 
-/// Writes the notes of a node.
+/// Writes a node's log of acknowledgements.
 #[derive(Debug)]
 pub struct AckLogWriter(Mutex<OpenAckLog>);
 
@@ -81,7 +81,7 @@ impl CallObserver for AckLogWriter {
     }
 }
 
-/// The notes of several nodes.
+/// The contents of several nodes' logs.
 #[derive(Debug, Default)]
 pub(crate) struct AckLogs {
     pub(crate) acknowledged: Vec<Acknowledgement>,
@@ -90,7 +90,7 @@ pub(crate) struct AckLogs {
 }
 
 impl AckLogs {
-    /// Reads the notes of nodes that may still write.
+    /// Reads the logs of nodes that may still write.
     pub(crate) fn read(files: &[PathBuf], now: Time) -> Self {
         let mut log = Self::default();
         for path in files {

@@ -1,7 +1,8 @@
-//! `everspan dev --chaos`: breaks the local cluster all the time, and checks at the end what it promised.
+//! `everspan dev --chaos`: keeps injecting faults into the local cluster, and checks at the end that nothing
+//! acknowledged was lost.
 //!
-//! [`everspan_chaos`] chooses the faults and judges. Here is what acts: processes are killed and paused from outside,
-//! everything else the nodes do to themselves ([`everspan_admin::faults`]).
+//! [`everspan_chaos`] chooses the faults and judges the result. This module applies the faults: it kills and pauses
+//! processes from outside, and the nodes inject all other faults themselves ([`everspan_admin::faults`]).
 
 mod ack_log;
 mod clients;
@@ -36,7 +37,7 @@ use everspan_client::output::say;
 pub(crate) const NODES_MIN: u64 = 3;
 /// How long the cluster may take to be whole again after a fault.
 const WHOLE_MAX: Duration = Duration::from_secs(180);
-/// Interval between looks at the cluster.
+/// Interval between checks of the cluster.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// After the end of a fault: calls that waited for it get their answers.
 const SETTLE: Duration = Duration::from_millis(300);
@@ -84,7 +85,7 @@ pub struct CheckArgs {
     pub files: Vec<PathBuf>,
 }
 
-/// Checks what nodes noted, and prints the report.
+/// Checks the nodes' logs of acknowledgements, and prints the report.
 ///
 /// # Errors
 /// The first broken promise.

@@ -1,7 +1,7 @@
-//! Calls that go on all the time, to measure how long callers wait while something breaks.
+//! Continuous probe calls, which measure how long callers wait during a fault.
 //!
-//! They are signals to workflows that nobody works on, in a namespace of their own. Each commits a change, and each
-//! one that was acknowledged is looked for at the end, like those of users.
+//! They are signals to workflows without a worker, in a namespace of their own. Each commits a change. The final check
+//! verifies every acknowledged one, like the calls of users.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -50,7 +50,7 @@ struct PulseLog {
 }
 
 impl PulseLog {
-    /// Notes the outcome of a call; false if it is to be repeated.
+    /// Records the outcome of a call; false if it must be retried.
     fn is_over(&mut self, node: u64, began: Instant, is_answered: bool) -> bool {
         let healthy = self.healthy.get(&node);
         // A broken node owes no answer, nor does one that was broken when the call began.
@@ -76,7 +76,7 @@ impl Pulses {
         Self { tasks: clients.iter().map(beat).collect(), log }
     }
 
-    /// Begins to measure. Calls to the broken node do not count until [`Pulses::longest`] is asked.
+    /// Begins to measure. Calls to the broken node do not count until [`Pulses::longest`] is called.
     pub(crate) fn measure(&self, broken: Option<u64>) {
         let mut log = self.log.lock();
         log.longest = Duration::ZERO;
@@ -96,7 +96,7 @@ impl Pulses {
         self.tasks.iter().for_each(JoinHandle::abort);
     }
 
-    /// Deletes the workflows, once nobody looks for them any more.
+    /// Deletes the workflows, once the check no longer needs them.
     pub(crate) async fn clear(&self, client: &NodeClient) {
         let workflows = std::mem::take(&mut self.log.lock().workflows);
         for workflow_id in workflows {

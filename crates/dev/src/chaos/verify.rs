@@ -1,4 +1,4 @@
-//! Reads the histories of all workflows of which something was acknowledged, and compares.
+//! Reads the history of each workflow with an acknowledged call, and checks that the call took effect.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -51,12 +51,12 @@ struct Finding {
     obstacle: Option<String>,
 }
 
-/// Checks what the nodes noted in `files`, and adds it to the report.
+/// Checks the logs of acknowledgements in `files`, and adds the result to the report.
 pub(crate) async fn verify(client: &NodeClient, files: &[PathBuf], report: &mut ChaosReport) {
     let AckLogs { acknowledged, missing } = AckLogs::read(files, now());
     report.unchecked.extend(missing);
     let mut counts = AcknowledgedCounts::default();
-    // By the last note about each, so that the last ones can be chosen.
+    // By the last acknowledgement of each, so that the last ones can be chosen.
     let mut subjects: BTreeMap<(String, String), (usize, Vec<Acknowledgement>)> = BTreeMap::new();
     for (n, one) in acknowledged.into_iter().enumerate() {
         counts.add(&one);

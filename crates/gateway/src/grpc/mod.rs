@@ -101,13 +101,13 @@ pub(crate) struct FrontendState {
     stated_limits: StatedLimits,
     /// Address of the gRPC port.
     pub(crate) address: OnceLock<SocketAddr>,
-    /// Injects faults. `None` except on a server for tests that was asked to.
+    /// Injects faults. `None` except on a test server with fault injection.
     faults: Option<FaultInjector>,
     /// Authenticates callers.
     guard: OnceLock<Guard>,
     /// Writes the audit log.
     audit: OnceLock<Audit>,
-    /// Looks at answered calls; `None` on most servers.
+    /// Observes answered calls; `None` on most servers.
     observer: Option<Arc<dyn CallObserver>>,
 }
 
@@ -134,7 +134,7 @@ pub struct Backend {
     pub poll_max: Duration,
     /// Makes the spans of traces.
     pub spans: CallSpans,
-    /// Looks at answered calls, if the server is broken on purpose.
+    /// Observes answered calls, if faults are injected into the server.
     pub observer: Option<Arc<dyn CallObserver>>,
     /// Faults for clients and workers, on a server for tests.
     pub faults: Option<FaultPlan>,

@@ -1,7 +1,7 @@
 //! Task tokens of activities that began on another server, before their workflow moved here.
 //!
-//! Somebody may hold such a token for weeks, and complete the activity then. It names the run, the activity and the
-//! attempt, which a move keeps. Its namespace ID means nothing here, so the request has to name the namespace.
+//! A client may hold such a token for weeks before it completes the activity. The token names the run, the activity and
+//! the attempt, which a move keeps. Its namespace ID means nothing here, so the request has to name the namespace.
 
 use bytes::Bytes;
 use everspan_shard::call::ShardCall;

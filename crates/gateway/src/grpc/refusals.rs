@@ -1,4 +1,4 @@
-//! Reasons for a refusal that hold for every RPC, and that its method does not know.
+//! Reasons for a refusal that apply to every RPC, and that the RPC's own method does not check.
 
 use everspan_meta::MetaHandle;
 use everspan_proto::workflowservice::RegisterNamespaceRequest;

@@ -1,4 +1,4 @@
-//! Workflow rules: they keep matching activities from starting until an operator has looked.
+//! Workflow rules: they keep matching activities from starting until an operator intervenes.
 
 use everspan_clock::now;
 use everspan_meta::{BatchName, BatchOrder, Namespace, Rule};

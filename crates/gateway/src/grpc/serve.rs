@@ -21,7 +21,7 @@ use crate::{audit::CallSubject, errors, observer::AnsweredCall, quotas, spans};
 
 /// Timeout of a call without a deadline.
 const DEADLINE_DEFAULT: Duration = Duration::from_secs(60);
-/// Time before the deadline at which a call is answered, so that the client hears the server's reason.
+/// Time before the deadline at which a call is answered, so that the client receives the server's reason.
 const ANSWER_MARGIN: Duration = Duration::from_millis(10);
 /// Longest name and version of an SDK, in bytes.
 const SDK_TEXT_MAX: usize = 100;

@@ -385,8 +385,8 @@ impl Frontend {
         Ok(api::RespondActivityTaskFailedByIdResponse { failures })
     }
 
-    /// Replaces an oversized failure of an attempt, and drops an oversized heartbeat. Returns what the worker is told
-    /// about that. An oversized failure is not retried, because the next one would be as large.
+    /// Replaces an oversized failure of an attempt, and drops an oversized heartbeat. Returns the failures that report
+    /// this to the worker. An oversized failure is not retried, because the next one would be as large.
     fn cut_failure(
         &self,
         failure: &mut Option<Failure>,

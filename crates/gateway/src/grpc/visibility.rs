@@ -12,7 +12,7 @@ use everspan_visibility::{
 
 use super::{CallContext, Frontend};
 
-/// Time before the end of a call at which its search gives up, so that the client hears why.
+/// Time before a call's deadline at which its search gives up, so that the client receives the reason.
 const SEARCH_MARGIN: Duration = Duration::from_millis(5);
 
 /// The type of a namespace's custom search attribute.

@@ -1,4 +1,4 @@
-//! The way of calls to the services beside the API's.
+//! Authorises and audits calls to the gRPC services that are not part of the API.
 
 use everspan_rpcs::CallerIdentity;
 use everspan_types::rpc::{Needs, SERVICES};

@@ -31,7 +31,7 @@ const WAITING_MAX: usize = 10_000;
 /// Minimum time between fetches for unknown keys, because any caller can name one.
 const FETCHES_APART: Duration = Duration::from_secs(5);
 
-/// Stands between a key set and its issuer in the settings.
+/// Separates a key set from its issuer in the settings.
 const ARROW: &str = " -> ";
 
 /// A JSON Web Key Set in the settings: `LOCATION`, or `LOCATION -> ISSUER`.

@@ -139,7 +139,7 @@ impl Guard {
         found.map_or_else(CallerIdentity::Stranger, CallerIdentity::Known)
     }
 
-    /// Checks an ID token of somebody who signs in just now.
+    /// Checks the ID token of a user who is signing in.
     pub(crate) async fn check_identity(
         &self,
         token: &str,

@@ -1,6 +1,6 @@
-//! Pages for those who watch the node: health checks and metrics.
+//! Endpoints for monitoring: health checks and metrics.
 //!
-//! Health checks need no credentials and no certificate, because those who ask have none.
+//! Health checks need no credentials and no certificate, because supervisors have none.
 
 use std::sync::{
     Arc,
@@ -19,7 +19,7 @@ pub(super) const ALIVE: &str = "ok\n";
 /// The answer of a node that is not ready.
 pub(super) const UNREADY: &str = "starting or stopping\n";
 
-/// What a supervisor asks.
+/// The health checks that a supervisor can request.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum HealthCheck {
     /// Whether the process runs.
@@ -74,7 +74,7 @@ pub(super) fn add_metrics(app: &mut web::ServiceConfig) {
     page(app, "/metrics", metrics);
 }
 
-/// Adds a page for GET and HEAD, with and without a slash at the end. Monitors ask in all of these ways.
+/// Adds a page for GET and HEAD, with and without a trailing slash. Monitors use all of these forms.
 fn page<F, Args>(app: &mut web::ServiceConfig, path: &str, handler: F)
 where
     F: Handler<Args>,

@@ -1,4 +1,4 @@
-//! The calls that bring one history to the server. If they fail, the server is as it was.
+//! The calls that import one history. If they fail, the server is left unchanged.
 
 use everspan_admin_api::{ImportDescription, ImportOrder, ImportStage, ImportStep, ImportedRun};
 use everspan_execution::import::obstacle_to_begin;
@@ -21,9 +21,9 @@ pub(super) struct Arrival<'a> {
     pub(super) identity: &'a RunIdentity,
     pub(super) events: &'a [HistoryEvent],
     pub(super) open: OpenRun,
-    /// Why the run must not begin, if the other files tell so.
+    /// Why the run must not begin, if the other files show a reason.
     pub(super) obstacle: Option<String>,
-    /// What the user should know afterwards.
+    /// Remarks for the user.
     pub(super) notes: &'a mut Vec<String>,
 }
 

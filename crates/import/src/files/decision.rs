@@ -1,4 +1,4 @@
-//! What to do with a file whose run is on the server already.
+//! Decides what to do with a file whose run is already on the server.
 
 use std::cmp::Ordering;
 

@@ -22,7 +22,7 @@ const ID_CHARS_MAX: usize = 100;
 /// Longest name that common file systems take.
 const NAME_BYTES_MAX: usize = 255;
 
-/// What became of a listed run.
+/// The outcome of the export for one listed run.
 #[derive(Debug)]
 pub enum ExportOutcome {
     Written,
@@ -103,7 +103,7 @@ async fn write_history(mut reader: HistoryReader<'_>, file: File, to: &Path) -> 
     out.write_all(b"\n]}\n").and_then(|()| out.flush()).map_err(failed)
 }
 
-/// The name of a run's file. It has the workflow ID for people, as far as file systems take it.
+/// The name of a run's file. It contains the workflow ID, as far as file systems allow.
 fn file_name(run: &WorkflowExecution) -> PathBuf {
     let plain = |text: &str| -> String {
         let safe = |c: char| if c.is_alphanumeric() || "-_.".contains(c) { c } else { '_' };

@@ -1,4 +1,5 @@
-//! JSON to messages, as leniently as the replayers of SDKs: what this release does not know is dropped, and named.
+//! Parses JSON into messages, as leniently as the replayers of SDKs. Unknown fields and values are dropped and
+//! reported.
 
 use std::collections::{BTreeSet, HashMap};
 
@@ -11,7 +12,7 @@ use super::payloads::{Object, PayloadReader, base64, parse};
 
 const PAYLOAD: &str = "temporal.api.common.v1.Payload";
 const PAYLOADS: &str = "temporal.api.common.v1.Payloads";
-/// Most messages within each other. Protobuf decoders stop at 100.
+/// Deepest nesting of messages. Protobuf decoders stop at 100.
 const DEPTH_MAX: usize = 96;
 /// Most dropped fields and values that are named.
 const NAMED_MAX: usize = 20;

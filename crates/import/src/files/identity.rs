@@ -1,4 +1,4 @@
-//! Which run a history is, and the IDs under which a server may have it.
+//! Identifies the run of a history, and the IDs under which a server may store it.
 
 use everspan_execution::fold::closing_status;
 use everspan_proto::{
@@ -9,12 +9,12 @@ use everspan_proto::{
 use everspan_types::Time;
 use uuid::Uuid;
 
-/// What becomes of an open history from a file.
+/// How an open history from a file is imported.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OpenRun {
-    /// A copy to look at, without timers and tasks.
+    /// As a read-only copy, without timers and tasks.
     Copy,
-    /// It goes on here.
+    /// As a run that continues on this server.
     Begin,
 }
 
@@ -66,8 +66,8 @@ impl RunIdentity {
         })
     }
 
-    /// The run that the history becomes, and the one if another namespace or workflow has that run ID. A cluster has
-    /// each run ID once.
+    /// The run that the history becomes, and the fallback if another namespace or workflow has that run ID. Run IDs are
+    /// unique in a cluster.
     pub(super) fn executions(&self, open: OpenRun, namespace: &str) -> [WorkflowExecution; 2] {
         let usual = match open {
             OpenRun::Copy => self.copy_id,

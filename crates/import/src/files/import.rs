@@ -46,7 +46,7 @@ struct SurveyedFile<'p> {
     history: Option<FileHistory>,
 }
 
-/// Brings the histories of files to a namespace of this server. `on_result` gets the result of each file, in the order of
+/// Imports history files into a namespace of this server. `on_result` gets the result of each file, in the order of
 /// `paths`. A file that fails changes nothing, and does not stop the others.
 pub async fn import(
     to: &Remote,
@@ -112,8 +112,8 @@ fn survey<'p>(
     Ok(SurveyedFile { index, path, identity, length, history: is_kept.then_some(history) })
 }
 
-/// Puts the longest file of each run first, so that no run begins from an earlier one. Tells for each file why its
-/// run must not begin, if so.
+/// Puts the longest file of each run first, so that no run begins from an earlier one. Returns for each file the reason
+/// why its run must not begin, if any.
 fn in_order(files: Vec<SurveyedFile<'_>>) -> Vec<(SurveyedFile<'_>, Option<String>)> {
     let mut workflows: HashMap<String, Vec<SurveyedFile<'_>>> = HashMap::new();
     for file in files {

@@ -1,4 +1,4 @@
-//! The text of a file to events, and events to JSON.
+//! Parses the text of a file into events, and writes events as JSON.
 
 #[cfg(test)]
 mod tests;
@@ -24,7 +24,7 @@ static EVENTS: LazyLock<Result<MessageDescriptor, String>> = LazyLock::new(|| {
     pool.get_message_by_name(EVENT).ok_or_else(|| format!("{EVENT} has no descriptor"))
 });
 
-/// What a file has.
+/// The contents of a history file.
 #[derive(Debug)]
 pub(super) struct FileHistory {
     /// Oldest first.

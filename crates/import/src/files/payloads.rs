@@ -90,7 +90,7 @@ impl PayloadReader {
     /// Reads a payload.
     ///
     /// # Errors
-    /// If the file does not tell its bytes.
+    /// If the file does not determine its bytes.
     pub(super) fn one(&mut self, raw: &RawValue) -> Result<Payload, String> {
         self.read(raw, self.prefers_shorthand)
     }

@@ -1,7 +1,7 @@
-//! Takes the triggered actions and backfills away from a schedule on the old server.
+//! Removes the triggered actions and backfills from a schedule on the old server.
 //!
-//! A paused schedule still runs them, and the end of its moved workflow would be their turn. No call removes them. So
-//! the schedule is deleted and created again, once its copy has them.
+//! A paused schedule still runs them, and would start them when the move ends its workflow. No RPC removes them. So the
+//! migration deletes the schedule and creates it again, once its copy has them.
 
 use std::time::Duration;
 

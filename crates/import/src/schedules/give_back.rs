@@ -1,4 +1,4 @@
-//! Gives schedules back to the old server, with the workflows that they watch and the actions that they owe.
+//! Returns schedules to the old server, with the workflows that they watch and the actions that they still have to run.
 
 use everspan_execution::{
     schedule::{ScheduleSnapshot, ScheduleStep},
@@ -83,7 +83,7 @@ impl Migration {
         self.hand_back(id, returned).await.map(|()| true)
     }
 
-    /// Stops a copy, lets its original go on, and deletes the copy.
+    /// Stops a copy, resumes its original, and deletes the copy.
     pub(super) async fn hand_back(&self, id: &str, returned: &mut u64) -> Result<()> {
         let (old, new) = (self.old_schedules(), self.new_schedules());
         new.change(id, &ScheduleStep::Return).await?;
@@ -115,7 +115,8 @@ impl Migration {
         new.delete(id).await
     }
 
-    /// Gives back the workflows that a schedule watches. `can_watch` tells if the original can learn of them again.
+    /// Returns the workflows that a schedule watches to the old server. `can_watch` is true if the original can track
+    /// them again.
     async fn return_watched(
         &self,
         copy: &ScheduleSnapshot,
@@ -164,7 +165,7 @@ impl Migration {
         old.change(id, &ScheduleStep::Begin(closed)).await.map(drop)
     }
 
-    /// Gives the original its definition, and asks it for the actions that it lacks. Each call is made once.
+    /// Gives the original its definition, and requests the actions that it lacks. Each call is made once.
     async fn resume_by_patches(
         &self,
         id: &str,

@@ -1,4 +1,4 @@
-//! Stops the schedules of the old server before their workflows move, and makes their copies here.
+//! Pauses the schedules of the old server before their workflows move, and copies them to this server.
 
 use std::time::Duration;
 
@@ -169,7 +169,8 @@ impl Migration {
         Ok(())
     }
 
-    /// Completes the copy of a schedule that is paused on the old server, and sees that the original starts no more.
+    /// Completes the copy of a schedule that is paused on the old server, and ensures that the original starts no more
+    /// actions.
     pub(super) async fn make_ready(
         &self,
         id: &str,

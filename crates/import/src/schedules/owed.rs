@@ -1,4 +1,4 @@
-//! The actions that a schedule owes when it goes back, as calls that the Temporal server takes.
+//! Turns the outstanding actions of a returning schedule into calls that the Temporal server accepts.
 
 use std::time::Duration;
 

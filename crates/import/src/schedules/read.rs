@@ -1,4 +1,4 @@
-//! Learns the state of a schedule on the old server, in the best way that the server allows.
+//! Reads the state of a schedule on the old server, in the most exact way that the server allows.
 
 use std::time::{Duration, SystemTime};
 
@@ -18,7 +18,7 @@ use crate::{
     histories,
 };
 
-/// What the old server tells of a schedule.
+/// The state of a schedule, as read from the old server.
 #[derive(Clone, Debug)]
 pub(super) struct Reading {
     pub(super) snapshot: ScheduleSnapshot,
@@ -71,7 +71,7 @@ impl Schedules<'_> {
         Ok(reading)
     }
 
-    /// What the next workflow learns of earlier ones, as far as the recent actions tell.
+    /// The results of earlier workflows that the next one receives, as far as the recent actions show them.
     async fn last_outcome(&self, snapshot: &ScheduleSnapshot) -> Result<LastOutcome> {
         let mut last = LastOutcome::default();
         if snapshot.policy() == Policy::AllowAll {
@@ -109,7 +109,7 @@ fn with_definition(own: ScheduleSnapshot, described: ScheduleSnapshot) -> Schedu
     snapshot
 }
 
-/// As much of a schedule as its description tells.
+/// The part of a schedule's state that its description shows.
 pub(super) fn described(
     found: api::DescribeScheduleResponse,
     seed: String,

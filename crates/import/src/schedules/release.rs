@@ -1,4 +1,4 @@
-//! Lets the copies of schedules act, once their workflows are here.
+//! Activates the copies of schedules, once their workflows have moved.
 
 use everspan_admin_api::{ImportOrder, ImportStage};
 use everspan_execution::{
@@ -24,7 +24,7 @@ use crate::{
     source::Source,
 };
 
-/// What has become of a workflow that a schedule watches. Each has the latest run.
+/// The status of a workflow that a schedule watches. Each variant has the latest run.
 #[derive(Debug)]
 pub(super) enum WorkflowFate {
     OpenOnSource(WorkflowExecution),
@@ -79,7 +79,7 @@ fn with_update(
 }
 
 impl Migration {
-    /// Lets the held schedules act. One whose workflow has stayed on the old server goes on there.
+    /// Activates the held schedules. One whose workflow has stayed on the old server resumes there.
     pub(crate) async fn release_schedules(
         &self,
         held: &HeldSchedules,
@@ -130,7 +130,7 @@ impl Migration {
         new.change(id, &ScheduleStep::Begin(closed(&fates))).await.map(drop)
     }
 
-    /// What has become of the workflows that a schedule watches.
+    /// The status of each workflow that a schedule watches.
     pub(super) async fn fates(&self, copy: &ScheduleSnapshot) -> Result<Vec<WorkflowFate>> {
         let mut fates = Vec::new();
         for first in &copy.info.running_workflows {

@@ -122,7 +122,7 @@ fn execution(id: &str, run_id: &str) -> WorkflowExecution {
     WorkflowExecution { workflow_id: format!("{WORKFLOW_ID_PREFIX}{id}"), run_id: run_id.into() }
 }
 
-/// An answer, or none if the server has no such workflow, or keeps it from its users.
+/// A result, or none if the server has no such workflow, or hides it from its users.
 fn shown<T>(answer: Result<T>) -> Result<Option<T>> {
     match answer {
         Err(error) if error.is_unsupported() => Ok(None),

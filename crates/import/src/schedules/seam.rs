@@ -1,7 +1,7 @@
-//! Joins the readings of a schedule before and after its pause.
+//! Merges two snapshots of a schedule, read before and after its pause.
 //!
-//! Neither is enough. The schedule acts until the pause, and from then on it drops the actions of its spec when their
-//! turn comes, without a trace.
+//! Neither is enough. The schedule starts actions until the pause. After the pause, it silently drops the actions of
+//! its spec when they are due.
 
 use everspan_execution::{schedule::ScheduleSnapshot, state::schedule::DueAction};
 use everspan_proto::{enums::ScheduleOverlapPolicy as Policy, schedule::ScheduleState};

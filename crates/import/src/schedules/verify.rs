@@ -22,7 +22,7 @@ use crate::{
 const HORIZON: Duration = Duration::from_secs(366 * 24 * 3600);
 
 impl Migration {
-    /// Checks that each schedule of the old server acts on one server, and at the same times. It passes over those that
+    /// Checks that each schedule of the old server is active on one server, and at the same times. It skips those that
     /// the report has refused.
     pub(crate) async fn verify_schedules(
         &self,

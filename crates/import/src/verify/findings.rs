@@ -32,9 +32,9 @@ pub(super) enum Finding {
     Verified,
     /// It closed on the old server, and no migration did that.
     Closed,
-    /// It is open on the old server alone.
+    /// It is open only on the old server.
     Remaining,
-    /// A move mends this.
+    /// Another move fixes this.
     Unfinished(String),
     Fault(String),
     Warning(String),
@@ -195,7 +195,7 @@ impl<T> Verification<'_, T> {
         Ok(findings)
     }
 
-    /// Checks that the history here begins with that of the old server, but for the end.
+    /// Checks that the history on this server begins with that of the old server, except for its end.
     async fn compare_histories(&self, member: &Member) -> Result<Vec<Finding>> {
         let Migration { from, to, namespace, .. } = self.migration;
         let mut old = HistoryReader::new(from, namespace, &member.execution);
@@ -236,7 +236,7 @@ impl<T> Verification<'_, T> {
         Ok(findings)
     }
 
-    /// Finds out if an event tells of a message that failed because its receiver was on the other server.
+    /// Checks whether an event records a message that failed because its receiver was on the other server.
     async fn lost_message(&self, event: &HistoryEvent, side: Side) -> Result<Option<Finding>> {
         let receiver = match &event.attributes {
             Some(Attributes::SignalExternalWorkflowExecutionFailedEventAttributes(a)) => {

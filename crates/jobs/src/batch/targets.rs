@@ -39,7 +39,7 @@ pub(super) struct TargetPage {
 /// Lists the next executions of a job.
 ///
 /// # Errors
-/// `INVALID_ARGUMENT` if the job can never go on.
+/// `INVALID_ARGUMENT` if the job can never continue.
 pub(super) async fn find<R: Rpcs>(
     rpcs: &R,
     order: &BatchOrder,

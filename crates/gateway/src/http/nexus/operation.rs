@@ -52,7 +52,7 @@ use crate::{
 
 /// Default and longest time for a worker's response, as in the Temporal server.
 const TIME_MAX: Duration = Duration::from_secs(60);
-/// Time before the caller's timeout at which it is told that no worker responded, as in the Temporal server.
+/// Time before the caller's timeout at which it gets the error that no worker responded, as in the Temporal server.
 const MARGIN: Duration = Duration::from_secs(1);
 /// Headers between servers and proxies, which workers do not get, as in the Temporal server.
 const HOP_FIELDS: [&str; 5] = [
