@@ -5,6 +5,7 @@ from __future__ import annotations
 import pathlib
 import signal
 import socket
+import subprocess
 
 import pytest
 
@@ -51,6 +52,35 @@ def test_it_comes_and_goes_as_a_whole(tmp_path: pathlib.Path, how: signal.Signal
     dev.send(how)
     assert dev.ends() == (0 if how == signal.SIGINT else -9), dev.tail()
     until(lambda: not any(is_open(p + n) for p in (grpc, http, peers) for n in range(3)), dev.tail)
+
+
+@pytest.mark.parametrize("environment", [{}, {"EVERSPAN_DRILLS_ENABLED": "false"}])
+def test_it_allows_drills(tmp_path: pathlib.Path, environment: dict[str, str]) -> None:
+    """Unless the variable forbids them, which the refusal then names."""
+    dev = harness.Process(
+        address=f"127.0.0.1:{first_port()}",
+        http=f"127.0.0.1:{first_port()}",
+        arguments=["--nodes", "3", "--peer-port", str(first_port())],
+        log=tmp_path / "dev.log",
+        environment=environment,
+    )
+    drill = [harness.binary(), "cluster", "drill", "leaders", "2", "--for", "1s"]
+    expected = "EVERSPAN_DRILLS_ENABLED" if environment else "the drill is over"
+    printed = []
+
+    def is_expected() -> bool:
+        # A new cluster refuses drills until it has all its replicas.
+        done = subprocess.run(
+            [*drill, "--address", dev.address], capture_output=True, text=True, timeout=120
+        )
+        printed.append(done.stdout + done.stderr)
+        return expected in printed[-1]
+
+    dev.start()
+    try:
+        until(is_expected, lambda: printed[-1])
+    finally:
+        dev.stop()
 
 
 def test_ports_must_be_known(tmp_path: pathlib.Path) -> None:

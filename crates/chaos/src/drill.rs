@@ -54,7 +54,7 @@ pub enum DrillRefusal {
     OwnFailure(u64),
     #[error("nodes do not answer: {}", list(.0))]
     Absent(Vec<u64>),
-    #[error("drills.enabled is not set on these nodes: {}", list(.0))]
+    #[error("drills.enabled is not set on these nodes: {}; its variable is EVERSPAN_DRILLS_ENABLED", list(.0))]
     Disabled(Vec<u64>),
     #[error("a replica is missing, or a shard is moving: see `everspan cluster status`")]
     Incomplete,

@@ -12,6 +12,9 @@ use crate::{
     fault_args::FaultArgs,
 };
 
+/// The variable of `drills.enabled`. A local cluster allows drills unless it is set.
+const DRILLS_VARIABLE: &str = "EVERSPAN_DRILLS_ENABLED";
+
 /// Flags of `everspan dev`. Without a flag, the environment sets the value
 /// (`EVERSPAN_SECTION_KEY`), or else the default applies.
 #[derive(Debug, Default, Args)]
@@ -87,6 +90,12 @@ impl DevArgs {
         &self,
         environment: impl IntoIterator<Item = (String, String)>,
     ) -> Result<Config, Error> {
+        let mut environment: Vec<(String, String)> = environment.into_iter().collect();
+        // Chaos has its own faults.
+        let allows_drills = self.nodes > 1 && !self.chaos.is_on;
+        if allows_drills && !environment.iter().any(|(name, _)| name == DRILLS_VARIABLE) {
+            environment.push((DRILLS_VARIABLE.into(), "true".into()));
+        }
         let mut config = Config::load(None, environment)?;
         if let Some(dir) = &self.data_dir {
             config.node.data_dir.clone_from(dir);
