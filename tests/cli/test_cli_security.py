@@ -43,7 +43,10 @@ def test_dev_tls_prints_a_command_that_works(
         assert dev.wait(60) == 0, log.read_text()
 
 
-def test_certificates_and_api_keys(tmp_path: pathlib.Path, temporal: pathlib.Path) -> None:
+@pytest.mark.parametrize("program", ["temporal", "everspan"])
+def test_certificates_and_api_keys(
+    tmp_path: pathlib.Path, temporal: pathlib.Path, program: str
+) -> None:
     """The subject of a certificate, or a key, says what the command may do."""
     authority = Authority(tmp_path / "authority")
     certificate, key = authority.issue("server")
@@ -60,7 +63,7 @@ def test_certificates_and_api_keys(tmp_path: pathlib.Path, temporal: pathlib.Pat
     server.tls = grpc.ssl_channel_credentials(authority.certificate.read_bytes())
     server.start()
     try:
-        cli = Cli(temporal, server.address, tmp_path)
+        cli = Cli(temporal if program == "temporal" else binary(), server.address, tmp_path)
         trust = ["--tls-ca-path", str(authority.certificate)]
         till = authority.issue("/O=Acme/CN=till")
         shows = [*trust, "--tls-cert-path", str(till[0]), "--tls-key-path", str(till[1])]

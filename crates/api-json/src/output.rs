@@ -36,6 +36,27 @@ pub fn write(kind: &MessageDescriptor, raw: &[u8], form: Form) -> Result<Vec<u8>
     text.map_err(JsonError::Output)
 }
 
+/// Writes a message of the API as compact JSON. With `shorthand`, a payload with a JSON value appears as that value.
+///
+/// # Errors
+/// If a timestamp or duration is out of JSON's range.
+pub fn message_to_json<M: Message + prost::Name>(
+    message: &M,
+    shorthand: bool,
+) -> serde_json::Result<String> {
+    let kind = crate::descriptors::of::<M>().map_err(serde_json::Error::custom)?;
+    encoded_to_json(&kind, &message.encode_to_vec(), shorthand)
+}
+
+/// Not generic, so that the writer is compiled only here.
+fn encoded_to_json(
+    kind: &MessageDescriptor,
+    raw: &[u8],
+    shorthand: bool,
+) -> serde_json::Result<String> {
+    serde_json::to_string(&MessageJson { kind, raw, shorthand, type_url: None })
+}
+
 struct MessageJson<'m> {
     kind: &'m MessageDescriptor,
     raw: &'m [u8],

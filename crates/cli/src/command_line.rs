@@ -16,11 +16,13 @@ use crate::{
     server::{RecoverArgs, ServerArgs},
     stuck::StuckArgs,
     temporal::{OperatorArgs, WorkerArgs},
+    temporal_only,
+    workflow::WorkflowArgs,
 };
 
 /// A durable-execution server that speaks the Temporal API.
 #[derive(Debug, Parser)]
-#[command(name = "everspan", version, arg_required_else_help = true)]
+#[command(name = "everspan", version, arg_required_else_help = true, after_help = temporal_only::HELP)]
 pub(crate) struct Cli {
     /// What to do.
     #[command(subcommand)]
@@ -34,6 +36,8 @@ pub(crate) enum Command {
     Dev(Box<DevArgs>),
     /// Start a node from a configuration file
     Server(ServerArgs),
+    /// List, show, start, signal, query, cancel, terminate and reset workflows
+    Workflow(Box<WorkflowArgs>),
     /// Show and change a running cluster
     Cluster(ClusterArgs),
     /// Issue, list and revoke API keys for clients

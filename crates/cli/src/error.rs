@@ -15,6 +15,9 @@ pub(crate) enum CommandError {
     Dev(#[from] everspan_dev::DevError),
     #[error(transparent)]
     Recover(#[from] everspan_node::RecoverError),
+    /// The message may quote users' texts.
+    #[error("{}", everspan_client::terminal::escape_lines(&.0.to_string(), 2))]
+    Workflow(crate::workflow::WorkflowError),
     #[error("{0}")]
     Message(String),
     #[error("cannot write man pages to {}: {reason}", dir.display())]

@@ -17,5 +17,7 @@ mod run;
 mod server;
 mod stuck;
 mod temporal;
+mod temporal_only;
+mod workflow;
 
 pub use run::run;

@@ -12,14 +12,16 @@ use crate::{
     error::CommandError,
     import, keys, limits,
     server::{self, ServerArgs, ServerCommand},
-    stuck, temporal,
+    stuck, temporal, temporal_only, workflow,
 };
 
 /// Runs the process: reads the command line, does what it says.
 pub fn run() -> ExitCode {
     panics::install_hook();
     let line = temporal::ordered(test_server::named(std::env::args_os()), Cli::command);
-    let outcome = match Cli::parse_from(line).command {
+    let cli = Cli::try_parse_from(&line)
+        .unwrap_or_else(|error| temporal_only::explain(error, &line).exit());
+    let outcome = match cli.command {
         Command::Config => {
             // A closed pipe is not an error.
             let _ = std::io::stdout().write_all(everspan_config::reference().as_bytes());
@@ -34,6 +36,7 @@ pub fn run() -> ExitCode {
         Command::Man { dir } => std::fs::create_dir_all(&dir)
             .and_then(|()| clap_mangen::generate_to(Cli::command(), &dir))
             .map_err(|reason| CommandError::Manuals { dir, reason }),
+        Command::Workflow(args) => workflow::run(&args).map_err(CommandError::Workflow),
         Command::Cluster(args) => cluster::run(&args).map_err(CommandError::Message),
         Command::Keys(args) => keys::run(&args).map_err(CommandError::Message),
         Command::Limits(args) => limits::run(&args).map_err(CommandError::Message),

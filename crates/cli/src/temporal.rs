@@ -22,25 +22,50 @@ use everspan_client::output::say;
 /// The service whose health is checked.
 const SERVICE: &str = "temporal.api.workflowservice.v1.WorkflowService";
 /// Commands that exist in `temporal` too.
-const COMMANDS: [&[&str]; 3] = [&["server", "start-dev"], &["operator"], &["worker"]];
+const COMMANDS: &[&[&str]] = &[
+    &["server", "start-dev"],
+    &["operator"],
+    &["worker"],
+    &["workflow"],
+    // Only `temporal` has these, and the error is to say so.
+    &["activity"],
+    &["batch"],
+    &["schedule"],
+    &["task-queue"],
+];
 /// Flags with a value that may come before the command.
-const EARLY: [&str; 12] = [
+const EARLY: &[&str] = &[
+    "-n",
     "-o",
+    "--address",
+    "--api-key",
     "--client-connect-timeout",
     "--color",
     "--command-timeout",
     "--config-file",
     "--env",
     "--env-file",
+    "--grpc-meta",
+    "--identity",
     "--log-format",
     "--log-level",
+    "--namespace",
     "--output",
     "--profile",
     "--time-format",
+    "--tls-ca-path",
+    "--tls-cert-path",
+    "--tls-key-path",
+    "--tls-server-name",
 ];
 /// Flags without a value that may come before the command.
-const EARLY_SWITCHES: [&str; 3] =
-    ["--disable-config-env", "--disable-config-file", "--no-json-shorthand-payloads"];
+const EARLY_SWITCHES: &[&str] = &[
+    "--disable-config-env",
+    "--disable-config-file",
+    "--json",
+    "--no-json-shorthand-payloads",
+    "--tls",
+];
 
 /// Flags of `everspan operator`.
 #[derive(Debug, Args)]

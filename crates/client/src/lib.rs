@@ -6,5 +6,6 @@
 pub mod connect;
 mod ignored_flags;
 pub mod output;
+pub mod terminal;
 
 pub use ignored_flags::IgnoredGlobalFlags;

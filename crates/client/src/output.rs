@@ -2,6 +2,8 @@
 
 use std::io::Write;
 
+use crate::terminal::Table;
+
 /// Prints to standard output at once.
 pub fn say(text: &str) {
     let mut out = std::io::stdout();
@@ -9,18 +11,9 @@ pub fn say(text: &str) {
     let _ = out.write_all(text.as_bytes()).and_then(|()| out.flush());
 }
 
-/// Formats a table. Each column is as wide as its longest cell.
+/// Formats a table. Each column is as wide as its longest cell. Control characters are escaped.
 pub fn table(rows: &[Vec<String>]) -> String {
-    let columns = rows.iter().map(Vec::len).max().unwrap_or(0);
-    let width = |column: usize| {
-        rows.iter().filter_map(|row| row.get(column)).map(String::len).max().unwrap_or(0)
-    };
-    let widths: Vec<usize> = (0..columns).map(width).collect();
-    let line = |row: &Vec<String>| {
-        let cells = row.iter().zip(&widths).map(|(cell, width)| format!("{cell:width$}"));
-        cells.collect::<Vec<_>>().join("  ").trim_end().to_owned() + "\n"
-    };
-    rows.iter().map(line).collect()
+    Table::new(&[], None).format(rows)
 }
 
 /// A row of a [`table`].

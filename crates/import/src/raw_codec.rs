@@ -6,8 +6,9 @@ use tonic::{
     codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder},
 };
 
+/// A codec that leaves messages encoded. One instance of the gRPC client then serves all RPCs.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct RawCodec;
+pub struct RawCodec;
 
 impl Codec for RawCodec {
     type Encode = Vec<u8>;

@@ -1,0 +1,110 @@
+//! `everspan workflow`: daily work on workflows. Flags and JSON are those of `temporal workflow`.
+
+mod batch;
+mod changes;
+mod describe;
+mod error;
+mod flags;
+mod history;
+mod input;
+mod json;
+mod list;
+mod outcome;
+mod printer;
+mod query;
+mod reset;
+mod session;
+mod show;
+mod start;
+mod text;
+
+use clap::{Args, Subcommand};
+
+use crate::temporal_only;
+use error::Result;
+pub(crate) use error::WorkflowError;
+use flags::{CommonFlags, RunFlags};
+use session::Session;
+
+/// Flags of `everspan workflow`.
+#[derive(Debug, Args)]
+#[command(args_override_self = true, after_help = temporal_only::WORKFLOW_HELP)]
+pub(crate) struct WorkflowArgs {
+    #[command(subcommand)]
+    command: WorkflowCommand,
+    #[command(flatten, next_help_heading = "Connection and output")]
+    common: CommonFlags,
+}
+
+#[derive(Debug, Subcommand)]
+enum WorkflowCommand {
+    /// List workflows
+    List(list::ListFlags),
+    /// Count workflows
+    Count(list::CountFlags),
+    /// Show the state of a workflow: what it waits for, or how it ended
+    Describe(describe::DescribeFlags),
+    /// Show the history of a workflow
+    Show(show::ShowFlags),
+    /// Start a workflow
+    Start(start::StartFlags),
+    /// Start a workflow and wait for its result. Exit code 1: it did not complete
+    Execute(start::ExecuteFlags),
+    /// Wait for the result of a workflow. Exit code 1: it did not complete
+    Result(RunFlags),
+    /// Send a signal to a workflow, or to all that match a filter
+    Signal(changes::SignalFlags),
+    /// Query a workflow
+    Query(query::QueryFlags),
+    /// Show where the code of a workflow waits
+    Stack(query::QueryTarget),
+    /// Request that a workflow cancels itself, or all that match a filter
+    Cancel(changes::CancelFlags),
+    /// End a workflow at once, or all that match a filter
+    Terminate(flags::TargetFlags),
+    /// Run a workflow again from an earlier point, or all that match a filter
+    Reset(reset::ResetFlags),
+}
+
+/// Runs the command.
+pub(crate) fn run(args: &WorkflowArgs) -> Result<()> {
+    if let Some(name) = temporal_only::variable() {
+        let what = format!("the variable {name}, which is set");
+        return Err(WorkflowError::Input(temporal_only::message(&what)));
+    }
+    if !args.common.disable_config_file
+        && let Some(file) = temporal_only::file_with_defaults()
+    {
+        printer::warn(&format!(
+            "only the `temporal` command reads {}; this one calls {}. --disable-config-file hides this warning",
+            file.display(),
+            args.common.node.address()
+        ));
+    }
+    let session = Session::new(&args.common)?;
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    let command = dispatch(&session, &args.command);
+    let command = session::within(args.common.command_timeout, "the command", command);
+    match runtime.map_err(WorkflowError::Runtime)?.block_on(command) {
+        Err(WorkflowError::ClosedPipe) => Ok(()),
+        outcome => outcome,
+    }
+}
+
+async fn dispatch(session: &Session<'_>, command: &WorkflowCommand) -> Result<()> {
+    match command {
+        WorkflowCommand::List(flags) => list::list(session, flags).await,
+        WorkflowCommand::Count(flags) => list::count(session, flags).await,
+        WorkflowCommand::Describe(flags) => describe::describe(session, flags).await,
+        WorkflowCommand::Show(flags) => show::show(session, flags).await,
+        WorkflowCommand::Start(flags) => start::start(session, flags).await,
+        WorkflowCommand::Execute(flags) => start::execute(session, flags).await,
+        WorkflowCommand::Result(flags) => outcome::result(session, flags).await,
+        WorkflowCommand::Signal(flags) => changes::signal(session, flags).await,
+        WorkflowCommand::Query(flags) => query::query(session, flags).await,
+        WorkflowCommand::Stack(flags) => query::stack(session, flags).await,
+        WorkflowCommand::Cancel(flags) => changes::cancel(session, flags).await,
+        WorkflowCommand::Terminate(flags) => changes::terminate(session, flags).await,
+        WorkflowCommand::Reset(flags) => reset::reset(session, flags).await,
+    }
+}

@@ -1,0 +1,74 @@
+//! Starts a batch job for the workflows that match `--query`.
+
+use everspan_proto::workflowservice::{self as api, start_batch_operation_request::Operation};
+use tonic::Code;
+use uuid::Uuid;
+
+use super::{
+    error::{Result, WorkflowError},
+    flags::TargetFlags,
+    json::JsonObject,
+    printer,
+    session::Session,
+};
+
+pub(super) async fn start(
+    session: &Session<'_>,
+    target: &TargetFlags,
+    operation: Operation,
+) -> Result<()> {
+    let (out, job_id) = (&session.out, Uuid::new_v4().to_string());
+    let request = api::StartBatchOperationRequest {
+        namespace: session.namespace(),
+        visibility_query: target.query.clone().unwrap_or_default(),
+        job_id: job_id.clone(),
+        reason: target.reason(),
+        max_operations_per_second: target.rps.unwrap_or_default(),
+        operation: Some(operation),
+        ..Default::default()
+    };
+    if !target.yes {
+        confirm(session, &request).await?;
+    }
+    // The server would run a finished job again under the same ID.
+    let describe = api::DescribeBatchOperationRequest {
+        namespace: session.namespace(),
+        job_id: job_id.clone(),
+    };
+    let exists = async || match session.call(&describe).await {
+        Err(WorkflowError::Call(status)) if status.code() == Code::NotFound => Ok(false),
+        reply => reply.map(|_| true),
+    };
+    session.call_unless_done(&request, exists).await?;
+    out.line(&format!("Started batch job {job_id}"))?;
+    out.line("The web page and `temporal batch describe` show its progress")?;
+    out.json(&JsonObject::default().text("batchJobId", &job_id).finish())
+}
+
+async fn confirm(session: &Session<'_>, job: &api::StartBatchOperationRequest) -> Result<()> {
+    if session.out.is_json() {
+        return Err(WorkflowError::Input("with JSON output, a batch job needs --yes".into()));
+    }
+    let (verb, kind) = match job.operation {
+        Some(Operation::SignalOperation(_)) => ("Signal", "open "),
+        Some(Operation::CancellationOperation(_)) => ("Cancel", "open "),
+        Some(Operation::TerminationOperation(_)) => ("Terminate", "open "),
+        _ => ("Reset", ""),
+    };
+    let count = async |query: String| {
+        let request = api::CountWorkflowExecutionsRequest { namespace: session.namespace(), query };
+        session.call(&request).await.map(|reply| reply.count)
+    };
+    // The user's own filter goes first, so that an error points into it.
+    count(job.visibility_query.clone()).await?;
+    let count = count(everspan_rpcs::batch::filter(job)).await?;
+    let (plural, namespace) = (if count == 1 { "" } else { "s" }, &job.namespace);
+    if printer::confirm(&format!(
+        "{verb} about {count} {kind}workflow{plural} in the namespace {namespace}?"
+    )) {
+        return Ok(());
+    }
+    Err(WorkflowError::Input(
+        "not confirmed, so nothing was changed; --yes skips the question".into(),
+    ))
+}

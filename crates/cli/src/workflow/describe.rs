@@ -1,0 +1,209 @@
+//! `everspan workflow describe`.
+
+use clap::Args;
+use everspan_client::terminal::Overflow;
+use everspan_proto::{
+    common::WorkflowExecution,
+    enums::{VersioningBehavior, WorkflowExecutionStatus},
+    workflow::{PendingActivityInfo, ResetPointInfo, WorkflowExecutionInfo},
+    workflowservice::DescribeWorkflowExecutionResponse,
+};
+
+use super::{
+    error::Result,
+    flags::{RunFlags, TimeFormat},
+    history,
+    json::{self, JsonObject},
+    outcome,
+    printer::Printer,
+    session::Session,
+    text,
+};
+
+#[derive(Debug, Args)]
+pub(super) struct DescribeFlags {
+    #[command(flatten)]
+    run: RunFlags,
+    /// Show only the first workflow task of each build, to which the workflow can be reset
+    #[arg(long)]
+    reset_points: bool,
+    /// Show all fields, with the API's names
+    #[arg(long)]
+    raw: bool,
+}
+
+pub(super) async fn describe(session: &Session<'_>, flags: &DescribeFlags) -> Result<()> {
+    let out = &session.out;
+    let reply = session.describe(&flags.run.execution()).await?;
+    let info = reply.workflow_execution_info.clone().unwrap_or_default();
+    if flags.reset_points {
+        return print_reset_points(out, &info.auto_reset_points.unwrap_or_default().points);
+    }
+    let close = match info.status() {
+        WorkflowExecutionStatus::Running | WorkflowExecutionStatus::Paused => None,
+        _ => {
+            Some(history::close_event(session, &info.execution.clone().unwrap_or_default()).await?)
+        }
+    };
+    if out.is_json() || flags.raw {
+        let mut object = JsonObject::extending(&out.to_json(&reply)?);
+        if let Some(close) = &close {
+            object = outcome::with_close_event(out, object, close)?;
+        }
+        let json = object.finish();
+        return if out.is_json() { out.json(&json) } else { print_all(out, "Workflow", &json) };
+    }
+    print_workflow(session, &reply, info)?;
+    print_pending(out, &reply)?;
+    close.map_or(Ok(()), |close| out.line("").and_then(|()| outcome::print_card(out, &close)))
+}
+
+fn print_all(out: &Printer, title: &str, json: &str) -> Result<()> {
+    let fields = json::flatten(json);
+    let fields: Vec<_> =
+        fields.iter().map(|(path, value)| (path.as_str(), value.clone())).collect();
+    out.card(title, &fields)
+}
+
+fn print_workflow(
+    session: &Session<'_>,
+    reply: &DescribeWorkflowExecutionResponse,
+    info: WorkflowExecutionInfo,
+) -> Result<()> {
+    let (out, status) = (&session.out, text::status(info.status()));
+    let execution = info.execution.unwrap_or_default();
+    let extended = reply.workflow_extended_info.clone().unwrap_or_default();
+    let config = reply.execution_config.clone().unwrap_or_default();
+    let metadata = config.user_metadata.unwrap_or_default();
+    let relative = |other: Option<WorkflowExecution>| {
+        let other = other.filter(|other| other.workflow_id != execution.workflow_id);
+        other
+            .map(|other| format!("{}, run {}", other.workflow_id, other.run_id))
+            .unwrap_or_default()
+    };
+    let version = info.versioning_info.filter(|v| v.behavior() != VersioningBehavior::Unspecified);
+    let version = version.map(|versioning| {
+        let behavior = text::enum_name(versioning.behavior().as_str_name(), "VERSIONING_BEHAVIOR_");
+        let version = versioning.deployment_version.unwrap_or_default();
+        format!("{} of {}, {behavior}", version.build_id, version.deployment_name)
+    });
+    let pause = extended.pause_info.map(|pause| {
+        format!("{} by {}: {}", out.time(pause.paused_time), pause.identity, pause.reason)
+    });
+    let priority = info.priority.unwrap_or_default();
+    let unless_zero = |number: String| if number == "0" { String::new() } else { number };
+    let is_open = info.close_time.is_none();
+    let deadline = extended.run_expiration_time.or(extended.execution_expiration_time);
+    let fields = [
+        ("Workflow ID", execution.workflow_id.clone()),
+        ("Run ID", execution.run_id.clone()),
+        ("Type", info.r#type.unwrap_or_default().name),
+        ("Status", status),
+        (
+            "Cancel",
+            if is_open && extended.cancel_requested { "requested".into() } else { String::new() },
+        ),
+        ("Paused", pause.unwrap_or_default()),
+        ("Summary", text::prose(metadata.summary.as_ref())),
+        ("Details", text::prose(metadata.details.as_ref())),
+        ("Namespace", session.namespace()),
+        ("Task queue", info.task_queue),
+        ("Version", version.unwrap_or_default()),
+        ("Priority", unless_zero(priority.priority_key.to_string())),
+        ("Fairness key", priority.fairness_key),
+        ("Fairness weight", unless_zero(priority.fairness_weight.to_string())),
+        ("Started", out.time(info.start_time)),
+        ("First task", out.time(info.execution_time.filter(|time| Some(*time) != info.start_time))),
+        ("Times out", out.time(deadline.filter(|_| is_open))),
+        ("Closed", out.time(info.close_time)),
+        ("Reset to run", extended.reset_run_id),
+        ("Parent", relative(info.parent_execution)),
+        ("Root", relative(info.root_execution)),
+        ("History", format!("{} events, {} bytes", info.history_length, info.history_size_bytes)),
+        ("Memo", text::entries(info.memo.as_ref().map(|memo| &memo.fields))),
+        (
+            "Search attributes",
+            text::entries(info.search_attributes.as_ref().map(|all| &all.indexed_fields)),
+        ),
+    ];
+    out.card("Workflow", &fields)
+}
+
+fn print_pending(out: &Printer, reply: &DescribeWorkflowExecutionResponse) -> Result<()> {
+    if let Some(task) = &reply.pending_workflow_task {
+        let fields = [
+            ("State", text::enum_name(task.state().as_str_name(), "PENDING_WORKFLOW_TASK_STATE_")),
+            ("Attempt", task.attempt.to_string()),
+            ("Scheduled", out.time(task.scheduled_time)),
+            ("Started", out.time(task.started_time)),
+        ];
+        out.next_card("Pending workflow task", &fields)?;
+    }
+    reply.pending_activities.iter().try_for_each(|activity| print_activity(out, activity))?;
+    for child in &reply.pending_children {
+        let fields = [
+            ("Workflow ID", child.workflow_id.clone()),
+            ("Run ID", child.run_id.clone()),
+            ("Type", child.workflow_type_name.clone()),
+        ];
+        out.next_card("Pending child workflow", &fields)?;
+    }
+    for operation in &reply.pending_nexus_operations {
+        out.line("")?;
+        print_all(out, "Pending Nexus operation", &out.to_json(operation)?)?;
+    }
+    for callback in &reply.callbacks {
+        out.line("")?;
+        print_all(out, "Callback", &out.to_json(callback)?)?;
+    }
+    Ok(())
+}
+
+fn print_activity(out: &Printer, activity: &PendingActivityInfo) -> Result<()> {
+    let attempt = match activity.maximum_attempts {
+        0 => activity.attempt.to_string(),
+        most => format!("{} of {most}", activity.attempt),
+    };
+    let fields = [
+        ("Activity ID", activity.activity_id.clone()),
+        ("Type", activity.activity_type.clone().unwrap_or_default().name),
+        ("State", text::enum_name(activity.state().as_str_name(), "PENDING_ACTIVITY_STATE_")),
+        ("Attempt", attempt),
+        ("Scheduled", out.time(activity.scheduled_time)),
+        ("Last started", out.time(activity.last_started_time)),
+        ("Next attempt", out.time(activity.next_attempt_schedule_time)),
+        ("Expires", out.time(activity.expiration_time)),
+        ("Worker", activity.last_worker_identity.clone()),
+        ("Last heartbeat", out.time(activity.last_heartbeat_time)),
+        ("Progress", text::payloads(activity.heartbeat_details.as_ref())),
+        ("Last failure", text::failure(activity.last_failure.as_ref())),
+    ];
+    out.next_card("Pending activity", &fields)
+}
+
+// Old workers send a checksum instead of a build ID.
+#[allow(deprecated)]
+fn print_reset_points(out: &Printer, points: &[ResetPointInfo]) -> Result<()> {
+    let json = |point: &ResetPointInfo| {
+        JsonObject::default()
+            .text("BinaryChecksum", &point.binary_checksum)
+            .text("BuildId", &point.build_id)
+            .text("CreateTime", &text::time(point.create_time, TimeFormat::Raw))
+            .text("RunId", &point.run_id)
+            .json("EventId", &point.first_workflow_task_completed_id.to_string())
+            .finish()
+    };
+    out.json(&format!("[{}]", points.iter().map(json).collect::<Vec<_>>().join(",")))?;
+    if points.is_empty() {
+        return out.line("No reset points");
+    }
+    let row = |point: &ResetPointInfo| {
+        let build =
+            if point.build_id.is_empty() { &point.binary_checksum } else { &point.build_id };
+        let event_id = point.first_workflow_task_completed_id.to_string();
+        vec![build.clone(), point.run_id.clone(), event_id, out.time(point.create_time)]
+    };
+    let columns = [Overflow::CutMiddle];
+    out.table(&["BUILD ID", "RUN ID", "EVENT", "CREATED"], &columns)
+        .print(points.iter().map(row).collect())
+}

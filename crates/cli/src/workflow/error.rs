@@ -1,0 +1,41 @@
+//! Why a workflow command fails.
+
+use std::{io, time::Duration};
+
+use everspan_client::connect;
+use tonic::Status;
+
+pub(super) type Result<T> = std::result::Result<T, WorkflowError>;
+
+/// The messages are for the user.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum WorkflowError {
+    /// A mistake in flags, variables or files. Nothing was changed.
+    #[error("{0}")]
+    Input(String),
+    #[error("{0}")]
+    Connect(String),
+    #[error("{}", status_message(.0))]
+    Call(Status),
+    /// The server answered, but not with what the user hoped for.
+    #[error("{0}")]
+    Outcome(String),
+    #[error("{0} took longer than {1:?}")]
+    Timeout(&'static str, Duration),
+    /// The reader of the output has had enough. The process ends quietly.
+    #[error("the output is closed")]
+    ClosedPipe,
+    #[error("cannot write the output: {0}")]
+    Write(io::Error),
+    #[error("cannot write JSON: {0}")]
+    Json(#[from] serde_json::Error),
+    #[error("cannot start the runtime: {0}")]
+    Runtime(io::Error),
+}
+
+fn status_message(status: &Status) -> String {
+    match status.message() {
+        "" => status.code().description().to_owned(),
+        _ => connect::message_of(status),
+    }
+}

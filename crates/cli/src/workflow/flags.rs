@@ -1,0 +1,161 @@
+//! Flags that several workflow commands have.
+
+use std::time::Duration;
+
+use clap::{ArgGroup, Args, ValueEnum};
+use everspan_client::connect::NodeArgs;
+use everspan_proto::common::WorkflowExecution;
+use everspan_types::duration;
+use uuid::Uuid;
+
+use crate::temporal_only;
+
+/// Flags of all workflow commands.
+#[derive(Debug, Args)]
+pub(super) struct CommonFlags {
+    #[command(flatten)]
+    pub(super) node: NodeArgs,
+    /// Namespace
+    #[arg(long, short = 'n', value_name = "NAME", default_value = "default")]
+    #[arg(env = "TEMPORAL_NAMESPACE", global = true)]
+    pub(super) namespace: String,
+    /// Identity that the server records for changes [default: everspan:USER]
+    #[arg(long, value_name = "TEXT", global = true)]
+    pub(super) identity: Option<String>,
+    /// A gRPC header for each call. Repeatable. Variables: TEMPORAL_GRPC_META_KEY
+    #[arg(long, value_name = "KEY=VALUE", value_parser = pair, global = true)]
+    pub(super) grpc_meta: Vec<(String, String)>,
+    /// Longest time that the command may take, such as 10s; 0 is no limit
+    #[arg(long, value_name = "TIME", value_parser = duration::flag, default_value = "0", global = true)]
+    pub(super) command_timeout: Duration,
+    /// Longest time that the connection may take; 0 is no limit
+    #[arg(long, value_name = "TIME", value_parser = duration::flag, default_value = "0", global = true)]
+    pub(super) client_connect_timeout: Duration,
+    /// Output format
+    #[arg(long, short = 'o', value_enum, default_value = "text", global = true)]
+    pub(super) output: OutputFormat,
+    /// The same as --output json
+    #[arg(long, conflicts_with = "output", global = true)]
+    pub(super) json: bool,
+    /// Write payloads in JSON with their metadata, and their data in base64
+    #[arg(long, global = true)]
+    pub(super) no_json_shorthand_payloads: bool,
+    /// Format of times in text
+    #[arg(long, value_name = "FORMAT", value_enum, default_value = "relative", global = true)]
+    pub(super) time_format: TimeFormat,
+    /// Do not warn of configuration files that only `temporal` reads
+    #[arg(long, global = true)]
+    pub(super) disable_config_file: bool,
+    #[arg(long, value_parser = without_color, hide = true, global = true)]
+    color: Option<String>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(super) enum OutputFormat {
+    Text,
+    Json,
+    Jsonl,
+    None,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(super) enum TimeFormat {
+    Relative,
+    Iso,
+    Raw,
+}
+
+// One run.
+#[derive(Debug, Args)]
+pub(super) struct RunFlags {
+    /// Workflow ID
+    #[arg(long, short = 'w', value_name = "ID", value_parser = not_blank)]
+    pub(super) workflow_id: String,
+    /// Run ID [default: the latest run]
+    #[arg(long, short = 'r', value_name = "ID")]
+    pub(super) run_id: Option<String>,
+}
+
+impl RunFlags {
+    pub(super) fn execution(&self) -> WorkflowExecution {
+        let run_id = self.run_id.clone().unwrap_or_default();
+        WorkflowExecution { workflow_id: self.workflow_id.clone(), run_id }
+    }
+}
+
+// One run, or all that match a filter.
+#[derive(Debug, Args)]
+#[command(group(ArgGroup::new("target").required(true).args(["workflow_id", "query"])))]
+pub(super) struct TargetFlags {
+    /// Workflow ID
+    #[arg(long, short = 'w', value_name = "ID", value_parser = not_blank)]
+    workflow_id: Option<String>,
+    /// Run ID [default: the latest run]
+    #[arg(long, short = 'r', value_name = "ID", conflicts_with = "query")]
+    run_id: Option<String>,
+    /// Start a batch job for all workflows that match this filter
+    #[arg(long, short = 'q', value_name = "FILTER", value_parser = not_blank)]
+    pub(super) query: Option<String>,
+    /// Reason that the server records
+    #[arg(long, value_name = "TEXT", allow_hyphen_values = true)]
+    pub(super) reason: Option<String>,
+    /// Most workflows that the batch job changes in a second
+    #[arg(long, value_name = "N", value_parser = rate, conflicts_with = "workflow_id")]
+    pub(super) rps: Option<f32>,
+    /// Start the batch job without confirmation
+    #[arg(long, short = 'y')]
+    pub(super) yes: bool,
+}
+
+impl TargetFlags {
+    /// `None` for a batch job.
+    pub(super) fn execution(&self) -> Option<WorkflowExecution> {
+        let run_id = self.run_id.clone().unwrap_or_default();
+        Some(WorkflowExecution { workflow_id: self.workflow_id.clone()?, run_id })
+    }
+
+    pub(super) fn reason(&self) -> String {
+        let given = self.reason.clone().filter(|reason| !reason.is_empty());
+        given.unwrap_or_else(|| format!("Requested from CLI by {}", user()))
+    }
+}
+
+#[derive(Debug, Args)]
+pub(super) struct RequestIdFlag {
+    /// With the same ID, a repeated command has no second effect. Needs --workflow-id [default: a random ID]
+    #[arg(long, value_name = "ID", value_parser = not_blank, requires = "workflow_id")]
+    request_id: Option<String>,
+}
+
+impl RequestIdFlag {
+    pub(super) fn or_random(&self) -> String {
+        self.request_id.clone().unwrap_or_else(|| Uuid::new_v4().to_string())
+    }
+}
+
+/// The name of the user who runs the command.
+pub(super) fn user() -> String {
+    std::env::var("USER").or_else(|_| std::env::var("LOGNAME")).unwrap_or_else(|_| "unknown".into())
+}
+
+/// Refuses what an unset variable of a script leaves behind.
+pub(super) fn not_blank(text: &str) -> Result<String, &'static str> {
+    if text.trim().is_empty() { Err("it is empty") } else { Ok(text.to_owned()) }
+}
+
+pub(super) fn pair(text: &str) -> Result<(String, String), &'static str> {
+    let pair = text.split_once('=').filter(|(key, _)| !key.is_empty());
+    pair.map(|(key, value)| (key.to_owned(), value.to_owned())).ok_or("it is not KEY=VALUE")
+}
+
+fn rate(text: &str) -> Result<f32, &'static str> {
+    let rate = text.parse().ok().filter(|rate: &f32| rate.is_finite() && *rate >= 0.0);
+    rate.ok_or("it is no number of 0 or more")
+}
+
+fn without_color(text: &str) -> Result<String, String> {
+    match text {
+        "auto" | "never" => Ok(text.to_owned()),
+        _ => Err(temporal_only::message("colored output")),
+    }
+}

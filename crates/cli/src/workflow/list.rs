@@ -1,0 +1,108 @@
+//! `everspan workflow list` and `count`.
+
+use bytes::Bytes;
+use clap::Args;
+use everspan_client::terminal::Overflow;
+use everspan_proto::{workflow::WorkflowExecutionInfo, workflowservice as api};
+
+use super::{error::Result, printer, session::Session, text};
+
+/// Workflows in a page, unless the user chooses.
+const PAGE_SIZE: u32 = 1_000;
+
+#[derive(Debug, Args)]
+pub(super) struct ListFlags {
+    /// A filter, such as "ExecutionStatus = 'Running' AND WorkflowType = 'Order'"
+    #[arg(long, short = 'q', value_name = "FILTER")]
+    query: Option<String>,
+    /// Most workflows to show; 0 is all
+    #[arg(long, value_name = "N", default_value = "0")]
+    limit: usize,
+    /// Most workflows to fetch in one call
+    #[arg(long, value_name = "N")]
+    page_size: Option<u32>,
+    /// List archived workflows, on a server that has archives
+    #[arg(long)]
+    archived: bool,
+}
+
+#[derive(Debug, Args)]
+pub(super) struct CountFlags {
+    /// A filter. It may end in GROUP BY ExecutionStatus
+    #[arg(long, short = 'q', value_name = "FILTER")]
+    query: Option<String>,
+}
+
+pub(super) async fn list(session: &Session<'_>, flags: &ListFlags) -> Result<()> {
+    let out = &session.out;
+    let columns = [Overflow::Keep, Overflow::CutMiddle, Overflow::CutEnd, Overflow::Keep];
+    let mut table = out.table(&["STATUS", "WORKFLOW ID", "TYPE", "STARTED"], &columns);
+    let mut json = out.json_list();
+    let limit = if flags.limit == 0 { usize::MAX } else { flags.limit };
+    let (mut token, mut shown) = (Bytes::new(), 0);
+    loop {
+        let (mut executions, next) = page(session, flags, token, limit).await?;
+        executions.truncate(limit - shown);
+        shown += executions.len();
+        if out.is_json() {
+            executions.iter().try_for_each(|info| json.print(&out.to_json(info)?))?;
+        } else {
+            let row = |info: WorkflowExecutionInfo| {
+                vec![
+                    text::status(info.status()),
+                    info.execution.unwrap_or_default().workflow_id,
+                    info.r#type.unwrap_or_default().name,
+                    out.time(info.start_time),
+                ]
+            };
+            table.print(executions.into_iter().map(row).collect())?;
+        }
+        token = next;
+        if token.is_empty() || shown == limit {
+            break;
+        }
+    }
+    if shown == 0 && !out.is_json() {
+        printer::warn(&format!("no workflows found in the namespace {}", session.namespace()));
+    }
+    json.finish()
+}
+
+async fn page(
+    session: &Session<'_>,
+    flags: &ListFlags,
+    next_page_token: Bytes,
+    limit: usize,
+) -> Result<(Vec<WorkflowExecutionInfo>, Bytes)> {
+    let (namespace, query) = (session.namespace(), flags.query.clone().unwrap_or_default());
+    let size = flags.page_size.filter(|size| *size > 0).unwrap_or(PAGE_SIZE) as usize;
+    let page_size = i32::try_from(size.min(limit)).unwrap_or(i32::MAX);
+    if flags.archived {
+        let request = api::ListArchivedWorkflowExecutionsRequest {
+            namespace,
+            page_size,
+            next_page_token,
+            query,
+        };
+        return session.call(&request).await.map(|page| (page.executions, page.next_page_token));
+    }
+    let request =
+        api::ListWorkflowExecutionsRequest { namespace, page_size, next_page_token, query };
+    session.call(&request).await.map(|page| (page.executions, page.next_page_token))
+}
+
+pub(super) async fn count(session: &Session<'_>, flags: &CountFlags) -> Result<()> {
+    let (namespace, query) = (session.namespace(), flags.query.clone().unwrap_or_default());
+    let mut reply = session.call(&api::CountWorkflowExecutionsRequest { namespace, query }).await?;
+    let out = &session.out;
+    out.line(&format!("Total: {}", reply.count))?;
+    for group in &mut reply.groups {
+        let values = group.group_values.iter().map(|value| text::prose(Some(value)));
+        out.line(&format!("  {}: {}", values.collect::<Vec<_>>().join(", "), group.count))?;
+        // A payload with a type has no shorthand.
+        for value in &mut group.group_values {
+            value.metadata.remove("type");
+        }
+    }
+    out.json(&out.to_json(&reply)?)
+}

@@ -1,0 +1,183 @@
+//! All output of the workflow commands. Users' text passes through here, and is escaped.
+
+use std::io::{ErrorKind, IsTerminal, Write};
+
+use everspan_api_json::output::message_to_json;
+use everspan_client::terminal::{self, Overflow, Table, escape, escape_lines};
+use everspan_proto::common::Payloads;
+use prost::{Message, Name};
+use prost_types::Timestamp;
+
+use super::{
+    error::{Result, WorkflowError},
+    flags::{CommonFlags, OutputFormat, TimeFormat},
+    json::JsonLayout,
+    text,
+};
+
+/// Most columns that names take before their values. Longer names push only their own value.
+const NAME_WIDTH_MAX: usize = 28;
+
+/// Standard output. Text is printed only in the text format, and JSON only in the JSON formats.
+pub(super) struct Printer {
+    format: OutputFormat,
+    pub(super) time_format: TimeFormat,
+    has_shorthand: bool,
+}
+
+impl Printer {
+    pub(super) fn new(flags: &CommonFlags) -> Self {
+        Self {
+            format: if flags.json { OutputFormat::Json } else { flags.output },
+            time_format: flags.time_format,
+            has_shorthand: !flags.no_json_shorthand_payloads,
+        }
+    }
+
+    pub(super) fn is_json(&self) -> bool {
+        matches!(self.format, OutputFormat::Json | OutputFormat::Jsonl)
+    }
+
+    fn text(&self, escaped: &str) -> Result<()> {
+        if self.format == OutputFormat::Text { write(escaped) } else { Ok(()) }
+    }
+
+    pub(super) fn line(&self, line: &str) -> Result<()> {
+        self.text(&format!("{}\n", escape(line)))
+    }
+
+    pub(super) fn lines(&self, lines: &str) -> Result<()> {
+        self.text(&(escape_lines(lines, 0) + "\n"))
+    }
+
+    /// Prints names and values under a title. Empty values are left out, and long ones are not cut.
+    pub(super) fn card(&self, title: &str, fields: &[(&str, String)]) -> Result<()> {
+        let fields = fields.iter().filter(|(_, value)| !value.is_empty());
+        let width =
+            fields.clone().map(|(name, _)| name.len()).max().unwrap_or(0).min(NAME_WIDTH_MAX);
+        let mut card = format!("{}\n", escape(title));
+        for (name, value) in fields {
+            card += &format!("  {:width$}  {}\n", escape(name), escape_lines(value, width + 4));
+        }
+        self.text(&card)
+    }
+
+    /// Prints a card after other output.
+    pub(super) fn next_card(&self, title: &str, fields: &[(&str, String)]) -> Result<()> {
+        self.line("")?;
+        self.card(title, fields)
+    }
+
+    pub(super) fn table<'p>(&'p self, head: &[&str], columns: &'p [Overflow]) -> TablePrinter<'p> {
+        let head = Some(head.iter().map(|name| (*name).to_owned()).collect());
+        TablePrinter { out: self, table: Table::new(columns, terminal::width()), head }
+    }
+
+    pub(super) fn time(&self, time: Option<Timestamp>) -> String {
+        text::time(time, self.time_format)
+    }
+
+    /// The JSON text of a message.
+    pub(super) fn to_json<M: Message + Name>(&self, message: &M) -> Result<String> {
+        Ok(message_to_json(message, self.has_shorthand)?)
+    }
+
+    /// The JSON text of a result. A single value is not wrapped in a list.
+    pub(super) fn result_to_json(&self, result: Option<&Payloads>) -> Result<String> {
+        match result {
+            None => Ok("null".into()),
+            Some(Payloads { payloads }) if payloads.len() == 1 => self.to_json(&payloads[0]),
+            Some(all) => self.to_json(all),
+        }
+    }
+
+    fn layout(&self) -> JsonLayout {
+        JsonLayout::new(self.format == OutputFormat::Json)
+    }
+
+    pub(super) fn json(&self, json: &str) -> Result<()> {
+        if self.is_json() { write(&(self.layout().format(json) + "\n")) } else { Ok(()) }
+    }
+
+    /// A list of JSON values, or one value on each line for `jsonl`.
+    pub(super) fn json_list(&self) -> JsonListPrinter {
+        let brackets = (self.format == OutputFormat::Json).then_some(("[", "]"));
+        JsonListPrinter { layout: self.layout(), brackets, is_empty: true }
+    }
+
+    /// A list of JSON values between these texts, also for `jsonl`.
+    pub(super) fn json_list_within(
+        &self,
+        open: &'static str,
+        close: &'static str,
+    ) -> JsonListPrinter {
+        JsonListPrinter { layout: self.layout(), brackets: Some((open, close)), is_empty: true }
+    }
+}
+
+/// Prints a table page by page, with its head before the first row.
+pub(super) struct TablePrinter<'p> {
+    out: &'p Printer,
+    table: Table<'p>,
+    head: Option<Vec<String>>,
+}
+
+impl TablePrinter<'_> {
+    pub(super) fn print(&mut self, mut rows: Vec<Vec<String>>) -> Result<()> {
+        if rows.is_empty() {
+            return Ok(());
+        }
+        rows.splice(..0, self.head.take());
+        self.out.text(&self.table.format(&rows))
+    }
+}
+
+/// Prints a list value by value. After a failure the list stays open, so that no parser takes it for the whole.
+pub(super) struct JsonListPrinter {
+    layout: JsonLayout,
+    brackets: Option<(&'static str, &'static str)>,
+    is_empty: bool,
+}
+
+impl JsonListPrinter {
+    pub(super) fn print(&mut self, json: &str) -> Result<()> {
+        let is_first = std::mem::replace(&mut self.is_empty, false);
+        write(&match self.brackets {
+            Some((open, _)) => {
+                self.layout.format(if is_first { open } else { "," }) + &self.layout.format(json)
+            }
+            None => self.layout.format(json) + "\n",
+        })
+    }
+
+    pub(super) fn finish(mut self) -> Result<()> {
+        let Some((open, close)) = self.brackets else { return Ok(()) };
+        let open = if self.is_empty { open } else { "" };
+        write(&(self.layout.format(&format!("{open}{close}")) + "\n"))
+    }
+}
+
+fn write(text: &str) -> Result<()> {
+    let mut out = std::io::stdout().lock();
+    out.write_all(text.as_bytes()).and_then(|()| out.flush()).map_err(|error| match error.kind() {
+        ErrorKind::BrokenPipe => WorkflowError::ClosedPipe,
+        _ => WorkflowError::Write(error),
+    })
+}
+
+/// Prints a line to standard error.
+pub(super) fn warn(text: &str) {
+    let _ = writeln!(std::io::stderr(), "everspan: {}", escape(text));
+}
+
+/// Prints a question to standard error. True if the user agrees.
+pub(super) fn confirm(question: &str) -> bool {
+    let _ = write!(std::io::stderr(), "{} y/N ", escape(question));
+    let mut answer = String::new();
+    let _ = std::io::stdin().read_line(&mut answer);
+    // Only a terminal echoes the end of the line.
+    if !std::io::stdin().is_terminal() || !answer.ends_with('\n') {
+        let _ = writeln!(std::io::stderr());
+    }
+    ["y", "yes"].contains(&answer.trim().to_ascii_lowercase().as_str())
+}

@@ -1,0 +1,211 @@
+//! `everspan workflow reset`.
+
+use clap::{ArgGroup, Args, ValueEnum};
+use everspan_proto::{
+    batch::BatchOperationReset,
+    common::{ResetOptions, WorkflowExecution, reset_options::Target},
+    enums::{EventType, ResetReapplyExcludeType, ResetReapplyType},
+    history::{HistoryEvent, history_event::Attributes},
+    workflowservice::{ResetWorkflowExecutionRequest, start_batch_operation_request::Operation},
+};
+
+use super::{
+    batch,
+    error::{Result, WorkflowError},
+    flags::{self, RequestIdFlag, TargetFlags, not_blank},
+    history::{HistoryOrder, HistoryPages},
+    session::Session,
+};
+
+#[derive(Debug, Args)]
+#[command(group(ArgGroup::new("point").required(true).args(["reset_type", "event_id"])))]
+#[command(mut_arg("reason", |reason| reason.required(true)))]
+#[command(mut_arg("request_id", |id| id.conflicts_with("query")))]
+pub(super) struct ResetFlags {
+    #[command(flatten)]
+    target: TargetFlags,
+    /// The workflow task that runs again
+    #[arg(long = "type", short = 't', value_name = "TYPE", value_enum, ignore_case = true)]
+    reset_type: Option<ResetTypeFlag>,
+    /// ID of the event that ended the workflow task that runs again, such as a WorkflowTaskCompleted
+    #[arg(long, short = 'e', value_name = "ID", conflicts_with = "query")]
+    #[arg(value_parser = clap::value_parser!(i64).range(1..))]
+    event_id: Option<i64>,
+    /// For --type BuildId: the first workflow task of this build runs again, even in an earlier run
+    #[arg(long, value_name = "ID", value_parser = not_blank)]
+    build_id: Option<String>,
+    /// Later events that the new run does not get. Repeatable
+    #[arg(long, value_name = "KIND", value_enum, ignore_case = true, value_delimiter = ',')]
+    reapply_exclude: Vec<ReapplyExcludeFlag>,
+    /// Deprecated in `temporal`
+    #[arg(long, value_enum, ignore_case = true, conflicts_with = "reapply_exclude", hide = true)]
+    reapply_type: Option<ReapplyTypeFlag>,
+    #[command(flatten)]
+    request_id: RequestIdFlag,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+#[value(rename_all = "verbatim")]
+enum ResetTypeFlag {
+    FirstWorkflowTask,
+    LastWorkflowTask,
+    LastContinuedAsNew,
+    BuildId,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+#[value(rename_all = "verbatim")]
+enum ReapplyExcludeFlag {
+    All,
+    Signal,
+    Update,
+}
+
+#[derive(Clone, Copy, Debug, ValueEnum)]
+#[value(rename_all = "verbatim")]
+enum ReapplyTypeFlag {
+    All,
+    Signal,
+    None,
+}
+
+impl ResetFlags {
+    fn excluded(&self) -> Vec<i32> {
+        use ResetReapplyExcludeType as Kind;
+        let kinds = self.reapply_exclude.iter().flat_map(|flag| match flag {
+            ReapplyExcludeFlag::All => &[Kind::Signal, Kind::Update, Kind::Nexus][..],
+            ReapplyExcludeFlag::Signal => &[Kind::Signal],
+            ReapplyExcludeFlag::Update => &[Kind::Update],
+        });
+        kinds.map(|kind| i32::from(*kind)).collect()
+    }
+
+    fn reapplied(&self) -> i32 {
+        i32::from(match self.reapply_type {
+            None | Some(ReapplyTypeFlag::All) => ResetReapplyType::AllEligible,
+            Some(ReapplyTypeFlag::Signal) => ResetReapplyType::Signal,
+            Some(ReapplyTypeFlag::None) => ResetReapplyType::None,
+        })
+    }
+}
+
+pub(super) async fn reset(session: &Session<'_>, flags: &ResetFlags) -> Result<()> {
+    if flags.build_id.is_some() != (flags.reset_type == Some(ResetTypeFlag::BuildId)) {
+        return Err(WorkflowError::Input("--type BuildId and --build-id need each other".into()));
+    }
+    let Some(execution) = flags.target.execution() else {
+        return batch::start(session, &flags.target, batch_operation(session, flags)?).await;
+    };
+    let (base, event_id) = find_point(session, flags, &execution).await?;
+    #[allow(deprecated)]
+    let request = ResetWorkflowExecutionRequest {
+        namespace: session.namespace(),
+        workflow_execution: Some(base.clone()),
+        reason: format!("{}: {}", flags::user(), flags.target.reason()),
+        workflow_task_finish_event_id: event_id,
+        request_id: flags.request_id.or_random(),
+        reset_reapply_type: flags.reapplied(),
+        reset_reapply_exclude_types: flags.excluded(),
+        identity: session.identity(),
+        ..Default::default()
+    };
+    let (reply, out) = (session.call(&request).await?, &session.out);
+    let fields = [
+        ("Workflow ID", base.workflow_id),
+        ("Reset to", format!("event {event_id} of run {}", base.run_id)),
+        ("New run ID", reply.run_id.clone()),
+    ];
+    out.card("Reset", &fields)?;
+    out.json(&out.to_json(&reply)?)
+}
+
+fn batch_operation(session: &Session<'_>, flags: &ResetFlags) -> Result<Operation> {
+    let target = match flags.reset_type {
+        Some(ResetTypeFlag::FirstWorkflowTask) => Target::FirstWorkflowTask(()),
+        Some(ResetTypeFlag::LastWorkflowTask) => Target::LastWorkflowTask(()),
+        Some(ResetTypeFlag::BuildId) => Target::BuildId(flags.build_id.clone().unwrap_or_default()),
+        Some(ResetTypeFlag::LastContinuedAsNew) | None => {
+            return Err(WorkflowError::Input(
+                "--type LastContinuedAsNew needs --workflow-id".into(),
+            ));
+        }
+    };
+    #[allow(deprecated)]
+    let options = ResetOptions {
+        target: Some(target),
+        reset_reapply_type: flags.reapplied(),
+        reset_reapply_exclude_types: flags.excluded(),
+        ..Default::default()
+    };
+    let (identity, options) = (session.identity(), Some(options));
+    Ok(Operation::ResetOperation(BatchOperationReset { identity, options, ..Default::default() }))
+}
+
+/// The run and the event to reset to.
+async fn find_point(
+    session: &Session<'_>,
+    flags: &ResetFlags,
+    execution: &WorkflowExecution,
+) -> Result<(WorkflowExecution, i64)> {
+    let info = session.info(execution).await?;
+    // From here on the run is named, since the event's ID means something else in the next run.
+    let mut run = info.execution.unwrap_or_default();
+    let event_id = match flags.reset_type {
+        None => flags.event_id.unwrap_or_default(),
+        Some(ResetTypeFlag::FirstWorkflowTask) => {
+            workflow_task(session, &run, HistoryOrder::Forward).await?
+        }
+        Some(ResetTypeFlag::LastWorkflowTask) => {
+            workflow_task(session, &run, HistoryOrder::Reverse).await?
+        }
+        Some(ResetTypeFlag::LastContinuedAsNew) => {
+            run.run_id = previous_run_id(session, &run).await?;
+            workflow_task(session, &run, HistoryOrder::Reverse).await?
+        }
+        Some(ResetTypeFlag::BuildId) => {
+            let build_id = flags.build_id.clone().unwrap_or_default();
+            let points = info.auto_reset_points.unwrap_or_default().points;
+            let point =
+                points.into_iter().find(|point| point.build_id == build_id && point.resettable);
+            let point = point.ok_or_else(|| {
+                WorkflowError::Outcome(format!(
+                    "the workflow has no reset point of the build {build_id}"
+                ))
+            })?;
+            run.run_id = point.run_id;
+            point.first_workflow_task_completed_id
+        }
+    };
+    Ok((run, event_id))
+}
+
+/// The first completed workflow task in this order. If none was completed, the event after the earliest scheduled one.
+async fn workflow_task(
+    session: &Session<'_>,
+    run: &WorkflowExecution,
+    order: HistoryOrder,
+) -> Result<i64> {
+    let mut after_scheduled = None::<i64>;
+    let mut is_completed = |event: &HistoryEvent| {
+        if event.event_type() == EventType::WorkflowTaskScheduled {
+            after_scheduled = Some(after_scheduled.unwrap_or(i64::MAX).min(event.event_id + 1));
+        }
+        event.event_type() == EventType::WorkflowTaskCompleted
+    };
+    let completed = HistoryPages::new(session, run, order).find(&mut is_completed).await?;
+    let event_id = completed.map(|event| event.event_id).or(after_scheduled);
+    event_id
+        .ok_or_else(|| WorkflowError::Outcome("the run has no workflow task to reset to".into()))
+}
+
+async fn previous_run_id(session: &Session<'_>, run: &WorkflowExecution) -> Result<String> {
+    let first = HistoryPages::new(session, run, HistoryOrder::Forward).find(&mut |_| true).await?;
+    match first.and_then(|event| event.attributes) {
+        Some(Attributes::WorkflowExecutionStartedEventAttributes(started))
+            if !started.continued_execution_run_id.is_empty() =>
+        {
+            Ok(started.continued_execution_run_id)
+        }
+        _ => Err(WorkflowError::Outcome("the run does not continue another one".into())),
+    }
+}

@@ -1,0 +1,261 @@
+//! Calls to the server: one connection, one generic unary call, and retries.
+
+use std::{cell::Cell, error::Error as _, time::Duration};
+
+use bytes::Bytes;
+use everspan_client::connect::{Connection, KeyUse};
+use everspan_import::RawCodec;
+use everspan_proto::{
+    common::WorkflowExecution, enums::ResourceExhaustedCause,
+    errordetails::ResourceExhaustedFailure, workflow::WorkflowExecutionInfo,
+    workflowservice as api,
+};
+use prost::{Message, Name};
+use tokio::{
+    sync::OnceCell,
+    time::{Instant, sleep, timeout},
+};
+use tonic::{
+    Code, Request, Status,
+    client::Grpc,
+    codegen::http::uri::PathAndQuery,
+    metadata::{AsciiMetadataKey, MetadataMap},
+};
+
+use super::{
+    error::{Result, WorkflowError},
+    flags::{self, CommonFlags},
+    printer::Printer,
+};
+
+const SERVICE: &str = "temporal.api.workflowservice.v1.WorkflowService";
+/// Time limit of one attempt. The server ends a long poll before it.
+const ATTEMPT_MAX: Duration = Duration::from_secs(30);
+/// How long a call is repeated after its first failure.
+const RETRY_MAX: Duration = Duration::from_secs(30);
+/// The same for a connection that breaks before any reply. That is mostly a wrong port, or missing TLS.
+const FIRST_CONTACT_RETRY_MAX: Duration = Duration::from_secs(1);
+/// First pause between two attempts. It doubles up to [`PAUSE_MAX`].
+const PAUSE: Duration = Duration::from_millis(100);
+const PAUSE_MAX: Duration = Duration::from_secs(2);
+/// Prefix of variables that are gRPC headers.
+const HEADER_VARIABLE: &str = "TEMPORAL_GRPC_META_";
+
+/// The request of an RPC of the workflow service.
+pub(super) trait ApiRequest: Message + Name {
+    type Reply: Message + Default;
+}
+
+macro_rules! requests {
+    ($($request:ident => $reply:ident,)*) => {$(
+        impl ApiRequest for api::$request {
+            type Reply = api::$reply;
+        }
+    )*};
+}
+
+requests! {
+    CountWorkflowExecutionsRequest => CountWorkflowExecutionsResponse,
+    DescribeBatchOperationRequest => DescribeBatchOperationResponse,
+    DescribeWorkflowExecutionRequest => DescribeWorkflowExecutionResponse,
+    GetWorkflowExecutionHistoryRequest => GetWorkflowExecutionHistoryResponse,
+    GetWorkflowExecutionHistoryReverseRequest => GetWorkflowExecutionHistoryReverseResponse,
+    ListArchivedWorkflowExecutionsRequest => ListArchivedWorkflowExecutionsResponse,
+    ListWorkflowExecutionsRequest => ListWorkflowExecutionsResponse,
+    QueryWorkflowRequest => QueryWorkflowResponse,
+    RequestCancelWorkflowExecutionRequest => RequestCancelWorkflowExecutionResponse,
+    ResetWorkflowExecutionRequest => ResetWorkflowExecutionResponse,
+    SignalWorkflowExecutionRequest => SignalWorkflowExecutionResponse,
+    StartBatchOperationRequest => StartBatchOperationResponse,
+    StartWorkflowExecutionRequest => StartWorkflowExecutionResponse,
+    TerminateWorkflowExecutionRequest => TerminateWorkflowExecutionResponse,
+}
+
+/// What a command works with. It connects at the first call, so that mistakes in the input are reported first.
+pub(super) struct Session<'f> {
+    pub(super) out: Printer,
+    flags: &'f CommonFlags,
+    headers: MetadataMap,
+    connection: OnceCell<Connection>,
+    has_reply: Cell<bool>,
+}
+
+impl<'f> Session<'f> {
+    pub(super) fn new(flags: &'f CommonFlags) -> Result<Self> {
+        let mut session = Self {
+            out: Printer::new(flags),
+            flags,
+            headers: MetadataMap::new(),
+            connection: OnceCell::new(),
+            has_reply: Cell::new(false),
+        };
+        // Proxies route by it. A name that no header can hold is still in each request.
+        let _ = session.set_header("temporal-namespace", &session.namespace());
+        // Without it, the server reports a run that is retried as continued as new.
+        session.set_header("supported-features", "follows-next-run-id")?;
+        for (name, value) in std::env::vars_os() {
+            if let Some(key) = name.to_str().and_then(|name| name.strip_prefix(HEADER_VARIABLE)) {
+                session.set_header(&key.replace('_', "-"), &value.to_string_lossy())?;
+            }
+        }
+        for (key, value) in &flags.grpc_meta {
+            session.set_header(key, value)?;
+        }
+        Ok(session)
+    }
+
+    fn set_header(&mut self, key: &str, value: &str) -> Result<()> {
+        // The value may be a secret.
+        let invalid = || WorkflowError::Input(format!("the gRPC header {key} is not valid"));
+        let name: AsciiMetadataKey = key.parse().map_err(|_| invalid())?;
+        self.headers.insert(name, value.parse().map_err(|_| invalid())?);
+        Ok(())
+    }
+
+    /// An empty variable counts as unset.
+    pub(super) fn namespace(&self) -> String {
+        if self.flags.namespace.is_empty() {
+            "default".into()
+        } else {
+            self.flags.namespace.clone()
+        }
+    }
+
+    pub(super) fn identity(&self) -> String {
+        self.flags.identity.clone().unwrap_or_else(|| format!("everspan:{}", flags::user()))
+    }
+
+    /// Calls an RPC, and repeats it after passing failures. The request must only read, or have a request ID.
+    pub(super) async fn call<R: ApiRequest>(&self, request: &R) -> Result<R::Reply> {
+        let reply = self.call_encoded(R::NAME, request.encode_to_vec()).await?;
+        R::Reply::decode(reply).map_err(|error| WorkflowError::Outcome(error.to_string()))
+    }
+
+    async fn call_encoded(&self, name: &str, request: Vec<u8>) -> Result<Bytes> {
+        let mut backoff = CallBackoff::default();
+        loop {
+            match self.attempt(name, request.clone()).await {
+                Err(error) => backoff.wait(error, self.has_reply.get()).await?,
+                reply => return reply,
+            }
+        }
+    }
+
+    /// Calls an RPC that has no request ID. Before it is repeated, `is_done` checks whether only the reply was lost.
+    pub(super) async fn call_unless_done<R: ApiRequest>(
+        &self,
+        request: &R,
+        is_done: impl AsyncFn() -> Result<bool>,
+    ) -> Result<()> {
+        let mut backoff = CallBackoff::default();
+        while let Err(error) = self.attempt(R::NAME, request.encode_to_vec()).await {
+            backoff.wait(error, self.has_reply.get()).await?;
+            if is_done().await? {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    async fn attempt(&self, name: &str, request: Vec<u8>) -> Result<Bytes> {
+        let connection = self.connection.get_or_try_init(|| self.connect()).await?;
+        let path = format!("/{SERVICE}/{}", name.trim_end_matches("Request"));
+        let path = PathAndQuery::try_from(path).map_err(|e| WorkflowError::Input(e.to_string()))?;
+        let mut request = Request::new(request);
+        request.metadata_mut().clone_from(&self.headers);
+        request.set_timeout(ATTEMPT_MAX);
+        let mut grpc = Grpc::new(connection.clone()).max_decoding_message_size(usize::MAX);
+        grpc.ready().await.map_err(|e| WorkflowError::Call(Status::from_error(e.into())))?;
+        let began = Instant::now();
+        let reply = grpc.unary(request, path, RawCodec).await;
+        if !reply.as_ref().is_err_and(is_broken_connection) {
+            self.has_reply.set(true);
+        } else if began.elapsed() >= ATTEMPT_MAX {
+            return Err(WorkflowError::Timeout("the server's reply", ATTEMPT_MAX));
+        }
+        reply.map(tonic::Response::into_inner).map_err(WorkflowError::Call)
+    }
+
+    async fn connect(&self) -> Result<Connection> {
+        let connection = async {
+            let connection = self.flags.node.connection(true, KeyUse::TlsOnly).await;
+            connection.map_err(|error| WorkflowError::Connect(error.to_string()))
+        };
+        within(self.flags.client_connect_timeout, "the connection", connection).await
+    }
+
+    pub(super) async fn describe(
+        &self,
+        execution: &WorkflowExecution,
+    ) -> Result<api::DescribeWorkflowExecutionResponse> {
+        let (namespace, execution) = (self.namespace(), Some(execution.clone()));
+        self.call(&api::DescribeWorkflowExecutionRequest { namespace, execution }).await
+    }
+
+    pub(super) async fn info(
+        &self,
+        execution: &WorkflowExecution,
+    ) -> Result<WorkflowExecutionInfo> {
+        Ok(self.describe(execution).await?.workflow_execution_info.unwrap_or_default())
+    }
+}
+
+/// The pauses between the attempts of one call.
+#[derive(Default)]
+struct CallBackoff {
+    first_failure: Option<Instant>,
+    pause: Duration,
+}
+
+impl CallBackoff {
+    /// Waits for the next attempt, or returns the error if there is none.
+    async fn wait(&mut self, error: WorkflowError, has_reply: bool) -> Result<()> {
+        let retry_max = if has_reply { RETRY_MAX } else { FIRST_CONTACT_RETRY_MAX };
+        let failing = self.first_failure.get_or_insert_with(Instant::now).elapsed();
+        if !matches!(&error, WorkflowError::Call(status) if is_passing(status))
+            || failing >= retry_max
+        {
+            return Err(error);
+        }
+        self.pause = (self.pause * 2).clamp(PAUSE, PAUSE_MAX);
+        sleep(self.pause).await;
+        Ok(())
+    }
+}
+
+/// An error that the server sent has no source.
+fn is_broken_connection(status: &Status) -> bool {
+    status.source().is_some()
+}
+
+fn is_passing(status: &Status) -> bool {
+    use ResourceExhaustedCause as Cause;
+    let cause = detail::<ResourceExhaustedFailure>(status).map(|failure| failure.cause());
+    is_broken_connection(status)
+        || matches!(status.code(), Code::Unavailable | Code::Aborted)
+        || matches!(cause, Some(Cause::RpsLimit | Cause::SystemOverloaded | Cause::BusyWorkflow))
+}
+
+/// The details of `google.rpc.Status`.
+#[derive(Message)]
+struct StatusDetails {
+    #[prost(message, repeated, tag = "3")]
+    details: Vec<prost_types::Any>,
+}
+
+/// The detail of an error that has this type.
+pub(super) fn detail<M: Message + Name + Default>(status: &Status) -> Option<M> {
+    StatusDetails::decode(status.details()).ok()?.details.iter().find_map(|any| any.to_msg().ok())
+}
+
+/// Runs a future with a time limit; zero is no limit.
+pub(super) async fn within<T>(
+    limit: Duration,
+    what: &'static str,
+    work: impl Future<Output = Result<T>>,
+) -> Result<T> {
+    if limit.is_zero() {
+        return work.await;
+    }
+    timeout(limit, work).await.unwrap_or(Err(WorkflowError::Timeout(what, limit)))
+}

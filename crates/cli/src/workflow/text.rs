@@ -1,0 +1,120 @@
+//! The API's values in words for people. The printer escapes them.
+
+use std::{collections::HashMap, time::SystemTime};
+
+use base64::{Engine, prelude::BASE64_STANDARD};
+use everspan_proto::{
+    common::{Payload, Payloads},
+    enums::WorkflowExecutionStatus,
+    failure::{Failure, failure::FailureInfo},
+};
+use prost_types::Timestamp;
+
+use super::{
+    flags::TimeFormat,
+    json::{self, JsonLayout},
+};
+
+/// `EVENT_TYPE_TIMER_FIRED` without the prefix, as `TimerFired`.
+pub(super) fn enum_name(name: &str, prefix: &str) -> String {
+    let words = name.strip_prefix(prefix).unwrap_or(name).split('_');
+    let words = words.filter_map(|word| word.split_at_checked(1));
+    words.map(|(first, rest)| format!("{first}{}", rest.to_ascii_lowercase())).collect()
+}
+
+pub(super) fn status(status: WorkflowExecutionStatus) -> String {
+    enum_name(status.as_str_name(), "WORKFLOW_EXECUTION_STATUS_")
+}
+
+/// Empty if there is no time.
+pub(super) fn time(time: Option<Timestamp>, format: TimeFormat) -> String {
+    let Some(time) = time.filter(|time| time.seconds > 0) else { return String::new() };
+    match format {
+        TimeFormat::Raw => time.to_string(),
+        TimeFormat::Iso => Timestamp { nanos: 0, ..time }.to_string(),
+        TimeFormat::Relative => {
+            let ago = Timestamp::from(SystemTime::now()).seconds - time.seconds;
+            match ago {
+                0 => "now".into(),
+                1.. => format!("{} ago", span(ago.unsigned_abs())),
+                _ => format!("in {}", span(ago.unsigned_abs())),
+            }
+        }
+    }
+}
+
+/// A duration in its two largest units.
+pub(super) fn span(seconds: u64) -> String {
+    let (large, unit, small, small_unit) = match seconds {
+        0..60 => (seconds, "s", 0, ""),
+        60..3_600 => (seconds / 60, "min", seconds % 60, "s"),
+        3_600..86_400 => (seconds / 3_600, "h", seconds % 3_600 / 60, "min"),
+        _ => (seconds / 86_400, "d", seconds % 86_400 / 3_600, "h"),
+    };
+    if small == 0 {
+        format!("{large} {unit}")
+    } else {
+        format!("{large} {unit} {small} {small_unit}")
+    }
+}
+
+/// JSON as it is. Other payloads appear with their encoding and size, and their data in base64.
+pub(super) fn payload(payload: &Payload) -> String {
+    let encoding = payload.metadata.get("encoding").map(|raw| String::from_utf8_lossy(raw));
+    let encoding = encoding.unwrap_or("no encoding".into());
+    match std::str::from_utf8(&payload.data) {
+        _ if encoding == "binary/null" => "null".into(),
+        Ok(text) if encoding.starts_with("json/") && json::is_valid(text) => {
+            JsonLayout::new(false).format(text)
+        }
+        _ => {
+            let (size, data) = (payload.data.len(), BASE64_STANDARD.encode(&payload.data));
+            format!("({encoding}, {size} bytes, base64) {data}")
+        }
+    }
+}
+
+pub(super) fn payloads(all: Option<&Payloads>) -> String {
+    let each: Vec<String> = all.iter().flat_map(|all| &all.payloads).map(payload).collect();
+    each.join(", ")
+}
+
+/// A summary or details, which SDKs send as a JSON string.
+pub(super) fn prose(text: Option<&Payload>) -> String {
+    let read =
+        |text: &Payload| serde_json::from_slice(&text.data).unwrap_or_else(|_| payload(text));
+    text.map(read).unwrap_or_default()
+}
+
+/// A line of `KEY=VALUE` for each entry.
+pub(super) fn entries(map: Option<&HashMap<String, Payload>>) -> String {
+    let line = |(key, value): (&String, &Payload)| format!("{key}={}", payload(value));
+    let mut lines: Vec<String> = map.into_iter().flatten().map(line).collect();
+    lines.sort();
+    lines.join("\n")
+}
+
+fn causes(failure: Option<&Failure>) -> impl Iterator<Item = &Failure> {
+    std::iter::successors(failure, |failure| failure.cause.as_deref())
+}
+
+fn headline(failure: &Failure) -> String {
+    match &failure.failure_info {
+        Some(FailureInfo::ApplicationFailureInfo(info)) if !info.r#type.is_empty() => {
+            format!("{}: {}", info.r#type, failure.message)
+        }
+        _ => failure.message.clone(),
+    }
+}
+
+/// The messages of a failure and its causes.
+pub(super) fn failure_line(failure: Option<&Failure>) -> String {
+    causes(failure).map(headline).collect::<Vec<_>>().join(": ")
+}
+
+/// A failure and its causes, with their stack traces.
+pub(super) fn failure(failure: Option<&Failure>) -> String {
+    let one =
+        |failure| format!("{}\n{}", headline(failure), failure.stack_trace).trim_end().to_owned();
+    causes(failure).map(one).collect::<Vec<_>>().join("\nCaused by: ")
+}
