@@ -214,7 +214,7 @@ def test_start_reset_cancel_terminate(shop: Shop, tab: Page) -> None:
     tab.goto(address(order))
     menu(tab, "Cancel…")
     field(tab, "Reason, for its history").fill("customer withdrew it")
-    tab.get_by_role("button", name="Cancel").click()
+    tab.get_by_role("button", name="Cancel this workflow").click()
     state(tab, "Ended")
     expect(tab.locator("#head")).to_contain_text("Cancelled: customer withdrew it")
 

@@ -93,8 +93,9 @@ async fn question(
         refused,
         to: &to,
         fields: html! { (Field::new("reason", "Reason, for its history")) },
-        leave: ("Leave it", &execution),
-        button: verb,
+        leave: ("Let it run", &execution),
+        // "Cancel" alone is what dialogs call the way out.
+        button: &format!("{verb} this {}", kind.one()),
         weight: if danger { Weight::Danger } else { Weight::Usual },
     };
     let screen = question.screen(visit, Place::Executions);
