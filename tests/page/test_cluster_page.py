@@ -156,6 +156,7 @@ def test_a_drill(map_tab: Page, three: Cluster) -> None:
     why = map_tab.locator("#why")
     expect(why).to_contain_text("A drill cuts node 2 off")
     expect(map_tab.locator("#map")).to_contain_text("No answer", timeout=PATIENCE)
+    expect(map_tab.locator("#health")).to_contain_text("2 of 3 nodes answer")
     expect(map_tab.get_by_role("link", name="Replace node 2")).to_have_count(0)
 
     map_tab.goto(f"http://{three.nodes[2].http}{MAP}")

@@ -151,7 +151,8 @@ pub(crate) fn first(namespaces: &[String]) -> String {
     found.map_or(DEFAULT, String::as_str).to_owned()
 }
 
-async fn cluster(visit: &Visit) -> Option<Cluster> {
+/// The cluster, if the reader may see it.
+pub(crate) async fn cluster(visit: &Visit) -> Option<Cluster> {
     if !visit.may(Needs::Read, None) {
         return None;
     }
@@ -167,6 +168,15 @@ fn health(cluster: &Cluster) -> (Mark, String) {
         there if there == all => (Mark::Works, format!("{there} of {all} nodes answer")),
         there => (Mark::Stuck, format!("{there} of {all} nodes answer")),
     }
+}
+
+/// ID of the element of [`health_link`].
+pub(crate) const HEALTH: &str = "nodes-answer";
+
+/// How many nodes answer, as a link to the cluster's page.
+pub(crate) fn health_link(namespace: &str, cluster: &Cluster) -> Markup {
+    let (mark, text) = health(cluster);
+    html! { a id=(HEALTH) href=(Address::within(namespace, &["cluster"]).get()) { (mark.silent()) (text) } }
 }
 
 /// Waits for a part of the frame, but not for long: without most nodes, answers may take seconds.
@@ -233,9 +243,7 @@ impl Frame {
     pub(crate) fn foot(&self, visit: &Visit) -> Markup {
         html! {
             div.health #health {
-                @if let Some((mark, text)) = self.cluster.as_ref().map(health) {
-                    a href=(Address::within(&self.namespace, &["cluster"]).get()) { (mark.silent()) (text) }
-                }
+                @if let Some(cluster) = &self.cluster { (health_link(&self.namespace, cluster)) }
                 span { "Everspan " (RELEASE) }
                 @if let Some(reader) = visit.reader() {
                     form method="post" action=(paths::seen(paths::SIGN_OUT)) {

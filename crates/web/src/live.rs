@@ -5,10 +5,11 @@ use std::{collections::HashMap, time::Duration};
 use actix_web::{HttpResponse, http::header};
 use bytes::Bytes;
 use futures::stream;
+use tokio::time::Instant;
 
 use crate::{
     answer,
-    frame::{Frame, Screen},
+    frame::{self, Frame, Screen},
     problem::Problem,
     site::StreamPlace,
     visit::Visit,
@@ -18,6 +19,10 @@ use crate::{
 pub(crate) const EVERY: Duration = Duration::from_secs(2);
 /// Longest silence. A browser that is gone shows only when something is sent to it.
 const SILENCE_MAX: Duration = Duration::from_secs(15);
+/// Interval at which a stream counts the nodes that answer, for the side bar.
+const HEALTH_EVERY: Duration = Duration::from_secs(10);
+/// How long it waits for that count.
+const HEALTH_WAIT: Duration = Duration::from_secs(1);
 /// Tells the browser to ask for the stream again, because the reader's key or token counts no more.
 const AGAIN: &str = "event: again\ndata: \"\"\n\n";
 
@@ -79,6 +84,7 @@ struct Following<V> {
     sent: SentParts,
     is_first: bool,
     is_over: bool,
+    health_due: Instant,
     _place: StreamPlace,
 }
 
@@ -95,8 +101,22 @@ impl<V: View> Following<V> {
         }
     }
 
+    /// Adds the side bar's count of nodes when it is due, unless the page has its own.
+    async fn add_health(&mut self, visit: &Visit, screen: &mut Screen) {
+        if Instant::now() < self.health_due
+            || screen.parts.0.iter().any(|(id, _)| id == frame::HEALTH)
+        {
+            return;
+        }
+        self.health_due = Instant::now() + HEALTH_EVERY;
+        let cluster = tokio::time::timeout(HEALTH_WAIT, frame::cluster(visit)).await;
+        if let (Ok(Some(cluster)), Some(namespace)) = (cluster, self.view.namespace()) {
+            screen.parts.keep(frame::HEALTH, frame::health_link(namespace, &cluster));
+        }
+    }
+
     async fn event(&mut self) -> String {
-        let silence = tokio::time::Instant::now() + SILENCE_MAX;
+        let silence = Instant::now() + SILENCE_MAX;
         loop {
             if !std::mem::take(&mut self.is_first)
                 && tokio::time::timeout_at(silence, self.view.changed(&self.visit)).await.is_err()
@@ -108,7 +128,8 @@ impl<V: View> Following<V> {
                 return AGAIN.into();
             };
             match self.view.render(&visit).await {
-                Ok(screen) => {
+                Ok(mut screen) => {
+                    self.add_health(&visit, &mut screen).await;
                     if let Some(news) = self.sent.news(&screen) {
                         return news;
                     }
@@ -132,6 +153,7 @@ fn follow(visit: Visit, view: impl View + 'static) -> HttpResponse {
         sent: SentParts::default(),
         is_first: true,
         is_over: false,
+        health_due: Instant::now() + HEALTH_EVERY,
         _place: place,
     };
     let events = stream::unfold(following, |mut following| async move {

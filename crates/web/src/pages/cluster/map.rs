@@ -11,7 +11,7 @@ use super::{SEGMENT, draw};
 use crate::{
     cluster::{self, ClusterHeadline, NextStep, members},
     extract::Segments,
-    frame::{Parts, Place, Screen},
+    frame::{self, Parts, Place, Screen},
     live::{self, View},
     paths::{Address, ROOT},
     pieces::{mark::Mark, text},
@@ -66,6 +66,8 @@ impl View for ClusterMap {
         let may_change = visit.may(Needs::Admin, None);
         let page = MapPage { namespace: &self.namespace, cluster: &cluster, may_change };
         let mut parts = Parts::default();
+        // The side bar counts the same nodes as the map.
+        parts.keep(frame::HEALTH, frame::health_link(&self.namespace, &cluster));
         let main = html! {
             (parts.keep("head", page.head()))
             @if let Some(begun) = self.begun {
