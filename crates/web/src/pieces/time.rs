@@ -38,11 +38,18 @@ pub(crate) fn took(duration: Duration) -> String {
     }
 }
 
-/// A duration in its largest unit: "3 s", "13 min", "2 h".
+/// A duration in whole seconds at best: "3 s", "13 min", "1 h 59 min".
 pub(crate) fn about(duration: Duration) -> String {
     match duration.as_secs() {
         s @ ..MINUTE => format!("{s} s"),
-        s @ MINUTE..HOUR => format!("{} min", s / MINUTE),
+        _ => took(duration),
+    }
+}
+
+/// An age in its largest unit: "3 s", "13 min", "2 h". Too rough for a time that somebody waits for.
+fn age(duration: Duration) -> String {
+    match duration.as_secs() {
+        ..HOUR => about(duration),
         s @ HOUR..DAY => format!("{} h", s / HOUR),
         s => format!("{} d", s / DAY),
     }
@@ -70,7 +77,7 @@ pub(crate) fn seen(time: Time, now: Time) -> String {
     }
     match now.since(time) {
         just if just.as_secs() == 0 => "just now".into(),
-        ago => format!("{} ago", about(ago)),
+        ago => format!("{} ago", age(ago)),
     }
 }
 
@@ -194,6 +201,7 @@ mod tests {
         assert_eq!(ago(3), "3 s ago");
         assert_eq!(ago(7_900), "2 h ago");
         assert_eq!(seen(NOW + Duration::from_secs(250), NOW), "in 4 min");
+        assert_eq!(seen(NOW + Duration::from_secs(7_190), NOW), "in 1 h 59 min");
     }
 
     #[test]
