@@ -18,23 +18,20 @@ T = TypeVar("T")
 class Shop:
     """A client and a worker, for tests that are not asynchronous."""
 
-    def __init__(self, address: str) -> None:
+    def __init__(self, address: str, queue: str = QUEUE, **options: Any) -> None:
+        """`options` are the worker's, for other work than orders."""
         self.address = address
         self.loop = asyncio.new_event_loop()
         self.thread = threading.Thread(target=self.loop.run_forever, daemon=True)
         self.thread.start()
         self.client = self.do(Client.connect(address))
-        self.worker = self.do(self.hire())
+        self.worker = self.do(self.hire(queue, options))
         self.working: Future[None] = asyncio.run_coroutine_threadsafe(self.worker.run(), self.loop)
 
-    async def hire(self) -> Worker:
+    async def hire(self, queue: str, options: dict[str, Any]) -> Worker:
         """The SDK wants workers to be made on their loop."""
-        return Worker(
-            self.client,
-            task_queue=QUEUE,
-            workflows=[Order],
-            activities=[check_fraud, reserve_stock],
-        )
+        orders = {"workflows": [Order], "activities": [check_fraud, reserve_stock]}
+        return Worker(self.client, task_queue=queue, **(orders | options))
 
     def do(self, work: Coroutine[Any, Any, T], timeout: float = 60) -> T:
         """Awaits something of the client's."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import re
 import urllib.parse
 from functools import partial
@@ -46,6 +47,8 @@ FIELDS: dict[str, Callable[[Ids], dict[str, Any]]] = {
     "/signal": lambda _: {"name": "guess"},
     "/query": lambda _: {"name": "q"},
     "/reset": lambda _: {"point": 4},
+    "GET /retry": lambda ids: {"query": f"WorkflowId = '{ids['workflow_id']}'"},
+    "POST /retry": lambda ids: {"runs": json.dumps([[ids["workflow_id"], ids["run_id"], 4]])},
     "GET /start": lambda ids: {"like": ids["workflow_id"], "run": ids["run_id"]},
     "POST /start": lambda ids: {
         "type": "guess",
@@ -119,7 +122,8 @@ def send(verb: str, route: str, client: Client, ids: Ids) -> Answer | None:
     # The page breaks long names.
     text = answer.text.replace("</span><span>", "")
     client.unmarked(text.encode())
-    is_refused = verb == "POST" and answer.code == "200"
+    # A retry of several runs answers with its report.
+    is_refused = verb == "POST" and answer.code == "200" and not route.endswith("/retry")
     return Answer("the form again" if is_refused else answer.code, MOMENT.sub("", text))
 
 

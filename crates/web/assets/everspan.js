@@ -118,8 +118,8 @@ const addressOf = form => {
 
 // Choices count at once.
 addEventListener("change", event => {
-  const form = event.target.closest("form[data-auto]");
-  if (form && event.target.matches("select, [type=checkbox]")) form.requestSubmit();
+  const form = event.target.form;
+  if (form?.matches("[data-auto]") && event.target.matches("select, [type=checkbox]")) form.requestSubmit();
 });
 
 addEventListener("submit", async event => {
@@ -156,7 +156,8 @@ const decode = async () => {
   try {
     const { payloads } = await ask("decode", found.map(element => JSON.parse(element.dataset.encoded)));
     found.forEach((element, n) => {
-      element.textContent = pretty(textOf(payloads[n]));
+      const text = pretty(textOf(payloads[n]));
+      element.textContent = "prose" in element.dataset && /^".*"$/.test(text) ? JSON.parse(text) : text;
       element.classList.remove("soft");
     });
   } catch (error) {

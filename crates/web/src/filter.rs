@@ -1,15 +1,21 @@
 //! What a reader looks for, as a filter of the API's lists.
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 use everspan_types::Time;
 use uuid::Uuid;
 
-use crate::{listing::ExecutionKind, pieces::time};
+use crate::{
+    counts::StatusCounts,
+    listing::{ExecutionKind, Listed},
+    pieces::time,
+};
 
 /// Words and signs by which a filter differs from the name that a reader looks for.
 const SIGNS: [char; 3] = ['=', '<', '>'];
 const WORDS: [&str; 5] = [" IN ", " IS ", " BETWEEN ", " STARTS_WITH ", " NOT "];
+/// Most beginnings of IDs, and most types, in the filter for a part of a name.
+pub(crate) const NAMES_MAX: usize = 30;
 
 /// A text as a value in a filter.
 pub(crate) fn quoted(text: &str) -> String {
@@ -40,6 +46,14 @@ impl StateChoice {
     /// The choice with this name in addresses.
     pub(crate) fn read(name: &str) -> Self {
         STATES.iter().find(|state| state.1 == name).map_or(Self::All, |state| state.0)
+    }
+
+    /// Number of executions that have one of its statuses.
+    pub(crate) fn count(self, counts: &StatusCounts) -> u64 {
+        match self.statuses() {
+            [] => counts.values().sum(),
+            some => some.iter().filter_map(|status| counts.get(*status)).sum(),
+        }
     }
 
     fn statuses(self) -> &'static [&'static str] {
@@ -77,23 +91,56 @@ impl Search {
         *self == Self::default()
     }
 
-    /// Filters for what was typed. If the first finds nothing, the next may. Each reads an index, never all executions.
-    pub(crate) fn attempts(&self, kind: ExecutionKind) -> Vec<String> {
+    /// True if the reader typed a name, or a part of one.
+    pub(crate) fn is_name(&self) -> bool {
+        !self.text.trim().is_empty() && !is_filter(self.text.trim())
+    }
+
+    /// The filter for exactly what was typed. For a name it reads an index, never all executions.
+    pub(crate) fn exact(&self, kind: ExecutionKind) -> String {
         let text = self.text.trim();
-        if text.is_empty() || is_filter(text) {
-            return vec![text.to_owned()];
+        if !self.is_name() {
+            return text.to_owned();
         }
         let (id, name) = kind.fields();
         let value = quoted(text);
         let run = Uuid::parse_str(text)
             .map_or_else(|_| String::new(), |_| format!(" OR RunId = {value}"));
-        vec![
-            format!("{id} = {value} OR {name} = {value}{run}"),
-            format!("{id} STARTS_WITH {value}"),
-        ]
+        format!("{id} = {value} OR {name} = {value}{run}")
     }
 
-    /// The whole filter. `typed` is one of [`Self::attempts`].
+    /// Filters for IDs that contain the name, and then for such types, and whether some were left out.
+    ///
+    /// No index has the middle of an ID. So `recent` executions show how such IDs begin: for "wait", "order-wait-1"
+    /// gives "order-wait". The index then finds all that begin so, however old.
+    pub(crate) fn partial(&self, kind: ExecutionKind, recent: &[Listed]) -> (Vec<String>, bool) {
+        let (text, (id, name)) = (self.text.trim(), kind.fields());
+        let wanted = text.to_ascii_lowercase();
+        let end = |name: &str| name.to_ascii_lowercase().find(&wanted).map(|at| at + wanted.len());
+        let mut starts = vec![text];
+        let mut is_cut = false;
+        for start in recent.iter().filter_map(|row| row.id.get(..end(&row.id)?)) {
+            match starts.contains(&start) {
+                true => {}
+                false if starts.len() < NAMES_MAX => starts.push(start),
+                false => is_cut = true,
+            }
+        }
+        let starts = starts.iter().map(|start| format!("{id} STARTS_WITH {}", quoted(start)));
+        let mut filters = vec![starts.collect::<Vec<_>>().join(" OR ")];
+        // The name of an operation's row has its service too, so it is no value of a filter.
+        let typed = recent.iter().filter(|_| kind != ExecutionKind::Operation);
+        let types: BTreeSet<&str> =
+            typed.map(|row| row.name.as_str()).filter(|name| end(name).is_some()).collect();
+        if !types.is_empty() {
+            let types: Vec<String> =
+                types.iter().take(NAMES_MAX).map(|name| quoted(name)).collect();
+            filters.push(format!("{name} IN ({})", types.join(", ")));
+        }
+        (filters, is_cut || types.len() > NAMES_MAX)
+    }
+
+    /// The whole filter. `typed` is that of [`Self::exact`], or one of [`Self::partial`].
     pub(crate) fn whole(&self, typed: &str, now: Time) -> String {
         let statuses: Vec<String> = self.state.statuses().iter().map(|s| quoted(s)).collect();
         let state =
@@ -140,22 +187,36 @@ mod tests {
 
     #[test]
     fn a_name_is_looked_up() {
-        let attempts = search("it's", "", "").attempts(ExecutionKind::Workflow);
-        assert_eq!(
-            attempts,
-            [r"WorkflowId = 'it\'s' OR WorkflowType = 'it\'s'", r"WorkflowId STARTS_WITH 'it\'s'"]
-        );
+        let exact = search("it's", "", "").exact(ExecutionKind::Workflow);
+        assert_eq!(exact, r"WorkflowId = 'it\'s' OR WorkflowType = 'it\'s'");
         let run = "01a2b0f4-9c1e-7d35-b1c2-6f0a44e7d913";
-        assert!(
-            search(run, "", "").attempts(ExecutionKind::Workflow)[0]
-                .ends_with(&format!("RunId = '{run}'"))
-        );
+        let exact = search(run, "", "").exact(ExecutionKind::Workflow);
+        assert!(exact.ends_with(&format!("RunId = '{run}'")));
+    }
+
+    #[test]
+    fn a_part_of_a_name_gives_beginnings() {
+        let row = |id: String| Listed {
+            id,
+            name: "Waiter".into(),
+            ..everspan_proto::workflow::WorkflowExecutionInfo::default().into()
+        };
+        let partial = |ids: Vec<String>| {
+            let recent: Vec<Listed> = ids.into_iter().map(row).collect();
+            search("wait", "", "").partial(ExecutionKind::Workflow, &recent)
+        };
+        let ids = ["order-wait-1", "order-wait-2", "注文-WAIT", "other"].map(str::to_owned);
+        let starts = "WorkflowId STARTS_WITH 'wait' OR WorkflowId STARTS_WITH 'order-wait' OR \
+                      WorkflowId STARTS_WITH '注文-WAIT'";
+        let filters = vec![starts.to_owned(), "WorkflowType IN ('Waiter')".to_owned()];
+        assert_eq!(partial(ids.to_vec()), (filters, false));
+        assert!(partial((0..NAMES_MAX).map(|n| format!("{n}-wait")).collect()).1);
     }
 
     #[test]
     fn a_filter_stays_as_it_is() {
         for text in ["Amount > 100", "WorkflowType in ('a')", "CloseTime is null", ""] {
-            assert_eq!(search(text, "", "").attempts(ExecutionKind::Activity), [text]);
+            assert_eq!(search(text, "", "").exact(ExecutionKind::Activity), text);
         }
     }
 

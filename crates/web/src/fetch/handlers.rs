@@ -62,14 +62,16 @@ pub(crate) async fn query(
     visit.call(&request).await
 }
 
+/// The workflow's `WorkflowMetadata` as JSON, if a worker replies in time.
+pub(super) async fn metadata(visit: &Visit, run: &RunName, wait: Duration) -> Option<String> {
+    let response = tokio::time::timeout(wait, query(visit, run, METADATA, None)).await;
+    let result = response.ok()?.ok()?.query_result?;
+    Some(payload::whole(result.payloads.get(..1)?))
+}
+
 /// What a workflow answers to, if a worker tells it soon.
 pub(crate) async fn handlers(visit: &Visit, run: &RunName) -> Handlers {
-    let response = tokio::time::timeout(WAIT, query(visit, run, METADATA, None)).await;
-    let result = response.ok().and_then(Result::ok).and_then(|answer| answer.query_result);
-    let payload = result.as_ref().and_then(|result| result.payloads.first());
-    payload
-        .map(|payload| Handlers::read(&payload::whole(std::slice::from_ref(payload))))
-        .unwrap_or_default()
+    metadata(visit, run, WAIT).await.map(|text| Handlers::read(&text)).unwrap_or_default()
 }
 
 #[cfg(test)]

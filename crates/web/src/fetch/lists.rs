@@ -19,6 +19,8 @@ use crate::{
 
 /// How long a page waits for a count. The stream of changes brings what comes later.
 const COUNT_WAIT: Duration = Duration::from_millis(40);
+/// Largest page that the API gives.
+const PAGE_MAX: usize = 1_000;
 
 fn into_page<L: Into<Listed>>(found: Vec<L>, next: &Bytes) -> ListedPage {
     ListedPage {
@@ -68,6 +70,27 @@ pub(crate) async fn page(
             into_page(found.operations, &found.next_page_token)
         }
     })
+}
+
+/// Fetches the first `count` executions of a list, in as many pages as that takes.
+pub(crate) async fn recent(
+    visit: &Visit,
+    kind: ExecutionKind,
+    list: (&str, &str),
+    count: usize,
+) -> Result<ListedPage, tonic::Status> {
+    let mut all = ListedPage::default();
+    // A page may be short although more follow.
+    for _ in 0..count.div_ceil(PAGE_MAX) * 2 {
+        let size = i32::try_from((count - all.rows.len()).min(PAGE_MAX)).unwrap_or(i32::MAX);
+        let found = page(visit, kind, list, size, &all.next).await?;
+        all.rows.extend(found.rows);
+        all.next = found.next;
+        if all.next.is_empty() || all.rows.len() >= count {
+            break;
+        }
+    }
+    Ok(all)
 }
 
 /// Counts executions by status.

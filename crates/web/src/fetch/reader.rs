@@ -14,7 +14,7 @@ use everspan_proto::{
 use tonic::Status;
 
 use crate::{
-    run::{RunName, cache::SharedHistory},
+    run::{RunName, cache::SharedHistory, lane::Lanes},
     visit::Visit,
 };
 
@@ -168,6 +168,23 @@ pub(crate) async fn all_lanes(
     let shared = visit.site.histories.of(run);
     read_on(visit, run, &shared, length).await?;
     Ok(shared)
+}
+
+/// The lanes and the last event of a closed run. They stay out of the cache, which has the runs that people look at.
+pub(crate) async fn closed_lanes(
+    visit: &Visit,
+    run: &RunName,
+) -> Result<(Lanes, Option<HistoryEvent>), Status> {
+    let (mut lanes, mut last, mut token) = (Lanes::default(), None, Bytes::new());
+    loop {
+        let (mut events, next) = forward(visit, run, (PAGE, false), token).await?;
+        events.iter().for_each(|event| lanes.fold(event));
+        last = events.pop().or(last);
+        if next.is_empty() {
+            return Ok((lanes, last));
+        }
+        token = next;
+    }
 }
 
 /// Events from `first` to `last`, in order.

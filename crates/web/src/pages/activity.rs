@@ -6,7 +6,7 @@ use maud::{Markup, html};
 use tonic::Status;
 use uuid::Uuid;
 
-use super::question::back;
+use super::{progress, question::back};
 use crate::{
     answer,
     extract::Change,
@@ -17,7 +17,7 @@ use crate::{
     paths::ROOT,
     pieces::{form, mark::Mark, payload, text, time},
     problem::Problem,
-    run::{RunName, failure, standalone, state::is_open},
+    run::{RunName, failure, progress::RunningActivity, standalone, state::is_open},
     visit::Visit,
 };
 
@@ -73,7 +73,7 @@ fn draw(visit: &Visit, run: &RunName, found: &api::DescribeActivityExecutionResp
                 div {
                     (back(ExecutionKind::Activity, run))
                     h1.title { (state.mark) span { (run.id) } (text::copy(&run.id, "ID")) }
-                    p { (state.line) }
+                    p.fail[state.mark == Mark::Failed] { (state.line) }
                 }
                 @if may_change {
                     @if state.mark == Mark::Paused { (button("Let it go on", "unpause")) }
@@ -82,6 +82,8 @@ fn draw(visit: &Visit, run: &RunName, found: &api::DescribeActivityExecutionResp
                     a."button fail" href=(address.clone() + "/terminate") { "Terminate…" }
                 }
             }
+            (progress::texts(info.user_metadata.as_ref(), ""))
+            (progress::list(RunningActivity::of_standalone(&info).as_slice(), visit.now))
             @if let Some(trace) = trace {
                 details.trace { summary { "Last failure, with its stack trace" } pre.data { (trace) } }
             }

@@ -14,11 +14,15 @@ use everspan_types::Time;
 use maud::{Markup, html};
 use uuid::Uuid;
 
-use super::question::{ChangeQuestion, Weight};
+use super::{
+    failures,
+    question::{ChangeQuestion, Weight},
+};
 use crate::{
     answer,
     extract::{Change, Segments},
     fetch::lists,
+    filter::StateChoice,
     frame::{Frame, Parts, Place, Screen},
     listing::{ExecutionKind, KINDS},
     live::{self, View},
@@ -85,6 +89,11 @@ impl Bulk {
             ExecutionKind::Activity => matches!(self, Self::Cancel | Self::Terminate),
             ExecutionKind::Operation => false,
         }
+    }
+
+    /// True if it changes closed executions, too. The server leaves them out of other jobs.
+    fn changes_closed(self) -> bool {
+        self == Self::Reset
     }
 
     fn effect(self) -> &'static str {
@@ -167,10 +176,21 @@ async fn question(
         Ok(counts) => counts,
         Err(status) => return answer::page(visit, &frame, &Problem::from(status).screen()),
     };
-    let count = counts.values().sum::<u64>();
+    let matches = StateChoice::All.count(&counts);
+    let count = if bulk.changes_closed() { matches } else { StateChoice::Running.count(&counts) };
+    let (closed, failed) = (matches - count, StateChoice::Failed.count(&counts));
     let number = text::number(count);
     let many = if count == 1 { kind.one().to_owned() } else { kind.name().to_lowercase() };
     let back = Address::within(namespace, &[kind.segment()]).with("query", &params.query).get();
+    if count == 0 {
+        let title = format!("There is nothing to {}", bulk.name().to_lowercase());
+        let why = match closed {
+            0 => format!("No {} matches.", kind.one()),
+            _ => format!("Every {} that matches has closed.", kind.one()),
+        };
+        let problem = Problem::new(actix_web::http::StatusCode::OK, title, why);
+        return answer::page(visit, &frame, &problem.screen());
+    }
     let question = ChangeQuestion {
         back: html! { p { a.link href=(back) { "Executions" } } },
         title: &format!("{} {number} {many}?", bulk.name()),
@@ -179,6 +199,20 @@ async fn question(
                 @if params.query.is_empty() { "All of the namespace. " }
                 @else { "All that match " code { (params.query) } ". " }
                 (bulk.effect())
+            }
+            @if closed > 0 {
+                p.soft {
+                    (text::number(closed))
+                    @if closed == 1 { " more has closed, and stays as it is." }
+                    @else { " more have closed, and stay as they are." }
+                }
+            }
+            @if bulk == Bulk::Reset && failed > 0 {
+                p.wait {
+                    (text::number(failed)) " of them failed, and this reset keeps the failure of a step. "
+                    a href=(failures::address(namespace, &params.query).get()) { "Retry from the failed step" }
+                    " instead."
+                }
             }
         },
         refused,
@@ -198,7 +232,7 @@ async fn question(
             }
         },
         leave: ("Leave them", &back),
-        button: &format!("{} {number}", bulk.name()),
+        button: &format!("{} {number} {many}", bulk.name()),
         weight: if bulk == Bulk::Terminate { Weight::Danger } else { Weight::Usual },
     };
     answer::page(visit, &frame, &question.screen(visit, Place::Executions))

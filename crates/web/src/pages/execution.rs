@@ -14,9 +14,12 @@ use everspan_types::Time;
 use futures::future;
 use maud::{Markup, html};
 
-use super::history::{self, EventTable};
+use super::{
+    history::{self, EventTable},
+    progress, reset,
+};
 use crate::{
-    fetch::{reader, watch},
+    fetch::{details::CurrentDetails, reader, watch},
     frame::{Parts, Place, Screen},
     live::{self, View},
     paths::{self, Address, ROOT},
@@ -47,7 +50,8 @@ const NEAR_LIMIT: f64 = 0.9;
 
 pub(super) fn mount(config: &mut web::ServiceConfig) {
     let page = |run: RunName, params: web::Query<history::HistoryParameters>, visit: Visit| {
-        live::show(visit, Execution { run, params: params.into_inner(), seen: None })
+        let details = CurrentDetails::default();
+        live::show(visit, Execution { run, params: params.into_inner(), seen: None, details })
     };
     config
         .route(&format!("{ROOT}/{{namespace}}/workflows/{{id}}"), web::get().to(page))
@@ -59,6 +63,7 @@ struct Execution {
     run: RunName,
     params: history::HistoryParameters,
     seen: Option<Seen>,
+    details: CurrentDetails,
 }
 
 /// What a stream remembers from its latest render.
@@ -94,6 +99,7 @@ impl View for Execution {
         let execution = info.execution.clone().unwrap_or_default();
         let run = RunName { run: execution.run_id, ..self.run.clone() };
         let (length, is_open) = (info.history_length, is_open(info.status()));
+        self.details.refresh(visit, &run, &described).await;
         let seen = match self.seen.take().filter(|seen| seen.run == run) {
             Some(seen) if seen.length == length && seen.is_open == is_open => seen,
             known => {
@@ -173,14 +179,18 @@ impl Execution {
         let mut parts = Parts::default();
         let RunName { namespace, id, .. } = shown.run;
         let may_write = visit.may_write(namespace);
-        let head = parts.keep("head", shown.head(visit, may_write));
+        let head = parts.keep("head", shown.head(visit, may_write, seen));
+        let about =
+            parts.keep("about", progress::about(shown.run, shown.described, self.details.text()));
+        let running =
+            parts.keep("running", progress::activities(shown.described, lanes, visit.now));
         let work = parts.keep("work", shown.work(visit, may_write));
         let limit = parts.keep("limit", shown.limit(visit));
         let timeline = parts.keep("timeline", self.timeline(visit, shown, lanes));
-        let facts = parts.keep("facts", shown.facts(visit, seen));
+        let facts = parts.keep("facts", shown.facts(visit, seen, lanes));
         let table = parts.keep("events", seen.table.draw(&self.params, shown.run, lanes));
         let main = html! {
-            (head) (limit) (work)
+            (head) (about) (limit) (work) (running)
             section {
                 header {
                     h2 { "Timeline" }
@@ -233,11 +243,12 @@ impl Shown<'_> {
         paths::run(namespace, id, run, name)
     }
 
-    fn head(&self, visit: &Visit, may_write: bool) -> Markup {
+    fn head(&self, visit: &Visit, may_write: bool, seen: &Seen) -> Markup {
         let RunName { namespace, id, .. } = self.run;
         let kind = self.info.r#type.as_ref().map(|t| t.name.as_str()).unwrap_or_default();
         let list = Address::within(namespace, &["workflows"]);
         let of_kind = format!("WorkflowType = {}", crate::filter::quoted(kind));
+        let has_next = seen.table.latest.first().and_then(next_run).is_some();
         let is_paused = self.state.mark == Mark::Paused;
         let (label, change) =
             if is_paused { ("Let it go on", "unpause") } else { ("Pause", "pause") };
@@ -250,11 +261,14 @@ impl Shown<'_> {
                     }
                     h1.title { (self.state.mark) span { (id) } (text::copy(id, "ID")) }
                     @if self.troubles.is_empty() {
-                        p {
+                        p.fail[self.state.mark == Mark::Failed] {
                             (self.state.line)
                             @if !self.is_open && self.state.mark == Mark::Completed { (self.took()) }
                         }
                     }
+                }
+                @if may_write && !has_next && reset::offers_retry(self.described) {
+                    a."button main" href=(self.page("reset")) { "Retry from the failed step" }
                 }
                 @if self.is_open && may_write {
                     a.button href=(self.page("signal")) { "Signal or update" }
@@ -394,7 +408,7 @@ impl Shown<'_> {
         }
     }
 
-    fn facts(&self, visit: &Visit, seen: &Seen) -> Markup {
+    fn facts(&self, visit: &Visit, seen: &Seen, lanes: &Lanes) -> Markup {
         let input = seen.first.as_ref().map(|event| event_text(event, &Lanes::default()).data);
         let last = seen.table.latest.first().filter(|_| !self.is_open);
         let none = Lanes::default();
@@ -432,14 +446,14 @@ impl Shown<'_> {
                 div {
                     header { h2 { "Facts" } }
                     dl {
-                        @for (name, value) in self.fact_rows(visit, seen) { dt title=(name) { (name) } (value) }
+                        @for (name, value) in self.fact_rows(visit, seen, lanes) { dt title=(name) { (name) } (value) }
                     }
                 }
             }
         }
     }
 
-    fn fact_rows(&self, visit: &Visit, seen: &Seen) -> Vec<(String, Markup)> {
+    fn fact_rows(&self, visit: &Visit, seen: &Seen, lanes: &Lanes) -> Vec<(String, Markup)> {
         let (info, now) = (self.info, visit.now);
         let namespace = &self.run.namespace;
         let mut rows: Vec<(String, Markup)> = Vec::new();
@@ -472,6 +486,9 @@ impl Shown<'_> {
             started.map(|a| a.continued_execution_run_id.as_str()).filter(|r| !r.is_empty())
         {
             add("Run before", link("See it", other(before)));
+        }
+        if let Some(origin) = &lanes.origin {
+            add("Reset of", link("An earlier run", other(&origin.base_run)));
         }
         if let Some(next) = seen.table.latest.first().and_then(next_run) {
             add("Next run", link("See it", other(next)));

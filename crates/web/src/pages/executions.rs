@@ -9,13 +9,13 @@ use futures::future;
 use maud::{Markup, html};
 use tonic::Code;
 
-use super::{batches, first};
+use super::{batches, failures::FailureSummary, first};
 use crate::{
     answer,
     counts::{CountQuery, StatusCounts},
     extract::Segments,
     fetch::{lists, watch},
-    filter::{STARTED, STATES, Search, StateChoice},
+    filter::{NAMES_MAX, STARTED, STATES, Search, StateChoice},
     frame::{Parts, Place, Screen},
     listing::{ExecutionKind, KINDS, Listed, ListedPage},
     live::{self, View},
@@ -38,6 +38,8 @@ const ROWS_MORE: i32 = 10;
 const WAIT: Duration = Duration::from_millis(70);
 /// A view that every reader has. Their own ones are in their browser.
 const FAILED: &str = "Failed in the last 24 hours";
+/// Latest executions in which a search looks for a part of a name.
+const SEARCHED: usize = 2_000;
 /// Most earlier pages that an address remembers.
 const BACK_MAX: usize = 20;
 
@@ -90,7 +92,9 @@ async fn show(
         state: StateChoice::read(&params.state),
         started: params.started.clone(),
     };
-    Ok(live::show(visit, Executions { namespace, kind, search, params, known: None }).await)
+    let failures = FailureSummary::default();
+    Ok(live::show(visit, Executions { namespace, kind, search, params, known: None, failures })
+        .await)
 }
 
 /// An execution with its state.
@@ -107,6 +111,8 @@ struct Found {
     next: String,
     /// The filter for what was typed, which may have been a name.
     typed: String,
+    /// What the search for a part of a name left out; may be empty.
+    cut: String,
     /// Number of executions at the latest check for newer ones.
     total: u64,
     newer: usize,
@@ -118,6 +124,7 @@ struct Executions {
     search: Search,
     params: ListParameters,
     known: Option<Found>,
+    failures: FailureSummary,
 }
 
 impl View for Executions {
@@ -142,6 +149,11 @@ impl View for Executions {
         let is_first = self.search.is_all() && self.params.after.is_empty();
         if found.rows.is_empty() && is_first && self.kind == ExecutionKind::Workflow {
             return Ok(first::screen(visit, &self.namespace, &self.params.sdk));
+        }
+        let is_failed = self.search.state == StateChoice::Failed && self.params.after.is_empty();
+        if is_failed && self.kind == ExecutionKind::Workflow {
+            let filter = self.search.of_all_states(&found.typed, visit.now);
+            self.failures.refresh(visit, &self.namespace, &filter).await;
         }
         let query = CountQuery {
             namespace: self.namespace.clone(),
@@ -174,17 +186,34 @@ impl Executions {
     }
 
     async fn find(&self, visit: &Visit) -> Result<Found, tonic::Status> {
-        let mut found = (ListedPage::default(), String::new());
-        for typed in self.search.attempts(self.kind) {
-            found = (self.list(visit, &typed).await?, typed);
-            if !found.0.rows.is_empty() {
-                break;
+        let mut typed = self.search.exact(self.kind);
+        let mut page = self.list(visit, &typed).await?;
+        let mut cut = String::new();
+        if page.rows.is_empty() && self.search.is_name() {
+            let filter = self.search.of_all_states("", visit.now);
+            let recent =
+                lists::recent(visit, self.kind, (&self.namespace, &filter), SEARCHED).await?;
+            let (filters, has_more_names) = self.search.partial(self.kind, &recent.rows);
+            if has_more_names {
+                cut = format!(
+                    "More match: this list has {NAMES_MAX} beginnings of IDs at most. Type more of the ID"
+                );
+            } else if !recent.next.is_empty() {
+                cut = format!(
+                    "Older ones may be missing: only the latest {} were searched for a part of their ID",
+                    text::number(recent.rows.len())
+                );
+            }
+            for filter in filters {
+                (page, typed) = (self.list(visit, &filter).await?, filter);
+                if !page.rows.is_empty() {
+                    break;
+                }
             }
         }
-        let (page, typed) = found;
         let row = |listed: Listed| KnownRow { state: bare(listed.status), listed };
         let rows = page.rows.into_iter().map(row).collect();
-        Ok(Found { rows, next: page.next, typed, total: 0, newer: 0 })
+        Ok(Found { rows, next: page.next, typed, cut, total: 0, newer: 0 })
     }
 
     /// The rows with what their executions do now.
@@ -256,6 +285,8 @@ impl Executions {
             (reasons)
             (self.bar(""))
             div.bar { (tabs) label."tick push" { input type="checkbox" id="exact"; "Exact times" } }
+            (parts.keep("failures", self.failures.draw(visit)))
+            @if !found.cut.is_empty() { p."soft small searched" { (found.cut) } }
             (newer)
             @if rows.is_empty() {
                 (self.nothing(counts))
@@ -367,12 +398,7 @@ impl Executions {
     }
 
     fn count(&self, state: StateChoice, counts: &StatusCounts) -> u64 {
-        let statuses =
-            STATES.iter().find(|known| known.0 == state).map_or(&[][..], |known| known.3);
-        match statuses {
-            [] => counts.values().sum(),
-            some => some.iter().filter_map(|status| counts.get(*status)).sum(),
-        }
+        state.count(counts)
     }
 
     fn tabs(&self, counts: Option<&StatusCounts>, stuck: &[StuckGroup]) -> Markup {
@@ -534,7 +560,14 @@ mod tests {
     fn page(query: &str, params: ListParameters) -> Executions {
         let search = Search { text: query.into(), ..Search::default() };
         let (namespace, kind) = ("shop".into(), ExecutionKind::Workflow);
-        Executions { namespace, kind, search, params, known: None }
+        Executions {
+            namespace,
+            kind,
+            search,
+            params,
+            known: None,
+            failures: FailureSummary::default(),
+        }
     }
 
     fn found(next: &str) -> Found {
@@ -548,7 +581,14 @@ mod tests {
             info: None,
         };
         let row = KnownRow { state: bare(listed.status), listed };
-        Found { rows: vec![row], next: next.into(), typed: String::new(), total: 0, newer: 0 }
+        Found {
+            rows: vec![row],
+            next: next.into(),
+            typed: String::new(),
+            cut: String::new(),
+            total: 0,
+            newer: 0,
+        }
     }
 
     #[test]

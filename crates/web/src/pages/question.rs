@@ -8,7 +8,7 @@ use crate::{
     frame::{Frame, Place, Screen},
     listing::ExecutionKind,
     paths::Address,
-    pieces::{form, line::Sentence},
+    pieces::form,
     run::RunName,
     visit::Visit,
 };
@@ -87,12 +87,5 @@ pub(super) fn back(kind: ExecutionKind, run: &RunName) -> Markup {
     let execution = kind.address(&run.namespace, &run.id, &run.run);
     html! {
         p { a.link href=(list) { "Executions" } " / " a.link href=(execution) { (run.id) } }
-    }
-}
-
-/// An icon with a line, for lists of what will happen.
-pub(super) fn item(image: &str, tone: &str, line: &Sentence) -> Markup {
-    html! {
-        li { svg class={ "i " (tone) } aria-hidden="true" { use href={ "#" (image) } {} } span { (line) } }
     }
 }

@@ -1,43 +1,55 @@
-//! Resets a workflow to an earlier event, after a look at what that will do.
+//! Resets a workflow to an earlier step, after a look at what that will do. A failed run goes back to its failed step.
 
-use std::sync::Arc;
+use std::collections::BTreeMap;
 
-use actix_web::{HttpResponse, web};
-use everspan_proto::workflowservice as api;
+use actix_web::{HttpResponse, http::StatusCode, web};
+use everspan_proto::{
+    workflow::WorkflowExecutionInfo, workflowservice::DescribeWorkflowExecutionResponse,
+};
+use everspan_types::rpc::Needs;
 use maud::{Markup, html};
-use uuid::Uuid;
+use tonic::Status;
 
-use super::question::{ChangeQuestion, Weight, back, item};
+use super::question::{ChangeQuestion, Weight, back};
 use crate::{
     answer,
     extract::Change,
-    fetch::{reader, watch},
-    frame::{Frame, Place},
+    fetch::{self, reader, reset::run_id, watch},
+    frame::{Frame, Place, Screen},
     listing::ExecutionKind,
     paths::{self, ROOT},
-    pieces::{
-        form::Field,
-        line::{Sentence, names},
-        text,
-    },
+    pieces::{form::Field, line::Sentence, mark::Mark, text},
     problem::{self, Problem},
     run::{
         RunName,
-        reset::{self, ResetPreview},
+        lane::{Lane, LaneEnd, Lanes},
+        reset::{self, ResetBase, ResetEffect, ResetPreview, StepCounts, step_name, step_names},
+        retry::{self, FailedStep, RetryPlan},
         state,
     },
     visit::Visit,
 };
+
+/// Most steps to choose from: the latest. The number of an event reaches the others.
+const STEPS_MAX: usize = 200;
+/// Longest name among them, in characters.
+const NAME_MAX: usize = 80;
 
 pub(super) fn mount(config: &mut web::ServiceConfig) {
     let path = format!("{ROOT}/{{namespace}}/workflows/{{id}}/{{run}}/reset");
     config.service(web::resource(path).route(web::get().to(show_form)).route(web::post().to(send)));
 }
 
+/// True if a run failed or timed out, and nobody has reset it yet.
+pub(super) fn offers_retry(run: &DescribeWorkflowExecutionResponse) -> bool {
+    run.workflow_execution_info.as_ref().is_some_and(|info| retry::is_failed(info.status()))
+        && run.workflow_extended_info.as_ref().is_none_or(|info| info.reset_run_id.is_empty())
+}
+
 #[derive(Debug, Default, serde::Deserialize)]
 #[serde(default)]
 struct ResetParameters {
-    /// The event that is to happen again.
+    /// The event that is to happen again. Without it, the failed step or the last workflow task.
     event: String,
 }
 
@@ -50,112 +62,295 @@ async fn show_form(
 }
 
 async fn page(visit: &Visit, run: &RunName, event: Option<i64>, refused: &str) -> HttpResponse {
-    let (frame, preview) =
-        futures::join!(Frame::read(visit, Some(&run.namespace)), preview(visit, run, event));
-    let screen = match preview {
-        Ok((Some(preview), is_open)) => question(visit, run, &preview, is_open, refused),
-        Ok((None, _)) => {
-            let text = "No worker has decided anything yet, so there is nothing to do again.";
-            Problem::new(actix_web::http::StatusCode::OK, "There is nothing to reset", text)
-                .screen()
-        }
-        Err(problem) => problem.screen(),
-    };
-    answer::page(visit, &frame, &screen)
+    let (frame, screen) = futures::join!(
+        Frame::read(visit, Some(&run.namespace)),
+        screen(visit, run, event, refused)
+    );
+    answer::page(visit, &frame, &screen.unwrap_or_else(|problem| problem.screen()))
 }
 
-/// What the reset would do, and whether the run is open.
-async fn preview(
+async fn screen(
     visit: &Visit,
     run: &RunName,
     event: Option<i64>,
-) -> Result<(Option<ResetPreview>, bool), Problem> {
+    refused: &str,
+) -> Result<Screen, Problem> {
     let info = watch::describe(visit, run).await?.workflow_execution_info.unwrap_or_default();
+    // The cache has histories by their run IDs.
+    let run = &RunName { run: run_id(&info).to_owned(), ..run.clone() };
     let shared = reader::all_lanes(visit, run, info.history_length).await?;
+    let children = fetch::reset::unfinished_children(&shared.get().lanes);
+    let (latest, last, children) = futures::try_join!(
+        fetch::reset::latest_run(visit, run),
+        reader::latest(visit, run, 1),
+        fetch::reset::running_children(visit, &run.namespace, children),
+    )?;
     let read = shared.get();
-    let point = reset::point(&read.lanes, event);
-    Ok((point.map(|point| reset::preview(&read.lanes, point)), state::is_open(info.status())))
+    let is_open = state::is_open(info.status());
+    let base = ResetBase { lanes: &read.lanes, is_open, children: &children, now: visit.now };
+    let plan = last.first().and_then(|last| RetryPlan::new(&base, last));
+    let point = match (event, plan) {
+        (None, Some(plan)) => Some(plan.point),
+        _ => reset::point(base.lanes, event).map(|point| point.event),
+    };
+    let Some(point) = point else {
+        let text = "No worker has decided anything yet, so there is nothing to do again.";
+        return Err(Problem::new(StatusCode::OK, "There is nothing to reset", text));
+    };
+    let mut preview = base.preview(point, plan.and_then(|plan| plan.failed.lane()));
+    preview.warnings.extend(plan.filter(|_| event.is_none()).and_then(|plan| detour(&base, &plan)));
+    preview.warnings.extend(parent_warning(run, &info));
+    preview.warnings.extend(later_run_warning(run, &latest));
+    let cause = (!is_open).then(|| state::closed(&info, &last).line);
+    let form = ResetForm { run, base, plan, event, point, latest: run_id(&latest), cause, preview };
+    Ok(form.screen(visit, refused))
 }
 
-fn begins(after: Option<&(Arc<str>, &'static str)>) -> Sentence {
-    match after {
-        Some((name, how)) => {
-            Sentence::new("A new run begins after ").strong(&**name).plain(format!(" {how}."))
-        }
-        None => Sentence::new("A new run begins from the start."),
-    }
+/// Warns if a retry goes back beyond its failed step, and so repeats work that had completed before.
+pub(super) fn detour(base: &ResetBase<'_>, plan: &RetryPlan<'_>) -> Option<Sentence> {
+    let child = plan.restarted_child?;
+    let repeats =
+        base.preview(plan.point, plan.failed.lane()).effects.contains_key(&ResetEffect::RunsTwice);
+    let line = Sentence::new("The retry goes back to the start of ")
+        .and(step_name(child.kind, &child.name));
+    repeats
+        .then(|| line.plain(", which ended with the run. So it repeats steps that had completed."))
 }
 
-fn effects(preview: &ResetPreview) -> Markup {
-    let ResetPreview { kept, again, sent, .. } = preview;
-    let count = text::number(kept.len() as u64);
-    let results = if kept.len() == 1 { "result" } else { "results" };
+/// Warns that the parent of a closed run does not learn of its reset.
+pub(super) fn parent_warning(run: &RunName, info: &WorkflowExecutionInfo) -> Option<Sentence> {
+    let parent = info.parent_execution.as_ref().filter(|parent| !parent.workflow_id.is_empty())?;
+    let to = paths::run(&run.namespace, &parent.workflow_id, &parent.run_id, "");
+    let line = Sentence::new("Its parent ").link(&parent.workflow_id, to);
+    let line = line
+        .plain(" does not get the new result. If the parent needs it, retry the parent instead.");
+    (!state::is_open(info.status())).then_some(line)
+}
+
+fn later_run_warning(run: &RunName, latest: &WorkflowExecutionInfo) -> Option<Sentence> {
+    let to = paths::run(&run.namespace, &run.id, run_id(latest), "");
+    let line = Sentence::new("This workflow has ").link("a later run", to);
+    let line = match latest.status() {
+        status if state::is_open(status) => line.plain(", which is open. The reset terminates it."),
+        status => line.plain(format!(": {}.", state::bare(status).line.text().to_lowercase())),
+    };
+    (run_id(latest) != run.run).then_some(line)
+}
+
+/// What a reset does to the steps, a line for each effect.
+pub(super) fn effects(effects: &BTreeMap<ResetEffect, StepCounts>) -> Markup {
+    let words = |effect: ResetEffect| match effect {
+        ResetEffect::RunsAgain => (Mark::Works, "Runs again"),
+        ResetEffect::RunsTwice => (Mark::Stuck, "Completed, but runs again"),
+        ResetEffect::FollowedFailure => (Mark::Ended, "Runs again only if the code gets there"),
+        ResetEffect::ArrivesAgain => (Mark::Waits, "Arrives again"),
+        ResetEffect::GoesOn => (Mark::Waits, "Goes on"),
+        ResetEffect::FiresAtOnce => (Mark::Waits, "Fires at once"),
+        ResetEffect::Lost => (Mark::Ended, "Has ended, and does not run again"),
+        ResetEffect::StaysFailed => (Mark::Failed, "Stays failed"),
+        ResetEffect::Kept => (Mark::Completed, "Keeps its result"),
+    };
     html! {
         ul.diff {
-            @if !kept.is_empty() {
-                (item("ok", "soft", &Sentence::new(format!("Kept: {count} {results}, among them ")).and(names(&kept[kept.len() - 1..]))))
+            @for (effect, steps) in effects {
+                @let (mark, label) = words(*effect);
+                li { (mark.silent()) span { span.soft { (label) ": " } (step_names(steps)) } }
             }
-            @if !again.is_empty() { (item("run", "now", &Sentence::new("Done again: ").and(names(again)))) }
-            @if !sent.is_empty() { (item("idle", "now", &Sentence::new("Sent again: ").and(names(sent)))) }
         }
     }
 }
 
-fn question(
-    visit: &Visit,
-    run: &RunName,
-    preview: &ResetPreview,
-    is_open: bool,
-    refused: &str,
-) -> crate::frame::Screen {
-    let execution = paths::run(&run.namespace, &run.id, &run.run, "");
-    let event = preview.point.event.to_string();
-    let title = format!("Reset {} to event {event}", run.id);
-    let question = ChangeQuestion {
-        back: back(ExecutionKind::Workflow, run),
-        title: &title,
-        text: html! {
-            p { (begins(preview.after.as_ref())) @if is_open { " The present run is terminated." } }
-            (effects(preview))
-        },
-        refused,
-        to: &format!("{execution}/reset"),
-        fields: html! {
-            input type="hidden" name="point" value=(event);
-            (Field::new("reason", "Reason, for its history"))
-        },
-        leave: ("Leave it", &execution),
-        button: "Reset",
-        weight: Weight::Usual,
+/// The question before a reset.
+struct ResetForm<'f> {
+    run: &'f RunName,
+    base: ResetBase<'f>,
+    /// Only a failed run has one.
+    plan: Option<RetryPlan<'f>>,
+    /// What the reader chose.
+    event: Option<i64>,
+    point: i64,
+    /// ID of the workflow's latest run.
+    latest: &'f str,
+    /// How the run closed.
+    cause: Option<Sentence>,
+    preview: ResetPreview,
+}
+
+/// A step among the choices: "ship (activity, failed)".
+fn choice(lane: &Lane) -> String {
+    let end = match lane.end {
+        LaneEnd::Failed => ", failed",
+        LaneEnd::Open | LaneEnd::Completed | LaneEnd::Ended => "",
     };
-    let mut screen = question.screen(visit, Place::Executions);
-    // Another event is a question of its own, so it has a form of its own.
-    screen.main = html! {
-        (screen.main)
-        div.first {
-            form.row data-auto {
-                label for="event" { "Go back to another event" }
-                input.field #event name="event" inputmode="numeric" value=(event);
-                button."button less" { "See what it would do" }
+    let summary = lane.summary.as_ref().map(|summary| format!(": {summary}")).unwrap_or_default();
+    let name = text::short(&format!("{}{summary}", lane.name), NAME_MAX);
+    format!("{name} ({}{end}, event {})", lane.kind.name(), lane.first)
+}
+
+fn steps(lanes: &Lanes) -> Vec<&Lane> {
+    lanes.all.iter().filter(|lane| !lane.is_message()).collect()
+}
+
+impl ResetForm<'_> {
+    fn title(&self) -> String {
+        let id = &self.run.id;
+        let step = match self.event {
+            Some(event) => self.base.lanes.by_event(event).filter(|lane| !lane.is_message()),
+            None => self.plan.and_then(|plan| plan.failed.lane()),
+        };
+        match (self.plan.is_some(), step) {
+            (true, Some(step)) => {
+                format!("Retry {id} from {}?", step_name(step.kind, &step.name).text())
+            }
+            (false, Some(step)) => {
+                format!("Reset {id} to {}?", step_name(step.kind, &step.name).text())
+            }
+            (true, None) => format!("Retry {id}?"),
+            (false, None) => format!("Reset {id}?"),
+        }
+    }
+
+    /// What the reader should know about the failed step, if the retry goes back to it.
+    fn remark(&self) -> Option<Sentence> {
+        match self.plan.filter(|_| self.event.is_none())?.failed {
+            FailedStep::Certain(_) => None,
+            FailedStep::Likely(step) => Some(
+                Sentence::new("This error names no step. The last step that failed is ")
+                    .and(step_name(step.kind, &step.name))
+                    .plain("."),
+            ),
+            FailedStep::Code => Some(Sentence::new(
+                "No step failed: the workflow's own code did. It gets the same results again, so change the code \
+                 first, or go back to an earlier step.",
+            )),
+            FailedStep::TimedOut => {
+                Some(Sentence::new("The workflow's timeout counts from the retry."))
             }
         }
-    };
-    screen
+    }
+
+    /// The steps by name, the latest first. The field belongs to a form of its own, which only shows.
+    fn choices(&self) -> Markup {
+        let lanes = self.base.lanes;
+        let steps = steps(lanes);
+        let last_task = lanes.points.last().map(|point| point.event);
+        let failed = self.plan.and_then(|plan| plan.failed.lane());
+        let mut choices = vec![match failed {
+            Some(step) => (None, format!("The failed step: {}", text::short(&step.name, NAME_MAX))),
+            None => (None, "Where the workflow's code ran last".to_owned()),
+        }];
+        if failed.is_some() || self.plan.is_some_and(|plan| Some(plan.point) != last_task) {
+            choices.push((last_task, "The last workflow task".to_owned()));
+        }
+        choices.extend(
+            steps.iter().rev().take(STEPS_MAX).map(|step| (Some(step.first), choice(step))),
+        );
+        choices.push((Some(1), "The start".to_owned()));
+        if !choices.iter().any(|(event, _)| *event == self.event) {
+            choices.push((self.event, format!("Event {}", self.point)));
+        }
+        html! {
+            label for="field-event" { "Go back to" }
+            span.choice {
+                select.field #field-event name="event" form="step" {
+                    @for (event, label) in &choices {
+                        option value=(event.map(|event| event.to_string()).unwrap_or_default())
+                            selected[*event == self.event] { (label) }
+                    }
+                }
+            }
+            noscript { p.hint { button."button less" form="step" { "See what it would do" } } }
+        }
+    }
+
+    fn screen(&self, visit: &Visit, refused: &str) -> Screen {
+        let run = self.run;
+        let execution = paths::run(&run.namespace, &run.id, &run.run, "");
+        let to = format!("{execution}/reset");
+        let question = ChangeQuestion {
+            back: back(ExecutionKind::Workflow, run),
+            title: &self.title(),
+            text: html! {
+                @if let Some(cause) = &self.cause { p.soft { (cause) } }
+                p {
+                    "A new run takes over the history up to the step below, and goes on from there."
+                    @if self.base.is_open { " The present run is terminated." }
+                    @if let Some(remark) = self.remark() { " " (remark) }
+                }
+                (self.choices())
+                (effects(&self.preview.effects))
+                @for warning in &self.preview.warnings { p.strip { (Mark::Stuck.silent()) span { (warning) } } }
+            },
+            refused,
+            to: &to,
+            fields: html! {
+                input type="hidden" name="point" value=(self.point);
+                input type="hidden" name="latest" value=(self.latest);
+                (Field::new("reason", "Reason, for its history"))
+            },
+            leave: ("Leave it", &execution),
+            button: if self.plan.is_some() { "Retry" } else { "Reset" },
+            weight: Weight::Usual,
+        };
+        let mut screen = question.screen(visit, Place::Executions);
+        screen.main = html! {
+            (screen.main)
+            form #step action=(to) data-auto {}
+            @if steps(self.base.lanes).len() > STEPS_MAX {
+                div.first {
+                    form.row action=(to) {
+                        label for="event" { "The list has the latest " (STEPS_MAX) " steps. Go back to event" }
+                        input.field #event name="event" inputmode="numeric" value=(self.point);
+                        button."button less" { "Show" }
+                    }
+                }
+            }
+        };
+        screen
+    }
+}
+
+/// True if `latest` began with a reset of `run` to `point`.
+async fn is_reset_of(
+    visit: &Visit,
+    run: &RunName,
+    point: i64,
+    latest: &WorkflowExecutionInfo,
+) -> Result<bool, Status> {
+    let later = RunName { run: run_id(latest).to_owned(), ..run.clone() };
+    let shared = reader::all_lanes(visit, &later, latest.history_length).await?;
+    let origin = shared.get().lanes.origin.clone();
+    // The reset first starts a workflow task that no worker has taken.
+    Ok(origin.is_some_and(|origin| {
+        origin.base_run == run.run && (point..=point + 1).contains(&origin.event)
+    }))
+}
+
+/// Resets the run, and returns the new one. `None` if another run has begun since the reader `saw` the latest.
+async fn reset_unless_changed(
+    visit: &Visit,
+    run: &RunName,
+    (point, saw): (i64, &str),
+    reason: &str,
+) -> Result<Option<String>, Status> {
+    visit.check(Needs::Write, Some(&run.namespace))?;
+    let latest = fetch::reset::latest_run(visit, run).await?;
+    if saw.is_empty() || saw == run_id(&latest) {
+        return fetch::reset::reset(visit, run, (point, run_id(&latest)), reason).await.map(Some);
+    }
+    // The same form may have come before.
+    Ok(is_reset_of(visit, run, point, &latest).await?.then(|| run_id(&latest).to_owned()))
 }
 
 async fn send(run: RunName, Change { visit, sent }: Change) -> HttpResponse {
     let point = sent.word("point").parse().ok();
-    let request = api::ResetWorkflowExecutionRequest {
-        namespace: run.namespace.clone(),
-        workflow_execution: Some(run.execution()),
-        reason: sent.word("reason").to_owned(),
-        workflow_task_finish_event_id: point.unwrap_or_default(),
-        request_id: Uuid::new_v4().to_string(),
-        identity: visit.identity(),
-        ..Default::default()
-    };
-    match visit.call(&request).await {
-        Ok(answer) => answer::redirect(&paths::run(&run.namespace, &run.id, &answer.run_id, "")),
+    let seen = (point.unwrap_or_default(), sent.word("latest"));
+    match reset_unless_changed(&visit, &run, seen, sent.word("reason")).await {
+        Ok(Some(new)) => answer::redirect(&paths::run(&run.namespace, &run.id, &new, "")),
+        Ok(None) => {
+            let refused = "Another run has begun since you opened this page. Nothing has changed.";
+            page(&visit, &run, point, refused).await
+        }
         Err(status) => page(&visit, &run, point, problem::words(&status)).await,
     }
 }

@@ -9,7 +9,7 @@ use base64::{Engine, prelude::BASE64_STANDARD};
 use everspan_proto::common::{Payload, Payloads};
 use maud::{Markup, html};
 
-use super::{json, text};
+use super::{json, markdown, text};
 
 /// Most of a payload that a page shows, in bytes. There is a way to the whole beside it.
 const SHOWN_MAX: usize = 16 << 10;
@@ -128,6 +128,26 @@ pub(crate) fn block(payloads: &[Payload], rest: Option<&str>) -> Markup {
                 }
             }
         }
+    }
+}
+
+/// Payloads on one line of a page. The browser decodes those that need a codec.
+pub(crate) fn inline(payloads: &[Payload]) -> Markup {
+    html! {
+        @for (n, payload) in payloads.iter().enumerate() {
+            @if n > 0 { ", " }
+            code data-encoded=[for_codec(payload)] { (brief(std::slice::from_ref(payload))) }
+        }
+    }
+}
+
+/// A summary or details, which SDKs write in Markdown. `None` if there is no text.
+pub(crate) fn prose(payload: Option<&Payload>) -> Option<Markup> {
+    let payload = payload?;
+    let text = plain(payload);
+    match for_codec(payload) {
+        Some(encoded) => Some(html! { span.soft data-encoded=(encoded) data-prose { (text) } }),
+        None => (!text.trim().is_empty()).then(|| markdown::draw(&text)),
     }
 }
 

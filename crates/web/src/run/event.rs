@@ -2,6 +2,7 @@
 
 use everspan_proto::{
     common::{Payload, RetryPolicy},
+    enums::WorkflowTaskFailedCause,
     failure::Failure,
     history::{HistoryEvent, history_event::Attributes},
     update::outcome,
@@ -9,7 +10,7 @@ use everspan_proto::{
 
 use super::{
     failure,
-    lane::{Lanes, is_about_tasks},
+    lane::{Lanes, is_about_tasks, summary, timer_name},
 };
 use crate::pieces::{
     payload::{self, list},
@@ -175,6 +176,12 @@ fn own_of_run(attributes: &Attributes) -> Option<EventText<'_>> {
             EventText::new("Task completed", "").extra(by(&a.identity))
         }
         A::WorkflowTaskTimedOutEventAttributes(_) => EventText::new("Task timed out", ""),
+        A::WorkflowTaskFailedEventAttributes(a)
+            if a.cause() == WorkflowTaskFailedCause::ResetWorkflow =>
+        {
+            let reason = a.failure.as_ref().map(|failure| failure.message.clone());
+            EventText::new("Reset", reason.unwrap_or_default())
+        }
         A::WorkflowTaskFailedEventAttributes(a) => {
             let text = EventText::new("Workflow code failed", "").extra(by(&a.identity));
             text.failure(a.failure.as_ref())
@@ -199,7 +206,8 @@ fn of_activity<'e>(
     Some(match attributes {
         A::ActivityTaskScheduledEventAttributes(a) => {
             let name = a.activity_type.as_ref().map(|t| t.name.clone()).unwrap_or_default();
-            EventText::new("Activity scheduled", name).data(list(a.input.as_ref())).facts([
+            let text = EventText::new("Activity scheduled", name);
+            text.extra(summary(event).unwrap_or_default()).data(list(a.input.as_ref())).facts([
                 queue(a.task_queue.as_ref()),
                 limit(a.start_to_close_timeout.as_ref(), "for each try"),
                 limit(a.schedule_to_close_timeout.as_ref(), "for all tries"),
@@ -232,8 +240,12 @@ fn of_activity<'e>(
             new("Activity cancelled", a.scheduled_event_id).data(list(a.details.as_ref()))
         }
         A::TimerStartedEventAttributes(a) => {
-            let wait = time::span(a.start_to_fire_timeout.as_ref()).unwrap_or_default();
-            new("Timer set", event.event_id).extra(time::exactly(wait))
+            let wait =
+                time::exactly(time::span(a.start_to_fire_timeout.as_ref()).unwrap_or_default());
+            match timer_name(event, &a.timer_id) {
+                Some(name) => EventText::new("Timer set", name).extra(wait),
+                None => EventText::new("Timer set", wait),
+            }
         }
         A::TimerFiredEventAttributes(a) => new("Timer fired", a.started_event_id),
         A::TimerCanceledEventAttributes(a) => new("Timer cancelled", a.started_event_id),

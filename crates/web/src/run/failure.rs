@@ -58,6 +58,33 @@ pub(crate) fn said(failure: &Failure) -> String {
     }
 }
 
+/// A failure and its causes, from the outside in.
+pub(crate) fn chain(failure: &Failure) -> impl Iterator<Item = &Failure> {
+    std::iter::successors(Some(failure), |failure| failure.cause.as_deref()).take(CAUSES_MAX)
+}
+
+/// The first line of the innermost cause.
+pub(crate) fn root_message(failure: &Failure) -> String {
+    let root = chain(failure).last().unwrap_or(failure);
+    text::short(text::first_line(&root.message), MESSAGE_MAX)
+}
+
+/// The step that a run's failure came from: the event that began it, and its type. Steps further in are a child's.
+pub(crate) fn step(failure: &Failure) -> Option<(i64, String)> {
+    chain(failure).find_map(|failure| match failure.failure_info.as_ref()? {
+        FailureInfo::ActivityFailureInfo(info) => {
+            Some((info.scheduled_event_id, info.activity_type.clone().unwrap_or_default().name))
+        }
+        FailureInfo::ChildWorkflowExecutionFailureInfo(info) => {
+            Some((info.initiated_event_id, info.workflow_type.clone().unwrap_or_default().name))
+        }
+        FailureInfo::NexusOperationExecutionFailureInfo(info) => {
+            Some((info.scheduled_event_id, format!("{}.{}", info.service, info.operation)))
+        }
+        _ => None,
+    })
+}
+
 /// True if a type says nothing, or if the message says it too.
 fn is_common(kind: &str, message: &str) -> bool {
     matches!(kind, "" | "Error" | "Exception" | "wrapError" | "errorString" | "fundamental")
@@ -66,7 +93,6 @@ fn is_common(kind: &str, message: &str) -> bool {
 
 /// A failure with its stack traces and all its causes.
 pub(crate) fn whole(failure: &Failure) -> String {
-    let causes = std::iter::successors(Some(failure), |failure| failure.cause.as_deref());
     let one = |failure: &Failure| {
         let kind = match &failure.failure_info {
             Some(FailureInfo::ApplicationFailureInfo(info)) => info.r#type.as_str(),
@@ -77,7 +103,7 @@ pub(crate) fn whole(failure: &Failure) -> String {
         let end = if trace.is_empty() { "" } else { "\n" };
         format!("{kind}{between}{}{end}{trace}", failure.message)
     };
-    causes.take(CAUSES_MAX).map(one).collect::<Vec<_>>().join("\n\nCaused by ")
+    chain(failure).map(one).collect::<Vec<_>>().join("\n\nCaused by ")
 }
 
 #[cfg(test)]

@@ -3,18 +3,30 @@
 
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
-use everspan_proto::history::{HistoryEvent, history_event::Attributes};
+use everspan_proto::{
+    enums::{ParentClosePolicy, WorkflowIdReusePolicy, WorkflowTaskFailedCause},
+    failure::Failure,
+    history::{HistoryEvent, MarkerRecordedEventAttributes, history_event::Attributes},
+};
 use everspan_types::Time;
+use uuid::Uuid;
 
-use crate::pieces::{payload, time};
+use super::failure;
+use crate::pieces::{markdown, payload, text, time};
+
+/// Longest summary of a lane, in characters.
+const SUMMARY_MAX: usize = 200;
 
 /// What a lane is about.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub(crate) enum LaneKind {
     Activity,
+    LocalActivity,
     Timer,
     Child,
     Signal,
+    /// A signal that the run sent to another workflow.
+    SentSignal,
     Update,
     Operation,
 }
@@ -23,6 +35,8 @@ impl LaneKind {
     pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Activity => "activity",
+            Self::LocalActivity => "local activity",
+            Self::SentSignal => "outgoing signal",
             Self::Timer => "timer",
             Self::Child => "child",
             Self::Signal => "signal",
@@ -65,9 +79,41 @@ pub(crate) struct Lane {
     pub(crate) tries: i32,
     /// When a timer fires.
     pub(crate) due: Option<Time>,
+    /// False for a timer that has only the ID that an SDK gave it. Its name is then its duration.
+    pub(crate) is_named: bool,
+    /// What the workflow's code says about it, without markup. A timer has that as its name.
+    pub(crate) summary: Option<Arc<str>>,
+    /// The event that started its last try; 0 if there is none.
+    pub(crate) started_event: i64,
+    /// The event by which the run requested to cancel an activity; 0 if there is none.
+    pub(crate) cancel_event: i64,
+    /// The message of its failure's innermost cause.
+    pub(crate) failure: Option<Arc<str>>,
+    pub(crate) child: Option<ChildOptions>,
+}
+
+/// A child's type, what becomes of it when its parent closes, and whether its ID can start again.
+#[derive(Clone, Debug)]
+pub(crate) struct ChildOptions {
+    pub(crate) workflow_type: Arc<str>,
+    pub(crate) close: ParentClosePolicy,
+    pub(crate) reuse: WorkflowIdReusePolicy,
+}
+
+/// The reset that began a run.
+#[derive(Clone, Debug)]
+pub(crate) struct ResetOrigin {
+    /// The first event that differs from the base run.
+    pub(crate) event: i64,
+    pub(crate) base_run: String,
 }
 
 impl Lane {
+    /// True for what came from outside. The workflow's code began all others.
+    pub(crate) fn is_message(&self) -> bool {
+        matches!(self.kind, LaneKind::Signal | LaneKind::Update)
+    }
+
     pub(crate) fn is_open(&self) -> bool {
         self.end == LaneEnd::Open
     }
@@ -94,6 +140,14 @@ pub(crate) struct Lanes {
     pub(crate) task_events: i64,
     /// Time of the first and of the latest event.
     pub(crate) times: Option<(Time, Time)>,
+    /// The latest reset in the history.
+    pub(crate) origin: Option<ResetOrigin>,
+    /// The event by which somebody requested to cancel the run.
+    pub(crate) cancel_event: Option<i64>,
+    /// Names of admitted updates by their IDs. The event that accepts one lacks its request.
+    admitted: HashMap<String, String>,
+    /// The latest event that scheduled a workflow task.
+    task_scheduled: i64,
 }
 
 /// A lane's beginning.
@@ -116,10 +170,44 @@ pub(crate) fn is_about_tasks(attributes: &Attributes) -> bool {
     )
 }
 
-/// The name of a thing whose caller may have given it a summary.
-fn summary(event: &HistoryEvent) -> Option<String> {
+/// The summary that the workflow's code gave a command, without markup.
+pub(crate) fn summary(event: &HistoryEvent) -> Option<String> {
     let summary = event.user_metadata.as_ref()?.summary.as_ref()?;
-    Some(payload::plain(summary)).filter(|text| !text.is_empty())
+    let summary = markdown::plain(&text::short(&payload::plain(summary), SUMMARY_MAX));
+    Some(summary).filter(|text| !text.is_empty())
+}
+
+/// The name of the timer that an event starts. SDKs give timers numbers or UUIDs, which are no names.
+pub(crate) fn timer_name(event: &HistoryEvent, id: &str) -> Option<String> {
+    let is_generated = id.bytes().all(|b| b.is_ascii_digit()) || Uuid::parse_str(id).is_ok();
+    summary(event).or_else(|| (!is_generated).then(|| id.to_owned()))
+}
+
+/// The type of the local activity whose result a marker records. Each SDK has its own format.
+fn local_activity(marker: &MarkerRecordedEventAttributes) -> Option<String> {
+    if !matches!(marker.marker_name.as_str(), "core_local_activity" | "LocalActivity") {
+        return None;
+    }
+    let field = |name: &str| marker.details.get(name)?.payloads.first();
+    let in_data = field("data").and_then(|data| {
+        let data: serde_json::Value = serde_json::from_slice(&data.data).ok()?;
+        Some(data["activity_type"].as_str().or(data["ActivityType"].as_str())?.to_owned())
+    });
+    in_data.or_else(|| field("type").map(payload::plain)).or_else(|| Some("unnamed".into()))
+}
+
+/// The failure with which an event ends a lane.
+fn failure_in(attributes: &Attributes) -> Option<&Failure> {
+    use Attributes as A;
+    match attributes {
+        A::ActivityTaskFailedEventAttributes(a) => a.failure.as_ref(),
+        A::ActivityTaskTimedOutEventAttributes(a) => a.failure.as_ref(),
+        A::ChildWorkflowExecutionFailedEventAttributes(a) => a.failure.as_ref(),
+        A::NexusOperationFailedEventAttributes(a) => a.failure.as_ref(),
+        A::NexusOperationTimedOutEventAttributes(a) => a.failure.as_ref(),
+        A::MarkerRecordedEventAttributes(a) => a.failure.as_ref(),
+        _ => None,
+    }
 }
 
 impl Lanes {
@@ -146,6 +234,22 @@ impl Lanes {
         {
             self.points.push(ResetPoint { event: id, time });
         }
+        match attributes {
+            A::WorkflowTaskScheduledEventAttributes(_) => self.task_scheduled = id,
+            A::WorkflowTaskFailedEventAttributes(a)
+                if a.cause() == WorkflowTaskFailedCause::ResetWorkflow =>
+            {
+                self.origin = Some(ResetOrigin { event: id, base_run: a.base_run_id.clone() });
+            }
+            // No worker took the first task in time. A reset offers it again.
+            A::WorkflowExecutionTimedOutEventAttributes(_)
+                if self.points.is_empty() && self.task_scheduled > 0 =>
+            {
+                self.points.push(ResetPoint { event: id, time });
+            }
+            A::WorkflowExecutionCancelRequestedEventAttributes(_) => self.cancel_event = Some(id),
+            _ => {}
+        }
     }
 
     fn fold_beginning(&mut self, event: &HistoryEvent, at: Time, attributes: &Attributes) {
@@ -157,8 +261,32 @@ impl Lanes {
                 (LaneKind::Activity, name, a.activity_id.as_str())
             }
             A::TimerStartedEventAttributes(a) => {
-                let name = summary(event).unwrap_or_else(|| a.timer_id.clone());
-                (LaneKind::Timer, name, a.timer_id.as_str())
+                let wait = time::span(a.start_to_fire_timeout.as_ref()).unwrap_or(Duration::ZERO);
+                let name = timer_name(event, &a.timer_id);
+                let is_named = name.is_some();
+                let name = name.unwrap_or_else(|| time::exactly(wait));
+                let begun = Begun { kind: LaneKind::Timer, name: &name, id: &a.timer_id };
+                self.begin(begun, event.event_id, at);
+                if let Some(lane) = self.all.last_mut() {
+                    (lane.due, lane.is_named) = (Some(at + wait), is_named);
+                }
+                return;
+            }
+            A::MarkerRecordedEventAttributes(a) => {
+                let Some(name) = local_activity(a) else { return };
+                (LaneKind::LocalActivity, name, "")
+            }
+            A::SignalExternalWorkflowExecutionInitiatedEventAttributes(a) => {
+                (LaneKind::SentSignal, a.signal_name.clone(), "")
+            }
+            A::WorkflowExecutionUpdateAdmittedEventAttributes(a) => {
+                let request = a.request.as_ref();
+                if let Some((meta, input)) =
+                    request.and_then(|r| r.meta.as_ref().zip(r.input.as_ref()))
+                {
+                    self.admitted.insert(meta.update_id.clone(), input.name.clone());
+                }
+                return;
             }
             A::StartChildWorkflowExecutionInitiatedEventAttributes(a) => {
                 (LaneKind::Child, a.workflow_id.clone(), a.workflow_id.as_str())
@@ -169,7 +297,8 @@ impl Lanes {
             A::WorkflowExecutionUpdateAcceptedEventAttributes(a) => {
                 let input = a.accepted_request.as_ref().and_then(|r| r.input.as_ref());
                 let id = a.protocol_instance_id.as_str();
-                (LaneKind::Update, name(&input.map(|i| i.name.clone())), id)
+                let admitted = self.admitted.remove(id);
+                (LaneKind::Update, name(&input.map(|i| i.name.clone()).or(admitted)), id)
             }
             A::WorkflowExecutionSignaledEventAttributes(a) => {
                 let begun = Begun { kind: LaneKind::Signal, name: &a.signal_name, id: "" };
@@ -180,11 +309,17 @@ impl Lanes {
         };
         let (kind, name, id) = begun;
         self.begin(Begun { kind, name: &name, id }, event.event_id, at);
-        if let A::TimerStartedEventAttributes(a) = attributes
-            && let Some(lane) = self.all.last_mut()
-        {
-            let wait = time::span(a.start_to_fire_timeout.as_ref()).unwrap_or(Duration::ZERO);
-            lane.due = Some(at + wait);
+        let summary = summary(event).map(|summary| self.shared(&summary));
+        let child = match attributes {
+            A::StartChildWorkflowExecutionInitiatedEventAttributes(a) => Some(ChildOptions {
+                workflow_type: self.shared(a.workflow_type.as_ref().map_or("", |t| &t.name)),
+                close: a.parent_close_policy(),
+                reuse: a.workflow_id_reuse_policy(),
+            }),
+            _ => None,
+        };
+        if let Some(lane) = self.all.last_mut() {
+            (lane.summary, lane.child) = (summary, child);
         }
     }
 
@@ -193,13 +328,19 @@ impl Lanes {
         use LaneEnd::{Completed, Ended, Failed};
         let (first, end) = match attributes {
             A::ActivityTaskStartedEventAttributes(a) => {
-                return self.start(a.scheduled_event_id, at, a.attempt);
+                return self.start(a.scheduled_event_id, id, at, a.attempt);
+            }
+            A::ActivityTaskCancelRequestedEventAttributes(a) => {
+                if let Some(lane) = self.by_event_mut(a.scheduled_event_id) {
+                    lane.cancel_event = id;
+                }
+                return;
             }
             A::ChildWorkflowExecutionStartedEventAttributes(a) => {
-                return self.start(a.initiated_event_id, at, 1);
+                return self.start(a.initiated_event_id, id, at, 1);
             }
             A::NexusOperationStartedEventAttributes(a) => {
-                return self.start(a.scheduled_event_id, at, 1);
+                return self.start(a.scheduled_event_id, id, at, 1);
             }
             A::ActivityTaskCompletedEventAttributes(a) => (a.scheduled_event_id, Completed),
             A::ActivityTaskFailedEventAttributes(a) => (a.scheduled_event_id, Failed),
@@ -224,20 +365,35 @@ impl Lanes {
             A::NexusOperationFailedEventAttributes(a) => (a.scheduled_event_id, Failed),
             A::NexusOperationTimedOutEventAttributes(a) => (a.scheduled_event_id, Failed),
             A::NexusOperationCanceledEventAttributes(a) => (a.scheduled_event_id, Ended),
+            A::MarkerRecordedEventAttributes(a) if a.failure.is_some() => (id, Failed),
+            A::MarkerRecordedEventAttributes(_) => (id, Completed),
+            A::ExternalWorkflowExecutionSignaledEventAttributes(a) => {
+                (a.initiated_event_id, Completed)
+            }
+            A::SignalExternalWorkflowExecutionFailedEventAttributes(a) => {
+                (a.initiated_event_id, Failed)
+            }
             _ => return,
         };
         self.end(first, id, at, end);
+        let failure = failure_in(attributes).map(|f| self.shared(&failure::root_message(f)));
+        if let Some(lane) = self.by_event_mut(first) {
+            lane.failure = failure;
+        }
+    }
+
+    /// One copy of a text for all lanes that have it.
+    fn shared(&mut self, text: &str) -> Arc<str> {
+        if let Some(known) = self.names.get(text) {
+            return known.clone();
+        }
+        let shared: Arc<str> = text.into();
+        self.names.insert(text.into(), shared.clone());
+        shared
     }
 
     fn begin(&mut self, begun: Begun<'_>, event: i64, at: Time) {
-        let name = match self.names.get(begun.name) {
-            Some(name) => name.clone(),
-            None => {
-                let name: Arc<str> = begun.name.into();
-                self.names.insert(begun.name.into(), name.clone());
-                name
-            }
-        };
+        let name = self.shared(begun.name);
         self.by_event.insert(event, self.all.len());
         self.all.push(Lane {
             kind: begun.kind,
@@ -251,20 +407,30 @@ impl Lanes {
             end: LaneEnd::Open,
             tries: 1,
             due: None,
+            is_named: true,
+            summary: None,
+            started_event: 0,
+            cancel_event: 0,
+            failure: None,
+            child: None,
         });
     }
 
-    fn start(&mut self, first: i64, at: Time, attempt: i32) {
-        if let Some(lane) = self.by_event.get(&first).and_then(|place| self.all.get_mut(*place)) {
-            lane.started = Some(at);
+    fn start(&mut self, first: i64, event: i64, at: Time, attempt: i32) {
+        if let Some(lane) = self.by_event_mut(first) {
+            (lane.started, lane.started_event) = (Some(at), event);
             lane.tries = attempt.max(1);
         }
     }
 
     fn end(&mut self, first: i64, event: i64, at: Time, end: LaneEnd) {
-        if let Some(lane) = self.by_event.get(&first).and_then(|place| self.all.get_mut(*place)) {
+        if let Some(lane) = self.by_event_mut(first) {
             (lane.last, lane.closed, lane.end) = (event, Some(at), end);
         }
+    }
+
+    fn by_event_mut(&mut self, event: i64) -> Option<&mut Lane> {
+        self.by_event.get(&event).and_then(|place| self.all.get_mut(*place))
     }
 
     /// The lane that an event began.

@@ -1,11 +1,14 @@
 //! What the page knows about an execution. Nothing here does I/O: `fetch` calls the RPCs.
 
 pub(crate) mod cache;
+pub(crate) mod cause;
 pub(crate) mod event;
 pub(crate) mod failure;
 pub(crate) mod lane;
 mod name;
+pub(crate) mod progress;
 pub(crate) mod reset;
+pub(crate) mod retry;
 pub(crate) mod standalone;
 pub(crate) mod state;
 pub(crate) mod trouble;

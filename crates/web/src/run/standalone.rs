@@ -38,7 +38,9 @@ fn failing(failure: &Failure, attempt: i32, next: Option<Time>, now: Time) -> Ru
 fn ended(status: Status, failure: Option<&Failure>, reason: &str) -> RunState {
     let state = bare(status);
     let line = match (status, failure) {
-        (Status::Failed, Some(failure)) => Sentence::new(failure::said(failure)),
+        (Status::Failed, Some(failure)) => {
+            state.line.plain(format!(": {}", failure::said(failure)))
+        }
         _ if reason.is_empty() => state.line,
         _ => state.line.plain(format!(": {reason}")),
     };
@@ -156,6 +158,9 @@ mod tests {
             value: Some(Value::Failure(refused())),
             ..Default::default()
         };
-        assert_eq!(activity(&info, Some(&outcome), at(0)).line.text(), "connection refused");
+        assert_eq!(
+            activity(&info, Some(&outcome), at(0)).line.text(),
+            "Failed: connection refused"
+        );
     }
 }

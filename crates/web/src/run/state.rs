@@ -68,7 +68,16 @@ pub(crate) fn closed(info: &WorkflowExecutionInfo, last: &[HistoryEvent]) -> Run
     };
     let line = match last.first().and_then(|event| event.attributes.as_ref()) {
         Some(Attributes::WorkflowExecutionFailedEventAttributes(a)) => {
-            Sentence::new(a.failure.as_ref().map_or_else(|| "Failed".into(), failure::said))
+            a.failure.as_ref().map_or_else(
+                || with(""),
+                |failure| match failure::step(failure) {
+                    Some((_, step)) if !step.is_empty() => {
+                        let line = Sentence::new("Failed in ").strong(step);
+                        line.plain(format!(": {}", failure::said(failure)))
+                    }
+                    _ => with(&failure::said(failure)),
+                },
+            )
         }
         Some(Attributes::WorkflowExecutionTerminatedEventAttributes(a)) => with(&a.reason),
         Some(Attributes::WorkflowExecutionCanceledEventAttributes(_)) => {
@@ -93,11 +102,7 @@ pub(crate) fn closed(info: &WorkflowExecutionInfo, last: &[HistoryEvent]) -> Run
 
 /// What a timer is called, unless it has only the number that an SDK gave it.
 fn timer(lane: &Lane) -> Sentence {
-    if lane.name.bytes().all(|b| b.is_ascii_digit()) {
-        Sentence::new("Timer")
-    } else {
-        Sentence::new("Timer ").strong(&*lane.name)
-    }
+    if lane.is_named { Sentence::new("Timer ").strong(&*lane.name) } else { Sentence::new("Timer") }
 }
 
 /// An open run. `lanes` are of its whole history if `is_whole`, otherwise of its latest part.

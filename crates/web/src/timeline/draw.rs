@@ -4,9 +4,12 @@ use maud::{Markup, html};
 
 use super::{
     group::{Piece, Row},
+    labels::labels,
     scale::Scale,
 };
 
+/// Sets of labels, each with the least width in pixels at which the style sheet shows it.
+const AXES: [(&str, f64); 3] = [("narrow", 280.0), ("medium", 480.0), ("broad", 700.0)];
 /// Narrowest bar, as a part of the whole.
 const BAR_MIN: f64 = 0.004;
 /// Pieces of a row from which neighbours that nearly touch are drawn as one.
@@ -24,15 +27,18 @@ pub(super) fn axis(scale: &Scale) -> Markup {
     html! {
         li.axis {
             span {}
-            svg.lane aria-hidden="true" {
-                @for label in scale.labels() {
-                    @let anchor = if label.at == 0.0 { "start" } else { "middle" };
-                    text.fine[label.is_fine] x=(percent(label.at)) y="18" text-anchor=(anchor) {
-                        (label.text)
+            div.ruler {
+                svg.lane aria-hidden="true" {
+                    @for (class, width) in AXES {
+                        g class=(class) {
+                            @for label in labels(scale, width) {
+                                @let anchor = if label.at == 0.0 { "start" } else { "middle" };
+                                text.now[label.is_now] x=(percent(label.at)) y="18" text-anchor=(anchor) {
+                                    (label.text)
+                                }
+                            }
+                        }
                     }
-                }
-                @if let Some(now) = scale.now {
-                    text.now x=(percent(now)) y="18" text-anchor="middle" { "now" }
                 }
             }
             span {}
@@ -44,7 +50,7 @@ pub(super) fn row(row: &Row, scale: &Scale, link: &impl Fn(i64) -> String) -> Ma
     let (took, tone) = &row.took;
     html! {
         li {
-            a href=(link(row.event)) data-swap {
+            a href=(link(row.event)) title={ (row.name) ": " (row.what) } data-swap {
                 (row.mark.silent()) b { (row.name) } span.soft { (row.what) }
             }
             svg.lane aria-hidden="true" {
@@ -159,7 +165,7 @@ mod tests {
         let lanes = folded(&events);
         let drawn = timeline(&lanes, at(50_000)).draw(|event| format!("/e{event}")).into_string();
         assert!(drawn.contains("activity, 5,000 times"));
-        assert!(drawn.len() < 4_000, "{}", drawn.len());
+        assert!(drawn.len() < 6_000, "{}", drawn.len());
     }
 
     #[test]

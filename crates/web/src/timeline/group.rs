@@ -103,7 +103,9 @@ fn pieces(lane: &Lane, of: &Timeline<'_>) -> Vec<Piece> {
     let end = lane.closed.or(of.closed).unwrap_or(of.now).max(lane.begun);
     let begun = lane.begun;
     match lane.kind {
-        LaneKind::Signal => vec![Piece::Message(begun)],
+        LaneKind::Signal | LaneKind::SentSignal => vec![Piece::Message(begun)],
+        LaneKind::LocalActivity if lane.end == LaneEnd::Failed => vec![Piece::Failed(begun, end)],
+        LaneKind::LocalActivity => vec![Piece::Work(begun, end)],
         LaneKind::Update => match lane.closed {
             Some(closed) if closed > begun => vec![Piece::Work(begun, closed)],
             _ => vec![Piece::Message(begun)],
@@ -161,13 +163,14 @@ fn row(lane: &Lane, of: &Timeline<'_>) -> Row {
         LaneEnd::Ended => Mark::Ended,
     };
     let tries = failing.map_or(lane.tries, |(failing, _)| failing.failed);
+    let what = lane.summary.as_deref().unwrap_or(lane.kind.name());
     let what = match tries {
-        ..=1 => lane.kind.name().to_owned(),
-        n => format!("{}, {n} tries", lane.kind.name()),
+        ..=1 => what.to_owned(),
+        n => format!("{what}, {n} tries"),
     };
     let end = lane.closed.or(of.closed).unwrap_or(of.now);
     let took = match (lane.kind, lane.due) {
-        (LaneKind::Signal, _) => String::new(),
+        (LaneKind::Signal | LaneKind::SentSignal | LaneKind::LocalActivity, _) => String::new(),
         (LaneKind::Timer, Some(due)) if is_on => format!("{} left", time::took(due.since(of.now))),
         _ => time::took(end.since(lane.begun)),
     };
@@ -203,7 +206,12 @@ fn grouped(lanes: &[&Lane], of: &Timeline<'_>) -> Option<Row> {
     let each = all / u32::try_from(lanes.len()).unwrap_or(u32::MAX);
     Some(Row {
         mark,
-        name: first.name.clone(),
+        name: match first.kind {
+            // One name cannot stand for all of these.
+            LaneKind::Child => "Children".into(),
+            LaneKind::Timer => "Timers".into(),
+            _ => first.name.clone(),
+        },
         what,
         took: (format!("{} each", time::took(each)), Tone::Soft),
         event: first.first,
@@ -228,12 +236,6 @@ pub(super) fn rows(of: &Timeline<'_>) -> (Vec<Row>, usize) {
     groups.sort_by_key(|lanes| lanes.first().map(|lane| lane.first));
     let left_out = groups.len().saturating_sub(LANES_MAX);
     let rows = groups.iter().take(LANES_MAX).filter_map(|lanes| grouped(lanes, of));
-    let rows = rows.map(|row| match row.what.split_once(',') {
-        // One name cannot stand for all children.
-        Some(("child", _)) => Row { name: "Children".into(), ..row },
-        Some(("timer", _)) => Row { name: "Timers".into(), ..row },
-        _ => row,
-    });
     (rows.collect(), left_out)
 }
 
@@ -284,6 +286,6 @@ pub(super) mod tests {
         assert_eq!((rows.len(), left_out), (2, 0));
         assert_eq!((&*rows[0].name, rows[0].what.as_str()), ("ProcessPage", "activity, 50 times"));
         assert_eq!(rows[0].took.0, "50 ms each");
-        assert_eq!(&*rows[1].name, "1");
+        assert_eq!(&*rows[1].name, "5 s");
     }
 }

@@ -7,6 +7,7 @@
 
 mod draw;
 mod group;
+mod labels;
 mod scale;
 
 use everspan_types::Time;

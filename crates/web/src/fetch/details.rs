@@ -1,0 +1,83 @@
+//! The current details of a workflow. Only its worker knows them, so each read is a query.
+
+use std::time::Duration;
+
+use actix_rt::task::JoinHandle;
+use everspan_proto::workflowservice::DescribeWorkflowExecutionResponse;
+use everspan_types::Time;
+
+use super::handlers;
+use crate::{run::RunName, visit::Visit};
+
+/// How long a render waits for the query that it began. The stream of changes brings what comes later.
+const WAIT: Duration = Duration::from_millis(100);
+/// Timeout of a query. It outlasts that of a sticky queue whose worker is gone.
+const QUERY_MAX: Duration = Duration::from_secs(15);
+/// Least time between two queries of one page, and the same after one that failed.
+const QUERIES_APART: Duration = Duration::from_secs(2);
+const AFTER_FAILURE: Duration = Duration::from_secs(30);
+/// The first event that can complete a workflow task. Before it, no code has run.
+const FIRST_COMPLETION: i64 = 4;
+
+/// The details that a page has read. Code sets them in workflow tasks, so they are read again after new events.
+#[derive(Debug, Default)]
+pub(crate) struct CurrentDetails {
+    text: String,
+    /// Run ID and number of events at the latest query.
+    read_at: (String, i64),
+    next_query: Time,
+    query: Option<JoinHandle<Option<String>>>,
+}
+
+impl CurrentDetails {
+    /// The details in Markdown; empty if there are none.
+    pub(crate) fn text(&self) -> &str {
+        &self.text
+    }
+
+    /// Queries the workflow if it may have new details, and takes a reply that has come.
+    pub(crate) async fn refresh(
+        &mut self,
+        visit: &Visit,
+        run: &RunName,
+        described: &DescribeWorkflowExecutionResponse,
+    ) {
+        let open = described.workflow_execution_info.as_ref().filter(|i| i.close_time.is_none());
+        if open.is_none() || self.read_at.0 != run.run {
+            *self = Self::default();
+            self.read_at.0.clone_from(&run.run);
+        }
+        let Some(length) = open.map(|info| info.history_length) else { return };
+        let code_fails = described.pending_workflow_task.as_ref().is_some_and(|t| t.attempt > 1);
+        let is_due = length != self.read_at.1 && visit.now >= self.next_query;
+        let mut wait = Duration::ZERO;
+        if is_due && length >= FIRST_COMPLETION && !code_fails && self.query.is_none() {
+            (self.read_at.1, self.next_query, wait) = (length, visit.now + QUERIES_APART, WAIT);
+            let (visit, run) = (visit.clone(), run.clone());
+            let query = async move { handlers::metadata(&visit, &run, QUERY_MAX).await };
+            self.query = Some(actix_rt::spawn(query));
+        }
+        let Some(query) = &mut self.query else { return };
+        let Ok(reply) = tokio::time::timeout(wait, query).await else { return };
+        self.query = None;
+        match reply.ok().flatten() {
+            Some(metadata) => self.text = read(&metadata),
+            None => (self.read_at.1, self.next_query) = (0, visit.now + AFTER_FAILURE),
+        }
+    }
+}
+
+impl Drop for CurrentDetails {
+    fn drop(&mut self) {
+        if let Some(query) = &self.query {
+            query.abort();
+        }
+    }
+}
+
+/// The details in a `WorkflowMetadata` as JSON.
+fn read(metadata: &str) -> String {
+    let value: serde_json::Value = serde_json::from_str(metadata).unwrap_or_default();
+    let details = value["currentDetails"].as_str().or(value["current_details"].as_str());
+    details.unwrap_or_default().trim().to_owned()
+}

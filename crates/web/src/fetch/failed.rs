@@ -1,0 +1,117 @@
+//! Sorts failed runs by their causes. No list has the cause, so this reads the last event of each run.
+
+use std::collections::HashMap;
+
+use futures::{StreamExt, stream};
+use tokio::time::Instant;
+use tonic::{Code, Status};
+
+use super::{
+    lists, reader,
+    reset::{latest_run, run_id},
+};
+use crate::{
+    filter::{Search, StateChoice},
+    listing::{ExecutionKind, Listed},
+    run::{RunName, cause::FailureCause},
+    visit::Visit,
+};
+
+/// Runs that are read or reset at a time.
+pub(crate) const AT_ONCE: usize = 8;
+
+/// Failed runs with one cause, the latest first. Each is the latest run of its workflow.
+#[derive(Debug)]
+pub(crate) struct FailureGroup {
+    pub(crate) key: String,
+    pub(crate) cause: FailureCause,
+    pub(crate) runs: Vec<RunName>,
+}
+
+/// The failed runs of a filter, as far as they were read.
+#[derive(Debug, Default)]
+pub(crate) struct FailureScan {
+    listed: Vec<Listed>,
+    /// Number of listed runs that were read.
+    pub(crate) read: usize,
+    /// True if the filter has more failed runs than were listed.
+    pub(crate) is_cut: bool,
+    /// The largest first.
+    pub(crate) groups: Vec<FailureGroup>,
+    /// Runs whose workflow has a later run: a retry, or another start.
+    pub(crate) superseded: usize,
+    /// Runs that could not be read, and the last error.
+    pub(crate) unread: Option<(usize, Status)>,
+}
+
+/// A run's cause. `None` if its workflow has a later run, or if it was deleted.
+async fn cause(
+    visit: &Visit,
+    run: &RunName,
+    workflow_type: &str,
+) -> Result<Option<FailureCause>, Status> {
+    match latest_run(visit, run).await {
+        Ok(latest) if run_id(&latest) == run.run => {}
+        Err(status) if status.code() != Code::NotFound => return Err(status),
+        _ => return Ok(None),
+    }
+    let last = reader::latest(visit, run, 1).await?;
+    Ok(last.first().and_then(|last| FailureCause::of(workflow_type, last)))
+}
+
+impl FailureScan {
+    /// Lists the latest `count` runs of a filter that failed or timed out.
+    pub(crate) async fn list(
+        visit: &Visit,
+        (namespace, filter): (&str, &str),
+        count: usize,
+    ) -> Result<Self, Status> {
+        let filter =
+            Search { state: StateChoice::Failed, ..Search::default() }.whole(filter, visit.now);
+        let found =
+            lists::recent(visit, ExecutionKind::Workflow, (namespace, &filter), count).await?;
+        Ok(Self { is_cut: !found.next.is_empty(), listed: found.rows, ..Self::default() })
+    }
+
+    /// True if all listed runs were read.
+    pub(crate) fn is_done(&self) -> bool {
+        self.read == self.listed.len()
+    }
+
+    /// Reads more runs, until all are read or the time is over.
+    pub(crate) async fn read_until(&mut self, visit: &Visit, namespace: &str, until: Instant) {
+        let read = |row: &Listed| {
+            let run = RunName {
+                namespace: namespace.to_owned(),
+                id: row.id.clone(),
+                run: row.run.clone(),
+            };
+            let workflow_type = row.name.clone();
+            async move { (cause(visit, &run, &workflow_type).await, run) }
+        };
+        let causes = stream::iter(&self.listed[self.read..]).map(read).buffered(AT_ONCE);
+        let causes: Vec<_> = causes.take_until(tokio::time::sleep_until(until)).collect().await;
+        self.read += causes.len();
+        let places =
+            self.groups.iter().enumerate().map(|(place, group)| (group.key.clone(), place));
+        let mut places: HashMap<String, usize> = places.collect();
+        for (cause, run) in causes {
+            match cause {
+                Ok(Some(cause)) => {
+                    let place = *places.entry(cause.key()).or_insert_with_key(|key| {
+                        let (key, cause) = (key.clone(), cause.clone());
+                        self.groups.push(FailureGroup { key, cause, runs: Vec::new() });
+                        self.groups.len() - 1
+                    });
+                    self.groups[place].cause.merge(&cause);
+                    self.groups[place].runs.push(run);
+                }
+                Ok(None) => self.superseded += 1,
+                Err(status) => {
+                    self.unread = Some((self.unread.as_ref().map_or(0, |(n, _)| *n) + 1, status));
+                }
+            }
+        }
+        self.groups.sort_by_key(|group| std::cmp::Reverse(group.runs.len()));
+    }
+}

@@ -1,0 +1,80 @@
+//! Reads what a reset's preview needs beside the history, and resets runs.
+
+use std::collections::HashMap;
+
+use everspan_proto::{workflow::WorkflowExecutionInfo, workflowservice as api};
+use futures::future;
+use tonic::{Code, Status};
+use uuid::Uuid;
+
+use super::watch;
+use crate::{
+    run::{
+        RunName,
+        lane::{LaneEnd, LaneKind, Lanes},
+        state::is_open,
+    },
+    visit::Visit,
+};
+
+/// Most children of a run that a preview describes. It expects of the others what their close policy says.
+const CHILDREN_MAX: usize = 50;
+
+/// The latest run with a run's workflow ID.
+pub(crate) async fn latest_run(
+    visit: &Visit,
+    run: &RunName,
+) -> Result<WorkflowExecutionInfo, Status> {
+    let latest = RunName { run: String::new(), ..run.clone() };
+    Ok(watch::describe(visit, &latest).await?.workflow_execution_info.unwrap_or_default())
+}
+
+/// The run ID in a description.
+pub(crate) fn run_id(info: &WorkflowExecutionInfo) -> &str {
+    info.execution.as_ref().map_or("", |execution| &execution.run_id)
+}
+
+/// The children that may run although the history does not show it: the events that began them, and their IDs.
+pub(crate) fn unfinished_children(lanes: &Lanes) -> Vec<(i64, String)> {
+    let children = lanes.all.iter().rev().filter(|lane| lane.kind == LaneKind::Child);
+    let unfinished = children.filter(|lane| lane.end != LaneEnd::Completed).take(CHILDREN_MAX);
+    unfinished.map(|lane| (lane.first, lane.id.to_string())).collect()
+}
+
+/// Whether these children run now, by the events that began them.
+pub(crate) async fn running_children(
+    visit: &Visit,
+    namespace: &str,
+    children: Vec<(i64, String)>,
+) -> Result<HashMap<i64, bool>, Status> {
+    let runs = |(event, id): (i64, String)| async move {
+        let child = RunName { namespace: namespace.to_owned(), id, run: String::new() };
+        match latest_run(visit, &child).await {
+            Ok(info) => Ok((event, is_open(info.status()))),
+            Err(status) if status.code() == Code::NotFound => Ok((event, false)),
+            Err(status) => Err(status),
+        }
+    };
+    Ok(future::try_join_all(children.into_iter().map(runs)).await?.into_iter().collect())
+}
+
+/// Resets a run to an event, and returns the new run's ID. `latest` is the workflow's latest run as the reader saw
+/// it. The request ID follows from these, so the call is idempotent, whoever sends it.
+pub(crate) async fn reset(
+    visit: &Visit,
+    run: &RunName,
+    (point, latest): (i64, &str),
+    reason: &str,
+) -> Result<String, Status> {
+    let name = format!("reset {} {point} {latest}", run.run);
+    let request = api::ResetWorkflowExecutionRequest {
+        namespace: run.namespace.clone(),
+        workflow_execution: Some(run.execution()),
+        reason: reason.to_owned(),
+        workflow_task_finish_event_id: point,
+        request_id: Uuid::new_v5(&Uuid::NAMESPACE_OID, name.as_bytes()).to_string(),
+        identity: visit.identity(),
+        ..Default::default()
+    };
+    Ok(visit.call(&request).await?.run_id)
+}

@@ -1,0 +1,118 @@
+//! Failed runs by their causes, each cause with the way to its retry.
+
+use std::time::Duration;
+
+use maud::{Markup, html};
+use tokio::time::Instant;
+
+use crate::{
+    fetch::failed::FailureScan,
+    paths::Address,
+    pieces::{mark::Mark, text},
+    problem,
+    visit::Visit,
+};
+
+/// Latest failed runs whose causes stand above their list.
+const SUMMARY_RUNS: usize = 200;
+/// Causes that stand there. The page of retries has more.
+const SUMMARY_CAUSES: usize = 3;
+/// How long the list waits for the causes. The stream of changes brings what comes later.
+const WAIT: Duration = Duration::from_millis(300);
+
+/// Address of the causes of a filter's failed runs.
+pub(super) fn address(namespace: &str, filter: &str) -> Address {
+    Address::within(namespace, &["retry"]).with("query", filter)
+}
+
+/// The causes above a list of failed runs.
+#[derive(Debug, Default)]
+pub(super) struct FailureSummary {
+    namespace: String,
+    filter: String,
+    scan: Option<FailureScan>,
+}
+
+impl FailureSummary {
+    /// Reads the causes, or more of them. Like the rows, they are those of the page's time.
+    pub(super) async fn refresh(&mut self, visit: &Visit, namespace: &str, filter: &str) {
+        let until: Instant = visit.details_until(WAIT);
+        if self.scan.is_none() {
+            (self.namespace, self.filter) = (namespace.to_owned(), filter.to_owned());
+            // The next render tries again.
+            self.scan = FailureScan::list(visit, (namespace, filter), SUMMARY_RUNS).await.ok();
+        }
+        if let Some(scan) = &mut self.scan {
+            scan.read_until(visit, namespace, until).await;
+        }
+    }
+
+    pub(super) fn draw(&self, visit: &Visit) -> Markup {
+        html! {
+            div #failures {
+                @if let Some(scan) = self.scan.as_ref().filter(|scan| scan.read > 0 || !scan.is_done()) {
+                    div.causes {
+                        (causes(visit, (&self.namespace, &self.filter), scan, SUMMARY_CAUSES))
+                        @if scan.is_cut || !scan.is_done() || scan.groups.len() > SUMMARY_CAUSES {
+                            @let to = address(&self.namespace, &self.filter).get();
+                            p."soft small" { a href=(to) { "See all causes" } }
+                        }
+                    }
+                }
+            }
+        }
+    }
+}
+
+/// The largest causes, and what they leave out.
+pub(super) fn causes(
+    visit: &Visit,
+    (namespace, filter): (&str, &str),
+    scan: &FailureScan,
+    count: usize,
+) -> Markup {
+    let (shown, others) = scan.groups.split_at(scan.groups.len().min(count));
+    let mut left_out = Vec::new();
+    if !others.is_empty() {
+        left_out.push(format!("And {}.", text::many(others.len(), "smaller cause")));
+    }
+    left_out.extend(gaps(scan));
+    html! {
+        @if !shown.is_empty() {
+            ul.reasons aria-label="Causes" {
+                @for (n, group) in shown.iter().enumerate() {
+                    li {
+                        (Mark::Failed.silent())
+                        p { (group.cause.line()) }
+                        b.n { (text::number(group.runs.len())) }
+                        @if visit.may_write(namespace) {
+                            @let to = address(namespace, filter).with("cause", &group.key).get();
+                            a."button less".main[n == 0] href=(to) { "Retry from the failed step" }
+                        }
+                    }
+                }
+            }
+        }
+        @if !left_out.is_empty() { p."soft small" { (left_out.join(" ")) } }
+    }
+}
+
+/// The failed runs that a scan's groups lack, in sentences.
+pub(super) fn gaps(scan: &FailureScan) -> Vec<String> {
+    let mut gaps = Vec::new();
+    if scan.superseded > 0 {
+        let runs = text::many(scan.superseded, "failed run");
+        gaps.push(format!("Not counted: {runs} whose workflow was retried or started again."));
+    }
+    if let Some((count, status)) = &scan.unread {
+        gaps.push(format!(
+            "{} could not be read: {}.",
+            text::many(*count, "run"),
+            problem::words(status)
+        ));
+    }
+    if scan.is_cut || !scan.is_done() {
+        gaps.push(format!("Only the latest {} were read.", text::many(scan.read, "failed run")));
+    }
+    gaps
+}

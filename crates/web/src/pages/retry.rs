@@ -1,0 +1,386 @@
+//! Retries the failed runs with one cause, each from its own failed step.
+//!
+//! This is no batch job: the API's job resets all runs to the same kind of point, and does not record why it left one
+//! out. The form names each run with its point, so a retry does what its preview showed, and is idempotent.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use actix_web::{HttpResponse, http::StatusCode, web};
+use everspan_types::rpc::Needs;
+use futures::{StreamExt, stream};
+use maud::{Markup, html};
+use tokio::time::{Instant, sleep};
+use tonic::{Code, Status};
+
+use super::{
+    failures,
+    question::{ChangeQuestion, Weight},
+    reset::{detour, effects, parent_warning},
+};
+use crate::{
+    answer,
+    extract::{Change, Segments},
+    fetch::{
+        self,
+        failed::{AT_ONCE, FailureGroup, FailureScan},
+        reader,
+        reset::run_id,
+        watch,
+    },
+    frame::{Frame, Place, Screen},
+    paths::{self, Address, ROOT},
+    pieces::{
+        form::{self, Field, Sent},
+        line::Sentence,
+        mark::Mark,
+        text,
+    },
+    problem::{self, Problem},
+    run::{
+        RunName,
+        reset::{ResetBase, ResetEffect, ResetPreview, StepCounts, counted, step_name},
+        retry::{self, FailedStep, RetryPlan},
+    },
+    visit::Visit,
+};
+
+/// Latest failed runs that this page sorts by their causes.
+const SCANNED_MAX: usize = 10_000;
+/// Most causes on the page.
+const CAUSES_MAX: usize = 100;
+/// Most runs of one retry.
+const RUNS_MAX: usize = 500;
+/// How long the page reads causes, and how long it then reads histories.
+const READ_MAX: Duration = Duration::from_secs(10);
+
+pub(super) fn mount(config: &mut web::ServiceConfig) {
+    let path = format!("{ROOT}/{{namespace}}/retry");
+    config.service(web::resource(path).route(web::get().to(show)).route(web::post().to(send)));
+}
+
+#[derive(Debug, Default, serde::Deserialize)]
+#[serde(default)]
+struct RetryParameters {
+    query: String,
+    /// The key of a cause. Without it, the page lists the causes.
+    cause: String,
+}
+
+/// A run in the form: its workflow ID, its run ID, and the event to reset to.
+type RetryTarget = (String, String, i64);
+
+/// A run with what its retry would do.
+struct PlannedRetry {
+    point: i64,
+    preview: ResetPreview,
+}
+
+async fn answer(visit: &Visit, namespace: &str, screen: Result<Screen, Problem>) -> HttpResponse {
+    let frame = Frame::read(visit, Some(namespace)).await;
+    answer::page(visit, &frame, &screen.unwrap_or_else(|problem| problem.screen()))
+}
+
+async fn show(
+    Segments([namespace]): Segments<1>,
+    params: web::Query<RetryParameters>,
+    visit: Visit,
+) -> HttpResponse {
+    answer(&visit, &namespace, screen(&visit, &namespace, &params).await).await
+}
+
+fn failed_list(namespace: &str, filter: &str) -> String {
+    Address::within(namespace, &["workflows"]).with("query", filter).with("state", "failed").get()
+}
+
+async fn screen(
+    visit: &Visit,
+    namespace: &str,
+    params: &RetryParameters,
+) -> Result<Screen, Problem> {
+    if !params.cause.is_empty() {
+        visit.check(Needs::Write, Some(namespace))?;
+    }
+    let mut scan = FailureScan::list(visit, (namespace, &params.query), SCANNED_MAX).await?;
+    scan.read_until(visit, namespace, Instant::now() + READ_MAX).await;
+    if let Some(group) = scan.groups.iter().find(|group| group.key == params.cause) {
+        return Ok(question(visit, (namespace, &params.query), &scan, group).await);
+    }
+    let main = html! {
+        div.head {
+            div {
+                p { a.link href=(failed_list(namespace, &params.query)) { "Executions" } }
+                h1 { "Failed workflows by cause" }
+                @if !params.query.is_empty() { p { "That match " code { (params.query) } } }
+            }
+        }
+        @if scan.groups.is_empty() {
+            div.note { p { b { "Nothing waits for a retry" } } }
+        } @else if !params.cause.is_empty() {
+            p."strip calm" role="status" { "No run with that cause is left. These have others" }
+        }
+        div.causes { (failures::causes(visit, (namespace, &params.query), &scan, CAUSES_MAX)) }
+    };
+    Ok(Screen::new("Failed workflows by cause", Place::Executions, main))
+}
+
+/// Plans the retry of one run. `None` if it has no point to reset to.
+async fn plan(visit: &Visit, run: &RunName) -> Result<Option<PlannedRetry>, Status> {
+    let info = watch::describe(visit, run).await?.workflow_execution_info.unwrap_or_default();
+    let (lanes, last) = reader::closed_lanes(visit, run).await?;
+    let children = fetch::reset::unfinished_children(&lanes);
+    let children = fetch::reset::running_children(visit, &run.namespace, children).await?;
+    let base = ResetBase { lanes: &lanes, is_open: false, children: &children, now: visit.now };
+    let Some(plan) = last.and_then(|last| RetryPlan::new(&base, &last)) else { return Ok(None) };
+    let mut preview = base.preview(plan.point, plan.failed.lane());
+    preview.effects = base.effects_by_type(plan.point, plan.failed.lane());
+    if let FailedStep::Likely(step) = plan.failed {
+        let line =
+            Sentence::new("Its error names no step. It would go back to the last that failed: ");
+        preview.warnings.push(line.and(step_name(step.kind, &step.name)).plain("."));
+    }
+    preview.warnings.extend(detour(&base, &plan));
+    preview.warnings.extend(parent_warning(run, &info));
+    Ok(Some(PlannedRetry { point: plan.point, preview }))
+}
+
+/// The effects of several retries together.
+fn summed<'p>(
+    previews: impl Iterator<Item = &'p ResetPreview>,
+) -> BTreeMap<ResetEffect, StepCounts> {
+    let mut all: BTreeMap<ResetEffect, Vec<_>> = BTreeMap::new();
+    for (effect, steps) in previews.flat_map(|preview| &preview.effects) {
+        let steps = steps.iter().map(|(kind, name, count)| (*kind, name.as_str(), *count));
+        all.entry(*effect).or_default().extend(steps);
+    }
+    all.into_iter().map(|(effect, steps)| (effect, counted(steps.into_iter()))).collect()
+}
+
+/// A hidden field with a value as JSON, which keeps any ID as it is.
+fn hidden(name: &str, value: &serde_json::Value) -> Markup {
+    html! { input type="hidden" name=(name) value=(value); }
+}
+
+fn member(to: &str, id: &str, remark: &Sentence) -> Markup {
+    html! { li { a.link href=(to) { (id) } @if !remark.is_empty() { " " span.soft { (remark) } } } }
+}
+
+async fn question(
+    visit: &Visit,
+    (namespace, filter): (&str, &str),
+    scan: &FailureScan,
+    group: &FailureGroup,
+) -> Screen {
+    let runs = stream::iter(group.runs.iter().take(RUNS_MAX));
+    let plans = runs.map(|run| async move { (run, plan(visit, run).await) }).buffered(AT_ONCE);
+    let plans: Vec<_> = plans.take_until(sleep(READ_MAX)).collect().await;
+    let remaining = group.runs.len() - plans.len();
+    let (mut ready, mut warned, mut unfit) = (Vec::new(), Vec::new(), Vec::new());
+    for (run, plan) in plans {
+        match plan {
+            Ok(Some(plan)) if plan.preview.warnings.is_empty() => ready.push((run, plan)),
+            Ok(Some(plan)) => warned.push((run, plan)),
+            Ok(None) => unfit.push((run, "It has no workflow task to go back to.".to_owned())),
+            Err(status) => {
+                unfit.push((run, format!("It could not be read: {}.", problem::words(&status))))
+            }
+        }
+    }
+    let targets = |plans: &[(&RunName, PlannedRetry)]| -> serde_json::Value {
+        plans.iter().map(|(run, plan)| serde_json::json!([run.id, run.run, plan.point])).collect()
+    };
+    let unfit_field =
+        unfit.iter().map(|(run, why)| serde_json::json!([run.id, run.run, why])).collect();
+    let preview = |run: &RunName| paths::run(namespace, &run.id, &run.run, "reset");
+    let count = if ready.is_empty() { warned.len() } else { ready.len() };
+    let list = failed_list(namespace, filter);
+    let question = ChangeQuestion {
+        back: html! { p { a.link href=(list) { "Executions" } } },
+        title: &format!("Retry {} from the failed step?", text::many(count, "workflow")),
+        text: html! {
+            p.soft { (group.cause.line()) }
+            p {
+                "Each goes on in a new run, which takes over the history up to its failed step."
+                @if ready.len() > 1 { " In all of them together:" }
+            }
+            @if !ready.is_empty() {
+                (effects(&summed(ready.iter().map(|(_, plan)| &plan.preview))))
+                details {
+                    summary { "Show " (text::many(ready.len(), "workflow")) }
+                    ul.members { @for (run, _) in &ready { (member(&preview(run), &run.id, &Sentence::default())) } }
+                }
+            }
+            @if !warned.is_empty() {
+                h2.wait { "Skipped unless you include them: " (text::number(warned.len())) " with a warning" }
+                ul.members #warned {
+                    @for (run, plan) in &warned {
+                        @let warnings = plan.preview.warnings.iter().cloned();
+                        @let line = warnings.fold(Sentence::default(), |all, one| all.and(one).plain(" "));
+                        (member(&preview(run), &run.id, &line))
+                    }
+                }
+                (effects(&summed(warned.iter().map(|(_, plan)| &plan.preview))))
+                (form::tick("include", &format!("Include {} with a warning", text::number(warned.len())), false))
+            }
+            @if !unfit.is_empty() {
+                h2 { "Skipped: " (text::number(unfit.len())) }
+                ul.members { @for (run, why) in &unfit { (member(&preview(run), &run.id, &Sentence::new(why))) } }
+            }
+            @if remaining > 0 {
+                p."soft small" { (text::number(remaining)) " more have this cause. Retry them after these." }
+            }
+            @let gaps = failures::gaps(scan);
+            @if !gaps.is_empty() { p."soft small hint" { (gaps.join(" ")) } }
+        },
+        refused: "",
+        to: &Address::within(namespace, &["retry"]).get(),
+        fields: html! {
+            (hidden("runs", &targets(&ready))) (hidden("warned", &targets(&warned))) (hidden("unfit", &unfit_field))
+            input type="hidden" name="query" value=(filter);
+            input type="hidden" name="remaining" value=(remaining);
+            (Field::new("reason", "Reason, for their histories"))
+        },
+        leave: ("Leave them", &list),
+        button: &if warned.is_empty() {
+            format!("Retry {}", text::many(count, "workflow"))
+        } else {
+            "Retry".into()
+        },
+        weight: Weight::Usual,
+    };
+    question.screen(visit, Place::Executions)
+}
+
+/// What became of one run.
+enum RetryOutcome {
+    /// The ID of the new run.
+    Retried(String),
+    /// Why it stays as it was.
+    Skipped(String),
+    /// The call failed, and may or may not have taken effect.
+    Unknown(String),
+}
+
+async fn retry_one(
+    visit: &Visit,
+    run: &RunName,
+    point: i64,
+    reason: &str,
+) -> Result<RetryOutcome, Status> {
+    let skipped = |why: &str| Ok(RetryOutcome::Skipped(why.to_owned()));
+    let described = watch::describe(visit, run).await?;
+    if !retry::is_failed(described.workflow_execution_info.unwrap_or_default().status()) {
+        return skipped("It has not failed.");
+    }
+    if described.workflow_extended_info.is_some_and(|info| !info.reset_run_id.is_empty()) {
+        return skipped("It was retried already.");
+    }
+    // A reset would terminate a later run.
+    if run_id(&fetch::reset::latest_run(visit, run).await?) != run.run {
+        return skipped("Its workflow has a later run.");
+    }
+    fetch::reset::reset(visit, run, (point, &run.run), reason).await.map(RetryOutcome::Retried)
+}
+
+fn outcome_of(status: &Status) -> RetryOutcome {
+    let words = problem::words(status);
+    match status.code() {
+        Code::NotFound => RetryOutcome::Skipped("It does not exist any more.".into()),
+        Code::InvalidArgument
+        | Code::FailedPrecondition
+        | Code::PermissionDenied
+        | Code::ResourceExhausted => RetryOutcome::Skipped(format!("The server refused: {words}")),
+        _ => RetryOutcome::Unknown(text::capital(words)),
+    }
+}
+
+/// The runs in a field of the form.
+fn listed<T: serde::de::DeserializeOwned>(sent: &Sent, name: &str) -> Result<Vec<T>, Problem> {
+    let runs = match sent.get(name) {
+        "" => Some(Vec::new()),
+        json => serde_json::from_str::<Vec<T>>(json).ok().filter(|runs| runs.len() <= RUNS_MAX),
+    };
+    let text = "Its list of runs is not understood. Nothing has changed.";
+    runs.ok_or_else(|| Problem::new(StatusCode::BAD_REQUEST, "This form was not accepted", text))
+}
+
+async fn retry_all(visit: &Visit, namespace: &str, sent: &Sent) -> Result<Screen, Problem> {
+    visit.check(Needs::Write, Some(namespace))?;
+    let mut targets: Vec<RetryTarget> = listed(sent, "runs")?;
+    let mut warned: Vec<RetryTarget> = listed(sent, "warned")?;
+    let unfit: Vec<(String, String, String)> = listed(sent, "unfit")?;
+    if sent.is_on("include") {
+        targets.append(&mut warned);
+    }
+    let name = |id, run| RunName { namespace: namespace.to_owned(), id, run };
+    let reason =
+        Some(sent.word("reason")).filter(|r| !r.is_empty()).unwrap_or("Retry from the failed step");
+    let retry = |(id, run, point): RetryTarget| {
+        let run = name(id, run);
+        async move {
+            let outcome = retry_one(visit, &run, point, reason).await;
+            (run, outcome.unwrap_or_else(|status| outcome_of(&status)))
+        }
+    };
+    let mut outcomes: Vec<_> = stream::iter(targets).map(retry).buffered(AT_ONCE).collect().await;
+    let why = "It has a warning, and you did not include it.";
+    let skipped = warned.into_iter().map(|(id, run, _)| (id, run, why.to_owned())).chain(unfit);
+    outcomes.extend(skipped.map(|(id, run, why)| (name(id, run), RetryOutcome::Skipped(why))));
+    Ok(report(namespace, sent, &outcomes))
+}
+
+fn report(namespace: &str, sent: &Sent, outcomes: &[(RunName, RetryOutcome)]) -> Screen {
+    let (mut retried, mut skipped, mut unknown) = (Vec::new(), Vec::new(), Vec::new());
+    for (run, outcome) in outcomes {
+        let (list, run_id, remark) = match outcome {
+            RetryOutcome::Retried(new) => (&mut retried, new, ""),
+            RetryOutcome::Skipped(why) => (&mut skipped, &run.run, why.as_str()),
+            RetryOutcome::Unknown(why) => (&mut unknown, &run.run, why.as_str()),
+        };
+        list.push(member(
+            &paths::run(namespace, &run.id, run_id, ""),
+            &run.id,
+            &Sentence::new(remark),
+        ));
+    }
+    let title = format!(
+        "Retried {} of {}",
+        text::number(retried.len()),
+        text::many(outcomes.len(), "workflow")
+    );
+    let remaining: usize = sent.word("remaining").parse().unwrap_or(0);
+    let part = |id: &str, heading: &str, members: &[Markup]| {
+        html! {
+            @if !members.is_empty() {
+                h2 { (heading) ": " (text::number(members.len())) }
+                ul.members id=(id) { @for member in members { (member) } }
+            }
+        }
+    };
+    let main = html! {
+        div.first {
+            div.back { p { a.link href=(failed_list(namespace, sent.get("query"))) { "Executions" } } }
+            div.ask {
+                h1 { (title) }
+                @if remaining > 0 { p { (text::number(remaining)) " more with this cause were not in this retry." } }
+                @if !unknown.is_empty() {
+                    p.strip role="alert" {
+                        (Mark::Stuck.silent())
+                        span { "Some calls failed. Load this page again to repeat them: no workflow is retried twice." }
+                    }
+                }
+                (part("unknown", "Not confirmed", &unknown))
+                (part("skipped", "Skipped", &skipped))
+                (part("retried", "In a new run", &retried))
+                p.acts {
+                    a.button href=(failures::address(namespace, sent.get("query")).get()) { "See what is left" }
+                    a."button main" href=(Address::within(namespace, &["workflows"]).get()) { "See the executions" }
+                }
+            }
+        }
+    };
+    Screen::new(&title, Place::Executions, main)
+}
+
+async fn send(Segments([namespace]): Segments<1>, Change { visit, sent }: Change) -> HttpResponse {
+    answer(&visit, &namespace, retry_all(&visit, &namespace, &sent).await).await
+}

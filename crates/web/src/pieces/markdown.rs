@@ -1,0 +1,103 @@
+//! The Markdown of summaries and details: emphasis and code. Everything else stays text, and a link shows its address.
+
+use maud::{Markup, html};
+
+use super::text;
+
+/// Longest text, in characters.
+const TEXT_MAX: usize = 4_000;
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Inline<'t> {
+    Text(&'t str),
+    Strong(&'t str),
+    Emphasis(&'t str),
+    Code(&'t str),
+    /// A label and its address.
+    Link(&'t str, &'t str),
+}
+
+/// The markup with which a text begins, and the text after it.
+fn marked(text: &str) -> Option<(Inline<'_>, &str)> {
+    let between = |sign: &str| {
+        let (inner, rest) = text.strip_prefix(sign)?.split_once(sign)?;
+        (!inner.is_empty() && inner.trim() == inner && !inner.contains('\n'))
+            .then_some((inner, rest))
+    };
+    let link = || {
+        let (label, rest) = text.strip_prefix('[')?.split_once(']')?;
+        let (address, rest) = rest.strip_prefix('(')?.split_once(')')?;
+        Some((Inline::Link(label, address), rest))
+    };
+    let strong = between("**").map(|(inner, rest)| (Inline::Strong(inner), rest));
+    strong
+        .or_else(|| between("*").map(|(inner, rest)| (Inline::Emphasis(inner), rest)))
+        .or_else(|| between("`").map(|(inner, rest)| (Inline::Code(inner), rest)))
+        .or_else(link)
+}
+
+fn inlines(mut text: &str) -> Vec<Inline<'_>> {
+    let mut found = Vec::new();
+    // A star within a word is a star, as in "2*3*4".
+    let is_in_word = |text: &str, at: usize| {
+        text[at..].starts_with('*') && text[..at].ends_with(char::is_alphanumeric)
+    };
+    loop {
+        let mut signs =
+            text.match_indices(['*', '`', '[']).filter(|(at, _)| !is_in_word(text, *at));
+        let Some((at, (inline, rest))) = signs.find_map(|(at, _)| Some((at, marked(&text[at..])?)))
+        else {
+            found.push(Inline::Text(text));
+            return found;
+        };
+        found.extend([Inline::Text(&text[..at]), inline]);
+        text = rest;
+    }
+}
+
+/// A text with its emphasis.
+pub(crate) fn draw(source: &str) -> Markup {
+    html! {
+        @for inline in inlines(&text::short(source.trim(), TEXT_MAX)) {
+            @match inline {
+                Inline::Text(text) => (text),
+                Inline::Strong(text) => b { (text) },
+                Inline::Emphasis(text) => em { (text) },
+                Inline::Code(text) => code { (text) },
+                Inline::Link(label, address) => { (label) " " span.soft { "(" (address) ")" } },
+            }
+        }
+    }
+}
+
+/// A text without its markup.
+pub(crate) fn plain(source: &str) -> String {
+    let words = |inline| match inline {
+        Inline::Text(text)
+        | Inline::Strong(text)
+        | Inline::Emphasis(text)
+        | Inline::Code(text)
+        | Inline::Link(text, _) => text,
+    };
+    inlines(source).into_iter().map(words).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn emphasis_is_drawn_and_links_stay_text() {
+        let drawn = draw("**a** *<i>* `c` [d](javascript:e)").into_string();
+        let wanted = "<b>a</b> <em>&lt;i&gt;</em> <code>c</code> d <span class=\"soft\">(javascript:e)</span>";
+        assert_eq!(drawn, wanted);
+    }
+
+    #[test]
+    fn other_signs_stay() {
+        for text in ["2*3*4", "0 * * * *", "a[0] (b)", "**", "ä*", "`"] {
+            assert_eq!(plain(text), text);
+        }
+        assert_eq!(plain("Order of *Ada*"), "Order of Ada");
+    }
+}

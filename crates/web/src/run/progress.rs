@@ -1,0 +1,143 @@
+//! Activities that a worker has at this moment: who, how far they are, and until when they may take.
+
+use std::time::Duration;
+
+use everspan_proto::{
+    activity::ActivityExecutionInfo, common::Payload, enums::PendingActivityState,
+    workflow::PendingActivityInfo,
+};
+use everspan_types::Time;
+
+use crate::pieces::{payload, time};
+
+/// The try of an activity that is under way.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct RunningActivity<'a> {
+    pub(crate) name: &'a str,
+    pub(crate) summary: Option<&'a str>,
+    pub(crate) worker: &'a str,
+    pub(crate) attempt: i32,
+    pub(crate) started: Time,
+    /// The last heartbeat of this try.
+    pub(crate) heartbeat: Option<Time>,
+    /// The details of the last heartbeat, which may be an earlier try's.
+    pub(crate) details: &'a [Payload],
+    /// When the try times out, whatever its heartbeats do.
+    pub(crate) deadline: Option<Time>,
+    pub(crate) heartbeat_timeout: Option<Duration>,
+    pub(crate) is_cancel_requested: bool,
+}
+
+fn is_running(state: PendingActivityState) -> bool {
+    use PendingActivityState::{CancelRequested, PauseRequested, Started};
+    matches!(state, Started | CancelRequested | PauseRequested)
+}
+
+/// The earlier of the ends of this try and of all tries.
+fn deadline(started: Time, limit: Option<Duration>, expiration: Option<Time>) -> Option<Time> {
+    limit.map(|limit| started + limit).into_iter().chain(expiration).min()
+}
+
+impl<'a> RunningActivity<'a> {
+    /// A workflow's activity, if it runs.
+    pub(crate) fn of(info: &'a PendingActivityInfo) -> Option<Self> {
+        let started =
+            time::read(info.last_started_time.as_ref()).filter(|_| is_running(info.state()))?;
+        let options = info.activity_options.as_ref();
+        let limit = time::span(options.and_then(|o| o.start_to_close_timeout.as_ref()));
+        Some(Self {
+            name: info.activity_type.as_ref().map_or("", |t| &t.name),
+            summary: None,
+            worker: &info.last_worker_identity,
+            attempt: info.attempt,
+            started,
+            heartbeat: time::read(info.last_heartbeat_time.as_ref()).filter(|at| *at >= started),
+            details: payload::list(info.heartbeat_details.as_ref()),
+            deadline: deadline(started, limit, time::read(info.expiration_time.as_ref())),
+            heartbeat_timeout: time::span(options.and_then(|o| o.heartbeat_timeout.as_ref())),
+            is_cancel_requested: info.state() == PendingActivityState::CancelRequested,
+        })
+    }
+
+    /// An activity without a workflow, if it runs.
+    pub(crate) fn of_standalone(info: &'a ActivityExecutionInfo) -> Option<Self> {
+        let runs = info.close_time.is_none() && is_running(info.run_state());
+        let started = time::read(info.last_started_time.as_ref()).filter(|_| runs)?;
+        let limit = time::span(info.start_to_close_timeout.as_ref());
+        Some(Self {
+            name: info.activity_type.as_ref().map_or("", |t| &t.name),
+            summary: None,
+            worker: &info.last_worker_identity,
+            attempt: info.attempt,
+            started,
+            heartbeat: time::read(info.last_heartbeat_time.as_ref()).filter(|at| *at >= started),
+            details: payload::list(info.heartbeat_details.as_ref()),
+            deadline: deadline(started, limit, time::read(info.expiration_time.as_ref())),
+            heartbeat_timeout: time::span(info.heartbeat_timeout.as_ref()),
+            is_cancel_requested: info.run_state() == PendingActivityState::CancelRequested,
+        })
+    }
+
+    /// When the try times out unless a heartbeat comes, if that is before its deadline.
+    pub(crate) fn heartbeat_deadline(&self) -> Option<Time> {
+        let due = self.heartbeat.unwrap_or(self.started) + self.heartbeat_timeout?;
+        self.deadline.is_none_or(|deadline| due < deadline).then_some(due)
+    }
+
+    /// True if the details say nothing but [`Self::percent`].
+    pub(crate) fn is_only_percent(&self) -> bool {
+        let [details] = self.details else { return false };
+        let fields = serde_json::from_slice::<serde_json::Map<_, _>>(&details.data);
+        self.percent().is_some() && fields.is_ok_and(|fields| fields.len() == 1)
+    }
+
+    /// How far it is, from 0 to 100, if its heartbeat has `percent`, or `done` and `total`.
+    pub(crate) fn percent(&self) -> Option<f64> {
+        let details: serde_json::Value =
+            serde_json::from_slice(&self.details.first()?.data).ok()?;
+        let number = |name: &str| {
+            let mut fields = details.as_object()?.iter();
+            fields.find(|(known, _)| known.eq_ignore_ascii_case(name))?.1.as_f64()
+        };
+        let percent =
+            number("percent").or_else(|| Some(number("done")? * 100.0 / number("total")?));
+        percent.filter(|percent| (0.0..=100.0).contains(percent))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{super::lane::tests::at, *};
+
+    #[test]
+    fn only_plain_numbers_are_progress() {
+        for (details, wanted) in [
+            (r#"{"Percent":12.5}"#, Some(12.5)),
+            (r#"{"done":3,"total":4}"#, Some(75.0)),
+            (r#"{"done":0,"total":0}"#, None),
+            (r#"{"percent":250}"#, None),
+            ("42", None),
+        ] {
+            let details = [Payload { data: details.into(), ..Payload::default() }];
+            assert_eq!(
+                RunningActivity { details: &details, ..Default::default() }.percent(),
+                wanted
+            );
+        }
+    }
+
+    #[test]
+    fn the_earliest_timeout_counts() {
+        let minute = Duration::from_secs(60);
+        assert_eq!(deadline(at(0), Some(minute), Some(at(5_000))), Some(at(5_000)));
+        let running = |heartbeat| RunningActivity {
+            started: at(0),
+            heartbeat,
+            heartbeat_timeout: Some(minute),
+            deadline: Some(at(100_000)),
+            ..Default::default()
+        };
+        assert_eq!(running(None).heartbeat_deadline(), Some(at(60_000)));
+        assert_eq!(running(Some(at(50_000))).heartbeat_deadline(), None);
+    }
+}

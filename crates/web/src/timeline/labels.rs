@@ -1,0 +1,174 @@
+//! The labels of the axis, for a width. No two of them touch.
+
+use std::time::Duration;
+
+use everspan_types::Time;
+
+use super::scale::{Scale, Stretch, part};
+use crate::pieces::time;
+
+/// Width of a character in pixels: that of a digit in the widest of the usual system fonts.
+const CHARACTER: f64 = 7.7;
+/// Least space between two labels, in pixels.
+const SPACE: f64 = 10.0;
+/// Least distance of two ticks, in pixels: a time of day fits between them.
+const TICKS_APART: f64 = 8.0 * CHARACTER + SPACE + 1.0;
+/// Steps between labels, in milliseconds.
+const STEPS: [u64; 24] = [
+    1,
+    2,
+    5,
+    10,
+    20,
+    50,
+    100,
+    200,
+    500,
+    1_000,
+    2_000,
+    5_000,
+    10_000,
+    30_000,
+    60_000,
+    300_000,
+    900_000,
+    1_800_000,
+    3_600_000,
+    10_800_000,
+    21_600_000,
+    86_400_000,
+    604_800_000,
+    2_592_000_000,
+];
+
+/// A label on the axis. That at 0 begins there, and the others have their middle at their place.
+#[derive(Clone, Debug, PartialEq)]
+pub(super) struct Label {
+    pub(super) at: f64,
+    pub(super) text: String,
+    pub(super) is_now: bool,
+}
+
+impl Label {
+    /// Where it begins and ends on an axis of this width, in pixels.
+    fn extent(&self, width: f64) -> (f64, f64) {
+        let long = self.text.chars().count() as f64 * CHARACTER;
+        let left = if self.at == 0.0 { 0.0 } else { self.at * width - long / 2.0 };
+        (left, left + long)
+    }
+}
+
+/// The labels for an axis of at least `width` pixels, from left to right.
+pub(super) fn labels(scale: &Scale, width: f64) -> Vec<Label> {
+    let Some(first) = scale.stretches.first() else { return Vec::new() };
+    let mut taken: Vec<Label> = Vec::new();
+    let mut add = |at: f64, text: &str, is_now: bool| {
+        let label = Label { at, text: text.to_owned(), is_now };
+        let (left, right) = label.extent(width);
+        let mut others = taken.iter().map(|other| other.extent(width));
+        let is_free = others.all(|(from, to)| right + SPACE <= from || to + SPACE <= left);
+        let fits = is_free && left >= 0.0 && right <= width;
+        if fits {
+            taken.push(label);
+        }
+        fits
+    };
+    // The most important come first: now, the start, and the folds from the longest down.
+    if let Some(now) = scale.now {
+        add(now, "now", true);
+    }
+    add(0.0, &time::clock(first.from), false);
+    let mut folds: Vec<&Stretch> = scale.stretches.iter().filter(|s| s.is_fold).collect();
+    folds.sort_by_key(|fold| std::cmp::Reverse(fold.to.since(fold.from)));
+    for fold in folds {
+        let text = time::took(fold.to.since(fold.from));
+        for within in [0.5, 0.65, 0.35, 0.8, 0.2] {
+            if add(fold.left + (fold.right - fold.left) * within, &text, false) {
+                break;
+            }
+        }
+    }
+    for stretch in scale.stretches.iter().filter(|s| !s.is_fold) {
+        for (at, text) in ticks(stretch, first.from, TICKS_APART / width) {
+            add(at, &text, false);
+        }
+    }
+    taken.sort_by(|a, b| a.at.total_cmp(&b.at));
+    taken
+}
+
+/// Labels of a stretch: times of day, or the time since the start if it begins there and is short. `apart` is
+/// their least distance, as a part of the whole.
+fn ticks(stretch: &Stretch, start: Time, apart: f64) -> Vec<(f64, String)> {
+    let long = stretch.to.since(stretch.from);
+    let width = stretch.right - stretch.left;
+    let ms = |duration: Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
+    let step_min = long.as_secs_f64() * 1_000.0 * apart / width.max(f64::EPSILON);
+    let Some(step) = STEPS.into_iter().find(|step| *step as f64 >= step_min) else {
+        return Vec::new();
+    };
+    let is_short = long < Duration::from_secs(60) && stretch.from == start;
+    if step < 1_000 && !is_short {
+        return vec![(stretch.left, time::clock(stretch.from))];
+    }
+    // Times of day are round; times since the start count from there.
+    let zero = if is_short { start.as_nanos() / 1_000_000 } else { 0 };
+    let from = stretch.from.as_nanos() / 1_000_000 - zero;
+    let first = from.next_multiple_of(step).max(if is_short { step } else { 0 });
+    let at = |n: u64| zero + first + n * step;
+    let count = (ms(long) / step).min(12);
+    (0..=count)
+        .map(at)
+        .filter(|at| *at <= stretch.to.as_nanos() / 1_000_000)
+        .map(|at| {
+            let when = Time::from_millis(at);
+            let place = stretch.left + width * part(when.since(stretch.from), long);
+            let text = match step {
+                _ if is_short => format!("+{}", since(Duration::from_millis(at - zero))),
+                ..60_000 => time::clock(when),
+                60_000..86_400_000 => time::clock_min(when),
+                _ => time::day(when),
+            };
+            (place, text)
+        })
+        .collect()
+}
+
+/// A round time since the start: "3 s", "250 ms".
+fn since(duration: Duration) -> String {
+    if duration.subsec_millis() == 0 {
+        format!("{} s", duration.as_secs())
+    } else if duration.as_secs() > 0 {
+        format!("{:.1} s", duration.as_secs_f64())
+    } else {
+        format!("{} ms", duration.as_millis())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{super::scale::tests::scale, *};
+    use crate::run::lane::tests::{completed, scheduled, started, timer};
+
+    #[test]
+    fn labels_keep_apart_at_any_width() {
+        for worked in [3, 17, 900, 61_000, 4_000_000, 90_000_000] {
+            for waited in [1, 2_500, 900_000, 9_000_000_000] {
+                let events = [
+                    scheduled(5, 0, "A"),
+                    started(6, 1, 5, 1),
+                    completed(7, worked, 5),
+                    timer(8, worked, "1", 90_000_000),
+                ];
+                for width in [280.0, 480.0, 700.0] {
+                    let labels = labels(&scale(&events, worked + waited), width);
+                    let is_apart =
+                        |pair: &[Label]| pair[0].extent(width).1 < pair[1].extent(width).0;
+                    assert!(labels.windows(2).all(is_apart), "{width} {labels:?}");
+                    assert_eq!(labels[0].text, "09:02:11");
+                    assert!(labels.iter().any(|label| label.is_now), "{labels:?}");
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,429 @@
+"""Retries from the failed step: each preview is compared with what the new run then does."""
+
+from __future__ import annotations
+
+import html
+import re
+import time
+from dataclasses import dataclass, field
+from datetime import timedelta
+from pathlib import Path
+from typing import Any, Callable, Iterator
+
+import pytest
+import requests
+from playwright.sync_api import Page, expect
+from temporalio.client import WorkflowExecutionStatus as Status
+
+from harness import Process, process
+from shop import Shop
+from steps import QUEUE, RAN, REPAIRED, Step, Steps, act
+from tabs import field as form_field
+from tabs import press
+
+LIST = "/ui/default/workflows"
+AGAIN, TWICE, KEPT = "Runs again", "Completed, but runs again", "Keeps its result"
+FOLLOWED, FAILED = "Runs again only if the code gets there", "Stays failed"
+ARRIVES, GOES_ON = "Arrives again", "Goes on"
+SHIP = ["do", "ship", {"error": "address unknown"}]
+HANGS = {"after": "never"}
+
+
+def do(name: str, **options: Any) -> Step:
+    return ["do", name, options]
+
+
+def ship_after(other: str) -> Step:
+    return do("ship", error="address unknown", after=other)
+
+
+@dataclass
+class Case:
+    """A workflow that fails, and the preview of its retry. A child is named as its one activity."""
+
+    steps: list[Step]
+    preview: dict[str, list[str]]
+    # What the preview says beside its steps.
+    says: str = ""
+    is_warned: bool = False
+    # The step that the reader chooses, instead of the failed one.
+    choice: str = ""
+    # True if somebody retries it once before the repair.
+    fails_twice: bool = False
+    end: Status = Status.COMPLETED
+    options: dict[str, Any] = field(default_factory=dict)
+
+
+CASES = {
+    "sequence": Case(
+        [do("reserve"), ["sleep", 0.01, "pause"], ["child", "bill", [do("bill")]], SHIP],
+        {AGAIN: ["ship"], KEPT: ["reserve", "timer pause", "child bill"]},
+        "from ship?",
+    ),
+    "chosen": Case(
+        [
+            do("reserve"),
+            do("charge"),
+            ["sleep", 0.01, "pause"],
+            ["child", "bill", [do("bill")]],
+            SHIP,
+        ],
+        {AGAIN: ["timer pause", "ship"], TWICE: ["charge", "child bill"], KEPT: ["reserve"]},
+        "from charge?",
+        choice="charge",
+    ),
+    "last-task": Case(
+        [SHIP],
+        {FAILED: ["ship"]},
+        "This keeps the failure of ship",
+        is_warned=True,
+        choice="The last workflow task",
+        end=Status.FAILED,
+    ),
+    "child-fails": Case(
+        [do("reserve"), ["child", "ship", [SHIP]]], {AGAIN: ["child ship"], KEPT: ["reserve"]}
+    ),
+    "child-once": Case(
+        [["child", "ship", [SHIP], "REJECT_DUPLICATE"]],
+        {AGAIN: ["child ship"]},
+        "refuses a second start",
+        is_warned=True,
+        end=Status.FAILED,
+    ),
+    "parallel": Case(
+        [["beside", [ship_after("pack")], [do("charge"), do("pack", **HANGS)]]],
+        {AGAIN: ["ship", "pack"], KEPT: ["charge"]},
+    ),
+    "fails-twice": Case(
+        [do("charge"), SHIP],
+        {AGAIN: ["ship"], KEPT: ["charge"]},
+        fails_twice=True,
+    ),
+    "child-completed-beside": Case(
+        [["beside", [ship_after("pack")], [["child", "bill", [do("bill")]], do("pack", **HANGS)]]],
+        {AGAIN: ["ship", "pack"], KEPT: ["child bill"]},
+    ),
+    "child-terminated-beside": Case(
+        [["beside", [ship_after("bill")], [["child", "bill", [do("bill", **HANGS)]]]]],
+        {AGAIN: ["ship", "child bill"]},
+    ),
+    "child-terminated-earlier": Case(
+        [
+            [
+                "beside",
+                [["child", "bill", [do("bill", **HANGS)]]],
+                [do("charge", after="bill"), SHIP],
+            ]
+        ],
+        {AGAIN: ["child bill", "ship"], TWICE: ["charge"]},
+        "goes back to the start of child",
+        is_warned=True,
+    ),
+    "child-abandoned": Case(
+        [
+            [
+                "beside",
+                [["child", "bill", [do("bill"), ["receive", "approve"]], "ABANDON"]],
+                [do("charge", after="bill"), SHIP],
+            ]
+        ],
+        {AGAIN: ["ship"], GOES_ON: ["child bill"], KEPT: ["charge"]},
+    ),
+    "messages": Case(
+        [
+            ["catch", [SHIP]],
+            ["receive", "approve"],
+            ["receive", "amend"],
+            ["throw", "same"],
+        ],
+        {AGAIN: ["ship"], ARRIVES: ["signal approve", "update amend"]},
+    ),
+    "compensated": Case(
+        [do("charge"), ["catch", [SHIP]], ["if_caught", [do("refund")]], ["throw", "quoted"]],
+        {AGAIN: ["ship"], FOLLOWED: ["refund"], KEPT: ["charge"]},
+        "After the failure, the workflow ran refund",
+        is_warned=True,
+    ),
+    "raised-anew": Case(
+        [do("charge"), ["catch", [SHIP]], ["throw", "unrelated"]],
+        {AGAIN: ["ship"], KEPT: ["charge"]},
+        "The last step that failed is ship",
+    ),
+    "handled-earlier": Case(
+        [["catch", [do("mail", error="no such box", always=True)]], SHIP],
+        {AGAIN: ["ship"], FAILED: ["mail"]},
+    ),
+    "local": Case(
+        [["local", "check"], do("charge"), ["local", "ship", {"error": "address unknown"}]],
+        {AGAIN: ["ship"], KEPT: ["check", "charge"]},
+    ),
+    "own-code": Case([do("charge"), ["bug"]], {KEPT: ["charge"]}, "the workflow's own code did"),
+    "timers": Case(
+        [["beside", [["sleep", 12, "short"]], [["sleep", 3600, "long"]], [do("charge"), SHIP]]],
+        {
+            AGAIN: ["ship"],
+            GOES_ON: ["timer long"],
+            "Fires at once": ["timer short"],
+            KEPT: ["charge"],
+        },
+    ),
+    "timed-out": Case(
+        [do("ship", **HANGS)],
+        {AGAIN: ["ship"]},
+        "timeout counts from the retry",
+        options={"run_timeout": timedelta(seconds=12)},
+    ),
+}
+
+
+def until(holds: Callable[[], Any], what: str) -> None:
+    deadline = time.monotonic() + 60
+    while not holds():
+        assert time.monotonic() < deadline, what
+        time.sleep(0.05)
+
+
+def status(shop: Shop, workflow_id: str) -> Status | None:
+    """Of the latest run."""
+    return shop.do(shop.client.get_workflow_handle(workflow_id).describe()).status
+
+
+def events(shop: Shop, workflow_id: str) -> list[Any]:
+    return list(shop.do(shop.client.get_workflow_handle(workflow_id).fetch_history()).events)
+
+
+def start(shop: Shop, workflow_id: str, steps: list[Step], **options: Any) -> None:
+    options = {"task_queue": QUEUE} | options
+    shop.do(shop.client.start_workflow(Steps.run, steps, id=workflow_id, **options))
+
+
+def closed(shop: Shop, workflow_id: str) -> Status | None:
+    until(lambda: status(shop, workflow_id) != Status.RUNNING, f"{workflow_id} closes")
+    return status(shop, workflow_id)
+
+
+def has_event(shop: Shop, workflow_id: str, kind: str) -> bool:
+    return any(event.HasField(f"{kind}_event_attributes") for event in events(shop, workflow_id))
+
+
+@pytest.fixture(scope="module")
+def shop(shown: Process) -> Iterator[Shop]:
+    """A worker of steps, with the workflows of all cases side by side."""
+    own = Shop(shown.address, queue=QUEUE, workflows=[Steps], activities=[act])
+    for name, case in CASES.items():
+        start(own, name, case.steps, **case.options)
+    yield own
+    REPAIRED.update(RAN)
+    own.close()
+
+
+def previewed(tab: Page, workflow_id: str) -> dict[str, list[str]]:
+    """The steps of each line of a preview."""
+    lines = (line.split(": ", 1) for line in tab.locator(".diff li").all_inner_texts())
+    return {label: steps.replace(f"{workflow_id}/", "").split(", ") for label, steps in lines}
+
+
+def since_reset(shop: Shop, workflow_id: str) -> list[str]:
+    """The timers, children and messages that the latest run began or got after its reset."""
+    found: list[str] = []
+    for event in events(shop, workflow_id):
+        kind = event.WhichOneof("attributes")
+        attributes = getattr(event, kind)
+        match kind.removesuffix("_event_attributes"):
+            case "workflow_task_failed" if attributes.new_run_id:
+                found.clear()
+            case "timer_started":
+                found.append("timer " + event.user_metadata.summary.data.decode().strip('"'))
+            case "start_child_workflow_execution_initiated":
+                found.append("child " + attributes.workflow_id.split("/")[1])
+            case "workflow_execution_signaled":
+                found.append(f"signal {attributes.signal_name}")
+            case "workflow_execution_update_admitted":
+                found.append(f"update {attributes.request.input.name}")
+    return found
+
+
+@pytest.mark.parametrize("name", CASES)
+def test_a_retry_does_what_its_preview_says(shop: Shop, tab: Page, name: str) -> None:
+    case, handle = CASES[name], shop.client.get_workflow_handle(name)
+    if name == "messages":
+        until(lambda: has_event(shop, name, "activity_task_failed"), "the step fails")
+        shop.do(handle.signal("approve"))
+        shop.do(handle.execute_update("amend"))
+    assert closed(shop, name) in (Status.FAILED, Status.TIMED_OUT)
+    if case.fails_twice:
+        tab.goto(f"{LIST}/{name}/{run_id(shop, name)}/reset")
+        press(tab, "Retry")
+        expect(tab.locator("#facts")).to_contain_text("Reset of", timeout=30_000)
+        assert closed(shop, name) == Status.FAILED
+    tab.goto(f"{LIST}/{name}")
+    expect(tab.locator("#head")).to_contain_text(re.compile("Failed|Timed out"))
+    tab.locator(".button.main", has_text="Retry from the failed step").click()
+    if case.choice:
+        option = form_field(tab, "Go back to").locator("option", has_text=case.choice).last
+        with tab.expect_navigation():
+            form_field(tab, "Go back to").select_option(option.get_attribute("value"))
+    expect(tab.locator(".ask")).to_contain_text(case.says or "Retry")
+    if name == "timers":
+        until(lambda: tab.reload() and "Fires at once" in previewed(tab, name), "a timer is due")
+    preview = previewed(tab, name)
+    assert preview == case.preview
+    assert tab.locator(".ask .strip").count() == int(case.is_warned)
+
+    before = len(RAN[name])
+    REPAIRED.add(name)
+    press(tab, "Retry")
+    expect(tab.locator("#facts")).to_contain_text("Reset of", timeout=30_000)
+    if name == "child-abandoned":
+        shop.do(shop.client.get_workflow_handle(f"{name}/bill").signal("approve"))
+    if name == "timers":
+        until(lambda: has_event(shop, name, "timer_fired"), "the short timer fires")
+        until(lambda: RAN[name][before:], "the step runs")
+        assert status(shop, name) == Status.RUNNING
+    else:
+        assert closed(shop, name) == case.end
+    began = since_reset(shop, name)
+    ran = [step for step in RAN[name][before:] if f"child {step}" not in began]
+    promised = [step for label in (AGAIN, TWICE, ARRIVES) for step in preview.get(label, [])]
+    assert sorted(began + ran) == sorted(promised)
+
+
+def test_a_run_that_no_worker_took(shop: Shop, tab: Page) -> None:
+    """It has no completed task, and is offered to workers again."""
+    start(shop, "untaken", [], task_queue="nobody", run_timeout=timedelta(seconds=1))
+    assert closed(shop, "untaken") == Status.TIMED_OUT
+    tab.goto(f"{LIST}/untaken")
+    tab.get_by_role("link", name="Retry from the failed step").click()
+    press(tab, "Retry")
+    expect(tab.locator("#facts")).to_contain_text("Reset of", timeout=30_000)
+
+
+def fields_of(page: str) -> dict[str, str]:
+    """The hidden fields of a page's question."""
+    hidden = re.findall(r'type="hidden" name="([\w-]+)" value="([^"]*)"', page.split("<main")[1])
+    return {name: html.unescape(value) for name, value in hidden}
+
+
+def run_id(shop: Shop, workflow_id: str) -> str:
+    return shop.do(shop.client.get_workflow_handle(workflow_id).describe()).run_id
+
+
+def test_a_form_that_comes_twice_or_late(shown: Process, shop: Shop) -> None:
+    """It resets once, and never ends a run that the reader did not see."""
+    reader = requests.Session()
+    forms = {}
+    for name in ("twice", "late"):
+        start(shop, name, [SHIP, ["receive", "approve"]])
+        closed(shop, name)
+        url = f"http://{shown.http}{LIST}/{name}/{run_id(shop, name)}/reset"
+        forms[name] = url, fields_of(reader.get(url, timeout=30).text)
+        REPAIRED.add(name)
+    first, second = (reader.post(*forms["twice"], timeout=30).url for _ in range(2))
+    assert first == second and first.endswith(run_id(shop, "twice"))
+    old = reader.get(forms["twice"][0].removesuffix("/reset"), timeout=30).text
+    assert "went on in a new run" in old and "Retry from the failed step" not in old
+
+    start(shop, "late", [["receive", "approve"]])
+    later = run_id(shop, "late")
+    refused = reader.post(*forms["late"], timeout=30).text
+    assert "Nothing has changed" in refused and "The reset terminates it" in refused
+    assert (run_id(shop, "late"), status(shop, "late")) == (later, Status.RUNNING)
+
+
+def test_a_group_with_one_cause(shown: Process, shop: Shop, tab: Page) -> None:
+    """Each run goes back to its own step. Skipped runs say why, and the form is idempotent."""
+
+    def fails(n: int) -> Step:
+        return do("ship", error=f"no route for order {n}")
+
+    plain = {"group-1": [fails(1)], 'group-<b>"2\n': [do("reserve"), do("charge"), fails(2)]}
+    refunded = [["catch", [fails(5)]], ["if_caught", [do("refund")]], ["throw", "same"]]
+    others = {"group-again": [fails(3)], "group-late": [fails(4)], "group-refunded": refunded}
+    for name, steps in (plain | others | {"group-bug": [["bug"]]}).items():
+        start(shop, name, steps)
+    for name in [*plain, *others, "group-bug"]:
+        closed(shop, name)
+    start(shop, "group-again", [["receive", "approve"]])
+    tab.goto(f"{LIST}?query=group-&state=failed")
+    causes = tab.get_by_role("list", name="Causes").get_by_role("listitem")
+    expect(causes).to_contain_text(
+        ["Steps failed in ship: Refused: no route for order …4", "Bug: the total is negative1"],
+        timeout=30_000,
+    )
+    expect(tab.locator("#failures")).to_contain_text("Not counted: 1 failed run")
+    causes.first.get_by_role("link", name="Retry from the failed step").click()
+    expect(tab.get_by_role("heading", name="Retry 3 workflows from")).to_be_visible()
+    expect(tab.locator(".diff").first).to_contain_text("Runs again: ship ×3")
+    expect(tab.locator("#warned")).to_contain_text("group-refunded After the failure")
+    form = fields_of(tab.content())
+
+    start(shop, "group-late", [["receive", "approve"]])
+    untouched = {name: run_id(shop, name) for name in [*others, "group-bug"]}
+    REPAIRED.update([*plain, *others])
+    press(tab, "Retry")
+    expect(tab.get_by_role("heading", name="Retried 2 of 4 workflows")).to_be_visible()
+    expect(tab.locator("#skipped li")).to_have_text(
+        ["group-late Its workflow has a later run.", re.compile("group-refunded It has a warning")]
+    )
+    assert [closed(shop, name) for name in plain] == [Status.COMPLETED] * 2
+    assert [RAN[name] for name in plain] == [["ship"] * 2, ["reserve", "charge", "ship", "ship"]]
+    untouched |= {name: run_id(shop, name) for name in plain}
+
+    def send(namespace: str = "default", **more: str) -> str:
+        url, cookies = (
+            f"http://{shown.http}/ui/{namespace}/retry",
+            {"everspan-form": form["form-token"]},
+        )
+        return requests.post(url, form | more, cookies=cookies, timeout=30).text
+
+    again = send()
+    assert "Retried 0 of 4" in again and again.count("It was retried already") == 2
+    assert send("empty", include="on").count("It does not exist") == 4
+    assert "Nothing has changed" in send(runs="[1]", include="on")
+    assert {name: run_id(shop, name) for name in untouched} == untouched
+    assert "Retried 1 of 4" in send(include="on")
+    assert closed(shop, "group-refunded") == Status.COMPLETED
+
+
+def test_a_reader_cannot_retry(tmp_path: Path) -> None:
+    """The role `read` sees causes, but no button, and its forms change nothing."""
+    admin = "an-admin-key-of-the-tests-0123456789"
+    (tmp_path / "admin.key").write_text(admin)
+    server = process(tmp_path)
+    server.environment = {"EVERSPAN_AUTH_ADMIN_KEY_FILE": str(tmp_path / "admin.key")}
+    server.start()
+    try:
+        root = f"http://{server.http}/ui/default"
+
+        def enter(key: str) -> requests.Session:
+            session = requests.Session()
+            session.cookies.set("everspan-form", "t")
+            session.post(f"http://{server.http}/ui/sign-in", {"form-token": "t", "key": key})
+            return session
+
+        writer = enter(admin)
+        form = {"form-token": "t", "description": "reader", "role": "read", "namespace": "default"}
+        [key] = set(re.findall(r"esk_\w{20,}", writer.post(f"{root}/keys/new", form).text))
+        reader = enter(key)
+        body = {
+            "workflowType": {"name": "T"},
+            "taskQueue": {"name": "q"},
+            "workflowRunTimeout": "1s",
+        }
+        url = f"http://{server.http}/api/v1/namespaces/default/workflows/w"
+        started = requests.post(url, json=body, headers={"authorization": f"Bearer {admin}"})
+        page = f"{root}/workflows/w/{started.json()['runId']}"
+        until(lambda: "cause=" in writer.get(f"{root}/retry").text, "the run times out")
+        [cause] = re.findall(r"retry\?cause=([\w-]+)", writer.get(f"{root}/retry").text)
+        group = fields_of(writer.get(f"{root}/retry?cause={cause}").text)
+        single = fields_of(writer.get(f"{page}/reset").text)
+
+        for url in (f"{root}/retry", page):
+            seen = reader.get(url).text
+            assert "timed out" in seen.lower() and "Retry from" not in seen
+        assert reader.get(f"{root}/retry?cause={cause}").status_code == 403
+        assert reader.post(f"{root}/retry", group).status_code == 403
+        assert "needs the role write" in reader.post(f"{page}/reset", single).text
+        assert "Retried 1 of 1" in writer.post(f"{root}/retry", group).text
+    finally:
+        server.stop()
