@@ -363,7 +363,7 @@ def test_a_group_with_one_cause(shown: Process, shop: Shop, tab: Page) -> None:
     press(tab, "Retry")
     expect(tab.get_by_role("heading", name="Retried 2 of 4 workflows")).to_be_visible()
     expect(tab.locator("#skipped li")).to_have_text(
-        ["group-late Its workflow has a later run.", re.compile("group-refunded It has a warning")]
+        ["group-late Its workflow has a later run.", re.compile("group-refunded .* ran refund")]
     )
     assert [closed(shop, name) for name in plain] == [Status.COMPLETED] * 2
     assert [RAN[name] for name in plain] == [["ship"] * 2, ["reserve", "charge", "ship", "ship"]]

@@ -48,7 +48,7 @@ FIELDS: dict[str, Callable[[Ids], dict[str, Any]]] = {
     "/query": lambda _: {"name": "q"},
     "/reset": lambda _: {"point": 4},
     "GET /retry": lambda ids: {"query": f"WorkflowId = '{ids['workflow_id']}'"},
-    "POST /retry": lambda ids: {"runs": json.dumps([[ids["workflow_id"], ids["run_id"], 4]])},
+    "POST /retry": lambda ids: {"runs": json.dumps([[ids["workflow_id"], ids["run_id"], 4, ""]])},
     "GET /start": lambda ids: {"like": ids["workflow_id"], "run": ids["run_id"]},
     "POST /start": lambda ids: {
         "type": "guess",

@@ -50,6 +50,8 @@ const SCANNED_MAX: usize = 10_000;
 const CAUSES_MAX: usize = 100;
 /// Most runs of one retry.
 const RUNS_MAX: usize = 500;
+/// Most characters of a run's warnings that the result repeats.
+const WARNINGS_MAX: usize = 300;
 /// How long the page reads causes, and how long it then reads histories.
 const READ_MAX: Duration = Duration::from_secs(10);
 
@@ -66,13 +68,22 @@ struct RetryParameters {
     cause: String,
 }
 
-/// A run in the form: its workflow ID, its run ID, and the event to reset to.
-type RetryTarget = (String, String, i64);
+/// A run in the form: its workflow ID, its run ID, the event to reset to, and its warnings.
+type RetryTarget = (String, String, i64, String);
 
 /// A run with what its retry would do.
 struct PlannedRetry {
     point: i64,
     preview: ResetPreview,
+    /// True if no step failed, but the workflow's code.
+    is_code: bool,
+}
+
+impl PlannedRetry {
+    fn warnings(&self) -> Sentence {
+        let all = self.preview.warnings.iter().cloned();
+        all.reduce(|all, one| all.plain(" ").and(one)).unwrap_or_default()
+    }
 }
 
 async fn answer(visit: &Visit, namespace: &str, screen: Result<Screen, Problem>) -> HttpResponse {
@@ -140,7 +151,11 @@ async fn plan(visit: &Visit, run: &RunName) -> Result<Option<PlannedRetry>, Stat
     }
     preview.warnings.extend(detour(&base, &plan));
     preview.warnings.extend(parent_warning(run, &info));
-    Ok(Some(PlannedRetry { point: plan.point, preview }))
+    Ok(Some(PlannedRetry {
+        point: plan.point,
+        preview,
+        is_code: matches!(plan.failed, FailedStep::Code),
+    }))
 }
 
 /// The effects of several retries together.
@@ -186,7 +201,11 @@ async fn question(
         }
     }
     let targets = |plans: &[(&RunName, PlannedRetry)]| -> serde_json::Value {
-        plans.iter().map(|(run, plan)| serde_json::json!([run.id, run.run, plan.point])).collect()
+        let target = |(run, plan): &(&RunName, PlannedRetry)| {
+            let warnings = text::short(&plan.warnings().text(), WARNINGS_MAX);
+            serde_json::json!([run.id, run.run, plan.point, warnings])
+        };
+        plans.iter().map(target).collect()
     };
     let unfit_field =
         unfit.iter().map(|(run, why)| serde_json::json!([run.id, run.run, why])).collect();
@@ -200,7 +219,9 @@ async fn question(
             p.soft { (group.cause.line()) }
             p {
                 "Each goes on in a new run, which takes over the history up to its failed step."
-                @if ready.len() > 1 { " In all of them together:" }
+                @if ready.iter().any(|(_, plan)| plan.is_code) {
+                    " Where the workflow's own code failed, it fails again unless you have changed it."
+                }
             }
             @if !ready.is_empty() {
                 (effects(&summed(ready.iter().map(|(_, plan)| &plan.preview))))
@@ -212,11 +233,7 @@ async fn question(
             @if !warned.is_empty() {
                 h2.wait { "Skipped unless you include them: " (text::number(warned.len())) " with a warning" }
                 ul.members #warned {
-                    @for (run, plan) in &warned {
-                        @let warnings = plan.preview.warnings.iter().cloned();
-                        @let line = warnings.fold(Sentence::default(), |all, one| all.and(one).plain(" "));
-                        (member(&preview(run), &run.id, &line))
-                    }
+                    @for (run, plan) in &warned { (member(&preview(run), &run.id, &plan.warnings())) }
                 }
                 (effects(&summed(warned.iter().map(|(_, plan)| &plan.preview))))
                 (form::tick("include", &format!("Include {} with a warning", text::number(warned.len())), false))
@@ -314,7 +331,7 @@ async fn retry_all(visit: &Visit, namespace: &str, sent: &Sent) -> Result<Screen
     let name = |id, run| RunName { namespace: namespace.to_owned(), id, run };
     let reason =
         Some(sent.word("reason")).filter(|r| !r.is_empty()).unwrap_or("Retry from the failed step");
-    let retry = |(id, run, point): RetryTarget| {
+    let retry = |(id, run, point, _): RetryTarget| {
         let run = name(id, run);
         async move {
             let outcome = retry_one(visit, &run, point, reason).await;
@@ -322,8 +339,9 @@ async fn retry_all(visit: &Visit, namespace: &str, sent: &Sent) -> Result<Screen
         }
     };
     let mut outcomes: Vec<_> = stream::iter(targets).map(retry).buffered(AT_ONCE).collect().await;
-    let why = "It has a warning, and you did not include it.";
-    let skipped = warned.into_iter().map(|(id, run, _)| (id, run, why.to_owned())).chain(unfit);
+    let warned =
+        warned.into_iter().map(|(id, run, _, why)| (id, run, format!("Not included. {why}")));
+    let skipped = warned.chain(unfit);
     outcomes.extend(skipped.map(|(id, run, why)| (name(id, run), RetryOutcome::Skipped(why))));
     Ok(report(namespace, sent, &outcomes))
 }

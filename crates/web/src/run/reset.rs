@@ -77,7 +77,7 @@ pub(crate) fn step_names(steps: &[(LaneKind, String, usize)]) -> Sentence {
     for (n, (kind, name, count)) in shown.iter().enumerate() {
         line = line.plain(if n == 0 { "" } else { ", " }).and(step_name(*kind, name));
         if *count > 1 {
-            line = line.plain(format!(" ×{}", text::number(*count)));
+            line = line.plain(format!("\u{a0}×{}", text::number(*count)));
         }
     }
     match others.iter().map(|(.., count)| count).sum::<usize>() {

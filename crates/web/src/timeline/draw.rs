@@ -10,6 +10,8 @@ use super::{
 
 /// Sets of labels, each with the least width in pixels at which the style sheet shows it.
 const AXES: [(&str, f64); 3] = [("narrow", 280.0), ("medium", 480.0), ("broad", 700.0)];
+/// Space after a fold, as a part of the whole. It keeps two folds apart.
+const SEAM: f64 = 0.003;
 /// Narrowest bar, as a part of the whole.
 const BAR_MIN: f64 = 0.004;
 /// Pieces of a row from which neighbours that nearly touch are drawn as one.
@@ -55,7 +57,7 @@ pub(super) fn row(row: &Row, scale: &Scale, link: &impl Fn(i64) -> String) -> Ma
             }
             svg.lane aria-hidden="true" {
                 @for (from, to) in scale.folds() {
-                    rect.fold x=(percent(from)) y="0" width=(percent(to - from)) height="32" {}
+                    rect.fold x=(percent(from)) y="0" width=(percent((to - from - SEAM).max(0.0))) height="32" {}
                 }
                 @if let Some(now) = scale.now {
                     line.here x1=(percent(now)) x2=(percent(now)) y1="0" y2="32" {}
