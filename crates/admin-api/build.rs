@@ -25,7 +25,7 @@ const SHOWN: [&str; 14] = [
 ];
 
 /// The role that each method needs, in all namespaces.
-const NEEDS: [(&str, &str); 24] = [
+const NEEDS: [(&str, &str); 25] = [
     ("Backup", "Admin"),
     ("CreateApiKey", "Admin"),
     ("DrainNode", "Admin"),
@@ -36,6 +36,8 @@ const NEEDS: [(&str, &str); 24] = [
     ("ImportRun", "Admin"),
     ("ImportSchedule", "Admin"),
     ("ListApiKeys", "Admin"),
+    // The method checks the role in the namespace of its request.
+    ("ListFaults", "Credentials"),
     ("ListNamespaceLimits", "Read"),
     ("ListStuck", "Read"),
     ("MergeShards", "Admin"),

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import json
 import pathlib
 import re
 import subprocess
@@ -17,6 +16,7 @@ from typing import Any
 
 import pytest
 import pytest_asyncio
+from faulty_server import call
 from temporalio import activity, workflow
 from temporalio.api.workflowservice.v1 import SignalWorkflowExecutionRequest
 from temporalio.client import Client, WorkflowFailureError, WorkflowHandle
@@ -42,14 +42,6 @@ def faulty(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Process]:
     own.start()
     yield own
     own.stop()
-
-
-def call(server: Process, method: str, rule: dict[str, Any] | None = None) -> Any:
-    """A call to /faults, as a test in any language makes it."""
-    body = None if rule is None else json.dumps(rule).encode()
-    request = urllib.request.Request(f"http://{server.http}/faults", body, method=method)
-    with urllib.request.urlopen(request, timeout=10) as answer:
-        return json.load(answer)
 
 
 @pytest_asyncio.fixture
@@ -193,7 +185,8 @@ async def test_a_workflow_that_reads_the_clock_is_found(
 ) -> None:
     assert await run(client, Impatient, f"{name}-lucky") == ("late", [])
     call(faulty, "PUT", {"faults": "no-cache"})
-    assert await run(client, Patient, name) == ("late", ["no-cache"] * 2)
+    # The task that starts the timer leaves the workflow in the cache.
+    assert await run(client, Patient, name) == ("late", ["no-cache"])
     result, _ = await run(client, Impatient, f"{name}-found")
     assert result == "early"
 
@@ -410,8 +403,8 @@ async def test_a_right_workflow_survives_everything(
     call(faulty, "PUT", {"faults": "all=100%"})
     result, faults = await run(client, Steps, name)
     assert len(result) == 2 and max(result) <= 4
-    expected = {"no-cache", "lost-answer", "task-timeout", "reset", "unavailable", "exhausted"}
-    assert expected <= set(faults), faults
+    expected = {"no-cache", "lost-answer", "task-timeout", "unavailable", "exhausted"}
+    assert expected <= set(faults) and "reset" not in faults, faults
 
 
 async def test_the_same_seed_brings_the_same_faults(

@@ -18,7 +18,8 @@ from wall import Case, check, kinds_in, rewritten
 pytestmark = pytest.mark.everspan
 
 
-@pytest.mark.parametrize("name", ADMIN_COMMANDS)
+# test_wall_faults.py has the case of ListFaults.
+@pytest.mark.parametrize("name", [name for name in ADMIN_COMMANDS if name != "ListFaults"])
 def test_admin_command(world: World, name: str) -> None:
     """Each is refused, also about the caller's things. One that tenants may give needs a case."""
     method = admin_methods(world.channel)[name]

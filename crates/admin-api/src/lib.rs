@@ -76,3 +76,4 @@ pub use v1::{
     admin_server::{Admin, AdminServer},
     import_run_request::Step as ImportStep,
 };
+pub use v1::{InjectedFaults, ListFaultsRequest, WorkflowFault};

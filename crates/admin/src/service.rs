@@ -5,6 +5,7 @@ mod import;
 mod keys;
 mod limits;
 mod stuck;
+mod worker_faults;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -372,6 +373,13 @@ impl Admin for AdminService {
     ) -> Result<Response<StuckExecutions>, Status> {
         let found = self.frontend.stuck(&request.get_ref().namespace).await;
         found.map(stuck::message).map(Response::new).map_err(status)
+    }
+
+    async fn list_faults(
+        &self,
+        request: Request<everspan_admin_api::ListFaultsRequest>,
+    ) -> Result<Response<everspan_admin_api::InjectedFaults>, Status> {
+        worker_faults::list(&self.frontend, &request).map(Response::new)
     }
 
     async fn start_fault(

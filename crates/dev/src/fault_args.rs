@@ -13,13 +13,18 @@ pub struct FaultArgs {
     /// Seed of the faults. The same seed brings the same faults to a workflow ID
     #[arg(long, value_name = "N", default_value_t = 0, requires = "rules")]
     faults_seed: u64,
+    /// Fail a run as soon as its worker reports non-determinism, and name the fault and the seed. The server's exit code
+    /// is then 1
+    #[arg(long, requires = "rules")]
+    faults_fail_fast: bool,
 }
 
 impl FaultArgs {
     /// What to inject. `None` if the server must not inject anything.
     #[must_use]
     pub fn plan(&self) -> Option<FaultPlan> {
-        let plan = || FaultPlan::new(self.faults_seed, self.rules.iter().cloned());
-        (!self.rules.is_empty()).then(plan)
+        let mut plan = FaultPlan::new(self.faults_seed, self.rules.iter().cloned());
+        plan.fails_fast = self.faults_fail_fast;
+        (!self.rules.is_empty()).then_some(plan)
     }
 }

@@ -32,6 +32,8 @@ pub enum DevError {
     Tls(String),
     #[error("{0}")]
     Chaos(String),
+    #[error("{0}")]
+    NotDeterministic(String),
     #[error("cannot create a temporary directory: {0}")]
     Temporary(std::io::Error),
     #[error("0 is no process")]
@@ -67,7 +69,7 @@ pub fn start_dev(args: &StartDevArgs) -> Result<(), DevError> {
 /// Runs `everspan dev`.
 ///
 /// # Errors
-/// If the server does not start, or chaos breaks a promise.
+/// If the server does not start, chaos breaks a promise, or `--faults-fail-fast` finds non-determinism.
 pub fn dev(args: &DevArgs) -> Result<(), DevError> {
     run(args, Vec::new(), None)
 }
@@ -93,10 +95,11 @@ fn run(
     } else {
         DataDir::open(&config.node.data_dir, shards)?
     };
-    let mut ui = None;
+    let (mut ui, mut records) = (None, None);
     let faults = args.faults.plan();
     let injected = faults.as_ref().map(|plan| format!("Faults  {plan}\n  ")).unwrap_or_default();
     serve(&config, data, None, faults, |node, data| {
+        records = node.fault_records();
         let (grpc, http) = (reachable(node.grpc_address()), reachable(node.http_address()));
         let kept = if data.is_ephemeral() { " (ephemeral)" } else { "" };
         let listens = config.grpc.address.with_port(grpc.port());
@@ -130,7 +133,10 @@ fn run(
             dir = std::path::absolute(data.path()).unwrap_or(data.path().to_owned()).display(),
         ));
     })?;
-    Ok(())
+    let Some(report) = records.map(|records| records.report()) else { return Ok(()) };
+    println(&format!("\n{report}"));
+    let verdict = report.verdict().filter(|_| report.plan.fails_fast);
+    verdict.map_or(Ok(()), |found| Err(DevError::NotDeterministic(found)))
 }
 
 /// The last line of what is printed: where people see what runs.

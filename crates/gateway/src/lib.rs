@@ -55,6 +55,7 @@ mod write_buffer;
 pub use admission::admission;
 pub use audit::AuditOptions;
 pub use everspan_visibility::is_system_attribute;
+pub use grpc::FaultRecords;
 pub use grpc::{Backend, Frontend, MetaQueueConfigs, Services};
 pub use guard::{Access, AdminKey, AdminKeyError, KeySource};
 pub use http::{StartingPort, Transcoder};

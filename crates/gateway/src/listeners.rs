@@ -185,6 +185,12 @@ impl Gateway {
         &self.services
     }
 
+    /// The records of injected faults; `None` unless this server injects any.
+    #[must_use]
+    pub fn fault_records(&self) -> Option<crate::FaultRecords> {
+        self.services.frontend.faults().map(|faults| faults.records().clone())
+    }
+
     /// Sets the result of `/readyz`. Calls are served either way.
     pub fn set_ready(&self, is_ready: bool) {
         self.http_server.set_ready(is_ready);

@@ -132,6 +132,12 @@ impl Node {
         self.gateway.http()
     }
 
+    /// The records of injected faults, which outlive the node; `None` unless it injects any.
+    #[must_use]
+    pub fn fault_records(&self) -> Option<everspan_gateway::FaultRecords> {
+        self.gateway.fault_records()
+    }
+
     /// Waits until the node's replicas have caught up, and reports from then on that it is ready. The node serves
     /// calls before that.
     pub(crate) async fn become_ready(&self) {

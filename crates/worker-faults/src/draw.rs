@@ -1,4 +1,4 @@
-//! A stable hash in place of randomness. It must not change with a release, or a seed would mean another course.
+//! A stable hash in parts of randomness. It must not change with a release, or a seed would give other faults.
 
 use everspan_base::splitmix;
 
@@ -6,8 +6,8 @@ use everspan_base::splitmix;
 const OFFSET: u64 = 0xcbf2_9ce4_8422_2325;
 const PRIME: u64 = 0x0100_0000_01b3;
 
-/// A number from 0 to `below` - 1 that depends only on `seed`, `place` and `count`.
-pub(crate) fn draw(seed: u64, place: &[&str], count: u32, below: u64) -> u64 {
+/// A number from 0 to `below` - 1 that depends only on `seed`, `parts` and `count`.
+pub(crate) fn draw(seed: u64, parts: &[&str], count: u32, below: u64) -> u64 {
     let mut hash = OFFSET;
     let mut add = |bytes: &[u8]| {
         for byte in bytes {
@@ -15,7 +15,7 @@ pub(crate) fn draw(seed: u64, place: &[&str], count: u32, below: u64) -> u64 {
         }
     };
     add(&seed.to_le_bytes());
-    for part in place {
+    for part in parts {
         add(part.as_bytes());
         // No part contains this byte, so parts cannot run into each other.
         add(&[0xff]);

@@ -1,10 +1,10 @@
 //! The faults.
 
-use std::fmt;
+use std::{fmt, time::Duration};
 
 macro_rules! faults {
     ($($(#[$what:meta])* $fault:ident = $name:literal,)*) => {
-        /// A fault that workers or clients meet.
+        /// A fault for workers or clients.
         #[derive(Clone, Copy, PartialEq, Eq, Debug)]
         pub enum InjectedFault {
             $($(#[$what])* $fault,)*
@@ -26,7 +26,7 @@ macro_rules! faults {
 }
 
 faults! {
-    /// The worker forgets a workflow after each of its tasks, so the next task replays the history.
+    /// The worker evicts a workflow after a task, so the next task replays the history. It keeps one that sleeps.
     NoCache = "no-cache",
     /// The answer of an activity is lost, so the activity runs again.
     LostAnswer = "lost-answer",
@@ -56,17 +56,35 @@ faults! {
     SlowCall = "slow-call",
     /// The client's connection ends after its call took effect, and before the answer.
     Disconnect = "disconnect",
+    /// The task that closes a run is discarded, and the next one replays the whole history.
+    FinalReplay = "final-replay",
 }
 
 impl InjectedFault {
-    /// The faults that give a workflow to another version of its workers, in the order in which they strike.
+    /// The faults that give a workflow to another version of its workers, in the order in which they fire.
     pub(crate) const OF_VERSIONS: [Self; 2] = [Self::Upgrade, Self::Rollback];
 
-    /// True if any program that is right survives it. With a connection, other calls end, and SDKs do not repeat each
-    /// of them. Changes of versions need two workers, and old code does not understand the patches of new code.
+    /// True if it leaves the end of every correct program unchanged.
+    ///
+    /// A disconnect ends other calls, and SDKs do not retry each of them. A change of versions needs two workers, and
+    /// old code does not know the patches of new code. A reset starts children again, fails running updates, and
+    /// changes the run ID and the random numbers from which idempotency keys are made.
     #[must_use]
     pub const fn is_in_all(self) -> bool {
-        !matches!(self, Self::Disconnect | Self::Upgrade | Self::Rollback)
+        !matches!(self, Self::Disconnect | Self::Upgrade | Self::Rollback | Self::Reset)
+    }
+
+    /// How long it delays a call or a task. For a refusal, this is the SDKs' backoff. The delay of an activity depends
+    /// on its options, and is not included.
+    #[must_use]
+    pub const fn delay(self) -> Duration {
+        Duration::from_millis(match self {
+            Self::SlowCall => 2_000,
+            Self::LateMessage | Self::Exhausted => 1_000,
+            Self::MessageBurst => 500,
+            Self::Unavailable | Self::Disconnect => 200,
+            _ => 0,
+        })
     }
 }
 

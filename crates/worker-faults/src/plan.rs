@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use crate::{FaultRule, FaultScope, FaultShares, InjectedFault};
+use crate::{FaultRates, FaultRule, FaultScope, InjectedFault};
 
 /// Most rules at a time.
 const RULES_MAX: usize = 1_000;
@@ -10,8 +10,10 @@ const RULES_MAX: usize = 1_000;
 /// What a server for tests injects.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct FaultPlan {
-    /// Workflows with the same IDs meet the same faults if the seed is the same.
+    /// Workflows with the same IDs get the same faults if the seed is the same.
     pub seed: u64,
+    /// True if a run fails as soon as its worker reports non-determinism.
+    pub fails_fast: bool,
     /// The narrowest scope comes first. No two rules have the same.
     rules: Vec<FaultRule>,
 }
@@ -20,7 +22,7 @@ impl FaultPlan {
     /// Creates a plan. The last rule of a scope counts.
     #[must_use]
     pub fn new(seed: u64, rules: impl IntoIterator<Item = FaultRule>) -> Self {
-        let mut plan = Self { seed, rules: Vec::new() };
+        let mut plan = Self { seed, ..Self::default() };
         for rule in rules {
             plan.set(rule);
         }
@@ -49,18 +51,32 @@ impl FaultPlan {
         &self.rules
     }
 
+    /// The plan without the rules of other namespaces.
+    #[must_use]
+    pub fn of_namespace(&self, namespace: &str) -> Self {
+        let mut plan = self.clone();
+        plan.rules.retain(|rule| rule.scope.namespace.as_ref().is_none_or(|own| own == namespace));
+        plan
+    }
+
+    /// True if some fault may fire.
+    #[must_use]
+    pub fn is_on(&self) -> bool {
+        self.rules.iter().any(|rule| !rule.rates.is_none())
+    }
+
     /// True if some workflow may go to another version of its workers.
     #[must_use]
     pub fn changes_versions(&self) -> bool {
-        let has = |fault| self.rules.iter().any(|rule| rule.shares.of(fault) > 0);
+        let has = |fault| self.rules.iter().any(|rule| rule.rates.of(fault) > 0);
         InjectedFault::OF_VERSIONS.into_iter().any(has)
     }
 
-    /// The shares for a workflow: those of the narrowest rule about it.
-    pub(crate) fn shares(&self, namespace: &str, queue: &str, workflow_type: &str) -> FaultShares {
+    /// The rates for a workflow: those of the narrowest rule that selects it.
+    pub(crate) fn rates(&self, namespace: &str, queue: &str, workflow_type: &str) -> FaultRates {
         let is_about = |scope: &FaultScope| scope.has(namespace, queue, workflow_type);
         let rule = self.rules.iter().find(|rule| is_about(&rule.scope));
-        rule.map(|rule| rule.shares).unwrap_or_default()
+        rule.map(|rule| rule.rates).unwrap_or_default()
     }
 }
 
@@ -88,11 +104,18 @@ mod tests {
             "workflow=W: reset=4%",
             "queue=q: reset=3%",
         ]);
-        let share = |n, q, w| plan.shares(n, q, w).of(InjectedFault::Reset);
-        let shares =
-            [share("", "", ""), share("n", "", ""), share("n", "q", ""), share("n", "q", "W")];
-        assert_eq!(shares, [1, 2, 3, 4]);
-        assert_eq!(plan.shares("n", "q", "W").of(InjectedFault::NoCache), 0);
+        let rate = |n, q, w| plan.rates(n, q, w).of(InjectedFault::Reset);
+        let rates = [rate("", "", ""), rate("n", "", ""), rate("n", "q", ""), rate("n", "q", "W")];
+        assert_eq!(rates, [1, 2, 3, 4]);
+        assert_eq!(plan.rates("n", "q", "W").of(InjectedFault::NoCache), 0);
+    }
+
+    #[test]
+    fn a_namespace_does_not_see_the_rules_of_others() {
+        let plan = plan(&["namespace=a, queue=secret: reset", "none"]);
+        assert_eq!(plan.of_namespace("a"), plan);
+        assert_eq!(plan.of_namespace("b").to_string(), "none (seed 1)");
+        assert!(plan.is_on() && !plan.of_namespace("b").is_on());
     }
 
     #[test]

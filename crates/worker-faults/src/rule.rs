@@ -1,4 +1,4 @@
-//! Rules: which faults strike what, and how often.
+//! Rules: which faults fire for which workflows, and how often.
 //!
 //! ```text
 //! rule   = [ scope { "," scope } ":" ] faults
@@ -7,15 +7,15 @@
 //! fault  = ( "all" | name ) [ "=" percent "%" ]
 //! ```
 //!
-//! A fault alone strikes wherever it can. `all` means each fault that a right program survives, at one place in five.
-//! Later faults override earlier ones: `all=50%, reset=0%`.
+//! A fault fires at every opportunity, or at the given percentage of them. `all` is 20% of each fault that a correct
+//! program survives. Later faults override earlier ones: `all=50%, slow-call=0%`.
 
 use std::{fmt, str::FromStr};
 
 use crate::InjectedFault;
 
-/// How often each fault of `all` strikes, in percent.
-const SHARE_OF_ALL: u8 = 20;
+/// How often each fault of `all` fires, in percent.
+const RATE_OF_ALL: u8 = 20;
 /// Longest name in a scope, in bytes.
 const NAME_MAX: usize = 1_000;
 
@@ -25,11 +25,11 @@ pub enum RuleError {
     /// A fault is not known.
     #[error("there is no fault {0:?}; there are all, none, {names}", names = names())]
     Fault(String),
-    /// A share is not a percentage.
+    /// A rate is not a percentage.
     #[error(
         "{0:?} says how often with {1:?}, which must be a percentage from 0% to 100%, such as 20%"
     )]
-    Share(String, String),
+    Rate(String, String),
     /// The part before the colon is no scope.
     #[error(
         "{0:?} before the colon must be namespace=NAME, queue=NAME or workflow=TYPE, each once"
@@ -42,7 +42,7 @@ fn names() -> String {
     names.join(", ")
 }
 
-/// What a rule is about. Without any part, it is about everything.
+/// The workflows that a rule selects. Without any part, it selects all.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct FaultScope {
     pub namespace: Option<String>,
@@ -52,7 +52,7 @@ pub struct FaultScope {
 }
 
 impl FaultScope {
-    /// True if the rule is about this workflow.
+    /// True if the rule selects this workflow.
     pub(crate) fn has(&self, namespace: &str, task_queue: &str, workflow_type: &str) -> bool {
         let is = |wanted: &Option<String>, given: &str| wanted.as_ref().is_none_or(|w| w == given);
         is(&self.namespace, namespace)
@@ -74,76 +74,76 @@ impl FaultScope {
     }
 }
 
-/// How often each fault strikes, in percent of the places where it can.
+/// How often each fault fires, in percent of its opportunities.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct FaultShares([u8; InjectedFault::ALL.len()]);
+pub struct FaultRates([u8; InjectedFault::ALL.len()]);
 
-impl FaultShares {
-    /// The share of a fault, in percent.
+impl FaultRates {
+    /// The rate of a fault, in percent.
     #[must_use]
     pub fn of(self, fault: InjectedFault) -> u8 {
         self.0[fault as usize]
     }
 
-    /// True if no fault ever strikes.
+    /// True if no fault ever fires.
     #[must_use]
     pub fn is_none(self) -> bool {
-        self.0.iter().all(|share| *share == 0)
+        self.0.iter().all(|rate| *rate == 0)
     }
 }
 
-impl FromStr for FaultShares {
+impl FromStr for FaultRates {
     type Err = RuleError;
 
     fn from_str(text: &str) -> Result<Self, RuleError> {
-        let mut shares = Self::default();
+        let mut rates = Self::default();
         if text.trim() == "none" {
-            return Ok(shares);
+            return Ok(rates);
         }
         for part in text.split(',').map(str::trim) {
-            let (name, share) =
+            let (name, rate) =
                 part.split_once('=').map_or((part, None), |(n, s)| (n.trim(), Some(s)));
-            let share = share.map(|share| percentage(share).ok_or_else(|| bad(part, share)));
-            let share = share.transpose()?;
+            let rate = rate.map(|rate| percentage(rate).ok_or_else(|| bad(part, rate)));
+            let rate = rate.transpose()?;
             if name == "all" {
                 let all = InjectedFault::ALL.iter().filter(|fault| fault.is_in_all());
-                all.for_each(|fault| shares.0[*fault as usize] = share.unwrap_or(SHARE_OF_ALL));
+                all.for_each(|fault| rates.0[*fault as usize] = rate.unwrap_or(RATE_OF_ALL));
                 continue;
             }
             let fault = InjectedFault::ALL.iter().find(|fault| fault.name() == name);
             let fault = fault.ok_or_else(|| RuleError::Fault(name.to_owned()))?;
-            shares.0[*fault as usize] = share.unwrap_or(100);
+            rates.0[*fault as usize] = rate.unwrap_or(100);
         }
-        Ok(shares)
+        Ok(rates)
     }
 }
 
-fn bad(part: &str, share: &str) -> RuleError {
-    RuleError::Share(part.to_owned(), share.to_owned())
+fn bad(part: &str, rate: &str) -> RuleError {
+    RuleError::Rate(part.to_owned(), rate.to_owned())
 }
 
 fn percentage(text: &str) -> Option<u8> {
-    text.trim().strip_suffix('%')?.parse().ok().filter(|share| *share <= 100)
+    text.trim().strip_suffix('%')?.parse().ok().filter(|rate| *rate <= 100)
 }
 
-impl fmt::Display for FaultShares {
+impl fmt::Display for FaultRates {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let strikes = |fault: &&InjectedFault| self.of(**fault) > 0;
-        let shares: Vec<String> = InjectedFault::ALL
+        let fires = |fault: &&InjectedFault| self.of(**fault) > 0;
+        let rates: Vec<String> = InjectedFault::ALL
             .iter()
-            .filter(strikes)
+            .filter(fires)
             .map(|fault| format!("{fault}={}%", self.of(*fault)))
             .collect();
-        f.write_str(if shares.is_empty() { "none" } else { "" })?;
-        f.write_str(&shares.join(", "))
+        f.write_str(if rates.is_empty() { "none" } else { "" })?;
+        f.write_str(&rates.join(", "))
     }
 }
 
-/// Which faults strike what, and how often.
+/// Which faults fire for which workflows, and how often.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct FaultRule {
     pub scope: FaultScope,
-    pub shares: FaultShares,
+    pub rates: FaultRates,
 }
 
 impl FromStr for FaultRule {
@@ -156,13 +156,13 @@ impl FromStr for FaultRule {
         for part in scopes.into_iter().flat_map(|scopes| scopes.split(',')).map(str::trim) {
             let (key, name) = part.split_once('=').unwrap_or_default();
             let mut parts = scope.parts().into_iter();
-            let place = parts.find(|(known, place)| *known == key.trim() && place.is_none());
-            let (Some((_, place)), 1..=NAME_MAX) = (place, name.trim().len()) else {
+            let field = parts.find(|(known, field)| *known == key.trim() && field.is_none());
+            let (Some((_, field)), 1..=NAME_MAX) = (field, name.trim().len()) else {
                 return Err(RuleError::Scope(part.to_owned()));
             };
-            *place = Some(name.trim().to_owned());
+            *field = Some(name.trim().to_owned());
         }
-        Ok(Self { scope, shares: faults.parse()? })
+        Ok(Self { scope, rates: faults.parse()? })
     }
 }
 
@@ -175,7 +175,7 @@ impl fmt::Display for FaultRule {
         if !parts.is_empty() {
             write!(f, "{}: ", parts.join(", "))?;
         }
-        self.shares.fmt(f)
+        self.rates.fmt(f)
     }
 }
 
@@ -204,13 +204,14 @@ mod tests {
 
     #[test]
     fn all_is_every_fault_and_can_be_restricted() {
-        let shares = rule("all, reset=0%, no-cache").shares;
-        assert_eq!(shares.of(InjectedFault::Reset), 0);
-        assert_eq!(shares.of(InjectedFault::NoCache), 100);
-        assert_eq!(shares.of(InjectedFault::Disconnect), 0);
-        let others = InjectedFault::ALL.iter().filter(|fault| shares.of(**fault) == SHARE_OF_ALL);
-        assert_eq!(others.count(), InjectedFault::ALL.len() - 5);
-        assert!(rule("all=0%").shares.is_none());
+        let rates = rule("all, slow-call=0%, no-cache").rates;
+        assert_eq!(rates.of(InjectedFault::SlowCall), 0);
+        assert_eq!(rates.of(InjectedFault::Reset), 0);
+        assert_eq!(rates.of(InjectedFault::NoCache), 100);
+        assert_eq!(rates.of(InjectedFault::Disconnect), 0);
+        let others = InjectedFault::ALL.iter().filter(|fault| rates.of(**fault) == RATE_OF_ALL);
+        assert_eq!(others.count(), InjectedFault::ALL.len() - 6);
+        assert!(rule("all=0%").rates.is_none());
     }
 
     #[test]

@@ -57,6 +57,7 @@ use everspan_worker_faults::FaultPlan;
 use tokio::sync::watch;
 
 pub(crate) use faults::FaultInjector;
+pub use faults::FaultRecords;
 pub(crate) use message::MessageBody;
 pub(crate) use methods::{Method, find as find_method};
 pub(crate) use serve::CallContext;
@@ -216,7 +217,7 @@ impl Frontend {
     /// Describes the faults that this server injects, if it may inject any.
     #[must_use]
     pub fn described_faults(&self) -> Option<String> {
-        self.faults().map(|faults| faults.courses().plan().to_string())
+        self.faults().map(|faults| faults.decider().plan().to_string())
     }
 
     pub(crate) fn set_guard(&self, guard: Guard, audit: Audit) {

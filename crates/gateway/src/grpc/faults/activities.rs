@@ -1,57 +1,143 @@
 //! Activities whose workers die, whose heartbeats are late, and whose answers are lost.
+//!
+//! Each of these faults ends an attempt, and must not change how the activity ends. So none fires unless another attempt
+//! follows within the first half of the activity's and the workflow's time.
 
 use std::time::Duration;
 
 use bytes::Bytes;
 use everspan_clock::now;
 use everspan_execution::{convert::timeout_failure, retry::RetryPolicy};
-use everspan_proto::{enums::TimeoutType, workflowservice as api};
-use everspan_types::{TaskToken, Time, rpc::Request};
-use everspan_worker_faults::{ActivityAttempt, InjectedFault, WorkflowKey};
+use everspan_proto::{
+    activity::ActivityOptions,
+    common::{RetryPolicy as ProtoPolicy, WorkflowExecution},
+    enums::{PendingActivityState, TimeoutType},
+    workflowservice::{self as api, update_activity_options_request::Activity as ActivitySelector},
+};
+use everspan_types::{RunId, TaskRef, TaskToken, Time, rpc::Request};
+use everspan_worker_faults::{ActivityAttempt, FaultTarget, InjectedFault, WorkflowKey};
 use prost::Message;
 use tonic::Status;
 
-use super::{FaultInjector, IDENTITY, InterceptedCall, gone, key_of, named};
-use crate::{call_tracking, errors, grpc::Frontend};
+use super::{FaultHit, FaultInjector, IDENTITY, InterceptedCall, gone, named, timeout};
+use crate::{call_tracking, errors};
 
-/// Most attempts that are remembered. Those that are forgotten meet no fault.
+/// Most attempts that are remembered. Those that are dropped get no fault.
 const ATTEMPTS_MAX: usize = 10_000;
 /// How long a late heartbeat is on its way after the next attempt was scheduled.
 const LATE: Duration = Duration::from_secs(2);
 
-/// An attempt that will meet a fault.
+/// An attempt that will get a fault.
 #[derive(Clone, Debug)]
-pub(super) struct StruckAttempt {
+pub(super) struct FaultyAttempt {
     fault: InjectedFault,
     key: WorkflowKey,
+    run_id: RunId,
+    activity_id: String,
+    activity_type: String,
     retry: RetryPolicy,
     attempt: i32,
-    /// When the activity ends for good.
-    expiration: Option<Time>,
+    /// The latest start of the next attempt.
+    retry_limit: Option<Time>,
     start_to_close: Duration,
     has_heartbeat_timeout: bool,
     /// True if the server hears nothing more of it, and waits for its timeout.
     is_dead: bool,
 }
 
-impl StruckAttempt {
+impl FaultyAttempt {
     /// True if another attempt follows when this one times out at `at`.
     fn may_time_out(&self, at: Time, kind: TimeoutType) -> bool {
         let failure = timeout_failure("", kind);
-        self.retry.next(at, self.attempt, self.expiration, &failure).is_ok()
+        self.retry.next(at, self.attempt, self.retry_limit, &failure).is_ok()
+    }
+
+    /// The timeout by which the server notices the fault, and how long that takes.
+    fn detection(&self) -> (TimeoutType, Duration) {
+        match self.fault {
+            InjectedFault::LostAnswer => (TimeoutType::StartToClose, Duration::ZERO),
+            _ if self.has_heartbeat_timeout => (TimeoutType::Heartbeat, Duration::ZERO),
+            _ => (TimeoutType::StartToClose, self.start_to_close),
+        }
+    }
+
+    fn execution(&self) -> WorkflowExecution {
+        let (workflow_id, run_id) = (self.key.workflow_id.clone(), self.run_id.to_string());
+        WorkflowExecution { workflow_id, run_id }
+    }
+
+    fn hit(&self) -> FaultHit<'_> {
+        let Self { key, run_id, activity_id: id, activity_type, attempt, .. } = self;
+        let target = FaultTarget::Activity { id, activity_type, attempt: *attempt };
+        FaultHit { key, run_id: Some(*run_id), target }
+    }
+
+    /// The reply to the worker, which no longer has the attempt.
+    fn gone(&self) -> Status {
+        match self.fault {
+            InjectedFault::LateHeartbeat => gone(self.fault, self.description()),
+            fault => gone(fault, "this worker counts as dead"),
+        }
+    }
+
+    fn description(&self) -> &'static str {
+        match self.fault {
+            InjectedFault::LostAnswer => "the activity ended, and its answer was lost",
+            InjectedFault::LateHeartbeat => "the heartbeat came after its timeout",
+            _ => "the worker died, and its heartbeats ended",
+        }
     }
 }
 
-fn duration(given: Option<prost_types::Duration>) -> Duration {
-    given.and_then(|given| Duration::try_from(given).ok()).unwrap_or_default()
+/// Where in an attempt a fault fires.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum AttemptStage {
+    /// Nobody knows yet whether the attempt would succeed.
+    Running,
+    Succeeded,
+}
+
+/// True if the workflow has requested to cancel the activity. No attempt would follow.
+async fn is_cancel_requested(call: &InterceptedCall<'_>, attempt: &FaultyAttempt) -> bool {
+    let namespace = attempt.key.namespace.clone();
+    let request =
+        api::DescribeWorkflowExecutionRequest { namespace, execution: Some(attempt.execution()) };
+    let described = call.frontend.forward(call.context(), request).await.unwrap_or_default();
+    described.pending_activities.iter().any(|pending| {
+        pending.activity_id == attempt.activity_id
+            && pending.state() == PendingActivityState::CancelRequested
+    })
+}
+
+/// Allows the activity one more attempt, if their number is limited. It may need all of them for failures of its own.
+async fn refund(call: &InterceptedCall<'_>, attempt: &FaultyAttempt) {
+    let maximum_attempts = match attempt.retry.maximum_attempts {
+        ..=0 => return,
+        limit => limit.saturating_add(1),
+    };
+    let retry_policy = Some(ProtoPolicy { maximum_attempts, ..Default::default() });
+    let paths = vec!["retry_policy.maximum_attempts".to_owned()];
+    let request = api::UpdateActivityOptionsRequest {
+        namespace: attempt.key.namespace.clone(),
+        execution: Some(attempt.execution()),
+        identity: IDENTITY.into(),
+        activity_options: Some(ActivityOptions { retry_policy, ..Default::default() }),
+        update_mask: Some(prost_types::FieldMask { paths }),
+        activity: Some(ActivitySelector::Id(attempt.activity_id.clone())),
+        ..Default::default()
+    };
+    if let Err(error) = call.frontend.update_activity_options(call.context(), request).await {
+        tracing::debug!(%error, "an interrupted attempt still counts");
+    }
 }
 
 impl FaultInjector {
-    fn attempt(&self, token: &Bytes) -> Option<StruckAttempt> {
+    fn attempt(&self, call: &InterceptedCall<'_>, token: &Bytes) -> Option<FaultyAttempt> {
+        call.task(token)?;
         self.attempts.lock().ok()?.get(token).cloned()
     }
 
-    fn set_attempt(&self, token: &Bytes, attempt: Option<StruckAttempt>) {
+    fn set_attempt(&self, token: &Bytes, attempt: Option<FaultyAttempt>) {
         let Ok(mut attempts) = self.attempts.lock() else { return };
         let Some(attempt) = attempt else {
             attempts.remove(token);
@@ -63,93 +149,115 @@ impl FaultInjector {
         attempts.insert(token.clone(), attempt);
     }
 
-    /// Decides what an attempt will meet.
+    /// Decides about the fault of an attempt.
     pub(super) fn begin_attempt(
         &self,
-        frontend: &Frontend,
+        call: &InterceptedCall<'_>,
         task: &api::PollActivityTaskQueueResponse,
     ) {
-        let Ok(token) = TaskToken::from_bytes(&task.task_token) else { return };
-        let Some(key) = key_of(frontend, &token) else { return };
-        let heartbeat = duration(task.heartbeat_timeout);
+        let Some((token, key)) = call.task(&task.task_token) else { return };
+        if task.attempt > 1 {
+            self.records.journal().record_retry(token.run_id, &task.activity_id, task.attempt);
+        }
         let attempt = ActivityAttempt {
             run_id: &token.run_id.to_string(),
             activity_id: &task.activity_id,
             activity_type: task.activity_type.as_ref().map_or("", |kind| kind.name.as_str()),
             attempt: task.attempt,
-            has_heartbeat_timeout: !heartbeat.is_zero(),
+            has_heartbeat_timeout: timeout(task.heartbeat_timeout).is_some(),
         };
-        let Some(fault) = self.courses().attempt(&key, &attempt) else { return };
+        let Some(fault) = self.decider().attempt(&key, &attempt) else { return };
         let policy = task.retry_policy.clone().unwrap_or_default();
         let Ok(retry) = RetryPolicy::from_proto(&policy) else { return };
-        let all = duration(task.schedule_to_close_timeout);
         let scheduled = task.scheduled_time.as_ref().map(Time::from_proto);
-        let attempt = StruckAttempt {
+        let midpoint = scheduled.zip(timeout(task.schedule_to_close_timeout));
+        let limits = [midpoint.map(|(at, all)| at + all / 2), self.decider().delay_limit(&key)];
+        let attempt = FaultyAttempt {
             fault,
             key,
+            run_id: token.run_id,
+            activity_id: attempt.activity_id.to_owned(),
+            activity_type: attempt.activity_type.to_owned(),
             retry,
             attempt: task.attempt,
-            expiration: scheduled.filter(|_| !all.is_zero()).map(|at| at + all),
-            start_to_close: duration(task.start_to_close_timeout),
-            has_heartbeat_timeout: !heartbeat.is_zero(),
+            retry_limit: limits.into_iter().flatten().min(),
+            start_to_close: timeout(task.start_to_close_timeout).unwrap_or_default(),
+            has_heartbeat_timeout: attempt.has_heartbeat_timeout,
             is_dead: false,
         };
         self.set_attempt(&task.task_token, Some(attempt));
     }
 
-    /// Ends an attempt as its timeout would, so that the next one follows. The failure names the fault.
-    async fn time_out_attempt(
+    /// Fires the fault of an attempt. Returns false if it must not, because the activity would end with it.
+    ///
+    /// The attempt ends at once, as its timeout would end it. But without a heartbeat timeout, nobody notices a dead
+    /// worker before the start-to-close timeout.
+    async fn end_attempt(
         &self,
         call: &InterceptedCall<'_>,
-        token: &Bytes,
-        (attempt, kind): (&StruckAttempt, TimeoutType),
-        what: &str,
-    ) -> Result<(), Status> {
-        let timing_out = async {
-            let read = TaskToken::from_bytes(token)?;
-            let namespace = call.frontend.token_namespace("", read.namespace)?;
+        (token, attempt): (&Bytes, &FaultyAttempt),
+        stage: AttemptStage,
+    ) -> Result<bool, Status> {
+        let (kind, wait) = attempt.detection();
+        let _not_cancelling = self.cancellations.read().await;
+        if !attempt.may_time_out(now() + wait, kind) || is_cancel_requested(call, attempt).await {
+            self.set_attempt(token, None);
+            return Ok(false);
+        }
+        if stage == AttemptStage::Running {
+            refund(call, attempt).await;
+        }
+        if wait.is_zero() {
+            let message = format!("{}: {}", named(attempt.fault), attempt.description());
             let failed = api::RespondActivityTaskFailedRequest {
                 task_token: token.clone(),
-                failure: Some(timeout_failure(format!("{}: {what}", named(attempt.fault)), kind)),
+                failure: Some(timeout_failure(message, kind)),
                 identity: IDENTITY.into(),
                 ..Default::default()
             };
-            call.frontend.send_request(&call.context(), &namespace, &read.workflow_id, failed).await
-        };
-        timing_out.await.map_err(|error| errors::status(&error))?;
-        self.set_attempt(token, None);
+            let timing_out = async {
+                let read = TaskToken::from_bytes(token)?;
+                let namespace = call.frontend.token_namespace("", read.namespace)?;
+                let cx = call.context();
+                call.frontend.send_request(&cx, &namespace, &read.workflow_id, failed).await
+            };
+            timing_out.await.map_err(|error| errors::status(&error))?;
+            self.set_attempt(token, None);
+        } else {
+            self.set_attempt(token, Some(FaultyAttempt { is_dead: true, ..attempt.clone() }));
+            call_tracking::record_lost(token);
+        }
         // The history has only the failure of the latest attempt.
-        self.strike_silently(&attempt.key, attempt.fault);
-        Ok(())
+        self.fire_unmarked(call.frontend, attempt.hit(), attempt.fault);
+        Ok(true)
     }
 
-    /// Lets the worker of an attempt die. If the activity has a heartbeat timeout, the server notices at once. If not,
-    /// nobody does before its start-to-close timeout. `None` if the activity would have no other attempt.
-    async fn die(
+    /// Confirms the cancellation of activities whose workers count as dead. Otherwise they would end with a timeout.
+    pub(super) async fn cancel_dead_attempts(
         &self,
         call: &InterceptedCall<'_>,
-        token: &Bytes,
-        attempt: StruckAttempt,
-    ) -> Option<Status> {
-        let fault = attempt.fault;
-        if attempt.has_heartbeat_timeout {
-            let kind = TimeoutType::Heartbeat;
-            if !attempt.may_time_out(now(), kind) {
-                return None;
-            }
-            let what = "the worker died, and its heartbeats ended";
-            let noticed = self.time_out_attempt(call, token, (&attempt, kind), what).await;
-            return Some(
-                noticed.err().unwrap_or_else(|| gone(fault, "this worker counts as dead")),
-            );
+        run_id: RunId,
+        scheduled_event_ids: &[i64],
+    ) {
+        let is_cancelled = |token: &Bytes| {
+            matches!(TaskToken::from_bytes(token).map(|token| token.task),
+                Ok(TaskRef::Activity { scheduled_event_id, .. }) if scheduled_event_ids.contains(&scheduled_event_id))
+        };
+        let tokens: Vec<Bytes> = self.attempts.lock().map_or(Vec::new(), |attempts| {
+            let dead = attempts.iter().filter(|(_, one)| one.is_dead && one.run_id == run_id);
+            dead.map(|(token, _)| token.clone()).filter(is_cancelled).collect()
+        });
+        for task_token in tokens {
+            self.set_attempt(&task_token, None);
+            let identity = format!("{IDENTITY} {}", named(InjectedFault::DeadWorker));
+            let cancelled = api::RespondActivityTaskCanceledRequest {
+                task_token,
+                identity,
+                ..Default::default()
+            };
+            // The attempt may have timed out already.
+            let _ = call.frontend.respond_activity_task_canceled(call.context(), cancelled).await;
         }
-        if !attempt.may_time_out(now() + attempt.start_to_close, TimeoutType::StartToClose) {
-            return None;
-        }
-        self.strike_silently(&attempt.key, fault);
-        self.set_attempt(token, Some(StruckAttempt { is_dead: true, ..attempt }));
-        call_tracking::record_lost(token);
-        Some(gone(fault, "this worker counts as dead"))
     }
 
     pub(super) async fn poll_activity(
@@ -159,7 +267,7 @@ impl FaultInjector {
     ) -> Result<Bytes, Status> {
         let answer = call.pass(request).await?;
         if let Ok(task) = api::PollActivityTaskQueueResponse::decode(answer.clone()) {
-            self.begin_attempt(call.frontend, &task);
+            self.begin_attempt(call, &task);
         }
         Ok(answer)
     }
@@ -171,22 +279,18 @@ impl FaultInjector {
     ) -> Result<Bytes, Status> {
         let read = call.read::<api::RecordActivityTaskHeartbeatRequest>(&request);
         let token = read.map(|r| r.task_token).unwrap_or_default();
-        let Some(attempt) = self.attempt(&token) else { return call.pass(request).await };
-        if attempt.is_dead {
-            return Err(gone(attempt.fault, "this worker counts as dead"));
-        }
+        let Some(attempt) = self.attempt(call, &token) else { return call.pass(request).await };
+        let end = || self.end_attempt(call, (&token, &attempt), AttemptStage::Running);
         match attempt.fault {
+            _ if attempt.is_dead => Err(attempt.gone()),
             InjectedFault::DeadWorker => {
                 // The next attempt gets the details of the last heartbeat.
                 let answer = call.pass(request).await?;
-                self.die(call, &token, attempt).await.map_or(Ok(answer), Err)
+                if end().await? { Err(attempt.gone()) } else { Ok(answer) }
             }
-            InjectedFault::LateHeartbeat if attempt.may_time_out(now(), TimeoutType::Heartbeat) => {
-                let (fault, what) = (attempt.fault, "the heartbeat came after its timeout");
-                let late = (&attempt, TimeoutType::Heartbeat);
-                self.time_out_attempt(call, &token, late, what).await?;
+            InjectedFault::LateHeartbeat if end().await? => {
                 tokio::time::sleep(LATE).await;
-                Err(gone(fault, what))
+                Err(attempt.gone())
             }
             _ => call.pass(request).await,
         }
@@ -199,25 +303,22 @@ impl FaultInjector {
     ) -> Result<Bytes, Status> {
         let read = call.read::<api::RespondActivityTaskCompletedRequest>(&request);
         let token = read.map(|r| r.task_token).unwrap_or_default();
-        let Some(attempt) = self.attempt(&token) else { return call.pass(request).await };
-        let kind = TimeoutType::StartToClose;
-        match attempt.fault {
-            fault if attempt.is_dead => return Err(gone(fault, "this worker counts as dead")),
-            InjectedFault::LostAnswer if attempt.may_time_out(now(), kind) => {
-                let what = "the activity ended, and its answer was lost";
-                self.time_out_attempt(call, &token, (&attempt, kind), what).await?;
-                // The worker believes that the server knows.
-                return Ok(Bytes::new());
-            }
-            InjectedFault::DeadWorker => {
-                if let Some(gone) = self.die(call, &token, attempt).await {
-                    return Err(gone);
-                }
-            }
-            _ => {}
+        let Some(attempt) = self.attempt(call, &token) else { return call.pass(request).await };
+        if attempt.is_dead {
+            return Err(attempt.gone());
         }
-        self.set_attempt(&token, None);
-        call.pass(request).await
+        let is_lost = attempt.fault != InjectedFault::LateHeartbeat
+            && self.end_attempt(call, (&token, &attempt), AttemptStage::Succeeded).await?;
+        if !is_lost {
+            self.set_attempt(&token, None);
+            return call.pass(request).await;
+        }
+        // After a lost answer, the worker believes that the server has it.
+        if attempt.fault == InjectedFault::LostAnswer {
+            Ok(Bytes::new())
+        } else {
+            Err(attempt.gone())
+        }
     }
 
     /// Handles an attempt that failed or was cancelled.
@@ -232,10 +333,8 @@ impl FaultInjector {
             call.read::<api::RespondActivityTaskCanceledRequest>(&request).map(|r| r.task_token)
         };
         let token = token.unwrap_or_default();
-        match self.attempt(&token) {
-            Some(attempt) if attempt.is_dead => {
-                return Err(gone(attempt.fault, "this worker counts as dead"));
-            }
+        match self.attempt(call, &token) {
+            Some(attempt) if attempt.is_dead => return Err(attempt.gone()),
             Some(_) => self.set_attempt(&token, None),
             None => {}
         }
@@ -245,25 +344,26 @@ impl FaultInjector {
 
 #[cfg(test)]
 mod tests {
-    use everspan_proto::common::RetryPolicy as ProtoPolicy;
-
     use super::*;
 
     #[test]
-    fn the_last_attempt_meets_no_fault() {
+    fn the_last_attempt_gets_no_fault() {
         let started = Time::from_millis(1_700_000_000_000);
         let policy = ProtoPolicy { maximum_attempts: 3, ..ProtoPolicy::default() };
-        let attempt = |attempt, all: u64| StruckAttempt {
+        let attempt = |attempt, all: u64| FaultyAttempt {
             fault: InjectedFault::LostAnswer,
             key: WorkflowKey { namespace: "n".into(), workflow_id: "w".into() },
             retry: RetryPolicy::from_proto(&policy).unwrap(),
             attempt,
-            expiration: (all > 0).then(|| started + Duration::from_secs(all)),
+            run_id: RunId(uuid::Uuid::nil()),
+            activity_id: "1".into(),
+            activity_type: "pay".into(),
+            retry_limit: (all > 0).then(|| started + Duration::from_secs(all)),
             start_to_close: Duration::from_secs(10),
             has_heartbeat_timeout: false,
             is_dead: false,
         };
-        let may = |given: StruckAttempt| given.may_time_out(started, TimeoutType::StartToClose);
+        let may = |given: FaultyAttempt| given.may_time_out(started, TimeoutType::StartToClose);
         assert!(may(attempt(1, 0)) && may(attempt(2, 0)) && !may(attempt(3, 0)));
         // The second attempt comes after a second.
         assert!(may(attempt(1, 2)) && !may(attempt(2, 1)));

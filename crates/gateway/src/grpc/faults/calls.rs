@@ -1,30 +1,50 @@
 //! Calls of clients that are slow, refused, or never answered.
 
-use std::time::Duration;
-
 use bytes::Bytes;
-use everspan_proto::enums::{ResourceExhaustedCause, ResourceExhaustedScope};
+use everspan_proto::{
+    enums::{ResourceExhaustedCause, ResourceExhaustedScope},
+    workflowservice as api,
+};
 use everspan_types::{
     Error,
     rpc::{Request, RpcEffect, WaitMode},
+    splitmix,
 };
-use everspan_worker_faults::{CallFaults, InjectedFault, WorkflowKey};
+use everspan_worker_faults::{CallFaults, ClientCall, FaultTarget, InjectedFault, WorkflowKey};
 use tonic::Status;
 
-use super::{FaultInjector, InterceptedCall, named};
+use super::{FaultHit, FaultInjector, InterceptedCall, named};
 use crate::{connections::ConnectionEnd, errors, guard};
 
-/// What a slow call takes more.
-const SLOW: Duration = Duration::from_secs(2);
-
 /// Reads the workflow that a request names.
-type TargetReader = fn(Bytes) -> Option<WorkflowKey>;
+type TargetReader = fn(&InterceptedCall<'_>, &Bytes) -> Option<WorkflowKey>;
 
-fn target<R: Request>(request: Bytes) -> Option<WorkflowKey> {
-    let request = R::decode(request).ok()?;
+/// `None` if the request names no workflow, or if the API will refuse the caller or the names.
+fn target<R: Request>(call: &InterceptedCall<'_>, request: &Bytes) -> Option<WorkflowKey> {
+    let key = named_workflow(&call.read::<R>(request)?)?;
+    let is_valid = key.workflow_id.len() <= call.frontend.limits().id_length_max
+        && call.frontend.meta().snapshot().namespace(&key.namespace).is_ok();
+    is_valid.then_some(key)
+}
+
+fn named_workflow(request: &impl Request) -> Option<WorkflowKey> {
     let (workflow_id, _) = request.named();
     let namespace = guard::name_of(request.scope()).to_owned();
     (!workflow_id.is_empty()).then_some(WorkflowKey { namespace, workflow_id })
+}
+
+/// A hash that ignores the order of bytes. SDKs encode the maps of a request in another order when they retry it.
+fn fingerprint(request: &[u8]) -> u64 {
+    request.iter().fold(0, |sum, byte| sum.wrapping_add(splitmix::mix(u64::from(*byte))))
+}
+
+/// True for a later page of a history. Workers read those within a workflow task, whose timeout many slow pages would
+/// use up.
+fn is_later_page(call: &InterceptedCall<'_>, request: &Bytes) -> bool {
+    call.method.rpc == api::GetWorkflowExecutionHistoryRequest::RPC
+        && call
+            .read::<api::GetWorkflowExecutionHistoryRequest>(request)
+            .is_some_and(|r| !r.next_page_token.is_empty() && !r.wait_new_event)
 }
 
 macro_rules! targets {
@@ -51,24 +71,27 @@ impl FaultInjector {
     ) -> Result<Bytes, Status> {
         let rpc = call.method.rpc;
         let reader = TARGETS.iter().find(|(path, _)| *path == rpc.path);
-        let Some(key) = reader.and_then(|(_, read)| read(request.clone())) else {
+        let key = reader.and_then(|(_, read)| read(call, &request));
+        let Some(key) = key.filter(|_| !is_later_page(call, &request)) else {
             return call.pass(request).await;
         };
         self.learn_start(call, &key, &request);
-        let changes = rpc.effect != RpcEffect::Reads && rpc.waits == WaitMode::Never;
-        let CallFaults { is_slow, refusal } = self.courses().call(&key, rpc.name, changes);
+        let is_change = rpc.effect != RpcEffect::Reads && rpc.waits == WaitMode::Never;
+        let made = ClientCall { method: rpc.name, is_change, fingerprint: fingerprint(&request) };
+        let CallFaults { is_slow, refusal } = self.decider().call(&key, made);
+        let hit = FaultHit { key: &key, run_id: None, target: FaultTarget::Call(rpc.name) };
         if is_slow {
-            self.strike_silently(&key, InjectedFault::SlowCall);
-            tokio::time::sleep(SLOW).await;
+            self.fire_unmarked(call.frontend, hit, InjectedFault::SlowCall);
+            tokio::time::sleep(InjectedFault::SlowCall.delay()).await;
         }
         match refusal {
             Some(fault @ (InjectedFault::Unavailable | InjectedFault::Exhausted)) => {
-                self.strike_silently(&key, fault);
+                self.fire_unmarked(call.frontend, hit, fault);
                 Err(refused(fault))
             }
             Some(fault) => {
                 self.pass_message(call, &key, request).await?;
-                self.strike_silently(&key, fault);
+                self.fire_unmarked(call.frontend, hit, fault);
                 Err(ConnectionEnd::status(format!("{}: the connection ended", named(fault))))
             }
             None => self.pass_message(call, &key, request).await,
@@ -90,8 +113,7 @@ fn refused(fault: InjectedFault) -> Status {
 
 #[cfg(test)]
 mod tests {
-    use everspan_proto::{common::WorkflowExecution, workflowservice as api};
-    use prost::Message;
+    use everspan_proto::common::WorkflowExecution;
     use tonic::Code;
 
     use super::*;
@@ -105,10 +127,10 @@ mod tests {
             ..Default::default()
         };
         let path = api::QueryWorkflowRequest::RPC.path;
-        let (_, read) = TARGETS.iter().find(|(known, _)| *known == path).unwrap();
+        assert!(TARGETS.iter().any(|(known, _)| *known == path));
         let key = WorkflowKey { namespace: "n".into(), workflow_id: "w".into() };
-        assert_eq!(read(query.encode_to_vec().into()), Some(key));
-        assert_eq!(target::<api::GetSystemInfoRequest>(Bytes::new()), None);
+        assert_eq!(named_workflow(&query), Some(key));
+        assert_eq!(named_workflow(&api::GetSystemInfoRequest::default()), None);
     }
 
     #[test]

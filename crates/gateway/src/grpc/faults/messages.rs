@@ -11,19 +11,17 @@ use everspan_proto::{
     update::WaitPolicy, workflowservice as api,
 };
 use everspan_types::rpc::Request;
-use everspan_worker_faults::{InjectedFault, MessageFaults, WorkflowKey};
+use everspan_worker_faults::{FaultTarget, InjectedFault, MessageFaults, RunTimeouts, WorkflowKey};
 use tonic::Status;
 use uuid::Uuid;
 
-use super::{FaultInjector, InterceptedCall, mark};
+use super::{FaultHit, FaultInjector, InterceptedCall, mark, timeout};
 
-/// How long a late message is on its way.
-const LATE: Duration = Duration::from_secs(1);
 /// Longest wait until a worker accepts a repeated update.
 const ACCEPTED_MAX: Duration = Duration::from_secs(5);
 
 impl FaultInjector {
-    /// Notes what a call is about to start, so that rules about it hold for the call itself.
+    /// Records what a call is about to start, so that rules about it hold for the call itself.
     pub(super) fn learn_start(
         &self,
         call: &InterceptedCall<'_>,
@@ -33,16 +31,36 @@ impl FaultInjector {
         let started = match call.method.rpc.name {
             "StartWorkflowExecution" => {
                 let start = call.read::<api::StartWorkflowExecutionRequest>(request);
-                start.map(|r| (r.task_queue, r.workflow_type))
+                start.map(|r| {
+                    (
+                        r.task_queue,
+                        r.workflow_type,
+                        [r.workflow_run_timeout, r.workflow_execution_timeout],
+                    )
+                })
             }
             "SignalWithStartWorkflowExecution" => {
                 let start = call.read::<api::SignalWithStartWorkflowExecutionRequest>(request);
-                start.map(|r| (r.task_queue, r.workflow_type))
+                start.map(|r| {
+                    (
+                        r.task_queue,
+                        r.workflow_type,
+                        [r.workflow_run_timeout, r.workflow_execution_timeout],
+                    )
+                })
             }
             _ => None,
         };
-        if let Some((Some(queue), Some(kind))) = started {
-            self.courses().learn(key, &queue.name, &kind.name);
+        let Some((Some(queue), Some(kind), timeouts)) = started else { return };
+        let mut decider = self.decider();
+        decider.learn(key, &queue.name, &kind.name);
+        // The workflow may be running already. If not, its first task corrects the timeouts.
+        if decider.delay_limit(key).is_none() {
+            let started = everspan_clock::now();
+            let run_deadline =
+                timeouts.into_iter().filter_map(timeout).min().map(|all| started + all);
+            decider
+                .learn_timeouts(key, &RunTimeouts { started, run_deadline, ..Default::default() });
         }
     }
 
@@ -68,7 +86,8 @@ impl FaultInjector {
                     return call.pass(request).await;
                 };
                 let again = signal.clone();
-                let faults = self.meet(key, &format!("signal {}", signal.signal_name)).await;
+                let faults =
+                    self.delay_message(call, key, &format!("signal {}", signal.signal_name)).await;
                 self.mark_identity(call.frontend, key, &mut signal.identity);
                 let answer = call.pass(encoded(&signal)).await?;
                 if faults.is_repeated {
@@ -80,7 +99,8 @@ impl FaultInjector {
                 let read = call.read::<api::SignalWithStartWorkflowExecutionRequest>(&request);
                 let Some(mut start) = read else { return call.pass(request).await };
                 let again = signal_of(&start);
-                let faults = self.meet(key, &format!("signal {}", start.signal_name)).await;
+                let faults =
+                    self.delay_message(call, key, &format!("signal {}", start.signal_name)).await;
                 self.mark_identity(call.frontend, key, &mut start.identity);
                 let answer = call.pass(encoded(&start)).await?;
                 if faults.is_repeated {
@@ -98,11 +118,16 @@ impl FaultInjector {
     }
 
     /// Decides about a message, and waits if it is late.
-    async fn meet(&self, key: &WorkflowKey, place: &str) -> MessageFaults {
-        let faults = self.courses().message(key, place);
+    async fn delay_message(
+        &self,
+        call: &InterceptedCall<'_>,
+        key: &WorkflowKey,
+        message: &str,
+    ) -> MessageFaults {
+        let faults = self.decider().message(key, message);
         if faults.is_late {
-            self.strike_silently(key, InjectedFault::LateMessage);
-            tokio::time::sleep(LATE).await;
+            self.fire_unmarked(call.frontend, hit(key, message), InjectedFault::LateMessage);
+            tokio::time::sleep(InjectedFault::LateMessage.delay()).await;
         }
         faults
     }
@@ -115,9 +140,10 @@ impl FaultInjector {
     ) {
         signal.request_id = Uuid::new_v4().to_string();
         mark(call.frontend, &[InjectedFault::RepeatedMessage], &mut signal.identity);
+        let message = format!("signal {}", signal.signal_name);
         // The workflow may have ended with the first one.
         if call.frontend.signal_workflow_execution(call.context(), signal).await.is_ok() {
-            self.strike(key, InjectedFault::RepeatedMessage);
+            self.fire(call.frontend, hit(key, &message), InjectedFault::RepeatedMessage);
         }
     }
 
@@ -132,8 +158,8 @@ impl FaultInjector {
         };
         let again = repeated_update(&update);
         let input = update.request.as_ref().and_then(|request| request.input.as_ref());
-        let place = format!("update {}", input.map_or("", |input| input.name.as_str()));
-        let faults = self.meet(key, &place).await;
+        let message = format!("update {}", input.map_or("", |input| input.name.as_str()));
+        let faults = self.delay_message(call, key, &message).await;
         if let Some(meta) = update.request.as_mut().and_then(|request| request.meta.as_mut()) {
             self.mark_identity(call.frontend, key, &mut meta.identity);
         }
@@ -144,11 +170,15 @@ impl FaultInjector {
             }
             let repeated = call.frontend.update_workflow_execution(call.context(), again);
             if let Ok(Ok(_)) = tokio::time::timeout(ACCEPTED_MAX, repeated).await {
-                self.strike(key, InjectedFault::RepeatedMessage);
+                self.fire(call.frontend, hit(key, &message), InjectedFault::RepeatedMessage);
             }
         }
         Ok(answer)
     }
+}
+
+fn hit<'h>(key: &'h WorkflowKey, message: &'h str) -> FaultHit<'h> {
+    FaultHit { key, run_id: None, target: FaultTarget::Message(message) }
 }
 
 fn encoded(request: &impl Request) -> Bytes {

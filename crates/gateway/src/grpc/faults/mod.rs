@@ -1,4 +1,4 @@
-//! Carries out the faults of a server for tests, between the listeners and the API's methods. There a bad network,
+//! Injects the faults of a server for tests, between the listeners and the API's methods. There a bad network,
 //! a dying worker or an impatient client would act, too. The API and the shards know nothing of it, and keep all their
 //! promises.
 //!
@@ -7,31 +7,38 @@
 //!                          └─▶ FaultInjector ─▶ refused, late, lost, repeated ─┘
 //! ```
 //!
-//! [`Courses`] decides which faults strike. Histories name them as `fault:NAME`, where SDKs do not look: in the
+//! [`FaultDecider`] decides which faults fire. Histories name them as `fault:NAME`, where SDKs do not look: in the
 //! `identity` of events, and in the messages of timeouts.
 
 mod activities;
 mod calls;
 mod messages;
+mod replays;
+mod reports;
 mod versions;
 mod workflow_tasks;
 
 use std::{
     collections::HashMap,
     fmt::Write,
-    sync::{Mutex, MutexGuard, PoisonError},
+    sync::{Mutex, MutexGuard},
+    time::Duration,
 };
 
 use bytes::Bytes;
 use everspan_rpcs::{CallerIdentity, PAGE_CLIENT};
 use everspan_types::{
-    Error, TaskToken,
+    Error, NamespaceId, RunId, TaskToken,
     rpc::{Needs, Request},
 };
-use everspan_worker_faults::{Courses, FaultPlan, InjectedFault, WorkflowKey};
+use everspan_worker_faults::{
+    FaultDecider, FaultPlan, FaultSite, FaultTarget, InjectedFault, WorkflowKey,
+};
+use tokio::sync::RwLock;
 use tonic::Status;
 
-use self::{activities::StruckAttempt, versions::PolledVersions};
+pub use self::reports::FaultRecords;
+use self::{activities::FaultyAttempt, versions::PolledVersions};
 use super::{CallContext, Frontend, message::FramedMessage, methods::Method, serve::run};
 use crate::{errors, guard, metrics};
 
@@ -41,10 +48,21 @@ const IDENTITY: &str = "everspan";
 /// Injects faults into the calls of clients and workers.
 #[derive(Debug)]
 pub(crate) struct FaultInjector {
-    courses: Mutex<Courses>,
-    /// Attempts of activities that will meet a fault, by their task tokens.
-    attempts: Mutex<HashMap<Bytes, StruckAttempt>>,
+    records: FaultRecords,
+    /// Held for writing while a workflow cancels activities, and for reading while a fault ends an attempt.
+    cancellations: RwLock<()>,
+    /// Attempts of activities that will get a fault, by their task tokens.
+    attempts: Mutex<HashMap<Bytes, FaultyAttempt>>,
     versions: PolledVersions,
+}
+
+/// What a fault hits, in which workflow.
+#[derive(Clone, Copy)]
+struct FaultHit<'h> {
+    key: &'h WorkflowKey,
+    /// `None` for a client's call.
+    run_id: Option<RunId>,
+    target: FaultTarget<'h>,
 }
 
 /// A call on its way to its method.
@@ -68,6 +86,22 @@ impl InterceptedCall<'_> {
         checked.is_ok().then_some(request)
     }
 
+    /// The workflow of a worker's token. `None` if the caller is no worker of the token's namespace, whichever one its
+    /// request names: faults act with the server's rights, and appear in that namespace's report.
+    fn owner(&self, namespace: NamespaceId, workflow_id: &str) -> Option<WorkflowKey> {
+        let namespace = self.frontend.meta().snapshot().by_id.get(&namespace)?.name.clone();
+        let is_allowed = self.cx.who.may(Needs::Worker, Some(&namespace))
+            && workflow_id.len() <= self.frontend.limits().id_length_max;
+        is_allowed.then(|| WorkflowKey { namespace, workflow_id: workflow_id.to_owned() })
+    }
+
+    /// Decodes a task token, and finds its [`Self::owner`].
+    fn task(&self, token: &[u8]) -> Option<(TaskToken, WorkflowKey)> {
+        let token = TaskToken::from_bytes(token).ok()?;
+        let key = self.owner(token.namespace, &token.workflow_id)?;
+        Some((token, key))
+    }
+
     /// The context for calls that the fault itself makes.
     fn context(&self) -> CallContext {
         let mut cx = self.cx.clone();
@@ -82,18 +116,23 @@ impl FaultInjector {
             metrics::injected(fault.name(), 0);
         }
         Self {
-            courses: Mutex::new(Courses::new(plan)),
+            records: FaultRecords::new(plan),
+            cancellations: RwLock::default(),
             attempts: Mutex::default(),
             versions: PolledVersions::new(),
         }
     }
 
     /// Decides about faults. Nobody waits while it is locked.
-    pub(crate) fn courses(&self) -> MutexGuard<'_, Courses> {
-        self.courses.lock().unwrap_or_else(PoisonError::into_inner)
+    pub(crate) fn decider(&self) -> MutexGuard<'_, FaultDecider> {
+        self.records.decider()
     }
 
-    /// Serves a call with the faults that it meets.
+    pub(crate) fn records(&self) -> &FaultRecords {
+        &self.records
+    }
+
+    /// Serves a call with its faults.
     pub(super) async fn serve(
         &self,
         frontend: &Frontend,
@@ -108,6 +147,8 @@ impl FaultInjector {
         let answer = match method.rpc.name {
             "PollWorkflowTaskQueue" => self.poll_workflow_task(&call, request).await,
             "RespondWorkflowTaskCompleted" => self.complete_workflow_task(&call, request).await,
+            "RespondWorkflowTaskFailed" => self.fail_workflow_task(&call, request).await,
+            "RespondQueryTaskCompleted" => self.complete_query(&call, request).await,
             "PollActivityTaskQueue" => self.poll_activity(&call, request).await,
             "RecordActivityTaskHeartbeat" => self.heartbeat(&call, request).await,
             "RespondActivityTaskCompleted" => self.complete_activity(&call, request).await,
@@ -120,22 +161,37 @@ impl FaultInjector {
         answer.map(|message| FramedMessage::frame(&message))
     }
 
-    /// Reports that a fault strikes a workflow.
-    fn strike(&self, key: &WorkflowKey, fault: InjectedFault) {
+    /// The workflow of a record in the journal. `None` if its namespace is gone.
+    fn site(
+        &self,
+        frontend: &Frontend,
+        key: &WorkflowKey,
+        run_id: Option<RunId>,
+    ) -> Option<FaultSite> {
+        let namespace_id = frontend.meta().snapshot().namespace(&key.namespace).ok()?.id;
+        let (time, seed) = (everspan_clock::now(), self.decider().plan().seed);
+        Some(FaultSite { namespace_id, key: key.clone(), run_id, time, seed })
+    }
+
+    /// Records that a fault fires: in the metric, the log and the journal.
+    fn fire(&self, frontend: &Frontend, hit: FaultHit<'_>, fault: InjectedFault) {
         metrics::injected(fault.name(), 1);
-        tracing::info!(%fault, workflow_id = key.workflow_id, "a fault was injected");
+        tracing::info!(%fault, workflow_id = hit.key.workflow_id, "a fault was injected");
+        if let Some(site) = self.site(frontend, hit.key, hit.run_id) {
+            self.records.journal().record_fault(site, fault, hit.target);
+        }
     }
 
     /// The same for a fault that leaves no event of its own. The workflow's next event names it.
-    fn strike_silently(&self, key: &WorkflowKey, fault: InjectedFault) {
-        self.strike(key, fault);
-        self.courses().record_fault(key, fault);
+    fn fire_unmarked(&self, frontend: &Frontend, hit: FaultHit<'_>, fault: InjectedFault) {
+        self.fire(frontend, hit, fault);
+        self.decider().record_unmarked(hit.key, fault);
     }
 
     /// Names the faults so far in the identity of the next event.
     fn mark_identity(&self, frontend: &Frontend, key: &WorkflowKey, identity: &mut String) {
-        let untold = self.courses().untold(key);
-        mark(frontend, &untold, identity);
+        let unmarked = self.decider().take_unmarked(key);
+        mark(frontend, &unmarked, identity);
     }
 }
 
@@ -150,6 +206,11 @@ fn mark(frontend: &Frontend, faults: &[InjectedFault], identity: &mut String) {
     }
 }
 
+/// A timeout of the API; `None` if it is not set.
+fn timeout(given: Option<prost_types::Duration>) -> Option<Duration> {
+    Duration::try_from(given?).ok().filter(|timeout| !timeout.is_zero())
+}
+
 /// A fault's name, as in histories.
 fn named(fault: InjectedFault) -> String {
     format!("fault:{fault}")
@@ -158,10 +219,4 @@ fn named(fault: InjectedFault) -> String {
 /// The answer to a worker that no longer has its task.
 fn gone(fault: InjectedFault, what: &str) -> Status {
     errors::status(&Error::not_found(format!("{}: {what}", named(fault))))
-}
-
-/// The workflow of a task.
-fn key_of(frontend: &Frontend, token: &TaskToken) -> Option<WorkflowKey> {
-    let namespace = frontend.meta().snapshot().by_id.get(&token.namespace)?.name.clone();
-    Some(WorkflowKey { namespace, workflow_id: token.workflow_id.clone() })
 }

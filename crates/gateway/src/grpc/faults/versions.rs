@@ -1,7 +1,7 @@
 //! Workflows that go from one version of a worker to another, as in an upgrade or a rollback.
 //!
 //! The broker knows nothing of it. A poll that gets a task for another version leaves the task here, and polls on.
-//! Polls wait at the broker in short turns, and look here in between.
+//! Polls wait at the broker in short turns, and check here in between.
 
 use std::{
     collections::HashMap,
@@ -10,13 +10,17 @@ use std::{
 };
 
 use bytes::Bytes;
-use everspan_proto::{enums::TaskQueueKind, workflowservice as api};
-use everspan_types::Version;
-use everspan_worker_faults::{InjectedFault, QueueVersions, WorkflowKey};
+use everspan_proto::{
+    enums::TaskQueueKind,
+    history::{HistoryEvent, history_event::Attributes},
+    workflowservice as api,
+};
+use everspan_types::{Time, Version};
+use everspan_worker_faults::{InjectedFault, QueueVersions, RunTimeouts, WorkflowKey};
 use prost::Message;
 use tonic::Status;
 
-use super::{FaultInjector, InterceptedCall};
+use super::{FaultInjector, InterceptedCall, timeout};
 use crate::{
     errors,
     grpc::{
@@ -70,6 +74,27 @@ fn build_id(r: &api::PollWorkflowTaskQueueRequest) -> Option<&str> {
     stated.into_iter().flatten().find(|build_id| !build_id.is_empty())
 }
 
+/// The timeouts of a run; `None` unless the event is its first.
+fn run_timeouts(namespace: &str, event: &HistoryEvent) -> Option<RunTimeouts> {
+    let Some(Attributes::WorkflowExecutionStartedEventAttributes(a)) = &event.attributes else {
+        return None;
+    };
+    let backoff = timeout(a.first_workflow_task_backoff).unwrap_or_default();
+    let started = Time::from_proto(event.event_time.as_ref()?) + backoff;
+    let expiration = a.workflow_execution_expiration_time.as_ref().map(Time::from_proto);
+    Some(RunTimeouts {
+        started,
+        run_deadline: timeout(a.workflow_run_timeout).map(|all| started + all),
+        execution_deadline: expiration.filter(|at| *at > Time::ZERO),
+        task_timeout: timeout(a.workflow_task_timeout),
+        is_continued: !a.continued_execution_run_id.is_empty(),
+        parent: a.parent_workflow_execution.as_ref().map(|parent| WorkflowKey {
+            namespace: namespace.to_owned(),
+            workflow_id: parent.workflow_id.clone(),
+        }),
+    })
+}
+
 impl FaultInjector {
     /// Serves a worker's poll for workflow tasks.
     pub(super) async fn poll_workflow_task(
@@ -80,14 +105,13 @@ impl FaultInjector {
         let Some(r) = call.read::<api::PollWorkflowTaskQueueRequest>(&request) else {
             return call.pass(request).await;
         };
-        let changes_versions = self.courses().plan().changes_versions();
+        let changes_versions = self.decider().plan().changes_versions();
         if let Some(build_id) = build_id(&r).filter(|_| changes_versions) {
             let queue = r.task_queue.as_ref().map(|queue| queue.name.clone()).unwrap_or_default();
             return self.poll_as(call, request, &(r.namespace.clone(), queue), build_id).await;
         }
         let answer = call.pass(request).await?;
-        self.learn_task(&r.namespace, &answer);
-        Ok(answer)
+        Ok(self.learn_task(&r.namespace, &answer).map_or(answer, |(_, task)| task))
     }
 
     /// Polls until there is a task for this version.
@@ -116,14 +140,14 @@ impl FaultInjector {
             }
             let answer = serve_own(call.frontend, call.method, cx.clone(), request.clone()).await?;
             let answer = answer.into_message();
-            let Some(key) = self.learn_task(&queue.0, &answer) else {
+            let Some((key, answer)) = self.learn_task(&queue.0, &answer) else {
                 // The broker ends a poll early if its worker stops.
                 if began.elapsed() < TURN / 2 {
                     return Ok(answer);
                 }
                 continue;
             };
-            let Some(wanted) = self.courses().version(&key) else { return Ok(answer) };
+            let Some(wanted) = self.decider().version(&key) else { return Ok(answer) };
             let own = self.versions.with(queue, |queue, _| queue.route(build_id, wanted, answer));
             if let Some(task) = own {
                 return Ok(task);
@@ -131,21 +155,33 @@ impl FaultInjector {
         }
     }
 
-    /// Notes what the workflow of a task is, for rules with a scope. `None` if the answer has no task.
-    fn learn_task(&self, namespace: &str, answer: &Bytes) -> Option<WorkflowKey> {
-        let task = api::PollWorkflowTaskQueueResponse::decode(answer.clone()).ok()?;
-        let workflow_id = task.workflow_execution?.workflow_id;
+    /// Records the type, queue and timeouts of a task's workflow. Returns the workflow, and the task as its worker gets
+    /// it. `None` if the answer has no task.
+    fn learn_task(&self, namespace: &str, answer: &Bytes) -> Option<(WorkflowKey, Bytes)> {
+        let mut task = api::PollWorkflowTaskQueueResponse::decode(answer.clone()).ok()?;
+        let workflow_id = task.workflow_execution.as_ref()?.workflow_id.clone();
         let key = WorkflowKey { namespace: namespace.to_owned(), workflow_id };
-        let queue = task.workflow_execution_task_queue.unwrap_or_default().name;
-        let kind = task.workflow_type.unwrap_or_default().name;
-        self.courses().learn(&key, &queue, &kind);
-        Some(key)
+        let queue = task.workflow_execution_task_queue.as_ref().map_or("", |queue| &queue.name);
+        let kind = task.workflow_type.as_ref().map_or("", |kind| &kind.name);
+        let first = task.history.as_ref().and_then(|history| history.events.first());
+        let mut decider = self.decider();
+        decider.learn(&key, queue, kind);
+        if let Some(timeouts) = first.and_then(|first| run_timeouts(namespace, first)) {
+            decider.learn_timeouts(&key, &timeouts);
+        }
+        // SDKs report only the failure of a first attempt. If a fault took that, they would hide a failed replay.
+        if task.attempt == 2 && decider.repeats_task(&key) {
+            drop(decider);
+            task.attempt = 1;
+            return Some((key, task.encode_to_vec().into()));
+        }
+        Some((key, answer.clone()))
     }
 
     /// A worker completes a task. Returns the fault that gives the workflow's next task to another version.
     pub(super) fn change_version(&self, key: &WorkflowKey) -> Option<InjectedFault> {
-        let queue = (key.namespace.clone(), self.courses().task_queue(key));
+        let queue = (key.namespace.clone(), self.decider().task_queue(key).to_owned());
         let has_several = self.versions.with(&queue, |queue, _| queue.has_several());
-        has_several.then(|| self.courses().change_version(key)).flatten()
+        has_several.then(|| self.decider().change_version(key)).flatten()
     }
 }

@@ -1,6 +1,4 @@
-//! Workflow tasks whose workers forget, are busy, or answer too late, and runs that are reset.
-
-use std::time::Duration;
+//! Workflow tasks whose workers evict the workflow, are busy, or answer too late, and runs that are reset.
 
 use bytes::Bytes;
 use everspan_execution::convert::timeout_failure;
@@ -15,17 +13,14 @@ use everspan_proto::{
     workflow::WorkflowExecutionInfo,
     workflowservice as api,
 };
-use everspan_types::TaskToken;
-use everspan_worker_faults::{InjectedFault, TaskFaults, WorkflowKey};
+use everspan_types::{RunId, TaskToken};
+use everspan_worker_faults::{FaultTarget, InjectedFault, TaskFaults, TaskSummary, WorkflowKey};
 use prost::Message;
 use tonic::Status;
 use uuid::Uuid;
 
-use super::{FaultInjector, IDENTITY, InterceptedCall, gone, key_of, named};
+use super::{FaultHit, FaultInjector, IDENTITY, InterceptedCall, gone, named};
 use crate::errors;
-
-/// How long a busy worker keeps a workflow task.
-const BUSY: Duration = Duration::from_millis(500);
 
 /// True if a command ends the run.
 fn ends_run(command: CommandType) -> bool {
@@ -38,6 +33,20 @@ fn ends_run(command: CommandType) -> bool {
     )
 }
 
+fn summary(token: &TaskToken, r: &api::RespondWorkflowTaskCompletedRequest) -> TaskSummary {
+    let commands = || r.commands.iter().map(everspan_proto::command::Command::command_type);
+    let has = |wanted| commands().any(|command| command == wanted);
+    TaskSummary {
+        is_retry: token.attempt > 1,
+        closes_run: commands().any(ends_run),
+        sleeps: has(CommandType::StartTimer) && !has(CommandType::CancelTimer),
+    }
+}
+
+fn hit<'h>(key: &'h WorkflowKey, token: &TaskToken) -> FaultHit<'h> {
+    FaultHit { key, run_id: Some(token.run_id), target: FaultTarget::WorkflowTask }
+}
+
 impl FaultInjector {
     pub(super) async fn complete_workflow_task(
         &self,
@@ -46,48 +55,41 @@ impl FaultInjector {
     ) -> Result<Bytes, Status> {
         let read = call.read::<api::RespondWorkflowTaskCompletedRequest>(&request);
         let Some(mut r) = read else { return call.pass(request).await };
-        let Ok(token) = TaskToken::from_bytes(&r.task_token) else {
-            return call.pass(request).await;
-        };
-        let Some(key) = key_of(call.frontend, &token) else { return call.pass(request).await };
+        let Some((token, key)) = call.task(&r.task_token) else { return call.pass(request).await };
         self.record_activities(&key, &token, &r);
-        // With the last one, the worker only asks for more time: it runs local activities.
+        self.check_commands(call, (&key, token.run_id), &r.commands);
+        // With the last one, the worker only requests more time: it runs local activities.
         if r.intermediate_page || r.force_create_new_workflow_task {
-            return call.pass(request).await;
+            return self.pass_completion(call, token.run_id, &r).await;
         }
-        let TaskFaults { is_busy, times_out, resets, forgets } = self.courses().task(&key);
+        let (hit, task) = (hit(&key, &token), summary(&token, &r));
+        let TaskFaults { is_busy, discard, resets, evicts } = self.decider().task(&key, task);
         if is_busy {
-            self.strike_silently(&key, InjectedFault::MessageBurst);
-            tokio::time::sleep(BUSY).await;
+            self.fire_unmarked(call.frontend, hit, InjectedFault::MessageBurst);
+            tokio::time::sleep(InjectedFault::MessageBurst.delay()).await;
         }
-        // Later attempts leave no event that could name the fault.
-        if times_out && token.attempt == 1 {
-            return Err(self.time_out_workflow_task(call, &key, &r).await);
+        if let Some(fault) = discard {
+            return Err(self.discard_workflow_task(call, (hit, fault), &r).await);
         }
-        let goes_on = !r.commands.iter().any(|command| ends_run(command.command_type()));
-        let (forgets, resets) = (forgets && goes_on, resets && goes_on);
-        if forgets || resets {
-            forget(&mut r);
+        if evicts || resets {
+            evict(&mut r);
         }
-        if forgets {
-            self.strike_silently(&key, InjectedFault::NoCache);
+        if evicts {
+            self.fire_unmarked(call.frontend, hit, InjectedFault::NoCache);
         }
-        if goes_on && let Some(fault) = self.change_version(&key) {
+        if !task.closes_run
+            && let Some(fault) = self.change_version(&key)
+        {
             // The next task goes to the queue that all versions poll.
             (r.sticky_attributes, r.return_new_workflow_task) = (None, false);
-            self.strike_silently(&key, fault);
+            self.fire_unmarked(call.frontend, hit, fault);
         }
         self.mark_identity(call.frontend, &key, &mut r.identity);
-        let answer = call.pass(r.encode_to_vec().into()).await?;
-        if let Ok(response) = api::RespondWorkflowTaskCompletedResponse::decode(answer.clone()) {
-            for task in &response.activity_tasks {
-                self.begin_attempt(call.frontend, task);
-            }
-        }
+        let answer = self.pass_completion(call, token.run_id, &r).await?;
         if resets && self.reset(call, &key, &token).await {
             return Err(gone(InjectedFault::Reset, "the run was reset"));
         }
-        if forgets {
+        if evicts {
             // SDKs drop a workflow from their cache if they do not know whether its task was completed.
             let what = "the task was completed, and the worker forgets the workflow";
             return Err(gone(InjectedFault::NoCache, what));
@@ -95,7 +97,35 @@ impl FaultInjector {
         Ok(answer)
     }
 
-    /// Notes the activities that a workflow schedules, in the order of its commands.
+    /// Completes a task, and follows what that does to activities.
+    async fn pass_completion(
+        &self,
+        call: &InterceptedCall<'_>,
+        run_id: RunId,
+        r: &api::RespondWorkflowTaskCompletedRequest,
+    ) -> Result<Bytes, Status> {
+        let cancelled = r.commands.iter().filter_map(|command| match &command.attributes {
+            Some(Attributes::RequestCancelActivityTaskCommandAttributes(a)) => {
+                Some(a.scheduled_event_id)
+            }
+            _ => None,
+        });
+        let cancelled: Vec<i64> = cancelled.collect();
+        let _cancelling =
+            if cancelled.is_empty() { None } else { Some(self.cancellations.write().await) };
+        let answer = call.pass(r.encode_to_vec().into()).await?;
+        if !cancelled.is_empty() {
+            self.cancel_dead_attempts(call, run_id, &cancelled).await;
+        }
+        if let Ok(response) = api::RespondWorkflowTaskCompletedResponse::decode(answer.clone()) {
+            for task in &response.activity_tasks {
+                self.begin_attempt(call, task);
+            }
+        }
+        Ok(answer)
+    }
+
+    /// Records the activities that a workflow schedules, in the order of its commands.
     fn record_activities(
         &self,
         key: &WorkflowKey,
@@ -103,25 +133,27 @@ impl FaultInjector {
         r: &api::RespondWorkflowTaskCompletedRequest,
     ) {
         let run_id = token.run_id.to_string();
-        let mut courses = self.courses();
+        let mut decider = self.decider();
         for command in &r.commands {
             if let Some(Attributes::ScheduleActivityTaskCommandAttributes(a)) = &command.attributes
             {
                 let kind = a.activity_type.as_ref().map_or("", |kind| kind.name.as_str());
-                courses.schedule(key, &run_id, (&a.activity_id, kind));
+                decider.schedule(key, &run_id, (&a.activity_id, kind));
             }
         }
     }
 
     /// Fails a task as its timeout would, so that the next one follows at once. Returns the worker's answer.
-    async fn time_out_workflow_task(
+    async fn discard_workflow_task(
         &self,
         call: &InterceptedCall<'_>,
-        key: &WorkflowKey,
+        (hit, fault): (FaultHit<'_>, InjectedFault),
         r: &api::RespondWorkflowTaskCompletedRequest,
     ) -> Status {
-        let fault = InjectedFault::TaskTimeout;
-        let what = "the worker's answer came after the timeout";
+        let what = match fault {
+            InjectedFault::TaskTimeout => "the worker's answer came after the timeout",
+            _ => "the history is replayed before the run closes",
+        };
         let message = format!("{}: {what}", named(fault));
         let failed = api::RespondWorkflowTaskFailedRequest {
             task_token: r.task_token.clone(),
@@ -132,7 +164,7 @@ impl FaultInjector {
         };
         match call.frontend.respond_workflow_task_failed(call.context(), failed).await {
             Ok(_) => {
-                self.strike(key, fault);
+                self.fire(call.frontend, hit, fault);
                 gone(fault, what)
             }
             Err(error) => errors::status(&error),
@@ -154,7 +186,7 @@ impl FaultInjector {
             return false;
         }
         // The new run's first task may be completed before the reset is answered.
-        self.courses().record_reset(key);
+        self.decider().record_reset(key);
         let reset = api::ResetWorkflowExecutionRequest {
             namespace: key.namespace.clone(),
             workflow_execution: Some(execution),
@@ -166,7 +198,7 @@ impl FaultInjector {
         };
         match call.frontend.reset_workflow_execution(call.context(), reset).await {
             Ok(_) => {
-                self.strike(key, InjectedFault::Reset);
+                self.fire(call.frontend, hit(key, token), InjectedFault::Reset);
                 true
             }
             Err(error) => {
@@ -222,7 +254,7 @@ async fn describe(
 }
 
 /// Makes the worker's answer one of a worker without a cache.
-fn forget(r: &mut api::RespondWorkflowTaskCompletedRequest) {
+fn evict(r: &mut api::RespondWorkflowTaskCompletedRequest) {
     r.sticky_attributes = None;
     // The worker will not read what would come with the answer.
     r.return_new_workflow_task = false;
