@@ -132,6 +132,8 @@ pub(crate) struct Frame {
     stuck: u64,
     /// Number of queues whose tasks no worker takes.
     unpolled: u64,
+    /// The banner of injected faults.
+    faults: Markup,
 }
 
 /// The namespaces that a reader may see.
@@ -197,7 +199,8 @@ impl Frame {
         let stuck = groups.iter().map(|group| group.count).sum();
         let unpolled = groups.iter().filter(|group| group.cause == StuckCause::NoWorker);
         let unpolled = unpolled.count() as u64;
-        Self { namespace, namespaces, cluster, stuck, unpolled }
+        let faults = crate::faults::banner(visit, &namespace).await;
+        Self { namespace, namespaces, cluster, stuck, unpolled, faults }
     }
 
     /// Number of things at a place that wait for somebody.
@@ -307,6 +310,7 @@ pub(crate) fn document(visit: &Visit, frame: &Frame, screen: &Screen) -> Markup 
                 (frame.side(visit, screen.place))
                 main #main {
                     p.strip #lost hidden { (Mark::Stuck.silent()) span {} }
+                    (frame.faults)
                     (screen.main)
                 }
             }

@@ -30,6 +30,8 @@ pub struct PageOptions {
     pub history_events_max: i64,
     /// Largest form that the page accepts, in bytes.
     pub form_bytes_max: usize,
+    /// True if the server may inject faults for workers. Otherwise pages do not request them.
+    pub has_faults: bool,
 }
 
 /// What all visits share.

@@ -466,7 +466,7 @@ impl StartContext<'_> {
     }
 
     /// The web page.
-    fn page(&self, peers: Peers) -> HttpRoutes {
+    fn page(&self, peers: Peers, has_faults: bool) -> HttpRoutes {
         let Config { cluster, http, limits, .. } = self.config;
         let nodes =
             self.parts.page.get_or_init(|| PageNodes::new(peers, self.ports.provider.clone()));
@@ -478,6 +478,7 @@ impl StartContext<'_> {
             nodes: nodes.clone(),
             history_events_max: limits.history_events_max,
             form_bytes_max: http.body_bytes_max,
+            has_faults,
         })
     }
 
@@ -489,6 +490,7 @@ impl StartContext<'_> {
         limits: Arc<Limits>,
         (drills, injected): (DrillMember, Option<FaultPlan>),
     ) -> Result<(Gateway, Jobs), Error> {
+        let has_faults = injected.is_some();
         if let Some(faults) = &injected {
             warn!(%faults, "this server injects faults into the calls and tasks of its clients and workers");
         }
@@ -534,7 +536,7 @@ impl StartContext<'_> {
             http_idle_max: http.idle_ms_max,
             message_bytes_max: grpc.message_bytes_max,
             body_bytes_max: http.body_bytes_max,
-            pages: http.page.then(|| self.page(peers)),
+            pages: http.page.then(|| self.page(peers, has_faults)),
             http_threads: self.threads.counts.http,
             is_ready: !cluster.is_set(),
         };

@@ -86,6 +86,7 @@ struct Shown<'s> {
     state: RunState,
     troubles: Vec<Trouble>,
     is_open: bool,
+    faults: crate::faults::RunFaults,
 }
 
 impl View for Execution {
@@ -120,6 +121,7 @@ impl View for Execution {
         let code = watch::code_failure(&seen.table.latest);
         let mut troubles = trouble::troubles(&described, code, &unpolled, visit.now);
         troubles.append(&mut children);
+        let faults = crate::faults::RunFaults::read(visit, &run.namespace, &info).await;
         let read = shared.get();
         let is_whole = read.lanes.next > length;
         let state = if is_open {
@@ -127,8 +129,15 @@ impl View for Execution {
         } else {
             state::closed(&info, &seen.table.latest)
         };
-        let shown =
-            Shown { run: &run, described: &described, info: &info, state, troubles, is_open };
+        let shown = Shown {
+            run: &run,
+            described: &described,
+            info: &info,
+            state,
+            troubles,
+            is_open,
+            faults,
+        };
         let screen = self.draw(visit, &shown, &seen, &read.lanes);
         drop(read);
         self.seen = Some(seen);
@@ -217,6 +226,7 @@ impl Execution {
             closed: time::read(shown.info.close_time.as_ref()),
             now: visit.now,
             folds: self.params.folds(),
+            faults: &shown.faults,
         };
         let (read, all) = (lanes.next - 1, shown.info.history_length);
         html! {
@@ -227,11 +237,12 @@ impl Execution {
                         span { (text::number(read.max(0))) " of " (text::number(all)) " events are read" }
                     }
                 }
-                @if lanes.all.is_empty() {
+                @if lanes.all.is_empty() && shown.faults.is_empty() {
                     p.soft { "No activity, timer, child or signal yet" }
                 } @else {
                     (timeline.draw(|event| history::event_address(shown.run, event)))
                 }
+                (shown.faults.omissions())
             }
         }
     }

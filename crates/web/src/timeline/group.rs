@@ -248,7 +248,8 @@ pub(super) mod tests {
     };
 
     pub(in super::super) fn timeline(lanes: &Lanes, now: Time) -> Timeline<'_> {
-        Timeline { lanes, troubles: &[], closed: None, now, folds: true }
+        let faults = Box::leak(Box::default());
+        Timeline { lanes, troubles: &[], closed: None, now, folds: true, faults }
     }
 
     #[test]

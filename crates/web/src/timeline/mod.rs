@@ -28,6 +28,7 @@ pub(crate) struct Timeline<'t> {
     pub(crate) now: Time,
     /// Whether idle time is folded.
     pub(crate) folds: bool,
+    pub(crate) faults: &'t crate::faults::RunFaults,
 }
 
 impl Timeline<'_> {
@@ -39,6 +40,7 @@ impl Timeline<'_> {
             ol.time {
                 (draw::axis(&scale))
                 @for row in &rows { (draw::row(row, &scale, &link)) }
+                (self.faults.draw(|time| scale.place(time)))
             }
             @if left_out > 0 {
                 p."soft small" { "And " (left_out) " more kinds of work; the history has them all" }
