@@ -1,0 +1,89 @@
+"""No fault of `all` changes the end of a correct program.
+
+Each generated program runs without faults and at three rates. EVERSPAN_FAULT_SEEDS, such as
+`7,100-399`, chooses the programs.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import pathlib
+from contextlib import AsyncExitStack
+from datetime import timedelta
+from typing import Any
+
+import pytest
+from correct_programs import BRANCHES, LEAVES, Interpreter, act, generate, outcome
+from faulty_server import call, report
+from temporalio.client import Client
+
+from harness import process
+from helpers import working
+
+pytestmark = pytest.mark.everspan
+
+# The rule of each task queue.
+RULES = {"calm": "none", "usual": "all", "half": "all=50%", "full": "all=100%"}
+# Short programs that have each kind of step between them.
+SEEDS = "6,14,26,39,63,69"
+PROGRAMS_AT_ONCE = 10
+# Longest run of a program, in seconds.
+PATIENCE = 200
+
+
+def seeds(text: str) -> list[int]:
+    ranges = [part.partition("-") for part in text.split(",")]
+    return [n for first, _, last in ranges for n in range(int(first), int(last or first) + 1)]
+
+
+def test_the_usual_seeds_have_each_kind_of_step() -> None:
+    text = str([generate(seed) for seed in seeds(SEEDS)])
+    assert [kind for kind in LEAVES + BRANCHES if f"'kind': '{kind}'" not in text] == []
+
+
+async def test_correct_programs_end_as_without_faults(tmp_path: pathlib.Path) -> None:
+    rules = [f"--faults=queue={queue}: {rule}" for queue, rule in RULES.items()]
+    server = process(tmp_path, arguments=rules)
+    server.start()
+    places = asyncio.Semaphore(PROGRAMS_AT_ONCE)
+
+    async def run(seed: int, queue: str) -> Any:
+        try:
+            running = outcome(client, generate(seed), f"{queue}-{seed}", queue)
+            return await asyncio.wait_for(running, PATIENCE)
+        except Exception as error:
+            return f"{error!r}, caused by {error.__cause__!r}"
+
+    async def differences(seed: int) -> list[str]:
+        async with places:
+            calm, *others = await asyncio.gather(*(run(seed, queue) for queue in RULES))
+        if isinstance(calm, str):
+            return [f"seed {seed} without faults: {calm}"]
+        ends = zip(list(RULES.values())[1:], others, strict=True)
+        return [f"seed {seed}, {rule}: {end}, not {calm}" for rule, end in ends if end != calm]
+
+    try:
+        client = await Client.connect(server.address)
+        throttle = timedelta(milliseconds=200)
+        options = {
+            "max_heartbeat_throttle_interval": throttle,
+            "default_heartbeat_throttle_interval": throttle,
+        }
+        async with AsyncExitStack() as workers:
+            for queue in RULES:
+                worker = working(client, queue, [Interpreter], [act], **options)
+                await workers.enter_async_context(worker)
+            chosen = seeds(os.environ.get("EVERSPAN_FAULT_SEEDS", SEEDS))
+            found = [
+                line for lines in await asyncio.gather(*map(differences, chosen)) for line in lines
+            ]
+        assert not found, "\n".join(found)
+        fired = report(server)
+        print(f"{len(chosen)} programs; faults: {fired['fired']}")
+        assert fired["nonDeterministic"] == []
+        if chosen == seeds(SEEDS):
+            full = next(r for r in call(server, "GET")["rules"] if r["taskQueue"] == "full")
+            assert set(fired["fired"]) == set(full["faults"].replace("=100%", "").split(", "))
+    finally:
+        server.stop()
