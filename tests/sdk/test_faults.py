@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import pathlib
 import re
 import subprocess
@@ -18,7 +19,14 @@ import pytest
 import pytest_asyncio
 from faulty_server import call
 from temporalio import activity, workflow
-from temporalio.api.workflowservice.v1 import SignalWorkflowExecutionRequest
+from temporalio.api.enums.v1 import CommandType
+from temporalio.api.workflowservice.v1 import (
+    PollWorkflowExecutionUpdateRequest,
+    PollWorkflowTaskQueueRequest,
+    RespondWorkflowTaskCompletedRequest,
+    SignalWorkflowExecutionRequest,
+    UpdateWorkflowExecutionRequest,
+)
 from temporalio.client import Client, WorkflowFailureError, WorkflowHandle
 from temporalio.service import RPCError, RPCStatusCode
 from temporalio.testing import WorkflowEnvironment
@@ -26,7 +34,7 @@ from temporalio.worker import Replayer, UnsandboxedWorkflowRunner
 
 import harness
 from harness import Process, process
-from helpers import eventually, working
+from helpers import eventually, payloads, working
 
 pytestmark = pytest.mark.everspan
 
@@ -405,6 +413,43 @@ async def test_a_right_workflow_survives_everything(
     assert len(result) == 2 and max(result) <= 4
     expected = {"no-cache", "lost-answer", "task-timeout", "unavailable", "exhausted"}
     assert expected <= set(faults) and "reset" not in faults, faults
+
+
+async def test_an_update_finds_the_next_run(client: Client, faulty: Process) -> None:
+    """It needs no retry of its SDK, whose time for retries other faults may have used up."""
+    call(faulty, "PUT", {"faults": "unavailable=1%", "seed": 0})
+    name, service = "update-finds-next-run", client.workflow_service
+    handle = await client.start_workflow(Collects.run, id=name, task_queue=name)
+    poll = PollWorkflowTaskQueueRequest(namespace="default", task_queue={"name": name})
+    task = await service.poll_workflow_task_queue(poll)
+    update = UpdateWorkflowExecutionRequest(
+        namespace="default",
+        workflow_execution={"workflow_id": name},
+        request={"meta": {"update_id": "u"}, "input": {"name": "put", "args": await payloads("a")}},
+    )
+    updating = asyncio.create_task(service.update_workflow_execution(update, retry=False))
+
+    async def is_admitted() -> bool:
+        wanted = {"workflow_execution": {"workflow_id": name}, "update_id": "u"}
+        request = PollWorkflowExecutionUpdateRequest(namespace="default", update_ref=wanted)
+        with contextlib.suppress(RPCError):
+            return bool(await service.poll_workflow_execution_update(request))
+        return False
+
+    await eventually(is_admitted, "the update waits for the next task")
+    goes_on = {
+        "command_type": CommandType.COMMAND_TYPE_CONTINUE_AS_NEW_WORKFLOW_EXECUTION,
+        "continue_as_new_workflow_execution_command_attributes": {},
+    }
+    await service.respond_workflow_task_completed(
+        RespondWorkflowTaskCompletedRequest(
+            namespace="default", task_token=task.task_token, commands=[goes_on]
+        )
+    )
+    async with working(client, name, [Collects]):
+        assert (await updating).outcome.HasField("success")
+        await handle.signal(Collects.add, "end")
+        assert await handle.result() == ["a", "end"]
 
 
 async def test_the_same_seed_brings_the_same_faults(

@@ -367,6 +367,11 @@ impl FaultDecider {
         faults
     }
 
+    /// True if some fault may fire for a workflow.
+    pub fn has_faults(&mut self, key: &WorkflowKey) -> bool {
+        !self.context(key).rates.is_none()
+    }
+
     /// True if a fault discarded the workflow's last completion.
     #[must_use]
     pub fn repeats_task(&self, key: &WorkflowKey) -> bool {

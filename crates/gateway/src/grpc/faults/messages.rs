@@ -12,13 +12,17 @@ use everspan_proto::{
 };
 use everspan_types::rpc::Request;
 use everspan_worker_faults::{FaultTarget, InjectedFault, MessageFaults, RunTimeouts, WorkflowKey};
-use tonic::Status;
+use tonic::{Code, Status};
 use uuid::Uuid;
 
 use super::{FaultHit, FaultInjector, InterceptedCall, mark, timeout};
 
 /// Longest wait until a worker accepts a repeated update.
 const ACCEPTED_MAX: Duration = Duration::from_secs(5);
+/// How the API's refusal of a message ends while its run closes or continues as new.
+const CLOSING: &str = "workflow is closing";
+/// Delay before a message is sent again after that refusal.
+const CLOSING_PAUSE: Duration = Duration::from_millis(100);
 
 impl FaultInjector {
     /// Records what a call is about to start, so that rules about it hold for the call itself.
@@ -89,7 +93,7 @@ impl FaultInjector {
                 let faults =
                     self.delay_message(call, key, &format!("signal {}", signal.signal_name)).await;
                 self.mark_identity(call.frontend, key, &mut signal.identity);
-                let answer = call.pass(encoded(&signal)).await?;
+                let answer = self.deliver(call, key, encoded(&signal)).await?;
                 if faults.is_repeated {
                     self.repeat_signal(call, key, again).await;
                 }
@@ -102,7 +106,7 @@ impl FaultInjector {
                 let faults =
                     self.delay_message(call, key, &format!("signal {}", start.signal_name)).await;
                 self.mark_identity(call.frontend, key, &mut start.identity);
-                let answer = call.pass(encoded(&start)).await?;
+                let answer = self.deliver(call, key, encoded(&start)).await?;
                 if faults.is_repeated {
                     self.repeat_signal(call, key, again).await;
                 }
@@ -114,6 +118,27 @@ impl FaultInjector {
                 Ok(self.lead_to_successor(call, key, (&request, answer)).await)
             }
             _ => call.pass(request).await,
+        }
+    }
+
+    /// Sends a message, and repeats that until the call's deadline while the run is closing. SDKs do the same, but only
+    /// for some seconds, which faults may have used up.
+    async fn deliver(
+        &self,
+        call: &InterceptedCall<'_>,
+        key: &WorkflowKey,
+        request: Bytes,
+    ) -> Result<Bytes, Status> {
+        loop {
+            let answer = call.pass(request.clone()).await;
+            let is_closing = answer.as_ref().is_err_and(|status| {
+                status.code() == Code::ResourceExhausted && status.message().ends_with(CLOSING)
+            });
+            let has_time = call.cx.wait() > CLOSING_PAUSE * 2;
+            if !(is_closing && has_time && self.decider().has_faults(key)) {
+                return answer;
+            }
+            tokio::time::sleep(CLOSING_PAUSE).await;
         }
     }
 
@@ -163,7 +188,7 @@ impl FaultInjector {
         if let Some(meta) = update.request.as_mut().and_then(|request| request.meta.as_mut()) {
             self.mark_identity(call.frontend, key, &mut meta.identity);
         }
-        let answer = call.pass(encoded(&update)).await?;
+        let answer = self.deliver(call, key, encoded(&update)).await?;
         if let Some(mut again) = again.filter(|_| faults.is_repeated) {
             if let Some(meta) = again.request.as_mut().and_then(|request| request.meta.as_mut()) {
                 mark(call.frontend, &[InjectedFault::RepeatedMessage], &mut meta.identity);
