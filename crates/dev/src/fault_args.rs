@@ -13,8 +13,8 @@ pub struct FaultArgs {
     /// Seed of the faults. The same seed brings the same faults to a workflow ID
     #[arg(long, value_name = "N", default_value_t = 0, requires = "rules")]
     faults_seed: u64,
-    /// Fail a run as soon as its worker reports non-determinism, and name the fault and the seed. The server's exit code
-    /// is then 1
+    /// Fail a run as soon as its worker reports non-determinism, and name the fault and the seed. The server's exit
+    /// code is then 1
     #[arg(long, requires = "rules")]
     faults_fail_fast: bool,
 }

@@ -334,8 +334,8 @@ impl FaultDecider {
     /// A worker completes a workflow task.
     ///
     /// A replay takes no time. If every task were a replay, code that measures a sleep with the wall clock would take
-    /// the same branch each time. So `no-cache` lets a sleeping workflow wake up in the cache, and evicts it after that.
-    /// If the run closes first, the closing task is discarded instead.
+    /// the same branch each time. So `no-cache` lets a sleeping workflow wake up in the cache, and evicts it after
+    /// that. If the run closes first, the closing task is discarded instead.
     pub fn task(&mut self, key: &WorkflowKey, task: TaskSummary) -> TaskFaults {
         const OPPORTUNITY: &str = "task";
         let cx = self.context(key);

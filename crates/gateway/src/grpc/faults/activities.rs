@@ -1,7 +1,7 @@
 //! Activities whose workers die, whose heartbeats are late, and whose answers are lost.
 //!
-//! Each of these faults ends an attempt, and must not change how the activity ends. So none fires unless another attempt
-//! follows within the first half of the activity's and the workflow's time.
+//! Each of these faults ends an attempt, and must not change how the activity ends. So none fires unless another
+//! attempt follows within the first half of the activity's and the workflow's time.
 
 use std::time::Duration;
 
