@@ -1,10 +1,13 @@
 //! Records the faults that fired and what followed from them, within bounds.
 
+mod report;
+
 use std::collections::{HashMap, VecDeque};
 
 use everspan_base::{NamespaceId, RunId, Time};
 
-use crate::{FaultPlan, FaultReport, InjectedFault, WorkflowKey};
+pub use self::report::FaultReport;
+use crate::{FaultPlan, InjectedFault, WorkflowKey};
 
 /// Most faults that are kept, and most repetitions. The oldest is dropped first; the counts stay exact.
 const RECORDS_MAX: usize = 10_000;

@@ -22,7 +22,6 @@ mod draw;
 mod fault;
 mod journal;
 mod plan;
-mod report;
 mod rule;
 mod versions;
 
@@ -31,8 +30,9 @@ pub use decider::{
     TaskSummary, WorkflowKey,
 };
 pub use fault::InjectedFault;
-pub use journal::{FaultJournal, FaultSite, FaultTarget, FiredFault, RepeatedWork, ReplayFailure};
+pub use journal::{
+    FaultJournal, FaultReport, FaultSite, FaultTarget, FiredFault, RepeatedWork, ReplayFailure,
+};
 pub use plan::FaultPlan;
-pub use report::FaultReport;
 pub use rule::{FaultRates, FaultRule, FaultScope, RuleError};
 pub use versions::{QueueVersions, WantedVersion};
