@@ -86,6 +86,18 @@ pub(crate) fn reasons(namespace: &str, stuck: &StuckListing, now: Time) -> Marku
     }
 }
 
+/// The tab that leads to all stuck executions, if there are any.
+pub(crate) fn tab(namespace: &str, groups: &[StuckGroup]) -> Markup {
+    let filters: Vec<String> = groups.iter().map(|group| format!("({})", group.filter)).collect();
+    let all = Address::within(namespace, &["workflows"]).with("query", &filters.join(" OR "));
+    let count: u64 = groups.iter().map(|group| group.count).sum();
+    html! {
+        @if count > 0 {
+            a href=(all.with("title", "Stuck").get()) { "Stuck" span.wait { (text::number(count)) } }
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -402,10 +402,6 @@ impl Executions {
     }
 
     fn tabs(&self, counts: Option<&StatusCounts>, stuck: &[StuckGroup]) -> Markup {
-        let filters: Vec<String> =
-            stuck.iter().map(|group| format!("({})", group.filter)).collect();
-        let all = self.address().with("query", &filters.join(" OR ")).with("title", "Stuck").get();
-        let count_stuck: u64 = stuck.iter().map(|group| group.count).sum();
         html! {
             nav.tabs #states aria-label="State" {
                 @for (state, name, label, _) in STATES {
@@ -418,9 +414,7 @@ impl Executions {
                         (label)
                         @if let Some(count) = count { span class=(tone.class()) { (text::number(count)) } }
                     }
-                    @if state == StateChoice::Running && count_stuck > 0 {
-                        a href=(all) { "Stuck" span.wait { (text::number(count_stuck)) } }
-                    }
+                    @if state == StateChoice::Running { (stuck::tab(&self.namespace, stuck)) }
                 }
             }
         }
