@@ -7,7 +7,7 @@ use prost_types::FileDescriptorSet;
 
 const PACKAGE: &str = ".everspan.admin.v1";
 /// Messages that commands print as JSON.
-const SHOWN: [&str; 14] = [
+const SHOWN: [&str; 15] = [
     "ApiKey",
     "BackupInfo",
     "Cluster",
@@ -22,6 +22,7 @@ const SHOWN: [&str; 14] = [
     "SlotMove",
     "StuckExecutions",
     "StuckGroup",
+    "StuckSchedule",
 ];
 
 /// The role that each method needs, in all namespaces.

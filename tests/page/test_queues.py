@@ -128,6 +128,29 @@ def test_queues_of_any_name_fit_a_telephone(shown: Process, shop: Shop, browser:
     context.close()
 
 
+def test_many_reasons_leave_the_search_on_the_first_screen(
+    shown: Process, shop: Shop, browser: Browser
+) -> None:
+    """All but the first reasons are folded, and stay open once the reader has opened them."""
+    queues = [new(f"idle-{letter * 3}") for letter in "abcdefghijklm"]
+    for queue in queues:
+        waits(shop, queue)
+    for size in (PHONE, {"width": 1280, "height": 720}):
+        context = browser.new_context(base_url=f"http://{shown.http}", viewport=size)
+        tab = context.new_page()
+        tab.goto("/ui/default/workflows")
+        why = tab.locator("#why")
+        last = why.get_by_role("link", name=queues[-1], include_hidden=True)
+        expect(last).to_be_attached(timeout=30_000)
+        expect(last).to_be_hidden()
+        expect(tab.get_by_role("searchbox")).to_be_in_viewport(ratio=1)
+        why.locator("summary").click()
+        later = new("later")
+        waits(shop, later)
+        expect(why.get_by_role("link", name=later)).to_be_visible(timeout=30_000)
+        context.close()
+
+
 def test_a_worker_sees_no_queues(tmp_path: Path) -> None:
     """The list needs the role that the other pages of a namespace need."""
     key = "an-admin-key-of-the-tests-0123456789"

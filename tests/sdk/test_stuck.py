@@ -128,7 +128,7 @@ async def test_the_causes_are_told_and_lead_to_the_executions(
             "ReserveStock": ("activity_fails", 1),
             "Settle": ("code_fails", 1),
         }
-        assert found["ReserveStock"]["detail"] == "connection refused"
+        assert found["ReserveStock"]["detail"] == "ConnectionError: connection refused"
         wanted = {nobody: waiting, "ReserveStock": {failing}, "Settle": {f"{name}-code"}}
         for subject, ids in wanted.items():
             query = found[subject]["filter"]
@@ -146,6 +146,8 @@ async def test_the_causes_are_told_and_lead_to_the_executions(
         await asyncio.to_thread(impatient.restart)
         again = await asyncio.to_thread(stuck, impatient)
         assert again["ReserveStock"]["count"] == again["Settle"]["count"] == 1
+        for subject in ("ReserveStock", "Settle"):
+            assert again[subject]["since"] == found[subject]["since"]
         shop.is_open = True
         await client.get_workflow_handle(f"{name}-code").terminate()
         async with working(client, nobody, [Order], [shop.reserve]):

@@ -70,7 +70,7 @@ pub use v1::{
     ListStuckRequest, MergeShardsRequest, NamespaceLimits, NewNode, Node, RebalanceRequest,
     Rebalanced, RemoveNodeRequest, RenewShardRequest, Restored, RevokeApiKeyRequest,
     SetNamespaceLimitsRequest, Shard, SlotMove, SplitShardsRequest, StartDrillRequest,
-    StartFaultRequest, StuckExecutions, StuckGroup, TransferLeaderRequest, Verified,
+    StartFaultRequest, StuckExecutions, StuckGroup, StuckSchedule, TransferLeaderRequest, Verified,
     VerifyRowsRequest,
     admin_client::AdminClient,
     admin_server::{Admin, AdminServer},

@@ -372,7 +372,9 @@ impl Admin for AdminService {
         request: Request<ListStuckRequest>,
     ) -> Result<Response<StuckExecutions>, Status> {
         let found = self.frontend.stuck(&request.get_ref().namespace).await;
-        found.map(stuck::message).map(Response::new).map_err(status)
+        found
+            .map(|found| Response::new(stuck::message(found, everspan_clock::now())))
+            .map_err(status)
     }
 
     async fn list_faults(

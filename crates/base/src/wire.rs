@@ -18,6 +18,7 @@
 //! | 8 | callbacks wait by their whole target, [`CALLBACK_TARGETS`]; runs come over from other servers, [`IMPORTS`]; shards report what is stuck, [`STUCK_REPORTS`], and how much they have to do, [`SHARD_LOADS`]; nodes list task queues, [`QUEUE_LISTS`]; requests that attached to a run have rows, [`ATTACHED_REQUESTS`]; streams between nodes need no HTTP/2, [`LINES`]; partitions of task queues go to the leaders of their shards, [`PARTITION_LAYOUTS`]; shards have sums of their lists, [`LIST_SUMS`] |
 //! | 9 | imports ask all shards for their run ID, [`UNIQUE_RUN_IDS`]; nodes tell shards that they repeat a call, [`ATTEMPTS`]; shards survey the queues of all namespaces, and say what they cut off, [`SURVEYS`]; the pages of nodes share renewals and cookies of sign-ins, [`SIGN_INS`]; tokens of readers say what they have seen, [`BOOKMARKS`]; shards index parents, roots and start times, [`EXTRA_INDEX`] |
 //! | 10 | schedules come over from other servers with their state, [`SCHEDULE_IMPORTS`] |
+//! | 11 | runs have rows for failures in a row, shards report long attempts and what holds up a single run, and nodes report the polls of workers, [`VERDICTS`] |
 
 use bytes::Bytes;
 use serde::{Serialize, de::DeserializeOwned};
@@ -25,7 +26,7 @@ use serde::{Serialize, de::DeserializeOwned};
 use crate::{EnvelopeError, decode, encode};
 
 /// The newest protocol that this release speaks.
-pub const PROTOCOL: u8 = 10;
+pub const PROTOCOL: u8 = 11;
 /// The oldest protocol that it speaks, so that nodes can be upgraded from earlier releases one by one.
 pub const PROTOCOL_OLDEST: u8 = 2;
 /// First protocol in which a shard can start again empty: see `everspan_types::Renewal`.
@@ -95,6 +96,8 @@ pub const EXTRA_INDEX: u8 = 9;
 /// First protocol in which a schedule may have a row that records its import from another server, and may request a
 /// workflow to report its end.
 pub const SCHEDULE_IMPORTS: u8 = 10;
+/// First protocol with all facts from which a node decides whether an execution is stuck: see [`crate::stuck`].
+pub const VERDICTS: u8 = 11;
 /// Format version of the envelope, in every protocol.
 const FORM: u8 = 2;
 

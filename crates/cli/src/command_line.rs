@@ -48,7 +48,7 @@ pub(crate) enum Command {
     Import(Box<ImportArgs>),
     /// Write histories of workflows to files, in JSON
     Export(Box<ExportArgs>),
-    /// Show which executions wait for somebody, and why. Exit code 3: some do
+    /// Show stuck executions and their causes. Exits with 3 if there are any
     Stuck(StuckArgs),
     /// Commands of `temporal operator` that SDKs run in tests
     Operator(Box<OperatorArgs>),

@@ -1,19 +1,24 @@
-//! `everspan stuck`: the executions that wait for somebody, and why.
+//! `everspan stuck`: the stuck executions, and their causes.
 
-use std::process::ExitCode;
+use std::{process::ExitCode, time::Duration};
 
 use clap::Args;
 use everspan_admin_api::{ListStuckRequest, StuckExecutions, StuckGroup};
 
 use everspan_client::connect::NodeArgs;
 use everspan_client::connect::{self, user_message};
-use everspan_client::output::{cells, say, table};
+use everspan_client::output::say;
+use everspan_client::terminal::{self, escape};
+use everspan_types::stuck::rough;
 
 /// Exit code if something is stuck, or may be. 1 stands for a failed command, and 2 for wrong flags.
 const STUCK: u8 = 3;
 /// Ends an answer that a bound has cut.
 const CUT: &str =
-    "More may be stuck: the namespace has more queues or causes than the server looks at\n";
+    "More may be stuck: the namespace has more queues or causes than the server looks at";
+/// Columns of the output to a pipe or a file.
+const WIDTH_DEFAULT: usize = 80;
+const WIDTH_MIN: usize = 40;
 
 /// Flags of `everspan stuck`.
 #[derive(Debug, Args)]
@@ -22,8 +27,11 @@ pub(crate) struct StuckArgs {
     #[command(flatten)]
     pub(crate) node: NodeArgs,
     /// Name of the namespace
-    #[arg(long, value_name = "NAME", default_value = "default", env = "TEMPORAL_NAMESPACE")]
+    #[arg(short, long, value_name = "NAME", default_value = "default", env = "TEMPORAL_NAMESPACE")]
     pub(crate) namespace: String,
+    /// Also print the filter that lists the executions of each cause
+    #[arg(long)]
+    pub(crate) filters: bool,
     /// Print JSON
     #[arg(long)]
     pub(crate) json: bool,
@@ -44,76 +52,143 @@ async fn command(args: &StuckArgs) -> Result<ExitCode, String> {
     if args.json {
         say(&(serde_json::to_string_pretty(&found).map_err(|e| e.to_string())? + "\n"));
     } else {
-        say(&listed(&found));
+        let width = terminal::width().unwrap_or(WIDTH_DEFAULT).max(WIDTH_MIN);
+        say(&listed(&found, args.filters, width));
     }
     let is_fine = found.groups.is_empty() && !found.is_cut;
     Ok(if is_fine { ExitCode::SUCCESS } else { ExitCode::from(STUCK) })
 }
 
-/// One line for each cause.
-fn listed(found: &StuckExecutions) -> String {
-    if found.groups.is_empty() {
-        return if found.is_cut { CUT } else { "Nothing is stuck\n" }.into();
+/// The causes, each in as many lines of `width` columns as it needs. Then what is not stuck itself.
+fn listed(found: &StuckExecutions, has_filters: bool, width: usize) -> String {
+    let mut out = String::new();
+    let mut add = |start: &str, text: &str| out += &wrapped(start, &escape(text), width);
+    let row = |count: &str, age: &str| format!("{count:<6} {age:<11} ");
+    if !found.groups.is_empty() {
+        add(&row("STUCK", "FOR"), "CAUSE");
+    } else if !found.is_cut {
+        add("", "Nothing is stuck");
     }
-    let mut rows = vec![cells(["EXECUTIONS", "SINCE", "CAUSE", "FILTER"])];
-    rows.extend(found.groups.iter().map(|group| {
+    for group in &found.groups {
         let count = if group.count == 0 { "?".into() } else { group.count.to_string() };
-        // Whole seconds.
-        let since = group.since.get(..19).map(|since| format!("{since}Z")).unwrap_or_default();
-        cells([&count, &since, &sentence(group), &group.filter])
-    }));
-    if found.others > 0 {
-        rows.push(cells([&found.others.to_string(), "", "Other causes"]));
+        // Nodes of earlier releases send neither a message nor an age.
+        let has_age = group.count > 0 && !group.message.is_empty();
+        let age = has_age.then(|| rough(Duration::from_secs(group.seconds)));
+        add(&row(&count, &age.unwrap_or_default()), &sentence(group));
     }
-    table(&rows) + if found.is_cut { CUT } else { "" }
+    if found.others > 0 {
+        add(&row(&found.others.to_string(), ""), "Other causes");
+    }
+    for schedule in &found.schedules {
+        add("Warning: ", &schedule.message);
+    }
+    for delay in &found.delays {
+        add("Not stuck: ", &delay.message);
+    }
+    if found.is_cut {
+        add("", CUT);
+    }
+    for group in found.groups.iter().filter(|group| has_filters && !group.filter.is_empty()) {
+        out += &format!("\n{}", wrapped("", &escape(&sentence(group)), width));
+        out += &filter_lines(&escape(&group.filter), width);
+    }
+    out
 }
 
 fn sentence(group: &StuckGroup) -> String {
-    let StuckGroup { cause, subject, detail, .. } = group;
+    let StuckGroup { cause, subject, detail, message, .. } = group;
     let why = if detail.is_empty() { String::new() } else { format!(": {detail}") };
     match cause.as_str() {
+        _ if !message.is_empty() => message.clone(),
         "no_worker" => format!("No worker polls queue {subject}"),
         "activity_fails" => format!("{subject} fails{why}"),
         "code_fails" => format!("Workflow code of {subject} fails{why}"),
         "no_leader" => format!("Shard {subject} has no leader"),
-        // A newer node may know more causes.
         other => format!("{other} {subject}{why}"),
     }
+}
+
+/// The columns that a text takes at most. Characters from the first wide one on count twice.
+fn columns(text: &str) -> usize {
+    text.chars().map(|c| 1 + usize::from(c >= '\u{1100}')).sum()
+}
+
+/// Fills lines after `start` with the text. Further lines begin below the text's first column.
+fn wrapped(start: &str, text: &str, width: usize) -> String {
+    let room = width.saturating_sub(start.len());
+    let (mut lines, mut line) = (Vec::new(), String::new());
+    for word in text.split(' ') {
+        if !line.is_empty() && columns(&line) + 1 + columns(word) > room {
+            lines.push(std::mem::take(&mut line));
+        }
+        line.extend((!line.is_empty()).then_some(' '));
+        for c in word.chars() {
+            if columns(&line) + columns(c.encode_utf8(&mut [0; 4])) > room {
+                lines.push(std::mem::take(&mut line));
+            }
+            line.push(c);
+        }
+    }
+    lines.push(line);
+    format!("{start}{}\n", lines.join(&format!("\n{}", " ".repeat(start.len()))))
+}
+
+/// A filter in lines. It breaks only outside its literals, so that a copy of it still works.
+fn filter_lines(filter: &str, width: usize) -> String {
+    let (mut is_quoted, mut is_escaped) = (false, false);
+    let words = filter.split(|c| {
+        is_quoted ^= c == '\'' && !is_escaped;
+        is_escaped = c == '\\' && !is_escaped;
+        c == ' ' && !is_quoted
+    });
+    let mut lines: Vec<String> = Vec::new();
+    for word in words {
+        match lines.last_mut().filter(|line| columns(line) + 1 + columns(word) <= width) {
+            Some(line) => *line += &format!(" {word}"),
+            None => lines.push(format!("  {word}")),
+        }
+    }
+    lines.join("\n") + "\n"
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
+    fn group(message: &str, count: u64) -> StuckGroup {
+        StuckGroup { message: message.into(), count, seconds: 4_270, ..StuckGroup::default() }
+    }
+
     #[test]
-    fn each_cause_is_a_line() {
-        let group = |cause: &str, detail: &str, count| StuckGroup {
-            cause: cause.into(),
-            subject: "mail".into(),
-            detail: detail.into(),
-            count,
-            since: if count > 0 { "2026-12-22T09:12:04.5Z".into() } else { String::new() },
-            filter: "f".into(),
-        };
+    fn causes_fit_the_terminal() {
+        let old = StuckGroup { cause: "no_worker".into(), subject: "mail".into(), ..group("", 2) };
         let groups = vec![
-            group("no_worker", "", 212),
-            group("activity_fails", "connection refused", 61),
-            group("code_fails", "", 13),
-            group("no_leader", "", 0),
+            group("pay fails: \u{1b}[2J the bank refused the card again", 212),
+            old,
+            group("Shard 3 has no leader", 0),
         ];
-        let text = listed(&StuckExecutions { groups, others: 4, is_cut: false });
-        let lines: Vec<&str> = text.lines().skip(1).collect();
+        let delays = vec![group("All 2 workers are busy", 1)];
+        let found = StuckExecutions { groups, others: 4, delays, ..StuckExecutions::default() };
         assert_eq!(
-            lines,
+            listed(&found, false, 50).lines().collect::<Vec<_>>(),
             [
-                "212         2026-12-22T09:12:04Z  No worker polls queue mail      f",
-                "61          2026-12-22T09:12:04Z  mail fails: connection refused  f",
-                "13          2026-12-22T09:12:04Z  Workflow code of mail fails     f",
-                "?                                 Shard mail has no leader        f",
-                "4                                 Other causes",
+                "STUCK  FOR         CAUSE",
+                r"212    1 h 11 min  pay fails: \u{1b}[2J the bank",
+                "                   refused the card again",
+                "2                  No worker polls queue mail",
+                "?                  Shard 3 has no leader",
+                "4                  Other causes",
+                "Not stuck: All 2 workers are busy",
             ]
         );
-        assert_eq!(listed(&StuckExecutions::default()), "Nothing is stuck\n");
-        assert_eq!(listed(&StuckExecutions { is_cut: true, ..StuckExecutions::default() }), CUT);
+        assert_eq!(listed(&StuckExecutions::default(), true, 80), "Nothing is stuck\n");
+        let cut = StuckExecutions { is_cut: true, ..StuckExecutions::default() };
+        assert_eq!(listed(&cut, false, 100), format!("{CUT}\n"));
+    }
+
+    #[test]
+    fn long_words_break_and_literals_do_not() {
+        assert_eq!(wrapped("> ", "東京東京東 ab", 8), "> 東京東\n  京東\n  ab\n");
+        assert_eq!(filter_lines(r"A = 'x \' y' AND B", 12), "  A =\n  'x \\' y'\n  AND B\n");
     }
 }

@@ -547,7 +547,7 @@ settings! {
         queue_tasks_per_second_max: usize =
             Limits::default().queue_tasks_per_second_max, in 1..=100_000_000;
         /// How long a task may wait in a queue that no worker polls, in milliseconds. After that, `everspan stuck` shows
-        /// its execution.
+        /// its execution. Also, how long a worker that has an activity may stay away after its polls broke off.
         unpolled_task_wait_ms_max: Duration =
             Limits::default().unpolled_task_wait_max, in 0..=24 * HOUR_MS;
         /// Batch operations of each namespace that run at the same time. The server refuses more with

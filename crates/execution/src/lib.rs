@@ -85,7 +85,10 @@ pub use in_flight::{InFlightTasks, TAKEN_WITHIN};
 pub use responses::WorkflowTaskCompletion;
 pub use start::{Chain, Start, may_repeat, start};
 pub use state::State;
-pub use stuck::{FailingPart, StuckReason, stuck_reasons};
+pub use stuck::{
+    FailingPart, LongAttempt, RunObstacles, SkippingSchedule, StuckReason, long_attempts,
+    skipping_schedule, stuck_reasons,
+};
 pub use timers::next_deadline;
 pub use turn::{Ctx, NextRun, PendingTask, TaskChange, Transition, Turn, soft_task, waiting_tasks};
 pub use workflow_task::{TransientEvents, speculative_deadline, transient_events};

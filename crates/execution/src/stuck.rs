@@ -1,19 +1,23 @@
-//! Why a run is stuck by its own state: its activities or its workflow code fail again and again. Only reads the state.
+//! What holds a run up, by its own state: what keeps failing, which tasks wait, and which attempts have run for long.
+//! Only the first makes it stuck for certain. The rest depends on its workers, which the gateway knows.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeSet, HashMap};
 
-use everspan_proto::failure::{Failure, failure::FailureInfo};
-use everspan_types::Time;
+use everspan_types::{QueueKey, RunId, Time};
 use serde::{Deserialize, Serialize};
 
-use crate::state::{State, failing, problems};
+use crate::{
+    schedule,
+    state::{State, failing, problems, streak::summary},
+    turn::waiting_tasks,
+};
 
-/// Longest text of a failure, in characters.
-const DETAIL_MAX: usize = 200;
 /// The cause of workflow tasks that fail for any reason in the workflow's code. It tells nothing more.
 const CAUSE_UNKNOWN: &str = "WorkflowWorkerUnhandledFailure";
 /// The cause of workflow tasks that no worker answers in time.
 const CAUSE_TIMEOUT: &str = "StartToClose";
+/// Longest cause, in characters. A client may have set it.
+const CAUSE_MAX: usize = 200;
 
 /// The part of a run that keeps failing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -22,79 +26,161 @@ pub enum FailingPart {
     Activity,
     /// The workflow's code.
     WorkflowCode,
+    /// A Nexus operation. Since [`everspan_types::wire::VERDICTS`].
+    Operation,
 }
 
-/// Why a run is stuck.
-#[derive(Clone, Debug, PartialEq)]
+/// Something in a run that keeps failing.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct StuckReason {
     pub part: FailingPart,
-    /// Type of the activity or of the workflow.
+    /// Type of the activity or of the workflow, or service and name of the operation.
     pub name: String,
-    /// What the last failure said, in a few words; may be empty.
+    /// The last failure in a few words; may be empty.
     pub detail: String,
+    /// Time of the first failure.
     pub since: Time,
+    /// Empty for other parts than an activity.
+    pub activity_id: String,
 }
 
-/// The reasons why a run is stuck: one for each type of activity, and one for the workflow's code.
+/// An attempt of a worker that has worked for this run for long.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct LongAttempt {
+    /// The worker's identity.
+    pub worker: String,
+    /// The queue that the worker polled, with its version.
+    pub queue: String,
+    pub activity_type: String,
+    /// The start of the attempt, or its last heartbeat.
+    pub last_sign: Time,
+    /// When it times out.
+    pub deadline: Time,
+}
+
+/// A schedule that has skipped starts while its last workflow runs.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct SkippingSchedule {
+    pub schedule_id: String,
+    /// Number of these starts.
+    pub skipped: u64,
+    /// When it skipped the first.
+    pub since: Time,
+    /// The workflow.
+    pub workflow_id: String,
+}
+
+/// All that holds one run up. Times are by the node's clock.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct RunObstacles {
+    pub run_id: RunId,
+    pub failing: Vec<StuckReason>,
+    pub attempts: Vec<LongAttempt>,
+    /// The queues in which its tasks wait, each with the time of the oldest.
+    pub waiting: Vec<(QueueKey, Time)>,
+}
+
+impl RunObstacles {
+    /// Collects them from the state of a run.
+    #[must_use]
+    pub fn of(state: &State) -> Self {
+        let mut tasks = if state.is_active() { waiting_tasks(state) } else { Vec::new() };
+        tasks.sort_by_key(|task| task.sequence);
+        let mut seen = BTreeSet::new();
+        let waiting = tasks.into_iter().filter(|task| !task.sticky).map(|task| {
+            let queue = QueueKey { namespace: task.namespace, kind: task.kind, name: task.queue };
+            (queue, Time::from_nanos(task.sequence))
+        });
+        Self {
+            run_id: state.info.run_id,
+            failing: stuck_reasons(state),
+            attempts: long_attempts(state),
+            waiting: waiting.filter(|(queue, _)| seen.insert(queue.clone())).collect(),
+        }
+    }
+}
+
+/// What keeps failing in a run: its code, and each activity and operation.
 #[must_use]
 pub fn stuck_reasons(state: &State) -> Vec<StuckReason> {
     let fields = &state.info.search_attributes.indexed_fields;
-    let mut reasons = Vec::new();
     // Almost all runs have neither attribute.
-    if fields.contains_key(failing::ATTRIBUTE) {
-        reasons.extend(failing_activities(state));
+    let is_marked = fields.contains_key(failing::ATTRIBUTE);
+    if !is_marked && !fields.contains_key(problems::ATTRIBUTE) || !state.is_active() {
+        return Vec::new();
     }
-    let is_active = state.is_running() && !state.is_paused();
-    if fields.contains_key(problems::ATTRIBUTE)
-        && is_active
-        && let Some(task) = &state.info.workflow_task
-    {
-        let detail = match state.reported_cause() {
-            None | Some(CAUSE_UNKNOWN) => String::new(),
-            Some(CAUSE_TIMEOUT) => "its tasks time out".to_owned(),
-            Some(cause) => shortened(cause),
-        };
-        reasons.push(StuckReason {
-            part: FailingPart::WorkflowCode,
-            name: state.info.workflow_type.clone(),
-            detail,
-            since: state.wall_clock(task.original_scheduled_time),
-        });
-    }
-    reasons
+    let activities = state.activities.values().filter_map(|activity| {
+        Some(StuckReason {
+            since: state.wall_clock(state.failing_since(activity)?),
+            part: FailingPart::Activity,
+            name: activity.activity_type.clone(),
+            detail: activity.last_failure.as_ref().map(summary).unwrap_or_default(),
+            activity_id: activity.activity_id.clone(),
+        })
+    });
+    let operations = state.nexus.values().filter_map(|operation| {
+        Some(StuckReason {
+            since: state.wall_clock(operation.failing_since()?),
+            part: FailingPart::Operation,
+            name: operation.full_name(),
+            detail: operation.request()?.last_failure.as_ref().map(summary).unwrap_or_default(),
+            activity_id: String::new(),
+        })
+    });
+    failing_code(state).into_iter().chain(activities).chain(operations).collect()
 }
 
-fn failing_activities(state: &State) -> impl Iterator<Item = StuckReason> {
-    let mut types: BTreeMap<&str, (Time, Option<Time>, String)> = BTreeMap::new();
-    for activity in state.failing_activities() {
-        let (since, last) = (activity.scheduled_time, activity.last_attempt_complete_time);
-        let said = || activity.last_failure.as_ref().map(said).unwrap_or_default();
-        match types.get_mut(activity.activity_type.as_str()) {
-            None => drop(types.insert(&activity.activity_type, (since, last, said()))),
-            Some((first, latest, detail)) => {
-                *first = since.min(*first);
-                if last > *latest {
-                    (*latest, *detail) = (last, said());
-                }
-            }
-        }
-    }
-    types.into_iter().map(|(name, (since, _, detail))| StuckReason {
-        part: FailingPart::Activity,
-        name: name.to_owned(),
+fn failing_code(state: &State) -> Option<StuckReason> {
+    let task = state.info.workflow_task.as_ref().filter(|_| state.is_code_failing())?;
+    let streak = state.code_streak();
+    let detail = match (streak, state.reported_cause()) {
+        (Some(streak), _) if !streak.summary.is_empty() => streak.summary.clone(),
+        (Some(_), _) | (None, Some(CAUSE_TIMEOUT)) => "its tasks time out".to_owned(),
+        (None, None | Some(CAUSE_UNKNOWN)) => String::new(),
+        (None, Some(cause)) => cause.chars().take(CAUSE_MAX).collect(),
+    };
+    Some(StuckReason {
+        part: FailingPart::WorkflowCode,
+        name: state.info.workflow_type.clone(),
         detail,
-        since: state.wall_clock(since),
+        since: state.wall_clock(streak.map_or(task.original_scheduled_time, |s| s.since)),
+        activity_id: String::new(),
     })
 }
 
-/// The first line of a failure's message.
-fn said(failure: &Failure) -> String {
-    // A failure that was too large for the state is the cause of another one, which says so.
-    let is_wrapped = matches!(failure.failure_info, Some(FailureInfo::ServerFailureInfo(_)));
-    let failure = failure.cause.as_deref().filter(|_| is_wrapped).unwrap_or(failure);
-    shortened(failure.message.lines().next().unwrap_or_default())
+/// The attempts of those workers that have worked for a run for long.
+#[must_use]
+pub fn long_attempts(state: &State) -> Vec<LongAttempt> {
+    if !state.has_problem(failing::LONG_ATTEMPTS) || !state.is_active() {
+        return Vec::new();
+    }
+    let mut is_named: HashMap<&str, bool> = HashMap::new();
+    let attempts = state.activities.values().filter_map(|activity| {
+        let started = activity.started.as_ref().filter(|_| activity.paused.is_none())?;
+        let (worker, queue) = (&started.identity, &activity.task_queue);
+        let check = || state.has_problem(&format!("{}{worker}", failing::WORKER));
+        is_named.entry(worker).or_insert_with(check).then_some(())?;
+        let last_sign = started.time.max(activity.last_heartbeat_time.unwrap_or_default());
+        Some(LongAttempt {
+            worker: worker.clone(),
+            queue: started.version().map_or_else(|| queue.clone(), |version| version.queue(queue)),
+            activity_type: activity.activity_type.clone(),
+            last_sign: state.wall_clock(last_sign),
+            deadline: state.wall_clock(activity.timeouts(false).map(|(at, _)| at).min()?),
+        })
+    });
+    attempts.collect()
 }
 
-fn shortened(text: &str) -> String {
-    text.chars().take(DETAIL_MAX).collect()
+/// The starts that a schedule has skipped behind its running workflow, if any.
+#[must_use]
+pub fn skipping_schedule(state: &State) -> Option<SkippingSchedule> {
+    let running = state.schedule.as_ref()?.progress.running.first()?;
+    let streak = state.streaks.get(&running.number).filter(|_| state.is_running())?;
+    Some(SkippingSchedule {
+        schedule_id: schedule::id_of(&state.info).to_owned(),
+        skipped: streak.count.into(),
+        since: streak.since,
+        workflow_id: running.workflow_id.clone(),
+    })
 }

@@ -13,7 +13,8 @@ use everspan_execution::{
     standalone::LongPollToken,
     state::{
         Activity, ActivityStarted, AttachedRequest, BufferedEvent, Child, ExternalPayloads,
-        ExternalRequest, Info, Parent, ResetPoint, Root, Sticky, UserTimer, VERSION, WorkflowTask,
+        ExternalRequest, Info, Parent, ResetPoint, Root, Sticky, Streak, UserTimer, VERSION,
+        WorkflowTask,
         callback::{CompletionCallback, Delivery},
         import::{Import, ImportStage},
         nexus::{Cancel, HandlerRequest, Operation, Phase},
@@ -241,6 +242,23 @@ fn golden_state_rows() {
     let kind = RecordKind {
         manifest_dir: env!("CARGO_MANIFEST_DIR"),
         name: "state-rows",
+        version: VERSION,
+    };
+    kind.check(&sample, &rows, |rows| {
+        State::from_rows(rows.iter().map(|(k, v)| (k.as_slice(), v.as_slice())))
+    });
+}
+
+/// The rows that a run has while something in it fails.
+#[test]
+fn golden_streak_rows() {
+    let mut sample = State::default();
+    sample.streaks.insert(0, Streak { since: at(3), count: 2, summary: "KeyError".into() });
+    sample.streaks.insert(7, Streak { since: at(4), count: 5, summary: String::new() });
+    let rows: Rows = sample.take_changed_rows().into_iter().map(|(k, v)| (k, v.unwrap())).collect();
+    let kind = RecordKind {
+        manifest_dir: env!("CARGO_MANIFEST_DIR"),
+        name: "streak-rows",
         version: VERSION,
     };
     kind.check(&sample, &rows, |rows| {

@@ -153,6 +153,7 @@ const STATE: &[(Fates, &[&str])] = &[
             "standalone_operation",
             "external_payloads",
             "import",
+            "streaks",
         ],
     ),
 ];
@@ -261,7 +262,7 @@ fn state(first: &State, last: &State, next: &State) -> Vec<Part> {
         info, activities, timers, signal_requests, attached_requests, buffered, children, external_signals,
         external_cancels, nexus, callbacks, deliveries, updates, schedule, standalone_activity,
         worker_sdk, standalone_operation, versioning, external_payloads, time_skipping, import,
-        registry,
+        registry, streaks,
     }: first, last, next)
 }
 

@@ -9,14 +9,14 @@ use std::time::Duration;
 use common::{NOW, begin, ctx, token};
 use everspan_execution::{
     ActivityRef, FailingPart, Selector, State, StuckReason, Turn,
-    state::{failing, pause::Pause},
+    state::{failing, pause::Pause, problems},
     stuck_reasons,
 };
 use everspan_proto::{
     command::{Command, ScheduleActivityTaskCommandAttributes, command::Attributes},
     common::{ActivityType, RetryPolicy, WorkflowType},
-    enums::{CommandType, WorkflowTaskFailedCause},
-    failure::Failure,
+    enums::{ApplicationErrorCategory, CommandType, WorkflowTaskFailedCause},
+    failure::{ApplicationFailureInfo, Failure, failure::FailureInfo},
     taskqueue::TaskQueue,
     workflowservice as api,
 };
@@ -50,10 +50,11 @@ impl Work {
         self.change(|t| t.start_workflow_task(stamp, &Poller::default()));
     }
 
-    fn fail_workflow_task(&mut self) {
+    fn fail_workflow_task(&mut self, cause: WorkflowTaskFailedCause, failure: Option<Failure>) {
         self.take_workflow_task();
         let request = api::RespondWorkflowTaskFailedRequest {
-            cause: WorkflowTaskFailedCause::NonDeterministicError as i32,
+            cause: cause as i32,
+            failure,
             ..Default::default()
         };
         let token = token(&self.state);
@@ -90,10 +91,17 @@ impl Work {
 
     /// A worker fails the activity, and its next attempt comes.
     fn fail(&mut self, id: &str, message: &str) {
+        self.fail_with(id, Failure { message: message.into(), ..Failure::default() }, 200);
+    }
+
+    fn fail_with(&mut self, id: &str, failure: Failure, seconds: u64) {
         self.take(id);
-        let failure = Failure { message: message.into(), ..Failure::default() };
         self.change(|t| t.fail_activity(ActivityRef::Id(id), Some(failure), None, "", None));
-        self.now = self.now + Duration::from_secs(200);
+        self.wait(seconds);
+    }
+
+    fn wait(&mut self, seconds: u64) {
+        self.now = self.now + Duration::from_secs(seconds);
         self.change(|t| {
             t.wake();
             Ok(())
@@ -117,6 +125,7 @@ fn an_activity_that_fails_again_is_a_reason_until_it_succeeds() {
         name: "pay".into(),
         detail: "refused again".into(),
         since: NOW,
+        activity_id: "a".into(),
     };
     assert_eq!((stuck_reasons(&work.state), work.is_reported()), (vec![reason.clone()], true));
     work.take("a");
@@ -137,35 +146,103 @@ fn an_activity_that_fails_again_is_a_reason_until_it_succeeds() {
     }
 }
 
+fn error(kind: &str, message: &str, category: ApplicationErrorCategory) -> Failure {
+    let info = ApplicationFailureInfo {
+        r#type: kind.into(),
+        category: category as i32,
+        ..Default::default()
+    };
+    let failure_info = Some(FailureInfo::ApplicationFailureInfo(info));
+    Failure { message: message.into(), failure_info, ..Failure::default() }
+}
+
 #[test]
-fn workflow_code_that_keeps_failing_is_a_reason() {
+fn quick_failures_count_once_they_cost_ten_seconds() {
     let mut work = Work::begin();
-    for _ in 0..5 {
-        assert!(stuck_reasons(&work.state).is_empty());
-        work.fail_workflow_task();
+    work.schedule(&["a"]);
+    work.wait(3_600);
+    let first = work.now;
+    for backoff in [1, 2, 4, 8] {
+        assert!(stuck_reasons(&work.state).is_empty() && !work.is_reported());
+        work.fail_with("a", Failure::default(), backoff);
     }
+    assert_eq!(stuck_reasons(&work.state)[0].since, first);
+}
+
+#[test]
+fn benign_failures_never_count_and_end_a_streak() {
+    let mut work = Work::begin();
+    work.schedule(&["a"]);
+    // Too large for the state, which then loses the category.
+    let benign = || error("", &"x".repeat(99_999), ApplicationErrorCategory::Benign);
+    for _ in 0..9 {
+        work.fail_with("a", benign(), 200);
+        assert!(stuck_reasons(&work.state).is_empty() && !work.is_reported());
+    }
+    let first = work.now;
+    work.fail("a", "refused");
+    assert!(stuck_reasons(&work.state).is_empty());
+    work.fail("a", "refused");
+    assert_eq!(stuck_reasons(&work.state)[0].since, first);
+    work.fail_with("a", benign(), 200);
+    assert!(stuck_reasons(&work.state).is_empty() && !work.is_reported());
+    work.change(|t| t.complete_activity(ActivityRef::Id("a"), None, "", None));
+    assert!(work.state.streaks.is_empty());
+}
+
+#[test]
+fn the_last_failure_of_workflow_code_outlasts_timeouts_and_signals() {
+    let mut work = Work::begin();
+    let failure = error("KeyError", "'customer'", ApplicationErrorCategory::Unspecified);
+    work.fail_workflow_task(WorkflowTaskFailedCause::WorkflowWorkerUnhandledFailure, Some(failure));
     let reason = StuckReason {
         part: FailingPart::WorkflowCode,
         name: "W".into(),
-        detail: "NonDeterministicError".into(),
+        detail: "KeyError: 'customer'".into(),
         since: NOW,
+        activity_id: String::new(),
     };
-    assert_eq!(stuck_reasons(&work.state), [reason]);
+    let signal = api::SignalWorkflowExecutionRequest::default();
+    for _ in 0..7 {
+        assert_eq!((stuck_reasons(&work.state), work.is_reported()), (vec![reason.clone()], true));
+        work.take_workflow_task();
+        work.wait(60);
+        work.change(|t| t.signal((&signal).into()));
+    }
+    work.fail_workflow_task(WorkflowTaskFailedCause::NonDeterministicError, None);
+    let detail = "NonDeterministicError".into();
+    assert_eq!(stuck_reasons(&work.state), [StuckReason { detail, ..reason }]);
     work.schedule(&[]);
-    assert!(stuck_reasons(&work.state).is_empty());
+    assert_eq!((stuck_reasons(&work.state), work.is_reported()), (Vec::new(), false));
+    assert!(work.state.signal_requests.is_empty() && work.state.streaks.is_empty());
+}
+
+#[test]
+fn one_timeout_and_an_unhandled_command_are_no_fault_of_the_code() {
+    let mut work = Work::begin();
+    work.fail_workflow_task(WorkflowTaskFailedCause::UnhandledCommand, None);
+    for _ in 0..2 {
+        assert!(stuck_reasons(&work.state).is_empty());
+        work.take_workflow_task();
+        work.wait(60);
+    }
+    assert_eq!(stuck_reasons(&work.state)[0].detail, "its tasks time out");
 }
 
 #[test]
 fn failures_count_from_the_last_completed_task_whatever_comes_between() {
     let mut work = Work::begin();
     let signal = api::SignalWorkflowExecutionRequest::default();
+    let has_attribute = |work: &Work| {
+        work.state.info.search_attributes.indexed_fields.contains_key(problems::ATTRIBUTE)
+    };
     for _ in 0..2 {
         for _ in 0..5 {
-            assert!(stuck_reasons(&work.state).is_empty());
-            work.fail_workflow_task();
+            assert!(!has_attribute(&work));
+            work.fail_workflow_task(WorkflowTaskFailedCause::NonDeterministicError, None);
             work.change(|t| t.signal((&signal).into()));
         }
-        assert_eq!(stuck_reasons(&work.state).len(), 1);
+        assert!(has_attribute(&work));
         work.schedule(&[]);
         assert!(work.state.signal_requests.is_empty());
         work.change(|t| t.signal((&signal).into()));

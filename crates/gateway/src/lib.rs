@@ -47,6 +47,7 @@ mod questions;
 mod quotas;
 mod spans;
 mod stop;
+mod stuck;
 mod testing;
 mod validate;
 mod workers;

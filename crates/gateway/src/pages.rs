@@ -7,9 +7,11 @@ use bytes::Bytes;
 use everspan_access::{AccessError, IdentityClaims};
 use everspan_rpcs::{
     CLIENT_NAME, PAGE_CLIENT, PageBackend, QueueListing, ReaderCredentials, Rpcs, Sender,
-    StuckListing,
 };
-use everspan_types::rpc::Needs;
+use everspan_types::{
+    rpc::{Needs, RpcSubject},
+    stuck::{RunVerdict, StuckListing},
+};
 use futures::future::BoxFuture;
 use tonic::{Status, body::Body};
 
@@ -68,6 +70,21 @@ impl PageBackend for LocalServices {
                 return StuckListing::default();
             }
             self.api.frontend.stuck(namespace).await.unwrap_or_default()
+        })
+    }
+
+    fn run_verdicts<'a>(
+        &'a self,
+        sender: &'a Sender,
+        namespace: &'a str,
+        subject: RpcSubject,
+        run: (&'a str, &'a str),
+    ) -> BoxFuture<'a, Vec<RunVerdict>> {
+        Box::pin(async move {
+            if !sender.may(Needs::Read, Some(namespace)) {
+                return Vec::new();
+            }
+            self.api.frontend.run_verdicts(namespace, subject, run).await.unwrap_or_default()
         })
     }
 

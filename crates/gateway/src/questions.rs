@@ -10,6 +10,8 @@ pub(crate) enum Question {
     Heartbeats(NamespaceId, Vec<Bytes>),
     /// A question about a Nexus call that waits on the other node.
     Calls(CallQuestion),
+    /// What the node saw of a namespace's workers: `NodeSightings`. Since [`everspan_types::wire::VERDICTS`].
+    Sightings(NamespaceId),
 }
 
 /// Questions about waiting Nexus calls. Used since protocol 4: see [`everspan_types::wire::OUTBOUND`].
@@ -41,6 +43,28 @@ mod tests {
                 Question::Calls(CallQuestion::Completed(id, raw.clone())),
                 Question::Calls(CallQuestion::Failed(id, raw)),
             ])
+            .and([Question::Sightings(namespace)])
             .check(env!("CARGO_MANIFEST_DIR"), "frontend-questions");
+    }
+
+    #[test]
+    fn golden_frontend_answers() {
+        use everspan_types::{TaskKind, Time};
+
+        use crate::stuck::sightings::{NodeSightings, PollState, WorkerSighting};
+
+        let poll = PollState { open: 2, changed: Time::from_millis(3), has_task: true };
+        let worker = WorkerSighting {
+            identity: "7@host".into(),
+            heartbeat: Some(Time::from_millis(2)),
+            polls: vec![(TaskKind::Activity, "mail".into(), poll)],
+        };
+        MessageSamples::default()
+            .and([NodeSightings {
+                since: Time::from_millis(1),
+                is_cut: true,
+                workers: vec![worker],
+            }])
+            .check(env!("CARGO_MANIFEST_DIR"), "frontend-answers");
     }
 }

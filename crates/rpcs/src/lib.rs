@@ -15,10 +15,8 @@ mod caller;
 mod calls;
 mod pages;
 mod queues;
-mod stuck;
 
 pub use caller::{CallerIdentity, Certificate, caller_name};
 pub use calls::{CLIENT_NAME, CallOrigin, PAGE_CLIENT, Rpcs, Sender, TIMEOUT, parse_timeout};
 pub use pages::{HttpRoutes, LocalChannel, PageBackend, ReaderCredentials};
 pub use queues::{ListedQueue, QueueListing};
-pub use stuck::{StuckCause, StuckGroup, StuckListing};

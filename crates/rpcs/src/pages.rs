@@ -11,7 +11,10 @@ use std::{
 use actix_web::{HttpRequest, http::header::AUTHORIZATION, web::ServiceConfig};
 use bytes::Bytes;
 use everspan_access::{AccessError, IdentityClaims};
-use everspan_types::rpc::Request;
+use everspan_types::{
+    rpc::{Request, RpcSubject},
+    stuck::{RunVerdict, StuckListing},
+};
 use futures::future::BoxFuture;
 use tonic::{Status, body::Body};
 use tower::Service;
@@ -20,7 +23,6 @@ use crate::{
     caller::Certificate,
     calls::{Sender, decode_response},
     queues::QueueListing,
-    stuck::StuckListing,
 };
 
 /// Routes that another crate adds to the HTTP port. Their handlers find a `Data<dyn PageBackend>` in the
@@ -77,6 +79,15 @@ pub trait PageBackend: fmt::Debug + Send + Sync {
     /// The stuck executions of a namespace. Empty if the sender may not see the namespace, or nobody knows now. Reads
     /// no executions.
     fn stuck<'a>(&'a self, sender: &'a Sender, namespace: &'a str) -> BoxFuture<'a, StuckListing>;
+
+    /// Why one execution makes no progress. Empty if the sender may not see the namespace, or nobody knows now.
+    fn run_verdicts<'a>(
+        &'a self,
+        sender: &'a Sender,
+        namespace: &'a str,
+        subject: RpcSubject,
+        run: (&'a str, &'a str),
+    ) -> BoxFuture<'a, Vec<RunVerdict>>;
 
     /// The task queues of a namespace that workers poll, or in which tasks wait, by name. Reads no executions. Fails
     /// with `PERMISSION_DENIED` if the sender may not read the namespace.

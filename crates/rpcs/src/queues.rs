@@ -1,15 +1,15 @@
 //! The list of a namespace's task queues.
 
-use everspan_types::{TaskKind, Time};
+use everspan_types::{TaskKind, Time, stuck::StuckGroup};
 
 /// A task queue of a namespace, with the tasks of all kinds and the workers of all versions.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct ListedQueue {
     pub name: String,
-    /// How many workers polled it in the last five minutes.
+    /// How many workers poll it, or are busy with its tasks.
     pub workers: usize,
-    /// Kinds of tasks that have waited for long while no worker polls for them.
-    pub unpolled: Vec<TaskKind>,
+    /// Why tasks of a kind have waited for long: no worker polls for them, or all are busy.
+    pub verdicts: Vec<(TaskKind, StuckGroup)>,
     /// How many tasks wait.
     pub tasks: u64,
     /// When the oldest of them was scheduled.

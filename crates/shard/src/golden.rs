@@ -38,7 +38,7 @@ use crate::{
         filling::FillProgress,
         outbox::{Delivery, Receipt},
         queue_sums::{BacklogSurvey, QueueBacklog, WaitingRuns},
-        stuck::{FailingRuns, StuckReport, StuckSurvey},
+        stuck::{FailingRuns, ObstaclesCall, StuckFacts, StuckReport, StuckSurvey, WorkerRuns},
     },
     slots::{PostingMap, SlotRecord, SlotTransfer},
     usage::{self, CountedRuns, load::ShardLoad, sums},
@@ -369,6 +369,11 @@ fn golden_shard_questions() {
                 step: ScheduleStep::Return,
             },
         }])
+        .and([ShardQuestion::StuckFacts { shard, namespace: Some(namespace) }])
+        .and([ShardQuestion::Obstacles {
+            shard,
+            call: ObstaclesCall { namespace, workflow_id: "w".into(), run_id: Some(RunId(id)) },
+        }])
         .check(env!("CARGO_MANIFEST_DIR"), "shard-questions");
 }
 
@@ -406,6 +411,31 @@ fn golden_shard_answers() {
     let backlog = QueueBacklog { queue: queue(), tasks: 4, oldest: Some(since) };
     let stuck = StuckReport { failing: failing.into(), waiting };
     let stuck_survey = StuckSurvey { report: stuck.clone(), cut: [NAMESPACE].into() };
+    let attempt = everspan_execution::LongAttempt {
+        worker: "7@host".into(),
+        queue: "cards".into(),
+        activity_type: "pay".into(),
+        last_sign: since,
+        deadline: Time::from_millis(99),
+    };
+    let facts = StuckFacts {
+        tasks: vec![6],
+        workers: vec![WorkerRuns { namespace: NAMESPACE, runs: 2, attempt: attempt.clone() }],
+        schedules: vec![everspan_execution::SkippingSchedule {
+            schedule_id: "daily".into(),
+            skipped: 37,
+            since,
+            workflow_id: "w".into(),
+        }],
+        ..stuck_survey.clone().into()
+    };
+    let (part, activity_id) = (FailingPart::Operation, "5".into());
+    let obstacles = everspan_execution::RunObstacles {
+        run_id: RunId::FIRST,
+        failing: vec![everspan_execution::StuckReason { part, name, detail, since, activity_id }],
+        attempts: vec![attempt],
+        waiting: vec![(queue(), since)],
+    };
     let others = [((NAMESPACE, queue().kind), 5)].into();
     let backlog_survey = BacklogSurvey { queues: vec![backlog.clone()], others };
     let started = [
@@ -440,5 +470,7 @@ fn golden_shard_answers() {
         .and([Ok::<_, Error>(stuck_survey)])
         .and([Ok::<_, Error>(backlog_survey)])
         .and([None, Some(Box::<ScheduleSnapshot>::default())].map(Ok::<_, Error>))
+        .and([Ok::<_, Error>(facts)])
+        .and([Ok::<_, Error>(Some(obstacles))])
         .check(env!("CARGO_MANIFEST_DIR"), "shard-answers");
 }

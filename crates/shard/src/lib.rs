@@ -89,7 +89,7 @@ pub use shard::{
     retention::Retention,
     route::CallRoute,
     rules::WorkflowRules,
-    stuck::{FailingRuns, StuckReport, StuckSurvey},
+    stuck::{FailingRuns, ObstaclesCall, StuckFacts, StuckReport, StuckSurvey, WorkerRuns},
     transfer::TransferStep,
     usage::CountingStep,
 };

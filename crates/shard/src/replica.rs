@@ -238,6 +238,9 @@ impl<D: Driver> Replica<D> {
             ShardRequest::Stuck(namespace) => {
                 return self.report_stuck(at, namespace, at.now, caller);
             }
+            ShardRequest::Obstacles(call) => {
+                self.readable(at).and_then(|()| self.shard.obstacles(&call)).map(Answer::Obstacles)
+            }
             ShardRequest::Backlogs(namespace) => {
                 return self.list_backlogs(at, namespace, at.now, caller);
             }

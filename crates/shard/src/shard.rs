@@ -15,6 +15,7 @@ pub(crate) mod renewal;
 pub(crate) mod retention;
 pub(crate) mod route;
 pub(crate) mod rules;
+mod run_groups;
 pub(crate) mod runs;
 pub(crate) mod slots;
 mod sources;

@@ -15,7 +15,7 @@ use everspan_proto::{
     failure::Failure,
     workflowservice as api,
 };
-use everspan_shard::{Shard, StuckReport};
+use everspan_shard::{Shard, StuckFacts, StuckReport};
 use everspan_types::{Poller, StartedTask, TaskKind, TaskRef};
 use everspan_visibility::Query;
 
@@ -26,7 +26,7 @@ fn begin() -> Life {
         activity_id: "a".into(),
         activity_type: Some(ActivityType { name: "pay".into() }),
         task_queue: queue("cards"),
-        start_to_close_timeout: seconds(9),
+        start_to_close_timeout: seconds(7_200),
         retry_policy: Some(RetryPolicy::default()),
         ..Default::default()
     };
@@ -39,7 +39,7 @@ impl Life {
     fn take_activity(&mut self) -> api::PollActivityTaskQueueResponse {
         let is_it = |offer: &&everspan_types::Offer| matches!(offer.task, TaskRef::Activity { .. });
         let task = self.offers.iter().rev().find(is_it).unwrap().task.clone();
-        match self.take(&task, &Poller::default()) {
+        match self.take(&task, &Poller { identity: "7@host".into(), ..Poller::default() }) {
             Ok(StartedTask::Activity(task)) => *task,
             other => panic!("{other:?}"),
         }
@@ -57,9 +57,20 @@ impl Life {
         self.commit(out);
     }
 
-    fn report(&mut self) -> StuckReport {
+    fn facts(&mut self) -> StuckFacts {
         let find = || self.shard.stuck(self.now, Some(NAMESPACE)).unwrap();
-        std::iter::repeat_with(find).take(9).flatten().next().unwrap().report
+        std::iter::repeat_with(find).take(9).flatten().next().unwrap()
+    }
+
+    fn report(&mut self) -> StuckReport {
+        self.facts().report
+    }
+
+    /// The next leader has the same rows, and nothing in memory.
+    fn change_leader(mut self) -> Self {
+        let Shard { id, table, limits, map, .. } = self.shard;
+        self.shard = Shard::new(id, table, limits, map);
+        self
     }
 }
 
@@ -85,15 +96,37 @@ fn failing_activities_are_counted_and_listed() {
     assert_eq!(told, (FailingPart::Activity, "pay", "refused", 1));
     assert!(lists_it(&life.shard, FILTER));
 
-    // The next leader has the same rows, and nothing in memory.
-    let Shard { id, table, limits, map, .. } = life.shard;
-    life.shard = Shard::new(id, table, limits, map);
+    let mut life = life.change_leader();
     assert_eq!(life.report(), report);
 
     let task_token = life.take_activity().task_token;
     life.call(api::RespondActivityTaskCompletedRequest { task_token, ..Default::default() })
         .unwrap();
     assert!(life.report().failing.is_empty() && !lists_it(&life.shard, FILTER));
+}
+
+#[test]
+fn long_attempts_are_reported_with_their_worker() {
+    const FILTER: &str = "EverspanReportedProblems = 'worker=7@host'";
+    let mut life = begin();
+    let (started, task_token) = (life.now, life.take_activity().task_token);
+    assert!(life.facts().workers.is_empty() && !lists_it(&life.shard, FILTER));
+    while life.facts().workers.is_empty() {
+        life.now = life.run.state().info.wake_at.unwrap();
+        let out = life.run.wake(&mut life.shard, life.now);
+        life.commit(out);
+    }
+    assert_eq!(life.now.since(started), Duration::from_secs(30));
+    let mut life = life.change_leader();
+    let workers = life.facts().workers;
+    let [runs] = &workers[..] else { panic!("{workers:?}") };
+    assert_eq!((runs.runs, runs.attempt.worker.as_str()), (1, "7@host"));
+    assert_eq!(runs.attempt.deadline.since(started), Duration::from_secs(7_200));
+    assert_eq!(life.run.state().info.wake_at, Some(runs.attempt.deadline));
+    assert!(lists_it(&life.shard, FILTER));
+    life.call(api::RespondActivityTaskCompletedRequest { task_token, ..Default::default() })
+        .unwrap();
+    assert!(life.facts().workers.is_empty() && !lists_it(&life.shard, FILTER));
 }
 
 #[test]

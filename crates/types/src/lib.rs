@@ -12,6 +12,7 @@ mod polled_task;
 mod priority;
 pub mod rpc;
 mod slots;
+pub mod stuck;
 mod task;
 mod token;
 mod usage;

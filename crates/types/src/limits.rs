@@ -88,7 +88,8 @@ pub struct Limits {
     pub stored_bytes_max: u64,
     /// Tasks a second of one task queue.
     pub queue_tasks_per_second_max: usize,
-    /// How long a task may wait in a queue that nobody polls, before its execution counts as stuck.
+    /// How long a task may wait in a queue that nobody polls, or a worker may stay away, before an execution counts as
+    /// stuck.
     pub unpolled_task_wait_max: Duration,
     /// Batch operations of a namespace that run at once.
     pub batches_max: usize,

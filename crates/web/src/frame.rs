@@ -1,12 +1,14 @@
 //! What all pages have around them: places, namespaces, and how the server is.
 
-use std::time::Duration;
+use std::{collections::HashSet, time::Duration};
 
 use actix_web::http::StatusCode;
 use everspan_admin_api::{Cluster, GetClusterRequest};
 use everspan_proto::workflowservice as api;
-use everspan_rpcs::StuckCause;
-use everspan_types::rpc::Needs;
+use everspan_types::{
+    rpc::Needs,
+    stuck::{StuckCause, StuckListing},
+};
 use maud::{DOCTYPE, Markup, PreEscaped, html};
 
 use crate::{
@@ -134,6 +136,8 @@ pub(crate) struct Frame {
     unpolled: u64,
     /// The banner of injected faults.
     faults: Markup,
+    /// Number of schedules that skip starts behind a stuck workflow.
+    blocked: u64,
 }
 
 /// The namespaces that a reader may see.
@@ -195,12 +199,20 @@ impl Frame {
         if !namespaces.contains(&namespace) {
             namespaces.insert(0, namespace.clone());
         }
-        let groups = soon(visit.stuck(&namespace)).await.groups;
+        let StuckListing { groups, schedules, .. } = soon(visit.stuck(&namespace)).await;
         let stuck = groups.iter().map(|group| group.count).sum();
         let unpolled = groups.iter().filter(|group| group.cause == StuckCause::NoWorker);
-        let unpolled = unpolled.count() as u64;
+        let unpolled = unpolled.map(|group| &group.subject).collect::<HashSet<_>>().len() as u64;
         let faults = crate::faults::banner(visit, &namespace).await;
-        Self { namespace, namespaces, cluster, stuck, unpolled, faults }
+        Self {
+            namespace,
+            namespaces,
+            cluster,
+            stuck,
+            unpolled,
+            blocked: schedules.len() as u64,
+            faults,
+        }
     }
 
     /// Number of things at a place that wait for somebody.
@@ -208,6 +220,7 @@ impl Frame {
         match place {
             Place::Executions => self.stuck,
             Place::Queues => self.unpolled,
+            Place::Schedules => self.blocked,
             Place::Cluster => self.cluster.as_ref().map_or(0, |cluster| urgent(cluster) as u64),
             _ => 0,
         }

@@ -1,59 +1,121 @@
-//! Why executions wait for somebody, as sentences and as a list.
+//! Shows the server's verdicts on what is stuck, as sentences and as a list. It decides nothing.
 
-use std::collections::HashSet;
-
-use everspan_rpcs::{StuckCause, StuckGroup, StuckListing};
-use everspan_types::Time;
+use everspan_types::{
+    Time,
+    stuck::{BlockedSchedule, StuckCause, StuckGroup, StuckListing},
+};
 use maud::{Markup, html};
 
 use crate::{
-    paths::Address,
+    listing::ExecutionKind,
+    paths::{self, Address},
     pieces::{line::Sentence, mark::Mark, text, time},
 };
 
 /// Most causes with a line of their own.
 const LINES_MAX: usize = 100;
+/// Lines in view at first. The others are folded, so that the search stays on the first screen.
+const LINES_OPEN: usize = 3;
 
 /// The cause of a group in a sentence.
-fn line(group: &StuckGroup) -> Sentence {
-    let fails = |line: Sentence| match group.detail.as_str() {
-        "" => line.plain(" fails"),
-        why => line.plain(format!(" fails: {why}")),
-    };
-    match group.cause {
-        StuckCause::NoWorker => Sentence::new("No worker polls queue ").strong(&group.subject),
-        StuckCause::ActivityFails => fails(Sentence::default().strong(&group.subject)),
-        StuckCause::CodeFails => fails(Sentence::new("Workflow code of ").strong(&group.subject)),
-        StuckCause::NoLeader => {
-            Sentence::new("Shard ").strong(&group.subject).plain(" has no leader")
+pub(crate) fn line(group: &StuckGroup, now: Time) -> Sentence {
+    let (before, after) = group.words(now);
+    Sentence::new(before).strong(&group.subject).plain(after)
+}
+
+/// The same with a link to the queue, if it is about one.
+pub(crate) fn linked(namespace: &str, group: &StuckGroup, now: Time) -> Sentence {
+    if !matches!(group.cause, StuckCause::NoWorker | StuckCause::WorkersBusy) {
+        return line(group, now);
+    }
+    let (before, after) = group.words(now);
+    let to = Address::within(namespace, &["queues", &group.subject]).get();
+    Sentence::new(before).link(&group.subject, to).plain(after)
+}
+
+/// What to do about workers that are missing, gone or busy.
+pub(crate) fn hint(group: &StuckGroup) -> Sentence {
+    Sentence::new(match group.cause {
+        StuckCause::WorkerGone => {
+            "Without a heartbeat timeout, only that timeout ends the attempt of a lost worker"
+        }
+        StuckCause::WorkersBusy => "Start more workers, or let each take more tasks at a time",
+        _ if !group.version.is_empty() => {
+            "Start such a worker for this queue, or send the work to another version"
+        }
+        _ => "Start a worker for this queue, and the work goes on",
+    })
+}
+
+/// A line of a list of reasons that leads somewhere as a whole.
+fn item(mark: Mark, line: &Sentence, figures: (u64, Time, Time), to: (&str, &str)) -> Markup {
+    let ((count, since, now), (address, label)) = (figures, to);
+    html! {
+        li {
+            (mark.silent())
+            p { (line) }
+            b.n { (text::number(count)) }
+            span."n soft" { "for " (time::took(now.since(since))) }
+            a.go href=(address) aria-label=(label) {
+                svg."i soft" aria-hidden="true" { use href="#go" {} }
+            }
         }
     }
 }
 
-/// The same with a link to the queue that lacks a worker.
-fn linked(namespace: &str, group: &StuckGroup) -> Sentence {
-    match group.cause {
-        StuckCause::NoWorker => no_worker(namespace, &group.subject),
-        _ => line(group),
+fn group_item(namespace: &str, group: &StuckGroup, now: Time) -> Markup {
+    let mark = if group.cause.is_stuck() { Mark::Stuck } else { Mark::Waits };
+    // The title stays while the list is open, so it has no figure that changes.
+    let title = match group.cause {
+        StuckCause::WorkersBusy => format!("Waits in queue {}", group.subject),
+        _ => StuckGroup { deadline: None, ..group.clone() }.sentence(now),
+    };
+    let to = Address::within(namespace, &["workflows"]).with("query", &group.filter);
+    let (to, label) = (to.with("title", &title).get(), format!("Show these {}", group.count));
+    item(mark, &linked(namespace, group, now), (group.count, group.since, now), (&to, &label))
+}
+
+/// The warning about a schedule, as a line of a list of reasons. It leads to the stuck workflow.
+pub(crate) fn schedule_item(namespace: &str, blocked: &BlockedSchedule, now: Time) -> Markup {
+    let BlockedSchedule { schedule_id, workflow_id, .. } = blocked;
+    let schedule = Address::within(namespace, &["schedules", schedule_id]).get();
+    let line = Sentence::new("Schedule ").link(schedule_id, schedule);
+    let line = line.plain(blocked.words()).strong(workflow_id);
+    let to = paths::run(namespace, workflow_id, &blocked.run_id, "");
+    let label = format!("See {workflow_id}");
+    item(Mark::Stuck, &line, (blocked.skipped, blocked.since, now), (&to, &label))
+}
+
+/// A list of reasons, of which only the first are in view.
+pub(crate) fn folded(items: &[Markup]) -> Markup {
+    // The fold takes a line, too.
+    let open = if items.len() > LINES_OPEN + 1 { LINES_OPEN } else { items.len() };
+    let (first, rest) = items.split_at(open);
+    html! {
+        @if !first.is_empty() { ul.reasons { @for item in first { (item) } } }
+        @if !rest.is_empty() {
+            details.more-reasons {
+                summary { (rest.len()) " more" }
+                ul.reasons { @for item in rest { (item) } }
+            }
+        }
     }
 }
 
-/// "No worker polls queue mail", with a link to the queue.
-pub(crate) fn no_worker(namespace: &str, queue: &str) -> Sentence {
-    let to = Address::within(namespace, &["queues", queue]).get();
-    Sentence::new("No worker polls queue ").link(queue, to)
-}
-
-/// The stuck executions by cause. The whole line leads to them.
+/// The stuck executions by cause, then the schedules that they block, then the executions that only wait.
 pub(crate) fn reasons(namespace: &str, stuck: &StuckListing, now: Time) -> Markup {
-    let StuckListing { groups, is_cut } = stuck;
-    let (shown, others) = groups.split_at(groups.len().min(LINES_MAX));
-    let all: u64 = groups.iter().map(|group| group.count).sum();
-    let causes: HashSet<String> = groups.iter().map(|group| line(group).text()).collect();
-    let for_reasons = match causes.len() {
+    let StuckListing { groups, delays, schedules, is_cut } = stuck;
+    let counted: Vec<&StuckGroup> = groups.iter().filter(|group| group.count > 0).collect();
+    let all: u64 = counted.iter().map(|group| group.count).sum();
+    let for_reasons = match counted.len() {
         1 => "for one reason".into(),
         n => format!("for {} reasons", text::word(n)),
     };
+    let unled = groups.iter().filter(|group| group.cause == StuckCause::NoLeader).count();
+    let of_group = |group| group_item(namespace, group, now);
+    let items = counted.iter().copied().take(LINES_MAX).map(of_group);
+    let items = items.chain(schedules.iter().map(|one| schedule_item(namespace, one, now)));
+    let items: Vec<Markup> = items.chain(delays.iter().take(LINES_MAX).map(of_group)).collect();
     html! {
         div #why {
             @if all > 0 {
@@ -61,23 +123,13 @@ pub(crate) fn reasons(namespace: &str, stuck: &StuckListing, now: Time) -> Marku
                     span.wait { (text::number(all)) @if all == 1 { " is" } @else { " are" } " stuck," }
                     " " (for_reasons)
                 }
-                ul.reasons {
-                    @for group in shown {
-                        @let title = line(group).text();
-                        @let to = Address::within(namespace, &["workflows"]).with("query", &group.filter);
-                        li {
-                            (Mark::Stuck.silent())
-                            p { (linked(namespace, group)) }
-                            b.n { (text::number(group.count)) }
-                            span."n soft" { "for " (time::took(now.since(group.since))) }
-                            a.go href=(to.with("title", &title).get())
-                                aria-label={ "Show these " (group.count) } {
-                                svg."i soft" aria-hidden="true" { use href="#go" {} }
-                            }
-                        }
-                    }
-                }
-                @if !others.is_empty() { p.soft { "And " (text::many(others.len(), "smaller cause")) } }
+            }
+            (folded(&items))
+            @if counted.len() > LINES_MAX {
+                p.soft { "And " (text::many(counted.len() - LINES_MAX, "smaller cause")) }
+            }
+            @if unled > 0 {
+                p.soft { "More may be stuck: no leader answers for " (text::many(unled, "shard")) }
             }
             @if *is_cut {
                 p.soft { "More may be stuck: this namespace has more queues or causes than the server looks at" }
@@ -88,7 +140,8 @@ pub(crate) fn reasons(namespace: &str, stuck: &StuckListing, now: Time) -> Marku
 
 /// The tab that leads to all stuck executions, if there are any.
 pub(crate) fn tab(namespace: &str, groups: &[StuckGroup]) -> Markup {
-    let filters: Vec<String> = groups.iter().map(|group| format!("({})", group.filter)).collect();
+    let listed = groups.iter().filter(|group| !group.filter.is_empty());
+    let filters: Vec<String> = listed.map(|group| format!("({})", group.filter)).collect();
     let all = Address::within(namespace, &["workflows"]).with("query", &filters.join(" OR "));
     let count: u64 = groups.iter().map(|group| group.count).sum();
     html! {
@@ -98,52 +151,48 @@ pub(crate) fn tab(namespace: &str, groups: &[StuckGroup]) -> Markup {
     }
 }
 
+/// Where else the executions of a cause may be, for a list of workflows in which its filter finds none.
+pub(crate) fn other_kinds(namespace: &str, filter: &str) -> Markup {
+    let of = |segment| Address::within(namespace, &[segment]).with("query", filter).get();
+    html! {
+        @if filter.contains("EverspanReportedProblems") || filter.contains("EverspanWaitsInQueue") {
+            p.soft {
+                "They have gone on, or they are " a.link href=(of(ExecutionKind::Activity.segment())) { "activities" }
+                " or " a.link href=(of(ExecutionKind::Operation.segment())) { "Nexus operations" } " without a workflow"
+            }
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    #[test]
-    fn causes_are_sentences() {
-        let group = |cause, detail: &str| StuckGroup {
-            cause,
-            subject: "mail".into(),
-            detail: detail.into(),
-            count: 1,
-            since: Time::ZERO,
-            filter: String::new(),
-        };
-        let text = |cause, detail| line(&group(cause, detail)).text();
-        assert_eq!(text(StuckCause::NoWorker, ""), "No worker polls queue mail");
-        assert_eq!(text(StuckCause::ActivityFails, "refused"), "mail fails: refused");
-        assert_eq!(text(StuckCause::CodeFails, ""), "Workflow code of mail fails");
-        assert_eq!(text(StuckCause::NoLeader, ""), "Shard mail has no leader");
+    fn drawn(groups: Vec<StuckGroup>, is_cut: bool) -> String {
+        let listing = StuckListing { groups, is_cut, ..StuckListing::default() };
+        reasons("shop", &listing, Time::from_millis(4_270_000)).into_string()
+    }
+
+    fn mail() -> StuckGroup {
+        let (subject, filter) = ("mail".into(), "TaskQueue = 'mail'".into());
+        StuckGroup { subject, count: 212, filter, ..StuckGroup::default() }
     }
 
     #[test]
     fn reasons_are_absent_if_nothing_is_stuck() {
-        let empty = |is_cut| {
-            reasons("shop", &StuckListing { groups: Vec::new(), is_cut }, Time::ZERO).into_string()
-        };
-        assert_eq!(empty(false), "<div id=\"why\"></div>");
-        assert!(empty(true).contains("More may be stuck"));
-        let group = StuckGroup {
-            cause: StuckCause::NoWorker,
-            subject: "mail".into(),
-            detail: String::new(),
-            count: 212,
-            since: Time::ZERO,
-            filter: "TaskQueue = 'mail'".into(),
-        };
-        let html = reasons(
-            "shop",
-            &StuckListing { groups: vec![group], is_cut: false },
-            Time::from_millis(4_270_000),
-        )
-        .into_string();
+        assert_eq!(drawn(Vec::new(), false), "<div id=\"why\"></div>");
+        assert!(drawn(Vec::new(), true).contains("More may be stuck"));
+        let html = drawn(vec![mail()], false);
         assert!(html.contains("212 are stuck,") && html.contains("for one reason"), "{html}");
         assert!(html.contains("for 1 h 11 min"));
         assert!(html.contains(
             "query=TaskQueue%20%3D%20%27mail%27&amp;title=No%20worker%20polls%20queue%20mail"
         ));
+    }
+
+    #[test]
+    fn many_reasons_are_folded() {
+        assert!(!drawn(vec![mail(); 4], false).contains("<details"));
+        assert!(drawn(vec![mail(); 13], false).contains("<summary>10 more</summary>"));
     }
 }

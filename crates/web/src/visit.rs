@@ -4,12 +4,11 @@ use std::{sync::Arc, time::Duration};
 
 use actix_web::{HttpRequest, web};
 use everspan_access::{AccessError, IdentityClaims};
-use everspan_rpcs::{
-    LocalChannel, PageBackend, QueueListing, ReaderCredentials, Sender, StuckListing,
-};
+use everspan_rpcs::{LocalChannel, PageBackend, QueueListing, ReaderCredentials, Sender};
 use everspan_types::{
     Time,
-    rpc::{Needs, Request, RpcClass},
+    rpc::{Needs, Request, RpcClass, RpcSubject},
+    stuck::{RunVerdict, StuckListing},
 };
 use tonic::{Code, Status};
 use uuid::Uuid;
@@ -73,6 +72,16 @@ impl Visit {
     /// The stuck executions of a namespace.
     pub(crate) async fn stuck(&self, namespace: &str) -> StuckListing {
         self.backend.stuck(&self.sender, namespace).await
+    }
+
+    /// Why one execution does not go on: `run` has its ID and its run ID.
+    pub(crate) async fn run_verdicts(
+        &self,
+        namespace: &str,
+        subject: RpcSubject,
+        run: (&str, &str),
+    ) -> Vec<RunVerdict> {
+        self.backend.run_verdicts(&self.sender, namespace, subject, run).await
     }
 
     /// The task queues of a namespace that workers poll, or in which tasks wait, by name.

@@ -1,38 +1,68 @@
 //! Stuck executions, as the admin service shows them.
 
-use everspan_admin_api::{StuckExecutions, StuckGroup as Shown};
-use everspan_rpcs::{StuckCause, StuckGroup, StuckListing};
+use everspan_admin_api::{StuckExecutions, StuckGroup as Shown, StuckSchedule};
+use everspan_types::{
+    TaskKind, Time,
+    stuck::{BlockedSchedule, StuckCause, StuckGroup, StuckListing},
+};
 
-/// Most causes in an answer, besides shards without a leader.
+/// Most causes in an answer, besides shards without a leader. The same holds for queues with busy workers.
 const GROUPS_MAX: usize = 100;
 
 /// The answer with these groups, the largest of which come first.
-pub(super) fn message(StuckListing { groups, is_cut }: StuckListing) -> StuckExecutions {
+pub(super) fn message(listing: StuckListing, now: Time) -> StuckExecutions {
+    let StuckListing { groups, delays, schedules, is_cut } = listing;
     let (unled, mut groups): (Vec<_>, Vec<_>) =
         groups.into_iter().partition(|group| group.cause == StuckCause::NoLeader);
     let others = groups.split_off(groups.len().min(GROUPS_MAX));
-    let shown = |group: StuckGroup| Shown {
+    StuckExecutions {
+        others: others.iter().map(|group| group.count).sum(),
+        groups: groups.into_iter().chain(unled).map(|one| group(one, now)).collect(),
+        delays: delays.into_iter().take(GROUPS_MAX).map(|one| group(one, now)).collect(),
+        schedules: schedules.into_iter().map(schedule).collect(),
+        is_cut,
+    }
+}
+
+fn group(group: StuckGroup, now: Time) -> Shown {
+    let kind = group.kind.map_or("", |kind| match kind {
+        TaskKind::Workflow => "workflow",
+        TaskKind::Activity => "activity",
+        TaskKind::Nexus => "nexus",
+    });
+    Shown {
         cause: group.cause.name().to_owned(),
+        message: group.sentence(now),
         since: match group.cause {
             StuckCause::NoLeader => String::new(),
             _ => group.since.to_proto().to_string(),
         },
+        seconds: now.since(group.since).as_secs(),
+        deadline: group.deadline.map(|at| at.to_proto().to_string()).unwrap_or_default(),
+        kind: kind.to_owned(),
+        version: group.version,
         subject: group.subject,
         detail: group.detail,
         count: group.count,
         filter: group.filter,
-    };
-    StuckExecutions {
-        others: others.iter().map(|group| group.count).sum(),
-        groups: groups.into_iter().chain(unled).map(shown).collect(),
-        is_cut,
+    }
+}
+
+fn schedule(blocked: BlockedSchedule) -> StuckSchedule {
+    let words = blocked.words();
+    let BlockedSchedule { schedule_id, skipped, since, workflow_id, run_id } = blocked;
+    StuckSchedule {
+        message: format!("Schedule {schedule_id}{words}{workflow_id}"),
+        since: since.to_proto().to_string(),
+        schedule_id,
+        skipped,
+        workflow_id,
+        run_id,
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use everspan_types::Time;
-
     use super::*;
 
     #[test]
@@ -40,13 +70,12 @@ mod tests {
         let group = |count| StuckGroup {
             cause: if count == 0 { StuckCause::NoLeader } else { StuckCause::NoWorker },
             subject: "mail".into(),
-            detail: String::new(),
             count,
             since: Time::from_millis(1_700_000_000_000),
-            filter: String::new(),
+            ..StuckGroup::default()
         };
-        let told =
-            message(StuckListing { groups: (0..=102).rev().map(group).collect(), is_cut: false });
+        let groups = (0..=102).rev().map(group).collect();
+        let told = message(StuckListing { groups, ..StuckListing::default() }, Time::ZERO);
         assert_eq!((told.groups.len(), told.others), (101, 3));
         let last = &told.groups[100];
         assert_eq!((last.cause.as_str(), last.since.as_str()), ("no_leader", ""));

@@ -425,6 +425,7 @@ impl Turn<'_> {
             let expiration = activity.expiration();
             Some(activity.retry.next(now, activity.attempt, expiration, failure)?)
         };
+        self.state.record_attempt_failure(now, id, failure);
         let Some(activity) = self.state.activities.get_mut(&id) else {
             return Err(RetryState::InternalServerError);
         };

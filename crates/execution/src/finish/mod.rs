@@ -52,7 +52,10 @@ impl Turn<'_> {
                 self.notify_of_close();
             }
         }
-        self.state.report_failing_activities();
+        let long = self.ctx.limits.unpolled_task_wait_max;
+        let long_attempt_at = self.state.report_problems(self.ctx.now, long);
+        let long_attempt_at = long_attempt_at.filter(|_| self.state.is_running());
+        let late_workers_at = self.state.next_worker_check(self.ctx.now);
         let info = &mut self.state.info;
         info.transitions += 1;
         let history = if self.events.is_empty() {
@@ -74,7 +77,7 @@ impl Turn<'_> {
             next: self.next,
             is_soft: false,
             updates: self.updates,
-            next_worker_check: self.state.next_worker_check(self.ctx.now),
+            next_worker_check: late_workers_at.into_iter().chain(long_attempt_at).min(),
         }
     }
 }

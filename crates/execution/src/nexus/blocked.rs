@@ -29,7 +29,7 @@ impl BlockReason {
     /// Failure type for this reason.
     fn kind(self) -> &'static str {
         match self {
-            Self::Unanswered => "NexusTargetUnanswered",
+            Self::Unanswered => crate::state::nexus::UNANSWERED,
             Self::Busy => "NexusTargetBusy",
         }
     }

@@ -47,7 +47,7 @@ pub fn describe(state: &State, now: Time) -> Result<DescribeScheduleResponse> {
         schedule: Some(shown),
         info: Some(described(info, schedule, now)),
         memo: Some(info.memo.clone()).filter(|memo| !memo.fields.is_empty()),
-        search_attributes: Some(info.search_attributes.clone())
+        search_attributes: Some(state.shown_attributes())
             .filter(|attributes| !attributes.indexed_fields.is_empty()),
         conflict_token: p.conflict_token.to_be_bytes().to_vec().into(),
     })

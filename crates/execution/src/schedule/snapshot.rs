@@ -63,7 +63,7 @@ impl ScheduleSnapshot {
         Some(Self {
             schedule: definition,
             memo: state.info.memo.clone(),
-            search_attributes: state.info.search_attributes.clone(),
+            search_attributes: state.shown_attributes(),
             info: described(&state.info, schedule, now),
             seed: schedule.seed(&state.info),
             reached: progress.reached,

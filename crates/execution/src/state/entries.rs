@@ -3,7 +3,7 @@
 use everspan_types::Time;
 
 use super::{
-    Activity, AttachedRequest, BufferedEvent, Child, ExternalRequest, UserTimer,
+    Activity, AttachedRequest, BufferedEvent, Child, ExternalRequest, Streak, UserTimer,
     callback::{CompletionCallback, Delivery},
     nexus::{Operation, Phase},
     standalone::StandaloneActivity,
@@ -18,6 +18,7 @@ impl Entry for Child {}
 impl Entry for ExternalRequest {}
 impl Entry for CompletionCallback {}
 impl Entry for StandaloneActivity {}
+impl Entry for Streak {}
 
 impl Entry for UpdateRecord {
     fn is_unfinished(&self) -> bool {

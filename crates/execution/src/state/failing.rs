@@ -1,55 +1,172 @@
-//! The search attribute `EverspanReportedProblems`. It lets lists find runs whose activities keep failing. The Temporal
-//! server has no such attribute, so only filters know it.
+//! The rule for what keeps failing, and the search attribute `EverspanReportedProblems`. With it, lists and new leaders
+//! find the runs that may be stuck. The Temporal server has no such attribute, so only filters know it.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, time::Duration};
 
-use everspan_proto::common::SearchAttributes;
+use everspan_proto::{common::SearchAttributes, failure::failure::FailureInfo};
+use everspan_types::Time;
 
-use super::{Activity, State};
-use crate::convert::keyword_list;
+use super::{
+    Activity, State, Streak,
+    nexus::{Operation, Phase, UNANSWERED},
+    problems,
+};
+use crate::convert::{json_string, keyword_list};
 
 /// Name of the search attribute.
 pub const ATTRIBUTE: &str = "EverspanReportedProblems";
-/// A value that all these runs have.
+/// The value of runs with an activity that keeps failing.
 pub const CATEGORY: &str = "category=ActivityFailed";
+/// The value of runs whose workflow code fails.
+pub const CODE: &str = "category=WorkflowCodeFailed";
+/// The value of runs with a Nexus operation that keeps failing.
+pub const OPERATIONS: &str = "category=NexusOperationFailed";
+/// The value of runs with an attempt that has run for long. They are stuck only if its worker is gone.
+pub const LONG_ATTEMPTS: &str = "category=LongAttempt";
+/// The value of schedules that skip starts behind a workflow.
+pub const SKIPS: &str = "category=ScheduleSkips";
 /// Start of the values that name a type of activity.
 pub const TYPE: &str = "activityType=";
-/// The attempt from which on an activity that failed counts.
-const ATTEMPT_MIN: i32 = 3;
-/// Most types of activities in the attribute.
-const TYPES_MAX: usize = 20;
+/// Start of the values that name a Nexus operation.
+pub const OPERATION: &str = "operation=";
+/// Start of the values that name the worker of a long attempt.
+pub const WORKER: &str = "worker=";
+/// Most values of each of these three sorts.
+const NAMES_MAX: usize = 50;
+/// Failures in a row that count however quickly they come.
+const FAILURES_MAX: u32 = 5;
+/// How long two to four failures in a row must hold a run up to count.
+const FAILING_MAX: Duration = Duration::from_secs(10);
 
-impl Activity {
-    /// True if the activity waits for its third attempt or a later one, or has it, and is not paused.
-    #[must_use]
-    pub fn keeps_failing(&self) -> bool {
-        self.attempt >= ATTEMPT_MIN && self.last_failure.is_some() && self.paused.is_none()
+/// True if this many failures in a row are more than a hiccup. `lost` is the time that they cost.
+fn is_lasting(failures: u32, lost: Duration) -> bool {
+    failures >= FAILURES_MAX || failures >= 2 && lost >= FAILING_MAX
+}
+
+impl Operation {
+    /// Its service and its name.
+    pub(crate) fn full_name(&self) -> String {
+        format!("{}.{}", self.service, self.operation)
+    }
+
+    /// Since when its current request keeps failing, if it does.
+    pub(crate) fn failing_since(&self) -> Option<Time> {
+        let request = self.request()?;
+        let failure = request.last_failure.as_ref()?;
+        let cancel = self.cancel.as_ref().and_then(|cancel| cancel.requested_time);
+        let since = cancel.filter(|_| self.started_time.is_some()).unwrap_or(self.scheduled_time);
+        let lost = request.last_attempt_complete_time.unwrap_or(since).since(since);
+        // A request that an open circuit breaker holds back makes no attempts.
+        let is_blocked = matches!(&failure.failure_info,
+            Some(FailureInfo::ApplicationFailureInfo(info)) if info.r#type == UNANSWERED);
+        let is_open = !matches!(request.phase, Phase::Succeeded | Phase::Failed);
+        (is_open && (is_blocked || is_lasting(request.attempt.unsigned_abs(), lost)))
+            .then_some(since)
     }
 }
 
 impl State {
-    /// The activities that keep failing. A run that is closed or paused has none.
-    pub fn failing_activities(&self) -> impl Iterator<Item = &Activity> {
-        let is_active = self.is_running() && !self.is_paused();
-        self.activities.values().filter(move |activity| is_active && activity.keeps_failing())
+    /// True if the run is open and not paused. Others are never stuck.
+    pub(crate) fn is_active(&self) -> bool {
+        self.is_running() && !self.is_paused()
     }
 
-    /// Updates the attribute. Call it at the end of each change, before the changed rows are taken.
-    pub(crate) fn report_failing_activities(&mut self) {
+    /// Since when an activity keeps failing, if it does and is not paused.
+    pub(crate) fn failing_since(&self, activity: &Activity) -> Option<Time> {
+        let (since, failures) = self.activity_streak(activity)?;
+        let lost = activity.attempt_scheduled_time.since(since);
+        (activity.paused.is_none() && is_lasting(failures, lost)).then_some(since)
+    }
+
+    /// True if the workflow's code fails. One failure that a worker reports is enough, since code is deterministic. One
+    /// timeout is not: a worker may have stopped.
+    pub(crate) fn is_code_failing(&self) -> bool {
+        let is_failing = |s: &Streak| s.count >= if s.summary.is_empty() { 2 } else { 1 };
+        self.code_streak().is_some_and(is_failing)
+            || self.info.search_attributes.indexed_fields.contains_key(problems::ATTRIBUTE)
+    }
+
+    /// True if the attribute has this value.
+    pub(crate) fn has_problem(&self, value: &str) -> bool {
+        let payload = self.info.search_attributes.indexed_fields.get(ATTRIBUTE);
+        let list = payload.and_then(|payload| std::str::from_utf8(&payload.data).ok());
+        list.is_some_and(|list| list.contains(&json_string(value)))
+    }
+
+    /// Updates the attribute. Call it at the end of each change, before the changed rows are taken. An attempt is long
+    /// after `long`. Returns when the run must wake because the next one will be, by the node's clock.
+    pub(crate) fn report_problems(&mut self, now: Time, long: Duration) -> Option<Time> {
+        self.drop_ended_streaks();
         let is_reported = self.info.search_attributes.indexed_fields.contains_key(ATTRIBUTE);
-        // A run may have thousands of activities. Scan them only if some fail.
-        if !is_reported && !self.activities.changed().any(Activity::keeps_failing) {
-            return;
+        let long_at = |activity: &Activity| {
+            let started = activity.started.as_ref().filter(|_| activity.paused.is_none())?;
+            (!started.identity.is_empty()).then(|| started.time + long)
+        };
+        let is_long = |activity: &Activity| long_at(activity).is_some_and(|at| at <= now);
+        let matters = |activity| is_long(activity) || self.failing_since(activity).is_some();
+        // A run may have thousands of activities. Most changes look only at those that they touched. A run without a
+        // wake-up has just used it up, or has no started attempt.
+        if !is_reported
+            && self.info.wake_at.is_some()
+            && self.streaks.is_empty()
+            && !self.activities.changed().any(matters)
+            && !self.nexus.changed().any(|operation| operation.failing_since().is_some())
+        {
+            return self.activities.changed().filter_map(long_at).min().map(|t| self.wall_clock(t));
         }
-        let types: BTreeSet<&str> =
-            self.failing_activities().map(|activity| activity.activity_type.as_str()).collect();
-        let types = types.into_iter().take(TYPES_MAX).map(|name| format!("{TYPE}{name}"));
-        let words: Vec<String> = [CATEGORY.to_owned()].into_iter().chain(types).collect();
+        let (mut words, mut next) = (Vec::new(), None);
+        if self.is_active() {
+            let mut add = |category: &str, start: &str, names: BTreeSet<&str>| {
+                words.extend((!names.is_empty()).then(|| category.to_owned()));
+                words.extend(names.iter().take(NAMES_MAX).map(|name| format!("{start}{name}")));
+            };
+            let failing = self.activities.values().filter(|a| self.failing_since(a).is_some());
+            add(CATEGORY, TYPE, failing.map(|a| a.activity_type.as_str()).collect());
+            let failing = self.nexus.values().filter(|o| o.failing_since().is_some());
+            let names: Vec<String> = failing.map(Operation::full_name).collect();
+            add(OPERATIONS, OPERATION, names.iter().map(String::as_str).collect());
+            let long = self.activities.values().filter(|activity| is_long(activity));
+            let workers: BTreeSet<&str> = long.filter_map(worker).collect();
+            let is_new = |a: &&Activity| worker(a).is_some_and(|name| !workers.contains(name));
+            next = self.activities.values().filter(is_new).filter_map(long_at).min();
+            add(LONG_ATTEMPTS, WORKER, workers);
+            words.extend(self.is_code_failing().then(|| CODE.to_owned()));
+        }
+        self.set_problems(&words);
+        next.map(|at| self.wall_clock(at))
+    }
+
+    /// Number of starts that a schedule has skipped; 0 for other executions.
+    #[must_use]
+    pub fn skipped_starts(&self) -> i64 {
+        self.schedule.as_ref().map_or(0, |schedule| schedule.progress.skipped)
+    }
+
+    /// Updates the streak and the attribute after a change of a schedule. `before` is [`State::skipped_starts`] before
+    /// that change.
+    pub fn report_skips(&mut self, now: Time, before: i64) {
+        let running = self.schedule.as_ref().and_then(|s| s.progress.running.first());
+        let number = running.map(|workflow| workflow.number);
+        if self.streaks.last_key().is_some_and(|key| Some(*key) != number) {
+            self.streaks.clear();
+        }
+        let more = u32::try_from(self.skipped_starts().saturating_sub(before)).unwrap_or(0);
+        if let Some(number) = number.filter(|_| more > 0) {
+            let first = || Streak { since: now, ..Streak::default() };
+            let mut streak = self.streaks.get(&number).cloned().unwrap_or_else(first);
+            streak.count = streak.count.saturating_add(more);
+            self.streaks.insert(number, streak);
+        }
+        let word = (!self.streaks.is_empty()).then(|| SKIPS.to_owned());
+        self.set_problems(word.as_slice());
+    }
+
+    fn set_problems(&mut self, words: &[String]) {
         let fields = &mut self.info.search_attributes.indexed_fields;
-        if words.len() > 1 {
-            fields.insert(ATTRIBUTE.to_owned(), keyword_list(&words));
-        } else {
+        if words.is_empty() {
             fields.remove(ATTRIBUTE);
+        } else {
+            fields.insert(ATTRIBUTE.to_owned(), keyword_list(words));
         }
     }
 
@@ -59,4 +176,9 @@ impl State {
         shown.indexed_fields.remove(ATTRIBUTE);
         shown
     }
+}
+
+/// The worker that has an attempt of the activity.
+fn worker(activity: &Activity) -> Option<&str> {
+    Some(&activity.started.as_ref()?.identity)
 }

@@ -20,6 +20,7 @@ mod rows;
 mod savepoint;
 pub mod schedule;
 pub mod standalone;
+pub(crate) mod streak;
 pub mod time_skipping;
 mod tracked;
 pub mod update;
@@ -36,6 +37,7 @@ pub use self::{
     external_payloads::ExternalPayloads,
     info::{AttachedRequest, Info, Parent, ResetPoint, ResetTo, Root},
     rows::Row,
+    streak::Streak,
     workflow_task::{Sticky, WorkflowTask},
 };
 
@@ -84,6 +86,9 @@ pub struct State {
     pub deliveries: Tracked<u64, Delivery>,
     /// Accepted and completed updates by update ID.
     pub updates: Tracked<String, UpdateRecord>,
+    /// Failures in a row: of activities by `scheduled_event_id`, and of workflow tasks under 0. A schedule has its
+    /// skipped starts here, by the number of the action that runs.
+    pub streaks: Tracked<i64, Streak>,
     /// Set if the execution is a schedule.
     pub schedule: Option<Box<Schedule>>,
     /// Set if the execution is a standalone activity: one entry, or none.

@@ -8,6 +8,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::{endpoints::Endpoint, proto_serde};
 
+/// Type of the failure of a request that is held back because its target does not answer.
+pub(crate) const UNANSWERED: &str = "NexusTargetUnanswered";
+
 /// An open operation.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Operation {

@@ -66,6 +66,7 @@ impl State {
     /// Clears the attribute and the count after a completed workflow task.
     pub(crate) fn forget_problems(&mut self) {
         self.info.search_attributes.indexed_fields.remove(ATTRIBUTE);
+        self.end_code_streak();
         let first = self.signal_requests.iter_from(MARK).next();
         if first.is_some_and(|(key, ())| key.starts_with(MARK)) {
             for number in 1..=FAILURES {

@@ -2,7 +2,7 @@
 
 use everspan_types::{
     EnvelopeError, decode, encode,
-    wire::{ATTACHED_REQUESTS, PROTOCOL},
+    wire::{ATTACHED_REQUESTS, PROTOCOL, VERDICTS},
 };
 
 use super::{Info, State, VERSION, registry::Registry, schedule::Schedule, standalone};
@@ -38,6 +38,8 @@ const WORKER_SDK: u8 = 20;
 const IMPORT: u8 = 21;
 /// Since protocol 8: see [`ATTACHED_REQUESTS`].
 const ATTACHED_REQUEST: u8 = 22;
+/// Since protocol 11: see [`VERDICTS`]. Until then, streaks are only in memory.
+const STREAK: u8 = 23;
 
 /// A row of a run: its key within the run, and its new value, or none to delete it.
 pub type Row = (Vec<u8>, Option<Vec<u8>>);
@@ -81,6 +83,9 @@ impl State {
         self.callbacks.take_changed(CALLBACK, |k| k.to_be_bytes(), &mut rows);
         self.deliveries.take_changed(DELIVERY, |k| k.to_be_bytes(), &mut rows);
         self.updates.take_changed(UPDATE, |k| k.as_bytes().to_vec(), &mut rows);
+        if protocol >= VERDICTS {
+            self.streaks.take_changed(STREAK, event, &mut rows);
+        }
         if let Some(schedule) = &mut self.schedule {
             schedule.take_changed(SCHEDULE, &mut rows);
         }
@@ -205,6 +210,7 @@ impl State {
                 EXTERNAL_PAYLOADS => state.external_payloads.load(decode(VERSION, value)?),
                 TIME_SKIPPING => state.time_skipping.load(decode(VERSION, value)?),
                 WORKER_SDK => state.worker_sdk.load(decode(VERSION, value)?),
+                STREAK => state.streaks.load(event()?, decode(VERSION, value)?),
                 IMPORT => state.import.load(decode(VERSION, value)?),
                 _ => return Err(bad()),
             }

@@ -64,7 +64,8 @@ pub struct Transition {
     pub had_speculative_task: bool,
     /// Results of updates, in order.
     pub updates: Vec<UpdateChange>,
-    /// When to wake the run although no deadline of its own passes: workers that it waits for may have come.
+    /// When to wake the run although no deadline of its own passes: workers that it waits for may have come, or
+    /// an attempt has run for so long that it matters whether its worker is still there.
     pub next_worker_check: Option<Time>,
 }
 

@@ -27,6 +27,7 @@ impl Turn<'_> {
         if cause == WorkflowTaskFailedCause::UnhandledCommand {
             self.state.info.close_attempted = true;
         }
+        self.state.record_task_failure(self.ctx.now, Problem::Failed(cause), failure.as_ref());
         if task.is_speculative {
             task.scheduled_event_id = self.write_scheduled(&task);
             task.started_event_id = self.write_started(&task, task.scheduled_event_id, identity);
@@ -73,6 +74,7 @@ impl Turn<'_> {
                 ),
             );
         }
+        self.state.record_task_failure(self.ctx.now, Problem::TimedOut(kind), None);
         self.next_attempt(kind != TimeoutType::ScheduleToStart);
         self.state.report_problem(Problem::TimedOut(kind));
     }

@@ -9,9 +9,9 @@ use std::{
 };
 
 use everspan_clock::unskipped;
-use everspan_rpcs::StuckCause;
-use everspan_shard::StuckSurvey;
-use everspan_types::{NamespaceId, OWN_NAMESPACE, QueueKey, Result};
+use everspan_shard::StuckFacts;
+use everspan_types::{NamespaceId, OWN_NAMESPACE, QueueKey, Result, stuck::StuckCause};
+use futures::{StreamExt, stream};
 use prometheus::proto::MetricFamily;
 use tokio::time::sleep;
 use tracing::debug;
@@ -20,12 +20,15 @@ use super::Frontend;
 use crate::{
     figures::{BacklogFigures, Figures, LatestReports},
     metrics,
+    stuck::verdict::by_namespace,
 };
 
 /// Pause between two counts of waiting tasks.
 const BACKLOG_EVERY: Duration = Duration::from_secs(5);
 /// Pause between two counts of stuck executions.
 const STUCK_EVERY: Duration = Duration::from_secs(10);
+/// Namespaces whose workers are looked up at a time.
+const NAMESPACES_AT_ONCE: usize = 8;
 /// What each queue in a shard's report adds to the pause. So many queues on many shards cost no more than a few
 /// percent of a core.
 const PAUSE_PER_QUEUE: Duration = Duration::from_micros(50);
@@ -92,14 +95,17 @@ impl Frontend {
 
     async fn count_stuck(
         &self,
-        reports: &mut LatestReports<StuckSurvey>,
+        reports: &mut LatestReports<StuckFacts>,
     ) -> Result<Figures<(NamespaceId, StuckCause)>> {
         let asked = unskipped();
         let silent_shards = reports.update(self.shards().stuck(None).await?);
-        let (groups, cut) = self.stuck_groups(reports.all().cloned().collect()).await;
-        let mut series = BTreeMap::new();
-        for (namespace, groups) in groups {
-            for group in groups {
+        let judge = |(id, facts)| async move { (id, self.judge(id, facts).await.listing) };
+        let all = stream::iter(by_namespace(reports.all())).map(judge);
+        let mut all = all.buffer_unordered(NAMESPACES_AT_ONCE);
+        let (mut series, mut cut) = (BTreeMap::new(), BTreeSet::new());
+        while let Some((namespace, listing)) = all.next().await {
+            cut.extend(listing.is_cut.then_some(namespace));
+            for group in listing.groups {
                 *series.entry((namespace, group.cause)).or_default() += group.count;
             }
         }

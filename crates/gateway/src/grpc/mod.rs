@@ -98,6 +98,7 @@ pub(crate) struct FrontendState {
     /// Workers that send heartbeats.
     pub(crate) workers: Mutex<WorkerRegistry>,
     measured: Mutex<measure::Measured>,
+    stuck: stuck::StuckMemory,
     /// Rate limits that workers set for task queues.
     stated_limits: StatedLimits,
     /// Address of the gRPC port.
@@ -175,6 +176,7 @@ impl Frontend {
             spans,
             workers: Mutex::default(),
             measured: Mutex::default(),
+            stuck: stuck::StuckMemory::default(),
             stated_limits: StatedLimits::default(),
             address: OnceLock::new(),
             faults: faults.map(FaultInjector::new),

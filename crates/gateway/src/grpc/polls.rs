@@ -74,10 +74,13 @@ impl Frontend {
             }
         }
         let request_id = Uuid::new_v4().to_string();
+        let open = self.begin_poll((!is_sticky).then_some(&key), &poller.identity);
         let peers = &self.inner.peers;
         let is_sticky = is_sticky && (peers.is_alone() || peers.protocol() >= QUEUE_LISTS);
         let poller = Poller { request_id, queue: key.name.clone(), is_sticky, ..poller };
-        self.inner.brokers.poll(key, poller, wait).await
+        let task = self.inner.brokers.poll(key, poller, wait).await;
+        open.end(matches!(task, Ok(Some(_))));
+        task
     }
 
     pub(crate) async fn poll_workflow_task_queue(

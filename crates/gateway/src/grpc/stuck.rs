@@ -1,246 +1,253 @@
-//! Executions that wait for somebody, grouped by cause. Joins what the shards report with the polls that brokers know.
+//! Collects the facts for [`crate::stuck`] from the shards, the brokers and the other nodes.
 
 use std::{
     cmp::Reverse,
-    collections::{BTreeMap, BTreeSet, HashMap, HashSet, btree_map::Entry},
+    collections::HashMap,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
 
+use everspan_broker::PolledQueue;
 use everspan_clock::{now, unskipped};
-use everspan_execution::{FailingPart, state::failing};
-use everspan_rpcs::{StuckCause, StuckGroup, StuckListing};
-use everspan_shard::{StuckReport, StuckSurvey};
-use everspan_types::{FairShare, NamespaceId, QueueKey, Result, Time, Version, plain_queue};
+use everspan_execution::{SkippingSchedule, standalone::StandaloneKind};
+use everspan_peers::Topic;
+use everspan_shard::ObstaclesCall;
+use everspan_types::{
+    Error, NamespaceId, QueueKey, Result, RunId, Version,
+    rpc::RpcSubject,
+    stuck::{BlockedSchedule, RunVerdict, StuckCause, StuckGroup, StuckListing},
+    wire,
+};
 use futures::future::join_all;
+use tokio::time::Instant;
 
 use super::Frontend;
+use crate::{
+    questions::Question,
+    stuck::{
+        presence::Presence,
+        sightings::{NodeSightings, SharedPolls, Sightings},
+        verdict::{NamespaceFacts, Verdicts, WorkerFacts, by_namespace},
+    },
+};
 
-/// An idle worker polls again within a minute. One that did not for longer is gone, or has no room for a task.
-const POLL_MAX: Duration = Duration::from_secs(90);
-/// Most queues whose pollers are looked up at a time.
-const QUEUES_MAX: usize = 1_000;
+/// Longest wait for the sightings of another node.
+const SIGHTINGS_WAIT: Duration = Duration::from_secs(1);
+/// How long single runs share the verdicts on their namespace. The rows of a list then cost one round of questions.
+const VERDICTS_AGE_MAX: Duration = Duration::from_millis(500);
+/// Most schedules whose workflow is looked at: those that have skipped most.
+const SCHEDULES_MAX: usize = 100;
 
-/// The groups of each namespace, the largest first.
-pub(super) type StuckGroups = BTreeMap<NamespaceId, Vec<StuckGroup>>;
+/// The latest verdicts on a namespace, and when they were made.
+type LatestVerdicts = tokio::sync::Mutex<Option<(Instant, Arc<Verdicts>)>>;
+
+/// What a node keeps for its verdicts.
+#[derive(Debug)]
+pub(crate) struct StuckMemory {
+    sightings: Mutex<Sightings>,
+    verdicts: Mutex<HashMap<NamespaceId, Arc<LatestVerdicts>>>,
+}
+
+impl Default for StuckMemory {
+    fn default() -> Self {
+        Self { sightings: Mutex::new(Sightings::new(now())), verdicts: Mutex::default() }
+    }
+}
+
+/// A poll that waits. It ends when this is dropped, also if its caller goes away.
+pub(super) struct OpenPoll {
+    polls: Option<SharedPolls>,
+    has_task: bool,
+}
+
+impl OpenPoll {
+    /// Ends the poll with an answer.
+    pub(super) fn end(mut self, has_task: bool) {
+        self.has_task = has_task;
+    }
+}
+
+impl Drop for OpenPoll {
+    fn drop(&mut self) {
+        if let Some(polls) = &self.polls {
+            polls.end(now(), self.has_task);
+        }
+    }
+}
+
+/// One round of questions to all shards about a namespace.
+#[derive(Default)]
+pub(super) struct ShardRound {
+    pub(super) facts: NamespaceFacts,
+    schedules: Vec<SkippingSchedule>,
+    unled: Vec<StuckGroup>,
+}
 
 impl Frontend {
-    /// The stuck executions of a namespace. Costs a question to each shard, which reads no
-    /// executions for it.
+    pub(super) fn sightings(&self) -> MutexGuard<'_, Sightings> {
+        // Entries are independent, so a panic leaves the rest usable.
+        self.inner.stuck.sightings.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Records the start of a poll. `queue` is none for a sticky queue, which says nothing about the others.
+    pub(super) fn begin_poll(&self, queue: Option<&QueueKey>, identity: &str) -> OpenPoll {
+        let polls = queue.and_then(|queue| self.sightings().begin_poll(now(), queue, identity));
+        OpenPoll { polls, has_task: false }
+    }
+
+    /// The stuck executions of a namespace. Costs a question to each shard, which reads no executions for it. Late tasks
+    /// and long attempts add questions to each node, and each schedule that skips starts adds one about its workflow.
     ///
     /// # Errors
     /// `NOT_FOUND` if there is no such namespace, and those of [`everspan_shard::Shards::stuck`].
     pub async fn stuck(&self, namespace: &str) -> Result<StuckListing> {
         let id = self.meta().snapshot().namespace(namespace)?.id;
-        let (mut reports, mut unled) = (Vec::new(), Vec::new());
-        for (shard, report) in self.shards().stuck(Some(id)).await? {
-            match report {
-                Some(report) => reports.push(report),
-                None => unled.push(StuckGroup {
+        let ShardRound { facts, mut schedules, unled } = self.shard_round(id).await?;
+        let verdicts = self.judge(id, facts).await;
+        schedules.retain(|_| !verdicts.listing.groups.is_empty());
+        schedules.sort_by_key(|schedule| (Reverse(schedule.skipped), schedule.since));
+        schedules.truncate(SCHEDULES_MAX);
+        let blocked = schedules.into_iter().map(|schedule| self.blocked(id, schedule, &verdicts));
+        let schedules = join_all(blocked).await.into_iter().flatten().collect();
+        let mut listing = StuckListing { schedules, ..verdicts.listing };
+        listing.groups.extend(unled);
+        Ok(listing)
+    }
+
+    /// Why one execution does not go on; empty if nothing holds it up. An empty `run_id` names the latest run.
+    ///
+    /// # Errors
+    /// `NOT_FOUND` if there is no such namespace, `INVALID_ARGUMENT` for a malformed run ID, and those of
+    /// [`everspan_shard::Shards::obstacles`].
+    pub async fn run_verdicts(
+        &self,
+        namespace: &str,
+        subject: RpcSubject,
+        (id, run_id): (&str, &str),
+    ) -> Result<Vec<RunVerdict>> {
+        let namespace = self.meta().snapshot().namespace(namespace)?.id;
+        let workflow_id = match subject {
+            RpcSubject::Activity => StandaloneKind::Activity.workflow_id(id),
+            RpcSubject::Operation => StandaloneKind::Operation.workflow_id(id),
+            _ => id.to_owned(),
+        };
+        let run_id = (!run_id.is_empty()).then(|| run_id.parse().map(RunId)).transpose();
+        let run_id = run_id.map_err(|_| Error::invalid("Invalid RunId."))?;
+        let call = ObstaclesCall { namespace, workflow_id, run_id };
+        let Some(run) = self.shards().obstacles(call).await? else { return Ok(Vec::new()) };
+        if run.attempts.is_empty() && run.waiting.is_empty() {
+            return Ok(Verdicts::default().of_run(run));
+        }
+        Ok(self.recent_verdicts(namespace).await?.of_run(run))
+    }
+
+    async fn recent_verdicts(&self, namespace: NamespaceId) -> Result<Arc<Verdicts>> {
+        let is_recent = |(at, _): &&(Instant, _)| at.elapsed() < VERDICTS_AGE_MAX;
+        let latest = {
+            let mut all = self.inner.stuck.verdicts.lock().unwrap_or_else(PoisonError::into_inner);
+            all.retain(|_, latest| {
+                let has_recent = |known: &Option<_>| known.as_ref().filter(is_recent).is_some();
+                Arc::strong_count(latest) > 1 || latest.try_lock().is_ok_and(|l| has_recent(&l))
+            });
+            all.entry(namespace).or_default().clone()
+        };
+        let mut latest = latest.lock().await;
+        if let Some((_, verdicts)) = latest.as_ref().filter(is_recent) {
+            return Ok(verdicts.clone());
+        }
+        let facts = self.shard_round(namespace).await?.facts;
+        let verdicts = Arc::new(self.judge(namespace, facts).await);
+        *latest = Some((Instant::now(), verdicts.clone()));
+        Ok(verdicts)
+    }
+
+    /// The warning about a schedule, if its workflow is stuck.
+    async fn blocked(
+        &self,
+        namespace: NamespaceId,
+        schedule: SkippingSchedule,
+        verdicts: &Verdicts,
+    ) -> Option<BlockedSchedule> {
+        let SkippingSchedule { schedule_id, skipped, since, workflow_id } = schedule;
+        // The workflow may have continued as new.
+        let call = ObstaclesCall { namespace, workflow_id: workflow_id.clone(), run_id: None };
+        let run = self.shards().obstacles(call).await.ok()??;
+        let run_id = run.run_id.to_string();
+        let is_stuck = verdicts.of_run(run).first()?.group.cause.is_stuck();
+        is_stuck.then_some(BlockedSchedule { schedule_id, skipped, since, workflow_id, run_id })
+    }
+
+    pub(super) async fn shard_round(&self, namespace: NamespaceId) -> Result<ShardRound> {
+        let (mut round, mut answers) = (ShardRound::default(), Vec::new());
+        for (shard, facts) in self.shards().stuck(Some(namespace)).await? {
+            match facts {
+                Some(mut facts) => {
+                    round.schedules.append(&mut facts.schedules);
+                    answers.push(facts);
+                }
+                None => round.unled.push(StuckGroup {
                     cause: StuckCause::NoLeader,
                     subject: shard.to_string(),
-                    detail: String::new(),
-                    count: 0,
                     since: now(),
-                    filter: String::new(),
+                    ..StuckGroup::default()
                 }),
             }
         }
-        let (mut groups, cut) = self.stuck_groups(reports).await;
-        let mut groups = groups.remove(&id).unwrap_or_default();
-        groups.extend(unled);
-        Ok(StuckListing { groups, is_cut: cut.contains(&id) })
+        round.facts = by_namespace(answers.iter()).remove(&namespace).unwrap_or_default();
+        Ok(round)
     }
 
-    /// The groups in the reports of shards, and the namespaces of which a bound cut something off.
-    pub(super) async fn stuck_groups(
+    /// Judges the facts of a namespace. Requests only as much about its workers as these facts need.
+    pub(super) async fn judge(&self, namespace: NamespaceId, facts: NamespaceFacts) -> Verdicts {
+        let is_late = !facts.late.is_empty();
+        let needs_workers = is_late || !facts.workers.is_empty();
+        let (nodes, polled) = futures::join!(
+            async { if needs_workers { self.all_sightings(namespace).await } else { Vec::new() } },
+            async { if is_late { self.brokers().polled(namespace).await.ok() } else { None } },
+        );
+        self.judge_with(facts, &nodes, polled.as_deref())
+    }
+
+    pub(super) fn judge_with(
         &self,
-        surveys: Vec<StuckSurvey>,
-    ) -> (StuckGroups, BTreeSet<NamespaceId>) {
-        let (reports, cuts): (Vec<_>, Vec<_>) =
-            surveys.into_iter().map(|survey| (survey.report, survey.cut)).unzip();
-        let FairShare { kept, cut } = late_queues(&reports);
-        let cut = cuts.into_iter().flatten().chain(cut.iter().map(|q| q.namespace)).collect();
-        let asked = kept.into_iter().map(|queue| async move {
-            let is_polled = self.is_polled(&queue).await;
-            (!is_polled).then_some(queue)
-        });
-        let unpolled = join_all(asked).await.into_iter().flatten().collect();
-        (grouped(reports, &unpolled), cut)
+        facts: NamespaceFacts,
+        nodes: &[Option<NodeSightings>],
+        polled: Option<&[PolledQueue]>,
+    ) -> Verdicts {
+        let attempts: Vec<_> = facts.workers.iter().map(|runs| &runs.attempt).collect();
+        let presence = Presence::new(now(), self.limits().unpolled_task_wait_max, nodes, &attempts);
+        let targets = |queue: &QueueKey| self.polled_for(queue);
+        let workers = WorkerFacts { presence, polled, polled_at: unskipped(), targets: &targets };
+        Verdicts::new(facts, workers)
     }
 
-    /// True if a worker polls for the tasks of a queue, or if nobody knows.
-    async fn is_polled(&self, queue: &QueueKey) -> bool {
-        for queue in self.polled_for(queue) {
-            let Ok(status) = self.brokers().describe(queue).await else { return true };
-            if status.pollers.first().is_some_and(|latest| is_recent(latest.last_access)) {
-                return true;
-            }
+    /// What each node saw of a namespace's workers. Empty while nodes of earlier releases are there.
+    pub(super) async fn all_sightings(&self, namespace: NamespaceId) -> Vec<Option<NodeSightings>> {
+        let peers = &self.inner.peers;
+        if !peers.is_alone() && peers.protocol() < wire::VERDICTS {
+            return Vec::new();
         }
-        false
+        let question = wire::to_bytes(&Question::Sightings(namespace));
+        let others: Vec<u64> = peers.view().nodes().filter(|node| *node != peers.me()).collect();
+        let requests = others.into_iter().map(|node| {
+            let answer = peers.request(node, Topic::Frontend, question.clone(), SIGHTINGS_WAIT);
+            async move { wire::from_bytes(&answer.await.ok()?).ok() }
+        });
+        let mut all = join_all(requests).await;
+        all.push(Some(self.sightings().of(now(), namespace)));
+        all
     }
 
     /// The queues that workers poll to get the tasks of a queue: its own, or those of the versions that get them.
-    pub(super) fn polled_for(&self, queue: &QueueKey) -> Vec<QueueKey> {
+    fn polled_for(&self, queue: &QueueKey) -> Vec<String> {
         let snapshot = self.meta().snapshot();
-        let Some(route) = snapshot.route(queue) else { return vec![queue.clone()] };
+        let Some(route) = snapshot.route(queue) else { return vec![queue.name.clone()] };
         let versions = route.versions.iter().map(Some).chain([None]);
         let versions = versions.filter(|version| route.leads_to(*version));
         let name = |version: Option<&Version>| match version {
             Some(version) => version.queue(&queue.name),
             None => queue.name.clone(),
         };
-        versions.map(|version| QueueKey { name: name(version), ..queue.clone() }).collect()
-    }
-}
-
-/// The queues whose pollers are looked up: of each namespace, those whose tasks have waited longest.
-fn late_queues(reports: &[StuckReport]) -> FairShare<QueueKey> {
-    let mut oldest: HashMap<&QueueKey, Time> = HashMap::new();
-    for waiting in reports.iter().flat_map(|report| &report.waiting) {
-        let since = oldest.entry(&waiting.queue).or_insert(waiting.since);
-        *since = waiting.since.min(*since);
-    }
-    let mut queues: Vec<_> = oldest.into_iter().map(|(queue, since)| (since, queue)).collect();
-    queues.sort_unstable();
-    let queues = queues.into_iter().map(|(_, queue)| queue.clone()).collect();
-    FairShare::of(queues, QUEUES_MAX, |queue| queue.namespace)
-}
-
-/// True if the worker of this poll may still be there. Brokers use real time for polls.
-pub(super) fn is_recent(last_poll: Time) -> bool {
-    unskipped().since(last_poll) < POLL_MAX
-}
-
-/// Sums up the reports of all shards. `unpolled` are the queues that nobody polls.
-fn grouped(reports: Vec<StuckReport>, unpolled: &HashSet<QueueKey>) -> StuckGroups {
-    let mut groups: BTreeMap<(NamespaceId, StuckCause, String), StuckGroup> = BTreeMap::new();
-    let mut add = |namespace, group: StuckGroup| match groups.entry((
-        namespace,
-        group.cause,
-        group.subject.clone(),
-    )) {
-        Entry::Vacant(place) => drop(place.insert(group)),
-        Entry::Occupied(mut place) => {
-            let sum = place.get_mut();
-            sum.count += group.count;
-            sum.since = sum.since.min(group.since);
-            if sum.detail.is_empty() {
-                sum.detail = group.detail;
-            }
-        }
-    };
-    for report in reports {
-        for failing in report.failing {
-            let (cause, filter) = match failing.part {
-                FailingPart::Activity => {
-                    let value = quoted(&format!("{}{}", failing::TYPE, failing.name));
-                    (StuckCause::ActivityFails, format!("{} = {value}", failing::ATTRIBUTE))
-                }
-                FailingPart::WorkflowCode => (
-                    StuckCause::CodeFails,
-                    format!(
-                        "WorkflowType = {} AND TemporalReportedProblems IS NOT NULL",
-                        quoted(&failing.name)
-                    ),
-                ),
-            };
-            let group = StuckGroup {
-                cause,
-                subject: failing.name,
-                detail: failing.detail,
-                count: failing.runs,
-                since: failing.since,
-                filter: of_running(&filter),
-            };
-            add(failing.namespace, group);
-        }
-        for waiting in report.waiting.into_iter().filter(|w| unpolled.contains(&w.queue)) {
-            // Pinned runs wait in queues of their versions.
-            let subject = plain_queue(&waiting.queue.name).to_owned();
-            let group = StuckGroup {
-                cause: StuckCause::NoWorker,
-                detail: String::new(),
-                count: waiting.runs,
-                since: waiting.since,
-                filter: of_running(&format!("EverspanWaitsInQueue = {}", quoted(&subject))),
-                subject,
-            };
-            add(waiting.queue.namespace, group);
-        }
-    }
-    let mut all = StuckGroups::new();
-    for ((namespace, ..), group) in groups {
-        all.entry(namespace).or_default().push(group);
-    }
-    for groups in all.values_mut() {
-        groups.sort_by_key(|group| (Reverse(group.count), group.since));
-    }
-    all
-}
-
-fn of_running(filter: &str) -> String {
-    format!("{filter} AND ExecutionStatus = 'Running'")
-}
-
-/// A text as a literal of the filter language.
-fn quoted(text: &str) -> String {
-    format!("'{}'", text.replace('\\', "\\\\").replace('\'', "\\'"))
-}
-
-#[cfg(test)]
-mod tests {
-    #![allow(clippy::unwrap_used)]
-
-    use everspan_shard::{FailingRuns, WaitingRuns};
-    use everspan_types::TaskKind;
-    use everspan_visibility::Query;
-    use uuid::Uuid;
-
-    use super::*;
-
-    const NAMESPACE: NamespaceId = NamespaceId(Uuid::from_u128(1));
-
-    fn failing(name: &str, runs: u64, since: u64) -> FailingRuns {
-        FailingRuns {
-            namespace: NAMESPACE,
-            part: FailingPart::Activity,
-            name: name.into(),
-            detail: "refused".into(),
-            runs,
-            since: Time::from_millis(since),
-        }
-    }
-
-    fn waiting(name: &str, runs: u64) -> WaitingRuns {
-        let queue =
-            QueueKey { namespace: NAMESPACE, kind: TaskKind::Workflow, name: name.to_owned() };
-        WaitingRuns { queue, runs, since: Time::from_millis(7) }
-    }
-
-    #[test]
-    fn shards_are_summed_up_by_cause() {
-        let code = FailingRuns { part: FailingPart::WorkflowCode, ..failing("it's", 1, 3) };
-        let reports = vec![
-            StuckReport { failing: vec![failing("pay", 2, 9)], waiting: vec![waiting("mail", 4)] },
-            StuckReport {
-                failing: vec![failing("pay", 3, 5), code],
-                waiting: vec![waiting("mail", 5), waiting("busy", 99)],
-            },
-        ];
-        let all = grouped(reports, &HashSet::from([waiting("mail", 0).queue]));
-        let groups = &all[&NAMESPACE];
-        let told = groups.iter().map(|g| (g.cause, g.subject.as_str(), g.count, g.since));
-        let at = Time::from_millis;
-        assert_eq!(
-            told.collect::<Vec<_>>(),
-            [
-                (StuckCause::NoWorker, "mail", 9, at(7)),
-                (StuckCause::ActivityFails, "pay", 5, at(5)),
-                (StuckCause::CodeFails, "it's", 1, at(3)),
-            ]
-        );
-        for group in groups {
-            assert!(Query::parse(&group.filter, &|_| None).is_ok(), "{}", group.filter);
-        }
+        versions.map(name).collect()
     }
 }

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use everspan_clock::unskipped;
 use everspan_peers::{RawAnswer, Topic};
 use everspan_proto::{
-    enums::TaskQueueType,
+    enums::{TaskQueueType, WorkerStatus},
     worker::{WorkerHeartbeat, WorkerInfo, WorkerListInfo},
     workflowservice as api,
 };
@@ -49,6 +49,13 @@ impl Frontend {
         self.inner.workers.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    fn record_heartbeats(&self, now: Time, of: NamespaceId, heartbeats: Vec<WorkerHeartbeat>) {
+        for beat in heartbeats.iter().filter(|beat| beat.status() != WorkerStatus::Shutdown) {
+            self.sightings().record_heartbeat(everspan_clock::now(), of, &beat.worker_identity);
+        }
+        self.workers().record(now, of, heartbeats);
+    }
+
     /// Records heartbeats here and on the other nodes, so that every node can list all workers.
     pub(super) async fn replicate_heartbeats(
         &self,
@@ -61,7 +68,7 @@ impl Frontend {
             return;
         }
         let encoded = heartbeats.iter().map(|h| Bytes::from(h.encode_to_vec())).collect();
-        self.workers().record(now, of, heartbeats);
+        self.record_heartbeats(now, of, heartbeats);
         if peers.is_alone() {
             return;
         }
@@ -83,10 +90,14 @@ impl Frontend {
         let (of, heartbeats) = match question {
             Question::Heartbeats(of, heartbeats) => (of, heartbeats),
             Question::Calls(question) => return self.inner.calls.handle_question(question),
+            Question::Sightings(of) => {
+                let sightings = self.sightings().of(everspan_clock::now(), of);
+                return Ok(wire::to_bytes(&sightings));
+            }
         };
         let heartbeats = heartbeats.into_iter().map(WorkerHeartbeat::decode);
         let heartbeats = heartbeats.collect::<std::result::Result<_, prost::DecodeError>>()?;
-        self.workers().record(unskipped(), of, heartbeats);
+        self.record_heartbeats(unskipped(), of, heartbeats);
         Ok(Bytes::new())
     }
 

@@ -8,7 +8,7 @@ use everspan_execution::{
     state::schedule::Schedule,
 };
 use everspan_proto::{enums::WorkflowExecutionStatus as Status, workflowservice as api};
-use everspan_types::{Error, NamespaceId, Result, RunId, Time};
+use everspan_types::{Error, NamespaceId, Result, RunId, Time, wire::VERDICTS};
 
 use crate::{
     call::{Call, CallId, Reply},
@@ -213,6 +213,7 @@ impl Run {
         out: &mut Outcome,
         decide: impl FnOnce(&mut ScheduleTurn<'_>) -> Result<()>,
     ) -> Result<()> {
+        let skipped = self.state.skipped_starts();
         let mut turn = ScheduleTurn::new(&mut self.state, now).ok_or_else(missing)?;
         decide(&mut turn)?;
         let done = turn.finish();
@@ -222,6 +223,11 @@ impl Run {
         for message in &done.messages {
             shard.post(message, out);
         }
+        // Nodes of earlier releases would show the search attribute to clients.
+        if shard.protocol.get() >= VERDICTS {
+            self.state.report_skips(now, skipped);
+        }
+        shard.stuck.record(&self.state);
         self.record_wake(shard, None, &mut out.batch);
         self.record_rows(shard, out);
         self.write_list_record(shard, &mut out.batch);
@@ -283,6 +289,7 @@ impl Run {
         shard.open_runs.delta -= 1;
         let info = &mut self.state.info;
         (info.status, info.close_time) = (status as i32, Some(now));
+        shard.stuck.record(&self.state);
         Ok(())
     }
 }

@@ -15,7 +15,7 @@ use crate::{
         wire::{ShardQuestion, answer_bytes},
     },
     replica::message::{Input, ShardRequest},
-    shard::{queue_sums::BacklogSurvey, stuck::StuckSurvey},
+    shard::{queue_sums::BacklogSurvey, stuck::StuckFacts},
 };
 
 impl Shards {
@@ -58,9 +58,14 @@ impl Shards {
                 wire::to_bytes(&Ok::<_, Error>(()))
             }
             ShardQuestion::Stuck { shard, namespace } => {
-                let survey =
-                    self.request_local::<StuckSurvey>(shard, ShardRequest::Stuck(namespace)).await;
-                wire::to_bytes(&survey.map(|survey| survey.report))
+                let facts =
+                    self.request_local::<StuckFacts>(shard, ShardRequest::Stuck(namespace)).await;
+                wire::to_bytes(&facts.map(|facts| facts.into_survey().report))
+            }
+            ShardQuestion::SurveyStuck { shard, namespace } => {
+                let facts =
+                    self.request_local::<StuckFacts>(shard, ShardRequest::Stuck(namespace)).await;
+                wire::to_bytes(&facts.map(StuckFacts::into_survey))
             }
             ShardQuestion::Backlogs { shard, namespace } => {
                 let survey = self

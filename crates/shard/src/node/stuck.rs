@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
+use everspan_execution::RunObstacles;
 use everspan_types::{
     Error, NamespaceId, Result, ShardId,
-    wire::{QUEUE_LISTS, STUCK_REPORTS, SURVEYS},
+    wire::{QUEUE_LISTS, STUCK_REPORTS, SURVEYS, VERDICTS},
 };
 use futures::future::try_join_all;
 use serde::de::DeserializeOwned;
@@ -16,7 +17,7 @@ use crate::{
     replica::message::{FromAnswer, ShardRequest},
     shard::{
         queue_sums::{BacklogSurvey, QueueBacklog},
-        stuck::{StuckReport, StuckSurvey},
+        stuck::{ObstaclesCall, StuckFacts, StuckReport, StuckSurvey},
     },
 };
 
@@ -31,15 +32,30 @@ impl Shards {
     pub async fn stuck(
         &self,
         namespace: Option<NamespaceId>,
-    ) -> Result<Vec<(ShardId, Option<StuckSurvey>)>> {
+    ) -> Result<Vec<(ShardId, Option<StuckFacts>)>> {
         self.check_protocol(STUCK_REPORTS, "does not know what is stuck")?;
         let ask = ShardRequest::Stuck(namespace);
+        if self.speaks(VERDICTS) {
+            let question = |shard| ShardQuestion::StuckFacts { shard, namespace };
+            return self.request_from_leaders::<_, StuckFacts>(&ask, question).await;
+        }
         if self.speaks(SURVEYS) {
             let question = |shard| ShardQuestion::SurveyStuck { shard, namespace };
             return self.request_from_leaders::<_, StuckSurvey>(&ask, question).await;
         }
         let question = |shard| ShardQuestion::Stuck { shard, namespace };
         self.request_from_leaders::<_, StuckReport>(&ask, question).await
+    }
+
+    /// What holds up one run; none if there is no such run.
+    ///
+    /// # Errors
+    /// `FAILED_PRECONDITION` while nodes of earlier releases are there. `UNAVAILABLE` if its shard has no leader.
+    pub async fn obstacles(&self, call: ObstaclesCall) -> Result<Option<RunObstacles>> {
+        self.check_protocol(VERDICTS, "does not know why a run is stuck")?;
+        let shard = self.of(call.namespace, &call.workflow_id);
+        let question = || ShardQuestion::Obstacles { shard, call: call.clone() };
+        self.read(shard, UNLED_MAX, ShardRequest::Obstacles(call.clone()), question).await
     }
 
     /// The waiting tasks of a namespace, or of all, by shard: see [`crate::Shard::backlogs`]. None stands for a shard whose

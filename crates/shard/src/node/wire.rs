@@ -25,7 +25,7 @@ use crate::{
         message::{Answer, ShardRequest},
     },
     rows::letter::Letter,
-    shard::outbox::Delivery,
+    shard::{outbox::Delivery, stuck::ObstaclesCall},
     usage::sums::SumsPosition,
 };
 
@@ -170,6 +170,16 @@ pub(crate) enum ShardQuestion {
         shard: ShardId,
         call: ScheduleImportCall,
     },
+    /// Like `SurveyStuck`, with long attempts and schedules: `StuckFacts`. Since [`wire::VERDICTS`].
+    StuckFacts {
+        shard: ShardId,
+        namespace: Option<NamespaceId>,
+    },
+    /// What holds up one run: an `Option<RunObstacles>`. Since [`wire::VERDICTS`].
+    Obstacles {
+        shard: ShardId,
+        call: ObstaclesCall,
+    },
 }
 
 impl ShardQuestion {
@@ -222,9 +232,11 @@ impl ShardQuestion {
                 (shard, ShardRequest::Count(CountCall { namespace, query, part: None }))
             }
             ShardQuestion::Stuck { shard, namespace }
-            | ShardQuestion::SurveyStuck { shard, namespace } => {
+            | ShardQuestion::SurveyStuck { shard, namespace }
+            | ShardQuestion::StuckFacts { shard, namespace } => {
                 (shard, ShardRequest::Stuck(namespace))
             }
+            ShardQuestion::Obstacles { shard, call } => (shard, ShardRequest::Obstacles(call)),
             ShardQuestion::Backlogs { shard, namespace } => {
                 (shard, ShardRequest::Backlogs(Some(namespace)))
             }
@@ -272,6 +284,7 @@ pub(crate) fn answer_bytes(answer: Result<Answer>) -> Bytes {
         Ok(Answer::Listed(page)) => bytes(page),
         Ok(Answer::Counted(counts)) => bytes(counts),
         Ok(Answer::Stuck(report)) => bytes(report),
+        Ok(Answer::Obstacles(found)) => bytes(found),
         Ok(Answer::Backlogs(backlogs)) => bytes(backlogs),
         Ok(Answer::Rows(page)) => bytes(page),
         Ok(Answer::Sum(sum)) => bytes(sum),

@@ -5,6 +5,7 @@ use std::{fmt::Debug, time::Duration};
 use bytes::Bytes;
 use everspan_broker::{BacklogCounts, BacklogPage, BacklogRequest, StartError};
 use everspan_execution::{
+    RunObstacles,
     import::ImportedRun,
     message::Message,
     schedule::{ScheduleSnapshot, ScheduleStep},
@@ -32,7 +33,7 @@ use crate::{
     shard::{
         outbox::{Delivery, Receipt},
         queue_sums::BacklogSurvey,
-        stuck::StuckSurvey,
+        stuck::{ObstaclesCall, StuckFacts},
     },
 };
 
@@ -162,6 +163,8 @@ pub enum ShardRequest {
     Count(CountCall),
     /// The stuck runs of a namespace, or of all: [`Answer::Stuck`].
     Stuck(Option<NamespaceId>),
+    /// What holds up one run: [`Answer::Obstacles`].
+    Obstacles(ObstaclesCall),
     /// The waiting tasks of a namespace by queue, or of all: [`Answer::Backlogs`].
     Backlogs(Option<NamespaceId>),
     /// Rows for another replica, as of this log index or a later one: [`Answer::Rows`].
@@ -224,7 +227,9 @@ pub enum Answer {
     /// Counts, and the shard's slots.
     Counted((Slots, visibility::Counts)),
     /// Stuck runs.
-    Stuck(StuckSurvey),
+    Stuck(StuckFacts),
+    /// What holds up a run, if the shard has it.
+    Obstacles(Option<RunObstacles>),
     /// Queues with waiting tasks.
     Backlogs(BacklogSurvey),
     /// A page of rows.
@@ -271,7 +276,8 @@ from_answer! {
     Taken: Receipt;
     Listed: (Slots, visibility::ListPage);
     Counted: (Slots, visibility::Counts);
-    Stuck: StuckSurvey;
+    Stuck: StuckFacts;
+    Obstacles: Option<RunObstacles>;
     Backlogs: BacklogSurvey;
     Rows: Page;
     Sum: RowSum;

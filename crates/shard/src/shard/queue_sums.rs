@@ -210,6 +210,12 @@ impl QueueSums {
         }
     }
 
+    /// The number of tasks in a queue with a sum of its own.
+    pub(super) fn tasks(&self, queue: &QueueKey) -> u64 {
+        let sums = self.namespaces.get(&queue.namespace);
+        sums.and_then(|sums| sums.named.get(&keys::queue(queue))).map_or(0, |sum| sum.tasks)
+    }
+
     fn get_mut(&mut self, queue: &QueueKey) -> Option<&mut QueueSum> {
         self.namespaces.get_mut(&queue.namespace)?.named.get_mut(&keys::queue(queue))
     }

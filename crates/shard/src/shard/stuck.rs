@@ -1,40 +1,48 @@
-//! Stuck runs of a shard, which wait for somebody: those that keep failing, and those whose tasks wait in a queue for
-//! long.
+//! What holds up the runs of a shard: failures, attempts that have run for long, and tasks that wait in a queue for long.
 //!
-//! The leader keeps the failing runs in memory, and follows their changes. A new leader finds them in the list index
-//! when it is first asked, without a look at the others. [`super::queue_sums`] knows the tasks that wait.
-//! Only brokers know whether somebody polls a queue.
+//! The leader keeps the runs with failures and long attempts in memory, and follows their changes. A new leader finds
+//! them in the list index when it is first asked, without a look at the others. [`super::queue_sums`] knows the tasks
+//! that wait. Only the gateway knows the workers, so it decides what is stuck.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::BTreeSet;
 
-use everspan_execution::{FailingPart, State, StuckReason, stuck_reasons, waiting_tasks};
-use everspan_types::{
-    FairShare, NamespaceId, QueueKey, Result, RunId, TaskKind, Time, plain_queue,
+use everspan_execution::{
+    FailingPart, LongAttempt, RunObstacles, SkippingSchedule, State, long_attempts,
+    skipping_schedule, state::failing, stuck_reasons, waiting_tasks,
 };
+use everspan_types::{NamespaceId, QueueKey, Result, RunId, TaskKind, Time, plain_queue};
 use everspan_visibility as visibility;
 use serde::{Deserialize, Serialize};
 
 use crate::{
     rows::keys,
-    shard::{Shard, queue_sums::WaitingRuns},
+    run_key::RunKey,
+    shard::{Shard, queue_sums::WaitingRuns, run_groups::RunGroups},
 };
 
-/// Finds the runs that may keep failing, also those without a workflow.
-const FAILING: &str = "(EverspanReportedProblems = 'category=ActivityFailed' \
-     OR TemporalReportedProblems = 'category=WorkflowTaskFailed' \
-     OR TemporalReportedProblems = 'category=WorkflowTaskTimedOut') \
-     AND ExecutionStatus = 'Running' \
-     AND (TemporalNamespaceDivision IS NULL OR TemporalNamespaceDivision IS NOT NULL)";
-/// Failing runs read in one step. Calls wait meanwhile.
+/// Runs read in one step. Calls wait meanwhile.
 const RUNS_STEP: usize = 64;
-/// Most failing runs in memory, at some 200 bytes each. Further ones are not counted.
-const RUNS_MAX: usize = 100_000;
-/// Failing runs of each namespace that are counted even beyond that bound.
-const RUNS_OF_EACH: usize = 1_000;
-/// Most reasons in a report.
+/// Most reasons for failures in a report.
 const REASONS_MAX: usize = 1_000;
+/// Most pairs of a worker and a queue with long attempts in a report.
+const WORKERS_MAX: usize = 20_000;
+/// Most schedules in a report.
+const SCHEDULES_MAX: usize = 100;
 /// Tasks of a queue from which on a list reads the runs instead of the backlog.
 const TASKS_LISTED: usize = 1_024;
+
+/// Finds the runs that [`StuckRuns`] keeps, also those without a workflow.
+fn marked_runs() -> String {
+    use failing::{ATTRIBUTE, CATEGORY, CODE, LONG_ATTEMPTS, OPERATIONS, SKIPS};
+    let own = [CATEGORY, CODE, OPERATIONS, LONG_ATTEMPTS, SKIPS];
+    let own = own.map(|category| format!("{ATTRIBUTE} = '{category}'")).join(" OR ");
+    format!(
+        "({own} OR TemporalReportedProblems = 'category=WorkflowTaskFailed' \
+         OR TemporalReportedProblems = 'category=WorkflowTaskTimedOut') \
+         AND ExecutionStatus = 'Running' \
+         AND (TemporalNamespaceDivision IS NULL OR TemporalNamespaceDivision IS NOT NULL)"
+    )
+}
 
 /// Runs that keep failing for the same reason.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -67,18 +75,56 @@ pub struct StuckSurvey {
     pub cut: BTreeSet<NamespaceId>,
 }
 
-impl From<StuckReport> for StuckSurvey {
-    fn from(report: StuckReport) -> Self {
-        Self { report, cut: BTreeSet::new() }
+/// Runs for which one worker of one queue has worked for long.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct WorkerRuns {
+    pub namespace: NamespaceId,
+    /// How many there are.
+    pub runs: u64,
+    /// Stands for all their attempts: it has the latest sign, and the first deadline.
+    pub attempt: LongAttempt,
+}
+
+/// All that a shard knows of what holds its runs up. Since [`everspan_types::wire::VERDICTS`].
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct StuckFacts {
+    pub report: StuckReport,
+    /// The namespaces of which a bound cut something off.
+    pub cut: BTreeSet<NamespaceId>,
+    /// The number of tasks for each entry of `report.waiting`. Empty from nodes of earlier releases.
+    pub tasks: Vec<u64>,
+    pub workers: Vec<WorkerRuns>,
+    /// Only in the facts of a single namespace. Those with most skipped starts first.
+    pub schedules: Vec<SkippingSchedule>,
+}
+
+impl From<StuckSurvey> for StuckFacts {
+    fn from(StuckSurvey { report, cut }: StuckSurvey) -> Self {
+        Self { report, cut, ..Self::default() }
     }
 }
 
-type ReasonKey = (NamespaceId, FailingPart, String);
+impl From<StuckReport> for StuckFacts {
+    fn from(report: StuckReport) -> Self {
+        Self { report, ..Self::default() }
+    }
+}
 
-#[derive(Debug, Default)]
-struct ReasonGroup {
-    runs: BTreeSet<(Time, RunId)>,
-    detail: String,
+impl StuckFacts {
+    /// The part that nodes of earlier releases can read.
+    pub(crate) fn into_survey(mut self) -> StuckSurvey {
+        self.report.failing.retain(|failing| failing.part != FailingPart::Operation);
+        StuckSurvey { report: self.report, cut: self.cut }
+    }
+}
+
+/// Names the run whose obstacles a node requests.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct ObstaclesCall {
+    pub namespace: NamespaceId,
+    pub workflow_id: String,
+    /// None for the latest run.
+    pub run_id: Option<RunId>,
 }
 
 /// How far the failing runs of an earlier leader are found.
@@ -92,15 +138,15 @@ enum StuckSearch {
     Done,
 }
 
-/// The failing runs of a shard, on its leader.
+/// The runs of a shard that may be stuck, on its leader.
 #[derive(Debug, Default)]
 pub(crate) struct StuckRuns {
-    runs: HashMap<RunId, Vec<(Time, ReasonKey)>>,
-    reasons: BTreeMap<ReasonKey, ReasonGroup>,
-    /// How many of the runs each namespace has.
-    counts: HashMap<NamespaceId, usize>,
-    /// The namespaces with runs that found no room.
-    cut: BTreeSet<NamespaceId>,
+    /// By what fails, with the time of the first failure, and one of the last failures.
+    failing: RunGroups<(FailingPart, String), String>,
+    /// By worker and queue, with the deadline, and the attempt that had the latest sign.
+    workers: RunGroups<(String, String), LongAttempt>,
+    /// Each schedule is a group of its own.
+    schedules: RunGroups<RunId, SkippingSchedule>,
     search: StuckSearch,
 }
 
@@ -110,46 +156,20 @@ impl StuckRuns {
         if matches!(self.search, StuckSearch::NotBegun) {
             return;
         }
-        self.record_reasons(state.info.namespace, state.info.run_id, stuck_reasons(state));
-    }
-
-    fn record_reasons(&mut self, namespace: NamespaceId, run: RunId, found: Vec<StuckReason>) {
-        let before = self.runs.remove(&run).unwrap_or_default();
-        if before.is_empty() && found.is_empty() {
-            return;
+        let run = (state.info.namespace, state.info.run_id);
+        if state.schedule.is_some() {
+            let found = skipping_schedule(state).map(|found| (run.1, found.since, found));
+            return self.schedules.record(run, found.into_iter().collect(), |old, new| *old = new);
         }
-        let others = self.counts.remove(&namespace).unwrap_or(0);
-        let others = others.saturating_sub(usize::from(!before.is_empty()));
-        for (since, key) in &before {
-            if let Some(group) = self.reasons.get_mut(key) {
-                group.runs.remove(&(*since, run));
-            }
-        }
-        let mut now = Vec::new();
-        if before.is_empty() && self.runs.len() >= RUNS_MAX && others >= RUNS_OF_EACH {
-            self.cut.insert(namespace);
-        } else {
-            for reason in found {
-                let key = (namespace, reason.part, reason.name);
-                // Each workflow task has a time of its own, though they fail for the same reason.
-                let known = before.iter().find(|(_, known)| *known == key);
-                let since = known.map_or(reason.since, |(since, _)| reason.since.min(*since));
-                let group = self.reasons.entry(key.clone()).or_default();
-                group.runs.insert((since, run));
-                group.detail = reason.detail;
-                now.push((since, key));
-            }
-        }
-        for (_, key) in &before {
-            if self.reasons.get(key).is_some_and(|group| group.runs.is_empty()) {
-                self.reasons.remove(key);
-            }
-        }
-        let count = others + usize::from(!now.is_empty());
-        self.counts.extend((count > 0).then_some((namespace, count)));
-        if !now.is_empty() {
-            self.runs.insert(run, now);
-        }
+        let failing = stuck_reasons(state).into_iter();
+        let failing =
+            failing.map(|reason| ((reason.part, reason.name), reason.since, reason.detail));
+        self.failing.record(run, failing.collect(), |old, new| *old = new);
+        let attempts = long_attempts(state).into_iter();
+        let attempts = attempts.map(|a| ((a.worker.clone(), a.queue.clone()), a.deadline, a));
+        self.workers.record(run, attempts.collect(), |old, new| {
+            *old = LongAttempt { last_sign: new.last_sign.max(old.last_sign), ..new };
+        });
     }
 
     /// Drops everything, since runs changed without notice. The next question begins a new search.
@@ -157,37 +177,43 @@ impl StuckRuns {
         *self = Self::default();
     }
 
-    /// True if a namespace lacks runs although many of its others have recovered.
     fn has_room_again(&self) -> bool {
-        let has_few = |id| self.counts.get(id).is_none_or(|count| *count < RUNS_OF_EACH / 2);
-        !self.cut.is_empty() && self.runs.len() < RUNS_MAX / 2 || self.cut.iter().any(has_few)
+        self.failing.has_room_again() || self.workers.has_room_again()
     }
 
-    /// The reasons, and the namespaces that have more.
-    fn failing(&self, namespace: Option<NamespaceId>) -> (Vec<FailingRuns>, BTreeSet<NamespaceId>) {
-        let meant = self.reasons.iter().filter(|((of, ..), _)| namespace.is_none_or(|n| n == *of));
-        let failing = meant.filter_map(|((namespace, part, name), group)| {
-            Some(FailingRuns {
-                namespace: *namespace,
-                part: *part,
-                name: name.clone(),
-                detail: group.detail.clone(),
-                runs: group.runs.len() as u64,
-                since: group.runs.first()?.0,
-            })
+    /// The facts, without the tasks that wait.
+    fn facts(&self, namespace: Option<NamespaceId>) -> StuckFacts {
+        let (failing, mut cut) = self.failing.heaviest(namespace, REASONS_MAX, |group| group.runs);
+        let failing = failing.into_iter().map(|group| FailingRuns {
+            namespace: group.namespace,
+            part: group.key.0,
+            name: group.key.1.clone(),
+            detail: group.value.clone(),
+            runs: group.runs,
+            since: group.first,
         });
-        let mut failing: Vec<FailingRuns> = failing.collect();
-        failing.sort_by_key(|reason| std::cmp::Reverse(reason.runs));
-        let FairShare { kept, cut } =
-            FairShare::of(failing, REASONS_MAX, |reason| reason.namespace);
-        let uncounted = self.cut.iter().copied().filter(|of| namespace.is_none_or(|n| n == *of));
-        (kept, cut.iter().map(|reason| reason.namespace).chain(uncounted).collect())
+        let (workers, more) = self.workers.heaviest(namespace, WORKERS_MAX, |group| group.runs);
+        cut.extend(more);
+        let workers = workers.into_iter().map(|group| WorkerRuns {
+            namespace: group.namespace,
+            runs: group.runs,
+            attempt: LongAttempt { deadline: group.first, ..group.value.clone() },
+        });
+        let schedules = namespace
+            .map(|_| self.schedules.heaviest(namespace, SCHEDULES_MAX, |g| g.value.skipped).0);
+        StuckFacts {
+            report: StuckReport { failing: failing.collect(), waiting: Vec::new() },
+            cut,
+            tasks: Vec::new(),
+            workers: workers.collect(),
+            schedules: schedules.into_iter().flatten().map(|group| group.value.clone()).collect(),
+        }
     }
 }
 
 impl Shard {
-    /// The stuck runs of a namespace, or of all. Returns none while rows remain to be read: call it again with the same
-    /// time `asked`. Each call does one step.
+    /// What holds up the runs of a namespace, or of all. Returns none while rows remain to be read: call it again with
+    /// the same time `asked`. Each call does one step.
     ///
     /// # Errors
     /// If rows cannot be read.
@@ -195,17 +221,34 @@ impl Shard {
         &mut self,
         asked: Time,
         namespace: Option<NamespaceId>,
-    ) -> Result<Option<StuckSurvey>> {
+    ) -> Result<Option<StuckFacts>> {
         if self.stuck.has_room_again() {
             self.stuck.clear();
         }
         if !self.find_failing()? {
             return Ok(None);
         }
-        let Some((waiting, mut cut)) = self.long_waits(asked, namespace)? else { return Ok(None) };
-        let (failing, uncounted) = self.stuck.failing(namespace);
-        cut.extend(uncounted);
-        Ok(Some(StuckSurvey { report: StuckReport { failing, waiting }, cut }))
+        let Some((waiting, cut)) = self.long_waits(asked, namespace)? else { return Ok(None) };
+        let mut facts = self.stuck.facts(namespace);
+        facts.cut.extend(cut);
+        facts.tasks = waiting.iter().map(|runs| self.queue_sums.tasks(&runs.queue)).collect();
+        facts.report.waiting = waiting;
+        Ok(Some(facts))
+    }
+
+    /// What holds up one run; none if there is no such run.
+    ///
+    /// # Errors
+    /// If rows cannot be read.
+    pub fn obstacles(&self, call: &ObstaclesCall) -> Result<Option<RunObstacles>> {
+        let (namespace, workflow_id) = (call.namespace, call.workflow_id.as_str());
+        let run_id = match call.run_id {
+            Some(run_id) => Some(run_id),
+            None => self.current(namespace, workflow_id)?.map(|current| current.run_id),
+        };
+        let Some(run_id) = run_id else { return Ok(None) };
+        let run = self.find(RunKey { namespace, workflow_id, run_id })?;
+        Ok(run.map(|run| RunObstacles::of(run.state())))
     }
 
     /// Finds the next failing runs. Returns true if all are found.
@@ -219,9 +262,9 @@ impl Shard {
             self.stuck.search = StuckSearch::Done;
             return Ok(true);
         };
-        let query = visibility::Query::parse(FAILING, &|_| None)?;
+        let query = visibility::Query::parse(&marked_runs(), &|_| None)?;
         let page = self.list(namespace, &query, after.as_ref(), RUNS_STEP)?;
-        let next = match page.next.filter(|_| !self.stuck.cut.contains(&namespace)) {
+        let next = match page.next.filter(|_| !self.stuck.failing.is_cut(namespace)) {
             Some(last) => Some((namespace, Some(last))),
             None => self.next_namespace(Some(namespace))?.map(|next| (next, None)),
         };
@@ -289,33 +332,5 @@ impl Shard {
         let run = self.load_any(run)?.filter(|run| run.state().is_running());
         let tasks = run.map(|run| waiting_tasks(run.state())).unwrap_or_default();
         Ok(tasks.iter().map(|task| plain_queue(&task.queue).to_owned()).collect())
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use uuid::Uuid;
-
-    use super::*;
-
-    #[test]
-    fn a_namespace_with_too_many_runs_and_reasons_hides_no_other() {
-        let [crowded, next] = [1, 2].map(|n| NamespaceId(Uuid::from_u128(n)));
-        let run = |n: usize| RunId(Uuid::from_u128(n as u128));
-        let fails = |name: String| {
-            let (part, detail, since) = (FailingPart::Activity, String::new(), Time::ZERO);
-            vec![StuckReason { part, name, detail, since }]
-        };
-        let mut stuck = StuckRuns::default();
-        for n in 0..=RUNS_MAX {
-            stuck.record_reasons(crowded, run(n), fails((n % (2 * REASONS_MAX)).to_string()));
-        }
-        stuck.record_reasons(next, run(2 * RUNS_MAX), fails("pay".into()));
-        let (failing, cut) = stuck.failing(None);
-        assert_eq!((failing.len(), cut), (REASONS_MAX, BTreeSet::from([crowded])));
-        assert!(failing.iter().any(|reason| (reason.namespace, reason.runs) == (next, 1)));
-        assert!(stuck.failing(Some(next)).1.is_empty() && !stuck.has_room_again());
-        (0..=RUNS_MAX / 2 + 1).for_each(|n| stuck.record_reasons(crowded, run(n), Vec::new()));
-        assert!(stuck.has_room_again());
     }
 }

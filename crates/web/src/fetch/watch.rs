@@ -1,57 +1,65 @@
 //! Asks how executions are, for lists and for single pages.
 
-use std::time::Duration;
-
 use everspan_proto::{
-    enums::TaskQueueType,
     failure::Failure,
     history::{HistoryEvent, history_event::Attributes},
-    taskqueue::TaskQueue,
     workflowservice::{self as api, describe_nexus_operation_execution_response::Outcome},
 };
-use futures::future;
+use everspan_types::{rpc::RpcSubject, stuck::RunVerdict};
 use tonic::Status;
 
 use super::reader;
 use crate::{
     listing::{self, ExecutionKind, Listed},
-    pieces::time,
+    pieces::mark::Mark,
     run::{
         RunName,
         lane::Lanes,
         standalone,
         state::{self, RunState},
-        trouble::{self, QueueSet, QueueWork},
+        trouble,
     },
+    stuck,
     visit::Visit,
 };
 
-/// A worker polls again within a minute. One that did not for longer is gone.
-const POLL_MAX: Duration = Duration::from_secs(90);
 /// Events in which a row looks for a timer.
 const RECENT: i32 = 50;
 /// Events in which the reason of an end is.
 const LAST: i32 = 10;
 
-/// Those of the queues that nobody polls.
-pub(crate) async fn unpolled(visit: &Visit, namespace: &str, queues: QueueSet) -> QueueSet {
-    let if_unpolled = |(name, work): (String, QueueWork)| async move {
-        let kind = match work {
-            QueueWork::Workflows => TaskQueueType::Workflow,
-            QueueWork::Activities => TaskQueueType::Activity,
-        };
-        let request = api::DescribeTaskQueueRequest {
-            namespace: namespace.to_owned(),
-            task_queue: Some(TaskQueue { name: name.clone(), ..Default::default() }),
-            task_queue_type: kind as i32,
-            ..Default::default()
-        };
-        let found = visit.call(&request).await.ok()?;
-        let polls = found.pollers.iter().filter_map(|p| time::read(p.last_access_time.as_ref()));
-        let is_polled = polls.max().is_some_and(|last| visit.now.since(last) < POLL_MAX);
-        (!is_polled).then_some((name, work))
-    };
-    future::join_all(queues.into_iter().map(if_unpolled)).await.into_iter().flatten().collect()
+/// The server's verdicts on a workflow. One without pending work needs no question.
+pub(crate) async fn verdicts(
+    visit: &Visit,
+    run: &RunName,
+    described: &api::DescribeWorkflowExecutionResponse,
+) -> Vec<RunVerdict> {
+    let has_work = described.pending_workflow_task.is_some()
+        || !described.pending_activities.is_empty()
+        || !described.pending_nexus_operations.is_empty();
+    if !has_work {
+        return Vec::new();
+    }
+    visit.run_verdicts(&run.namespace, RpcSubject::Workflow, (&run.id, &run.run)).await
+}
+
+/// The state of an execution without a workflow, with the server's verdict on it.
+pub(crate) async fn judged(
+    visit: &Visit,
+    subject: RpcSubject,
+    run: &RunName,
+    state: RunState,
+) -> RunState {
+    if !matches!(state.mark, Mark::Works | Mark::Waits) {
+        return state;
+    }
+    match visit.run_verdicts(&run.namespace, subject, (&run.id, &run.run)).await.first() {
+        Some(RunVerdict { group, .. }) => {
+            let mark = if group.cause.is_stuck() { Mark::Stuck } else { Mark::Waits };
+            RunState::new(mark, stuck::line(group, visit.now))
+        }
+        None => state,
+    }
 }
 
 /// The last failure of the workflow's code, in events of which the latest is first.
@@ -126,9 +134,8 @@ async fn open_workflow(
     let fails = described.pending_workflow_task.as_ref().is_some_and(|task| task.attempt > 1);
     let recent =
         if is_quiet || fails { reader::latest(visit, run, RECENT).await? } else { Vec::new() };
-    let doubts = trouble::queues_in_doubt(described, visit.now);
-    let unpolled = unpolled(visit, &run.namespace, doubts).await;
-    let troubles = trouble::troubles(described, code_failure(&recent), &unpolled, visit.now);
+    let verdicts = verdicts(visit, run, described).await;
+    let troubles = trouble::troubles(described, code_failure(&recent), &verdicts, visit.now);
     let mut lanes = Lanes::default();
     recent.iter().rev().for_each(|event| lanes.fold(event));
     let is_whole = recent.last().is_some_and(|event| event.event_id == 1);
@@ -140,9 +147,10 @@ async fn activity(
     run: RunName,
     listed: &Listed,
 ) -> Result<(Listed, RunState), Status> {
-    let found = describe_activity(visit, run, false).await?;
+    let found = describe_activity(visit, run.clone(), false).await?;
     let info = found.info.unwrap_or_default();
     let state = standalone::activity(&info, found.outcome.as_ref(), visit.now);
+    let state = judged(visit, RpcSubject::Activity, &run, state).await;
     let status = listing::activity_status(info.status());
     let took = listing::took(info.schedule_time.as_ref(), info.close_time.as_ref());
     Ok((Listed { status, took, ..listed.clone() }, state))
@@ -153,13 +161,14 @@ async fn operation(
     run: RunName,
     listed: &Listed,
 ) -> Result<(Listed, RunState), Status> {
-    let found = describe_operation(visit, run, false).await?;
+    let found = describe_operation(visit, run.clone(), false).await?;
     let info = found.info.unwrap_or_default();
     let failure = match &found.outcome {
         Some(Outcome::Failure(failure)) => Some(failure),
         _ => None,
     };
     let state = standalone::operation(&info, failure, visit.now);
+    let state = judged(visit, RpcSubject::Operation, &run, state).await;
     let status = listing::operation_status(info.status());
     let took = listing::took(info.schedule_time.as_ref(), info.close_time.as_ref());
     Ok((Listed { status, took, ..listed.clone() }, state))

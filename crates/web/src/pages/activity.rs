@@ -2,6 +2,7 @@
 
 use actix_web::{HttpResponse, web};
 use everspan_proto::{activity::activity_execution_outcome::Value, workflowservice as api};
+use everspan_types::rpc::RpcSubject;
 use maud::{Markup, html};
 use tonic::Status;
 use uuid::Uuid;
@@ -17,7 +18,12 @@ use crate::{
     paths::ROOT,
     pieces::{form, mark::Mark, payload, text, time},
     problem::Problem,
-    run::{RunName, failure, progress::RunningActivity, standalone, state::is_open},
+    run::{
+        RunName, failure,
+        progress::RunningActivity,
+        standalone,
+        state::{RunState, is_open},
+    },
     visit::Visit,
 };
 
@@ -47,14 +53,21 @@ impl View for Activity {
         let found = watch::describe_activity(visit, self.run.clone(), true).await?;
         let run = RunName { run: found.run_id.clone(), ..self.run.clone() };
         let mut parts = Parts::default();
-        let page = parts.keep("page", draw(visit, &run, &found));
+        let info = found.info.clone().unwrap_or_default();
+        let state = standalone::activity(&info, found.outcome.as_ref(), visit.now);
+        let state = watch::judged(visit, RpcSubject::Activity, &run, state).await;
+        let page = parts.keep("page", draw(visit, &run, &found, &state));
         Ok(Screen::new(&run.id, Place::Executions, page).live(parts))
     }
 }
 
-fn draw(visit: &Visit, run: &RunName, found: &api::DescribeActivityExecutionResponse) -> Markup {
+fn draw(
+    visit: &Visit,
+    run: &RunName,
+    found: &api::DescribeActivityExecutionResponse,
+    state: &RunState,
+) -> Markup {
     let info = found.info.clone().unwrap_or_default();
-    let state = standalone::activity(&info, found.outcome.as_ref(), visit.now);
     let may_change = is_open(activity_status(info.status())) && visit.may_write(&run.namespace);
     let address = ExecutionKind::Activity.address(&run.namespace, &run.id, &run.run);
     let button = |label: &str, name: &str| {

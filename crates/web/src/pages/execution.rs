@@ -112,14 +112,13 @@ impl View for Execution {
                 Seen { run: run.clone(), is_open, length, first, table, token }
             }
         };
-        let doubts = trouble::queues_in_doubt(&described, visit.now);
-        let (shared, unpolled, mut children) = futures::join!(
+        let (shared, verdicts, mut children) = futures::join!(
             reader::lanes(visit, &run, length),
-            watch::unpolled(visit, &run.namespace, doubts),
+            watch::verdicts(visit, &run, &described),
             stuck_children(visit, &run.namespace, &described),
         );
         let code = watch::code_failure(&seen.table.latest);
-        let mut troubles = trouble::troubles(&described, code, &unpolled, visit.now);
+        let mut troubles = trouble::troubles(&described, code, &verdicts, visit.now);
         troubles.append(&mut children);
         let faults = crate::faults::RunFaults::read(visit, &run.namespace, &info).await;
         let read = shared.get();
@@ -170,12 +169,11 @@ async fn stuck_children(
             RunName { namespace: namespace.to_owned(), id: id.to_owned(), run: run.to_owned() };
         async move {
             let described = watch::describe(visit, &run).await.ok()?;
-            let doubts = trouble::queues_in_doubt(&described, visit.now);
-            let unpolled = watch::unpolled(visit, &run.namespace, doubts).await;
-            let found = trouble::troubles(&described, None, &unpolled, visit.now);
+            let verdicts = watch::verdicts(visit, &run, &described).await;
+            let found = trouble::troubles(&described, None, &verdicts, visit.now);
             let first = found.into_iter().find(|trouble| trouble.is_stuck)?;
             let obstacle = Obstacle::Child(run.id, first.line(visit.now));
-            Some(Trouble { obstacle, since: first.since, is_stuck: true })
+            Some(Trouble { obstacle, since: first.since, is_stuck: false })
         }
     };
     let children = run.pending_children.iter().take(CHILDREN_MAX);
@@ -346,7 +344,7 @@ impl Shown<'_> {
                             span.wait { "Stuck for " (time::took(visit.now.since(since))) "," }
                             " for " (text::word(count)) " " (reasons)
                         } @else {
-                            "Failed so far"
+                            (trouble::calm_heading(&self.troubles))
                         }
                     }
                     ul.reasons { @for trouble in &self.troubles { (self.trouble(trouble, visit, may_write)) } }
@@ -358,9 +356,9 @@ impl Shown<'_> {
     fn trouble(&self, trouble: &Trouble, visit: &Visit, may_write: bool) -> Markup {
         let mark = if trouble.is_stuck { Mark::Stuck } else { Mark::Waits };
         let (line, hint, trace, acts) = match &trouble.obstacle {
-            Obstacle::NoWorker(queue) => (
-                stuck::no_worker(&self.run.namespace, queue),
-                Sentence::new("Start a worker for this queue, and the workflow goes on"),
+            Obstacle::Workers(group) => (
+                stuck::linked(&self.run.namespace, group, visit.now),
+                stuck::hint(group),
                 "",
                 Markup::default(),
             ),
@@ -372,7 +370,7 @@ impl Shown<'_> {
                 whole.as_str(),
                 Markup::default(),
             ),
-            Obstacle::Operation(..) => (
+            Obstacle::Operation(..) | Obstacle::Polls(_) => (
                 trouble.line(visit.now),
                 Sentence::new("It is tried again by itself"),
                 "",
@@ -380,7 +378,8 @@ impl Shown<'_> {
             ),
             Obstacle::Child(id, why) => {
                 let to = paths::run(&self.run.namespace, id, "", "");
-                let line = Sentence::new("Child ").link(id, to).plain(" waits: ").and(why.clone());
+                let line =
+                    Sentence::new("Child ").link(id, to).plain(" is stuck: ").and(why.clone());
                 (line, Sentence::default(), "", Markup::default())
             }
             Obstacle::Activity(failing) => {

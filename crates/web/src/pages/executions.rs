@@ -3,8 +3,10 @@
 use std::{sync::Arc, time::Duration};
 
 use actix_web::{FromRequest, HttpRequest, HttpResponse, web};
-use everspan_rpcs::{StuckGroup, StuckListing};
-use everspan_types::Time;
+use everspan_types::{
+    Time,
+    stuck::{StuckGroup, StuckListing},
+};
 use futures::future;
 use maud::{Markup, html};
 use tonic::Code;
@@ -519,6 +521,7 @@ impl Executions {
                         b { "No " (self.kind.one()) " matches" } " " (self.search.text)
                         @if self.search.state != StateChoice::All { " " span.soft { (state) } }
                     }
+                    @if self.kind == ExecutionKind::Workflow { (stuck::other_kinds(&self.namespace, &self.search.text)) }
                     @if here { p.soft { (text::number(all)) " are here in other states" } }
                     @if !self.search.is_all() {
                         a."button less" href=(self.address().get()) { "Clear the filter" }

@@ -27,6 +27,7 @@ mod query;
 mod question;
 mod queue;
 mod queue_limits;
+mod queue_workers;
 mod queues;
 mod reset;
 mod retry;

@@ -4,6 +4,7 @@ use actix_web::web;
 use everspan_proto::workflowservice::{
     DescribeNexusOperationExecutionResponse, describe_nexus_operation_execution_response::Outcome,
 };
+use everspan_types::rpc::RpcSubject;
 use maud::{Markup, html};
 
 use super::question::back;
@@ -15,7 +16,10 @@ use crate::{
     paths::ROOT,
     pieces::{payload, text, time},
     problem::Problem,
-    run::{RunName, failure, standalone, state::is_open},
+    run::{
+        RunName, failure, standalone,
+        state::{RunState, is_open},
+    },
     visit::Visit,
 };
 
@@ -38,18 +42,25 @@ impl View for Operation {
         let found = watch::describe_operation(visit, self.run.clone(), true).await?;
         let run = RunName { run: found.run_id.clone(), ..self.run.clone() };
         let mut parts = Parts::default();
-        let page = parts.keep("page", draw(visit, &run, &found));
+        let info = found.info.clone().unwrap_or_default();
+        let failure = match &found.outcome {
+            Some(Outcome::Failure(failure)) => Some(failure),
+            _ => None,
+        };
+        let state = standalone::operation(&info, failure, visit.now);
+        let state = watch::judged(visit, RpcSubject::Operation, &run, state).await;
+        let page = parts.keep("page", draw(visit, &run, &found, &state));
         Ok(Screen::new(&run.id, Place::Executions, page).live(parts))
     }
 }
 
-fn draw(visit: &Visit, run: &RunName, found: &DescribeNexusOperationExecutionResponse) -> Markup {
+fn draw(
+    visit: &Visit,
+    run: &RunName,
+    found: &DescribeNexusOperationExecutionResponse,
+    state: &RunState,
+) -> Markup {
     let info = found.info.clone().unwrap_or_default();
-    let failure = match &found.outcome {
-        Some(Outcome::Failure(failure)) => Some(failure),
-        _ => None,
-    };
-    let state = standalone::operation(&info, failure, visit.now);
     let may_change = is_open(operation_status(info.status())) && visit.may_write(&run.namespace);
     let address = ExecutionKind::Operation.address(&run.namespace, &run.id, &run.run);
     let result = match &found.outcome {

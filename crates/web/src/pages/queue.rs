@@ -4,21 +4,23 @@ use std::time::Duration;
 
 use actix_web::web;
 use everspan_proto::{
-    deployment::RoutingConfig,
     enums::{RateLimitSource, TaskQueueType},
-    taskqueue::{PollerInfo, RateLimitConfig, TaskQueue, TaskQueueConfig, TaskQueueVersioningInfo},
-    worker::{WorkerHeartbeat, WorkerSlotsInfo},
+    taskqueue::{RateLimitConfig, TaskQueue, TaskQueueConfig},
+    worker::WorkerHeartbeat,
     workflowservice as api,
 };
 use everspan_rpcs::ListedQueue;
-use everspan_types::{TaskKind, Time};
+use everspan_types::{
+    TaskKind, Time,
+    stuck::{StuckCause, tasks_name},
+};
 use maud::{Markup, html};
 use tokio::time::Instant;
 use tonic::Status;
 
 use super::{
-    deployments,
-    queues::{self, QueueNeed, figure_heads, figures, kind_name, pace, state},
+    queue_workers::{WORKERS, WorkerRow, WorkerSection, workers_of},
+    queues::{self, QueueNeed, figure_heads, figures, pace, state, verdict},
 };
 use crate::{
     extract::Segments,
@@ -30,11 +32,10 @@ use crate::{
     paths::{Address, ROOT},
     pieces::{mark::Mark, text, time},
     problem::Problem,
+    stuck,
     visit::Visit,
 };
 
-/// Workers in view at first, and most in all.
-const WORKERS: (usize, i32) = (10, 1_000);
 /// Waiting executions in view.
 const WAITING: i32 = 10;
 /// How often these are listed again. A namespace allows few lists a second.
@@ -106,17 +107,6 @@ struct KindOfTasks {
     described: api::DescribeTaskQueueResponse,
 }
 
-/// A worker of the queue.
-#[derive(Clone, Debug, Default, PartialEq)]
-struct WorkerRow {
-    identity: String,
-    version: String,
-    sdk: String,
-    /// Tasks at work, and how many fit in.
-    slots: Option<(i32, i32)>,
-    seen: Time,
-}
-
 impl View for QueuePage {
     fn namespace(&self) -> Option<&str> {
         Some(&self.namespace)
@@ -174,79 +164,19 @@ fn of_kind(
     let tasks = u64::try_from(stats.approximate_backlog_count).unwrap_or(0);
     let age = time::span(stats.approximate_backlog_age.as_ref()).unwrap_or_default();
     let limit = described.effective_rate_limit.map(|limit| f64::from(limit.requests_per_second));
+    let verdicts: Vec<_> = whole.verdicts.iter().filter(|(of, _)| *of == kind).cloned().collect();
+    // Busy workers do not poll.
+    let judged = verdicts.iter().map(|(_, verdict)| verdict.workers).reduce(u64::saturating_add);
     ListedQueue {
-        name: kind_name(kind).to_owned(),
-        workers: described.pollers.len(),
-        unpolled: whole.unpolled.iter().copied().filter(|known| *known == kind).collect(),
+        name: tasks_name(kind).to_owned(),
+        workers: judged.and_then(|n| n.try_into().ok()).unwrap_or(described.pollers.len()),
+        verdicts,
         tasks,
         oldest: (tasks > 0).then(|| now - age),
         added: stats.tasks_add_rate.into(),
         taken: stats.tasks_dispatch_rate.into(),
         held_to: limit.filter(|_| stats.rate_limiting_active),
     }
-}
-
-/// The name of an SDK as people write it.
-fn sdk(name: &str, version: &str) -> String {
-    let name = match name.strip_prefix("temporal-").unwrap_or(name) {
-        "go" => "Go",
-        "java" => "Java",
-        "python" => "Python",
-        "typescript" => "TypeScript",
-        "dotnet" => ".NET",
-        "ruby" => "Ruby",
-        "php" => "PHP",
-        other => other,
-    };
-    format!("{name} {version}").trim().to_owned()
-}
-
-/// The workers of a queue: those that send heartbeats, and pollers that send none.
-fn workers_of<'p>(
-    heartbeats: &[WorkerHeartbeat],
-    polls: impl Iterator<Item = &'p PollerInfo>,
-) -> Vec<WorkerRow> {
-    let mut all: Vec<WorkerRow> = heartbeats
-        .iter()
-        .map(|beat| {
-            let slots = [
-                &beat.workflow_task_slots_info,
-                &beat.activity_task_slots_info,
-                &beat.nexus_task_slots_info,
-                &beat.local_activity_slots_info,
-            ];
-            let add = |(used, fit): (i32, i32), slots: &WorkerSlotsInfo| {
-                let (here, free) = (slots.current_used_slots, slots.current_available_slots);
-                (used.saturating_add(here), fit.saturating_add(here).saturating_add(free.max(0)))
-            };
-            // SDKs name a build also for workers without versions.
-            let version = beat.deployment_version.as_ref();
-            let version = version.filter(|version| !version.deployment_name.is_empty());
-            let version = version.map(|version| version.build_id.clone());
-            WorkerRow {
-                identity: beat.worker_identity.clone(),
-                version: version.unwrap_or_default(),
-                sdk: sdk(&beat.sdk_name, &beat.sdk_version),
-                slots: Some(slots.into_iter().flatten().fold((0, 0), add)),
-                seen: time::read(beat.heartbeat_time.as_ref()).unwrap_or_default(),
-            }
-        })
-        .collect();
-    for poll in polls {
-        let last = time::read(poll.last_access_time.as_ref()).unwrap_or_default();
-        let mut known = all.iter_mut().filter(|row| row.identity == poll.identity).peekable();
-        if known.peek().is_some() {
-            known.for_each(|row| row.seen = row.seen.max(last));
-            continue;
-        }
-        let options = poll.deployment_options.clone();
-        let options = options.filter(|options| !options.deployment_name.is_empty());
-        let options = options.unwrap_or_default();
-        let (identity, version) = (poll.identity.clone(), options.build_id);
-        all.push(WorkerRow { identity, version, seen: last, ..WorkerRow::default() });
-    }
-    all.sort_by(|a, b| a.identity.cmp(&b.identity));
-    all
 }
 
 impl QueuePage {
@@ -295,7 +225,9 @@ impl QueuePage {
         let versions = versions.find(|known| {
             known.current_deployment_version.is_some() || known.ramping_deployment_version.is_some()
         });
-        let workers = parts.keep("workers", self.workers(workers, versions, visit.now));
+        let (namespace, queue) = (self.namespace.as_str(), self.name.as_str());
+        let section = WorkerSection { namespace, queue, shows_all: self.params.workers == "all" };
+        let workers = parts.keep("workers", section.draw(workers, versions, visit.now));
         let waiting = parts.keep("waiting", self.waiting(whole, visit.now));
         let limits = parts.keep("limits", self.limits(visit, kinds));
         let main = html! { (head) (why) (tasks) (workers) (waiting) (limits) };
@@ -321,9 +253,9 @@ impl QueuePage {
 
     fn why(&self, whole: &ListedQueue, now: Time) -> Markup {
         let state = state(whole, now);
-        let hint = match state.need {
-            QueueNeed::Worker => "Start a worker for this queue, and they go on",
-            _ => "Start more workers, or let each take more tasks at a time",
+        let hint = match verdict(whole, StuckCause::NoWorker) {
+            Some(verdict) => stuck::hint(verdict).text(),
+            None => "Start more workers, or let each take more tasks at a time".to_owned(),
         };
         html! {
             div #why {
@@ -339,81 +271,6 @@ impl QueuePage {
                         }
                     }
                 }
-            }
-        }
-    }
-
-    fn workers(
-        &self,
-        workers: &[WorkerRow],
-        versions: Option<&TaskQueueVersioningInfo>,
-        now: Time,
-    ) -> Markup {
-        let shows_all = self.params.workers == "all" || workers.len() <= WORKERS.0;
-        let shown = if shows_all { workers } else { &workers[..WORKERS.0] };
-        let all = self.address(&[]).with("workers", "all").get();
-        html! {
-            section #workers {
-                header {
-                    h2 { "Workers" }
-                    @if !shows_all { a."link small" href=(all) { "All " (text::number(workers.len() as u64)) } }
-                }
-                @if let Some(versions) = versions { (self.routing(versions)) }
-                @if workers.len() >= WORKERS.1.unsigned_abs() as usize {
-                    p.soft { "More workers may poll it than this list holds" }
-                }
-                @if workers.is_empty() {
-                    p.soft { "None has polled it in the last five minutes" }
-                } @else {
-                    table.list {
-                        thead {
-                            tr {
-                                th.icon { span.hide { "State" } }
-                                th.id-2 { "Worker" }
-                                th { "Version" }
-                                th { "SDK" }
-                                th."took n" { "Busy with" }
-                                th."took n" { "Last seen" }
-                            }
-                        }
-                        tbody {
-                            @for worker in shown {
-                                tr {
-                                    td.icon { (Mark::Completed.silent()) }
-                                    td.lead { (text::id(&worker.identity)) }
-                                    td.sub { (version(&worker.version, versions)) }
-                                    td.soft { (worker.sdk) }
-                                    td."n end" {
-                                        @match worker.slots {
-                                            Some((used, fit)) => { (used) " of " (text::number(i64::from(fit))) }
-                                            None => "–",
-                                        }
-                                    }
-                                    td."n up soft" { (time::moment(worker.seen, now)) }
-                                }
-                            }
-                        }
-                    }
-                }
-            }
-        }
-    }
-
-    /// Which versions of the workers get new work.
-    fn routing(&self, versions: &TaskQueueVersioningInfo) -> Markup {
-        let config = RoutingConfig {
-            current_deployment_version: versions.current_deployment_version.clone(),
-            ramping_deployment_version: versions.ramping_deployment_version.clone(),
-            ramping_version_percentage: versions.ramping_version_percentage,
-            ..RoutingConfig::default()
-        };
-        let known = [&config.current_deployment_version, &config.ramping_deployment_version];
-        let name =
-            known.into_iter().flatten().next().map_or("", |version| &version.deployment_name);
-        let to = Address::within(&self.namespace, &["deployments", name]).get();
-        html! {
-            p."small soft" {
-                (deployments::routing(&config).2) ", as deployment " a href=(to) { (name) } " says"
             }
         }
     }
@@ -474,7 +331,7 @@ impl QueuePage {
                 @if rows.is_empty() {
                     p.soft { "None: workers get tasks as fast as they ask for them" }
                 } @else {
-                    dl { @for (kind, limit) in &rows { dt { (capital(kind_name(*kind))) } dd { (limit) } } }
+                    dl { @for (kind, limit) in &rows { dt { (capital(tasks_name(*kind))) } dd { (limit) } } }
                 }
             }
         }
@@ -507,28 +364,13 @@ fn tasks(kinds: &[KindOfTasks], now: Time) -> Markup {
                             @let state = state(&kind.figures, now);
                             tr {
                                 td.icon { (state.icon()) }
-                                td.lead { (capital(kind_name(kind.kind))) }
+                                td.lead { (capital(tasks_name(kind.kind))) }
                                 (figures(&kind.figures, &state, now))
                             }
                         }
                     }
                 }
             }
-        }
-    }
-}
-
-/// A worker's version, and what becomes of it.
-fn version(build_id: &str, known: Option<&TaskQueueVersioningInfo>) -> Markup {
-    let ramps = known.and_then(|known| known.ramping_deployment_version.as_ref());
-    let current = known.and_then(|known| known.current_deployment_version.as_ref());
-    let is = |version: Option<&everspan_proto::deployment::WorkerDeploymentVersion>| {
-        version.is_some_and(|version| version.build_id == build_id)
-    };
-    html! {
-        @if build_id.is_empty() { span.soft { "None" } } @else {
-            (build_id)
-            @if is(ramps) { ", ramps up" } @else if current.is_some() && !is(current) { span.soft { ", not current" } }
         }
     }
 }
@@ -567,45 +409,4 @@ fn limits_of(described: &api::DescribeTaskQueueResponse, now: Time) -> Vec<Marku
         all.push(html! { "Weights: " (weights.collect::<Vec<_>>().join(", ")) });
     }
     all
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn at(seconds: i64) -> Option<prost_types::Timestamp> {
-        Some(prost_types::Timestamp { seconds, nanos: 0 })
-    }
-
-    #[test]
-    fn a_worker_appears_once() {
-        let slots = |used, free| {
-            Some(WorkerSlotsInfo {
-                current_used_slots: used,
-                current_available_slots: free,
-                ..Default::default()
-            })
-        };
-        let beat = WorkerHeartbeat {
-            worker_identity: "worker-1".into(),
-            sdk_name: "temporal-typescript".into(),
-            sdk_version: "1.14.0".into(),
-            workflow_task_slots_info: slots(1, 39),
-            activity_task_slots_info: slots(30, 30),
-            heartbeat_time: at(5),
-            ..Default::default()
-        };
-        let poll = |identity: &str, seconds| PollerInfo {
-            identity: identity.into(),
-            last_access_time: at(seconds),
-            ..Default::default()
-        };
-        let polls = [poll("worker-1", 9), poll("worker-0", 7), poll("worker-0", 8)];
-        let all = workers_of(&[beat], polls.iter());
-        let [old, new] = &all[..] else { panic!("{all:?}") };
-        assert_eq!((old.identity.as_str(), old.slots), ("worker-0", None));
-        assert_eq!(old.seen, Time::from_millis(8_000));
-        assert_eq!((new.sdk.as_str(), new.slots), ("TypeScript 1.14.0", Some((31, 100))));
-        assert_eq!(new.seen, Time::from_millis(9_000));
-    }
 }

@@ -9,12 +9,12 @@ use everspan_proto::{
     workflowservice::{self as api, update_task_queue_config_request::RateLimitUpdate},
 };
 use everspan_types::TaskKind;
+use everspan_types::stuck::tasks_name;
 use maud::{Markup, html};
 
 use super::{
     question::{ChangeQuestion, Weight},
     queue::{KIND_TYPES, capital, describe},
-    queues::kind_name,
 };
 use crate::{
     answer,
@@ -178,7 +178,7 @@ async fn question(
             nav.tabs aria-label="Kind of tasks" {
                 @for (other, _) in KIND_TYPES {
                     a href=(here.clone().with("kind", segment(other)).get())
-                        aria-current=[(other == kind).then_some("page")] { (capital(kind_name(other))) }
+                        aria-current=[(other == kind).then_some("page")] { (capital(tasks_name(other))) }
                 }
             }
         },

@@ -4,7 +4,10 @@ use std::time::Duration;
 
 use actix_web::{HttpResponse, web};
 use everspan_rpcs::{ListedQueue, QueueListing};
-use everspan_types::{TaskKind, Time};
+use everspan_types::{
+    Time,
+    stuck::{StuckCause, StuckGroup},
+};
 use maud::{Markup, html};
 
 use super::first;
@@ -77,15 +80,6 @@ pub(super) struct QueueState {
     pub(super) line: String,
 }
 
-/// What people call the tasks of a kind.
-pub(super) fn kind_name(kind: TaskKind) -> &'static str {
-    match kind {
-        TaskKind::Workflow => "workflow tasks",
-        TaskKind::Activity => "activities",
-        TaskKind::Nexus => "Nexus operations",
-    }
-}
-
 /// Tasks a second: "212.4".
 pub(super) fn rate(per_second: f64) -> String {
     match per_second {
@@ -103,18 +97,27 @@ pub(super) fn pace(per_second: f64) -> String {
     }
 }
 
+/// The server's verdict on a queue, if it has one of this cause.
+pub(super) fn verdict(queue: &ListedQueue, cause: StuckCause) -> Option<&StuckGroup> {
+    queue.verdicts.iter().map(|(_, verdict)| verdict).find(|verdict| verdict.cause == cause)
+}
+
+/// The sentence of a verdict, beside the name of its queue.
+fn about_it(verdict: &StuckGroup, now: Time) -> String {
+    let (before, after) = verdict.words(now);
+    match before.strip_suffix(" of queue ") {
+        Some(workers) => format!("{workers}{after}"),
+        None => format!("{}it{after}", before.trim_end_matches("queue ")),
+    }
+}
+
 /// How a queue does.
 pub(super) fn state(queue: &ListedQueue, now: Time) -> QueueState {
     let is = |need, mark, tone, line: String| QueueState { need, mark, tone, line };
-    if !queue.unpolled.is_empty() {
-        let line = if queue.workers == 0 {
-            "No worker polls it".to_owned()
-        } else {
-            let kinds: Vec<&str> = queue.unpolled.iter().map(|kind| kind_name(*kind)).collect();
-            format!("No worker takes its {}", kinds.join(" and "))
-        };
-        return is(QueueNeed::Worker, Mark::Stuck, Tone::Wait, line);
+    if let Some(verdict) = verdict(queue, StuckCause::NoWorker) {
+        return is(QueueNeed::Worker, Mark::Stuck, Tone::Wait, about_it(verdict, now));
     }
+    let busy = verdict(queue, StuckCause::WorkersBusy).map(|verdict| about_it(verdict, now));
     let lag = queue.added - queue.taken;
     let is_behind = queue.oldest.is_some_and(|oldest| now.since(oldest) >= BEHIND);
     let fine = |tone, line| is(QueueNeed::Nothing, Mark::Completed, tone, line);
@@ -124,6 +127,8 @@ pub(super) fn state(queue: &ListedQueue, now: Time) -> QueueState {
         fine(Tone::Plain, format!("Held to {}", pace(limit)))
     } else if queue.workers == 0 {
         is(QueueNeed::Nothing, Mark::Waits, Tone::Plain, "Waits for a worker".into())
+    } else if let Some(line) = busy.filter(|_| lag.abs() < LAG_MIN || !is_behind) {
+        is(QueueNeed::Nothing, Mark::Waits, Tone::Plain, line)
     } else if !is_behind {
         fine(Tone::Soft, "Keeps up".into())
     } else if lag >= LAG_MIN {
@@ -367,11 +372,20 @@ mod tests {
         }
         let held = ListedQueue { held_to: Some(50.0), ..queue(6, 118, 60, (80.0, 50.0)) };
         assert_eq!(state(&held, NOW).line, "Held to 50 tasks a second");
-        let unpolled = vec![TaskKind::Activity];
-        let bare = ListedQueue { unpolled, ..queue(0, 212, 60, (0.1, 0.0)) };
-        assert_eq!(state(&bare, NOW).line, "No worker polls it");
-        let half = ListedQueue { workers: 1, ..bare };
-        assert_eq!(state(&half, NOW).line, "No worker takes its activities");
+        let kind = everspan_types::TaskKind::Activity;
+        let (cause, none) = (StuckCause::WorkersBusy, StuckGroup::default);
+        for (verdict, line) in [
+            (none(), "No worker polls it"),
+            (StuckGroup { kind: Some(kind), ..none() }, "No worker polls it for activities"),
+            (
+                StuckGroup { cause, workers: 2, tasks: 9, ..none() },
+                "All 2 workers are busy; 9 tasks wait",
+            ),
+        ] {
+            let judged =
+                ListedQueue { verdicts: vec![(kind, verdict)], ..queue(2, 9, 60, (0.0, 0.0)) };
+            assert_eq!(state(&judged, NOW).line, line);
+        }
     }
 
     #[test]

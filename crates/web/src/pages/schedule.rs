@@ -8,7 +8,7 @@ use everspan_proto::{
     workflow::NewWorkflowExecutionInfo,
     workflowservice as api,
 };
-use everspan_types::Time;
+use everspan_types::{Time, stuck::BlockedSchedule};
 use futures::future;
 use maud::{Markup, html};
 use tonic::Status;
@@ -25,6 +25,7 @@ use crate::{
     problem::Problem,
     run::state::{RunState, bare},
     schedule::{overlap, words},
+    stuck,
     visit::Visit,
 };
 
@@ -70,6 +71,8 @@ struct ShownSchedule<'s> {
     running: Vec<(Listed, RunState)>,
     /// Times of the next 24 hours.
     day: Vec<Time>,
+    /// Set if it skips starts behind a stuck workflow.
+    blocked: Option<BlockedSchedule>,
 }
 
 impl View for SchedulePage {
@@ -85,7 +88,12 @@ impl View for SchedulePage {
         let (running, day) = futures::join!(self.running(visit, &info), async {
             if is_paused { Vec::new() } else { next_day(visit, &self.namespace, &self.id).await }
         });
-        let shown = ShownSchedule { schedule: &schedule, info: &info, is_paused, running, day };
+        let may_be_blocked = info.overlap_skipped > 0 && !info.running_workflows.is_empty();
+        let all =
+            if may_be_blocked { visit.stuck(&self.namespace).await.schedules } else { Vec::new() };
+        let blocked = all.into_iter().find(|blocked| blocked.schedule_id == self.id);
+        let shown =
+            ShownSchedule { schedule: &schedule, info: &info, is_paused, running, day, blocked };
         Ok(self.draw(visit, &shown))
     }
 }
@@ -174,7 +182,7 @@ impl SchedulePage {
         Some((run.workflow_id.clone(), to))
     }
 
-    /// That the last runs failed, if they did.
+    /// That it skips starts behind a stuck workflow, or that its last runs failed.
     fn why(&self, shown: &ShownSchedule<'_>, now: Time) -> Markup {
         let latest = shown.info.recent_actions.iter().rev();
         let failed: Vec<_> = latest.take_while(|action| has_failed(action)).collect();
@@ -182,6 +190,9 @@ impl SchedulePage {
         let latest = failed.first().and_then(|action| time::read(action.actual_time.as_ref()));
         html! {
             div #why {
+                @if let Some(blocked) = &shown.blocked {
+                    ul.reasons { (stuck::schedule_item(&self.namespace, blocked, now)) }
+                }
                 @if let Some((id, to)) = run {
                     ul.reasons {
                         li {
@@ -375,7 +386,14 @@ mod tests {
             let info = ScheduleInfo { recent_actions, ..Default::default() };
             let (schedule, running, day) = (&Schedule::default(), Vec::new(), Vec::new());
             page.why(
-                &ShownSchedule { schedule, info: &info, is_paused: false, running, day },
+                &ShownSchedule {
+                    schedule,
+                    info: &info,
+                    is_paused: false,
+                    running,
+                    day,
+                    blocked: None,
+                },
                 Time::ZERO,
             )
             .into_string()

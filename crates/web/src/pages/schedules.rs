@@ -9,7 +9,7 @@ use everspan_proto::{
     schedule::{ScheduleActionResult, ScheduleListEntry, ScheduleListInfo},
     workflowservice as api,
 };
-use everspan_types::Time;
+use everspan_types::{Time, stuck::BlockedSchedule};
 use futures::future;
 use maud::{Markup, html};
 
@@ -33,6 +33,7 @@ use crate::{
         day::{self, DAY},
         words,
     },
+    stuck,
     visit::Visit,
 };
 
@@ -53,7 +54,7 @@ pub(super) fn mount(config: &mut web::ServiceConfig) {
                 visit: Visit| {
         let params = params.into_inner();
         let (order, days) = (RowOrder::default(), HashMap::new());
-        live::show(visit, ScheduleList { namespace, params, order, days })
+        live::show(visit, ScheduleList { namespace, params, order, days, blocked: Vec::new() })
     };
     config.route(&format!("{ROOT}/{{namespace}}/schedules"), web::get().to(list));
 }
@@ -89,6 +90,8 @@ struct ScheduleList {
     params: ScheduleListParameters,
     order: RowOrder,
     days: HashMap<String, KnownDay>,
+    /// The schedules that skip starts behind a stuck workflow.
+    blocked: Vec<BlockedSchedule>,
 }
 
 /// How a schedule's run went.
@@ -136,8 +139,13 @@ impl View for ScheduleList {
             let (namespace, kind) = (self.namespace.clone(), ExecutionKind::Workflow);
             lists::cached_counts(visit, CountQuery { namespace, kind, filter })
         };
-        let (found, all, paused) =
-            futures::join!(self.list(visit), count(STATES[0].2), count(STATES[2].2));
+        let (found, all, paused, stuck) = futures::join!(
+            self.list(visit),
+            count(STATES[0].2),
+            count(STATES[2].2),
+            visit.stuck(&self.namespace)
+        );
+        self.blocked = stuck.schedules;
         let (entries, next) = found?;
         self.find_days(visit, &entries).await;
         let sum = |counts: Option<std::sync::Arc<counts::StatusCounts>>| {
@@ -224,6 +232,9 @@ impl ScheduleList {
             && self.params.state.is_empty()
             && self.params.after.is_empty();
         let is_empty = entries.is_empty();
+        let warn = |blocked| stuck::schedule_item(&self.namespace, blocked, visit.now);
+        let warnings: Vec<Markup> = self.blocked.iter().map(warn).collect();
+        let why = parts.keep("why", html! { div #why { (stuck::folded(&warnings)) } });
         let tabs = parts.keep("states", self.tabs(all, paused));
         let (entries, is_other) = self.order.keep(entries, |entry| &entry.schedule_id);
         let rows = entries.iter().map(|entry| self.row(entry, visit.now)).collect();
@@ -244,6 +255,7 @@ impl ScheduleList {
                 h1 { "Schedules" }
                 @if may_write { a."button main" href=(add) { "Add a schedule" } }
             }
+            (why)
             @if is_empty && is_all {
                 div.note {
                     p { b { "No schedule yet" } }
@@ -314,9 +326,10 @@ impl ScheduleList {
             (false, _) => info.spec.as_ref().map(words::line).unwrap_or_default(),
         };
         let to = Address::within(&self.namespace, &["schedules", &entry.schedule_id]).get();
+        let is_blocked = self.blocked.iter().any(|one| one.schedule_id == entry.schedule_id);
         let row = html! {
             tr id=(id) {
-                td.icon { (state_icon(info.paused)) }
+                td.icon { @if is_blocked { (Mark::Stuck) } @else { (state_icon(info.paused)) } }
                 td.lead { a href=(to) { (text::id(&entry.schedule_id)) } }
                 td.soft title=(kind) { (kind) }
                 td.sub title=(when) { (when) }
@@ -365,6 +378,7 @@ mod tests {
             },
             order: RowOrder::default(),
             days: HashMap::new(),
+            blocked: Vec::new(),
         }
     }
 

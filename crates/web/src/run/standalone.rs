@@ -19,19 +19,16 @@ use crate::{
     pieces::{line::Sentence, mark::Mark, time},
 };
 
-/// The try from which on a failing execution counts as stuck.
-const TRY_STUCK: i32 = 3;
-
 /// What fails, and when it is tried again.
 fn failing(failure: &Failure, attempt: i32, next: Option<Time>, now: Time) -> RunState {
     let next = next.filter(|next| *next > now);
-    let line = Sentence::new(format!("Fails: {}", failure::said(failure)));
+    let verb = if super::trouble::is_benign(failure) { "Waits" } else { "Fails" };
+    let line = Sentence::new(format!("{verb}: {}", failure::said(failure)));
     let line = match next {
         Some(next) => line.plain(format!(". Try {attempt} {}", time::seen(next, now))),
         None => line,
     };
-    let is_stuck = attempt >= TRY_STUCK && next.is_some();
-    RunState::new(if is_stuck { Mark::Stuck } else { Mark::Waits }, line)
+    RunState::new(Mark::Waits, line)
 }
 
 /// A closed execution, with what it failed with.
@@ -109,7 +106,7 @@ pub(crate) fn operation(
             RunState::new(Mark::Works, Sentence::new("Runs"))
         }
         (PendingNexusOperationState::Blocked, _) => {
-            RunState::new(Mark::Stuck, Sentence::new(format!("Waits: {}", info.blocked_reason)))
+            RunState::new(Mark::Waits, Sentence::new(format!("Waits: {}", info.blocked_reason)))
         }
         (_, Some(failure)) => failing(failure, info.attempt, next, now),
         _ => {
@@ -145,7 +142,7 @@ mod tests {
         info.last_failure = Some(refused());
         info.attempt = 3;
         info.next_attempt_schedule_time = Some(at(60_000).to_proto());
-        assert_eq!(text(&info), (Mark::Stuck, "Fails: connection refused. Try 3 in 1 min".into()));
+        assert_eq!(text(&info), (Mark::Waits, "Fails: connection refused. Try 3 in 1 min".into()));
         info.set_run_state(PendingActivityState::Started);
         assert_eq!(text(&info), (Mark::Works, "Runs".into()));
     }

@@ -1,37 +1,26 @@
-//! Why a run does not go on, or what tries again.
-
-use std::{
-    collections::{BTreeSet, HashSet},
-    time::Duration,
-};
+//! Why a run does not go on, or what tries again. The server decides what is stuck; the description adds the details.
 
 use everspan_proto::{
-    enums::{PendingActivityState, PendingNexusOperationState, PendingWorkflowTaskState},
-    failure::Failure,
+    enums::{ApplicationErrorCategory, PendingActivityState, PendingNexusOperationState},
+    failure::{Failure, failure::FailureInfo},
     workflow::{PendingActivityInfo, PendingNexusOperationInfo},
     workflowservice::DescribeWorkflowExecutionResponse,
 };
-use everspan_types::Time;
+use everspan_types::{
+    Time,
+    stuck::{RunVerdict, StuckCause, StuckGroup},
+};
 
 use super::failure;
-use crate::pieces::{line::Sentence, time};
+use crate::{
+    pieces::{line::Sentence, text, time},
+    stuck,
+};
 
-/// How long a task waits for a queue that nobody polls before somebody has to know.
-pub(crate) const UNPOLLED_MIN: Duration = Duration::from_secs(30);
-/// The try from which on a failing activity counts as stuck.
-const TRY_STUCK: i32 = 3;
 /// The attribute of runs whose workflow code fails again and again.
 const PROBLEMS: &str = "TemporalReportedProblems";
-
-/// The kind of work that a task queue hands out.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub(crate) enum QueueWork {
-    Workflows,
-    Activities,
-}
-
-/// Task queues by name and work.
-pub(crate) type QueueSet = BTreeSet<(String, QueueWork)>;
+/// Characters of a failure's message by which a verdict is matched with an event.
+const MESSAGE_START: usize = 40;
 
 /// An activity that failed at least once, and is not over.
 #[derive(Clone, Debug, PartialEq)]
@@ -54,14 +43,16 @@ pub(crate) struct FailingActivity {
 /// What keeps a run from going on.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Obstacle {
-    /// Nobody polls this task queue.
-    NoWorker(String),
+    /// Its workers are missing, gone or busy.
+    Workers(StuckGroup),
     Activity(FailingActivity),
+    /// An activity waits for something by failing with a benign error.
+    Polls(FailingActivity),
     /// The workflow's code fails: in a few words, and in full.
     Code(String, String),
     /// A Nexus operation fails, or its endpoint is blocked: its name, and why.
     Operation(String, String),
-    /// A child is stuck: its ID, and why.
+    /// A child is stuck: its ID, and why. Its parent only waits, and is not stuck itself.
     Child(String, Sentence),
 }
 
@@ -77,10 +68,12 @@ impl Trouble {
     /// The trouble in a list's row.
     pub(crate) fn line(&self, now: Time) -> Sentence {
         match &self.obstacle {
-            Obstacle::NoWorker(queue) => Sentence::new("No worker polls queue ").strong(queue),
-            Obstacle::Activity(activity) => {
+            Obstacle::Workers(group) => stuck::line(group, now),
+            Obstacle::Activity(activity) | Obstacle::Polls(activity) => {
+                let verb =
+                    if matches!(self.obstacle, Obstacle::Polls(_)) { "waits" } else { "fails" };
                 let line = Sentence::default().strong(&activity.name);
-                let line = line.plain(format!(" fails: {}", activity.failure));
+                let line = line.plain(format!(" {verb}: {}", activity.failure));
                 let coming = activity.next.map(|next| (activity.failed + 1, next));
                 match coming {
                     _ if activity.is_paused => line.plain(". Its tries are paused"),
@@ -95,77 +88,70 @@ impl Trouble {
                 Sentence::new("Nexus operation ").strong(name).plain(format!(" fails: {why}"))
             }
             Obstacle::Child(id, why) => {
-                Sentence::new("Child ").strong(id).plain(" waits: ").and(why.clone())
+                Sentence::new("Child ").strong(id).plain(" is stuck: ").and(why.clone())
             }
         }
     }
 }
 
-/// The queues whose tasks have waited for so long that it matters who polls them.
-pub(crate) fn queues_in_doubt(run: &DescribeWorkflowExecutionResponse, now: Time) -> QueueSet {
-    waiting(run, now).map(|(queue, work, _)| (queue, work)).collect()
-}
-
-/// Tasks that have waited for a worker for long: their queue, and since when.
-fn waiting(
-    run: &DescribeWorkflowExecutionResponse,
-    now: Time,
-) -> impl Iterator<Item = (String, QueueWork, Time)> {
-    let own = run.workflow_execution_info.as_ref().map(|info| info.task_queue.clone());
-    let own = own.unwrap_or_default();
-    let task = run
-        .pending_workflow_task
-        .iter()
-        .filter(|task| task.state() == PendingWorkflowTaskState::Scheduled);
-    let task = task.filter_map(|task| time::read(task.scheduled_time.as_ref()));
-    let tasks = task.map({
-        let own = own.clone();
-        move |since| (own.clone(), QueueWork::Workflows, since)
-    });
-    let activities = run.pending_activities.iter().filter(move |activity| {
-        activity.state() == PendingActivityState::Scheduled
-            && next_try(activity).is_none_or(|next| next <= now)
-    });
-    let activities = activities.filter_map(move |activity| {
-        let options = activity.activity_options.as_ref();
-        let queue = options.and_then(|o| Some(o.task_queue.as_ref()?.name.clone()));
-        let since = next_try(activity).or(time::read(activity.scheduled_time.as_ref()))?;
-        Some((queue.unwrap_or(own.clone()), QueueWork::Activities, since))
-    });
-    tasks.chain(activities).filter(move |(_, _, since)| now.since(*since) >= UNPOLLED_MIN)
+/// The heading above troubles of which none makes the run stuck.
+pub(crate) fn calm_heading(troubles: &[Trouble]) -> &'static str {
+    let waits = |trouble: &Trouble| {
+        matches!(trouble.obstacle, Obstacle::Workers(_) | Obstacle::Polls(_) | Obstacle::Child(..))
+    };
+    if troubles.iter().all(waits) { "What it waits for" } else { "Failed so far" }
 }
 
 fn next_try(activity: &PendingActivityInfo) -> Option<Time> {
     time::read(activity.next_attempt_schedule_time.as_ref())
 }
 
-fn activity(info: &PendingActivityInfo, now: Time) -> Option<Trouble> {
+/// True if a worker marked the failure as expected.
+pub(crate) fn is_benign(failure: &Failure) -> bool {
+    matches!(&failure.failure_info, Some(FailureInfo::ApplicationFailureInfo(info))
+        if info.category() == ApplicationErrorCategory::Benign)
+}
+
+fn activity(info: &PendingActivityInfo, verdicts: &[RunVerdict], now: Time) -> Option<Trouble> {
     let failure = info.last_failure.as_ref()?;
+    let is_its = |verdict: &&RunVerdict| {
+        verdict.group.cause == StuckCause::ActivityFails && verdict.activity_id == info.activity_id
+    };
+    let verdict = verdicts.iter().find(is_its).map(|verdict| &verdict.group);
     let is_running = matches!(
         info.state(),
         PendingActivityState::Started | PendingActivityState::PauseRequested
     );
-    let next = next_try(info).filter(|next| *next > now && !info.paused && !is_running);
-    let failed = (info.attempt - 1).max(1);
+    let detail = verdict.map(|group| group.detail.clone()).filter(|detail| !detail.is_empty());
+    let failing = FailingActivity {
+        id: info.activity_id.clone(),
+        name: info.activity_type.as_ref().map(|t| t.name.clone()).unwrap_or_default(),
+        failure: detail.unwrap_or_else(|| failure::said(failure)),
+        trace: failure::whole(failure),
+        failed: (info.attempt - 1).max(1),
+        last: time::read(info.last_attempt_complete_time.as_ref()),
+        worker: info.last_worker_identity.clone(),
+        next: next_try(info).filter(|next| *next > now && !info.paused && !is_running),
+        is_paused: info.paused,
+        is_running,
+    };
+    let scheduled = time::read(info.scheduled_time.as_ref()).unwrap_or(now);
     Some(Trouble {
-        obstacle: Obstacle::Activity(FailingActivity {
-            id: info.activity_id.clone(),
-            name: info.activity_type.as_ref().map(|t| t.name.clone()).unwrap_or_default(),
-            failure: failure::said(failure),
-            trace: failure::whole(failure),
-            failed,
-            last: time::read(info.last_attempt_complete_time.as_ref()),
-            worker: info.last_worker_identity.clone(),
-            next,
-            is_paused: info.paused,
-            is_running,
-        }),
-        since: time::read(info.scheduled_time.as_ref()).unwrap_or(now),
-        is_stuck: failed + 1 >= TRY_STUCK && next.is_some(),
+        obstacle: match is_benign(failure) && verdict.is_none() && !info.paused {
+            true => Obstacle::Polls(failing),
+            false => Obstacle::Activity(failing),
+        },
+        since: verdict.map_or(scheduled, |group| group.since),
+        is_stuck: verdict.is_some(),
     })
 }
 
-fn operation(info: &PendingNexusOperationInfo, now: Time) -> Option<Trouble> {
+/// An operation that tries again, unless a verdict tells of it.
+fn operation(
+    info: &PendingNexusOperationInfo,
+    verdicts: &[RunVerdict],
+    now: Time,
+) -> Option<Trouble> {
     let why = match info.state() {
         PendingNexusOperationState::Blocked => info.blocked_reason.clone(),
         PendingNexusOperationState::BackingOff => {
@@ -173,44 +159,65 @@ fn operation(info: &PendingNexusOperationInfo, now: Time) -> Option<Trouble> {
         }
         _ => return None,
     };
-    Some(Trouble {
-        obstacle: Obstacle::Operation(format!("{}.{}", info.service, info.operation), why),
-        since: time::read(info.scheduled_time.as_ref()).unwrap_or(now),
-        is_stuck: info.attempt >= TRY_STUCK,
+    let name = format!("{}.{}", info.service, info.operation);
+    let is_its =
+        |v: &RunVerdict| v.group.cause == StuckCause::OperationFails && v.group.subject == name;
+    let is_judged = verdicts.iter().any(is_its);
+    let since = time::read(info.scheduled_time.as_ref()).unwrap_or(now);
+    (!is_judged).then_some(Trouble {
+        obstacle: Obstacle::Operation(name, why),
+        since,
+        is_stuck: false,
     })
 }
 
-/// Everything that keeps a run from going on, the stuck first. `code` is the last failure of its workflow code, and
-/// `unpolled` are the queues that nobody polls.
+/// The trouble for a verdict on anything but an activity.
+fn judged(group: &StuckGroup, code: Option<&Failure>) -> Option<Trouble> {
+    let detail = match group.detail.as_str() {
+        "" => "its worker does not say why".to_owned(),
+        detail => detail.to_owned(),
+    };
+    let obstacle = match group.cause {
+        StuckCause::ActivityFails | StuckCause::NoLeader => return None,
+        StuckCause::CodeFails => {
+            // The history may end with an earlier failure than the verdict has.
+            let is_same = |failure: &&Failure| {
+                detail.contains(text::head(text::first_line(&failure.message), MESSAGE_START))
+            };
+            let whole = code.filter(is_same).map(failure::whole).unwrap_or_default();
+            Obstacle::Code(detail, whole)
+        }
+        StuckCause::OperationFails => Obstacle::Operation(group.subject.clone(), detail),
+        StuckCause::NoWorker | StuckCause::WorkerGone | StuckCause::WorkersBusy => {
+            Obstacle::Workers(group.clone())
+        }
+    };
+    Some(Trouble { obstacle, since: group.since, is_stuck: group.cause.is_stuck() })
+}
+
+/// Everything that keeps a run from going on, the stuck first. `code` is the last failure of its workflow code.
 pub(crate) fn troubles(
     run: &DescribeWorkflowExecutionResponse,
     code: Option<&Failure>,
-    unpolled: &QueueSet,
+    verdicts: &[RunVerdict],
     now: Time,
 ) -> Vec<Trouble> {
-    let mut found = Vec::new();
-    let mut seen = HashSet::new();
-    for (queue, work, since) in waiting(run, now) {
-        if unpolled.contains(&(queue.clone(), work)) && seen.insert(queue.clone()) {
-            found.push(Trouble { obstacle: Obstacle::NoWorker(queue), since, is_stuck: true });
-        }
+    let mut found: Vec<Trouble> = verdicts.iter().filter_map(|v| judged(&v.group, code)).collect();
+    let attributes =
+        run.workflow_execution_info.as_ref().and_then(|i| i.search_attributes.as_ref());
+    let has_problems = attributes.is_some_and(|all| all.indexed_fields.contains_key(PROBLEMS));
+    // There are no verdicts while nodes of earlier releases are there.
+    if let Some(code) = code.filter(|_| has_problems && verdicts.is_empty()) {
+        let obstacle = Obstacle::Code(failure::said(code), failure::whole(code));
+        found.push(Trouble { obstacle, since: now, is_stuck: false });
     }
-    let info = run.workflow_execution_info.as_ref();
-    let has_problems = info
-        .and_then(|info| info.search_attributes.as_ref())
-        .is_some_and(|all| all.indexed_fields.contains_key(PROBLEMS));
-    if let Some(task) = run.pending_workflow_task.as_ref().filter(|t| t.attempt > 1 || has_problems)
-    {
-        let (said, whole) = code.map_or_else(
-            || ("its worker does not say why".to_owned(), String::new()),
-            |failure| (failure::said(failure), failure::whole(failure)),
-        );
-        let since = time::read(task.original_scheduled_time.as_ref()).unwrap_or(now);
-        found.push(Trouble { obstacle: Obstacle::Code(said, whole), since, is_stuck: true });
-    }
-    found.extend(run.pending_activities.iter().filter_map(|info| activity(info, now)));
-    found.extend(run.pending_nexus_operations.iter().filter_map(|info| operation(info, now)));
-    found.sort_by_key(|trouble| (!trouble.is_stuck, trouble.since));
+    found.extend(run.pending_activities.iter().filter_map(|info| activity(info, verdicts, now)));
+    let operations = run.pending_nexus_operations.iter();
+    found.extend(operations.filter_map(|info| operation(info, verdicts, now)));
+    // Busy workers explain more than the earlier failures of an activity that is not stuck.
+    let is_activity =
+        |t: &Trouble| matches!(t.obstacle, Obstacle::Activity(_) | Obstacle::Polls(_));
+    found.sort_by_key(|t| (!t.is_stuck, !t.is_stuck && is_activity(t), t.since));
     found
 }
 
@@ -246,60 +253,61 @@ pub(crate) mod tests {
         }
     }
 
-    fn lines(
-        run: &DescribeWorkflowExecutionResponse,
-        unpolled: &QueueSet,
-        now: Time,
-    ) -> Vec<String> {
-        let troubles = troubles(run, None, unpolled, now);
+    fn lines(run: &DescribeWorkflowExecutionResponse, verdicts: &[RunVerdict]) -> Vec<String> {
+        let now = at(60_000);
+        let troubles = troubles(run, None, verdicts, now);
         troubles.iter().map(|t| format!("{} {}", t.is_stuck, t.line(now).text())).collect()
     }
 
+    fn verdict(cause: StuckCause, detail: &str, activity_id: &str) -> RunVerdict {
+        let (subject, detail) = ("orders".into(), detail.into());
+        let group =
+            StuckGroup { cause, subject, detail, workers: 2, tasks: 3, ..StuckGroup::default() };
+        RunVerdict { group, activity_id: activity_id.into() }
+    }
+
     #[test]
-    fn an_activity_is_stuck_from_its_third_try_on() {
-        let now = at(60_000);
-        let run = run(vec![failing("Pay", 2, 61_000), failing("ReserveStock", 9, 300_000)]);
+    fn only_a_verdict_makes_an_activity_stuck() {
+        let other = PendingActivityInfo { activity_id: "6".into(), ..failing("Stock", 2, 300_000) };
+        let run = run(vec![failing("Pay", 9, 61_000), other]);
         assert_eq!(
-            lines(&run, &QueueSet::new(), now),
+            lines(&run, &[verdict(StuckCause::ActivityFails, "its attempts time out", "6")]),
             [
-                "true ReserveStock fails: connection refused. Try 9 in 4 min",
-                "false Pay fails: connection refused. Try 2 in 1 s",
+                "true Stock fails: its attempts time out. Try 2 in 4 min",
+                "false Pay fails: connection refused. Try 9 in 1 s",
             ]
         );
     }
 
     #[test]
-    fn a_task_waits_half_a_minute_before_somebody_has_to_know() {
-        let waiting = PendingActivityInfo {
-            next_attempt_schedule_time: None,
-            last_failure: None,
-            ..failing("Pay", 1, 0)
-        };
-        let run = run(vec![waiting]);
-        let orders: QueueSet = [("orders".to_owned(), QueueWork::Activities)].into();
-        assert!(queues_in_doubt(&run, at(29_999)).is_empty());
-        assert_eq!(queues_in_doubt(&run, at(30_000)), orders);
-        assert_eq!(lines(&run, &orders, at(30_000)), ["true No worker polls queue orders"]);
-        // Somebody polls it: the workers are busy.
-        assert!(lines(&run, &QueueSet::new(), at(30_000)).is_empty());
+    fn busy_workers_do_not_make_a_run_stuck() {
+        let of = |cause| lines(&run(vec![]), &[verdict(cause, "", "")]);
+        assert_eq!(of(StuckCause::NoWorker), ["true No worker polls queue orders"]);
+        assert_eq!(
+            of(StuckCause::WorkersBusy),
+            ["false All 2 workers of queue orders are busy; 3 tasks wait"]
+        );
     }
 
     #[test]
-    fn paused_tries_are_not_stuck() {
+    fn paused_tries_say_so() {
         let paused = PendingActivityInfo { paused: true, ..failing("Pay", 9, 300_000) };
         assert_eq!(
-            lines(&run(vec![paused]), &QueueSet::new(), at(1)),
+            lines(&run(vec![paused]), &[]),
             ["false Pay fails: connection refused. Its tries are paused"]
         );
     }
 
     #[test]
-    fn failing_code_says_why() {
-        let task = workflow::PendingWorkflowTaskInfo { attempt: 4, ..Default::default() };
-        let run =
-            DescribeWorkflowExecutionResponse { pending_workflow_task: Some(task), ..run(vec![]) };
-        let failure = Failure { message: "KeyError: 'vat_id'".into(), ..Default::default() };
-        let found = troubles(&run, Some(&failure), &QueueSet::new(), at(0));
-        assert_eq!(found[0].line(at(0)).text(), "Workflow code fails: KeyError: 'vat_id'");
+    fn failing_code_has_the_trace_of_its_own_failure_only() {
+        let verdicts = [verdict(StuckCause::CodeFails, "KeyError: 'vat_id'", "")];
+        for (message, whole) in [("'vat_id'", "'vat_id'"), ("an earlier one", "")] {
+            let failure = Failure { message: message.into(), ..Default::default() };
+            let found = troubles(&run(vec![]), Some(&failure), &verdicts, at(0));
+            assert_eq!(
+                found[0].obstacle,
+                Obstacle::Code("KeyError: 'vat_id'".into(), whole.into())
+            );
+        }
     }
 }

@@ -95,7 +95,8 @@ fn activity<'t>(troubles: &'t [Trouble], lane: &Lane) -> Option<(&'t FailingActi
 }
 
 fn is_held(troubles: &[Trouble], lane: &Lane) -> bool {
-    let holds = |trouble: &Trouble| matches!(&trouble.obstacle, Obstacle::Child(id, _) if trouble.is_stuck && *id == *lane.id);
+    let holds =
+        |trouble: &Trouble| matches!(&trouble.obstacle, Obstacle::Child(id, _) if *id == *lane.id);
     troubles.iter().any(holds)
 }
 

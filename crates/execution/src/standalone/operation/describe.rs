@@ -143,7 +143,7 @@ fn describe_info(state: &State, now: Time) -> NexusOperationExecutionInfo {
         request_id: operation.request_id,
         operation_token: operation.token,
         state_transition_count: i.transitions,
-        search_attributes: Some(i.search_attributes.clone()),
+        search_attributes: Some(state.shown_attributes()),
         identity: standalone.identity,
         state_size_bytes: i.history_bytes,
         ..NexusOperationExecutionInfo::default()

@@ -1,0 +1,140 @@
+//! Failures in a row: when they began, and how many there were. Only a run that fails has such rows.
+
+use everspan_proto::{
+    enums::{ApplicationErrorCategory, TimeoutType, WorkflowTaskFailedCause},
+    failure::{Failure, failure::FailureInfo},
+};
+use everspan_types::Time;
+use serde::{Deserialize, Serialize};
+
+use super::{Activity, State, problems::Problem};
+use crate::convert::camel;
+
+/// Key of the streak of workflow tasks. No event has this ID.
+const WORKFLOW_TASKS: i64 = 0;
+/// Longest summary of a failure, in characters.
+const SUMMARY_MAX: usize = 200;
+
+/// Failures in a row of one activity or of a run's workflow tasks, or the starts that a schedule skipped behind one
+/// workflow. Since [`everspan_types::wire::VERDICTS`].
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct Streak {
+    /// Time of the first one, by the run's clock.
+    pub since: Time,
+    pub count: u32,
+    /// The last failure that a worker reported for a workflow task. SDKs let further attempts time out in silence.
+    pub summary: String,
+}
+
+impl State {
+    /// The failures of workflow tasks since the last completed one.
+    pub(crate) fn code_streak(&self) -> Option<&Streak> {
+        self.streaks.get(&WORKFLOW_TASKS)
+    }
+
+    /// Records a failed workflow task. Call it before the run forgets its sticky queue.
+    pub(crate) fn record_task_failure(
+        &mut self,
+        now: Time,
+        problem: Problem,
+        failure: Option<&Failure>,
+    ) {
+        use WorkflowTaskFailedCause as Cause;
+        let summary = match problem {
+            // None of these is a fault of the workflow's code.
+            Problem::TimedOut(TimeoutType::ScheduleToStart)
+            | Problem::Failed(
+                Cause::UnhandledCommand
+                | Cause::ResetStickyTaskQueue
+                | Cause::ForceCloseCommand
+                | Cause::FailoverCloseCommand
+                | Cause::ResetWorkflow,
+            ) => return,
+            Problem::TimedOut(_) => None,
+            Problem::Failed(cause) => Some(match failure.map(summary) {
+                Some(text) if !text.is_empty() => text,
+                _ => camel(cause.as_str_name(), "WORKFLOW_TASK_FAILED_CAUSE_"),
+            }),
+        };
+        let first = || Streak { since: now, ..Streak::default() };
+        let mut streak = self.code_streak().cloned().unwrap_or_else(first);
+        // A worker's cache may be at fault. The next attempt replays the history, and counts.
+        streak.count = streak.count.saturating_add(u32::from(self.info.sticky.is_none()));
+        streak.summary = summary.unwrap_or(streak.summary);
+        self.streaks.insert(WORKFLOW_TASKS, streak);
+    }
+
+    /// Ends the streak of workflow tasks.
+    pub(crate) fn end_code_streak(&mut self) {
+        if self.code_streak().is_some() {
+            self.streaks.remove(&WORKFLOW_TASKS);
+        }
+    }
+
+    /// The time of an activity's first failure in a row, and their number. Benign failures do not count, and end a row.
+    pub(crate) fn activity_streak(&self, activity: &Activity) -> Option<(Time, u32)> {
+        let failure = activity.last_failure.as_ref().filter(|_| activity.attempt > 1)?;
+        match self.streaks.get(&activity.scheduled_event_id) {
+            Some(streak) => (streak.count > 0).then_some((streak.since, streak.count)),
+            None if is_benign(failure) => None,
+            // It failed under an earlier release, or on another server.
+            None => Some((activity.scheduled_time, activity.attempt.unsigned_abs() - 1)),
+        }
+    }
+
+    /// Records a failed attempt that will be retried. Call it before the activity has the next attempt's number.
+    pub(crate) fn record_attempt_failure(&mut self, now: Time, event: i64, failure: &Failure) {
+        let Some(activity) = self.activities.get(&event) else { return };
+        let (since, count) = self.activity_streak(activity).unwrap_or((now, 0));
+        // The stored failure may lose its category, so an empty streak stands for a benign one.
+        let streak = match is_benign(failure) {
+            true => Streak::default(),
+            false => Streak { since, count: count.saturating_add(1), summary: String::new() },
+        };
+        if self.streaks.get(&event) != Some(&streak) {
+            self.streaks.insert(event, streak);
+        }
+    }
+
+    /// Drops the streaks of activities that have closed or were reset, and all streaks of a closed run.
+    pub(crate) fn drop_ended_streaks(&mut self) {
+        let goes_on = |key: &i64| {
+            let is_retried = self.activities.get(key).is_some_and(|activity| activity.attempt > 1);
+            self.info.close_time.is_none() && (*key == WORKFLOW_TASKS || is_retried)
+        };
+        let keys = self.streaks.iter().map(|(key, _)| *key);
+        for key in keys.filter(|key| !goes_on(key)).collect::<Vec<_>>() {
+            self.streaks.remove(&key);
+        }
+    }
+}
+
+fn is_benign(failure: &Failure) -> bool {
+    matches!(&failure.failure_info, Some(FailureInfo::ApplicationFailureInfo(info))
+        if info.category() == ApplicationErrorCategory::Benign)
+}
+
+/// A failure in a few words: "KeyError: 'customer'".
+pub(crate) fn summary(failure: &Failure) -> String {
+    // A failure that was too large for the state is the cause of another one, which says so.
+    let is_wrapped = matches!(failure.failure_info, Some(FailureInfo::ServerFailureInfo(_)));
+    let failure = failure.cause.as_deref().filter(|_| is_wrapped).unwrap_or(failure);
+    let message = failure.message.lines().next().unwrap_or_default();
+    let kind = match &failure.failure_info {
+        Some(FailureInfo::TimeoutFailureInfo(info)) => match info.timeout_type() {
+            TimeoutType::StartToClose => return "its attempts time out".to_owned(),
+            TimeoutType::Heartbeat => return "its heartbeats time out".to_owned(),
+            _ => "",
+        },
+        Some(FailureInfo::ApplicationFailureInfo(info)) => info.r#type.as_str(),
+        _ => "",
+    };
+    let is_telling = !message.starts_with(kind)
+        && !matches!(kind, "Error" | "Exception" | "wrapError" | "errorString" | "fundamental");
+    let parts = match (is_telling, message) {
+        (true, "") => [kind, "", ""],
+        (true, _) => [kind, ": ", message],
+        (false, _) => ["", "", message],
+    };
+    parts.into_iter().flat_map(str::chars).take(SUMMARY_MAX).collect()
+}

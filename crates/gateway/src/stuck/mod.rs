@@ -1,0 +1,11 @@
+//! Decides what is stuck. All of it is pure: `grpc::stuck` collects the facts from shards and nodes.
+//!
+//! [`sightings`] records the polls and heartbeats that one node sees. [`presence`] joins those of all nodes, and knows
+//! which workers are there. [`verdict`] joins that with the facts of the shards.
+
+pub(crate) mod presence;
+pub(crate) mod sightings;
+mod similar;
+#[cfg(test)]
+mod tests;
+pub(crate) mod verdict;

@@ -1,0 +1,309 @@
+//! The one rule for what is stuck. It judges each queue and each worker of a namespace once. The summary sums these
+//! verdicts up, and a single run looks them up, so the two cannot disagree.
+
+use std::{
+    cmp::Reverse,
+    collections::{BTreeMap, BTreeSet, HashMap, btree_map::Entry},
+};
+
+use everspan_broker::PolledQueue;
+use everspan_execution::{FailingPart, LongAttempt, RunObstacles, state::failing};
+use everspan_shard::{FailingRuns, StuckFacts, WorkerRuns};
+use everspan_types::{
+    FairShare, NamespaceId, QueueKey, RESERVED_QUEUE, TaskKind, Time, UNVERSIONED, Version,
+    plain_queue,
+    stuck::{RunVerdict, StuckCause, StuckGroup, StuckListing, tasks_name},
+};
+
+use super::{
+    presence::{POLL_MAX, Presence},
+    similar::similar,
+};
+use crate::workers::SYSTEM_QUEUE;
+
+/// Most queues with late tasks that are judged at a time.
+const QUEUES_MAX: usize = 1_000;
+/// Most queues of a namespace for which a similar name is looked for.
+const SUGGESTIONS_MAX: usize = 20;
+/// Most versions that a hint names.
+const VERSIONS_MAX: usize = 3;
+
+/// A queue whose oldest task has waited for long.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct LateQueue {
+    pub(crate) queue: QueueKey,
+    pub(crate) runs: u64,
+    pub(crate) tasks: u64,
+    pub(crate) since: Time,
+}
+
+/// The facts of all shards about one namespace.
+#[derive(Debug, Default)]
+pub(crate) struct NamespaceFacts {
+    pub(crate) failing: Vec<FailingRuns>,
+    /// The oldest first.
+    pub(crate) late: Vec<LateQueue>,
+    pub(crate) workers: Vec<WorkerRuns>,
+    /// True if a bound cut something off.
+    pub(crate) is_cut: bool,
+}
+
+/// Sorts the facts of shards by namespace.
+pub(crate) fn by_namespace<'a>(
+    shards: impl Iterator<Item = &'a StuckFacts>,
+) -> BTreeMap<NamespaceId, NamespaceFacts> {
+    let mut all: BTreeMap<NamespaceId, NamespaceFacts> = BTreeMap::new();
+    let mut late: HashMap<&QueueKey, LateQueue> = HashMap::new();
+    for facts in shards {
+        for failing in &facts.report.failing {
+            all.entry(failing.namespace).or_default().failing.push(failing.clone());
+        }
+        for worker in &facts.workers {
+            all.entry(worker.namespace).or_default().workers.push(worker.clone());
+        }
+        for namespace in &facts.cut {
+            all.entry(*namespace).or_default().is_cut = true;
+        }
+        for (n, waiting) in facts.report.waiting.iter().enumerate() {
+            let (queue, since) = (&waiting.queue, waiting.since);
+            let empty = || LateQueue { queue: queue.clone(), runs: 0, tasks: 0, since };
+            let sum = late.entry(queue).or_insert_with(empty);
+            sum.runs += waiting.runs;
+            sum.tasks += facts.tasks.get(n).copied().unwrap_or(waiting.runs);
+            sum.since = since.min(sum.since);
+        }
+    }
+    let mut late: Vec<LateQueue> = late.into_values().collect();
+    late.sort_unstable_by(|a, b| (a.since, &a.queue).cmp(&(b.since, &b.queue)));
+    let FairShare { kept, cut } = FairShare::of(late, QUEUES_MAX, |late| late.queue.namespace);
+    for late in kept {
+        all.entry(late.queue.namespace).or_default().late.push(late);
+    }
+    for late in cut {
+        all.entry(late.queue.namespace).or_default().is_cut = true;
+    }
+    all
+}
+
+/// What is known of the workers of a namespace.
+pub(crate) struct WorkerFacts<'a> {
+    pub(crate) presence: Presence,
+    /// What brokers know; none if they did not answer.
+    pub(crate) polled: Option<&'a [PolledQueue]>,
+    /// The real time, which brokers use.
+    pub(crate) polled_at: Time,
+    /// The names of the queues that workers poll to get the tasks of a queue: its own, or those of versions.
+    pub(crate) targets: &'a dyn Fn(&QueueKey) -> Vec<String>,
+}
+
+/// The verdicts on one namespace at one moment.
+#[derive(Debug, Default)]
+pub(crate) struct Verdicts {
+    /// Without schedules, and without shards that have no leader.
+    pub(crate) listing: StuckListing,
+    /// The queues that lack workers, or whose workers are busy.
+    pub(crate) queues: BTreeMap<QueueKey, StuckGroup>,
+    pub(crate) presence: Presence,
+}
+
+impl Verdicts {
+    /// Judges a namespace.
+    pub(crate) fn new(facts: NamespaceFacts, workers: WorkerFacts<'_>) -> Self {
+        let mut partitions: HashMap<(TaskKind, &str), Vec<&PolledQueue>> = HashMap::new();
+        for polled in workers.polled.into_iter().flatten() {
+            partitions.entry((polled.queue.kind, &polled.queue.name)).or_default().push(polled);
+        }
+        let (mut queues, mut suggestions) = (BTreeMap::new(), SUGGESTIONS_MAX);
+        for late in &facts.late {
+            let verdict = workers.judge(late, &partitions, &mut suggestions);
+            queues.extend(verdict.map(|verdict| (late.queue.clone(), verdict)));
+        }
+        let presence = workers.presence;
+        let failing = facts.failing.into_iter();
+        let failing = failing.map(|f| fails((f.part, f.name), f.detail, f.runs, f.since));
+        let gone = facts.workers.iter().filter_map(|w| gone(&presence, &w.attempt, w.runs));
+        let all = summed(failing.chain(gone).chain(queues.values().cloned()));
+        let (groups, delays) = all.into_iter().partition(|group| group.cause.is_stuck());
+        let listing = StuckListing { groups, delays, schedules: Vec::new(), is_cut: facts.is_cut };
+        Self { listing, queues, presence }
+    }
+
+    /// The reasons why one run does not go on. Those that make it stuck come first, the oldest of them first.
+    pub(crate) fn of_run(&self, run: RunObstacles) -> Vec<RunVerdict> {
+        let gone = run.attempts.iter().filter_map(|attempt| gone(&self.presence, attempt, 1));
+        let waiting = run.waiting.iter().filter_map(|(queue, since)| {
+            Some(StuckGroup { since: *since, ..self.queues.get(queue)?.clone() })
+        });
+        let others = summed(gone.chain(waiting)).into_iter().map(|group| RunVerdict {
+            group: StuckGroup { count: 1, ..group },
+            activity_id: String::new(),
+        });
+        let failing = run.failing.into_iter().map(|reason| RunVerdict {
+            group: fails((reason.part, reason.name), reason.detail, 1, reason.since),
+            activity_id: reason.activity_id,
+        });
+        let mut all: Vec<RunVerdict> = failing.chain(others).collect();
+        all.sort_by_key(|verdict| (!verdict.group.cause.is_stuck(), verdict.group.since));
+        all
+    }
+}
+
+impl WorkerFacts<'_> {
+    /// The verdict on a queue. None if a rate limit holds its tasks, if a worker is about to take them, or if nobody
+    /// knows.
+    fn judge(
+        &self,
+        late: &LateQueue,
+        partitions: &HashMap<(TaskKind, &str), Vec<&PolledQueue>>,
+        suggestions: &mut usize,
+    ) -> Option<StuckGroup> {
+        let (kind, presence) = (late.queue.kind, &self.presence);
+        let targets = (self.targets)(&late.queue);
+        let known = targets.iter().filter_map(|name| partitions.get(&(kind, name.as_str())));
+        let mut known = known.flatten();
+        if !presence.is_complete {
+            self.polled?;
+            let is_recent = |at| self.polled_at.since(at) < POLL_MAX;
+            if known.clone().any(|queue| queue.last_poll.is_some_and(is_recent)) {
+                return None;
+            }
+        }
+        let subject = plain_queue(&late.queue.name).to_owned();
+        let group = StuckGroup {
+            filter: of_running(&format!("EverspanWaitsInQueue = {}", quoted(&subject))),
+            subject,
+            count: late.runs,
+            since: late.since,
+            kind: Some(kind),
+            ..StuckGroup::default()
+        };
+        let there: Vec<_> = targets.iter().filter_map(|q| presence.workers(kind, q)).collect();
+        if !there.is_empty() && known.any(|queue| queue.held_to.is_some()) {
+            return None;
+        }
+        if !there.is_empty() && !there.iter().any(|workers| workers.has_idle) {
+            let all: BTreeSet<&String> = there.iter().flat_map(|w| &w.identities).collect();
+            let (cause, workers) = (StuckCause::WorkersBusy, all.len() as u64);
+            return Some(StuckGroup { cause, workers, tasks: late.tasks, ..group });
+        }
+        // If the workers of one version are idle, the tasks are for another.
+        let missing = targets.iter().find(|name| presence.workers(kind, name).is_none())?;
+        Some(self.without_worker(group, (kind, missing), suggestions))
+    }
+
+    /// Adds what exactly a queue lacks, and what its workers do instead.
+    fn without_worker(
+        &self,
+        mut group: StuckGroup,
+        (kind, missing): (TaskKind, &str),
+        suggestions: &mut usize,
+    ) -> StuckGroup {
+        let version = |name: &str| Version::of_queue(name).map(|(version, _)| version.to_string());
+        group.version = version(missing).unwrap_or_default();
+        let polled = self.presence.polled(&group.subject);
+        let is_unknown = polled.is_none();
+        let polled: Vec<_> = polled.into_iter().flatten().collect();
+        let of_kind = polled.iter().filter(|(taken, _)| *taken == kind);
+        let versions: Vec<Option<String>> = of_kind.map(|(_, name)| version(name)).collect();
+        if polled.is_empty() {
+            group.kind = None;
+            if is_unknown && *suggestions > 0 {
+                *suggestions -= 1;
+                let names = self.presence.names(kind).filter(|name| is_of_users(name));
+                let meant = similar(&group.subject, names);
+                group.detail =
+                    meant.map(|name| format!("did you mean {name}?")).unwrap_or_default();
+            }
+        } else if versions.is_empty() {
+            let kinds: BTreeSet<TaskKind> = polled.iter().map(|(kind, _)| *kind).collect();
+            let kinds: Vec<&str> = kinds.into_iter().map(tasks_name).collect();
+            group.detail = format!("its workers take only {}", kinds.join(" and "));
+        } else {
+            let name = |version: &Option<String>| match version {
+                Some(version) => format!("version {version}"),
+                None => "no version".to_owned(),
+            };
+            let mut names: Vec<String> = versions.iter().take(VERSIONS_MAX).map(name).collect();
+            names.extend((versions.len() > VERSIONS_MAX).then(|| "others".to_owned()));
+            group.detail = format!("its workers have {}", names.join(" or "));
+            if group.version.is_empty() {
+                UNVERSIONED.clone_into(&mut group.version);
+            }
+        }
+        group
+    }
+}
+
+/// False for the queues of the server and of the SDKs themselves.
+pub(crate) fn is_of_users(queue: &str) -> bool {
+    ![SYSTEM_QUEUE, RESERVED_QUEUE, "temporal-sys/"].iter().any(|start| queue.starts_with(start))
+}
+
+fn fails(what: (FailingPart, String), detail: String, count: u64, since: Time) -> StuckGroup {
+    let (part, subject) = what;
+    let (cause, filter) = match part {
+        FailingPart::Activity => (StuckCause::ActivityFails, problem(failing::TYPE, &subject)),
+        FailingPart::Operation => {
+            (StuckCause::OperationFails, problem(failing::OPERATION, &subject))
+        }
+        FailingPart::WorkflowCode => {
+            let (name, code) = (quoted(&subject), problem(failing::CODE, ""));
+            let either = format!("({code} OR TemporalReportedProblems IS NOT NULL)");
+            (StuckCause::CodeFails, format!("WorkflowType = {name} AND {either}"))
+        }
+    };
+    let filter = of_running(&filter);
+    StuckGroup { cause, subject, detail, count, since, filter, ..StuckGroup::default() }
+}
+
+/// The verdict on the attempts of a worker that is gone.
+fn gone(presence: &Presence, attempt: &LongAttempt, count: u64) -> Option<StuckGroup> {
+    Some(StuckGroup {
+        since: presence.gone_since(&attempt.worker)?,
+        cause: StuckCause::WorkerGone,
+        subject: attempt.worker.clone(),
+        detail: attempt.activity_type.clone(),
+        count,
+        filter: of_running(&problem(failing::WORKER, &attempt.worker)),
+        deadline: Some(attempt.deadline),
+        ..StuckGroup::default()
+    })
+}
+
+/// Sums up the groups that have the same cause. The largest come first.
+fn summed(groups: impl Iterator<Item = StuckGroup>) -> Vec<StuckGroup> {
+    let mut all = BTreeMap::new();
+    for group in groups {
+        match all.entry((group.cause, group.subject.clone(), group.kind, group.version.clone())) {
+            Entry::Vacant(place) => drop(place.insert(group)),
+            Entry::Occupied(mut place) => {
+                let sum: &mut StuckGroup = place.get_mut();
+                sum.count += group.count;
+                sum.tasks += group.tasks;
+                sum.workers += group.workers;
+                sum.since = sum.since.min(group.since);
+                if sum.detail.is_empty() || group.deadline < sum.deadline {
+                    (sum.detail, sum.deadline) = (group.detail, group.deadline);
+                }
+            }
+        }
+    }
+    // A shard counts a run that waits for two kinds of tasks in one queue only under the first.
+    let all = all.into_values().map(|group| StuckGroup { count: group.count.max(1), ..group });
+    let mut all: Vec<StuckGroup> = all.collect();
+    all.sort_by_key(|group| (Reverse(group.count), group.since));
+    all
+}
+
+fn problem(start: &str, name: &str) -> String {
+    format!("{} = {}", failing::ATTRIBUTE, quoted(&format!("{start}{name}")))
+}
+
+fn of_running(filter: &str) -> String {
+    format!("{filter} AND ExecutionStatus = 'Running'")
+}
+
+/// A text as a literal of the filter language.
+fn quoted(text: &str) -> String {
+    format!("'{}'", text.replace('\\', "\\\\").replace('\'', "\\'"))
+}

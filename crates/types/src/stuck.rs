@@ -1,0 +1,225 @@
+//! The server's verdicts on executions that do not go on, and their wording. The gateway decides them. The page, the
+//! command line and the metrics only show them.
+
+use std::time::Duration;
+
+use crate::{TaskKind, Time, UNVERSIONED};
+
+/// Why executions do not go on.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum StuckCause {
+    /// Nobody polls the task queue that the subject names.
+    #[default]
+    NoWorker,
+    /// The activity type that the subject names fails again and again.
+    ActivityFails,
+    /// The code of the workflow type that the subject names fails.
+    CodeFails,
+    /// The Nexus operation that the subject names fails again and again.
+    OperationFails,
+    /// The worker that the subject names took an activity, and is gone.
+    WorkerGone,
+    /// The shard that the subject names has no leader.
+    NoLeader,
+    /// All workers of the task queue that the subject names are busy. The executions are not stuck.
+    WorkersBusy,
+}
+
+impl StuckCause {
+    /// Its name in metrics and in the admin service.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::NoWorker => "no_worker",
+            Self::ActivityFails => "activity_fails",
+            Self::CodeFails => "code_fails",
+            Self::OperationFails => "operation_fails",
+            Self::WorkerGone => "worker_gone",
+            Self::NoLeader => "no_leader",
+            Self::WorkersBusy => "workers_busy",
+        }
+    }
+
+    /// True if somebody has to act.
+    #[must_use]
+    pub fn is_stuck(self) -> bool {
+        self != Self::WorkersBusy
+    }
+}
+
+/// Executions that do not go on for one cause.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct StuckGroup {
+    pub cause: StuckCause,
+    /// Name of the task queue, the type, the operation, the worker or the shard.
+    pub subject: String,
+    /// One of the last failures, or a hint, in a few words; may be empty.
+    pub detail: String,
+    /// Number of these executions. 0 for a shard without a leader: nobody can count them.
+    pub count: u64,
+    /// The first failure, the oldest task, or the last sign of the worker; now for a shard without a leader.
+    pub since: Time,
+    /// Filter of lists that leads to them; empty for a shard without a leader.
+    pub filter: String,
+    /// The kind of the tasks that wait. None if the queue has no worker at all.
+    pub kind: Option<TaskKind>,
+    /// The missing version of workers, or [`UNVERSIONED`]. Empty if versions play no part.
+    pub version: String,
+    /// When the first attempt of a worker that is gone times out.
+    pub deadline: Option<Time>,
+    /// Number of busy workers.
+    pub workers: u64,
+    /// Number of tasks that wait for them.
+    pub tasks: u64,
+}
+
+/// One reason why a single execution does not go on.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct RunVerdict {
+    /// The reason, for this execution alone.
+    pub group: StuckGroup,
+    /// ID of the failing activity; empty for other causes.
+    pub activity_id: String,
+}
+
+/// A schedule that skips starts because its last workflow is stuck.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct BlockedSchedule {
+    pub schedule_id: String,
+    /// Number of starts that it skipped while this workflow ran.
+    pub skipped: u64,
+    /// When it skipped the first of them.
+    pub since: Time,
+    /// The stuck workflow.
+    pub workflow_id: String,
+    pub run_id: String,
+}
+
+/// The stuck executions of a namespace.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct StuckListing {
+    /// The largest first. Shards without a leader come last.
+    pub groups: Vec<StuckGroup>,
+    /// Executions that wait for busy workers, and are not stuck. The largest first.
+    pub delays: Vec<StuckGroup>,
+    /// Those with most skipped starts first.
+    pub schedules: Vec<BlockedSchedule>,
+    /// True if the namespace has more queues or causes than the server looks at. More executions may be stuck.
+    pub is_cut: bool,
+}
+
+/// What people call the tasks of a kind.
+#[must_use]
+pub fn tasks_name(kind: TaskKind) -> &'static str {
+    match kind {
+        TaskKind::Workflow => "workflow tasks",
+        TaskKind::Activity => "activities",
+        TaskKind::Nexus => "Nexus operations",
+    }
+}
+
+/// A duration in whole units: "8 s", "16 min", "1 h 42 min", "3 d".
+#[must_use]
+pub fn rough(duration: Duration) -> String {
+    let (seconds, minutes) = (duration.as_secs(), duration.as_secs() / 60);
+    match (minutes / 60, minutes % 60) {
+        (0, 0) => format!("{seconds} s"),
+        (0, minutes) => format!("{minutes} min"),
+        (hours @ 48.., _) => format!("{} d", hours / 24),
+        (hours, 0) => format!("{hours} h"),
+        (hours, minutes) => format!("{hours} h {minutes} min"),
+    }
+}
+
+impl StuckGroup {
+    /// The words of its sentence before the subject, and after it.
+    #[must_use]
+    pub fn words(&self, now: Time) -> (String, String) {
+        let detail =
+            if self.detail.is_empty() { String::new() } else { format!(": {}", self.detail) };
+        let fails = |before: &str| (before.to_owned(), format!(" fails{detail}"));
+        match self.cause {
+            StuckCause::NoWorker => {
+                let worker = match self.version.as_str() {
+                    "" => "worker".to_owned(),
+                    UNVERSIONED => "unversioned worker".to_owned(),
+                    version => format!("worker of version {version}"),
+                };
+                let kind = self.kind.map(|kind| format!(" for {}", tasks_name(kind)));
+                (format!("No {worker} polls queue "), kind.unwrap_or_default() + &detail)
+            }
+            StuckCause::ActivityFails => fails(""),
+            StuckCause::CodeFails => fails("Workflow code of "),
+            StuckCause::OperationFails => fails("Nexus operation "),
+            StuckCause::WorkerGone => {
+                let which = if self.count > 1 { "the first attempt" } else { "the attempt" };
+                let end = self.deadline.map(|at| {
+                    format!("; {which} of {} times out in {}", self.detail, rough(at.since(now)))
+                });
+                ("Worker ".to_owned(), format!(" is gone{}", end.unwrap_or_default()))
+            }
+            StuckCause::NoLeader => ("Shard ".to_owned(), " has no leader".to_owned()),
+            StuckCause::WorkersBusy => {
+                let (workers, are) = match self.workers {
+                    1 => ("The only worker".to_owned(), "is"),
+                    n => (format!("All {n} workers"), "are"),
+                };
+                let wait = if self.tasks == 1 { "task waits" } else { "tasks wait" };
+                (format!("{workers} of queue "), format!(" {are} busy; {} {wait}", self.tasks))
+            }
+        }
+    }
+
+    /// The cause in one sentence.
+    #[must_use]
+    pub fn sentence(&self, now: Time) -> String {
+        let (before, after) = self.words(now);
+        format!("{before}{}{after}", self.subject)
+    }
+}
+
+impl BlockedSchedule {
+    /// The words between the schedule and the workflow.
+    #[must_use]
+    pub fn words(&self) -> String {
+        let starts = if self.skipped == 1 { "start" } else { "starts" };
+        format!(" has skipped {} {starts} behind the stuck workflow ", self.skipped)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_cause_is_a_sentence() {
+        let of = |cause, detail: &str| StuckGroup {
+            cause,
+            subject: "mail".into(),
+            detail: detail.into(),
+            ..StuckGroup::default()
+        };
+        let deadline = Some(Time::from_millis(6_150_000));
+        let kind = Some(TaskKind::Activity);
+        for (group, wanted) in [
+            (of(StuckCause::NoWorker, ""), "No worker polls queue mail"),
+            (
+                StuckGroup { kind, version: "shop:2".into(), ..of(StuckCause::NoWorker, "a hint") },
+                "No worker of version shop:2 polls queue mail for activities: a hint",
+            ),
+            (of(StuckCause::ActivityFails, "refused"), "mail fails: refused"),
+            (of(StuckCause::CodeFails, ""), "Workflow code of mail fails"),
+            (of(StuckCause::NoLeader, ""), "Shard mail has no leader"),
+            (
+                StuckGroup { deadline, ..of(StuckCause::WorkerGone, "send") },
+                "Worker mail is gone; the attempt of send times out in 1 h 42 min",
+            ),
+            (
+                StuckGroup { workers: 3, tasks: 1, ..of(StuckCause::WorkersBusy, "") },
+                "All 3 workers of queue mail are busy; 1 task waits",
+            ),
+        ] {
+            assert_eq!(group.sentence(Time::ZERO), wanted);
+        }
+    }
+}
