@@ -260,7 +260,7 @@ def three(tmp_path_factory: pytest.TempPathFactory) -> Iterator[nodes.Cluster]:
         for worker in workers:
             worker.kill()
             worker.wait()
-        for node in cluster.running():
+        for node in cluster.running:
             node.kill9()
 
 

@@ -269,7 +269,7 @@ impl Shown<'_> {
                         a href=(list.with("query", &of_kind).with("title", kind).get()) { (kind) }
                     }
                     h1.title { (self.state.mark) span { (id) } (text::copy(id, "ID")) }
-                    @if self.troubles.is_empty() {
+                    @if self.troubles.is_empty() || is_paused {
                         p.fail[self.state.mark == Mark::Failed] {
                             (self.state.line)
                             @if !self.is_open && self.state.mark == Mark::Completed { (self.took()) }
