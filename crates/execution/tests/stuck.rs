@@ -136,7 +136,7 @@ fn an_activity_that_fails_again_is_a_reason_until_it_succeeds() {
     // Who pauses an activity, or ends its run, knows of it.
     work.fail("b", "no");
     work.fail("b", &"é".repeat(999));
-    assert_eq!(stuck_reasons(&work.state)[0].detail, "é".repeat(200));
+    assert_eq!(stuck_reasons(&work.state)[0].detail, "é".repeat(200) + "…");
     let mut ended = Work { state: work.state.clone(), now: work.now };
     ended.change(|t| t.terminate(&api::TerminateWorkflowExecutionRequest::default()));
     let pause = Pause { request_id: "pause".into(), ..Pause::default() };

@@ -12,7 +12,7 @@ use crate::convert::camel;
 
 /// Key of the streak of workflow tasks. No event has this ID.
 const WORKFLOW_TASKS: i64 = 0;
-/// Longest summary of a failure, in characters.
+/// Most characters of a failure in its summary.
 const SUMMARY_MAX: usize = 200;
 
 /// Failures in a row of one activity or of a run's workflow tasks, or the starts that a schedule skipped behind one
@@ -136,5 +136,8 @@ pub(crate) fn summary(failure: &Failure) -> String {
         (true, _) => [kind, ": ", message],
         (false, _) => ["", "", message],
     };
-    parts.into_iter().flat_map(str::chars).take(SUMMARY_MAX).collect()
+    let mut letters = parts.into_iter().flat_map(str::chars);
+    let mut summary: String = letters.by_ref().take(SUMMARY_MAX).collect();
+    summary.extend(letters.next().map(|_| '…'));
+    summary
 }

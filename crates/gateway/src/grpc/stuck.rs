@@ -25,7 +25,7 @@ use super::Frontend;
 use crate::{
     questions::Question,
     stuck::{
-        presence::Presence,
+        presence::WorkerPresence,
         sightings::{NodeSightings, SharedPolls, Sightings},
         verdict::{NamespaceFacts, Verdicts, WorkerFacts, by_namespace},
     },
@@ -215,7 +215,8 @@ impl Frontend {
         polled: Option<&[PolledQueue]>,
     ) -> Verdicts {
         let attempts: Vec<_> = facts.workers.iter().map(|runs| &runs.attempt).collect();
-        let presence = Presence::new(now(), self.limits().unpolled_task_wait_max, nodes, &attempts);
+        let presence =
+            WorkerPresence::new(now(), self.limits().unpolled_task_wait_max, nodes, &attempts);
         let targets = |queue: &QueueKey| self.polled_for(queue);
         let workers = WorkerFacts { presence, polled, polled_at: unskipped(), targets: &targets };
         Verdicts::new(facts, workers)

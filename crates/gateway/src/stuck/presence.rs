@@ -57,7 +57,7 @@ impl WorkerSigns {
 
 /// The workers of a namespace at one moment.
 #[derive(Debug, Default)]
-pub(crate) struct Presence {
+pub(crate) struct WorkerPresence {
     /// By the plain name of the queue, then by kind and by the name with the version. A queue whose workers have all
     /// left has an empty entry.
     queues: BTreeMap<String, BTreeMap<(TaskKind, String), QueueWorkers>>,
@@ -67,7 +67,7 @@ pub(crate) struct Presence {
     pub(crate) is_complete: bool,
 }
 
-impl Presence {
+impl WorkerPresence {
     /// Joins the sightings of all nodes, of which none stands for a node without an answer, with the attempts that
     /// workers have. `patience` is how long a worker may stay away.
     pub(crate) fn new(

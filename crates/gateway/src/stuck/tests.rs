@@ -9,7 +9,7 @@ use everspan_visibility::Query;
 use uuid::Uuid;
 
 use super::{
-    presence::Presence,
+    presence::WorkerPresence,
     sightings::{NodeSightings, PollState, WorkerSighting},
     verdict::{Verdicts, WorkerFacts, by_namespace},
 };
@@ -50,7 +50,7 @@ fn waiting(name: &str, runs: u64) -> WaitingRuns {
 fn judged(shards: &[StuckFacts], nodes: &[Option<NodeSightings>], to: &[&str]) -> StuckListing {
     let facts = by_namespace(shards.iter()).remove(&NAMESPACE).unwrap_or_default();
     let attempts: Vec<_> = facts.workers.iter().map(|runs| &runs.attempt).collect();
-    let presence = Presence::new(NOW, PATIENCE, nodes, &attempts);
+    let presence = WorkerPresence::new(NOW, PATIENCE, nodes, &attempts);
     let targets = |queue: &QueueKey| match to {
         [] => vec![queue.name.clone()],
         names => names.iter().map(|name| (*name).to_owned()).collect(),
@@ -77,7 +77,7 @@ fn a_worker_is_gone_only_if_its_silence_has_no_other_reason() {
         ("no node has seen it since its start", None, None, 9_900, true),
     ] {
         let nodes = [Some(node("video", poll, heartbeat))];
-        let presence = Presence::new(NOW, PATIENCE, &nodes, &[&attempt(sign)]);
+        let presence = WorkerPresence::new(NOW, PATIENCE, &nodes, &[&attempt(sign)]);
         assert_eq!(presence.gone_since("w").is_some(), is_gone, "{why}");
     }
     let left = || Some(node("video", Some(poll(0, 300, false)), None));
@@ -87,7 +87,7 @@ fn a_worker_is_gone_only_if_its_silence_has_no_other_reason() {
         ("a node does not answer", vec![left(), None]),
         ("the node has just started", vec![Some(new)]),
     ] {
-        let presence = Presence::new(NOW, PATIENCE, &nodes, &[&attempt(900)]);
+        let presence = WorkerPresence::new(NOW, PATIENCE, &nodes, &[&attempt(900)]);
         assert_eq!(presence.gone_since("w"), None, "{why}");
     }
 }

@@ -16,7 +16,7 @@ use everspan_types::{
 };
 
 use super::{
-    presence::{POLL_MAX, Presence},
+    presence::{POLL_MAX, WorkerPresence},
     similar::similar,
 };
 use crate::workers::SYSTEM_QUEUE;
@@ -87,7 +87,7 @@ pub(crate) fn by_namespace<'a>(
 
 /// What is known of the workers of a namespace.
 pub(crate) struct WorkerFacts<'a> {
-    pub(crate) presence: Presence,
+    pub(crate) presence: WorkerPresence,
     /// What brokers know; none if they did not answer.
     pub(crate) polled: Option<&'a [PolledQueue]>,
     /// The real time, which brokers use.
@@ -103,7 +103,7 @@ pub(crate) struct Verdicts {
     pub(crate) listing: StuckListing,
     /// The queues that lack workers, or whose workers are busy.
     pub(crate) queues: BTreeMap<QueueKey, StuckGroup>,
-    pub(crate) presence: Presence,
+    pub(crate) presence: WorkerPresence,
 }
 
 impl Verdicts {
@@ -257,7 +257,7 @@ fn fails(what: (FailingPart, String), detail: String, count: u64, since: Time) -
 }
 
 /// The verdict on the attempts of a worker that is gone.
-fn gone(presence: &Presence, attempt: &LongAttempt, count: u64) -> Option<StuckGroup> {
+fn gone(presence: &WorkerPresence, attempt: &LongAttempt, count: u64) -> Option<StuckGroup> {
     Some(StuckGroup {
         since: presence.gone_since(&attempt.worker)?,
         cause: StuckCause::WorkerGone,
