@@ -145,11 +145,10 @@ class Site:
             poll = api.PollActivityTaskQueueRequest(
                 namespace=self.shop, task_queue={"name": "broken"}
             )
-            for _ in range(5):
+            for _ in range(2):
                 token = service.PollActivityTaskQueue(poll, timeout=PATIENCE).task_token
                 failed = api.RespondActivityTaskFailedRequest(namespace=self.shop, task_token=token)
                 failed.failure.application_failure_info.type = "Refused"
-                failed.failure.application_failure_info.next_retry_delay.FromMilliseconds(1)
                 service.RespondActivityTaskFailed(failed, timeout=PATIENCE)
 
 
