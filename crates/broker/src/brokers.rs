@@ -124,7 +124,7 @@ impl Brokers {
                 for shard in self.source.shards() {
                     let question = BrokerQuestion::Refresh { shard };
                     self.dispatcher
-                        .send(BrokerMessage::There(OutgoingQuestion::to(node, question)));
+                        .send(BrokerMessage::Remote(OutgoingQuestion::to(node, question)));
                 }
             }
             before = view;

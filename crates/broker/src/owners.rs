@@ -44,7 +44,7 @@ pub enum BrokerMessage<C> {
     /// A task for another node. Several may be batched with [`OutgoingQuestion::offers`].
     Offer(u64, Offer),
     /// To the brokers of another node.
-    There(OutgoingQuestion),
+    Remote(OutgoingQuestion),
 }
 
 /// A question for the brokers of another node. It is sent again until they acknowledge it.
@@ -149,7 +149,7 @@ impl<N: Nodes> Owners<N> {
         // Only this message names the shards to reread, so it is retried. The others are repeated anyway.
         let attempts =
             if matches!(message, PartitionMessage::Refresh { .. }) { ATTEMPTS } else { 1 };
-        BrokerMessage::There(OutgoingQuestion {
+        BrokerMessage::Remote(OutgoingQuestion {
             node,
             question: BrokerQuestion::ToPartition { to, message },
             attempts,
@@ -163,7 +163,7 @@ impl<N: Nodes> Owners<N> {
         match self.elsewhere(&partition) {
             Some(node) => {
                 let question = BrokerQuestion::Abandon { sticky: partition.queue };
-                BrokerMessage::There(OutgoingQuestion::to(node, question))
+                BrokerMessage::Remote(OutgoingQuestion::to(node, question))
             }
             None => BrokerMessage::Local(Input::Abandon(partition)),
         }
@@ -174,7 +174,7 @@ impl<N: Nodes> Owners<N> {
         let (view, me) = (self.nodes.view(), self.nodes.me());
         let others = view.nodes().filter(|node| *node != me);
         others
-            .map(|node| BrokerMessage::There(OutgoingQuestion::to(node, question.clone())))
+            .map(|node| BrokerMessage::Remote(OutgoingQuestion::to(node, question.clone())))
             .collect()
     }
 
@@ -201,7 +201,7 @@ impl<N: Nodes> Owners<N> {
         let attempts = attempts.saturating_sub(1);
         let BrokerQuestion::Offers { offers, .. } = question else {
             let outgoing = OutgoingQuestion { node, question, attempts };
-            return if attempts > 0 { vec![BrokerMessage::There(outgoing)] } else { Vec::new() };
+            return if attempts > 0 { vec![BrokerMessage::Remote(outgoing)] } else { Vec::new() };
         };
         if attempts == 0 {
             // The nodes that own the queues now read the tasks from the shards themselves.
@@ -219,7 +219,7 @@ impl<N: Nodes> Owners<N> {
         let resent =
             by_node.into_iter().map(|(node, offers)| OutgoingQuestion::offers(node, offers));
         messages.extend(
-            resent.map(|outgoing| BrokerMessage::There(OutgoingQuestion { attempts, ..outgoing })),
+            resent.map(|outgoing| BrokerMessage::Remote(OutgoingQuestion { attempts, ..outgoing })),
         );
         messages
     }
@@ -290,7 +290,7 @@ impl<N: Nodes> Owners<N> {
         match self.elsewhere(&partition).filter(|_| !is_forwarded) {
             Some(node) => {
                 let question = BrokerQuestion::Offers { offers: vec![offer], is_forwarded: true };
-                BrokerMessage::There(OutgoingQuestion::to(node, question))
+                BrokerMessage::Remote(OutgoingQuestion::to(node, question))
             }
             None => BrokerMessage::Local(Input::Offer { partition, offer }),
         }
@@ -383,11 +383,11 @@ mod tests {
             matches!(&again[..], [BrokerMessage::Local(Input::Offer { offer, .. })] if *offer == task)
         );
         let again = owners.retry::<()>(outgoing.clone());
-        let [BrokerMessage::There(next)] = &again[..] else { panic!("{again:?}") };
+        let [BrokerMessage::Remote(next)] = &again[..] else { panic!("{again:?}") };
         assert_eq!((next.node, next.attempts), (owner, outgoing.attempts - 1));
         let last = owners.retry::<()>(OutgoingQuestion { attempts: 1, ..outgoing });
         let is_refresh = |node: u64, message: &BrokerMessage<()>| match message {
-            BrokerMessage::There(OutgoingQuestion {
+            BrokerMessage::Remote(OutgoingQuestion {
                 node: to,
                 question: BrokerQuestion::Refresh { shard },
                 ..
@@ -410,7 +410,7 @@ mod tests {
             }
         };
         assert!(
-            matches!(&receive(false)[..], [BrokerMessage::There(outgoing)] if outgoing.node == owner)
+            matches!(&receive(false)[..], [BrokerMessage::Remote(outgoing)] if outgoing.node == owner)
         );
         assert!(matches!(&receive(true)[..], [BrokerMessage::Local(Input::Offer { .. })]));
     }

@@ -27,9 +27,9 @@ use slot_progress::SlotProgress;
 use tables::{list, nodes, shards, status};
 
 /// How often a waiting command checks the cluster.
-const LOOK: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// How many checks in a row may miss a needed node or leader. The node may only be restarting.
-const FEW_LOOKS: u32 = 10;
+const POLLS_MAX: u32 = 10;
 
 /// Runs the command.
 ///
@@ -152,16 +152,16 @@ async fn command(args: &ClusterArgs) -> Result<(), String> {
 /// Progress of a waiting command, each line once. With `--json` it goes to standard error.
 struct ProgressLog {
     is_json: bool,
-    said: String,
+    last_line: String,
 }
 
 impl ProgressLog {
     fn of(args: &ClusterArgs) -> Self {
-        Self { is_json: args.json, said: String::new() }
+        Self { is_json: args.json, last_line: String::new() }
     }
 
     fn say(&mut self, line: String) {
-        if line == self.said {
+        if line == self.last_line {
             return;
         }
         if self.is_json {
@@ -169,7 +169,7 @@ impl ProgressLog {
         } else {
             say(&line);
         }
-        self.said = line;
+        self.last_line = line;
     }
 }
 
@@ -181,8 +181,8 @@ impl LeaderlessShards {
     /// An error once one of `shards` has had no leader for too many checks.
     fn check<'a>(&mut self, shards: impl IntoIterator<Item = &'a Shard>) -> Result<(), String> {
         let none = shards.into_iter().filter(|shard| shard.leader == 0);
-        self.0 = none.map(|s| (s.id, self.0.get(&s.id).map_or(1, |looks| looks + 1))).collect();
-        let stuck = self.0.iter().filter(|(_, looks)| **looks > FEW_LOOKS);
+        self.0 = none.map(|s| (s.id, self.0.get(&s.id).map_or(1, |polls| polls + 1))).collect();
+        let stuck = self.0.iter().filter(|(_, polls)| **polls > POLLS_MAX);
         let none: Vec<u64> = stuck.map(|(id, _)| u64::from(*id)).collect();
         if none.is_empty() {
             return Ok(());
@@ -235,7 +235,7 @@ async fn has_its_part(args: &ClusterArgs, client: &mut Client, node: u64) -> Res
             Some(_) => format!("node {node} has {has} replicas, {moving} shards are moving\n"),
         };
         progress.say(line);
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -255,7 +255,7 @@ fn needs(shard: &Shard, node: u64) -> bool {
 /// Waits until no shard has a replica on a node, and the meta group does not need its vote, and shows the progress.
 async fn drained(args: &ClusterArgs, client: &mut Client, node: u64) -> Result<(), String> {
     let mut progress = ProgressLog::of(args);
-    let (mut few_looks, mut leaderless) = (0, LeaderlessShards::default());
+    let (mut polls, mut leaderless) = (0, LeaderlessShards::default());
     loop {
         let cluster = fetch_cluster(client).await?;
         leaderless.check(cluster.shards.iter().filter(|s| needs(s, node)))?;
@@ -265,15 +265,15 @@ async fn drained(args: &ClusterArgs, client: &mut Client, node: u64) -> Result<(
         if wanted == 0 && replicas == 0 {
             let (is_spare, all_answer) = can_spare(&cluster, node);
             if !is_spare {
-                few_looks = if all_answer { 0 } else { few_looks + 1 };
-                if few_looks > FEW_LOOKS {
+                polls = if all_answer { 0 } else { polls + 1 };
+                if polls > POLLS_MAX {
                     return Err(format!(
                         "node {node} has no replicas, but the meta group has no majority without it: start \
                          the nodes that do not answer before you stop it"
                     ));
                 }
                 progress.say(format!("node {node} has no replicas, and still votes\n"));
-                tokio::time::sleep(LOOK).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
                 continue;
             }
             progress.say(format!("node {node} has no replicas: you can stop and remove it\n"));
@@ -282,8 +282,8 @@ async fn drained(args: &ClusterArgs, client: &mut Client, node: u64) -> Result<(
         let spare = || cluster.nodes.iter().filter(|n| n.id != node && n.state == "up");
         let count = cluster.shards.iter().map(|s| s.wanted.len()).max().unwrap_or(0);
         let are_there = spare().filter(|n| n.is_there).count() >= count;
-        few_looks = if are_there { 0 } else { few_looks + 1 };
-        if spare().count() < count || few_looks > FEW_LOOKS {
+        polls = if are_there { 0 } else { polls + 1 };
+        if spare().count() < count || polls > POLLS_MAX {
             return Err(format!(
                 "node {node} leads {leads} shards and keeps {wanted} replicas: there are too few other \
                  nodes for {count} replicas of each shard. Add a node, and the drain continues by \
@@ -294,7 +294,7 @@ async fn drained(args: &ClusterArgs, client: &mut Client, node: u64) -> Result<(
         let left = wanted.max(replicas as usize);
         let line = format!("node {node} still has {left} replicas, and leads {leads} shards\n");
         progress.say(line);
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -381,7 +381,7 @@ async fn rebalanced(args: &ClusterArgs, client: &mut Client) -> Result<(), Strin
         }
         let line = format!("{moving} shards are moving, {begun} moves began\n");
         progress.say(line);
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -400,7 +400,7 @@ async fn slots_moved(args: &ClusterArgs, client: &mut Client) -> Result<(), Stri
             return Ok(());
         }
         progress.say(slots.update(&cluster.moves));
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 

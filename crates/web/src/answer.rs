@@ -15,7 +15,7 @@ use crate::{
     assets,
     frame::{self, Frame, Screen},
     problem::Problem,
-    session::Kept,
+    session::SessionCookie,
     site::Site,
     visit::Visit,
 };
@@ -63,7 +63,7 @@ fn sent(visit: &Visit, screen: &Screen, document: Markup) -> HttpResponse {
     if !visit.is_new {
         return answer;
     }
-    with_cookies(answer, Kept::Form.set(Some(&visit.form_token), visit.is_secure))
+    with_cookies(answer, SessionCookie::Form.set(Some(&visit.form_token), visit.is_secure))
 }
 
 /// A page within the frame.

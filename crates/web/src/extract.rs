@@ -16,7 +16,7 @@ use futures::future::{LocalBoxFuture, Ready, ok};
 
 use crate::{
     answer, forgery, paths,
-    pieces::form::{Sent, TOKEN},
+    pieces::form::{FormFields, TOKEN},
     problem::Problem,
     provider,
     run::RunName,
@@ -27,7 +27,7 @@ use crate::{
 #[derive(Debug)]
 pub(crate) struct Change {
     pub(crate) visit: Visit,
-    pub(crate) sent: Sent,
+    pub(crate) sent: FormFields,
 }
 
 /// A [`Visit`] or a [`Change`] that strangers may make too. Forged forms are still refused.
@@ -69,7 +69,7 @@ async fn authenticate(request: &HttpRequest) -> Result<Visit, Error> {
 
 /// Refuses forms of other sites.
 fn verify_form(request: &HttpRequest, visit: Visit, body: FormBody) -> Result<Change, Error> {
-    let sent = Sent(body.into_inner());
+    let sent = FormFields(body.into_inner());
     forgery::check(request, sent.get(TOKEN)).map_err(|reason| {
         let problem = Problem::new(StatusCode::FORBIDDEN, "This form was not accepted", reason);
         reject(answer::plain(&visit, &problem.screen()))

@@ -6,7 +6,7 @@
 use actix_web::{HttpRequest, http::header::ORIGIN};
 use url::Url;
 
-use crate::session::Kept;
+use crate::session::SessionCookie;
 
 /// Whether a page of this server sent the request, by what the browser says: the headers `sec-fetch-site` and
 /// `origin`. Browsers leave the former out without TLS, except on the machine itself.
@@ -33,7 +33,7 @@ pub(crate) fn check(request: &HttpRequest, token: &str) -> Result<(), &'static s
     if !is_from_here(header("sec-fetch-site"), header(ORIGIN.as_str()), host) {
         return Err("Another site sent this form. Nothing has changed.");
     }
-    match Kept::Form.of(request) {
+    match SessionCookie::Form.of(request) {
         Some(known) if known == token => Ok(()),
         _ => Err(
             "This form is too old. Nothing has changed. Go back, reload the page, and try again.",

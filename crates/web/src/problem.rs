@@ -22,7 +22,7 @@ pub(crate) struct Problem {
     pub(crate) title: String,
     pub(crate) text: String,
     /// The API's own words, for those who search for them.
-    said: Option<String>,
+    server_message: Option<String>,
     /// True if the page will work later without anybody's help.
     pub(crate) passes: bool,
     /// True if other credentials would help.
@@ -36,7 +36,7 @@ impl Problem {
         text: impl Into<String>,
     ) -> Self {
         let (title, text) = (title.into(), text.into());
-        Self { status, title, text, said: None, passes: false, is_refusal: false }
+        Self { status, title, text, server_message: None, passes: false, is_refusal: false }
     }
 
     /// The page for it.
@@ -58,11 +58,11 @@ impl Problem {
                     (Mark::Waits.silent())
                     span {
                         "Tries again every " (AGAIN.as_secs()) " seconds"
-                        @if let Some(said) = &self.said { span.soft { " · " (said) } }
+                        @if let Some(server_message) = &self.server_message { span.soft { " · " (server_message) } }
                     }
                 }
-            } @else if let Some(said) = &self.said {
-                p."soft small" { (said) }
+            } @else if let Some(server_message) = &self.server_message {
+                p."soft small" { (server_message) }
             }
         }
     }
@@ -77,7 +77,7 @@ pub(crate) fn words(status: &Status) -> &str {
 impl From<Status> for Problem {
     fn from(status: Status) -> Self {
         let words = words(&status).to_owned();
-        let said = Some(format!("{:?}: {words}", status.code()));
+        let server_message = Some(format!("{:?}: {words}", status.code()));
         match status.code() {
             Code::NotFound => Self::new(
                 StatusCode::NOT_FOUND,
@@ -99,7 +99,7 @@ impl From<Status> for Problem {
                 Self::new(StatusCode::BAD_REQUEST, "This is not possible", text::capital(&words))
             }
             Code::ResourceExhausted => Self {
-                said,
+                server_message,
                 passes: true,
                 ..Self::new(
                     StatusCode::TOO_MANY_REQUESTS,
@@ -108,7 +108,7 @@ impl From<Status> for Problem {
                 )
             },
             Code::Unavailable | Code::DeadlineExceeded | Code::Cancelled => Self {
-                said,
+                server_message,
                 passes: true,
                 ..Self::new(
                     StatusCode::SERVICE_UNAVAILABLE,
@@ -118,7 +118,7 @@ impl From<Status> for Problem {
                 )
             },
             Code::Unimplemented => Self {
-                said,
+                server_message,
                 ..Self::new(
                     StatusCode::NOT_IMPLEMENTED,
                     "This server does not have this",
@@ -126,7 +126,7 @@ impl From<Status> for Problem {
                 )
             },
             _ => Self {
-                said,
+                server_message,
                 ..Self::new(
                     StatusCode::INTERNAL_SERVER_ERROR,
                     "Something went wrong within the server",

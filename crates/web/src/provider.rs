@@ -10,7 +10,7 @@ use url::Url;
 use crate::{
     answer,
     paths::{Address, SIGN_IN, SIGN_IN_RENEW, seen},
-    session::Kept,
+    session::SessionCookie,
     visit::Visit,
 };
 
@@ -44,7 +44,7 @@ pub(crate) fn sign_in_again(request: &HttpRequest, target: &str) -> HttpResponse
         }
     };
     // With a key that counted once, the page says why it does not.
-    let tried = if Kept::Key.of(request).is_some() { "yes" } else { "" };
+    let tried = if SessionCookie::Key.of(request).is_some() { "yes" } else { "" };
     answer::redirect(&Address::at(SIGN_IN).with("to", &to).with("tried", tried).get())
 }
 
@@ -84,7 +84,7 @@ pub(crate) async fn choose<'t>(
             continue;
         };
         let why = match visit.why_useless(token).await {
-            None if Kept::fits(token) => return Ok(token),
+            None if SessionCookie::fits(token) => return Ok(token),
             None => "it is too long for a browser's cookies".to_owned(),
             Some(why) => why,
         };

@@ -29,7 +29,7 @@ const SIGN_IN_MAX: u32 = 3_600;
 
 /// A value that a browser keeps until it closes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Kept {
+pub(crate) enum SessionCookie {
     /// The API key or token with which the reader calls RPCs.
     Key,
     /// The refresh token, which gives a new key.
@@ -40,7 +40,7 @@ pub(crate) enum Kept {
     Form,
 }
 
-impl Kept {
+impl SessionCookie {
     const fn name(self) -> &'static str {
         match self {
             Self::Key => "everspan-key",
@@ -151,9 +151,9 @@ pub(crate) fn handover(request: &HttpRequest, id: u32) -> Option<Uuid> {
 
 /// For a reader who signed in with the provider: the ID token, if the browser could keep it.
 pub(crate) fn identity(request: &HttpRequest) -> Option<Option<String>> {
-    let kept = Kept::Identity.of(request)?;
+    let kept = SessionCookie::Identity.of(request)?;
     Some(match kept.as_str() {
-        SAME_AS_KEY => Kept::Key.of(request),
+        SAME_AS_KEY => SessionCookie::Key.of(request),
         LEFT_OUT => None,
         _ => Some(kept),
     })
@@ -175,10 +175,14 @@ pub(crate) struct ReaderSession<'s> {
 impl ReaderSession<'_> {
     /// The refresh token comes last. Until a browser has all of the new key, its other tabs then ask for the same
     /// renewal, and get the same cookies.
-    fn values(&self) -> [(Kept, Option<&str>); 3] {
+    fn values(&self) -> [(SessionCookie, Option<&str>); 3] {
         let Self { key, renewal, identity } = *self;
-        [(Kept::Key, key), (Kept::Identity, identity), (Kept::Renewal, renewal)]
-            .map(|(kept, value)| (kept, value.filter(|value| Kept::fits(value))))
+        [
+            (SessionCookie::Key, key),
+            (SessionCookie::Identity, identity),
+            (SessionCookie::Renewal, renewal),
+        ]
+        .map(|(kept, value)| (kept, value.filter(|value| SessionCookie::fits(value))))
     }
 
     /// Without the ID token, if a proxy would refuse the sign-out for it. [`identity`] reads what stands for it.
@@ -211,10 +215,10 @@ mod tests {
     #[test]
     fn a_cookie_is_found_among_others() {
         let headers = ["a=b; everspan-key=esk_1%2B2", "everspan-form=x"];
-        assert_eq!(find(&headers, Kept::Key.name()).as_deref(), Some("esk_1+2"));
-        assert_eq!(find(&headers, Kept::Form.name()).as_deref(), Some("x"));
-        assert_eq!(find(&["everspan-key="], Kept::Key.name()), None);
-        assert_eq!(find(&["xeverspan-key=1"], Kept::Key.name()), None);
+        assert_eq!(find(&headers, SessionCookie::Key.name()).as_deref(), Some("esk_1+2"));
+        assert_eq!(find(&headers, SessionCookie::Form.name()).as_deref(), Some("x"));
+        assert_eq!(find(&["everspan-key="], SessionCookie::Key.name()), None);
+        assert_eq!(find(&["xeverspan-key=1"], SessionCookie::Key.name()), None);
     }
 
     #[test]
@@ -240,11 +244,11 @@ mod tests {
     #[test]
     fn long_tokens_take_several_cookies() {
         let token = "0123456789".repeat(800);
-        let set = Kept::Key.set(Some(&token), false);
+        let set = SessionCookie::Key.set(Some(&token), false);
         let sent: Vec<&str> = set.iter().map(|value| value.split(';').next().unwrap()).collect();
         assert!(set.iter().all(|value| value.len() < 4_096));
         assert_eq!(sent.last(), Some(&"everspan-key-3="), "what a longer one left is forgotten");
-        assert_eq!(find(&sent, Kept::Key.name()), Some(token));
-        assert!(!Kept::fits(&"x".repeat(16_000)));
+        assert_eq!(find(&sent, SessionCookie::Key.name()), Some(token));
+        assert!(!SessionCookie::fits(&"x".repeat(16_000)));
     }
 }

@@ -15,7 +15,7 @@ use uuid::Uuid;
 
 use crate::{
     paths,
-    session::{self, Kept},
+    session::{self, SessionCookie},
     site::Site,
 };
 
@@ -97,9 +97,9 @@ impl Visit {
     /// Handlers take an extractor of [`crate::extract`] instead, which also refuses strangers.
     pub(crate) async fn identify(request: &HttpRequest) -> Option<Self> {
         let backend = data::<dyn PageBackend>(request)?.into_inner();
-        let credentials = ReaderCredentials::of(request, Kept::Key.of(request).as_deref());
+        let credentials = ReaderCredentials::of(request, SessionCookie::Key.of(request).as_deref());
         let sender = backend.authenticate(&credentials).await;
-        let known = Kept::Form.of(request);
+        let known = SessionCookie::Form.of(request);
         let (query, live) = without_live(request.query_string());
         let path = paths::seen(request.uri().path());
         let address = if query.is_empty() { path } else { format!("{path}?{query}") };

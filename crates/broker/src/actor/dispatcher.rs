@@ -118,7 +118,7 @@ impl Dispatcher {
             }
             BrokerMessage::AllLocal(broadcast) => self.send_all(&broadcast),
             BrokerMessage::Offer(node, offer) => self.offer_there(node, offer),
-            BrokerMessage::There(outgoing) => {
+            BrokerMessage::Remote(outgoing) => {
                 let this = self.clone();
                 tokio::spawn(async move {
                     if this
@@ -190,7 +190,7 @@ impl Dispatcher {
         while offers.recv_many(&mut batch, OFFERS_AT_ONCE).await > 0 {
             for shard in std::mem::take(&mut *locked(&unsent)) {
                 let question = BrokerQuestion::Refresh { shard };
-                self.send(BrokerMessage::There(OutgoingQuestion::to(node, question)));
+                self.send(BrokerMessage::Remote(OutgoingQuestion::to(node, question)));
             }
             let outgoing = OutgoingQuestion::offers(node, std::mem::take(&mut batch));
             if self.request::<()>(node, &outgoing.question, ANSWER_MAX).await.is_err() {

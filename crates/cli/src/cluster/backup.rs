@@ -16,23 +16,23 @@ use everspan_backup::{BackupError, BackupReader, BackupWriter, Manifest};
 use everspan_client::connect::Client;
 
 /// Interval between progress lines.
-const TOLD: Duration = Duration::from_secs(1);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 /// Number of parts read ahead.
 const PARTS_MAX: usize = 4;
 
 /// Prints progress to standard error, if a person may read it.
 struct BackupProgress {
-    is_told: bool,
+    is_shown: bool,
     last: Instant,
 }
 
 impl BackupProgress {
     fn new(is_json: bool) -> Self {
-        Self { is_told: !is_json || std::io::stderr().is_terminal(), last: Instant::now() }
+        Self { is_shown: !is_json || std::io::stderr().is_terminal(), last: Instant::now() }
     }
 
     fn print(&mut self, line: impl FnOnce() -> String) {
-        if self.is_told && self.last.elapsed() >= TOLD {
+        if self.is_shown && self.last.elapsed() >= PROGRESS_INTERVAL {
             self.last = Instant::now();
             // A closed pipe does not fail the backup.
             let _ = writeln!(std::io::stderr(), "{}", line());

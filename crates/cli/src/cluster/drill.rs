@@ -71,7 +71,7 @@ pub(super) async fn drill(
     let show = |line: String| if is_json { eprintln!("{line}") } else { say(&(line + "\n")) };
     show(format!("the drill begins. It lasts {} s; Ctrl-C ends it", args.lasts.as_secs_f64()));
     let (mut interrupted, mut is_ending) = (pin!(tokio::signal::ctrl_c()), false);
-    let mut said = String::new();
+    let mut last_line = String::new();
     loop {
         tokio::select! {
             _ = &mut interrupted, if !is_ending => {
@@ -82,9 +82,9 @@ pub(super) async fn drill(
                 Some(last) if last.is_over => return Ok(last),
                 Some(progress) => {
                     let line = described(&progress);
-                    if line != said {
+                    if line != last_line {
                         show(line.clone());
-                        said = line;
+                        last_line = line;
                     }
                 }
                 None => return Err("the node that watched over the drill is gone. The drill ends by itself".into()),

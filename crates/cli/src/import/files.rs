@@ -85,7 +85,7 @@ pub(crate) fn export(args: &ExportArgs) -> Result<(), String> {
 async fn export_all(remote: &Remote, args: &ExportArgs) -> Result<(), String> {
     let progress = Progress::new(false);
     let (mut written, mut failed) = (0_u64, 0_u64);
-    let tell = |run: &WorkflowExecution, outcome| {
+    let report_run = |run: &WorkflowExecution, outcome| {
         let skip = |why: &str| warn(&format!("{} ({}): {why}", run.workflow_id, run.run_id));
         match outcome {
             ExportOutcome::Written => written += 1,
@@ -98,7 +98,7 @@ async fn export_all(remote: &Remote, args: &ExportArgs) -> Result<(), String> {
         progress.line(|| format!("{written} histories"));
     };
     let query = args.query.as_deref().unwrap_or_default();
-    files::export(remote, &args.namespace, query, &args.to, tell)
+    files::export(remote, &args.namespace, query, &args.to, report_run)
         .await
         .map_err(|e| e.to_string())?;
     say(&format!("{written} histories in {}\n", args.to.display()));

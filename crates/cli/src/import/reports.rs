@@ -12,7 +12,7 @@ use super::args::Mode;
 use everspan_client::output::{cells, table};
 
 /// Interval between progress lines.
-const TOLD: Duration = Duration::from_secs(1);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 /// Most runs or schedules in a list. `--json` has more.
 const LISTED_MAX: usize = 20;
 /// Most task queues that are listed.
@@ -21,18 +21,18 @@ const QUEUES_MAX: usize = 50;
 /// Prints progress to standard error, if a person may read it.
 #[derive(Debug)]
 pub(super) struct Progress {
-    is_told: bool,
+    is_shown: bool,
     last: Cell<Instant>,
 }
 
 impl Progress {
     pub(super) fn new(is_json: bool) -> Self {
-        let is_told = !is_json || std::io::stderr().is_terminal();
-        Self { is_told, last: Cell::new(Instant::now()) }
+        let is_shown = !is_json || std::io::stderr().is_terminal();
+        Self { is_shown, last: Cell::new(Instant::now()) }
     }
 
     pub(super) fn line(&self, line: impl FnOnce() -> String) {
-        if self.is_told && self.last.get().elapsed() >= TOLD {
+        if self.is_shown && self.last.get().elapsed() >= PROGRESS_INTERVAL {
             self.last.set(Instant::now());
             // A closed pipe does not stop the command.
             let _ = writeln!(std::io::stderr(), "{}", line());

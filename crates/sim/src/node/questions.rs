@@ -357,7 +357,7 @@ impl Mailboxes {
         for node in came_back(&before, &view, me).into_iter().filter(|_| is_notified) {
             for shard in (1..=cx.setup.all_shards()).map(ShardId) {
                 let letter = OutgoingQuestion::to(node, BrokerQuestion::Refresh { shard });
-                self.send_to_broker(cx, BrokerMessage::There(letter));
+                self.send_to_broker(cx, BrokerMessage::Remote(letter));
             }
         }
         cx.after(SETTLE, NodeEvent::OfferSoft);

@@ -347,7 +347,7 @@ mod tests {
     use super::*;
     use crate::cluster::samples::{cluster, node};
 
-    fn said(cluster: &Cluster) -> Vec<(Mark, String)> {
+    fn headings(cluster: &Cluster) -> Vec<(Mark, String)> {
         reasons(cluster).into_iter().map(|reason| (reason.mark, reason.line.text())).collect()
     }
 
@@ -358,7 +358,7 @@ mod tests {
 
     #[test]
     fn nothing_is_said_of_a_calm_cluster() {
-        assert_eq!((said(&cluster(4)), headline(&cluster(4))), (vec![], None));
+        assert_eq!((headings(&cluster(4)), headline(&cluster(4))), (vec![], None));
         assert_eq!(urgent(&cluster(4)), 0);
     }
 
@@ -373,7 +373,7 @@ mod tests {
         assert_eq!(headlined(&one), headline);
         one.nodes[2].state = "draining".into();
         one.shards.clear();
-        assert_eq!(said(&one), [(Mark::Waits, "Node 3 is gone, and nothing needs it".into())]);
+        assert_eq!(headings(&one), [(Mark::Waits, "Node 3 is gone, and nothing needs it".into())]);
     }
 
     #[test]
@@ -382,7 +382,7 @@ mod tests {
         (one.nodes[1].is_there, one.nodes[2].is_there) = (false, false);
         one.shards[1].leader = 0;
         let wanted = "Shard 2 has one of three replicas, and no leader. Its executions wait";
-        assert_eq!(said(&one)[0], (Mark::Stuck, wanted.into()));
+        assert_eq!(headings(&one)[0], (Mark::Stuck, wanted.into()));
         let waits = "1 of 2 shards has no leader, and two nodes do not answer";
         assert_eq!(headlined(&one), (String::new(), waits.into()));
         assert_eq!(urgent(&one), 3);
@@ -391,7 +391,7 @@ mod tests {
         let mut many = cluster(9);
         many.shards.iter_mut().for_each(|shard| shard.leader = 0);
         let wanted = "9 shards have no leader. Their executions wait";
-        assert_eq!(said(&many), [(Mark::Stuck, wanted.into())]);
+        assert_eq!(headings(&many), [(Mark::Stuck, wanted.into())]);
     }
 
     #[test]
@@ -399,7 +399,7 @@ mod tests {
         let mut one = cluster(1);
         let disk = |free| Node { disk_bytes: Some(500), disk_free_bytes: Some(free), ..node(3) };
         one.nodes[2] = disk(51);
-        assert_eq!(said(&one), []);
+        assert_eq!(headings(&one), []);
         one.nodes[2] = disk(40);
         assert_eq!(reasons(&one)[0].much, "92 %");
         assert_eq!(headlined(&one).1, "and one disk fills up");
@@ -413,16 +413,16 @@ mod tests {
         one.nodes[0].state = "draining".into();
         let wanted =
             "Node 1 cannot be drained: the 3 replicas of each shard need three other nodes";
-        assert_eq!(said(&one), [(Mark::Stuck, wanted.into())]);
+        assert_eq!(headings(&one), [(Mark::Stuck, wanted.into())]);
         assert_eq!(headlined(&one).1, "and one drain has no room");
         one.nodes.push(node(4));
-        assert_eq!(said(&one), [(Mark::Works, "Node 1 is being drained".into())]);
+        assert_eq!(headings(&one), [(Mark::Works, "Node 1 is being drained".into())]);
         one.shards.iter_mut().for_each(|shard| {
             (shard.leader, shard.wanted) = (2, vec![2, 3, 4]);
             (shard.voters, shard.close) = (vec![2, 3, 4], vec![2, 3, 4]);
         });
         let wanted = "Node 1 has no replicas left. Stop it, then remove it";
-        assert_eq!(said(&one), [(Mark::Waits, wanted.into())]);
+        assert_eq!(headings(&one), [(Mark::Waits, wanted.into())]);
     }
 
     #[test]
@@ -435,11 +435,11 @@ mod tests {
         assert_eq!((reason.much.as_str(), reason.mark), ("62 %", Mark::Works));
         assert_eq!(headlined(&one).0, "Every shard has a leader, and something moves");
         one.moves = (1..=5).map(slots).collect();
-        assert_eq!(said(&one), [(Mark::Works, "5 shards give slots to others".into())]);
+        assert_eq!(headings(&one), [(Mark::Works, "5 shards give slots to others".into())]);
         one.moves.clear();
         one.shards[0].close = vec![1, 2];
         let wanted = "Shard 1 has two of three replicas. Node 3 copies it";
-        assert_eq!(said(&one), [(Mark::Works, wanted.into())]);
+        assert_eq!(headings(&one), [(Mark::Works, wanted.into())]);
     }
 
     #[test]
@@ -447,6 +447,6 @@ mod tests {
         let mut one = cluster(1);
         one.nodes[1].protocol = 9;
         let wanted = "The upgrade is not complete: node 1 and node 3 run an older release";
-        assert_eq!(said(&one), [(Mark::Waits, wanted.into())]);
+        assert_eq!(headings(&one), [(Mark::Waits, wanted.into())]);
     }
 }

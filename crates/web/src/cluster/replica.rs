@@ -149,23 +149,23 @@ mod tests {
     #[test]
     fn a_shard_says_what_it_waits_for() {
         let mut all = cluster(5);
-        let said = |all: &Cluster, n: usize| {
+        let status_of = |all: &Cluster, n: usize| {
             let (tone, line) = state(all, &all.shards[n]);
             (tone, line.text())
         };
-        assert_eq!(said(&all, 0), (Tone::Soft, "Settled".into()));
+        assert_eq!(status_of(&all, 0), (Tone::Soft, "Settled".into()));
         all.moves = vec![SlotMove { from: 1, to: 2, ..SlotMove::default() }];
         all.shards[1].close = vec![1, 2];
-        assert_eq!(said(&all, 0), (Tone::Now, "Gives slots to shard 2".into()));
+        assert_eq!(status_of(&all, 0), (Tone::Now, "Gives slots to shard 2".into()));
         let taking = "Takes slots of shard 1; node 3 still copies it";
-        assert_eq!(said(&all, 1), (Tone::Now, taking.into()));
+        assert_eq!(status_of(&all, 1), (Tone::Now, taking.into()));
         all.shards[2].slots = 0;
-        assert_eq!(said(&all, 2), (Tone::Soft, "Empty until the next split".into()));
+        assert_eq!(status_of(&all, 2), (Tone::Soft, "Empty until the next split".into()));
         all.nodes[2].is_there = false;
-        assert_eq!(said(&all, 3), (Tone::Wait, "Node 3 does not answer".into()));
+        assert_eq!(status_of(&all, 3), (Tone::Wait, "Node 3 does not answer".into()));
         all.nodes[1].is_there = false;
         all.shards[3].leader = 0;
         let unled = "No leader: one of three replicas answers";
-        assert_eq!(said(&all, 3), (Tone::Wait, unled.into()));
+        assert_eq!(status_of(&all, 3), (Tone::Wait, unled.into()));
     }
 }

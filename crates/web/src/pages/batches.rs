@@ -28,7 +28,7 @@ use crate::{
     live::{self, View},
     paths::{Address, ROOT},
     pieces::{
-        form::{self, Field, Sent},
+        form::{self, Field, FormFields},
         mark::{Mark, Tone},
         text, time,
     },
@@ -156,14 +156,14 @@ async fn show_form(
     params: web::Query<BulkParameters>,
     visit: Visit,
 ) -> HttpResponse {
-    question(&visit, &namespace, &params, &Sent(Vec::new()), "").await
+    question(&visit, &namespace, &params, &FormFields(Vec::new()), "").await
 }
 
 async fn question(
     visit: &Visit,
     namespace: &str,
     params: &BulkParameters,
-    sent: &Sent,
+    sent: &FormFields,
     refused: &str,
 ) -> HttpResponse {
     let frame = Frame::read(visit, Some(namespace)).await;
@@ -244,7 +244,7 @@ async fn question(
 /// If the signal's input is no JSON.
 fn operation(
     (bulk, kind): (Bulk, ExecutionKind),
-    sent: &Sent,
+    sent: &FormFields,
     identity: String,
 ) -> Result<Operation, String> {
     let reason = sent.word("reason").to_owned();

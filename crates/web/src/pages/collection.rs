@@ -13,7 +13,7 @@ use crate::{
     frame::Place,
     paths::Address,
     pieces::{
-        form::{FieldErrors, Sent},
+        form::{FieldErrors, FormFields},
         text,
     },
     problem,
@@ -35,7 +35,7 @@ pub(super) struct FormRequest {
     /// The entry that the path names; empty if it names none.
     pub(super) id: String,
     /// Empty until the form is submitted.
-    pub(super) sent: Sent,
+    pub(super) sent: FormFields,
     pub(super) is_submitted: bool,
 }
 
@@ -97,7 +97,8 @@ pub(super) fn resource<F: EntryForm>(path: String) -> Resource {
 }
 
 async fn show<F: EntryForm>(Segments([namespace, id]): Segments<2>, visit: Visit) -> HttpResponse {
-    let request = FormRequest { visit, namespace, id, sent: Sent(Vec::new()), is_submitted: false };
+    let request =
+        FormRequest { visit, namespace, id, sent: FormFields(Vec::new()), is_submitted: false };
     render::<F>(&request, &FieldErrors::default(), "").await
 }
 

@@ -10,7 +10,7 @@ use crate::{
     extract::Public,
     handover::{self, HandoverStep, HandoverTarget},
     paths::{Address, SIGN_IN_COOKIES},
-    session::{self, Kept, ReaderSession},
+    session::{self, ReaderSession, SessionCookie},
     visit::Visit,
 };
 
@@ -62,7 +62,7 @@ pub(super) fn hand_over(
         answer::same_request(&to)
     } else {
         // If the handover breaks off, the former reader's refresh token must not renew this session.
-        cookies.extend(Kept::Renewal.set(None, is_secure).into_iter().take(1));
+        cookies.extend(SessionCookie::Renewal.set(None, is_secure).into_iter().take(1));
         answer::redirect(&to)
     };
     answer::with_cookies(answer, cookies.into_iter().chain(first))

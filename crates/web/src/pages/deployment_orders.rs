@@ -19,7 +19,7 @@ use crate::{
     extract::{Change, Segments},
     frame::{Frame, Place},
     paths::{Address, ROOT},
-    pieces::form::{self, Field, FieldErrors, Sent},
+    pieces::form::{self, Field, FieldErrors, FormFields},
     problem::{self, Problem},
     visit::Visit,
 };
@@ -62,7 +62,8 @@ pub(super) fn mount(config: &mut web::ServiceConfig) {
                               params: web::Query<RoutingParameters>,
                               visit: Visit| async move {
             let version = params.into_inner().version;
-            let form = RoutingQuestion { order, namespace, name, version, sent: Sent(Vec::new()) };
+            let form =
+                RoutingQuestion { order, namespace, name, version, sent: FormFields(Vec::new()) };
             form.question(&visit, &FieldErrors::default(), "").await
         };
         let change = move |Segments([namespace, name]): Segments<2>,
@@ -85,7 +86,7 @@ struct RoutingQuestion {
     name: String,
     /// Build ID of the version. Empty stands for workers without one.
     version: String,
-    sent: Sent,
+    sent: FormFields,
 }
 
 async fn stop_ramp(

@@ -22,7 +22,7 @@ use crate::{
     live::{self, View},
     paths::{Address, ROOT},
     pieces::{
-        form::{self, Field, FieldErrors, Sent},
+        form::{self, Field, FieldErrors, FormFields},
         line::Sentence,
         mark::icon,
         payload, text, time,
@@ -173,7 +173,7 @@ impl From<Endpoint> for EndpointWords {
 }
 
 impl EndpointWords {
-    fn sent(sent: &Sent) -> Self {
+    fn sent(sent: &FormFields) -> Self {
         let field = |name| sent.word(name).to_owned();
         Self {
             version: sent.word("version").parse().unwrap_or(0),

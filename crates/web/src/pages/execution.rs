@@ -42,7 +42,7 @@ const EVERY: Duration = Duration::from_secs(1);
 /// The same of a run that closed: its times become older.
 const EVERY_CLOSED: Duration = Duration::from_secs(60);
 /// Least time between two renders, so that a busy run is not drawn for each event.
-const LOOKS_APART: Duration = Duration::from_millis(200);
+const REFRESH_PAUSE: Duration = Duration::from_millis(200);
 /// Most children that are asked whether they are stuck.
 const CHILDREN_MAX: usize = 10;
 /// The part of the limit of events from which the page warns.
@@ -144,7 +144,7 @@ impl View for Execution {
     }
 
     async fn changed(&mut self, visit: &Visit) {
-        tokio::time::sleep(LOOKS_APART).await;
+        tokio::time::sleep(REFRESH_PAUSE).await;
         let Some(seen) = self.seen.as_mut() else { return tokio::time::sleep(EVERY).await };
         if !seen.is_open {
             return tokio::time::sleep(EVERY_CLOSED).await;
@@ -362,8 +362,8 @@ impl Shown<'_> {
                 "",
                 Markup::default(),
             ),
-            Obstacle::Code(said, whole) => (
-                Sentence::new(format!("Workflow code fails: {said}")),
+            Obstacle::Code(headline, whole) => (
+                Sentence::new(format!("Workflow code fails: {headline}")),
                 Sentence::new(
                     "It is tried again by itself. Mend the code, and restart its workers",
                 ),

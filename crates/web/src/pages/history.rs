@@ -140,31 +140,31 @@ fn row(
     lanes: &Lanes,
     start: Option<Time>,
 ) -> Markup {
-    let (id, said) = (event.event_id, event_text(event, lanes));
+    let (id, described) = (event.event_id, event_text(event, lanes));
     let at = time::read(event.event_time.as_ref()).unwrap_or_default();
     let is_open = params.event() == Some(id);
-    let name = if said.name.is_empty() { said.what } else { said.name.as_str() };
+    let name = if described.name.is_empty() { described.what } else { described.name.as_str() };
     let to = if is_open {
         let address = Address::within(&run.namespace, &["workflows", &run.id, &run.run]);
         format!("{}#e{id}", address.with("latest", &params.latest).get())
     } else {
         event_address(run, id)
     };
-    let tone = if said.failure.is_some() { "fail" } else { "soft" };
+    let tone = if described.failure.is_some() { "fail" } else { "soft" };
     html! {
         tr id={ "e" (id) } class=[is_minor(event).then_some("minor")] {
             td."n soft" { (id) }
             td."n up soft" title=(time::full(at)) { (time::clock_ms(at)) }
             td."n soft" { @if let Some(start) = start.filter(|_| id > 1) { (after_start(at.since(start))) } }
-            td.sub { (said.what) }
+            td.sub { (described.what) }
             td.lead title=(name) {
                 a href=(to) data-swap aria-expanded=(is_open) { (name) }
-                @if !said.extra.is_empty() { " " span.soft { (said.extra) } }
+                @if !described.extra.is_empty() { " " span.soft { (described.extra) } }
             }
-            td class=(tone) { code { (said.brief()) } }
+            td class=(tone) { code { (described.brief()) } }
         }
         @if is_open {
-            @let whole = said.whole();
+            @let whole = described.whole();
             @let head = text::head(&whole, DATA_MAX);
             tr.open {
                 td colspan="6" {
@@ -174,8 +174,8 @@ fn row(
                             p { a.link href=(data_address(run, id)) { "All " (text::size(whole.len())) } }
                         }
                     }
-                    @if !said.facts.is_empty() { p."soft small" { (said.facts.join(" · ")) } }
-                    @if whole.is_empty() && said.facts.is_empty() { p."soft small" { "It has no data" } }
+                    @if !described.facts.is_empty() { p."soft small" { (described.facts.join(" · ")) } }
+                    @if whole.is_empty() && described.facts.is_empty() { p."soft small" { "It has no data" } }
                 }
             }
         }

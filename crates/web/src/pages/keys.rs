@@ -25,7 +25,7 @@ use crate::{
     live::{self, View},
     paths::{Address, ROOT},
     pieces::{
-        form::{self, Field, FieldErrors, Sent},
+        form::{self, Field, FieldErrors, FormFields},
         mark::{Mark, Tone},
         text, time, typed,
     },
@@ -173,8 +173,10 @@ impl EntryForm for CreateKey {
     async fn content(request: &FormRequest, wrong: &FieldErrors) -> Result<FormContent, Status> {
         let FormRequest { visit, namespace, sent, .. } = request;
         visit.check(Needs::Admin, None)?;
-        let defaults =
-            Sent(vec![("valid".into(), VALID.into()), ("namespace".into(), namespace.clone())]);
+        let defaults = FormFields(vec![
+            ("valid".into(), VALID.into()),
+            ("namespace".into(), namespace.clone()),
+        ]);
         let sent = if request.is_submitted { sent } else { &defaults };
         let names = namespaces(visit).await;
         let mut places = vec![("", "All namespaces")];

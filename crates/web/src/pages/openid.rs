@@ -16,7 +16,7 @@ use crate::{
     paths::{self, SIGN_IN, SIGN_IN_CALLBACK, SIGN_IN_RENEW, SIGN_IN_START},
     problem::Problem,
     provider,
-    session::{self, Kept, ReaderSession},
+    session::{self, ReaderSession, SessionCookie},
     visit::Visit,
 };
 
@@ -136,7 +136,7 @@ async fn renew(
         return answer::same_request(&to);
     }
     let (Some(identities), Some(token)) =
-        (&visit.site.options.provider, Kept::Renewal.of(&request))
+        (&visit.site.options.provider, SessionCookie::Renewal.of(&request))
     else {
         return provider::sign_in_again(&request, &to);
     };

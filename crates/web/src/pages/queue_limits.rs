@@ -21,7 +21,7 @@ use crate::{
     extract::{Change, Segments},
     frame::{Frame, Place},
     paths::{Address, ROOT},
-    pieces::form::{self, Field, FieldErrors, Sent},
+    pieces::form::{self, Field, FieldErrors, FormFields},
     problem::{self, Problem},
     visit::Visit,
 };
@@ -82,7 +82,7 @@ impl TypedLimits {
         }
     }
 
-    fn read(sent: &Sent) -> Self {
+    fn read(sent: &FormFields) -> Self {
         Self {
             rate: sent.word("rate").to_owned(),
             key_rate: sent.word("key-rate").to_owned(),

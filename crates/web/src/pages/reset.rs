@@ -148,7 +148,7 @@ pub(super) fn effects(effects: &BTreeMap<ResetEffect, StepCounts>) -> Markup {
         ResetEffect::FiresAtOnce => (Mark::Waits, "Fires at once"),
         ResetEffect::Lost => (Mark::Ended, "Has ended, and does not run again"),
         ResetEffect::StaysFailed => (Mark::Failed, "Stays failed"),
-        ResetEffect::Kept => (Mark::Completed, "Keeps its result"),
+        ResetEffect::SessionCookie => (Mark::Completed, "Keeps its result"),
     };
     html! {
         ul.diff {

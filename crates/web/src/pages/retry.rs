@@ -30,7 +30,7 @@ use crate::{
     frame::{Frame, Place, Screen},
     paths::{self, Address, ROOT},
     pieces::{
-        form::{self, Field, Sent},
+        form::{self, Field, FormFields},
         line::Sentence,
         mark::Mark,
         text,
@@ -311,7 +311,10 @@ fn outcome_of(status: &Status) -> RetryOutcome {
 }
 
 /// The runs in a field of the form.
-fn listed<T: serde::de::DeserializeOwned>(sent: &Sent, name: &str) -> Result<Vec<T>, Problem> {
+fn listed<T: serde::de::DeserializeOwned>(
+    sent: &FormFields,
+    name: &str,
+) -> Result<Vec<T>, Problem> {
     let runs = match sent.get(name) {
         "" => Some(Vec::new()),
         json => serde_json::from_str::<Vec<T>>(json).ok().filter(|runs| runs.len() <= RUNS_MAX),
@@ -320,7 +323,7 @@ fn listed<T: serde::de::DeserializeOwned>(sent: &Sent, name: &str) -> Result<Vec
     runs.ok_or_else(|| Problem::new(StatusCode::BAD_REQUEST, "This form was not accepted", text))
 }
 
-async fn retry_all(visit: &Visit, namespace: &str, sent: &Sent) -> Result<Screen, Problem> {
+async fn retry_all(visit: &Visit, namespace: &str, sent: &FormFields) -> Result<Screen, Problem> {
     visit.check(Needs::Write, Some(namespace))?;
     let mut targets: Vec<RetryTarget> = listed(sent, "runs")?;
     let mut warned: Vec<RetryTarget> = listed(sent, "warned")?;
@@ -346,7 +349,7 @@ async fn retry_all(visit: &Visit, namespace: &str, sent: &Sent) -> Result<Screen
     Ok(report(namespace, sent, &outcomes))
 }
 
-fn report(namespace: &str, sent: &Sent, outcomes: &[(RunName, RetryOutcome)]) -> Screen {
+fn report(namespace: &str, sent: &FormFields, outcomes: &[(RunName, RetryOutcome)]) -> Screen {
     let (mut retried, mut skipped, mut unknown) = (Vec::new(), Vec::new(), Vec::new());
     for (run, outcome) in outcomes {
         let (list, run_id, remark) = match outcome {

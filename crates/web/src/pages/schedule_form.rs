@@ -24,7 +24,7 @@ use crate::{
     frame::{Frame, Place},
     paths::{Address, ROOT},
     pieces::{
-        form::{self, Field, FieldErrors, Sent},
+        form::{self, Field, FieldErrors, FormFields},
         payload, time,
     },
     problem::{self, Problem},
@@ -111,7 +111,7 @@ impl TypedSchedule {
         }
     }
 
-    fn read(sent: &Sent) -> Self {
+    fn read(sent: &FormFields) -> Self {
         let word = |name| sent.word(name).to_owned();
         Self {
             id: word("id"),

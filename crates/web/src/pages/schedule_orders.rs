@@ -21,7 +21,7 @@ use crate::{
     frame::{Frame, Place},
     paths::{Address, ROOT},
     pieces::{
-        form::{self, Field, FieldErrors, Sent},
+        form::{self, Field, FieldErrors, FormFields},
         text, time,
     },
     problem::{self, Problem},
@@ -58,7 +58,7 @@ pub(super) fn mount(config: &mut web::ServiceConfig) {
     let root = format!("{ROOT}/{{namespace}}/schedules/{{id}}");
     for order in ScheduleOrder::ALL {
         let show_form = move |Segments([namespace, id]): Segments<2>, visit: Visit| async move {
-            let form = ScheduleQuestion { order, namespace, id, sent: Sent(Vec::new()) };
+            let form = ScheduleQuestion { order, namespace, id, sent: FormFields(Vec::new()) };
             form.question(&visit, &FieldErrors::default(), "", None).await
         };
         let change = move |Segments([namespace, id]): Segments<2>,
@@ -78,7 +78,7 @@ struct ScheduleQuestion {
     order: ScheduleOrder,
     namespace: String,
     id: String,
-    sent: Sent,
+    sent: FormFields,
 }
 
 /// Past times that a reader wants to make up for.
@@ -89,7 +89,7 @@ struct TimeRange {
 }
 
 /// The range in the form.
-fn range(sent: &Sent) -> Result<TimeRange, FieldErrors> {
+fn range(sent: &FormFields) -> Result<TimeRange, FieldErrors> {
     const MISSING: &str = "Choose a time";
     let mut errors = FieldErrors::default();
     let read = |name: &str| time::from_field(sent.word(name))?.ok_or_else(|| MISSING.to_owned());
@@ -325,7 +325,7 @@ mod tests {
     #[test]
     fn a_range_has_two_times_in_order() {
         let sent = |from: &str, until: &str| {
-            Sent(vec![("from".into(), from.into()), ("until".into(), until.into())])
+            FormFields(vec![("from".into(), from.into()), ("until".into(), until.into())])
         };
         assert!(range(&sent("2026-12-21T00:00", "2026-12-22T00:00")).is_ok());
         let wrong = |from, until| range(&sent(from, until)).err().unwrap_or_default();

@@ -12,7 +12,7 @@ use crate::{
     paths::{self, Address, SIGN_IN, SIGN_IN_START, SIGN_OUT},
     pieces::form,
     provider,
-    session::{self, Kept, ReaderSession},
+    session::{self, ReaderSession, SessionCookie},
     visit::Visit,
 };
 
@@ -108,7 +108,7 @@ impl SignInPage<'_> {
 
 async fn enter(Public(Change { visit, sent }): Public<Change>) -> HttpResponse {
     let (key, to) = (sent.word("key"), sent.get("to"));
-    let refused = if !Kept::fits(key) {
+    let refused = if !SessionCookie::fits(key) {
         Some("This token is too long for a browser's cookies. Use an API key.".to_owned())
     } else if key.len() > session::PART_BYTES {
         // Strangers must not crowd out the handovers of others.

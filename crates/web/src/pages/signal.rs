@@ -155,7 +155,7 @@ async fn update(
             (payload::block(&result.payloads, None))
         },
         Some(outcome::Value::Failure(failure)) => {
-            html! { p.fail { "The workflow refused it: " (failure::said(&failure)) } }
+            html! { p.fail { "The workflow refused it: " (failure::headline(&failure)) } }
         }
         None => html! { p { "The workflow has accepted it" } },
     })

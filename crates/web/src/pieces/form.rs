@@ -106,7 +106,7 @@ impl maud::Render for Field<'_> {
             input.field id=(id) name=(self.name) type=(self.kind) value=(self.value)
                 placeholder=(self.placeholder) list=[list] required[self.is_required] autocomplete="off"
                 spellcheck="false" aria-invalid=[flag(self.wrong)] aria-describedby=[describes(&id, self.wrong)];
-            (said(&id, self.wrong))
+            (field_error(&id, self.wrong))
         }
     }
 }
@@ -144,7 +144,7 @@ fn describes(id: &str, wrong: &str) -> Option<String> {
     (!wrong.is_empty()).then(|| format!("{id}-wrong"))
 }
 
-fn said(id: &str, wrong: &str) -> Markup {
+fn field_error(id: &str, wrong: &str) -> Markup {
     html! { @if !wrong.is_empty() { p.wrong id={ (id) "-wrong" } role="alert" { (wrong) } } }
 }
 
@@ -155,7 +155,7 @@ pub(crate) fn lines(name: &str, label: &str, value: &str, wrong: &str) -> Markup
         label for=(id) { (label) }
         textarea.field id=(id) name=(name) rows="5" spellcheck="false" aria-invalid=[flag(wrong)]
             aria-describedby=[describes(&id, wrong)] { (value) }
-        (said(&id, wrong))
+        (field_error(&id, wrong))
     }
 }
 
@@ -195,9 +195,9 @@ pub(crate) fn button(label: &str, to: &str, form_token: &str, fields: &[(&str, &
 
 /// The fields of a form that a browser sent.
 #[derive(Debug)]
-pub(crate) struct Sent(pub(crate) Vec<(String, String)>);
+pub(crate) struct FormFields(pub(crate) Vec<(String, String)>);
 
-impl Sent {
+impl FormFields {
     /// The text of a field; empty if it is missing.
     pub(crate) fn get(&self, name: &str) -> &str {
         self.0.iter().find(|(known, _)| known == name).map_or("", |(_, value)| value)

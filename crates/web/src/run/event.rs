@@ -56,7 +56,7 @@ impl<'e> EventText<'e> {
 
     /// Data or failure on one line.
     pub(crate) fn brief(&self) -> String {
-        self.failure.map_or_else(|| payload::brief(self.data), failure::said)
+        self.failure.map_or_else(|| payload::brief(self.data), failure::headline)
     }
 
     /// Data and failure in full.

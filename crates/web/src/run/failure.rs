@@ -42,7 +42,7 @@ fn timeout(kind: TimeoutType) -> &'static str {
 }
 
 /// A failure in a few words: "AmountError: refund exceeds the payment".
-pub(crate) fn said(failure: &Failure) -> String {
+pub(crate) fn headline(failure: &Failure) -> String {
     let failure = unwrap_cause(failure);
     let message = text::short(text::first_line(&failure.message), MESSAGE_MAX);
     match &failure.failure_info {
@@ -132,7 +132,7 @@ mod tests {
             failure_info: Some(FailureInfo::ActivityFailureInfo(ActivityFailureInfo::default())),
             ..Failure::default()
         };
-        assert_eq!(said(&failure), "AmountError: refund exceeds the payment");
+        assert_eq!(headline(&failure), "AmountError: refund exceeds the payment");
         assert_eq!(
             whole(&failure),
             "activity error\n\nCaused by AmountError: refund exceeds the payment\nmore\n  at reserve (stock.ts:41)"
@@ -141,9 +141,9 @@ mod tests {
 
     #[test]
     fn types_that_say_nothing_are_left_out() {
-        assert_eq!(said(&application("Error", "connection refused")), "connection refused");
-        assert_eq!(said(&application("KeyError", "")), "KeyError");
-        assert_eq!(said(&Failure::default()), "no reason given");
+        assert_eq!(headline(&application("Error", "connection refused")), "connection refused");
+        assert_eq!(headline(&application("KeyError", "")), "KeyError");
+        assert_eq!(headline(&Failure::default()), "no reason given");
     }
 
     #[test]
@@ -154,6 +154,6 @@ mod tests {
             failure_info: Some(FailureInfo::TimeoutFailureInfo(info)),
             ..Failure::default()
         };
-        assert_eq!(said(&failure), "its worker fell silent");
+        assert_eq!(headline(&failure), "its worker fell silent");
     }
 }

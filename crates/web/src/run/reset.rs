@@ -31,7 +31,7 @@ pub(crate) enum ResetEffect {
     /// It ended after the run closed, so no run learns of its end.
     Lost,
     StaysFailed,
-    Kept,
+    SessionCookie,
 }
 
 /// Steps of a kind and a name, and how many there are of them.
@@ -128,7 +128,7 @@ impl ResetBase<'_> {
         }
         let again = if lane.end == LaneEnd::Completed { E::RunsTwice } else { E::RunsAgain };
         let outcome = match lane.end {
-            LaneEnd::Completed => Some(E::Kept),
+            LaneEnd::Completed => Some(E::SessionCookie),
             LaneEnd::Failed => Some(E::StaysFailed),
             LaneEnd::Ended if lane.kind == LaneKind::Child => Some(E::StaysFailed),
             LaneEnd::Ended | LaneEnd::Open => None,

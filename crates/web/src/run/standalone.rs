@@ -23,7 +23,7 @@ use crate::{
 fn failing(failure: &Failure, attempt: i32, next: Option<Time>, now: Time) -> RunState {
     let next = next.filter(|next| *next > now);
     let verb = if super::trouble::is_benign(failure) { "Waits" } else { "Fails" };
-    let line = Sentence::new(format!("{verb}: {}", failure::said(failure)));
+    let line = Sentence::new(format!("{verb}: {}", failure::headline(failure)));
     let line = match next {
         Some(next) => line.plain(format!(". Try {attempt} {}", time::seen(next, now))),
         None => line,
@@ -36,7 +36,7 @@ fn ended(status: Status, failure: Option<&Failure>, reason: &str) -> RunState {
     let state = bare(status);
     let line = match (status, failure) {
         (Status::Failed, Some(failure)) => {
-            state.line.plain(format!(": {}", failure::said(failure)))
+            state.line.plain(format!(": {}", failure::headline(failure)))
         }
         _ if reason.is_empty() => state.line,
         _ => state.line.plain(format!(": {reason}")),

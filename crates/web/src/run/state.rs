@@ -73,9 +73,9 @@ pub(crate) fn closed(info: &WorkflowExecutionInfo, last: &[HistoryEvent]) -> Run
                 |failure| match failure::step(failure) {
                     Some((_, step)) if !step.is_empty() => {
                         let line = Sentence::new("Failed in ").strong(step);
-                        line.plain(format!(": {}", failure::said(failure)))
+                        line.plain(format!(": {}", failure::headline(failure)))
                     }
-                    _ => with(&failure::said(failure)),
+                    _ => with(&failure::headline(failure)),
                 },
             )
         }
@@ -257,8 +257,8 @@ mod tests {
             cause: "customer withdrew the order".into(),
             ..Default::default()
         };
-        let asked = event(5, 0, Attributes::WorkflowExecutionCancelRequestedEventAttributes(a));
-        let state = closed(&info(Status::Canceled), &[event(9, 0, end), asked]);
+        let requested = event(5, 0, Attributes::WorkflowExecutionCancelRequestedEventAttributes(a));
+        let state = closed(&info(Status::Canceled), &[event(9, 0, end), requested]);
         assert_eq!(state.line.text(), "Cancelled: customer withdrew the order");
 
         let end = Attributes::WorkflowExecutionTimedOutEventAttributes(Default::default());

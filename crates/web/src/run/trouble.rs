@@ -83,7 +83,9 @@ impl Trouble {
                     _ => line,
                 }
             }
-            Obstacle::Code(said, _) => Sentence::new(format!("Workflow code fails: {said}")),
+            Obstacle::Code(headline, _) => {
+                Sentence::new(format!("Workflow code fails: {headline}"))
+            }
             Obstacle::Operation(name, why) => {
                 Sentence::new("Nexus operation ").strong(name).plain(format!(" fails: {why}"))
             }
@@ -126,7 +128,7 @@ fn activity(info: &PendingActivityInfo, verdicts: &[RunVerdict], now: Time) -> O
     let failing = FailingActivity {
         id: info.activity_id.clone(),
         name: info.activity_type.as_ref().map(|t| t.name.clone()).unwrap_or_default(),
-        failure: detail.unwrap_or_else(|| failure::said(failure)),
+        failure: detail.unwrap_or_else(|| failure::headline(failure)),
         trace: failure::whole(failure),
         failed: (info.attempt - 1).max(1),
         last: time::read(info.last_attempt_complete_time.as_ref()),
@@ -155,7 +157,7 @@ fn operation(
     let why = match info.state() {
         PendingNexusOperationState::Blocked => info.blocked_reason.clone(),
         PendingNexusOperationState::BackingOff => {
-            info.last_attempt_failure.as_ref().map(failure::said)?
+            info.last_attempt_failure.as_ref().map(failure::headline)?
         }
         _ => return None,
     };
@@ -208,7 +210,7 @@ pub(crate) fn troubles(
     let has_problems = attributes.is_some_and(|all| all.indexed_fields.contains_key(PROBLEMS));
     // There are no verdicts while nodes of earlier releases are there.
     if let Some(code) = code.filter(|_| has_problems && verdicts.is_empty()) {
-        let obstacle = Obstacle::Code(failure::said(code), failure::whole(code));
+        let obstacle = Obstacle::Code(failure::headline(code), failure::whole(code));
         found.push(Trouble { obstacle, since: now, is_stuck: false });
     }
     found.extend(run.pending_activities.iter().filter_map(|info| activity(info, verdicts, now)));

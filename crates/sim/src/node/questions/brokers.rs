@@ -60,7 +60,7 @@ impl Mailboxes {
             BrokerMessage::Offer(node, offer) => {
                 self.post(cx, OutgoingQuestion::offers(node, vec![offer]))
             }
-            BrokerMessage::There(letter) => self.post(cx, letter),
+            BrokerMessage::Remote(letter) => self.post(cx, letter),
         }
     }
 

@@ -13,7 +13,7 @@ use crate::{
     pages::question::{ChangeQuestion, Weight},
     paths::ROOT,
     pieces::{
-        form::{Field, FieldErrors, Sent},
+        form::{Field, FieldErrors, FormFields},
         text, typed,
     },
     problem,
@@ -109,7 +109,7 @@ async fn show_form(Segments([namespace]): Segments<1>, visit: Visit) -> HttpResp
 async fn page(
     visit: &Visit,
     namespace: &str,
-    sent: Option<&Sent>,
+    sent: Option<&FormFields>,
     wrong: &FieldErrors,
     refused: &str,
 ) -> HttpResponse {

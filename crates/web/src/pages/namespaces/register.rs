@@ -19,7 +19,7 @@ use crate::{
     pages::question::{ChangeQuestion, Weight},
     paths::{Address, ROOT},
     pieces::{
-        form::{Field, FieldErrors, Sent},
+        form::{Field, FieldErrors, FormFields},
         time, typed,
     },
     problem,
@@ -53,7 +53,7 @@ struct NamespaceWords {
 }
 
 impl NamespaceWords {
-    fn sent(sent: &Sent) -> Self {
+    fn sent(sent: &FormFields) -> Self {
         let field = |name| sent.word(name).to_owned();
         Self {
             name: field("name"),
