@@ -22,13 +22,7 @@ pub(crate) use self::{
     shard::ShardActor,
     skipping::Skip,
 };
-use crate::{
-    call::Request,
-    replica::message::{Answer, Driver, FromAnswer, Input, RunInput},
-};
-
-/// The answer to a call whose request was given away, and the request if it came back.
-pub(crate) type CallOutcome = (Result<Answer>, Option<Box<Request>>);
+use crate::replica::message::{Answer, Driver, FromAnswer, Input, RunInput};
 
 /// The caller that waits for a shard's answer.
 pub(crate) enum Caller {
@@ -36,8 +30,6 @@ pub(crate) enum Caller {
     Traced(Box<Caller>, CallSpans),
     /// Waits on a channel.
     Channel(oneshot::Sender<Result<Answer>>),
-    /// Moved its request into the call. Gets it back with the refusal if another shard has to answer.
-    Moved(oneshot::Sender<CallOutcome>, Option<Box<Request>>),
     /// A callback that runs on the shard's thread.
     Callback(Box<dyn FnOnce(Result<Answer>) + Send>),
     /// Nobody waits for the answer.
@@ -49,7 +41,6 @@ impl fmt::Debug for Caller {
         f.write_str(match self {
             Caller::Traced(..) => "Traced",
             Caller::Channel(_) => "Channel",
-            Caller::Moved(..) => "Moved",
             Caller::Callback(_) => "Callback",
             Caller::Detached => "Detached",
         })
@@ -87,7 +78,6 @@ impl Caller {
             }
             // The caller may have gone away.
             Caller::Channel(reply) => drop(reply.send(answer)),
-            Caller::Moved(reply, request) => drop(reply.send((answer, request))),
             Caller::Callback(done) => done(answer),
             Caller::Detached => {}
         }
@@ -105,7 +95,6 @@ impl Driver for Server {
         match caller {
             Caller::Traced(caller, _) => self.is_gone(caller),
             Caller::Channel(reply) => reply.is_closed(),
-            Caller::Moved(reply, _) => reply.is_closed(),
             Caller::Callback(_) | Caller::Detached => false,
         }
     }
@@ -122,14 +111,6 @@ impl Driver for Server {
 
     fn fresh_id(&self) -> Uuid {
         Uuid::now_v7()
-    }
-
-    fn give_back(&self, caller: &mut Caller, request: Request) {
-        match caller {
-            Caller::Traced(caller, _) => self.give_back(caller, request),
-            Caller::Moved(_, place) => *place = Some(Box::new(request)),
-            Caller::Channel(_) | Caller::Callback(_) | Caller::Detached => {}
-        }
     }
 }
 

@@ -133,7 +133,7 @@ pub enum Ownership {
     /// Its slot is on its way to another shard. Callers wait.
     Leaving,
     /// Another shard owns its slot.
-    There(Slots, ShardId),
+    Elsewhere(Slots, ShardId),
 }
 
 /// The slot map by which a shard posts messages. All leaders of the shard use the same one. So

@@ -114,7 +114,7 @@ fn all_of_a_run_goes_along_whenever_it_came() {
         assert_eq!((one.rows(), one.shard.open_runs()), (0, 0), "round {round}");
         assert_eq!(one.shard.slot_record().slots, Slots::default());
         assert_eq!(two.shard.slot_record().slots, Slots::ALL);
-        let there = Ownership::There(Slots::ALL, ShardId(2));
+        let there = Ownership::Elsewhere(Slots::ALL, ShardId(2));
         assert_eq!(one.shard.ownership(NAMESPACE, "before-1"), there);
         // Runs that start there meanwhile move back, too.
         two.start(&format!("round-{round}"), 100 + round);

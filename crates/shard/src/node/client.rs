@@ -232,9 +232,8 @@ impl Shards {
     ///
     /// # Errors
     /// The shard's error, or `UNAVAILABLE` if it has no leader.
-    pub async fn call(&self, request: Request) -> Result<Reply> {
+    pub async fn call(&self, mut request: Request) -> Result<Reply> {
         let until = instant(request.deadline);
-        let mut request = request;
         let peers = self.inner.routes.peers();
         if !peers.is_alone() || !request.call.is_answered_at_once() {
             request.identify(now(), peers.protocol(), Uuid::new_v4);
@@ -242,12 +241,12 @@ impl Shards {
         let mut search = SlotSearch::new(until);
         loop {
             let shard = self.of(request.namespace, &request.workflow_id);
-            let (answer, again) = self.call_shard(shard, request, until).await;
-            let (Err(Error::Elsewhere { slots, shard: owner }), Some(again)) = (&answer, again)
-            else {
+            let attempt = Mutex::new(request.attempt);
+            let answer = self.call_shard(shard, &request, &attempt, until).await;
+            request.attempt = attempt.into_inner();
+            let Err(Error::Elsewhere { slots, shard: owner }) = &answer else {
                 return answer;
             };
-            request = again;
             let now = tokio::time::Instant::now();
             let pause = search.moved(now, &self.inner.map, shard, (*slots, *owner))?;
             if !pause.is_zero() {
@@ -256,50 +255,9 @@ impl Shards {
         }
     }
 
-    /// Sends a call to a shard. Returns the request, too, if it can be sent to another one.
+    /// Sends copies of a request to the leader of a shard. They share the bytes of its payloads. The request may be
+    /// needed again: for the next leader if this one is lost, or because the run leaves the shard.
     async fn call_shard(
-        &self,
-        shard: ShardId,
-        mut request: Request,
-        until: tokio::time::Instant,
-    ) -> (Result<Reply>, Option<Request>) {
-        if self.inner.routes.peers().is_alone() && request.call.is_answered_at_once() {
-            return self.give_call(shard, request, until).await;
-        }
-        // The request may be needed again after the shard has used it: for the next leader if this
-        // one is lost, or because the run leaves the shard while the call waits.
-        let attempt = Mutex::new(request.attempt);
-        let answer = self.call_with_copy(shard, &request, &attempt, until).await;
-        request.attempt = attempt.into_inner();
-        (answer, Some(request))
-    }
-
-    /// Gives a request to this node's replica. It comes back if another shard has the workflow.
-    async fn give_call(
-        &self,
-        shard: ShardId,
-        request: Request,
-        until: tokio::time::Instant,
-    ) -> (Result<Reply>, Option<Request>) {
-        let Some(addr) = self.addr(shard) else {
-            return (Err(self.inner.routes.elsewhere(shard)), None);
-        };
-        let (reply, outcome) = oneshot::channel();
-        addr.do_send(Input::Request(
-            ShardRequest::Call(request),
-            Caller::Moved(reply, None).traced(),
-        ));
-        match tokio::time::timeout_at(until, outcome).await {
-            Ok(Ok((answer, request))) => {
-                (answer.and_then(Reply::from_answer), request.map(|request| *request))
-            }
-            Ok(Err(_)) => (Err(no_replica(shard)), None),
-            Err(_) => (Err(late()), None),
-        }
-    }
-
-    /// Sends copies of a request to the leader of a shard. They share the bytes of its payloads.
-    async fn call_with_copy(
         &self,
         shard: ShardId,
         request: &Request,

@@ -61,12 +61,12 @@ impl<D: Driver> Replica<D> {
         match self.shard.ownership(namespace, &request.workflow_id) {
             Ownership::Owned => {}
             Ownership::Leaving => return self.giver.wait(id, request),
-            Ownership::There(slots, shard) => {
+            Ownership::Elsewhere(slots, shard) => {
                 let checked = request
                     .repeated_since()
                     .map_or(Ok(()), |since| self.shard.check_no_deletion(&request, since));
                 let error = checked.err().unwrap_or(Error::Elsewhere { slots, shard });
-                return self.send_elsewhere(at, id, request, error);
+                return self.submit(at, Outcome::refuse(id, error));
             }
         }
         let refused = match self.route_attempt(at, &request) {
@@ -79,20 +79,6 @@ impl<D: Driver> Replica<D> {
         if let Err(error) = refused {
             self.submit(at, Outcome::refuse(id, error));
         }
-    }
-
-    /// Tells a caller to ask another shard, and gives it the request back.
-    fn send_elsewhere(
-        &mut self,
-        at: &ReplicaContext<'_, D>,
-        id: CallId,
-        request: Request,
-        elsewhere: Error,
-    ) {
-        if let Some(caller) = self.callers.get_mut(&id) {
-            at.driver.give_back(caller, request);
-        }
-        self.submit(at, Outcome::refuse(id, elsewhere));
     }
 
     fn start(&mut self, at: &ReplicaContext<'_, D>, id: CallId, request: &Request) -> Result<()> {
@@ -154,7 +140,7 @@ impl<D: Driver> Replica<D> {
             Ownership::Leaving => {
                 return Err(StartError::Unavailable("the run is moving to another shard".into()));
             }
-            Ownership::There(_, shard) => return Err(StartError::Elsewhere(shard)),
+            Ownership::Elsewhere(_, shard) => return Err(StartError::Elsewhere(shard)),
         }
         let key = RunKey { namespace, workflow_id, run_id: offer.run_id };
         if matches!(offer.task, TaskRef::Query { .. }) && self.runs.find(key).is_none() {
@@ -204,27 +190,22 @@ mod tests {
         slots::{ShardMap, SlotRecord},
     };
 
-    /// Its callers give their requests away.
-    struct Lenders;
+    struct TestDriver;
 
-    impl Driver for Lenders {
-        type Caller = Option<Request>;
+    impl Driver for TestDriver {
+        type Caller = ();
 
-        fn is_gone(&self, _: &Option<Request>) -> bool {
+        fn is_gone(&self, (): &()) -> bool {
             false
         }
 
         fn fresh_id(&self) -> Uuid {
             Uuid::from_u128(7)
         }
-
-        fn give_back(&self, caller: &mut Option<Request>, request: Request) {
-            *caller = Some(request);
-        }
     }
 
     #[test]
-    fn a_request_comes_back_if_another_shard_has_its_slot() {
+    fn a_call_is_sent_to_the_shard_that_has_its_slot() {
         let mut slot_record = SlotRecord::default();
         slot_record.record_given(Slots::ALL, ShardId(2));
         let mut batch = Batch::default();
@@ -251,7 +232,7 @@ mod tests {
             stalled: None,
             is_congested: false,
             leader: 1,
-            driver: &Lenders,
+            driver: &TestDriver,
         };
         replica.handle(&at, Input::LogEvents(vec![LogEvent::Leader { term: 1 }]));
         let request = Request {
@@ -261,13 +242,12 @@ mod tests {
             deadline: Time::from_millis(9_000),
             attempt: None,
         };
-        let actions =
-            replica.handle(&at, Input::Request(ShardRequest::Call(request.clone()), None));
+        let actions = replica.handle(&at, Input::Request(ShardRequest::Call(request), ()));
         let answers = actions.into_iter().filter_map(|action| match action {
-            Action::Answer(caller, answer) => Some((caller, answer.err())),
+            Action::Answer((), answer) => answer.err(),
             _ => None,
         });
         let elsewhere = Error::Elsewhere { slots: Slots::ALL, shard: ShardId(2) };
-        assert_eq!(answers.collect::<Vec<_>>(), [(Some(request), Some(elsewhere))]);
+        assert_eq!(answers.collect::<Vec<_>>(), [elsewhere]);
     }
 }

@@ -112,7 +112,7 @@ impl<D: Driver> Replica<D> {
             Ownership::Leaving => {
                 Err(Error::unavailable("the workflow's slot is moving to another shard"))
             }
-            Ownership::There(slots, shard) => Err(Error::Elsewhere { slots, shard }),
+            Ownership::Elsewhere(slots, shard) => Err(Error::Elsewhere { slots, shard }),
         }
     }
 

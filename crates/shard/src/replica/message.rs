@@ -49,10 +49,6 @@ pub trait Driver {
     /// A unique ID. Later IDs are greater.
     fn fresh_id(&self) -> Uuid;
 
-    /// Gives a request back to its caller, who has to send it to another shard. The refusal follows.
-    #[inline]
-    fn give_back(&self, _: &mut Self::Caller, _: Request) {}
-
     /// True if some calls are traced.
     #[inline]
     fn traces(&self) -> bool {

@@ -88,7 +88,7 @@ mod tests {
         for ownership in found {
             match ownership {
                 Ownership::Owned => owned += 1,
-                Ownership::There(_, shard) => assert_eq!(shard, ShardId(2)),
+                Ownership::Elsewhere(_, shard) => assert_eq!(shard, ShardId(2)),
                 Ownership::Leaving => panic!("nobody would ever take it"),
             }
         }

@@ -76,8 +76,8 @@ impl Shard {
             return Ownership::Owned;
         }
         match self.slots.slot_record.given.iter().rev().find(|(slots, _)| slots.has(slot)) {
-            Some((slots, to)) => Ownership::There(*slots, *to),
-            None => Ownership::There(Slots::one(slot), self.map.latest().of(slot)),
+            Some((slots, to)) => Ownership::Elsewhere(*slots, *to),
+            None => Ownership::Elsewhere(Slots::one(slot), self.map.latest().of(slot)),
         }
     }
 
@@ -93,6 +93,6 @@ impl Shard {
             return Ownership::Leaving;
         }
         let given = self.slots.slot_record.given.iter().rev().find(|(slots, _)| slots.has(slot));
-        given.map_or(Ownership::Leaving, |(slots, to)| Ownership::There(*slots, *to))
+        given.map_or(Ownership::Leaving, |(slots, to)| Ownership::Elsewhere(*slots, *to))
     }
 }

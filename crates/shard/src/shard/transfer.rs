@@ -429,7 +429,7 @@ impl Shard {
                     Ownership::Leaving => {
                         Err(Error::unavailable("the slots are moving to another shard"))
                     }
-                    Ownership::There(_, to) => Ok(Some(self.forward(from, to, message))),
+                    Ownership::Elsewhere(_, to) => Ok(Some(self.forward(from, to, message))),
                 }
             }
         }
