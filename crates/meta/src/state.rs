@@ -340,7 +340,7 @@ impl Meta {
             return refuse(format!("slots of shard {busy} are already moving"));
         }
         let map = self.slots(founded);
-        map.clone().give(order)?;
+        map.clone().give(order).map_err(|e| Error::FailedPrecondition(e.to_string()))?;
         let count = self.snapshot.added.last_key_value().map_or(founded, |(last, _)| last.0);
         let mut batch = Batch::default();
         if to.0 > count {
@@ -365,7 +365,7 @@ impl Meta {
             return Err(Error::FailedPrecondition(format!("{order:?} is not a planned move")));
         };
         let mut map = self.slots(founded);
-        map.give(order)?;
+        map.give(order).map_err(|e| Error::FailedPrecondition(e.to_string()))?;
         self.snapshot.moves.remove(at);
         let mut batch = Batch::default();
         self.put_slots(map, &mut batch);

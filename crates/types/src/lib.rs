@@ -36,7 +36,7 @@ pub use priority::{
     FAIRNESS_KEY_MAX, PRIORITY_DEFAULT, PRIORITY_LAST, Priority, WEIGHT_DEFAULT, check_priority,
     lane, merge_priority, weight_thousandths,
 };
-pub use slots::{Renewal, SlotMap, SlotMove, Slots};
+pub use slots::{Renewal, SlotMap, SlotMove, SlotMoveError, Slots};
 pub use task::{Offer, Poller, QueueKey, RESERVED_QUEUE, Sdk, StartedTask, TaskKind, TaskRef};
 pub use token::{CallbackToken, NexusToken, QueryToken, TaskToken};
 pub use usage::Usage;

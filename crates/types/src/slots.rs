@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, fmt};
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Error, SLOTS, ShardId, Time};
+use crate::{SLOTS, ShardId, Time};
 
 /// A range of slots.
 #[derive(
@@ -155,6 +155,15 @@ struct OwnedSlots {
     before: Option<ShardId>,
 }
 
+/// Why a shard cannot give slots to another.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum SlotMoveError {
+    #[error("shard {from} has slots {owned}, not {slots}")]
+    NotOwned { from: ShardId, owned: Slots, slots: Slots },
+    #[error("slots {slots} are not next to those of shard {to}")]
+    NotAdjacent { slots: Slots, to: ShardId },
+}
+
 impl SlotMap {
     /// The map of a new cluster with this many shards: even ranges, in order.
     #[must_use]
@@ -209,18 +218,14 @@ impl SlotMap {
     ///
     /// # Errors
     /// If the first shard does not own them all, or either shard's slots would not be one range afterwards.
-    pub fn give(&mut self, order: SlotMove) -> Result<(), Error> {
+    pub fn give(&mut self, order: SlotMove) -> Result<(), SlotMoveError> {
         let SlotMove { slots, from, to } = order;
         let owned = self.slots(from);
         if slots.is_empty() || from == to || !owned.has_all(slots) {
-            return Err(Error::FailedPrecondition(format!(
-                "shard {from} has slots {owned}, not {slots}"
-            )));
+            return Err(SlotMoveError::NotOwned { from, owned, slots });
         }
         if owned.without(slots).is_none() || self.slots(to).with(slots).is_none() {
-            return Err(Error::FailedPrecondition(format!(
-                "slots {slots} are not next to those of shard {to}"
-            )));
+            return Err(SlotMoveError::NotAdjacent { slots, to });
         }
         let mut parts = Vec::with_capacity(self.parts.len() + 2);
         for part in &self.parts {
