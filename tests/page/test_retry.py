@@ -81,7 +81,10 @@ CASES = {
         end=Status.FAILED,
     ),
     "child-fails": Case(
-        [do("reserve"), ["child", "ship", [SHIP]]], {AGAIN: ["child ship"], KEPT: ["reserve"]}
+        [do("reserve"), ["child", "ship", [SHIP]]],
+        {AGAIN: ["child ship"], KEPT: ["reserve"]},
+        "from the beginning, which repeats",
+        is_warned=True,
     ),
     "child-once": Case(
         [["child", "ship", [SHIP], "REJECT_DUPLICATE"]],
@@ -106,6 +109,8 @@ CASES = {
     "child-terminated-beside": Case(
         [["beside", [ship_after("bill")], [["child", "bill", [do("bill", **HANGS)]]]]],
         {AGAIN: ["ship", "child bill"]},
+        "from the beginning, which repeats",
+        is_warned=True,
     ),
     "child-terminated-earlier": Case(
         [
@@ -142,6 +147,31 @@ CASES = {
         [do("charge"), ["catch", [SHIP]], ["if_caught", [do("refund")]], ["throw", "quoted"]],
         {AGAIN: ["ship"], FOLLOWED: ["refund"], KEPT: ["charge"]},
         "After the failure, the workflow ran refund",
+        is_warned=True,
+    ),
+    "compensation-open": Case(
+        [
+            do("charge"),
+            ["catch", [SHIP]],
+            [
+                "if_caught",
+                [
+                    [
+                        "beside",
+                        [do("refund", **HANGS)],
+                        [["sleep", 0.01, "pause"], ["throw", "same"]],
+                    ]
+                ],
+            ],
+        ],
+        {AGAIN: ["ship"], FOLLOWED: ["refund", "timer pause"], KEPT: ["charge"]},
+        "After the failure, the workflow ran refund",
+        is_warned=True,
+    ),
+    "local-in-one-task": Case(
+        [["local", "charge"], ["local", "ship", {"error": "address unknown"}]],
+        {AGAIN: ["ship"], TWICE: ["charge"]},
+        "repeats steps that had completed: charge",
         is_warned=True,
     ),
     "raised-anew": Case(
@@ -268,7 +298,7 @@ def test_a_retry_does_what_its_preview_says(shop: Shop, tab: Page, name: str) ->
         until(lambda: tab.reload() and "Fires at once" in previewed(tab, name), "a timer is due")
     preview = previewed(tab, name)
     assert preview == case.preview
-    assert tab.locator(".ask .strip").count() == int(case.is_warned)
+    assert (tab.locator(".ask .strip").count() > 0) == case.is_warned
 
     before = len(RAN[name])
     REPAIRED.add(name)

@@ -98,7 +98,9 @@ async fn screen(
         return Err(Problem::new(StatusCode::OK, "There is nothing to reset", text));
     };
     let mut preview = base.preview(point, plan.and_then(|plan| plan.failed.lane()));
-    preview.warnings.extend(plan.filter(|_| event.is_none()).and_then(|plan| detour(&base, &plan)));
+    preview
+        .warnings
+        .extend(plan.filter(|_| event.is_none()).and_then(|plan| repetition_warning(&base, &plan)));
     preview.warnings.extend(parent_warning(run, &info));
     preview.warnings.extend(later_run_warning(run, &latest));
     let cause = (!is_open).then(|| state::closed(&info, &last).line);
@@ -106,15 +108,17 @@ async fn screen(
     Ok(form.screen(visit, refused))
 }
 
-/// Warns if a retry goes back beyond its failed step, and so repeats work that had completed before.
-pub(super) fn detour(base: &ResetBase<'_>, plan: &RetryPlan<'_>) -> Option<Sentence> {
-    let child = plan.restarted_child?;
-    let repeats =
-        base.preview(plan.point, plan.failed.lane()).effects.contains_key(&ResetEffect::RunsTwice);
-    let line = Sentence::new("The retry goes back to the start of ")
-        .and(step_name(child.kind, &child.name));
-    repeats
-        .then(|| line.plain(", which ended with the run. So it repeats steps that had completed."))
+/// Warns if a retry repeats work that had completed.
+pub(super) fn repetition_warning(base: &ResetBase<'_>, plan: &RetryPlan<'_>) -> Option<Sentence> {
+    let steps =
+        base.preview(plan.point, plan.failed.lane()).effects.remove(&ResetEffect::RunsTwice)?;
+    let line = match plan.restarted_child {
+        Some(child) => Sentence::new("The retry goes back to the start of ")
+            .and(step_name(child.kind, &child.name))
+            .plain(", which ended with the run. So it"),
+        None => Sentence::new("The retry"),
+    };
+    Some(line.plain(" repeats steps that had completed: ").and(step_names(&steps)).plain("."))
 }
 
 /// Warns that the parent of a closed run does not learn of its reset.
@@ -123,7 +127,7 @@ pub(super) fn parent_warning(run: &RunName, info: &WorkflowExecutionInfo) -> Opt
     let to = paths::run(&run.namespace, &parent.workflow_id, &parent.run_id, "");
     let line = Sentence::new("Its parent ").link(&parent.workflow_id, to);
     let line = line
-        .plain(" does not get the new result. If the parent needs it, retry the parent instead.");
+        .plain(" does not get the new result. A retry of the parent would, but runs this child from its start.");
     (!state::is_open(info.status())).then_some(line)
 }
 
@@ -148,7 +152,7 @@ pub(super) fn effects(effects: &BTreeMap<ResetEffect, StepCounts>) -> Markup {
         ResetEffect::FiresAtOnce => (Mark::Waits, "Fires at once"),
         ResetEffect::Lost => (Mark::Ended, "Has ended, and does not run again"),
         ResetEffect::StaysFailed => (Mark::Failed, "Stays failed"),
-        ResetEffect::SessionCookie => (Mark::Completed, "Keeps its result"),
+        ResetEffect::KeepsResult => (Mark::Completed, "Keeps its result"),
     };
     html! {
         ul.diff {

@@ -15,7 +15,7 @@ use tonic::{Code, Status};
 use super::{
     failures,
     question::{ChangeQuestion, Weight},
-    reset::{detour, effects, parent_warning},
+    reset::{effects, parent_warning, repetition_warning},
 };
 use crate::{
     answer,
@@ -149,7 +149,7 @@ async fn plan(visit: &Visit, run: &RunName) -> Result<Option<PlannedRetry>, Stat
             Sentence::new("Its error names no step. It would go back to the last that failed: ");
         preview.warnings.push(line.and(step_name(step.kind, &step.name)).plain("."));
     }
-    preview.warnings.extend(detour(&base, &plan));
+    preview.warnings.extend(repetition_warning(&base, &plan));
     preview.warnings.extend(parent_warning(run, &info));
     Ok(Some(PlannedRetry {
         point: plan.point,

@@ -31,7 +31,7 @@ pub(crate) enum ResetEffect {
     /// It ended after the run closed, so no run learns of its end.
     Lost,
     StaysFailed,
-    SessionCookie,
+    KeepsResult,
 }
 
 /// Steps of a kind and a name, and how many there are of them.
@@ -128,7 +128,7 @@ impl ResetBase<'_> {
         }
         let again = if lane.end == LaneEnd::Completed { E::RunsTwice } else { E::RunsAgain };
         let outcome = match lane.end {
-            LaneEnd::Completed => Some(E::SessionCookie),
+            LaneEnd::Completed => Some(E::KeepsResult),
             LaneEnd::Failed => Some(E::StaysFailed),
             LaneEnd::Ended if lane.kind == LaneKind::Child => Some(E::StaysFailed),
             LaneEnd::Ended | LaneEnd::Open => None,
@@ -221,7 +221,8 @@ impl ResetBase<'_> {
         );
         warn(
             &[E::FollowedFailure],
-            &|lane| lane.kind != LaneKind::Timer && lane.end == LaneEnd::Completed,
+            // A step that timed out, or that is still open, may have taken effect too.
+            &|lane| lane.kind != LaneKind::Timer,
             (
                 "After the failure, the workflow ran ",
                 ". If that undid earlier steps, go back to the first of them.",
@@ -238,6 +239,14 @@ impl ResetBase<'_> {
                 !self.is_open && matches!(lane.kind, LaneKind::Operation | LaneKind::SentSignal)
             },
             ("The result of ", " is lost if it came after this run closed."),
+        );
+        warn(
+            &[E::RunsAgain],
+            &|lane| lane.kind == LaneKind::Child && lane.started.is_some(),
+            (
+                "The new run starts ",
+                " from the beginning, which repeats the steps completed there.",
+            ),
         );
         let again = [E::RunsAgain, E::RunsTwice];
         warn(
@@ -296,7 +305,7 @@ mod tests {
         let signal = "ArrivesAgain signal address-changed";
         assert_eq!(
             lines(None),
-            ["RunsAgain ReserveStock", signal, "Kept AuthorizeCard, timer cooling-off"]
+            ["RunsAgain ReserveStock", signal, "KeepsResult AuthorizeCard, timer cooling-off"]
         );
         assert_eq!(
             lines(Some(2)),
