@@ -135,6 +135,10 @@ fn failing_code(state: &State) -> Option<StuckReason> {
     let streak = state.code_streak();
     let detail = match (streak, state.reported_cause()) {
         (Some(streak), _) if !streak.summary.is_empty() => streak.summary.clone(),
+        // It began to fail under an earlier release. Only its history has the reason, which the timeouts follow.
+        (Some(streak), _) if task.attempt.unsigned_abs() > streak.count.saturating_add(2) => {
+            String::new()
+        }
         (Some(_), _) | (None, Some(CAUSE_TIMEOUT)) => "its tasks time out".to_owned(),
         (None, None | Some(CAUSE_UNKNOWN)) => String::new(),
         (None, Some(cause)) => cause.chars().take(CAUSE_MAX).collect(),

@@ -175,9 +175,10 @@ fn operation(
 
 /// The trouble for a verdict on anything but an activity.
 fn judged(group: &StuckGroup, code: Option<&Failure>) -> Option<Trouble> {
-    let detail = match group.detail.as_str() {
-        "" => "its worker does not say why".to_owned(),
-        detail => detail.to_owned(),
+    let detail = match (group.detail.as_str(), code) {
+        ("", Some(failure)) if group.cause == StuckCause::CodeFails => failure::headline(failure),
+        ("", _) => "its worker does not say why".to_owned(),
+        (detail, _) => detail.to_owned(),
     };
     let obstacle = match group.cause {
         StuckCause::ActivityFails | StuckCause::NoLeader => return None,
