@@ -112,6 +112,11 @@ impl Job {
         }
     }
 
+    /// Numbers of the executions that succeeded and that failed.
+    pub(super) fn counts(&self) -> (u64, u64) {
+        (self.progress.done, self.progress.failed)
+    }
+
     /// Starts no more executions. Those in progress finish.
     pub(super) fn stop(&mut self) {
         if !self.is_stopped {
@@ -383,6 +388,7 @@ mod tests {
         }
         assert!(now.since(T0) > Duration::from_secs(300));
         assert!(matches!(job.next(now), JobStep::Save(p) if (p.done, p.failed) == (0, 1)));
+        assert_eq!(job.counts(), (0, 1));
     }
 
     #[test]

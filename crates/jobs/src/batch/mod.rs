@@ -196,7 +196,8 @@ impl<R: Rpcs + Clone> BatchRunner<R> {
                     }
                 }
                 JobStep::End => {
-                    info!(job_id, "a batch operation ended");
+                    let (done, failed) = job.counts();
+                    info!(job_id, done, failed, "a batch operation ended");
                     return name;
                 }
             }
