@@ -118,8 +118,15 @@ class Pays:
         await do(pay)
 
 
+@workflow.defn
+class PaysLocally:
+    @workflow.run
+    async def run(self) -> None:
+        await workflow.execute_local_activity(pay, 0.0, start_to_close_timeout=timedelta(minutes=1))
+
+
 def worker(client: Client, queue: str, **options: Any) -> Any:
-    return working(client, queue, [WallClock, Global, Pays], [pay, remind], **options)
+    return working(client, queue, [WallClock, Global, Pays, PaysLocally], [pay, remind], **options)
 
 
 async def failure(client: Client, kind: Any, argument: str, name: str, queue: str) -> str | None:
@@ -258,6 +265,16 @@ async def test_repeated_work_is_reported(client: Client, faulty: Process, name: 
         with pytest.raises(urllib.error.HTTPError) as refused:
             call(faulty, "GET", path=f"/faults/report?{query}")
         assert refused.value.code == code
+
+
+async def test_a_repeated_local_activity_is_reported(
+    client: Client, faulty: Process, name: str
+) -> None:
+    call(faulty, "PUT", {"faults": "final-replay"})
+    async with worker(client, name):
+        await client.execute_workflow(PaysLocally.run, id=name, task_queue=name)
+    line = f"local activity pay of {name} ran twice after final-replay; repeat with seed 5"
+    assert [one["text"] for one in report(faulty)["repeated"]] == [line]
 
 
 @pytest.mark.parametrize(("flags", "code"), [([], 0), (["--faults-fail-fast"], 1)])

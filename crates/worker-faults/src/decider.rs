@@ -18,6 +18,8 @@ const WORKFLOWS_MAX: usize = 10_000;
 const OPPORTUNITIES_MAX: usize = 10_000;
 /// Most tasks in a row after which `no-cache` leaves a sleeping workflow in the cache.
 const DEFERRALS_MAX: u8 = 8;
+/// Most messages of a workflow that come twice. The copies count against a run's limits of signals and updates.
+const REPEATED_MESSAGES_MAX: usize = 100;
 
 /// Names a workflow. Its runs share their counts of opportunities.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -128,6 +130,7 @@ struct WorkflowProgress {
     /// Tasks since `no-cache` was due, if it has not evicted the workflow yet.
     deferrals: u8,
     was_reset: bool,
+    repeated_messages: usize,
     /// How often it went to another version of its workers.
     version_changes: usize,
     /// Faults that no event of the history names yet.
@@ -291,10 +294,10 @@ impl FaultDecider {
     pub fn message(&mut self, key: &WorkflowKey, message: &str) -> MessageFaults {
         let cx = self.context(key);
         let count = cx.progress.pass(message);
-        MessageFaults {
-            is_late: cx.fires(InjectedFault::LateMessage, message, count),
-            is_repeated: cx.fires(InjectedFault::RepeatedMessage, message, count),
-        }
+        let is_repeated = cx.progress.repeated_messages < REPEATED_MESSAGES_MAX
+            && cx.fires(InjectedFault::RepeatedMessage, message, count);
+        cx.progress.repeated_messages += usize::from(is_repeated);
+        MessageFaults { is_late: cx.fires(InjectedFault::LateMessage, message, count), is_repeated }
     }
 
     /// A workflow schedules an activity. Those of one workflow task come in the order of its commands.

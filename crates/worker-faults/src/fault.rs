@@ -74,13 +74,14 @@ impl InjectedFault {
         !matches!(self, Self::Disconnect | Self::Upgrade | Self::Rollback | Self::Reset)
     }
 
-    /// How long it delays a call or a task. For a refusal, this is the SDKs' backoff. The delay of an activity depends
-    /// on its options, and is not included.
+    /// How long it delays a call or a task. For a refusal, this is the SDKs' backoff; for a discarded task,
+    /// about what a busy worker needs to repeat it. The delay of an activity depends on its options, and is not
+    /// included.
     #[must_use]
     pub const fn delay(self) -> Duration {
         Duration::from_millis(match self {
             Self::SlowCall => 2_000,
-            Self::LateMessage | Self::Exhausted => 1_000,
+            Self::LateMessage | Self::Exhausted | Self::TaskTimeout => 1_000,
             Self::MessageBurst => 500,
             Self::Unavailable | Self::Disconnect => 200,
             _ => 0,

@@ -61,7 +61,7 @@ pub struct RepeatedWork {
     pub site: FaultSite,
     /// Such as `activity pay` or `signal add`.
     pub target: String,
-    /// `None` for a message.
+    /// `None` for a message, and empty for a local activity.
     pub activity_id: Option<String>,
     pub faults: Vec<InjectedFault>,
     /// Attempts or deliveries so far.
@@ -168,6 +168,26 @@ impl FaultJournal {
         self.fired.push_back(FiredFault { site, fault, target });
     }
 
+    /// Records that a fault discarded the result of a local activity, so that the next task runs it again.
+    pub fn record_local_activity(
+        &mut self,
+        site: FaultSite,
+        fault: InjectedFault,
+        activity_type: &str,
+    ) {
+        if self.totals(site.namespace_id).is_none() {
+            return;
+        }
+        self.push_repetition(RepeatedWork {
+            site,
+            target: shortened(&format!("local activity {activity_type}")),
+            activity_id: Some(String::new()),
+            faults: vec![fault],
+            times: 2,
+            is_waiting: false,
+        });
+    }
+
     fn push_repetition(&mut self, repetition: RepeatedWork) {
         if self.repetitions.len() >= RECORDS_MAX
             && let Some(oldest) = self.repetitions.pop_front()
@@ -202,6 +222,16 @@ impl FaultJournal {
             self.replay_failures.push(failure);
         } else if let Some(totals) = self.totals(failure.site.namespace_id) {
             totals.lacks_replay_failures = true;
+        }
+    }
+
+    /// Removes the records of one namespace.
+    pub fn clear_namespace(&mut self, namespace: NamespaceId) {
+        self.fired.retain(|one| one.site.namespace_id != namespace);
+        self.repetitions.retain(|one| one.site.namespace_id != namespace);
+        self.replay_failures.retain(|one| one.site.namespace_id != namespace);
+        if let Some(totals) = self.totals.get_mut(&namespace) {
+            *totals = NamespaceTotals::default();
         }
     }
 
@@ -253,6 +283,24 @@ pub(crate) mod tests {
             time: Time::ZERO,
             seed: 7,
         }
+    }
+
+    #[test]
+    fn one_namespace_is_cleared_alone() {
+        let mut journal = FaultJournal::default();
+        let sites = [site(1, "w", 1), site(2, "w", 2)];
+        for site in &sites {
+            let signal = FaultTarget::Message("signal a");
+            journal.record_fault(site.clone(), InjectedFault::RepeatedMessage, signal);
+            journal.record_replay_failure(ReplayFailure::new(site.clone(), "W", None, "m"));
+        }
+        journal.clear_namespace(sites[0].namespace_id);
+        let sizes = sites.map(|site| {
+            let report = journal.report(FaultPlan::default(), Some(site.namespace_id));
+            let fired = journal.faults_of(site.namespace_id, "w").count();
+            (report.total(), fired, report.repetitions.len(), report.replay_failures.len())
+        });
+        assert_eq!(sizes, [(0, 0, 0, 0), (1, 1, 1, 1)]);
     }
 
     #[test]

@@ -187,3 +187,22 @@ fn faults_leave_half_of_each_timeout() {
     let faults = MessageFaults { is_late: false, is_repeated: true };
     assert_eq!(decider.message(&child, "signal a"), faults);
 }
+
+#[test]
+fn no_task_times_out_in_the_second_half_of_a_timeout() {
+    let (mut decider, key) = (decider("task-timeout"), workflow("w"));
+    let run_deadline = Some(Time::from_millis(10_000));
+    decider.learn_timeouts(&key, &RunTimeouts { run_deadline, ..RunTimeouts::default() });
+    let discards = [STEP, STEP].map(|task| decider.task(&key, task).discard);
+    assert_eq!(discards, [Some(InjectedFault::TaskTimeout), None]);
+    decider.set_time(Time::from_millis(5_000));
+    assert_eq!(decider.task(&key, STEP).discard, None);
+}
+
+#[test]
+fn copies_of_messages_do_not_use_up_the_limits_of_a_run() {
+    let (mut decider, key) = (decider("repeated-message"), workflow("w"));
+    let copies = (0..2_000).filter(|_| decider.message(&key, "update a").is_repeated).count();
+    assert_eq!(copies, REPEATED_MESSAGES_MAX);
+    assert!(decider.message(&workflow("v"), "update a").is_repeated);
+}

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use everspan_execution::convert::timeout_failure;
 use everspan_proto::{
-    command::command::Attributes,
+    command::{Command, command::Attributes},
     common::WorkflowExecution,
     enums::{CommandType, EventType, HistoryEventFilterType, TimeoutType, WorkflowTaskFailedCause},
     history::{
@@ -34,13 +34,29 @@ fn ends_run(command: CommandType) -> bool {
 }
 
 fn summary(token: &TaskToken, r: &api::RespondWorkflowTaskCompletedRequest) -> TaskSummary {
-    let commands = || r.commands.iter().map(everspan_proto::command::Command::command_type);
+    let commands = || r.commands.iter().map(Command::command_type);
     let has = |wanted| commands().any(|command| command == wanted);
     TaskSummary {
         is_retry: token.attempt > 1,
         closes_run: commands().any(ends_run),
         sleeps: has(CommandType::StartTimer) && !has(CommandType::CancelTimer),
     }
+}
+
+/// The type of the local activity whose result a command records. Each SDK has its own format.
+fn local_activity(command: &Command) -> Option<String> {
+    let Some(Attributes::RecordMarkerCommandAttributes(marker)) = &command.attributes else {
+        return None;
+    };
+    if !matches!(marker.marker_name.as_str(), "core_local_activity" | "LocalActivity") {
+        return None;
+    }
+    let field = |name: &str| -> Option<serde_json::Value> {
+        serde_json::from_slice(&marker.details.get(name)?.payloads.first()?.data).ok()
+    };
+    let (data, kind) = (field("data").unwrap_or_default(), field("type").unwrap_or_default());
+    let names = [&data["activity_type"], &data["ActivityType"], &kind];
+    Some(names.into_iter().find_map(serde_json::Value::as_str).unwrap_or("unnamed").to_owned())
 }
 
 fn hit<'h>(key: &'h WorkflowKey, token: &TaskToken) -> FaultHit<'h> {
@@ -165,6 +181,11 @@ impl FaultInjector {
         match call.frontend.respond_workflow_task_failed(call.context(), failed).await {
             Ok(_) => {
                 self.fire(call.frontend, hit, fault);
+                if let Some(site) = self.site(call.frontend, hit.key, hit.run_id) {
+                    for kind in r.commands.iter().filter_map(local_activity) {
+                        self.records.journal().record_local_activity(site.clone(), fault, &kind);
+                    }
+                }
                 gone(fault, what)
             }
             Err(error) => errors::status(&error),
