@@ -159,6 +159,19 @@ async def test_what_a_workflow_waits_for(own: Cli, name: str) -> None:
     assert re.search(r"Next attempt +in (59 min|1 h)", text), text
 
 
+async def test_why_a_workflow_task_fails(own: Cli, name: str) -> None:
+    async with working(own, name):
+        await call(started, own, "NoWorkerKnowsIt", name)
+
+        def failing() -> str:
+            text = own.run("workflow", "describe", "-w", name)
+            return text if "Failure" in text else ""
+
+        text = await eventually(failing, "the workflow task fails")
+        await call(own.run, "workflow", "terminate", "-w", name)
+    assert re.search(r"Pending workflow task\n.*Failure .*NoWorkerKnowsIt", text, re.DOTALL), text
+
+
 async def test_results_and_exit_codes(own: Cli, cli: Cli, name: str) -> None:
     client = await Client.connect(own.address)
     execute = ("workflow", "execute", "--type", "CliChain", "-t", name, "-i", "1", "-i")

@@ -91,6 +91,7 @@ def test_tables_fit_the_terminal(shell: Shell, name: str) -> None:
         for lines in (listed, shown):
             assert len(lines) == 3 and columns - 8 <= max(map(width, lines)) <= columns, lines
         assert "-18  " in listed[1] and "-17  " in listed[2] and "…" in listed[1], listed
+        assert "WorkflowTaskScheduled" in shown[2] and ("TIME" in shown[0]) == (columns > 40), shown
     piped, _ = shell.run("workflow", "list", "-q", query)
     assert all(id in piped for id in ids)
     narrow, _ = shell.run("workflow", "list", "-q", query, env={"COLUMNS": "50"})
@@ -152,6 +153,9 @@ def test_mistakes_are_named(shell: Shell, name: str, tmp_path: pathlib.Path) -> 
         (2, "--workflow-id", ("terminate",)),
         (2, "it is empty", ("terminate", "-q", " ", "-y")),
         (2, "it is empty", ("terminate", "-w", "")),
+        (2, "it is empty", ("terminate", "-w", name, "-r", "")),
+        (2, "it is empty", ("terminate", "-w", name, "-n", "")),
+        (2, "it is empty", ("describe", "-w", name, "-r", "")),
         (2, "--query", ("terminate", "-w", name, "-q", "a = 1")),
         (2, "--run-id", ("cancel", "-q", "a = 1", "-r", "r")),
         (2, "--request-id", ("cancel", "-q", "a = 1", "--request-id", "r")),
@@ -198,6 +202,55 @@ def test_a_batch_job_waits_for_consent(shell: Shell, name: str) -> None:
     assert len(shell.json("list", "-q", running)) == 2
     assert "Started batch job" in shell.run(*terminate, typed="Y\n")[0]
     shell.await_listed(running, 0)
+
+
+def test_a_batch_reset_warns_of_other_runs(shell: Shell, name: str) -> None:
+    for _ in range(3):
+        latest = shell.start(name, name, "--id-conflict-policy", "TerminateExisting")
+    query = f"TaskQueue = '{name}' AND ExecutionStatus = "
+    shell.await_listed(query + "'Terminated'", 2)
+    shell.await_listed(query + "'Running'", 1)
+    reset = ("workflow", "reset", "--reason", "r", "-t", "LastWorkflowTask", "-q")
+    _, err = shell.run(*reset, query + "'Running'", code=1)
+    assert err.startswith("Reset about 1 run in the namespace default?"), err
+    _, err = shell.run(*reset, query + "'Terminated'", code=1)
+    terminates, repeats, question = err.splitlines()[:3]
+    assert terminates.endswith(f"open runs that the filter does not match: 1, such as {name}")
+    assert "once for each matching run" in repeats and repeats.endswith(f": 1, such as {name}")
+    assert question.startswith("Reset about 2 runs")
+    info = shell.json("describe", "-w", name)["workflowExecutionInfo"]
+    assert info["execution"]["runId"] == latest
+    assert shell.run(*reset, query + "'Terminated'", "-y")[1].splitlines() == [terminates, repeats]
+
+
+def test_a_command_without_effect_warns(shell: Shell, name: str) -> None:
+    shell.start(name, name)
+    other = ("start", "--type", "Other", "-t", "other", "-w", name)
+    found = shell.json(*other)
+    assert (found["type"], found["taskQueue"]) == ("T", name)
+    strict = ("--id-conflict-policy", "UseExisting", "--fail-existing")
+    out, err = shell.run("workflow", *other, *strict, code=1)
+    assert out == "" and "nothing was started" in err
+    reset = ("workflow", "reset", "-w", name, "--reason", "r", "-t", "LastWorkflowTask")
+    assert "no worker has started one" in shell.run(*reset, code=1)[1]
+    shell.run("workflow", "terminate", "-w", name)
+    out, err = shell.run("workflow", "cancel", "-w", name)
+    assert out == "" and "nothing was canceled" in err and "Terminated" in err
+
+
+def test_a_repeated_reset_reports_the_first(shell: Shell, name: str) -> None:
+    first = shell.start(name, name)
+    shell.run("workflow", "signal", "-w", name, "--name", "s")
+    reset = ("workflow", "reset", "-w", name, "--reason", "r", "-t", "FirstWorkflowTask")
+    out, err = shell.run(*reset, "--request-id", "x")
+    assert err == "" and re.search(f"Terminated run +{first}\n", out), out
+    second = out.split()[-1]
+    for request_id in ("y", "z"):
+        out, err = shell.run(*reset, "--request-id", "x")
+        assert "nothing was reset" in err and "Reset to" not in out and out.split()[-1] == second
+        assert "Reset to" in shell.run(*reset, "--request-id", request_id)[0]
+    out, _ = shell.run("workflow", "result", "-w", name, "-r", first, code=1)
+    assert "a new run replaced this one" in out
 
 
 def test_a_closed_pipe_is_no_error_but_a_full_disk_is(shell: Shell, name: str) -> None:

@@ -13,6 +13,7 @@ mod outcome;
 mod printer;
 mod query;
 mod reset;
+mod reset_warnings;
 mod session;
 mod show;
 mod start;

@@ -313,14 +313,16 @@ pub fn user_message(status: Status) -> String {
 
 /// The message of an error, or why the connection broke.
 pub fn message_of(status: &Status) -> String {
-    match status.source() {
-        Some(_) if status.code() == Code::DeadlineExceeded => status.message().to_owned(),
-        Some(cause) => format!(
-            "the connection to the node broke: {}; if the node uses TLS, add --tls",
-            innermost(cause)
-        ),
+    match connection_failure(status) {
+        Some(failure) => format!("{failure}; if the node uses TLS, add --tls"),
         None => status.message().to_owned(),
     }
+}
+
+/// Why the connection broke, without advice. `None` for other errors.
+pub fn connection_failure(status: &Status) -> Option<String> {
+    let cause = status.source().filter(|_| status.code() != Code::DeadlineExceeded)?;
+    Some(format!("the connection to the node broke: {}", innermost(cause)))
 }
 
 /// True if the server closes the connection instead of answering, as it does if it needs TLS.

@@ -8,7 +8,7 @@ use super::{
     error::{Result, WorkflowError},
     flags::TargetFlags,
     json::JsonObject,
-    printer,
+    printer, reset_warnings,
     session::Session,
 };
 
@@ -27,6 +27,12 @@ pub(super) async fn start(
         operation: Some(operation),
         ..Default::default()
     };
+    if !target.yes && out.is_json() {
+        return Err(WorkflowError::Input("with JSON output, a batch job needs --yes".into()));
+    }
+    if matches!(request.operation, Some(Operation::ResetOperation(_))) {
+        reset_warnings::print(session, &request.visibility_query).await?;
+    }
     if !target.yes {
         confirm(session, &request).await?;
     }
@@ -46,14 +52,11 @@ pub(super) async fn start(
 }
 
 async fn confirm(session: &Session<'_>, job: &api::StartBatchOperationRequest) -> Result<()> {
-    if session.out.is_json() {
-        return Err(WorkflowError::Input("with JSON output, a batch job needs --yes".into()));
-    }
     let (verb, kind) = match job.operation {
-        Some(Operation::SignalOperation(_)) => ("Signal", "open "),
-        Some(Operation::CancellationOperation(_)) => ("Cancel", "open "),
-        Some(Operation::TerminationOperation(_)) => ("Terminate", "open "),
-        _ => ("Reset", ""),
+        Some(Operation::SignalOperation(_)) => ("Signal", "open workflow"),
+        Some(Operation::CancellationOperation(_)) => ("Cancel", "open workflow"),
+        Some(Operation::TerminationOperation(_)) => ("Terminate", "open workflow"),
+        _ => ("Reset", "run"),
     };
     let count = async |query: String| {
         let request = api::CountWorkflowExecutionsRequest { namespace: session.namespace(), query };
@@ -64,7 +67,7 @@ async fn confirm(session: &Session<'_>, job: &api::StartBatchOperationRequest) -
     let count = count(everspan_rpcs::batch::filter(job)).await?;
     let (plural, namespace) = (if count == 1 { "" } else { "s" }, &job.namespace);
     if printer::confirm(&format!(
-        "{verb} about {count} {kind}workflow{plural} in the namespace {namespace}?"
+        "{verb} about {count} {kind}{plural} in the namespace {namespace}?"
     )) {
         return Ok(());
     }

@@ -12,7 +12,9 @@ use super::{
     error::Result,
     flags::{RequestIdFlag, TargetFlags, not_blank},
     input::InputFlags,
-    session::Session,
+    printer,
+    session::{self, Session},
+    text,
 };
 
 #[derive(Debug, Args)]
@@ -68,6 +70,13 @@ pub(super) async fn cancel(session: &Session<'_>, flags: &CancelFlags) -> Result
         let operation = Operation::CancellationOperation(BatchOperationCancellation { identity });
         return batch::start(session, &flags.target, operation).await;
     };
+    // The server accepts the request for a closed run, and ignores it.
+    let status = session.info(&execution).await?.status();
+    if !session::is_open(status) {
+        let (id, status) = (&execution.workflow_id, text::status(status));
+        printer::warn(&format!("nothing was canceled: the run of {id} has the status {status}"));
+        return Ok(());
+    }
     let done = format!("Requested the cancellation of {}", execution.workflow_id);
     let request = api::RequestCancelWorkflowExecutionRequest {
         namespace: session.namespace(),

@@ -4,7 +4,8 @@ use clap::Args;
 use everspan_client::terminal::Overflow;
 use everspan_proto::{
     common::WorkflowExecution,
-    enums::{VersioningBehavior, WorkflowExecutionStatus},
+    enums::VersioningBehavior,
+    history::{HistoryEvent, history_event::Attributes},
     workflow::{PendingActivityInfo, ResetPointInfo, WorkflowExecutionInfo},
     workflowservice::DescribeWorkflowExecutionResponse,
 };
@@ -12,11 +13,11 @@ use everspan_proto::{
 use super::{
     error::Result,
     flags::{RunFlags, TimeFormat},
-    history,
+    history::{self, HistoryOrder, HistoryPages},
     json::{self, JsonObject},
     outcome,
     printer::Printer,
-    session::Session,
+    session::{self, Session},
     text,
 };
 
@@ -39,11 +40,11 @@ pub(super) async fn describe(session: &Session<'_>, flags: &DescribeFlags) -> Re
     if flags.reset_points {
         return print_reset_points(out, &info.auto_reset_points.unwrap_or_default().points);
     }
-    let close = match info.status() {
-        WorkflowExecutionStatus::Running | WorkflowExecutionStatus::Paused => None,
-        _ => {
-            Some(history::close_event(session, &info.execution.clone().unwrap_or_default()).await?)
-        }
+    let run = info.execution.clone().unwrap_or_default();
+    let close = if session::is_open(info.status()) {
+        None
+    } else {
+        Some(history::close_event(session, &run).await?)
     };
     if out.is_json() || flags.raw {
         let mut object = JsonObject::extending(&out.to_json(&reply)?);
@@ -54,8 +55,28 @@ pub(super) async fn describe(session: &Session<'_>, flags: &DescribeFlags) -> Re
         return if out.is_json() { out.json(&json) } else { print_all(out, "Workflow", &json) };
     }
     print_workflow(session, &reply, info)?;
-    print_pending(out, &reply)?;
+    let is_retried = reply.pending_workflow_task.as_ref().is_some_and(|task| task.attempt > 1);
+    let failure = if is_retried { task_failure(session, &run).await? } else { String::new() };
+    print_pending(out, &reply, failure)?;
     close.map_or(Ok(()), |close| out.line("").and_then(|()| outcome::print_card(out, &close)))
+}
+
+/// The failure of the last workflow task that ended in the history; empty if it completed. Retries leave no events.
+async fn task_failure(session: &Session<'_>, run: &WorkflowExecution) -> Result<String> {
+    let failure = |event: &HistoryEvent| match event.attributes.as_ref()? {
+        Attributes::WorkflowTaskFailedEventAttributes(a) if a.failure.is_some() => {
+            Some(text::failure(a.failure.as_ref()))
+        }
+        Attributes::WorkflowTaskFailedEventAttributes(a) => {
+            Some(text::enum_name(a.cause().as_str_name(), "WORKFLOW_TASK_FAILED_CAUSE_"))
+        }
+        Attributes::WorkflowTaskTimedOutEventAttributes(_) => Some("timed out".into()),
+        Attributes::WorkflowTaskCompletedEventAttributes(_) => Some(String::new()),
+        _ => None,
+    };
+    let pages = HistoryPages::new(session, run, HistoryOrder::Reverse);
+    let event = pages.find(&mut |event| failure(event).is_some()).await?;
+    Ok(event.as_ref().and_then(failure).unwrap_or_default())
 }
 
 fn print_all(out: &Printer, title: &str, json: &str) -> Result<()> {
@@ -129,13 +150,18 @@ fn print_workflow(
     out.card("Workflow", &fields)
 }
 
-fn print_pending(out: &Printer, reply: &DescribeWorkflowExecutionResponse) -> Result<()> {
+fn print_pending(
+    out: &Printer,
+    reply: &DescribeWorkflowExecutionResponse,
+    task_failure: String,
+) -> Result<()> {
     if let Some(task) = &reply.pending_workflow_task {
         let fields = [
             ("State", text::enum_name(task.state().as_str_name(), "PENDING_WORKFLOW_TASK_STATE_")),
             ("Attempt", task.attempt.to_string()),
             ("Scheduled", out.time(task.scheduled_time)),
             ("Started", out.time(task.started_time)),
+            ("Failure", task_failure),
         ];
         out.next_card("Pending workflow task", &fields)?;
     }

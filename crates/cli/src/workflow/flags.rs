@@ -10,6 +10,8 @@ use uuid::Uuid;
 
 use crate::temporal_only;
 
+const NAMESPACE_VARIABLE: &str = "TEMPORAL_NAMESPACE";
+
 /// Flags of all workflow commands.
 #[derive(Debug, Args)]
 pub(super) struct CommonFlags {
@@ -17,7 +19,7 @@ pub(super) struct CommonFlags {
     pub(super) node: NodeArgs,
     /// Namespace
     #[arg(long, short = 'n', value_name = "NAME", default_value = "default")]
-    #[arg(env = "TEMPORAL_NAMESPACE", global = true)]
+    #[arg(env = NAMESPACE_VARIABLE, value_parser = namespace, global = true)]
     pub(super) namespace: String,
     /// Identity that the server records for changes [default: everspan:USER]
     #[arg(long, value_name = "TEXT", global = true)]
@@ -72,7 +74,7 @@ pub(super) struct RunFlags {
     #[arg(long, short = 'w', value_name = "ID", value_parser = not_blank)]
     pub(super) workflow_id: String,
     /// Run ID [default: the latest run]
-    #[arg(long, short = 'r', value_name = "ID")]
+    #[arg(long, short = 'r', value_name = "ID", value_parser = not_blank)]
     pub(super) run_id: Option<String>,
 }
 
@@ -91,7 +93,7 @@ pub(super) struct TargetFlags {
     #[arg(long, short = 'w', value_name = "ID", value_parser = not_blank)]
     workflow_id: Option<String>,
     /// Run ID [default: the latest run]
-    #[arg(long, short = 'r', value_name = "ID", conflicts_with = "query")]
+    #[arg(long, short = 'r', value_name = "ID", value_parser = not_blank, conflicts_with = "query")]
     run_id: Option<String>,
     /// Start a batch job for all workflows that match this filter
     #[arg(long, short = 'q', value_name = "FILTER", value_parser = not_blank)]
@@ -128,6 +130,10 @@ pub(super) struct RequestIdFlag {
 }
 
 impl RequestIdFlag {
+    pub(super) fn is_given(&self) -> bool {
+        self.request_id.is_some()
+    }
+
     pub(super) fn or_random(&self) -> String {
         self.request_id.clone().unwrap_or_else(|| Uuid::new_v4().to_string())
     }
@@ -141,6 +147,12 @@ pub(super) fn user() -> String {
 /// Refuses what an unset variable of a script leaves behind.
 pub(super) fn not_blank(text: &str) -> Result<String, &'static str> {
     if text.trim().is_empty() { Err("it is empty") } else { Ok(text.to_owned()) }
+}
+
+/// Refuses an empty flag. The variable passes through here too, and counts as unset if it is empty.
+fn namespace(text: &str) -> Result<String, &'static str> {
+    let is_variable = std::env::var(NAMESPACE_VARIABLE).is_ok_and(|value| value == text);
+    if is_variable { Ok(text.to_owned()) } else { not_blank(text) }
 }
 
 pub(super) fn pair(text: &str) -> Result<(String, String), &'static str> {

@@ -16,6 +16,8 @@ use super::{
 };
 
 const COMPLETED: &str = "COMPLETED";
+/// The identity with which a reset terminates a run.
+const RESETTER: &str = "history-resetter";
 
 /// The status after an event, in the words of `temporal`. `None` if the event does not close its run.
 pub(super) fn status(event: &HistoryEvent) -> Option<&'static str> {
@@ -44,6 +46,11 @@ pub(super) fn print_card(out: &Printer, close: &HistoryEvent) -> Result<()> {
         }
         Some(Attributes::WorkflowExecutionTerminatedEventAttributes(a)) => {
             fields.extend([("Reason", a.reason.clone()), ("By", a.identity.clone())]);
+            if a.identity == RESETTER {
+                let hint =
+                    "a new run replaced this one; `describe` without --run-id shows the latest";
+                fields.push(("Reset", hint.into()));
+            }
         }
         _ => {}
     }

@@ -6,6 +6,7 @@ use everspan_proto::{
     common::{ResetOptions, WorkflowExecution, reset_options::Target},
     enums::{EventType, ResetReapplyExcludeType, ResetReapplyType},
     history::{HistoryEvent, history_event::Attributes},
+    workflow::WorkflowExecutionInfo,
     workflowservice::{ResetWorkflowExecutionRequest, start_batch_operation_request::Operation},
 };
 
@@ -14,7 +15,8 @@ use super::{
     error::{Result, WorkflowError},
     flags::{self, RequestIdFlag, TargetFlags, not_blank},
     history::{HistoryOrder, HistoryPages},
-    session::Session,
+    printer,
+    session::{self, Session},
 };
 
 #[derive(Debug, Args)]
@@ -97,6 +99,7 @@ pub(super) async fn reset(session: &Session<'_>, flags: &ResetFlags) -> Result<(
         return batch::start(session, &flags.target, batch_operation(session, flags)?).await;
     };
     let (base, event_id) = find_point(session, flags, &execution).await?;
+    let latest = session.latest(&base.workflow_id).await?.unwrap_or_default();
     #[allow(deprecated)]
     let request = ResetWorkflowExecutionRequest {
         namespace: session.namespace(),
@@ -110,13 +113,39 @@ pub(super) async fn reset(session: &Session<'_>, flags: &ResetFlags) -> Result<(
         ..Default::default()
     };
     let (reply, out) = (session.call(&request).await?, &session.out);
-    let fields = [
-        ("Workflow ID", base.workflow_id),
-        ("Reset to", format!("event {event_id} of run {}", base.run_id)),
-        ("New run ID", reply.run_id.clone()),
-    ];
+    let mut fields = vec![("Workflow ID", base.workflow_id.clone())];
+    if flags.request_id.is_given() && is_earlier_run(session, &reply.run_id, &latest).await {
+        printer::warn(
+            "nothing was reset: an earlier command had this request ID, and began this run",
+        );
+        fields.push(("Run ID", reply.run_id.clone()));
+    } else {
+        let is_open = session::is_open(latest.status());
+        let terminated = latest.execution.filter(|_| is_open).unwrap_or_default();
+        fields.extend([
+            ("Reset to", format!("event {event_id} of run {}", base.run_id)),
+            ("Terminated run", terminated.run_id),
+            ("New run ID", reply.run_id.clone()),
+        ]);
+    }
     out.card("Reset", &fields)?;
     out.json(&out.to_json(&reply)?)
+}
+
+/// True if the run in a reset's reply existed before the call, when `latest` was the latest run.
+async fn is_earlier_run(
+    session: &Session<'_>,
+    run_id: &str,
+    latest: &WorkflowExecutionInfo,
+) -> bool {
+    let Some(known) = &latest.execution else { return false };
+    if known.run_id == run_id {
+        return true;
+    }
+    let started = |info: &WorkflowExecutionInfo| info.start_time.map(|at| (at.seconds, at.nanos));
+    let run = WorkflowExecution { workflow_id: known.workflow_id.clone(), run_id: run_id.into() };
+    // The reset has succeeded, so an error here must not fail the command.
+    session.info(&run).await.is_ok_and(|info| started(&info) < started(latest))
 }
 
 fn batch_operation(session: &Session<'_>, flags: &ResetFlags) -> Result<Operation> {
@@ -185,17 +214,22 @@ async fn workflow_task(
     run: &WorkflowExecution,
     order: HistoryOrder,
 ) -> Result<i64> {
-    let mut after_scheduled = None::<i64>;
+    let (mut after_scheduled, mut last_id) = (None::<i64>, 0);
     let mut is_completed = |event: &HistoryEvent| {
+        last_id = event.event_id.max(last_id);
         if event.event_type() == EventType::WorkflowTaskScheduled {
             after_scheduled = Some(after_scheduled.unwrap_or(i64::MAX).min(event.event_id + 1));
         }
         event.event_type() == EventType::WorkflowTaskCompleted
     };
     let completed = HistoryPages::new(session, run, order).find(&mut is_completed).await?;
-    let event_id = completed.map(|event| event.event_id).or(after_scheduled);
-    event_id
-        .ok_or_else(|| WorkflowError::Outcome("the run has no workflow task to reset to".into()))
+    let event_id =
+        completed.map(|event| event.event_id).or(after_scheduled.filter(|id| *id <= last_id));
+    event_id.ok_or_else(|| {
+        WorkflowError::Outcome(
+            "the run has no workflow task to reset to: no worker has started one".into(),
+        )
+    })
 }
 
 async fn previous_run_id(session: &Session<'_>, run: &WorkflowExecution) -> Result<String> {

@@ -3,11 +3,13 @@
 use std::{cell::Cell, error::Error as _, time::Duration};
 
 use bytes::Bytes;
-use everspan_client::connect::{Connection, KeyUse};
+use everspan_client::connect::{self, Connection, KeyUse};
 use everspan_import::RawCodec;
 use everspan_proto::{
-    common::WorkflowExecution, enums::ResourceExhaustedCause,
-    errordetails::ResourceExhaustedFailure, workflow::WorkflowExecutionInfo,
+    common::WorkflowExecution,
+    enums::{ResourceExhaustedCause, WorkflowExecutionStatus},
+    errordetails::ResourceExhaustedFailure,
+    workflow::WorkflowExecutionInfo,
     workflowservice as api,
 };
 use prost::{Message, Name};
@@ -198,6 +200,19 @@ impl<'f> Session<'f> {
     ) -> Result<WorkflowExecutionInfo> {
         Ok(self.describe(execution).await?.workflow_execution_info.unwrap_or_default())
     }
+
+    /// The latest run with a workflow ID, if there is one.
+    pub(super) async fn latest(&self, workflow_id: &str) -> Result<Option<WorkflowExecutionInfo>> {
+        let latest = WorkflowExecution { workflow_id: workflow_id.into(), run_id: String::new() };
+        match self.info(&latest).await {
+            Err(WorkflowError::Call(status)) if status.code() == Code::NotFound => Ok(None),
+            info => info.map(Some),
+        }
+    }
+}
+
+pub(super) fn is_open(status: WorkflowExecutionStatus) -> bool {
+    matches!(status, WorkflowExecutionStatus::Running | WorkflowExecutionStatus::Paused)
 }
 
 /// The pauses between the attempts of one call.
@@ -215,12 +230,18 @@ impl CallBackoff {
         if !matches!(&error, WorkflowError::Call(status) if is_passing(status))
             || failing >= retry_max
         {
-            return Err(error);
+            return Err(if has_reply { without_tls_advice(error) } else { error });
         }
         self.pause = (self.pause * 2).clamp(PAUSE, PAUSE_MAX);
         sleep(self.pause).await;
         Ok(())
     }
+}
+
+/// A server that has replied before does not need other TLS flags.
+fn without_tls_advice(error: WorkflowError) -> WorkflowError {
+    let WorkflowError::Call(status) = &error else { return error };
+    connect::connection_failure(status).map_or(error, WorkflowError::Connect)
 }
 
 /// An error that the server sent has no source.
@@ -258,4 +279,19 @@ pub(super) async fn within<T>(
         return work.await;
     }
     timeout(limit, work).await.unwrap_or(Err(WorkflowError::Timeout(what, limit)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_connection_that_worked_gets_no_advice_on_tls() {
+        let broken = WorkflowError::Call(Status::from_error(std::io::Error::other("reset").into()));
+        assert!(broken.to_string().ends_with("add --tls"));
+        let message = without_tls_advice(broken).to_string();
+        assert_eq!(message, "the connection to the node broke: reset");
+        let refusal = without_tls_advice(WorkflowError::Call(Status::not_found("no run")));
+        assert!(matches!(refusal, WorkflowError::Call(_)));
+    }
 }

@@ -2,7 +2,7 @@
 
 use clap::Args;
 use everspan_api_json::output::message_to_json;
-use everspan_client::terminal::Overflow;
+use everspan_client::terminal::{self, Overflow};
 use everspan_proto::{
     common::{Payloads, WorkflowExecution},
     history::{HistoryEvent, history_event::Attributes},
@@ -20,6 +20,8 @@ use super::{
 
 /// Most characters of an event's details in the table.
 const DETAILS_MAX: usize = 200;
+/// Fewest columns in which the table has times. In fewer, they would cut the names of events.
+const WIDTH_WITH_TIME_MIN: usize = 64;
 
 #[derive(Debug, Args)]
 pub(super) struct ShowFlags {
@@ -70,15 +72,22 @@ pub(super) async fn print_events(
     is_detailed: bool,
 ) -> Result<Option<HistoryEvent>> {
     let out = &session.out;
-    let columns = [Overflow::Keep, Overflow::Keep, Overflow::Keep, Overflow::CutEnd];
+    let has_time = terminal::width().is_none_or(|width| width >= WIDTH_WITH_TIME_MIN);
+    let columns = select_cells(
+        vec![Overflow::Keep, Overflow::Keep, Overflow::Keep, Overflow::CutEnd],
+        has_time,
+    );
+    let head = select_cells(vec!["ID", "TIME", "EVENT", "DETAILS"], has_time);
     loop {
-        let mut table = out.table(&["ID", "TIME", "EVENT", "DETAILS"], &columns);
+        let mut table = out.table(&head, &columns);
         let (mut pages, mut close) = (HistoryPages::new(session, &execution, order), None);
         while let Some(events) = pages.next().await? {
             if is_detailed {
                 events.iter().try_for_each(|event| print_fields(out, event))?;
             } else {
-                table.print(events.iter().map(|event| row(out, event)).collect())?;
+                table.print(
+                    events.iter().map(|event| select_cells(row(out, event), has_time)).collect(),
+                )?;
             }
             close = close.or(events.into_iter().find(|event| outcome::status(event).is_some()));
         }
@@ -91,6 +100,14 @@ pub(super) async fn print_events(
         out.next_card("Next run", &[("Run ID", execution.run_id.clone())])?;
         out.line("")?;
     }
+}
+
+/// Removes the column of times, unless the table has it.
+fn select_cells<T>(mut cells: Vec<T>, has_time: bool) -> Vec<T> {
+    if !has_time {
+        cells.remove(1);
+    }
+    cells
 }
 
 fn name(event: &HistoryEvent) -> String {

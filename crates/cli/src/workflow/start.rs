@@ -176,8 +176,15 @@ impl StartFlags {
     }
 }
 
+/// The run that a start began or found.
+struct ReportedRun {
+    execution: WorkflowExecution,
+    workflow_type: String,
+    task_queue: String,
+}
+
 /// Starts the workflow, or finds the run that has its ID.
-async fn send(session: &Session<'_>, flags: &StartFlags) -> Result<WorkflowExecution> {
+async fn send(session: &Session<'_>, flags: &StartFlags) -> Result<ReportedRun> {
     let request = flags.request(session)?;
     let (run_id, is_new) = match session.call(&request).await {
         Ok(reply) => (reply.run_id, reply.started),
@@ -187,51 +194,53 @@ async fn send(session: &Session<'_>, flags: &StartFlags) -> Result<WorkflowExecu
         }
         Err(error) => return Err(error),
     };
-    if !is_new {
-        printer::warn(&format!("nothing was started: the workflow {} exists", request.workflow_id));
+    let execution = WorkflowExecution { workflow_id: request.workflow_id, run_id };
+    if is_new {
+        let (workflow_type, task_queue) = (flags.workflow_type.clone(), flags.task_queue.clone());
+        return Ok(ReportedRun { execution, workflow_type, task_queue });
     }
-    Ok(WorkflowExecution { workflow_id: request.workflow_id, run_id })
+    let taken = format!("nothing was started: the workflow {} exists", execution.workflow_id);
+    if flags.fail_existing {
+        return Err(WorkflowError::Outcome(taken));
+    }
+    printer::warn(&taken);
+    let info = session.info(&execution).await?;
+    let workflow_type = info.r#type.unwrap_or_default().name;
+    Ok(ReportedRun { execution, workflow_type, task_queue: info.task_queue })
 }
 
-fn print_card(
-    session: &Session<'_>,
-    flags: &StartFlags,
-    execution: &WorkflowExecution,
-) -> Result<()> {
+fn print_card(session: &Session<'_>, run: &ReportedRun) -> Result<()> {
     let fields = [
-        ("Workflow ID", execution.workflow_id.clone()),
-        ("Run ID", execution.run_id.clone()),
-        ("Type", flags.workflow_type.clone()),
+        ("Workflow ID", run.execution.workflow_id.clone()),
+        ("Run ID", run.execution.run_id.clone()),
+        ("Type", run.workflow_type.clone()),
         ("Namespace", session.namespace()),
-        ("Task queue", flags.task_queue.clone()),
+        ("Task queue", run.task_queue.clone()),
     ];
     session.out.card("Workflow", &fields)
 }
 
-fn to_object(
-    session: &Session<'_>,
-    flags: &StartFlags,
-    execution: &WorkflowExecution,
-) -> JsonObject {
+fn to_object(session: &Session<'_>, run: &ReportedRun) -> JsonObject {
     JsonObject::default()
-        .text("workflowId", &execution.workflow_id)
-        .text("runId", &execution.run_id)
-        .text("type", &flags.workflow_type)
+        .text("workflowId", &run.execution.workflow_id)
+        .text("runId", &run.execution.run_id)
+        .text("type", &run.workflow_type)
         .text("namespace", &session.namespace())
-        .text("taskQueue", &flags.task_queue)
+        .text("taskQueue", &run.task_queue)
 }
 
 pub(super) async fn start(session: &Session<'_>, flags: &StartFlags) -> Result<()> {
-    let execution = send(session, flags).await?;
-    print_card(session, flags, &execution)?;
-    session.out.json(&to_object(session, flags, &execution).finish())
+    let run = send(session, flags).await?;
+    print_card(session, &run)?;
+    session.out.json(&to_object(session, &run).finish())
 }
 
 pub(super) async fn execute(session: &Session<'_>, flags: &ExecuteFlags) -> Result<()> {
     let (out, began) = (&session.out, Instant::now());
-    let execution = send(session, &flags.start).await?;
+    let run = send(session, &flags.start).await?;
+    let execution = &run.execution;
     let progress = async {
-        print_card(session, &flags.start, &execution)?;
+        print_card(session, &run)?;
         out.line("")?;
         show::print_events(session, execution.clone(), HistoryOrder::Follow, flags.detailed)
             .await?;
@@ -245,11 +254,11 @@ pub(super) async fn execute(session: &Session<'_>, flags: &ExecuteFlags) -> Resu
         }
     }
     let (_, close) = outcome::wait(session, execution.clone()).await?;
-    let mut object = to_object(session, &flags.start, &execution)
-        .json("durationMillis", &began.elapsed().as_millis().to_string());
+    let mut object =
+        to_object(session, &run).json("durationMillis", &began.elapsed().as_millis().to_string());
     if flags.detailed && out.is_json() {
         let (mut pages, mut all) =
-            (HistoryPages::new(session, &execution, HistoryOrder::Forward), Vec::new());
+            (HistoryPages::new(session, execution, HistoryOrder::Forward), Vec::new());
         while let Some(events) = pages.next().await? {
             for event in &events {
                 all.push(show::replayable(event)?);
