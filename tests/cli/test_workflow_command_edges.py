@@ -163,8 +163,8 @@ def test_mistakes_are_named(shell: Shell, name: str, tmp_path: pathlib.Path) -> 
         (2, "--reason", ("signal", "-w", name, "--name", "s", "--reason", "r")),
         (2, "--reason", ("reset", "-w", name, "-e", "4")),
         (2, "--event-id", (*reset, "-w", name)),
-        (1, "--build-id", (*reset, "-w", name, "-t", "BuildId")),
-        (1, "--workflow-id", (*reset, "-q", "a = 1", "-t", "LastContinuedAsNew")),
+        (2, "--build-id", (*reset, "-w", name, "-t", "BuildId")),
+        (2, "--workflow-id", (*reset, "-q", "a = 1", "-t", "LastContinuedAsNew")),
         (2, "--follow", ("show", "-w", name, "--reverse", "-f")),
         (1, "nothing answers", ("list", "--address", f"127.0.0.1:{free_port()}")),
         (1, "does not use TLS", ("list", "--api-key", "secret")),
@@ -198,6 +198,7 @@ def test_a_batch_job_waits_for_consent(shell: Shell, name: str) -> None:
     for typed in ("", "n\n", "yes please\n"):
         out, err = shell.run(*terminate, typed=typed, code=1)
         assert out == "" and "Terminate about 2 open workflows in the namespace default?" in err
+        assert "may miss a workflow that continues as new" in err.splitlines()[0]
     assert "--yes" in shell.run(*terminate, "--json", typed="y\n", code=1)[1]
     assert len(shell.json("list", "-q", running)) == 2
     assert "Started batch job" in shell.run(*terminate, typed="Y\n")[0]
@@ -233,6 +234,7 @@ def test_a_command_without_effect_warns(shell: Shell, name: str) -> None:
     assert out == "" and "nothing was started" in err
     reset = ("workflow", "reset", "-w", name, "--reason", "r", "-t", "LastWorkflowTask")
     assert "no worker has started one" in shell.run(*reset, code=1)[1]
+    assert "cannot reset to event 1;" in shell.run(*reset[:-2], "-e", "1", code=1)[1]
     shell.run("workflow", "terminate", "-w", name)
     out, err = shell.run("workflow", "cancel", "-w", name)
     assert out == "" and "nothing was canceled" in err and "Terminated" in err
@@ -388,5 +390,6 @@ def test_settings_of_temporal_are_not_ignored(shell: Shell, tmp_path: pathlib.Pa
     file = tmp_path / ".config/temporalio/temporal.yaml"
     file.parent.mkdir(parents=True)
     file.write_text("env:\n  default:\n    namespace: other\n")
-    assert str(file) in shell.run("workflow", "count")[1]
+    _, warning = shell.run("workflow", "count")
+    assert str(file) in warning and "the namespace default at" in warning
     assert shell.run("workflow", "count", "--disable-config-file")[1] == ""

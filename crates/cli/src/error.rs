@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-/// The process prints it, and ends with exit code 1.
+/// The process prints it, and ends with exit code 1, or 2 for wrong flags.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum CommandError {
     #[error(transparent)]

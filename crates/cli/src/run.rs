@@ -65,7 +65,10 @@ pub fn run() -> ExitCode {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             let _ = writeln!(std::io::stderr(), "everspan: {error}");
-            ExitCode::FAILURE
+            match error {
+                CommandError::Workflow(workflow::WorkflowError::Usage(_)) => ExitCode::from(2),
+                _ => ExitCode::FAILURE,
+            }
         }
     }
 }

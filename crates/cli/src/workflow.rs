@@ -73,16 +73,18 @@ pub(crate) fn run(args: &WorkflowArgs) -> Result<()> {
         let what = format!("the variable {name}, which is set");
         return Err(WorkflowError::Input(temporal_only::message(&what)));
     }
+    let session = Session::new(&args.common)?;
     if !args.common.disable_config_file
         && let Some(file) = temporal_only::file_with_defaults()
     {
         printer::warn(&format!(
-            "only the `temporal` command reads {}; this one calls {}. --disable-config-file hides this warning",
+            "only the `temporal` command reads {}; this one uses the namespace {} at {}. \
+             --disable-config-file hides this warning",
             file.display(),
+            session.namespace(),
             args.common.node.address()
         ));
     }
-    let session = Session::new(&args.common)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let command = dispatch(&session, &args.command);
     let command = session::within(args.common.command_timeout, "the command", command);

@@ -12,6 +12,9 @@ use super::{
     session::Session,
 };
 
+const MISSES_NEXT_RUNS: &str = "the job may miss a workflow that continues as new or is retried meanwhile, and still \
+                                counts it as done";
+
 pub(super) async fn start(
     session: &Session<'_>,
     target: &TargetFlags,
@@ -32,6 +35,8 @@ pub(super) async fn start(
     }
     if matches!(request.operation, Some(Operation::ResetOperation(_))) {
         reset_warnings::print(session, &request.visibility_query).await?;
+    } else {
+        printer::warn(MISSES_NEXT_RUNS);
     }
     if !target.yes {
         confirm(session, &request).await?;

@@ -10,6 +10,9 @@ pub(super) type Result<T> = std::result::Result<T, WorkflowError>;
 /// The messages are for the user.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum WorkflowError {
+    /// Flags that do not go together. The process ends with exit code 2, as after other wrong flags.
+    #[error("{0}")]
+    Usage(&'static str),
     /// A mistake in flags, variables or files. Nothing was changed.
     #[error("{0}")]
     Input(String),

@@ -1,14 +1,23 @@
 //! `everspan workflow list` and `count`.
 
+use std::collections::HashSet;
+
 use bytes::Bytes;
 use clap::Args;
 use everspan_client::terminal::Overflow;
 use everspan_proto::{workflow::WorkflowExecutionInfo, workflowservice as api};
 
-use super::{error::Result, printer, session::Session, text};
+use super::{
+    error::Result,
+    printer,
+    session::{self, Session},
+    text,
+};
 
 /// Workflows in a page, unless the user chooses.
 const PAGE_SIZE: u32 = 1_000;
+/// Most open runs that a list tracks. Later ones may appear twice.
+const OPEN_RUNS_MAX: usize = 1_000_000;
 
 #[derive(Debug, Args)]
 pub(super) struct ListFlags {
@@ -33,6 +42,22 @@ pub(super) struct CountFlags {
     query: Option<String>,
 }
 
+/// The IDs of the open runs so far. The server lists open runs first, and lists one again if it closes meanwhile.
+#[derive(Default)]
+struct ListedOpenRuns(HashSet<String>);
+
+impl ListedOpenRuns {
+    /// Records a run. Returns false if it was listed before.
+    fn insert(&mut self, info: &WorkflowExecutionInfo) -> bool {
+        let Some(run) = &info.execution else { return true };
+        let is_new = !self.0.contains(&run.run_id);
+        if session::is_open(info.status()) && self.0.len() < OPEN_RUNS_MAX {
+            self.0.insert(run.run_id.clone());
+        }
+        is_new
+    }
+}
+
 pub(super) async fn list(session: &Session<'_>, flags: &ListFlags) -> Result<()> {
     let out = &session.out;
     let columns = [Overflow::Keep, Overflow::CutMiddle, Overflow::CutEnd, Overflow::Keep];
@@ -40,8 +65,10 @@ pub(super) async fn list(session: &Session<'_>, flags: &ListFlags) -> Result<()>
     let mut json = out.json_list();
     let limit = if flags.limit == 0 { usize::MAX } else { flags.limit };
     let (mut token, mut shown) = (Bytes::new(), 0);
+    let mut open_runs = ListedOpenRuns::default();
     loop {
         let (mut executions, next) = page(session, flags, token, limit).await?;
+        executions.retain(|info| open_runs.insert(info));
         executions.truncate(limit - shown);
         shown += executions.len();
         if out.is_json() {
@@ -105,4 +132,24 @@ pub(super) async fn count(session: &Session<'_>, flags: &CountFlags) -> Result<(
         }
     }
     out.json(&out.to_json(&reply)?)
+}
+
+#[cfg(test)]
+mod tests {
+    use everspan_proto::{common::WorkflowExecution, enums::WorkflowExecutionStatus as Status};
+
+    use super::*;
+
+    #[test]
+    fn a_run_that_closes_during_a_list_appears_once() {
+        let mut open_runs = ListedOpenRuns::default();
+        let listed = [("a", Status::Running), ("b", Status::Completed), ("a", Status::Completed)];
+        let shown = listed.map(|(run_id, status)| {
+            let execution =
+                Some(WorkflowExecution { workflow_id: "w".into(), run_id: run_id.into() });
+            let status = status.into();
+            open_runs.insert(&WorkflowExecutionInfo { execution, status, ..Default::default() })
+        });
+        assert_eq!(shown, [true, true, false]);
+    }
 }

@@ -9,6 +9,7 @@ use everspan_proto::{
     workflow::WorkflowExecutionInfo,
     workflowservice::{ResetWorkflowExecutionRequest, start_batch_operation_request::Operation},
 };
+use tonic::Code;
 
 use super::{
     batch,
@@ -93,7 +94,7 @@ impl ResetFlags {
 
 pub(super) async fn reset(session: &Session<'_>, flags: &ResetFlags) -> Result<()> {
     if flags.build_id.is_some() != (flags.reset_type == Some(ResetTypeFlag::BuildId)) {
-        return Err(WorkflowError::Input("--type BuildId and --build-id need each other".into()));
+        return Err(WorkflowError::Usage("--type BuildId and --build-id need each other"));
     }
     let Some(execution) = flags.target.execution() else {
         return batch::start(session, &flags.target, batch_operation(session, flags)?).await;
@@ -112,7 +113,19 @@ pub(super) async fn reset(session: &Session<'_>, flags: &ResetFlags) -> Result<(
         identity: session.identity(),
         ..Default::default()
     };
-    let (reply, out) = (session.call(&request).await?, &session.out);
+    let reply = match session.call(&request).await {
+        Err(WorkflowError::Call(status))
+            if flags.event_id.is_some() && status.code() == Code::InvalidArgument =>
+        {
+            let (hint, refusal) =
+                ("`show` lists the WorkflowTaskCompleted events that fit", status.message());
+            return Err(WorkflowError::Input(format!(
+                "cannot reset to event {event_id}; {hint}. The server replied: {refusal}"
+            )));
+        }
+        reply => reply?,
+    };
+    let out = &session.out;
     let mut fields = vec![("Workflow ID", base.workflow_id.clone())];
     if flags.request_id.is_given() && is_earlier_run(session, &reply.run_id, &latest).await {
         printer::warn(
@@ -154,9 +167,7 @@ fn batch_operation(session: &Session<'_>, flags: &ResetFlags) -> Result<Operatio
         Some(ResetTypeFlag::LastWorkflowTask) => Target::LastWorkflowTask(()),
         Some(ResetTypeFlag::BuildId) => Target::BuildId(flags.build_id.clone().unwrap_or_default()),
         Some(ResetTypeFlag::LastContinuedAsNew) | None => {
-            return Err(WorkflowError::Input(
-                "--type LastContinuedAsNew needs --workflow-id".into(),
-            ));
+            return Err(WorkflowError::Usage("--type LastContinuedAsNew needs --workflow-id"));
         }
     };
     #[allow(deprecated)]
