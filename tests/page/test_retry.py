@@ -360,6 +360,28 @@ def test_a_form_that_comes_twice_or_late(shown: Process, shop: Shop) -> None:
     assert (run_id(shop, "late"), status(shop, "late")) == (later, Status.RUNNING)
 
 
+def test_a_preview_that_is_out_of_date(shown: Process, shop: Shop) -> None:
+    """A step that completed after the preview is not repeated unseen."""
+    steps = [do("reserve"), ["receive", "approve"], do("charge"), ["receive", "amend"]]
+    start(shop, "stale", steps)
+
+    def completed() -> int:
+        kind = "activity_task_completed_event_attributes"
+        return sum(event.HasField(kind) for event in events(shop, "stale"))
+
+    until(lambda: completed() == 1, "the first step completes")
+    reader, first = requests.Session(), run_id(shop, "stale")
+    url = f"http://{shown.http}{LIST}/stale/{first}/reset"
+    form = fields_of(reader.get(url, timeout=30).text)
+    shop.do(shop.client.get_workflow_handle("stale").signal("approve"))
+    until(lambda: completed() == 2, "the second step completes")
+    refused = reader.post(url, form, timeout=30).text
+    assert "More steps have completed" in refused and TWICE in refused
+    assert run_id(shop, "stale") == first
+    reader.post(url, fields_of(refused), timeout=30)
+    assert run_id(shop, "stale") != first
+
+
 def test_a_group_with_one_cause(shown: Process, shop: Shop, tab: Page) -> None:
     """Each run goes back to its own step. Skipped runs say why, and the form is idempotent."""
 

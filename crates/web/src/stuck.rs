@@ -138,15 +138,29 @@ pub(crate) fn reasons(namespace: &str, stuck: &StuckListing, now: Time) -> Marku
     }
 }
 
-/// The tab that leads to all stuck executions, if there are any.
+/// Longest filter in the tab's link. Encoded, it stays below the 8 kB that proxies take.
+const TAB_FILTER_BYTES_MAX: usize = 2_500;
+
+/// The tab that leads to the stuck executions, if there are any.
 pub(crate) fn tab(namespace: &str, groups: &[StuckGroup]) -> Markup {
     let listed = groups.iter().filter(|group| !group.filter.is_empty());
-    let filters: Vec<String> = listed.map(|group| format!("({})", group.filter)).collect();
-    let all = Address::within(namespace, &["workflows"]).with("query", &filters.join(" OR "));
+    let (mut filter, mut taken) = (String::new(), 0);
+    for group in listed.clone() {
+        if taken > 0 && filter.len() + group.filter.len() > TAB_FILTER_BYTES_MAX {
+            break;
+        }
+        filter += &format!("{}({})", if taken > 0 { " OR " } else { "" }, group.filter);
+        taken += 1;
+    }
+    let title = match listed.count() {
+        causes if causes > taken => format!("Stuck: the {taken} largest of {causes} causes"),
+        _ => "Stuck".to_owned(),
+    };
+    let all = Address::within(namespace, &["workflows"]).with("query", &filter);
     let count: u64 = groups.iter().map(|group| group.count).sum();
     html! {
         @if count > 0 {
-            a href=(all.with("title", "Stuck").get()) { "Stuck" span.wait { (text::number(count)) } }
+            a href=(all.with("title", &title).get()) { "Stuck" span.wait { (text::number(count)) } }
         }
     }
 }
@@ -171,6 +185,14 @@ mod tests {
     fn drawn(groups: Vec<StuckGroup>, is_cut: bool) -> String {
         let listing = StuckListing { groups, is_cut, ..StuckListing::default() };
         reasons("shop", &listing, Time::from_millis(4_270_000)).into_string()
+    }
+
+    #[test]
+    fn the_tab_s_link_stays_short_and_says_what_it_leaves_out() {
+        let link = tab("shop", &vec![mail(); 800]).into_string();
+        assert!(link.len() < 8_000 && link.contains("800"), "{link}");
+        assert!(link.contains("largest"));
+        assert!(!tab("shop", &[mail(), mail()]).into_string().contains("largest"));
     }
 
     fn mail() -> StuckGroup {

@@ -365,7 +365,7 @@ impl Shown<'_> {
             Obstacle::Code(headline, whole) => (
                 Sentence::new(format!("Workflow code fails: {headline}")),
                 Sentence::new(
-                    "It is tried again by itself. Mend the code, and restart its workers",
+                    "Mend the code, and restart its workers. It is tried again by itself, after up to ten minutes",
                 ),
                 whole.as_str(),
                 Markup::default(),

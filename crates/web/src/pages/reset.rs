@@ -1,10 +1,11 @@
 //! Resets a workflow to an earlier step, after a look at what that will do. A failed run goes back to its failed step.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 
 use actix_web::{HttpResponse, http::StatusCode, web};
 use everspan_proto::{
-    workflow::WorkflowExecutionInfo, workflowservice::DescribeWorkflowExecutionResponse,
+    enums::VersioningBehavior, workflow::WorkflowExecutionInfo,
+    workflowservice::DescribeWorkflowExecutionResponse,
 };
 use everspan_types::rpc::Needs;
 use maud::{Markup, html};
@@ -34,6 +35,8 @@ use crate::{
 const STEPS_MAX: usize = 200;
 /// Longest name among them, in characters.
 const NAME_MAX: usize = 80;
+/// The search attribute of runs that a schedule started.
+const SCHEDULED_BY: &str = "TemporalScheduledById";
 
 pub(super) fn mount(config: &mut web::ServiceConfig) {
     let path = format!("{ROOT}/{{namespace}}/workflows/{{id}}/{{run}}/reset");
@@ -101,7 +104,7 @@ async fn screen(
     preview
         .warnings
         .extend(plan.filter(|_| event.is_none()).and_then(|plan| repetition_warning(&base, &plan)));
-    preview.warnings.extend(parent_warning(run, &info));
+    preview.warnings.extend(origin_warnings(run, &info));
     preview.warnings.extend(later_run_warning(run, &latest));
     let cause = (!is_open).then(|| state::closed(&info, &last).line);
     let form = ResetForm { run, base, plan, event, point, latest: run_id(&latest), cause, preview };
@@ -121,8 +124,28 @@ pub(super) fn repetition_warning(base: &ResetBase<'_>, plan: &RetryPlan<'_>) -> 
     Some(line.plain(" repeats steps that had completed: ").and(step_names(&steps)).plain("."))
 }
 
+/// Warnings that follow from who started a run, and for which workers.
+pub(super) fn origin_warnings(run: &RunName, info: &WorkflowExecutionInfo) -> Vec<Sentence> {
+    let versioning = info.versioning_info.as_ref();
+    let pinned = versioning.filter(|v| v.behavior() == VersioningBehavior::Pinned);
+    let pinned = pinned.filter(|v| v.versioning_override.is_none());
+    let pinned = pinned.and_then(|v| v.deployment_version.as_ref()).map(|version| {
+        Sentence::new("It is pinned to version ")
+            .strong(&version.build_id)
+            .plain(". The new run does not get a fix that only a later version has.")
+    });
+    let attributes = info.search_attributes.as_ref();
+    let is_scheduled = attributes.is_some_and(|all| all.indexed_fields.contains_key(SCHEDULED_BY));
+    let scheduled = (is_scheduled && !state::is_open(info.status())).then(|| {
+        Sentence::new(
+            "A schedule started it. The new run may overlap with the schedule's other runs.",
+        )
+    });
+    [parent_warning(run, info), pinned, scheduled].into_iter().flatten().collect()
+}
+
 /// Warns that the parent of a closed run does not learn of its reset.
-pub(super) fn parent_warning(run: &RunName, info: &WorkflowExecutionInfo) -> Option<Sentence> {
+fn parent_warning(run: &RunName, info: &WorkflowExecutionInfo) -> Option<Sentence> {
     let parent = info.parent_execution.as_ref().filter(|parent| !parent.workflow_id.is_empty())?;
     let to = paths::run(&run.namespace, &parent.workflow_id, &parent.run_id, "");
     let line = Sentence::new("Its parent ").link(&parent.workflow_id, to);
@@ -290,6 +313,7 @@ impl ResetForm<'_> {
             fields: html! {
                 input type="hidden" name="point" value=(self.point);
                 input type="hidden" name="latest" value=(self.latest);
+                input type="hidden" name="repeated" value=(self.base.repeated_names(self.point));
                 (Field::new("reason", "Reason, for its history"))
             },
             leave: ("Leave it", &execution),
@@ -346,8 +370,36 @@ async fn reset_unless_changed(
     Ok(is_reset_of(visit, run, point, &latest).await?.then(|| run_id(&latest).to_owned()))
 }
 
+/// True if steps of other names have completed since the reader saw a preview that repeats `seen` names.
+async fn repeats_more(
+    visit: &Visit,
+    run: &RunName,
+    point: i64,
+    seen: usize,
+) -> Result<bool, Status> {
+    visit.check(Needs::Write, Some(&run.namespace))?;
+    let info = watch::describe(visit, run).await?.workflow_execution_info.unwrap_or_default();
+    let run = &RunName { run: run_id(&info).to_owned(), ..run.clone() };
+    let shared = reader::all_lanes(visit, run, info.history_length).await?;
+    let read = shared.get();
+    let is_open = state::is_open(info.status());
+    let base = ResetBase { lanes: &read.lanes, is_open, children: &HashMap::new(), now: visit.now };
+    Ok(base.repeated_names(point) > seen)
+}
+
 async fn send(run: RunName, Change { visit, sent }: Change) -> HttpResponse {
     let point = sent.word("point").parse().ok();
+    if let (Some(event), Ok(seen)) = (point, sent.word("repeated").parse()) {
+        match repeats_more(&visit, &run, event, seen).await {
+            Ok(false) => {}
+            Ok(true) => {
+                let refused = "More steps have completed since you opened this page, and would run again. \
+                               Nothing has changed.";
+                return page(&visit, &run, point, refused).await;
+            }
+            Err(status) => return page(&visit, &run, point, problem::words(&status)).await,
+        }
+    }
     let seen = (point.unwrap_or_default(), sent.word("latest"));
     match reset_unless_changed(&visit, &run, seen, sent.word("reason")).await {
         Ok(Some(new)) => answer::redirect(&paths::run(&run.namespace, &run.id, &new, "")),

@@ -15,7 +15,7 @@ use tonic::{Code, Status};
 use super::{
     failures,
     question::{ChangeQuestion, Weight},
-    reset::{effects, parent_warning, repetition_warning},
+    reset::{effects, origin_warnings, repetition_warning},
 };
 use crate::{
     answer,
@@ -124,7 +124,9 @@ async fn screen(
                 @if !params.query.is_empty() { p { "That match " code { (params.query) } } }
             }
         }
-        @if scan.groups.is_empty() {
+        @if scan.unread.is_some() {
+            p.strip role="status" { "Some runs could not be read, so causes may be missing. Reload to try again" }
+        } @else if scan.groups.is_empty() {
             div.note { p { b { "Nothing waits for a retry" } } }
         } @else if !params.cause.is_empty() {
             p."strip calm" role="status" { "No run with that cause is left. These have others" }
@@ -150,7 +152,7 @@ async fn plan(visit: &Visit, run: &RunName) -> Result<Option<PlannedRetry>, Stat
         preview.warnings.push(line.and(step_name(step.kind, &step.name)).plain("."));
     }
     preview.warnings.extend(repetition_warning(&base, &plan));
-    preview.warnings.extend(parent_warning(run, &info));
+    preview.warnings.extend(origin_warnings(run, &info));
     Ok(Some(PlannedRetry {
         point: plan.point,
         preview,

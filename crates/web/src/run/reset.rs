@@ -175,6 +175,11 @@ impl ResetBase<'_> {
         all.into_iter().map(|(effect, steps)| (effect, counted(steps.into_iter()))).collect()
     }
 
+    /// How many names the completed steps have that a reset to `point` repeats. A loop adds none.
+    pub(crate) fn repeated_names(&self, point: i64) -> usize {
+        self.effects_by_type(point, None).get(&ResetEffect::RunsTwice).map_or(0, Vec::len)
+    }
+
     /// Works out what a reset to `point` would do.
     pub(crate) fn preview(&self, point: i64, failed: Option<&Lane>) -> ResetPreview {
         let mut by_effect: BTreeMap<ResetEffect, Vec<&Lane>> = BTreeMap::new();
