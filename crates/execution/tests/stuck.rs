@@ -25,6 +25,8 @@ use everspan_types::{Limits, Poller, Result, Time};
 struct Work {
     state: State,
     now: Time,
+    /// Of the attempts of new activities, in seconds.
+    timeout: i64,
 }
 
 impl Work {
@@ -33,7 +35,7 @@ impl Work {
             workflow_type: Some(WorkflowType { name: "W".into() }),
             ..Default::default()
         };
-        Self { state: begin(&Limits::default(), request).0, now: NOW }
+        Self { state: begin(&Limits::default(), request).0, now: NOW, timeout: 9 }
     }
 
     fn change<T>(&mut self, decide: impl FnOnce(&mut Turn<'_>) -> Result<T>) -> T {
@@ -63,6 +65,7 @@ impl Work {
 
     fn schedule(&mut self, activities: &[&str]) {
         self.take_workflow_task();
+        let seconds = self.timeout;
         let command = |id: &&str| Command {
             command_type: CommandType::ScheduleActivityTask as i32,
             attributes: Some(Attributes::ScheduleActivityTaskCommandAttributes(
@@ -70,7 +73,7 @@ impl Work {
                     activity_id: (*id).to_owned(),
                     activity_type: Some(ActivityType { name: "pay".into() }),
                     task_queue: Some(TaskQueue { name: "q".into(), ..Default::default() }),
-                    start_to_close_timeout: Some(prost_types::Duration { seconds: 9, nanos: 0 }),
+                    start_to_close_timeout: Some(prost_types::Duration { seconds, nanos: 0 }),
                     retry_policy: Some(RetryPolicy::default()),
                     ..Default::default()
                 },
@@ -114,6 +117,25 @@ impl Work {
 }
 
 #[test]
+fn an_attempt_that_outlasts_the_failed_ones_has_recovered() {
+    let mut work = Work { timeout: 3_600, ..Work::begin() };
+    work.schedule(&["a"]);
+    work.fail("a", "warming up");
+    work.fail("a", "warming up");
+    work.take("a");
+    for (seconds, is_stuck) in [(60, true), (300, false)] {
+        work.wait(seconds);
+        assert_eq!(stuck_reasons(&work.state).len(), 1, "silence is no recovery");
+        work.change(|t| t.heartbeat_activity(ActivityRef::Id("a"), None, ""));
+        assert_eq!(!stuck_reasons(&work.state).is_empty(), is_stuck);
+    }
+    work.change(|t| {
+        t.fail_activity(ActivityRef::Id("a"), Some(Failure::default()), None, "", None)
+    });
+    assert_eq!(stuck_reasons(&work.state)[0].since, NOW);
+}
+
+#[test]
 fn an_activity_that_fails_again_is_a_reason_until_it_succeeds() {
     let mut work = Work::begin();
     work.schedule(&["a", "b"]);
@@ -137,7 +159,7 @@ fn an_activity_that_fails_again_is_a_reason_until_it_succeeds() {
     work.fail("b", "no");
     work.fail("b", &"é".repeat(999));
     assert_eq!(stuck_reasons(&work.state)[0].detail, "é".repeat(200) + "…");
-    let mut ended = Work { state: work.state.clone(), now: work.now };
+    let mut ended = Work { state: work.state.clone(), ..work };
     ended.change(|t| t.terminate(&api::TerminateWorkflowExecutionRequest::default()));
     let pause = Pause { request_id: "pause".into(), ..Pause::default() };
     work.change(|t| t.pause_activities(Selector::All, &pause));

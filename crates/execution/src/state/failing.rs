@@ -37,6 +37,16 @@ const NAMES_MAX: usize = 50;
 const FAILURES_MAX: u32 = 5;
 /// How long two to four failures in a row must hold a run up to count.
 const FAILING_MAX: Duration = Duration::from_secs(10);
+/// How long an attempt must send heartbeats at least to outweigh the failures before it.
+const RECOVERY_MIN: Duration = Duration::from_secs(30);
+
+/// True if the running attempt has sent heartbeats for longer than the failed ones took on average, twice over.
+fn has_recovered(activity: &Activity, failures: u32, lost: Duration) -> bool {
+    let (Some(started), Some(heartbeat)) = (&activity.started, activity.last_heartbeat_time) else {
+        return false;
+    };
+    heartbeat.since(started.time) >= RECOVERY_MIN.max(lost.saturating_mul(2) / failures.max(1))
+}
 
 /// True if this many failures in a row are more than a hiccup. `lost` is the time that they cost.
 fn is_lasting(failures: u32, lost: Duration) -> bool {
@@ -75,7 +85,8 @@ impl State {
     pub(crate) fn failing_since(&self, activity: &Activity) -> Option<Time> {
         let (since, failures) = self.activity_streak(activity)?;
         let lost = activity.attempt_scheduled_time.since(since);
-        (activity.paused.is_none() && is_lasting(failures, lost)).then_some(since)
+        let is_failing = is_lasting(failures, lost) && !has_recovered(activity, failures, lost);
+        (activity.paused.is_none() && is_failing).then_some(since)
     }
 
     /// True if the workflow's code fails. One failure that a worker reports is enough, since code is deterministic. One
