@@ -19,9 +19,9 @@ use crate::{
     site::Site,
 };
 
-/// A namespace allows few lists a second. A page that comes too early tries again this often, at this distance.
-const LIST_TRIES: usize = 8;
-const LIST_PAUSE: Duration = Duration::from_millis(100);
+/// A namespace limits its calls, and allows few lists a second. A page that comes too early tries again this often, at this distance.
+const LIMITED_TRIES: usize = 8;
+const LIMITED_PAUSE: Duration = Duration::from_millis(100);
 /// How long a stream of changes waits for the details of a row. The reader has the page by then.
 const DETAILS_WAIT: Duration = Duration::from_secs(2);
 /// The query parameter by which a page asks for its changes. Its value is the page's time, in milliseconds.
@@ -47,6 +47,12 @@ pub(crate) struct Visit {
     pub(crate) host: String,
     /// For a stream of changes: the time of the page that wants them.
     pub(crate) live: Option<Time>,
+}
+
+/// True if the server refused a call for its rate, so that it had no effect.
+fn is_rate_limit(class: RpcClass, status: &Status) -> bool {
+    status.code() == Code::ResourceExhausted
+        && (class == RpcClass::List || status.message().contains("rate limit"))
 }
 
 fn data<T: ?Sized + 'static>(request: &HttpRequest) -> Option<web::Data<T>> {
@@ -162,13 +168,10 @@ impl Visit {
     /// # Errors
     /// What the reader's client would get.
     pub(crate) async fn call<R: Request>(&self, request: &R) -> Result<R::Response, Status> {
-        for _ in 1..LIST_TRIES {
+        for _ in 1..LIMITED_TRIES {
             match self.backend.call(request, &self.sender).await {
-                Err(status)
-                    if R::RPC.class == RpcClass::List
-                        && status.code() == Code::ResourceExhausted =>
-                {
-                    tokio::time::sleep(LIST_PAUSE).await;
+                Err(status) if is_rate_limit(R::RPC.class, &status) => {
+                    tokio::time::sleep(LIMITED_PAUSE).await;
                 }
                 answer => return answer,
             }

@@ -269,11 +269,12 @@ impl ResetBase<'_> {
             &is_refused,
             ("The ID reuse policy of ", " refuses a second start under the same ID."),
         );
-        if self.lanes.cancel_event.is_some_and(|event| event < point) {
-            warnings.push(Sentence::new(
-                "The request to cancel came earlier, so the new run has it too.",
-            ));
-        }
+        warnings.extend(self.lanes.cancel_event.map(|event| match event < point {
+            true => Sentence::new("The request to cancel came earlier, so the new run has it too."),
+            false => {
+                Sentence::new("The request to cancel came later, so the new run does not get it.")
+            }
+        }));
         warnings
     }
 }
