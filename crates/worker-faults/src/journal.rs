@@ -13,6 +13,8 @@ use crate::{FaultPlan, InjectedFault, WorkflowKey};
 const RECORDS_MAX: usize = 10_000;
 /// Most failed replays that are kept. The first ones stay.
 const REPLAY_FAILURES_MAX: usize = 1_000;
+/// Failed replays that each namespace keeps even beyond that limit, so that no tenant hides those of another.
+const REPLAY_FAILURES_RESERVED: usize = 10;
 /// Most namespaces with records.
 const NAMESPACES_MAX: usize = 10_000;
 /// Longest name or message in a record, in characters.
@@ -218,9 +220,13 @@ impl FaultJournal {
         if self.replay_failures.iter().any(|known| known.site.run_id == failure.site.run_id) {
             return;
         }
-        if self.replay_failures.len() < REPLAY_FAILURES_MAX {
+        let namespace = failure.site.namespace_id;
+        let own = self.replay_failures.iter().filter(|known| known.site.namespace_id == namespace);
+        if self.replay_failures.len() < REPLAY_FAILURES_MAX
+            || (own.count() < REPLAY_FAILURES_RESERVED && self.totals(namespace).is_some())
+        {
             self.replay_failures.push(failure);
-        } else if let Some(totals) = self.totals(failure.site.namespace_id) {
+        } else if let Some(totals) = self.totals(namespace) {
             totals.lacks_replay_failures = true;
         }
     }
@@ -327,5 +333,11 @@ pub(crate) mod tests {
         assert!(report.repetitions.is_empty() && report.replay_failures.is_empty());
         assert_eq!((report.dropped_faults, report.lacks_replay_failures), (1, false));
         assert_eq!(journal.faults_of(quiet.namespace_id, "w").count(), 0);
+
+        let verdict = journal.report(FaultPlan::default(), None).verdict().unwrap();
+        assert!(verdict.ends_with("(and over 999 more)"), "{verdict}");
+        journal.record_replay_failure(ReplayFailure::new(site(1, "w", 5_000), "W", None, "m"));
+        let report = journal.report(FaultPlan::default(), Some(quiet.namespace_id));
+        assert_eq!((report.replay_failures.len(), report.lacks_replay_failures), (1, false));
     }
 }

@@ -46,6 +46,7 @@ impl FaultReport {
     pub fn verdict(&self) -> Option<String> {
         let first = self.replay_failures.first()?;
         Some(match self.replay_failures.len() {
+            count if self.lacks_replay_failures => format!("{first} (and over {} more)", count - 1),
             1 => first.to_string(),
             count => format!("{first} (and {} more)", count - 1),
         })
