@@ -95,5 +95,10 @@ async def test_faults_stay_in_their_namespace(tmp_path: pathlib.Path) -> None:
         with pytest.raises(grpc.RpcError) as denied:
             listed("a", of_b)
         assert denied.value.code() == grpc.StatusCode.PERMISSION_DENIED
+
+        for namespace, left in (("b", 1), ("a", 0)):
+            call(server, "DELETE", path=f"/faults/report?namespace={namespace}", key=ADMIN_KEY)
+            shown = call(server, "GET", path="/faults/report", key=ADMIN_KEY)
+            assert len(shown["nonDeterministic"]) == left
     finally:
         server.kill9()

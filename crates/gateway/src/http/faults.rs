@@ -192,12 +192,22 @@ async fn report(
     response.content_type("text/plain; charset=utf-8").body(text)
 }
 
-async fn clear_report(request: HttpRequest, frontend: web::Data<Frontend>) -> HttpResponse {
+async fn clear_report(
+    request: HttpRequest,
+    query: web::Query<ReportQuery>,
+    frontend: web::Data<Frontend>,
+) -> HttpResponse {
     if let Err(error) = who(&request, frontend.guard()).await.check(Needs::Admin, None) {
         return HttpResponse::Forbidden().body(format!("{error}\n"));
     }
-    if let Some(faults) = frontend.faults() {
-        *faults.records().journal() = FaultJournal::default();
+    let Some(faults) = frontend.faults() else { return HttpResponse::NotFound().finish() };
+    match query.namespace.as_deref().map(|name| frontend.meta().snapshot().namespace(name)) {
+        Some(Ok(namespace)) => faults.records().journal().clear_namespace(namespace.id),
+        Some(Err(error)) => {
+            let mut response = HttpResponse::NotFound();
+            return response.content_type("text/plain; charset=utf-8").body(format!("{error}\n"));
+        }
+        None => *faults.records().journal() = FaultJournal::default(),
     }
     HttpResponse::Ok().json(report_json(&FaultReport::default()))
 }
