@@ -183,6 +183,10 @@ fn own_of_run(attributes: &Attributes) -> Option<EventText<'_>> {
             EventText::new("Reset", reason.unwrap_or_default())
         }
         A::WorkflowTaskFailedEventAttributes(a) => {
+            let message = a.failure.as_ref().map_or("", |failure| failure.message.as_str());
+            if a.identity == "everspan" && message.starts_with("fault:") {
+                return Some(EventText::new("Task discarded", message));
+            }
             let text = EventText::new("Workflow code failed", "").extra(by(&a.identity));
             text.failure(a.failure.as_ref())
         }
