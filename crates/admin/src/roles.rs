@@ -22,7 +22,10 @@ pub fn table() -> String {
     let api = RPCS.iter().map(|rpc| (rpc.needs, rpc.is_in_namespace, rpc.name.to_owned()));
     let admin = everspan_admin_api::NEEDS.iter().map(|(path, needs)| {
         let name = path.rsplit('/').next().unwrap_or(path);
-        (*needs, false, format!("Admin.{name}"))
+        // The gate takes any credentials for this method, which checks the role in its request's namespace.
+        let is_in_namespace = name == "ListFaults";
+        let needs = if is_in_namespace { Needs::Read } else { *needs };
+        (needs, is_in_namespace, format!("Admin.{name}"))
     });
     for (needs, is_in_namespace, name) in api.chain(admin) {
         let place = ROLES.iter().position(|(known, _)| *known == needs).unwrap_or(ROLES.len());
