@@ -121,7 +121,7 @@ async def take(http: str, directory: Path) -> None:
         tab = await browser.new_page(base_url=f"http://{http}")
         for name, page, height, part, texts in [
             ("execution", f"/{STUCK}", 720, "#work", ["ReserveStock", "mail-84213"]),
-            ("executions", "", 640, "#why", ["mail", "ReserveStock", "SettleInvoices"]),
+            ("executions", "", 640, "#why", ["4 are stuck", "ReserveStock", "SettleInvoices"]),
         ]:
             await tab.set_viewport_size({"width": 1200, "height": height})
             await tab.goto(f"/ui/default/workflows{page}")
