@@ -6,7 +6,7 @@ mod tests;
 use std::path::PathBuf;
 
 use clap::{Parser, Subcommand};
-use everspan_dev::{DevArgs, chaos::CheckArgs, pause, test_server::TestServerArgs, web_ui};
+use everspan_dev::{DevArgs, chaos::CheckArgs, test_server::TestServerArgs, web_ui};
 
 use crate::{
     cluster::ClusterArgs,
@@ -77,7 +77,7 @@ pub(crate) enum Command {
         program: PathBuf,
     },
     /// Have a process stand still until the time is over, or standard input ends
-    #[command(name = pause::PAUSE_COMMAND, hide = true)]
+    #[command(name = everspan_dev::PAUSE_COMMAND, hide = true)]
     PauseProcess {
         /// ID of the process
         pid: i32,

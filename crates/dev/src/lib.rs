@@ -7,6 +7,7 @@ mod addresses;
 mod args;
 pub mod chaos;
 mod dev_tls;
+mod error;
 mod fault_args;
 mod local_cluster;
 pub mod pause;
@@ -16,5 +17,7 @@ pub mod test_server;
 pub mod web_ui;
 
 pub use args::DevArgs;
-pub use run::{DevError, dev, start_dev};
+pub use error::DevError;
+pub use local_cluster::PAUSE_COMMAND;
+pub use run::{dev, start_dev};
 pub use start_dev::StartDevArgs;

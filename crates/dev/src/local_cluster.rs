@@ -22,10 +22,11 @@ use std::{
 
 use everspan_listen::Address;
 
-use crate::pause::PAUSE_COMMAND;
 use everspan_config::Config;
 use everspan_config::{self as config, ClusterNode};
 
+/// The hidden command that pauses a node.
+pub const PAUSE_COMMAND: &str = "pause-process";
 /// Time limit for the start of the nodes.
 const READY_MAX: Duration = Duration::from_secs(60);
 /// Interval between checks of the nodes.

@@ -11,9 +11,6 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use crate::DevError;
 
-/// The hidden command that runs [`pause`].
-pub const PAUSE_COMMAND: &str = "pause-process";
-
 /// Pauses the process with this ID for `lasts`. Ends the pause if standard input ends, because the command is then gone.
 ///
 /// # Errors
