@@ -1,16 +1,17 @@
 //! One workflow: why it does not go on, what it did, and what to do about it.
 
-use std::{collections::HashMap, time::Duration};
+mod facts;
+mod troubles;
+
+use std::time::Duration;
 
 use actix_web::web;
 use bytes::Bytes;
 use everspan_proto::{
-    common::Payload,
     history::{HistoryEvent, history_event::Attributes},
     workflow::WorkflowExecutionInfo,
     workflowservice::DescribeWorkflowExecutionResponse,
 };
-use everspan_types::Time;
 use futures::future;
 use maud::{Markup, html};
 
@@ -23,16 +24,14 @@ use crate::{
     frame::{Parts, Place, Screen},
     live::{self, View},
     paths::{self, Address, ROOT},
-    pieces::{form, line::Sentence, mark::Mark, payload, text, time},
+    pieces::{form, mark::Mark, text, time},
     problem::Problem,
     run::{
         RunName,
-        event::event_text,
         lane::Lanes,
         state::{self, RunState, is_open},
-        trouble::{self, FailingActivity, Obstacle, Trouble},
+        trouble::{self, Obstacle, Trouble},
     },
-    stuck,
     timeline::Timeline,
     visit::Visit,
 };
@@ -352,220 +351,6 @@ impl Shown<'_> {
             }
         }
     }
-
-    fn trouble(&self, trouble: &Trouble, visit: &Visit, may_write: bool) -> Markup {
-        let mark = if trouble.is_stuck { Mark::Stuck } else { Mark::Waits };
-        let (line, hint, trace, acts) = match &trouble.obstacle {
-            Obstacle::Workers(group) => (
-                stuck::linked(&self.run.namespace, group, visit.now),
-                stuck::hint(group),
-                "",
-                Markup::default(),
-            ),
-            Obstacle::Code(headline, whole) => (
-                Sentence::new(format!("Workflow code fails: {headline}")),
-                Sentence::new(
-                    "Mend the code, and restart its workers. It is tried again by itself, after up to ten minutes",
-                ),
-                whole.as_str(),
-                Markup::default(),
-            ),
-            Obstacle::Operation(..) | Obstacle::Polls(_) => (
-                trouble.line(visit.now),
-                Sentence::new("It is tried again by itself"),
-                "",
-                Markup::default(),
-            ),
-            Obstacle::Child(id, why) => {
-                let to = paths::run(&self.run.namespace, id, "", "");
-                let line =
-                    Sentence::new("Child ").link(id, to).plain(" is stuck: ").and(why.clone());
-                (line, Sentence::default(), "", Markup::default())
-            }
-            Obstacle::Activity(failing) => {
-                let line = Sentence::default().strong(&failing.name);
-                let line = line.plain(format!(" fails: {}", failing.failure));
-                let acts = if may_write { self.acts(failing, visit) } else { Markup::default() };
-                (line, tries(failing, visit.now), failing.trace.as_str(), acts)
-            }
-        };
-        html! {
-            li {
-                (mark.silent())
-                div {
-                    p { (line) }
-                    @if !hint.is_empty() { p."soft small" { (hint) } }
-                    @if !trace.is_empty() {
-                        details.trace { summary { "Stack trace" } pre { (trace) } }
-                    }
-                }
-                span.acts { (acts) }
-            }
-        }
-    }
-
-    fn acts(&self, failing: &FailingActivity, visit: &Visit) -> Markup {
-        let fields = [("activity", failing.id.as_str())];
-        let button =
-            |label, change| form::button(label, &self.page(change), &visit.form_token, &fields);
-        html! {
-            @if failing.is_paused {
-                (button("Let it try again", "unpause-activity"))
-            } @else {
-                (button("Pause its tries", "pause-activity"))
-                @if failing.next.is_some() { (button("Try now", "try-activity")) }
-            }
-        }
-    }
-
-    fn facts(&self, visit: &Visit, seen: &Seen, lanes: &Lanes) -> Markup {
-        let input = seen.first.as_ref().map(|event| event_text(event, &Lanes::default()).data);
-        let last = seen.table.latest.first().filter(|_| !self.is_open);
-        let none = Lanes::default();
-        let end = last.map(|event| event_text(event, &none));
-        let whole = |event: i64| history::data_address(self.run, event);
-        let last_id = last.map_or(0, |event| event.event_id);
-        html! {
-            section.facts #facts {
-                div {
-                    header {
-                        h2 { "Input" }
-                        @if let Some(input) = input.filter(|input| !input.is_empty()) {
-                            (text::copy(&payload::whole(input), "input"))
-                        }
-                    }
-                    @match input {
-                        Some(input) if !input.is_empty() => (payload::block(input, Some(&whole(1)))),
-                        _ => pre."data soft" { "None" },
-                    }
-                }
-                div {
-                    header {
-                        h2 { "Result" }
-                        @if let Some(end) = end.as_ref().filter(|end| !end.data.is_empty()) {
-                            (text::copy(&payload::whole(end.data), "result"))
-                        }
-                    }
-                    @match &end {
-                        None => pre."data soft" { "None yet" },
-                        Some(end) if end.failure.is_some() => pre."data" { (end.whole()) },
-                        Some(end) if !end.data.is_empty() => (payload::block(end.data, Some(&whole(last_id)))),
-                        Some(_) => pre."data soft" { "None" },
-                    }
-                }
-                div {
-                    header { h2 { "Facts" } }
-                    dl {
-                        @for (name, value) in self.fact_rows(visit, seen, lanes) { dt title=(name) { (name) } (value) }
-                    }
-                }
-            }
-        }
-    }
-
-    fn fact_rows(&self, visit: &Visit, seen: &Seen, lanes: &Lanes) -> Vec<(String, Markup)> {
-        let (info, now) = (self.info, visit.now);
-        let namespace = &self.run.namespace;
-        let mut rows: Vec<(String, Markup)> = Vec::new();
-        let mut add =
-            |name: &str, value: Markup| rows.push((name.to_owned(), html! { dd { (value) } }));
-        let link = |text: &str, to: String| html! { a.link href=(to) { (text) } };
-        let started = match seen.first.as_ref().and_then(|event| event.attributes.as_ref()) {
-            Some(Attributes::WorkflowExecutionStartedEventAttributes(a)) => Some(a),
-            _ => None,
-        };
-        if let Some(start) = time::read(info.start_time.as_ref()) {
-            let by = started.map(|a| a.identity.as_str()).filter(|by| !by.is_empty());
-            add(
-                "Started",
-                html! {
-                    (time::moment(start, now)) @if let Some(by) = by { " " span.soft { "by " (by) } }
-                },
-            );
-        }
-        if let Some(close) = time::read(info.close_time.as_ref()) {
-            add("Closed", time::moment(close, now));
-        }
-        let run =
-            html! { dd.id { (text::id(&self.run.run)) (text::copy(&self.run.run, "run ID")) } };
-        rows.push(("Run".to_owned(), run));
-        let mut add =
-            |name: &str, value: Markup| rows.push((name.to_owned(), html! { dd { (value) } }));
-        let other = |run: &str| paths::run(namespace, &self.run.id, run, "");
-        if let Some(before) =
-            started.map(|a| a.continued_execution_run_id.as_str()).filter(|r| !r.is_empty())
-        {
-            add("Run before", link("See it", other(before)));
-        }
-        if let Some(origin) = &lanes.origin {
-            add("Reset of", link("An earlier run", other(&origin.base_run)));
-        }
-        if let Some(next) = seen.table.latest.first().and_then(next_run) {
-            add("Next run", link("See it", other(next)));
-        }
-        if let Some(parent) = info.parent_execution.as_ref().filter(|p| !p.workflow_id.is_empty()) {
-            let to = paths::run(namespace, &parent.workflow_id, &parent.run_id, "");
-            add("Parent", link(&parent.workflow_id, to));
-        }
-        add("Queue", html! { (info.task_queue) });
-        let version = info.versioning_info.as_ref().and_then(|v| v.deployment_version.as_ref());
-        if let Some(version) = version {
-            add(
-                "Version",
-                html! { (version.build_id) " " span.soft { (version.deployment_name) } },
-            );
-        }
-        if let Some(expires) = self
-            .described
-            .workflow_extended_info
-            .as_ref()
-            .and_then(|extended| time::read(extended.run_expiration_time.as_ref()))
-            .filter(|_| self.is_open)
-        {
-            add("Times out", time::moment(expires, now));
-        }
-        let size = usize::try_from(info.history_size_bytes).unwrap_or(0);
-        add(
-            "History",
-            html! { (text::number(info.history_length)) " events, " (text::size(size)) },
-        );
-        let mut named = |all: Option<&HashMap<String, Payload>>| {
-            let all = all.into_iter().flatten().filter(|(name, _)| !is_own(name));
-            for (name, value) in payload::fields(all) {
-                let value = html! { dd { (payload::brief(std::slice::from_ref(value)).trim_matches('"')) } };
-                rows.push((name.to_owned(), value));
-            }
-        };
-        named(info.search_attributes.as_ref().map(|all| &all.indexed_fields));
-        named(info.memo.as_ref().map(|memo| &memo.fields));
-        rows
-    }
-}
-
-/// "8 tries failed, the last 10 min ago on worker-3. Try 9 is due in 4 min".
-fn tries(failing: &FailingActivity, now: Time) -> Sentence {
-    let line = match failing.failed {
-        1 => Sentence::new("1 try failed"),
-        n => Sentence::new(format!("{n} tries failed")),
-    };
-    let line = match failing.last {
-        Some(last) if failing.failed == 1 => line.plain(" ").moment(last, now),
-        Some(last) => line.plain(", the last ").moment(last, now),
-        None => line,
-    };
-    let on = failing.worker.as_str();
-    let line = if on.is_empty() { line } else { line.plain(format!(" on {on}")) };
-    match failing.next {
-        Some(next) => line.plain(format!(". Try {} is due ", failing.failed + 1)).moment(next, now),
-        None if failing.is_paused => line.plain(". Its tries are paused"),
-        None if failing.is_running => line.plain(format!(". Try {} runs", failing.failed + 1)),
-        None => line,
-    }
-}
-
-/// True for search attributes that the server and SDKs set for their own use.
-fn is_own(name: &str) -> bool {
-    name.starts_with("Temporal") || matches!(name, "BuildIds" | "BinaryChecksums")
 }
 
 /// The run that an event leads to.
@@ -578,33 +363,4 @@ fn next_run(event: &HistoryEvent) -> Option<&str> {
         _ => return None,
     };
     Some(run.as_str()).filter(|run| !run.is_empty())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::run::lane::tests::at;
-
-    #[test]
-    fn tries_are_a_sentence() {
-        let failing = FailingActivity {
-            id: "5".into(),
-            name: "ReserveStock".into(),
-            failure: "connection refused".into(),
-            trace: String::new(),
-            failed: 8,
-            last: Some(at(0)),
-            worker: "worker-3@stock".into(),
-            next: Some(at(900_000)),
-            is_paused: false,
-            is_running: false,
-        };
-        assert_eq!(
-            tries(&failing, at(600_000)).text(),
-            "8 tries failed, the last 10 min ago on worker-3@stock. Try 9 is due in 5 min"
-        );
-        let paused = FailingActivity { failed: 1, next: None, is_paused: true, ..failing };
-        let text = tries(&paused, at(1_000)).text();
-        assert_eq!(text, "1 try failed 1 s ago on worker-3@stock. Its tries are paused");
-    }
 }

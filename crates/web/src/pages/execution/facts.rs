@@ -1,0 +1,145 @@
+//! The table of facts on a workflow's page.
+
+use std::collections::HashMap;
+
+use everspan_proto::{common::Payload, history::history_event::Attributes};
+use maud::{Markup, html};
+
+use super::{Seen, Shown, next_run};
+use crate::{
+    pages::history,
+    paths,
+    pieces::{payload, text, time},
+    run::{event::event_text, lane::Lanes},
+    visit::Visit,
+};
+
+impl Shown<'_> {
+    pub(super) fn facts(&self, visit: &Visit, seen: &Seen, lanes: &Lanes) -> Markup {
+        let input = seen.first.as_ref().map(|event| event_text(event, &Lanes::default()).data);
+        let last = seen.table.latest.first().filter(|_| !self.is_open);
+        let none = Lanes::default();
+        let end = last.map(|event| event_text(event, &none));
+        let whole = |event: i64| history::data_address(self.run, event);
+        let last_id = last.map_or(0, |event| event.event_id);
+        html! {
+            section.facts #facts {
+                div {
+                    header {
+                        h2 { "Input" }
+                        @if let Some(input) = input.filter(|input| !input.is_empty()) {
+                            (text::copy(&payload::whole(input), "input"))
+                        }
+                    }
+                    @match input {
+                        Some(input) if !input.is_empty() => (payload::block(input, Some(&whole(1)))),
+                        _ => pre."data soft" { "None" },
+                    }
+                }
+                div {
+                    header {
+                        h2 { "Result" }
+                        @if let Some(end) = end.as_ref().filter(|end| !end.data.is_empty()) {
+                            (text::copy(&payload::whole(end.data), "result"))
+                        }
+                    }
+                    @match &end {
+                        None => pre."data soft" { "None yet" },
+                        Some(end) if end.failure.is_some() => pre."data" { (end.whole()) },
+                        Some(end) if !end.data.is_empty() => (payload::block(end.data, Some(&whole(last_id)))),
+                        Some(_) => pre."data soft" { "None" },
+                    }
+                }
+                div {
+                    header { h2 { "Facts" } }
+                    dl {
+                        @for (name, value) in self.fact_rows(visit, seen, lanes) { dt title=(name) { (name) } (value) }
+                    }
+                }
+            }
+        }
+    }
+
+    fn fact_rows(&self, visit: &Visit, seen: &Seen, lanes: &Lanes) -> Vec<(String, Markup)> {
+        let (info, now) = (self.info, visit.now);
+        let namespace = &self.run.namespace;
+        let mut rows: Vec<(String, Markup)> = Vec::new();
+        let mut add =
+            |name: &str, value: Markup| rows.push((name.to_owned(), html! { dd { (value) } }));
+        let link = |text: &str, to: String| html! { a.link href=(to) { (text) } };
+        let started = match seen.first.as_ref().and_then(|event| event.attributes.as_ref()) {
+            Some(Attributes::WorkflowExecutionStartedEventAttributes(a)) => Some(a),
+            _ => None,
+        };
+        if let Some(start) = time::read(info.start_time.as_ref()) {
+            let by = started.map(|a| a.identity.as_str()).filter(|by| !by.is_empty());
+            add(
+                "Started",
+                html! {
+                    (time::moment(start, now)) @if let Some(by) = by { " " span.soft { "by " (by) } }
+                },
+            );
+        }
+        if let Some(close) = time::read(info.close_time.as_ref()) {
+            add("Closed", time::moment(close, now));
+        }
+        let run =
+            html! { dd.id { (text::id(&self.run.run)) (text::copy(&self.run.run, "run ID")) } };
+        rows.push(("Run".to_owned(), run));
+        let mut add =
+            |name: &str, value: Markup| rows.push((name.to_owned(), html! { dd { (value) } }));
+        let other = |run: &str| paths::run(namespace, &self.run.id, run, "");
+        if let Some(before) =
+            started.map(|a| a.continued_execution_run_id.as_str()).filter(|r| !r.is_empty())
+        {
+            add("Run before", link("See it", other(before)));
+        }
+        if let Some(origin) = &lanes.origin {
+            add("Reset of", link("An earlier run", other(&origin.base_run)));
+        }
+        if let Some(next) = seen.table.latest.first().and_then(next_run) {
+            add("Next run", link("See it", other(next)));
+        }
+        if let Some(parent) = info.parent_execution.as_ref().filter(|p| !p.workflow_id.is_empty()) {
+            let to = paths::run(namespace, &parent.workflow_id, &parent.run_id, "");
+            add("Parent", link(&parent.workflow_id, to));
+        }
+        add("Queue", html! { (info.task_queue) });
+        let version = info.versioning_info.as_ref().and_then(|v| v.deployment_version.as_ref());
+        if let Some(version) = version {
+            add(
+                "Version",
+                html! { (version.build_id) " " span.soft { (version.deployment_name) } },
+            );
+        }
+        if let Some(expires) = self
+            .described
+            .workflow_extended_info
+            .as_ref()
+            .and_then(|extended| time::read(extended.run_expiration_time.as_ref()))
+            .filter(|_| self.is_open)
+        {
+            add("Times out", time::moment(expires, now));
+        }
+        let size = usize::try_from(info.history_size_bytes).unwrap_or(0);
+        add(
+            "History",
+            html! { (text::number(info.history_length)) " events, " (text::size(size)) },
+        );
+        let mut named = |all: Option<&HashMap<String, Payload>>| {
+            let all = all.into_iter().flatten().filter(|(name, _)| !is_own(name));
+            for (name, value) in payload::fields(all) {
+                let value = html! { dd { (payload::brief(std::slice::from_ref(value)).trim_matches('"')) } };
+                rows.push((name.to_owned(), value));
+            }
+        };
+        named(info.search_attributes.as_ref().map(|all| &all.indexed_fields));
+        named(info.memo.as_ref().map(|memo| &memo.fields));
+        rows
+    }
+}
+
+/// True for search attributes that the server and SDKs set for their own use.
+fn is_own(name: &str) -> bool {
+    name.starts_with("Temporal") || matches!(name, "BuildIds" | "BinaryChecksums")
+}

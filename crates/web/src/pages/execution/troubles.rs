@@ -1,0 +1,130 @@
+//! One trouble on a workflow's page, with its remedies.
+
+use everspan_types::Time;
+use maud::{Markup, html};
+
+use super::Shown;
+use crate::{
+    paths,
+    pieces::{form, line::Sentence, mark::Mark},
+    run::trouble::{FailingActivity, Obstacle, Trouble},
+    stuck,
+    visit::Visit,
+};
+
+impl Shown<'_> {
+    pub(super) fn trouble(&self, trouble: &Trouble, visit: &Visit, may_write: bool) -> Markup {
+        let mark = if trouble.is_stuck { Mark::Stuck } else { Mark::Waits };
+        let (line, hint, trace, acts) = match &trouble.obstacle {
+            Obstacle::Workers(group) => (
+                stuck::linked(&self.run.namespace, group, visit.now),
+                stuck::hint(group),
+                "",
+                Markup::default(),
+            ),
+            Obstacle::Code(headline, whole) => (
+                Sentence::new(format!("Workflow code fails: {headline}")),
+                Sentence::new(
+                    "Mend the code, and restart its workers. It is tried again by itself, after up to ten minutes",
+                ),
+                whole.as_str(),
+                Markup::default(),
+            ),
+            Obstacle::Operation(..) | Obstacle::Polls(_) => (
+                trouble.line(visit.now),
+                Sentence::new("It is tried again by itself"),
+                "",
+                Markup::default(),
+            ),
+            Obstacle::Child(id, why) => {
+                let to = paths::run(&self.run.namespace, id, "", "");
+                let line =
+                    Sentence::new("Child ").link(id, to).plain(" is stuck: ").and(why.clone());
+                (line, Sentence::default(), "", Markup::default())
+            }
+            Obstacle::Activity(failing) => {
+                let line = Sentence::default().strong(&failing.name);
+                let line = line.plain(format!(" fails: {}", failing.failure));
+                let acts = if may_write { self.acts(failing, visit) } else { Markup::default() };
+                (line, tries(failing, visit.now), failing.trace.as_str(), acts)
+            }
+        };
+        html! {
+            li {
+                (mark.silent())
+                div {
+                    p { (line) }
+                    @if !hint.is_empty() { p."soft small" { (hint) } }
+                    @if !trace.is_empty() {
+                        details.trace { summary { "Stack trace" } pre { (trace) } }
+                    }
+                }
+                span.acts { (acts) }
+            }
+        }
+    }
+
+    fn acts(&self, failing: &FailingActivity, visit: &Visit) -> Markup {
+        let fields = [("activity", failing.id.as_str())];
+        let button =
+            |label, change| form::button(label, &self.page(change), &visit.form_token, &fields);
+        html! {
+            @if failing.is_paused {
+                (button("Let it try again", "unpause-activity"))
+            } @else {
+                (button("Pause its tries", "pause-activity"))
+                @if failing.next.is_some() { (button("Try now", "try-activity")) }
+            }
+        }
+    }
+}
+
+/// "8 tries failed, the last 10 min ago on worker-3. Try 9 is due in 4 min".
+pub(super) fn tries(failing: &FailingActivity, now: Time) -> Sentence {
+    let line = match failing.failed {
+        1 => Sentence::new("1 try failed"),
+        n => Sentence::new(format!("{n} tries failed")),
+    };
+    let line = match failing.last {
+        Some(last) if failing.failed == 1 => line.plain(" ").moment(last, now),
+        Some(last) => line.plain(", the last ").moment(last, now),
+        None => line,
+    };
+    let on = failing.worker.as_str();
+    let line = if on.is_empty() { line } else { line.plain(format!(" on {on}")) };
+    match failing.next {
+        Some(next) => line.plain(format!(". Try {} is due ", failing.failed + 1)).moment(next, now),
+        None if failing.is_paused => line.plain(". Its tries are paused"),
+        None if failing.is_running => line.plain(format!(". Try {} runs", failing.failed + 1)),
+        None => line,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::run::lane::tests::at;
+
+    #[test]
+    fn tries_are_a_sentence() {
+        let failing = FailingActivity {
+            id: "5".into(),
+            name: "ReserveStock".into(),
+            failure: "connection refused".into(),
+            trace: String::new(),
+            failed: 8,
+            last: Some(at(0)),
+            worker: "worker-3@stock".into(),
+            next: Some(at(900_000)),
+            is_paused: false,
+            is_running: false,
+        };
+        assert_eq!(
+            tries(&failing, at(600_000)).text(),
+            "8 tries failed, the last 10 min ago on worker-3@stock. Try 9 is due in 5 min"
+        );
+        let paused = FailingActivity { failed: 1, next: None, is_paused: true, ..failing };
+        let text = tries(&paused, at(1_000)).text();
+        assert_eq!(text, "1 try failed 1 s ago on worker-3@stock. Its tries are paused");
+    }
+}
