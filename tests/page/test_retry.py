@@ -174,7 +174,7 @@ CASES = {
         "repeats steps that had completed: charge",
         is_warned=True,
     ),
-    "raised-anew": Case(
+    "unrelated-error": Case(
         [do("charge"), ["catch", [SHIP]], ["throw", "unrelated"]],
         {AGAIN: ["ship"], KEPT: ["charge"]},
         "The last step that failed is ship",

@@ -40,7 +40,7 @@ const FAILING_MAX: Duration = Duration::from_secs(10);
 /// How long an attempt must send heartbeats at least to outweigh the failures before it.
 const RECOVERY_MIN: Duration = Duration::from_secs(30);
 
-/// True if the running attempt has sent heartbeats for longer than the failed ones took on average, twice over.
+/// True if the running attempt has sent heartbeats for twice the average time between the failures.
 fn has_recovered(activity: &Activity, failures: u32, lost: Duration) -> bool {
     let (Some(started), Some(heartbeat)) = (&activity.started, activity.last_heartbeat_time) else {
         return false;

@@ -1,6 +1,6 @@
 //! Lists and counts over all shards.
 //!
-//! A shard stops searching after a short time, and returns what it has found. But clients treat an empty page
+//! A shard stops searching after a short time, and returns its matches so far. But clients treat an empty page
 //! as the end of the list. So this node requests more until it has a record or reaches the end.
 
 use std::{

@@ -59,7 +59,7 @@ pub(crate) async fn running_children(
 }
 
 /// Resets a run to an event, and returns the new run's ID. `latest` is the workflow's latest run as the reader saw
-/// it. The request ID follows from these, so the call is idempotent, whoever sends it.
+/// it. The request ID follows from these, so the call is idempotent across readers.
 pub(crate) async fn reset(
     visit: &Visit,
     run: &RunName,
