@@ -19,6 +19,7 @@
 //! | 9 | imports ask all shards for their run ID, [`UNIQUE_RUN_IDS`]; nodes tell shards that they repeat a call, [`ATTEMPTS`]; shards survey the queues of all namespaces, and say what they cut off, [`SURVEYS`]; the pages of nodes share renewals and cookies of sign-ins, [`SIGN_INS`]; tokens of readers say what they have seen, [`BOOKMARKS`]; shards index parents, roots and start times, [`EXTRA_INDEX`] |
 //! | 10 | schedules come over from other servers with their state, [`SCHEDULE_IMPORTS`] |
 //! | 11 | runs have rows for failures in a row, shards report long attempts and what holds up a single run, and nodes report the polls of workers, [`VERDICTS`] |
+//! | 12 | rows of histories may be compressed, [`COMPRESSED_HISTORIES`]; a node merges the lists of its shards, [`MERGED_LISTS`]; nodes report the sizes of their shards, [`SHARD_SIZES`] |
 
 use bytes::Bytes;
 use serde::{Serialize, de::DeserializeOwned};
@@ -26,7 +27,7 @@ use serde::{Serialize, de::DeserializeOwned};
 use crate::{EnvelopeError, decode, encode};
 
 /// The newest protocol that this release speaks.
-pub const PROTOCOL: u8 = 11;
+pub const PROTOCOL: u8 = 12;
 /// The oldest protocol that it speaks, so that nodes can be upgraded from earlier releases one by one.
 pub const PROTOCOL_OLDEST: u8 = 2;
 /// First protocol in which a shard can start again empty: see `everspan_types::Renewal`.
@@ -98,6 +99,12 @@ pub const EXTRA_INDEX: u8 = 9;
 pub const SCHEDULE_IMPORTS: u8 = 10;
 /// First protocol with all facts from which a node decides whether an execution is stuck: see [`crate::stuck`].
 pub const VERDICTS: u8 = 11;
+/// First protocol in which a row of a history may be compressed.
+pub const COMPRESSED_HISTORIES: u8 = 12;
+/// First protocol in which a node merges the lists of the shards that it leads.
+pub const MERGED_LISTS: u8 = 12;
+/// First protocol in which nodes report their cores, and the sizes of their shards.
+pub const SHARD_SIZES: u8 = 12;
 /// Format version of the envelope, in every protocol.
 const FORM: u8 = 2;
 
