@@ -92,7 +92,8 @@ impl Connection {
             }
             sender.send_request(head, false).map_err(unavailable)?
         };
-        body.send_data(framed, true).map_err(unavailable)?;
+        // If the stream has ended already, the response says why.
+        let _ = body.send_data(framed, true);
         let (head, mut body) = response.await.map_err(unavailable)?.into_parts();
         let mut framed = read(&mut body).await.map_err(unavailable)?;
         // A call that fails has no trailers, but their fields in its head.

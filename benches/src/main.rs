@@ -18,6 +18,7 @@
 //!   ├─▶ split: calls while shards split and merge
 //!   ├─▶ idle: idle shards, asleep and awake
 //!   ├─▶ waiting: the cost of each caller that waits for a result
+//!   ├─▶ memory: the peak memory of a node with a budget
 //!   ├─▶ lists: lists, counts and the web page over many executions; the cost of indexes
 //!   ├─▶ moving: workflows that `everspan import` moves
 //!   ├─▶ churn: echo for minutes, disk and memory over time
@@ -35,6 +36,7 @@ mod idle;
 mod instructions;
 mod lists;
 mod load;
+mod memory;
 mod moving;
 mod nodes;
 mod page;
@@ -106,6 +108,8 @@ enum Command {
     Idle(idle::Idle),
     /// The cost of callers that wait for results
     Waiting(waiting::Waiting),
+    /// The peak memory of a node with a budget, under loads that ask for more; fails above the budget
+    Memory(memory::Memory),
     /// Lists, counts and the web page over many executions, and starts with indexed attributes
     Lists(lists::Lists),
     /// Time and memory of `everspan import`
@@ -238,6 +242,7 @@ async fn run(command: Command) -> Result {
         Command::Split(split) => split.run().await,
         Command::Idle(idle) => idle.run().await,
         Command::Waiting(waiting) => waiting.run().await,
+        Command::Memory(memory) => memory.run().await,
         Command::Lists(lists) => lists.run().await,
         Command::Moving(moving) => moving.run().await,
         Command::Churn(churn) => churn.run().await,

@@ -334,6 +334,11 @@ impl Server {
         Ok(all)
     }
 
+    /// The most resident bytes that any node has had.
+    pub(crate) fn peak_memory(&self) -> Result<u64> {
+        self.pids.iter().try_fold(0, |peak, pid| Ok(memory(*pid, "VmHWM")?.max(peak)))
+    }
+
     /// Resource use so far, summed over all nodes.
     pub(crate) fn usage(&self) -> Result<Usage> {
         let mut all = Usage {

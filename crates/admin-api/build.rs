@@ -7,7 +7,7 @@ use prost_types::FileDescriptorSet;
 
 const PACKAGE: &str = ".everspan.admin.v1";
 /// Messages that commands print as JSON.
-const SHOWN: [&str; 15] = [
+const SHOWN: [&str; 16] = [
     "ApiKey",
     "BackupInfo",
     "Cluster",
@@ -18,6 +18,7 @@ const SHOWN: [&str; 15] = [
     "NamespaceLimits",
     "NewNode",
     "Node",
+    "NodeMemory",
     "Shard",
     "SlotMove",
     "StuckExecutions",

@@ -21,6 +21,7 @@ tests:
       - {series: 'everspan_tls_failures_total{job="everspan", instance="a", side="clients", reason="no_tls"}', values: 0+9x60}
       - {series: 'process_open_fds{job="everspan", instance="a"}', values: 500x60}
       - {series: 'process_max_fds{job="everspan", instance="a"}', values: 65536x60}
+      - {series: 'everspan_memory_pressure{job="everspan", instance="a"}', values: 1x20 3x3 1x37}
       # A stranger.
       - {series: 'up{job="other", instance="a"}', values: 0x60}
       - {series: 'process_open_fds{job="other", instance="a"}', values: 1000x60}
@@ -57,6 +58,7 @@ tests:
       - {series: 'everspan_rpc_in_flight{job="everspan", instance="a", method="PollActivityTaskQueue"}', values: 16000x30}
       - {series: 'process_open_fds{job="everspan", instance="a"}', values: 900x30}
       - {series: 'process_max_fds{job="everspan", instance="a"}', values: 1000x30}
+      - {series: 'everspan_memory_pressure{job="everspan", instance="a"}', values: 2x30}
       - {series: 'everspan_size_warnings_total{job="everspan", instance="a", kind="blob"}', values: 0+1x30}
     promql_expr_test:
       - eval_time: 25m
@@ -79,6 +81,7 @@ tests:
           - {labels: '{alertname="EverspanReplicaLags"}', value: 1}
           - {labels: '{alertname="EverspanShardsUncounted"}', value: 1}
           - {labels: '{alertname="EverspanShardsWithoutLeader"}', value: 1}
+          - {labels: '{alertname="EverspanShortOfMemory"}', value: 1}
           - {labels: '{alertname="EverspanSlowCheckpoints"}', value: 1}
           - {labels: '{alertname="EverspanSlowSyncs"}', value: 1}
           - {labels: '{alertname="EverspanTasksWait"}', value: 1}

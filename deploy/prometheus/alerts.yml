@@ -67,7 +67,10 @@ groups:
           summary: "TLS connections with {{ $labels.side }} fail: {{ $labels.reason }}"
 
       - alert: EverspanReplicaLags
-        expr: everspan_log_memory_bytes > 200e6
+        expr: >-
+          everspan_log_memory_bytes > 200e6
+          or everspan_log_memory_bytes - ignoring (pool) everspan_memory_bytes{pool="tables"}
+          > everspan_memory_budget_bytes / 32
         for: 10m
         labels: {severity: warning}
         annotations:
@@ -86,6 +89,13 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "A checkpoint on node {{ $labels.instance }} takes {{ $value | humanizeDuration }} on average"
+
+      - alert: EverspanShortOfMemory
+        expr: avg_over_time((everspan_memory_pressure >= bool 2)[5m:1m]) > 0.5
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "Node {{ $labels.instance }} is short of memory, and slows calls down"
 
       - alert: EverspanCallsOverLimits
         expr: sum by (job, instance) (rate(everspan_rpc_errors_total{code="ResourceExhausted"}[5m])) > 1

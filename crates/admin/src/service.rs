@@ -18,10 +18,10 @@ use everspan_admin_api::{
     CreatedApiKey, Done, DrainNodeRequest, EndDrillRequest, EndFaultRequest, GetClusterRequest,
     GetNewNodeRequest, ImportRunRequest, ImportScheduleRequest, ImportedRun, ImportedSchedule,
     ListApiKeysRequest, ListNamespaceLimitsRequest, ListStuckRequest, MergeShardsRequest,
-    NO_CLUSTER, NamespaceLimits, NewNode, Node, RebalanceRequest, Rebalanced, RemoveNodeRequest,
-    RenewShardRequest, Restored, RevokeApiKeyRequest, SetNamespaceLimitsRequest, Shard,
-    SlotMove as Move, SplitShardsRequest, StartDrillRequest, StartFaultRequest, StuckExecutions,
-    TransferLeaderRequest, Verified, VerifyRowsRequest, status,
+    NO_CLUSTER, NamespaceLimits, NewNode, Node, NodeMemory, RebalanceRequest, Rebalanced,
+    RemoveNodeRequest, RenewShardRequest, Restored, RevokeApiKeyRequest, SetNamespaceLimitsRequest,
+    Shard, SlotMove as Move, SplitShardsRequest, StartDrillRequest, StartFaultRequest,
+    StuckExecutions, TransferLeaderRequest, Verified, VerifyRowsRequest, status,
 };
 use everspan_gateway::Frontend;
 use everspan_meta::{Member, MemberState};
@@ -114,6 +114,14 @@ impl AdminService {
                 disk_bytes: usage.map(|usage| usage.disk_bytes),
                 disk_free_bytes: usage.map(|usage| usage.disk_free_bytes),
                 processor_percent: usage.map(|usage| usage.processor_percent),
+                memory: usage.and_then(|usage| usage.memory).map(|memory| NodeMemory {
+                    budget_bytes: memory.budget_bytes,
+                    calls_bytes: memory.calls_bytes,
+                    runs_bytes: memory.runs_bytes,
+                    queues_bytes: memory.queues_bytes,
+                    changes_bytes: memory.changes_bytes,
+                    other_bytes: memory.other_bytes,
+                }),
                 silent_seconds: silences.get(&id).map(Duration::as_secs),
             }
         };

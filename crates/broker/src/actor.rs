@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use actix::{Actor, AsyncContext, Context, Handler, SpawnHandle};
 use everspan_clock::unskipped as now;
+use everspan_memory::{Account, Fill, Pool, budget};
 use everspan_types::{NamespaceId, QueueKey, ShardId, Time, wire};
 use tokio::sync::oneshot;
 
@@ -82,6 +83,10 @@ impl Driver for NodeDriver {
         !peers.is_alone() && peers.protocol() < wire::SURVEYS
     }
 
+    fn is_short_of_memory(&self) -> bool {
+        budget().fill(Pool::Queues) >= Fill::Full
+    }
+
     fn leaders(&self) -> Option<ShardLeaders> {
         let owners = &self.dispatcher.owners;
         owners.leaders(owners.nodes.protocol(), self.source.leaders())
@@ -93,14 +98,17 @@ pub(crate) struct BrokerActor {
     node: NodeDriver,
     /// Sends the next [`Input::Tick`].
     timer: Option<SpawnHandle>,
+    memory: Account,
 }
 
 impl BrokerActor {
     pub(crate) fn new(node: NodeDriver, rate_max: f64, limits: PartitionLimits) -> Self {
-        Self { broker: Broker::new(now(), rate_max, limits), node, timer: None }
+        let memory = budget().account(Pool::Queues);
+        Self { broker: Broker::new(now(), rate_max, limits), node, timer: None, memory }
     }
 
     fn act(&mut self, at: Time, actions: Vec<Action<PollReplySender>>, ctx: &mut Context<Self>) {
+        self.memory.set(self.broker.memory_bytes());
         let NodeDriver { source, dispatcher, .. } = &self.node;
         let owners = &dispatcher.owners;
         for action in actions {

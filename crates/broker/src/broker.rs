@@ -1,6 +1,7 @@
 //! A broker: some of a node's partitions of task queues, as the server and the simulator run them.
 //! [`Broker::handle`] takes an input and returns side effects. It knows no actors, threads or clocks.
 
+mod memory;
 pub mod message;
 mod partitions;
 mod stopped_workers;
@@ -38,6 +39,8 @@ pub const MEASURE: Duration = Duration::from_secs(1);
 const HOUSEKEEPING: u64 = 5;
 /// Most queues whose tasks each housekeeping counts in all shards.
 const COUNTED_MAX: usize = 100;
+/// Least growth of the queues, in bytes, after which a broker checks whether the node is short of memory.
+const GROWTH_MIN: usize = 1 << 20;
 
 #[derive(Debug)]
 struct Slot {
@@ -57,6 +60,8 @@ struct Slot {
     is_sticky: bool,
     /// Decides the number of partitions. Used only by the first partition of a queue.
     scale: Scale,
+    /// Time of the partition's last input.
+    used: Time,
 }
 
 /// Some of a node's partitions. `C` identifies the caller of a poll. `S` hashes queue names, which clients
@@ -75,6 +80,9 @@ pub struct Broker<C, S = RandomState> {
     stopped: StoppedWorkers,
     /// What this broker has added to the gauge of queues.
     gauged: i64,
+    /// Approximate memory of the queues, now and when it was last counted anew.
+    bytes: usize,
+    counted_bytes: usize,
     measured: Time,
     measurements: u64,
     /// Side effects of the current input.
@@ -94,6 +102,8 @@ impl<C, S: BuildHasher + Default> Broker<C, S> {
             armed: None,
             stopped: StoppedWorkers::default(),
             gauged: 0,
+            bytes: 0,
+            counted_bytes: 0,
             measured: now,
             measurements: 0,
             actions: Vec::new(),
@@ -148,7 +158,11 @@ impl<C, S: BuildHasher + Default> Broker<C, S> {
                 if self.measurements.is_multiple_of(HOUSEKEEPING) {
                     self.keep_house(at);
                 }
+                self.evict_if_short(at);
             }
+        }
+        if self.bytes > self.counted_bytes + self.counted_bytes / 8 + GROWTH_MIN {
+            self.evict_if_short(at);
         }
         std::mem::take(&mut self.actions)
     }
@@ -309,7 +323,9 @@ impl<C, S: BuildHasher + Default> Broker<C, S> {
                 has_metric: false,
                 is_sticky: false,
                 scale: Scale::default(),
+                used: at.now,
             };
+            self.bytes += slot.memory_bytes();
             self.slots.insert(Arc::new(key.clone()), slot);
         }
         if self.slots.get_mut(key).is_some_and(|slot| std::mem::take(&mut slot.is_leaving)) {
@@ -339,7 +355,10 @@ impl<C, S: BuildHasher + Default> Broker<C, S> {
         let Some((key, _)) = self.slots.get_key_value(key) else { return };
         let key = key.clone();
         let Some(slot) = self.slots.get_mut(&key) else { return };
+        let bytes_before = slot.memory_bytes();
         let PartitionEffects { mut actions, steps } = f(&mut slot.partition);
+        slot.used = at.now;
+        self.bytes = (self.bytes + slot.memory_bytes()).saturating_sub(bytes_before);
         let is_leaving = slot.is_leaving;
         let mut left = None;
         if is_leaving {

@@ -457,6 +457,18 @@ impl Queue {
             && self.rates.iter().flatten().all(is_quiet)
     }
 
+    /// True if dropping the queue loses only its statistics: shards have all its tasks, and no rate limit delays any.
+    #[must_use]
+    pub fn can_be_dropped(&self, now: Time) -> bool {
+        self.pollers.is_empty()
+            && self.starting.is_empty()
+            && self.later.is_empty()
+            && !self.unread.has_reads()
+            && self.limited.is_quiet(now)
+            && !self.waiting.is_sticky()
+            && !self.waiting.has_tasks_without_row()
+    }
+
     /// Matches waiting tasks with polls.
     fn work(&mut self, now: Time) -> Vec<QueueAction> {
         let mut actions = Vec::new();

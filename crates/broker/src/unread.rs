@@ -81,6 +81,10 @@ impl UnreadBacklog {
         *at = from.min(*at);
     }
 
+    pub(crate) fn has_reads(&self) -> bool {
+        !self.reading.is_empty()
+    }
+
     /// True if a read is under way and its shard is expected to answer.
     pub(crate) fn is_reading(&self) -> bool {
         self.reading.keys().any(|shard| !self.silent.contains(shard))

@@ -226,6 +226,11 @@ impl WaitingTasks {
         self.levels.values().filter_map(first).any(|sticky| sticky)
     }
 
+    /// True if there are tasks that no shard's backlog has, such as queries. They come first among those of their key.
+    pub(crate) fn has_tasks_without_row(&self) -> bool {
+        self.levels.values().flat_map(|level| &level.turns).any(|(_, sequence, _)| *sequence == 0)
+    }
+
     /// When the oldest task was scheduled. For queries, when they were offered.
     pub(crate) fn oldest(&self) -> Option<Time> {
         let keys = self.levels.values().flat_map(|level| level.keys.values());

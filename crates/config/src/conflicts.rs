@@ -4,6 +4,9 @@ use everspan_types::wire::{PROTOCOL, PROTOCOL_OLDEST};
 
 use super::{Cluster, Config};
 
+/// The smallest budget of memory of a node, in bytes.
+pub const MEMORY_BYTES_MIN: usize = 128 << 20;
+
 impl Cluster {
     fn conflict(&self) -> Option<(&'static str, String)> {
         let ids = self.node_ids();
@@ -74,6 +77,15 @@ impl Config {
         .or_else(|| {
             (self.grpc.address == self.http.address && self.grpc.address.port() != 0)
                 .then(|| ("http.address", format!("{} is also grpc.address", self.http.address)))
+        })
+        .or_else(|| {
+            let bytes = self.node.memory_bytes;
+            (1..MEMORY_BYTES_MIN).contains(&bytes).then(|| {
+                (
+                    "node.memory_bytes",
+                    format!("{bytes} bytes are too few: a node needs {MEMORY_BYTES_MIN}"),
+                )
+            })
         })
         .or_else(|| self.security_conflict())
         .or_else(|| self.cluster.conflict())

@@ -20,6 +20,7 @@ use std::{
 
 use toml_edit::{Document, Item, TableLike};
 
+pub use conflicts::MEMORY_BYTES_MIN;
 pub use reference::{reference, to_toml};
 pub use security::{OpenPort, SecurityError};
 pub use settings::{

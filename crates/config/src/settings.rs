@@ -142,6 +142,10 @@ settings! {
         data_dir: PathBuf = PathBuf::from("everspan-data");
         /// How long a stopping node waits for calls in progress, in milliseconds.
         shutdown_timeout_ms: Duration = Duration::from_secs(10), in 0..=HOUR_MS;
+        /// The memory that the node stays within, in bytes; 134217728 or more. 0: three quarters of the limit of its
+        /// container (cgroup), or of the machine. When memory runs short, the node evicts runs and queues, then
+        /// slows down those who send or receive most, then refuses new work. See docs/memory.md.
+        memory_bytes: usize = 0, in 0..=16_384 * GIB;
     }
 
     /// The gRPC API. Without [auth] or tls.client_authority, anyone who reaches the address can do anything. So the
@@ -308,7 +312,8 @@ settings! {
         /// may change it later.
         replicas: usize = REPLICAS, in 3..=7;
         /// Changes that the node keeps in memory for absent or slow replicas of all shards together, in
-        /// bytes. A replica that lacks more copies all rows of its shard.
+        /// bytes. A replica that lacks more copies all rows of its shard. They get a 24th of node.memory_bytes at
+        /// most.
         lag_bytes_max: usize = 256 << 20, in MIB..=64 * GIB;
         /// How long a node may be absent, in milliseconds, before the cluster copies its replicas to other
         /// nodes, if there are enough.
@@ -352,7 +357,8 @@ settings! {
 
     /// Numbers of threads.
     threads: Threads {
-        /// This node's share of the cores. It sets the default numbers of threads. 0: all cores.
+        /// This node's share of the cores. It sets the default numbers of threads. 0: the cores that its container
+        /// (cgroup) or the machine allows, but at most 32, and one for each 128 MiB of node.memory_bytes.
         cores: usize = 0, in 0..=1_024;
         /// Threads that serve gRPC. 0: one for every two cores. With one core, the shard thread serves gRPC.
         grpc: usize = 0, in 0..=1_024;
@@ -391,7 +397,7 @@ settings! {
         /// and SQLite for a new one. With "sqlite", the next start moves rows from the sled database of an
         /// earlier release to SQLite. They cannot be moved back.
         engine: StorageEngine = StorageEngine(None);
-        /// Size of the database's cache in memory, in bytes.
+        /// Size of the database's cache in memory, in bytes. It gets a twelfth of node.memory_bytes at most.
         cache_bytes: u64 = 256 << 20, in MIB..=1024 * GIB;
         /// Longest time between two checkpoints of a shard with changes, in milliseconds. A follower may take
         /// four times as long. After a restart, the node applies the log entries since the last checkpoint

@@ -23,7 +23,7 @@ use std::{
 use everspan_listen::Address;
 
 use everspan_config::Config;
-use everspan_config::{self as config, ClusterNode};
+use everspan_config::{self as config, ClusterNode, MEMORY_BYTES_MIN};
 
 /// The hidden command that pauses a node.
 pub const PAUSE_COMMAND: &str = "pause-process";
@@ -95,7 +95,7 @@ fn shifted(address: &Address, by: u64) -> Address {
 }
 
 /// Returns the configuration of each node, with consecutive ports, its own directory, and a share of the
-/// machine's cores.
+/// machine's cores and memory.
 #[must_use]
 pub(crate) fn configs(base: &Config, count: u64) -> Vec<Config> {
     let nodes: Vec<ClusterNode> = (1..=count)
@@ -104,9 +104,14 @@ pub(crate) fn configs(base: &Config, count: u64) -> Vec<Config> {
     let cores =
         if base.threads.cores == 0 { everspan_node::machine_cores() } else { base.threads.cores };
     let part = cores.div_ceil(usize::try_from(count).unwrap_or(1).max(1));
+    let memory_bytes = match base.node.memory_bytes {
+        0 => (everspan_node::memory_budget(base) / count.max(1) as usize).max(MEMORY_BYTES_MIN),
+        configured => configured,
+    };
     let node = |id: u64| {
         let mut config = base.clone();
         config.threads.cores = part;
+        config.node.memory_bytes = memory_bytes;
         config.node.data_dir = base.node.data_dir.join(format!("node-{id}"));
         config.grpc.address = shifted(&base.grpc.address, id - 1);
         config.http.address = shifted(&base.http.address, id - 1);

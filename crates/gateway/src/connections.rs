@@ -31,7 +31,10 @@ use tokio::{
 use tonic::Status;
 use tracing::debug;
 
-use crate::{intake::Intake, stop::StopSignal, write_buffer::WriteBuffer};
+use crate::{
+    intake::Intake, memory::connection::ConnectionMemory, stop::StopSignal,
+    write_buffer::WriteBuffer,
+};
 
 /// Most unauthenticated calls in progress on a connection. Each takes some 10 kB, and may never end.
 const STRANGERS_CALLS_MAX: usize = 100;
@@ -108,6 +111,7 @@ pub(crate) struct ConnectionInfo {
     /// Unauthenticated calls since the client last read something.
     unread: AtomicUsize,
     intake: Arc<Intake>,
+    memory: Arc<ConnectionMemory>,
     connection: Option<ConnectionId>,
     /// True if the connection is to end at once; see [`ConnectionEnd`].
     ends: AtomicBool,
@@ -143,6 +147,7 @@ impl ConnectionInfo {
             places: Permits::new(STRANGERS_CALLS_MAX),
             unread: AtomicUsize::new(0),
             intake: Arc::default(),
+            memory: Arc::default(),
             connection,
             ends: AtomicBool::new(false),
         }
@@ -175,11 +180,16 @@ impl ConnectionInfo {
     fn record_sent(&self, bytes: usize) {
         if bytes > 0 {
             self.unread.store(0, Ordering::Relaxed);
+            self.memory.record_progress(bytes);
         }
     }
 
     pub(crate) fn intake(&self) -> &Arc<Intake> {
         &self.intake
+    }
+
+    pub(crate) fn memory(&self) -> &Arc<ConnectionMemory> {
+        &self.memory
     }
 
     /// ID of the connection on a test server.
@@ -218,6 +228,7 @@ impl AsyncRead for GrpcConnection {
         let read = Pin::new(&mut self.stream).poll_read(cx, buffer);
         let count = buffer.filled().len() - before;
         self.seen.intake.record_read(count);
+        self.seen.memory.record_progress(count);
         let Some(beginning) = &mut self.beginning else { return read };
         beginning.received_bytes += count;
         if beginning.received_bytes >= PREFACE {
@@ -306,8 +317,13 @@ pub(crate) async fn accept<F: Future<Output = ()> + Send + 'static>(
             };
             if let Some(stream) = stream {
                 let connection = GrpcConnection::new(stream, place, stop);
-                let intake = connection.seen.intake.clone();
-                intake.in_turns(pin!(serve(connection))).await;
+                let info = connection.info();
+                let serving = pin!(serve(connection));
+                tokio::select! {
+                    biased;
+                    () = info.intake.in_turns(serving) => {}
+                    () = info.memory.stalled() => debug!("a client that stalls held memory that others wait for"),
+                }
             }
         });
     }

@@ -83,7 +83,8 @@ impl Dispatcher {
             Ok(admitted) => admitted,
             Err(refusal) => return refusal,
         };
-        let answer = self.services.answer(method, who, headers, &mut body).await;
+        let from = (who, connection.memory().clone());
+        let answer = self.services.answer(method, from, headers, &mut body).await;
         let answer = answer.unwrap_or_else(|status| {
             connection.end_if_requested(&status);
             status.into_http()

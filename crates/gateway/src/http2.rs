@@ -24,7 +24,11 @@ use tokio::{
 };
 use tracing::debug;
 
-use crate::{connections::ConnectionInfo, stop::StopSignal};
+use crate::{
+    connections::ConnectionInfo,
+    memory::connection::{connection_window, stream_window},
+    stop::StopSignal,
+};
 
 /// Most calls in progress on a connection. Clients wait for workflows with long calls, so they may have many.
 const CALLS_MAX: u32 = 50_000;
@@ -72,6 +76,8 @@ impl Http2 {
         protocol
             .timer(TokioTimer::new())
             .max_concurrent_streams(CALLS_MAX)
+            .initial_stream_window_size(stream_window())
+            .initial_connection_window_size(connection_window())
             .max_pending_accept_reset_streams(UNSEEN_CANCELS_MAX)
             .keep_alive_interval(limits.keepalive)
             .keep_alive_timeout(limits.keepalive_timeout)

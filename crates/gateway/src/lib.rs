@@ -37,6 +37,7 @@ mod http;
 mod http2;
 mod intake;
 mod listeners;
+mod memory;
 mod metrics;
 mod nexus_calls;
 mod observer;

@@ -7,6 +7,7 @@ use std::{
 };
 
 use everspan_broker::kind_label;
+use everspan_memory::{Pool, budget};
 use everspan_types::{LimitKind, QueueKey, Time, Usage};
 
 use prometheus::{
@@ -50,6 +51,35 @@ pub(crate) fn audit_missing(lines: u64) {
     if let Some(counter) = AUDIT_MISSING.as_ref() {
         counter.inc_by(lines);
     }
+}
+
+static MEMORY_REFUSALS: LazyLock<Option<IntCounter>> = LazyLock::new(|| {
+    let help = "Calls that the node refused on arrival because it is short of memory";
+    register_int_counter!("everspan_memory_refused_calls_total", help).ok()
+});
+
+pub(crate) fn refused_for_memory() {
+    if let Some(counter) = MEMORY_REFUSALS.as_ref() {
+        counter.inc();
+    }
+}
+
+/// The node's budget of memory, and where the memory is.
+fn memory() -> impl Iterator<Item = MetricFamily> {
+    let single = |name, value: usize| gauge::<&str, 0>(name, [], [([], value as u64)]);
+    let used = Pool::ALL.map(|pool| ([pool.name()], budget().used(pool) as u64));
+    let used = used.into_iter().chain([(["other"], budget().other() as u64)]);
+    let waiting = [Pool::Requests, Pool::Reads, Pool::Responses];
+    let waiting = waiting.map(|pool| ([pool.name()], budget().waiting(pool) as u64));
+    let pressure =
+        "0: the node has room, 1: it evicts, 2: it slows large calls down, 3: it refuses new calls";
+    let families = [
+        single(("everspan_memory_budget_bytes", "The node's budget of memory"), budget().limit()),
+        single(("everspan_memory_pressure", pressure), budget().pressure() as usize),
+        gauge(("everspan_memory_bytes", "The node's memory, by its use"), ["pool"], used),
+        gauge(("everspan_memory_waiting_calls", "Calls that wait for memory"), ["pool"], waiting),
+    ];
+    families.into_iter().flatten()
 }
 
 static LIMITED: LazyLock<Option<IntCounterVec>> = LazyLock::new(|| {
@@ -129,9 +159,11 @@ pub(crate) fn record_usage(mut all: Vec<(String, Usage)>) {
 pub(crate) fn gather_with(more: Vec<MetricFamily>) -> Vec<MetricFamily> {
     // An alert misses the first count of a counter that was absent.
     LazyLock::force(&AUDIT_MISSING);
+    LazyLock::force(&MEMORY_REFUSALS);
     let mut families = prometheus::gather();
     families.retain(|known| more.iter().all(|new| new.name() != known.name()));
     families.extend(more);
+    families.extend(memory());
     families
 }
 

@@ -20,7 +20,7 @@ const TTL: Duration = Duration::from_secs(5 * 60);
 const SWEEP: Duration = Duration::from_secs(60);
 /// Most workers in all namespaces. Beyond this bound and the next, the namespace that has most loses workers.
 const WORKERS_MAX: usize = 100_000;
-/// Largest total size of the latest heartbeats, in bytes.
+/// Largest total size of the latest heartbeats, in bytes. They also get a 50th of the node's memory at most.
 const BYTES_MAX: usize = 256 << 20;
 /// Prefix of the task queues of the server's own workers.
 pub(crate) const SYSTEM_QUEUE: &str = "temporal-sys-";
@@ -101,7 +101,9 @@ impl WorkerRegistry {
     fn cut_one(&mut self, now: Time) -> Option<()> {
         let size: fn(&NamespaceWorkers) -> usize = match () {
             () if self.count > WORKERS_MAX => |workers| workers.by_key.len(),
-            () if self.bytes > BYTES_MAX => |workers| workers.bytes,
+            () if self.bytes > BYTES_MAX.min(everspan_memory::budget().limit() / 50) => {
+                |workers| workers.bytes
+            }
             () => return None,
         };
         let (namespace, workers) = self.namespaces.iter_mut().max_by_key(|(_, all)| size(all))?;

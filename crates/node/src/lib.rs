@@ -16,7 +16,8 @@ mod abandoned;
 mod cluster;
 pub mod data_dir;
 mod logs;
-pub mod node;
+pub mod memory;
+mod node;
 mod node_usage;
 pub mod panics;
 pub mod privacy;
@@ -30,6 +31,7 @@ mod traces;
 mod versions;
 
 pub use data_dir::DataDir;
+pub use memory::memory_budget;
 pub use node::{Node, machine_cores};
 pub use recover::{RecoverError, recover};
 pub use serve::{Daemon, ServeError, init_process, serve};

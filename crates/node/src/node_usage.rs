@@ -2,7 +2,8 @@
 
 use std::{path::PathBuf, time::Duration};
 
-use everspan_peers::{NodeUsage, Peers};
+use everspan_memory::{Pool, budget};
+use everspan_peers::{MemoryUsage, NodeUsage, Peers};
 use rustix::time::{ClockId, clock_gettime};
 use tokio::time::Instant;
 
@@ -30,6 +31,18 @@ fn disk(dir: &PathBuf) -> Option<(u64, u64)> {
     Some((bytes(disk.f_blocks), bytes(disk.f_bavail)))
 }
 
+fn memory() -> MemoryUsage {
+    let sum = |pools: &[Pool]| pools.iter().map(|pool| budget().used(*pool) as u64).sum();
+    MemoryUsage {
+        budget_bytes: budget().limit() as u64,
+        calls_bytes: sum(&[Pool::Calls, Pool::Requests, Pool::Reads, Pool::Responses]),
+        runs_bytes: sum(&[Pool::Runs]),
+        queues_bytes: sum(&[Pool::Queues]),
+        changes_bytes: sum(&[Pool::Tables, Pool::Log]),
+        other_bytes: budget().other() as u64,
+    }
+}
+
 /// Measures periodically, and never returns. `dir` has the node's data.
 pub(crate) async fn follow(peers: Peers, dir: PathBuf) {
     let count = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
@@ -44,7 +57,8 @@ pub(crate) async fn follow(peers: Peers, dir: PathBuf) {
         if let Ok(Some((disk_bytes, disk_free_bytes))) =
             tokio::task::spawn_blocking(move || disk(&dir)).await
         {
-            peers.set_usage(NodeUsage { disk_bytes, disk_free_bytes, processor_percent });
+            let memory = Some(memory());
+            peers.set_usage(NodeUsage { disk_bytes, disk_free_bytes, processor_percent, memory });
         }
     }
 }

@@ -52,7 +52,7 @@ pub use cuts::{Cut, CutSwitch};
 pub use error::{AnswerError, PeersError};
 pub use handler::{RawAnswer, Service};
 pub use links::{LineRuntimes, PeerOptions, Peers, presence::Presence};
-pub use messages::{NodeUsage, StopStage, Topic};
+pub use messages::{MemoryUsage, NodeUsage, StopStage, Topic};
 pub use nodes::{FixedNodes, Nodes, PlantedBug};
 pub use questions::PeerRequestError;
 pub use search_limit::SearchLimit;

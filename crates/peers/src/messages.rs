@@ -168,6 +168,32 @@ pub struct NodeUsage {
     /// Use of the available processors, in percent.
     #[prost(uint32, tag = "3")]
     pub processor_percent: u32,
+    /// Absent in earlier releases.
+    #[prost(message, optional, tag = "10")]
+    pub memory: Option<MemoryUsage>,
+}
+
+/// Where a node's memory is.
+#[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
+pub struct MemoryUsage {
+    /// The budget, `node.memory_bytes`.
+    #[prost(uint64, tag = "1")]
+    pub budget_bytes: u64,
+    /// Calls in progress, with their requests and responses.
+    #[prost(uint64, tag = "2")]
+    pub calls_bytes: u64,
+    /// Loaded runs.
+    #[prost(uint64, tag = "3")]
+    pub runs_bytes: u64,
+    /// Task queues.
+    #[prost(uint64, tag = "4")]
+    pub queues_bytes: u64,
+    /// Changes that a checkpoint or another replica still needs.
+    #[prost(uint64, tag = "5")]
+    pub changes_bytes: u64,
+    /// The rest of the process: code, the database's cache, free heap.
+    #[prost(uint64, tag = "6")]
+    pub other_bytes: u64,
 }
 
 /// A message from one node to another.

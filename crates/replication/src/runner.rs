@@ -10,6 +10,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use everspan_memory::{Account, Fill, Pool, budget};
 use raft_engine::env::FileSystem;
 use tokio::{runtime, sync::mpsc, task::yield_now, time::timeout};
 use tracing::{debug, error, info, warn};
@@ -67,6 +68,7 @@ impl Runner {
             has_peers: None,
             proposals: 0,
             drained_at: Instant::now(),
+            memory: budget().account(Pool::Log),
         };
         let (sender, receiver) = std::sync::mpsc::channel();
         let run = move || match runtime::Builder::new_current_thread().enable_all().build() {
@@ -125,6 +127,7 @@ struct LogDriver<F: FileSystem> {
     /// Number of proposals among the calls that were handled last, and when that began.
     proposals: usize,
     drained_at: Instant,
+    memory: Account,
 }
 
 impl<F: FileSystem> LogDriver<F> {
@@ -159,7 +162,7 @@ impl<F: FileSystem> LogDriver<F> {
                 self.node.tick();
                 if measured_at.elapsed() >= MEASURE_EVERY {
                     measured_at = Instant::now();
-                    metrics::set_memory_bytes(self.node.measure());
+                    self.measure();
                     metrics::set_asleep(self.node.asleep());
                 }
             }
@@ -176,7 +179,7 @@ impl<F: FileSystem> LogDriver<F> {
                 purged_at = Instant::now();
                 self.outbox.flush();
                 yield_now().await;
-                metrics::set_memory_bytes(self.node.measure());
+                self.measure();
                 self.purge();
             }
             if !is_open {
@@ -295,6 +298,12 @@ impl<F: FileSystem> LogDriver<F> {
         }
     }
 
+    fn measure(&mut self) {
+        let bytes = self.node.measure();
+        metrics::set_memory_bytes(bytes);
+        self.memory.set(bytes);
+    }
+
     fn receive(&mut self, batch: Bytes) {
         let size = batch.len() + PROPOSAL_OVERHEAD;
         self.shared.received_bytes.fetch_sub(size, Ordering::SeqCst);
@@ -302,8 +311,11 @@ impl<F: FileSystem> LogDriver<F> {
             Ok(received) => received,
             Err(error) => return warn!(%error, "messages from another node were dropped"),
         };
+        // This node's disk is slower than those of the leaders. They send the entries again.
+        let is_full = budget().fill(Pool::Tables) >= Fill::Double;
         for received in received {
             match received {
+                PeerMessage::Message(_, message) if is_full && !message.entries.is_empty() => {}
                 PeerMessage::SharedIndex(group, index) => {
                     self.node.receive_shared_index(group, index)
                 }

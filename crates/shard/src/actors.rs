@@ -12,6 +12,7 @@ mod spans;
 use std::fmt;
 
 use everspan_broker::StartError;
+use everspan_memory::{Claim, Fill, Pool, budget};
 use everspan_types::{Result, StartedTask};
 use tokio::sync::oneshot;
 use uuid::Uuid;
@@ -97,6 +98,19 @@ impl Driver for Server {
             Caller::Channel(reply) => reply.is_closed(),
             Caller::Callback(_) | Caller::Detached => false,
         }
+    }
+
+    fn fill(&self, pool: Pool) -> Fill {
+        budget().fill(pool)
+    }
+
+    fn count_response(&self, caller: &mut Caller, bytes: usize) {
+        let reservation = budget().force(Claim::new(Pool::Responses, bytes));
+        let counted = std::mem::replace(caller, Caller::Detached);
+        *caller = Caller::Callback(Box::new(move |answer| {
+            counted.answer(answer);
+            drop(reservation);
+        }));
     }
 
     fn traces(&self) -> bool {

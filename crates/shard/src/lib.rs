@@ -74,6 +74,7 @@ pub use replica::{
     Replica, ReplicaOptions,
     execution::Execution,
     lists::{CountCall, ListCall},
+    memory::short_of_memory,
     message,
     verify::RowSum,
 };

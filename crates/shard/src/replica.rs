@@ -20,6 +20,7 @@ mod leadership;
 pub(crate) mod lease;
 pub(crate) mod lists;
 mod loaded_runs;
+pub(crate) mod memory;
 pub mod message;
 pub(crate) mod pipeline;
 mod refusals;
@@ -194,6 +195,9 @@ impl<D: Driver> Replica<D> {
             Input::Stop(caller) => self.stop(at, caller),
             Input::Close(caller) => self.close(at, caller),
             Input::FromSelf(own) => self.own(at, own),
+        }
+        if self.runs.has_grown() {
+            self.evict_if_short(at);
         }
         std::mem::take(&mut self.actions)
     }
@@ -386,6 +390,7 @@ impl<D: Driver> Replica<D> {
                 self.actions.push(Action::SendToRun { run, number, input });
             }
         }
+        self.evict_if_short(at);
         self.checkpoint_if_due(at);
         if !self.is_idle(at) && !std::mem::replace(&mut self.is_ticking, true) {
             self.act(Action::After(TICK, SelfMessage::Tick));

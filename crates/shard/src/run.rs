@@ -26,6 +26,10 @@ use crate::{
     usage,
 };
 
+/// Approximate memory of a run with its actor, and of each activity, timer, child or request in its state, in bytes.
+const RUN_BYTES: usize = 8 << 10;
+const ENTRY_BYTES: usize = 512;
+
 /// A run in memory.
 #[derive(Debug)]
 pub struct Run {
@@ -45,6 +49,8 @@ pub struct Run {
     pub(crate) is_deleted: bool,
     /// The usage that the run's namespace is charged for it.
     pub(crate) counted: Usage,
+    /// Size of the largest events that the run added or read in one step. Its state may share their memory.
+    pub(crate) largest_events_bytes: usize,
 }
 
 impl Run {
@@ -62,6 +68,7 @@ impl Run {
             pages: None,
             is_deleted: false,
             counted: Usage::default(),
+            largest_events_bytes: 0,
         }
     }
 
@@ -90,6 +97,21 @@ impl Run {
     #[must_use]
     pub fn state(&self) -> &State {
         &self.state
+    }
+
+    pub(crate) fn history_bytes(&self) -> u64 {
+        self.state.info.history_bytes.unsigned_abs()
+    }
+
+    /// Approximate memory of the run, in bytes.
+    pub(crate) fn memory_bytes(&self) -> usize {
+        let State { activities, timers, children, signal_requests, updates, .. } = &self.state;
+        let entries = activities.len()
+            + timers.len()
+            + children.len()
+            + signal_requests.len()
+            + updates.len();
+        RUN_BYTES + entries * ENTRY_BYTES + self.recent_events.bytes() + self.largest_events_bytes
     }
 
     /// True if the run can leave memory without losing anything.

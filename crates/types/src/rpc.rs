@@ -141,6 +141,19 @@ pub struct Rpc {
     pub is_in_namespace: bool,
 }
 
+impl Rpc {
+    /// True if a worker reports on its tasks with it, or if it ends an execution. A node that is short of memory still
+    /// takes these calls.
+    #[must_use]
+    pub fn finishes_work(&self) -> bool {
+        match self.needs {
+            Needs::Worker => self.waits == WaitMode::Never,
+            Needs::Write => self.name.starts_with("Terminate"),
+            _ => false,
+        }
+    }
+}
+
 /// The request message of an RPC.
 pub trait Request: prost::Message + Default + 'static {
     /// The response message.

@@ -32,6 +32,11 @@ pub trait Driver {
         false
     }
 
+    /// True if the node's queues take more than their share of its memory.
+    fn is_short_of_memory(&self) -> bool {
+        false
+    }
+
     /// True if a test planted this bug.
     fn has(&self, _bug: Bug) -> bool {
         false

@@ -166,7 +166,9 @@ impl Frontend {
         let namespace = self.namespace(&r.namespace)?;
         let waits = r.waits();
         let wants_close = r.history_event_filter_type() == HistoryEventFilterType::CloseEvent;
-        let answer = self.send_request(&cx, &namespace, workflow_id, r);
+        let is_page = !wants_close && (!waits || r.next_page_token.is_empty());
+        let read = || self.send_request(&cx, &namespace, workflow_id.clone(), r.clone());
+        let answer = cx.memory.read((namespace.id, is_page), read);
         let mut response = if waits { self.unless_stopping(answer).await? } else { answer.await? };
         if wants_close && !cx.client.has(FOLLOWS_NEXT_RUN) {
             close_event::lead_on(response.history.as_mut());

@@ -9,6 +9,7 @@ use std::{
     io::{Read, Write},
     pin::Pin,
     task::{Context, Poll},
+    time::Duration,
 };
 
 use ::http::{HeaderMap, HeaderValue, Response, header::CONTENT_TYPE};
@@ -19,6 +20,11 @@ use http_body_util::BodyExt;
 use prost::Message;
 use tonic::{Status, metadata::MetadataValue};
 
+use crate::{
+    errors,
+    memory::{CallMemory, LARGE},
+};
+
 /// Length of a message's header: one byte for compression, four for the length.
 const HEADER: usize = 5;
 /// Largest response message, in bytes.
@@ -26,6 +32,8 @@ pub(crate) const SENT_MAX: usize = 128 << 20;
 /// Smallest message that is compressed, in bytes. For a smaller one, setting up the compressor takes longer than
 /// sending the bytes that it saves.
 const COMPRESSED_MIN: usize = 4 << 10;
+/// Longest wait for the rest of a refused request.
+const DISCARD_MAX: Duration = Duration::from_secs(5);
 
 const ENCODING: &str = "grpc-encoding";
 const ACCEPTED: &str = "grpc-accept-encoding";
@@ -50,6 +58,7 @@ pub(crate) async fn read(
     headers: &HeaderMap,
     mut body: impl RequestBody,
     limit: usize,
+    memory: &CallMemory,
 ) -> Result<Bytes, Status> {
     let is_gzip = match headers.get(ENCODING).map(HeaderValue::as_bytes) {
         None | Some(b"identity") => false,
@@ -58,13 +67,10 @@ pub(crate) async fn read(
     };
     let missing = || Status::internal("Missing request message.");
     let mut framed = next_data(&mut body).await?.ok_or_else(missing)?;
-    if length(&framed, limit)?.is_none_or(|length| framed.len() < HEADER + length) {
-        let mut parts = BytesMut::from(framed);
-        while length(&parts, limit)?.is_none_or(|length| parts.len() < HEADER + length) {
-            let half = || Status::internal("Unexpected EOF decoding stream.");
-            parts.extend_from_slice(&next_data(&mut body).await?.ok_or_else(half)?);
-        }
-        framed = parts.freeze();
+    if length(&framed, limit)?
+        .is_none_or(|length| length >= LARGE || framed.len() < HEADER + length)
+    {
+        framed = Box::pin(read_rest(framed, &mut body, limit, memory)).await?;
     }
     // A client that is still sending would take an early answer for a refusal.
     let has_more = !body.is_end_stream() && next_data(&mut body).await?.is_some();
@@ -74,7 +80,17 @@ pub(crate) async fn read(
     let message = framed.split_off(HEADER);
     match (framed[0], is_gzip) {
         (0, _) => Ok(message),
-        (1, true) => inflate(&message, limit),
+        (1, true) => {
+            let expected = inflated_length(&message).min(limit);
+            if expected >= LARGE && expected > 2 * message.len() {
+                Box::pin(reserve(memory, expected)).await?;
+            }
+            let message = inflate(&message, expected, limit)?;
+            if message.len() >= LARGE {
+                memory.record_request(message.len());
+            }
+            Ok(message)
+        }
         (1, false) => Err(Status::internal(
             "protocol error: received message with compressed-flag but no grpc-encoding was specified",
         )),
@@ -82,6 +98,50 @@ pub(crate) async fn read(
             "protocol error: received message with invalid compression flag: {flag} (valid flags are 0 and 1)"
         ))),
     }
+}
+
+/// Reads the rest of a message. A large one first waits for its memory, unread.
+async fn read_rest(
+    first: Bytes,
+    body: &mut impl RequestBody,
+    limit: usize,
+    memory: &CallMemory,
+) -> Result<Bytes, Status> {
+    let half = || Status::internal("Unexpected EOF decoding stream.");
+    // A copy, because the first bytes share the buffer of their connection.
+    let mut parts = BytesMut::from(&first[..]);
+    drop(first);
+    let length = loop {
+        match length(&parts, limit)? {
+            Some(length) => break length,
+            None => parts.extend_from_slice(&next_data(body).await?.ok_or_else(half)?),
+        }
+    };
+    let mut _transfer = None;
+    if length >= LARGE {
+        if let Err(refusal) = reserve(memory, length).await {
+            drop(parts);
+            discard(body).await;
+            return Err(refusal);
+        }
+        _transfer = Some(memory.begin_transfer());
+    }
+    parts.reserve((HEADER + length).saturating_sub(parts.len()));
+    while parts.len() < HEADER + length {
+        parts.extend_from_slice(&next_data(body).await?.ok_or_else(half)?);
+    }
+    Ok(parts.freeze())
+}
+
+/// Reads the rest of a refused request. The HTTP/2 library counts data for a closed stream as the client's error, and
+/// ends a connection with all its calls after a thousand of those.
+pub(crate) async fn discard(body: &mut impl RequestBody) {
+    let all = async { while let Ok(Some(_)) = next_data(body).await {} };
+    let _ = tokio::time::timeout(DISCARD_MAX, all).await;
+}
+
+async fn reserve(memory: &CallMemory, length: usize) -> Result<(), Status> {
+    memory.reserve_request(length).await.map_err(|error| errors::status(&error))
 }
 
 fn unknown_encoding(encoding: &[u8]) -> Status {
@@ -115,8 +175,13 @@ fn length(framed: &[u8], limit: usize) -> Result<Option<usize>, Status> {
     Ok(Some(length))
 }
 
-fn inflate(compressed: &[u8], limit: usize) -> Result<Bytes, Status> {
-    let mut message = Vec::with_capacity(compressed.len().saturating_mul(4).min(limit));
+/// The length that a gzip stream claims to have when it is decompressed.
+fn inflated_length(compressed: &[u8]) -> usize {
+    compressed.last_chunk().map_or(0, |length| u32::from_le_bytes(*length) as usize)
+}
+
+fn inflate(compressed: &[u8], expected: usize, limit: usize) -> Result<Bytes, Status> {
+    let mut message = Vec::with_capacity(expected);
     // Read one byte beyond the limit, to tell a message at the limit from a larger one.
     let most = u64::try_from(limit).unwrap_or(u64::MAX).saturating_add(1);
     MultiGzDecoder::new(compressed).take(most).read_to_end(&mut message).map_err(|e| {
@@ -175,6 +240,7 @@ impl FramedMessage {
 pub(crate) fn respond(
     message: FramedMessage,
     wants_gzip: bool,
+    memory: &CallMemory,
 ) -> Result<Response<MessageBody>, Status> {
     let length = message.as_message().len();
     if length > SENT_MAX {
@@ -184,6 +250,7 @@ pub(crate) fn respond(
     }
     let is_gzip = wants_gzip && length >= COMPRESSED_MIN;
     let framed = if is_gzip { compressed(message.as_message())? } else { message.0 };
+    let framed = memory.count_response(framed);
     let mut response = Response::new(MessageBody { framed: Some(framed), has_trailers: true });
     let headers = response.headers_mut();
     headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
@@ -218,6 +285,7 @@ fn compressed(message: &[u8]) -> Result<Bytes, Status> {
     let mut framed = encoder.finish().map_err(failed)?;
     let length = framed.len() - HEADER;
     framed[..HEADER].copy_from_slice(&header(1, length));
+    framed.shrink_to_fit();
     Ok(framed.into())
 }
 
@@ -280,7 +348,8 @@ mod tests {
         let frames: Vec<Result<_, Status>> =
             pieces.iter().map(|p| Ok(Frame::data(Bytes::copy_from_slice(p)))).collect();
         let body = StreamBody::new(futures::stream::iter(frames));
-        read(&headers(ENCODING, encoding), body, LIMIT).now_or_never().unwrap()
+        let memory = CallMemory::without_connection();
+        read(&headers(ENCODING, encoding), body, LIMIT, &memory).now_or_never().unwrap()
     }
 
     #[test]
@@ -363,14 +432,16 @@ mod tests {
             let mut call = headers(ACCEPTED, accepted);
             call.extend(sent.map(|sent| headers(ENCODING, sent)).unwrap_or_default());
             let message_sent = FramedMessage(plain(message).into());
-            let response = respond(message_sent, wants_gzip(&call)).unwrap();
+            let memory = CallMemory::without_connection();
+            let response = respond(message_sent, wants_gzip(&call), &memory).unwrap();
             let found = response.headers().get(ENCODING).map(|value| value.to_str().unwrap());
             assert_eq!(found, encoding);
             let body = response.into_body().collect().now_or_never().unwrap().unwrap();
             assert_eq!(body.trailers().unwrap()[Status::GRPC_STATUS], "0");
             let framed = body.to_bytes();
             let answer = headers(ENCODING, encoding.unwrap_or("identity"));
-            let read = read(&answer, Full::new(framed), COMPRESSED_MIN).now_or_never().unwrap();
+            let read =
+                read(&answer, Full::new(framed), COMPRESSED_MIN, &memory).now_or_never().unwrap();
             assert_eq!(read.unwrap(), message);
         }
     }

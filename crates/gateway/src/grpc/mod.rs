@@ -48,11 +48,16 @@ use everspan_execution::{schedule, standalone::StandaloneKind};
 use everspan_meta::{MetaHandle, Namespace};
 use everspan_outbound::Policy;
 use everspan_peers::Peers;
+use everspan_proto::workflowservice::GetWorkflowExecutionHistoryReverseRequest;
 use everspan_shard::{
     Shards,
     call::{Request, ShardCall},
 };
-use everspan_types::{Error, Limits, Result, rpc::RpcSubject, wire::OUTBOUND};
+use everspan_types::{
+    Error, Limits, Result,
+    rpc::{Request as _, RpcEffect, RpcSubject},
+    wire::OUTBOUND,
+};
 use everspan_worker_faults::FaultPlan;
 use tokio::sync::watch;
 
@@ -327,7 +332,7 @@ impl Frontend {
     }
 
     /// Sends a request to the shard of the execution that it names.
-    pub(crate) async fn forward<C: ShardCall>(
+    pub(crate) async fn forward<C: ShardCall + Clone>(
         &self,
         cx: CallContext,
         call: C,
@@ -342,6 +347,11 @@ impl Frontend {
         };
         call.run()?;
         let namespace = self.namespace(call.namespace())?;
+        if C::RPC.effect == RpcEffect::Reads {
+            let is_page = C::RPC == GetWorkflowExecutionHistoryReverseRequest::RPC;
+            let read = || self.send_request(&cx, &namespace, workflow_id.clone(), call.clone());
+            return cx.memory.read((namespace.id, is_page), read).await;
+        }
         self.send_request(&cx, &namespace, workflow_id, call).await
     }
 }

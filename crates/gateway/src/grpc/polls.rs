@@ -73,6 +73,7 @@ impl Frontend {
                 key.name = version.queue(&key.name);
             }
         }
+        cx.memory.await_receiving().await;
         let request_id = Uuid::new_v4().to_string();
         let open = self.begin_poll((!is_sticky).then_some(&key), &poller.identity);
         let peers = &self.inner.peers;

@@ -1,6 +1,9 @@
 //! The common path of all RPCs: deadline, metrics, error mapping.
 
-use std::time::{Duration, Instant};
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 use ::http::{HeaderMap, HeaderValue};
 use bytes::Bytes;
@@ -17,7 +20,9 @@ use super::{
     message::FramedMessage,
     methods::{DecodedCall, Method},
 };
-use crate::{audit::CallSubject, errors, observer::AnsweredCall, quotas, spans};
+use crate::{
+    audit::CallSubject, errors, memory::CallMemory, observer::AnsweredCall, quotas, spans,
+};
 
 /// Timeout of a call without a deadline.
 const DEADLINE_DEFAULT: Duration = Duration::from_secs(60);
@@ -42,6 +47,7 @@ pub(crate) struct CallContext {
     pub(crate) who: CallerIdentity,
     /// The client's name, version and features.
     pub(crate) client: ClientInfo,
+    pub(crate) memory: Arc<CallMemory>,
 }
 
 /// The client's name, version and features, from the call's metadata.
@@ -96,11 +102,20 @@ impl CallContext {
         (all - ANSWER_MARGIN.min(all / 4)).saturating_sub(self.arrived.elapsed())
     }
 
+    /// The context of a call within the process.
     pub(crate) fn new(metadata: &HeaderMap, who: CallerIdentity) -> Self {
+        Self::with_memory(metadata, who, Arc::new(CallMemory::without_connection()))
+    }
+
+    pub(crate) fn with_memory(
+        metadata: &HeaderMap,
+        who: CallerIdentity,
+        memory: Arc<CallMemory>,
+    ) -> Self {
         let (now, arrived) = (now(), Instant::now());
         let timeout = metadata.get(TIMEOUT).and_then(|v| v.to_str().ok()).and_then(parse_timeout);
         let deadline = now + timeout.unwrap_or(DEADLINE_DEFAULT);
-        Self { deadline, timeout, now, arrived, who, client: ClientInfo::of(metadata) }
+        Self { deadline, timeout, now, arrived, who, client: ClientInfo::of(metadata), memory }
     }
 }
 

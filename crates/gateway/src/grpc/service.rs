@@ -1,5 +1,7 @@
 //! Both services of the API, for the gRPC port and for callers within the process.
 
+use std::sync::Arc;
+
 use ::http::{HeaderMap, HeaderName, HeaderValue, Response};
 use bytes::Bytes;
 use everspan_rpcs::{CallOrigin, CallerIdentity, Rpcs, Sender};
@@ -13,7 +15,10 @@ use super::{
     methods::{self, Method},
     serve::{late, refuse, serve, serve_own},
 };
-use crate::errors;
+use crate::{
+    errors,
+    memory::{CallMemory, connection::ConnectionMemory},
+};
 
 /// Serves the RPCs of all services: over gRPC, and to callers within the process as [`Rpcs`]. Cloning is cheap.
 #[derive(Clone, Debug)]
@@ -31,16 +36,23 @@ impl Services {
     pub(crate) async fn answer(
         &self,
         method: &'static Method,
-        who: CallerIdentity,
+        (who, connection): (CallerIdentity, Arc<ConnectionMemory>),
         headers: HeaderMap,
-        body: impl RequestBody,
+        mut body: impl RequestBody,
     ) -> Result<Response<MessageBody>, Status> {
         let frontend = &self.frontend;
         if let Err(error) = who.check_stranger(method.rpc) {
             return Err(refuse(frontend, method, &who, &error).await);
         }
-        let cx = CallContext::new(&headers, who);
-        let request = message::read(&headers, body, self.message_bytes_max);
+        let memory = match CallMemory::admit(connection, method.rpc) {
+            Ok(memory) => Arc::new(memory),
+            Err(refusal) => {
+                Box::pin(message::discard(&mut body)).await;
+                return Err(errors::status(&refusal));
+            }
+        };
+        let cx = CallContext::with_memory(&headers, who, memory.clone());
+        let request = message::read(&headers, body, self.message_bytes_max, &memory);
         let request = timeout(cx.wait(), request).await;
         let request = request.or_else(late).map_err(|error| errors::status(&error))??;
         let span = frontend.spans().begin(method.rpc.name, &headers);
@@ -48,7 +60,7 @@ impl Services {
         // A call may wait for minutes, and needs no headers for that.
         drop(headers);
         let answer = serve(frontend, method, cx, request)?.instrument(span).await?;
-        message::respond(answer, wants_gzip)
+        message::respond(answer, wants_gzip, &memory)
     }
 }
 

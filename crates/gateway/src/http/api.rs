@@ -1,6 +1,13 @@
 //! One request of the HTTP/JSON API, from its route to its response.
 
-use actix_web::{HttpRequest, HttpResponse, HttpResponseBuilder, http::StatusCode, web};
+use std::convert::Infallible;
+
+use actix_web::{
+    HttpRequest, HttpResponse, HttpResponseBuilder,
+    body::{MessageBody, SizedStream},
+    http::StatusCode,
+    web,
+};
 use bytes::Bytes;
 use everspan_api_json::{
     DescriptorError, Form, descriptors, input, output, query,
@@ -9,6 +16,7 @@ use everspan_api_json::{
 use everspan_proto::google;
 use everspan_rpcs::{Rpcs, Sender, TIMEOUT, parse_timeout};
 use everspan_types::text;
+use futures::stream;
 use prost::Message;
 use prost_reflect::{DynamicMessage, MessageDescriptor};
 use tonic::Status;
@@ -17,7 +25,10 @@ use super::{
     metadata,
     request::{RequestError, read, who},
 };
-use crate::grpc::Services;
+use crate::{
+    grpc::Services,
+    memory::{CallMemory, LARGE},
+};
 
 /// The HTTP/JSON API, on top of any implementation of its RPCs.
 #[derive(Debug)]
@@ -192,9 +203,19 @@ pub(crate) async fn serve(
         form,
         sender: services.sender(&request).await,
     };
-    let answer = api.answer(&call, answer_form, read(payload, api.body_bytes_max)).await;
+    let answer = api.answer(&call, answer_form, read(&request, payload, api.body_bytes_max)).await;
     let status = StatusCode::from_u16(answer.status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
-    HttpResponseBuilder::new(status).content_type(answer_form.content_type()).body(answer.text)
+    HttpResponseBuilder::new(status)
+        .content_type(answer_form.content_type())
+        .body(in_parts(answer.text))
+}
+
+/// A body that counts as a response until it is sent. The library would copy it whole into its buffer otherwise.
+fn in_parts(text: Vec<u8>) -> impl MessageBody {
+    let text = CallMemory::without_connection().count_response(text.into());
+    let length = text.len();
+    let part = move |at: usize| Ok::<_, Infallible>(text.slice(at..length.min(at + LARGE)));
+    SizedStream::new(length as u64, stream::iter((0..length).step_by(LARGE).map(part)))
 }
 
 #[cfg(test)]

@@ -112,7 +112,7 @@ async fn set(
     frontend: web::Data<Frontend>,
     limit: web::Data<BodyLimit>,
 ) -> HttpResponse {
-    let body = match read_body(body, limit.0).await {
+    let body = match read_body(&request, body, limit.0).await {
         Ok(body) => body,
         Err((_, reason)) => return HttpResponse::BadRequest().body(format!("{reason}\n")),
     };

@@ -2,13 +2,21 @@
 
 use std::time::Duration;
 
-use actix_web::{HttpRequest, http::header::AUTHORIZATION, web};
+use actix_web::{
+    HttpRequest,
+    http::header::{AUTHORIZATION, CONTENT_LENGTH},
+    web,
+};
 use bytes::{Bytes, BytesMut};
 use everspan_rpcs::{CallerIdentity, Certificate};
 use futures::StreamExt;
 use tonic::{Code, Status};
 
-use crate::guard::Guard;
+use crate::{
+    errors,
+    guard::Guard,
+    memory::{CallMemory, LARGE},
+};
 
 /// An oversized body is still read up to this multiple of the limit, so that the client receives the error.
 const OVERSIZE_FACTOR: usize = 16;
@@ -38,20 +46,38 @@ pub(crate) async fn who(request: &HttpRequest, guard: &Guard) -> CallerIdentity 
 }
 
 /// Reads a body, limited in size and time.
-pub(super) async fn read(payload: web::Payload, limit: usize) -> Result<Bytes, RequestError> {
-    tokio::time::timeout(BODY_TIME_MAX, read_all(payload, limit)).await.unwrap_or_else(|_| {
-        let text = format!("http: request body took more than {} s", BODY_TIME_MAX.as_secs());
-        Err(RequestError { status: 408, error: Status::deadline_exceeded(text) })
-    })
+pub(super) async fn read(
+    request: &HttpRequest,
+    payload: web::Payload,
+    limit: usize,
+) -> Result<Bytes, RequestError> {
+    let declared =
+        request.headers().get(CONTENT_LENGTH).and_then(|value| value.to_str().ok()?.parse().ok());
+    tokio::time::timeout(BODY_TIME_MAX, read_all(payload, declared.unwrap_or(limit), limit))
+        .await
+        .unwrap_or_else(|_| {
+            let text = format!("http: request body took more than {} s", BODY_TIME_MAX.as_secs());
+            Err(RequestError { status: 408, error: Status::deadline_exceeded(text) })
+        })
 }
 
 /// Reads a body for a route outside the API. An error is an HTTP status with its reason.
-pub(crate) async fn read_body(payload: web::Payload, limit: usize) -> Result<Bytes, (u16, String)> {
-    let body = read(payload, limit).await;
+pub(crate) async fn read_body(
+    request: &HttpRequest,
+    payload: web::Payload,
+    limit: usize,
+) -> Result<Bytes, (u16, String)> {
+    let body = read(request, payload, limit).await;
     body.map_err(|refusal| (refusal.status, refusal.error.message().to_owned()))
 }
 
-async fn read_all(mut payload: web::Payload, limit: usize) -> Result<Bytes, RequestError> {
+/// Reads a body of `expected` bytes. A large one waits for its memory, which it keeps for as long as it exists.
+async fn read_all(
+    mut payload: web::Payload,
+    expected: usize,
+    limit: usize,
+) -> Result<Bytes, RequestError> {
+    let memory = CallMemory::without_connection();
     let mut body = BytesMut::new();
     let mut length = 0usize;
     while let Some(chunk) = payload.next().await {
@@ -60,8 +86,11 @@ async fn read_all(mut payload: web::Payload, limit: usize) -> Result<Bytes, Requ
                 "cannot read the request body: {e}"
             )))
         })?;
+        if length < LARGE && length + chunk.len() >= LARGE && expected <= limit {
+            memory.reserve_request(expected).await.map_err(|error| errors::status(&error))?;
+        }
         length = length.saturating_add(chunk.len());
-        if length <= limit {
+        if length.max(expected) <= limit {
             body.extend_from_slice(&chunk);
         } else if length > limit.saturating_mul(OVERSIZE_FACTOR) {
             break;
@@ -71,7 +100,7 @@ async fn read_all(mut payload: web::Payload, limit: usize) -> Result<Bytes, Requ
         let text = format!("http: request body too large: more than {limit} bytes");
         return Err(RequestError { status: 413, error: Status::invalid_argument(text) });
     }
-    Ok(body.freeze())
+    Ok(memory.count_request(body.freeze()))
 }
 
 /// HTTP status for a gRPC code, as in grpc-gateway.

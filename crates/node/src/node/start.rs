@@ -40,6 +40,7 @@ use crate::{
     DataDir,
     cluster::{self, NodeServices},
     data_dir::Eras,
+    memory::MemoryPlan,
     node_usage, rules, time_skipping, traces, versions,
 };
 use everspan_admin::AdminService;
@@ -88,6 +89,7 @@ struct StartContext<'a> {
     config: &'a Config,
     data: &'a DataDir,
     ports: &'a ClientPorts,
+    memory: MemoryPlan,
     threads: NodeThreads,
     /// The services that other nodes call.
     parts: NodeServices,
@@ -129,15 +131,18 @@ impl Node {
         data: &DataDir,
         faults: Option<FaultPlan>,
     ) -> Result<Self, Error> {
-        let mut database = open_database(config, data)?;
+        let memory = MemoryPlan::apply(config);
+        let mut database = open_database(config, data, memory.cache_bytes)?;
         if let Some(switches) = faults::switches() {
             database = Arc::new(SwitchedStore::new(database, switches.disk.clone()));
         }
-        let threads = NodeThreads::start(ThreadCounts::of(&config.threads, machine_cores()))?;
+        let cores = machine_cores().min(memory.cores_max);
+        let threads = NodeThreads::start(ThreadCounts::of(&config.threads, cores))?;
         let start = StartContext {
             config,
             data,
             ports,
+            memory,
             threads,
             parts: NodeServices::default(),
             calls: Calls::default(),
@@ -195,8 +200,12 @@ fn check_addresses(config: &Config) -> Result<(), Error> {
 
 /// Opens the database. If it does not open and the node belongs to a cluster, creates an empty one, and
 /// replicas copy their rows from other nodes.
-fn open_database(config: &Config, data: &DataDir) -> Result<Arc<dyn Store>, Error> {
-    let (path, cache_bytes) = (data.store_path(), config.storage.cache_bytes);
+fn open_database(
+    config: &Config,
+    data: &DataDir,
+    cache_bytes: u64,
+) -> Result<Arc<dyn Store>, Error> {
+    let path = data.store_path();
     let knows_others = config.cluster.node_ids().len() > 1 || !config.cluster.seeds.is_empty();
     // The database may be missing although the node took part in its cluster. But the log continues where the
     // database ended.
@@ -227,7 +236,7 @@ impl StartContext<'_> {
             node_id: if cluster.is_set() { cluster.node_id } else { 1 },
             file_bytes: storage.log_file_bytes,
             purge_bytes: storage.log_purge_bytes,
-            lag_bytes_max: cluster.lag_bytes_max,
+            lag_bytes_max: self.memory.lag_bytes_max,
             sleep_ticks: ticks(cluster.sleep_after_ms),
             disk: faults::switches().map(|switches| switches.disk.clone()),
             ..LogConfig::new(self.data.log_path())

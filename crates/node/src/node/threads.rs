@@ -9,6 +9,8 @@ use everspan_config::Threads;
 /// Tasks that a thread with calls and actors runs before it polls its sockets. Their output waits until then, and
 /// shares a packet.
 const TURN_TASKS: u32 = 500;
+/// Most cores that get threads by default. One thread writes the log, and more would only wait for it.
+const CORES_MAX: usize = 32;
 
 /// How many threads of each kind a node has.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -24,7 +26,7 @@ impl ThreadCounts {
     /// Fills in what is not configured.
     pub(super) fn of(configured: &Threads, machine_cores: usize) -> Self {
         let or = |count, default| if count == 0 { default } else { count };
-        let cores = or(configured.cores, machine_cores);
+        let cores = or(configured.cores, machine_cores.min(CORES_MAX));
         let shards = or(configured.shards, cores);
         Self {
             shards,
@@ -37,7 +39,7 @@ impl ThreadCounts {
     }
 }
 
-/// The number of cores that this process may use.
+/// The number of cores that this process may use. The processor limit of its cgroup counts.
 pub fn machine_cores() -> usize {
     std::thread::available_parallelism().map_or(1, std::num::NonZero::get)
 }
@@ -116,6 +118,8 @@ mod tests {
         assert_eq!(counts(1, 0, 0, 16), (1, 1, 1, true));
         assert_eq!(counts(0, 0, 0, 2), (2, 1, 2, false));
         assert_eq!(counts(5, 0, 0, 16), (5, 3, 5, false));
+        assert_eq!(counts(0, 0, 0, 96), (32, 16, 32, false));
+        assert_eq!(counts(96, 0, 0, 96), (96, 48, 96, false));
         assert_eq!(counts(0, 1, 0, 16), (1, 8, 16, false));
         assert_eq!(counts(0, 0, 1, 1), (1, 1, 1, false), "threads that were asked for");
         assert_eq!(counts(0, 2, 0, 1), (2, 1, 1, false));

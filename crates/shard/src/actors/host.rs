@@ -7,6 +7,7 @@ use actix::{Actor, Addr};
 use bytes::Bytes;
 use everspan_broker::Brokers;
 use everspan_clock::{counted, now};
+use everspan_memory::{Account, Pool, budget};
 use everspan_replication::Handle;
 use everspan_storage::{Checkpoint, Fetch, Page};
 use everspan_types::{Result, ShardId};
@@ -92,6 +93,8 @@ pub(crate) struct Host {
     timer: Option<JoinHandle<()>>,
     /// Activity of the shard's runs, for time skipping.
     pub(super) activity: RunActivity,
+    runs_memory: Account,
+    table_memory: Account,
     is_over: bool,
 }
 
@@ -129,6 +132,8 @@ impl Host {
             runs: HashMap::default(),
             timer: None,
             activity: RunActivity::default(),
+            runs_memory: budget().account(Pool::Runs),
+            table_memory: budget().account(Pool::Tables),
             is_over: false,
         }
     }
@@ -146,6 +151,8 @@ impl Host {
         }
         let actions = replica.handle(&at, input);
         self.load.record_open(replica.shard.open_runs());
+        self.runs_memory.set(replica.runs_bytes());
+        self.table_memory.set(replica.shard.table.memory_bytes());
         self.act(shared, actions);
         self.is_over
     }
@@ -165,6 +172,7 @@ impl Host {
         self.act(shared, turn.actions);
         if turn.is_over {
             self.runs.remove(&execution.number());
+            self.runs_memory.set(self.replica.runs_bytes());
         }
         (turn.timer, turn.is_over)
     }

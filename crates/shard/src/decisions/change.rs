@@ -82,6 +82,7 @@ impl Run {
         }
         // Most changes have no more rows.
         out.batch.ops.reserve(12);
+        self.largest_events_bytes = self.largest_events_bytes.max(t.history.len());
         if let Some(first) = t.events.first() {
             if first.event_id == 1 && execution::may_repeat(&self.state) {
                 // Later decisions of the same change may need it before its row can be read.

@@ -228,7 +228,10 @@ impl Run {
             return Ok(None);
         }
         if self.started.is_none() {
-            self.started = Some(Arc::new(self.event(shard, 1)?));
+            let started = self.event(shard, 1)?;
+            let bytes = prost::Message::encoded_len(&started);
+            self.largest_events_bytes = self.largest_events_bytes.max(bytes);
+            self.started = Some(Arc::new(started));
         }
         Ok(self.started.clone())
     }

@@ -11,6 +11,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use everspan_memory::{Fill, Pool, budget};
 use everspan_storage::{Checkpoint, Store};
 use everspan_types::{Error, Result};
 use tokio::sync::watch;
@@ -98,7 +99,7 @@ fn run(
         let mut steps = StepClock::new(Instant::now(), paced_until);
         let rows = if steps.has_time(Instant::now()) { STEP_ROWS } else { usize::MAX };
         let outcome = checkpoint.write_with(store, rows.min(store.rows_per_write()), || {
-            if steps.is_rest_due(Instant::now()) {
+            if steps.is_rest_due(Instant::now()) && !is_memory_short() {
                 store.flush()?;
                 std::thread::sleep(steps.rest(Instant::now()));
             }
@@ -108,10 +109,14 @@ fn run(
         report_failure.send_if_modified(|was| std::mem::replace(was, is_failing) != is_failing);
         written(outcome.map_err(|e| e.to_string()), steps.worked(Instant::now()));
         wait = wait.min(tidy(store));
-        if steps.is_rest_due(Instant::now()) {
+        if steps.is_rest_due(Instant::now()) && !is_memory_short() {
             std::thread::sleep(steps.rest(Instant::now()));
         }
     }
+}
+
+fn is_memory_short() -> bool {
+    budget().fill(Pool::Tables) >= Fill::Half
 }
 
 /// For how long a checkpoint may pause, given the interval `every` between checkpoints.

@@ -1,6 +1,7 @@
 //! Routes calls from their callers to runs, and starts tasks.
 
 use everspan_broker::StartError;
+use everspan_memory::{Fill, Pool};
 use everspan_types::{Error, Offer, Poller, Result, RunId, TaskRef};
 use tracing::error;
 
@@ -12,6 +13,7 @@ use crate::{
         Replica,
         attempts::refusal_of_attempt,
         loaded_runs::RunHandle,
+        memory::short_of_memory,
         message::{Action, Answer, Driver, ReplicaBug, ReplicaContext, RunInput},
     },
     run_key::RunKey,
@@ -47,7 +49,10 @@ impl<D: Driver> Replica<D> {
         let refusal = if request.call.is_read() {
             self.readable(at).err()
         } else {
-            self.refusal_of_request(at, || request.call.encoded_len())
+            self.refusal_of_request(at, || request.call.encoded_len()).or_else(|| {
+                let is_short = at.driver.fill(Pool::Tables) >= Fill::Over;
+                (is_short && !request.call.rpc().finishes_work()).then(short_of_memory)
+            })
         };
         if let Some(error) = refusal {
             return self.act(Action::Answer(caller, Err(refusal_of_attempt(&request, error))));

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use everspan_memory::{Fill, Pool};
 use everspan_replication::LogAction;
 use everspan_storage::RowCopy;
 use everspan_types::Error;
@@ -19,6 +20,8 @@ use crate::{
 /// and rows deleted meanwhile are never written. The cost is a longer replay after a restart, which
 /// [`crate::replica::ReplicaOptions::checkpoint_bytes`] limits.
 const FOLLOWER_INTERVAL_FACTOR: u32 = 4;
+/// Fewest bytes of rows that are worth an early checkpoint when the node is short of memory.
+const EARLY_BYTES_MIN: usize = 128 << 10;
 
 impl<D: Driver> Replica<D> {
     pub(super) fn checkpoint_if_due(&mut self, at: &ReplicaContext<'_, D>) {
@@ -27,7 +30,7 @@ impl<D: Driver> Replica<D> {
         let every = self.options.checkpoint_every * factor;
         let is_due = self.stopping.is_some()
             || self.copy.as_ref().is_some_and(RowCopy::is_done)
-            || bytes >= self.options.checkpoint_bytes
+            || self.is_table_large(at)
             || (bytes > 0 && at.counted.saturating_sub(self.last_checkpoint) >= every);
         if self.is_writing || !is_due || self.closing.is_some() {
             return;
@@ -43,10 +46,15 @@ impl<D: Driver> Replica<D> {
     /// Does not wait for the next tick, since large payloads can fill the table before it. After a failure, only
     /// ticks try again.
     pub(super) fn checkpoint_if_large(&mut self, at: &ReplicaContext<'_, D>) {
-        let is_large = self.shard.table.memory_bytes() >= self.options.checkpoint_bytes;
-        if is_large && !self.has_checkpoint_failed {
+        if self.is_table_large(at) && !self.has_checkpoint_failed {
             self.checkpoint_if_due(at);
         }
+    }
+
+    fn is_table_large(&self, at: &ReplicaContext<'_, D>) -> bool {
+        let bytes = self.shard.table.memory_bytes();
+        bytes >= self.options.checkpoint_bytes
+            || (bytes >= EARLY_BYTES_MIN && at.driver.fill(Pool::Tables) >= Fill::Half)
     }
 
     fn finish_stop(&mut self) {

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use everspan_execution::message::Message;
+use everspan_memory::{Fill, Pool};
 use everspan_types::{Error, ShardId, Slots, Time, slot};
 
 use crate::{
@@ -13,6 +14,7 @@ use crate::{
         Replica,
         calls::starting,
         loaded_runs::{LoadedRun, RunHandle},
+        memory::has_large_tasks,
         message::{
             Action, Driver, ReceiveOutcome, ReplicaBug, ReplicaContext, RunInput, RunOutput,
             RunTimer, SelfMessage,
@@ -25,6 +27,8 @@ use crate::{
 
 /// How often calls without a caller are dropped.
 const PRUNE_EVERY: Duration = Duration::from_secs(10);
+/// Smallest change of a run's memory that the replica records, in bytes.
+const RESIZE_MIN: usize = 4 << 10;
 
 /// A loaded run. The driver keeps it with its mailbox and passes it to [`Replica::turn`].
 #[derive(Debug)]
@@ -38,6 +42,8 @@ pub struct Execution {
     timer: Option<Time>,
     /// For a deleted run that the shard has forgotten: how many inputs are still to come.
     left: Option<usize>,
+    /// The run's memory as the replica last counted it, in bytes.
+    bytes: usize,
 }
 
 impl Execution {
@@ -82,8 +88,10 @@ impl<D: Driver> Replica<D> {
         self.last_execution += 1;
         let number = self.last_execution;
         let handle = self.runs.insert(run.key(), number, self.tick, !run.state.is_running());
+        let bytes = run.memory_bytes();
+        self.runs.resize(run.id(), number, bytes);
         metrics::add(&metrics::EXECUTION_ACTORS, 1);
-        let execution = Execution { run, number, term: Some(term), timer: None, left: None };
+        let execution = Execution { run, number, term: Some(term), timer: None, left: None, bytes };
         self.act(Action::Load(Box::new(execution)));
         Some(handle)
     }
@@ -128,6 +136,11 @@ impl<D: Driver> Replica<D> {
                     && let Some(loaded) = self.loaded(execution)
                 {
                     loaded.is_closed = true;
+                }
+                let bytes = execution.run.memory_bytes();
+                if bytes.abs_diff(execution.bytes) >= RESIZE_MIN {
+                    execution.bytes = bytes;
+                    self.runs.resize(execution.run.id(), execution.number, bytes);
                 }
                 let timer = execution.arm(at.now);
                 let is_over = self.leaves_deleted(execution);
@@ -198,6 +211,17 @@ impl<D: Driver> Replica<D> {
         let now = at.now;
         Some(match input {
             RunInput::Call(id, request) => return self.decide_call(at, run, id, request),
+            RunInput::Start { id, task, poller } if has_large_tasks(run) => {
+                if at.driver.fill(Pool::Responses) >= Fill::Double {
+                    // The broker offers the task again.
+                    let short = Error::unavailable("the node is short of memory");
+                    let effects = vec![Effect::Task(id, Err(short))];
+                    return Some(Outcome { effects, ..Outcome::default() });
+                }
+                let outcome = run.start_task(&mut self.shard, now, id, &task, &poller);
+                self.count_tasks(at, &outcome);
+                outcome
+            }
             RunInput::Start { id, task, poller } => {
                 run.start_task(&mut self.shard, now, id, &task, &poller)
             }

@@ -30,6 +30,8 @@ pub(super) struct LoadedRun {
     /// The tick of the last input.
     pub(super) last_used: u64,
     pub(super) is_closed: bool,
+    /// Approximate memory, in bytes.
+    bytes: usize,
 }
 
 impl LoadedRun {
@@ -41,7 +43,12 @@ impl LoadedRun {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct LoadedRuns(Map<RunId, LoadedRun>);
+pub(super) struct LoadedRuns {
+    runs: Map<RunId, LoadedRun>,
+    /// The memory of all runs, and how much was added to it since [`LoadedRuns::forget_growth`].
+    bytes: usize,
+    growth: usize,
+}
 
 impl LoadedRuns {
     pub(super) fn insert(
@@ -52,15 +59,22 @@ impl LoadedRuns {
         is_closed: bool,
     ) -> RunHandle {
         let (namespace, workflow_id) = (key.namespace, key.workflow_id.into());
-        let run =
-            LoadedRun { namespace, workflow_id, number, pending: 0, last_used: tick, is_closed };
-        self.0.insert(key.run_id, run);
+        let run = LoadedRun {
+            namespace,
+            workflow_id,
+            number,
+            pending: 0,
+            last_used: tick,
+            is_closed,
+            bytes: 0,
+        };
+        self.bytes -= self.runs.insert(key.run_id, run).map_or(0, |old| old.bytes);
         RunHandle(key.run_id)
     }
 
     /// The run with this key, if it is loaded.
     pub(super) fn find(&self, key: RunKey<'_>) -> Option<RunHandle> {
-        let run = self.0.get(&key.run_id)?;
+        let run = self.runs.get(&key.run_id)?;
         (run.namespace == key.namespace && *run.workflow_id == *key.workflow_id)
             .then_some(RunHandle(key.run_id))
     }
@@ -68,36 +82,69 @@ impl LoadedRuns {
     /// The run with this ID, if it is loaded. The ID must come from the shard itself, as for
     /// [`Shard::load_any`](crate::Shard::load_any).
     pub(super) fn find_any(&self, run: RunId) -> Option<RunHandle> {
-        self.0.contains_key(&run).then_some(RunHandle(run))
+        self.runs.contains_key(&run).then_some(RunHandle(run))
     }
 
     pub(super) fn get_mut(&mut self, run: RunHandle) -> Option<&mut LoadedRun> {
-        self.0.get_mut(&run.0)
+        self.runs.get_mut(&run.0)
     }
 
     /// The state of a run, if its current execution has this number.
     pub(super) fn of_execution(&mut self, run: RunId, number: u64) -> Option<&mut LoadedRun> {
-        self.0.get_mut(&run).filter(|loaded| loaded.number == number)
+        self.runs.get_mut(&run).filter(|loaded| loaded.number == number)
     }
 
     /// Number of a run's current execution, if it is loaded.
     pub(super) fn number(&self, run: RunId) -> Option<u64> {
-        self.0.get(&run).map(|loaded| loaded.number)
+        self.runs.get(&run).map(|loaded| loaded.number)
     }
 
     pub(super) fn remove(&mut self, run: RunId) {
-        self.0.remove(&run);
+        self.bytes -= self.runs.remove(&run).map_or(0, |old| old.bytes);
+    }
+
+    /// Records the memory of a run, if its current execution has this number.
+    pub(super) fn resize(&mut self, run: RunId, number: u64, bytes: usize) {
+        let Some(loaded) = self.of_execution(run, number) else { return };
+        let before = std::mem::replace(&mut loaded.bytes, bytes);
+        self.bytes = self.bytes + bytes - before;
+        self.growth += bytes.saturating_sub(before);
+    }
+
+    pub(super) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// True if the runs have grown enough to pay for a search through all of them.
+    pub(super) fn has_grown(&self) -> bool {
+        self.growth > self.bytes / 8
+    }
+
+    pub(super) fn forget_growth(&mut self) {
+        self.growth = 0;
+    }
+
+    /// The longest unused runs that take half of the memory, with the numbers of their executions.
+    pub(super) fn older_half(&self) -> Vec<(RunId, u64)> {
+        let mut runs: Vec<_> = self.iter().filter(|(_, loaded)| loaded.pending == 0).collect();
+        runs.sort_unstable_by_key(|(_, loaded)| (loaded.last_used, loaded.number));
+        let mut freed = 0;
+        let older = runs.into_iter().take_while(|(_, loaded)| {
+            freed += loaded.bytes;
+            freed - loaded.bytes <= self.bytes / 2
+        });
+        older.map(|(run, loaded)| (run, loaded.number)).collect()
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.runs.is_empty()
     }
 
     pub(super) fn iter(&self) -> impl Iterator<Item = (RunId, &LoadedRun)> {
-        self.0.iter().map(|(run, loaded)| (*run, loaded))
+        self.runs.iter().map(|(run, loaded)| (*run, loaded))
     }
 
     pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = (RunId, &mut LoadedRun)> {
-        self.0.iter_mut().map(|(run, loaded)| (*run, loaded))
+        self.runs.iter_mut().map(|(run, loaded)| (*run, loaded))
     }
 }

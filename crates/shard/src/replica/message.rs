@@ -49,6 +49,16 @@ pub trait Driver {
     /// A unique ID. Later IDs are greater.
     fn fresh_id(&self) -> Uuid;
 
+    /// How much of its share of the node's memory a pool takes.
+    #[inline]
+    fn fill(&self, _: everspan_memory::Pool) -> everspan_memory::Fill {
+        everspan_memory::Fill::Low
+    }
+
+    /// A caller's answer takes so many bytes until it is sent.
+    #[inline]
+    fn count_response(&self, _: &mut Self::Caller, _bytes: usize) {}
+
     /// True if some calls are traced.
     #[inline]
     fn traces(&self) -> bool {

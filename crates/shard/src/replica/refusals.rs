@@ -20,7 +20,7 @@ impl ReplicaOptions {
     }
 }
 
-fn overloaded(message: String) -> Error {
+pub(super) fn overloaded(message: String) -> Error {
     Error::ResourceExhausted {
         cause: ResourceExhaustedCause::SystemOverloaded,
         scope: ResourceExhaustedScope::System,

@@ -48,6 +48,10 @@ impl RecentEvents {
         }
     }
 
+    pub(crate) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
     /// ID of the oldest event in the cache.
     pub(crate) fn first(&self) -> Option<i64> {
         self.batches.front().map(|(first, _)| *first)

@@ -15,7 +15,7 @@ use everspan_broker::{
     owners::BrokerMessage,
 };
 use everspan_shard::{Routes, message::ShardRequest};
-use everspan_types::{QueueKey, ShardId, wire::PROTOCOL};
+use everspan_types::{QueueKey, ShardId, Time, wire::PROTOCOL};
 
 use super::{Mailboxes, NodeContext, nodes::SimNodes, questions::Purpose};
 use crate::{
@@ -33,6 +33,7 @@ struct SimBrokerDriver<'a> {
     routes: &'a Routes<SimNodes>,
     setup: &'a Setup,
     is_limited: bool,
+    now: Time,
 }
 
 impl Driver for SimBrokerDriver<'_> {
@@ -55,6 +56,11 @@ impl Driver for SimBrokerDriver<'_> {
 
     fn leaders(&self) -> Option<ShardLeaders> {
         self.owners.leaders(PROTOCOL, self.routes.leaders())
+    }
+
+    /// Memory is short in one of five seconds.
+    fn is_short_of_memory(&self) -> bool {
+        self.now.since(Time::ZERO).as_secs().is_multiple_of(5)
     }
 
     fn has(&self, bug: Bug) -> bool {
@@ -99,6 +105,7 @@ impl BrokerShell {
             routes: &post.routes,
             setup: cx.setup,
             is_limited: self.is_limited,
+            now: cx.now(),
         };
         let actions = self.broker.handle(Moment { now: cx.now(), driver: &node }, input);
         for action in actions {

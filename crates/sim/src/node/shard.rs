@@ -3,6 +3,7 @@
 
 use std::{cell::RefCell, collections::BTreeMap, time::Duration};
 
+use everspan_memory::{Fill, Pool};
 use everspan_replication::{LogAction, LogEvent};
 use everspan_shard::{
     Execution, Letter, MessageProgress, Replica, ReplicaOptions, Shard,
@@ -53,6 +54,12 @@ impl Driver for SimReplicaDriver {
         let mut random = [0; 10];
         random[..8].copy_from_slice(&self.dice.borrow_mut().next().to_be_bytes());
         Builder::from_unix_timestamp_millis(self.now.as_nanos() / 1_000_000, &random).into_uuid()
+    }
+
+    /// Memory is short in one of four seconds. Runs then leave it at any moment.
+    fn fill(&self, pool: Pool) -> Fill {
+        let is_short = pool == Pool::Runs && self.now.since(Time::ZERO).as_secs().is_multiple_of(4);
+        if is_short { Fill::Full } else { Fill::Low }
     }
 
     fn suspect(&self, error: &Error) {

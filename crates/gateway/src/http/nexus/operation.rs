@@ -91,7 +91,7 @@ pub(crate) async fn operation(
         let namespace = frontend.meta().snapshot().by_id.get(&called.queue.namespace).cloned();
         let gone = || handler_error("NOT_FOUND", "namespace not found");
         frontend.charge(&*namespace.ok_or_else(gone)?).map_err(|e| failure_of(&e))?;
-        let body = read_body(body, limit.0).await?;
+        let body = read_body(&request, body, limit.0).await?;
         let (for_worker, time) =
             worker_request(&called, &header, request.query_string(), body, &frontend)?;
         let route = CallRoute {

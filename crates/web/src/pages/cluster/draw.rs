@@ -120,7 +120,7 @@ fn arcs(moves: &[SlotMove], columns: &Columns<'_>) -> Markup {
     }
 }
 
-fn meter(part: u64, warns: bool, label: &str) -> Markup {
+pub(super) fn meter(part: u64, warns: bool, label: &str) -> Markup {
     html! {
         div class=(if warns { "meter wait" } else { "meter" }) {
             svg aria-hidden="true" {

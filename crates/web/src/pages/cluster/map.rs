@@ -85,6 +85,7 @@ impl View for ClusterMap {
             (parts.keep("why", page.reasons()))
             (parts.keep("map", draw::map(&page)))
             (parts.keep("shards", draw::table(&cluster)))
+            (parts.keep("memory", super::memory::section(&cluster)))
             @if cluster.is_single_node { (page.what_a_cluster_adds()) }
         };
         Ok(Screen::new("Cluster", Place::Cluster, main).live(parts))

@@ -6,6 +6,7 @@ mod compare;
 mod draw;
 mod drill;
 mod map;
+mod memory;
 mod order;
 
 use actix_web::web;

@@ -1,0 +1,222 @@
+//! What calls take of the node's budget of memory.
+//!
+//! ```text
+//! call ─ room? ─ a large request waits ─ a large read waits ─ a large response counts until it is sent
+//!          └─ RESOURCE_EXHAUSTED
+//! ```
+//!
+//! A request waits unread, so HTTP/2's flow control stops its sender. Small requests and responses never wait.
+
+pub(crate) mod connection;
+
+use std::{
+    collections::HashMap,
+    pin::pin,
+    sync::{Arc, LazyLock, Mutex, PoisonError, Weak},
+    time::Duration,
+};
+
+use bytes::Bytes;
+use everspan_memory::{Claim, Fill, Holder, Pool, Reservation, Urgency, budget};
+use everspan_types::{
+    NamespaceId, Result,
+    rpc::{Rpc, RpcClass},
+};
+use prost::Message;
+use tokio::time::timeout;
+
+use self::connection::{ConnectionMemory, Transfer};
+use crate::metrics;
+
+/// Memory of a call in progress, in bytes, from the benchmark `waiting`.
+const CALL_BYTES: usize = 17 << 10;
+/// Smallest message that counts by its size, in bytes.
+pub(crate) const LARGE: usize = 16 << 10;
+/// Copies of a request at a time: itself, its event, the entry of the log, and that entry in the log's buffer.
+const REQUEST_COPIES: usize = 4;
+/// Memory of a full page of a history while it is read, in bytes.
+const PAGE_BYTES: usize = 4 << 20;
+/// Longest time for which a read counts as one. After that, it waits for a shard without a leader.
+const READ_MAX: Duration = Duration::from_millis(500);
+
+/// The memory of one call. Dropping it releases all but that of the response.
+#[derive(Debug)]
+pub(crate) struct CallMemory {
+    connection: Arc<ConnectionMemory>,
+    urgency: Urgency,
+    _call: Option<Reservation>,
+    large: Mutex<LargeMessages>,
+}
+
+#[derive(Debug, Default)]
+struct LargeMessages {
+    request: Option<Reservation>,
+    response: Option<Reservation>,
+}
+
+/// The error of a call for which the node has no memory.
+fn refusal() -> everspan_types::Error {
+    metrics::refused_for_memory();
+    everspan_shard::short_of_memory()
+}
+
+impl CallMemory {
+    /// Admits a client's call.
+    ///
+    /// # Errors
+    /// `RESOURCE_EXHAUSTED`, but never for a call that finishes work.
+    pub(crate) fn admit(connection: Arc<ConnectionMemory>, rpc: &Rpc) -> Result<Self> {
+        let urgency = if rpc.finishes_work() { Urgency::FinishesWork } else { Urgency::Normal };
+        let claim = connection.claim(Pool::Calls, CALL_BYTES);
+        let call = match budget().try_reserve(claim) {
+            Ok(call) => call,
+            Err(claim) if rpc.finishes_work() || rpc.class == RpcClass::First => {
+                budget().force(claim)
+            }
+            Err(_) => return Err(refusal()),
+        };
+        Ok(Self { connection, urgency, _call: Some(call), large: Mutex::default() })
+    }
+
+    /// For a call that has no gRPC connection: one of the server itself, or one over HTTP.
+    pub(crate) fn without_connection() -> Self {
+        static SHARED: LazyLock<Arc<ConnectionMemory>> = LazyLock::new(Arc::default);
+        let (connection, urgency) = (SHARED.clone(), Urgency::Normal);
+        Self { connection, urgency, _call: None, large: Mutex::default() }
+    }
+
+    fn with_large<T>(&self, change: impl FnOnce(&mut LargeMessages) -> T) -> T {
+        // Each field is replaced whole.
+        change(&mut self.large.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    /// Waits for memory for a request of this length, in place of any that the call has.
+    ///
+    /// # Errors
+    /// `RESOURCE_EXHAUSTED` if too many requests wait, but never for a call that finishes work.
+    pub(crate) async fn reserve_request(&self, length: usize) -> Result<()> {
+        drop(self.with_large(|large| large.request.take()));
+        let claim = self.connection.claim(Pool::Requests, length * REQUEST_COPIES);
+        let reservation = match budget().try_reserve(Claim { urgency: self.urgency, ..claim }) {
+            Ok(reservation) => reservation,
+            Err(claim) => match self.connection.begin_waiting() {
+                Some(_waiting) => budget().reserve(claim).await,
+                None if self.urgency == Urgency::FinishesWork => budget().force(claim),
+                None => return Err(refusal()),
+            },
+        };
+        self.with_large(|large| large.request = Some(reservation));
+        Ok(())
+    }
+
+    /// Records the length that the request turned out to have.
+    pub(crate) fn record_request(&self, length: usize) {
+        let claim = self.connection.claim(Pool::Requests, length * REQUEST_COPIES);
+        let reservation = budget().force(Claim { urgency: self.urgency, ..claim });
+        self.with_large(|large| large.request = Some(reservation));
+    }
+
+    /// The same bytes, which count as the request of this call for as long as they exist.
+    pub(crate) fn count_request(&self, bytes: Bytes) -> Bytes {
+        let Some(mut reservation) = self.with_large(|large| large.request.take()) else {
+            return bytes;
+        };
+        reservation.resize(bytes.len() * REQUEST_COPIES);
+        Bytes::from_owner(CountedBytes { bytes, _reservation: reservation, _transfer: None })
+    }
+
+    /// Marks that the call waits for its client's bytes.
+    pub(crate) fn begin_transfer(&self) -> Transfer {
+        self.connection.begin_transfer()
+    }
+
+    /// Waits while large responses are short of memory, and the client has some of them to receive. For polls: a task
+    /// cannot wait once it has started.
+    pub(crate) async fn await_receiving(&self) {
+        if self.connection.is_receiving() && budget().fill(Pool::Responses) >= Fill::Full {
+            drop(Box::pin(budget().reserve(self.connection.claim(Pool::Responses, LARGE))).await);
+        }
+    }
+
+    /// Makes a read that can be repeated. If its response is large and there is no room for it, drops it, waits for
+    /// room, and reads again. `is_page` is true if the response may be a full page of a history.
+    pub(crate) async fn read<M: Message, F: Future<Output = Result<M>>>(
+        &self,
+        (namespace, is_page): (NamespaceId, bool),
+        read: impl Fn() -> F,
+    ) -> Result<M> {
+        let claim = |pool, bytes| Claim {
+            namespace: Some(holder_of(namespace)),
+            ..self.connection.claim(pool, bytes)
+        };
+        let mut reading = match is_page {
+            true => Some(Box::pin(budget().reserve(claim(Pool::Reads, PAGE_BYTES))).await),
+            false => None,
+        };
+        let mut reserved = None;
+        loop {
+            let mut answer = pin!(read());
+            let early = match reading.take() {
+                Some(_reading) => Box::pin(timeout(READ_MAX, &mut answer)).await.ok(),
+                None => None,
+            };
+            let response = match early {
+                Some(response) => response?,
+                None => answer.await?,
+            };
+            let length = response.encoded_len();
+            if length < LARGE {
+                return Ok(response);
+            }
+            let wanted = || budget().try_reserve(claim(Pool::Responses, length));
+            match reserved.take().map_or_else(wanted, Ok) {
+                Ok(reservation) => {
+                    self.with_large(|large| large.response = Some(reservation));
+                    return Ok(response);
+                }
+                Err(claim) => {
+                    drop(response);
+                    reserved = Some(Box::pin(budget().reserve(claim)).await);
+                }
+            }
+        }
+    }
+
+    /// The same bytes, which count as a response of this call for as long as they exist.
+    pub(crate) fn count_response(&self, bytes: Bytes) -> Bytes {
+        if bytes.len() < LARGE {
+            return bytes;
+        }
+        let reserved = self.with_large(|large| large.response.take());
+        let force = || budget().force(self.connection.claim(Pool::Responses, 0));
+        let mut reservation = reserved.unwrap_or_else(force);
+        reservation.resize(bytes.len());
+        let _transfer = Some(self.connection.begin_transfer());
+        Bytes::from_owner(CountedBytes { bytes, _reservation: reservation, _transfer })
+    }
+}
+
+struct CountedBytes {
+    bytes: Bytes,
+    _reservation: Reservation,
+    _transfer: Option<Transfer>,
+}
+
+impl AsRef<[u8]> for CountedBytes {
+    fn as_ref(&self) -> &[u8] {
+        &self.bytes
+    }
+}
+
+/// What a namespace holds.
+fn holder_of(namespace: NamespaceId) -> Arc<Holder> {
+    static HOLDERS: LazyLock<Mutex<HashMap<NamespaceId, Weak<Holder>>>> =
+        LazyLock::new(Mutex::default);
+    let mut holders = HOLDERS.lock().unwrap_or_else(PoisonError::into_inner);
+    holders.get(&namespace).and_then(Weak::upgrade).unwrap_or_else(|| {
+        holders.retain(|_, holder| holder.strong_count() > 0);
+        let holder = Arc::default();
+        holders.insert(namespace, Arc::downgrade(&holder));
+        holder
+    })
+}

@@ -1,0 +1,118 @@
+//! What a connection holds of the node's memory, and its windows of flow control.
+//!
+//! A request that waits for memory fills its stream's window, and that much of its connection's. The connection's
+//! window is larger than that of all requests that may wait. So the admitted ones can always arrive.
+
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering::Relaxed},
+    },
+    time::Duration,
+};
+
+use everspan_memory::{Claim, Holder, Pool, Reservation, budget};
+use tokio::time::sleep;
+
+/// Streams whose windows fit into that of their connection.
+const WINDOWS: usize = 640;
+/// Most requests that wait for memory on a connection.
+const WAITING_MAX: usize = 600;
+/// Most requests that wait for memory on a node. Their windows take an eighth of its budget at most.
+const NODE_WAITING_MAX: usize = 1_024;
+/// While others wait for memory, a connection with large messages ends if it moves fewer bytes in this time.
+const STALL: (usize, Duration) = (64 << 10, Duration::from_secs(10));
+
+/// Bytes that a client may send of a request that the server does not read.
+pub(crate) fn stream_window() -> u32 {
+    (budget().limit() / 8 / NODE_WAITING_MAX).clamp(64 << 10, 1 << 20) as u32
+}
+
+/// The same for all requests of a connection.
+pub(crate) fn connection_window() -> u32 {
+    stream_window() * WINDOWS as u32
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct ConnectionMemory {
+    holder: Arc<Holder>,
+    /// Number of [`WaitingRequest`]s.
+    waiting: AtomicUsize,
+    /// Number of [`Transfer`]s.
+    transfers: AtomicUsize,
+    /// Bytes sent and received, and the least that counts as progress for each transfer that ended.
+    progress: AtomicUsize,
+}
+
+impl ConnectionMemory {
+    pub(super) fn claim(&self, pool: Pool, bytes: usize) -> Claim {
+        Claim { connection: Some(self.holder.clone()), ..Claim::new(pool, bytes) }
+    }
+
+    /// True if large responses wait for the client.
+    pub(super) fn is_receiving(&self) -> bool {
+        self.holder.held(Pool::Responses) > 0
+    }
+
+    /// Takes a place for a request that waits for memory, if one is free.
+    pub(super) fn begin_waiting(&self) -> Option<WaitingRequest<'_>> {
+        let window = stream_window() as usize;
+        let places = NODE_WAITING_MAX.min(budget().limit() / 8 / window);
+        let before = self.waiting.fetch_add(1, Relaxed);
+        let _window = budget().force(Claim::new(Pool::Calls, window));
+        let waiting = WaitingRequest { connection: self, _window };
+        // Some places stay for connections that have none.
+        let places = if before == 0 { places } else { places / 4 * 3 };
+        (before < WAITING_MAX && budget().waiting(Pool::Requests) < places).then_some(waiting)
+    }
+
+    pub(super) fn begin_transfer(self: &Arc<Self>) -> Transfer {
+        self.transfers.fetch_add(1, Relaxed);
+        Transfer(self.clone())
+    }
+
+    /// Records bytes that were sent or received.
+    pub(crate) fn record_progress(&self, bytes: usize) {
+        self.progress.fetch_add(bytes, Relaxed);
+    }
+
+    /// Returns once the connection holds memory that others wait for, and hardly moves its messages.
+    pub(crate) async fn stalled(&self) {
+        let (bytes_min, time) = STALL;
+        loop {
+            let had_transfers = self.transfers.load(Relaxed) > 0;
+            self.progress.store(0, Relaxed);
+            sleep(time).await;
+            let is_wanted = |pool| self.holder.held(pool) > 0 && budget().waiting(pool) > 0;
+            if had_transfers
+                && self.progress.load(Relaxed) < bytes_min
+                && (is_wanted(Pool::Requests) || is_wanted(Pool::Responses))
+            {
+                return;
+            }
+        }
+    }
+}
+
+/// A request that waits for memory.
+pub(super) struct WaitingRequest<'c> {
+    connection: &'c ConnectionMemory,
+    _window: Reservation,
+}
+
+impl Drop for WaitingRequest<'_> {
+    fn drop(&mut self) {
+        self.connection.waiting.fetch_sub(1, Relaxed);
+    }
+}
+
+/// A large message that has its memory, and is on its way from or to the client.
+#[derive(Debug)]
+pub(crate) struct Transfer(Arc<ConnectionMemory>);
+
+impl Drop for Transfer {
+    fn drop(&mut self) {
+        self.0.transfers.fetch_sub(1, Relaxed);
+        self.0.record_progress(STALL.0);
+    }
+}

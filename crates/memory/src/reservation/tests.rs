@@ -1,0 +1,114 @@
+use futures::{
+    FutureExt,
+    future::{BoxFuture, MaybeDone, maybe_done},
+};
+use proptest::prelude::*;
+
+use super::*;
+use crate::budget::tests::{MB, hundred_mb};
+
+/// A claim that waits or is granted.
+struct Call(MaybeDone<BoxFuture<'static, Reservation>>);
+
+impl Call {
+    fn begin(budget: &'static Budget, claim: Claim) -> Self {
+        let mut call = Self(maybe_done(budget.reserve(claim).boxed()));
+        call.is_granted();
+        call
+    }
+
+    fn is_granted(&mut self) -> bool {
+        (&mut self.0).now_or_never().is_some()
+    }
+}
+
+fn request(connection: &Arc<Holder>, bytes: usize, urgency: Urgency) -> Claim {
+    Claim { urgency, connection: Some(connection.clone()), ..Claim::new(Pool::Requests, bytes) }
+}
+
+fn flood(budget: &'static Budget, claim: &Claim) -> Vec<Call> {
+    (0..100).map(|_| Call::begin(budget, claim.clone())).collect()
+}
+
+fn granted(calls: &mut [Call]) -> usize {
+    calls.iter_mut().map(Call::is_granted).filter(|is| *is).count()
+}
+
+#[test]
+fn whoever_sends_most_waits_and_others_pass() {
+    let (budget, heavy, light) = (hundred_mb(), Arc::default(), Arc::default());
+    let mut calls = flood(budget, &request(&heavy, MB, Urgency::Normal));
+    assert_eq!((granted(&mut calls), budget.waiting(Pool::Requests)), (8, 92));
+    let mut others = flood(budget, &request(&light, MB, Urgency::Normal));
+    assert_eq!(granted(&mut others), 1);
+    // What the heavy one releases goes to the other, until both hold as much.
+    calls.drain(..5);
+    assert_eq!((granted(&mut calls), granted(&mut others)), (4, 4));
+}
+
+#[test]
+fn a_namespace_with_many_connections_leaves_room_for_another() {
+    let budget = hundred_mb();
+    let response = |namespace: &Arc<Holder>| Claim {
+        namespace: Some(namespace.clone()),
+        connection: Some(Arc::default()),
+        ..Claim::new(Pool::Responses, MB)
+    };
+    let (noisy, quiet) = (Arc::default(), Arc::default());
+    let mut calls: Vec<Call> = (0..100).map(|_| Call::begin(budget, response(&noisy))).collect();
+    assert_eq!(granted(&mut calls), 10);
+    assert!(Call::begin(budget, response(&quiet)).is_granted());
+}
+
+#[test]
+fn work_finishes_while_new_work_holds_the_pool() {
+    let (budget, connection) = (hundred_mb(), Arc::default());
+    let mut giant = Call::begin(budget, request(&connection, 50 * MB, Urgency::Normal));
+    assert!(giant.is_granted());
+    let mut results = flood(budget, &request(&connection, MB, Urgency::FinishesWork));
+    while !results.is_empty() {
+        assert_eq!(granted(&mut results), 1);
+        results.remove(0);
+    }
+}
+
+#[test]
+fn requests_wait_for_checkpoints() {
+    let (budget, connection) = (hundred_mb(), Arc::default());
+    let mut tables = budget.account(Pool::Tables);
+    tables.set(12 * MB);
+    let [mut start, mut result] = [Urgency::Normal, Urgency::FinishesWork]
+        .map(|urgency| Call::begin(budget, request(&connection, MB, urgency)));
+    assert!(!start.is_granted() && !result.is_granted());
+    tables.set(6 * MB);
+    assert!(!start.is_granted() && result.is_granted());
+    tables.set(5 * MB);
+    assert!(start.is_granted());
+}
+
+proptest! {
+    /// Calls begin, and end or give up, in any order.
+    #[test]
+    fn memory_is_bounded_and_everybody_is_served(
+        steps in prop::collection::vec((0..4_usize, 1..MB, any::<bool>(), any::<Option<usize>>()), 0..300),
+    ) {
+        let budget = hundred_mb();
+        let connections: [Arc<Holder>; 4] = Default::default();
+        let mut calls = Vec::new();
+        for (connection, bytes, finishes, ends) in steps {
+            let urgency = if finishes { Urgency::FinishesWork } else { Urgency::Normal };
+            calls.push(Call::begin(budget, request(&connections[connection], bytes, urgency)));
+            if let Some(ends) = ends.filter(|ends| ends % 3 > 0) {
+                calls.swap_remove(ends % calls.len());
+            }
+            prop_assert!(budget.used(Pool::Requests) <= 2 * budget.share(Pool::Requests));
+        }
+        while !calls.is_empty() {
+            let before = calls.len();
+            calls.retain_mut(|call| !call.is_granted());
+            prop_assert!(calls.len() < before, "{before} calls wait for ever");
+        }
+        prop_assert_eq!((budget.pooled(), budget.waiting(Pool::Requests)), (0, 0));
+        prop_assert!(connections.iter().all(|holder| holder.held(Pool::Requests) == 0));
+    }
+}

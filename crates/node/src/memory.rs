@@ -1,0 +1,106 @@
+//! Chooses the node's budget of memory, and measures the process against it.
+
+use std::{sync::Once, time::Duration};
+
+use everspan_config::{Config, MEMORY_BYTES_MIN};
+use everspan_memory::{Pressure, budget, machine};
+use tracing::{info, warn};
+
+/// The budget on a system that does not report its memory.
+const UNKNOWN_MACHINE: usize = 4 << 30;
+/// Intervals between two measurements, while the node's use of memory changes and while it does not.
+const EVERY: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(1));
+
+/// What a node's settings become within its budget.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct MemoryPlan {
+    pub(crate) budget: usize,
+    pub(crate) cache_bytes: u64,
+    pub(crate) lag_bytes_max: usize,
+    /// Most cores that get threads by default. Each thread has a heap of its own.
+    pub(crate) cores_max: usize,
+}
+
+impl MemoryPlan {
+    /// `available` is the memory of the machine or the container, if known.
+    pub(crate) fn of(config: &Config, available: Option<usize>) -> Self {
+        let budget = match (config.node.memory_bytes, available) {
+            (0, Some(available)) => (available / 4 * 3).max(MEMORY_BYTES_MIN),
+            (0, None) => UNKNOWN_MACHINE,
+            (configured, _) => configured,
+        };
+        Self {
+            budget,
+            cache_bytes: config.storage.cache_bytes.min(budget as u64 / 12),
+            // The log keeps four times as much while replicas copy rows.
+            lag_bytes_max: config.cluster.lag_bytes_max.min(budget / 24),
+            cores_max: (budget / MEMORY_BYTES_MIN).max(2),
+        }
+    }
+
+    /// Sets the budget of the process, and keeps measuring against it.
+    pub(crate) fn apply(config: &Config) -> Self {
+        static MEASURING: Once = Once::new();
+        let available = machine::limit();
+        let plan = Self::of(config, available);
+        if available.is_some_and(|available| available < plan.budget) {
+            warn!(
+                memory_bytes = plan.budget,
+                available, "the budget of memory is more than the machine or the container has"
+            );
+        }
+        budget().set_limit(plan.budget);
+        MEASURING.call_once(|| {
+            // A thread of its own, since a node that is short of memory is busy.
+            if let Err(error) = std::thread::Builder::new().name("memory".into()).spawn(measure) {
+                warn!(%error, "the node cannot measure its memory");
+            }
+        });
+        plan
+    }
+}
+
+/// The memory that this node may use with these settings, in bytes.
+#[must_use]
+pub fn memory_budget(config: &Config) -> usize {
+    MemoryPlan::of(config, machine::limit()).budget
+}
+
+fn measure() {
+    let (mut before, mut has_reported) = (0, false);
+    while let Some(resident) = machine::resident() {
+        budget().record_resident(resident);
+        let pressure = budget().pressure();
+        if pressure >= Pressure::Throttle && !has_reported {
+            let memory_bytes = budget().limit();
+            info!(
+                resident,
+                memory_bytes, "memory is short: large calls wait, and new ones may be refused"
+            );
+        }
+        has_reported = pressure >= if has_reported { Pressure::Evict } else { Pressure::Throttle };
+        let is_changing = resident.abs_diff(before) > budget().limit() / 1_000;
+        let is_calm = !is_changing && pressure == Pressure::None;
+        before = resident;
+        std::thread::sleep(if is_calm { EVERY.1 } else { EVERY.0 });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_budget_follows_the_container_and_settings_stay_caps() {
+        let mut config = Config::default();
+        let small = MemoryPlan::of(&config, Some(2 << 30));
+        assert_eq!((small.budget, small.cache_bytes), (1_536 << 20, 128 << 20));
+        assert_eq!((small.lag_bytes_max, small.cores_max), (64 << 20, 12));
+        let large = MemoryPlan::of(&config, Some(64 << 30));
+        assert_eq!(large.cache_bytes, config.storage.cache_bytes);
+        assert_eq!(large.lag_bytes_max, config.cluster.lag_bytes_max);
+        assert_eq!(MemoryPlan::of(&config, Some(1 << 20)).budget, MEMORY_BYTES_MIN);
+        config.node.memory_bytes = 512 << 20;
+        assert_eq!(MemoryPlan::of(&config, Some(64 << 30)).budget, 512 << 20);
+    }
+}

@@ -1,0 +1,67 @@
+//! What a replica does when its node is short of memory.
+
+use everspan_memory::{Fill, Pool};
+use everspan_types::{Error, StartedTask};
+use prost::Message;
+
+use crate::{
+    outcome::{Effect, Outcome},
+    replica::{
+        Replica,
+        message::{Action, Driver, ReplicaContext, RunInput},
+        refusals::overloaded,
+    },
+    run::Run,
+};
+
+/// Size of a history from which the tasks of its run count as large responses, in bytes.
+const LARGE_HISTORY: u64 = 64 << 10;
+
+/// The error of a call for which a node has no memory.
+#[must_use]
+pub fn short_of_memory() -> Error {
+    overloaded("the node is short of memory (node.memory_bytes); try again later".into())
+}
+
+/// True if a task of the run may be large.
+pub(super) fn has_large_tasks(run: &Run) -> bool {
+    run.history_bytes() >= LARGE_HISTORY
+}
+
+fn task_bytes(task: &StartedTask) -> usize {
+    match task {
+        StartedTask::Workflow(task) => task.encoded_len(),
+        StartedTask::Activity(task) => task.encoded_len(),
+        StartedTask::Nexus(task) => task.encoded_len(),
+    }
+}
+
+impl<D: Driver> Replica<D> {
+    /// Approximate memory of the loaded runs, in bytes.
+    #[must_use]
+    pub fn runs_bytes(&self) -> usize {
+        self.runs.bytes()
+    }
+
+    /// Lets the older half of the loaded runs leave memory if the node is short of it, except those that calls wait on.
+    pub(super) fn evict_if_short(&mut self, at: &ReplicaContext<'_, D>) {
+        self.runs.forget_growth();
+        if at.driver.fill(Pool::Runs) < Fill::Full {
+            return;
+        }
+        for (run, number) in self.runs.older_half() {
+            self.actions.push(Action::SendToRun { run, number, input: RunInput::Passivate });
+        }
+    }
+
+    /// Counts the tasks of an outcome as responses while they wait for their commit.
+    pub(super) fn count_tasks(&mut self, at: &ReplicaContext<'_, D>, outcome: &Outcome) {
+        for effect in &outcome.effects {
+            if let Effect::Task(id, Ok(task)) = effect
+                && let Some(caller) = self.callers.get_mut(id)
+            {
+                at.driver.count_response(caller, task_bytes(task));
+            }
+        }
+    }
+}

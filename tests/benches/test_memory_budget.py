@@ -1,0 +1,160 @@
+"""A node stays within `node.memory_bytes`, finishes its work, and lets no client stall another."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import pathlib
+import re
+import struct
+import subprocess
+import urllib.request
+from collections.abc import Iterator
+from datetime import timedelta
+
+import pytest
+from temporalio import activity, workflow
+from temporalio.api.workflowservice.v1 import GetWorkflowExecutionHistoryRequest
+from temporalio.client import Client
+from temporalio.service import RPCError, RPCStatusCode
+
+import harness
+import http2
+from helpers import eventually, working
+
+pytestmark = pytest.mark.everspan
+
+BUDGET = 320 << 20
+HISTORY = "/temporal.api.workflowservice.v1.WorkflowService/GetWorkflowExecutionHistory"
+
+
+@pytest.fixture
+def node(tmp_path: pathlib.Path) -> Iterator[harness.Process]:
+    own = harness.process(tmp_path, tmp_path / "data")
+    own.environment["EVERSPAN_NODE_MEMORY_BYTES"] = str(BUDGET)
+    own.start()
+    yield own
+    own.kill9()
+
+
+def peak(node: harness.Process) -> int:
+    status = pathlib.Path(f"/proc/{node.pid}/status").read_text()
+    return int(re.findall(r"VmHWM:\s*(\d+)", status)[0]) << 10
+
+
+def page(node: harness.Process, path: str) -> str:
+    with urllib.request.urlopen(f"http://{node.http}{path}", timeout=30) as answer:
+        return answer.read().decode()
+
+
+def metric(node: harness.Process, series: str) -> float:
+    return float(
+        re.findall(rf"^{re.escape(series)} (\S+)", page(node, "/metrics"), re.MULTILINE)[0]
+    )
+
+
+@activity.defn
+async def produce() -> bytes:
+    return os.urandom(1_000_000)
+
+
+@workflow.defn
+class Produces:
+    @workflow.run
+    async def run(self, given: bytes) -> int:
+        minutes = timedelta(minutes=2)
+        return len(given) + len(
+            await workflow.execute_activity(produce, start_to_close_timeout=minutes)
+        )
+
+
+def test_all_loads_at_once_stay_within_the_budget(tmp_path: pathlib.Path) -> None:
+    command = [harness.program("everspan-benches"), "memory", "all", "--percent", "20"]
+    command += ["--budget", str(BUDGET >> 20), "--slow-seconds", "3"]
+    command += ["--server", harness.binary(), "--dir", tmp_path]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=280, check=False)
+    assert done.returncode == 0 and "nothing lost" in done.stdout, done.stdout + done.stderr
+
+
+async def test_an_sdk_finishes_more_large_workflows_than_fit(node: harness.Process) -> None:
+    client, given = await Client.connect(node.address), os.urandom(1_000_000)
+    options = {"task_queue": "large", "task_timeout": timedelta(minutes=2)}
+    async with working(client, "large", [Produces], [produce]):
+        runs = [
+            client.execute_workflow(Produces.run, given, id=str(n), **options) for n in range(100)
+        ]
+        assert await asyncio.gather(*runs) == [2_000_000] * 100
+    assert peak(node) < BUDGET
+
+
+async def test_a_client_that_reads_nothing_stalls_nobody(node: harness.Process) -> None:
+    client = await Client.connect(node.address)
+    handle = await client.start_workflow("T", id="large", task_queue="nobody")
+    for _ in range(30):
+        await handle.signal("grow", os.urandom(100_000))
+    request = GetWorkflowExecutionHistoryRequest(
+        namespace="default", execution={"workflow_id": "large"}
+    )
+    message = struct.pack(">BI", 0, request.ByteSize()) + request.SerializeToString()
+    waiting = 'everspan_memory_waiting_calls{pool="responses"}'
+    with http2.connect(node.address) as deaf:
+        deaf.sendall(http2.PREFACE + http2.frame(http2.SETTINGS))
+        for stream in range(1, 400, 2):
+            head = http2.frame(http2.HEADERS, http2.END_HEADERS, stream, http2.header(HISTORY))
+            deaf.sendall(head + http2.frame(http2.DATA, http2.END_STREAM, stream, message))
+        await eventually(lambda: metric(node, waiting) > 150, "the reads wait")
+        assert len((await handle.fetch_history()).events) == 32
+        assert metric(node, waiting) > 150, "the other client did not wait for these"
+        await eventually(lambda: metric(node, waiting) == 0, "the connection ends", 50, 0.5)
+        await eventually(
+            lambda: metric(node, 'everspan_memory_bytes{pool="responses"}') == 0, "all is free"
+        )
+    assert peak(node) < BUDGET
+
+
+async def test_waiting_calls_are_refused_before_they_fill_the_node(node: harness.Process) -> None:
+    crowd, other = await Client.connect(node.address), await Client.connect(node.address)
+    for n in range(20):
+        await crowd.start_workflow("T", id=str(n), task_queue="nobody")
+
+    async def wait(n: int) -> RPCError | None:
+        request = GetWorkflowExecutionHistoryRequest(
+            namespace="default",
+            execution={"workflow_id": str(n % 20)},
+            wait_new_event=True,
+            history_event_filter_type="HISTORY_EVENT_FILTER_TYPE_CLOSE_EVENT",
+        )
+        try:
+            await crowd.workflow_service.get_workflow_execution_history(request, retry=False)
+        except RPCError as error:
+            return error
+        return None
+
+    calls = [asyncio.create_task(wait(n)) for n in range(12_000)]
+    await eventually(
+        lambda: metric(node, "everspan_memory_refused_calls_total"), "a refusal", every=0.2
+    )
+    # Whoever ends work always gets through.
+    for n in range(20):
+        await crowd.get_workflow_handle(str(n)).terminate()
+    errors = [error for error in await asyncio.gather(*calls) if error]
+    assert {(error.status, "short of memory" in error.message) for error in errors} == {
+        (RPCStatusCode.RESOURCE_EXHAUSTED, True)
+    }
+    await other.start_workflow("T", id="afterwards", task_queue="nobody")
+    assert peak(node) < BUDGET
+
+
+async def test_metrics_and_page_show_the_budget(node: harness.Process) -> None:
+    assert metric(node, "everspan_memory_budget_bytes") == BUDGET
+    await eventually(
+        lambda: " of 336 MB" in page(node, "/ui/default/cluster"), "the page has it", every=0.3
+    )
+
+
+def test_a_budget_that_is_too_small_is_refused(tmp_path: pathlib.Path) -> None:
+    own = harness.process(tmp_path, tmp_path / "data")
+    own.environment["EVERSPAN_NODE_MEMORY_BYTES"] = "512"
+    own.spawn()
+    assert own.ends() != 0
+    assert "512 bytes are too few: a node needs 134217728" in own.tail()
