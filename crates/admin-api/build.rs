@@ -7,8 +7,9 @@ use prost_types::FileDescriptorSet;
 
 const PACKAGE: &str = ".everspan.admin.v1";
 /// Messages that commands print as JSON.
-const SHOWN: [&str; 16] = [
+const SHOWN: [&str; 17] = [
     "ApiKey",
+    "AutomaticSplits",
     "BackupInfo",
     "Cluster",
     "CreatedApiKey",

@@ -62,13 +62,13 @@ mod v1 {
 }
 
 pub use v1::{
-    AllNamespaceLimits, ApiKey, ApiKeys, BackupInfo, BackupPart, BackupRequest, Cluster,
-    CreateApiKeyRequest, CreatedApiKey, Done, DrainNodeRequest, DrillAction, DrillProgress,
-    EndDrillRequest, EndFaultRequest, GetClusterRequest, GetNewNodeRequest, ImportDescription,
-    ImportEvents, ImportOrder, ImportRunRequest, ImportScheduleRequest, ImportStage, ImportedRun,
-    ImportedSchedule, KnownDrill, Limits, ListApiKeysRequest, ListNamespaceLimitsRequest,
-    ListStuckRequest, MergeShardsRequest, NamespaceLimits, NewNode, Node, NodeMemory,
-    RebalanceRequest, Rebalanced, RemoveNodeRequest, RenewShardRequest, Restored,
+    AllNamespaceLimits, ApiKey, ApiKeys, AutomaticSplits, BackupInfo, BackupPart, BackupRequest,
+    Cluster, CreateApiKeyRequest, CreatedApiKey, Done, DrainNodeRequest, DrillAction,
+    DrillProgress, EndDrillRequest, EndFaultRequest, GetClusterRequest, GetNewNodeRequest,
+    ImportDescription, ImportEvents, ImportOrder, ImportRunRequest, ImportScheduleRequest,
+    ImportStage, ImportedRun, ImportedSchedule, KnownDrill, Limits, ListApiKeysRequest,
+    ListNamespaceLimitsRequest, ListStuckRequest, MergeShardsRequest, NamespaceLimits, NewNode,
+    Node, NodeMemory, RebalanceRequest, Rebalanced, RemoveNodeRequest, RenewShardRequest, Restored,
     RevokeApiKeyRequest, SetNamespaceLimitsRequest, Shard, SlotMove, SplitShardsRequest,
     StartDrillRequest, StartFaultRequest, StuckExecutions, StuckGroup, StuckSchedule,
     TransferLeaderRequest, Verified, VerifyRowsRequest,

@@ -4,6 +4,7 @@ mod drill;
 mod import;
 mod keys;
 mod limits;
+mod splits;
 mod stuck;
 mod worker_faults;
 
@@ -27,7 +28,7 @@ use everspan_gateway::Frontend;
 use everspan_meta::{Member, MemberState};
 use everspan_placement::{Placement, leaders};
 use everspan_replication::Votes;
-use everspan_shard::{ReplicaStatus, ShardLoad};
+use everspan_shard::{NodeSizes, ReplicaStatus, ShardLoad};
 use everspan_types::{Limits, ShardId, SlotMove, Slots};
 use tonic::{Request, Response, Status, Streaming};
 
@@ -84,7 +85,12 @@ impl AdminService {
         found.ok_or_else(|| Status::not_found(format!("there is no shard {shard}")))
     }
 
-    fn nodes(&self, statuses: &BTreeMap<u64, Vec<ReplicaStatus>>, meta_votes: &Votes) -> Vec<Node> {
+    fn nodes(
+        &self,
+        statuses: &BTreeMap<u64, Vec<ReplicaStatus>>,
+        sizes: &BTreeMap<u64, NodeSizes>,
+        meta_votes: &Votes,
+    ) -> Vec<Node> {
         let Placement { meta, peers, founders, .. } = &self.placement;
         let (snapshot, view) = (meta.snapshot(), peers.view());
         let (others, me, silences) = (peers.statuses(), peers.status(), peers.silences());
@@ -123,6 +129,8 @@ impl AdminService {
                     other_bytes: memory.other_bytes,
                 }),
                 silent_seconds: silences.get(&id).map(Duration::as_secs),
+                cores: sizes.get(&id).map(|sizes| sizes.cores),
+                copyset: snapshot.copyset_of(id).map_or(0, |at| count(at + 1)),
             }
         };
         snapshot.states(founders).into_iter().map(node).collect()
@@ -134,6 +142,7 @@ impl AdminService {
         leader: Option<&(u64, &ReplicaStatus)>,
         known: Option<&Slots>,
         load: Option<&ShardLoad>,
+        sizes: &BTreeMap<u64, NodeSizes>,
     ) -> Shard {
         let wanted = self.placement.routes.wanted(id);
         let list = |nodes: &BTreeSet<u64>| nodes.iter().copied().collect();
@@ -160,6 +169,7 @@ impl AdminService {
             slots: slots.len().into(),
             calls_per_second: load.map(|load| load.calls_per_second),
             open_executions: load.map(|load| load.open),
+            history_bytes: sizes.get(leader).and_then(|sizes| sizes.shards.get(&id)).copied(),
         }
     }
 
@@ -167,22 +177,28 @@ impl AdminService {
     async fn cluster(&self) -> Cluster {
         let Placement { meta, routes, shards, peers, .. } = &self.placement;
         let view = peers.view();
-        let (statuses, loads) =
-            futures::join!(self.placement.statuses(), shards.loads(view.nodes()));
+        let (statuses, loads, sizes) = futures::join!(
+            self.placement.statuses(),
+            shards.loads(view.nodes()),
+            shards.sizes(view.nodes())
+        );
         let (leaders, slots) = (leaders(&statuses), self.placement.slot_map().by_shard());
-        let shard = |id| self.shard(id, leaders.get(&id), slots.get(&id), loads.get(&id));
+        let shard = |id| self.shard(id, leaders.get(&id), slots.get(&id), loads.get(&id), &sizes);
+        let shards: Vec<Shard> = routes.shards().map(shard).collect();
+        let is_settled = shards.iter().all(|shard| shard.is_settled);
         Cluster {
             id: meta.snapshot().cluster_id.to_string(),
             name: self.name.clone(),
             meta_leader: meta.leader(),
-            nodes: self.nodes(&statuses, &meta.votes().await),
-            shards: routes.shards().map(shard).collect(),
+            nodes: self.nodes(&statuses, &sizes, &meta.votes().await),
+            shards,
             moves: self.moves(&statuses),
             protocol: peers.protocol().into(),
             is_single_node: peers.is_alone(),
             faults: self.faults(),
             answering_node: peers.me(),
             drill: self.drills.known(),
+            automatic_splits: splits::message(&self.placement, &sizes, is_settled),
         }
     }
 

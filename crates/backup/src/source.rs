@@ -48,6 +48,8 @@ pub type PartStream = BoxStream<'static, Result<BackupPart, Status>>;
 pub fn begin(placement: Placement, name: String) -> PartStream {
     let (parts, taken) = mpsc::channel(PARTS_MAX);
     tokio::spawn(async move {
+        // An automatic split would make the backup wait, and repeat its cut.
+        let _announced = placement.shards.announce_backup();
         let (wanted, _) = watch::channel(0);
         let (steps, received) = mpsc::unbounded_channel();
         let backup = Backup {

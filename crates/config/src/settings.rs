@@ -370,9 +370,20 @@ settings! {
 
     /// The shards, among which the server divides all executions.
     shards: Shards {
-        /// Number of shards, fixed when the data directory is created. 0: the number of an existing
-        /// directory, or 4 for a new one.
+        /// Number of shards at the first start; never change it. 0: the number of an existing directory, or 4 for a
+        /// new one. A cluster that starts with 0 splits until it has two shards for each core. With another number,
+        /// it splits as far as it gains cores.
         count: u32 = 0, in 0..=16_384;
+        /// Whether a cluster splits shards by itself, one at a time. A single node without a cluster never does. Set
+        /// this and the next three the same on all nodes.
+        auto_split: bool = true;
+        /// Bytes of history below which a shard is not split for more cores.
+        bytes_min: u64 = 64 << 20, in KIB..=1_024 * GIB;
+        /// Bytes of history above which a shard is split.
+        bytes_max: u64 = 10 << 30, in KIB..=1_024 * 1_024 * GIB;
+        /// How long all nodes must be present, and no replicas or slots move, before each automatic split, in
+        /// milliseconds.
+        split_after_ms: Duration = Duration::from_secs(60), in 0..=24 * HOUR_MS;
     }
 
     /// Task queues. The server divides a busy queue into partitions on several nodes and threads, and joins

@@ -16,11 +16,13 @@ use crate::{
         Meta,
         api_keys::ApiKey,
         batch::{BatchName, BatchOrder, BatchProgress},
+        copysets::Copysets,
         deployment::{DeploymentName, DeploymentOrder},
         endpoint::EndpointSpec,
         limits::LimitChanges,
         members::MemberState,
         rules::Rule,
+        sizing::Resize,
     },
 };
 
@@ -108,6 +110,10 @@ pub enum Change {
     RevokeApiKey(String),
     /// See [`Meta::set_limits`].
     SetLimits(NamespaceId, LimitChanges),
+    /// See [`Meta::set_copysets`].
+    SetCopysets(Copysets, Copysets),
+    /// See [`Meta::resize`].
+    Resize(Box<Resize>),
 }
 
 impl Change {
@@ -170,6 +176,8 @@ impl Change {
             Change::CreateApiKey(key) => meta.create_api_key(key),
             Change::RevokeApiKey(id) => meta.revoke_api_key(&id),
             Change::SetLimits(namespace, changes) => meta.set_limits(namespace, &changes),
+            Change::SetCopysets(before, after) => meta.set_copysets(&before, after),
+            Change::Resize(resize) => meta.resize(*resize),
             Change::RaiseProtocol(to) => Ok(meta.raise_protocol(to)),
             Change::Renew(now, founded, shard, before, nodes) => {
                 meta.renew(now, founded, shard, &before, &nodes)

@@ -7,7 +7,7 @@ use everspan_types::{
 use uuid::Uuid;
 
 use crate::{
-    ApiKey, MemberState,
+    ApiKey, MemberState, Resize, Sizing,
     change::Change,
     queue_config::QueueName,
     state::{
@@ -141,5 +141,18 @@ fn golden_meta_questions() {
                 .map(MetaQuestion::Change),
         )
         .and([MetaQuestion::Change(Change::SetLimits(id, limits))])
+        .and(
+            [
+                Change::SetCopysets(Vec::new(), vec![vec![1, 2, 3], vec![4, 5, 6]]),
+                Change::Resize(Box::new(Resize {
+                    founded: 4,
+                    slots_version: 2,
+                    before: None,
+                    after: Sizing::default(),
+                    split: Some((order, vec![1, 2, 3])),
+                })),
+            ]
+            .map(MetaQuestion::Change),
+        )
         .check(env!("CARGO_MANIFEST_DIR"), "meta-questions");
 }

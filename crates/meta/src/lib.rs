@@ -40,6 +40,7 @@ pub use state::{
     api_keys::ApiKey,
     backup::{Restore, rows_as_of_a_cut},
     batch::{BatchCursor, BatchJob, BatchName, BatchOrder, BatchProgress, BatchState, BatchTarget},
+    copysets::Copysets,
     deployment::{
         Deployment, DeploymentHead, DeploymentName, DeploymentOrder, DeploymentRouting,
         DeploymentVersion, Drainage, Settings, VERSIONS_MAX, missing_queues,
@@ -49,4 +50,5 @@ pub use state::{
     members::{Member, MemberState},
     registry::type_name,
     rules::Rule,
+    sizing::{AutomaticSplit, ChosenCount, Resize, SizeHold, Sizing, SplitReason},
 };

@@ -6,6 +6,7 @@
 pub(crate) mod api_keys;
 pub(crate) mod backup;
 pub(crate) mod batch;
+pub(crate) mod copysets;
 pub(crate) mod deployment;
 pub(crate) mod endpoint;
 pub(crate) mod limits;
@@ -13,6 +14,7 @@ pub(crate) mod members;
 pub(crate) mod registry;
 mod rows;
 pub(crate) mod rules;
+pub(crate) mod sizing;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -32,11 +34,13 @@ use self::{
     api_keys::ApiKey,
     backup::Restore,
     batch::{BatchJob, BatchName},
+    copysets::Copysets,
     deployment::{Deployment, DeploymentName},
     endpoint::Endpoint,
     limits::LimitOverrides,
     members::{Member, MemberState, removed},
     rules::Rule,
+    sizing::Sizing,
 };
 use crate::{
     namespace::{Namespace, NamespaceLifecycle},
@@ -72,6 +76,10 @@ pub struct Snapshot {
     pub lost: BTreeSet<u64>,
     /// The nodes that should have a shard's replicas, if that differs from the founding of the cluster.
     pub placements: BTreeMap<ShardId, ShardPlacement>,
+    /// The sets of nodes within which shards have their replicas.
+    pub copysets: Copysets,
+    /// What the cluster remembers for splitting shards by itself, once it has measured them.
+    pub sizing: Option<Sizing>,
     /// The slots of each shard, if they differ from the founding of the cluster.
     pub slots: Option<SlotMap>,
     /// Slots that are moving to another shard.
@@ -368,6 +376,9 @@ impl Meta {
         map.give(order).map_err(|e| Error::FailedPrecondition(e.to_string()))?;
         self.snapshot.moves.remove(at);
         let mut batch = Batch::default();
+        if map.slots(order.from).is_empty() {
+            self.record_merge(&mut batch);
+        }
         self.put_slots(map, &mut batch);
         Ok(batch)
     }

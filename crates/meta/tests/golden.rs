@@ -146,6 +146,37 @@ fn golden_meta_api_keys() {
     });
 }
 
+/// Copysets, and what the cluster remembers for automatic splits.
+#[test]
+fn golden_meta_placement() {
+    use everspan_meta::{AutomaticSplit, ChosenCount, Resize, SizeHold, Sizing, SplitReason};
+    let (from, to) = (everspan_types::ShardId(1), everspan_types::ShardId(5));
+    let mut meta = Meta::default();
+    let mut ops = meta.set_copysets(&Vec::new(), vec![vec![1, 2, 3], vec![4, 5, 6]]).unwrap().ops;
+    for reason in [
+        SplitReason::Cores { cores: 8, shards: 4, wanted: 16 },
+        SplitReason::Size { bytes: 900, bytes_max: 800 },
+    ] {
+        let after = Sizing {
+            chosen: Some(ChosenCount { shards: 4, cores: 2 }),
+            holds: [(from, SizeHold { bytes: 700, is_indivisible: true })].into(),
+            last: Some(AutomaticSplit { at: Time::from_millis(9), from, to, reason }),
+            is_unmeasured: true,
+            is_merged: false,
+        };
+        let before = meta.snapshot().sizing.clone();
+        let resize = Resize { founded: 4, slots_version: 0, before, after, split: None };
+        ops.extend(meta.resize(resize).unwrap().ops);
+    }
+    let rows: Rows = ops.into_iter().filter_map(|(k, v)| Some((k.to_vec(), v?.to_vec()))).collect();
+    let sample = format!("{:?}", meta.snapshot());
+    let (manifest_dir, version) = (env!("CARGO_MANIFEST_DIR"), rows[0].1[0]);
+    RecordKind { manifest_dir, name: "meta-placement", version }.check(&sample, &rows, |rows| {
+        let rows: Vec<_> = rows.iter().map(|(k, v)| (k.clone().into(), v.clone().into())).collect();
+        Meta::load(&rows).map(|meta| format!("{:?}", meta.snapshot()))
+    });
+}
+
 /// Limits of a namespace.
 #[test]
 fn golden_meta_limits() {

@@ -15,6 +15,7 @@ use tracing::{info, warn};
 use crate::{
     facts::PlacementAction,
     reconcile::{ClusterView, DriverMemory, MetaUpdate},
+    sizing::{SplitPolicy, SplitTimer},
 };
 
 /// Shortest and longest interval between rounds. Rounds are rare while nothing happens, because their cost
@@ -40,6 +41,8 @@ pub struct Placement {
     pub replicas: usize,
     /// How long a node may be unreachable before its replicas move to other nodes.
     pub replace_after: Duration,
+    /// When the cluster splits shards by itself.
+    pub splits: SplitPolicy,
 }
 
 /// Updates a node's routes from the meta group's placement.
@@ -64,12 +67,15 @@ struct PlacementRound {
     actions: usize,
     /// True if there is nothing to do and nothing under way.
     is_quiet: bool,
+    /// True if all shards have leaders, and no replicas move.
+    is_settled: bool,
 }
 
 impl Placement {
     /// Runs the driver forever.
     pub async fn run(self) {
         let mut memory = DriverMemory::default();
+        let mut timer = SplitTimer::default();
         let mut views = self.peers.watch();
         let mut quiet_rounds = 0;
         loop {
@@ -77,9 +83,11 @@ impl Placement {
             let changed = self.meta.changed();
             let mut is_quiet = self.follow().await;
             if self.meta.leads() {
-                is_quiet &= self.drive(&mut memory).await.is_quiet;
+                let round = self.drive(&mut memory).await;
+                self.size_shards(&mut timer, round.is_settled).await;
+                is_quiet &= round.is_quiet;
             } else {
-                memory = DriverMemory::default();
+                (memory, timer) = (DriverMemory::default(), SplitTimer::default());
             }
             quiet_rounds = if is_quiet { quiet_rounds + 1 } else { 0 };
             tokio::select! {
@@ -145,8 +153,11 @@ impl Placement {
         for update in decision.updates {
             self.record(update).await;
         }
-        let driven =
-            PlacementRound { actions: decision.actions.len(), is_quiet: decision.is_quiet };
+        let driven = PlacementRound {
+            actions: decision.actions.len(),
+            is_quiet: decision.is_quiet,
+            is_settled: decision.is_settled,
+        };
         for action in decision.actions {
             info!(?action, "placement changes");
             let done = match &action {
@@ -190,6 +201,12 @@ impl Placement {
             MetaUpdate::Settled(shards) => {
                 if let Err(error) = self.meta.record_settled(shards).await {
                     warn!(%error, "replicas moved, but that cannot be recorded now");
+                }
+            }
+            MetaUpdate::Copysets { before, after } => {
+                info!(copysets = ?after, "the nodes form other copysets");
+                if let Err(error) = self.meta.set_copysets(before, after).await {
+                    warn!(%error, "the copysets changed, but that cannot be recorded now");
                 }
             }
             MetaUpdate::Protocol(newest) => {

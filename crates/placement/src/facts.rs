@@ -19,6 +19,8 @@ pub struct NodeFacts {
     pub is_lost: bool,
     /// Nodes in the same zone may fail together. Empty if unknown.
     pub zone: String,
+    /// The number of the node's copyset: see [`crate::copysets()`].
+    pub copyset: usize,
 }
 
 impl NodeFacts {

@@ -1,9 +1,9 @@
 //! Chooses the next replicas and leaders to move. Pure.
 //!
-//! Replicas are spread evenly by number. Replicas on drained, removed or lost nodes move first. Few shards move
-//! at a time, because each move copies a shard. Two replicas of a shard share a zone only if there is no other
-//! way. A leader must have all entries of its shard, and each node leads its share of shards. Once that holds,
-//! leaders swap places to balance the load (`load.rs`).
+//! Replicas on drained, removed or lost nodes move first. Then replicas move into different zones and into one copyset,
+//! and are spread evenly by number (`spread.rs`). Each node takes part in few copies at a time (`moves.rs`). A leader
+//! must have all entries of its shard, and each node leads its share of shards. Once that holds, leaders swap places to
+//! balance the load (`load.rs`).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,10 +12,11 @@ use everspan_types::ShardId;
 use crate::{
     facts::{NodeFacts, PlacementAction, ShardFacts},
     load::level,
+    moves::{Moves, Urgency, without},
+    spread::spread,
+    zones::{neighbours, together},
 };
 
-/// Most shards that move at a time.
-const MOVES_MAX: usize = 2;
 /// At most one of this many shards changes its leader at a time.
 const LEADS_SHARE: usize = 100;
 
@@ -29,95 +30,73 @@ pub fn plan(
     tried: &BTreeSet<(ShardId, u64)>,
     count: usize,
 ) -> Vec<PlacementAction> {
-    // Shards without a leader, or on their way to a node that takes nothing now, wait for their nodes. They do
-    // not count, so that other shards need not wait for them.
-    let takes = |node: &u64| nodes.get(node).is_some_and(|node| node.is_reachable && node.can_take);
-    let moves = |s: &&ShardFacts| !s.is_settled && s.leader != 0 && s.wanted.iter().all(takes);
-    let moving = shards.values().filter(moves).count();
-    let mut left = MOVES_MAX.saturating_sub(moving);
-    let mut counts: BTreeMap<u64, usize> =
-        nodes.iter().filter(|(_, n)| n.may_have_more()).map(|(id, _)| (*id, 0)).collect();
-    for node in shards.values().flat_map(|shard| &shard.wanted) {
-        if let Some(count) = counts.get_mut(node) {
-            *count += 1;
-        }
+    let mut moves = Moves::new(nodes, shards);
+    repair(&mut moves, shards, count);
+    if !moves.has_work() && !moves.is_full() {
+        spread(&mut moves, shards);
     }
-    let mut actions = Vec::new();
-    // Without a leader, a shard cannot get new replicas. And the unreachable nodes may have the only copy of
-    // its data.
-    for (id, shard) in shards.iter().filter(|(_, shard)| shard.leader != 0) {
-        // If a shard cannot settle because a node is gone or full, do not wait for that node.
-        let is_stuck = |node: u64| {
-            let is_full = nodes.get(&node).is_some_and(|facts| facts.is_full);
-            is_full && !shard.is_settled && !shard.caught_up.contains(&node)
-        };
-        let must_go: Vec<u64> =
-            shard.wanted.iter().copied().filter(|n| is_left(nodes, *n) || is_stuck(*n)).collect();
-        if left == 0 && (shard.is_settled || must_go.is_empty()) {
-            continue;
-        }
-        if let Some(replicas) = replaced(nodes, shard, &must_go, &mut counts, count) {
-            left = left.saturating_sub(1);
-            actions.push(place(*id, shard, replicas));
-        }
-    }
-    if !actions.is_empty() || left == 0 {
-        return actions;
-    }
-    if let Some(action) = part(nodes, shards, &counts).or_else(|| spread(nodes, shards, &counts)) {
-        return vec![action];
+    if moves.has_work() || moves.is_full() {
+        return moves.actions;
     }
     let actions = lead(nodes, shards, tried);
     if !actions.is_empty() {
         return actions;
     }
-    let may_lead = nodes.iter().filter(|(_, facts)| facts.may_have_more());
-    level(&may_lead.map(|(node, _)| *node).collect(), shards, tried)
+    level(&moves.counts.into_keys().collect(), shards, tried)
 }
 
-fn is_left(nodes: &BTreeMap<u64, NodeFacts>, node: u64) -> bool {
-    nodes.get(&node).is_none_or(NodeFacts::is_to_be_left)
+/// Replaces the replicas that must go, and brings each shard to `count` replicas.
+fn repair(moves: &mut Moves<'_>, shards: &BTreeMap<ShardId, ShardFacts>, count: usize) {
+    let nodes = moves.nodes;
+    let is_lost = |node: &u64| nodes.get(node).is_none_or(|facts| facts.is_lost);
+    // Without a leader, a shard cannot get new replicas. And the unreachable nodes may have the only copy of
+    // its data.
+    let mut led: Vec<_> = shards.iter().filter(|(_, shard)| shard.leader != 0).collect();
+    led.sort_by_cached_key(|(_, shard)| shard.wanted.iter().filter(|n| !is_lost(n)).count());
+    for (id, shard) in led {
+        // If a shard cannot settle because a node is gone or full, do not wait for that node.
+        let must_go = |node: &u64| {
+            let is_behind = !shard.is_settled && !shard.caught_up.contains(node);
+            nodes.get(node).is_none_or(|n| n.is_to_be_left() || (n.is_full && is_behind))
+        };
+        let staying = shard.wanted.iter().copied().filter(|node| !must_go(node)).collect();
+        let is_weak = shard.wanted.iter().any(is_lost);
+        if let Some(replicas) = replaced(moves, shard, staying, is_weak, count) {
+            moves.start(*id, shard, replicas, Urgency::Repair);
+        }
+    }
 }
 
-fn place(id: ShardId, shard: &ShardFacts, replicas: Vec<u64>) -> PlacementAction {
-    PlacementAction::Place { shard: id, before: shard.wanted.clone(), replicas }
-}
-
-/// The number of replicas that share a zone with another one.
-fn together(nodes: &BTreeMap<u64, NodeFacts>, replicas: &[u64]) -> usize {
-    let zones = replicas.iter().filter_map(|node| nodes.get(node)).map(|facts| &facts.zone);
-    let zones: Vec<&String> = zones.filter(|zone| !zone.is_empty()).collect();
-    zones.len() - zones.iter().collect::<BTreeSet<_>>().len()
-}
-
-/// The shard's nodes after replacing those that must go, if there are enough others. With more nodes than `count`, some
-/// give their replicas up.
+/// The shard's nodes after adding others to the `replicas` that stay, if there are enough. With more nodes than
+/// `count`, some give their replicas up. A shard that `is_weak` has lost a replica. It does not wait for a busy node of
+/// its copyset, and returns there later.
 fn replaced(
-    nodes: &BTreeMap<u64, NodeFacts>,
+    moves: &Moves<'_>,
     shard: &ShardFacts,
-    must_go: &[u64],
-    counts: &mut BTreeMap<u64, usize>,
+    mut replicas: Vec<u64>,
+    is_weak: bool,
     count: usize,
 ) -> Option<Vec<u64>> {
-    let mut replicas: Vec<u64> =
-        shard.wanted.iter().copied().filter(|node| !must_go.contains(node)).collect();
+    let nodes = moves.nodes;
     while replicas.len() < count {
-        let others = counts.iter().filter(|(n, _)| !shard.wanted.contains(n));
-        let others = others.filter(|(node, _)| !replicas.contains(node));
-        let with = |node: u64| together(nodes, &[&replicas[..], &[node]].concat());
-        let next = others.min_by_key(|(node, count)| (with(**node), **count, **node));
-        let Some((node, _)) = next else { break };
-        replicas.push(*node);
+        let others = moves.counts.keys().copied();
+        let others = others.filter(|node| !shard.wanted.contains(node) && !replicas.contains(node));
+        let rank = |node: &u64| {
+            let is_busy = !moves.has_room(*node, 1, Urgency::Repair);
+            let strangers = replicas.iter().filter(|n| nodes[n].copyset != nodes[node].copyset);
+            let near = (is_weak && is_busy, strangers.count());
+            (neighbours(nodes, &replicas, *node), near, moves.count(*node), *node)
+        };
+        let Some(node) = others.min_by_key(rank) else { break };
+        replicas.push(node);
     }
     while replicas.len() > count {
-        let without = |node: u64| {
-            let rest: Vec<u64> = replicas.iter().copied().filter(|other| *other != node).collect();
-            together(nodes, &rest)
+        let rank = |node: &u64| {
+            let pairs = together(nodes, &without(&replicas, &[*node]));
+            (pairs, usize::MAX - moves.count(*node), *node)
         };
-        let has = |node: &u64| counts.get(node).copied().unwrap_or(0);
-        let spare = replicas.iter().filter(|node| **node != shard.leader);
-        let spare = spare.min_by_key(|node| (without(**node), usize::MAX - has(node), **node));
-        let Some(node) = spare.copied() else { break };
+        let spare = replicas.iter().copied().filter(|node| *node != shard.leader);
+        let Some(node) = spare.min_by_key(rank) else { break };
         replicas.retain(|other| *other != node);
     }
     // A replica on a node that must go is better than none. But an even number of replicas tolerates no more
@@ -128,73 +107,7 @@ fn replaced(
     } else {
         new > old && new.is_multiple_of(2)
     };
-    if replicas == shard.wanted || is_worse {
-        return None;
-    }
-    for node in replicas.iter().filter(|node| !shard.wanted.contains(node)) {
-        *counts.entry(*node).or_insert(0) += 1;
-    }
-    for node in shard.wanted.iter().filter(|node| !replicas.contains(node)) {
-        if let Some(count) = counts.get_mut(node) {
-            *count = count.saturating_sub(1);
-        }
-    }
-    Some(replicas)
-}
-
-fn swapped(shard: &ShardFacts, from: u64, to: u64) -> Vec<u64> {
-    shard.wanted.iter().map(|node| if *node == from { to } else { *node }).collect()
-}
-
-/// Moves a replica to another zone if it shares one with another replica.
-fn part(
-    nodes: &BTreeMap<u64, NodeFacts>,
-    shards: &BTreeMap<ShardId, ShardFacts>,
-    counts: &BTreeMap<u64, usize>,
-) -> Option<PlacementAction> {
-    for (id, shard) in shards.iter().filter(|(_, shard)| shard.is_settled) {
-        let now = together(nodes, &shard.wanted);
-        if now == 0 {
-            continue;
-        }
-        let newcomers = counts.keys().filter(|node| !shard.wanted.contains(node));
-        let swaps = newcomers.flat_map(|to| shard.wanted.iter().map(move |from| (*from, *to)));
-        let better = swaps.filter(|(from, to)| together(nodes, &swapped(shard, *from, *to)) < now);
-        // Prefer a replica that does not lead, and a node with few replicas.
-        let best = better.min_by_key(|(from, to)| (*from == shard.leader, counts[to], *from, *to));
-        if let Some((from, to)) = best {
-            return Some(place(*id, shard, swapped(shard, from, to)));
-        }
-    }
-    None
-}
-
-/// Moves a replica from a node with many to one with few, unless more replicas of the shard would then share a
-/// zone.
-fn spread(
-    nodes: &BTreeMap<u64, NodeFacts>,
-    shards: &BTreeMap<ShardId, ShardFacts>,
-    counts: &BTreeMap<u64, usize>,
-) -> Option<PlacementAction> {
-    let pairs = counts.iter().flat_map(|(most, many)| {
-        counts.iter().map(move |(least, few)| (many.saturating_sub(*few), *most, *least))
-    });
-    let mut pairs: Vec<(usize, u64, u64)> = pairs.filter(|(gain, ..)| *gain >= 2).collect();
-    pairs.sort_unstable_by_key(|(gain, most, least)| (usize::MAX - gain, *most, *least));
-    for (_, most, least) in pairs {
-        let is_movable = |shard: &&ShardFacts| {
-            shard.is_settled
-                && shard.wanted.contains(&most)
-                && !shard.wanted.contains(&least)
-                && together(nodes, &swapped(shard, most, least)) <= together(nodes, &shard.wanted)
-        };
-        // Prefer a shard that the node does not lead.
-        let movable = shards.iter().filter(|(_, shard)| is_movable(shard));
-        if let Some((id, shard)) = movable.min_by_key(|(id, shard)| (shard.leader == most, **id)) {
-            return Some(place(*id, shard, swapped(shard, most, least)));
-        }
-    }
-    None
+    (replicas != shard.wanted && !is_worse).then_some(replicas)
 }
 
 /// Moves leadership away from nodes that must go, and spreads it evenly. Few shards change leaders at a time,

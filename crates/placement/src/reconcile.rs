@@ -5,15 +5,16 @@ use std::{
     time::{Duration, Instant},
 };
 
-use everspan_meta::{MemberState, Snapshot};
+use everspan_meta::{Copysets, MemberState, Snapshot};
 use everspan_peers::View;
 use everspan_shard::ReplicaStatus;
 use everspan_types::{
     ShardId, SlotMove,
-    wire::{LOST_NODES, PROTOCOL_OLDEST},
+    wire::{LOST_NODES, PROTOCOL_OLDEST, SHARD_SIZES},
 };
 
 use crate::{
+    copysets::{assign_copysets, copysets},
     facts::{NodeFacts, PlacementAction, ShardFacts},
     load::Loads,
     plan::plan,
@@ -57,6 +58,8 @@ pub(crate) enum MetaUpdate {
     Settled(Vec<(ShardId, Vec<u64>)>),
     /// All nodes speak this protocol.
     Protocol(u8),
+    /// The nodes form other copysets than `before`.
+    Copysets { before: Copysets, after: Copysets },
 }
 
 /// The result of a round.
@@ -67,6 +70,8 @@ pub(crate) struct Decision {
     pub(crate) actions: Vec<PlacementAction>,
     /// True if there is nothing to do and nothing under way.
     pub(crate) is_quiet: bool,
+    /// True if all shards have leaders, and no replicas move.
+    pub(crate) is_settled: bool,
 }
 
 /// What the driver remembers while its node leads the meta group.
@@ -90,19 +95,30 @@ impl DriverMemory {
                 facts.load = self.loads.of(*shard);
             }
         }
-        let nodes = self.node_facts(now, cluster);
+        let mut nodes = self.node_facts(now, cluster);
+        let before = &cluster.snapshot.copysets;
+        // Nodes of earlier releases could not read the copysets, and their drivers would scatter the replicas again.
+        let after = match cluster.snapshot.protocol >= SHARD_SIZES {
+            true => copysets(before, &nodes, &shards, cluster.replicas),
+            false => Copysets::new(),
+        };
+        assign_copysets(&mut nodes, &after);
         self.tried.retain(|_, at| now.saturating_duration_since(*at) < TRY_AGAIN);
         let actions =
             plan(&nodes, &shards, &self.tried.keys().copied().collect(), cluster.replicas);
-        let is_settled = |shard: &ShardFacts| shard.is_settled && shard.leader != 0;
-        let is_quiet = actions.is_empty() && shards.values().all(is_settled);
+        let is_settled = shards.values().all(|shard| shard.is_settled && shard.leader != 0)
+            && !actions.iter().any(|action| matches!(action, PlacementAction::Place { .. }));
+        let is_quiet = is_settled && actions.is_empty();
         let mut updates = moved_slots(cluster, &leaders);
         if cluster.protocol >= LOST_NODES {
             updates.extend(lost_nodes(cluster, &nodes));
             updates.extend(settled_shards(cluster, &shards));
         }
         updates.extend(newer_protocol(cluster, &nodes));
-        Decision { updates, actions, is_quiet }
+        if after != *before {
+            updates.push(MetaUpdate::Copysets { before: before.clone(), after });
+        }
+        Decision { updates, actions, is_quiet, is_settled }
     }
 
     /// Records an attempt to transfer a shard's leadership to a node.
@@ -126,7 +142,7 @@ impl DriverMemory {
             let can_take = all.is_some_and(|all| all.iter().all(|s| s.can_write));
             let is_full = all.is_some_and(|all| all.iter().any(|s| !s.can_write));
             let zone = snapshot.members.get(&node).map(|m| m.zone.clone()).unwrap_or_default();
-            (node, NodeFacts { state, is_reachable, can_take, is_full, is_lost, zone })
+            (node, NodeFacts { state, is_reachable, can_take, is_full, is_lost, zone, copyset: 0 })
         };
         snapshot.states(cluster.founders).into_iter().map(facts).collect()
     }

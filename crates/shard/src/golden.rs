@@ -374,6 +374,7 @@ fn golden_shard_questions() {
             shard,
             call: ObstaclesCall { namespace, workflow_id: "w".into(), run_id: Some(RunId(id)) },
         }])
+        .and([ShardQuestion::Sizes])
         .check(env!("CARGO_MANIFEST_DIR"), "shard-questions");
 }
 
@@ -472,5 +473,12 @@ fn golden_shard_answers() {
         .and([None, Some(Box::<ScheduleSnapshot>::default())].map(Ok::<_, Error>))
         .and([Ok::<_, Error>(facts)])
         .and([Ok::<_, Error>(Some(obstacles))])
+        .and([Ok::<_, Error>(crate::NodeSizes {
+            cores: 8,
+            shards: [(SHARD, 900)].into(),
+            disk_free_bytes: Some(70),
+            is_backing_up: true,
+            release: "0.4.0".into(),
+        })])
         .check(env!("CARGO_MANIFEST_DIR"), "shard-answers");
 }

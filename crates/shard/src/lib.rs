@@ -97,6 +97,6 @@ pub use shard::{
 pub use slots::{Ownership, SHARDS_MAX, ShardMap, SlotRecord, SlotTransfer};
 pub use usage::{
     admission::{Admission, StartEffect},
-    load::ShardLoad,
+    load::{NodeSizes, ShardLoad},
     tally::Tally,
 };

@@ -15,7 +15,7 @@ nodes: 3
 # Nodes that create the cluster: 1, 3 or 5. This and `shards` are fixed from the installation on.
 founders: 3
 
-# Number of shards: several for each core of the cluster.
+# Number of shards at the installation. The cluster splits them as it gains cores and data.
 shards: 16
 
 # Settings of the server by section, as in config/everspan.toml:

@@ -1,6 +1,6 @@
 //! The tables of `everspan cluster status`, `nodes` and `shards`.
 
-use everspan_admin_api::{Cluster, Shard};
+use everspan_admin_api::{AutomaticSplits, Cluster, Shard};
 
 use everspan_client::output::{cells, table};
 
@@ -46,6 +46,12 @@ pub(super) fn status(cluster: &Cluster) -> String {
         ]),
         cells(["protocol", &protocol(cluster)]),
     ];
+    if let Some(splits) = &cluster.automatic_splits {
+        rows.push(cells(["splits", &next_split(splits)]));
+        if !splits.last.is_empty() {
+            rows.push(cells(["last split", &format!("{}, at {}", splits.last, splits.last_at)]));
+        }
+    }
     if !cluster.faults.is_empty() {
         rows.push(cells(["faults", &cluster.faults]));
     }
@@ -69,6 +75,18 @@ pub(super) fn status(cluster: &Cluster) -> String {
         rows.push(cells(["drill", &what]));
     }
     table(&rows)
+}
+
+/// Describes what the cluster splits next by itself, or why it does not.
+fn next_split(splits: &AutomaticSplits) -> String {
+    match splits {
+        AutomaticSplits { is_on: false, .. } => "by command only: shards.auto_split is off".into(),
+        AutomaticSplits { obstacle, .. } if !obstacle.is_empty() => {
+            format!("automatic, but {obstacle}")
+        }
+        AutomaticSplits { next, .. } if !next.is_empty() => format!("automatic; next is {next}"),
+        _ => "automatic; none is due".into(),
+    }
 }
 
 /// Describes the protocol in use, and the nodes that do not support a newer one yet.
@@ -104,6 +122,8 @@ pub(super) fn nodes(cluster: &Cluster) -> String {
         "RELEASE",
         "DISK",
         "PROCESSOR",
+        "CORES",
+        "COPYSET",
     ])];
     rows.extend(cluster.nodes.iter().map(|n| {
         cells([
@@ -122,6 +142,8 @@ pub(super) fn nodes(cluster: &Cluster) -> String {
             if n.release.is_empty() { "-" } else { &n.release },
             &or_dash(n.disk_used_percent(), |used| format!("{used}%")),
             &or_dash(n.processor_percent, |used| format!("{used}%")),
+            &or_dash(n.cores, |cores| cores.to_string()),
+            &or_dash(Some(n.copyset).filter(|set| *set > 0), |set| set.to_string()),
         ])
     }));
     table(&rows)
@@ -141,6 +163,7 @@ pub(super) fn shards(cluster: &Cluster) -> String {
         "MOVES",
         "CALLS/S",
         "OPEN",
+        "HISTORY",
     ])];
     rows.extend(cluster.shards.iter().map(|s| {
         cells([
@@ -163,6 +186,7 @@ pub(super) fn shards(cluster: &Cluster) -> String {
             },
             &or_dash(s.calls_per_second, |calls| format!("{calls:.1}")),
             &or_dash(s.open_executions, |open| open.to_string()),
+            &or_dash(s.history_bytes, |bytes| format!("{} MiB", bytes.div_ceil(1 << 20))),
         ])
     }));
     table(&rows)

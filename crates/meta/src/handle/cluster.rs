@@ -10,7 +10,7 @@ use super::{MetaHandle, SEEN_MAX, misfit};
 use crate::{
     change::Change,
     replica::{MetaReply, MetaRequest},
-    state::members::MemberState,
+    state::{copysets::Copysets, members::MemberState, sizing::Resize},
 };
 
 impl MetaHandle {
@@ -36,6 +36,22 @@ impl MetaHandle {
     /// See [`crate::Meta::move_slots`].
     pub async fn move_slots(&self, founded: u32, order: SlotMove, nodes: &[u64]) -> Result<()> {
         self.change(Change::MoveSlots(founded, order, nodes.to_vec())).await
+    }
+
+    /// Divides the nodes into other copysets.
+    ///
+    /// # Errors
+    /// See [`crate::Meta::set_copysets`].
+    pub async fn set_copysets(&self, before: Copysets, after: Copysets) -> Result<()> {
+        self.change(Change::SetCopysets(before, after)).await
+    }
+
+    /// Records a decision on the number of shards, and starts its split.
+    ///
+    /// # Errors
+    /// See [`crate::Meta::resize`].
+    pub async fn resize(&self, resize: Resize) -> Result<()> {
+        self.change(Change::Resize(Box::new(resize))).await
     }
 
     /// Records that a slot move is complete.

@@ -13,10 +13,11 @@ use super::{
     Meta, Snapshot, VERSION,
     batch::{ORDER, PROGRESS},
     namespace_row,
+    sizing::SIZING,
 };
 
 /// First bytes of the keys of rows that stay out of backups. See [`Meta::load`].
-const OWN: &[u8] = b"acdgmpekrw";
+const OWN: &[u8] = b"acdfgmpekrsw";
 
 /// The backup that a cluster was restored from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -149,7 +150,12 @@ impl Meta {
             new.api_keys.insert(id.clone(), key.clone());
         }
         new.move_api_keys(&replaced, &mut batch);
+        // The cluster has other shards now, and measures them again.
+        if own.sizing.is_some() {
+            batch.delete(vec![SIZING]);
+        }
         self.snapshot = Snapshot {
+            copysets: own.copysets,
             cluster_id: own.cluster_id,
             nodes: own.nodes,
             members: own.members,

@@ -7,7 +7,10 @@ use everspan_storage::Batch;
 use everspan_types::{EnvelopeError, NamespaceId, ShardId, decode, wire::PROTOCOL};
 use uuid::Uuid;
 
-use super::{Meta, VERSION, api_keys::API_KEY, limits::LIMITS, rules::RULE};
+use super::{
+    Meta, VERSION, api_keys::API_KEY, copysets::COPYSETS, limits::LIMITS, rules::RULE,
+    sizing::SIZING,
+};
 
 impl Meta {
     /// Reads the state back from its rows.
@@ -63,6 +66,8 @@ impl Meta {
                 self.snapshot.members.insert(u64::from_be_bytes(node), decode(VERSION, value)?);
             }
             Some((b'g', _)) => self.snapshot.lost = decode(VERSION, value)?,
+            Some((&COPYSETS, _)) => self.snapshot.copysets = decode(VERSION, value)?,
+            Some((&SIZING, _)) => self.snapshot.sizing = Some(decode(VERSION, value)?),
             Some((b'p', shard)) => {
                 let shard: [u8; 4] = shard.try_into().map_err(|_| bad())?;
                 let shard = ShardId(u32::from_be_bytes(shard));

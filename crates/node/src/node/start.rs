@@ -22,7 +22,7 @@ use everspan_meta::{AttributeTypes, GROUP as META_GROUP, MemberState, MetaHandle
 use everspan_openid::IdentityProvider;
 use everspan_outbound::{HttpClient, Policy};
 use everspan_peers::{LineRuntimes, PeerListener, Peers};
-use everspan_placement::{Placement, update_routes, update_slots};
+use everspan_placement::{Placement, SplitPolicy, update_routes, update_slots};
 use everspan_replication::{Config as LogConfig, RaftNode as Log, Runner, TICK};
 use everspan_rpcs::HttpRoutes;
 use everspan_shard::{ListEras, ReplicaServices, Retention, Routes, ShardTasks, Shards, Tally};
@@ -437,6 +437,13 @@ impl StartContext<'_> {
             founded,
             replicas: config.cluster.replicas,
             replace_after: config.cluster.replace_after_ms,
+            splits: SplitPolicy {
+                is_on: config.shards.auto_split,
+                is_count_chosen: config.chosen_shards().is_some(),
+                bytes_min: config.shards.bytes_min,
+                bytes_max: config.shards.bytes_max,
+                calm: config.shards.split_after_ms,
+            },
         };
         Ok((brokers, placement))
     }

@@ -215,7 +215,10 @@ impl Host {
                     self.tally.on_leader_change();
                     self.routes.learn(self.id(), leader);
                 }
-                Action::Usage(namespace, change) => self.tally.add(namespace, change),
+                Action::Usage(namespace, change) => {
+                    self.load.record_bytes(change.bytes);
+                    self.tally.add(namespace, change);
+                }
                 Action::Load(execution) => {
                     let number = execution.number();
                     self.activity.update(execution.run());

@@ -42,6 +42,7 @@ impl Shards {
                 wire::to_bytes(&Ok::<_, Error>(self.local_statuses().await))
             }
             ShardQuestion::Loads => wire::to_bytes(&Ok::<_, Error>(self.local_loads())),
+            ShardQuestion::Sizes => wire::to_bytes(&Ok::<_, Error>(self.local_sizes())),
             ShardQuestion::Usage { place } => {
                 wire::to_bytes(&Ok::<_, Error>(self.tally().since(place)))
             }

@@ -58,6 +58,8 @@ struct ShardsInner {
     taken: Mutex<StartedTasks>,
     /// The load of each replica on this node, while it leads.
     meters: Mutex<BTreeMap<ShardId, Arc<LoadMeter>>>,
+    /// Each backup that this node writes has a clone.
+    backups: Arc<()>,
     search_turns: SearchTurns,
 }
 
@@ -122,6 +124,7 @@ impl Shards {
             sent_members: Mutex::default(),
             taken: Mutex::default(),
             meters: Mutex::default(),
+            backups: Arc::default(),
             search_turns: SearchTurns::default(),
         };
         Self { inner: Arc::new(inner) }
@@ -198,6 +201,15 @@ impl Shards {
     /// Tasks started through brokers on other nodes.
     pub(crate) fn taken_tasks(&self) -> &Mutex<StartedTasks> {
         &self.inner.taken
+    }
+
+    pub(crate) fn backups(&self) -> &Arc<()> {
+        &self.inner.backups
+    }
+
+    /// The number of threads that run shards.
+    pub(crate) fn threads(&self) -> usize {
+        self.inner.services.arbiters.len()
     }
 
     pub(crate) fn meters(&self) -> &Mutex<BTreeMap<ShardId, Arc<LoadMeter>>> {

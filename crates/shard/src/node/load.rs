@@ -1,13 +1,16 @@
-//! Collects the load of the shards from all nodes.
+//! Collects the load and the sizes of the shards from all nodes.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use everspan_clock::counted;
-use everspan_types::{ShardId, wire::SHARD_LOADS};
+use everspan_types::{
+    ShardId,
+    wire::{SHARD_LOADS, SHARD_SIZES},
+};
 
 use crate::{
     node::{client::Shards, wire::ShardQuestion},
-    usage::load::ShardLoad,
+    usage::load::{NodeSizes, ShardLoad},
 };
 
 /// How long a node may take to answer.
@@ -43,5 +46,43 @@ impl Shards {
         });
         let loads = futures::future::join_all(requests).await;
         loads.into_iter().flatten().map(|load| (load.shard, load)).collect()
+    }
+
+    /// Makes this node report that it writes a backup, until the result is dropped.
+    #[must_use]
+    pub fn announce_backup(&self) -> impl Send + use<> {
+        self.backups().clone()
+    }
+
+    pub(crate) fn local_sizes(&self) -> NodeSizes {
+        let routes = self.routes();
+        let (me, status) = (routes.peers().me(), routes.peers().status());
+        let meters = self.meters().lock();
+        let led = meters.iter().filter(|(shard, _)| routes.leader(**shard) == me);
+        NodeSizes {
+            cores: u32::try_from(self.threads()).unwrap_or(u32::MAX),
+            shards: led.map(|(shard, meter)| (*shard, meter.bytes())).collect(),
+            disk_free_bytes: status.usage.map(|usage| usage.disk_free_bytes),
+            is_backing_up: Arc::strong_count(self.backups()) > 1,
+            release: status.release,
+        }
+    }
+
+    /// The reports of the given nodes. Omits nodes that do not reply. Empty while the cluster has nodes of earlier
+    /// releases.
+    pub async fn sizes(&self, nodes: impl IntoIterator<Item = u64>) -> BTreeMap<u64, NodeSizes> {
+        let peers = self.routes().peers();
+        if !peers.is_alone() && peers.protocol() < SHARD_SIZES {
+            return BTreeMap::new();
+        }
+        let requests = nodes.into_iter().map(|node| async move {
+            if node == peers.me() {
+                return Some((node, self.local_sizes()));
+            }
+            let question = &ShardQuestion::Sizes;
+            let answer = self.routes().request(node, ShardId(0), question, ANSWER_MAX).await;
+            Some((node, answer.ok()?))
+        });
+        futures::future::join_all(requests).await.into_iter().flatten().collect()
     }
 }

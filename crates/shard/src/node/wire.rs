@@ -180,6 +180,8 @@ pub(crate) enum ShardQuestion {
         shard: ShardId,
         call: ObstaclesCall,
     },
+    /// The node's cores, and the sizes of the shards that it leads: `NodeSizes`. Since [`wire::SHARD_SIZES`].
+    Sizes,
 }
 
 impl ShardQuestion {
@@ -260,6 +262,7 @@ impl ShardQuestion {
             ShardQuestion::Taken { .. }
             | ShardQuestion::Standings
             | ShardQuestion::Loads
+            | ShardQuestion::Sizes
             | ShardQuestion::Usage { .. } => {
                 return Err(Error::internal("a question to a node, not to a shard"));
             }

@@ -1,6 +1,7 @@
-//! The load of a shard: calls per second, and open executions.
+//! The load of a shard: calls per second, open executions, and bytes of history.
 
 use std::{
+    collections::BTreeMap,
     sync::atomic::{AtomicI64, Ordering},
     time::Duration,
 };
@@ -20,6 +21,20 @@ pub struct ShardLoad {
     pub calls_per_second: f64,
     /// Number of open executions.
     pub open: u64,
+}
+
+/// A node's report for the decision to split a shard.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NodeSizes {
+    /// The cores on which the node runs shards.
+    pub cores: u32,
+    /// Bytes of history of each shard that the node leads.
+    pub shards: BTreeMap<ShardId, u64>,
+    /// Free bytes on the node's disk; `None` until the node has measured them.
+    pub disk_free_bytes: Option<u64>,
+    /// True while the node writes a backup.
+    pub is_backing_up: bool,
+    pub release: String,
 }
 
 /// Calls in this window of time, and in the one before.
@@ -56,6 +71,7 @@ impl CallCounts {
 pub(crate) struct LoadMeter {
     calls: Mutex<CallCounts>,
     open: AtomicI64,
+    bytes: AtomicI64,
 }
 
 impl LoadMeter {
@@ -69,6 +85,15 @@ impl LoadMeter {
     /// Records the number of open executions.
     pub(crate) fn record_open(&self, open: i64) {
         self.open.store(open, Ordering::Relaxed);
+    }
+
+    /// Records a change of the bytes of history. A leader adds all when it begins, and subtracts all when it ends.
+    pub(crate) fn record_bytes(&self, change: i64) {
+        self.bytes.fetch_add(change, Ordering::Relaxed);
+    }
+
+    pub(crate) fn bytes(&self) -> u64 {
+        u64::try_from(self.bytes.load(Ordering::Relaxed)).unwrap_or(0)
     }
 
     pub(crate) fn read(&self, shard: ShardId, at: Duration) -> ShardLoad {

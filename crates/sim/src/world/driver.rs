@@ -120,6 +120,7 @@ impl Simulation {
                 is_lost: !is_reachable && now.since(since) >= replace_after,
                 // Odd nodes are in one zone, even nodes in the other.
                 zone: if self.setup.has_zones { (node % 2).to_string() } else { String::new() },
+                copyset: 0,
             };
             (node, facts)
         };

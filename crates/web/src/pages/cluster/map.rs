@@ -111,7 +111,7 @@ impl MapPage<'_> {
     }
 
     fn head(&self) -> Markup {
-        let Cluster { name, shards, is_single_node, .. } = self.cluster;
+        let Cluster { name, shards, is_single_node, automatic_splits, .. } = self.cluster;
         let nodes = members(self.cluster).count();
         let mut zones: Vec<&str> = members(self.cluster).map(|node| node.zone.as_str()).collect();
         zones.sort_unstable();
@@ -128,6 +128,9 @@ impl MapPage<'_> {
                         @if *is_single_node { "A single node" }
                         @else { (name) " · " (text::many(nodes, "node")) (in_zones) }
                         " · " (text::many(shards.len(), "shard"))
+                    }
+                    @if let Some(splits) = automatic_splits.as_ref().filter(|s| !s.last.is_empty()) {
+                        p.soft { "Last automatic split: " (splits.last) "." }
                     }
                 }
                 @if self.may_change {

@@ -1,0 +1,40 @@
+//! The sets of nodes within which shards have their replicas.
+
+use everspan_storage::Batch;
+use everspan_types::{Error, Result, encode};
+
+use super::{Meta, Snapshot, VERSION, members::MemberState};
+
+/// The key of the row. Since `wire::SHARD_SIZES`.
+pub(crate) const COPYSETS: u8 = b'f';
+
+/// Sets of nodes without a common node. Empty if all nodes form one set.
+pub type Copysets = Vec<Vec<u64>>;
+
+impl Snapshot {
+    /// The position of a node's copyset. `None` for a node that is drained or lost.
+    #[must_use]
+    pub fn copyset_of(&self, node: u64) -> Option<usize> {
+        if !self.copysets.is_empty() {
+            return self.copysets.iter().position(|set| set.contains(&node));
+        }
+        let is_up = self.members.get(&node).is_none_or(|member| member.state == MemberState::Up);
+        (is_up && !self.lost.contains(&node)).then_some(0)
+    }
+}
+
+impl Meta {
+    /// Divides the nodes into other copysets.
+    ///
+    /// # Errors
+    /// `FAILED_PRECONDITION` if the current ones differ from `before`.
+    pub fn set_copysets(&mut self, before: &Copysets, after: Copysets) -> Result<Batch> {
+        if self.snapshot.copysets != *before {
+            return Err(Error::FailedPrecondition("the copysets have changed meanwhile".into()));
+        }
+        let mut batch = Batch::default();
+        batch.put(vec![COPYSETS], encode(VERSION, &after));
+        self.snapshot.copysets = after;
+        Ok(batch)
+    }
+}

@@ -1,0 +1,128 @@
+//! What the cluster remembers for splitting shards by itself. The placement driver decides.
+
+use std::{collections::BTreeMap, fmt};
+
+use everspan_storage::Batch;
+use everspan_types::{Error, Result, ShardId, SlotMove, Time, encode};
+use serde::{Deserialize, Serialize};
+
+use super::{Meta, VERSION};
+
+/// The key of the row. Since `wire::SHARD_SIZES`.
+pub(crate) const SIZING: u8 = b's';
+
+/// What the cluster remembers for splitting shards by itself.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Sizing {
+    /// The operator's last choice, by `shards.count` or by a merge.
+    pub chosen: Option<ChosenCount>,
+    /// Shards that do not split again before they have doubled.
+    pub holds: BTreeMap<ShardId, SizeHold>,
+    pub last: Option<AutomaticSplit>,
+    /// True from the start of the `last` split until the driver has measured its halves.
+    pub is_unmeasured: bool,
+    /// True from the end of a merge until the driver has recorded it in `chosen` and `holds`.
+    pub is_merged: bool,
+}
+
+/// A number of shards that an operator chose, and the cores that the cluster had then.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ChosenCount {
+    pub shards: u32,
+    pub cores: u32,
+}
+
+/// The size of a shard that should stay whole.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SizeHold {
+    pub bytes: u64,
+    /// True if the shard kept nearly all bytes in its last split. Otherwise an operator merged it.
+    pub is_indivisible: bool,
+}
+
+/// A split that the cluster started by itself.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AutomaticSplit {
+    pub at: Time,
+    pub from: ShardId,
+    pub to: ShardId,
+    pub reason: SplitReason,
+}
+
+/// Why the cluster splits a shard.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum SplitReason {
+    /// The cluster has too few shards for its cores.
+    Cores { cores: u32, shards: u32, wanted: u32 },
+    /// The shard has too many bytes of history.
+    Size { bytes: u64, bytes_max: u64 },
+}
+
+impl fmt::Display for SplitReason {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Cores { cores, shards, wanted } => {
+                write!(f, "{cores} cores need {wanted} shards instead of {shards}")
+            }
+            Self::Size { bytes, bytes_max } => {
+                write!(f, "{bytes} bytes of history exceed shards.bytes_max ({bytes_max})")
+            }
+        }
+    }
+}
+
+impl fmt::Display for AutomaticSplit {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { from, to, reason, .. } = self;
+        write!(f, "shard {from} into {from} and {to}, because {reason}")
+    }
+}
+
+/// A decision on the number of shards, with the state on which it is based.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Resize {
+    /// The number of shards that the cluster was founded with.
+    pub founded: u32,
+    /// The version of the slot map.
+    pub slots_version: u64,
+    pub before: Option<Sizing>,
+    pub after: Sizing,
+    /// The slots that move, and the nodes on which a new shard starts.
+    pub split: Option<(SlotMove, Vec<u64>)>,
+}
+
+impl Meta {
+    /// Records a decision on the number of shards, and starts its split.
+    ///
+    /// # Errors
+    /// `FAILED_PRECONDITION` if slots move or have moved since the decision, or a restore has begun. So two automatic
+    /// splits never overlap, and none follows a merge that the driver has not seen.
+    pub fn resize(&mut self, resize: Resize) -> Result<Batch> {
+        let Resize { founded, slots_version, before, after, split } = resize;
+        let is_current = self.snapshot.sizing == before
+            && self.snapshot.moves.is_empty()
+            && self.slots(founded).version == slots_version
+            && self.snapshot.restore.is_none_or(|restore| restore.is_done);
+        if !is_current {
+            return Err(Error::FailedPrecondition("the shards have changed meanwhile".into()));
+        }
+        let mut batch = match split {
+            Some((order, nodes)) => self.move_slots(founded, order, &nodes)?,
+            None => Batch::default(),
+        };
+        self.put_sizing(after, &mut batch);
+        Ok(batch)
+    }
+
+    /// Records that a shard has given all its slots away.
+    pub(super) fn record_merge(&mut self, batch: &mut Batch) {
+        if let Some(sizing) = self.snapshot.sizing.clone() {
+            self.put_sizing(Sizing { is_merged: true, ..sizing }, batch);
+        }
+    }
+
+    fn put_sizing(&mut self, sizing: Sizing, batch: &mut Batch) {
+        batch.put(vec![SIZING], encode(VERSION, &sizing));
+        self.snapshot.sizing = Some(sizing);
+    }
+}

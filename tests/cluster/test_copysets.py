@@ -1,0 +1,46 @@
+"""Nodes form copysets, and each shard keeps its replicas in one."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import pathlib
+
+import pytest
+from temporalio.client import Client
+
+from nodes import cluster as make
+from nodes import until
+from starts import Load
+
+pytestmark = pytest.mark.everspan
+
+
+async def test_a_cluster_survives_the_loss_of_a_node_in_each_copyset(
+    tmp_path: pathlib.Path,
+) -> None:
+    """Five nodes spread their replicas freely. With a sixth they form two copysets, under load."""
+    cluster = make(tmp_path, count=5, environment={"EVERSPAN_THREADS_CORES": "1"})
+    try:
+        cluster.start()
+        load = Load([await Client.connect(node.address) for node in cluster.nodes])
+        sets: dict[int, list[int]] = {}
+
+        def are_gathered() -> bool:
+            seen = cluster.look()
+            sets.clear()
+            for node in seen["nodes"]:
+                sets.setdefault(node["copyset"], []).append(node["id"])
+            placed = sorted(sorted(s["wanted"]) for s in seen["shards"] if s["is_settled"])
+            return len(sets) == 2 and placed == sorted([*sets.values()] * 2)
+
+        async with load.running():
+            await asyncio.to_thread(until, lambda: len(load.started) > 40, lambda: "no load")
+            await asyncio.to_thread(cluster.add)
+            await asyncio.to_thread(until, are_gathered, lambda: json.dumps(cluster.look()))
+        for nodes in sets.values():
+            cluster.nodes[nodes[0] - 1].kill9()
+        await asyncio.to_thread(cluster.await_leaders)
+        await load.finish(await Client.connect(cluster.running[0].address))
+    finally:
+        cluster.stop()
