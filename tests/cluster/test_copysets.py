@@ -26,18 +26,30 @@ async def test_a_cluster_survives_the_loss_of_a_node_in_each_copyset(
         load = Load([await Client.connect(node.address) for node in cluster.nodes])
         sets: dict[int, list[int]] = {}
 
-        def are_gathered() -> bool:
+        def are_gathered(each: int) -> bool:
             seen = cluster.look()
             sets.clear()
             for node in seen["nodes"]:
                 sets.setdefault(node["copyset"], []).append(node["id"])
             placed = sorted(sorted(s["wanted"]) for s in seen["shards"] if s["is_settled"])
-            return len(sets) == 2 and placed == sorted([*sets.values()] * 2)
+            is_even = placed == sorted([*sets.values()] * each)
+            return len(sets) == 2 and is_even and not seen["moves"]
+
+        def shown() -> str:
+            return json.dumps(cluster.look())
 
         async with load.running():
             await asyncio.to_thread(until, lambda: len(load.started) > 40, lambda: "no load")
             await asyncio.to_thread(cluster.add)
-            await asyncio.to_thread(until, are_gathered, lambda: json.dumps(cluster.look()))
+            await asyncio.to_thread(until, lambda: are_gathered(2), shown)
+            # Both new shards start in the first copyset, so one shard moves with all its replicas.
+            for shard in cluster.look()["shards"]:
+                if sorted(shard["wanted"]) == sets[1]:
+                    arguments = ("split", "--no-wait", "--shard", str(shard["id"]))
+                    done = await asyncio.to_thread(cluster.command, *arguments)
+                    assert done.returncode == 0, done.stderr
+            await asyncio.to_thread(until, lambda: are_gathered(3), shown)
+        cluster.shards = 6
         for nodes in sets.values():
             cluster.nodes[nodes[0] - 1].kill9()
         await asyncio.to_thread(cluster.await_leaders)
