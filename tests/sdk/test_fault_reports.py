@@ -171,6 +171,16 @@ async def test_what_each_replay_finds(client: Client, faulty: Process, name: str
     assert found == {(f"{name}-{n}", case[0]) for n, case in enumerate(cases) if case[-1]}
 
 
+async def test_task_timeout_hides_nothing_from_final_replay(
+    client: Client, faulty: Process, name: str
+) -> None:
+    call(faulty, "PUT", {"faults": "task-timeout, final-replay", "failFast": True})
+    async with worker(client, name):
+        for kind in (WallClock, Global):
+            message = await failure(client, kind, "activity", f"{name}-{kind.__name__}", name)
+            assert "did not replay after final-replay" in (message or ""), kind
+
+
 async def test_a_discarded_task_hides_no_failure(
     client: Client, faulty: Process, name: str
 ) -> None:

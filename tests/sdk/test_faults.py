@@ -28,6 +28,7 @@ from temporalio.api.workflowservice.v1 import (
     UpdateWorkflowExecutionRequest,
 )
 from temporalio.client import Client, WorkflowFailureError, WorkflowHandle
+from temporalio.common import RetryPolicy
 from temporalio.service import RPCError, RPCStatusCode
 from temporalio.testing import WorkflowEnvironment
 from temporalio.worker import Replayer, UnsandboxedWorkflowRunner
@@ -411,8 +412,43 @@ async def test_a_right_workflow_survives_everything(
     call(faulty, "PUT", {"faults": "all=100%"})
     result, faults = await run(client, Steps, name)
     assert len(result) == 2 and max(result) <= 4
-    expected = {"no-cache", "lost-answer", "task-timeout", "unavailable", "exhausted"}
+    expected = {"no-cache", "lost-answer", "final-replay", "unavailable"}
     assert expected <= set(faults) and "reset" not in faults, faults
+
+
+@activity.defn
+async def count_attempts(seconds: float) -> int:
+    await asyncio.sleep(seconds)
+    return activity.info().attempt
+
+
+@workflow.defn
+class Attempts:
+    """Runs a short activity, a long one, and one with a schedule-to-start timeout."""
+
+    @workflow.run
+    async def run(self) -> list[int]:
+        hour = timedelta(hours=1)
+        cases = [(0.0, None), (0.6, None), (0.0, hour / 2)]
+        return [
+            await workflow.execute_activity(
+                count_attempts,
+                seconds,
+                start_to_close_timeout=hour,
+                schedule_to_start_timeout=wait,
+                retry_policy=RetryPolicy(initial_interval=hour),
+            )
+            for seconds, wait in cases
+        ]
+
+
+async def test_all_repeats_only_what_costs_no_time(
+    client: Client, faulty: Process, name: str
+) -> None:
+    call(faulty, "PUT", {"faults": "all=100%"})
+    async with working(client, name, [Attempts], [count_attempts]):
+        running = client.execute_workflow(Attempts.run, id=name, task_queue=name)
+        assert await asyncio.wait_for(running, 60) == [2, 1, 1]
 
 
 async def test_an_update_finds_the_next_run(client: Client, faulty: Process) -> None:

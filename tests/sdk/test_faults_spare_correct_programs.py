@@ -14,8 +14,20 @@ from datetime import timedelta
 from typing import Any
 
 import pytest
-from correct_programs import BRANCHES, LEAVES, Interpreter, act, generate, outcome
-from faulty_server import call, report
+from correct_programs import (
+    BRANCHES,
+    HISTORY_BYTES_MAX,
+    LEAVES,
+    Interpreter,
+    Service,
+    Unhurried,
+    act,
+    generate,
+    outcome,
+)
+from faulty_server import report
+from temporalio.api.nexus.v1 import EndpointSpec
+from temporalio.api.operatorservice.v1 import CreateNexusEndpointRequest
 from temporalio.client import Client
 
 from harness import process
@@ -25,8 +37,10 @@ pytestmark = pytest.mark.everspan
 
 # The rule of each task queue.
 RULES = {"calm": "none", "usual": "all", "half": "all=50%", "full": "all=100%"}
+IN_ALL = {"no-cache", "final-replay", "task-timeout", "lost-answer", "unavailable"}
+IN_ALL |= {"repeated-message", "late-message", "message-burst"}
 # Short programs that have each kind of step between them.
-SEEDS = "6,14,26,39,63,69"
+SEEDS = "48,53,64,85,86,375"
 PROGRAMS_AT_ONCE = 10
 # Longest run of a program, in seconds.
 PATIENCE = 200
@@ -40,11 +54,13 @@ def seeds(text: str) -> list[int]:
 def test_the_usual_seeds_have_each_kind_of_step() -> None:
     text = str([generate(seed) for seed in seeds(SEEDS)])
     assert [kind for kind in LEAVES + BRANCHES if f"'kind': '{kind}'" not in text] == []
+    assert "'has_large_signals': True" in text and "'needs_the_slot': True" in text
 
 
 async def test_correct_programs_end_as_without_faults(tmp_path: pathlib.Path) -> None:
     rules = [f"--faults=queue={queue}: {rule}" for queue, rule in RULES.items()]
     server = process(tmp_path, arguments=rules)
+    server.environment = {"EVERSPAN_LIMITS_HISTORY_BYTES_MAX": str(HISTORY_BYTES_MAX)}
     server.start()
     places = asyncio.Semaphore(PROGRAMS_AT_ONCE)
 
@@ -69,10 +85,14 @@ async def test_correct_programs_end_as_without_faults(tmp_path: pathlib.Path) ->
         options = {
             "max_heartbeat_throttle_interval": throttle,
             "default_heartbeat_throttle_interval": throttle,
+            "nexus_service_handlers": [Service()],
         }
         async with AsyncExitStack() as workers:
             for queue in RULES:
-                worker = working(client, queue, [Interpreter], [act], **options)
+                target = {"worker": {"namespace": "default", "task_queue": queue}}
+                endpoint = CreateNexusEndpointRequest(spec=EndpointSpec(name=queue, target=target))
+                await client.operator_service.create_nexus_endpoint(endpoint)
+                worker = working(client, queue, [Interpreter, Unhurried], [act], **options)
                 await workers.enter_async_context(worker)
             chosen = seeds(os.environ.get("EVERSPAN_FAULT_SEEDS", SEEDS))
             found = [
@@ -83,9 +103,6 @@ async def test_correct_programs_end_as_without_faults(tmp_path: pathlib.Path) ->
         print(f"{len(chosen)} programs; faults: {fired['fired']}")
         assert fired["nonDeterministic"] == []
         if chosen == seeds(SEEDS):
-            full = next(r for r in call(server, "GET")["rules"] if r["taskQueue"] == "full")
-            # At the full rate, task-timeout takes the opportunities of final-replay.
-            wanted = set(full["faults"].replace("=100%", "").split(", ")) - {"final-replay"}
-            assert wanted <= set(fired["fired"])
+            assert set(fired["fired"]) == IN_ALL
     finally:
         server.stop()

@@ -10,7 +10,10 @@ use std::{
 
 use everspan_base::Time;
 
-use crate::{FaultPlan, FaultRates, InjectedFault, WantedVersion, draw::draw};
+use crate::{
+    FaultPlan, FaultRates, InjectedFault, LOST_WORK_MAX, WantedVersion, draw::draw,
+    fault::BRIEF_DELAY,
+};
 
 /// Most workflows that are tracked. The oldest is dropped first, and its counts would start again.
 const WORKFLOWS_MAX: usize = 10_000;
@@ -20,6 +23,8 @@ const OPPORTUNITIES_MAX: usize = 10_000;
 const DEFERRALS_MAX: u8 = 8;
 /// Most messages of a workflow that come twice. The copies count against a run's limits of signals and updates.
 const REPEATED_MESSAGES_MAX: usize = 100;
+/// Most bytes of these copies together. They count against the size of a run's history.
+const REPEATED_BYTES_MAX: usize = 256 * 1024;
 
 /// Names a workflow. Its runs share their counts of opportunities.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -57,6 +62,7 @@ pub struct TaskSummary {
     pub closes_run: bool,
     /// True if it starts a timer, and cancels none.
     pub sleeps: bool,
+    pub has_local_activities: bool,
 }
 
 /// The timeouts of a run.
@@ -112,6 +118,8 @@ struct WorkflowTraits {
     midpoint: Option<Time>,
     /// The fault that makes the next task replay the history.
     replay_cause: Option<InjectedFault>,
+    /// When a worker got the current task.
+    task_started: Option<Time>,
 }
 
 #[derive(Debug, Default)]
@@ -131,6 +139,7 @@ struct WorkflowProgress {
     deferrals: u8,
     was_reset: bool,
     repeated_messages: usize,
+    repeated_bytes: usize,
     /// How often it went to another version of its workers.
     version_changes: usize,
     /// Faults that no event of the history names yet.
@@ -163,8 +172,19 @@ struct DecisionContext<'c> {
 }
 
 impl DecisionContext<'_> {
+    fn delay(&self, fault: InjectedFault) -> Duration {
+        let sleeps = matches!(fault, InjectedFault::LateMessage | InjectedFault::MessageBurst);
+        if sleeps && self.rates.is_brief(fault) { BRIEF_DELAY } else { fault.delay() }
+    }
+
+    /// True if a fault may discard the work of the current task.
+    fn may_discard(&self, fault: InjectedFault) -> bool {
+        let is_short = |started| self.now.since(started) <= LOST_WORK_MAX;
+        !self.rates.is_brief(fault) || self.progress.traits.task_started.is_none_or(is_short)
+    }
+
     fn fires(&self, fault: InjectedFault, opportunity: &str, count: u32) -> bool {
-        let (delay, midpoint) = (fault.delay(), self.progress.traits.midpoint);
+        let (delay, midpoint) = (self.delay(fault), self.progress.traits.midpoint);
         let has_time = delay.is_zero() || midpoint.is_none_or(|at| self.now + delay <= at);
         let parts = [self.workflow_id, fault.name(), opportunity];
         has_time && draw(self.seed, &parts, count, 100) < self.rates.of(fault).into()
@@ -261,6 +281,21 @@ impl FaultDecider {
         self.traits(key)?.midpoint
     }
 
+    /// How long a fault holds a workflow's call, message or task back.
+    pub fn delay(&mut self, key: &WorkflowKey, fault: InjectedFault) -> Duration {
+        self.context(key).delay(fault)
+    }
+
+    /// True if a fault fires for a workflow only as a part of `all`: see [`FaultRates::is_brief`].
+    pub fn is_brief(&mut self, key: &WorkflowKey, fault: InjectedFault) -> bool {
+        self.context(key).rates.is_brief(fault)
+    }
+
+    /// A worker gets a workflow task.
+    pub fn begin_task(&mut self, key: &WorkflowKey) {
+        self.progress(key).traits.task_started = Some(self.now);
+    }
+
     /// A client makes a call. It is expected to retry a refused one, which gets through in the end.
     pub fn call(&mut self, key: &WorkflowKey, call: ClientCall) -> CallFaults {
         let ClientCall { method, is_change, fingerprint } = call;
@@ -290,13 +325,15 @@ impl FaultDecider {
         CallFaults { is_slow, refusal }
     }
 
-    /// A client sends a signal or an update. `message` is its kind and name.
-    pub fn message(&mut self, key: &WorkflowKey, message: &str) -> MessageFaults {
+    /// A client sends a signal or an update. `message` is its kind and name, `bytes` the size of its request.
+    pub fn message(&mut self, key: &WorkflowKey, message: &str, bytes: usize) -> MessageFaults {
         let cx = self.context(key);
         let count = cx.progress.pass(message);
         let is_repeated = cx.progress.repeated_messages < REPEATED_MESSAGES_MAX
+            && cx.progress.repeated_bytes + bytes <= REPEATED_BYTES_MAX
             && cx.fires(InjectedFault::RepeatedMessage, message, count);
         cx.progress.repeated_messages += usize::from(is_repeated);
+        cx.progress.repeated_bytes += if is_repeated { bytes } else { 0 };
         MessageFaults { is_late: cx.fires(InjectedFault::LateMessage, message, count), is_repeated }
     }
 
@@ -339,30 +376,40 @@ impl FaultDecider {
     /// A replay takes no time. If every task were a replay, code that measures a sleep with the wall clock would take
     /// the same branch each time. So `no-cache` lets a sleeping workflow wake up in the cache, and evicts it after
     /// that. If the run closes first, the closing task is discarded instead.
+    ///
+    /// After `task-timeout`, a replay writes the history, and later replays agree with it. So in a run that
+    /// `final-replay` will check, it only hits tasks with local activities.
     pub fn task(&mut self, key: &WorkflowKey, task: TaskSummary) -> TaskFaults {
         const OPPORTUNITY: &str = "task";
+        const CLOSE: &str = "close";
         let cx = self.context(key);
         let count = cx.progress.pass(OPPORTUNITY);
         let fires = |fault| cx.fires(fault, OPPORTUNITY, count);
         let WorkflowProgress { repeats_task, deferrals, was_reset, .. } = *cx.progress;
-        let discard = match () {
-            () if repeats_task || task.is_retry => None,
-            () if fires(InjectedFault::TaskTimeout) => Some(InjectedFault::TaskTimeout),
-            () if !task.closes_run => None,
-            () if deferrals > 0 => Some(InjectedFault::NoCache),
-            () => Some(InjectedFault::FinalReplay).filter(|fault| fires(*fault)),
-        };
+        let is_checked = cx.fires(InjectedFault::FinalReplay, CLOSE, cx.progress.count(CLOSE));
+        let times_out =
+            (!is_checked || task.has_local_activities) && fires(InjectedFault::TaskTimeout);
+        let due = [
+            (InjectedFault::NoCache, task.closes_run && deferrals > 0),
+            (InjectedFault::FinalReplay, task.closes_run && is_checked),
+            (InjectedFault::TaskTimeout, times_out),
+        ];
+        let discard = due.into_iter().find(|(fault, is_due)| *is_due && cx.may_discard(*fault));
+        let discard = discard.map(|(fault, _)| fault).filter(|_| !repeats_task && !task.is_retry);
         let goes_on = discard.is_none() && !task.closes_run;
         let is_due = goes_on && (deferrals > 0 || fires(InjectedFault::NoCache));
         let defers = is_due && task.sleeps && deferrals < DEFERRALS_MAX;
         let busy = InjectedFault::MessageBurst;
-        let has_time = cx.progress.traits.task_timeout.is_none_or(|all| busy.delay() <= all / 2);
+        let has_time = cx.progress.traits.task_timeout.is_none_or(|all| cx.delay(busy) <= all / 2);
         let faults = TaskFaults {
             is_busy: has_time && fires(busy),
             discard,
             resets: goes_on && !was_reset && fires(InjectedFault::Reset),
             evicts: is_due && !defers,
         };
+        if task.closes_run && discard.is_none() {
+            cx.progress.pass(CLOSE);
+        }
         cx.progress.repeats_task = discard.is_some();
         cx.progress.deferrals = if defers { deferrals + 1 } else { 0 };
         cx.progress.traits.replay_cause =

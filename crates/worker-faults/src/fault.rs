@@ -2,6 +2,11 @@
 
 use std::{fmt, time::Duration};
 
+/// Most work of an attempt or a workflow task that a fault of `all` discards.
+pub const LOST_WORK_MAX: Duration = Duration::from_millis(500);
+/// How long a fault of `all` holds a message or a task back. Concurrent messages still overtake it.
+pub(crate) const BRIEF_DELAY: Duration = Duration::from_millis(50);
+
 macro_rules! faults {
     ($($(#[$what:meta])* $fault:ident = $name:literal,)*) => {
         /// A fault for workers or clients.
@@ -64,19 +69,40 @@ impl InjectedFault {
     /// The faults that give a workflow to another version of its workers, in the order in which they fire.
     pub(crate) const OF_VERSIONS: [Self; 2] = [Self::Upgrade, Self::Rollback];
 
-    /// True if it leaves the end of every correct program unchanged.
+    /// True if it leaves the end of every correct program unchanged. The server does not know all deadlines of a
+    /// program, so such a fault may cost next to no time.
+    ///
+    /// A slow call is nothing but time, and SDKs wait for a second after RESOURCE_EXHAUSTED. An attempt that is
+    /// interrupted keeps its worker's slot for an unknown time, and misses its cancellation.
     ///
     /// A disconnect ends other calls, and SDKs do not retry each of them. A change of versions needs two workers, and
     /// old code does not know the patches of new code. A reset starts children again, fails running updates, and
     /// changes the run ID and the random numbers from which idempotency keys are made.
     #[must_use]
     pub const fn is_in_all(self) -> bool {
-        !matches!(self, Self::Disconnect | Self::Upgrade | Self::Rollback | Self::Reset)
+        match self {
+            Self::NoCache
+            | Self::FinalReplay
+            | Self::LostAnswer
+            | Self::RepeatedMessage
+            | Self::LateMessage
+            | Self::MessageBurst
+            | Self::TaskTimeout
+            | Self::Unavailable => true,
+            Self::SlowCall
+            | Self::Exhausted
+            | Self::DeadWorker
+            | Self::LateHeartbeat
+            | Self::Disconnect
+            | Self::Upgrade
+            | Self::Rollback
+            | Self::Reset => false,
+        }
     }
 
-    /// How long it delays a call or a task. For a refusal, this is the SDKs' backoff; for a discarded task,
-    /// about what a busy worker needs to repeat it. The delay of an activity depends on its options, and is not
-    /// included.
+    /// How long it delays a call or a task if a rule names it. For a refusal, this is the SDKs' backoff; for a
+    /// discarded task, about what a busy worker needs to repeat it. The delay of an activity depends on its options,
+    /// and is not included.
     #[must_use]
     pub const fn delay(self) -> Duration {
         Duration::from_millis(match self {

@@ -13,7 +13,7 @@
 //! Architecture invariants:
 //! - A decision depends only on the seed, the workflow's ID, the fault, and the opportunity: the second signal `paid`,
 //!   the third activity `charge`. So a test that runs again on a new server gets the same faults, whatever its threads
-//!   did. The exception is a workflow with a timeout: no fault delays it beyond half of that.
+//!   did. The exceptions: no fault delays a workflow beyond half of its timeout, and none of `all` discards long work.
 //! - No fault fires twice at the same opportunity. So a correct program reaches its usual end, even if each fault of
 //!   `all` fires at every opportunity; see [`InjectedFault::is_in_all`].
 
@@ -29,7 +29,7 @@ pub use decider::{
     ActivityAttempt, CallFaults, ClientCall, FaultDecider, MessageFaults, RunTimeouts, TaskFaults,
     TaskSummary, WorkflowKey,
 };
-pub use fault::InjectedFault;
+pub use fault::{InjectedFault, LOST_WORK_MAX};
 pub use journal::{
     FaultJournal, FaultReport, FaultSite, FaultTarget, FiredFault, RepeatedWork, ReplayFailure,
 };

@@ -8,7 +8,7 @@
 //! ```
 //!
 //! A fault fires at every opportunity, or at the given percentage of them. `all` is 20% of each fault that a correct
-//! program survives. Later faults override earlier ones: `all=50%, slow-call=0%`.
+//! program survives, in a brief form. Later faults override earlier ones: `all=50%, no-cache=0%`.
 
 use std::{fmt, str::FromStr};
 
@@ -76,19 +76,29 @@ impl FaultScope {
 
 /// How often each fault fires, in percent of its opportunities.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct FaultRates([u8; InjectedFault::ALL.len()]);
+pub struct FaultRates {
+    all: u8,
+    /// The rates of the faults that the rule names. They override `all`.
+    named: [Option<u8>; InjectedFault::ALL.len()],
+}
 
 impl FaultRates {
     /// The rate of a fault, in percent.
     #[must_use]
     pub fn of(self, fault: InjectedFault) -> u8 {
-        self.0[fault as usize]
+        self.named[fault as usize].unwrap_or(if fault.is_in_all() { self.all } else { 0 })
+    }
+
+    /// True if a fault fires only as a part of `all`. It must cost next to no time then.
+    #[must_use]
+    pub fn is_brief(self, fault: InjectedFault) -> bool {
+        self.named[fault as usize].is_none()
     }
 
     /// True if no fault ever fires.
     #[must_use]
     pub fn is_none(self) -> bool {
-        self.0.iter().all(|rate| *rate == 0)
+        InjectedFault::ALL.iter().all(|fault| self.of(*fault) == 0)
     }
 }
 
@@ -107,12 +117,14 @@ impl FromStr for FaultRates {
             let rate = rate.transpose()?;
             if name == "all" {
                 let all = InjectedFault::ALL.iter().filter(|fault| fault.is_in_all());
-                all.for_each(|fault| rates.0[*fault as usize] = rate.unwrap_or(RATE_OF_ALL));
+                all.for_each(|fault| rates.named[*fault as usize] = None);
+                rates.all = rate.unwrap_or(RATE_OF_ALL);
                 continue;
             }
             let fault = InjectedFault::ALL.iter().find(|fault| fault.name() == name);
             let fault = fault.ok_or_else(|| RuleError::Fault(name.to_owned()))?;
-            rates.0[*fault as usize] = rate.unwrap_or(100);
+            let has_effect = |rate: &u8| *rate > 0 || (rates.all > 0 && fault.is_in_all());
+            rates.named[*fault as usize] = Some(rate.unwrap_or(100)).filter(has_effect);
         }
         Ok(rates)
     }
@@ -128,12 +140,10 @@ fn percentage(text: &str) -> Option<u8> {
 
 impl fmt::Display for FaultRates {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let fires = |fault: &&InjectedFault| self.of(**fault) > 0;
-        let rates: Vec<String> = InjectedFault::ALL
-            .iter()
-            .filter(fires)
-            .map(|fault| format!("{fault}={}%", self.of(*fault)))
-            .collect();
+        let all = (self.all > 0).then(|| format!("all={}%", self.all));
+        let named = InjectedFault::ALL.iter().zip(self.named);
+        let named = named.filter_map(|(fault, rate)| Some(format!("{fault}={}%", rate?)));
+        let rates: Vec<String> = all.into_iter().chain(named).collect();
         f.write_str(if rates.is_empty() { "none" } else { "" })?;
         f.write_str(&rates.join(", "))
     }
@@ -193,6 +203,7 @@ mod tests {
             ("none", "none"),
             ("lost-answer", "lost-answer=100%"),
             ("no-cache, lost-answer=7%", "no-cache=100%, lost-answer=7%"),
+            ("no-cache, all, slow-call=0%, unavailable=0%", "all=20%, unavailable=0%"),
             ("queue=a: reset = 5%", "queue=a: reset=5%"),
             ("workflow=Order, namespace=n:reset", "namespace=n, workflow=Order: reset=100%"),
             ("queue=host:7233: reset=0%", "queue=host:7233: none"),
@@ -210,7 +221,10 @@ mod tests {
         assert_eq!(rates.of(InjectedFault::NoCache), 100);
         assert_eq!(rates.of(InjectedFault::Disconnect), 0);
         let others = InjectedFault::ALL.iter().filter(|fault| rates.of(**fault) == RATE_OF_ALL);
-        assert_eq!(others.count(), InjectedFault::ALL.len() - 6);
+        assert_eq!(others.count(), 7);
+        assert!(
+            rates.is_brief(InjectedFault::LostAnswer) && !rates.is_brief(InjectedFault::NoCache)
+        );
         assert!(rule("all=0%").rates.is_none());
     }
 

@@ -2,7 +2,8 @@
 
 use super::*;
 
-const STEP: TaskSummary = TaskSummary { is_retry: false, closes_run: false, sleeps: false };
+const STEP: TaskSummary =
+    TaskSummary { is_retry: false, closes_run: false, sleeps: false, has_local_activities: false };
 const SLEEP: TaskSummary = TaskSummary { sleeps: true, ..STEP };
 const CLOSE: TaskSummary = TaskSummary { closes_run: true, ..STEP };
 
@@ -36,7 +37,7 @@ fn the_faults_follow_from_the_seed_and_the_id() {
                 decider.task(&other, STEP);
             }
             let next =
-                (decider.message(&key, "signal a"), decider.call(&key, call("Query", false)));
+                (decider.message(&key, "signal a", 9), decider.call(&key, call("Query", false)));
             fired.push(format!("{next:?} {:?}", decider.task(&key, STEP)));
         }
         fired
@@ -64,7 +65,9 @@ fn the_order_of_answers_does_not_matter() {
 
 #[test]
 fn everything_gets_through_in_the_end() {
-    let mut decider = decider("all=100%, disconnect, reset");
+    let mut decider = decider(
+        "all=100%, final-replay=0%, exhausted, dead-worker, late-heartbeat, disconnect, reset",
+    );
     let key = workflow("w");
     assert!((0..3).all(|n| decider.call(&key, call("Read", false)).refusal.is_some() == (n < 2)));
     let mut calls = (0..8).map(|_| decider.call(&key, call("Start", true)).refusal);
@@ -171,7 +174,8 @@ fn concurrent_calls_get_each_refusal_once() {
 #[test]
 fn faults_leave_half_of_each_timeout() {
     let seconds = |n: u64| Time::from_millis(n * 1_000);
-    let (mut decider, parent, child) = (decider("all=100%"), workflow("p"), workflow("c"));
+    let (mut decider, parent, child) =
+        (decider("late-message, repeated-message, message-burst"), workflow("p"), workflow("c"));
     let first = RunTimeouts { execution_deadline: Some(seconds(20)), ..RunTimeouts::default() };
     decider.learn_timeouts(&parent, &first);
     let second = RunTimeouts { started: seconds(8), is_continued: true, ..first };
@@ -182,10 +186,10 @@ fn faults_leave_half_of_each_timeout() {
     assert_eq!(decider.delay_limit(&child), Some(seconds(10)));
     assert!(!decider.task(&child, STEP).is_busy);
     decider.set_time(seconds(9));
-    assert!(decider.message(&child, "signal a").is_late);
+    assert!(decider.message(&child, "signal a", 9).is_late);
     decider.set_time(seconds(10));
     let faults = MessageFaults { is_late: false, is_repeated: true };
-    assert_eq!(decider.message(&child, "signal a"), faults);
+    assert_eq!(decider.message(&child, "signal a", 9), faults);
 }
 
 #[test]
@@ -202,7 +206,35 @@ fn no_task_times_out_in_the_second_half_of_a_timeout() {
 #[test]
 fn copies_of_messages_do_not_use_up_the_limits_of_a_run() {
     let (mut decider, key) = (decider("repeated-message"), workflow("w"));
-    let copies = (0..2_000).filter(|_| decider.message(&key, "update a").is_repeated).count();
+    let copies = (0..2_000).filter(|_| decider.message(&key, "update a", 9).is_repeated).count();
     assert_eq!(copies, REPEATED_MESSAGES_MAX);
-    assert!(decider.message(&workflow("v"), "update a").is_repeated);
+    assert!(decider.message(&workflow("v"), "update a", 9).is_repeated);
+}
+
+#[test]
+fn copies_of_messages_do_not_fill_a_history() {
+    let (mut decider, key) = (decider("repeated-message"), workflow("w"));
+    let half = REPEATED_BYTES_MAX / 2;
+    let copies = [1_000_000, half, half, 1].map(|n| decider.message(&key, "s", n).is_repeated);
+    assert_eq!(copies, [false, true, true, false]);
+}
+
+#[test]
+fn the_faults_of_all_cost_next_to_no_time() {
+    for (rule, is_brief) in [("all=100%", true), ("all, late-message, final-replay", false)] {
+        let (mut decider, key) = (decider(rule), workflow("w"));
+        assert_eq!(decider.delay(&key, InjectedFault::LateMessage) == BRIEF_DELAY, is_brief);
+        decider.begin_task(&key);
+        decider.set_time(Time::ZERO + LOST_WORK_MAX * 2);
+        assert_eq!(decider.task(&key, CLOSE).discard.is_none(), is_brief);
+    }
+}
+
+#[test]
+fn task_timeout_leaves_final_replay_the_first_executions() {
+    let (mut decider, key) = (decider("task-timeout, final-replay"), workflow("w"));
+    let local = TaskSummary { has_local_activities: true, ..STEP };
+    let discards = [STEP, local, local, CLOSE, CLOSE].map(|task| decider.task(&key, task).discard);
+    let (timeout, replay) = (Some(InjectedFault::TaskTimeout), Some(InjectedFault::FinalReplay));
+    assert_eq!(discards, [None, timeout, None, replay, None]);
 }

@@ -1,7 +1,8 @@
 //! Activities whose workers die, whose heartbeats are late, and whose answers are lost.
 //!
 //! Each of these faults ends an attempt, and must not change how the activity ends. So none fires unless another
-//! attempt follows within the first half of the activity's and the workflow's time.
+//! attempt follows within the first half of the activity's and the workflow's time. A fault of `all` only ends a
+//! short attempt, and the next one follows without a backoff.
 
 use std::time::Duration;
 
@@ -11,11 +12,15 @@ use everspan_execution::{convert::timeout_failure, retry::RetryPolicy};
 use everspan_proto::{
     activity::ActivityOptions,
     common::{RetryPolicy as ProtoPolicy, WorkflowExecution},
-    enums::{PendingActivityState, TimeoutType},
+    enums::{ApplicationErrorCategory, PendingActivityState, TimeoutType},
+    failure::{ApplicationFailureInfo, Failure, failure::FailureInfo},
+    workflow::PendingActivityInfo,
     workflowservice::{self as api, update_activity_options_request::Activity as ActivitySelector},
 };
 use everspan_types::{RunId, TaskRef, TaskToken, Time, rpc::Request};
-use everspan_worker_faults::{ActivityAttempt, FaultTarget, InjectedFault, WorkflowKey};
+use everspan_worker_faults::{
+    ActivityAttempt, FaultTarget, InjectedFault, LOST_WORK_MAX, WorkflowKey,
+};
 use prost::Message;
 use tonic::Status;
 
@@ -31,6 +36,9 @@ const LATE: Duration = Duration::from_secs(2);
 #[derive(Clone, Debug)]
 pub(super) struct FaultyAttempt {
     fault: InjectedFault,
+    /// True if the fault is one of `all`.
+    is_brief: bool,
+    started: Time,
     key: WorkflowKey,
     run_id: RunId,
     activity_id: String,
@@ -48,8 +56,30 @@ pub(super) struct FaultyAttempt {
 impl FaultyAttempt {
     /// True if another attempt follows when this one times out at `at`.
     fn may_time_out(&self, at: Time, kind: TimeoutType) -> bool {
-        let failure = timeout_failure("", kind);
-        self.retry.next(at, self.attempt, self.retry_limit, &failure).is_ok()
+        self.retry.next(at, self.attempt, self.retry_limit, &self.failure(kind)).is_ok()
+    }
+
+    /// The failure that ends the attempt. Only an application's failure can replace the backoff of the retry policy.
+    fn failure(&self, kind: TimeoutType) -> Failure {
+        let message = format!("{}: {}", named(self.fault), self.description());
+        if !self.is_brief {
+            return timeout_failure(message, kind);
+        }
+        let info = ApplicationFailureInfo {
+            r#type: named(self.fault),
+            next_retry_delay: Some(prost_types::Duration { seconds: 0, nanos: 1_000_000 }),
+            category: ApplicationErrorCategory::Benign as i32,
+            ..Default::default()
+        };
+        let failure_info = Some(FailureInfo::ApplicationFailureInfo(info));
+        Failure { message, failure_info, ..Default::default() }
+    }
+
+    /// True if the fault must not fire, given the activity's state.
+    fn is_spared(&self, pending: &PendingActivityInfo) -> bool {
+        let is_costly = now().since(self.started) > LOST_WORK_MAX || limits_its_wait(pending);
+        // After a cancellation, no attempt would follow.
+        pending.state() == PendingActivityState::CancelRequested || (self.is_brief && is_costly)
     }
 
     /// The timeout by which the server notices the fault, and how long that takes.
@@ -97,16 +127,27 @@ enum AttemptStage {
     Succeeded,
 }
 
-/// True if the workflow has requested to cancel the activity. No attempt would follow.
-async fn is_cancel_requested(call: &InterceptedCall<'_>, attempt: &FaultyAttempt) -> bool {
+/// True if an activity has a schedule-to-start timeout of its own. Its next attempt may find all slots taken.
+fn limits_its_wait(pending: &PendingActivityInfo) -> bool {
+    let Some(options) = &pending.activity_options else { return false };
+    let whole = timeout(options.schedule_to_close_timeout);
+    timeout(options.schedule_to_start_timeout)
+        .is_some_and(|wait| whole.is_none_or(|all| wait < all))
+}
+
+/// The state of an attempt's activity; `None` if it has ended.
+async fn describe(
+    call: &InterceptedCall<'_>,
+    attempt: &FaultyAttempt,
+) -> Option<PendingActivityInfo> {
     let namespace = attempt.key.namespace.clone();
     let request =
         api::DescribeWorkflowExecutionRequest { namespace, execution: Some(attempt.execution()) };
-    let described = call.frontend.forward(call.context(), request).await.unwrap_or_default();
-    described.pending_activities.iter().any(|pending| {
-        pending.activity_id == attempt.activity_id
-            && pending.state() == PendingActivityState::CancelRequested
-    })
+    let described = call.frontend.forward(call.context(), request).await.ok()?;
+    described
+        .pending_activities
+        .into_iter()
+        .find(|pending| pending.activity_id == attempt.activity_id)
 }
 
 /// Allows the activity one more attempt, if their number is limited. It may need all of them for failures of its own.
@@ -172,8 +213,11 @@ impl FaultInjector {
         let scheduled = task.scheduled_time.as_ref().map(Time::from_proto);
         let midpoint = scheduled.zip(timeout(task.schedule_to_close_timeout));
         let limits = [midpoint.map(|(at, all)| at + all / 2), self.decider().delay_limit(&key)];
+        let is_brief = self.decider().is_brief(&key, fault);
         let attempt = FaultyAttempt {
             fault,
+            is_brief,
+            started: now(),
             key,
             run_id: token.run_id,
             activity_id: attempt.activity_id.to_owned(),
@@ -200,7 +244,9 @@ impl FaultInjector {
     ) -> Result<bool, Status> {
         let (kind, wait) = attempt.detection();
         let _not_cancelling = self.cancellations.read().await;
-        if !attempt.may_time_out(now() + wait, kind) || is_cancel_requested(call, attempt).await {
+        if !attempt.may_time_out(now() + wait, kind)
+            || describe(call, attempt).await.is_none_or(|pending| attempt.is_spared(&pending))
+        {
             self.set_attempt(token, None);
             return Ok(false);
         }
@@ -208,10 +254,9 @@ impl FaultInjector {
             refund(call, attempt).await;
         }
         if wait.is_zero() {
-            let message = format!("{}: {}", named(attempt.fault), attempt.description());
             let failed = api::RespondActivityTaskFailedRequest {
                 task_token: token.clone(),
-                failure: Some(timeout_failure(message, kind)),
+                failure: Some(attempt.failure(kind)),
                 identity: IDENTITY.into(),
                 ..Default::default()
             };
@@ -352,6 +397,8 @@ mod tests {
         let policy = ProtoPolicy { maximum_attempts: 3, ..ProtoPolicy::default() };
         let attempt = |attempt, all: u64| FaultyAttempt {
             fault: InjectedFault::LostAnswer,
+            is_brief: false,
+            started,
             key: WorkflowKey { namespace: "n".into(), workflow_id: "w".into() },
             retry: RetryPolicy::from_proto(&policy).unwrap(),
             attempt,

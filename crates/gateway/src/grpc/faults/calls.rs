@@ -82,7 +82,7 @@ impl FaultInjector {
         let hit = FaultHit { key: &key, run_id: None, target: FaultTarget::Call(rpc.name) };
         if is_slow {
             self.fire_unmarked(call.frontend, hit, InjectedFault::SlowCall);
-            tokio::time::sleep(InjectedFault::SlowCall.delay()).await;
+            self.wait(&key, InjectedFault::SlowCall).await;
         }
         match refusal {
             Some(fault @ (InjectedFault::Unavailable | InjectedFault::Exhausted)) => {

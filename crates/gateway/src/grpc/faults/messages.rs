@@ -90,8 +90,14 @@ impl FaultInjector {
                     return call.pass(request).await;
                 };
                 let again = signal.clone();
-                let faults =
-                    self.delay_message(call, key, &format!("signal {}", signal.signal_name)).await;
+                let faults = self
+                    .delay_message(
+                        call,
+                        key,
+                        &format!("signal {}", signal.signal_name),
+                        request.len(),
+                    )
+                    .await;
                 self.mark_identity(call.frontend, key, &mut signal.identity);
                 let answer = self.deliver(call, key, encoded(&signal)).await?;
                 if faults.is_repeated {
@@ -103,8 +109,14 @@ impl FaultInjector {
                 let read = call.read::<api::SignalWithStartWorkflowExecutionRequest>(&request);
                 let Some(mut start) = read else { return call.pass(request).await };
                 let again = signal_of(&start);
-                let faults =
-                    self.delay_message(call, key, &format!("signal {}", start.signal_name)).await;
+                let faults = self
+                    .delay_message(
+                        call,
+                        key,
+                        &format!("signal {}", start.signal_name),
+                        request.len(),
+                    )
+                    .await;
                 self.mark_identity(call.frontend, key, &mut start.identity);
                 let answer = self.deliver(call, key, encoded(&start)).await?;
                 if faults.is_repeated {
@@ -148,11 +160,12 @@ impl FaultInjector {
         call: &InterceptedCall<'_>,
         key: &WorkflowKey,
         message: &str,
+        bytes: usize,
     ) -> MessageFaults {
-        let faults = self.decider().message(key, message);
+        let faults = self.decider().message(key, message, bytes);
         if faults.is_late {
             self.fire_unmarked(call.frontend, hit(key, message), InjectedFault::LateMessage);
-            tokio::time::sleep(InjectedFault::LateMessage.delay()).await;
+            self.wait(key, InjectedFault::LateMessage).await;
         }
         faults
     }
@@ -184,7 +197,7 @@ impl FaultInjector {
         let again = repeated_update(&update);
         let input = update.request.as_ref().and_then(|request| request.input.as_ref());
         let message = format!("update {}", input.map_or("", |input| input.name.as_str()));
-        let faults = self.delay_message(call, key, &message).await;
+        let faults = self.delay_message(call, key, &message, request.len()).await;
         if let Some(meta) = update.request.as_mut().and_then(|request| request.meta.as_mut()) {
             self.mark_identity(call.frontend, key, &mut meta.identity);
         }

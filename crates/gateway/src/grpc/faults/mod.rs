@@ -188,6 +188,12 @@ impl FaultInjector {
         self.decider().record_unmarked(hit.key, fault);
     }
 
+    /// Holds a call back for the time of a fault.
+    async fn wait(&self, key: &WorkflowKey, fault: InjectedFault) {
+        let delay = self.decider().delay(key, fault);
+        tokio::time::sleep(delay).await;
+    }
+
     /// Names the faults so far in the identity of the next event.
     fn mark_identity(&self, frontend: &Frontend, key: &WorkflowKey, identity: &mut String) {
         let unmarked = self.decider().take_unmarked(key);

@@ -166,6 +166,7 @@ impl FaultInjector {
         let first = task.history.as_ref().and_then(|history| history.events.first());
         let mut decider = self.decider();
         decider.learn(&key, queue, kind);
+        decider.begin_task(&key);
         if let Some(timeouts) = first.and_then(|first| run_timeouts(namespace, first)) {
             decider.learn_timeouts(&key, &timeouts);
         }

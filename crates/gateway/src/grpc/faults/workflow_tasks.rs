@@ -40,6 +40,7 @@ fn summary(token: &TaskToken, r: &api::RespondWorkflowTaskCompletedRequest) -> T
         is_retry: token.attempt > 1,
         closes_run: commands().any(ends_run),
         sleeps: has(CommandType::StartTimer) && !has(CommandType::CancelTimer),
+        has_local_activities: r.commands.iter().any(|command| local_activity(command).is_some()),
     }
 }
 
@@ -82,7 +83,7 @@ impl FaultInjector {
         let TaskFaults { is_busy, discard, resets, evicts } = self.decider().task(&key, task);
         if is_busy {
             self.fire_unmarked(call.frontend, hit, InjectedFault::MessageBurst);
-            tokio::time::sleep(InjectedFault::MessageBurst.delay()).await;
+            self.wait(&key, InjectedFault::MessageBurst).await;
         }
         if let Some(fault) = discard {
             return Err(self.discard_workflow_task(call, (hit, fault), &r).await);
@@ -134,6 +135,11 @@ impl FaultInjector {
             self.cancel_dead_attempts(call, run_id, &cancelled).await;
         }
         if let Ok(response) = api::RespondWorkflowTaskCompletedResponse::decode(answer.clone()) {
+            // A task that a worker forces continues the local activities of the one before.
+            let next = response.workflow_task.filter(|_| !r.force_create_new_workflow_task);
+            if let Some((_, key)) = next.and_then(|task| call.task(&task.task_token)) {
+                self.decider().begin_task(&key);
+            }
             for task in &response.activity_tasks {
                 self.begin_attempt(call, task);
             }
