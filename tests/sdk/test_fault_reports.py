@@ -248,6 +248,34 @@ async def test_the_worker_s_own_failures_are_reported(
     assert found == [(name, None), (f"{name}-strict", "no-cache")]
 
 
+async def test_the_banner_says_that_it_stops_counting(
+    client: Client, faulty: Process, name: str
+) -> None:
+    call(faulty, "PUT", {"faults": "no-cache", "failFast": True})
+    service, places = client.workflow_service, asyncio.Semaphore(20)
+    poll = PollWorkflowTaskQueueRequest(namespace="default", task_queue={"name": name})
+
+    async def fail_one(number: int) -> None:
+        async with places:
+            await client.start_workflow("Any", id=f"{name}-{number}", task_queue=name)
+            task = await service.poll_workflow_task_queue(poll)
+            await service.respond_workflow_task_failed(
+                RespondWorkflowTaskFailedRequest(
+                    namespace="default",
+                    task_token=task.task_token,
+                    cause=WorkflowTaskFailedCause.WORKFLOW_TASK_FAILED_CAUSE_NON_DETERMINISTIC_ERROR,
+                )
+            )
+
+    def banner() -> str:
+        return call(faulty, "GET", path="/ui/default/workflows")
+
+    await asyncio.gather(*map(fail_one, range(1_000)))
+    assert ">1,000 runs did not replay" in banner()
+    await fail_one(1_000)
+    assert ">More than 1,000 runs did not replay" in banner()
+
+
 async def test_repeated_work_is_reported(client: Client, faulty: Process, name: str) -> None:
     call(faulty, "PUT", {"faults": "lost-answer, repeated-message"})
     async with worker(client, name):

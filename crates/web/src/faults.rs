@@ -38,7 +38,10 @@ pub(crate) async fn banner(visit: &Visit, namespace: &str) -> Markup {
                         b { "Faults are on" } ", with seed " (faults.seed) ". "
                         (text::number(faults.fired)) " fired in this namespace. "
                         @if let Ok(runs @ 1..) = usize::try_from(faults.nondeterministic_runs) {
-                            b.fail { (text::many(runs, "run")) " did not replay. " }
+                            b.fail {
+                                @if faults.has_more_nondeterministic_runs { "More than " }
+                                (text::many(runs, "run")) " did not replay. "
+                            }
                         }
                         span.link { "Report" }
                     }

@@ -24,6 +24,7 @@ pub(super) fn list(
         seed: report.plan.seed,
         fired: report.total(),
         nondeterministic_runs: report.replay_failures.len() as u64,
+        has_more_nondeterministic_runs: report.lacks_replay_failures,
         report: report.to_string(),
         workflow_faults: faults.collect(),
         dropped: report.dropped_faults,
