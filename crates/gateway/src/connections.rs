@@ -32,7 +32,7 @@ use tonic::Status;
 use tracing::debug;
 
 use crate::{
-    intake::Intake, memory::connection::ConnectionMemory, stop::StopSignal,
+    connection_loss::ConnectionLoss, intake::Intake, memory::connection::ConnectionMemory, stop::StopSignal,
     write_buffer::WriteBuffer,
 };
 
@@ -87,6 +87,12 @@ impl GrpcConnection {
     }
 }
 
+impl Drop for GrpcConnection {
+    fn drop(&mut self) {
+        self.seen.loss.record_end();
+    }
+}
+
 /// A client whose HTTP/2 preface is incomplete.
 struct PendingPreface {
     /// Bytes of the preface received so far.
@@ -115,6 +121,7 @@ pub(crate) struct ConnectionInfo {
     connection: Option<ConnectionId>,
     /// True if the connection is to end at once; see [`ConnectionEnd`].
     ends: AtomicBool,
+    loss: ConnectionLoss,
 }
 
 /// Marks the status of a call whose connection is to end before the answer. Only a server that injects faults does so.
@@ -150,6 +157,7 @@ impl ConnectionInfo {
             memory: Arc::default(),
             connection,
             ends: AtomicBool::new(false),
+            loss: ConnectionLoss::default(),
         }
     }
 
@@ -195,6 +203,10 @@ impl ConnectionInfo {
     /// ID of the connection on a test server.
     pub(crate) fn connection(&self) -> Option<ConnectionId> {
         self.connection
+    }
+
+    pub(crate) fn loss(&self) -> &ConnectionLoss {
+        &self.loss
     }
 
     /// The client's certificate.

@@ -62,7 +62,8 @@ impl Dispatcher {
             Some(method) => {
                 // Thousands of calls may wait at a time, each with what this future has.
                 let (Parts { headers, .. }, body) = call.into_parts();
-                Box::pin(self.serve(connection, method, headers, body))
+                let loss = connection.loss().clone();
+                Box::pin(loss.scope(self.serve(connection, method, headers, body)))
             }
             None => Box::pin(self.serve_others(connection, call)),
         };

@@ -107,6 +107,7 @@ impl Http2 {
             () = self.stop.clone().given() => true,
         };
         // The client gets a GOAWAY frame. The connection ends with its last call.
+        info.loss().record_goaway();
         connection.as_mut().graceful_shutdown();
         if !is_stopping {
             tokio::select! {

@@ -26,6 +26,7 @@ mod audit;
 mod batch;
 mod call_tracking;
 mod callbacks;
+mod connection_loss;
 mod connections;
 mod dispatch;
 mod errors;

@@ -75,7 +75,7 @@ impl Frontend {
         }
         cx.memory.await_receiving().await;
         let request_id = Uuid::new_v4().to_string();
-        let open = self.begin_poll((!is_sticky).then_some(&key), &poller.identity);
+        let open = self.begin_poll((!is_sticky).then_some(&key), &poller);
         let peers = &self.inner.peers;
         let is_sticky = is_sticky && (peers.is_alone() || peers.protocol() >= QUEUE_LISTS);
         let poller = Poller { request_id, queue: key.name.clone(), is_sticky, ..poller };

@@ -13,7 +13,7 @@ use everspan_execution::{SkippingSchedule, standalone::StandaloneKind};
 use everspan_peers::Topic;
 use everspan_shard::ObstaclesCall;
 use everspan_types::{
-    Error, NamespaceId, QueueKey, Result, RunId, Version,
+    Error, NamespaceId, Poller, QueueKey, Result, RunId, Version,
     rpc::RpcSubject,
     stuck::{BlockedSchedule, RunVerdict, StuckCause, StuckGroup, StuckListing},
     wire,
@@ -23,6 +23,7 @@ use tokio::time::Instant;
 
 use super::Frontend;
 use crate::{
+    connection_loss::ConnectionLoss,
     questions::Question,
     stuck::{
         presence::WorkerPresence,
@@ -90,8 +91,10 @@ impl Frontend {
     }
 
     /// Records the start of a poll. `queue` is none for a sticky queue, which says nothing about the others.
-    pub(super) fn begin_poll(&self, queue: Option<&QueueKey>, identity: &str) -> OpenPoll {
-        let polls = queue.and_then(|queue| self.sightings().begin_poll(now(), queue, identity));
+    pub(super) fn begin_poll(&self, queue: Option<&QueueKey>, poller: &Poller) -> OpenPoll {
+        let polls = queue.and_then(|queue| {
+            self.sightings().begin_poll(now(), queue, poller, ConnectionLoss::current())
+        });
         OpenPoll { polls, has_task: false }
     }
 

@@ -51,7 +51,7 @@ impl Frontend {
 
     fn record_heartbeats(&self, now: Time, of: NamespaceId, heartbeats: Vec<WorkerHeartbeat>) {
         for beat in heartbeats.iter().filter(|beat| beat.status() != WorkerStatus::Shutdown) {
-            self.sightings().record_heartbeat(everspan_clock::now(), of, &beat.worker_identity);
+            self.sightings().record_heartbeat(everspan_clock::now(), of, beat);
         }
         self.workers().record(now, of, heartbeats);
     }

@@ -8,10 +8,8 @@ use std::{
 use everspan_execution::LongAttempt;
 use everspan_types::{TaskKind, Time, plain_queue};
 
-use super::sightings::{NodeSightings, PollState};
+use super::sightings::{NodeSightings, POLL_MAX, PollState};
 
-/// An idle worker polls again within a minute, and one with heartbeats sends one.
-pub(crate) const POLL_MAX: Duration = Duration::from_secs(90);
 /// Silence after which a worker that sends heartbeats is gone: it has missed two.
 const HEARTBEAT_MAX: Duration = Duration::from_secs(150);
 /// Least time for a worker to poll again after a poll without a task.

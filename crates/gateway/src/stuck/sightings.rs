@@ -2,6 +2,7 @@
 //!
 //! Brokers know when a poll began. Only here is it known how the poll ended. A worker whose poll ended without a task
 //! polls again at once, so its silence means that it is gone. One that got a task may have no room for another.
+//! Its heartbeats then count as further such polls, and the loss of its connection as a poll that broke off.
 
 use std::{
     collections::HashMap,
@@ -9,9 +10,14 @@ use std::{
     time::Duration,
 };
 
-use everspan_types::{NamespaceId, QueueKey, TaskKind, Time};
+use everspan_proto::{enums::WorkerStatus, worker::WorkerHeartbeat};
+use everspan_types::{NamespaceId, Poller, QueueKey, TaskKind, Time};
 use serde::{Deserialize, Serialize};
 
+use crate::connection_loss::ConnectionLoss;
+
+/// An idle worker polls again within a minute, and one with heartbeats sends one.
+pub(crate) const POLL_MAX: Duration = Duration::from_secs(90);
 /// Most entries of a namespace: one for each worker, and one for each queue and kind that it polls.
 const ENTRIES_MAX: usize = 20_000;
 /// How long a worker is remembered.
@@ -69,10 +75,41 @@ impl SharedPolls {
     }
 }
 
+/// The polls of a worker in one queue, and where the last one came from.
+#[derive(Debug, Default)]
+struct SeenPolls {
+    polls: SharedPolls,
+    /// Workers of one process share their identity, but not this key. SDKs without heartbeats send none.
+    instance_key: String,
+    connection: Option<ConnectionLoss>,
+}
+
+impl SeenPolls {
+    /// The state to report. A proxy may close the connection of a live worker, so its loss counts only if the SDK sends
+    /// heartbeats, and the next one is overdue.
+    fn state(&self, now: Time) -> PollState {
+        let state = *self.polls.lock();
+        let is_lost = self.connection.as_ref().is_some_and(ConnectionLoss::is_lost)
+            && !self.instance_key.is_empty()
+            && now.since(state.changed) >= POLL_MAX;
+        PollState { has_task: state.has_task && !is_lost, ..state }
+    }
+}
+
 #[derive(Debug, Default)]
 struct SeenWorker {
     heartbeat: Option<Time>,
-    queues: HashMap<QueueKey, SharedPolls>,
+    queues: HashMap<QueueKey, SeenPolls>,
+}
+
+/// The queue of a worker without a version, if its heartbeat shows that activities take all its slots.
+fn full_queue(namespace: NamespaceId, beat: &WorkerHeartbeat) -> Option<QueueKey> {
+    let slots = beat.activity_task_slots_info.as_ref()?;
+    let is_full = slots.current_used_slots > 0 && slots.current_available_slots == 0;
+    let has_version =
+        beat.deployment_version.as_ref().is_some_and(|v| !v.deployment_name.is_empty());
+    let queue = || QueueKey { namespace, kind: TaskKind::Activity, name: beat.task_queue.clone() };
+    (is_full && !has_version).then(queue)
 }
 
 #[derive(Debug, Default)]
@@ -92,6 +129,15 @@ impl SeenWorkers {
         self.by_identity.get_mut(identity)
     }
 
+    /// The entry of a worker's polls in a queue, if there is room for one.
+    fn polls(&mut self, now: Time, identity: &str, queue: &QueueKey) -> Option<&mut SeenPolls> {
+        if !self.by_identity.get(identity).is_some_and(|w| w.queues.contains_key(queue)) {
+            self.take_room(now)?;
+            self.worker(now, identity)?.queues.insert(queue.clone(), SeenPolls::default());
+        }
+        self.by_identity.get_mut(identity)?.queues.get_mut(queue)
+    }
+
     fn take_room(&mut self, now: Time) -> Option<()> {
         if self.entries >= ENTRIES_MAX {
             self.cut_at = Some(now);
@@ -104,8 +150,8 @@ impl SeenWorkers {
     fn sweep(&mut self, now: Time) {
         let memory = if self.entries >= ENTRIES_MAX / 2 { MEMORY_MIN } else { MEMORY };
         self.by_identity.retain(|_, worker| {
-            worker.queues.retain(|_, polls| {
-                let state = *polls.lock();
+            worker.queues.retain(|_, seen| {
+                let state = *seen.polls.lock();
                 state.open > 0 || now.since(state.changed) < memory
             });
             !worker.queues.is_empty() || worker.heartbeat.is_some_and(|at| now.since(at) < memory)
@@ -143,26 +189,42 @@ impl Sightings {
         &mut self,
         now: Time,
         queue: &QueueKey,
-        identity: &str,
+        poller: &Poller,
+        connection: Option<ConnectionLoss>,
     ) -> Option<SharedPolls> {
-        let all = self.namespace(now, queue.namespace);
-        let polls = match all.by_identity.get(identity).and_then(|w| w.queues.get(queue)) {
-            Some(known) => known.clone(),
-            None => {
-                all.take_room(now)?;
-                all.worker(now, identity)?.queues.entry(queue.clone()).or_default().clone()
-            }
-        };
-        let mut state = polls.lock();
+        let seen = self.namespace(now, queue.namespace).polls(now, &poller.identity, queue)?;
+        seen.instance_key.clone_from(&poller.worker_instance_key);
+        seen.connection = connection;
+        let mut state = seen.polls.lock();
         (state.open, state.changed) = (state.open.saturating_add(1), now);
-        drop(state);
-        Some(polls)
+        Some(seen.polls.clone())
     }
 
-    /// Records a worker's heartbeat.
-    pub(crate) fn record_heartbeat(&mut self, now: Time, namespace: NamespaceId, identity: &str) {
-        if let Some(worker) = self.namespace(now, namespace).worker(now, identity) {
-            worker.heartbeat = Some(now);
+    /// Records a worker's heartbeat. It shows that a worker is still there which is full, or which throttles itself.
+    pub(crate) fn record_heartbeat(
+        &mut self,
+        now: Time,
+        namespace: NamespaceId,
+        beat: &WorkerHeartbeat,
+    ) {
+        let (identity, key) = (&beat.worker_identity, &beat.worker_instance_key);
+        let all = self.namespace(now, namespace);
+        let Some(worker) = all.worker(now, identity) else { return };
+        worker.heartbeat = Some(now);
+        if key.is_empty() || beat.status() != WorkerStatus::Running {
+            return;
+        }
+        for seen in worker.queues.values_mut().filter(|seen| seen.instance_key == *key) {
+            let mut state = seen.polls.lock();
+            if state.open == 0 && state.has_task {
+                (state.changed, seen.connection) = (now, None);
+            }
+        }
+        // Its last poll may have come before this node started.
+        let unseen = full_queue(namespace, beat).filter(|queue| !worker.queues.contains_key(queue));
+        if let Some(seen) = unseen.and_then(|queue| all.polls(now, identity, &queue)) {
+            seen.instance_key.clone_from(key);
+            seen.polls.end(now, true);
         }
     }
 
@@ -172,7 +234,11 @@ impl Sightings {
         let sighting = |(identity, worker): (&String, &SeenWorker)| WorkerSighting {
             identity: identity.clone(),
             heartbeat: worker.heartbeat,
-            polls: worker.queues.iter().map(|(q, p)| (q.kind, q.name.clone(), *p.lock())).collect(),
+            polls: worker
+                .queues
+                .iter()
+                .map(|(q, p)| (q.kind, q.name.clone(), p.state(now)))
+                .collect(),
         };
         NodeSightings {
             since: self.since,
@@ -184,18 +250,78 @@ impl Sightings {
 
 #[cfg(test)]
 mod tests {
+    use everspan_proto::worker::WorkerSlotsInfo;
     use uuid::Uuid;
 
     use super::*;
+
+    const NAMESPACE: NamespaceId = NamespaceId(Uuid::nil());
+
+    fn beat(identity: &str) -> WorkerHeartbeat {
+        WorkerHeartbeat {
+            worker_identity: identity.into(),
+            worker_instance_key: "key".into(),
+            status: WorkerStatus::Running as i32,
+            ..Default::default()
+        }
+    }
+
+    /// Sightings of a worker that has got a task.
+    fn after_task(key: &str, connection: Option<ConnectionLoss>) -> Sightings {
+        let queue = QueueKey { namespace: NAMESPACE, kind: TaskKind::Activity, name: "q".into() };
+        let poller =
+            Poller { identity: "w".into(), worker_instance_key: key.into(), ..Poller::default() };
+        let mut all = Sightings::new(Time::ZERO);
+        all.begin_poll(Time::ZERO, &queue, &poller, connection).unwrap().end(Time::ZERO, true);
+        all
+    }
+
+    fn poll(all: &Sightings, now: Time) -> PollState {
+        all.of(now, NAMESPACE).workers[0].polls[0].2
+    }
+
+    #[test]
+    fn a_lost_connection_counts_once_a_heartbeat_is_overdue() {
+        for (why, key, is_aged, silence, is_busy) in [
+            ("it was killed", "key", false, POLL_MAX, false),
+            ("its heartbeat may still come", "key", false, POLL_MAX / 2, true),
+            ("the server ended the connection", "key", true, POLL_MAX, true),
+            ("its SDK sends no heartbeats", "", false, POLL_MAX, true),
+        ] {
+            let connection = ConnectionLoss::default();
+            let all = after_task(key, Some(connection.clone()));
+            assert!(poll(&all, Time::ZERO + silence).has_task);
+            if is_aged {
+                connection.record_goaway();
+            }
+            connection.record_end();
+            assert_eq!(poll(&all, Time::ZERO + silence).has_task, is_busy, "{why}");
+        }
+    }
+
+    #[test]
+    fn only_a_worker_s_own_heartbeats_keep_it_in_its_queue() {
+        let later = Time::ZERO + POLL_MAX;
+        for (key, changed) in [("key", later), ("another", Time::ZERO)] {
+            let mut all = after_task(key, None);
+            all.record_heartbeat(later, NAMESPACE, &beat("w"));
+            assert_eq!(poll(&all, later).changed, changed);
+        }
+        let slots = WorkerSlotsInfo { current_used_slots: 1, ..Default::default() };
+        let full = WorkerHeartbeat { activity_task_slots_info: Some(slots), ..beat("w") };
+        let mut all = Sightings::new(Time::ZERO);
+        all.record_heartbeat(later, NAMESPACE, &full);
+        assert_eq!(poll(&all, later), PollState { open: 0, changed: later, has_task: true });
+    }
 
     #[test]
     fn a_crowded_namespace_says_so_and_recovers() {
         let [crowded, next] = [1, 2].map(|n| NamespaceId(Uuid::from_u128(n)));
         let mut all = Sightings::new(Time::ZERO);
         for n in 0..=ENTRIES_MAX {
-            all.record_heartbeat(Time::ZERO, crowded, &n.to_string());
+            all.record_heartbeat(Time::ZERO, crowded, &beat(&n.to_string()));
         }
-        all.record_heartbeat(Time::ZERO, next, "a");
+        all.record_heartbeat(Time::ZERO, next, &beat("a"));
         let seen = |all: &Sightings, now, of| {
             let found = all.of(now, of);
             (found.workers.len(), found.is_cut)
@@ -203,7 +329,7 @@ mod tests {
         assert_eq!(seen(&all, Time::ZERO, crowded), (ENTRIES_MAX, true));
         assert_eq!(seen(&all, Time::ZERO, next), (1, false));
         let later = Time::ZERO + MEMORY_MIN;
-        all.record_heartbeat(later, crowded, "new");
+        all.record_heartbeat(later, crowded, &beat("new"));
         assert_eq!((seen(&all, later, crowded), seen(&all, later, next)), ((1, false), (1, false)));
     }
 }

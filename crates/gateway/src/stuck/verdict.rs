@@ -16,7 +16,8 @@ use everspan_types::{
 };
 
 use super::{
-    presence::{POLL_MAX, WorkerPresence},
+    presence::WorkerPresence,
+    sightings::POLL_MAX,
     similar::similar,
 };
 use crate::workers::SYSTEM_QUEUE;
