@@ -10,6 +10,7 @@ mod limits;
 mod placed;
 mod polled_task;
 mod priority;
+pub mod reset_guard;
 pub mod rpc;
 mod slots;
 pub mod stuck;

@@ -11,7 +11,7 @@ use everspan_proto::{
     history::{History, HistoryEvent, history_event::Attributes},
     workflowservice as api,
 };
-use everspan_types::{Error, Result, RunId, Time};
+use everspan_types::{Error, Result, RunId, Time, reset_guard};
 use prost::Message;
 use uuid::Uuid;
 
@@ -33,7 +33,8 @@ impl Run {
     /// Resets the workflow. This run is the latest, or the base run if the latest was deleted.
     ///
     /// # Errors
-    /// `INVALID_ARGUMENT` if the workflow cannot be reset to this point. Nothing changes then.
+    /// `INVALID_ARGUMENT` if the workflow cannot be reset to this point; `FAILED_PRECONDITION` if the request
+    /// expects another latest run. Nothing changes then.
     pub(crate) fn reset(
         &mut self,
         shard: &mut Shard,
@@ -68,6 +69,11 @@ impl Run {
             && begun.state.info.reset_request_id == r.request_id
         {
             return Ok(Some(reply(to.run_id)));
+        }
+        if reset_guard::expected_run(&r.request_id).is_some_and(|id| id != info.run_id.to_string())
+        {
+            let reason = "another run of the workflow has begun, so nothing was reset";
+            return Err(Error::FailedPrecondition(reason.into()));
         }
         let from = r.workflow_task_finish_event_id;
         if from <= 1 || from >= base.info.next_event_id {

@@ -3,6 +3,7 @@
 use std::collections::HashMap;
 
 use everspan_proto::{workflow::WorkflowExecutionInfo, workflowservice as api};
+use everspan_types::reset_guard;
 use futures::future;
 use tonic::{Code, Status};
 use uuid::Uuid;
@@ -59,7 +60,8 @@ pub(crate) async fn running_children(
 }
 
 /// Resets a run to an event, and returns the new run's ID. `latest` is the workflow's latest run as the reader saw
-/// it. The request ID follows from these, so the call is idempotent across readers.
+/// it. The request ID follows from these, so the call is idempotent across readers. The shard refuses it if
+/// another run has begun since.
 pub(crate) async fn reset(
     visit: &Visit,
     run: &RunName,
@@ -67,12 +69,13 @@ pub(crate) async fn reset(
     reason: &str,
 ) -> Result<String, Status> {
     let name = format!("reset {} {point} {latest}", run.run);
+    let unique = Uuid::new_v5(&Uuid::NAMESPACE_OID, name.as_bytes()).to_string();
     let request = api::ResetWorkflowExecutionRequest {
         namespace: run.namespace.clone(),
         workflow_execution: Some(run.execution()),
         reason: reason.to_owned(),
         workflow_task_finish_event_id: point,
-        request_id: Uuid::new_v5(&Uuid::NAMESPACE_OID, name.as_bytes()).to_string(),
+        request_id: reset_guard::request_id(latest, &unique),
         identity: visit.identity(),
         ..Default::default()
     };
