@@ -11,7 +11,9 @@ from temporalio.api.common.v1 import WorkflowExecution
 from temporalio.api.enums.v1 import EventType, ResetReapplyExcludeType
 from temporalio.api.workflowservice.v1 import (
     DeleteWorkflowExecutionRequest,
+    PollWorkflowTaskQueueRequest,
     ResetWorkflowExecutionRequest,
+    RespondWorkflowTaskCompletedRequest,
 )
 from temporalio.client import Client, WorkflowExecutionStatus, WorkflowHandle
 from temporalio.common import RetryPolicy
@@ -283,3 +285,92 @@ async def test_an_activity_has_its_time_whole_after_a_reset(client: Client, name
         )
         async with working(client, f"{name}-activities", activities=[third_time]):
             assert await client.get_workflow_handle(name, run_id=reset.run_id).result() == "well"
+
+
+@pytest.mark.everspan
+async def test_a_reset_with_a_condition_spares_a_later_run(client: Client, name: str) -> None:
+    """The page's retries have this condition."""
+    async with working(client, name, [Collect]):
+        first = await client.start_workflow(Collect.run, id=name, task_queue=name)
+        await first.signal(Collect.end)
+        await first.result()
+        later = await client.start_workflow(Collect.run, id=name, task_queue=name)
+    request = ResetWorkflowExecutionRequest(
+        namespace=client.namespace,
+        workflow_execution=WorkflowExecution(workflow_id=name, run_id=first.result_run_id),
+        workflow_task_finish_event_id=await first_completed(
+            client.get_workflow_handle(name, run_id=first.result_run_id)
+        ),
+        request_id=f"everspan-if-latest:{first.result_run_id}:a",
+    )
+    with pytest.raises(RPCError, match="another run") as refused:
+        await client.workflow_service.reset_workflow_execution(request)
+    assert refused.value.status == RPCStatusCode.FAILED_PRECONDITION
+    assert (await later.describe()).run_id == later.result_run_id
+    request.request_id = f"everspan-if-latest:{later.result_run_id}:a"
+    begun = [await client.workflow_service.reset_workflow_execution(request) for _ in range(2)]
+    assert [reply.run_id for reply in begun] == [(await later.describe()).run_id] * 2
+
+
+@pytest.mark.everspan
+async def test_a_reset_repeats_requests_without_an_answer(client: Client, name: str) -> None:
+    """The new run lacks the answers to signals and a cancel request. Each arrives only once."""
+    service, queue = client.workflow_service, {"name": name}
+    sender = await client.start_workflow("Sender", id=name, task_queue=name)
+
+    async def decide(*commands: tuple[str, dict[str, Any]]) -> None:
+        poll = PollWorkflowTaskQueueRequest(namespace=client.namespace, task_queue=queue)
+        task = await service.poll_workflow_task_queue(poll)
+        completed = RespondWorkflowTaskCompletedRequest(
+            namespace=client.namespace,
+            task_token=task.task_token,
+            commands=[
+                {
+                    "command_type": f"COMMAND_TYPE_{kind.upper()}",
+                    f"{kind}_command_attributes": attributes,
+                }
+                for kind, attributes in commands
+            ],
+            force_create_new_workflow_task=True,
+        )
+        await service.respond_workflow_task_completed(completed)
+
+    async def count(handle: WorkflowHandle, *kinds: str) -> list[int]:
+        history = await events(handle)
+        return [sum(e.HasField(f"{kind}_event_attributes") for e in history) for kind in kinds]
+
+    async def is_answered() -> bool:
+        return [1, 1, 1] == await count(
+            sender,
+            "external_workflow_execution_signaled",
+            "external_workflow_execution_cancel_requested",
+            "signal_external_workflow_execution_failed",
+        )
+
+    child = {"workflow_id": f"{name}-child"}
+    start = {"workflow_type": {"name": "Child"}, "task_queue": {"name": f"{name}-nobody"}}
+    start["parent_close_policy"] = "PARENT_CLOSE_POLICY_ABANDON"
+    await decide(("start_child_workflow_execution", child | start))
+
+    async def has_child() -> bool:
+        return await count(sender, "child_workflow_execution_started") == [1]
+
+    await eventually(has_child, "the child starts")
+    signal = {"signal_name": "s", "execution": child, "child_workflow_only": True}
+    await decide(
+        ("signal_external_workflow_execution", signal),
+        ("request_cancel_external_workflow_execution", child | {"child_workflow_only": True}),
+        ("signal_external_workflow_execution", signal | {"execution": {"workflow_id": name}}),
+    )
+    await eventually(is_answered, "the base run gets its answers")
+    history = await events(sender)
+    kind = EventType.EVENT_TYPE_WORKFLOW_TASK_SCHEDULED
+    point = 1 + max(event.event_id for event in history if event.event_type == kind)
+    # Without any event from after the point, the answers are lost as if they had come too late.
+    nothing = [kind for kind in ResetReapplyExcludeType.values() if kind]
+    for number in range(2):
+        await reset(client, name, point, f"r{number}", reset_reapply_exclude_types=nothing)
+        await eventually(is_answered, "the new run gets its answers")
+    received = ("workflow_execution_signaled", "workflow_execution_cancel_requested")
+    assert await count(client.get_workflow_handle(f"{name}-child"), *received) == [1, 1]
+    assert await count(sender, *received) == [0, 0]

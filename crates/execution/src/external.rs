@@ -138,7 +138,10 @@ impl Turn<'_> {
         request: &SignalWorkflowExecutionRequest,
         child_only: bool,
     ) -> Result<()> {
-        self.check_parent(sender, child_only)?;
+        // After a reset, another run than the parent repeats the signal.
+        if !self.state.signal_requests.contains(&request.request_id) {
+            self.check_parent(sender, child_only)?;
+        }
         self.signal(Signal { sender: Some(as_execution(sender)), ..request.into() })
     }
 
@@ -158,7 +161,10 @@ impl Turn<'_> {
             return Ok(());
         }
         self.check_first_run(&request.first_execution_run_id)?;
-        self.check_parent(sender, child_only)?;
+        let id = &request.request_id;
+        if id.is_empty() || *id != self.state.info.cancel_request_id {
+            self.check_parent(sender, child_only)?;
+        }
         // A close policy has no initiating event.
         let event_id = if answer { sender.initiated_event_id } else { 0 };
         self.request_cancel_from(request, Some((as_execution(sender), event_id)))

@@ -25,6 +25,11 @@ use crate::{
 /// Format version of stored messages.
 const VERSION: u8 = 1;
 
+/// The request ID of a signal or a cancel request, from the time, the run and the ID of the event that initiated it.
+pub(crate) fn request_id(time: Time, run_id: RunId, event_id: i64) -> String {
+    RunId::derived(time, run_id, event_id.unsigned_abs()).to_string()
+}
+
 /// A message from one execution to another.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Message {

@@ -1,6 +1,6 @@
 //! Resets: a new run starts from a point in another run's history. It drops what that run did after this
 //! point, but keeps outside events: signals, updates, and reports of children, Nexus operations and messages
-//! that were pending at that point.
+//! that were pending at that point. It sends signals and cancel requests again if they still lack an answer.
 
 use std::collections::BTreeSet;
 
@@ -24,6 +24,7 @@ use everspan_types::{Error, Result, RunId, Time};
 use crate::{
     execution_options::OptionsUpdate,
     fold,
+    message::request_id,
     requests::RequestKind,
     state::{
         State, WorkflowTask,
@@ -52,6 +53,8 @@ pub struct ResetState {
     /// Started activities: the scheduled event, the started event, and the worker's identity.
     started: Vec<(i64, i64, String)>,
     base_run_id: RunId,
+    /// The events of pending signals and cancel requests, each with the request ID that it was sent with.
+    requests: Vec<(HistoryEvent, String)>,
 }
 
 /// The event types that the request excludes from being applied again, in either of its two fields.
@@ -191,7 +194,8 @@ impl ResetState {
             is_speculative: false,
             is_for_update: false,
         };
-        Ok(Self { state, task, started, base_run_id: of_base.run_id })
+        let requests = pending_requests(&state, events);
+        Ok(Self { state, task, started, base_run_id: of_base.run_id, requests })
     }
 
     /// Starts the new run. `after` are the events since the reset point. `operations` are the caller's
@@ -204,7 +208,7 @@ impl ResetState {
         after: impl IntoIterator<Item = &'a HistoryEvent>,
         operations: &[OptionsUpdate],
     ) -> (State, Transition) {
-        let Self { mut state, task, started, base_run_id } = self;
+        let Self { mut state, task, started, base_run_id, requests } = self;
         state.info.reset_request_id.clone_from(&request.request_id);
         let run_id = state.info.run_id;
         let is_started = task.started_event_id > 0;
@@ -253,10 +257,47 @@ impl ResetState {
             turn.apply_options(operation);
         }
         turn.flush_buffer();
+        // An answer that came after the base run had closed is lost.
+        for (event, request_id) in requests {
+            if awaits_answer(turn.state, event.event_id) {
+                turn.repeat_request_as(&event, request_id);
+            }
+        }
         turn.schedule_next_workflow_task();
         let transition = turn.finish();
         (state, transition)
     }
+}
+
+fn awaits_answer(state: &State, initiated_event_id: i64) -> bool {
+    state.external_signals.contains(&initiated_event_id)
+        || state.external_cancels.contains(&initiated_event_id)
+}
+
+/// The signals and cancel requests that are pending after `events`. With their first request IDs, a run that has got
+/// one does not take it again.
+fn pending_requests(state: &State, events: &[HistoryEvent]) -> Vec<(HistoryEvent, String)> {
+    // The events may begin with those of runs that were reset before.
+    let (mut writer, mut pending) = ("", Vec::new());
+    for event in events {
+        match &event.attributes {
+            Some(Attributes::WorkflowExecutionStartedEventAttributes(a)) => {
+                writer = &a.original_execution_run_id;
+            }
+            Some(Attributes::WorkflowTaskFailedEventAttributes(a))
+                if a.cause() == WorkflowTaskFailedCause::ResetWorkflow =>
+            {
+                writer = &a.new_run_id;
+            }
+            _ if awaits_answer(state, event.event_id) => {
+                let run_id = writer.parse().map_or(state.info.run_id, RunId);
+                let time = event.event_time.as_ref().map_or(Time::ZERO, Time::from_proto);
+                pending.push((event.clone(), request_id(time, run_id, event.event_id)));
+            }
+            _ => {}
+        }
+    }
+    pending
 }
 
 impl Turn<'_> {

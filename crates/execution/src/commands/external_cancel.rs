@@ -20,7 +20,7 @@ use super::{
     check_target,
 };
 use crate::{
-    message::Body,
+    message::{Body, request_id},
     turn::{SERVER_IDENTITY, Turn},
 };
 
@@ -100,7 +100,7 @@ pub(super) fn apply(
     }
     let request = Box::new(RequestCancelWorkflowExecutionRequest {
         identity: SERVER_IDENTITY.into(),
-        request_id: RunId::derived(turn.ctx.now, info.run_id, id.unsigned_abs()).to_string(),
+        request_id: request_id(turn.ctx.now, info.run_id, id),
         reason: a.reason.clone(),
         ..RequestCancelWorkflowExecutionRequest::default()
     });

@@ -17,7 +17,7 @@ use super::{
     check_size, check_target,
 };
 use crate::{
-    message::Body,
+    message::{Body, request_id},
     turn::{SERVER_IDENTITY, Turn},
 };
 
@@ -103,7 +103,7 @@ pub(super) fn apply(
         signal_name: a.signal_name.clone(),
         input: a.input.clone(),
         identity: SERVER_IDENTITY.into(),
-        request_id: RunId::derived(turn.ctx.now, info.run_id, id.unsigned_abs()).to_string(),
+        request_id: request_id(turn.ctx.now, info.run_id, id),
         header: a.header.clone(),
         ..SignalWorkflowExecutionRequest::default()
     });

@@ -20,7 +20,7 @@ use everspan_types::{RunId, merge_priority};
 
 use crate::{
     convert::normal_override,
-    message::Body,
+    message::{Body, request_id},
     state::{Root, State, versioning::InheritedVersion},
     turn::{SERVER_IDENTITY, Turn},
 };
@@ -41,9 +41,15 @@ impl State {
 impl Turn<'_> {
     /// Sends the request of an event again.
     pub(super) fn repeat_request(&mut self, event: &HistoryEvent) {
+        self.repeat_request_as(
+            event,
+            request_id(self.ctx.now, self.state.info.run_id, event.event_id),
+        );
+    }
+
+    /// The same, with the request ID of a signal or a cancel request.
+    pub(crate) fn repeat_request_as(&mut self, event: &HistoryEvent, request_id: String) {
         let id = event.event_id;
-        let request_id =
-            RunId::derived(self.ctx.now, self.state.info.run_id, id.unsigned_abs()).to_string();
         match &event.attributes {
             Some(Attributes::StartChildWorkflowExecutionInitiatedEventAttributes(a)) => {
                 self.start_child_again(event, a);
@@ -79,7 +85,12 @@ impl Turn<'_> {
         let Some(to) = to else { return };
         let mut message = self.message(&to.workflow_id, event_id, body);
         message.run_id = to.run_id.parse().ok().map(RunId);
-        self.messages.push(message);
+        if to.workflow_id == self.state.info.workflow_id {
+            // As for the command: a workflow does not find itself.
+            self.messages.extend(message.not_found());
+        } else {
+            self.messages.push(message);
+        }
     }
 
     fn start_child_again(

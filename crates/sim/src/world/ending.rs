@@ -66,13 +66,9 @@ impl Simulation {
                 && state.external_cancels.is_empty()
                 && state.nexus.is_empty();
             // A run that a reset created waits for ever if its child closed while it had no parent. The
-            // Temporal server does the same. It also waits for the answer to a signal or a cancellation that
-            // came after its base run closed: see docs/compatibility.md.
-            let waits_for_others = !state.children.is_empty()
-                || !state.external_signals.is_empty()
-                || !state.external_cancels.is_empty();
+            // Temporal server does the same.
             let has_no_end = !i.cron_schedule.is_empty()
-                || (i.original_start_time.is_some() && waits_for_others);
+                || (i.original_start_time.is_some() && !state.children.is_empty());
             let (id, run_id) = (i.workflow_id.clone(), run.to_string());
             if i.paused.is_some() {
                 self.close(&UNPAUSE, &id, run_id);
