@@ -6,6 +6,7 @@ import asyncio
 import json
 import pathlib
 import re
+import subprocess
 from datetime import timedelta
 from typing import Any
 
@@ -272,6 +273,30 @@ async def test_resets_choose_the_same_event(own: Cli, cli: Cli, name: str) -> No
     for more, signals in (((), 1), (("--reapply-exclude", "All"), 0)):
         own.run(*again, *more)
         assert len(of_type(events(own, name), "workflowExecutionSignaled")) == signals
+
+
+@workflow.defn(name="CliParent")
+class CliParent:
+    @workflow.run
+    async def run(self) -> None:
+        for _ in range(2):
+            await workflow.execute_child_workflow(CliChain.run, args=[0, "x"])
+
+
+async def test_a_reset_warns_of_repeated_steps(own: Cli, name: str) -> None:
+    client = await Client.connect(own.address)
+    options = {"workflows": [CliParent, CliChain], "workflow_runner": UnsandboxedWorkflowRunner()}
+    async with Worker(client, task_queue=name, **options):
+        await client.execute_workflow(CliParent.run, id=name, task_queue=name)
+
+    def warnings(point: str) -> str:
+        words = ["workflow", "reset", "-w", name, "-r", run_id, "--reason", "r", "-t", point]
+        line = [binary(), *words, "--address", own.address]
+        return subprocess.run(line, capture_output=True, text=True, timeout=60, check=True).stderr
+
+    run_id = (await client.get_workflow_handle(name).describe()).run_id
+    assert "may repeat 2 activities or children" in warnings("FirstWorkflowTask")
+    assert "may repeat" not in warnings("LastWorkflowTask")
 
 
 async def test_batch_jobs(own: Cli, cli: Cli, name: str) -> None:

@@ -94,6 +94,8 @@ def test_tables_fit_the_terminal(shell: Shell, name: str) -> None:
         assert "WorkflowTaskScheduled" in shown[2] and ("TIME" in shown[0]) == (columns > 40), shown
     piped, _ = shell.run("workflow", "list", "-q", query)
     assert all(id in piped for id in ids)
+    least, _ = shell.run("workflow", "list", "-q", query, env={"COLUMNS": "1"})
+    assert least and all(line.strip() for line in least.splitlines()), least
     narrow, _ = shell.run("workflow", "list", "-q", query, env={"COLUMNS": "50"})
     assert max(map(width, narrow.splitlines())) == 50
 

@@ -8,6 +8,8 @@ use console::{Term, measure_text_width, truncate_str};
 const GAP: &str = "  ";
 /// Width that a column keeps as long as another one can be narrowed.
 const WIDTH_MIN: usize = 10;
+/// Narrowest output. On a narrower terminal, lines wrap instead of losing all their text.
+const COLUMNS_MIN: usize = 30;
 /// Marks the place of what was cut.
 const ELLIPSIS: &str = "…";
 
@@ -45,7 +47,7 @@ pub fn escape_lines(text: &str, indent: usize) -> String {
 pub fn width() -> Option<usize> {
     let named = std::env::var("COLUMNS").ok().and_then(|columns| columns.parse().ok());
     let measured = || Term::stdout().size_checked().map(|(_, columns)| usize::from(columns));
-    named.filter(|columns| *columns > 0).or_else(measured)
+    named.filter(|columns| *columns > 0).or_else(measured).map(|columns| columns.max(COLUMNS_MIN))
 }
 
 /// What happens to a column if its table is too wide.

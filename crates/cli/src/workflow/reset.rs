@@ -133,6 +133,7 @@ pub(super) async fn reset(session: &Session<'_>, flags: &ResetFlags) -> Result<(
         );
         fields.push(("Run ID", reply.run_id.clone()));
     } else {
+        warn_of_repeated_steps(session, &base, event_id).await;
         let is_open = session::is_open(latest.status());
         let terminated = latest.execution.filter(|_| is_open).unwrap_or_default();
         fields.extend([
@@ -143,6 +144,32 @@ pub(super) async fn reset(session: &Session<'_>, flags: &ResetFlags) -> Result<(
     }
     out.card("Reset", &fields)?;
     out.json(&out.to_json(&reply)?)
+}
+
+/// Warns of the activities and children that completed after the point of a reset.
+async fn warn_of_repeated_steps(session: &Session<'_>, base: &WorkflowExecution, event_id: i64) {
+    let mut repeated = 0;
+    let mut is_before = |event: &HistoryEvent| {
+        let is_after = event.event_id > event_id;
+        repeated += usize::from(match &event.attributes {
+            Some(Attributes::ActivityTaskCompletedEventAttributes(_)) => is_after,
+            // The new run gets the result of a child that began earlier.
+            Some(Attributes::ChildWorkflowExecutionCompletedEventAttributes(a)) => {
+                a.initiated_event_id > event_id
+            }
+            _ => false,
+        });
+        !is_after
+    };
+    // The reset has succeeded, so an error here must not fail the command.
+    let read = HistoryPages::new(session, base, HistoryOrder::Reverse).find(&mut is_before).await;
+    let steps = match (read, repeated) {
+        (Ok(_), 0) => return,
+        (Ok(_), 1) => "1 activity or child".to_owned(),
+        (Ok(_), count) => format!("{count} activities or children"),
+        (Err(_), _) => "any activity or child".to_owned(),
+    };
+    printer::warn(&format!("the new run may repeat {steps} that completed after event {event_id}"));
 }
 
 /// True if the run in a reset's reply existed before the call, when `latest` was the latest run.
