@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 from collections import defaultdict
 from collections.abc import Sequence
 from datetime import timedelta
@@ -95,6 +96,10 @@ class Steps:
 
     async def receive(self, message: str) -> None:
         await workflow.wait_condition(lambda: message in self.messages)
+
+    async def outlast_cancel(self) -> None:
+        with contextlib.suppress(asyncio.CancelledError):
+            await workflow.wait_condition(lambda: False)
 
     async def details(self, text: str) -> None:
         workflow.set_current_details(text)

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import asyncio
+import contextlib
 import html
 import re
 import time
@@ -13,7 +15,17 @@ from typing import Any, Callable, Iterator
 import pytest
 import requests
 from playwright.sync_api import Page, expect
+from temporalio.api.workflowservice.v1 import SetWorkerDeploymentCurrentVersionRequest
+from temporalio.client import (
+    Schedule,
+    ScheduleActionStartWorkflow,
+    ScheduleSpec,
+    WorkflowFailureError,
+)
 from temporalio.client import WorkflowExecutionStatus as Status
+from temporalio.common import VersioningBehavior, WorkerDeploymentVersion
+from temporalio.service import RPCError
+from temporalio.worker import UnsandboxedWorkflowRunner, Worker, WorkerDeploymentConfig
 
 from harness import Process, process
 from shop import Shop
@@ -380,6 +392,57 @@ def test_a_preview_that_is_out_of_date(shown: Process, shop: Shop) -> None:
     assert run_id(shop, "stale") == first
     reader.post(url, fields_of(refused), timeout=30)
     assert run_id(shop, "stale") != first
+
+
+def test_warnings_of_what_a_retry_ignores(shown: Process, shop: Shop) -> None:
+    """A later cancellation, a schedule's overlap policy, and the fix in a later version."""
+
+    def preview(workflow_id: str) -> str:
+        assert closed(shop, workflow_id) == Status.FAILED
+        url = f"http://{shown.http}{LIST}/{workflow_id}/{run_id(shop, workflow_id)}/reset"
+        return html.unescape(re.sub(r"<[^>]*>", "", requests.get(url, timeout=30).text))
+
+    async def pinned() -> None:
+        version = WorkerDeploymentVersion("shipping", "v1")
+        config = WorkerDeploymentConfig(version, True, VersioningBehavior.PINNED)
+        options = {"workflows": [Steps], "activities": [act], "deployment_config": config}
+        runner = UnsandboxedWorkflowRunner()
+        current = SetWorkerDeploymentCurrentVersionRequest(
+            namespace="default", deployment_name="shipping", build_id="v1"
+        )
+        async with Worker(shop.client, task_queue="pinned", workflow_runner=runner, **options):
+            for _ in range(600):
+                with contextlib.suppress(RPCError):
+                    await shop.client.workflow_service.set_worker_deployment_current_version(
+                        current
+                    )
+                    break
+                await asyncio.sleep(0.05)
+            with pytest.raises(WorkflowFailureError):
+                await shop.client.execute_workflow(
+                    Steps.run, [SHIP], id="pinned", task_queue="pinned"
+                )
+
+    start(shop, "plain", [SHIP])
+    start(shop, "cancel-late", [["catch", [SHIP]], ["outlast_cancel"], ["throw", "same"]])
+    until(lambda: has_event(shop, "cancel-late", "activity_task_failed"), "the step fails")
+    shop.do(shop.client.get_workflow_handle("cancel-late").cancel())
+    action = ScheduleActionStartWorkflow(Steps.run, [SHIP], id="nightly", task_queue=QUEUE)
+    nightly = Schedule(action=action, spec=ScheduleSpec())
+    schedule = shop.do(shop.client.create_schedule("nightly", nightly, trigger_immediately=True))
+    until(lambda: shop.do(schedule.describe()).info.recent_actions, "the schedule starts a run")
+    scheduled = shop.do(schedule.describe()).info.recent_actions[0].action.workflow_id
+    shop.do(pinned())
+
+    warnings = {
+        "cancel-late": "The request to cancel came later",
+        scheduled: "A schedule started it",
+        "pinned": "It is pinned to version v1",
+    }
+    for workflow_id in ("plain", *warnings):
+        text = preview(workflow_id)
+        found = [owner for owner, words in warnings.items() if words in text]
+        assert found == [workflow_id] * (workflow_id != "plain"), text
 
 
 def test_a_group_with_one_cause(shown: Process, shop: Shop, tab: Page) -> None:
