@@ -175,3 +175,47 @@ async def test_the_filter_finds_all_of_a_long_backlog(tmp_path: pathlib.Path, na
         assert [one.activity_id async for one in client.list_activities(query)] == ["alone"]
     finally:
         own.stop()
+
+
+@workflow.defn
+class Spread:
+    """Waits for activities in several queues."""
+
+    @workflow.run
+    async def run(self, queues: list[str]) -> None:
+        options = {"start_to_close_timeout": TIMEOUT, "retry_policy": SOON}
+        await asyncio.gather(
+            *(workflow.execute_activity("ReserveStock", task_queue=q, **options) for q in queues)
+        )
+
+
+async def test_totals_count_executions(impatient: harness.Process) -> None:
+    """One with several causes counts once, and an estimate says that it is one."""
+    client = await Client.connect(impatient.address)
+
+    def printed(*flags: str) -> str:
+        line = [str(harness.binary()), "stuck", "--address", impatient.address, *flags]
+        return subprocess.run(line, capture_output=True, text=True, timeout=30).stdout
+
+    def fetched(path: str) -> str:
+        return requests.get(f"http://{impatient.http}/{path}", timeout=30).text
+
+    async def has(total: int, is_estimate: bool, counts: dict[str, int]) -> bool:
+        found = json.loads(await asyncio.to_thread(printed, "--json"))
+        lines = {group["subject"]: group["count"] for group in found["groups"]}
+        return (found["total"], found["is_estimate"], lines) == (total, is_estimate, counts)
+
+    async with working(client, "shop", [Spread], [Shop().reserve]):
+        for number, queues in enumerate((["a", "b", "shop"], ["a", "b"], ["b"])):
+            await client.start_workflow(Spread.run, queues, id=f"s{number}", task_queue="shop")
+        counts = {"a": 2, "b": 3, "ReserveStock": 1}
+        await eventually(lambda: has(3, False, counts), "three are stuck", every=0.2)
+        assert "In all: 3, since" in printed() and "about" not in printed()
+        assert "3 are stuck," in fetched("ui/default/workflows")
+        series = 'everspan_stuck_executions{cause="no_worker",namespace="default"} 3\n'
+        await eventually(lambda: series in fetched("metrics"), "the metric", every=0.2)
+
+        await client.start_workflow(Spread.run, ["c"] * 300, id="wide", task_queue="shop")
+        await eventually(lambda: has(4, True, counts | {"c": 1}), "an estimate", every=0.2)
+        assert "about 1 " in printed() and "In all: about 4," in printed()
+        assert "About 4 are stuck," in fetched("ui/default/workflows")

@@ -63,14 +63,17 @@ async fn command(args: &StuckArgs) -> Result<ExitCode, String> {
 fn listed(found: &StuckExecutions, has_filters: bool, width: usize) -> String {
     let mut out = String::new();
     let mut add = |start: &str, text: &str| out += &wrapped(start, &escape(text), width);
-    let row = |count: &str, age: &str| format!("{count:<6} {age:<11} ");
+    let has_estimate = found.groups.iter().any(|group| group.is_estimate);
+    let count_width = if has_estimate { 12 } else { 6 };
+    let row = |count: &str, age: &str| format!("{count:<count_width$} {age:<11} ");
     if !found.groups.is_empty() {
         add(&row("STUCK", "FOR"), "CAUSE");
     } else if !found.is_cut {
         add("", "Nothing is stuck");
     }
     for group in &found.groups {
-        let count = if group.count == 0 { "?".into() } else { group.count.to_string() };
+        let count =
+            if group.count == 0 { "?".into() } else { about(group.count, group.is_estimate) };
         // Nodes of earlier releases send neither a message nor an age.
         let has_age = group.count > 0 && !group.message.is_empty();
         let age = has_age.then(|| rough(Duration::from_secs(group.seconds)));
@@ -78,6 +81,12 @@ fn listed(found: &StuckExecutions, has_filters: bool, width: usize) -> String {
     }
     if found.others > 0 {
         add(&row(&found.others.to_string(), ""), "Other causes");
+    }
+    let sum = found.groups.iter().map(|group| group.count).sum::<u64>() + found.others;
+    // Nodes of earlier releases send no total.
+    if (1..sum).contains(&found.total) {
+        let total = about(found.total, found.is_estimate);
+        add("In all: ", &format!("{total}, since some executions have several causes"));
     }
     for schedule in &found.schedules {
         add("Warning: ", &schedule.message);
@@ -93,6 +102,10 @@ fn listed(found: &StuckExecutions, has_filters: bool, width: usize) -> String {
         out += &filter_lines(&escape(&group.filter), width);
     }
     out
+}
+
+fn about(count: u64, is_estimate: bool) -> String {
+    format!("{}{count}", if is_estimate { "about " } else { "" })
 }
 
 fn sentence(group: &StuckGroup) -> String {

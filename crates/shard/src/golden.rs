@@ -37,6 +37,7 @@ use crate::{
     shard::{
         filling::FillProgress,
         outbox::{Delivery, Receipt},
+        overlaps::{FactIndex, RunOverlap, RunOverlaps},
         queue_sums::{BacklogSurvey, QueueBacklog, WaitingRuns},
         stuck::{FailingRuns, ObstaclesCall, StuckFacts, StuckReport, StuckSurvey, WorkerRuns},
     },
@@ -375,6 +376,7 @@ fn golden_shard_questions() {
             call: ObstaclesCall { namespace, workflow_id: "w".into(), run_id: Some(RunId(id)) },
         }])
         .and([ShardQuestion::Sizes])
+        .and([ShardQuestion::StuckOverlaps { shard, namespace: Some(namespace) }])
         .check(env!("CARGO_MANIFEST_DIR"), "shard-questions");
 }
 
@@ -437,6 +439,9 @@ fn golden_shard_answers() {
         attempts: vec![attempt],
         waiting: vec![(queue(), since)],
     };
+    let entries = vec![FactIndex::Failing(0), FactIndex::Worker(1), FactIndex::Waiting(2)];
+    let known = vec![RunOverlap { namespace: NAMESPACE, entries, runs: 3 }];
+    let overlaps = RunOverlaps { known, cut: [NAMESPACE].into() };
     let others = [((NAMESPACE, queue().kind), 5)].into();
     let backlog_survey = BacklogSurvey { queues: vec![backlog.clone()], others };
     let started = [
@@ -480,5 +485,6 @@ fn golden_shard_answers() {
             is_backing_up: true,
             release: "0.4.0".into(),
         })])
+        .and([Ok::<_, Error>((StuckFacts::default(), Some(overlaps)))])
         .check(env!("CARGO_MANIFEST_DIR"), "shard-answers");
 }

@@ -8,6 +8,7 @@ mod list_sums;
 mod lists;
 pub(crate) mod outbox;
 mod overdue;
+pub(crate) mod overlaps;
 mod posting;
 pub(crate) mod protocol;
 pub(crate) mod queue_sums;

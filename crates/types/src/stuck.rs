@@ -57,6 +57,8 @@ pub struct StuckGroup {
     pub detail: String,
     /// Number of these executions. 0 for a shard without a leader: nobody can count them.
     pub count: u64,
+    /// True if `count` is an estimate.
+    pub is_estimate: bool,
     /// The first failure, the oldest task, or the last sign of the worker; now for a shard without a leader.
     pub since: Time,
     /// Filter of lists that leads to them; empty for a shard without a leader.
@@ -100,6 +102,10 @@ pub struct BlockedSchedule {
 pub struct StuckListing {
     /// The largest first. Shards without a leader come last.
     pub groups: Vec<StuckGroup>,
+    /// Number of the executions in `groups`. One that is in several counts once.
+    pub total: u64,
+    /// True if `total` is an estimate.
+    pub is_estimate: bool,
     /// Executions that wait for busy workers, and are not stuck. The largest first.
     pub delays: Vec<StuckGroup>,
     /// Those with most skipped starts first.

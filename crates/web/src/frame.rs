@@ -199,8 +199,8 @@ impl Frame {
         if !namespaces.contains(&namespace) {
             namespaces.insert(0, namespace.clone());
         }
-        let StuckListing { groups, schedules, .. } = soon(visit.stuck(&namespace)).await;
-        let stuck = groups.iter().map(|group| group.count).sum();
+        let StuckListing { groups, total: stuck, schedules, .. } =
+            soon(visit.stuck(&namespace)).await;
         let unpolled = groups.iter().filter(|group| group.cause == StuckCause::NoWorker);
         let unpolled = unpolled.map(|group| &group.subject).collect::<HashSet<_>>().len() as u64;
         let faults = crate::faults::banner(visit, &namespace).await;

@@ -47,14 +47,18 @@ pub(crate) fn hint(group: &StuckGroup) -> Sentence {
     })
 }
 
+fn about(count: u64, is_estimate: bool) -> String {
+    format!("{}{}", if is_estimate { "about " } else { "" }, text::number(count))
+}
+
 /// A line of a list of reasons that leads somewhere as a whole.
-fn item(mark: Mark, line: &Sentence, figures: (u64, Time, Time), to: (&str, &str)) -> Markup {
+fn item(mark: Mark, line: &Sentence, figures: (&str, Time, Time), to: (&str, &str)) -> Markup {
     let ((count, since, now), (address, label)) = (figures, to);
     html! {
         li {
             (mark.silent())
             p { (line) }
-            b.n { (text::number(count)) }
+            b.n { (count) }
             span."n soft" { "for " (time::took(now.since(since))) }
             a.go href=(address) aria-label=(label) {
                 svg."i soft" aria-hidden="true" { use href="#go" {} }
@@ -71,8 +75,9 @@ fn group_item(namespace: &str, group: &StuckGroup, now: Time) -> Markup {
         _ => StuckGroup { deadline: None, ..group.clone() }.sentence(now),
     };
     let to = Address::within(namespace, &["workflows"]).with("query", &group.filter);
-    let (to, label) = (to.with("title", &title).get(), format!("Show these {}", group.count));
-    item(mark, &linked(namespace, group, now), (group.count, group.since, now), (&to, &label))
+    let count = about(group.count, group.is_estimate);
+    let (to, label) = (to.with("title", &title).get(), format!("Show these {count}"));
+    item(mark, &linked(namespace, group, now), (&count, group.since, now), (&to, &label))
 }
 
 /// The warning about a schedule, as a line of a list of reasons. It leads to the stuck workflow.
@@ -83,7 +88,7 @@ pub(crate) fn schedule_item(namespace: &str, blocked: &BlockedSchedule, now: Tim
     let line = line.plain(blocked.words()).strong(workflow_id);
     let to = paths::run(namespace, workflow_id, &blocked.run_id, "");
     let label = format!("See {workflow_id}");
-    item(Mark::Stuck, &line, (blocked.skipped, blocked.since, now), (&to, &label))
+    item(Mark::Stuck, &line, (&text::number(blocked.skipped), blocked.since, now), (&to, &label))
 }
 
 /// A list of reasons, of which only the first are in view.
@@ -104,9 +109,9 @@ pub(crate) fn folded(items: &[Markup]) -> Markup {
 
 /// The stuck executions by cause, then the schedules that they block, then the executions that only wait.
 pub(crate) fn reasons(namespace: &str, stuck: &StuckListing, now: Time) -> Markup {
-    let StuckListing { groups, delays, schedules, is_cut } = stuck;
+    let StuckListing { groups, total, is_estimate, delays, schedules, is_cut } = stuck;
     let counted: Vec<&StuckGroup> = groups.iter().filter(|group| group.count > 0).collect();
-    let all: u64 = counted.iter().map(|group| group.count).sum();
+    let count = text::capital(&about(*total, *is_estimate));
     let for_reasons = match counted.len() {
         1 => "for one reason".into(),
         n => format!("for {} reasons", text::word(n)),
@@ -118,9 +123,9 @@ pub(crate) fn reasons(namespace: &str, stuck: &StuckListing, now: Time) -> Marku
     let items: Vec<Markup> = items.chain(delays.iter().take(LINES_MAX).map(of_group)).collect();
     html! {
         div #why {
-            @if all > 0 {
+            @if *total > 0 {
                 h2.why {
-                    span.wait { (text::number(all)) @if all == 1 { " is" } @else { " are" } " stuck," }
+                    span.wait { (count) @if *total == 1 { " is" } @else { " are" } " stuck," }
                     " " (for_reasons)
                 }
             }
@@ -142,8 +147,8 @@ pub(crate) fn reasons(namespace: &str, stuck: &StuckListing, now: Time) -> Marku
 const TAB_FILTER_BYTES_MAX: usize = 2_500;
 
 /// The tab that leads to the stuck executions, if there are any.
-pub(crate) fn tab(namespace: &str, groups: &[StuckGroup]) -> Markup {
-    let listed = groups.iter().filter(|group| !group.filter.is_empty());
+pub(crate) fn tab(namespace: &str, stuck: &StuckListing) -> Markup {
+    let listed = stuck.groups.iter().filter(|group| !group.filter.is_empty());
     let (mut filter, mut taken) = (String::new(), 0);
     for group in listed.clone() {
         if taken > 0 && filter.len() + group.filter.len() > TAB_FILTER_BYTES_MAX {
@@ -157,10 +162,9 @@ pub(crate) fn tab(namespace: &str, groups: &[StuckGroup]) -> Markup {
         _ => "Stuck".to_owned(),
     };
     let all = Address::within(namespace, &["workflows"]).with("query", &filter);
-    let count: u64 = groups.iter().map(|group| group.count).sum();
     html! {
-        @if count > 0 {
-            a href=(all.with("title", &title).get()) { "Stuck" span.wait { (text::number(count)) } }
+        @if stuck.total > 0 {
+            a href=(all.with("title", &title).get()) { "Stuck" span.wait { (about(stuck.total, stuck.is_estimate)) } }
         }
     }
 }
@@ -182,17 +186,22 @@ pub(crate) fn other_kinds(namespace: &str, filter: &str) -> Markup {
 mod tests {
     use super::*;
 
+    fn listing(groups: Vec<StuckGroup>) -> StuckListing {
+        let total = groups.iter().map(|group| group.count).sum();
+        StuckListing { groups, total, ..StuckListing::default() }
+    }
+
     fn drawn(groups: Vec<StuckGroup>, is_cut: bool) -> String {
-        let listing = StuckListing { groups, is_cut, ..StuckListing::default() };
+        let listing = StuckListing { is_cut, ..listing(groups) };
         reasons("shop", &listing, Time::from_millis(4_270_000)).into_string()
     }
 
     #[test]
     fn the_tab_s_link_stays_short_and_says_what_it_leaves_out() {
-        let link = tab("shop", &vec![mail(); 800]).into_string();
+        let link = tab("shop", &listing(vec![mail(); 800])).into_string();
         assert!(link.len() < 8_000 && link.contains("800"), "{link}");
         assert!(link.contains("largest"));
-        assert!(!tab("shop", &[mail(), mail()]).into_string().contains("largest"));
+        assert!(!tab("shop", &listing(vec![mail(); 2])).into_string().contains("largest"));
     }
 
     fn mail() -> StuckGroup {

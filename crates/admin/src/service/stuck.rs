@@ -11,7 +11,7 @@ const GROUPS_MAX: usize = 100;
 
 /// The answer with these groups, the largest of which come first.
 pub(super) fn message(listing: StuckListing, now: Time) -> StuckExecutions {
-    let StuckListing { groups, delays, schedules, is_cut } = listing;
+    let StuckListing { groups, total, is_estimate, delays, schedules, is_cut } = listing;
     let (unled, mut groups): (Vec<_>, Vec<_>) =
         groups.into_iter().partition(|group| group.cause == StuckCause::NoLeader);
     let others = groups.split_off(groups.len().min(GROUPS_MAX));
@@ -21,6 +21,8 @@ pub(super) fn message(listing: StuckListing, now: Time) -> StuckExecutions {
         delays: delays.into_iter().take(GROUPS_MAX).map(|one| group(one, now)).collect(),
         schedules: schedules.into_iter().map(schedule).collect(),
         is_cut,
+        total,
+        is_estimate,
     }
 }
 
@@ -44,6 +46,7 @@ fn group(group: StuckGroup, now: Time) -> Shown {
         subject: group.subject,
         detail: group.detail,
         count: group.count,
+        is_estimate: group.is_estimate,
         filter: group.filter,
     }
 }

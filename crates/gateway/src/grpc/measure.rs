@@ -99,15 +99,13 @@ impl Frontend {
     ) -> Result<Figures<(NamespaceId, StuckCause)>> {
         let asked = unskipped();
         let silent_shards = reports.update(self.shards().stuck(None).await?);
-        let judge = |(id, facts)| async move { (id, self.judge(id, facts).await.listing) };
+        let judge = |(id, facts)| async move { (id, self.judge(id, facts).await) };
         let all = stream::iter(by_namespace(reports.all())).map(judge);
         let mut all = all.buffer_unordered(NAMESPACES_AT_ONCE);
         let (mut series, mut cut) = (BTreeMap::new(), BTreeSet::new());
-        while let Some((namespace, listing)) = all.next().await {
-            cut.extend(listing.is_cut.then_some(namespace));
-            for group in listing.groups {
-                *series.entry((namespace, group.cause)).or_default() += group.count;
-            }
+        while let Some((namespace, verdicts)) = all.next().await {
+            cut.extend(verdicts.listing.is_cut.then_some(namespace));
+            series.extend(verdicts.by_cause.into_iter().map(|(cause, n)| ((namespace, cause), n)));
         }
         Ok(Figures { series, cut, silent_shards, asked })
     }

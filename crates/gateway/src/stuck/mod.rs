@@ -8,4 +8,5 @@ pub(crate) mod sightings;
 mod similar;
 #[cfg(test)]
 mod tests;
+mod totals;
 pub(crate) mod verdict;

@@ -8,7 +8,7 @@ use std::{
 
 use everspan_broker::PolledQueue;
 use everspan_execution::{FailingPart, LongAttempt, RunObstacles, state::failing};
-use everspan_shard::{FailingRuns, StuckFacts, WorkerRuns};
+use everspan_shard::{FailingRuns, StuckFacts, TASKS_READ, WorkerRuns};
 use everspan_types::{
     FairShare, NamespaceId, QueueKey, RESERVED_QUEUE, TaskKind, Time, UNVERSIONED, Version,
     plain_queue,
@@ -19,6 +19,7 @@ use super::{
     presence::WorkerPresence,
     sightings::POLL_MAX,
     similar::similar,
+    totals::{RunObstacle, SharedRuns, StuckTotals},
 };
 use crate::workers::SYSTEM_QUEUE;
 
@@ -34,6 +35,8 @@ const VERSIONS_MAX: usize = 3;
 pub(crate) struct LateQueue {
     pub(crate) queue: QueueKey,
     pub(crate) runs: u64,
+    /// True if `runs` is an estimate.
+    pub(crate) is_estimate: bool,
     pub(crate) tasks: u64,
     pub(crate) since: Time,
 }
@@ -45,6 +48,9 @@ pub(crate) struct NamespaceFacts {
     /// The oldest first.
     pub(crate) late: Vec<LateQueue>,
     pub(crate) workers: Vec<WorkerRuns>,
+    shared: Vec<SharedRuns>,
+    /// True if a shard has not reported which runs count several times.
+    lacks_shared: bool,
     /// True if a bound cut something off.
     pub(crate) is_cut: bool,
 }
@@ -55,7 +61,20 @@ pub(crate) fn by_namespace<'a>(
 ) -> BTreeMap<NamespaceId, NamespaceFacts> {
     let mut all: BTreeMap<NamespaceId, NamespaceFacts> = BTreeMap::new();
     let mut late: HashMap<&QueueKey, LateQueue> = HashMap::new();
+    let mut are_overlaps_known = true;
     for facts in shards {
+        are_overlaps_known &= facts.overlaps.is_some();
+        if let Some(overlaps) = &facts.overlaps {
+            for overlap in &overlaps.known {
+                all.entry(overlap.namespace)
+                    .or_default()
+                    .shared
+                    .push(SharedRuns::new(facts, overlap));
+            }
+            for namespace in &overlaps.cut {
+                all.entry(*namespace).or_default().lacks_shared = true;
+            }
+        }
         for failing in &facts.report.failing {
             all.entry(failing.namespace).or_default().failing.push(failing.clone());
         }
@@ -67,10 +86,13 @@ pub(crate) fn by_namespace<'a>(
         }
         for (n, waiting) in facts.report.waiting.iter().enumerate() {
             let (queue, since) = (&waiting.queue, waiting.since);
-            let empty = || LateQueue { queue: queue.clone(), runs: 0, tasks: 0, since };
+            let empty =
+                || LateQueue { queue: queue.clone(), runs: 0, is_estimate: false, tasks: 0, since };
             let sum = late.entry(queue).or_insert_with(empty);
             sum.runs += waiting.runs;
-            sum.tasks += facts.tasks.get(n).copied().unwrap_or(waiting.runs);
+            let tasks = facts.tasks.get(n).copied().unwrap_or(waiting.runs);
+            sum.tasks += tasks;
+            sum.is_estimate |= tasks > TASKS_READ as u64;
             sum.since = since.min(sum.since);
         }
     }
@@ -83,6 +105,7 @@ pub(crate) fn by_namespace<'a>(
     for late in cut {
         all.entry(late.queue.namespace).or_default().is_cut = true;
     }
+    all.values_mut().for_each(|facts| facts.lacks_shared |= !are_overlaps_known);
     all
 }
 
@@ -102,6 +125,8 @@ pub(crate) struct WorkerFacts<'a> {
 pub(crate) struct Verdicts {
     /// Without schedules, and without shards that have no leader.
     pub(crate) listing: StuckListing,
+    /// The number of stuck executions for each cause.
+    pub(crate) by_cause: BTreeMap<StuckCause, u64>,
     /// The queues that lack workers, or whose workers are busy.
     pub(crate) queues: BTreeMap<QueueKey, StuckGroup>,
     pub(crate) presence: WorkerPresence,
@@ -124,9 +149,29 @@ impl Verdicts {
         let failing = failing.map(|f| fails((f.part, f.name), f.detail, f.runs, f.since));
         let gone = facts.workers.iter().filter_map(|w| gone(&presence, &w.attempt, w.runs));
         let all = summed(failing.chain(gone).chain(queues.values().cloned()));
-        let (groups, delays) = all.into_iter().partition(|group| group.cause.is_stuck());
-        let listing = StuckListing { groups, delays, schedules: Vec::new(), is_cut: facts.is_cut };
-        Self { listing, queues, presence }
+        let (groups, delays): (Vec<_>, _) =
+            all.into_iter().partition(|group| group.cause.is_stuck());
+        let cause = |obstacle: &RunObstacle| match obstacle {
+            RunObstacle::Failing(part) => Some(cause_of(*part)),
+            RunObstacle::Worker(identity) => {
+                presence.gone_since(identity).map(|_| StuckCause::WorkerGone)
+            }
+            RunObstacle::Queue(queue) => {
+                queues.get(queue).map(|group| group.cause).filter(|cause| cause.is_stuck())
+            }
+        };
+        let StuckTotals { all: total, by_cause } = StuckTotals::new(&groups, &facts.shared, cause);
+        let is_estimate = groups.iter().any(|group| group.is_estimate)
+            || (facts.lacks_shared && groups.len() > 1);
+        let listing = StuckListing {
+            groups,
+            total,
+            is_estimate,
+            delays,
+            schedules: Vec::new(),
+            is_cut: facts.is_cut,
+        };
+        Self { listing, by_cause, queues, presence }
     }
 
     /// The reasons why one run does not go on. Those that make it stuck come first, the oldest of them first.
@@ -136,7 +181,7 @@ impl Verdicts {
             Some(StuckGroup { since: *since, ..self.queues.get(queue)?.clone() })
         });
         let others = summed(gone.chain(waiting)).into_iter().map(|group| RunVerdict {
-            group: StuckGroup { count: 1, ..group },
+            group: StuckGroup { count: 1, is_estimate: false, ..group },
             activity_id: String::new(),
         });
         let failing = run.failing.into_iter().map(|reason| RunVerdict {
@@ -174,6 +219,7 @@ impl WorkerFacts<'_> {
             filter: of_running(&format!("EverspanWaitsInQueue = {}", quoted(&subject))),
             subject,
             count: late.runs,
+            is_estimate: late.is_estimate,
             since: late.since,
             kind: Some(kind),
             ..StuckGroup::default()
@@ -240,20 +286,26 @@ pub(crate) fn is_of_users(queue: &str) -> bool {
     ![SYSTEM_QUEUE, RESERVED_QUEUE, "temporal-sys/"].iter().any(|start| queue.starts_with(start))
 }
 
+fn cause_of(part: FailingPart) -> StuckCause {
+    match part {
+        FailingPart::Activity => StuckCause::ActivityFails,
+        FailingPart::Operation => StuckCause::OperationFails,
+        FailingPart::WorkflowCode => StuckCause::CodeFails,
+    }
+}
+
 fn fails(what: (FailingPart, String), detail: String, count: u64, since: Time) -> StuckGroup {
     let (part, subject) = what;
-    let (cause, filter) = match part {
-        FailingPart::Activity => (StuckCause::ActivityFails, problem(failing::TYPE, &subject)),
-        FailingPart::Operation => {
-            (StuckCause::OperationFails, problem(failing::OPERATION, &subject))
-        }
+    let filter = match part {
+        FailingPart::Activity => problem(failing::TYPE, &subject),
+        FailingPart::Operation => problem(failing::OPERATION, &subject),
         FailingPart::WorkflowCode => {
             let (name, code) = (quoted(&subject), problem(failing::CODE, ""));
             let either = format!("({code} OR TemporalReportedProblems IS NOT NULL)");
-            (StuckCause::CodeFails, format!("WorkflowType = {name} AND {either}"))
+            format!("WorkflowType = {name} AND {either}")
         }
     };
-    let filter = of_running(&filter);
+    let (cause, filter) = (cause_of(part), of_running(&filter));
     StuckGroup { cause, subject, detail, count, since, filter, ..StuckGroup::default() }
 }
 
@@ -280,6 +332,7 @@ fn summed(groups: impl Iterator<Item = StuckGroup>) -> Vec<StuckGroup> {
             Entry::Occupied(mut place) => {
                 let sum: &mut StuckGroup = place.get_mut();
                 sum.count += group.count;
+                sum.is_estimate |= group.is_estimate;
                 sum.tasks += group.tasks;
                 sum.workers += group.workers;
                 sum.since = sum.since.min(group.since);

@@ -68,6 +68,14 @@ impl Shards {
                     self.request_local::<StuckFacts>(shard, ShardRequest::Stuck(namespace)).await;
                 wire::to_bytes(&facts.map(StuckFacts::into_survey))
             }
+            ShardQuestion::StuckOverlaps { shard, namespace } => {
+                let facts =
+                    self.request_local::<StuckFacts>(shard, ShardRequest::Stuck(namespace)).await;
+                wire::to_bytes(&facts.map(|mut facts| {
+                    let overlaps = facts.overlaps.take();
+                    (facts, overlaps)
+                }))
+            }
             ShardQuestion::Backlogs { shard, namespace } => {
                 let survey = self
                     .request_local::<BacklogSurvey>(shard, ShardRequest::Backlogs(Some(namespace)))

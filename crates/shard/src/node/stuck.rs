@@ -5,7 +5,7 @@ use std::time::Duration;
 use everspan_execution::RunObstacles;
 use everspan_types::{
     Error, NamespaceId, Result, ShardId,
-    wire::{QUEUE_LISTS, STUCK_REPORTS, SURVEYS, VERDICTS},
+    wire::{QUEUE_LISTS, STUCK_OVERLAPS, STUCK_REPORTS, SURVEYS, VERDICTS},
 };
 use futures::future::try_join_all;
 use serde::de::DeserializeOwned;
@@ -16,6 +16,7 @@ use crate::{
     node::{client::Shards, questions::ANSWER_MAX, wire::ShardQuestion},
     replica::message::{FromAnswer, ShardRequest},
     shard::{
+        overlaps::RunOverlaps,
         queue_sums::{BacklogSurvey, QueueBacklog},
         stuck::{ObstaclesCall, StuckFacts, StuckReport, StuckSurvey},
     },
@@ -35,6 +36,12 @@ impl Shards {
     ) -> Result<Vec<(ShardId, Option<StuckFacts>)>> {
         self.check_protocol(STUCK_REPORTS, "does not know what is stuck")?;
         let ask = ShardRequest::Stuck(namespace);
+        if self.speaks(STUCK_OVERLAPS) {
+            let question = |shard| ShardQuestion::StuckOverlaps { shard, namespace };
+            return self
+                .request_from_leaders::<_, (StuckFacts, Option<RunOverlaps>)>(&ask, question)
+                .await;
+        }
         if self.speaks(VERDICTS) {
             let question = |shard| ShardQuestion::StuckFacts { shard, namespace };
             return self.request_from_leaders::<_, StuckFacts>(&ask, question).await;

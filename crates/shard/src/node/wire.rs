@@ -182,6 +182,11 @@ pub(crate) enum ShardQuestion {
     },
     /// The node's cores, and the sizes of the shards that it leads: `NodeSizes`. Since [`wire::SHARD_SIZES`].
     Sizes,
+    /// Like `StuckFacts`, with their overlaps: a `(StuckFacts, Option<RunOverlaps>)`. Since [`wire::STUCK_OVERLAPS`].
+    StuckOverlaps {
+        shard: ShardId,
+        namespace: Option<NamespaceId>,
+    },
 }
 
 impl ShardQuestion {
@@ -235,6 +240,7 @@ impl ShardQuestion {
             }
             ShardQuestion::Stuck { shard, namespace }
             | ShardQuestion::SurveyStuck { shard, namespace }
+            | ShardQuestion::StuckOverlaps { shard, namespace }
             | ShardQuestion::StuckFacts { shard, namespace } => {
                 (shard, ShardRequest::Stuck(namespace))
             }

@@ -28,7 +28,7 @@ const LISTED_MAX: usize = 2_000;
 /// Most queues in a report of stuck runs.
 const LATE_MAX: usize = 1_000;
 /// Tasks of a queue whose runs are counted one by one. The count of a longer backlog is an estimate.
-const TASKS_READ: usize = 256;
+pub const TASKS_READ: usize = 256;
 /// Changed queues that one step reads. Calls wait meanwhile.
 const QUEUES_STEP: usize = 32;
 /// How long surveys name a queue after its last task. Most tasks come and go between two surveys.
@@ -216,6 +216,15 @@ impl QueueSums {
         sums.and_then(|sums| sums.named.get(&keys::queue(queue))).map_or(0, |sum| sum.tasks)
     }
 
+    /// The runs that each entry of [`Shard::long_waits`] has counted one by one.
+    pub(super) fn counted_runs(&self, waiting: &[WaitingRuns]) -> Vec<Vec<RunId>> {
+        let sum = |queue: &QueueKey| {
+            self.namespaces.get(&queue.namespace)?.named.get(&keys::queue(queue))
+        };
+        let sample = |queue| sum(queue).map_or(&[][..], |sum| &sum.sample.0);
+        first_counted(waiting.iter().map(|runs| (&runs.queue, sample(&runs.queue))))
+    }
+
     fn get_mut(&mut self, queue: &QueueKey) -> Option<&mut QueueSum> {
         self.namespaces.get_mut(&queue.namespace)?.named.get_mut(&keys::queue(queue))
     }
@@ -362,24 +371,30 @@ impl Shard {
     }
 }
 
-/// Counts the runs of each queue. A run that waits for a workflow task and for an activity in queues of one name counts
-/// once.
+/// The runs of each queue's sample. A run that waits for a workflow task and for an activity in queues of one name is
+/// only among those of the first.
+fn first_counted<'a>(
+    samples: impl Iterator<Item = (&'a QueueKey, &'a [RunId])>,
+) -> Vec<Vec<RunId>> {
+    let mut by_name: HashMap<(NamespaceId, &str), HashSet<RunId>> = HashMap::new();
+    let counted = samples.map(|(queue, sample)| {
+        let seen = by_name.entry((queue.namespace, plain_queue(&queue.name))).or_default();
+        sample.iter().copied().filter(|run| seen.insert(*run)).collect()
+    });
+    counted.collect()
+}
+
+/// Counts the runs of each queue.
 fn waiting_runs(queues: &[&QueueSum]) -> Vec<WaitingRuns> {
-    let mut by_name: HashMap<(NamespaceId, &str), Vec<&[RunId]>> = HashMap::new();
-    let mut found = Vec::new();
-    for sum in queues {
-        let (sample, read) = (&sum.sample.0[..], sum.sample.1);
-        let name = (sum.queue.namespace, plain_queue(&sum.queue.name));
-        let earlier = by_name.entry(name).or_default();
-        let counted: HashSet<&RunId> = earlier.iter().copied().flatten().collect();
-        let mut runs = sample.iter().filter(|run| !counted.contains(run)).count() as u64;
-        earlier.push(sample);
+    let counted = first_counted(queues.iter().map(|sum| (&sum.queue, &sum.sample.0[..])));
+    let waiting = queues.iter().zip(counted).map(|(sum, counted)| {
+        let (mut runs, read) = (counted.len() as u64, sum.sample.1);
         if read == TASKS_READ as u64 {
             runs = runs.saturating_mul(sum.tasks.max(read)) / read;
         }
-        found.push(WaitingRuns { queue: sum.queue.clone(), runs, since: sum.oldest });
-    }
-    found
+        WaitingRuns { queue: sum.queue.clone(), runs, since: sum.oldest }
+    });
+    waiting.collect()
 }
 
 #[cfg(test)]

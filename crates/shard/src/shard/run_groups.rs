@@ -103,6 +103,16 @@ impl<K: Ord + Clone, V> RunGroups<K, V> {
         }
     }
 
+    /// The runs of a group.
+    pub(super) fn members(
+        &self,
+        namespace: NamespaceId,
+        key: &K,
+    ) -> impl Iterator<Item = RunId> + use<'_, K, V> {
+        let group = self.groups.get(&namespace).and_then(|groups| groups.get(key));
+        group.into_iter().flat_map(|group| &group.runs).map(|(_, run)| *run)
+    }
+
     /// True if a run of this namespace found no room.
     pub(super) fn is_cut(&self, namespace: NamespaceId) -> bool {
         self.cut.contains(&namespace)

@@ -17,7 +17,12 @@ use serde::{Deserialize, Serialize};
 use crate::{
     rows::keys,
     run_key::RunKey,
-    shard::{Shard, queue_sums::WaitingRuns, run_groups::RunGroups},
+    shard::{
+        Shard,
+        overlaps::{EntryRuns, FactIndex, RunOverlaps},
+        queue_sums::WaitingRuns,
+        run_groups::RunGroups,
+    },
 };
 
 /// Runs read in one step. Calls wait meanwhile.
@@ -96,6 +101,15 @@ pub struct StuckFacts {
     pub workers: Vec<WorkerRuns>,
     /// Only in the facts of a single namespace. Those with most skipped starts first.
     pub schedules: Vec<SkippingSchedule>,
+    /// None from nodes of earlier releases. Later ones send it beside the facts.
+    #[serde(skip)]
+    pub overlaps: Option<RunOverlaps>,
+}
+
+impl From<(StuckFacts, Option<RunOverlaps>)> for StuckFacts {
+    fn from((facts, overlaps): (StuckFacts, Option<RunOverlaps>)) -> Self {
+        Self { overlaps, ..facts }
+    }
 }
 
 impl From<StuckSurvey> for StuckFacts {
@@ -207,7 +221,37 @@ impl StuckRuns {
             tasks: Vec::new(),
             workers: workers.collect(),
             schedules: schedules.into_iter().flatten().map(|group| group.value.clone()).collect(),
+            overlaps: None,
         }
+    }
+
+    /// The runs that several entries count. `waiting` has the runs of each entry of `facts.report.waiting`.
+    fn overlaps(&self, facts: &StuckFacts, waiting: Vec<Vec<RunId>>) -> RunOverlaps {
+        let failing = facts.report.failing.iter().enumerate().map(|(n, entry)| EntryRuns {
+            namespace: entry.namespace,
+            index: FactIndex::Failing(n),
+            count: entry.runs,
+            runs: Box::new(
+                self.failing.members(entry.namespace, &(entry.part, entry.name.clone())),
+            ),
+        });
+        let workers = facts.workers.iter().enumerate().map(|(n, entry)| {
+            let key = (entry.attempt.worker.clone(), entry.attempt.queue.clone());
+            EntryRuns {
+                namespace: entry.namespace,
+                index: FactIndex::Worker(n),
+                count: entry.runs,
+                runs: Box::new(self.workers.members(entry.namespace, &key)),
+            }
+        });
+        let waiting = facts.report.waiting.iter().zip(waiting).enumerate();
+        let waiting = waiting.map(|(n, (entry, runs))| EntryRuns {
+            namespace: entry.queue.namespace,
+            index: FactIndex::Waiting(n),
+            count: runs.len() as u64,
+            runs: Box::new(runs.into_iter()),
+        });
+        RunOverlaps::of(failing.chain(workers).chain(waiting))
     }
 }
 
@@ -232,7 +276,9 @@ impl Shard {
         let mut facts = self.stuck.facts(namespace);
         facts.cut.extend(cut);
         facts.tasks = waiting.iter().map(|runs| self.queue_sums.tasks(&runs.queue)).collect();
+        let counted = self.queue_sums.counted_runs(&waiting);
         facts.report.waiting = waiting;
+        facts.overlaps = Some(self.stuck.overlaps(&facts, counted));
         Ok(Some(facts))
     }
 

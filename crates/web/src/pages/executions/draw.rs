@@ -2,10 +2,7 @@
 
 use std::sync::Arc;
 
-use everspan_types::{
-    Time,
-    stuck::{StuckGroup, StuckListing},
-};
+use everspan_types::{Time, stuck::StuckListing};
 use maud::{Markup, html};
 
 use super::{BACK_MAX, Executions, FAILED, Found, KnownRow, ROWS};
@@ -42,7 +39,7 @@ impl Executions {
         let counts = counts.as_deref();
         let reasons = parts.keep("why", stuck::reasons(&self.namespace, stuck, visit.now));
         let newer = parts.keep("newer", self.newer(found));
-        let tabs = parts.keep("states", self.tabs(counts, &stuck.groups));
+        let tabs = parts.keep("states", self.tabs(counts, stuck));
         let rows: Vec<Markup> =
             found.rows.iter().map(|row| self.row(row, visit.now, &mut parts)).collect();
         let pages = self.pages(found, counts, visit.now);
@@ -167,7 +164,7 @@ impl Executions {
         state.count(counts)
     }
 
-    fn tabs(&self, counts: Option<&StatusCounts>, stuck: &[StuckGroup]) -> Markup {
+    fn tabs(&self, counts: Option<&StatusCounts>, stuck: &StuckListing) -> Markup {
         html! {
             nav.tabs #states aria-label="State" {
                 @for (state, name, label, _) in STATES {

@@ -1,0 +1,85 @@
+//! Counts stuck executions. One that several obstacles hold up counts once.
+
+use std::collections::BTreeMap;
+
+use everspan_execution::FailingPart;
+use everspan_shard::{FactIndex, RunOverlap, StuckFacts, TASKS_READ};
+use everspan_types::{
+    QueueKey,
+    stuck::{StuckCause, StuckGroup},
+};
+
+/// What may hold a run up.
+#[derive(Clone, Debug)]
+pub(crate) enum RunObstacle {
+    Failing(FailingPart),
+    /// A long attempt of the worker with this identity.
+    Worker(String),
+    Queue(QueueKey),
+}
+
+/// Runs that count for each of several obstacles.
+#[derive(Clone, Debug)]
+pub(crate) struct SharedRuns {
+    obstacles: Vec<RunObstacle>,
+    runs: u64,
+}
+
+impl SharedRuns {
+    /// Resolves the entries of an overlap. If the shard has compared a part of a backlog, the rest counts as alike.
+    pub(crate) fn new(facts: &StuckFacts, overlap: &RunOverlap) -> Self {
+        let read = TASKS_READ as u64;
+        let mut tasks = read;
+        let obstacles = overlap.entries.iter().filter_map(|entry| {
+            Some(match *entry {
+                FactIndex::Failing(n) => RunObstacle::Failing(facts.report.failing.get(n)?.part),
+                FactIndex::Worker(n) => {
+                    RunObstacle::Worker(facts.workers.get(n)?.attempt.worker.clone())
+                }
+                FactIndex::Waiting(n) => {
+                    tasks = tasks.max(*facts.tasks.get(n)?);
+                    RunObstacle::Queue(facts.report.waiting.get(n)?.queue.clone())
+                }
+            })
+        });
+        let obstacles = obstacles.collect();
+        Self { obstacles, runs: overlap.runs.saturating_mul(tasks) / read }
+    }
+}
+
+/// The numbers of a namespace's stuck executions.
+#[derive(Debug, Default)]
+pub(crate) struct StuckTotals {
+    pub(crate) all: u64,
+    pub(crate) by_cause: BTreeMap<StuckCause, u64>,
+}
+
+impl StuckTotals {
+    /// Counts the executions of `groups`. `cause` is none for an obstacle that makes no run stuck.
+    pub(crate) fn new(
+        groups: &[StuckGroup],
+        shared: &[SharedRuns],
+        cause: impl Fn(&RunObstacle) -> Option<StuckCause>,
+    ) -> Self {
+        let shared: Vec<(Vec<StuckCause>, u64)> = shared
+            .iter()
+            .map(|one| (one.obstacles.iter().filter_map(&cause).collect(), one.runs))
+            .collect();
+        let count = |only: Option<StuckCause>| {
+            let is_meant = |cause: &StuckCause| only.is_none_or(|only| only == *cause);
+            let counts =
+                || groups.iter().filter(|group| is_meant(&group.cause)).map(|group| group.count);
+            let repeated = shared.iter().map(|(causes, runs)| {
+                let times = causes.iter().copied().filter(is_meant).count() as u64;
+                times.saturating_sub(1) * runs
+            });
+            // An estimate may subtract too much.
+            counts().sum::<u64>().saturating_sub(repeated.sum()).max(counts().max().unwrap_or(0))
+        };
+        let mut by_cause = BTreeMap::new();
+        for group in groups {
+            by_cause.entry(group.cause).or_insert_with(|| count(Some(group.cause)));
+        }
+        Self { all: count(None), by_cause }
+    }
+}
