@@ -374,3 +374,10 @@ async def test_a_reset_repeats_requests_without_an_answer(client: Client, name: 
     received = ("workflow_execution_signaled", "workflow_execution_cancel_requested")
     assert await count(client.get_workflow_handle(f"{name}-child"), *received) == [1, 1]
     assert await count(sender, *received) == [0, 0]
+
+    # A later run of the receiver's ID does not take them either.
+    await client.get_workflow_handle(f"{name}-child").terminate()
+    later = await client.start_workflow("Child", id=f"{name}-child", task_queue=f"{name}-nobody")
+    await reset(client, name, point, "last", reset_reapply_exclude_types=nothing)
+    await eventually(is_answered, "the last run gets its answers")
+    assert await count(later, *received) == [0, 0]

@@ -168,6 +168,12 @@ impl Run {
             | Body::EndScheduled { .. }
             | Body::WatchScheduled { .. } => {}
         }
+        if self.received_earlier(shard, message)?
+            && let Some(answer) = message.done()
+        {
+            shard.post(&answer, &mut out);
+            return Ok(out);
+        }
         let sender = &message.sender;
         let taken = self.change(shard, now, &mut out, |t| match &message.body {
             Body::Signal { request, child_only } => t.signal_from(sender, request, *child_only),

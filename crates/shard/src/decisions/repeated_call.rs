@@ -3,10 +3,15 @@
 //! A run knows the requests that it handled (`everspan_execution::requests`). But a call without a
 //! run ID goes to the latest run of its workflow ID. By then that may be another run: the first one
 //! continued as new, was retried, or was followed by its next cron run. So the shard also checks
-//! the run before the latest, and the first run of the chain. Only starts and resets search other
-//! runs of the ID. Updates have rules of their own, in [`super::repeated_update`].
+//! the run before the latest, and the first run of the chain. Only starts, resets and the messages
+//! that a reset repeats search other runs of the ID.
+//! Updates have rules of their own, in [`super::repeated_update`].
 
-use everspan_execution::requests::RequestKind;
+use everspan_execution::{
+    message::{Body, Message},
+    requests::RequestKind,
+    state::Info,
+};
 use everspan_proto::{
     common::{
         Link,
@@ -14,12 +19,13 @@ use everspan_proto::{
     },
     workflowservice as api,
 };
-use everspan_types::{Result, RunId};
+use everspan_types::{Result, RunId, Time};
 use uuid::Uuid;
 
 use crate::{
     call::{Call, Reply},
     run::Run,
+    run_key::RunKey,
     shard::Shard,
 };
 
@@ -96,6 +102,29 @@ impl Run {
             }));
         }
         Ok(None)
+    }
+
+    /// True if an earlier run of the workflow ID has taken a signal or a cancel request. A sender repeats them after
+    /// its reset.
+    pub(crate) fn received_earlier(&self, shard: &Shard, message: &Message) -> Result<bool> {
+        let id = match &message.body {
+            Body::Signal { request, .. } => &request.request_id,
+            Body::Cancel { request, answer: true, .. } => &request.request_id,
+            _ => return Ok(false),
+        };
+        // The ID has the time of the first sending, so that other messages cost no search.
+        let sent = Uuid::parse_str(id).ok().and_then(|id| id.get_timestamp());
+        let is_older = sent.map(|sent| sent.to_unix()).is_some_and(|(seconds, nanos)| {
+            let millis = seconds.saturating_mul(1_000).saturating_add(u64::from(nanos / 1_000_000));
+            Time::from_millis(millis) <= self.state.info.start_time
+        });
+        if !is_older || message.run_id.is_some() {
+            return Ok(false);
+        }
+        let has_it = |head: &Info| {
+            head.cancel_request_id == *id || shard.has_done(RunKey::of(head), id) == Ok(true)
+        };
+        Ok(shard.find_earlier(self.key(), has_it)?.is_some())
     }
 
     /// The reply to a start that attached to the run before this one.
