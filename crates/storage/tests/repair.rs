@@ -1,4 +1,4 @@
-//! Repairs of a damaged database on a disk that is full, fails or loses power at any step.
+//! Repairs of a damaged database, and the return of free space, on a disk that is full, fails or loses power at any step.
 #![cfg(target_os = "linux")]
 #![allow(clippy::unwrap_used)]
 
@@ -138,13 +138,23 @@ impl RepairLeftovers {
 /// Writes a row to a damaged database in another process whose disk fails at call `at`. Returns `None` if
 /// there are fewer calls.
 fn repair(fault: &str, at: usize) -> Option<RepairLeftovers> {
+    on_failing_disk(damaged, "writes_to_a_failing_disk", fault, at)
+}
+
+/// Runs the ignored `test` in such a process, on the database that `prepare` creates.
+fn on_failing_disk(
+    prepare: fn(&Path),
+    test: &str,
+    fault: &str,
+    at: usize,
+) -> Option<RepairLeftovers> {
     let dir = tempfile::tempdir().unwrap();
     let (disk, met, synced) =
         (dir.path().join("disk"), dir.path().join("met"), dir.path().join("synced"));
-    damaged(&disk);
+    prepare(&disk);
     fs::create_dir(&synced).unwrap();
     let output = Command::new(env::current_exe().unwrap())
-        .args(["--exact", "writes_to_a_failing_disk", "--ignored", "--nocapture"])
+        .args(["--exact", test, "--ignored", "--nocapture"])
         .env("LD_PRELOAD", failing_disk())
         .env("DISK", &disk)
         .env("FAULT", fault)
@@ -219,4 +229,90 @@ fn a_repair_that_is_cut_short_loses_nothing() {
         left.check(&left.disk());
     });
     assert!(faults > 20, "only {faults} calls");
+}
+
+/// Free pages that the database keeps, its rows, and what is not worth a copy of the write-ahead log, in bytes.
+const TIDY_BYTES_MAX: u64 = 3_500_000;
+
+fn length(dir: &Path) -> u64 {
+    fs::metadata(dir.join("rows.db")).unwrap().len()
+}
+
+/// Creates a database whose rows lie behind the pages of `megabytes` of deleted ones.
+fn emptied(dir: &Path, megabytes: u8) -> SqliteStore {
+    let store = SqliteStore::open(dir, &OPTIONS).unwrap();
+    let keys = (0..megabytes).map(|n| Bytes::from(vec![200, n]));
+    write(&store, keys.clone().map(|key| (key, vec![7; 1 << 20].into())).collect()).unwrap();
+    write(&store, rows(0..ROWS.1)).unwrap();
+    store.write(&keys.map(|key| (key, None)).collect::<Vec<_>>()).unwrap();
+    store.flush().unwrap();
+    assert!(length(dir) > u64::from(megabytes) << 20);
+    store
+}
+
+#[test]
+fn the_file_of_an_idle_database_shrinks() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = emptied(dir.path(), 30);
+    while store.tidy().unwrap() {}
+    assert!(length(dir.path()) < TIDY_BYTES_MAX, "{} bytes", length(dir.path()));
+    assert_eq!(read(&store), Ok(rows(0..ROWS.1)));
+}
+
+#[test]
+fn the_file_shrinks_once_a_reader_is_done() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = emptied(dir.path(), 30);
+    let reader = Connection::open(dir.path().join("rows.db")).unwrap();
+    reader.execute_batch("BEGIN").unwrap();
+    reader.query_row("SELECT count(*) FROM rows", [], |_| Ok(())).unwrap();
+    while store.tidy().unwrap() {}
+    assert!(length(dir.path()) > 30 << 20);
+    drop(reader);
+    assert_eq!(store.tidy(), Ok(false));
+    assert!(length(dir.path()) < TIDY_BYTES_MAX, "{} bytes", length(dir.path()));
+}
+
+/// Earlier releases freed the pages in the write-ahead log, and left the file as it was.
+#[test]
+fn the_file_shrinks_after_a_restart() {
+    let (old, dir) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let _open = emptied(old.path(), 30);
+    let db = Connection::open(old.path().join("rows.db")).unwrap();
+    db.pragma_query(None, "incremental_vacuum", |_| Ok(())).unwrap();
+    for name in ["rows.db", "rows.db-wal"] {
+        fs::copy(old.path().join(name), dir.path().join(name)).unwrap();
+    }
+    let store = SqliteStore::open(dir.path(), &OPTIONS).unwrap();
+    assert!(length(dir.path()) > 30 << 20);
+    assert_eq!(store.tidy(), Ok(false));
+    assert!(length(dir.path()) < 1 << 20, "{} bytes", length(dir.path()));
+    assert_eq!(read(&store), Ok(rows(0..ROWS.1)));
+}
+
+#[test]
+#[ignore = "the other tests run it in processes of its own"]
+fn tidies_on_a_failing_disk() {
+    let Some(disk) = env::var_os("DISK") else { return };
+    let Ok(store) = SqliteStore::open(Path::new(&disk), &OPTIONS) else { return };
+    while store.tidy() == Ok(true) {}
+    // Like a killed process, it does not close the database.
+    std::mem::forget(store);
+}
+
+#[test]
+fn a_power_cut_while_the_file_shrinks_loses_nothing() {
+    let prepare = |dir: &Path| drop(emptied(dir, 4));
+    let cuts =
+        (1..).map_while(|at| on_failing_disk(prepare, "tidies_on_a_failing_disk", "cut", at));
+    let check = |left: &RepairLeftovers| {
+        for dir in [left.after_power_cut(true), left.disk()] {
+            left.check(&dir);
+            let store = SqliteStore::open(&dir, &OPTIONS).unwrap();
+            while store.tidy().unwrap() {}
+            assert!(length(&dir) < TIDY_BYTES_MAX, "{} bytes", length(&dir));
+        }
+    };
+    let cuts = cuts.inspect(check).count();
+    assert!(cuts > 20, "only {cuts} calls");
 }

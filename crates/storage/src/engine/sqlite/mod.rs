@@ -58,6 +58,8 @@ const READER_CACHE: u64 = 1 << 20;
 const TIDY_PAGES: i64 = 1024;
 /// Free pages kept for new rows: one in this many pages, and at least the second number.
 const SPARE: (i64, i64) = (8, 256);
+/// Bytes behind the database's last page at which [`Store::tidy`] shortens the file.
+const EXCESS_BYTES: i64 = 1 << 20;
 /// Limit for waiting while another connection recovers the write-ahead log.
 const BUSY: Duration = Duration::from_secs(10);
 
@@ -224,10 +226,32 @@ impl SqliteStore {
         if pages.map_err(|e| self.failed(&e))? * PAGE < WAL_BYTES {
             return Ok(());
         }
+        copy_wal(&writer).map_err(|e| self.failed(&e))
+    }
+
+    /// Shortens the file to the pages that the database has.
+    ///
+    /// Only a complete copy of the write-ahead log does that, and freeing pages adds too little to the log to cause one.
+    /// SQLite syncs the log first, so a power cut loses nothing. If a reader prevents it, the next call tries again.
+    fn shorten_file(&self, db: &Connections) -> Result<()> {
+        let writer = db.writer.lock();
+        let pages = writer.query_row("PRAGMA page_count", [], |row| row.get::<_, i64>(0));
+        let needed = pages.map_err(|e| self.failed(&e))? * PAGE;
+        let length = fs::metadata(self.path.join(FILE)).map_err(|e| io(&self.path, &e))?.len();
+        if i64::try_from(length).is_ok_and(|length| length - needed < EXCESS_BYTES) {
+            return Ok(());
+        }
+        // SQLite skips the copy if the log has nothing new, so write the first page again.
         writer
-            .query_row("PRAGMA wal_checkpoint(PASSIVE)", [], |_| Ok(()))
+            .pragma_update(None, "user_version", FORMAT)
+            .and_then(|()| copy_wal(&writer))
             .map_err(|e| self.failed(&e))
     }
+}
+
+/// Copies the write-ahead log into the database, as far as readers allow. It waits for none of them.
+fn copy_wal(writer: &Connection) -> rusqlite::Result<()> {
+    writer.query_row("PRAGMA wal_checkpoint(PASSIVE)", [], |_| Ok(()))
 }
 
 fn commit(db: &mut Connection, ops: Ops<'_>) -> rusqlite::Result<()> {
@@ -437,8 +461,9 @@ impl Store for SqliteStore {
 
     fn tidy(&self) -> Result<bool> {
         let _changes = self.changes.lock();
-        if self.is_torn.load(Ordering::SeqCst) {
-            // In a damaged database, pages marked as free may be in use.
+        if self.is_torn.load(Ordering::SeqCst) || self.has_failed() {
+            // In a damaged database, pages marked as free may be in use. After a failed sync, the record of their
+            // removal may not be on disk.
             return Ok(false);
         }
         self.with(|db| {
@@ -448,12 +473,12 @@ impl Store for SqliteStore {
             };
             let (free, all) = (count("PRAGMA freelist_count")?, count("PRAGMA page_count")?);
             let spare = (all / SPARE.0).max(SPARE.1);
-            if free <= spare {
-                return Ok(false);
+            let pages = (free - spare).clamp(0, TIDY_PAGES);
+            if pages > 0 {
+                sql::give_back(&writer, pages).map_err(|e| self.failed(&e))?;
             }
-            let pages = (free - spare).min(TIDY_PAGES);
-            sql::give_back(&writer, pages).map_err(|e| self.failed(&e))?;
             drop(writer);
+            self.shorten_file(db)?;
             self.empty_wal(db)?;
             Ok(free - pages > spare)
         })
