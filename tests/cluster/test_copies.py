@@ -4,6 +4,7 @@ and is then as good as any other."""
 from __future__ import annotations
 
 import asyncio
+import os
 import pathlib
 import uuid
 from collections.abc import Iterator
@@ -23,7 +24,8 @@ FORGETFUL = {
     "EVERSPAN_CLUSTER_LAG_BYTES_MAX": str(LAG_BYTES_MAX),
     "EVERSPAN_STORAGE_CHECKPOINT_INTERVAL_MS": "200",
 }
-PAYLOAD = "x" * 4_000
+# Does not compress, so it fills the log.
+PAYLOAD = os.urandom(4_000)
 
 
 @pytest.fixture

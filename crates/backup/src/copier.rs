@@ -7,7 +7,7 @@ use std::{
 
 use bytes::Bytes;
 use everspan_admin_api::BackupPart;
-use everspan_shard::{Routes, Shards, cut_of};
+use everspan_shard::{Routes, Shards, cut_of, decompressed, is_extra_index};
 use everspan_storage::Batch;
 use everspan_types::{Error, Result, ShardId};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
@@ -100,26 +100,22 @@ impl Copier {
         self.parts.send(Ok(part)).await.map_err(|_| gone())
     }
 
-    async fn send_rows(&mut self, rows: &mut Batch) -> Result<()> {
-        rows.ops.retain(|(key, _)| !everspan_shard::is_extra_index(key));
-        if rows.is_empty() {
-            return Ok(());
-        }
-        let rows = std::mem::take(rows).encode();
-        self.send(BackupPart { rows, ..BackupPart::default() }).await
-    }
-
-    async fn send_page(&mut self, rows: Vec<(Bytes, Bytes)>) -> Result<()> {
-        let (mut batch, mut size) = (Batch::default(), 0);
-        for (key, value) in rows {
-            size += key.len() + value.len();
-            batch.put(key, value);
-            if size >= PART_BYTES {
-                self.send_rows(&mut batch).await?;
+    /// Sends rows and deletions in parts. Histories leave uncompressed, so that a cluster of any protocol can restore
+    /// them.
+    async fn send_rows(&mut self, rows: Batch) -> Result<()> {
+        let (mut part, mut size) = (Batch::default(), 0);
+        let mut rows = rows.ops.into_iter().filter(|(key, _)| !is_extra_index(key)).peekable();
+        while let Some((key, value)) = rows.next() {
+            let value = value.map(|value| decompressed(&key, &value)).transpose()?;
+            size += key.len() + value.as_ref().map_or(0, Bytes::len);
+            part.set(key, value);
+            if size >= PART_BYTES || rows.peek().is_none() {
+                let rows = std::mem::take(&mut part).encode();
                 size = 0;
+                self.send(BackupPart { rows, ..BackupPart::default() }).await?;
             }
         }
-        self.send_rows(&mut batch).await
+        Ok(())
     }
 
     /// Copies from the replica on one node. The turn ends with the last row.
@@ -136,7 +132,8 @@ impl Copier {
             if let Some(from) = next.take() {
                 let (rows, more) = shards.page(node, shard, index, from).await?.into_rows();
                 let size: usize = rows.iter().map(|(key, value)| key.len() + value.len()).sum();
-                self.send_page(rows).await?;
+                let ops = rows.into_iter().map(|(key, value)| (key, Some(value))).collect();
+                self.send_rows(Batch { ops }).await?;
                 if more.is_none() {
                     self.send(BackupPart { is_copied: true, ..BackupPart::default() }).await?;
                     self.report_step(CopyStep::Copied);
@@ -183,7 +180,7 @@ impl Copier {
                     break;
                 }
             }
-            self.send_rows(&mut rows).await?;
+            self.send_rows(rows).await?;
             if is_found {
                 self.report_step(CopyStep::Cut(number));
             } else if !changes.entries.is_empty() {

@@ -1,7 +1,7 @@
 //! The data directory: which node owns it, which process uses it, and what it contains.
 //!
 //! ```text
-//! everspan.json   format version, node, number of shards; written once
+//! everspan.json   format version, node, number of shards
 //! everspan.joined exists once the node has taken part in its cluster; holds the cluster's ID
 //! everspan.lock   locked while a process uses the directory; holds its process ID and its [`Eras`]
 //! everspan.ephemeral  exists if the directory is removed when that process ends
@@ -25,8 +25,10 @@ use crate::{abandoned, privacy};
 use everspan_config::SHARDS_DEFAULT;
 use everspan_storage::dirs;
 
-/// Format that this release writes and reads. Changes that older releases cannot read increase it.
+/// Format of a new directory.
 pub const FORMAT: u32 = 1;
+/// Format of a single node's directory with compressed histories. Changes that older releases cannot read increase it.
+pub const FORMAT_NEWEST: u32 = 2;
 
 const IDENTITY: &str = "everspan.json";
 const LOCK: &str = "everspan.lock";
@@ -90,7 +92,7 @@ pub enum Error {
     Damaged { dir: PathBuf, reason: String },
     /// The directory has the format of another release.
     #[error(
-        "the data directory {} has format {found}, but this release reads only format {FORMAT}; \
+        "the data directory {} has format {found}, but this release reads only formats up to {FORMAT_NEWEST}; \
          use the release that created it",
         dir.display()
     )]
@@ -165,6 +167,20 @@ pub struct Eras {
     pub lists: Uuid,
     /// Of the index of parents, roots and start times.
     pub extra_index: Uuid,
+}
+
+/// Raises a directory's format to [`FORMAT_NEWEST`].
+#[derive(Debug)]
+pub(crate) struct FormatUpgrade {
+    path: PathBuf,
+    identity: Identity,
+}
+
+impl FormatUpgrade {
+    /// The new format is on disk once this succeeds.
+    pub(crate) fn write(&self) -> io::Result<()> {
+        write_identity(&self.path, &self.identity)
+    }
 }
 
 /// A data directory that this process has locked.
@@ -321,6 +337,12 @@ impl DataDir {
         &self.identity
     }
 
+    /// `None` if the directory had the newest format when it was opened.
+    pub(crate) fn format_upgrade(&self) -> Option<FormatUpgrade> {
+        let identity = Identity { format: FORMAT_NEWEST, ..self.identity.clone() };
+        (identity != self.identity).then(|| FormatUpgrade { path: self.path.clone(), identity })
+    }
+
     /// Eras of the sums in the directory.
     #[must_use]
     pub fn eras(&self) -> Eras {
@@ -429,7 +451,7 @@ fn read_identity(path: &Path, raw: &[u8], shards: Option<u32>) -> Result<Identit
     let damaged =
         |e: serde_json::Error| Error::Damaged { dir: path.to_owned(), reason: e.to_string() };
     let IdentityFormat { format } = serde_json::from_slice(raw).map_err(damaged)?;
-    if format != FORMAT {
+    if !(FORMAT..=FORMAT_NEWEST).contains(&format) {
         return Err(Error::Format { dir: path.to_owned(), found: format });
     }
     let identity: Identity = serde_json::from_slice(raw).map_err(damaged)?;

@@ -14,6 +14,7 @@
 
 mod abandoned;
 mod cluster;
+mod compression;
 pub mod data_dir;
 mod logs;
 pub mod memory;

@@ -79,11 +79,12 @@ pub use replica::{
     verify::RowSum,
 };
 pub use routes::{Routes, leader_search, slot_search::SlotSearch};
-pub use rows::{keys::is_extra_index, letter::Letter};
+pub use rows::{history::decompressed, keys::is_extra_index, letter::Letter};
 pub use run::Run;
 pub use run_key::RunKey;
 pub use shard::{
     Shard,
+    compression::CompressionPermit,
     derived::ListEras,
     outbox::{Delivery, Outbox, Receipt},
     overlaps::{FactIndex, RunOverlap, RunOverlaps},

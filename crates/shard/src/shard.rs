@@ -1,6 +1,7 @@
 //! The pure shard: its rows, and what its leader keeps in memory of them.
 
 pub(crate) mod backlog;
+pub(crate) mod compression;
 pub(crate) mod derived;
 mod events;
 pub(crate) mod filling;
@@ -37,6 +38,7 @@ use crate::{
     run::completion_pages::Budget,
     shard::{
         backlog::Counts,
+        compression::CompressionPermit,
         derived::{DerivedRows, ListEras},
         filling::FillProgress,
         outbox::Mail,
@@ -83,6 +85,7 @@ pub struct Shard {
     /// Decides whether clients may start executions.
     pub(crate) admission: Admission,
     pub(crate) protocol: SpokenProtocol,
+    compression: CompressionPermit,
     pub(crate) usage: Ledger,
     backlog_counts: Counts,
     queue_sums: QueueSums,
@@ -119,6 +122,7 @@ impl Shard {
             open_runs: OpenRuns::default(),
             admission: Admission::default(),
             protocol: SpokenProtocol::default(),
+            compression: CompressionPermit::default(),
             usage: Ledger::default(),
             backlog_counts: Counts::default(),
             queue_sums: QueueSums::default(),

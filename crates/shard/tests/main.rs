@@ -1,6 +1,7 @@
 //! All tests of this folder in one program, which is linked once.
 
 mod common;
+mod compression;
 mod deletion;
 mod eager;
 mod echo;

@@ -411,6 +411,7 @@ impl StartContext<'_> {
             .since(eras.usage),
             tally,
             list_eras: ListEras { sums: eras.lists, extra_index: eras.extra_index },
+            compression: crate::compression::permit(config, self.data),
             limits: limits.clone(),
             checkpoint_every: config.storage.checkpoint_interval_ms,
             checkpoint_bytes: config.storage.checkpoint_bytes,

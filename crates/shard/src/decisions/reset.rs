@@ -145,7 +145,7 @@ impl Run {
     fn written(&self, out: &Outcome) -> Vec<HistoryEvent> {
         let prefix = keys::histories(self.id());
         let rows = out.batch.ops.iter().filter(|(key, _)| key.starts_with(&prefix));
-        rows.filter_map(|(_, raw)| history::decode_batch(raw.as_ref()?).ok()).flatten().collect()
+        rows.filter_map(|(_, raw)| history::decode_row(raw.as_ref()?).ok()).flatten().collect()
     }
 }
 
@@ -164,7 +164,7 @@ impl Shard {
         Ok(self.event(run, id - 1)?.event_type() == EventType::WorkflowTaskStarted)
     }
 
-    /// A run's history before event `end`: rows, events and size in bytes.
+    /// A run's history before event `end`: rows as they are stored, events, and their plain size in bytes.
     fn history_before(&self, run: RunId, end: i64) -> Result<(Rows, Vec<HistoryEvent>, i64)> {
         let (mut rows, mut events, mut bytes): (Rows, Vec<HistoryEvent>, usize) =
             Default::default();
@@ -175,12 +175,12 @@ impl Shard {
                 return Err(Error::internal(format!("event {next} of run {run} is missing")));
             }
             for (_, mut raw) in page {
-                let mut batch = history::decode_batch(&raw)?;
+                let mut batch = history::decode_row(&raw)?;
                 if batch.last().is_some_and(|e| e.event_id >= end) {
                     batch.retain(|e| e.event_id < end);
                     raw = History { events: batch.clone() }.encode_to_vec().into();
                 }
-                bytes += raw.len();
+                bytes += history::plain_len(&raw)?;
                 rows.push((next, raw));
                 next = batch.last().map_or(end, |e| e.event_id + 1);
                 events.extend(batch);

@@ -18,6 +18,7 @@ use crate::{
     routes::Routes,
     shard::{
         Shard,
+        compression::CompressionPermit,
         derived::ListEras,
         renewal::{first_rows, is_new},
         retention::Retention,
@@ -58,6 +59,7 @@ pub struct ShardOptions {
     pub tally: Tally,
     /// See [`Shard::with_list_eras`].
     pub list_eras: ListEras,
+    pub compression: CompressionPermit,
 }
 
 /// Everything that the replicas on a node share.
@@ -157,6 +159,7 @@ impl Shards {
             .with_rules(options.rules.clone())
             .with_admission(options.admission.clone())
             .with_list_eras(options.list_eras)
+            .with_compression(options.compression.clone())
             .with_protocol(move || peers.protocol());
         let (tx, rx) = oneshot::channel();
         let addr = self.spawn(shard, tx).await?;

@@ -1,4 +1,6 @@
-//! Reads a run's history from its rows.
+//! Reads a run's history from its rows. A stored row may be compressed, so only this module reads its content.
+
+mod compression;
 
 use std::ops::Range;
 
@@ -12,6 +14,7 @@ use everspan_types::{Error, Result, RunId, decode, encode};
 use prost::Message;
 use serde::{Deserialize, Serialize};
 
+pub(crate) use self::compression::{compress, is_worth_compressing, plain, plain_len};
 use crate::rows::{bookmark::Bookmark, keys, unreadable};
 
 /// A row with more bytes than this ends before the next event that schedules a task. So that event
@@ -71,7 +74,7 @@ pub(crate) fn read(
         let batches = table.scan(&start, &end, wanted, false).map_err(unreadable)?;
         let read_before = events.len();
         for (key, raw) in &batches {
-            for event in events_in(first_event(key)?, raw) {
+            for event in events_in(first_event(key)?, &plain(raw)?) {
                 let (event_id, raw) = event?;
                 if event_id < at {
                     continue;
@@ -95,7 +98,8 @@ pub(crate) fn read(
     Ok(events)
 }
 
-/// The rows that have exactly the events `ids`, each with its first event ID. `None` if no rows begin and end there.
+/// The rows that have exactly the events `ids`, decompressed, each with its first event ID. `None` if no rows begin and
+/// end there.
 ///
 /// # Errors
 /// If rows cannot be read.
@@ -111,6 +115,7 @@ pub(crate) fn whole_rows(
         if keys::first_event(&key) != Some(first) {
             return Ok(None);
         }
+        let raw = plain(&raw)?;
         for event in events_in(first, &raw) {
             next = event?.0 + 1;
         }
@@ -159,10 +164,10 @@ pub(crate) fn event(table: &Table, run: RunId, id: i64) -> Result<HistoryEvent> 
 
 /// Decodes the event with this ID from a history row, if it is there. Skips the events before it.
 pub(crate) fn event_in(key: &[u8], raw: &Bytes, id: i64) -> Result<Option<HistoryEvent>> {
-    event_in_batch(first_event(key)?, raw, id)
+    event_in_batch(first_event(key)?, &plain(raw)?, id)
 }
 
-/// Like [`event_in`], for a batch that begins with event `first`.
+/// Like [`event_in`], for an encoded `History` that begins with event `first`.
 pub(crate) fn event_in_batch(first: i64, raw: &Bytes, id: i64) -> Result<Option<HistoryEvent>> {
     for event in events_in(first, raw) {
         let (event_id, raw) = event?;
@@ -173,7 +178,7 @@ pub(crate) fn event_in_batch(first: i64, raw: &Bytes, id: i64) -> Result<Option<
     Ok(None)
 }
 
-/// The events of a history row with their IDs, still encoded. Reading a page costs no more than its own events.
+/// The events of a plain row with their IDs, still encoded. Reading a page costs no more than its own events.
 fn events_in(first: i64, raw: &Bytes) -> impl Iterator<Item = Result<(i64, Bytes)>> + use<> {
     let mut rest = raw.clone();
     (first..).map_while(move |event_id| {
@@ -226,6 +231,20 @@ fn batch_of(table: &Table, run: RunId, id: i64) -> Result<Option<(Bytes, Bytes)>
     Ok(rows.into_iter().next())
 }
 
+/// The events of a history row.
+pub(crate) fn decode_row(row: &Bytes) -> Result<Vec<HistoryEvent>> {
+    decode_batch(&plain(row)?)
+}
+
+/// The value of any row of a shard in the form that every release reads.
+///
+/// # Errors
+/// If it is a compressed row of a history, and damaged.
+pub fn decompressed(key: &[u8], value: &Bytes) -> Result<Bytes> {
+    if keys::is_history(key) { plain(value) } else { Ok(value.clone()) }
+}
+
+/// The events of an encoded `History`, which is never compressed. For stored rows, see [`decode_row`].
 pub(crate) fn decode_batch(raw: &Bytes) -> Result<Vec<HistoryEvent>> {
     History::decode(raw.clone())
         .map(|h| h.events)

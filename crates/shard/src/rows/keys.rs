@@ -4,7 +4,7 @@
 //! |---|---|---|
 //! | `c` | namespace, workflow ID | [`Current`]: the latest run of the ID |
 //! | `r` | run, row within the run | `everspan_execution::State` rows |
-//! | `h` | run, first event ID | a batch of events as an encoded `History` |
+//! | `h` | run, first event ID | a batch of events as an encoded `History`; large ones compressed, since protocol 12 |
 //! | `t` | time, run | nothing: a wake-up of the run, or its deletion once closed |
 //! | `q` | queue, priority, lane, sequence, run, task | [`Backlog`]: a waiting task |
 //! | `v` | see `everspan_visibility` | list index |
@@ -253,6 +253,11 @@ pub(crate) fn history(run: RunId, first_event_id: i64) -> Vec<u8> {
     key.extend(run.0.as_bytes());
     key.extend(first_event_id.to_be_bytes());
     key
+}
+
+/// True for the keys of history rows.
+pub(crate) fn is_history(key: &[u8]) -> bool {
+    key.first() == Some(&b'h')
 }
 
 /// The first event ID in the key of a history row.

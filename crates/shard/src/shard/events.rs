@@ -35,7 +35,7 @@ impl Shard {
             let Some(raw) = value.as_ref().filter(|_| *key >= first && *key < last) else {
                 continue;
             };
-            for event in history::decode_batch(raw)? {
+            for event in history::decode_row(raw)? {
                 let next = events.last().map_or(ids.start, |e| e.event_id + 1);
                 if event.event_id == next && next < ids.end && events.len() < limit {
                     events.push(event);

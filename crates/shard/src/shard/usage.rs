@@ -21,7 +21,7 @@ use tracing::error;
 
 use crate::{
     outcome::Outcome,
-    rows::keys,
+    rows::{history, keys},
     shard::Shard,
     usage::{CountedRuns, of_run, sum_from_bytes, sum_to_bytes},
 };
@@ -325,7 +325,8 @@ impl Shard {
             // Counts the bytes of the rows, since the run's own number is what is checked.
             let (first, past) = (keys::histories(last), keys::past(&keys::histories(last)));
             let rows = self.scan(&first, &past, usize::MAX)?;
-            let bytes: usize = rows.iter().map(|(_, raw)| raw.len()).sum();
+            let bytes: usize =
+                rows.iter().map(|(_, row)| history::plain_len(row)).sum::<Result<_>>()?;
             let info = &run.state().info;
             let usage = Usage { bytes: i64::try_from(bytes).unwrap_or(i64::MAX), ..of_run(info) };
             let sum: &mut Usage = real.entry(info.namespace).or_default();

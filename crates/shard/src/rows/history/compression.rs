@@ -1,0 +1,83 @@
+//! The two forms of a history row.
+//!
+//! | first byte | rest |
+//! |---|---|
+//! | `0x0a` | the rest of an encoded `History` |
+//! | `0x02` | one Zstandard frame that names its content's size and contains such a `History`; since protocol 12 |
+//!
+//! No protobuf message begins with `0x02`, so no reader mistakes one form for the other.
+
+use std::cell::RefCell;
+
+use bytes::Bytes;
+use everspan_types::Result;
+use zstd::zstd_safe::{self, CCtx, DCtx};
+
+use super::{EVENT_TAG, damaged};
+
+/// The first byte of a compressed row.
+const COMPRESSED: u8 = 2;
+/// Smallest row that is compressed, in bytes. Smaller ones gain too little for the time.
+const PLAIN_BYTES_MIN: usize = 2 << 10;
+/// Largest row that is compressed, in bytes. It bounds what a damaged row can allocate, so it must never shrink.
+const PLAIN_BYTES_MAX: usize = 16 << 20;
+/// A row stays plain unless it shrinks by one part in this many.
+const GAIN_MIN: usize = 8;
+/// On English, level 3 saves 4 % more, for a quarter more time.
+const LEVEL: i32 = 1;
+
+thread_local! {
+    // Created at their first use. They grow to about 600 kB and 100 kB, whatever the size of the rows.
+    static COMPRESSOR: RefCell<CCtx<'static>> = RefCell::new(CCtx::create());
+    static DECOMPRESSOR: RefCell<DCtx<'static>> = RefCell::new(DCtx::create());
+}
+
+/// True if a row is plain, and has a size that is worth an attempt.
+pub(crate) fn is_worth_compressing(row: &[u8]) -> bool {
+    (PLAIN_BYTES_MIN..=PLAIN_BYTES_MAX).contains(&row.len()) && row[0] == EVENT_TAG
+}
+
+/// The compressed form of a row. `None` if it should stay as it is, such as a row of encrypted payloads.
+pub(crate) fn compress(row: &[u8]) -> Option<Bytes> {
+    if !is_worth_compressing(row) {
+        return None;
+    }
+    let mut stored = vec![0; row.len() - row.len() / GAIN_MIN];
+    stored[0] = COMPRESSED;
+    let written = COMPRESSOR.with_borrow_mut(|zstd| zstd.compress(&mut stored[1..], row, LEVEL));
+    stored.truncate(1 + written.ok()?);
+    stored.shrink_to_fit();
+    Some(stored.into())
+}
+
+/// The encoded `History` in a row of either form.
+///
+/// # Errors
+/// If a compressed row is damaged.
+pub(crate) fn plain(row: &Bytes) -> Result<Bytes> {
+    let Some((&COMPRESSED, frame)) = row.split_first() else { return Ok(row.clone()) };
+    let mut plain = Vec::with_capacity(content_size(frame)?);
+    // Zstandard checks that the content has the size that the frame names.
+    DECOMPRESSOR.with_borrow_mut(|zstd| zstd.decompress(&mut plain, frame)).map_err(|code| {
+        damaged(&format!("a compressed row: {}", zstd_safe::get_error_name(code)))
+    })?;
+    Ok(plain.into())
+}
+
+/// The length of [`plain`]'s result, without decompressing the row.
+///
+/// # Errors
+/// If the header of a compressed row is damaged.
+pub(crate) fn plain_len(row: &[u8]) -> Result<usize> {
+    match row.split_first() {
+        Some((&COMPRESSED, frame)) => content_size(frame),
+        _ => Ok(row.len()),
+    }
+}
+
+fn content_size(frame: &[u8]) -> Result<usize> {
+    let size = zstd_safe::get_frame_content_size(frame).ok().flatten();
+    size.and_then(|size| usize::try_from(size).ok())
+        .filter(|size| (1..=PLAIN_BYTES_MAX).contains(size))
+        .ok_or_else(|| damaged("a compressed row: its size is missing or out of range"))
+}

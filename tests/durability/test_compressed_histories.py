@@ -1,0 +1,220 @@
+"""Large rows of histories are stored compressed. No client notices, and no older release misreads
+them."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import os
+import pathlib
+import random
+import subprocess
+from collections.abc import Iterator
+from datetime import timedelta
+
+import pytest
+from temporalio import activity, workflow
+from temporalio.api.common.v1 import WorkflowExecution
+from temporalio.api.workflowservice.v1 import ResetWorkflowExecutionRequest
+from temporalio.client import Client
+from temporalio.worker import UnsandboxedWorkflowRunner, Worker
+from test_upgrade import again, protocol
+
+import harness
+from nodes import cluster as make
+from nodes import until
+
+pytestmark = pytest.mark.everspan
+
+RELEASED = os.environ.get("EVERSPAN_RELEASED_BIN", "")
+needs_release = pytest.mark.skipif(not RELEASED, reason="EVERSPAN_RELEASED_BIN names no binary")
+BEFORE_COMPRESSION = {"EVERSPAN_CLUSTER_PROTOCOL_MAX": "11"}
+STEPS = 6
+
+
+def text(name: str, step: int) -> str:
+    """Words that compress. Every other text is too large for the cache of recent events."""
+    words = [f"{name}{n}" for n in range(50)]
+    return " ".join(random.Random(step).choices(words, k=8_000 if step % 2 else 1_000))
+
+
+def is_plain(directory: pathlib.Path, name: str) -> bool:
+    """Whether a node's database has texts of this name as they were sent."""
+    stored = b"".join(file.read_bytes() for file in (directory / "store").iterdir())
+    return any(text(name, step)[:300].encode() in stored for step in range(STEPS))
+
+
+def format_of(directory: pathlib.Path) -> int:
+    return json.loads((directory / "everspan.json").read_text())["format"]
+
+
+@activity.defn
+async def shout(words: str) -> str:
+    return words.upper()
+
+
+@workflow.defn
+class Shouts:
+    """Has an activity work on each text that it gets."""
+
+    def __init__(self) -> None:
+        self.waiting: list[str] = []
+        self.results: list[str] = []
+
+    @workflow.run
+    async def run(self, count: int) -> list[str]:
+        while len(self.results) < count:
+            await workflow.wait_condition(lambda: bool(self.waiting))
+            words, timeout = self.waiting.pop(0), timedelta(minutes=1)
+            self.results.append(
+                await workflow.execute_activity(shout, words, start_to_close_timeout=timeout)
+            )
+        return self.results
+
+    @workflow.signal
+    def add(self, words: str) -> None:
+        self.waiting.append(words)
+
+
+async def send(address: str, workflow_id: str, name: str, count: int = STEPS) -> list[str]:
+    """Sends texts to a workflow that ends after `count` of them. Returns their results."""
+    client = await Client.connect(address)
+    for step in range(STEPS):
+        await client.start_workflow(
+            Shouts.run,
+            count,
+            id=workflow_id,
+            task_queue="shouts",
+            start_signal="add",
+            start_signal_args=[text(name, step)],
+        )
+    return [text(name, step).upper() for step in range(STEPS)]
+
+
+async def finish(address: str, workflow_id: str) -> list[str]:
+    """The result, from a worker that reads the whole history for each task."""
+    client = await Client.connect(address)
+    async with Worker(
+        client,
+        task_queue="shouts",
+        workflows=[Shouts],
+        activities=[shout],
+        workflow_runner=UnsandboxedWorkflowRunner(),
+        max_cached_workflows=0,
+    ):
+        return await asyncio.wait_for(client.get_workflow_handle(workflow_id).result(), 60)
+
+
+async def checked_history(address: str, workflow_id: str) -> list[bytes]:
+    """The events, if small pages give the same and the reported size counts plain bytes."""
+    handle = (await Client.connect(address)).get_workflow_handle(workflow_id)
+    events = list((await handle.fetch_history()).events)
+    assert [event async for event in handle.fetch_history_events(page_size=2)] == events
+    size = sum(event.ByteSize() for event in events)
+    reported = (await handle.describe()).raw_info.history_size_bytes
+    assert size <= reported <= size + 4 * len(events)
+    return [event.SerializeToString(deterministic=True) for event in events]
+
+
+def command(server: harness.Process, *arguments: str) -> None:
+    binary = str(server.release or harness.binary())
+    line = [binary, "cluster", "--address", server.address, *arguments]
+    done = subprocess.run(line, capture_output=True, text=True, timeout=60, check=False)
+    assert done.returncode == 0, done.stderr
+
+
+@pytest.fixture
+def servers(tmp_path: pathlib.Path) -> Iterator[list[harness.Process]]:
+    """Three single nodes that have not started, with data in `tmp_path` / 0, 1 and 2."""
+    own = [harness.process(tmp_path, tmp_path / str(n)) for n in range(3)]
+    yield own
+    for server in own:
+        if server.running:
+            server.kill9()
+
+
+async def test_histories_survive_a_kill_a_reset_and_a_restore(
+    servers: list[harness.Process], tmp_path: pathlib.Path
+) -> None:
+    first, restored, limited = servers
+    first.start()
+    results = await send(first.address, "one", "apple")
+    first.restart()
+    assert await finish(first.address, "one") == results
+
+    client = await Client.connect(first.address)
+    events = (await client.get_workflow_handle("one").fetch_history()).events
+    ends = [e.event_id for e in events if e.HasField("workflow_task_completed_event_attributes")]
+    reset = ResetWorkflowExecutionRequest(
+        namespace="default",
+        workflow_execution=WorkflowExecution(workflow_id="one"),
+        workflow_task_finish_event_id=ends[3],
+        request_id="reset",
+        reason="test",
+    )
+    await client.workflow_service.reset_workflow_execution(reset)
+    assert await finish(first.address, "one") == results
+    history = await checked_history(first.address, "one")
+    command(first, "backup", "--to", str(tmp_path / "backup"))
+    first.stop()
+
+    limited.environment = BEFORE_COMPRESSION
+    for server in (restored, limited):
+        server.start()
+        command(server, "restore", "--from", str(tmp_path / "backup"))
+        assert await checked_history(server.address, "one") == history
+        server.stop()
+    directories = [tmp_path / str(n) for n in range(3)]
+    assert [is_plain(directory, "apple") for directory in directories] == [False, False, True]
+    assert [format_of(directory) for directory in directories] == [2, 2, 1]
+
+
+@needs_release
+async def test_the_released_build_shares_data_until_a_row_is_compressed(
+    servers: list[harness.Process], tmp_path: pathlib.Path
+) -> None:
+    server, restored, _ = servers
+    results: list[str] = []
+    turns = [(RELEASED, {}, "apple"), ("", BEFORE_COMPRESSION, "pear"), (RELEASED, {}, "plum")]
+    for release, environment, name in [*turns, ("", {}, "cherry")]:
+        server.release, server.environment = pathlib.Path(release) if release else None, environment
+        server.restart()
+        results += await send(server.address, "one", name, count=4 * STEPS)
+    command(server, "backup", "--to", str(tmp_path / "backup"))
+    history = await checked_history(server.address, "one")
+    assert await finish(server.address, "one") == results
+    server.stop()
+    assert is_plain(tmp_path / "0", "apple") and not is_plain(tmp_path / "0", "cherry")
+
+    server.release = restored.release = pathlib.Path(RELEASED)
+    server.spawn()
+    assert server.ends() != 0
+    assert "has format 2, but this release reads only format" in server.tail()
+    restored.start()
+    command(restored, "restore", "--from", str(tmp_path / "backup"))
+    assert await checked_history(restored.address, "one") == history
+
+
+async def test_a_cluster_compresses_once_all_nodes_can_read_it(tmp_path: pathlib.Path) -> None:
+    cluster = make(tmp_path, environment=BEFORE_COMPRESSION)
+    last = cluster.nodes[-1]
+    address, ids = last.address, [f"w{n}" for n in range(6)]
+    try:
+        cluster.start()
+        for node in cluster.nodes[:2]:
+            await asyncio.to_thread(again, cluster, node, {})
+        for workflow_id in ids:
+            await send(address, workflow_id, "apple", count=100)
+        await asyncio.to_thread(again, cluster, last, {})
+        assert is_plain(last.data, "apple")
+        until(lambda: protocol(cluster)[0] > 11, lambda: str(protocol(cluster)))
+        for workflow_id in ids:
+            await send(address, workflow_id, "cherry", count=100)
+        histories = [await checked_history(address, workflow_id) for workflow_id in ids]
+        for order in ("split", "verify"):
+            command(last, order)
+        assert [await checked_history(address, workflow_id) for workflow_id in ids] == histories
+        last.stop()
+        assert not is_plain(last.data, "cherry")
+    finally:
+        cluster.stop()
