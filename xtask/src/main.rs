@@ -184,10 +184,10 @@ fn ci() -> Result {
         .env("EVERSPAN_BIN", binaries()?.join("everspan")))
 }
 
-/// Checks the Python code of the tests and the examples with ruff, as `tests/ruff.toml` says.
+/// Checks the Python code of the tests, the examples and the benchmarks with ruff, as `tests/ruff.toml` says.
 fn ruff() -> Result {
     let python = python()?;
-    let files = ["--config", "ruff.toml", ".", "../examples"];
+    let files = ["--config", "ruff.toml", ".", "../examples", "../benches"];
     for check in [&["check"][..], &["format", "--check"]] {
         run(Command::new(&python)
             .args(["-m", "ruff"])
