@@ -11,7 +11,7 @@ use everspan_proto::{
 };
 use everspan_replication::{LogAction, LogEvent};
 use everspan_shard::{
-    Replica, ReplicaOptions, Shard, ShardMap,
+    CompressionPermit, Replica, ReplicaOptions, Shard, ShardMap,
     call::{Request, ShardCall},
     message::{Action, Driver, Input, ReplicaContext, SelfMessage, ShardRequest},
 };
@@ -53,6 +53,8 @@ impl SlowLeader {
         let table = Table::open(ShardId(1), store.clone()).unwrap();
         let shard =
             Shard::new(ShardId(1), table, Arc::new(Limits::default()), ShardMap::founded(1));
+        // The payloads would compress to almost nothing.
+        let shard = shard.with_compression(CompressionPermit::new(|| false));
         let options = ReplicaOptions {
             me: 1,
             is_alone: true,
