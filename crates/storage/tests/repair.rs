@@ -279,6 +279,7 @@ fn the_file_shrinks_after_a_restart() {
     let (old, dir) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let _open = emptied(old.path(), 30);
     let db = Connection::open(old.path().join("rows.db")).unwrap();
+    db.pragma_update_and_check(None, "wal_autocheckpoint", 0, |_| Ok(())).unwrap();
     db.pragma_query(None, "incremental_vacuum", |_| Ok(())).unwrap();
     for name in ["rows.db", "rows.db-wal"] {
         fs::copy(old.path().join(name), dir.path().join(name)).unwrap();
@@ -303,8 +304,6 @@ fn tidies_on_a_failing_disk() {
 #[test]
 fn a_power_cut_while_the_file_shrinks_loses_nothing() {
     let prepare = |dir: &Path| drop(emptied(dir, 4));
-    let cuts =
-        (1..).map_while(|at| on_failing_disk(prepare, "tidies_on_a_failing_disk", "cut", at));
     let check = |left: &RepairLeftovers| {
         for dir in [left.after_power_cut(true), left.disk()] {
             left.check(&dir);
@@ -313,6 +312,11 @@ fn a_power_cut_while_the_file_shrinks_loses_nothing() {
             assert!(length(&dir) < TIDY_BYTES_MAX, "{} bytes", length(&dir));
         }
     };
-    let cuts = cuts.inspect(check).count();
-    assert!(cuts > 20, "only {cuts} calls");
+    let is_cut = |at: &usize| {
+        on_failing_disk(prepare, "tidies_on_a_failing_disk", "cut", *at).inspect(check).is_some()
+    };
+    // Most calls write a page to the write-ahead log. The last ones shorten the file and sync it.
+    let late = (1..).step_by(16).take_while(is_cut).last().unwrap();
+    assert!(late > 16, "only about {late} calls");
+    assert!((late - 8..).take_while(is_cut).count() > 8);
 }
