@@ -1,4 +1,4 @@
-//! Repairs of a damaged database, and the return of free space, on a disk that is full, fails or loses power at any step.
+//! Repairs of a damaged database, and the return of free space, on a disk that is full, fails or loses power.
 #![cfg(target_os = "linux")]
 #![allow(clippy::unwrap_used)]
 
@@ -279,7 +279,8 @@ fn the_file_shrinks_after_a_restart() {
     let (old, dir) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let _open = emptied(old.path(), 30);
     let db = Connection::open(old.path().join("rows.db")).unwrap();
-    db.pragma_update_and_check(None, "wal_autocheckpoint", 0, |_| Ok(())).unwrap();
+    // A small cache would spill the freed pages into the log, and a long log is copied when the database opens.
+    db.pragma_update(None, "cache_size", 10_000).unwrap();
     db.pragma_query(None, "incremental_vacuum", |_| Ok(())).unwrap();
     for name in ["rows.db", "rows.db-wal"] {
         fs::copy(old.path().join(name), dir.path().join(name)).unwrap();

@@ -231,7 +231,7 @@ impl SqliteStore {
 
     /// Shortens the file to the pages that the database has.
     ///
-    /// Only a complete copy of the write-ahead log does that, and freeing pages adds too little to the log to cause one.
+    /// Only a complete copy of the write-ahead log does that, and freeing pages may add too little to cause one.
     /// SQLite syncs the log first, so a power cut loses nothing. If a reader prevents it, the next call tries again.
     fn shorten_file(&self, db: &Connections) -> Result<()> {
         let writer = db.writer.lock();
