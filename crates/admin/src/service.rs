@@ -176,6 +176,7 @@ impl AdminService {
     /// The cluster, as this node knows it and the others report it.
     async fn cluster(&self) -> Cluster {
         let Placement { meta, routes, shards, peers, .. } = &self.placement;
+        peers.refresh().await;
         let view = peers.view();
         let (statuses, loads, sizes) = futures::join!(
             self.placement.statuses(),

@@ -23,6 +23,8 @@ use tokio::{
 };
 use tonic::{Request, transport::server::Connected};
 
+use crate::metrics;
+
 /// The nodes from which a node is cut off.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Cut {
@@ -196,6 +198,13 @@ impl AsyncRead for NodeStream {
     }
 }
 
+fn counted(written: Poll<io::Result<usize>>) -> Poll<io::Result<usize>> {
+    if let Poll::Ready(Ok(bytes)) = &written {
+        metrics::count_write(*bytes);
+    }
+    written
+}
+
 impl AsyncWrite for NodeStream {
     fn poll_write(
         self: Pin<&mut Self>,
@@ -206,7 +215,7 @@ impl AsyncWrite for NodeStream {
         if this.wire.as_ref().is_some_and(|wire| wire.holds_output(cx)) {
             return Poll::Pending;
         }
-        Pin::new(&mut this.stream).poll_write(cx, bytes)
+        counted(Pin::new(&mut this.stream).poll_write(cx, bytes))
     }
 
     fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
@@ -230,7 +239,7 @@ impl AsyncWrite for NodeStream {
         if this.wire.as_ref().is_some_and(|wire| wire.holds_output(cx)) {
             return Poll::Pending;
         }
-        Pin::new(&mut this.stream).poll_write_vectored(cx, parts)
+        counted(Pin::new(&mut this.stream).poll_write_vectored(cx, parts))
     }
 }
 

@@ -188,6 +188,9 @@ impl peers_server::Peers for Handler {
             self.peers.meet(request.get_ref());
         }
         let is_stranger = !self.peers.knows(node);
+        if !is_stranger {
+            self.peers.record_news(node, request.get_ref());
+        }
         let misses_caller = !self.peers.view().has(node);
         Ok(Response::new(Hello { is_stranger, misses_caller, ..self.peers.hello() }))
     }

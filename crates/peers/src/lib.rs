@@ -21,6 +21,9 @@
 //! ([`LineRuntimes`]). To a node of an earlier release, it is a gRPC stream. Heartbeats and the rare questions
 //! for the meta group are gRPC calls.
 //!
+//! An idle node's traffic does not grow with the cluster. It sends frequent heartbeats to two nodes only
+//! (`view/rest.rs`). Its unused connections to the others close, and open again when a message needs them.
+//!
 //! With [`everspan_listen::Tls`], both ends present a certificate from the same authority. Without it, a node
 //! trusts everyone who reaches its port.
 //!
@@ -36,6 +39,7 @@ mod handler;
 mod line;
 mod links;
 mod messages;
+mod metrics;
 mod nodes;
 mod questions;
 mod search_limit;

@@ -17,11 +17,15 @@
 
 use std::{
     io::{self, ErrorKind},
+    sync::{
+        LazyLock,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
     time::Duration,
 };
 
 use bytes::Bytes;
-use futures::{SinkExt, Stream, StreamExt, stream};
+use futures::{SinkExt, Stream, StreamExt, future::ready, stream};
 use prost::Message;
 use tokio::{
     io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadHalf, WriteHalf, split},
@@ -38,9 +42,9 @@ pub(crate) const GREETING: &[u8; 16] = b"everspan line 1\n";
 const OPENING_MAX: usize = 64 << 10;
 /// Bytes that one read may take.
 const READ: usize = 64 << 10;
-/// Interval between signs of life.
+/// Interval between signs of life, while a line has no other messages.
 const SIGN_EVERY: Duration = Duration::from_millis(500);
-/// A line ends after this many such intervals without a byte. A pause of this process counts as one.
+/// A line ends after this many such intervals without a byte. A pause of this process counts as two at most.
 const SILENT_MAX: u32 = 4;
 
 /// One end of a line.
@@ -93,8 +97,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> PeerLine<S> {
         take: impl FnMut(Bytes) -> io::Result<()>,
     ) -> io::Error {
         self.reader.decoder_mut().set_max_frame_length(MESSAGE_MAX);
-        let mut ticks = ticks();
+        let (mut ticks, has_sent) = (ticks(), AtomicBool::new(false));
         let signs = stream::poll_fn(move |cx| ticks.poll_tick(cx).map(|_| Some(Ok(Bytes::new()))));
+        let signs = signs.filter(|_| ready(!has_sent.swap(false, Relaxed)));
+        let outgoing = outgoing.inspect(|_| has_sent.store(true, Relaxed));
         let outgoing = outgoing.map(Ok).chain(stream::once(async { Err(ended()) }));
         // In random order, since either side can use up what tokio allows a task at a time.
         let outcome = tokio::select! {
@@ -163,9 +169,13 @@ impl Silence {
     }
 }
 
+/// All lines tick together, so that their thread wakes once for all of them.
 fn ticks() -> Interval {
-    let mut ticks = interval_at(Instant::now() + SIGN_EVERY, SIGN_EVERY);
-    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    static FIRST: LazyLock<Instant> = LazyLock::new(Instant::now);
+    let past = u64::try_from(FIRST.elapsed().as_nanos() % SIGN_EVERY.as_nanos()).unwrap_or(0);
+    let next = Instant::now() + 2 * SIGN_EVERY - Duration::from_nanos(past);
+    let mut ticks = interval_at(next, SIGN_EVERY);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
     ticks
 }
 

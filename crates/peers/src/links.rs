@@ -36,6 +36,7 @@ use crate::{
         CLUSTER, Envelope, FOUNDED, Hello, Introduction, LineKind, MESSAGE_MAX, NODE, NodeUsage,
         PROTOCOL_HEADER, SPEAKS, StopStage, Topic,
     },
+    metrics,
     questions::{PeerRequestError, QuestionSender},
     stubs::peers_client::PeersClient,
     tls::{Dialer, TIMEOUT},
@@ -119,6 +120,8 @@ struct PeersInner {
     protocol: AtomicU8,
     watch: Mutex<PeerTable>,
     view: watch::Sender<Arc<View>>,
+    /// Changes when the rest of a peer ends.
+    wakes: watch::Sender<u64>,
     head: Option<CallHeader>,
     is_open_to_all: bool,
     tls: Option<Tls>,
@@ -134,8 +137,8 @@ struct CallHeader {
 struct Link {
     address: String,
     tasks: [AbortHandle; 3],
-    /// Client for the meta group. Heartbeats have a connection of their own.
-    meta_client: PeersClient<Channel>,
+    /// For the meta group. Heartbeats have a connection of their own.
+    meta: GrpcConnection,
     /// Sends questions for shards and brokers.
     sender: QuestionSender,
     log: mpsc::UnboundedSender<Bytes>,
@@ -184,10 +187,33 @@ fn client(dialer: Dialer) -> PeersClient<Channel> {
         .max_encoding_message_size(MESSAGE_MAX)
 }
 
+/// A gRPC connection to a node, which opens when a call needs it. Clones share it.
+#[derive(Clone)]
+struct GrpcConnection {
+    dialer: Dialer,
+    client: Arc<Mutex<PeersClient<Channel>>>,
+}
+
+impl GrpcConnection {
+    fn new(dialer: Dialer) -> Self {
+        Self { client: Arc::new(Mutex::new(client(dialer.clone()))), dialer }
+    }
+
+    fn client(&self) -> PeersClient<Channel> {
+        self.client.lock().clone()
+    }
+
+    /// Closes it after its open calls, which ends its keepalives.
+    fn close(&self) {
+        *self.client.lock() = client(self.dialer.clone());
+    }
+}
+
 impl Peers {
     /// The peers of a node that forms a single-node cluster.
     #[must_use]
     pub fn alone() -> Self {
+        metrics::register();
         let (me, cluster) = (1, String::new());
         let view = Arc::new(View::of([me]));
         let inner = PeersInner {
@@ -208,6 +234,7 @@ impl Peers {
             protocol: AtomicU8::new(PROTOCOL),
             watch: Mutex::new(PeerTable::new(me, [])),
             view: watch::Sender::new(view),
+            wakes: watch::Sender::default(),
             head: None,
             is_open_to_all: false,
             tls: None,
@@ -235,6 +262,7 @@ impl Peers {
             cuts,
             line_runtimes,
         } = options;
+        metrics::register();
         let head = CallHeader {
             cluster: cluster.parse().map_err(PeersError::ClusterName)?,
             node: AsciiMetadataValue::from(me),
@@ -257,6 +285,7 @@ impl Peers {
             protocol: AtomicU8::new(PROTOCOL_OLDEST),
             watch: Mutex::new(PeerTable::new(me, [])),
             view: watch::Sender::default(),
+            wakes: watch::Sender::default(),
             head: Some(head),
             is_open_to_all: is_open,
             tls,
@@ -288,20 +317,21 @@ impl Peers {
         let uri =
             uri.map_err(|source| PeersError::Address { address: address.to_owned(), source })?;
         let dialer = Dialer { node, uri, tls, cuts };
-        let (heartbeat_client, meta_client) = (client(dialer.clone()), client(dialer.clone()));
-        let stream = |client| StreamDialer::new(self.clone(), dialer.clone(), client);
+        let (heartbeats, meta) = (GrpcConnection::new(dialer.clone()), GrpcConnection::new(dialer));
+        let stream = |grpc: &GrpcConnection| StreamDialer::new(self.clone(), grpc.clone());
         let (log, batches) = mpsc::unbounded_channel();
         let queued = Arc::new(AtomicUsize::new(0));
         self.inner.watch.lock().know(node);
-        let feeding =
-            stream(heartbeat_client.clone()).feed(LogQueue { batches, queued: queued.clone() });
-        let greeting = self.clone().greet(node, heartbeat_client);
+        // The node may have rested at another address.
+        self.inner.watch.lock().wake(now(), node);
+        let feeding = stream(&heartbeats).feed(LogQueue::new(batches, queued.clone()));
+        let greeting = self.clone().greet(node, heartbeats, meta.clone());
         let sender = QuestionSender::default();
-        let conversing = stream(meta_client.clone()).converse(sender.clone());
+        let conversing = stream(&meta).converse(sender.clone());
         let tasks = [runtime.spawn(feeding), runtime.spawn(greeting), runtime.spawn(conversing)];
         let tasks = tasks.map(|task| task.abort_handle());
         let address = address.to_owned();
-        links.insert(node, Link { address, tasks, meta_client, sender, log, queued });
+        links.insert(node, Link { address, tasks, meta, sender, log, queued });
         Ok(())
     }
 
@@ -418,11 +448,13 @@ impl Peers {
     }
 
     fn update_table(&self, change: impl FnOnce(&mut PeerTable)) {
-        let view = {
+        let (view, wakes) = {
             let mut watch = self.inner.watch.lock();
             change(&mut watch);
-            watch.view(now())
+            watch.review(now());
+            (watch.view(now()), watch.wakes())
         };
+        self.inner.wakes.send_if_modified(|old| std::mem::replace(old, wakes) != wakes);
         self.inner.view.send_if_modified(|old| {
             let is_other = **old != view;
             if is_other {
@@ -492,6 +524,7 @@ impl Peers {
         if !self.is_reachable(to) {
             return Err(PeerRequestError::NotSent(format!("node {to} cannot be reached")));
         }
+        metrics::count_question(topic);
         let answer = async {
             match topic {
                 // Boxed, since all other questions would carry the size of its future.
@@ -510,7 +543,7 @@ impl Peers {
 
     /// Sends a request to the meta group on a node, which may not know this one.
     async fn request_unary(&self, to: u64, body: Bytes) -> Result<Bytes, PeerRequestError> {
-        let mut meta_client = self.link(to, |link| link.meta_client.clone())?;
+        let mut meta_client = self.link(to, |link| link.meta.client())?;
         let envelope = Envelope { topic: Topic::Meta.number(), body };
         match meta_client.ask(self.head(envelope)).await {
             Ok(answer) => Ok(answer.into_inner().body),

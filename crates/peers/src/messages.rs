@@ -32,7 +32,7 @@ pub enum Topic {
 }
 
 impl Topic {
-    const ALL: [Topic; 6] =
+    pub(crate) const ALL: [Topic; 6] =
         [Topic::Shards, Topic::Brokers, Topic::Meta, Topic::Frontend, Topic::Drills, Topic::Page];
 
     pub(crate) fn of(number: u32) -> Option<Self> {
@@ -143,6 +143,9 @@ pub(crate) struct Hello {
     /// In an answer: true if the requesting node is missing from the view of the answering one.
     #[prost(bool, tag = "15")]
     pub(crate) misses_caller: bool,
+    /// In a request: nodes that the sender watches, and that are late. Earlier releases ignore it.
+    #[prost(uint64, repeated, tag = "20")]
+    pub(crate) late: Vec<u64>,
 }
 
 /// A node's stage of shutdown. Earlier releases always report that they stay.

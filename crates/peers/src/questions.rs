@@ -15,7 +15,7 @@ use foldhash::HashMap;
 use futures::{Stream, stream};
 use parking_lot::Mutex;
 use tokio::{
-    sync::{mpsc, oneshot},
+    sync::{Notify, mpsc, oneshot},
     task::AbortHandle,
 };
 use tokio_util::task::TaskTracker;
@@ -153,6 +153,8 @@ impl FrameAssembler {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct QuestionSender {
     inner: Arc<Mutex<PendingQuestions>>,
+    /// Signals that a question waits for a parked stream.
+    demand: Arc<Notify>,
 }
 
 #[derive(Debug, Default)]
@@ -160,20 +162,67 @@ struct PendingQuestions {
     next: u64,
     /// The queue of the open stream.
     out: Option<FrameSender>,
+    /// Some if the stream was closed because nobody used it. Dropping a sender lets its question continue.
+    parked: Option<Vec<oneshot::Sender<()>>>,
+    /// `next` at the last [`QuestionSender::park`].
+    checked: u64,
     waiting: HashMap<u64, oneshot::Sender<Result<Bytes, PeerRequestError>>>,
+}
+
+impl PendingQuestions {
+    /// Sends a question on the open stream, and returns its ID.
+    fn send(
+        &mut self,
+        topic: u32,
+        body: Bytes,
+        answer: oneshot::Sender<Result<Bytes, PeerRequestError>>,
+    ) -> Result<u64, PeerRequestError> {
+        self.next += 1;
+        let id = self.next;
+        let not_now = |why: &str| Err(PeerRequestError::NotSent(why.to_owned()));
+        let Some(out) = &self.out else {
+            return not_now("there is no connection to the node yet");
+        };
+        if !out.has_room(body.len()) {
+            return not_now("too many messages wait for the node");
+        }
+        if !out.send(Frame { id, topic, body, ..Frame::of(FrameKind::Question) }) {
+            return not_now("the connection to the node is closing");
+        }
+        self.waiting.insert(id, answer);
+        Ok(id)
+    }
 }
 
 impl QuestionSender {
     /// Sends questions on a new stream from now on.
     pub(crate) fn open(&self, out: FrameSender) {
-        self.inner.lock().out = Some(out);
+        let mut inner = self.inner.lock();
+        (inner.out, inner.parked) = (Some(out), None);
+    }
+
+    /// Gives the stream up, unless a question is open or was sent since the last call. Later questions wait for
+    /// the next [`QuestionSender::open`] or [`QuestionSender::close`]. Returns true if it did so.
+    pub(crate) fn park(&self) -> bool {
+        let inner = &mut *self.inner.lock();
+        let is_unused = std::mem::replace(&mut inner.checked, inner.next) == inner.next
+            && inner.waiting.is_empty();
+        if is_unused {
+            (inner.out, inner.parked) = (None, Some(Vec::new()));
+        }
+        is_unused
+    }
+
+    /// Waits until a question needs the parked stream.
+    pub(crate) async fn demanded(&self) {
+        self.demand.notified().await;
     }
 
     /// Closes the stream. The other end may have acted on the open questions.
     pub(crate) fn close(&self, reason: &str) {
         let waiting = {
             let mut inner = self.inner.lock();
-            inner.out = None;
+            (inner.out, inner.parked) = (None, None);
             std::mem::take(&mut inner.waiting)
         };
         for (_, answer) in waiting {
@@ -197,22 +246,18 @@ impl QuestionSender {
     /// question too.
     pub(crate) async fn request(&self, topic: u32, body: Bytes) -> Result<Bytes, PeerRequestError> {
         let (answer, answered) = oneshot::channel();
-        let id = {
-            let mut inner = self.inner.lock();
-            inner.next += 1;
-            let id = inner.next;
-            let not_now = |why: &str| Err(PeerRequestError::NotSent(why.to_owned()));
-            let Some(out) = &inner.out else {
-                return not_now("there is no connection to the node yet");
+        let id = loop {
+            let dialed = {
+                let mut inner = self.inner.lock();
+                let Some(parked) = &mut inner.parked else {
+                    break inner.send(topic, body, answer)?;
+                };
+                let (dialing, dialed) = oneshot::channel();
+                parked.push(dialing);
+                dialed
             };
-            if !out.has_room(body.len()) {
-                return not_now("too many messages wait for the node");
-            }
-            if !out.send(Frame { id, topic, body, ..Frame::of(FrameKind::Question) }) {
-                return not_now("the connection to the node is closing");
-            }
-            inner.waiting.insert(id, answer);
-            id
+            self.demand.notify_one();
+            let _ = dialed.await;
         };
         let _unless_answered = QuestionGuard { sender: self, id };
         let lost = || Err(PeerRequestError::Unknown("the connection ended".into()));

@@ -7,7 +7,10 @@ use std::{
 
 use everspan_base::{Time, splitmix};
 
+use self::rest::Attention;
 use crate::messages::NodeUsage;
+
+mod rest;
 
 /// Time without an answer after which a node counts as unreachable.
 pub(crate) const SILENCE_MAX: Duration = Duration::from_millis(1_500);
@@ -99,12 +102,17 @@ struct Peer {
     failures: u32,
     is_open: bool,
     status: PeerStatus,
+    attention: Attention,
 }
 
 impl Peer {
     fn is_reachable(&self, now: Time) -> bool {
-        self.failures < FAILURES_MAX
-            && self.replied_at.is_some_and(|replied_at| now.since(replied_at) < SILENCE_MAX)
+        self.failures < FAILURES_MAX && self.replied_within(now, SILENCE_MAX)
+    }
+
+    /// A resting peer owes no reply.
+    fn replied_within(&self, now: Time, time: Duration) -> bool {
+        self.attention == Attention::Rests || self.replied_at.is_some_and(|at| now.since(at) < time)
     }
 }
 
@@ -115,12 +123,17 @@ pub(crate) struct PeerTable {
     /// True if this node takes new work: it has started, and is not about to stop.
     am_open: bool,
     peers: BTreeMap<u64, Peer>,
+    /// Watched nodes that are late.
+    late: BTreeSet<u64>,
+    /// Grows when all peers must get a heartbeat.
+    news: u64,
+    wakes: u64,
 }
 
 impl PeerTable {
     pub(crate) fn new(me: u64, peers: impl IntoIterator<Item = u64>) -> Self {
         let peers = peers.into_iter().map(|node| (node, Peer::default())).collect();
-        Self { me, am_open: false, peers }
+        Self { me, am_open: false, peers, late: BTreeSet::new(), news: 0, wakes: 0 }
     }
 
     /// Adds a node.
@@ -140,7 +153,8 @@ impl PeerTable {
     /// Records a node's answer.
     pub(crate) fn record_reply(&mut self, now: Time, node: u64, is_open: bool, status: PeerStatus) {
         if let Some(peer) = self.peers.get_mut(&node) {
-            *peer = Peer { replied_at: Some(now), failures: 0, is_open, status };
+            let attention = Attention::Awake;
+            *peer = Peer { replied_at: Some(now), failures: 0, is_open, status, attention };
         }
     }
 

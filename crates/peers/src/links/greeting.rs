@@ -3,16 +3,19 @@
 
 use std::{sync::atomic::Ordering, time::Duration};
 
-use everspan_base::wire::PROTOCOL_OLDEST;
+use everspan_base::wire::{PROTOCOL_OLDEST, RESTING_PEERS};
 use everspan_listen::TlsFailure;
-use tonic::{Code, transport::Channel};
+use tokio::time::{sleep, timeout};
+use tonic::Code;
 use tracing::{info, warn};
 
-use super::{Peers, TIMEOUT, now, wall};
-use crate::{messages::Hello, stubs::peers_client::PeersClient, view::PeerStatus};
+use super::{GrpcConnection, Peers, TIMEOUT, now, wall};
+use crate::{messages::Hello, metrics, view::PeerStatus};
 
 /// Interval between heartbeats.
 const HELLO_EVERY: Duration = Duration::from_millis(200);
+/// How often a node checks whether an answer is late.
+const REVIEW_EVERY: Duration = Duration::from_millis(100);
 /// The release of this node.
 const RELEASE: &str = env!("CARGO_PKG_VERSION");
 
@@ -59,6 +62,7 @@ impl Peers {
             usage: *self.inner.usage.lock(),
             stop: (*self.inner.stop.lock()).into(),
             misses_caller: false,
+            late: Vec::new(),
         }
     }
 
@@ -77,14 +81,56 @@ impl Peers {
         }
     }
 
+    /// Wakes the peers about which the heartbeat of `node` has news.
+    pub(crate) fn record_news(&self, node: u64, hello: &Hello) {
+        if hello.is_closed {
+            self.update_table(|table| table.wake(now(), node));
+        }
+        hello.late.iter().for_each(|late| self.suspect(*late));
+    }
+
+    /// Sends heartbeats to a node that may have failed, if it rests.
+    pub(super) fn suspect(&self, node: u64) {
+        self.update_table(|table| table.suspect(now(), node));
+    }
+
+    pub(super) fn rests(&self, node: u64) -> bool {
+        self.inner.watch.lock().rests(node)
+    }
+
+    /// Waits until the next heartbeat to a node is due. The last one had this number of `news`.
+    async fn pause(&self, node: u64, news: u64, connections: [&GrpcConnection; 2]) {
+        let may_rest = self.protocol() >= RESTING_PEERS;
+        let rest = may_rest.then(|| self.inner.watch.lock().rest(now(), node, news)).flatten();
+        let Some(rest) = rest else { return sleep(HELLO_EVERY).await };
+        connections.into_iter().for_each(GrpcConnection::close);
+        let mut wakes = self.inner.wakes.subscribe();
+        let woken = async { while self.rests(node) && wakes.changed().await.is_ok() {} };
+        let _ = timeout(rest, woken).await;
+        self.inner.watch.lock().wake(now(), node);
+    }
+
+    /// Notices that nodes are late or unreachable while no answer arrives. Never returns.
+    async fn review<T>(&self) -> T {
+        loop {
+            sleep(REVIEW_EVERY).await;
+            self.update_table(|_| {});
+        }
+    }
+
     /// Sends heartbeats to a node, and never returns.
-    pub(super) async fn greet(self, node: u64, mut heartbeat_client: PeersClient<Channel>) {
+    pub(super) async fn greet(self, node: u64, heartbeats: GrpcConnection, meta: GrpcConnection) {
         let mut refused = String::new();
         loop {
             let sent_at = wall();
-            let answer =
-                tokio::time::timeout(TIMEOUT, heartbeat_client.hello(self.head(self.hello())))
-                    .await;
+            let (late, news) = self.inner.watch.lock().news();
+            let (mut client, hello) = (heartbeats.client(), Hello { late, ..self.hello() });
+            metrics::count_heartbeat();
+            let answer = tokio::select! {
+                answer = timeout(TIMEOUT, client.hello(self.head(hello))) => answer,
+                never = self.review() => never,
+            };
+            drop(client);
             match answer {
                 Ok(Ok(hello)) => {
                     let hello = hello.into_inner();
@@ -146,7 +192,7 @@ impl Peers {
                     self.update_table(|watch| watch.missed(node));
                 }
             }
-            tokio::time::sleep(HELLO_EVERY).await;
+            self.pause(node, news, [&heartbeats, &meta]).await;
         }
     }
 }

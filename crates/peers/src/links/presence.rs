@@ -1,9 +1,12 @@
 //! Requests the current status of other nodes. A node that starts or stops cannot rely on the last heartbeat.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, time::Duration};
 
-use super::{Peers, TIMEOUT};
-use crate::messages::StopStage;
+use super::{Peers, TIMEOUT, now};
+use crate::{messages::StopStage, view::SILENCE_MAX};
+
+/// How often [`Peers::refresh`] checks for the answers.
+const CHECK_INTERVAL: Duration = Duration::from_millis(2);
 
 /// A node's answer to [`Peers::presences`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -21,6 +24,19 @@ impl Peers {
         *self.inner.stop.lock() = stage;
     }
 
+    /// Sends a heartbeat to each node that gets none regularly, and waits until it answers or counts as
+    /// unreachable. Call it before showing [`Peers::statuses`], whose usage is minutes old otherwise.
+    pub async fn refresh(&self) {
+        self.update_table(|table| table.wake_all(now()));
+        let answered = async {
+            while self.inner.watch.lock().awaits_woken(now()) {
+                tokio::time::sleep(CHECK_INTERVAL).await;
+            }
+        };
+        let _ = tokio::time::timeout(SILENCE_MAX, answered).await;
+        self.update_table(|_| {});
+    }
+
     /// Requests the presence of all reachable nodes that know this one. `None` stands for a node that does
     /// not answer in time.
     pub async fn presences(&self) -> BTreeMap<u64, Option<Presence>> {
@@ -30,7 +46,7 @@ impl Peers {
     }
 
     async fn presence(&self, node: u64) -> Option<Presence> {
-        let mut client = self.link(node, |link| link.meta_client.clone()).ok()?;
+        let mut client = self.link(node, |link| link.meta.client()).ok()?;
         let answer = tokio::time::timeout(TIMEOUT, client.hello(self.head(self.hello()))).await;
         let hello = answer.ok()?.ok()?.into_inner();
         (hello.node == node).then(|| Presence {

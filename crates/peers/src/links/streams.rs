@@ -1,11 +1,13 @@
 //! The two long-lived streams to another node: one for the log, and one for questions. Each is a line, or a
 //! gRPC stream if that node has no lines.
+//!
+//! An open line costs keepalives. So an unused line to a resting peer closes, and the next message opens it again.
 
 use std::{
     io,
     sync::{
         Arc,
-        atomic::{AtomicUsize, Ordering},
+        atomic::{AtomicBool, AtomicUsize, Ordering},
     },
     time::Duration,
 };
@@ -21,43 +23,47 @@ use tokio::{
     time::{sleep, timeout},
 };
 use tokio_util::task::AbortOnDropHandle;
-use tonic::transport::Channel;
 use tracing::debug;
 
-use super::{Peers, TIMEOUT, cause};
+use super::{GrpcConnection, Peers, TIMEOUT, cause};
 use crate::{
     line::PeerLine,
     messages::{Envelope, Frames, LineKind, Opening, Verdict},
     questions::{FrameAssembler, FrameSender, QuestionSender},
-    stubs::peers_client::PeersClient,
-    tls::Dialer,
 };
 
 /// Delay before a broken stream is opened again.
 const RECONNECT: Duration = Duration::from_millis(100);
 /// Batches of log messages are joined up to this size in bytes, because joining copies them.
 const TOGETHER: usize = 64 << 10;
+/// A line closes after one or two such periods without use. The meta group's leader surveys the shards more often.
+const UNUSED_MAX: Duration = Duration::from_secs(6);
 const TOO_LONG: &str = "connecting took too long";
 
 /// Opens one of the streams to a node, again and again.
 pub(super) struct StreamDialer {
     peers: Peers,
-    dialer: Dialer,
-    client: PeersClient<Channel>,
+    grpc: GrpcConnection,
     /// A line that the node refused to open. Retrying on it saves a handshake.
     refused: Option<PeerLine>,
 }
 
 /// Log messages that wait for their stream.
 pub(super) struct LogQueue {
-    pub(super) batches: mpsc::UnboundedReceiver<Bytes>,
+    /// The first batch, if it waits for its line to open again.
+    first: Option<Bytes>,
+    batches: mpsc::UnboundedReceiver<Bytes>,
     /// Their size in bytes.
-    pub(super) queued: Arc<AtomicUsize>,
+    queued: Arc<AtomicUsize>,
 }
 
 impl StreamDialer {
-    pub(super) fn new(peers: Peers, dialer: Dialer, client: PeersClient<Channel>) -> Self {
-        Self { peers, dialer, client, refused: None }
+    pub(super) fn new(peers: Peers, grpc: GrpcConnection) -> Self {
+        Self { peers, grpc, refused: None }
+    }
+
+    fn peer(&self) -> LinePeer {
+        LinePeer { peers: self.peers.clone(), node: self.grpc.dialer.node }
     }
 
     /// Opens a line. Returns `None` if one of the two nodes has no lines.
@@ -68,10 +74,10 @@ impl StreamDialer {
         let opening = async {
             let mut line = match self.refused.take() {
                 Some(line) => line,
-                None => match PeerLine::greet(self.dialer.dial().await?).await {
+                None => match PeerLine::greet(self.grpc.dialer.dial().await?).await {
                     Ok(line) => line,
                     Err(error) => {
-                        debug!(node = self.dialer.node, %error, "a node opens no line");
+                        debug!(node = self.grpc.dialer.node, %error, "a node opens no line");
                         return Ok(None);
                     }
                 },
@@ -100,16 +106,21 @@ impl StreamDialer {
         loop {
             let reason = match self.line(LineKind::Questions).await {
                 Ok(Some(line)) => {
-                    let conversing = converse_on(line, sender.clone());
-                    let Some(error) = self.run(LineKind::Questions, conversing).await else {
-                        return sender.close("this node has stopped");
-                    };
-                    error.to_string()
+                    let conversing = converse_on(line, sender.clone(), self.peer());
+                    match self.run(LineKind::Questions, conversing).await {
+                        None => return sender.close("this node has stopped"),
+                        Some(LineEnd::Broken(error)) => error.to_string(),
+                        Some(LineEnd::Unused) => {
+                            sender.demanded().await;
+                            continue;
+                        }
+                    }
                 }
                 Ok(None) => self.converse_by_grpc(&sender).await,
                 Err(error) => error.to_string(),
             };
             sender.close(&format!("the other node did not answer: {reason}"));
+            self.peers.suspect(self.grpc.dialer.node);
             sleep(RECONNECT).await;
         }
     }
@@ -117,7 +128,8 @@ impl StreamDialer {
     /// Returns why the stream ended.
     async fn converse_by_grpc(&mut self, sender: &QuestionSender) -> String {
         let (out, questions) = FrameSender::new();
-        let opened = timeout(TIMEOUT, self.client.converse(self.peers.head(questions))).await;
+        let mut client = self.grpc.client();
+        let opened = timeout(TIMEOUT, client.converse(self.peers.head(questions))).await;
         let mut answers = match opened {
             Ok(Ok(answers)) => answers.into_inner(),
             Ok(Err(status)) => return cause(&status),
@@ -139,15 +151,22 @@ impl StreamDialer {
         loop {
             match self.line(LineKind::Log).await {
                 Ok(Some(line)) => {
-                    let Some(rest) = self.run(LineKind::Log, queue.send_on(line)).await else {
+                    let sending = queue.send_on(line, self.peer());
+                    let Some((rest, end)) = self.run(LineKind::Log, sending).await else {
                         return;
                     };
                     queue = rest;
+                    if matches!(end, LineEnd::Unused) {
+                        let Some(first) = queue.batches.recv().await else { return };
+                        queue.first = Some(first);
+                        continue;
+                    }
                 }
                 Ok(None) => self.feed_by_grpc(&mut queue).await,
                 // Heartbeats report why.
                 Err(_) => {}
             }
+            self.peers.suspect(self.grpc.dialer.node);
             sleep(RECONNECT).await;
             // The batches from before the new stream are out of date.
             queue.clear();
@@ -163,19 +182,53 @@ impl StreamDialer {
                 let _ = tx.try_send(Envelope { topic: 0, body });
             }
         };
+        let mut client = self.grpc.client();
         tokio::select! {
             // The call ends with the connection.
-            _ = self.client.log(self.peers.head(stream)) => {}
+            _ = client.log(self.peers.head(stream)) => {}
             () = feeding => {}
         }
     }
 }
 
-/// Returns why the line ended.
-async fn converse_on(line: PeerLine, sender: QuestionSender) -> io::Error {
+/// Why a line ended.
+enum LineEnd {
+    Unused,
+    Broken(io::Error),
+}
+
+/// The node at the other end of a line.
+struct LinePeer {
+    peers: Peers,
+    node: u64,
+}
+
+impl LinePeer {
+    /// Runs a line until it breaks, or until the peer rests and the line was unused since the last check.
+    async fn run(
+        self,
+        line: impl Future<Output = io::Error>,
+        is_unused: impl Fn() -> bool,
+    ) -> LineEnd {
+        let unused = async {
+            loop {
+                sleep(UNUSED_MAX).await;
+                if self.peers.rests(self.node) && is_unused() {
+                    return;
+                }
+            }
+        };
+        tokio::select! {
+            error = line => LineEnd::Broken(error),
+            () = unused => LineEnd::Unused,
+        }
+    }
+}
+
+async fn converse_on(line: PeerLine, sender: QuestionSender, peer: LinePeer) -> LineEnd {
     let line = match line.on_current_runtime() {
         Ok(line) => line,
-        Err(error) => return error,
+        Err(error) => return LineEnd::Broken(error),
     };
     let (out, questions) = FrameSender::new();
     sender.open(out);
@@ -184,16 +237,28 @@ async fn converse_on(line: PeerLine, sender: QuestionSender) -> io::Error {
         incoming.whole(Frames::decode(raw)?).for_each(|frame| sender.answered(frame));
         Ok(())
     };
-    line.run(questions.map(|frames| frames.encode_to_vec().into()), answered).await
+    let line = line.run(questions.map(|frames| frames.encode_to_vec().into()), answered);
+    peer.run(line, || sender.park()).await
 }
 
 impl LogQueue {
+    pub(super) fn new(batches: mpsc::UnboundedReceiver<Bytes>, queued: Arc<AtomicUsize>) -> Self {
+        Self { first: None, batches, queued }
+    }
+
     /// Sends batches until the line ends.
-    async fn send_on(mut self, line: PeerLine) -> Self {
-        if let Ok(line) = line.on_current_runtime() {
-            line.run(self.stream(), |_| Ok(())).await;
-        }
-        self
+    async fn send_on(mut self, line: PeerLine, peer: LinePeer) -> (Self, LineEnd) {
+        let line = match line.on_current_runtime() {
+            Ok(line) => line,
+            Err(error) => return (self, LineEnd::Broken(error)),
+        };
+        let (is_used, queued) = (AtomicBool::new(false), self.queued.clone());
+        let batches = self.stream().inspect(|_| is_used.store(true, Ordering::Relaxed));
+        // On a slow link, one batch may take longer than a period. Others wait behind it then.
+        let is_unused =
+            || !is_used.swap(false, Ordering::Relaxed) && queued.load(Ordering::Relaxed) == 0;
+        let end = peer.run(line.run(batches, |_| Ok(())), is_unused).await;
+        (self, end)
     }
 
     fn stream(&mut self) -> BoxStream<'_, Bytes> {
@@ -202,7 +267,11 @@ impl LogQueue {
 
     /// The next batch, joined with those that wait behind it, because each message costs both ends the same.
     async fn next(&mut self) -> Option<Bytes> {
-        let first = self.batches.recv().await.map(|batch| self.taken(batch))?;
+        let first = match self.first.take() {
+            Some(first) => first,
+            None => self.batches.recv().await?,
+        };
+        let first = self.taken(first);
         if first.len() >= TOGETHER {
             return Some(first);
         }
@@ -222,7 +291,8 @@ impl LogQueue {
     }
 
     fn waiting(&mut self) -> Option<Bytes> {
-        self.batches.try_recv().ok().map(|batch| self.taken(batch))
+        let batch = self.first.take().or_else(|| self.batches.try_recv().ok());
+        batch.map(|batch| self.taken(batch))
     }
 
     fn taken(&self, batch: Bytes) -> Bytes {
