@@ -51,7 +51,8 @@ const ELECTION_PLACES: [usize; 6] = [1, 2, 4, 5, 7, 8];
 pub(crate) const HEARTBEAT_TICKS: usize = 3;
 /// Entries per tick that make a group busy. A busy group's leader sends the commit index with the next
 /// entries or the next heartbeat, because a message for each commit would double what followers read and
-/// answer. In other groups, followers learn it at once.
+/// answer. In other groups, followers learn it at once. Groups that allow holding count their entries together, so
+/// that the same load costs no more on many groups than on a few.
 const BUSY_ENTRIES: u64 = 3;
 
 /// Ticks without a message of a leader after which a replica with damaged rows starts an election. By then no
@@ -117,6 +118,8 @@ pub(crate) struct RaftGroup {
     pub(crate) idle_ticks: usize,
     /// Index of the last entry at the previous tick.
     ticked_index: u64,
+    /// See [`crate::RaftNode::allow_holding`].
+    pub(crate) allows_holding: bool,
 }
 
 impl RaftGroup {
@@ -214,6 +217,7 @@ impl RaftGroup {
             sleep: Sleep::Awake,
             idle_ticks: 0,
             ticked_index,
+            allows_holding: false,
         })
     }
 
@@ -312,12 +316,22 @@ impl RaftGroup {
         self.reported_index >= self.raw.store().floor
     }
 
-    /// Counts a tick. Returns true if there is something to write or send.
-    pub(crate) fn tick(&mut self) -> bool {
-        let last = self.raw.raft.raft_log.last_index();
-        let is_busy = last - self.ticked_index.min(last) >= BUSY_ENTRIES;
-        self.ticked_index = last;
-        self.raw.skip_bcast_commit(is_busy);
+    /// Number of entries since the last tick.
+    pub(crate) fn new_entries(&self) -> u64 {
+        self.raw.raft.raft_log.last_index().saturating_sub(self.ticked_index)
+    }
+
+    /// True if the replica takes part in elections and heartbeats.
+    pub(crate) fn takes_part(&self) -> bool {
+        self.broken.is_none() && !self.is_silent && self.may_stand()
+    }
+
+    /// Counts a tick. `held_entries` are the new entries of all groups that allow holding. Returns true if there is
+    /// something to write or send.
+    pub(crate) fn tick(&mut self, held_entries: u64) -> bool {
+        let entries = if self.allows_holding { held_entries } else { self.new_entries() };
+        self.ticked_index = self.raw.raft.raft_log.last_index();
+        self.raw.skip_bcast_commit(entries >= BUSY_ENTRIES);
         let raft = &mut self.raw.raft;
         let leads = raft.state == StateRole::Leader;
         // A random part keeps two damaged replicas apart.

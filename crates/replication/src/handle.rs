@@ -151,7 +151,7 @@ impl Handle {
     }
 
     /// Lets the log buffer a group's entries for some milliseconds while this replica follows, and pass them to
-    /// the sink in batches.
+    /// the sink in batches. See also [`crate::RaftNode::allow_holding`].
     pub fn allow_holding(&self, group: u64) {
         let _ = self.tx.send(LogCall::AllowHolding { group });
     }

@@ -67,3 +67,4 @@ pub use node::{Config, RaftNode, WAITING_BYTES_MAX, recover::OrphanedGroup, turn
 pub use outbox::Outgoing;
 pub use raft::eraftpb::Message;
 pub use runner::{Runner, TICK};
+pub use wire::{beat_len, message_len};

@@ -59,6 +59,18 @@ pub(crate) fn add_sent_bytes(bytes: usize) {
     }
 }
 
+/// Messages sent to other nodes.
+static SENT_MESSAGES: LazyLock<Option<IntCounter>> = LazyLock::new(|| {
+    let help = "Messages that the log sent to other nodes";
+    register_int_counter!("everspan_log_sent_messages_total", help).ok()
+});
+
+pub(crate) fn add_sent_messages(count: usize) {
+    if let Some(counter) = SENT_MESSAGES.as_ref().filter(|_| count > 0) {
+        counter.inc_by(count as u64);
+    }
+}
+
 /// Sleeping groups.
 static ASLEEP: LazyLock<Option<IntGauge>> = LazyLock::new(|| {
     let help = "Replicas of sleeping shards, which send nothing";
@@ -79,6 +91,7 @@ static STALLED: LazyLock<Option<IntGauge>> = LazyLock::new(|| {
 /// Registers all metrics, so they are visible from the start.
 pub(crate) fn register() {
     LazyLock::force(&PROPOSALS);
+    LazyLock::force(&SENT_MESSAGES);
     LazyLock::force(&WRITE_SECONDS);
     LazyLock::force(&BATCH_ENTRIES);
     set_stalled(false);

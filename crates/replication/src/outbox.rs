@@ -48,11 +48,13 @@ impl LogOutbox {
         self.flush();
         let mut batch = BytesMut::new();
         put(&mut batch);
+        metrics::add_sent_messages(1);
         self.send_batch(to, batch);
     }
 
     /// Sends the deferred messages.
     pub(crate) fn flush(&mut self) {
+        metrics::add_sent_messages(self.deferred.len());
         let mut batches: HashMap<u64, BytesMut> = HashMap::default();
         for (group, message) in std::mem::take(&mut self.deferred) {
             let batch = batches.entry(message.to).or_default();

@@ -217,7 +217,10 @@ impl<F: FileSystem> LogDriver<F> {
                     }
                     let _ = done.send(opened);
                 }
-                LogCall::AllowHolding { group } => self.sinks.held.allow(group),
+                LogCall::AllowHolding { group } => {
+                    self.node.allow_holding(group);
+                    self.sinks.held.allow(group);
+                }
                 LogCall::Trace { group, done } => {
                     let _ = done.send(self.node.trace(group));
                 }

@@ -50,6 +50,21 @@ pub(crate) fn put_message(out: &mut BytesMut, group: u64, message: &Message) -> 
     written.map_err(|e| Error::Raft(format!("cannot encode a message: {e}")))
 }
 
+/// The bytes that a message takes on its way to another node.
+#[must_use]
+pub fn message_len(message: &Message) -> usize {
+    let mut out = BytesMut::new();
+    put_message(&mut out, 0, message).map_or(0, |()| out.len())
+}
+
+/// The same for a beat.
+#[must_use]
+pub fn beat_len(beat: &Beat) -> usize {
+    let mut out = BytesMut::new();
+    put_beat(&mut out, 0, beat);
+    out.len()
+}
+
 /// Appends the index up to which all replicas have the entries.
 pub(crate) fn put_shared_index(out: &mut BytesMut, group: u64, index: u64) {
     out.put_u8(SHARED_INDEX);

@@ -211,6 +211,14 @@ impl<F: FileSystem> RaftNode<F> {
         }
     }
 
+    /// Declares that no caller waits for a group's followers. On a busy node, they then learn of commits only with
+    /// the next entries or the next heartbeat.
+    pub fn allow_holding(&mut self, group: u64) {
+        if let Some(found) = self.groups.get_mut(&group) {
+            found.allows_holding = true;
+        }
+    }
+
     /// Handles the leader's report that every replica of a group has the entries up to `index`. Then
     /// [`RaftNode::compact`] may drop them here too.
     pub fn receive_shared_index(&mut self, group: u64, index: u64) {
@@ -229,6 +237,9 @@ impl<F: FileSystem> RaftNode<F> {
         // raft-rs accepts no input between `ready` and `advance`.
         if self.unwritten.is_empty() {
             let me = self.id;
+            let awake = self.awake.iter().filter_map(|id| self.groups.get(id));
+            let held = awake.filter(|group| group.allows_holding && group.takes_part());
+            let held_entries = held.map(RaftGroup::new_entries).sum();
             for id in &self.awake {
                 let Some(group) = self.groups.get_mut(id) else { continue };
                 if members::see_to(me, group) {
@@ -239,8 +250,7 @@ impl<F: FileSystem> RaftNode<F> {
                     group.expire_fetching();
                     self.touched.insert(*id);
                 }
-                let is_in = group.broken.is_none() && !group.is_silent && group.may_stand();
-                if is_in && group.tick() {
+                if group.takes_part() && group.tick(held_entries) {
                     self.touched.insert(*id);
                 }
             }

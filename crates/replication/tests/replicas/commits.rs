@@ -101,6 +101,31 @@ fn followers_of_a_busy_group_are_told_with_the_next_entries() {
 }
 
 #[test]
+fn groups_that_allow_holding_are_busy_together() {
+    for allows in [false, true] {
+        let mut three = ThreeReplicas::new();
+        let node = &mut three.nodes[three.leader.unwrap()].0;
+        let other = GROUP + 1;
+        node.add_group(other, 0).unwrap();
+        node.poll().unwrap();
+        node.allow_holding(other);
+        if allows {
+            node.allow_holding(GROUP);
+        }
+        for seq in 1..=3 {
+            node.propose(other, seq, Bytes::from_static(b"entry")).unwrap();
+        }
+        node.poll().unwrap();
+        three.tick();
+        assert_eq!(three.propose(), if allows { 4 } else { 8 });
+        for _ in 0..3 {
+            three.tick();
+        }
+        assert_eq!(three.reported, [three.reported[three.leader.unwrap()]; 3]);
+    }
+}
+
+#[test]
 fn a_commit_does_not_wait_for_the_write_of_later_entries() {
     let mut three = ThreeReplicas::new();
     let (leader, follower) = (three.leader.unwrap(), (three.leader.unwrap() + 1) % 3);

@@ -79,6 +79,7 @@ impl NodeProcess {
         let rows = RowsAt { applied: table.applied(), restored: table.restored().map_err(unread)? };
         let founders = founding(&cx.setup.nodes(), ShardId(id));
         self.log.add_replica(group, rows, &founders).map_err(unopened)?;
+        self.log.allow_holding(group);
         let shard = Shard::new(ShardId(id), table, cx.setup.limits.clone(), self.post.map.clone())
             .with_retention(Retention::constant(RETENTION))
             .with_endpoints(endpoints())
