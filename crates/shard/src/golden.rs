@@ -377,6 +377,7 @@ fn golden_shard_questions() {
         }])
         .and([ShardQuestion::Sizes])
         .and([ShardQuestion::StuckOverlaps { shard, namespace: Some(namespace) }])
+        .and([ShardQuestion::UsageChanged { node: 2 }])
         .check(env!("CARGO_MANIFEST_DIR"), "shard-questions");
 }
 

@@ -68,6 +68,7 @@ pub use node::{
     members::ReplicaStatus,
     opening::{ReplicaServices, ShardOptions},
     tasks::ShardTasks,
+    wire::{answer_len, request_len},
 };
 pub use outcome::{Effect, Outcome};
 pub use replica::{

@@ -2,6 +2,7 @@
 //! and each node's totals over all shards.
 
 pub(crate) mod admission;
+pub(crate) mod exchange;
 mod floors;
 pub(crate) mod load;
 pub(crate) mod sums;

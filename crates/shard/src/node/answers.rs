@@ -46,6 +46,10 @@ impl Shards {
             ShardQuestion::Usage { place } => {
                 wire::to_bytes(&Ok::<_, Error>(self.tally().since(place)))
             }
+            ShardQuestion::UsageChanged { node } => {
+                self.on_usage_changed(node).await;
+                wire::to_bytes(&Ok::<_, Error>(()))
+            }
             ShardQuestion::HandOver { shard, to } => {
                 wire::to_bytes(&self.hand_over_one(shard, to).await)
             }

@@ -2,7 +2,11 @@
 
 use std::time::Duration;
 
-use everspan_types::{SLOTS, ShardId, wire::NAMESPACE_LIMITS};
+use everspan_types::{
+    SLOTS, ShardId,
+    wire::{NAMESPACE_LIMITS, RESTING_PEERS},
+};
+use futures::future::{join, join_all};
 use tracing::debug;
 
 use crate::{
@@ -32,7 +36,8 @@ impl Shards {
             self.tally().sums.lock().keep(|node| view.has(node));
             if peers.protocol() >= NAMESPACE_LIMITS {
                 let others = view.nodes().filter(|node| *node != peers.me());
-                futures::future::join_all(others.map(|node| self.fetch_usage_of(node))).await;
+                let exchange = |node| join(self.fetch_usage_of(node), self.report_usage_to(node));
+                join_all(others.map(exchange)).await;
             }
             self.tally().sums.lock().end_exchange(everspan_clock::counted());
             // A node that has just started may lead a shard before the next regular exchange.
@@ -42,14 +47,40 @@ impl Shards {
         }
     }
 
+    /// Handles another node's report that its sums have changed.
+    pub(super) async fn on_usage_changed(&self, node: u64) {
+        self.tally().sums.lock().exchange.resume_polling(node);
+        if self.routes().peers().view().has(node) {
+            self.fetch_usage_of(node).await;
+        }
+    }
+
+    /// Reports a change of this node's sums to a node that may have stopped polling.
+    async fn report_usage_to(&self, node: u64) {
+        let peers = self.routes().peers();
+        if peers.protocol() < RESTING_PEERS {
+            return;
+        }
+        let Some(change) = self.tally().sums.lock().exchange.unreported(node) else { return };
+        let question = ShardQuestion::UsageChanged { node: peers.me() };
+        if self.routes().request::<()>(node, ShardId(0), &question, ANSWER_MAX).await.is_ok() {
+            self.tally().sums.lock().exchange.record_report(node, change);
+        }
+    }
+
     async fn fetch_usage_of(&self, node: u64) {
+        let Some(poll) = self.tally().sums.lock().exchange.begin_poll(node) else { return };
         loop {
             let place = self.tally().sums.lock().place_of(node);
             let question = ShardQuestion::Usage { place };
             match self.routes().request::<SumsPage>(node, ShardId(0), &question, ANSWER_MAX).await {
                 Ok(page) => {
                     let has_more = page.has_more;
-                    self.tally().sums.lock().take(node, page);
+                    let is_last =
+                        page.sums.is_empty() && self.routes().peers().protocol() >= RESTING_PEERS;
+                    let mut sums = self.tally().sums.lock();
+                    sums.take(node, page);
+                    sums.exchange.end_poll(node, poll, is_last);
                     if !has_more {
                         return;
                     }

@@ -187,6 +187,11 @@ pub(crate) enum ShardQuestion {
         shard: ShardId,
         namespace: Option<NamespaceId>,
     },
+    /// The usage on this node has changed since it last replied that nothing had. No value. Since
+    /// [`wire::RESTING_PEERS`].
+    UsageChanged {
+        node: u64,
+    },
 }
 
 impl ShardQuestion {
@@ -269,6 +274,7 @@ impl ShardQuestion {
             | ShardQuestion::Standings
             | ShardQuestion::Loads
             | ShardQuestion::Sizes
+            | ShardQuestion::UsageChanged { .. }
             | ShardQuestion::Usage { .. } => {
                 return Err(Error::internal("a question to a node, not to a shard"));
             }
@@ -301,6 +307,35 @@ pub(crate) fn answer_bytes(answer: Result<Answer>) -> Bytes {
         Ok(Answer::Changes(changes)) => bytes(changes),
         Ok(Answer::Done(())) => bytes(()),
         Err(error) => wire::to_bytes(&Err::<(), Error>(error)),
+    }
+}
+
+/// The bytes of a call or of a task's start on their way to another node, for the simulator. None for other requests.
+#[must_use]
+pub fn request_len(shard: ShardId, request: &ShardRequest) -> Option<usize> {
+    let question = match request {
+        ShardRequest::Call(request) => {
+            let call = SentCall::new(shard, request, Time::ZERO);
+            match request.attempt {
+                Some(attempt) => ShardQuestion::Attempt(call, attempt),
+                None => ShardQuestion::Call(call),
+            }
+        }
+        ShardRequest::Start { offer, poller } => {
+            ShardQuestion::start(offer.clone(), poller.clone())
+        }
+        _ => return None,
+    };
+    Some(wire::to_bytes(&question).len())
+}
+
+/// The same for their answers.
+#[must_use]
+pub fn answer_len(answer: &Answer) -> Option<usize> {
+    match answer {
+        Answer::Reply(reply) => Some(wire::to_bytes(&Ok::<_, Error>(reply.to_bytes())).len()),
+        Answer::Started(started) => Some(wire::to_bytes(&Ok::<_, Error>(started)).len()),
+        _ => None,
     }
 }
 

@@ -10,7 +10,7 @@ use everspan_types::{NamespaceId, OWN_NAMESPACE, Usage};
 use foldhash::HashMap;
 use serde::{Deserialize, Serialize};
 
-use crate::usage::floors::Floors;
+use crate::usage::{exchange::SumsExchange, floors::Floors};
 
 /// Most sums in one reply.
 const PAGE: usize = 10_000;
@@ -60,6 +60,7 @@ pub(crate) struct Sums {
     round: u64,
     others: BTreeMap<u64, (SumsPosition, HashMap<NamespaceId, Usage>)>,
     totals: Totals,
+    pub(crate) exchange: SumsExchange,
 }
 
 /// Sums over all nodes.
@@ -91,11 +92,13 @@ impl Sums {
             round: 1,
             others: BTreeMap::new(),
             totals: Totals::default(),
+            exchange: SumsExchange::default(),
         }
     }
 
     /// Adds a change on a shard that this node leads.
     pub(crate) fn add(&mut self, namespace: NamespaceId, change: Usage) {
+        self.exchange.on_own_change();
         let was_empty = self.own.get(&namespace).is_some_and(|own| own.usage.is_none());
         let own = self.own.entry(namespace).or_default();
         own.usage += change;
@@ -163,6 +166,9 @@ impl Sums {
         let sum = |(_, namespace): (u64, NamespaceId)| {
             (namespace, self.own.get(&namespace).map(|own| own.usage).unwrap_or_default())
         };
+        if found.is_empty() {
+            self.exchange.on_empty_reply();
+        }
         SumsPage { is_new, sums: found.into_iter().map(sum).collect(), place, has_more }
     }
 
@@ -197,6 +203,7 @@ impl Sums {
 
     /// Drops the sums of nodes that are gone.
     pub(crate) fn keep(&mut self, is_there: impl Fn(u64) -> bool) {
+        self.exchange.keep(&is_there);
         let gone: Vec<u64> = self.others.keys().copied().filter(|node| !is_there(*node)).collect();
         gone.into_iter().for_each(|node| self.forget(node));
     }

@@ -1,0 +1,108 @@
+//! Decides which nodes exchange their sums, so that idle nodes exchange nothing. Pure.
+//!
+//! A node polls another one until a reply has no changes. The other node reports its next change after such a reply
+//! to all nodes, and they poll it again.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The state of one node's exchanges with the others.
+#[derive(Debug, Default)]
+pub(crate) struct SumsExchange {
+    /// Nodes that this one does not poll.
+    unchanged: BTreeSet<u64>,
+    /// The number of the latest poll of each node, unless the node has reported a change since that began.
+    latest_polls: BTreeMap<u64, u64>,
+    polls: u64,
+    /// True if a node may have stopped polling this one since the last change here.
+    has_replied_empty: bool,
+    /// The number of the latest change that needs a report. The start of this node is the first.
+    change: u64,
+    /// The latest change that each node has acknowledged.
+    reported: BTreeMap<u64, u64>,
+}
+
+impl SumsExchange {
+    /// Returns the number of a new poll of a node, unless its sums are known.
+    pub(crate) fn begin_poll(&mut self, node: u64) -> Option<u64> {
+        if self.unchanged.contains(&node) {
+            return None;
+        }
+        self.polls += 1;
+        self.latest_polls.insert(node, self.polls);
+        Some(self.polls)
+    }
+
+    /// Records a reply. `is_last` if it has no changes, and the node will report the next one.
+    pub(crate) fn end_poll(&mut self, node: u64, poll: u64, is_last: bool) {
+        // A report, or the reply to a later poll, may have overtaken this reply.
+        if is_last && self.latest_polls.get(&node) == Some(&poll) {
+            self.unchanged.insert(node);
+        } else {
+            self.unchanged.remove(&node);
+        }
+    }
+
+    /// Records that a node has reported a change.
+    pub(crate) fn resume_polling(&mut self, node: u64) {
+        self.unchanged.remove(&node);
+        self.latest_polls.remove(&node);
+    }
+
+    pub(crate) fn on_empty_reply(&mut self) {
+        self.has_replied_empty = true;
+    }
+
+    pub(crate) fn on_own_change(&mut self) {
+        self.change += u64::from(std::mem::take(&mut self.has_replied_empty));
+    }
+
+    /// The number of the change to report to a node, if there is one.
+    pub(crate) fn unreported(&self, node: u64) -> Option<u64> {
+        (self.reported.get(&node) != Some(&self.change)).then_some(self.change)
+    }
+
+    pub(crate) fn record_report(&mut self, node: u64, change: u64) {
+        self.reported.insert(node, change);
+    }
+
+    /// Forgets the nodes that are gone. Both exchanges start over when such a node returns.
+    pub(crate) fn keep(&mut self, is_there: impl Fn(u64) -> bool) {
+        self.unchanged.retain(|node| is_there(*node));
+        self.latest_polls.retain(|node, _| is_there(*node));
+        self.reported.retain(|node, _| is_there(*node));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn polls_stop_after_an_empty_reply_unless_a_report_overtook_it() {
+        let mut exchange = SumsExchange::default();
+        let poll = exchange.begin_poll(2).expect("a new node is polled");
+        exchange.resume_polling(2);
+        exchange.end_poll(2, poll, true);
+        let poll = exchange.begin_poll(2).expect("the reply may be older than the report");
+        exchange.end_poll(2, poll, true);
+        assert_eq!(exchange.begin_poll(2), None);
+        exchange.keep(|_| false);
+        assert!(exchange.begin_poll(2).is_some());
+    }
+
+    #[test]
+    fn a_node_reports_its_start_and_the_first_change_after_an_empty_reply() {
+        let mut exchange = SumsExchange::default();
+        let start = exchange.unreported(2).expect("others have the sums of an earlier process");
+        exchange.record_report(2, start);
+        exchange.on_own_change();
+        exchange.on_empty_reply();
+        assert_eq!(exchange.unreported(2), None);
+        exchange.on_own_change();
+        let change = exchange.unreported(2).expect("node 2 may not poll");
+        exchange.on_empty_reply();
+        exchange.on_own_change();
+        exchange.record_report(2, change);
+        assert!(exchange.unreported(2).is_some(), "a change during the report");
+    }
+}
