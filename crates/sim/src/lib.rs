@@ -21,6 +21,7 @@
 //!
 //! The modules form layers. `world` runs a seed, and uses all others: `node` (a server), `worker` and `workload`
 //! (its users), and `check`. These write to or read the `record`, and exchange a `message` through `sched`.
+//! `scale` runs a world of many nodes without faults, and counts its messages.
 //!
 //! Everything that happens is an event in one queue, and all randomness comes from the seed. So a seed that
 //! fails once fails every time. `docs/simulation.md` says how to run it, and what it checks.
@@ -34,6 +35,7 @@ mod node;
 mod payload;
 mod record;
 mod rng;
+mod scale;
 mod sched;
 mod setup;
 mod store;
@@ -43,5 +45,6 @@ mod worker;
 mod workload;
 mod world;
 
+pub use scale::{ScaleError, ScaleReport, measure_scale, traffic::Traffic};
 pub use setup::{MUTATIONS, Mutation};
 pub use world::{Counts, Report, run};

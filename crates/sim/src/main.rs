@@ -7,7 +7,7 @@ use std::{
 };
 
 use clap::Parser;
-use everspan_sim::{Counts, MUTATIONS, Mutation, Report, run};
+use everspan_sim::{Counts, MUTATIONS, Mutation, Report, ScaleReport, measure_scale, run};
 
 /// Simulates a cluster for each seed, and checks the outcome
 #[derive(Debug, Parser)]
@@ -34,6 +34,9 @@ struct Arguments {
     /// Name of a bug to plant, to test that the checker finds it
     #[arg(long, value_parser = mutation)]
     mutation: Option<Mutation>,
+    /// Run no seeds, but count the messages in clusters of these sizes, such as 3,9,30,100
+    #[arg(long, value_name = "NODES", value_delimiter = ',', value_parser = clap::value_parser!(u32).range(3..=1_000))]
+    scale: Vec<u32>,
 }
 
 fn mutation(name: &str) -> Result<Mutation, String> {
@@ -59,8 +62,24 @@ fn print_report(report: &Report, arguments: &Arguments) {
     println!("    replay: cargo run -p everspan-sim -- --seed {}{mutation} --trace", report.seed);
 }
 
+fn print_scale(sizes: &[u32]) -> ExitCode {
+    match sizes.iter().copied().map(measure_scale).collect::<Result<Vec<_>, _>>() {
+        Ok(reports) => {
+            print!("{}", ScaleReport::table(&reports));
+            ExitCode::SUCCESS
+        }
+        Err(error) => {
+            eprintln!("{error}");
+            ExitCode::FAILURE
+        }
+    }
+}
+
 fn main() -> ExitCode {
     let arguments = Arguments::parse();
+    if !arguments.scale.is_empty() {
+        return print_scale(&arguments.scale);
+    }
     let (first, count) = match arguments.seed {
         Some(seed) => (seed, 1),
         None => (arguments.first, arguments.seeds),

@@ -128,42 +128,47 @@ fn simulate(seed: u64, mutation: Option<Mutation>, keeps_lines: bool) -> Report 
     let mut rng = Rng::new(seed ^ 0x5EED);
     let setup = Setup::draw(&mut rng, mutation);
     sched.log(|| format!("{setup:?}"));
-    let machines: Result<Vec<Machine>, String> =
-        setup.nodes().into_iter().map(|node| Machine::new(node, &setup)).collect();
-    let machines = match machines {
-        Ok(machines) => machines,
+    let mut world = match Simulation::new(seed, sched, setup) {
+        Ok(world) => world,
         Err(error) => return Report::failed(seed, error),
-    };
-    sched.trace.hide(machines.iter().map(Machine::directory).collect());
-    sched.network.loss = setup.link_loss;
-    sched.network.answer_loss = setup.answer_loss;
-    sched.network.duplication = setup.link_duplication;
-    let workers = Workers::new(&setup, &mut sched);
-    let mut record = Observations::new(setup.loss, setup.skew);
-    record.has_versions = setup.versions > 0;
-    let (polled, is_calm, is_over) = (BTreeMap::new(), false, false);
-    let driver = PlacementDriver::new();
-    let deployments = Deployments::new(&setup);
-    let keepers = (0..setup.keepers).map(|_| ScheduleClient::default()).collect();
-    let mut world = Simulation {
-        seed,
-        sched,
-        setup,
-        record,
-        machines,
-        driver,
-        workers,
-        polled,
-        keepers,
-        deployments,
-        is_calm,
-        is_over,
     };
     world.live();
     world.report()
 }
 
 impl Simulation {
+    /// Machines that have not started yet.
+    pub(crate) fn new(seed: u64, mut sched: Scheduler, setup: Setup) -> Result<Self, String> {
+        let machines: Result<Vec<Machine>, String> =
+            setup.nodes().into_iter().map(|node| Machine::new(node, &setup)).collect();
+        let machines = machines?;
+        sched.trace.hide(machines.iter().map(Machine::directory).collect());
+        sched.network.loss = setup.link_loss;
+        sched.network.answer_loss = setup.answer_loss;
+        sched.network.duplication = setup.link_duplication;
+        let workers = Workers::new(&setup, &mut sched);
+        let mut record = Observations::new(setup.loss, setup.skew);
+        record.has_versions = setup.versions > 0;
+        let (polled, is_calm, is_over) = (BTreeMap::new(), false, false);
+        let driver = PlacementDriver::new();
+        let deployments = Deployments::new(&setup);
+        let keepers = (0..setup.keepers).map(|_| ScheduleClient::default()).collect();
+        Ok(Self {
+            seed,
+            sched,
+            setup,
+            record,
+            machines,
+            driver,
+            workers,
+            polled,
+            keepers,
+            deployments,
+            is_calm,
+            is_over,
+        })
+    }
+
     fn live(&mut self) {
         for node in self.setup.nodes() {
             self.start_node(node);
