@@ -12,6 +12,7 @@
 //!   ├─▶ updates: updates to one workflow
 //!   ├─▶ ratios: ratios between several of these runs
 //!   ├─▶ nodes: one node and three, in turn
+//!   ├─▶ scale: three, five and nine nodes, with work and idle
 //!   ├─▶ hot: one task queue, with one partition and with several
 //!   ├─▶ failover: the longest calls while nodes of a cluster are killed
 //!   ├─▶ grow: calls while a node joins a cluster
@@ -42,6 +43,7 @@ mod nodes;
 mod page;
 mod ratios;
 mod report;
+mod scale;
 mod server;
 mod split;
 mod steady;
@@ -96,6 +98,8 @@ enum Command {
     Ratios(Run),
     /// Echo on one node and on three in turn, to compare their total processor time
     Nodes(nodes::Nodes),
+    /// Echo on three, five and nine nodes: processor time, messages and bytes, also when idle
+    Scale(scale::Scale),
     /// Echo on one task queue, with one partition and with several, and their processor time
     Hot(Run),
     /// The longest call while the busiest of three nodes is killed again and again
@@ -127,10 +131,18 @@ enum Command {
 impl Command {
     /// True if it runs nothing but loads, one after the other. One thread makes their calls with the least effort.
     fn is_plain_load(&self) -> bool {
-        use Command::{All, Bare, Echo, Hot, Nodes, Ratios, Signal, Timer};
+        use Command::{All, Bare, Echo, Hot, Nodes, Ratios, Scale, Signal, Timer};
         matches!(
             self,
-            Echo(_) | Timer(_) | Signal(_) | Bare(_) | All(_) | Ratios(_) | Nodes(_) | Hot(_)
+            Echo(_)
+                | Timer(_)
+                | Signal(_)
+                | Bare(_)
+                | All(_)
+                | Ratios(_)
+                | Nodes(_)
+                | Scale(_)
+                | Hot(_)
         )
     }
 }
@@ -236,6 +248,7 @@ async fn run(command: Command) -> Result {
         }
         Command::Ratios(run) => ratios::print(&run).await,
         Command::Nodes(nodes) => nodes.print().await,
+        Command::Scale(scale) => scale.print().await,
         Command::Hot(run) => hot::print(&run).await,
         Command::Failover(failover) => failover.run().await,
         Command::Grow(grow) => grow.run().await,

@@ -253,6 +253,11 @@ impl Server {
         self.http.iter().map(|at| value(*at, metric)).sum()
     }
 
+    /// The `/metrics` of each node.
+    pub(crate) fn scrape(&self) -> Result<Vec<String>> {
+        self.http.iter().map(|at| Ok(get(*at, "/metrics")?)).collect()
+    }
+
     /// Stops a node with a signal: `-9` acts like a power cut, `-TERM` is a normal shutdown. Returns the
     /// command that restarts it.
     pub(crate) fn end(&self, options: &Options, node: usize, signal: &str) -> Result<Command> {
