@@ -17,15 +17,12 @@
 
 use std::{
     io::{self, ErrorKind},
-    sync::{
-        LazyLock,
-        atomic::{AtomicBool, Ordering::Relaxed},
-    },
+    sync::LazyLock,
     time::Duration,
 };
 
 use bytes::Bytes;
-use futures::{SinkExt, Stream, StreamExt, future::ready, stream};
+use futures::{SinkExt, Stream, StreamExt, stream};
 use prost::Message;
 use tokio::{
     io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadHalf, WriteHalf, split},
@@ -42,7 +39,7 @@ pub(crate) const GREETING: &[u8; 16] = b"everspan line 1\n";
 const OPENING_MAX: usize = 64 << 10;
 /// Bytes that one read may take.
 const READ: usize = 64 << 10;
-/// Interval between signs of life, while a line has no other messages.
+/// Interval between signs of life.
 const SIGN_EVERY: Duration = Duration::from_millis(500);
 /// A line ends after this many such intervals without a byte. A pause of this process counts as two at most.
 const SILENT_MAX: u32 = 4;
@@ -97,10 +94,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> PeerLine<S> {
         take: impl FnMut(Bytes) -> io::Result<()>,
     ) -> io::Error {
         self.reader.decoder_mut().set_max_frame_length(MESSAGE_MAX);
-        let (mut ticks, has_sent) = (ticks(), AtomicBool::new(false));
+        let mut ticks = ticks(Duration::ZERO);
         let signs = stream::poll_fn(move |cx| ticks.poll_tick(cx).map(|_| Some(Ok(Bytes::new()))));
-        let signs = signs.filter(|_| ready(!has_sent.swap(false, Relaxed)));
-        let outgoing = outgoing.inspect(|_| has_sent.store(true, Relaxed));
         let outgoing = outgoing.map(Ok).chain(stream::once(async { Err(ended()) }));
         // In random order, since either side can use up what tokio allows a task at a time.
         let outcome = tokio::select! {
@@ -132,7 +127,7 @@ async fn read_all(
     mut reader: FramedRead<impl AsyncRead + Unpin, LengthDelimitedCodec>,
     mut take: impl FnMut(Bytes) -> io::Result<()>,
 ) -> io::Result<()> {
-    let (mut ticks, mut silence) = (ticks(), Silence::default());
+    let (mut ticks, mut silence) = (ticks(SIGN_EVERY), Silence::default());
     loop {
         tokio::select! {
             biased;
@@ -169,11 +164,11 @@ impl Silence {
     }
 }
 
-/// All lines tick together, so that their thread wakes once for all of them.
-fn ticks() -> Interval {
+/// Ticks that begin after `delay`. All lines tick together, so that their thread wakes once for all of them.
+fn ticks(delay: Duration) -> Interval {
     static FIRST: LazyLock<Instant> = LazyLock::new(Instant::now);
     let past = u64::try_from(FIRST.elapsed().as_nanos() % SIGN_EVERY.as_nanos()).unwrap_or(0);
-    let next = Instant::now() + 2 * SIGN_EVERY - Duration::from_nanos(past);
+    let next = Instant::now() + delay + SIGN_EVERY - Duration::from_nanos(past);
     let mut ticks = interval_at(next, SIGN_EVERY);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
     ticks
