@@ -85,7 +85,7 @@ impl Scale {
         let load =
             Load { n: self.n, starters: 64, pollers: 32, size: 100, ..Load::of(Scenario::Echo) };
         let before = totals(&server)?;
-        let report = Load { is_spread: true, ..load }.run(&server).await?;
+        let report = Load { is_spread: true, insists: true, ..load }.run(&server).await?;
         println!("[nodes: {nodes}] {report}");
         if report.done < self.n {
             return Err(format!("only {} of {} workflows have ended", report.done, self.n).into());

@@ -6,26 +6,27 @@ use everspan_sim::{ScaleReport, Traffic, measure_scale};
 
 /// On nine nodes, a ninth of all questions stay on their node. On a hundred, hardly any do.
 const GROWTH_MAX: f64 = 1.15;
+/// Seven entries take 28 messages of the log, and the questions 26. A message for each commit would add 28.
+const WORKFLOW_MESSAGES_MAX: f64 = 70.0;
+/// In a second: beats to seven nodes, which share shards with the node or lead the meta group.
+const IDLE_MAX: Traffic = Traffic { messages: 24.0, bytes: 800.0 };
+
+fn is_within(traffic: Traffic, max: Traffic) -> bool {
+    traffic.bytes > 0.0 && traffic.messages <= max.messages && traffic.bytes <= max.bytes
+}
 
 #[test]
 fn traffic_stays_flat_from_nine_nodes_to_a_hundred() {
     let reports = [9, 30, 100].map(|nodes| measure_scale(nodes).unwrap());
     let table = ScaleReport::table(&reports);
     println!("{table}");
-    let is_flat = |of: fn(&ScaleReport) -> Traffic| {
-        let nine = of(&reports[0]);
-        let is_within = |other: Traffic| {
-            other.messages <= nine.messages * GROWTH_MAX && other.bytes <= nine.bytes * GROWTH_MAX
-        };
-        nine.bytes > 0.0 && reports.iter().map(of).all(is_within)
-    };
-    assert!(is_flat(ScaleReport::workflow), "{table}");
-    assert!(is_flat(|report| report.idle_other_max), "{table}");
+    let nine = reports[0].workflow();
+    let messages = (nine.messages * GROWTH_MAX).min(WORKFLOW_MESSAGES_MAX);
+    let workflow_max = Traffic { messages, bytes: nine.bytes * GROWTH_MAX };
     for report in &reports {
         assert!(!report.workflow_by_kind.contains_key("other"), "all have a size\n{table}");
-        // Seven entries take 28 messages of the log, and the questions 26. A message for each commit would add 28.
-        assert!(report.workflow().messages < 70.0, "{table}");
-        // The meta group's leader sends each node a beat, which adds a constant to the mean.
-        assert!(report.idle_mean.bytes <= 1.3 * reports[0].idle_other_max.bytes, "{table}");
+        assert!(is_within(report.workflow(), workflow_max), "{table}");
+        assert!(is_within(report.idle_mean, IDLE_MAX), "{table}");
+        assert!(is_within(report.idle_other_max, IDLE_MAX), "{table}");
     }
 }
