@@ -378,6 +378,13 @@ fn golden_shard_questions() {
         .and([ShardQuestion::Sizes])
         .and([ShardQuestion::StuckOverlaps { shard, namespace: Some(namespace) }])
         .and([ShardQuestion::UsageChanged { node: 2 }])
+        .and([ShardQuestion::MergedList {
+            shards: vec![shard],
+            namespace,
+            query: query(),
+            after: None,
+            limit: 100,
+        }])
         .check(env!("CARGO_MANIFEST_DIR"), "shard-questions");
 }
 

@@ -21,6 +21,8 @@ use crate::{
 pub(crate) const CHUNK: usize = 256;
 /// Fewest rows read at a time from one stream.
 const CHUNK_MIN: usize = 8;
+/// Most streams that a short part of a search opens.
+const STREAMS_CHEAP_MAX: usize = 8;
 /// Records in the first read. There are few, because each may have a memo of megabytes.
 const CHUNK_FIRST: usize = 32;
 /// Approximate size of the rows in one read, in bytes.
@@ -35,6 +37,26 @@ const STEPS_PER_RUN: usize = 24;
 const TESTS_PER_STEP: usize = 8;
 /// Bytes of a record that a condition on a Text searches in the time of a step in the index.
 const TEXT_BYTES_PER_STEP: usize = 32;
+/// About how many times longer a record takes if a condition searches a Text.
+const TEXT_SLOWDOWN: usize = 3;
+
+impl Query {
+    /// True if a search costs little more in many short parts than in a few long ones. Each part reads all rows of
+    /// a prefix again, and all tasks of a queue.
+    #[must_use]
+    pub fn resumes_cheaply(&self) -> bool {
+        let is_cheap = |set: &IndexSet| match set {
+            IndexSet::Values(values) => values.len() <= STREAMS_CHEAP_MAX,
+            IndexSet::Prefixes(_) | IndexSet::Starts => false,
+        };
+        !self.names_queues() && self.plan(true).sets.iter().all(is_cheap)
+    }
+
+    /// The number of conditions on a Text.
+    fn texts(&self) -> usize {
+        self.tests().iter().filter(|test| test.field.kind() == AttributeType::Text).count()
+    }
+}
 
 /// Ordered rows, as a shard has them.
 pub trait Rows {
@@ -137,7 +159,7 @@ pub(crate) fn following(mut sort: Sort) -> Option<Sort> {
 }
 
 /// The position right before another one.
-fn preceding(mut sort: Sort) -> Option<Sort> {
+pub(crate) fn preceding(mut sort: Sort) -> Option<Sort> {
     for byte in sort.iter_mut().rev() {
         let (next, wraps) = byte.overflowing_sub(1);
         *byte = next;
@@ -158,6 +180,8 @@ pub(crate) struct Stream<'a> {
     read: VecDeque<(Sort, Bytes)>,
     /// Rows in the next read.
     chunk: usize,
+    /// Most rows in any read.
+    chunk_max: usize,
     /// Most rows in the next read, by their size.
     fit: usize,
     /// Rows of the last read, unless it reached the end of a range, and how often a position was sought since.
@@ -188,7 +212,17 @@ impl<'a> Stream<'a> {
     /// A stream of rows that are already in memory.
     fn of(rows: &'a dyn Rows, base: Vec<u8>, read: VecDeque<(Sort, Bytes)>) -> Self {
         let ranges = VecDeque::new();
-        Self { rows, base, ranges, read, chunk: 0, fit: usize::MAX, taken: 0, sought: 0 }
+        Self {
+            rows,
+            base,
+            ranges,
+            read,
+            chunk: 0,
+            chunk_max: usize::MAX,
+            fit: usize::MAX,
+            taken: 0,
+            sought: 0,
+        }
     }
 
     /// The position of the first row at `from` or later. The row stays the first.
@@ -231,7 +265,7 @@ impl<'a> Stream<'a> {
                 self.ranges.pop_front();
                 continue;
             }
-            let limit = self.chunk.min(self.fit);
+            let limit = self.chunk.min(self.chunk_max).min(self.fit);
             let found = self.rows.scan(first, end, limit)?;
             (self.taken, self.sought) = (0, 0);
             match found.last() {
@@ -413,9 +447,7 @@ fn sets_of<'a>(
 /// Returns the steps that reading one record costs with this query. So a part of a search takes about the same time
 /// with any filter.
 fn steps_per_record(query: &Query) -> impl Fn(&Record) -> usize {
-    let tests = query.tests();
-    let texts = tests.iter().filter(|test| test.field.kind() == AttributeType::Text).count();
-    let fixed = STEPS_PER_READ + tests.len() / TESTS_PER_STEP;
+    let (texts, fixed) = (query.texts(), STEPS_PER_READ + query.tests().len() / TESTS_PER_STEP);
     move |record| {
         if texts == 0 { fixed } else { fixed + texts * record.size() / TEXT_BYTES_PER_STEP }
     }
@@ -436,8 +468,12 @@ pub(crate) fn walk(
     let mut sets = sets_of(search, &plan, wanted, &mut position)?;
     let has_records = sets.is_empty();
     if has_records {
-        let chunk = wanted.clamp(CHUNK_MIN, CHUNK_FIRST);
-        sets.push(Merged::new(vec![Stream::new(rows, primary.clone(), plan.window, chunk)]));
+        let chunk = wanted.min(CHUNK_FIRST);
+        // A short part reads no more records than it can check.
+        let slowdown = if query.texts() == 0 { 1 } else { TEXT_SLOWDOWN };
+        let chunk_max = (reads / slowdown).max(CHUNK_MIN);
+        let records = Stream::new(rows, primary.clone(), plan.window, chunk);
+        sets.push(Merged::new(vec![Stream { chunk_max, ..records }]));
     }
     let mut steps = reads.saturating_mul(STEPS_PER_READ);
     let Some(mut from) = position.next() else { return Ok(None) };

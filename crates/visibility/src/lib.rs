@@ -3,6 +3,7 @@
 //! What lives here:
 //! - [`Record`] is the entry of a run in lists, and [`change`] updates its rows.
 //! - [`Query`] is the filter language. [`list`] and [`count`] run a query on ordered rows.
+//! - [`ListMerge`] builds one page from those of many shards.
 //! - [`Sum`] has the numbers that most counts ask for. [`count_sums`] reads them instead of records.
 //! - [`WorkerQuery`] is the filter of workers.
 //!
@@ -33,6 +34,7 @@ mod index;
 mod keyword;
 mod legacy;
 mod lex;
+mod merge;
 mod page;
 mod parse;
 mod plan;
@@ -54,8 +56,10 @@ pub use count::{CountCursor, CountGroup, Counts, count, count_part, count_respon
 pub use division::Division;
 pub use index::{Cursor, Rows, Search, SearchPosition};
 pub use legacy::{closed_query, open_query};
+pub use merge::{ListMerge, SourceRequest};
 pub use page::{
     ListPage, PageToken, lagging_pages, list, list_part, merge_pages, page_of, page_until,
+    source_page,
 };
 pub use parse::{QUERY_BYTES_MAX, Query};
 pub use record::Record;

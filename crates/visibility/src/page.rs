@@ -8,12 +8,12 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     Record,
-    index::{Cursor, Search, SearchPosition, walk},
+    index::{Cursor, Search, SearchPosition, preceding, walk},
     rows,
 };
 
 /// Approximate size of a page's records, in bytes. By default, clients accept messages of up to 4 MB.
-const PAGE_BYTES: usize = 3 << 20;
+pub(crate) const PAGE_BYTES: usize = 3 << 20;
 
 /// A page of a list.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -90,6 +90,16 @@ pub fn page_of(found: Vec<Record>, limit: usize) -> ListPage {
     cut(found, limit, None)
 }
 
+/// Like [`page_of`], for a merge. The page ends right before the next record, so that the merge requests more only
+/// if it needs that record.
+#[must_use]
+pub fn source_page(found: Vec<Record>, limit: usize) -> ListPage {
+    let before_next = found.get(limit).and_then(|next| preceding(rows::sort(next)));
+    let page = page_of(found, limit);
+    let next = before_next.filter(|_| page.records.len() == limit).map(Cursor).or(page.next);
+    ListPage { next, ..page }
+}
+
 /// Builds a page from the parts so far. The next page continues at this position.
 #[must_use]
 pub fn page_until(found: Vec<Record>, limit: usize, position: &SearchPosition) -> ListPage {
@@ -122,7 +132,7 @@ pub fn lagging_pages(pages: &[ListPage]) -> Vec<usize> {
     (0..pages.len()).filter(|n| lags(&pages[*n])).collect()
 }
 
-/// Merges the pages of several shards, for the same query, cursor and limit.
+/// Merges the pages of several shards, for the same query and cursor.
 #[must_use]
 pub fn merge_pages(pages: Vec<ListPage>, limit: usize) -> ListPage {
     // Nothing is known after the end of the shortest page.

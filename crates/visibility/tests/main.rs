@@ -6,6 +6,7 @@ mod evaluator;
 mod filters;
 mod golden;
 mod literals;
+mod merge;
 mod planner;
 mod sums;
 mod table;

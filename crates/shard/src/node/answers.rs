@@ -86,6 +86,11 @@ impl Shards {
                     .await;
                 wire::to_bytes(&survey.map(|survey| survey.queues))
             }
+            ShardQuestion::MergedList { shards, namespace, query, after, limit } => {
+                let limit = usize::try_from(limit).unwrap_or(usize::MAX);
+                let page = self.list_local(&shards, namespace, query.into(), after, limit);
+                wire::to_bytes(&Box::pin(page).await)
+            }
             question => {
                 let answer = match question.into_request(now()) {
                     Ok((shard, what)) => self.answer_of(shard, what).await,

@@ -1,16 +1,20 @@
 //! Lists and counts over all shards.
 //!
+//! A [`ListMerge`] decides how many records to request from whom. Each other node merges the lists of its shards.
+//!
 //! A shard stops searching after a short time, and returns its matches so far. But clients treat an empty page
 //! as the end of the list. So this node requests more until it has a record or reaches the end.
 
 use std::{
-    collections::HashMap,
+    collections::{BTreeMap, HashMap},
     sync::{Arc, Weak},
     time::Duration,
 };
 
-use everspan_types::{Error, NamespaceId, Result, ShardId, Slots};
-use everspan_visibility::{self as visibility, Counts, Cursor, ListPage, Query};
+use everspan_types::{Error, NamespaceId, Result, ShardId, Slots, wire::MERGED_LISTS};
+use everspan_visibility::{
+    self as visibility, Counts, Cursor, ListMerge, ListPage, Query, SourceRequest,
+};
 use futures::future::try_join_all;
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
@@ -30,8 +34,8 @@ const COUNT_MAX: Duration = Duration::from_secs(3_600);
 /// Long searches of a namespace that may run concurrently through one node.
 const SEARCHES_MAX: usize = 2;
 
-/// Lets the long searches of each namespace take turns. Each running search delays the other calls of a shard
-/// by one step, and clients may begin many before the first one ends.
+/// Lets the long searches of each namespace take turns. Clients may begin many before the first one ends, and
+/// each running search slows the others.
 #[derive(Debug, Default)]
 pub(crate) struct SearchTurns(Mutex<HashMap<NamespaceId, Weak<Semaphore>>>);
 
@@ -44,6 +48,130 @@ impl SearchTurns {
             all.insert(namespace, Arc::downgrade(&turns));
             turns
         })
+    }
+}
+
+/// Where a part of a page comes from.
+enum ListSource {
+    /// The leader of a shard, wherever it is.
+    Shard(ShardId),
+    /// This node's replica of a shard.
+    Local(ShardId),
+    /// Another node, which merges the lists of these shards.
+    Node(u64, Vec<ShardId>),
+}
+
+/// Why the search for a page ended early.
+enum ListFailure {
+    Shard(Error),
+    /// A node did not answer for all of its shards.
+    Node,
+    /// The first replies have some slots twice, or not at all.
+    SlotsMove,
+    /// Runs moved between shards since the first replies.
+    SlotsMoved,
+}
+
+fn slots_move() -> Error {
+    Error::unavailable("slots are moving between shards")
+}
+
+/// Sends the requests of a [`ListMerge`].
+struct PageSearch<'a> {
+    shards: &'a Shards,
+    namespace: NamespaceId,
+    query: Arc<Query>,
+    sources: Vec<ListSource>,
+    /// The slots of each source's shards, in its first reply.
+    slots: Vec<Vec<Slots>>,
+    merge: ListMerge,
+}
+
+impl<'a> PageSearch<'a> {
+    fn new(
+        shards: &'a Shards,
+        namespace: NamespaceId,
+        query: Arc<Query>,
+        sources: Vec<ListSource>,
+        limit: usize,
+    ) -> Self {
+        let merge = ListMerge::new(sources.len(), limit);
+        Self { shards, namespace, query, sources, slots: Vec::new(), merge }
+    }
+
+    /// Searches all slots until the page has a record or the end of the list. Moves `after` over records that do not
+    /// match, so that another search need not read them again.
+    async fn run(&mut self, after: &mut Option<Cursor>) -> Result<(), ListFailure> {
+        self.begin(*after).await?;
+        if !Slots::are_all(self.slots.iter().flatten().copied()) {
+            return Err(ListFailure::SlotsMove);
+        }
+        loop {
+            self.fill().await?;
+            let lagging = self.merge.lagging_requests();
+            let Some(passed) = lagging.iter().filter_map(|request| request.after).min() else {
+                return Ok(());
+            };
+            *after = Some(passed);
+            let turns = self.shards.search_turns().of(self.namespace);
+            let _turn = turns.acquire().await;
+            self.round(lagging).await?;
+        }
+    }
+
+    async fn begin(&mut self, after: Option<Cursor>) -> Result<(), ListFailure> {
+        let size = |source: &ListSource| match source {
+            ListSource::Shard(_) | ListSource::Local(_) => 1,
+            ListSource::Node(_, shards) => shards.len(),
+        };
+        let sizes: Vec<usize> = self.sources.iter().map(size).collect();
+        self.round(self.merge.first_requests(after, &sizes)).await
+    }
+
+    async fn fill(&mut self) -> Result<(), ListFailure> {
+        loop {
+            let requests = self.merge.next_requests();
+            if requests.is_empty() {
+                return Ok(());
+            }
+            self.round(requests).await?;
+        }
+    }
+
+    async fn round(&mut self, requests: Vec<SourceRequest>) -> Result<(), ListFailure> {
+        let replies: Vec<_> = requests.iter().map(|request| self.send(*request)).collect();
+        for (request, (slots, page)) in requests.into_iter().zip(try_join_all(replies).await?) {
+            match self.slots.get(request.source) {
+                None => self.slots.push(slots),
+                Some(first) if *first == slots => {}
+                Some(_) => return Err(ListFailure::SlotsMoved),
+            }
+            self.merge.add(request, page);
+        }
+        Ok(())
+    }
+
+    async fn send(&self, request: SourceRequest) -> Result<(Vec<Slots>, ListPage), ListFailure> {
+        let (SourceRequest { source, after, limit }, namespace) = (request, self.namespace);
+        let call = ListCall { namespace, query: self.query.clone(), after, limit, part: None };
+        let (local, query, limit) =
+            (ShardRequest::List(call), || (*self.query).clone(), limit as u64);
+        let reply = match self.sources[source] {
+            ListSource::Local(shard) => self.shards.request_local(shard, local).await,
+            ListSource::Shard(shard) => {
+                let question =
+                    || ShardQuestion::List { shard, namespace, query: query(), after, limit };
+                self.shards.read(shard, ANSWER_MAX, local, question).await
+            }
+            ListSource::Node(node, ref shards) => {
+                let (first, shards) = (shards[0], shards.clone());
+                let question =
+                    ShardQuestion::MergedList { shards, namespace, query: query(), after, limit };
+                let reply = self.shards.routes().request(node, first, &question, ANSWER_MAX).await;
+                return reply.map_err(|_| ListFailure::Node);
+            }
+        };
+        reply.map(|(slots, page)| (vec![slots], page)).map_err(ListFailure::Shard)
     }
 }
 
@@ -61,37 +189,73 @@ impl Shards {
         mut after: Option<Cursor>,
         limit: usize,
     ) -> Result<ListPage> {
-        let query = &query;
-        let send = |shard, after| async move {
-            let list = ListCall { namespace, query: query.clone(), after, limit, part: None };
-            let question = || {
-                let (query, limit) = ((**query).clone(), limit as u64);
-                ShardQuestion::List { shard, namespace, query, after, limit }
-            };
-            self.read::<(Slots, ListPage)>(shard, ANSWER_MAX, ShardRequest::List(list), question)
-                .await
-        };
-        'search: loop {
-            let (owners, mut pages) =
-                self.request_from_all_slots(|shard| send(shard, after)).await?;
-            loop {
-                let lagging = visibility::lagging_pages(&pages);
-                if lagging.is_empty() {
-                    return Ok(visibility::merge_pages(pages, limit));
-                }
-                after = lagging.iter().filter_map(|n| pages[*n].next).min();
-                let turns = self.search_turns().of(namespace);
-                let _turn = turns.acquire().await;
-                let requests: Vec<_> =
-                    lagging.iter().map(|n| send(owners[*n].0, pages[*n].next)).collect();
-                for (n, (slots, page)) in lagging.into_iter().zip(try_join_all(requests).await?) {
-                    if slots != owners[n].1 {
-                        // Runs moved between shards. Nothing matches up to `after`.
-                        continue 'search;
+        let mut merges_on_nodes = self.routes().peers().protocol() >= MERGED_LISTS;
+        let mut moving_since = None;
+        loop {
+            let sources = self.list_sources(merges_on_nodes);
+            let mut search = PageSearch::new(self, namespace, query.clone(), sources, limit);
+            match search.run(&mut after).await {
+                Ok(()) => return Ok(search.merge.into_page()),
+                Err(ListFailure::Shard(error)) => return Err(error),
+                // Requests to single shards find their leaders.
+                Err(ListFailure::Node) => merges_on_nodes = false,
+                Err(ListFailure::SlotsMoved) => moving_since = None,
+                Err(ListFailure::SlotsMove) => {
+                    if moving_since.get_or_insert_with(Instant::now).elapsed() >= ANSWER_MAX {
+                        return Err(slots_move());
                     }
-                    pages[n] = page;
+                    tokio::time::sleep(SLOTS_MOVE).await;
                 }
             }
+        }
+    }
+
+    /// All shards. If `merges_on_nodes`, those of each other node are one source.
+    fn list_sources(&self, merges_on_nodes: bool) -> Vec<ListSource> {
+        let routes = self.routes();
+        if !merges_on_nodes || routes.peers().is_alone() {
+            return routes.shards().map(ListSource::Shard).collect();
+        }
+        let mut by_node = BTreeMap::<_, Vec<_>>::new();
+        for shard in routes.shards() {
+            let leader = routes.target(shard).filter(|node| *node == routes.leader(shard));
+            let other = leader.filter(|node| *node != routes.peers().me());
+            by_node.entry(other).or_default().push(shard);
+        }
+        let mut sources = Vec::new();
+        for (node, shards) in by_node {
+            match node {
+                Some(node) if shards.len() > 1 => sources.push(ListSource::Node(node, shards)),
+                _ => sources.extend(shards.into_iter().map(ListSource::Shard)),
+            }
+        }
+        sources
+    }
+
+    /// One page of shards that this node leads, for another node, and the slots of each. The page may be empty
+    /// before the end of the list.
+    ///
+    /// # Errors
+    /// If any of them cannot answer here, or its slots change meanwhile.
+    pub(super) async fn list_local(
+        &self,
+        shards: &[ShardId],
+        namespace: NamespaceId,
+        query: Arc<Query>,
+        after: Option<Cursor>,
+        limit: usize,
+    ) -> Result<(Vec<Slots>, ListPage)> {
+        let sources = shards.iter().copied().map(ListSource::Local).collect();
+        let mut search = PageSearch::new(self, namespace, query, sources, limit);
+        match async {
+            search.begin(after).await?;
+            search.fill().await
+        }
+        .await
+        {
+            Ok(()) => Ok((search.slots.concat(), search.merge.into_page())),
+            Err(ListFailure::Shard(error)) => Err(error),
+            Err(_) => Err(slots_move()),
         }
     }
 
@@ -125,7 +289,7 @@ impl Shards {
                 return Ok((shards.into_iter().zip(slots).collect(), answers));
             }
             if Instant::now() >= until {
-                return Err(Error::unavailable("slots are moving between shards"));
+                return Err(slots_move());
             }
             tokio::time::sleep(SLOTS_MOVE).await;
         }

@@ -192,6 +192,15 @@ pub(crate) enum ShardQuestion {
     UsageChanged {
         node: u64,
     },
+    /// One page of several shards that the node leads: the `Slots` of each, and a `ListPage`. Since
+    /// [`wire::MERGED_LISTS`].
+    MergedList {
+        shards: Vec<ShardId>,
+        namespace: NamespaceId,
+        query: visibility::Query,
+        after: Option<visibility::Cursor>,
+        limit: u64,
+    },
 }
 
 impl ShardQuestion {
@@ -275,6 +284,7 @@ impl ShardQuestion {
             | ShardQuestion::Loads
             | ShardQuestion::Sizes
             | ShardQuestion::UsageChanged { .. }
+            | ShardQuestion::MergedList { .. }
             | ShardQuestion::Usage { .. } => {
                 return Err(Error::internal("a question to a node, not to a shard"));
             }

@@ -93,7 +93,7 @@ impl<D: Driver> Replica<D> {
             Ok(next) => {
                 let page = match next {
                     Some(next) => visibility::page_until(found, list.limit, &next),
-                    None => visibility::page_of(found, list.limit),
+                    None => visibility::source_page(found, list.limit),
                 };
                 self.answer_after_pending(at, caller, Answer::Listed((slots, page)));
             }
