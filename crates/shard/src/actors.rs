@@ -5,11 +5,12 @@
 
 mod execution;
 mod host;
+mod scans;
 mod shard;
 mod skipping;
 mod spans;
 
-use std::fmt;
+use std::{fmt, time::Duration};
 
 use everspan_broker::StartError;
 use everspan_memory::{Claim, Fill, Pool, budget};
@@ -23,7 +24,10 @@ pub(crate) use self::{
     shard::ShardActor,
     skipping::Skip,
 };
-use crate::replica::message::{Answer, Driver, FromAnswer, Input, RunInput};
+use crate::{
+    replica::message::{Answer, Driver, FromAnswer, Input, RunInput},
+    turns::TurnTicket,
+};
 
 /// The caller that waits for a shard's answer.
 pub(crate) enum Caller {
@@ -31,6 +35,8 @@ pub(crate) enum Caller {
     Traced(Box<Caller>, CallSpans),
     /// Waits on a channel.
     Channel(oneshot::Sender<Result<Answer>>),
+    /// Waits on a channel, and its call has a turn.
+    InTurn(oneshot::Sender<Result<Answer>>, TurnTicket),
     /// A callback that runs on the shard's thread.
     Callback(Box<dyn FnOnce(Result<Answer>) + Send>),
     /// Nobody waits for the answer.
@@ -42,6 +48,7 @@ impl fmt::Debug for Caller {
         f.write_str(match self {
             Caller::Traced(..) => "Traced",
             Caller::Channel(_) => "Channel",
+            Caller::InTurn(..) => "InTurn",
             Caller::Callback(_) => "Callback",
             Caller::Detached => "Detached",
         })
@@ -71,6 +78,15 @@ impl Caller {
         })
     }
 
+    /// The shard took the request from its mailbox.
+    fn on_received(&mut self, now: Duration) {
+        match self {
+            Caller::Traced(caller, _) => caller.on_received(now),
+            Caller::InTurn(_, ticket) => ticket.on_received(now),
+            Caller::Channel(_) | Caller::Callback(_) | Caller::Detached => {}
+        }
+    }
+
     fn answer(self, answer: Result<Answer>) {
         match self {
             Caller::Traced(caller, spans) => {
@@ -79,6 +95,10 @@ impl Caller {
             }
             // The caller may have gone away.
             Caller::Channel(reply) => drop(reply.send(answer)),
+            Caller::InTurn(reply, ticket) => {
+                ticket.on_answered();
+                drop(reply.send(answer));
+            }
             Caller::Callback(done) => done(answer),
             Caller::Detached => {}
         }
@@ -87,7 +107,10 @@ impl Caller {
 
 /// The server as a replica's [`Driver`].
 #[derive(Debug)]
-pub(crate) struct Server;
+pub(crate) struct Server {
+    /// See [`Driver::is_shared`].
+    is_shared: bool,
+}
 
 impl Driver for Server {
     type Caller = Caller;
@@ -95,7 +118,7 @@ impl Driver for Server {
     fn is_gone(&self, caller: &Caller) -> bool {
         match caller {
             Caller::Traced(caller, _) => self.is_gone(caller),
-            Caller::Channel(reply) => reply.is_closed(),
+            Caller::Channel(reply) | Caller::InTurn(reply, _) => reply.is_closed(),
             Caller::Callback(_) | Caller::Detached => false,
         }
     }
@@ -111,6 +134,10 @@ impl Driver for Server {
             counted.answer(answer);
             drop(reservation);
         }));
+    }
+
+    fn is_shared(&self) -> bool {
+        self.is_shared
     }
 
     fn traces(&self) -> bool {

@@ -85,7 +85,7 @@ macro_rules! calls {
             }
 
             /// True if the call may wait for something to happen.
-            fn waits(&self) -> bool {
+            pub(crate) fn waits(&self) -> bool {
                 match self { $(Call::$name(r) => r.waits(),)* }
             }
 

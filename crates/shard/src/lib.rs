@@ -27,6 +27,7 @@
 //! call        clients' requests, and the replies             │ routes  where the shards are
 //! rows        what a shard stores: keys and records          │ slots   which shard has which slots
 //!                                                            │ usage   sums of namespaces
+//!                                                            │ turns   whose call or scan is next
 //! ```
 //!
 //! Architecture invariants: an [`Effect`] runs only after the rows of its [`Outcome`] are
@@ -49,6 +50,7 @@ mod run;
 mod run_key;
 mod shard;
 mod slots;
+mod turns;
 mod usage;
 
 pub use backup::{

@@ -1,6 +1,6 @@
 //! Metrics of the shards on a node.
 
-use std::sync::LazyLock;
+use std::{sync::LazyLock, time::Duration};
 
 use prometheus::{
     Histogram, IntCounter, IntCounterVec, IntGauge, register_histogram, register_int_counter,
@@ -22,6 +22,19 @@ gauge!(SHARD_ACTORS, "everspan_shard_actors", "Shards led by this node");
 pub(crate) static CHECKPOINT_SECONDS: LazyLock<Option<Histogram>> = LazyLock::new(|| {
     register_histogram!("everspan_checkpoint_seconds", "Time to write a checkpoint").ok()
 });
+
+static TURN_WAIT_SECONDS: LazyLock<Option<Histogram>> = LazyLock::new(|| {
+    let help = "Time that a call waited for its namespace's turn, if it had to wait";
+    let buckets = vec![0.001, 0.005, 0.025, 0.1, 0.5, 2.5, 10.0];
+    register_histogram!("everspan_turn_wait_seconds", help, buckets).ok()
+});
+
+/// Records a call that had to wait for its turn.
+pub(crate) fn waited_for_turn(wait: Duration) {
+    if let Some(histogram) = TURN_WAIT_SECONDS.as_ref() {
+        histogram.observe(wait.as_secs_f64());
+    }
+}
 
 static DAMAGED_ROWS: LazyLock<Option<IntCounter>> = LazyLock::new(|| {
     let help = "Damaged rows that the node has read, at most one per second for each shard";
@@ -54,6 +67,7 @@ pub(crate) fn register() {
         LazyLock::force(gauge);
     }
     LazyLock::force(&DAMAGED_ROWS);
+    LazyLock::force(&TURN_WAIT_SECONDS);
     if let Some(counter) = SIZE_WARNINGS.as_ref() {
         for kind in ["history_events", "history_bytes", "blob", "memo"] {
             counter.with_label_values(&[kind]);

@@ -17,5 +17,6 @@ pub(crate) mod started_tasks;
 mod stuck;
 pub(crate) mod successors;
 pub(crate) mod tasks;
+mod turns;
 mod usage;
 pub(crate) mod wire;

@@ -4,7 +4,7 @@
 //! Each loaded run has its own mailbox, so a busy run does not block the others. The driver keeps
 //! the run's [`Execution`] there and passes it to [`Replica::turn`] with each input.
 
-mod attempts;
+pub(crate) mod attempts;
 mod backlogs;
 mod backups;
 mod calls;

@@ -416,6 +416,7 @@ impl StartContext<'_> {
             checkpoint_every: config.storage.checkpoint_interval_ms,
             checkpoint_bytes: config.storage.checkpoint_bytes,
             table_bytes_max: config.storage.table_bytes_max,
+            calls_without_turn: std::num::NonZero::new(config.limits.calls_without_turn),
         };
         let services = ReplicaServices {
             arbiters,

@@ -10,13 +10,15 @@ use everspan_clock::{counted, now};
 use everspan_memory::{Account, Pool, budget};
 use everspan_replication::Handle;
 use everspan_storage::{Checkpoint, Fetch, Page};
-use everspan_types::{Result, ShardId};
+use everspan_types::{NamespaceId, Result, ShardId};
 use foldhash::HashMap;
 use futures::future::LocalBoxFuture;
 use tokio::task::JoinHandle;
 
 use crate::{
-    actors::{Caller, Server, execution::ExecutionActor, shard::ShardActor, skipping::RunActivity},
+    actors::{
+        Caller, Server, execution::ExecutionActor, scans, shard::ShardActor, skipping::RunActivity,
+    },
     replica::{
         Replica, ReplicaOptions,
         execution::Execution,
@@ -27,6 +29,7 @@ use crate::{
         Shard,
         outbox::{Delivery, Receipt},
     },
+    turns::Turns,
     usage::{load::LoadMeter, tally::Tally},
 };
 
@@ -70,6 +73,7 @@ pub(crate) struct Parts {
     /// The node's sums of namespace usage.
     pub(crate) tally: Tally,
     pub(crate) load: Arc<LoadMeter>,
+    pub(crate) turns: Turns,
     pub(crate) checkpointer: Checkpointer,
     pub(crate) on_leading: OnLeading,
 }
@@ -84,6 +88,7 @@ pub(crate) struct Host {
     cluster: Box<dyn ClusterAccess>,
     tally: Tally,
     load: Arc<LoadMeter>,
+    turns: Turns,
     checkpointer: Checkpointer,
     on_leading: Option<OnLeading>,
     own: Option<Addr<ShardActor>>,
@@ -100,7 +105,7 @@ pub(crate) struct Host {
 
 /// The replica's current view of its node.
 macro_rules! now_of {
-    ($host:ident) => {{
+    ($host:ident, $is_shared:expr) => {{
         let id = $host.replica.shard.id;
         let moment = ReplicaContext {
             now: now(),
@@ -108,16 +113,45 @@ macro_rules! now_of {
             stalled: $host.log.stalled(),
             is_congested: $host.log.is_congested(),
             leader: $host.routes.leader(id),
-            driver: &Server,
+            driver: if $is_shared {
+                &Server { is_shared: true }
+            } else {
+                &Server { is_shared: false }
+            },
         };
         (&mut $host.replica, moment)
     }};
 }
 
+/// Passes a step of a scan to the replica later, in the turn of its namespace.
+fn schedule_scan(shared: &Shared, namespace: Option<NamespaceId>, input: Input<Caller>) {
+    let shared = Rc::downgrade(shared);
+    let step = move || {
+        let Some(shared) = shared.upgrade() else { return false };
+        let mut host = shared.borrow_mut();
+        let is_shared = host.turns.is_shared(counted());
+        if !host.is_over {
+            host.apply(&shared, input, is_shared);
+        }
+        is_shared
+    };
+    scans::schedule(namespace, Box::new(step));
+}
+
 impl Host {
     pub(super) fn new(shard: Shard, parts: Parts) -> Self {
-        let Parts { options, log, brokers, routes, cluster, tally, load, checkpointer, on_leading } =
-            parts;
+        let Parts {
+            options,
+            log,
+            brokers,
+            routes,
+            cluster,
+            tally,
+            load,
+            turns,
+            checkpointer,
+            on_leading,
+        } = parts;
         Self {
             replica: Replica::new(shard, options, counted()),
             log,
@@ -126,6 +160,7 @@ impl Host {
             cluster,
             tally,
             load,
+            turns,
             checkpointer,
             on_leading: Some(on_leading),
             own: None,
@@ -145,16 +180,33 @@ impl Host {
 
     /// Passes an input to the replica. Returns true if the replica is finished.
     pub(super) fn handle(&mut self, shared: &Shared, input: Input<Caller>) -> bool {
-        let (replica, at) = now_of!(self);
-        if let Input::Request(ShardRequest::Call(_) | ShardRequest::Start { .. }, _) = &input {
+        let scanned = match &input {
+            Input::Request(ShardRequest::List(list), _) => Some(list.namespace),
+            Input::Request(ShardRequest::Count(count), _) => Some(count.namespace),
+            _ => None,
+        };
+        if scanned.is_some_and(|namespace| self.turns.record_request(counted(), namespace)) {
+            schedule_scan(shared, scanned, input);
+            return self.is_over;
+        }
+        let wakes = matches!(input, Input::FromSelf(SelfMessage::Wake));
+        self.apply(shared, input, wakes && self.turns.is_shared(counted()));
+        self.is_over
+    }
+
+    fn apply(&mut self, shared: &Shared, mut input: Input<Caller>, is_shared: bool) {
+        let (replica, at) = now_of!(self, is_shared);
+        if let Input::Request(ShardRequest::Call(_) | ShardRequest::Start { .. }, caller) =
+            &mut input
+        {
             self.load.record_call(at.counted);
+            caller.on_received(at.counted);
         }
         let actions = replica.handle(&at, input);
         self.load.record_open(replica.shard.open_runs());
         self.runs_memory.set(replica.runs_bytes());
         self.table_memory.set(replica.shard.table.memory_bytes());
         self.act(shared, actions);
-        self.is_over
     }
 
     /// Passes an input to a loaded run. Returns how to change its timer, and whether the run left
@@ -165,7 +217,7 @@ impl Host {
         execution: &mut Execution,
         input: RunInput,
     ) -> (RunTimer, bool) {
-        let (replica, at) = now_of!(self);
+        let (replica, at) = now_of!(self, false);
         let turn = replica.turn(&at, execution, input);
         self.load.record_open(replica.shard.open_runs());
         self.activity.update(execution.run());
@@ -230,7 +282,7 @@ impl Host {
                         run.do_send(input);
                     }
                 }
-                Action::SendToSelf(own) => self.send_to_self(own),
+                Action::SendToSelf(own) => self.send_to_self(shared, own),
                 Action::After(wait, own) => drop(self.send_to_self_after(wait, own)),
                 Action::WakeAfter(wait) => {
                     let timer =
@@ -254,17 +306,12 @@ impl Host {
         self.replica.shard.id
     }
 
-    fn send_to_self(&self, own: SelfMessage<Caller>) {
-        let Some(addr) = &self.own else { return };
-        if !own.continues_read() {
-            return addr.do_send(Input::FromSelf(own));
-        }
-        // An actor keeps its thread until its mailbox is empty. Runs, brokers and other shards share that thread.
-        let addr = addr.clone();
-        actix::spawn(async move {
-            tokio::task::yield_now().await;
+    fn send_to_self(&self, shared: &Shared, own: SelfMessage<Caller>) {
+        if own.continues_read() {
+            schedule_scan(shared, own.read_namespace(), Input::FromSelf(own));
+        } else if let Some(addr) = &self.own {
             addr.do_send(Input::FromSelf(own));
-        });
+        }
     }
 
     fn send_to_self_after(

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use actix::Addr;
 use bytes::Bytes;
-use everspan_clock::{now, skipping::can_skip};
+use everspan_clock::{counted, now, skipping::can_skip};
 use everspan_replication::Handle;
 use everspan_storage::Store;
 use everspan_types::{
@@ -24,11 +24,13 @@ use crate::{
         members::LeavingReplicas,
         opening::ReplicaServices,
         started_tasks::StartedTasks,
+        turns::call_in_turn,
         wire::{SentCall, ShardQuestion},
     },
     replica::message::{Answer, FromAnswer, Input, ShardRequest},
     routes::{Routes, slot_search::SlotSearch},
     slots::ShardMap,
+    turns::Turns,
     usage::load::LoadMeter,
 };
 
@@ -61,6 +63,7 @@ struct ShardsInner {
     /// Each backup that this node writes has a clone.
     backups: Arc<()>,
     search_turns: SearchTurns,
+    turns: Turns,
 }
 
 impl std::fmt::Debug for Shards {
@@ -117,6 +120,7 @@ impl Shards {
             map: ShardMap::founded(count),
             routes,
             addrs: RwLock::default(),
+            turns: Turns::new(services.calls_without_turn()),
             services,
             checkpoints,
             leaving: LeavingReplicas::default(),
@@ -220,6 +224,10 @@ impl Shards {
         &self.inner.search_turns
     }
 
+    pub(crate) fn turns(&self) -> &Turns {
+        &self.inner.turns
+    }
+
     /// The replicas on this node.
     pub(crate) fn addrs(&self) -> Vec<(ShardId, Addr<ShardActor>)> {
         self.inner.addrs.read().iter().map(|(id, addr)| (*id, addr.clone())).collect()
@@ -236,7 +244,14 @@ impl Shards {
 
     pub(crate) async fn answer_of(&self, shard: ShardId, what: ShardRequest) -> Result<Answer> {
         let addr = self.addr(shard).ok_or_else(|| self.inner.routes.elsewhere(shard))?;
-        send_request(&addr, what).await.map_err(|_| no_replica(shard))?
+        let answer = match what {
+            ShardRequest::Call(call) if self.turns().record_request(counted(), call.namespace) => {
+                // Boxed, so that the future of every other call stays small.
+                Box::pin(call_in_turn(self.turns(), &addr, call)).await
+            }
+            what => send_request(&addr, what).await.ok(),
+        };
+        answer.ok_or_else(|| no_replica(shard))?
     }
 
     /// Sends a call to the shard that owns its workflow. Follows the workflow when its slot moves,

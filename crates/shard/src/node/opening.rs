@@ -1,6 +1,6 @@
 //! Opens the replicas on this node, with the threads and settings that they use.
 
-use std::{sync::Arc, time::Duration};
+use std::{num::NonZeroUsize, sync::Arc, time::Duration};
 
 use actix::{Actor, Addr, ArbiterHandle};
 use everspan_broker::Brokers;
@@ -46,6 +46,9 @@ pub struct ShardOptions {
     pub checkpoint_bytes: usize,
     /// Bytes of rows in memory at which a shard refuses calls.
     pub table_bytes_max: usize,
+    /// Calls that a namespace may have in progress at the node's shards without waiting for a turn. None: two for
+    /// each thread of the shards, and at least four.
+    pub calls_without_turn: Option<NonZeroUsize>,
     /// How long closed runs are kept.
     pub retention: Retention,
     /// The targets of Nexus operations.
@@ -73,6 +76,14 @@ pub struct ReplicaServices {
     pub options: ShardOptions,
     /// Access to the shards for brokers and other shards. [`Shards::start`] fills it in.
     pub tasks: ShardTasks,
+}
+
+impl ReplicaServices {
+    /// See [`ShardOptions::calls_without_turn`].
+    pub(super) fn calls_without_turn(&self) -> NonZeroUsize {
+        let by_threads = NonZeroUsize::new(2 * self.arbiters.len().max(2));
+        self.options.calls_without_turn.or(by_threads).unwrap_or(NonZeroUsize::MIN)
+    }
 }
 
 impl std::fmt::Debug for ReplicaServices {
@@ -185,7 +196,7 @@ impl Shards {
         let ReplicaServices { arbiters, log, brokers, options, tasks, .. } = self.services();
         let arbiter = &arbiters[shard.id.0 as usize % arbiters.len()];
         let (log, brokers, tasks) = (log.clone(), brokers.clone(), tasks.clone());
-        let tally = options.tally.clone();
+        let (tally, turns) = (options.tally.clone(), self.turns().clone());
         let (routes, checkpoints) = (self.routes().clone(), self.checkpoints().clone());
         let load = self.meters().lock().entry(shard.id).or_default().clone();
         let replica_options = ReplicaOptions {
@@ -208,6 +219,7 @@ impl Shards {
                 cluster: Box::new(tasks),
                 tally,
                 load,
+                turns,
                 checkpointer: Box::new(move |checkpoint, written| {
                     checkpoints.write(checkpoint, written);
                 }),

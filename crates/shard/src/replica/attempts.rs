@@ -53,7 +53,7 @@ impl LatestAttempts {
 
 /// The reply to a call that the shard cannot accept now. A refusal promises that nothing happened, which is not
 /// certain for a retried call.
-pub(super) fn refusal_of_attempt(request: &Request, refusal: Error) -> Error {
+pub(crate) fn refusal_of_attempt(request: &Request, refusal: Error) -> Error {
     match refusal {
         Error::ResourceExhausted { .. } if request.repeated_since().is_some() => unknown_outcome(),
         refusal => refusal,

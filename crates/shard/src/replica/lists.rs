@@ -17,6 +17,17 @@ use crate::replica::{
 /// Longest search for a page of a list. The page may then be short, or empty: see
 /// [`crate::Shards::list`].
 const SEARCH_MAX: Duration = Duration::from_millis(500);
+/// How many times shorter a step is while several namespaces share the node. It then takes about 0.1 ms.
+const SHARED_STEP_DIVISOR: usize = 16;
+
+/// How much one step reads, of the `most` for a lone namespace.
+fn step_size(driver: &impl Driver, query: &visibility::Query, most: usize) -> usize {
+    if driver.is_shared() && query.resumes_cheaply() {
+        (most / SHARED_STEP_DIVISOR).max(1)
+    } else {
+        most
+    }
+}
 
 /// A request for a page of a list from one shard.
 #[derive(Clone, Debug)]
@@ -82,7 +93,7 @@ impl<D: Driver> Replica<D> {
             None => (Vec::new(), list.after.into(), at.counted),
         };
         let next = self.readable(at).and_then(|()| {
-            let from = (from, self.options.records_at_once);
+            let from = (from, step_size(at.driver, &list.query, self.options.records_at_once));
             self.shard.list_part(list.namespace, &list.query, from, list.limit, &mut found)
         });
         match next {
@@ -115,7 +126,7 @@ impl<D: Driver> Replica<D> {
         let part = count.part.take().filter(|part| part.slots == slots && part.term == term);
         let (mut counts, from) = part.map(|part| (part.counts, part.next)).unwrap_or_default();
         let next = self.readable(at).and_then(|()| {
-            let from = (from, self.options.rows_at_once);
+            let from = (from, step_size(at.driver, &count.query, self.options.rows_at_once));
             self.shard.count_part(count.namespace, &count.query, from, &mut counts)
         });
         match next {

@@ -59,6 +59,12 @@ pub trait Driver {
     #[inline]
     fn count_response(&self, _: &mut Self::Caller, _bytes: usize) {}
 
+    /// True if several namespaces share the node. Scans and wake-ups then work in shorter steps.
+    #[inline]
+    fn is_shared(&self) -> bool {
+        false
+    }
+
     /// True if some calls are traced.
     #[inline]
     fn traces(&self) -> bool {
@@ -381,6 +387,16 @@ impl<C> SelfMessage<C> {
     #[must_use]
     pub fn continues_read(&self) -> bool {
         matches!(self, Self::List(..) | Self::Count(..) | Self::Stuck(..) | Self::Backlogs(..))
+    }
+
+    /// The namespace of the read that this continues, if it has one.
+    pub(crate) fn read_namespace(&self) -> Option<NamespaceId> {
+        match self {
+            Self::List(list, _) => Some(list.namespace),
+            Self::Count(count, _) => Some(count.namespace),
+            Self::Stuck(namespace, ..) | Self::Backlogs(namespace, ..) => *namespace,
+            _ => None,
+        }
     }
 }
 

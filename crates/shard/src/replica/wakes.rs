@@ -14,6 +14,8 @@ use crate::{
 
 /// Runs woken in one step. Calls wait meanwhile.
 const WAKES_AT_ONCE: usize = 256;
+/// The same while several namespaces share the node.
+const WAKES_AT_ONCE_SHARED: usize = 32;
 
 impl<D: Driver> Replica<D> {
     /// True if runs may be woken. During a hand-over no new work starts; the next leader wakes
@@ -27,13 +29,14 @@ impl<D: Driver> Replica<D> {
         if !self.wakes_runs() {
             return;
         }
-        let mut due = match self.shard.take_due(at.now, WAKES_AT_ONCE) {
+        let at_once = if at.driver.is_shared() { WAKES_AT_ONCE_SHARED } else { WAKES_AT_ONCE };
+        let mut due = match self.shard.take_due(at.now, at_once) {
             Ok(due) => due,
             Err(error) => {
                 return error!(shard = %self.shard.id, %error, "wake-ups cannot be read");
             }
         };
-        if due.len() < WAKES_AT_ONCE {
+        if due.len() < at_once {
             due.extend(self.shard.take_overdue(at.now));
         }
         for run in due {

@@ -1,0 +1,190 @@
+//! Namespaces take turns on a node, so that a flood of one does not delay the others.
+//!
+//! ```text
+//! call ─▶ Turns ─▶ mailbox ─▶ log ─▶ reply      a flood queues up in front of the shards, not in them
+//! scan ─▶ mailbox ─▶ ScanTurns ─▶ short step    one step at a time on each thread, between the calls
+//! ```
+//!
+//! [`calls`] and [`scans`] decide, and are pure. This module has the clock, the lock and the channels.
+
+mod calls;
+pub(crate) mod scans;
+
+use std::{
+    num::NonZeroUsize,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::Duration,
+};
+
+use everspan_clock::counted;
+use everspan_proto::enums::{ResourceExhaustedCause, ResourceExhaustedScope};
+use everspan_types::{Error, NamespaceId, Result};
+use parking_lot::Mutex;
+use tokio::sync::oneshot;
+
+use self::calls::{CallDelay, CallTurns, TurnOffer};
+use crate::metrics;
+
+/// Bytes of a request that cost as much as a call.
+const BYTES_PER_COST: usize = 16 << 10;
+
+/// The turns of calls at a node's shards. Cloning is cheap.
+#[derive(Clone)]
+pub(crate) struct Turns(Arc<Mutex<CallTurns<NamespaceId, oneshot::Sender<CallTurn>>>>);
+
+impl Turns {
+    /// Each namespace may always have `floor` small calls in progress.
+    pub(crate) fn new(floor: NonZeroUsize) -> Self {
+        Self(Arc::new(Mutex::new(CallTurns::new(floor.get()))))
+    }
+
+    /// Records a request of a namespace. Returns true if it has to take turns with another namespace.
+    pub(crate) fn record_request(&self, now: Duration, namespace: NamespaceId) -> bool {
+        self.0.lock().record_request(now, namespace)
+    }
+
+    /// True if several namespaces made requests lately.
+    pub(crate) fn is_shared(&self, now: Duration) -> bool {
+        self.0.lock().is_shared(now)
+    }
+
+    /// Waits until a call with a request of so many bytes may go to its shard.
+    ///
+    /// # Errors
+    /// `RESOURCE_EXHAUSTED` if too many calls of the namespace wait.
+    pub(crate) async fn take(&self, namespace: NamespaceId, bytes: usize) -> Result<CallTurn> {
+        let (cost, arrived) = (1 + bytes / BYTES_PER_COST, counted());
+        let (sender, receiver) = oneshot::channel();
+        let offer = self.0.lock().arrive(arrived, namespace, cost, sender);
+        match offer {
+            TurnOffer::Now => Ok(self.turn(namespace, cost)),
+            TurnOffer::Later => {
+                let turn = receiver.await.map_err(|_| Error::internal("a call lost its turn"));
+                metrics::waited_for_turn(counted().saturating_sub(arrived));
+                turn
+            }
+            TurnOffer::Refused => Err(Error::ResourceExhausted {
+                cause: ResourceExhaustedCause::SystemOverloaded,
+                scope: ResourceExhaustedScope::Namespace,
+                message: "too many calls of the namespace wait for their turn on this node".into(),
+            }),
+        }
+    }
+
+    fn turn(&self, namespace: NamespaceId, cost: usize) -> CallTurn {
+        CallTurn { turns: Some(self.clone()), namespace, cost, delay: None }
+    }
+
+    /// Ends a turn, and gives turns to the calls that may go now.
+    fn end(&self, namespace: NamespaceId, cost: usize, delay: Option<CallDelay>) {
+        let now = counted();
+        let mut ended = Some((namespace, cost, delay));
+        loop {
+            let next = {
+                let mut turns = self.0.lock();
+                if let Some((namespace, cost, delay)) = ended.take() {
+                    turns.finish(now, namespace, cost, delay);
+                }
+                turns.next(now)
+            };
+            let Some((namespace, cost, waiter)) = next else { return };
+            if let Err(mut unused) = waiter.send(self.turn(namespace, cost)) {
+                // Its `drop` would recurse once for each caller that has gone.
+                unused.turns = None;
+                ended = Some((namespace, cost, None));
+            }
+        }
+    }
+}
+
+/// A call's place among those in progress. Dropping it lets the next call go.
+pub(crate) struct CallTurn {
+    turns: Option<Turns>,
+    namespace: NamespaceId,
+    cost: usize,
+    delay: Option<CallDelay>,
+}
+
+impl CallTurn {
+    /// Ends the turn of a call that went to its shard at `sent`, and reports how long it waited for threads.
+    pub(crate) fn end(mut self, sent: Duration, times: &CallTimes) {
+        let now = counted();
+        let read = |time: &AtomicU64| match time.load(Ordering::Relaxed) {
+            0 => now,
+            nanos => Duration::from_nanos(nanos),
+        };
+        let queued =
+            read(&times.received).saturating_sub(sent) + now.saturating_sub(read(&times.answered));
+        self.delay = Some(CallDelay { queued, total: now.saturating_sub(sent) });
+    }
+}
+
+impl Drop for CallTurn {
+    fn drop(&mut self) {
+        if let Some(turns) = self.turns.take() {
+            turns.end(self.namespace, self.cost, self.delay);
+        }
+    }
+}
+
+/// When a shard received and answered a call, in nanoseconds of the boot-time clock; 0 until then.
+#[derive(Debug, Default)]
+pub(crate) struct CallTimes {
+    received: AtomicU64,
+    answered: AtomicU64,
+}
+
+/// What a call in its turn takes along to its shard.
+pub(crate) enum TurnTicket {
+    /// The caller has the turn, and needs these times.
+    Timed(Arc<CallTimes>),
+    /// The call may wait for another call, so its turn ends as soon as the shard has it.
+    UntilReceived(Option<Box<CallTurn>>),
+}
+
+impl TurnTicket {
+    pub(crate) fn on_received(&mut self, now: Duration) {
+        match self {
+            Self::Timed(times) => times.received.store(nanos(now), Ordering::Relaxed),
+            Self::UntilReceived(turn) => drop(turn.take()),
+        }
+    }
+
+    pub(crate) fn on_answered(&self) {
+        if let Self::Timed(times) = self {
+            times.answered.store(nanos(counted()), Ordering::Relaxed);
+        }
+    }
+}
+
+fn nanos(time: Duration) -> u64 {
+    u64::try_from(time.as_nanos()).unwrap_or(u64::MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt;
+    use uuid::Uuid;
+
+    use super::*;
+
+    #[test]
+    fn callers_that_have_gone_pass_their_turns_on() {
+        let turns = Turns::new(NonZeroUsize::MIN);
+        let [quiet, noisy] = [1, 2].map(|n| NamespaceId(Uuid::from_u128(n)));
+        turns.record_request(counted(), quiet);
+        assert!(turns.record_request(counted(), noisy));
+        // So large that it fills any window.
+        let first = turns.take(noisy, usize::MAX >> 8).now_or_never().unwrap().unwrap();
+        for _ in 0..50_000 {
+            assert!(turns.take(noisy, 0).now_or_never().is_none());
+        }
+        let mut last = Box::pin(turns.take(noisy, 0));
+        assert!(last.as_mut().now_or_never().is_none());
+        drop(first);
+        assert!(last.now_or_never().is_some_and(|turn| turn.is_ok()));
+    }
+}

@@ -1,0 +1,223 @@
+//! Decides when a call may go to its shard. Pure: the caller passes the time.
+//!
+//! Threads, the log and the kernel serve in order of arrival, so a call waits behind all calls in progress. While
+//! several namespaces are active, a *window* limits the cost of those. The other calls wait here, each namespace
+//! in its own queue. A free place goes to the namespace that has the least in progress.
+
+use std::{
+    collections::{HashMap, VecDeque},
+    hash::Hash,
+    time::Duration,
+};
+
+/// How long a namespace is active after a request.
+const ACTIVE: Duration = Duration::from_secs(10);
+/// How long the window stays narrow after a call of a quiet namespace.
+const PROTECTED: Duration = Duration::from_secs(2);
+/// A namespace with more than this many times the floor in progress or waiting is busy, for [`BUSY_FOR`].
+const BUSY_FLOORS: usize = 2;
+const BUSY_FOR: Duration = Duration::from_secs(1);
+/// Smallest window among busy namespaces, as a multiple of the floor. It keeps the batches of the log large.
+const WIDE_FLOORS: usize = 32;
+/// Share of their time that calls may wait for threads, in percent: beside a quiet namespace, and among busy ones.
+const QUEUED_NARROW: u32 = 25;
+const QUEUED_WIDE: u32 = 75;
+/// Fewest calls between two changes of a window.
+const SAMPLES_MIN: usize = 16;
+/// Most waiting calls of a namespace.
+const WAITING_MAX: usize = 100_000;
+
+/// When a call may go.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum TurnOffer {
+    Now,
+    /// Once [`CallTurns::next`] returns its waiter.
+    Later,
+    /// Too many calls of its namespace wait.
+    Refused,
+}
+
+/// Where a call spent its turn.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct CallDelay {
+    /// The part in which the call or its reply waited for a thread.
+    pub(super) queued: Duration,
+    pub(super) total: Duration,
+}
+
+/// A limit on the cost of calls in progress. It shrinks while calls wait for threads. Waits for the disk or for other
+/// nodes let it grow, because more calls share those waits at no cost.
+#[derive(Debug)]
+struct CallWindow {
+    size: usize,
+    size_min: usize,
+    queued_percent_max: u32,
+    /// The calls since the last change.
+    sum: CallDelay,
+    samples: usize,
+}
+
+impl CallWindow {
+    fn new(size_min: usize, queued_percent_max: u32) -> Self {
+        Self { size: size_min, size_min, queued_percent_max, sum: CallDelay::default(), samples: 0 }
+    }
+
+    fn record(&mut self, delay: CallDelay, cost: usize, has_waiters: bool) {
+        self.sum.queued += delay.queued;
+        self.sum.total += delay.total;
+        self.samples += cost;
+        if self.samples < self.size.max(SAMPLES_MIN) {
+            return;
+        }
+        if self.sum.queued * 100 > self.sum.total * self.queued_percent_max {
+            self.size = (self.size - self.size.div_ceil(4)).max(self.size_min);
+        } else if has_waiters {
+            self.size += self.size.div_ceil(8);
+        }
+        (self.sum, self.samples) = (CallDelay::default(), 0);
+    }
+}
+
+/// The calls of one namespace.
+#[derive(Debug)]
+struct CallLane<W> {
+    /// Cost of its calls in progress.
+    in_progress: usize,
+    /// Waiting calls with their costs, oldest first.
+    waiting: VecDeque<(usize, W)>,
+    busy_until: Duration,
+}
+
+/// The calls of namespaces `N` on a node. `W` stands for a waiting call. A small call costs 1.
+#[derive(Debug)]
+pub(super) struct CallTurns<N, W> {
+    /// The cost that a namespace may have in progress, whatever the window.
+    floor: usize,
+    /// The namespace of the last request, and until when it is active.
+    latest: Option<(N, Duration)>,
+    /// Until when another namespace than the latest is active.
+    shared_until: Duration,
+    narrow_until: Duration,
+    narrow: CallWindow,
+    wide: CallWindow,
+    in_progress: usize,
+    lanes: HashMap<N, CallLane<W>>,
+    /// The namespaces with waiting calls. The one that was served last is at the back.
+    rotation: VecDeque<N>,
+    /// When idle lanes are removed next.
+    sweep_at: Duration,
+}
+
+impl<N: Copy + Eq + Hash, W> CallTurns<N, W> {
+    pub(super) fn new(floor: usize) -> Self {
+        Self {
+            floor,
+            latest: None,
+            shared_until: Duration::ZERO,
+            narrow_until: Duration::ZERO,
+            narrow: CallWindow::new(floor, QUEUED_NARROW),
+            wide: CallWindow::new(floor * WIDE_FLOORS, QUEUED_WIDE),
+            in_progress: 0,
+            lanes: HashMap::new(),
+            rotation: VecDeque::new(),
+            sweep_at: Duration::ZERO,
+        }
+    }
+
+    /// Records a request. Returns false if its namespace is alone, so that a call needs no turn.
+    pub(super) fn record_request(&mut self, now: Duration, namespace: N) -> bool {
+        if let Some((other, until)) = self.latest.replace((namespace, now + ACTIVE))
+            && other != namespace
+        {
+            self.shared_until = until;
+        }
+        self.is_shared(now) || !self.rotation.is_empty()
+    }
+
+    pub(super) fn is_shared(&self, now: Duration) -> bool {
+        now < self.shared_until
+    }
+
+    /// Takes a call. After [`TurnOffer::Now`] or [`Self::next`], the call is in progress until [`Self::finish`].
+    pub(super) fn arrive(
+        &mut self,
+        now: Duration,
+        namespace: N,
+        cost: usize,
+        waiter: W,
+    ) -> TurnOffer {
+        if now >= self.sweep_at {
+            self.sweep_at = now + ACTIVE;
+            self.lanes.retain(|_, lane| {
+                lane.in_progress > 0 || !lane.waiting.is_empty() || now < lane.busy_until
+            });
+        }
+        let has_room = self.rotation.is_empty() && self.has_room(now);
+        let lane = self.lanes.entry(namespace).or_insert_with(|| CallLane {
+            in_progress: 0,
+            waiting: VecDeque::new(),
+            busy_until: Duration::ZERO,
+        });
+        if lane.in_progress + lane.waiting.len() >= self.floor * BUSY_FLOORS {
+            lane.busy_until = now + BUSY_FOR;
+        } else if now >= lane.busy_until {
+            self.narrow_until = now + PROTECTED;
+        }
+        if lane.waiting.is_empty() {
+            if has_room || lane.in_progress < self.floor {
+                lane.in_progress += cost;
+                self.in_progress += cost;
+                return TurnOffer::Now;
+            }
+            self.rotation.push_back(namespace);
+        } else if lane.waiting.len() >= WAITING_MAX {
+            return TurnOffer::Refused;
+        }
+        lane.waiting.push_back((cost, waiter));
+        TurnOffer::Later
+    }
+
+    /// Ends a call's turn. Then call [`Self::next`] until it returns nothing.
+    pub(super) fn finish(
+        &mut self,
+        now: Duration,
+        namespace: N,
+        cost: usize,
+        delay: Option<CallDelay>,
+    ) {
+        self.in_progress -= cost;
+        if let Some(lane) = self.lanes.get_mut(&namespace) {
+            lane.in_progress -= cost;
+        }
+        if let Some(delay) = delay {
+            let window = if now < self.narrow_until { &mut self.narrow } else { &mut self.wide };
+            window.record(delay, cost, !self.rotation.is_empty());
+        }
+    }
+
+    /// A waiting call that may go now, with its namespace and cost.
+    pub(super) fn next(&mut self, now: Duration) -> Option<(N, usize, W)> {
+        let in_progress = |namespace| self.lanes.get(namespace).map_or(0, |lane| lane.in_progress);
+        let (least, at) = self.rotation.iter().map(in_progress).zip(0..).min()?;
+        if least >= self.floor && !self.has_room(now) {
+            return None;
+        }
+        let namespace = self.rotation.remove(at)?;
+        let lane = self.lanes.get_mut(&namespace)?;
+        let (cost, waiter) = lane.waiting.pop_front()?;
+        if !lane.waiting.is_empty() {
+            self.rotation.push_back(namespace);
+        }
+        lane.in_progress += cost;
+        self.in_progress += cost;
+        Some((namespace, cost, waiter))
+    }
+
+    fn has_room(&self, now: Duration) -> bool {
+        let window = if now < self.narrow_until { &self.narrow } else { &self.wide };
+        !self.is_shared(now) || self.in_progress < window.size
+    }
+}
+
+#[cfg(test)]
+mod tests;
