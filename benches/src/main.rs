@@ -21,6 +21,8 @@
 //!   ├─▶ waiting: the cost of each caller that waits for a result
 //!   ├─▶ memory: the peak memory of a node with a budget
 //!   ├─▶ lists: lists, counts and the web page over many executions; the cost of indexes
+//!   ├─▶ list_shards: the first page of a list, with few shards and with many
+//!   ├─▶ neighbour: starts of a quiet namespace beside floods of another
 //!   ├─▶ moving: workflows that `everspan import` moves
 //!   ├─▶ churn: echo for minutes, disk and memory over time
 //!   ├─▶ instructions: instructions of the server, for CI
@@ -35,10 +37,12 @@ mod grow;
 mod hot;
 mod idle;
 mod instructions;
+mod list_shards;
 mod lists;
 mod load;
 mod memory;
 mod moving;
+mod neighbour;
 mod nodes;
 mod page;
 mod ratios;
@@ -116,6 +120,10 @@ enum Command {
     Memory(memory::Memory),
     /// Lists, counts and the web page over many executions, and starts with indexed attributes
     Lists(lists::Lists),
+    /// The first page of a list, with few shards and with many
+    ListShards(list_shards::ListShards),
+    /// Starts of a quiet namespace, while another floods the server with starts, lists or counts
+    Neighbour(neighbour::Neighbour),
     /// Time and memory of `everspan import`
     Moving(moving::Moving),
     /// Echo for some minutes, with the server's disk and memory over time
@@ -257,6 +265,8 @@ async fn run(command: Command) -> Result {
         Command::Waiting(waiting) => waiting.run().await,
         Command::Memory(memory) => memory.run().await,
         Command::Lists(lists) => lists.run().await,
+        Command::ListShards(lists) => lists.run().await,
+        Command::Neighbour(neighbour) => neighbour.run().await,
         Command::Moving(moving) => moving.run().await,
         Command::Churn(churn) => churn.run().await,
         Command::Instructions(instructions) => instructions.run().await,
