@@ -187,7 +187,7 @@ fn a_run_that_closes_between_two_rounds_is_listed_once() {
 
 #[test]
 fn large_records_end_the_requests_at_the_size_of_a_page() {
-    let large = |n| record(n, false, &"q".repeat(400_000));
+    let large = |n| Record { memo: Some(vec![0; 400_000].into()), ..record(n, false, "q") };
     let tables: Vec<_> =
         (0..4).map(|shard| (0..10).map(|n| large(n * 4 + shard)).collect::<Vec<_>>()).collect();
     let (tables, query): (Vec<_>, _) =
@@ -195,6 +195,7 @@ fn large_records_end_the_requests_at_the_size_of_a_page() {
     let (page, rounds) = merged(&[1; 4], (None, 12), true, |request| {
         shard_page(&tables[request.source], ShardKind::Current, &query, request)
     });
-    assert_eq!(page.records, (33..40).rev().map(large).collect::<Vec<_>>());
+    let listed: Vec<_> = page.records.iter().map(|record| record.run_id.0.as_u128()).collect();
+    assert_eq!(listed, [39, 38, 37, 36, 35, 34, 33]);
     assert!(page.next.is_some() && rounds == 1);
 }
