@@ -32,8 +32,8 @@ use tonic::Status;
 use tracing::debug;
 
 use crate::{
-    connection_loss::ConnectionLoss, intake::Intake, memory::connection::ConnectionMemory, stop::StopSignal,
-    write_buffer::WriteBuffer,
+    connection_loss::ConnectionLoss, intake::Intake, memory::connection::ConnectionMemory,
+    stop::StopSignal, write_buffer::WriteBuffer,
 };
 
 /// Most unauthenticated calls in progress on a connection. Each takes some 10 kB, and may never end.
