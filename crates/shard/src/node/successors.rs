@@ -35,9 +35,12 @@ impl Shards {
         for status in local.unwrap_or_default().into_iter().filter(|s| s.leader == me) {
             let shard = status.shard;
             // Raft silently ignores a transfer to a node without a vote.
-            let may = |node: &u64| *node != me && view.has(*node) && status.voters.contains(node);
-            let successors = routes.wanted(shard).into_iter().filter(may);
-            let successor = successors.min_by_key(|node| !status.caught_up.contains(node));
+            let successors = status.voters.iter().copied().filter(|n| *n != me && view.has(*n));
+            // While all replicas of a shard move, no wanted node has a vote.
+            let wanted = routes.wanted(shard);
+            let place = |node: &u64| wanted.iter().position(|n| n == node).unwrap_or(usize::MAX);
+            let successor =
+                successors.min_by_key(|node| (!status.caught_up.contains(node), place(node)));
             let Some((to, addr)) = successor.zip(self.addr(shard)) else { continue };
             ends.push((shard, send_request(&addr, ShardRequest::HandOver { to })));
         }
