@@ -41,10 +41,9 @@ impl State {
 impl Turn<'_> {
     /// Sends the request of an event again.
     pub(super) fn repeat_request(&mut self, event: &HistoryEvent) {
-        self.repeat_request_as(
-            event,
-            request_id(self.ctx.now, self.state.info.run_id, event.event_id),
-        );
+        // With the event's time, a later reset arrives at the same request ID.
+        let time = event.event_time.as_ref().map_or(self.ctx.now, everspan_types::Time::from_proto);
+        self.repeat_request_as(event, request_id(time, self.state.info.run_id, event.event_id));
     }
 
     /// The same, with the request ID of a signal or a cancel request.

@@ -168,7 +168,7 @@ impl Run {
             | Body::EndScheduled { .. }
             | Body::WatchScheduled { .. } => {}
         }
-        if self.received_earlier(shard, message)?
+        if self.received_earlier(shard, now, message)?
             && let Some(answer) = message.done()
         {
             shard.post(&answer, &mut out);

@@ -7,6 +7,8 @@
 //! that a reset repeats search other runs of the ID.
 //! Updates have rules of their own, in [`super::repeated_update`].
 
+use std::{cell::Cell, time::Duration};
+
 use everspan_execution::{
     message::{Body, Message},
     requests::RequestKind,
@@ -52,6 +54,9 @@ pub(crate) fn signaled(run: RunId) -> Reply {
         link: Some(link),
     }))
 }
+
+/// How far the clock of another node may be ahead.
+const CLOCK_SKEW_MAX: Duration = Duration::from_secs(1);
 
 impl Run {
     /// The reply to a call without a run ID, if an earlier run of the chain already handled it.
@@ -106,7 +111,12 @@ impl Run {
 
     /// True if an earlier run of the workflow ID has taken a signal or a cancel request. A sender repeats them after
     /// its reset.
-    pub(crate) fn received_earlier(&self, shard: &Shard, message: &Message) -> Result<bool> {
+    pub(crate) fn received_earlier(
+        &self,
+        shard: &Shard,
+        now: Time,
+        message: &Message,
+    ) -> Result<bool> {
         let id = match &message.body {
             Body::Signal { request, .. } => &request.request_id,
             Body::Cancel { request, answer: true, .. } => &request.request_id,
@@ -116,15 +126,21 @@ impl Run {
         let sent = Uuid::parse_str(id).ok().and_then(|id| id.get_timestamp());
         let is_older = sent.map(|sent| sent.to_unix()).is_some_and(|(seconds, nanos)| {
             let millis = seconds.saturating_mul(1_000).saturating_add(u64::from(nanos / 1_000_000));
-            Time::from_millis(millis) <= self.state.info.start_time
+            // The sender's clock may be ahead: a little on another node, and far if its run skips time.
+            let sent = Time::from_millis(millis);
+            sent <= self.state.info.start_time + CLOCK_SKEW_MAX || sent > now + CLOCK_SKEW_MAX
         });
         if !is_older || message.run_id.is_some() {
             return Ok(false);
         }
+        let failure = Cell::new(None);
         let has_it = |head: &Info| {
-            head.cancel_request_id == *id || shard.has_done(RunKey::of(head), id) == Ok(true)
+            let has_done = || shard.has_done(RunKey::of(head), id);
+            head.cancel_request_id == *id
+                || has_done().map_err(|e| failure.set(Some(e))) != Ok(false)
         };
-        Ok(shard.find_earlier(self.key(), has_it)?.is_some())
+        let found = shard.find_earlier(self.key(), has_it)?;
+        failure.take().map_or(Ok(found.is_some()), Err)
     }
 
     /// The reply to a start that attached to the run before this one.
