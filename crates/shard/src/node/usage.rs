@@ -79,6 +79,10 @@ impl Shards {
                     let is_last =
                         page.sums.is_empty() && self.routes().peers().protocol() >= RESTING_PEERS;
                     let mut sums = self.tally().sums.lock();
+                    if sums.place_of(node) != place {
+                        // Another fetch, or the node's absence, has changed the sums that the page continues.
+                        continue;
+                    }
                     sums.take(node, page);
                     sums.exchange.end_poll(node, poll, is_last);
                     if !has_more {
