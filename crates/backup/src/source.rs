@@ -30,7 +30,7 @@ const PARTS_MAX: usize = 4;
 /// Number of shards copied at the same time, each with a page in memory. The others wait without an open
 /// copy, because a replica keeps changes only while a copier requests them.
 const COPIED_MAX: usize = 4;
-/// Limit for waiting until no slots are moving between shards.
+/// Limit for waiting on a move of slots that makes no progress.
 const MOVES_MAX: Duration = Duration::from_secs(30 * 60);
 /// Interval between checks for moving slots.
 const SLOT_CHECK_INTERVAL: Duration = Duration::from_millis(500);
@@ -180,8 +180,12 @@ impl Backup {
 
     /// Waits until no slots are moving.
     async fn await_slots(&self) -> Result<()> {
-        let until = Instant::now() + MOVES_MAX;
+        let version = || self.snapshot().slots.as_ref().map(|slots| slots.version);
+        let (mut seen, mut until) = (version(), Instant::now() + MOVES_MAX);
         while !self.snapshot().moves.is_empty() {
+            if std::mem::replace(&mut seen, version()) != seen {
+                until = Instant::now() + MOVES_MAX;
+            }
             if self.parts.is_closed() || Instant::now() >= until {
                 return Err(Error::unavailable("slots are still moving between shards"));
             }
