@@ -202,11 +202,17 @@ pub(crate) async fn connect(address: SocketAddr) -> Result<Client> {
     Ok(Client::new(channel).max_decoding_message_size(64 << 20))
 }
 
+/// Bytes that no compression shrinks.
+pub(crate) fn noise(bytes: usize) -> Bytes {
+    let next = |x: &u64| Some(x.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1));
+    std::iter::successors(Some(1), next).map(|x| (x >> 56) as u8).take(bytes).collect()
+}
+
 impl Shared {
     pub(crate) fn new(load: Load) -> Self {
         let payload = Payload {
             metadata: [("encoding".to_owned(), "binary/plain".into())].into(),
-            data: vec![0; load.size].into(),
+            data: noise(load.size),
             ..Payload::default()
         };
         let name = format!("bench-{}", uuid::Uuid::now_v7().simple());

@@ -30,7 +30,7 @@ use tonic::Code;
 use crate::{
     Result,
     connection::{Caller, Connection},
-    load::NAMESPACE,
+    load::{self, NAMESPACE},
     server::{self, Place, Server},
 };
 
@@ -160,12 +160,8 @@ async fn each<F: Future<Output = Result>>(
     stream::iter(0..count).map(job).buffer_unordered(at_once.max(1)).try_collect().await
 }
 
-/// A payload that no compression shrinks.
 fn noise(bytes: usize) -> Payloads {
-    let next = |x: &u64| Some(x.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1));
-    let data: Bytes =
-        std::iter::successors(Some(1), next).map(|x| (x >> 56) as u8).take(bytes).collect();
-    Payloads { payloads: vec![Payload { data, ..Payload::default() }] }
+    Payloads { payloads: vec![Payload { data: load::noise(bytes), ..Payload::default() }] }
 }
 
 /// Opens a proxy for one connection, which passes responses on slowly for some time.

@@ -13,14 +13,14 @@ use std::{
     collections::HashMap,
     pin::pin,
     sync::{Arc, LazyLock, Mutex, PoisonError, Weak},
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use bytes::Bytes;
 use everspan_memory::{Claim, Fill, Holder, Pool, Reservation, Urgency, budget};
 use everspan_types::{
     NamespaceId, Result,
-    rpc::{Rpc, RpcClass},
+    rpc::{Needs, Rpc, RpcClass},
 };
 use prost::Message;
 use tokio::time::timeout;
@@ -38,6 +38,8 @@ const REQUEST_COPIES: usize = 4;
 const PAGE_BYTES: usize = 4 << 20;
 /// Longest time for which a read counts as one. After that, it waits for a shard without a leader.
 const READ_MAX: Duration = Duration::from_millis(500);
+/// Longest wait until a client has received its earlier responses.
+const RECEIVING_MAX: Duration = Duration::from_secs(5);
 
 /// The memory of one call. Dropping it releases all but that of the response.
 #[derive(Debug)]
@@ -60,14 +62,21 @@ fn refusal() -> everspan_types::Error {
     everspan_shard::short_of_memory()
 }
 
+pub(crate) fn urgency(rpc: &Rpc) -> Urgency {
+    if rpc.finishes_work() { Urgency::FinishesWork } else { Urgency::Normal }
+}
+
 impl CallMemory {
     /// Admits a client's call.
     ///
     /// # Errors
     /// `RESOURCE_EXHAUSTED`, but never for a call that finishes work.
     pub(crate) fn admit(connection: Arc<ConnectionMemory>, rpc: &Rpc) -> Result<Self> {
-        let urgency = if rpc.finishes_work() { Urgency::FinishesWork } else { Urgency::Normal };
-        let claim = connection.claim(Pool::Calls, CALL_BYTES);
+        let urgency = urgency(rpc);
+        let mut claim = connection.claim(Pool::Calls, CALL_BYTES);
+        if rpc.needs == Needs::Worker {
+            claim.urgency = Urgency::FinishesWork;
+        }
         let call = match budget().try_reserve(claim) {
             Ok(call) => call,
             Err(claim) if rpc.finishes_work() || rpc.class == RpcClass::First => {
@@ -85,6 +94,10 @@ impl CallMemory {
         Self { connection, urgency, _call: None, large: Mutex::default() }
     }
 
+    pub(crate) fn with_urgency(self, urgency: Urgency) -> Self {
+        Self { urgency, ..self }
+    }
+
     fn with_large<T>(&self, change: impl FnOnce(&mut LargeMessages) -> T) -> T {
         // Each field is replaced whole.
         change(&mut self.large.lock().unwrap_or_else(PoisonError::into_inner))
@@ -95,11 +108,14 @@ impl CallMemory {
     /// # Errors
     /// `RESOURCE_EXHAUSTED` if too many requests wait, but never for a call that finishes work.
     pub(crate) async fn reserve_request(&self, length: usize) -> Result<()> {
-        drop(self.with_large(|large| large.request.take()));
+        // What the call has read so far stays in memory while it waits.
+        let read = self.with_large(|large| large.request.take());
+        let _read =
+            read.map(|read| budget().force(Claim::new(Pool::Calls, read.bytes() / REQUEST_COPIES)));
         let claim = self.connection.claim(Pool::Requests, length * REQUEST_COPIES);
         let reservation = match budget().try_reserve(Claim { urgency: self.urgency, ..claim }) {
             Ok(reservation) => reservation,
-            Err(claim) => match self.connection.begin_waiting() {
+            Err(claim) => match self.connection.begin_waiting(self.urgency) {
                 Some(_waiting) => budget().reserve(claim).await,
                 None if self.urgency == Urgency::FinishesWork => budget().force(claim),
                 None => return Err(refusal()),
@@ -116,6 +132,14 @@ impl CallMemory {
         self.with_large(|large| large.request = Some(reservation));
     }
 
+    /// Counts the request as part of a waiting call. Such a call would hold up other large requests for long.
+    pub(crate) fn park_request(&self) {
+        if let Some(request) = self.with_large(|large| large.request.take()) {
+            let parked = budget().force(self.connection.claim(Pool::Calls, request.bytes()));
+            self.with_large(|large| large.request = Some(parked));
+        }
+    }
+
     /// The same bytes, which count as the request of this call for as long as they exist.
     pub(crate) fn count_request(&self, bytes: Bytes) -> Bytes {
         let Some(mut reservation) = self.with_large(|large| large.request.take()) else {
@@ -130,12 +154,21 @@ impl CallMemory {
         self.connection.begin_transfer()
     }
 
-    /// Waits while large responses are short of memory, and the client has some of them to receive. For polls: a task
-    /// cannot wait once it has started.
-    pub(crate) async fn await_receiving(&self) {
-        if self.connection.is_receiving() && budget().fill(Pool::Responses) >= Fill::Full {
-            drop(Box::pin(budget().reserve(self.connection.claim(Pool::Responses, LARGE))).await);
+    /// Waits while large responses are short of memory, and the client has some of them to receive. For calls whose
+    /// response cannot wait once it exists, such as a task. Returns how long it waited.
+    ///
+    /// # Errors
+    /// `RESOURCE_EXHAUSTED` if that takes long, or half of the call's `time`.
+    pub(crate) async fn await_receiving(
+        &self,
+        time: impl FnOnce() -> Duration,
+    ) -> Result<Duration> {
+        if !self.connection.is_receiving() || budget().fill(Pool::Responses) < Fill::Full {
+            return Ok(Duration::ZERO);
         }
+        let (began, room) = (Instant::now(), self.connection.claim(Pool::Responses, LARGE));
+        let room = Box::pin(timeout(RECEIVING_MAX.min(time() / 2), budget().reserve(room)));
+        room.await.map(|_| began.elapsed()).map_err(|_| refusal())
     }
 
     /// Makes a read that can be repeated. If its response is large and there is no room for it, drops it, waits for

@@ -79,6 +79,11 @@ impl Budget {
         Pressure::of(self.pooled() + self.other(), self.limit())
     }
 
+    /// The used part of the budget.
+    pub(crate) fn percent(&self) -> usize {
+        (self.pooled() + self.other()) / (self.limit() / 100).max(1)
+    }
+
     /// The bytes that a pool may take now.
     #[must_use]
     pub fn share(&self, pool: Pool) -> usize {

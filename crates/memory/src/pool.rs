@@ -7,7 +7,7 @@ pub enum Pool {
     Calls,
     /// Large requests, with the copies that they become on their way to the log.
     Requests,
-    /// Pages of histories while shards read them.
+    /// Pages of histories while shards read them, and large tasks until their start is committed.
     Reads,
     /// Large responses that their clients have not received yet.
     Responses,

@@ -23,6 +23,9 @@ use crate::{Budget, Fill, Pool};
 const WAITING_POOLS: [Pool; 3] = [Pool::Requests, Pool::Reads, Pool::Responses];
 /// Bytes of calls in progress up to which a connection counts as holding none.
 const FEW_CALLS_BYTES: usize = 512 << 10;
+/// Use of the budget, in percent, below which a node takes the calls of such connections, and the polls of workers.
+const MODEST_CALLS_PERCENT: usize = 90;
+const POLLS_PERCENT: usize = 85;
 
 /// A connection or a namespace, and how much it holds of each pool.
 #[derive(Debug, Default)]
@@ -251,8 +254,13 @@ impl Budget {
         if used + claim.bytes <= self.least_share(pool) {
             return true;
         }
-        let quarter = self.share(pool) / 4;
         let modest = claim.holders().filter(|holder| holder.is_modest(pool)).count();
+        // Waiting calls may be far beyond a share that has shrunk, and they end only if workers get through.
+        let percent_max = if modest > 0 { MODEST_CALLS_PERCENT } else { POLLS_PERCENT };
+        if pool == Pool::Calls && (modest > 0 || finishes) && self.percent() < percent_max {
+            return true;
+        }
+        let quarter = self.share(pool) / 4;
         let quarters = 4 + modest + if finishes { 2 } else { 0 };
         // A claim beyond the share would never fit, and a large one would wait long behind small ones.
         used + claim.bytes.min(quarter) <= quarter * quarters

@@ -13,7 +13,7 @@ mod spans;
 use std::{fmt, time::Duration};
 
 use everspan_broker::StartError;
-use everspan_memory::{Claim, Fill, Pool, budget};
+use everspan_memory::{Claim, Fill, Pool, Pressure, budget};
 use everspan_types::{Result, StartedTask};
 use tokio::sync::oneshot;
 use uuid::Uuid;
@@ -127,8 +127,15 @@ impl Driver for Server {
         budget().fill(pool)
     }
 
+    /// Slow clients alone can fill the pool of responses. They stop the tasks of others only to save the node.
+    fn defers_large_tasks(&self) -> bool {
+        self.fill(Pool::Reads) >= Fill::Double
+            || (self.fill(Pool::Responses) >= Fill::Double
+                && budget().pressure() >= Pressure::Throttle)
+    }
+
     fn count_response(&self, caller: &mut Caller, bytes: usize) {
-        let reservation = budget().force(Claim::new(Pool::Responses, bytes));
+        let reservation = budget().force(Claim::new(Pool::Reads, bytes));
         let counted = std::mem::replace(caller, Caller::Detached);
         *caller = Caller::Callback(Box::new(move |answer| {
             counted.answer(answer);

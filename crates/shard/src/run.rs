@@ -111,7 +111,8 @@ impl Run {
             + children.len()
             + signal_requests.len()
             + updates.len();
-        RUN_BYTES + entries * ENTRY_BYTES + self.recent_events.bytes() + self.largest_events_bytes
+        let events = self.recent_events.bytes() + self.largest_events_bytes;
+        RUN_BYTES + entries * ENTRY_BYTES + events + self.pages.as_ref().map_or(0, Pages::bytes)
     }
 
     /// True if the run can leave memory without losing anything.

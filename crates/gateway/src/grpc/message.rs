@@ -32,6 +32,8 @@ pub(crate) const SENT_MAX: usize = 128 << 20;
 /// Smallest message that is compressed, in bytes. For a smaller one, setting up the compressor takes longer than
 /// sending the bytes that it saves.
 const COMPRESSED_MIN: usize = 4 << 10;
+/// How many times a compressed request is expected to grow. One that grows more waits for memory a second time.
+const GZIP_RATIO: usize = 4;
 /// Longest wait for the rest of a refused request.
 const DISCARD_MAX: Duration = Duration::from_secs(5);
 
@@ -82,7 +84,8 @@ pub(crate) async fn read(
         (0, _) => Ok(message),
         (1, true) => {
             let expected = inflated_length(&message).min(limit);
-            if expected >= LARGE && expected > 2 * message.len() {
+            if expected >= LARGE && (message.len() < LARGE || expected > GZIP_RATIO * message.len())
+            {
                 Box::pin(reserve(memory, expected)).await?;
             }
             let message = inflate(&message, expected, limit)?;
@@ -119,7 +122,8 @@ async fn read_rest(
     };
     let mut _transfer = None;
     if length >= LARGE {
-        if let Err(refusal) = reserve(memory, length).await {
+        let expected = if parts[0] == 0 { length } else { limit.min(length * GZIP_RATIO) };
+        if let Err(refusal) = reserve(memory, expected).await {
             drop(parts);
             discard(body).await;
             return Err(refusal);

@@ -31,7 +31,7 @@ pub(super) fn poll_wait(cx: &CallContext, longest: Duration) -> Result<Duration>
     if timeout < POLL_MIN {
         return Err(Error::FailedPrecondition("Context timeout is too short.".into()));
     }
-    Ok(timeout.saturating_sub(POLL_MARGIN).min(longest))
+    Ok(timeout.saturating_sub(POLL_MARGIN + cx.memory_wait).min(longest))
 }
 
 fn stamp(c: Option<&WorkerVersionCapabilities>) -> Option<WorkerVersionStamp> {
@@ -73,7 +73,6 @@ impl Frontend {
                 key.name = version.queue(&key.name);
             }
         }
-        cx.memory.await_receiving().await;
         let request_id = Uuid::new_v4().to_string();
         let open = self.begin_poll((!is_sticky).then_some(&key), &poller);
         let peers = &self.inner.peers;

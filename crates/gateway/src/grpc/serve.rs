@@ -48,6 +48,8 @@ pub(crate) struct CallContext {
     /// The client's name, version and features.
     pub(crate) client: ClientInfo,
     pub(crate) memory: Arc<CallMemory>,
+    /// How long the call has waited for memory.
+    pub(crate) memory_wait: Duration,
 }
 
 /// The client's name, version and features, from the call's metadata.
@@ -115,7 +117,16 @@ impl CallContext {
         let (now, arrived) = (now(), Instant::now());
         let timeout = metadata.get(TIMEOUT).and_then(|v| v.to_str().ok()).and_then(parse_timeout);
         let deadline = now + timeout.unwrap_or(DEADLINE_DEFAULT);
-        Self { deadline, timeout, now, arrived, who, client: ClientInfo::of(metadata), memory }
+        Self {
+            deadline,
+            timeout,
+            now,
+            arrived,
+            who,
+            client: ClientInfo::of(metadata),
+            memory,
+            memory_wait: Duration::ZERO,
+        }
     }
 }
 

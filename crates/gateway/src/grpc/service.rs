@@ -5,6 +5,7 @@ use std::sync::Arc;
 use ::http::{HeaderMap, HeaderName, HeaderValue, Response};
 use bytes::Bytes;
 use everspan_rpcs::{CallOrigin, CallerIdentity, Rpcs, Sender};
+use everspan_types::rpc::{RpcClass, WaitMode};
 use tokio::time::timeout;
 use tonic::Status;
 use tracing::Instrument;
@@ -17,7 +18,7 @@ use super::{
 };
 use crate::{
     errors,
-    memory::{CallMemory, connection::ConnectionMemory},
+    memory::{CallMemory, LARGE, connection::ConnectionMemory},
 };
 
 /// Serves the RPCs of all services: over gRPC, and to callers within the process as [`Rpcs`]. Cloning is cheap.
@@ -51,10 +52,17 @@ impl Services {
                 return Err(errors::status(&refusal));
             }
         };
-        let cx = CallContext::with_memory(&headers, who, memory.clone());
+        let mut cx = CallContext::with_memory(&headers, who, memory.clone());
         let request = message::read(&headers, body, self.message_bytes_max, &memory);
         let request = timeout(cx.wait(), request).await;
         let request = request.or_else(late).map_err(|error| errors::status(&error))??;
+        if method.rpc.waits == WaitMode::Always || method.rpc.class == RpcClass::List {
+            if request.len() >= LARGE {
+                memory.park_request();
+            }
+            let waited = memory.await_receiving(|| cx.wait()).await;
+            cx.memory_wait = waited.map_err(|error| errors::status(&error))?;
+        }
         let span = frontend.spans().begin(method.rpc.name, &headers);
         let wants_gzip = message::wants_gzip(&headers);
         // A call may wait for minutes, and needs no headers for that.

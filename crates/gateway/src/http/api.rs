@@ -1,22 +1,15 @@
 //! One request of the HTTP/JSON API, from its route to its response.
 
-use std::convert::Infallible;
-
-use actix_web::{
-    HttpRequest, HttpResponse, HttpResponseBuilder,
-    body::{MessageBody, SizedStream},
-    http::StatusCode,
-    web,
-};
+use actix_web::{HttpRequest, HttpResponse, HttpResponseBuilder, http::StatusCode, web};
 use bytes::Bytes;
 use everspan_api_json::{
     DescriptorError, Form, descriptors, input, output, query,
     route::{BodyBinding, HttpRoute, RouteMatch, Routes},
 };
+use everspan_memory::Urgency;
 use everspan_proto::google;
 use everspan_rpcs::{Rpcs, Sender, TIMEOUT, parse_timeout};
 use everspan_types::text;
-use futures::stream;
 use prost::Message;
 use prost_reflect::{DynamicMessage, MessageDescriptor};
 use tonic::Status;
@@ -24,10 +17,11 @@ use tonic::Status;
 use super::{
     metadata,
     request::{RequestError, read, who},
+    response::in_parts,
 };
 use crate::{
-    grpc::Services,
-    memory::{CallMemory, LARGE},
+    grpc::{Services, find_method},
+    memory,
 };
 
 /// The HTTP/JSON API, on top of any implementation of its RPCs.
@@ -118,6 +112,13 @@ impl<R: Rpcs> Api<R> {
         Ok((&route.output, answer))
     }
 
+    fn urgency(&self, call: &ApiRequest<'_>) -> Urgency {
+        let RouteMatch::Route(route, _) = self.routes.find(call.method, call.path) else {
+            return Urgency::Normal;
+        };
+        find_method(&route.rpc).map_or(Urgency::Normal, |method| memory::urgency(method.rpc))
+    }
+
     /// Builds an error response, with `google.rpc.Status` as its body.
     fn refused(&self, refusal: &RequestError, form: Form) -> ApiResponse {
         let error = &refusal.error;
@@ -203,19 +204,12 @@ pub(crate) async fn serve(
         form,
         sender: services.sender(&request).await,
     };
-    let answer = api.answer(&call, answer_form, read(&request, payload, api.body_bytes_max)).await;
+    let body = async { read((&request, api.urgency(&call)), payload, api.body_bytes_max).await };
+    let answer = api.answer(&call, answer_form, body).await;
     let status = StatusCode::from_u16(answer.status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
     HttpResponseBuilder::new(status)
         .content_type(answer_form.content_type())
         .body(in_parts(answer.text))
-}
-
-/// A body that counts as a response until it is sent. The library would copy it whole into its buffer otherwise.
-fn in_parts(text: Vec<u8>) -> impl MessageBody {
-    let text = CallMemory::without_connection().count_response(text.into());
-    let length = text.len();
-    let part = move |at: usize| Ok::<_, Infallible>(text.slice(at..length.min(at + LARGE)));
-    SizedStream::new(length as u64, stream::iter((0..length).step_by(LARGE).map(part)))
 }
 
 #[cfg(test)]

@@ -2,6 +2,7 @@
 //! has these pages.
 
 use actix_web::{HttpRequest, HttpResponse, web};
+use everspan_memory::Urgency;
 use everspan_types::{Error, rpc::Needs};
 use everspan_worker_faults::{
     FaultJournal, FaultPlan, FaultRates, FaultReport, FaultRule, FaultScope, FaultSite,
@@ -112,7 +113,7 @@ async fn set(
     frontend: web::Data<Frontend>,
     limit: web::Data<BodyLimit>,
 ) -> HttpResponse {
-    let body = match read_body(&request, body, limit.0).await {
+    let body = match read_body((&request, Urgency::Normal), body, limit.0).await {
         Ok(body) => body,
         Err((_, reason)) => return HttpResponse::BadRequest().body(format!("{reason}\n")),
     };

@@ -14,6 +14,7 @@ mod nexus;
 mod openapi;
 mod pages;
 pub(crate) mod request;
+mod response;
 mod starting;
 mod transcoder;
 mod unread;

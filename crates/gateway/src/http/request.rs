@@ -8,6 +8,7 @@ use actix_web::{
     web,
 };
 use bytes::{Bytes, BytesMut};
+use everspan_memory::Urgency;
 use everspan_rpcs::{CallerIdentity, Certificate};
 use futures::StreamExt;
 use tonic::{Code, Status};
@@ -47,23 +48,26 @@ pub(crate) async fn who(request: &HttpRequest, guard: &Guard) -> CallerIdentity 
 
 /// Reads a body, limited in size and time.
 pub(super) async fn read(
-    request: &HttpRequest,
+    (request, urgency): (&HttpRequest, Urgency),
     payload: web::Payload,
     limit: usize,
 ) -> Result<Bytes, RequestError> {
     let declared =
         request.headers().get(CONTENT_LENGTH).and_then(|value| value.to_str().ok()?.parse().ok());
-    tokio::time::timeout(BODY_TIME_MAX, read_all(payload, declared.unwrap_or(limit), limit))
-        .await
-        .unwrap_or_else(|_| {
-            let text = format!("http: request body took more than {} s", BODY_TIME_MAX.as_secs());
-            Err(RequestError { status: 408, error: Status::deadline_exceeded(text) })
-        })
+    tokio::time::timeout(
+        BODY_TIME_MAX,
+        read_all(payload, urgency, declared.unwrap_or(limit), limit),
+    )
+    .await
+    .unwrap_or_else(|_| {
+        let text = format!("http: request body took more than {} s", BODY_TIME_MAX.as_secs());
+        Err(RequestError { status: 408, error: Status::deadline_exceeded(text) })
+    })
 }
 
 /// Reads a body for a route outside the API. An error is an HTTP status with its reason.
 pub(crate) async fn read_body(
-    request: &HttpRequest,
+    request: (&HttpRequest, Urgency),
     payload: web::Payload,
     limit: usize,
 ) -> Result<Bytes, (u16, String)> {
@@ -74,10 +78,11 @@ pub(crate) async fn read_body(
 /// Reads a body of `expected` bytes. A large one waits for its memory, which it keeps for as long as it exists.
 async fn read_all(
     mut payload: web::Payload,
+    urgency: Urgency,
     expected: usize,
     limit: usize,
 ) -> Result<Bytes, RequestError> {
-    let memory = CallMemory::without_connection();
+    let memory = CallMemory::without_connection().with_urgency(urgency);
     let mut body = BytesMut::new();
     let mut length = 0usize;
     while let Some(chunk) = payload.next().await {

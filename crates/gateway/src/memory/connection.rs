@@ -11,17 +11,17 @@ use std::{
     time::Duration,
 };
 
-use everspan_memory::{Claim, Holder, Pool, Reservation, budget};
+use everspan_memory::{Claim, Fill, Holder, Pool, Reservation, Urgency, budget};
 use tokio::time::sleep;
 
 /// Streams whose windows fit into that of their connection.
-const WINDOWS: usize = 640;
+const WINDOWS: usize = 2_000;
 /// Most requests that wait for memory on a connection.
-const WAITING_MAX: usize = 600;
-/// Most requests that wait for memory on a node. Their windows take an eighth of its budget at most.
+const WAITING_MAX: usize = 1_900;
+/// Most requests that wait for memory on a node, beside those that finish work. Their windows take an eighth of its budget at most.
 const NODE_WAITING_MAX: usize = 1_024;
 /// While others wait for memory, a connection with large messages ends if it moves fewer bytes in this time.
-const STALL: (usize, Duration) = (64 << 10, Duration::from_secs(10));
+pub(crate) const STALL: (usize, Duration) = (64 << 10, Duration::from_secs(10));
 
 /// Bytes that a client may send of a request that the server does not read.
 pub(crate) fn stream_window() -> u32 {
@@ -31,6 +31,11 @@ pub(crate) fn stream_window() -> u32 {
 /// The same for all requests of a connection.
 pub(crate) fn connection_window() -> u32 {
     stream_window() * WINDOWS as u32
+}
+
+/// True if others wait for a pool, or would have to.
+pub(crate) fn is_short(pool: Pool) -> bool {
+    budget().waiting(pool) > 0 || budget().fill(pool) >= Fill::Full
 }
 
 #[derive(Debug, Default)]
@@ -55,7 +60,7 @@ impl ConnectionMemory {
     }
 
     /// Takes a place for a request that waits for memory, if one is free.
-    pub(super) fn begin_waiting(&self) -> Option<WaitingRequest<'_>> {
+    pub(super) fn begin_waiting(&self, urgency: Urgency) -> Option<WaitingRequest<'_>> {
         let window = stream_window() as usize;
         let places = NODE_WAITING_MAX.min(budget().limit() / 8 / window);
         let before = self.waiting.fetch_add(1, Relaxed);
@@ -63,7 +68,9 @@ impl ConnectionMemory {
         let waiting = WaitingRequest { connection: self, _window };
         // Some places stay for connections that have none.
         let places = if before == 0 { places } else { places / 4 * 3 };
-        (before < WAITING_MAX && budget().waiting(Pool::Requests) < places).then_some(waiting)
+        let has_place =
+            urgency == Urgency::FinishesWork || budget().waiting(Pool::Requests) < places;
+        (before < WAITING_MAX && has_place).then_some(waiting)
     }
 
     pub(super) fn begin_transfer(self: &Arc<Self>) -> Transfer {
@@ -83,7 +90,7 @@ impl ConnectionMemory {
             let had_transfers = self.transfers.load(Relaxed) > 0;
             self.progress.store(0, Relaxed);
             sleep(time).await;
-            let is_wanted = |pool| self.holder.held(pool) > 0 && budget().waiting(pool) > 0;
+            let is_wanted = |pool| self.holder.held(pool) > 0 && is_short(pool);
             if had_transfers
                 && self.progress.load(Relaxed) < bytes_min
                 && (is_wanted(Pool::Requests) || is_wanted(Pool::Responses))

@@ -86,6 +86,19 @@ fn requests_wait_for_checkpoints() {
     assert!(start.is_granted());
 }
 
+#[test]
+fn waiting_calls_leave_room_for_workers_and_for_other_connections() {
+    let (budget, crowd, other) = (hundred_mb(), Arc::default(), Arc::default());
+    let call = |connection: &Arc<Holder>, urgency| {
+        budget.try_reserve(Claim { pool: Pool::Calls, ..request(connection, MB, urgency) }).ok()
+    };
+    let fill = |urgency| std::iter::from_fn(|| call(&crowd, urgency)).collect::<Vec<_>>();
+    budget.record_resident(40 * MB);
+    let (waiting, polls) = (fill(Urgency::Normal), fill(Urgency::FinishesWork));
+    assert_eq!((waiting.len(), polls.len()), (40, 5));
+    assert!(call(&other, Urgency::Normal).is_some());
+}
+
 proptest! {
     /// Calls begin, and end or give up, in any order.
     #[test]

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use everspan_execution::message::Message;
-use everspan_memory::{Fill, Pool};
 use everspan_types::{Error, ShardId, Slots, Time, slot};
 
 use crate::{
@@ -100,7 +99,7 @@ impl<D: Driver> Replica<D> {
     pub(super) fn send_to_run(&mut self, run: RunHandle, input: RunInput) {
         let Some(loaded) = self.runs.get_mut(run) else { return };
         loaded.pending += 1;
-        loaded.last_used = self.tick;
+        (loaded.last_used, loaded.is_waited_on) = (self.tick, false);
         let number = loaded.number;
         self.act(Action::SendToRun { run: run.run_id(), number, input });
     }
@@ -212,7 +211,7 @@ impl<D: Driver> Replica<D> {
         Some(match input {
             RunInput::Call(id, request) => return self.decide_call(at, run, id, request),
             RunInput::Start { id, task, poller } if has_large_tasks(run) => {
-                if at.driver.fill(Pool::Responses) >= Fill::Double {
+                if at.driver.defers_large_tasks() {
                     // The broker offers the task again.
                     let short = Error::unavailable("the node is short of memory");
                     let effects = vec![Effect::Task(id, Err(short))];
@@ -367,8 +366,9 @@ impl<D: Driver> Replica<D> {
 
     /// True if the run leaves memory because it is idle.
     fn passivate(&mut self, execution: &Execution) -> bool {
-        let is_busy = self.loaded(execution).is_none_or(|loaded| loaded.pending > 0);
-        if is_busy || !execution.run.is_idle() {
+        let Some(loaded) = self.loaded(execution) else { return false };
+        loaded.is_waited_on = !execution.run.is_idle();
+        if loaded.pending > 0 || loaded.is_waited_on {
             return false;
         }
         self.runs.remove(execution.run.id());

@@ -30,6 +30,8 @@ pub(super) struct LoadedRun {
     /// The tick of the last input.
     pub(super) last_used: u64,
     pub(super) is_closed: bool,
+    /// True if calls have kept the run from leaving memory since its last input.
+    pub(super) is_waited_on: bool,
     /// Approximate memory, in bytes.
     bytes: usize,
 }
@@ -66,6 +68,7 @@ impl LoadedRuns {
             pending: 0,
             last_used: tick,
             is_closed,
+            is_waited_on: false,
             bytes: 0,
         };
         self.bytes -= self.runs.insert(key.run_id, run).map_or(0, |old| old.bytes);
@@ -126,7 +129,8 @@ impl LoadedRuns {
 
     /// The longest unused runs that take half of the memory, with the numbers of their executions.
     pub(super) fn older_half(&self) -> Vec<(RunId, u64)> {
-        let mut runs: Vec<_> = self.iter().filter(|(_, loaded)| loaded.pending == 0).collect();
+        let mut runs: Vec<_> =
+            self.iter().filter(|(_, loaded)| loaded.pending == 0 && !loaded.is_waited_on).collect();
         runs.sort_unstable_by_key(|(_, loaded)| (loaded.last_used, loaded.number));
         let mut freed = 0;
         let older = runs.into_iter().take_while(|(_, loaded)| {

@@ -54,7 +54,7 @@ impl<D: Driver> Replica<D> {
         }
     }
 
-    /// Counts the tasks of an outcome as responses while they wait for their commit.
+    /// Counts the memory of an outcome's tasks while they wait for their commit.
     pub(super) fn count_tasks(&mut self, at: &ReplicaContext<'_, D>, outcome: &Outcome) {
         for effect in &outcome.effects {
             if let Effect::Task(id, Ok(task)) = effect

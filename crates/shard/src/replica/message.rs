@@ -55,6 +55,12 @@ pub trait Driver {
         everspan_memory::Fill::Low
     }
 
+    /// True if the node has no memory for tasks that may be large.
+    #[inline]
+    fn defers_large_tasks(&self) -> bool {
+        false
+    }
+
     /// A caller's answer takes so many bytes until it is sent.
     #[inline]
     fn count_response(&self, _: &mut Self::Caller, _bytes: usize) {}

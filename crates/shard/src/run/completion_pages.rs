@@ -58,6 +58,12 @@ pub(crate) struct Pages {
     held: BufferedBytes,
 }
 
+impl Pages {
+    pub(crate) fn bytes(&self) -> usize {
+        self.held.bytes
+    }
+}
+
 /// The result of a page.
 #[derive(Debug, PartialEq)]
 pub(crate) enum PageResult {

@@ -9,6 +9,7 @@ use everspan_execution::{
     standalone::id_of,
     state::Parent,
 };
+use everspan_memory::Urgency;
 use everspan_nexus_http::{
     content, failure,
     protocol::{
@@ -65,7 +66,7 @@ pub(crate) async fn callback(
     let completing = async {
         // Without a valid token, the body is not read.
         let token = admit(&frontend, namespace.as_deref(), &header, &mut entry)?;
-        let body = read_body(&request, body, limit.0).await?;
+        let body = read_body((&request, Urgency::FinishesWork), body, limit.0).await?;
         complete(&frontend, token, &header, body).await.map_err(NexusError::from)
     };
     // Charge it like a completion from the cluster's own workers.

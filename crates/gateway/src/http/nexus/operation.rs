@@ -13,6 +13,7 @@ use actix_web::{
 use bytes::Bytes;
 use everspan_clock::now;
 use everspan_execution::nexus::handler_error;
+use everspan_memory::Urgency;
 use everspan_nexus_http::{
     content, failure,
     protocol::{
@@ -91,7 +92,7 @@ pub(crate) async fn operation(
         let namespace = frontend.meta().snapshot().by_id.get(&called.queue.namespace).cloned();
         let gone = || handler_error("NOT_FOUND", "namespace not found");
         frontend.charge(&*namespace.ok_or_else(gone)?).map_err(|e| failure_of(&e))?;
-        let body = read_body(&request, body, limit.0).await?;
+        let body = read_body((&request, Urgency::Normal), body, limit.0).await?;
         let (for_worker, time) =
             worker_request(&called, &header, request.query_string(), body, &frontend)?;
         let route = CallRoute {
