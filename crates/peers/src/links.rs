@@ -16,6 +16,7 @@ use everspan_base::{
     wire::{LINES, PROTOCOL, PROTOCOL_OLDEST},
 };
 use everspan_listen::Tls;
+use everspan_memory::budget;
 use parking_lot::{Mutex, RwLock};
 use tokio::{
     runtime::Handle,
@@ -49,7 +50,8 @@ mod streams;
 
 use streams::{LogQueue, StreamDialer};
 
-/// Most queued bytes of log messages to one node. More are dropped, and Raft sends them again.
+/// Most queued bytes of log messages to one node, and a 32nd of the budget of memory at most. More are dropped, and
+/// Raft sends them again.
 const QUEUED_BYTES_MAX: usize = 64 << 20;
 
 /// This node, and the other nodes that it knows at the start.
@@ -503,7 +505,7 @@ impl Peers {
         let size = batch.len();
         let queued = link.queued.fetch_add(size, Ordering::Relaxed);
         // A batch above the limit is sent if it is alone. Otherwise, Raft would resend it forever.
-        let is_full = queued > 0 && queued + size > QUEUED_BYTES_MAX;
+        let is_full = queued > 0 && queued + size > QUEUED_BYTES_MAX.min(budget().limit() / 32);
         if is_full || link.log.send(batch).is_err() {
             link.queued.fetch_sub(size, Ordering::Relaxed);
         }

@@ -21,7 +21,7 @@ pub type Sink = Box<dyn FnMut(Vec<LogEvent>) + Send>;
 /// Longest disk operation in a cluster, in milliseconds. After that, another replica leads.
 const HANG_MAX: u64 = 2_000;
 /// Most bytes of proposals queued for the log's thread; it refuses more. The same limit holds separately for
-/// messages of other nodes.
+/// messages of other nodes, which also get a twelfth of the budget of memory at most.
 pub const QUEUED_BYTES_MAX: usize = 256 << 20;
 
 /// A request to the log's thread.
@@ -219,7 +219,11 @@ impl Handle {
     pub fn receive(&self, batch: Bytes) {
         let size = batch.len() + PROPOSAL_OVERHEAD;
         let queued = self.shared.received_bytes.fetch_add(size, Ordering::SeqCst);
-        if queued + size > QUEUED_BYTES_MAX || self.tx.send(LogCall::Received(batch)).is_err() {
+        let bytes_max = QUEUED_BYTES_MAX.min(everspan_memory::budget().limit() / 12);
+        // A batch above the limit is taken if it is alone. Otherwise, Raft would resend it forever.
+        if (queued > 0 && queued + size > bytes_max)
+            || self.tx.send(LogCall::Received(batch)).is_err()
+        {
             self.shared.received_bytes.fetch_sub(size, Ordering::SeqCst);
         }
     }

@@ -30,7 +30,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use everspan_execution::nexus::Endpoints;
-use everspan_storage::Table;
+use everspan_storage::{ScanPart, Table};
 use everspan_types::{Limits, Result, Routing, ShardId};
 
 use crate::{
@@ -180,6 +180,11 @@ impl Shard {
         limit: usize,
     ) -> Result<Vec<(Bytes, Bytes)>> {
         self.table.scan(start, end, limit, false).map_err(unreadable)
+    }
+
+    /// See [`Table::scan_part`].
+    pub(crate) fn scan_part(&self, start: &[u8], end: &[u8], limit: usize) -> Result<ScanPart> {
+        self.table.scan_part(start, end, limit).map_err(unreadable)
     }
 
     /// The last key in `start..end`.

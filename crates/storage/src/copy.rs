@@ -18,7 +18,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::{Batch, Result, Table};
+use crate::{Batch, Result, ScanPart, Table};
 
 /// Bounds of all keys: the first byte of a key is at least 1 and below 0xff.
 const ROWS: (&[u8], &[u8]) = (&[1], &[0xff]);
@@ -58,16 +58,12 @@ impl Table {
         let from = Bytes::copy_from_slice(if from.is_empty() { ROWS.0 } else { from });
         let (mut rows, mut bytes, mut start) = (Vec::new(), 0, from.clone());
         loop {
-            let found = self.scan_committed(&start, ROWS.1, CHUNK)?;
-            let is_last = found.len() < CHUNK;
+            let ScanPart { rows: found, next } = self.scan_committed_part(&start, ROWS.1, CHUNK)?;
             bytes += found.iter().map(|(k, v)| k.len() + v.len()).sum::<usize>();
-            if let Some((last, _)) = found.last() {
-                start = [last, &[0][..]].concat().into();
-            }
             rows.extend(found);
-            if is_last || bytes >= bytes_max {
-                let to = (!is_last).then_some(start);
-                return Ok(Page { from, to, rows, applied: self.applied() });
+            match next {
+                Some(next) if bytes < bytes_max => start = next,
+                to => return Ok(Page { from, to, rows, applied: self.applied() }),
             }
         }
     }
@@ -206,6 +202,23 @@ mod tests {
 
     use super::*;
     use crate::{MemStore, SledOptions, SledStore, Store, remove_rows};
+
+    #[test]
+    fn pages_of_large_rows_stay_small() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = crate::open_store(&dir.path().join("store"), None, 1 << 20).unwrap();
+        let (mut table, mut large) = (Table::open(ShardId(1), store).unwrap(), Batch::default());
+        (1..=9_u8).for_each(|n| large.put(vec![n], vec![n; 400_000]));
+        table.begin((1, 1), large).unwrap();
+        let (mut sizes, mut next) = (Vec::new(), Some(Bytes::new()));
+        while let Some(from) = next {
+            let (rows, to) = table.page(&from, 1_000).unwrap().into_rows();
+            sizes.push(rows.len());
+            next = to;
+        }
+        assert_eq!(sizes, [2, 2, 2, 2, 1]);
+        assert_eq!(table.scan(&[1], &[255], 100, true).unwrap().len(), 9);
+    }
 
     type Ops = Vec<(u8, Option<u8>)>;
 

@@ -84,6 +84,16 @@ impl Store for SwitchedStore {
         self.store.scan(start, end, limit, reverse)
     }
 
+    fn scan_within(
+        &self,
+        start: &[u8],
+        end: &[u8],
+        bounds: (usize, usize),
+        reverse: bool,
+    ) -> Result<Vec<(Bytes, Bytes)>> {
+        self.store.scan_within(start, end, bounds, reverse)
+    }
+
     fn keys(&self, start: &[u8], end: &[u8], limit: usize, reverse: bool) -> Result<Vec<Bytes>> {
         self.store.keys(start, end, limit, reverse)
     }

@@ -41,6 +41,20 @@ pub trait Store: Send + Sync + std::fmt::Debug + 'static {
         reverse: bool,
     ) -> Result<Vec<(Bytes, Bytes)>>;
 
+    /// Like [`Store::scan`], but may end early with the row at which the values reach `bytes_max`.
+    ///
+    /// # Errors
+    /// If the rows cannot be read or are damaged.
+    fn scan_within(
+        &self,
+        start: &[u8],
+        end: &[u8],
+        (limit, _bytes_max): (usize, usize),
+        reverse: bool,
+    ) -> Result<Vec<(Bytes, Bytes)>> {
+        self.scan(start, end, limit, reverse)
+    }
+
     /// The keys of the same rows, including rows with damaged values.
     ///
     /// # Errors

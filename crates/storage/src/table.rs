@@ -20,6 +20,7 @@ use everspan_base::ShardId;
 pub use self::{
     checkpoint::Checkpoint,
     ends::{GroupLength, past},
+    scan::ScanPart,
     size::LARGE_ROW_BYTES,
 };
 use self::{

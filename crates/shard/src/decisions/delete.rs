@@ -43,16 +43,11 @@ impl Run {
         let prefixes = [keys::run(self.id()), keys::histories(self.id())];
         let mut gone = Batch::default();
         for prefix in &prefixes {
-            let (mut start, end) = (prefix.clone(), keys::past(prefix));
-            loop {
-                let rows = shard.scan(&start, &end, PAGE)?;
-                let Some((last, _)) = rows.last() else { break };
-                start = [last.as_ref(), &[0]].concat();
-                let is_last = rows.len() < PAGE;
-                gone.ops.extend(rows.into_iter().map(|(key, _)| (key, None)));
-                if is_last {
-                    break;
-                }
+            let (mut next, end) = (Some(Bytes::copy_from_slice(prefix)), keys::past(prefix));
+            while let Some(start) = next {
+                let part = shard.scan_part(&start, &end, PAGE)?;
+                gone.ops.extend(part.rows.into_iter().map(|(key, _)| (key, None)));
+                next = part.next;
             }
         }
         // This also drops undelivered callbacks.

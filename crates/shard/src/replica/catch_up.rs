@@ -8,6 +8,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use everspan_memory::{Fill, Pool};
 use everspan_replication::LogAction;
 use everspan_storage::{Page, PageOutcome, RowCopy, TableCopy};
 use everspan_types::{Error, Result};
@@ -63,7 +64,9 @@ impl<D: Driver> Replica<D> {
         if self.copy.is_none() {
             return;
         }
-        if self.shard.table.memory_bytes() > self.options.checkpoint_bytes.saturating_mul(2) {
+        if self.shard.table.memory_bytes() > self.options.checkpoint_bytes.saturating_mul(2)
+            || at.driver.fill(Pool::Tables) >= Fill::Full
+        {
             self.checkpoint_if_due(at);
             return self.act(Action::After(AGAIN, SelfMessage::Fetch));
         }

@@ -70,10 +70,9 @@ pub(crate) fn read(
     while at < ids.end && events.len() < limit && size < PAGE_BYTES {
         let Some(start) = key_of_batch(table, run, at)? else { break };
         let end = keys::history(run, ids.end);
-        let wanted = BATCHES.min(limit);
-        let batches = table.scan(&start, &end, wanted, false).map_err(unreadable)?;
+        let part = table.scan_part(&start, &end, BATCHES.min(limit)).map_err(unreadable)?;
         let read_before = events.len();
-        for (key, raw) in &batches {
+        for (key, raw) in &part.rows {
             for event in events_in(first_event(key)?, &plain(raw)?) {
                 let (event_id, raw) = event?;
                 if event_id < at {
@@ -91,7 +90,7 @@ pub(crate) fn read(
             }
         }
         // The range may extend past the stored events.
-        if batches.len() < wanted || events.len() == read_before {
+        if part.next.is_none() || events.len() == read_before {
             break;
         }
     }

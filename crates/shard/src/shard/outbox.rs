@@ -130,7 +130,7 @@ impl Outbox {
         let mut rows = Vec::new();
         let (mut start, mut bytes) = (start, 0);
         while rows.len() < DELIVERY_MAX && bytes < DELIVERY_BYTES {
-            let page = shard.scan(&start, &end, PAGE)?;
+            let page = shard.scan_part(&start, &end, PAGE)?.rows;
             let Some((last, _)) = page.last() else { break };
             start = keys::past(last);
             bytes += page.iter().map(|(_, value)| value.len()).sum::<usize>();
@@ -205,18 +205,16 @@ impl Shard {
         }
         let (mut start, end) = (vec![b'o'], keys::past(b"o"));
         loop {
-            let rows = self.scan(&start, &end, DELIVERY_MAX)?;
-            for (key, value) in &rows {
+            let part = self.scan_part(&start, &end, DELIVERY_MAX)?;
+            for (key, value) in &part.rows {
                 let place = keys::parse_outbox(key)
                     .ok_or_else(|| Error::internal("a message's key is damaged"))?;
                 if let Ok(Letter::Forwarded(from, message)) = Letter::from_bytes(value) {
                     self.record_forwarded(from, place.0, place.1, &message);
                 }
             }
-            let Some((last, _)) = rows.last().filter(|_| rows.len() == DELIVERY_MAX) else {
-                return Ok(());
-            };
-            start = [last.as_ref(), &[0]].concat();
+            let Some(next) = part.next else { return Ok(()) };
+            start = next.into();
         }
     }
 

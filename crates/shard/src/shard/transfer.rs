@@ -357,9 +357,9 @@ impl Shard {
         let prefix = keys::histories(run);
         let (mut start, end) = (prefix.clone(), keys::past(&prefix));
         loop {
-            let page = self.scan(&start, &end, PAGE)?;
-            let is_last = page.len() < PAGE;
-            for (key, value) in page {
+            let part = self.scan_part(&start, &end, PAGE)?;
+            let is_last = part.next.is_none();
+            for (key, value) in part.rows {
                 if *size >= LETTER_BYTES {
                     return Ok(false);
                 }

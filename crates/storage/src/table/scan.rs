@@ -9,6 +9,20 @@ use crate::Result;
 
 /// Rows read from the store at a time. The first read takes no more than the scan wants.
 const CHUNK: usize = 64;
+/// Bytes of values with which such a read ends, and a [`ScanPart`]. A row may have megabytes.
+const PART_BYTES: usize = 512 << 10;
+
+/// The first rows of a range.
+#[derive(Debug)]
+pub struct ScanPart {
+    pub rows: Vec<(Bytes, Bytes)>,
+    /// Where the range continues. `None` if it has no more rows.
+    pub next: Option<Bytes>,
+}
+
+fn value_bytes(rows: &[(Bytes, Bytes)]) -> usize {
+    rows.iter().map(|(_, value)| value.len()).sum()
+}
 
 /// A key, and its value in one stage.
 type Head<'a> = (&'a Bytes, &'a Option<Bytes>);
@@ -25,7 +39,7 @@ impl Table {
         limit: usize,
         reverse: bool,
     ) -> Result<Vec<(Bytes, Bytes)>> {
-        self.scan_layers(start, end, limit, reverse, true)
+        self.scan_layers(start, end, (limit, usize::MAX), reverse, true)
     }
 
     /// Like [`Table::scan`], ascending, but only with committed rows.
@@ -38,14 +52,38 @@ impl Table {
         end: &[u8],
         limit: usize,
     ) -> Result<Vec<(Bytes, Bytes)>> {
-        self.scan_layers(start, end, limit, false, false)
+        self.scan_layers(start, end, (limit, usize::MAX), false, false)
+    }
+
+    /// Like [`Table::scan`], ascending, but with a bounded size. Use it for rows that may have payloads.
+    ///
+    /// # Errors
+    /// If the store cannot be read.
+    pub fn scan_part(&self, start: &[u8], end: &[u8], limit: usize) -> Result<ScanPart> {
+        self.part(start, end, limit, true)
+    }
+
+    /// Like [`Table::scan_part`], but only with committed rows.
+    ///
+    /// # Errors
+    /// If the store cannot be read.
+    pub fn scan_committed_part(&self, start: &[u8], end: &[u8], limit: usize) -> Result<ScanPart> {
+        self.part(start, end, limit, false)
+    }
+
+    fn part(&self, start: &[u8], end: &[u8], limit: usize, with_staged: bool) -> Result<ScanPart> {
+        let rows = self.scan_layers(start, end, (limit, PART_BYTES), false, with_staged)?;
+        let is_full = rows.len() >= limit || value_bytes(&rows) >= PART_BYTES;
+        let next =
+            rows.last().filter(|_| is_full).map(|(last, _)| [last, &[0][..]].concat().into());
+        Ok(ScanPart { rows, next })
     }
 
     fn scan_layers(
         &self,
         start: &[u8],
         end: &[u8],
-        limit: usize,
+        (limit, bytes_max): (usize, usize),
         reverse: bool,
         with_staged: bool,
     ) -> Result<Vec<(Bytes, Bytes)>> {
@@ -65,7 +103,8 @@ impl Table {
         }
         let mut stored = StoreRows::new(self, start, end, limit, reverse);
         let before = |a: &[u8], b: &[u8]| if reverse { a > b } else { a < b };
-        while found.len() < limit {
+        let mut bytes = 0;
+        while found.len() < limit && bytes < bytes_max {
             let mut next: Option<&Bytes> = None;
             for layer in &mut layers {
                 if let Some((key, _)) = layer.peek()
@@ -95,6 +134,7 @@ impl Table {
                 value.get_or_insert_with(|| row.map(|(_, v)| v));
             }
             if let Some(Some(value)) = value {
+                bytes += value.len();
                 found.push((key, value));
             }
         }
@@ -135,9 +175,14 @@ impl<'a> StoreRows<'a> {
     fn peek(&mut self) -> Result<Option<&(Bytes, Bytes)>> {
         if self.chunk.is_empty() && !self.is_done {
             let wanted = std::mem::replace(&mut self.next_chunk, CHUNK);
-            let rows = self.table.store.scan(&self.start, &self.end, wanted, self.reverse);
+            let rows = self.table.store.scan_within(
+                &self.start,
+                &self.end,
+                (wanted, PART_BYTES),
+                self.reverse,
+            );
             let rows = rows.map_err(|error| self.table.record_damage(error))?;
-            self.is_done = rows.len() < wanted;
+            self.is_done = rows.len() < wanted && value_bytes(&rows) < PART_BYTES;
             if let Some((last, _)) = rows.last() {
                 if self.reverse {
                     self.end = last.clone();

@@ -382,14 +382,28 @@ impl Store for SqliteStore {
         limit: usize,
         reverse: bool,
     ) -> Result<Vec<(Bytes, Bytes)>> {
+        self.scan_within(start, end, (limit, usize::MAX), reverse)
+    }
+
+    fn scan_within(
+        &self,
+        start: &[u8],
+        end: &[u8],
+        (limit, bytes_max): (usize, usize),
+        reverse: bool,
+    ) -> Result<Vec<(Bytes, Bytes)>> {
         let mut rows = Vec::new();
         if start >= end || limit == 0 {
             return Ok(rows);
         }
         self.read(|db, lost| {
+            let (mut bytes, mut is_full) = (0, false);
             let visit = |row: &sql::Row<'_>| {
-                rows.push((Bytes::copy_from_slice(row.key()), row.value(db)?));
-                Ok(rows.len() < limit)
+                let value = row.value(db)?;
+                bytes += value.len();
+                rows.push((Bytes::copy_from_slice(row.key()), value));
+                is_full = rows.len() >= limit || bytes >= bytes_max;
+                Ok(!is_full)
             };
             let walked = sql::walk(db, start, end, reverse, visit);
             if let Some(key) = walked.map_err(|e| self.error(&e))? {
@@ -397,8 +411,8 @@ impl Store for SqliteStore {
             }
             // The part of the range that was read.
             let (start, end) = match rows.last() {
-                Some((last, _)) if rows.len() == limit && reverse => (&last[..], end),
-                Some((last, _)) if rows.len() == limit => (start, &last[..]),
+                Some((last, _)) if is_full && reverse => (&last[..], end),
+                Some((last, _)) if is_full => (start, &last[..]),
                 _ => (start, end),
             };
             if lost.meets(start, end) {
