@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use base64::{Engine, alphabet, engine::DecodePaddingMode, engine::general_purpose as engines};
 use bytes::Bytes;
 use everspan_proto::common::Payload;
-use serde::Serialize;
+use serde::{Serialize, de::IgnoredAny};
 use serde_json::{Map, Value as Json, json, value::RawValue};
 
 /// A message with a shorthand.
@@ -15,6 +15,8 @@ pub(crate) const PAYLOADS: &str = "temporal.api.common.v1.Payloads";
 
 /// Digits of a number that surely survive parsing and writing.
 const DIGITS_KEPT: usize = 15;
+/// Length from which a value stays text. As a tree, it may take a hundred times as much memory.
+const TREE_BYTES_MAX: usize = 64 << 10;
 
 /// Field with the message type of a value encoded as `json/protobuf`.
 const MESSAGE_TYPE: &str = "_protoMessageType";
@@ -53,6 +55,18 @@ fn is_misleading(fields: &Map<String, Json>) -> bool {
     fields.contains_key(MESSAGE_TYPE) || full(fields).is_some()
 }
 
+/// True if a text is too long for a tree, and is a plain value in any case.
+fn is_long_plain_value(text: &str) -> bool {
+    let is_plain = |fields: HashMap<String, IgnoredAny>| {
+        !fields.contains_key(MESSAGE_TYPE) && (fields.len() > 2 || !fields.contains_key("metadata"))
+    };
+    text.len() > TREE_BYTES_MAX
+        && match text.trim_start().bytes().next() {
+            Some(b'{') => serde_json::from_str(text).is_ok_and(is_plain),
+            first => first == Some(b'['),
+        }
+}
+
 /// The shorthand of a payload. `None` if it must be written in full.
 pub(crate) fn shorten(payload: &Payload) -> Option<ShortPayload> {
     let Payload { metadata, data, external_payloads } = payload;
@@ -63,6 +77,9 @@ pub(crate) fn shorten(payload: &Payload) -> Option<ShortPayload> {
         b"binary/null" if metadata.len() == 1 && data.is_empty() => Some(null()),
         b"json/plain" if metadata.len() == 1 => {
             let text = std::str::from_utf8(data).ok()?;
+            if is_long_plain_value(text) {
+                return serde_json::from_str(text).ok().map(ShortPayload::Text);
+            }
             match serde_json::from_str(text).ok()? {
                 // A bare null would be read as an absent payload.
                 Json::Null => Some(null()),
@@ -87,11 +104,15 @@ fn null() -> ShortPayload {
     ShortPayload::Value(json!({ "metadata": { "encoding": BINARY_NULL } }))
 }
 
-/// Parses a payload in shorthand or in full.
+/// Parses a payload in shorthand or in full. `text` must be valid JSON.
 ///
 /// # Errors
 /// If the message type is not a string, or the value is nested too deeply.
 pub(crate) fn expand(text: &str) -> Result<Payload, String> {
+    if is_long_plain_value(text) {
+        let metadata = [("encoding".to_owned(), Bytes::from("json/plain"))].into();
+        return Ok(Payload { metadata, data: text.to_owned().into(), ..Payload::default() });
+    }
     let value: Json = serde_json::from_str(text).map_err(|e| e.to_string())?;
     let plain = |value: &Json| {
         let text = if has_long_numbers(text) { text.to_owned() } else { value.to_string() };
@@ -158,6 +179,20 @@ mod tests {
 
     fn back(value: &Json) -> Json {
         short(&expanded(value).unwrap()).unwrap()
+    }
+
+    #[test]
+    fn long_values_stay_text_unless_they_may_be_payloads() {
+        let list = format!("[{}0]", "{\"b\": 1, \"a\": 2}, ".repeat(5_000));
+        for text in [list.clone(), format!("{{\"z\": {list}}}")] {
+            let payload = of("json/plain", &text);
+            assert_eq!(expand(&text).unwrap(), payload);
+            assert_eq!(serde_json::to_string(&shorten(&payload).unwrap()).unwrap(), text);
+        }
+        let data = STANDARD.encode(&list);
+        let in_full =
+            json!({"metadata": {"encoding": STANDARD.encode("json/plain")}, "data": data});
+        assert_eq!(expanded(&in_full).unwrap(), of("json/plain", &list));
     }
 
     #[test]
