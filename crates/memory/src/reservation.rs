@@ -263,7 +263,8 @@ impl Budget {
         let quarter = self.share(pool) / 4;
         let quarters = 4 + modest + if finishes { 2 } else { 0 };
         // A claim beyond the share would never fit, and a large one would wait long behind small ones.
-        used + claim.bytes.min(quarter) <= quarter * quarters
+        let bytes = if modest > 0 { 0 } else { claim.bytes.min(quarter) };
+        used + bytes <= quarter * quarters
     }
 
     /// Grants waiting claims while there is room.

@@ -56,7 +56,7 @@ fn a_namespace_with_many_connections_leaves_room_for_another() {
     };
     let (noisy, quiet) = (Arc::default(), Arc::default());
     let mut calls: Vec<Call> = (0..100).map(|_| Call::begin(budget, response(&noisy))).collect();
-    assert_eq!(granted(&mut calls), 10);
+    assert_eq!(granted(&mut calls), 11);
     assert!(Call::begin(budget, response(&quiet)).is_granted());
 }
 

@@ -13,7 +13,7 @@ fn parts(memory: &NodeMemory) -> [(&'static str, u64); 5] {
         ("calls", memory.calls_bytes),
         ("runs", memory.runs_bytes),
         ("queues", memory.queues_bytes),
-        ("changes", memory.changes_bytes),
+        ("tables and log", memory.changes_bytes),
         ("code, cache and free heap", memory.other_bytes),
     ]
 }
@@ -29,7 +29,7 @@ fn row(node: u64, memory: &NodeMemory) -> Markup {
             b { "Node " (node) }
             (super::draw::meter(percent, is_short, &label))
             p.soft {
-                @for (name, bytes) in parts(memory) { span { (text::size(bytes)) " " (name) } " " }
+                @for (name, bytes) in parts(memory) { span { (name) ": " (text::size(bytes)) } " " }
             }
         }
     }
