@@ -10,6 +10,7 @@ import struct
 import subprocess
 import urllib.request
 from collections.abc import Iterator
+from contextlib import ExitStack
 from datetime import timedelta
 
 import pytest
@@ -26,6 +27,7 @@ pytestmark = pytest.mark.everspan
 
 BUDGET = 320 << 20
 HISTORY = "/temporal.api.workflowservice.v1.WorkflowService/GetWorkflowExecutionHistory"
+START = "/temporal.api.workflowservice.v1.WorkflowService/StartWorkflowExecution"
 
 
 @pytest.fixture
@@ -110,6 +112,20 @@ async def test_a_client_that_reads_nothing_stalls_nobody(node: harness.Process) 
             lambda: metric(node, 'everspan_memory_bytes{pool="responses"}') == 0, "all is free"
         )
     assert peak(node) < BUDGET
+
+
+async def test_slow_uploads_hold_up_no_other_request(node: harness.Process) -> None:
+    client = await Client.connect(node.address)
+    head = http2.frame(http2.HEADERS, http2.END_HEADERS, 1, http2.header(START))
+    beginning = http2.frame(http2.DATA, 0, 1, struct.pack(">BI", 0, 2_000_000))
+    with ExitStack() as slow:
+        for _ in range(10):
+            connection = slow.enter_context(http2.connect(node.address))
+            connection.sendall(http2.PREFACE + http2.frame(http2.SETTINGS) + head + beginning)
+        arriving = 'everspan_memory_bytes{pool="calls"}'
+        await eventually(lambda: metric(node, arriving) > 20_000_000, "all give way")
+        await client.start_workflow("T", os.urandom(1_000_000), id="fast", task_queue="nobody")
+        assert metric(node, arriving) > 20_000_000, "the slow ones are still there"
 
 
 async def test_waiting_calls_are_refused_before_they_fill_the_node(node: harness.Process) -> None:

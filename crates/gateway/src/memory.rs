@@ -38,6 +38,8 @@ const REQUEST_COPIES: usize = 4;
 const PAGE_BYTES: usize = 4 << 20;
 /// Longest time for which a read counts as one. After that, it waits for a shard without a leader.
 const READ_MAX: Duration = Duration::from_millis(500);
+/// Time after which a request that is still arriving gives way to others.
+const UPLOAD_MAX: Duration = Duration::from_millis(200);
 /// Longest wait until a client has received its earlier responses.
 const RECEIVING_MAX: Duration = Duration::from_secs(5);
 
@@ -125,6 +127,35 @@ impl CallMemory {
         Ok(())
     }
 
+    /// Receives the rest of a request that has its memory. One that takes long gives way to others meanwhile: it counts
+    /// only with its `length`, and waits for its memory again once it has arrived.
+    ///
+    /// # Errors
+    /// Those of [`Self::reserve_request`].
+    pub(crate) async fn receive<T>(
+        &self,
+        length: usize,
+        rest: impl Future<Output = T>,
+    ) -> Result<T> {
+        let mut rest = pin!(async {
+            let _transfer = self.connection.begin_transfer();
+            rest.await
+        });
+        loop {
+            match timeout(UPLOAD_MAX, &mut rest).await {
+                Ok(received) => return Ok(received),
+                Err(_) if self.connection.may_upload_slowly() => break,
+                Err(_) => {}
+            }
+        }
+        let _arriving = budget().force(self.connection.claim(Pool::Calls, length));
+        let reserved = self.with_large(|large| large.request.take());
+        let expected = reserved.map_or(length, |reserved| reserved.bytes() / REQUEST_COPIES);
+        let received = rest.await;
+        self.reserve_request(expected).await?;
+        Ok(received)
+    }
+
     /// Records the length that the request turned out to have.
     pub(crate) fn record_request(&self, length: usize) {
         let claim = self.connection.claim(Pool::Requests, length * REQUEST_COPIES);
@@ -147,11 +178,6 @@ impl CallMemory {
         };
         reservation.resize(bytes.len() * REQUEST_COPIES);
         Bytes::from_owner(CountedBytes { bytes, _reservation: reservation, _transfer: None })
-    }
-
-    /// Marks that the call waits for its client's bytes.
-    pub(crate) fn begin_transfer(&self) -> Transfer {
-        self.connection.begin_transfer()
     }
 
     /// Waits while large responses are short of memory, and the client has some of them to receive. For calls whose

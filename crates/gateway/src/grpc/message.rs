@@ -120,7 +120,6 @@ async fn read_rest(
             None => parts.extend_from_slice(&next_data(body).await?.ok_or_else(half)?),
         }
     };
-    let mut _transfer = None;
     if length >= LARGE {
         let expected = if parts[0] == 0 { length } else { limit.min(length * GZIP_RATIO) };
         if let Err(refusal) = reserve(memory, expected).await {
@@ -128,13 +127,18 @@ async fn read_rest(
             discard(body).await;
             return Err(refusal);
         }
-        _transfer = Some(memory.begin_transfer());
     }
-    parts.reserve((HEADER + length).saturating_sub(parts.len()));
-    while parts.len() < HEADER + length {
-        parts.extend_from_slice(&next_data(body).await?.ok_or_else(half)?);
+    let rest = async {
+        parts.reserve((HEADER + length).saturating_sub(parts.len()));
+        while parts.len() < HEADER + length {
+            parts.extend_from_slice(&next_data(body).await?.ok_or_else(half)?);
+        }
+        Ok(parts.freeze())
+    };
+    if length < LARGE {
+        return rest.await;
     }
-    Ok(parts.freeze())
+    memory.receive(length, rest).await.map_err(|error| errors::status(&error))?
 }
 
 /// Reads the rest of a refused request. The HTTP/2 library counts data for a closed stream as the client's error, and

@@ -84,28 +84,40 @@ async fn read_all(
 ) -> Result<Bytes, RequestError> {
     let memory = CallMemory::without_connection().with_urgency(urgency);
     let mut body = BytesMut::new();
-    let mut length = 0usize;
-    while let Some(chunk) = payload.next().await {
-        let chunk = chunk.map_err(|e| {
-            RequestError::from(Status::invalid_argument(format!(
-                "cannot read the request body: {e}"
-            )))
-        })?;
-        if length < LARGE && length + chunk.len() >= LARGE && expected <= limit {
-            memory.reserve_request(expected).await.map_err(|error| errors::status(&error))?;
-        }
-        length = length.saturating_add(chunk.len());
-        if length.max(expected) <= limit {
-            body.extend_from_slice(&chunk);
-        } else if length > limit.saturating_mul(OVERSIZE_FACTOR) {
-            break;
-        }
+    read_until(&mut payload, &mut body, LARGE).await?;
+    if body.len() >= LARGE && expected <= limit {
+        let status = |error| errors::status(&error);
+        memory.reserve_request(expected).await.map_err(status)?;
+        let rest = read_until(&mut payload, &mut body, limit + 1);
+        memory.receive(expected, rest).await.map_err(status)??;
     }
-    if length > limit {
-        let text = format!("http: request body too large: more than {limit} bytes");
-        return Err(RequestError { status: 413, error: Status::invalid_argument(text) });
+    if body.len() <= limit && expected <= limit {
+        return Ok(memory.count_request(body.freeze()));
     }
-    Ok(memory.count_request(body.freeze()))
+    drop(memory);
+    let mut length = std::mem::take(&mut body).len();
+    while length <= limit.saturating_mul(OVERSIZE_FACTOR)
+        && let Some(Ok(chunk)) = payload.next().await
+    {
+        length += chunk.len();
+    }
+    let text = format!("http: request body too large: more than {limit} bytes");
+    Err(RequestError { status: 413, error: Status::invalid_argument(text) })
+}
+
+/// Reads until the body ends, or has at least `length` bytes.
+async fn read_until(
+    payload: &mut web::Payload,
+    body: &mut BytesMut,
+    length: usize,
+) -> Result<(), Status> {
+    while body.len() < length
+        && let Some(chunk) = payload.next().await
+    {
+        let unreadable = |e| Status::invalid_argument(format!("cannot read the request body: {e}"));
+        body.extend_from_slice(&chunk.map_err(unreadable)?);
+    }
+    Ok(())
 }
 
 /// HTTP status for a gRPC code, as in grpc-gateway.

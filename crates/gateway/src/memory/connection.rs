@@ -11,7 +11,7 @@ use std::{
     time::Duration,
 };
 
-use everspan_memory::{Claim, Fill, Holder, Pool, Reservation, Urgency, budget};
+use everspan_memory::{Claim, Fill, Holder, Pool, Pressure, Reservation, Urgency, budget};
 use tokio::time::sleep;
 
 /// Streams whose windows fit into that of their connection.
@@ -57,6 +57,12 @@ impl ConnectionMemory {
     /// True if large responses wait for the client.
     pub(super) fn is_receiving(&self) -> bool {
         self.holder.held(Pool::Responses) > 0
+    }
+
+    /// True if the node has room for another request of this connection that arrives slowly.
+    pub(super) fn may_upload_slowly(&self) -> bool {
+        budget().pressure() < Pressure::Throttle
+            && self.holder.held(Pool::Calls) < budget().limit() / 16
     }
 
     /// Takes a place for a request that waits for memory, if one is free.
