@@ -358,7 +358,7 @@ settings! {
     /// Numbers of threads.
     threads: Threads {
         /// This node's share of the cores. It sets the default numbers of threads. 0: the cores that its container
-        /// (cgroup) or the machine allows, but at most 32, and one for each 128 MiB of node.memory_bytes.
+        /// (cgroup) or the machine allows, but at most 32, and one for each 128 MiB of the node's memory.
         cores: usize = 0, in 0..=1_024;
         /// Threads that serve gRPC. 0: one for every two cores. With one core, the shard thread serves gRPC.
         grpc: usize = 0, in 0..=1_024;
