@@ -1,11 +1,14 @@
 //! Sums the memory of a process by pool, and derives the pressure from it.
 
+pub(crate) mod reservation;
+
 use std::sync::atomic::{
     AtomicUsize,
     Ordering::{Relaxed, SeqCst},
 };
 
-use crate::{Fill, Pool, Pressure, reservation::Waiters};
+use self::reservation::Waiters;
+use crate::{Fill, Pool, Pressure};
 
 /// The limit of a process that has set none. No sum of shares overflows with it.
 const UNLIMITED: usize = usize::MAX >> 8;
@@ -40,6 +43,7 @@ impl Budget {
         }
     }
 
+    /// Sets the budget. A process has no limit before that.
     pub fn set_limit(&self, bytes: usize) {
         self.limit.store(bytes.min(UNLIMITED), Relaxed);
     }
@@ -74,6 +78,7 @@ impl Budget {
         self.grant();
     }
 
+    /// How close the process is to its budget now.
     #[must_use]
     pub fn pressure(&self) -> Pressure {
         Pressure::of(self.pooled() + self.other(), self.limit())
@@ -90,6 +95,7 @@ impl Budget {
         pool.share(self.limit(), self.pressure())
     }
 
+    /// How much of its present share a pool takes.
     #[must_use]
     pub fn fill(&self, pool: Pool) -> Fill {
         let used = self.used(pool);

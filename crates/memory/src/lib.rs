@@ -15,8 +15,9 @@
 mod budget;
 pub mod machine;
 mod pool;
-mod reservation;
 
-pub use budget::{Account, Budget, budget};
+pub use budget::{
+    Account, Budget, budget,
+    reservation::{Claim, Holder, Reservation, Urgency},
+};
 pub use pool::{Fill, Pool, Pressure};
-pub use reservation::{Claim, Holder, Reservation, Urgency};

@@ -47,6 +47,7 @@ pub enum Fill {
 }
 
 impl Pool {
+    /// All pools, in the order of their numbers.
     pub const ALL: [Pool; 8] = [
         Pool::Calls,
         Pool::Requests,

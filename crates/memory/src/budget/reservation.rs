@@ -17,7 +17,8 @@ use std::{
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
-use crate::{Budget, Fill, Pool};
+use super::Budget;
+use crate::{Fill, Pool};
 
 /// The pools in which claims may wait.
 const WAITING_POOLS: [Pool; 3] = [Pool::Requests, Pool::Reads, Pool::Responses];
@@ -34,6 +35,7 @@ pub struct Holder {
 }
 
 impl Holder {
+    /// Bytes of its reservations in a pool.
     #[must_use]
     pub fn held(&self, pool: Pool) -> usize {
         self.held[pool as usize].load(Relaxed)
@@ -94,6 +96,7 @@ pub struct Reservation {
 }
 
 impl Reservation {
+    /// The reserved size.
     #[must_use]
     pub fn bytes(&self) -> usize {
         self.claim.bytes
