@@ -235,8 +235,8 @@ def task_backlog(site: Site, name: str) -> None:
 def stuck_executions(site: Site, name: str) -> None:
     """The abandoned queues of one namespace hide nothing of the other."""
     wanted = [
-        # It counts once for each queue that the server looks at.
-        (site.crowded, "no_worker", 998),
+        # One execution waits in all those queues.
+        (site.crowded, "no_worker", 1),
         (site.shop, "no_worker", 41),
         (site.shop, "activity_fails", 1),
     ]
@@ -278,6 +278,27 @@ def log_memory_bytes(site: Site, name: str) -> None:
     assert [held < 8e6 for _, held in samples(site.nodes, name)] == [True] * len(site.nodes)
 
 
+def memory_budget_bytes(site: Site, name: str) -> None:
+    """Each node has a budget, which is less than the machine."""
+    machine = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
+    budgets = [budget for _, budget in samples(site.nodes, name)]
+    assert [128 << 20 <= budget < machine for budget in budgets] == [True] * len(site.nodes)
+
+
+def memory_bytes(site: Site, name: str) -> None:
+    """Checkpoints empty the tables of idle nodes."""
+
+    def tables() -> list[float]:
+        return [held for pool, held in series(site.nodes, name, "pool") if pool == "tables"]
+
+    becomes(tables, [0] * len(site.nodes))
+
+
+def memory_pressure(site: Site, name: str) -> None:
+    """Idle nodes have room."""
+    assert series(site.nodes, name) == [(0,)] * len(site.nodes)
+
+
 def certificate_days_left(site: Site, name: str) -> None:
     """The certificate was made for two days."""
     left = pytest.approx(2 - (site.now() - site.certified) / (24 * HOUR), abs=0.01)
@@ -316,6 +337,9 @@ CASES: dict[str, Callable[[Site, str], None]] = {
     "everspan_cut_off": cut_off,
     "everspan_log_memory_bytes": log_memory_bytes,
     "everspan_log_stalled": log_stalled,
+    "everspan_memory_budget_bytes": memory_budget_bytes,
+    "everspan_memory_bytes": memory_bytes,
+    "everspan_memory_pressure": memory_pressure,
     "everspan_rpc_in_flight": rpc_in_flight,
     "everspan_shard_actors": shard_actors,
     "everspan_stuck_executions": stuck_executions,
