@@ -217,7 +217,9 @@ impl Peers {
     pub fn alone() -> Self {
         metrics::register();
         let (me, cluster) = (1, String::new());
-        let view = Arc::new(View::of([me]));
+        let mut table = PeerTable::new(me, []);
+        table.open(true);
+        let view = Arc::new(table.view(now()));
         let inner = PeersInner {
             me,
             address: String::new(),
@@ -234,7 +236,7 @@ impl Peers {
             stop: Mutex::default(),
             speaks: PROTOCOL,
             protocol: AtomicU8::new(PROTOCOL),
-            watch: Mutex::new(PeerTable::new(me, [])),
+            watch: Mutex::new(table),
             view: watch::Sender::new(view),
             wakes: watch::Sender::default(),
             head: None,

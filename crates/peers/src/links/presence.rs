@@ -56,3 +56,15 @@ impl Peers {
         })
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_single_node_still_sees_itself_after_a_refresh() {
+        let peers = Peers::alone();
+        peers.refresh().await;
+        assert!(peers.view().has(peers.me()));
+    }
+}
