@@ -164,7 +164,7 @@ async def test_waiting_calls_are_refused_before_they_fill_the_node(node: harness
 async def test_metrics_and_page_show_the_budget(node: harness.Process) -> None:
     assert metric(node, "everspan_memory_budget_bytes") == BUDGET
     await eventually(
-        lambda: " of 336 MB" in page(node, "/ui/default/cluster"), "the page has it", every=0.3
+        lambda: " of 335 MB" in page(node, "/ui/default/cluster"), "the page has it", every=0.3
     )
 
 

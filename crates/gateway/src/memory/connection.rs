@@ -18,7 +18,8 @@ use tokio::time::sleep;
 const WINDOWS: usize = 2_000;
 /// Most requests that wait for memory on a connection.
 const WAITING_MAX: usize = 1_900;
-/// Most requests that wait for memory on a node, beside those that finish work. Their windows take an eighth of its budget at most.
+/// Most requests that wait for memory on a node, beside those that finish work. Their windows take an eighth of its
+/// budget at most.
 const NODE_WAITING_MAX: usize = 1_024;
 /// While others wait for memory, a connection with large messages ends if it moves fewer bytes in this time.
 pub(crate) const STALL: (usize, Duration) = (64 << 10, Duration::from_secs(10));
