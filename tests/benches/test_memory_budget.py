@@ -150,7 +150,7 @@ async def test_waiting_calls_are_refused_before_they_fill_the_node(node: harness
     await eventually(
         lambda: metric(node, "everspan_memory_refused_calls_total"), "a refusal", every=0.2
     )
-    # Whoever ends work always gets through.
+    # The node always takes a termination.
     for n in range(20):
         await crowd.get_workflow_handle(str(n)).terminate()
     errors = [error for error in await asyncio.gather(*calls) if error]

@@ -80,7 +80,7 @@ pub struct Broker<C, S = RandomState> {
     stopped: StoppedWorkers,
     /// What this broker has added to the gauge of queues.
     gauged: i64,
-    /// Approximate memory of the queues, now and when it was last counted anew.
+    /// Approximate memory of the queues, now and at the last full count.
     bytes: usize,
     counted_bytes: usize,
     measured: Time,

@@ -144,7 +144,7 @@ settings! {
         shutdown_timeout_ms: Duration = Duration::from_secs(10), in 0..=HOUR_MS;
         /// The memory that the node stays within, in bytes; 134217728 or more. 0: three quarters of the limit of its
         /// container (cgroup), or of the machine. When memory runs short, the node evicts runs and queues, then
-        /// slows down those who send or receive most, then refuses new work. See docs/memory.md.
+        /// slows down the clients with the most traffic, then refuses new work. See docs/memory.md.
         memory_bytes: usize = 0, in 0..=16_384 * GIB;
     }
 

@@ -21,8 +21,8 @@ impl<C, S: BuildHasher + Default> Broker<C, S> {
         self.bytes
     }
 
-    /// Counts the memory anew. If the node is short of it, first drops the longer unused half of the queues that
-    /// can go.
+    /// Recounts the memory of all queues. If the node is short of memory, first drops the least recently used half
+    /// of the queues that it can drop.
     pub(super) fn evict_if_short(&mut self, at: Moment<'_>) {
         if at.driver.is_short_of_memory() {
             let can_go = |slot: &Slot| {

@@ -1,7 +1,7 @@
 //! Memory for what clients send and receive: who gets it at once, and who waits.
 //!
-//! A pool that is full still has room for a client that holds nothing of it, and for a call that finishes work. Of
-//! those who wait, the one that holds least is next. So whoever sends or receives most is slowed down first.
+//! A pool that is full still has room for a client that holds nothing of it, and for a call that finishes work. The
+//! waiting client that holds least is next. So the node first slows down the clients with the most traffic.
 
 use std::{
     collections::BTreeMap,

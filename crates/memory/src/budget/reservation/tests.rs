@@ -35,7 +35,7 @@ fn granted(calls: &mut [Call]) -> usize {
 }
 
 #[test]
-fn whoever_sends_most_waits_and_others_pass() {
+fn a_heavy_sender_waits_and_a_light_one_passes() {
     let (budget, heavy, light) = (hundred_mb(), Arc::default(), Arc::default());
     let mut calls = flood(budget, &request(&heavy, MB, Urgency::Normal));
     assert_eq!((granted(&mut calls), budget.waiting(Pool::Requests)), (8, 92));
