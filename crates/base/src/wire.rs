@@ -19,7 +19,7 @@
 //! | 9 | imports ask all shards for their run ID, [`UNIQUE_RUN_IDS`]; nodes tell shards that they repeat a call, [`ATTEMPTS`]; shards survey the queues of all namespaces, and say what they cut off, [`SURVEYS`]; the pages of nodes share renewals and cookies of sign-ins, [`SIGN_INS`]; tokens of readers say what they have seen, [`BOOKMARKS`]; shards index parents, roots and start times, [`EXTRA_INDEX`] |
 //! | 10 | schedules come over from other servers with their state, [`SCHEDULE_IMPORTS`] |
 //! | 11 | runs have rows for failures in a row, shards report long attempts and what holds up a single run, and nodes report the polls of workers, [`VERDICTS`] |
-//! | 12 | rows of histories may be compressed, [`COMPRESSED_HISTORIES`]; a node merges the lists of its shards, [`MERGED_LISTS`]; nodes report the sizes of their shards, [`SHARD_SIZES`]; shards report the runs with several obstacles, [`STUCK_OVERLAPS`]; idle nodes send heartbeats and usage to few others, [`RESTING_PEERS`] |
+//! | 12 | rows of histories may be compressed, [`COMPRESSED_HISTORIES`]; a node merges the lists of its shards, [`MERGED_LISTS`]; nodes report the sizes of their shards, [`SHARD_SIZES`]; shards report the runs with several obstacles, [`STUCK_OVERLAPS`]; idle nodes send heartbeats and usage to few others, [`RESTING_PEERS`]; shards hold their replies for a cut, and nodes ship their logs, [`CONTINUOUS_BACKUPS`]; a cluster may be frozen or a standby, [`CLUSTER_ROLES`] |
 
 use bytes::Bytes;
 use serde::{Serialize, de::DeserializeOwned};
@@ -109,6 +109,10 @@ pub const SHARD_SIZES: u8 = 12;
 pub const STUCK_OVERLAPS: u8 = 12;
 /// First protocol in which nodes report late nodes and changes of usage, so that others need not poll them.
 pub const RESTING_PEERS: u8 = 12;
+/// First protocol in which shards hold their replies during a cut, and nodes ship their logs to a store.
+pub const CONTINUOUS_BACKUPS: u8 = 12;
+/// First protocol in which shards may be frozen, and the meta group records the cluster's role.
+pub const CLUSTER_ROLES: u8 = 12;
 /// Format version of the envelope, in every protocol.
 const FORM: u8 = 2;
 

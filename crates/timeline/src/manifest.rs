@@ -1,0 +1,111 @@
+//! The manifest, which commits a cut.
+
+use everspan_base::{EnvelopeError, ShardId, Time, decode, encode};
+use serde::{Deserialize, Serialize};
+use uuid::Uuid;
+
+const VERSION: u8 = 1;
+
+/// The state of a whole cluster at one cut. Its writer creates it only if no manifest has its number, and only after
+/// all objects that it names.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Manifest {
+    /// Identifies the timeline. Its first manifest chooses it.
+    pub timeline: Uuid,
+    /// Counts from 1, without gaps.
+    pub number: u64,
+    /// The manifest whose rows the segments change; 0 for the first. A take-over may skip manifests.
+    pub previous: u64,
+    /// Counts the writers of the timeline, from 1.
+    pub epoch: u64,
+    pub writer: Writer,
+    pub kind: ManifestKind,
+    /// The cut has everything that was acknowledged before this time. It never decreases along the numbers.
+    pub taken_at: Time,
+    /// The protocol of the cluster, which decides the versions of its rows.
+    pub protocol: u8,
+    /// A shard whose rows name no slots has those of a cluster that was founded with this many shards.
+    pub founded_shards: u32,
+    /// Name of the object with the meta group's rows, as an encoded batch. Manifests share it while the rows stay.
+    pub meta: String,
+    /// All shards, in order from 1.
+    pub shards: Vec<ShardPosition>,
+    /// Names of the segments with the changes since `previous`. The parts of each shard are in the order of its log.
+    pub segments: Vec<String>,
+}
+
+/// The cluster that wrote a manifest.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Writer {
+    pub cluster_id: Uuid,
+    /// Its `cluster.name`.
+    pub name: String,
+    /// Where clients reach it.
+    pub address: String,
+    /// Its release.
+    pub version: String,
+}
+
+/// Why a manifest was written.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ManifestKind {
+    /// The writer serves.
+    Cut,
+    /// The writer is frozen at this cut, and offers the timeline to the standby with this cluster ID.
+    HandOver { to: Uuid },
+    /// The first manifest of an epoch after the first. It fences all earlier writers.
+    TakeOver,
+}
+
+/// One shard at a cut.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ShardPosition {
+    pub shard: ShardId,
+    /// Index of the last entry of the cut, in the writer's log.
+    pub index: u64,
+    /// Identifies that entry, so that the writer notices a log that went back in time; 0 if it is unknown.
+    pub fingerprint: u64,
+    /// The segments of all later manifests have every change of the shard. A follower at an earlier one needs the base.
+    pub continuous_since: u64,
+    /// None until a base is whole, at the start and after a gap.
+    pub base: Option<Base>,
+    /// Bytes of changes that a restore applies to the base.
+    pub changed_bytes: u64,
+}
+
+/// The rows of a shard, copied while they changed.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Base {
+    /// The folder of its parts. Each part is an encoded batch.
+    pub name: String,
+    /// The number of parts. A shard that began empty has none.
+    pub parts: u32,
+    /// Bytes of its rows.
+    pub bytes: u64,
+    /// When the copy began.
+    pub began_at: Time,
+    /// The rows need the shard's changes of all manifests after this one. It advances while the shard has none.
+    pub after: u64,
+}
+
+impl Manifest {
+    /// True if a cluster can be restored to this manifest.
+    #[must_use]
+    pub fn is_moment(&self) -> bool {
+        self.shards.iter().all(|shard| shard.base.is_some())
+    }
+
+    /// The stored form.
+    #[must_use]
+    pub fn to_bytes(&self) -> Vec<u8> {
+        encode(VERSION, self)
+    }
+
+    /// Reads the stored form.
+    ///
+    /// # Errors
+    /// If it is damaged, or of a newer release.
+    pub fn from_bytes(raw: &[u8]) -> Result<Self, EnvelopeError> {
+        decode(VERSION, raw)
+    }
+}
