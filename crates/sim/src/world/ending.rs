@@ -48,7 +48,7 @@ impl Simulation {
         let is_done = open.as_ref().is_some_and(Vec::is_empty) && !self.has_waiting_calls();
         let is_done = is_done && !self.shells().any(|(_, shell)| shell.replica.is_damaged());
         let is_done = is_done && self.driver.is_quiet && self.has_counted_all();
-        let is_done = is_done && self.meta_rests();
+        let is_done = is_done && self.meta_rests() && !self.has_moving_replicas();
         let rests = step > 0 && is_done && !self.has_proposals() && !self.has_messages();
         if self.end_schedules(settled_for, rests) && rests {
             self.is_over = true;
@@ -128,6 +128,11 @@ impl Simulation {
     /// True if a shard has uncommitted changes, which may still fail.
     fn has_proposals(&self) -> bool {
         self.leaders().is_none_or(|all| all.iter().any(|shell| !shell.replica.is_settled()))
+    }
+
+    /// True until the meta group has recorded the end of each move. The last restart must find its rows unchanged.
+    fn has_moving_replicas(&self) -> bool {
+        self.decided().placements.values().any(|placed| !placed.before.is_empty())
     }
 
     /// True if messages between executions are not delivered yet.
