@@ -9,165 +9,37 @@
 //! store/          the database, which receives checkpoints
 //! ```
 
+mod error;
+mod files;
+mod identity;
+mod lock;
+
 use std::{
-    fs::{self, File, OpenOptions, TryLockError},
-    io::{self, Read, Seek, Write},
+    fs::{self, File},
+    io::{self, Read},
     path::{Path, PathBuf},
-    thread,
-    time::{Duration, Instant},
 };
 
-use serde::{Deserialize, Serialize};
+use everspan_config::SHARDS_DEFAULT;
+use everspan_storage::dirs;
 use tracing::info;
 use uuid::Uuid;
 
+pub use self::{
+    error::Error,
+    files::{FORMAT, FORMAT_NEWEST},
+    identity::{Identity, Membership},
+    lock::Eras,
+};
+use self::{
+    files::{IDENTITY, JOINED, LOCK, replace, unfinished},
+    identity::{read_identity, write_identity},
+    lock::{ENDING_MAX, lock},
+};
 use crate::{abandoned, privacy};
-use everspan_config::SHARDS_DEFAULT;
-use everspan_storage::dirs;
 
-/// Format of a new directory.
-pub const FORMAT: u32 = 1;
-/// Format of a single node's directory with compressed histories. Changes that older releases cannot read increase it.
-pub const FORMAT_NEWEST: u32 = 2;
-
-const IDENTITY: &str = "everspan.json";
-const LOCK: &str = "everspan.lock";
-const JOINED: &str = "everspan.joined";
-/// Limit for waiting until another process releases the directory. A killed process releases it only once the
-/// system has freed its memory.
-const ENDING_MAX: Duration = Duration::from_secs(5);
-/// Interval between checks of the lock.
-const LOCK_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 /// Directory in the root of a new file system.
 const LOST_AND_FOUND: &str = "lost+found";
-
-/// Reasons why a data directory cannot be used. Every message names the directory.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum Error {
-    /// Another process uses the directory.
-    #[error(
-        "the data directory {} is in use by another process{}; \
-         stop that process, or use another directory",
-        dir.display(),
-        holder.map(|pid| format!(" (process ID {pid})")).unwrap_or_default()
-    )]
-    InUse {
-        dir: PathBuf,
-        /// ID of that process, if the lock file is readable.
-        holder: Option<u32>,
-    },
-    /// The file system returned an error.
-    #[error("the data directory {} cannot be used: cannot {action}: {reason}", dir.display())]
-    Io {
-        dir: PathBuf,
-        /// The failed action.
-        action: String,
-        /// The system's reason.
-        reason: String,
-    },
-    /// The directory has other files.
-    #[error(
-        "{} is neither empty nor a data directory of Everspan: it has no {IDENTITY}",
-        dir.display()
-    )]
-    Foreign { dir: PathBuf },
-    /// The path is that of a file, such as the database of `temporal server start-dev`.
-    #[error(
-        "{} is a file, but the data of Everspan is a directory: name another path{}",
-        path.display(),
-        if *is_sqlite {
-            ". If it is the SQLite database of a Temporal server, its workflows can come over while that server \
-             runs: see docs/moving.md"
-        } else {
-            ""
-        }
-    )]
-    File { path: PathBuf, is_sqlite: bool },
-    /// The identity file is damaged.
-    #[error(
-        "the data directory {} is damaged: {IDENTITY} is not readable: {reason}; \
-         restore the directory from a backup",
-        dir.display()
-    )]
-    Damaged { dir: PathBuf, reason: String },
-    /// The directory has the format of another release.
-    #[error(
-        "the data directory {} has format {found}, but this release reads only formats up to {FORMAT_NEWEST}; \
-         use the release that created it",
-        dir.display()
-    )]
-    Format { dir: PathBuf, found: u32 },
-    /// The number of shards cannot change.
-    #[error(
-        "the data directory {} was created with {stored} shards, not {wanted}; \
-         the number of shards is fixed when the directory is created",
-        dir.display()
-    )]
-    Shards {
-        dir: PathBuf,
-        /// Number of shards in the directory.
-        stored: u32,
-        /// Requested number of shards.
-        wanted: u32,
-    },
-    /// The directory belongs to another node or cluster.
-    #[error(
-        "the data directory {} belongs to {stored}, but this is {wanted}; \
-         use this node's own directory",
-        dir.display()
-    )]
-    Other {
-        dir: PathBuf,
-        /// The owner.
-        stored: String,
-        wanted: String,
-    },
-}
-
-/// A node's place in its cluster.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Membership {
-    /// Name of the cluster.
-    pub cluster: String,
-    /// Number of the node.
-    pub node: u64,
-    /// The numbers of the nodes that founded the cluster.
-    pub nodes: Vec<u64>,
-}
-
-impl std::fmt::Display for Membership {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let Self { cluster, node, nodes } = self;
-        write!(f, "node {node} of cluster {cluster:?} with the nodes {nodes:?}")
-    }
-}
-
-/// The permanent identity of a data directory.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Identity {
-    /// Format of the whole directory.
-    pub format: u32,
-    /// ID of the node that owns the directory.
-    pub node_id: Uuid,
-    /// Number of shards.
-    pub shards: u32,
-    /// Release that created the directory.
-    pub created_by: String,
-    /// The node's place in its cluster; `None` for a single node.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub membership: Option<Membership>,
-}
-
-/// For each kind of derived rows in shards, a UUID that changes when a release without them has used the directory.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Eras {
-    /// Of the usage of namespaces.
-    pub usage: Uuid,
-    /// Of the numbers of runs by type and status.
-    pub lists: Uuid,
-    /// Of the index of parents, roots and start times.
-    pub extra_index: Uuid,
-}
 
 /// Raises a directory's format to [`FORMAT_NEWEST`].
 #[derive(Debug)]
@@ -391,100 +263,11 @@ fn is_sqlite(path: &Path) -> bool {
     read.is_ok() && header == *HEADER
 }
 
-fn unfinished(name: &str) -> String {
-    format!("{name}.new")
-}
-
-/// Locks a directory. Another process that uses it gets the time `wait` to end, and `waits` is called if
-/// there is one. Also returns the eras in the file.
-fn lock(path: &Path, wait: Duration, waits: impl FnOnce()) -> Result<(File, Eras), Error> {
-    let failed = |action: &str| {
-        let (dir, action) = (path.to_owned(), action.to_owned());
-        move |e: io::Error| Error::Io { dir, action, reason: e.to_string() }
-    };
-    let mut file = OpenOptions::new()
-        .read(true)
-        .write(true)
-        .create(true)
-        .truncate(false)
-        .open(path.join(LOCK))
-        .map_err(failed("write to it"))?;
-    let mut locked = file.try_lock();
-    if matches!(locked, Err(TryLockError::WouldBlock)) {
-        waits();
-        let until = Instant::now() + wait;
-        while matches!(locked, Err(TryLockError::WouldBlock)) && Instant::now() < until {
-            thread::sleep(LOCK_CHECK_INTERVAL);
-            locked = file.try_lock();
-        }
-    }
-    let mut content = String::new();
-    // An unreadable file counts as empty.
-    let _ = file.read_to_string(&mut content);
-    let mut content = content.lines();
-    let holder = content.next().and_then(|pid| pid.parse().ok());
-    match locked {
-        Ok(()) => {}
-        Err(TryLockError::WouldBlock) => {
-            return Err(Error::InUse { dir: path.to_owned(), holder });
-        }
-        Err(TryLockError::Error(e)) => return Err(failed("lock it")(e)),
-    }
-    // Each release writes only the eras of the rows that it maintains.
-    let mut era = || content.next().and_then(|era| era.parse().ok()).unwrap_or_else(Uuid::new_v4);
-    let eras = Eras { usage: era(), lists: era(), extra_index: era() };
-    let Eras { usage, lists, extra_index } = eras;
-    let lines = format!("{}\n{usage}\n{lists}\n{extra_index}\n", std::process::id());
-    file.set_len(0)
-        .and_then(|()| file.rewind())
-        .and_then(|()| file.write_all(lines.as_bytes()))
-        .map_err(failed("write to it"))?;
-    Ok((file, eras))
-}
-
-fn read_identity(path: &Path, raw: &[u8], shards: Option<u32>) -> Result<Identity, Error> {
-    /// The field that every format has.
-    #[derive(Deserialize)]
-    struct IdentityFormat {
-        format: u32,
-    }
-    let damaged =
-        |e: serde_json::Error| Error::Damaged { dir: path.to_owned(), reason: e.to_string() };
-    let IdentityFormat { format } = serde_json::from_slice(raw).map_err(damaged)?;
-    if !(FORMAT..=FORMAT_NEWEST).contains(&format) {
-        return Err(Error::Format { dir: path.to_owned(), found: format });
-    }
-    let identity: Identity = serde_json::from_slice(raw).map_err(damaged)?;
-    match shards {
-        Some(wanted) if wanted != identity.shards => {
-            let stored = identity.shards;
-            Err(Error::Shards { dir: path.to_owned(), stored, wanted })
-        }
-        _ => Ok(identity),
-    }
-}
-
-/// Replaces a file atomically: writes and syncs a new file, renames it, and syncs the rename.
-fn replace(path: &Path, name: &str, content: &[u8]) -> io::Result<()> {
-    let beside = path.join(unfinished(name));
-    let mut file = File::create(&beside)?;
-    file.write_all(content)?;
-    file.sync_all()?;
-    fs::rename(&beside, path.join(name))?;
-    File::open(path)?.sync_all()
-}
-
-fn write_identity(path: &Path, identity: &Identity) -> io::Result<()> {
-    let mut text = serde_json::to_vec_pretty(identity)?;
-    text.push(b'\n');
-    replace(path, IDENTITY, &text)?;
-    // Sync the directory's own entry too, in case it is new.
-    dirs::sync_entry(path)
-}
-
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
+
+    use std::time::Duration;
 
     use super::*;
 

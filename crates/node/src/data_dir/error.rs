@@ -1,0 +1,88 @@
+//! Why a data directory cannot be used.
+
+use std::path::PathBuf;
+
+use super::files::{FORMAT_NEWEST, IDENTITY};
+
+/// Reasons why a data directory cannot be used. Every message names the directory.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum Error {
+    /// Another process uses the directory.
+    #[error(
+        "the data directory {} is in use by another process{}; \
+         stop that process, or use another directory",
+        dir.display(),
+        holder.map(|pid| format!(" (process ID {pid})")).unwrap_or_default()
+    )]
+    InUse {
+        dir: PathBuf,
+        /// ID of that process, if the lock file is readable.
+        holder: Option<u32>,
+    },
+    /// The file system returned an error.
+    #[error("the data directory {} cannot be used: cannot {action}: {reason}", dir.display())]
+    Io {
+        dir: PathBuf,
+        /// The failed action.
+        action: String,
+        /// The system's reason.
+        reason: String,
+    },
+    /// The directory has other files.
+    #[error(
+        "{} is neither empty nor a data directory of Everspan: it has no {IDENTITY}",
+        dir.display()
+    )]
+    Foreign { dir: PathBuf },
+    /// The path is that of a file, such as the database of `temporal server start-dev`.
+    #[error(
+        "{} is a file, but the data of Everspan is a directory: name another path{}",
+        path.display(),
+        if *is_sqlite {
+            ". If it is the SQLite database of a Temporal server, its workflows can come over while that server \
+             runs: see docs/moving.md"
+        } else {
+            ""
+        }
+    )]
+    File { path: PathBuf, is_sqlite: bool },
+    /// The identity file is damaged.
+    #[error(
+        "the data directory {} is damaged: {IDENTITY} is not readable: {reason}; \
+         restore the directory from a backup",
+        dir.display()
+    )]
+    Damaged { dir: PathBuf, reason: String },
+    /// The directory has the format of another release.
+    #[error(
+        "the data directory {} has format {found}, but this release reads only formats up to {FORMAT_NEWEST}; \
+         use the release that created it",
+        dir.display()
+    )]
+    Format { dir: PathBuf, found: u32 },
+    /// The number of shards cannot change.
+    #[error(
+        "the data directory {} was created with {stored} shards, not {wanted}; \
+         the number of shards is fixed when the directory is created",
+        dir.display()
+    )]
+    Shards {
+        dir: PathBuf,
+        /// Number of shards in the directory.
+        stored: u32,
+        /// Requested number of shards.
+        wanted: u32,
+    },
+    /// The directory belongs to another node or cluster.
+    #[error(
+        "the data directory {} belongs to {stored}, but this is {wanted}; \
+         use this node's own directory",
+        dir.display()
+    )]
+    Other {
+        dir: PathBuf,
+        /// The owner.
+        stored: String,
+        wanted: String,
+    },
+}

@@ -1,0 +1,80 @@
+//! The file that says which node owns the directory.
+
+use std::{io, path::Path};
+
+use everspan_storage::dirs;
+use serde::{Deserialize, Serialize};
+use uuid::Uuid;
+
+use super::{
+    error::Error,
+    files::{FORMAT, FORMAT_NEWEST, IDENTITY, replace},
+};
+
+/// A node's place in its cluster.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Membership {
+    /// Name of the cluster.
+    pub cluster: String,
+    /// Number of the node.
+    pub node: u64,
+    /// The numbers of the nodes that founded the cluster.
+    pub nodes: Vec<u64>,
+}
+
+impl std::fmt::Display for Membership {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let Self { cluster, node, nodes } = self;
+        write!(f, "node {node} of cluster {cluster:?} with the nodes {nodes:?}")
+    }
+}
+
+/// The permanent identity of a data directory.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Identity {
+    /// Format of the whole directory.
+    pub format: u32,
+    /// ID of the node that owns the directory.
+    pub node_id: Uuid,
+    /// Number of shards.
+    pub shards: u32,
+    /// Release that created the directory.
+    pub created_by: String,
+    /// The node's place in its cluster; `None` for a single node.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub membership: Option<Membership>,
+}
+
+pub(super) fn read_identity(
+    path: &Path,
+    raw: &[u8],
+    shards: Option<u32>,
+) -> Result<Identity, Error> {
+    /// The field that every format has.
+    #[derive(Deserialize)]
+    struct IdentityFormat {
+        format: u32,
+    }
+    let damaged =
+        |e: serde_json::Error| Error::Damaged { dir: path.to_owned(), reason: e.to_string() };
+    let IdentityFormat { format } = serde_json::from_slice(raw).map_err(damaged)?;
+    if !(FORMAT..=FORMAT_NEWEST).contains(&format) {
+        return Err(Error::Format { dir: path.to_owned(), found: format });
+    }
+    let identity: Identity = serde_json::from_slice(raw).map_err(damaged)?;
+    match shards {
+        Some(wanted) if wanted != identity.shards => {
+            let stored = identity.shards;
+            Err(Error::Shards { dir: path.to_owned(), stored, wanted })
+        }
+        _ => Ok(identity),
+    }
+}
+
+pub(super) fn write_identity(path: &Path, identity: &Identity) -> io::Result<()> {
+    let mut text = serde_json::to_vec_pretty(identity)?;
+    text.push(b'\n');
+    replace(path, IDENTITY, &text)?;
+    // Sync the directory's own entry too, in case it is new.
+    dirs::sync_entry(path)
+}
