@@ -14,7 +14,9 @@ mod limits;
 #[cfg(test)]
 mod reference;
 mod run;
+mod scratch;
 mod server;
+mod store_args;
 mod stuck;
 mod temporal;
 mod temporal_only;

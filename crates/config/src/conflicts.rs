@@ -88,6 +88,7 @@ impl Config {
             })
         })
         .or_else(|| self.security_conflict())
+        .or_else(|| self.store_conflict())
         .or_else(|| self.cluster.conflict())
     }
 }

@@ -11,6 +11,7 @@ mod derived;
 mod reference;
 mod security;
 mod settings;
+mod store;
 mod value;
 
 use std::{
@@ -24,10 +25,11 @@ pub use conflicts::MEMORY_BYTES_MIN;
 pub use reference::{reference, to_toml};
 pub use security::{OpenPort, SecurityError};
 pub use settings::{
-    Cluster, Config, Grpc, Http, LimitSettings, Log, Namespaces, Node, SearchAttributes, Shards,
-    Storage, Threads,
+    BackupSettings, Cluster, Config, Grpc, Http, LimitSettings, Log, Namespaces, Node,
+    SearchAttributes, Shards, StandbySettings, Storage, Threads,
 };
 use settings::{RawSetting, Setting, sections, settings};
+pub use store::{StoreUrl, TextDuration};
 pub use value::{
     ClusterName, ClusterNode, HostPort, LogFormat, LogLevel, NamespaceName, OptionalPath,
     OptionalPattern, SearchAttribute, ValueError, Zone,

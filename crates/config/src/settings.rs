@@ -12,6 +12,7 @@ use everspan_outbound::AddressRule;
 use everspan_types::{Limits, REPLICAS, wire::PROTOCOL};
 use toml_edit::Value as Toml;
 
+use super::store::{StoreUrl, TextDuration};
 use super::value::{
     ClusterName, ClusterNode, HostPort, LogFormat, LogLevel, NamespaceName, OptionalPath,
     OptionalPattern, QueryParameter, SearchAttribute, SecretText, StorageEngine, Value, WebUrl,
@@ -154,6 +155,9 @@ settings! {
         /// Address to listen on: a host name or an IP address, and a port. The node resolves a name when it
         /// starts, and listens on all its IPv4 and IPv6 addresses. "[::]" means every address of the machine.
         address: Address = Address::localhost(7233);
+        /// Address at which clients reach this cluster, as "HOST:PORT". A standby names it to the clients whose calls it
+        /// refuses. Empty: grpc.address.
+        public_address: HostPort = HostPort::default();
         /// Maximum age of a connection, in milliseconds. The server then asks the client to reconnect, so that
         /// clients also find new nodes. The actual age varies by a tenth, so that clients do not all reconnect
         /// at once. 0: no limit.
@@ -329,6 +333,45 @@ settings! {
         /// How long a shard must be idle, in milliseconds, before it sleeps. The replicas of a sleeping shard
         /// send nothing, and the next call wakes it. 0: shards never sleep.
         sleep_after_ms: Duration = Duration::from_secs(2), in 0..=HOUR_MS;
+    }
+
+    /// Continuous backup to a bucket or a directory. Set the same on all nodes. docs/backup.md has examples.
+    backup: BackupSettings {
+        /// The store: "s3://BUCKET/PREFIX", "gs://BUCKET/PREFIX", "az://CONTAINER/PREFIX", or a directory that all nodes
+        /// share. Without it, there is no continuous backup.
+        to: StoreUrl = StoreUrl::default();
+        /// How far back a restore can go, such as "7d" or "36h". The cluster deletes older objects.
+        keep: TextDuration = TextDuration::days(7);
+        /// Time between two restorable moments of a busy cluster, in milliseconds.
+        interval_ms: Duration = Duration::from_secs(5), in 50..=HOUR_MS;
+        /// Size of the log entries that a node keeps while the store does not take them, in bytes. Above it, the node
+        /// drops entries, and the backup copies their shards again when the store is back.
+        log_bytes_max: u64 = 4 << 30, in 64 * KIB..=1024 * GIB;
+        /// File with the keys that encrypt objects, one on each line. The first encrypts, and all decrypt.
+        /// `everspan backup new-key` makes one. The node takes new keys without a restart.
+        key_file: OptionalPath = OptionalPath::default();
+        /// Whether a node with keys also reads objects that are not encrypted. Set it after you add a key to a running
+        /// backup, until the older objects have expired.
+        allow_unencrypted: bool = false;
+        /// File with the store's credentials, as lines such as "AWS_ACCESS_KEY_ID=…". The node takes new ones without a
+        /// restart. Without it, the node reads the same AWS_*, GOOGLE_* or AZURE_* variables from its environment.
+        credentials_file: OptionalPath = OptionalPath::default();
+        /// URL of the store's server, if it is not the cloud's own, such as "https://s3.example.com".
+        endpoint: WebUrl = WebUrl::default();
+        /// Region of an S3 bucket. Empty: AWS_REGION, or else "us-east-1".
+        region: String = String::new();
+        /// File with authorities that may sign the store's certificate, beside the machine's, in PEM.
+        authority_file: OptionalPath = OptionalPath::default();
+        /// Whether a node without other credentials gets them from the cloud's metadata address, as for the role of a
+        /// machine or a container.
+        allow_metadata_address: bool = false;
+    }
+
+    /// A standby: a second cluster that follows the backup of another. docs/standby.md describes it.
+    standby: StandbySettings {
+        /// The store that the primary has in backup.to. The other settings of [backup] say how to reach it. It decides
+        /// only a new cluster's first role: after a promotion, the cluster writes its own backup there.
+        of: StoreUrl = StoreUrl::default();
     }
 
     /// Drills, in which nodes of a running cluster fail on purpose. docs/chaos.md describes them.

@@ -61,7 +61,7 @@ fn wrong<V: Value>(found: &Toml) -> String {
     format!("expected {}, found {}", V::EXPECTED, found.type_name())
 }
 
-fn as_text<V: Value>(value: &Toml) -> Result<&str, String> {
+pub(crate) fn as_text<V: Value>(value: &Toml) -> Result<&str, String> {
     value.as_str().ok_or_else(|| wrong::<V>(value))
 }
 

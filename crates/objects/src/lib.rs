@@ -3,8 +3,22 @@
 //! What lives here: URLs and keys of stores, and the compression, checksums and encryption of objects. What may not:
 //! what objects mean.
 
+mod backend;
+mod bucket;
+mod clouds;
+mod directory;
+mod envelope;
 mod error;
+mod keys;
+mod location;
+mod options;
+mod secret_file;
 mod store;
+mod transport;
 
+pub use envelope::OBJECT_BYTES_MAX;
 pub use error::StoreError;
-pub use store::{ObjectStore, StoreOptions};
+pub use keys::new_key_line;
+pub use location::StoreLocation;
+pub use options::{CloudVariables, StoreOptions};
+pub use store::ObjectStore;

@@ -18,6 +18,7 @@ use http::{
         AUTHORIZATION, CONNECTION, CONTENT_LENGTH, HOST, TE, TRAILER, TRANSFER_ENCODING, UPGRADE,
     },
 };
+use http_body::Body;
 use http_body_util::{BodyExt, Full, LengthLimitError, Limited};
 use hyper_util::{
     client::legacy::Client as Pool,
@@ -79,11 +80,7 @@ impl HttpClient {
     /// The same, through proxies. They resolve names themselves, so the policy cannot check the address.
     pub(crate) fn with_proxies(policy: Policy, proxies: Option<Proxies>) -> Self {
         let policy = Arc::new(policy);
-        let pool = Pool::builder(TokioExecutor::new())
-            .pool_timer(TokioTimer::new())
-            .pool_idle_timeout(IDLE_MAX)
-            .pool_max_idle_per_host(IDLE_CONNECTIONS_MAX)
-            .build(Connector { policy: policy.clone(), proxies });
+        let pool = pool(Connector { policy: policy.clone(), proxies, tls: None });
         Self { policy, pool }
     }
 
@@ -148,6 +145,15 @@ impl HttpClient {
     }
 }
 
+/// A pool of connections.
+pub(crate) fn pool<B: Body<Data: Send> + Send>(connector: Connector) -> Pool<Connector, B> {
+    Pool::builder(TokioExecutor::new())
+        .pool_timer(TokioTimer::new())
+        .pool_idle_timeout(IDLE_MAX)
+        .pool_max_idle_per_host(IDLE_CONNECTIONS_MAX)
+        .build(connector)
+}
+
 /// The user and password in a URL, as a header value.
 fn credentials(url: &Url) -> Option<HeaderValue> {
     if url.username().is_empty() && url.password().is_none() {
@@ -162,7 +168,8 @@ fn credentials(url: &Url) -> Option<HeaderValue> {
     Some(value)
 }
 
-fn failed(error: impl std::error::Error + 'static) -> Error {
+/// The error of a connection.
+pub(crate) fn failed(error: impl std::error::Error + 'static) -> Error {
     Error::Failed(innermost(&error))
 }
 
@@ -177,9 +184,11 @@ fn innermost(error: &(dyn std::error::Error + 'static)) -> String {
 
 /// Opens connections to addresses that the policy allows.
 #[derive(Clone, Debug)]
-struct Connector {
-    policy: Arc<Policy>,
-    proxies: Option<Proxies>,
+pub(crate) struct Connector {
+    pub(crate) policy: Arc<Policy>,
+    pub(crate) proxies: Option<Proxies>,
+    /// `None`: with the machine's authorities.
+    pub(crate) tls: Option<ClientTls>,
 }
 
 impl Service<Uri> for Connector {
@@ -192,7 +201,7 @@ impl Service<Uri> for Connector {
     }
 
     fn call(&mut self, uri: Uri) -> Self::Future {
-        let Self { policy, proxies } = self.clone();
+        let Self { policy, proxies, tls } = self.clone();
         Box::pin(async move {
             let url = Url::parse(&uri.to_string()).map_err(io::Error::other)?;
             let target = policy.check_url(&url).map_err(io::Error::other)?;
@@ -205,7 +214,11 @@ impl Service<Uri> for Connector {
                 None => connect(&policy, &target).await?,
             };
             Ok(TokioIo::new(if target.is_secure {
-                machine_tls()?.connect(&target.host.to_string(), stream).await?
+                let tls = match &tls {
+                    Some(own) => own,
+                    None => machine_tls()?,
+                };
+                tls.connect(&target.host.to_string(), stream).await?
             } else {
                 Stream::Plain(stream)
             }))

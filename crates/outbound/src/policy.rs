@@ -16,19 +16,29 @@ pub struct Policy {
     rules: Vec<AddressRule>,
     /// A target that the operator configured. It is allowed at any address.
     trusted: Option<HttpTarget>,
+    /// True if all addresses come from the operator.
+    trusts_all: bool,
 }
 
 impl Policy {
     /// A policy with these rules. An address needs only one rule that allows it.
     #[must_use]
     pub fn new(rules: Vec<AddressRule>) -> Self {
-        Self { rules, trusted: None }
+        Self { rules, ..Self::default() }
     }
 
     /// A policy that allows only the host and port of one URL, which the operator named.
     #[must_use]
     pub fn trusting(url: &Url) -> Self {
-        Self { rules: Vec::new(), trusted: HttpTarget::of(url).ok() }
+        Self { trusted: HttpTarget::of(url).ok(), ..Self::default() }
+    }
+
+    pub(crate) fn trusting_all() -> Self {
+        Self { trusts_all: true, ..Self::default() }
+    }
+
+    fn trusts(&self, target: &HttpTarget) -> bool {
+        self.trusts_all || self.trusted.as_ref() == Some(target)
     }
 
     /// Checks a URL before its host is resolved.
@@ -37,7 +47,7 @@ impl Policy {
     /// If the URL can never be called.
     pub fn check_url(&self, url: &Url) -> Result<HttpTarget, PolicyError> {
         let target = HttpTarget::of(url)?;
-        if self.trusted.as_ref() == Some(&target) {
+        if self.trusts(&target) {
             return Ok(target);
         }
         match target.host {
@@ -54,8 +64,7 @@ impl Policy {
     /// # Errors
     /// If the server may not call it.
     pub fn check(&self, target: &HttpTarget, address: IpAddr) -> Result<(), PolicyError> {
-        let is_trusted = self.trusted.as_ref() == Some(target);
-        if is_trusted || self.rules.iter().any(|rule| rule.names(target, address)) {
+        if self.trusts(target) || self.rules.iter().any(|rule| rule.names(target, address)) {
             return Ok(());
         }
         if !self.rules.iter().any(|rule| rule.matches_name(target)) {

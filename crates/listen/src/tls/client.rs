@@ -1,6 +1,10 @@
 //! TLS for clients that are not nodes: commands, and requests to the outside.
 
-use std::{io, path::PathBuf, sync::Arc};
+use std::{
+    io,
+    path::{Path, PathBuf},
+    sync::Arc,
+};
 
 use tokio::net::TcpStream;
 use tokio_rustls::rustls::ClientConfig;
@@ -66,6 +70,20 @@ impl ClientTls {
         };
         let config = config().map_err(TlsError)?;
         Ok(Self { config: Arc::new(config), is_grpc: false })
+    }
+
+    /// The same, and the authorities in a file count too.
+    ///
+    /// # Errors
+    /// If the file cannot be used.
+    pub fn for_http_with(authority: &Path) -> Result<Self, TlsError> {
+        let config = || -> Result<ClientConfig, String> {
+            let mut all = certificates(authority, &files::read(authority, CERTIFICATE)?)?;
+            Authorities::new(all.clone()).map_err(|e| format!("{}: {e}", authority.display()))?;
+            all.extend(rustls_native_certs::load_native_certs().certs);
+            client_config(Authorities::of_machine(all).for_servers()?, None)
+        };
+        Ok(Self { config: Arc::new(config().map_err(TlsError)?), is_grpc: false })
     }
 
     /// Performs the handshake with a server, which must have a certificate for `host`.

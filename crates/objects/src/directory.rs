@@ -1,0 +1,233 @@
+//! A store in a directory, which may be on a network. A file appears whole or not at all.
+
+use std::{
+    fs::{self, DirBuilder, File, OpenOptions},
+    io::{self, ErrorKind, Read, Write},
+    os::unix::fs::{DirBuilderExt, OpenOptionsExt},
+    path::{Path, PathBuf},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, AtomicU64, Ordering},
+    },
+    time::Duration,
+};
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use tokio::{sync::Semaphore, time::timeout};
+
+use crate::{
+    backend::{Backend, BackendError, WriteMode, blocking},
+    envelope::STORED_BYTES_MAX,
+};
+
+/// Folder of the files that are being written. No object has such a name.
+const STAGING: &str = ".staging";
+/// Age at which a staging file is taken for the leftover of a crash.
+const STAGING_AGE_MAX: Duration = Duration::from_secs(3_600);
+/// Writes between two searches for such leftovers.
+const WRITES_PER_SWEEP: u64 = 1_000;
+/// Most threads that a hung file system can hold.
+const THREADS_MAX: usize = 16;
+const REQUEST_TIME_MAX: Duration = Duration::from_secs(30);
+/// Most deletions within one [`REQUEST_TIME_MAX`].
+const DELETIONS_AT_ONCE: usize = 100;
+/// How often a write makes its folder again, which a deletion has removed as empty.
+const ATTEMPTS_MAX: usize = 10;
+
+/// The files below one directory.
+pub(crate) struct Directory {
+    root: Arc<Root>,
+    threads: Arc<Semaphore>,
+}
+
+struct Root {
+    path: PathBuf,
+    /// True until the directory was there once. One that vanishes later, as by an unmount, is not made again.
+    may_create: AtomicBool,
+    writes: AtomicU64,
+}
+
+impl Directory {
+    pub(crate) fn new(path: PathBuf, may_create: bool) -> Self {
+        let root = Root { path, may_create: may_create.into(), writes: 0.into() };
+        Self { root: Arc::new(root), threads: Arc::new(Semaphore::new(THREADS_MAX)) }
+    }
+
+    async fn run<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&Root) -> Result<T, BackendError> + Send + 'static,
+    ) -> Result<T, BackendError> {
+        let done = async {
+            let (root, thread) = (self.root.clone(), self.threads.clone().acquire_owned().await);
+            blocking(move || {
+                let _thread = thread;
+                root.check()?;
+                work(&root)
+            })
+            .await?
+        };
+        timeout(REQUEST_TIME_MAX, done).await.unwrap_or_else(|_| {
+            Err(BackendError::Failed(format!("no answer within {} s", REQUEST_TIME_MAX.as_secs())))
+        })
+    }
+}
+
+#[async_trait]
+impl Backend for Directory {
+    async fn write(&self, name: &str, stored: Bytes, mode: WriteMode) -> Result<(), BackendError> {
+        let name = PathBuf::from(name);
+        self.run(move |root| root.write(&name, &stored, mode)).await
+    }
+
+    async fn read(&self, name: &str) -> Result<Bytes, BackendError> {
+        let name = PathBuf::from(name);
+        self.run(move |root| root.read(&name)).await
+    }
+
+    async fn list(&self, folder: &str) -> Result<Vec<String>, BackendError> {
+        let folder = PathBuf::from(folder);
+        self.run(move |root| root.list(&folder)).await
+    }
+
+    async fn delete(&self, names: Vec<String>) -> Result<(), BackendError> {
+        for some in names.chunks(DELETIONS_AT_ONCE).map(<[String]>::to_vec) {
+            self.run(move |root| some.iter().try_for_each(|name| root.delete(name.as_ref())))
+                .await?;
+        }
+        Ok(())
+    }
+}
+
+impl From<io::Error> for BackendError {
+    fn from(error: io::Error) -> Self {
+        Self::Failed(error.to_string())
+    }
+}
+
+fn is_absent(error: &io::Error) -> bool {
+    matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory | ErrorKind::IsADirectory)
+}
+
+fn sync_parent(path: &Path) -> io::Result<()> {
+    let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty());
+    File::open(parent.unwrap_or(Path::new(".")))?.sync_all()
+}
+
+impl Root {
+    fn check(&self) -> Result<(), BackendError> {
+        if self.may_create.load(Ordering::Relaxed) && !self.path.exists() {
+            DirBuilder::new().recursive(true).mode(0o700).create(&self.path)?;
+            sync_parent(&self.path)?;
+        }
+        let what = match fs::metadata(&self.path) {
+            Ok(found) if found.is_dir() => {
+                self.may_create.store(false, Ordering::Relaxed);
+                return Ok(());
+            }
+            Ok(_) => "it is not a directory",
+            Err(error) if is_absent(&error) => "the directory does not exist",
+            Err(error) => return Err(error.into()),
+        };
+        Err(BackendError::Failed(what.into()))
+    }
+
+    /// Makes the folders of a name, but never the root.
+    fn make_folders(&self, name: &Path) -> io::Result<()> {
+        let mut path = self.path.clone();
+        for part in name.parent().into_iter().flatten() {
+            path.push(part);
+            match DirBuilder::new().mode(0o700).create(&path) {
+                Ok(()) => sync_parent(&path)?,
+                Err(error) if error.kind() == ErrorKind::AlreadyExists => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(())
+    }
+
+    fn write(&self, name: &Path, stored: &[u8], mode: WriteMode) -> Result<(), BackendError> {
+        if self.writes.fetch_add(1, Ordering::Relaxed).is_multiple_of(WRITES_PER_SWEEP) {
+            self.sweep();
+        }
+        let staged = Path::new(STAGING).join(uuid::Uuid::new_v4().simple().to_string());
+        self.make_folders(&staged)?;
+        let staged = self.path.join(staged);
+        let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&staged)?;
+        let written = file.write_all(stored).and_then(|()| file.sync_all());
+        drop(file);
+        let result = written.map_err(Into::into).and_then(|()| self.publish(&staged, name, mode));
+        let _ = fs::remove_file(&staged);
+        result
+    }
+
+    fn publish(&self, staged: &Path, name: &Path, mode: WriteMode) -> Result<(), BackendError> {
+        let path = self.path.join(name);
+        let mut attempts = 1;
+        loop {
+            let (error, is_of_link) = match self.make_folders(name).map(|()| match mode {
+                WriteMode::Overwrite => fs::rename(staged, &path),
+                // Unlike a rename, a link never replaces a file, also on NFS.
+                WriteMode::Create => fs::hard_link(staged, &path),
+            }) {
+                Ok(Ok(())) => return Ok(sync_parent(&path)?),
+                Ok(Err(error)) => (error, mode == WriteMode::Create),
+                Err(error) => (error, false),
+            };
+            match error.kind() {
+                ErrorKind::NotFound if attempts < ATTEMPTS_MAX => attempts += 1,
+                ErrorKind::AlreadyExists if is_of_link => return Err(BackendError::Exists),
+                // File systems without links report either.
+                ErrorKind::Unsupported | ErrorKind::PermissionDenied if is_of_link => {
+                    return Err(BackendError::Unsupported(error.to_string()));
+                }
+                _ => return Err(error.into()),
+            }
+        }
+    }
+
+    /// Removes old staging files. They do no harm, so a failure is no error.
+    fn sweep(&self) {
+        for entry in fs::read_dir(self.path.join(STAGING)).into_iter().flatten().flatten() {
+            let age = entry.metadata().and_then(|found| found.modified()).map(|at| at.elapsed());
+            if matches!(age, Ok(Ok(age)) if age > STAGING_AGE_MAX) {
+                let _ = fs::remove_file(entry.path());
+            }
+        }
+    }
+
+    fn read(&self, name: &Path) -> Result<Bytes, BackendError> {
+        let file = match File::open(self.path.join(name)) {
+            Err(error) if is_absent(&error) => return self.check().and(Err(BackendError::Missing)),
+            opened => opened?,
+        };
+        let found = file.metadata()?;
+        if found.is_dir() {
+            return Err(BackendError::Missing);
+        }
+        let size = usize::try_from(found.len()).ok().filter(|size| *size <= STORED_BYTES_MAX);
+        let mut stored = Vec::with_capacity(size.ok_or(BackendError::TooLarge)?);
+        file.take(found.len()).read_to_end(&mut stored)?;
+        Ok(stored.into())
+    }
+
+    fn list(&self, folder: &Path) -> Result<Vec<String>, BackendError> {
+        let entries = match fs::read_dir(self.path.join(folder)) {
+            Err(error) if is_absent(&error) => return self.check().map(|()| Vec::new()),
+            entries => entries?,
+        };
+        entries.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned())).collect()
+    }
+
+    fn delete(&self, name: &Path) -> Result<(), BackendError> {
+        match fs::remove_file(self.path.join(name)) {
+            Err(error) if !is_absent(&error) => return Err(error.into()),
+            _ => {}
+        }
+        // Only an empty folder can be removed.
+        for folder in name.ancestors().filter(|folder| !folder.as_os_str().is_empty()) {
+            let _ = fs::remove_dir(self.path.join(folder));
+        }
+        Ok(())
+    }
+}
