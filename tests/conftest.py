@@ -9,6 +9,7 @@ from typing import Iterator
 
 import pytest
 
+import stores
 from harness import Process, Server, add_search_attributes, process
 
 
@@ -61,3 +62,31 @@ def durable_server(tmp_path: pathlib.Path) -> Iterator[Process]:
     yield own
     if own.running:
         own.stop()
+
+
+@pytest.fixture(scope="session")
+def seaweedfs_port() -> Iterator[int]:
+    """One SeaweedFS for all tests."""
+    with tempfile.TemporaryDirectory(prefix="everspan-store-") as directory:
+        with stores.seaweedfs(pathlib.Path(directory)) as port:
+            yield port
+
+
+@pytest.fixture
+def bucket(seaweedfs_port: int) -> stores.Bucket:
+    """An empty prefix in SeaweedFS."""
+    return stores.Bucket(seaweedfs_port)
+
+
+@pytest.fixture
+def store_proxy(bucket: stores.Bucket) -> Iterator[stores.StoreProxy]:
+    """A proxy with faults in front of `bucket`. Give Everspan `store_proxy.bucket.environment`."""
+    with stores.StoreProxy(bucket) as proxy:
+        yield proxy
+
+
+@pytest.fixture
+def rclone_bucket(tmp_path_factory: pytest.TempPathFactory) -> Iterator[stores.Bucket]:
+    """An empty prefix in a store that ignores the conditions of writes."""
+    with stores.rclone(tmp_path_factory.mktemp("rclone")) as port:
+        yield stores.Bucket(port)
