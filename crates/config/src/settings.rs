@@ -344,14 +344,15 @@ settings! {
         keep: TextDuration = TextDuration::days(7);
         /// Time between two restorable moments of a busy cluster, in milliseconds.
         interval_ms: Duration = Duration::from_secs(5), in 50..=HOUR_MS;
-        /// Size of the log entries that a node keeps while the store does not take them, in bytes. Above it, the node
-        /// drops entries, and the backup copies their shards again when the store is back.
-        log_bytes_max: u64 = 4 << 30, in 64 * KIB..=1024 * GIB;
+        /// Size of the log entries that a node keeps while the store does not take them, in bytes. They are in memory,
+        /// and get a sixth of node.memory_bytes at most. Above that, the node drops entries, and the backup copies their
+        /// shards again when the store is back.
+        log_bytes_max: u64 = 1 << 30, in 64 * KIB..=1024 * GIB;
         /// File with the keys that encrypt objects, one on each line. The first encrypts, and all decrypt.
         /// `everspan backup new-key` makes one. The node takes new keys without a restart.
         key_file: OptionalPath = OptionalPath::default();
-        /// Whether a node with keys also reads objects that are not encrypted. Set it after you add a key to a running
-        /// backup, until the older objects have expired.
+        /// Whether a node with keys also reads objects that are not encrypted. Set it if you add a key to a running
+        /// backup, and keep its store.
         allow_unencrypted: bool = false;
         /// File with the store's credentials, as lines such as "AWS_ACCESS_KEY_ID=…". The node takes new ones without a
         /// restart. Without it, the node reads the same AWS_*, GOOGLE_* or AZURE_* variables from its environment.

@@ -233,3 +233,20 @@ fn ports_are_open_that_others_reach_without_credentials() {
     assert_eq!(open(&[&peers[..], &[grpc, key]].concat()), ["peers"]);
     assert!(open(&[&peers[..], &[("EVERSPAN_CLUSTER_TLS", "/tls")]].concat()).is_empty());
 }
+
+#[test]
+fn a_standby_writes_to_the_store_that_it_follows() {
+    let both = |of: &str| format!("[backup]\nto = 's3://b/p'\n[standby]\nof = '{of}'\n");
+    assert_eq!(load(&both("s3://b/p/"), &[]).unwrap().store_url(), Some("s3://b/p"));
+    assert!(error(&both("s3://b/q")).starts_with("e.toml:4: standby.of: backup.to names another"));
+}
+
+#[test]
+fn the_time_to_keep_has_a_unit() {
+    let config = load("backup.keep = '1d12h'", &[]).unwrap();
+    assert_eq!(config.backup.keep.get(), Duration::from_secs(36 * 3_600));
+    assert_eq!(to_toml(&config), "\n[backup]\nkeep = \"36h\"\n");
+    for wrong in ["7", "'7'", "'0s'", "'-1h'", "'99999d'"] {
+        assert!(error(&format!("backup.keep = {wrong}")).contains("`backup.keep`"), "{wrong}");
+    }
+}

@@ -382,12 +382,14 @@ impl WebUrl {
         if text.is_empty() {
             return Ok(Self::default());
         }
-        let url = Url::parse(text).map_err(|e| format!("{text:?} is not a URL: {e}"))?;
+        // A query, or what stands before an `@`, may be a secret.
+        let shown = if text.contains(['@', '?']) { "the text".into() } else { format!("{text:?}") };
+        let url = Url::parse(text).map_err(|e| format!("{shown} is not a URL: {e}"))?;
         let is_plain = url.query().is_none() && url.fragment().is_none();
         if ["http", "https"].contains(&url.scheme()) && url.has_host() && is_plain {
             return Ok(Self(Some(url)));
         }
-        Err(format!("{text:?} is not a URL such as https://example.com"))
+        Err(format!("{shown} is not a URL such as https://example.com"))
     }
 
     /// The URL, if there is one.
