@@ -153,7 +153,15 @@ impl NodeArgs {
     /// # Errors
     /// The message for the user.
     pub async fn access(&self, rate: u32) -> Result<Access, ConnectError> {
-        let (channel, authorization) = self.channel(true, KeyUse::TlsOnly).await?;
+        self.access_with(rate, KeyUse::TlsOnly).await
+    }
+
+    /// Like [`Self::access`], for a command with other rules for its API key.
+    ///
+    /// # Errors
+    /// The message for the user.
+    pub async fn access_with(&self, rate: u32, key_use: KeyUse) -> Result<Access, ConnectError> {
+        let (channel, authorization) = self.channel(true, key_use).await?;
         if hangs_up(&channel).await {
             return Err(ConnectError::Closed(self.address().to_owned()));
         }

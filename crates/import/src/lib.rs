@@ -1,4 +1,5 @@
 //! Migrates workflows and settings from a Temporal server, undoes a migration, and imports and exports history files.
+//! It also copies one namespace of a backup into a running cluster ([`restore`]).
 //!
 //! What lives here: the steps that move a run, their order, and the calls that perform them. What may not: the command
 //! line, TLS, and how a run begins on this server (`everspan_execution::import`).
@@ -40,6 +41,7 @@ mod raw_codec;
 mod remote;
 mod report;
 mod reset_point;
+pub mod restore;
 mod schedules;
 mod settings;
 mod source;

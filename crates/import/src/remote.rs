@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use everspan_admin_api::{
-    AdminClient, ImportRunRequest, ImportScheduleRequest, ImportedRun, ImportedSchedule,
+    AdminClient, AllNamespaceLimits, ImportRunRequest, ImportScheduleRequest, ImportedRun,
+    ImportedSchedule, ListNamespaceLimitsRequest, NamespaceLimits, SetNamespaceLimitsRequest,
 };
 use everspan_proto::{
     common::WorkflowExecution,
@@ -264,6 +265,17 @@ impl Remote {
             -> operator::ListNexusEndpointsResponse;
         operators.create_nexus_endpoint(operator::CreateNexusEndpointRequest)
             -> operator::CreateNexusEndpointResponse;
+        workflows.update_namespace(api::UpdateNamespaceRequest) -> api::UpdateNamespaceResponse;
+        workflows.list_activity_executions(api::ListActivityExecutionsRequest)
+            -> api::ListActivityExecutionsResponse;
+        workflows.list_nexus_operation_executions(api::ListNexusOperationExecutionsRequest)
+            -> api::ListNexusOperationExecutionsResponse;
+        workflows.list_worker_deployments(api::ListWorkerDeploymentsRequest)
+            -> api::ListWorkerDeploymentsResponse;
+        workflows.list_workflow_rules(api::ListWorkflowRulesRequest)
+            -> api::ListWorkflowRulesResponse;
+        admin.list_namespace_limits(ListNamespaceLimitsRequest) -> AllNamespaceLimits;
+        admin.set_namespace_limits(SetNamespaceLimitsRequest) -> NamespaceLimits;
         admin.import_run(ImportRunRequest) -> ImportedRun;
         admin.import_schedule(ImportScheduleRequest) -> ImportedSchedule;
     }

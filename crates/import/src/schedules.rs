@@ -99,9 +99,9 @@ impl HeldSchedules {
 
 /// The schedules of a namespace on one server.
 #[derive(Clone, Copy, Debug)]
-struct Schedules<'r> {
-    remote: &'r Remote,
-    namespace: &'r str,
+pub(crate) struct Schedules<'r> {
+    pub(crate) remote: &'r Remote,
+    pub(crate) namespace: &'r str,
 }
 
 impl Migration {
@@ -171,7 +171,7 @@ impl Schedules<'_> {
     }
 
     /// All schedule IDs; none if the namespace does not exist yet.
-    async fn ids(&self) -> Result<BTreeSet<String>> {
+    pub(crate) async fn ids(&self) -> Result<BTreeSet<String>> {
         let (mut ids, mut token) = (BTreeSet::new(), bytes::Bytes::new());
         loop {
             let request = api::ListSchedulesRequest {
@@ -231,7 +231,11 @@ impl Schedules<'_> {
     }
 
     /// Performs a step of an import on an Everspan server, and returns the schedule, if there is one.
-    async fn step(&self, id: &str, step: &ScheduleStep) -> Result<Option<ScheduleSnapshot>> {
+    pub(crate) async fn step(
+        &self,
+        id: &str,
+        step: &ScheduleStep,
+    ) -> Result<Option<ScheduleSnapshot>> {
         let request = ImportScheduleRequest {
             namespace: self.namespace.to_owned(),
             schedule_id: id.to_owned(),
@@ -245,7 +249,7 @@ impl Schedules<'_> {
     }
 
     /// Like [`Self::step`], for a schedule that must be there afterwards.
-    async fn change(&self, id: &str, step: &ScheduleStep) -> Result<ScheduleSnapshot> {
+    pub(crate) async fn change(&self, id: &str, step: &ScheduleStep) -> Result<ScheduleSnapshot> {
         self.step(id, step).await?.ok_or_else(|| self.deleted())
     }
 

@@ -24,7 +24,7 @@ const DROPPED: &str = "this run repeated the start of its workflow at ";
 /// Prefix of the reason of an undo's reset. The new address follows.
 pub(crate) const RETURNED: &str = "returned from ";
 /// Reason in the event when the server terminates a child, since its parent closed.
-const BY_PARENT: &str = "by parent close policy";
+pub(crate) const BY_PARENT: &str = "by parent close policy";
 /// Identity of the command in the histories of both servers.
 pub(crate) const IDENTITY: &str = "everspan import";
 

@@ -1,6 +1,6 @@
 //! The task queues of runs, and their settings. A Temporal server cannot list its queues, so histories name them.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashSet};
 
 use everspan_proto::{
     enums::TaskQueueType,
@@ -11,8 +11,15 @@ use everspan_proto::{
         update_task_queue_config_request::RateLimitUpdate,
     },
 };
+use parking_lot::Mutex;
 
-use crate::{error::Result, migration::Migration, remote::Remote, source::IDENTITY};
+use crate::{
+    error::Result,
+    migration::Migration,
+    remote::Remote,
+    source::{IDENTITY, Source},
+    target::Target,
+};
 
 /// Most queues that a command remembers. It reads the settings of others again for each run.
 const REMEMBERED_MAX: usize = 10_000;
@@ -46,58 +53,68 @@ impl UsedQueues {
 impl Migration {
     /// Copies the rate limits and fairness weights of these queues from the old server, unless they have settings here.
     pub(crate) async fn copy_queue_settings(&self, queues: UsedQueues) -> Result<()> {
-        for queue in queues.0 {
-            if self.settled_queues.lock().contains(&queue) {
-                continue;
-            }
-            if let Some(config) = self.queue_settings(&self.from, &queue).await?
-                && self.queue_settings(&self.to, &queue).await?.is_none()
-            {
-                let request = UpdateTaskQueueConfigRequest {
-                    namespace: self.namespace.clone(),
-                    identity: IDENTITY.into(),
-                    task_queue: queue.0.clone(),
-                    task_queue_type: queue.1 as i32,
-                    update_queue_rate_limit: update(config.queue_rate_limit),
-                    update_fairness_key_rate_limit_default: update(
-                        config.fairness_keys_rate_limit_default,
-                    ),
-                    set_fairness_weight_overrides: config.fairness_weight_overrides,
-                    ..Default::default()
-                };
-                self.to.update_task_queue_config(request).await?;
-            }
-            let mut settled = self.settled_queues.lock();
-            if settled.len() < REMEMBERED_MAX {
-                settled.insert(queue);
-            }
-        }
-        Ok(())
+        copy_settings(self.source(), self.target(), &queues, &self.settled_queues).await
     }
+}
 
-    /// None if a server has no limit and no weight for a queue.
-    async fn queue_settings(
-        &self,
-        remote: &Remote,
-        (name, kind): &(String, TaskQueueType),
-    ) -> Result<Option<TaskQueueConfig>> {
-        let request = DescribeTaskQueueRequest {
-            namespace: self.namespace.clone(),
-            task_queue: Some(TaskQueue { name: name.clone(), ..TaskQueue::default() }),
-            task_queue_type: *kind as i32,
-            report_config: true,
-            ..Default::default()
-        };
-        let config = match remote.describe_task_queue(request).await {
-            Err(error) if error.is_unsupported() => return Ok(None),
-            described => described?.config,
-        };
-        Ok(config.filter(|config| {
-            let limits = [&config.queue_rate_limit, &config.fairness_keys_rate_limit_default];
-            limits.into_iter().flatten().any(|limit| limit.rate_limit.is_some())
-                || !config.fairness_weight_overrides.is_empty()
-        }))
+/// Copies the settings of the queues that are not in `settled`, and adds them to it.
+pub(crate) async fn copy_settings(
+    from: Source<'_>,
+    to: Target<'_>,
+    queues: &UsedQueues,
+    settled: &Mutex<HashSet<(String, TaskQueueType)>>,
+) -> Result<()> {
+    for queue in &queues.0 {
+        if settled.lock().contains(queue) {
+            continue;
+        }
+        if let Some(config) = queue_settings(from.remote, from.namespace, queue).await?
+            && queue_settings(to.remote, to.namespace, queue).await?.is_none()
+        {
+            let request = UpdateTaskQueueConfigRequest {
+                namespace: to.namespace.to_owned(),
+                identity: IDENTITY.into(),
+                task_queue: queue.0.clone(),
+                task_queue_type: queue.1 as i32,
+                update_queue_rate_limit: update(config.queue_rate_limit),
+                update_fairness_key_rate_limit_default: update(
+                    config.fairness_keys_rate_limit_default,
+                ),
+                set_fairness_weight_overrides: config.fairness_weight_overrides,
+                ..Default::default()
+            };
+            to.remote.update_task_queue_config(request).await?;
+        }
+        let mut settled = settled.lock();
+        if settled.len() < REMEMBERED_MAX {
+            settled.insert(queue.clone());
+        }
     }
+    Ok(())
+}
+
+/// None if a server has no limit and no weight for a queue.
+async fn queue_settings(
+    remote: &Remote,
+    namespace: &str,
+    (name, kind): &(String, TaskQueueType),
+) -> Result<Option<TaskQueueConfig>> {
+    let request = DescribeTaskQueueRequest {
+        namespace: namespace.to_owned(),
+        task_queue: Some(TaskQueue { name: name.clone(), ..TaskQueue::default() }),
+        task_queue_type: *kind as i32,
+        report_config: true,
+        ..Default::default()
+    };
+    let config = match remote.describe_task_queue(request).await {
+        Err(error) if error.is_unsupported() => return Ok(None),
+        described => described?.config,
+    };
+    Ok(config.filter(|config| {
+        let limits = [&config.queue_rate_limit, &config.fairness_keys_rate_limit_default];
+        limits.into_iter().flatten().any(|limit| limit.rate_limit.is_some())
+            || !config.fairness_weight_overrides.is_empty()
+    }))
 }
 
 fn update(limit: Option<RateLimitConfig>) -> Option<RateLimitUpdate> {

@@ -15,6 +15,7 @@
 
 mod begin;
 mod check;
+mod in_transit;
 mod pending;
 mod requests;
 
@@ -26,7 +27,7 @@ use everspan_types::{Error, Limits, NamespaceId, Result, RunId, Time};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-pub use self::check::obstacle_to_begin;
+pub use self::{check::obstacle_to_begin, in_transit::InTransit};
 
 use crate::{
     convert::duration,

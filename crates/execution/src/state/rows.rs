@@ -1,11 +1,12 @@
 //! Encodes a run's state as rows, and decodes it.
 
+use everspan_proto::history::HistoryEvent;
 use everspan_types::{
     EnvelopeError, decode, encode,
     wire::{ATTACHED_REQUESTS, PROTOCOL, VERDICTS},
 };
 
-use super::{Info, State, VERSION, registry::Registry, schedule::Schedule, standalone};
+use super::{BufferedEvent, Info, State, VERSION, registry::Registry, schedule::Schedule, standalone};
 
 /// Types of rows. This is the first byte of a row's key within its run.
 const INFO: u8 = 0;
@@ -137,6 +138,20 @@ impl State {
     #[must_use]
     pub fn attached_request_row(request_id: &str) -> Vec<u8> {
         [&[ATTACHED_REQUEST], request_id.as_bytes()].concat()
+    }
+
+    /// True if a key within a run is that of a buffered event. Such keys sort in order of arrival.
+    #[must_use]
+    pub fn is_buffered_row(row: &[u8]) -> bool {
+        row.first() == Some(&BUFFERED)
+    }
+
+    /// Decodes the value of a buffered event's row.
+    ///
+    /// # Errors
+    /// If the bytes are damaged or of a newer version.
+    pub fn buffered_event(value: &[u8]) -> Result<HistoryEvent, EnvelopeError> {
+        decode(VERSION, value).map(|BufferedEvent(event)| event)
     }
 
     /// Key of the head record within the run.

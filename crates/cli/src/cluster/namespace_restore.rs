@@ -1,0 +1,193 @@
+//! `everspan cluster restore --namespace`: one namespace of a backup, under another name, in a running cluster.
+
+use std::{cell::RefCell, time::SystemTime};
+
+use clap::Args;
+use everspan_backup::TransitScan;
+use everspan_client::{
+    connect::{ConnectError, KeyUse, NodeArgs},
+    output::say,
+    terminal::{escape, escape_lines},
+};
+use everspan_import::restore::{
+    NamespaceReport, NamespaceRestore, ReportItem, RestoreOrder, RestoreStage,
+};
+use everspan_types::Time;
+
+use crate::{
+    backup::{
+        progress::{BackupProgress, inform},
+        source::{Source, SourceArgs},
+    },
+    scratch::{ScratchArgs, ScratchError, ScratchNode},
+};
+
+/// Most task queues that the text shows.
+const SHOWN_MAX: usize = 20;
+
+/// Flags of `everspan cluster restore` for one namespace.
+#[derive(Debug, Args)]
+pub(crate) struct NamespaceArgs {
+    /// Restore only this namespace, into a cluster that is in use
+    #[arg(long, value_name = "NAME", requires = "new_name", conflicts_with_all = ["check", "frozen"])]
+    pub(crate) namespace: Option<String>,
+    /// New name of the restored namespace
+    #[arg(long = "as", value_name = "NAME", requires = "namespace")]
+    new_name: Option<String>,
+    /// Restore only the workflows that matched this list filter at that moment, with their parents and children
+    #[arg(long, value_name = "FILTER", requires = "namespace", value_parser = not_blank)]
+    query: Option<String>,
+    #[command(flatten)]
+    scratch: ScratchArgs,
+}
+
+/// An unset variable in a script must not select the whole namespace.
+fn not_blank(text: &str) -> Result<String, &'static str> {
+    if text.trim().is_empty() { Err("it is empty") } else { Ok(text.to_owned()) }
+}
+
+/// Why a namespace was not restored, or not all of it.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum NamespaceError {
+    /// The backup cannot be read, or the scratch node does not take it.
+    #[error("{0}")]
+    Backup(String),
+    #[error(transparent)]
+    Connect(#[from] ConnectError),
+    #[error(transparent)]
+    Scratch(#[from] ScratchError),
+    #[error("{}", escape_lines(&.0.to_string(), 2))]
+    Restore(#[from] everspan_import::Error),
+    #[error(
+        "no workflow has begun, because {0} open ones cannot be copied: mend that, and repeat the command"
+    )]
+    NotBegun(u64),
+    #[error("not everything was restored: {0} left out")]
+    Incomplete(u64),
+}
+
+/// Runs the command.
+pub(crate) async fn restore(
+    node: &NodeArgs,
+    source: &SourceArgs,
+    args: &NamespaceArgs,
+    is_json: bool,
+) -> Result<(), NamespaceError> {
+    let to = node.access_with(0, KeyUse::Released).await?;
+    let source = Source::open(source, is_json).await.map_err(NamespaceError::Backup)?;
+    let order = RestoreOrder {
+        namespace: args.namespace.clone().unwrap_or_default(),
+        new_name: args.new_name.clone().unwrap_or_default(),
+        query: args.query.clone().unwrap_or_default(),
+        backup_id: source.info().id.clone(),
+        moment: source.taken_at().unwrap_or_else(now),
+    };
+    let restore = NamespaceRestore::check(order.clone(), to).await?;
+    let report = match restore.completed().await? {
+        Some(report) => report,
+        None => {
+            source.announce();
+            inform(&format!(
+                "Open workflows run again as soon as workers poll {:?}, and repeat what they did after the \
+                 backup. Their overdue timers and timeouts fire even without workers.",
+                order.new_name
+            ));
+            copy(&restore, &source, args, is_json).await?
+        }
+    };
+    match is_json {
+        true => say(&(serde_json::to_string_pretty(&report).unwrap_or_default() + "\n")),
+        false => say(&described(&report)),
+    }
+    match (report.stage, report.left_out_count) {
+        (RestoreStage::Copying, count) => Err(NamespaceError::NotBegun(count)),
+        (_, 0) => Ok(()),
+        (_, count) => Err(NamespaceError::Incomplete(count)),
+    }
+}
+
+fn now() -> Time {
+    Time::from_proto(&SystemTime::now().into())
+}
+
+/// Restores the backup into a scratch node, and copies the namespace from there.
+async fn copy(
+    restore: &NamespaceRestore,
+    source: &Source,
+    args: &NamespaceArgs,
+    is_json: bool,
+) -> Result<NamespaceReport, NamespaceError> {
+    let scratch = ScratchNode::start(&args.scratch).await?;
+    let (mut scan, mut scanned) = (TransitScan::default(), Ok(()));
+    let restored = source.restore_observed(scratch.admin(), true, is_json, |part| {
+        if part.begins {
+            scan.restart(part.shard);
+        }
+        if scanned.is_ok() {
+            scanned = scan.record(part.shard, &part.rows);
+        }
+    });
+    let failed = |why| NamespaceError::Backup(format!("cannot make a temporary copy: {why}"));
+    restored.await.map_err(failed)?;
+    let transit = scanned.and_then(|()| scan.finish()).map_err(|e| failed(e.to_string()))?;
+    let from = scratch.node_args().access(0).await?;
+    let progress = RefCell::new(BackupProgress::new(is_json));
+    let print = |report: &NamespaceReport| progress.borrow_mut().print(|| progress_line(report));
+    let report = restore.run(from, transit, now(), &print).await;
+    scratch.stop().await;
+    Ok(report?)
+}
+
+fn progress_line(report: &NamespaceReport) -> String {
+    let NamespaceReport { open_workflows: open, closed_runs, begun_workflows, .. } = report;
+    match report.stage {
+        RestoreStage::Copying => {
+            format!("{open} open workflows and {closed_runs} closed runs copied")
+        }
+        _ => format!("{begun_workflows} of {open} open workflows have begun"),
+    }
+}
+
+fn described(report: &NamespaceReport) -> String {
+    let NamespaceReport { namespace, restored_as, taken_at, .. } = report;
+    let verb = match (report.was_done_before, report.stage) {
+        (true, _) => "had already been restored",
+        (false, RestoreStage::Done) => "is restored",
+        (false, _) => "is partly copied",
+    };
+    let mut text = format!("{namespace:?} as of {taken_at} {verb} as {restored_as:?}\n");
+    for (count, what) in [
+        (report.open_workflows, "open workflows"),
+        (report.closed_runs, "closed runs"),
+        (report.relatives, "parents and children that the query did not match"),
+        (report.expired_runs, "closed runs skipped, because their retention has ended"),
+        (report.started_activities, "running activities, whose attempts will time out"),
+        (report.schedules, "schedules, all PAUSED: unpause those that should act"),
+    ] {
+        if count > 0 {
+            text += &format!("  {count:>7}  {what}\n");
+        }
+    }
+    text += &listed("NOT restored", report.left_out_count, &report.left_out);
+    text += &listed("warnings", report.warning_count, &report.warnings);
+    if report.stage == RestoreStage::Done && !report.task_queues.is_empty() {
+        let shown: Vec<_> = report.task_queues.iter().take(SHOWN_MAX).map(|q| escape(q)).collect();
+        let more = if report.task_queues.len() > SHOWN_MAX { " and more" } else { "" };
+        text += &format!("Start workers in {restored_as:?} for: {}{more}\n", shown.join(", "));
+    }
+    text
+}
+
+fn listed(title: &str, count: u64, items: &[ReportItem]) -> String {
+    if items.is_empty() {
+        return String::new();
+    }
+    let mut text = format!("{title}: {count}\n");
+    for ReportItem { kind, id, reason, .. } in items {
+        text += &format!("  {kind} {id:?}: {}\n", escape(reason));
+    }
+    if count > items.len() as u64 {
+        text += &format!("  and {} more\n", count - items.len() as u64);
+    }
+    text
+}

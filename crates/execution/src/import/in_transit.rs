@@ -1,0 +1,75 @@
+//! What a backup has for runs besides their histories, and the events that it becomes.
+
+use std::{collections::HashMap, time::Duration};
+
+use everspan_proto::{
+    enums::{EventType, WorkflowTaskFailedCause},
+    history::{HistoryEvent, WorkflowTaskFailedEventAttributes, history_event::Attributes},
+};
+use everspan_types::{Limits, RunId, Time};
+
+use crate::{
+    message::{Body, Message},
+    state::State,
+    turn::{Ctx, SERVER_IDENTITY, Turn},
+};
+
+/// What a cluster had accepted at one moment, and no history showed yet.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct InTransit {
+    /// Events that waited for the end of a workflow task, in order of arrival.
+    pub buffered: HashMap<RunId, Vec<HistoryEvent>>,
+    /// Messages that their receivers had not taken, in each sender's order.
+    pub messages: Vec<Message>,
+    /// True if runs were between two shards, where nobody can read them.
+    pub has_moving_runs: bool,
+}
+
+impl State {
+    /// The events that continue an imported history with the run's buffered events, and with the replies that were on
+    /// their way to it. A started workflow task fails first, because its worker answers another run.
+    #[must_use]
+    pub fn events_in_transit(
+        mut self,
+        now: Time,
+        buffered: &[HistoryEvent],
+        replies: &[&Message],
+    ) -> Vec<HistoryEvent> {
+        *self.import = None;
+        let (limits, endpoints, routing) = (Limits::default(), <_>::default(), <_>::default());
+        let (limits, endpoints, routing) = (&limits, &endpoints, &routing);
+        let ctx = Ctx { now, limits, retention: Duration::ZERO, endpoints, routing };
+        let mut turn = Turn::new(&mut self, ctx);
+        if let Some(task) = turn.state.info.workflow_task.take_if(|task| task.started_event_id > 0)
+        {
+            let attributes = WorkflowTaskFailedEventAttributes {
+                scheduled_event_id: task.scheduled_event_id,
+                started_event_id: task.started_event_id,
+                cause: WorkflowTaskFailedCause::FailoverCloseCommand as i32,
+                identity: SERVER_IDENTITY.into(),
+                ..WorkflowTaskFailedEventAttributes::default()
+            };
+            let attributes = Attributes::WorkflowTaskFailedEventAttributes(attributes);
+            turn.write(EventType::WorkflowTaskFailed, attributes);
+        }
+        buffered.iter().for_each(|event| turn.hold_event(event.clone()));
+        for reply in replies {
+            turn.flush_buffer();
+            let id = reply.sender.initiated_event_id;
+            match &reply.body {
+                Body::ChildStarted { run_id, header } => {
+                    turn.child_started(id, *run_id, header.clone());
+                }
+                Body::ChildNotStarted { cause } => turn.child_not_started(id, *cause),
+                Body::ChildClosed { first_run_id, run_id, event } => {
+                    turn.child_closed(id, *first_run_id, *run_id, event);
+                }
+                Body::SignalAnswer { failed } => turn.signal_answered(id, *failed),
+                Body::CancelAnswer { failed } => turn.cancel_answered(id, *failed),
+                _ => {}
+            }
+        }
+        turn.flush_buffer();
+        std::mem::take(&mut turn.events)
+    }
+}

@@ -1,0 +1,205 @@
+//! Copies one namespace of a frozen restore into a running cluster, under another name.
+//!
+//! ```text
+//! claim      register the new namespace, with a record of this restore in its data
+//! copy       the latest run of each workflow ID, then the earlier ones; open runs stand still
+//! begin      only once all open runs are ready; from here on, no run is copied again
+//! finish     messages of closed senders, schedules, limits; the record says "done"
+//! ```
+//!
+//! Every step is idempotent, and all IDs derive from the new namespace's ID. So a repeated command resumes.
+
+mod claim;
+mod messages;
+mod rename;
+mod report;
+mod runs;
+mod schedules;
+mod selection;
+mod settings;
+
+use std::collections::HashSet;
+
+use everspan_admin_api::ImportOrder;
+use everspan_execution::import::InTransit;
+use everspan_proto::{enums::TaskQueueType, workflowservice as api};
+use everspan_types::{NamespaceId, Time};
+use parking_lot::Mutex;
+
+pub use self::{
+    claim::RestoreOrder,
+    report::{NamespaceReport, ReportItem, RestoreStage},
+};
+use self::{messages::Transit, rename::Renaming, selection::Selected};
+use crate::{
+    error::{Error, Result, found},
+    lists,
+    remote::{Access, Remote},
+    source::{Source, execution},
+    target::Target,
+};
+
+/// What clients read as the origin of a run that has not begun.
+const SOURCE: &str = "a backup";
+/// Identity of the command in histories.
+const IDENTITY: &str = "everspan cluster restore";
+
+/// A restore of one namespace whose target has been checked.
+#[derive(Debug)]
+pub struct NamespaceRestore {
+    order: RestoreOrder,
+    to: Remote,
+}
+
+/// A restore while it copies.
+struct Copying<'a> {
+    from: Source<'a>,
+    to: Target<'a>,
+    renaming: Renaming,
+    /// ID of the namespace in the backup.
+    old_id: NamespaceId,
+    transit: Transit,
+    moment: Time,
+    /// Runs that closed before this time are past their retention.
+    retained_since: Time,
+    /// True if an earlier command has let runs begin. A missing run may then have run here already.
+    has_begun: bool,
+    report: Mutex<NamespaceReport>,
+    settled_queues: Mutex<HashSet<(String, TaskQueueType)>>,
+    progress: &'a dyn Fn(&NamespaceReport),
+}
+
+impl NamespaceRestore {
+    /// Checks the caller's role and the new name. It changes nothing.
+    ///
+    /// # Errors
+    /// If the cluster refuses the caller, or has the namespace from something other than this restore.
+    pub async fn check(order: RestoreOrder, to: Access) -> Result<Self> {
+        order.check_names()?;
+        let restore = Self { to: Remote::new(to, &order.new_name), order };
+        let missing = execution("everspan-restore", "00000000-0000-4000-8000-000000000000");
+        found(restore.target().order(&missing, ImportOrder::Look).await)?;
+        claim::find(&restore.to, &restore.order).await?;
+        Ok(restore)
+    }
+
+    /// The report of an earlier command that completed this restore. It has only the number of what was left out.
+    ///
+    /// # Errors
+    /// As [`Self::check`].
+    pub async fn completed(&self) -> Result<Option<NamespaceReport>> {
+        let claim = claim::find(&self.to, &self.order).await?;
+        Ok(claim.filter(|claim| claim.stage == RestoreStage::Done).map(|claim| NamespaceReport {
+            stage: RestoreStage::Done,
+            was_done_before: true,
+            left_out_count: claim.left_out,
+            ..NamespaceReport::of(&self.order)
+        }))
+    }
+
+    fn target(&self) -> Target<'_> {
+        Target { remote: &self.to, namespace: &self.order.new_name, source: SOURCE }
+    }
+
+    /// Copies the namespace from a frozen node that has the backup. If an open run cannot be copied, none begins, and
+    /// the report's stage is [`RestoreStage::Copying`].
+    ///
+    /// # Errors
+    /// If the backup lacks the namespace, the query is invalid, or a server does not answer.
+    pub async fn run(
+        &self,
+        from: Access,
+        transit: InTransit,
+        now: Time,
+        progress: &dyn Fn(&NamespaceReport),
+    ) -> Result<NamespaceReport> {
+        let order = &self.order;
+        let remote = Remote::new(from, &order.namespace);
+        let from = Source { remote: &remote, namespace: &order.namespace };
+        let original = original(from).await?;
+        if transit.has_moving_runs {
+            return Err(Error::Invalid(
+                "workflows were moving between shards at this moment: choose another one".into(),
+            ));
+        }
+        let selected = Selected::find(from, &order.query).await?;
+        let claim = claim::take(&self.to, order, &original).await?;
+        let old_id = namespace_id(&original)?;
+        let retention = original.config.as_ref().and_then(|c| c.workflow_execution_retention_ttl);
+        let retention = retention.map_or(0, |ttl| ttl.seconds.unsigned_abs());
+        let copying = Copying {
+            from,
+            to: self.target(),
+            renaming: Renaming::new(&order.namespace, &order.new_name, claim.id),
+            old_id,
+            transit: Transit::of(transit, old_id),
+            moment: order.moment,
+            retained_since: Time::from_nanos(
+                now.as_nanos().saturating_sub(retention.saturating_mul(1_000_000_000)),
+            ),
+            has_begun: claim.stage != RestoreStage::Copying,
+            report: Mutex::new(NamespaceReport {
+                relatives: selected.relatives(),
+                ..NamespaceReport::of(order)
+            }),
+            settled_queues: Mutex::default(),
+            progress,
+        };
+        if !copying.has_begun {
+            copying.copy_settings(&original).await?;
+        }
+        if copying.copy_runs(&selected).await? {
+            claim::advance(&self.to, order, RestoreStage::Beginning, 0).await?;
+            copying.record(|report| report.stage = RestoreStage::Beginning);
+            copying.begin_runs(&selected).await?;
+            copying.send_messages(&selected).await?;
+            copying.copy_schedules(&selected).await?;
+            copying.name_the_rest(&selected).await?;
+            copying.copy_limits().await?;
+            let left_out = copying.report.lock().left_out_count;
+            claim::advance(&self.to, order, RestoreStage::Done, left_out).await?;
+            copying.report.lock().stage = RestoreStage::Done;
+        }
+        Ok(copying.report.into_inner())
+    }
+}
+
+impl Copying<'_> {
+    fn record(&self, change: impl FnOnce(&mut NamespaceReport)) {
+        let mut report = self.report.lock();
+        change(&mut report);
+        (self.progress)(&report);
+    }
+
+    /// Names the runs that lists hide, because an import had not let them begin.
+    async fn name_inactive_copies(&self) -> Result<()> {
+        let Source { remote, namespace } = self.from;
+        lists::for_each(remote, namespace, &lists::pending(), &async |run| {
+            let reason = "it was an inactive copy from an import: import it again";
+            self.record(|report| report.leave_out(ReportItem::workflow(&run, reason)));
+            Ok(())
+        })
+        .await
+    }
+}
+
+/// The namespace as the backup has it.
+async fn original(from: Source<'_>) -> Result<api::DescribeNamespaceResponse> {
+    let request =
+        api::DescribeNamespaceRequest { namespace: from.namespace.into(), ..Default::default() };
+    if let Some(original) = found(from.remote.describe_namespace(request).await)? {
+        return Ok(original);
+    }
+    let mut names = from.remote.namespaces().await?;
+    let more = if names.len() > 20 { " and more" } else { "" };
+    names.truncate(20);
+    Err(Error::Invalid(format!(
+        "the backup has no namespace {:?}; it has {names:?}{more}",
+        from.namespace
+    )))
+}
+
+fn namespace_id(namespace: &api::DescribeNamespaceResponse) -> Result<NamespaceId> {
+    let id = namespace.namespace_info.as_ref().map_or("", |info| &info.id);
+    id.parse().map(NamespaceId).map_err(|_| Error::Invalid(format!("{id:?} is no namespace ID")))
+}

@@ -1,0 +1,162 @@
+//! The record of a restore in the data of its new namespace. It tells an interrupted restore from any other namespace.
+
+use everspan_proto::{namespace::UpdateNamespaceInfo, workflowservice as api};
+use everspan_types::{NamespaceId, Time};
+use serde::{Deserialize, Serialize};
+
+use super::{NamespaceReport, RestoreStage, namespace_id};
+use crate::{
+    error::{Error, Result, found},
+    remote::Remote,
+};
+
+/// Key of the record in the namespace's data.
+const KEY: &str = "everspan.restore";
+
+/// What the user wants restored.
+#[derive(Clone, Debug)]
+pub struct RestoreOrder {
+    /// Name of the namespace in the backup.
+    pub namespace: String,
+    pub new_name: String,
+    /// A list filter; empty for the whole namespace.
+    pub query: String,
+    /// Identifies the backup and its moment.
+    pub backup_id: String,
+    pub moment: Time,
+}
+
+impl RestoreOrder {
+    pub(super) fn check_names(&self) -> Result<()> {
+        if self.namespace.is_empty() || self.new_name.is_empty() {
+            return Err(Error::Invalid("the name of a namespace cannot be empty".into()));
+        }
+        Ok(())
+    }
+
+    fn record(&self, stage: RestoreStage, left_out: u64) -> RestoreRecord {
+        RestoreRecord {
+            namespace: self.namespace.clone(),
+            query: self.query.trim().to_owned(),
+            backup_id: self.backup_id.clone(),
+            taken_at: self.moment.to_proto().to_string(),
+            stage,
+            left_out,
+        }
+    }
+}
+
+impl NamespaceReport {
+    pub(super) fn of(order: &RestoreOrder) -> Self {
+        Self {
+            namespace: order.namespace.clone(),
+            restored_as: order.new_name.clone(),
+            taken_at: order.moment.to_proto().to_string(),
+            ..Self::default()
+        }
+    }
+}
+
+#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct RestoreRecord {
+    namespace: String,
+    query: String,
+    backup_id: String,
+    taken_at: String,
+    stage: RestoreStage,
+    left_out: u64,
+}
+
+impl RestoreRecord {
+    fn entry(&self) -> (String, String) {
+        (KEY.to_owned(), serde_json::to_string(self).unwrap_or_default())
+    }
+}
+
+/// A namespace that belongs to this restore.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Claim {
+    pub(super) id: NamespaceId,
+    pub(super) stage: RestoreStage,
+    /// Known once the restore is done.
+    pub(super) left_out: u64,
+}
+
+/// The new namespace; none if the name is free.
+///
+/// # Errors
+/// If the namespace exists, and is not from this restore.
+pub(super) async fn find(to: &Remote, order: &RestoreOrder) -> Result<Option<Claim>> {
+    let name = &order.new_name;
+    let request = api::DescribeNamespaceRequest { namespace: name.clone(), ..Default::default() };
+    let Some(existing) = found(to.describe_namespace(request).await)? else { return Ok(None) };
+    let text = existing.namespace_info.as_ref().and_then(|info| info.data.get(KEY));
+    let Some(record) = text.and_then(|text| serde_json::from_str::<RestoreRecord>(text).ok())
+    else {
+        return Err(Error::Invalid(format!(
+            "the namespace {name:?} exists already: give --as a new name"
+        )));
+    };
+    let RestoreRecord { namespace, query, taken_at, stage, left_out, .. } = &record;
+    if record == order.record(*stage, *left_out) {
+        let id = namespace_id(&existing)?;
+        return Ok(Some(Claim { id, stage: *stage, left_out: *left_out }));
+    }
+    let selected =
+        if query.is_empty() { String::new() } else { format!(" with the query {query}") };
+    let resume = match stage {
+        RestoreStage::Done => "",
+        _ => ", or finish that restore with the same backup, --at, --namespace and --query",
+    };
+    Err(Error::Invalid(format!(
+        "the namespace {name:?} is from another restore, of {namespace:?} at {taken_at}{selected}: give --as a \
+         new name{resume}"
+    )))
+}
+
+/// Registers the new namespace like the original one, unless this restore has done so before.
+pub(super) async fn take(
+    to: &Remote,
+    order: &RestoreOrder,
+    original: &api::DescribeNamespaceResponse,
+) -> Result<Claim> {
+    if let Some(claim) = find(to, order).await? {
+        return Ok(claim);
+    }
+    let mut info = original.namespace_info.clone().unwrap_or_default();
+    info.data.extend([order.record(RestoreStage::Copying, 0).entry()]);
+    let config = original.config.as_ref();
+    let request = api::RegisterNamespaceRequest {
+        namespace: order.new_name.clone(),
+        description: info.description,
+        owner_email: info.owner_email,
+        workflow_execution_retention_period: config
+            .and_then(|config| config.workflow_execution_retention_ttl),
+        data: info.data,
+        ..Default::default()
+    };
+    // A retry of the call may find the namespace of its first attempt.
+    let registered = to.register_namespace(request).await;
+    match find(to, order).await? {
+        Some(claim) => Ok(claim),
+        None => Err(registered.err().unwrap_or_else(|| {
+            Error::Invalid(format!("the new namespace {:?} was deleted", order.new_name))
+        })),
+    }
+}
+
+/// Records how far the restore is.
+pub(super) async fn advance(
+    to: &Remote,
+    order: &RestoreOrder,
+    stage: RestoreStage,
+    left_out: u64,
+) -> Result<()> {
+    let data = [order.record(stage, left_out).entry()].into_iter().collect();
+    let request = api::UpdateNamespaceRequest {
+        namespace: order.new_name.clone(),
+        update_info: Some(UpdateNamespaceInfo { data, ..Default::default() }),
+        ..Default::default()
+    };
+    to.update_namespace(request).await.map(drop)
+}

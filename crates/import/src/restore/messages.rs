@@ -1,0 +1,184 @@
+//! What was in transit to the namespace's runs at the moment of the backup.
+//!
+//! | in transit | the restore |
+//! |---|---|
+//! | buffered events, and replies to an open run | appends them to the run's history |
+//! | a request of a restored open run | nothing: the run sends it again when it begins |
+//! | a signal, a cancel request or a termination from any other run | sends it as a client |
+
+use std::collections::HashMap;
+
+use everspan_execution::{
+    State,
+    import::InTransit,
+    message::{Body, Message},
+};
+use everspan_proto::{
+    enums::WorkflowTaskFailedCause,
+    history::{HistoryEvent, history_event::Attributes},
+    workflowservice as api,
+};
+use everspan_types::{NamespaceId, RunId, Time};
+
+use super::{Copying, IDENTITY, ReportItem, selection::Selected};
+use crate::{
+    error::{Result, found},
+    source::{BY_PARENT, execution},
+    steps::SourceStatus,
+};
+
+/// What was in transit in one namespace.
+#[derive(Debug, Default)]
+pub(super) struct Transit {
+    buffered: HashMap<RunId, Vec<HistoryEvent>>,
+    /// By the workflow ID of the receiver.
+    replies: HashMap<String, Vec<Message>>,
+    requests: Vec<Message>,
+}
+
+/// What was in transit to one run.
+pub(super) struct Arrivals<'t> {
+    buffered: &'t [HistoryEvent],
+    replies: &'t [Message],
+    /// The run and those from which it was reset, each with the end of the events that it shares with the run.
+    addressees: Vec<(RunId, i64)>,
+}
+
+impl Transit {
+    pub(super) fn of(all: InTransit, namespace: NamespaceId) -> Self {
+        let mut transit = Self { buffered: all.buffered, ..Self::default() };
+        for message in all.messages.into_iter().filter(|message| message.namespace == namespace) {
+            if message.is_answer() {
+                transit.replies.entry(message.workflow_id.clone()).or_default().push(message);
+            } else {
+                transit.requests.push(message);
+            }
+        }
+        transit
+    }
+
+    pub(super) fn arrivals(&self, workflow_id: &str, run_id: RunId) -> Option<Arrivals<'_>> {
+        let (buffered, replies) = (self.buffered.get(&run_id), self.replies.get(workflow_id));
+        (buffered.is_some() || replies.is_some()).then(|| Arrivals {
+            buffered: buffered.map_or(&[], Vec::as_slice),
+            replies: replies.map_or(&[], Vec::as_slice),
+            addressees: vec![(run_id, i64::MAX)],
+        })
+    }
+}
+
+impl Arrivals<'_> {
+    /// Takes the next event of the run's history.
+    pub(super) fn record(&mut self, event: &HistoryEvent) {
+        if let Some(Attributes::WorkflowTaskFailedEventAttributes(a)) = &event.attributes
+            && a.cause() == WorkflowTaskFailedCause::ResetWorkflow
+            && let Ok(base) = a.base_run_id.parse()
+        {
+            self.addressees.push((RunId(base), event.event_id));
+        }
+    }
+
+    /// The events that follow the history, from which `state` was folded.
+    pub(super) fn events(&self, state: State, moment: Time) -> Vec<HistoryEvent> {
+        let is_for_run = |reply: &&Message| {
+            let id = reply.sender.initiated_event_id;
+            self.addressees.iter().any(|(run, end)| reply.run_id == Some(*run) && id < *end)
+        };
+        let replies: Vec<&Message> = self.replies.iter().filter(is_for_run).collect();
+        state.events_in_transit(moment, self.buffered, &replies)
+    }
+}
+
+impl Copying<'_> {
+    /// Sends the requests that no restored run sends again.
+    pub(super) async fn send_messages(&self, selected: &Selected) -> Result<()> {
+        for message in &self.transit.requests {
+            let is_child = message.is_start() && selected.has(&message.sender.workflow_id);
+            if (is_child || selected.has(&message.workflow_id))
+                && !self.is_repeated(message, selected).await?
+            {
+                let item = |reason| ReportItem::new("message to", &message.workflow_id, reason);
+                self.unless_fatal(self.send_message(message).await, item)?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn is_repeated(&self, message: &Message, selected: &Selected) -> Result<bool> {
+        let sender = &message.sender;
+        let awaits_reply = match message.body {
+            Body::StartScheduled { .. } => false,
+            Body::Signal { .. } | Body::Cancel { answer: true, .. } => true,
+            _ => message.is_start(),
+        };
+        if !awaits_reply || !selected.has(&sender.workflow_id) {
+            return Ok(false);
+        }
+        let sender = execution(&sender.workflow_id, &sender.run_id.to_string());
+        let sender = found(self.from.inspect(&sender, None).await)?;
+        Ok(sender.is_some_and(|run| run.on_source == SourceStatus::Open || run.is_reset))
+    }
+
+    async fn send_message(&self, message: &Message) -> Result<()> {
+        let run_id = message.run_id.map(|id| id.to_string()).unwrap_or_default();
+        let receiver = execution(&message.workflow_id, &run_id);
+        let is_for_child = match message.body {
+            Body::Signal { child_only, .. } | Body::Cancel { child_only, .. } => child_only,
+            Body::Terminate { .. } => true,
+            _ if message.is_start() => {
+                let item = ReportItem::new(
+                    "workflow",
+                    &message.workflow_id,
+                    "a schedule or a closed parent was just starting it: start it yourself",
+                );
+                self.record(|report| report.leave_out(item));
+                return Ok(());
+            }
+            // Schedules come paused, and callbacks do not come.
+            _ => return Ok(()),
+        };
+        if is_for_child {
+            let child = found(self.from.inspect(&receiver, None).await)?;
+            let parent = child.as_ref().and_then(|child| child.named_parent());
+            if parent.is_none_or(|parent| parent.workflow_id != message.sender.workflow_id) {
+                return Ok(());
+            }
+        }
+        let (remote, namespace) = (self.to.remote, self.to.namespace.to_owned());
+        let workflow_execution = Some(self.renaming.copy_of(&receiver));
+        let renamed = |id: &str| self.renaming.copy_of(&execution("", id)).run_id;
+        let sent = match &message.body {
+            Body::Signal { request, .. } => {
+                let request = api::SignalWorkflowExecutionRequest {
+                    namespace,
+                    workflow_execution,
+                    ..(**request).clone()
+                };
+                remote.signal_workflow_execution(request).await.map(drop)
+            }
+            Body::Cancel { request, .. } => {
+                let request = api::RequestCancelWorkflowExecutionRequest {
+                    namespace,
+                    workflow_execution,
+                    first_execution_run_id: renamed(&request.first_execution_run_id),
+                    ..(**request).clone()
+                };
+                remote.request_cancel_workflow_execution(request).await.map(drop)
+            }
+            Body::Terminate { first_run_id } => {
+                let request = api::TerminateWorkflowExecutionRequest {
+                    namespace,
+                    workflow_execution,
+                    first_execution_run_id: renamed(first_run_id),
+                    reason: BY_PARENT.into(),
+                    identity: IDENTITY.into(),
+                    ..Default::default()
+                };
+                remote.terminate_workflow_execution(request).await.map(drop)
+            }
+            _ => Ok(()),
+        };
+        // The original would not have found a closed receiver either.
+        found(sent).map(drop)
+    }
+}

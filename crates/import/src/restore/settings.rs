@@ -1,0 +1,168 @@
+//! Copies the settings of the namespace, and names what a restore cannot copy.
+
+use bytes::Bytes;
+use everspan_admin_api::{ListNamespaceLimitsRequest, SetNamespaceLimitsRequest};
+use everspan_proto::{
+    namespace::NamespaceConfig, nexus_api::endpoint_target::Variant, operatorservice as operator,
+    workflowservice as api,
+};
+
+use super::{Copying, ReportItem, selection::Selected};
+use crate::{error::Result, remote::Remote};
+
+const PAGE: i32 = 100;
+
+/// Calls `page` with each token that it returns, until one is empty.
+async fn pages(page: impl AsyncFn(Bytes) -> Result<Bytes>) -> Result<()> {
+    let mut token = page(Bytes::new()).await?;
+    while !token.is_empty() {
+        token = page(token).await?;
+    }
+    Ok(())
+}
+
+impl Copying<'_> {
+    /// Copies what runs depend on: search attributes and bad binaries.
+    pub(super) async fn copy_settings(
+        &self,
+        original: &api::DescribeNamespaceResponse,
+    ) -> Result<()> {
+        let (from, to) = (self.from, self.to);
+        let attributes = async |remote: &Remote, namespace: &str| {
+            let request = operator::ListSearchAttributesRequest { namespace: namespace.into() };
+            remote.list_search_attributes(request).await.map(|found| found.custom_attributes)
+        };
+        let mut search_attributes = attributes(from.remote, from.namespace).await?;
+        let known = attributes(to.remote, to.namespace).await?;
+        search_attributes.retain(|name, _| !known.contains_key(name));
+        if !search_attributes.is_empty() {
+            let namespace = to.namespace.into();
+            let request = operator::AddSearchAttributesRequest { search_attributes, namespace };
+            to.remote.add_search_attributes(request).await?;
+        }
+        let bad_binaries = original.config.as_ref().and_then(|config| config.bad_binaries.clone());
+        if bad_binaries.as_ref().is_some_and(|bad| !bad.binaries.is_empty()) {
+            let request = api::UpdateNamespaceRequest {
+                namespace: to.namespace.into(),
+                config: Some(NamespaceConfig { bad_binaries, ..Default::default() }),
+                ..Default::default()
+            };
+            to.remote.update_namespace(request).await?;
+        }
+        Ok(())
+    }
+
+    /// Copies the namespace's own limits. They come last, because they would also hold the restore back.
+    pub(super) async fn copy_limits(&self) -> Result<()> {
+        let namespace = self.from.namespace.into();
+        let request = ListNamespaceLimitsRequest { namespace, include_defaults: false };
+        let all = self.from.remote.list_namespace_limits(request).await?.namespaces;
+        let own = all.into_iter().find_map(|limits| limits.own);
+        if own.is_some_and(|own| own != <_>::default()) {
+            let namespace = self.to.namespace.into();
+            let request = SetNamespaceLimitsRequest { namespace, set: own, reset: Vec::new() };
+            self.to.remote.set_namespace_limits(request).await?;
+        }
+        Ok(())
+    }
+
+    /// Names all that the backup has of the namespace, and that stays behind.
+    pub(super) async fn name_the_rest(&self, selected: &Selected) -> Result<()> {
+        if selected.is_whole() {
+            self.name_inactive_copies().await?;
+            self.name_standalone_executions().await?;
+        }
+        let (remote, namespace) = (self.from.remote, || self.from.namespace.to_owned());
+        let warn = |kind, id: &str, reason: &str| {
+            self.record(|report| report.warn(ReportItem::new(kind, id, reason)));
+        };
+        pages(async |next_page_token| {
+            let request = api::ListWorkerDeploymentsRequest {
+                namespace: namespace(),
+                page_size: PAGE,
+                next_page_token,
+            };
+            let page = remote.list_worker_deployments(request).await?;
+            for deployment in &page.worker_deployments {
+                let reason = "make a version current once its workers poll the new namespace";
+                warn("worker deployment", &deployment.name, reason);
+            }
+            Ok(page.next_page_token)
+        })
+        .await?;
+        pages(async |next_page_token| {
+            let request = api::ListWorkflowRulesRequest { namespace: namespace(), next_page_token };
+            let page = remote.list_workflow_rules(request).await?;
+            for spec in page.rules.iter().filter_map(|rule| rule.spec.as_ref()) {
+                warn(
+                    "workflow rule",
+                    &spec.id,
+                    "create it in the new namespace if it should apply",
+                );
+            }
+            Ok(page.next_page_token)
+        })
+        .await?;
+        pages(async |next_page_token| {
+            let request = operator::ListNexusEndpointsRequest {
+                page_size: PAGE,
+                next_page_token,
+                ..Default::default()
+            };
+            let page = remote.list_nexus_endpoints(request).await?;
+            for spec in page.endpoints.iter().filter_map(|endpoint| endpoint.spec.as_ref()) {
+                if let Some(Variant::Worker(worker)) =
+                    spec.target.as_ref().and_then(|target| target.variant.as_ref())
+                    && worker.namespace == self.from.namespace
+                {
+                    warn("Nexus endpoint", &spec.name, "it does not target the new namespace");
+                }
+            }
+            Ok(page.next_page_token)
+        })
+        .await
+    }
+
+    /// These have no history, so nothing can import them.
+    async fn name_standalone_executions(&self) -> Result<()> {
+        let (remote, namespace) = (self.from.remote, || self.from.namespace.to_owned());
+        let leave_out = |kind, id: &str, run_id: &str, is_running: bool| {
+            let reason = match is_running {
+                true => "it has no workflow, and was running: start it again",
+                false => "it has no workflow, and was closed",
+            };
+            let item = ReportItem { run_id: run_id.into(), ..ReportItem::new(kind, id, reason) };
+            self.record(|report| report.leave_out(item));
+        };
+        pages(async |next_page_token| {
+            let request = api::ListActivityExecutionsRequest {
+                namespace: namespace(),
+                page_size: PAGE,
+                next_page_token,
+                ..Default::default()
+            };
+            let page = remote.list_activity_executions(request).await?;
+            for info in &page.executions {
+                let is_running = info.close_time.is_none();
+                leave_out("activity", &info.activity_id, &info.run_id, is_running);
+            }
+            Ok(page.next_page_token)
+        })
+        .await?;
+        pages(async |next_page_token| {
+            let request = api::ListNexusOperationExecutionsRequest {
+                namespace: namespace(),
+                page_size: PAGE,
+                next_page_token,
+                ..Default::default()
+            };
+            let page = remote.list_nexus_operation_executions(request).await?;
+            for info in &page.operations {
+                let is_running = info.close_time.is_none();
+                leave_out("Nexus operation", &info.operation_id, &info.run_id, is_running);
+            }
+            Ok(page.next_page_token)
+        })
+        .await
+    }
+}

@@ -1,0 +1,95 @@
+//! Finds the buffered events and the undelivered messages in the rows of a backup.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+
+use bytes::Bytes;
+use everspan_execution::{State, import::InTransit};
+use everspan_storage::Batch;
+use everspan_types::{Error, Result, ShardId};
+
+use crate::{
+    rows::{keys, letter::Letter},
+    slots::SlotRecord,
+};
+
+/// Follows the rows of a backup as a restore writes them. It keeps only those that [`InTransit`] is made from.
+#[derive(Debug, Default)]
+pub struct TransitScan {
+    /// Values are copies: a slice would keep its whole batch in memory.
+    rows: BTreeMap<(ShardId, Vec<u8>), Vec<u8>>,
+}
+
+/// The part of a key within its run, if the row is a buffered event.
+fn buffered_row(key: &[u8]) -> Option<&[u8]> {
+    let prefix = keys::run(keys::parse_run(key).filter(|_| key.starts_with(b"r"))?);
+    key.strip_prefix(&prefix[..]).filter(|row| State::is_buffered_row(row))
+}
+
+fn damaged(error: impl std::fmt::Display) -> Error {
+    Error::internal(format!("a row of the backup does not decode: {error}"))
+}
+
+impl TransitScan {
+    /// Takes the next encoded batch of a shard. Shard 0 is the meta group.
+    ///
+    /// # Errors
+    /// If the batch does not decode.
+    pub fn record(&mut self, shard: u32, rows: &Bytes) -> Result<()> {
+        if shard == 0 || rows.is_empty() {
+            return Ok(());
+        }
+        for (key, value) in Batch::decode(rows).map_err(damaged)?.ops {
+            let is_wanted = matches!(key.first(), Some(b'o' | b'i'))
+                || key == keys::SLOT_RECORD
+                || buffered_row(&key).is_some();
+            if is_wanted {
+                let key = (ShardId(shard), key.to_vec());
+                match value {
+                    Some(value) => self.rows.insert(key, value.to_vec()),
+                    None => self.rows.remove(&key),
+                };
+            }
+        }
+        Ok(())
+    }
+
+    /// Forgets the rows of a shard whose copy starts again.
+    pub fn restart(&mut self, shard: u32) {
+        self.rows.retain(|(of, _), _| of.0 != shard);
+    }
+
+    /// What was in transit after the last batch.
+    ///
+    /// # Errors
+    /// If a row does not decode.
+    pub fn finish(self) -> Result<InTransit> {
+        let (mut buffered, mut messages) = (HashMap::<_, Vec<_>>::new(), Vec::new());
+        let mut giving = BTreeSet::new();
+        for ((shard, key), value) in &self.rows {
+            if let (Some(_), Some(run)) = (buffered_row(key), keys::parse_run(key)) {
+                let event = State::buffered_event(value).map_err(damaged)?;
+                buffered.entry(run).or_default().push(event);
+            } else if key == keys::SLOT_RECORD {
+                if SlotRecord::from_bytes(value).map_err(damaged)?.giving.is_some() {
+                    giving.insert(*shard);
+                }
+            } else if let Some((to, sequence)) = keys::parse_outbox(key)
+                && sequence > self.taken(to, *shard)?
+            {
+                match Letter::from_bytes(value).map_err(damaged)? {
+                    Letter::Message(message) | Letter::Forwarded(_, message) => {
+                        messages.push(message);
+                    }
+                    Letter::Rows { .. } | Letter::Slots(_) => drop(giving.insert(*shard)),
+                }
+            }
+        }
+        Ok(InTransit { buffered, messages, has_moving_runs: !giving.is_empty() })
+    }
+
+    /// Sequence of the last letter that a shard has taken from another.
+    fn taken(&self, by: ShardId, from: ShardId) -> Result<u64> {
+        let Some(raw) = self.rows.get(&(by, keys::taken(from))) else { return Ok(0) };
+        raw[..].try_into().map(u64::from_be_bytes).map_err(damaged)
+    }
+}
