@@ -9,6 +9,7 @@ use clap::{Parser, Subcommand};
 use everspan_dev::{DevArgs, chaos::CheckArgs, test_server::TestServerArgs, web_ui};
 
 use crate::{
+    backup::BackupArgs,
     cluster::ClusterArgs,
     import::{ExportArgs, ImportArgs},
     keys::KeysArgs,
@@ -40,6 +41,8 @@ pub(crate) enum Command {
     Workflow(Box<WorkflowArgs>),
     /// Show and change a running cluster
     Cluster(ClusterArgs),
+    /// Show, list and check continuous backups
+    Backup(Box<BackupArgs>),
     /// Issue, list and revoke API keys for clients
     Keys(KeysArgs),
     /// Show and change the limits of single namespaces, while the server runs
@@ -84,6 +87,9 @@ pub(crate) enum Command {
         /// For how long, in milliseconds
         millis: u64,
     },
+    /// Run a temporary node until standard input ends
+    #[command(name = crate::scratch::COMMAND, hide = true)]
+    ScratchNode,
     /// Check that what nodes acknowledged is there
     #[command(hide = true)]
     CheckAcknowledged(CheckArgs),

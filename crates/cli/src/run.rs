@@ -7,7 +7,7 @@ use everspan_dev::{chaos, dev, pause, start_dev, test_server, web_ui};
 use everspan_node::panics;
 
 use crate::{
-    cluster,
+    backup, cluster,
     command_line::{Cli, Command},
     error::CommandError,
     import, keys, limits,
@@ -38,6 +38,7 @@ pub fn run() -> ExitCode {
             .map_err(|reason| CommandError::Manuals { dir, reason }),
         Command::Workflow(args) => workflow::run(&args).map_err(CommandError::Workflow),
         Command::Cluster(args) => cluster::run(&args).map_err(CommandError::Message),
+        Command::Backup(args) => backup::run(&args),
         Command::Keys(args) => keys::run(&args).map_err(CommandError::Message),
         Command::Limits(args) => limits::run(&args).map_err(CommandError::Message),
         Command::Import(args) => import::import(&args).map_err(CommandError::Message),
@@ -55,6 +56,7 @@ pub fn run() -> ExitCode {
             pause::pause(pid, Duration::from_millis(millis)).map_err(CommandError::Dev)
         }
         Command::CheckAcknowledged(args) => chaos::check(&args).map_err(CommandError::Dev),
+        Command::ScratchNode => crate::scratch::run().map_err(CommandError::Scratch),
         Command::Recover(args) => server::recover(&args),
         Command::Server(ServerArgs { command: Some(ServerCommand::StartDev(args)), .. }) => {
             start_dev(&args).map_err(CommandError::Dev)

@@ -12,9 +12,15 @@
 //! What lives here: manifests, segments, the names of objects, and which objects a moment needs. What may not: I/O,
 //! clocks, and what rows mean.
 
+mod expiry;
 mod manifest;
 pub mod names;
+mod plan;
+mod progress;
 mod segment;
 
+pub use expiry::Expiry;
 pub use manifest::{Base, Manifest, ManifestKind, ShardPosition, Writer};
+pub use progress::{BaseOrder, CopiedBase, CutSummary, LogPosition, Progress, ShippedRange};
+pub use plan::{Plan, PlanError, PlanStep, Planner, RangeCheck};
 pub use segment::{Segment, SegmentPart};

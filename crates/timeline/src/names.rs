@@ -12,6 +12,9 @@ pub const SEGMENTS: &str = "segments";
 pub const META: &str = "meta";
 /// Folder of the bases.
 pub const BASES: &str = "bases";
+/// The object with the number of the oldest manifest that can be restored, in decimal digits. Expiry writes it before
+/// it deletes. Earlier manifests stay only as long as their segments are needed.
+pub const OLDEST: &str = "oldest";
 /// Numbers in one folder.
 pub const GROUP: u64 = 1_000;
 

@@ -1,47 +1,33 @@
 //! `everspan cluster backup` and `restore`.
 
-use std::{
-    collections::BTreeMap,
-    io::{IsTerminal, Write},
-    path::Path,
-    time::{Duration, Instant},
-};
+use std::{collections::BTreeMap, path::Path};
 
-use everspan_admin_api::{BackupPart, BackupRequest, PART_BYTES_MAX};
-use futures::stream;
-use tokio::sync::mpsc;
+use clap::Args;
+use everspan_admin_api::{BackupRequest, PART_BYTES_MAX};
+use everspan_backup::{BackupWriter, Manifest};
+use everspan_client::connect::{Client, NodeArgs};
+use serde::Serialize;
 use tonic::{Code, Status};
 
-use everspan_backup::{BackupError, BackupReader, BackupWriter, Manifest};
-use everspan_client::connect::Client;
+use crate::backup::{
+    progress::{BackupProgress, megabytes},
+    show,
+    source::{Source, SourceArgs, SourceSummary},
+};
 
-/// Interval between progress lines.
-const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
-/// Number of parts read ahead.
-const PARTS_MAX: usize = 4;
-
-/// Prints progress to standard error, if a person may read it.
-struct BackupProgress {
-    is_shown: bool,
-    last: Instant,
-}
-
-impl BackupProgress {
-    fn new(is_json: bool) -> Self {
-        Self { is_shown: !is_json || std::io::stderr().is_terminal(), last: Instant::now() }
-    }
-
-    fn print(&mut self, line: impl FnOnce() -> String) {
-        if self.is_shown && self.last.elapsed() >= PROGRESS_INTERVAL {
-            self.last = Instant::now();
-            // A closed pipe does not fail the backup.
-            let _ = writeln!(std::io::stderr(), "{}", line());
-        }
-    }
-}
-
-fn megabytes(bytes: u64) -> String {
-    format!("{:.1} MB", bytes as f64 / 1e6)
+/// Flags of `everspan cluster restore`.
+#[derive(Debug, Args)]
+pub(crate) struct RestoreArgs {
+    /// Only describe the backup and check that it is complete; this needs no server
+    #[arg(long)]
+    check: bool,
+    /// Bring the cluster up readable, with timers, tasks and schedules standing still until `everspan cluster thaw`
+    #[arg(long, conflicts_with = "check")]
+    frozen: bool,
+    #[command(flatten)]
+    source: SourceArgs,
+    #[command(flatten)]
+    one: super::namespace_restore::NamespaceArgs,
 }
 
 /// Describes a backup in one line.
@@ -93,59 +79,49 @@ pub(crate) async fn backup(client: Client, to: &Path, is_json: bool) -> Result<M
     Err("the node ended before the backup was complete".into())
 }
 
-/// Reads a whole backup, and returns its description.
-///
-/// # Errors
-/// The damage.
-pub(crate) fn check(from: &Path) -> Result<Manifest, String> {
-    let reader = BackupReader::open(from).map_err(|e| e.to_string())?;
-    reader.check().map_err(|e| e.to_string())?;
-    Ok(reader.manifest)
-}
-
 /// The user reads this after a restore. The server cannot make a worker forget a workflow.
 pub(crate) const RESTART_WORKERS: &str = "Restart every worker before it reaches this cluster: a \
     cached workflow would go on from events that the backup lacks.\n";
+const FROZEN: &str =
+    "The cluster is frozen: it answers reads, and nothing runs until `everspan cluster thaw`.\n";
 
-/// Fills a new cluster from a backup. Returns false if it already had this backup.
+/// The result of a restore, as `--json` prints it.
+#[derive(Serialize)]
+struct RestoreResult<'a> {
+    #[serde(flatten)]
+    backup: &'a SourceSummary,
+    was_restored_before: bool,
+}
+
+/// Checks a backup, and fills a new cluster from it.
 ///
 /// # Errors
 /// The message for the user. If the restore had begun, the cluster does nothing until the same backup is
 /// restored again.
 pub(crate) async fn restore(
-    mut client: Client,
-    from: &Path,
+    node: &NodeArgs,
+    args: &RestoreArgs,
     is_json: bool,
-) -> Result<(Manifest, bool), String> {
-    // Check the backup before the restore changes anything.
-    let reader = BackupReader::open(from).map_err(|e| e.to_string())?;
-    reader.check().map_err(|e| e.to_string())?;
-    let manifest = reader.manifest.clone();
-    let (parts, sent) = mpsc::channel(PARTS_MAX);
-    let (info, all) = (manifest.info.clone(), manifest.bytes());
-    let reading = tokio::task::spawn_blocking(move || {
-        let info = || BackupPart { info: Some(info.clone()), ..BackupPart::default() };
-        let mut progress = BackupProgress::new(is_json);
-        let mut bytes = 0;
-        let send = |part: BackupPart| parts.blocking_send(part).is_ok();
-        if !send(info()) {
-            return Ok(());
-        }
-        reader.read(|part, length| {
-            bytes += length;
-            progress.print(|| format!("{} of {}", megabytes(bytes), megabytes(all)));
-            send(part)
-        })?;
-        send(info());
-        Ok::<_, BackupError>(())
-    });
-    let sent = stream::unfold(sent, |mut sent| async { Some((sent.recv().await?, sent)) });
-    let restored = client.restore(sent).await;
-    // If reading failed, the backup was damaged after the check, and the node did not get everything.
-    match reading.await {
-        Ok(read) => read.map_err(|e| e.to_string())?,
-        Err(error) => return Err(error.to_string()),
+) -> Result<(), String> {
+    if args.one.namespace.is_some() {
+        let restored = super::namespace_restore::restore(node, &args.source, &args.one, is_json);
+        return restored.await.map_err(|e| e.to_string());
     }
-    let restored = restored.map_err(|e| user_message(&e))?.into_inner();
-    Ok((manifest, restored.shards > 0))
+    if args.check {
+        let source = Source::open(&args.source, is_json).await?;
+        show(is_json, source.summary(), || source.described());
+        return Ok(());
+    }
+    // The check may take long, so a wrong address is reported first.
+    let client = node.connect(true).await.map_err(|e| e.to_string())?;
+    let source = Source::open(&args.source, is_json).await?;
+    source.announce();
+    let is_new = source.restore(client, args.frozen, is_json).await?;
+    let result = RestoreResult { backup: source.summary(), was_restored_before: !is_new };
+    show(is_json, &result, || {
+        let what = if is_new { "restored" } else { "had already been restored here" };
+        let frozen = if args.frozen && is_new { FROZEN } else { "" };
+        format!("{what}: {}{frozen}{RESTART_WORKERS}", source.described())
+    });
+    Ok(())
 }

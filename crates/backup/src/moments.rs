@@ -1,0 +1,18 @@
+//! Reads timelines: finds moments, checks their objects, and streams their rows.
+//!
+//! Nothing here writes to the store. A missing or damaged object is a [`Fault`]. A search that passes over one returns
+//! it with its result.
+
+mod error;
+mod fetch;
+mod rows;
+mod search;
+mod survey;
+mod timeline;
+mod whole;
+
+pub use error::{Fault, MomentError};
+pub use rows::ShardRows;
+pub use search::Found;
+pub use survey::{GAP_MIN, Stretch, TimelineSurvey};
+pub use timeline::Timeline;

@@ -1,0 +1,63 @@
+//! `everspan backup`: continuous backups, and the moments in their store.
+
+mod choice;
+mod executions;
+mod list;
+pub(crate) mod progress;
+pub(crate) mod source;
+mod status;
+mod verify;
+mod when;
+
+use clap::{Args, Subcommand};
+use everspan_client::{connect, output::say};
+
+use crate::{
+    error::CommandError,
+    store_args::{self, NewKeyArgs},
+};
+
+/// Flags of `everspan backup`.
+#[derive(Debug, Args)]
+pub(crate) struct BackupArgs {
+    /// Print one JSON value
+    #[arg(long, global = true)]
+    json: bool,
+    /// What to do.
+    #[command(subcommand)]
+    command: BackupCommand,
+}
+
+/// The subcommands of `everspan backup`.
+#[derive(Debug, Subcommand)]
+enum BackupCommand {
+    /// Show the state of a cluster's continuous backup; fails if it needs attention
+    Status(status::StatusArgs),
+    /// Make a blocked cluster write to its store; this fences the cluster that wrote there before, for good
+    TakeOver(status::StatusArgs),
+    /// List the moments in a store, with their gaps and writers; this needs no server
+    List(list::ListArgs),
+    /// Restore a moment into a temporary node and read all of it; this needs no server
+    Verify(verify::VerifyArgs),
+    /// Make a key that encrypts backups
+    NewKey(NewKeyArgs),
+}
+
+/// Runs the command.
+pub(crate) fn run(args: &BackupArgs) -> Result<(), CommandError> {
+    let is_json = args.json;
+    let ended = match &args.command {
+        BackupCommand::Status(args) => connect::run(status::run(args, is_json)),
+        BackupCommand::TakeOver(args) => connect::run(status::take_over(args, is_json)),
+        BackupCommand::List(args) => connect::run(list::run(args, is_json)),
+        BackupCommand::Verify(args) => connect::run(verify::run(args, is_json)),
+        BackupCommand::NewKey(args) => return store_args::new_key(args),
+    };
+    ended.map_err(CommandError::Message)
+}
+
+/// Prints a result as JSON or as text.
+pub(crate) fn show(is_json: bool, value: &impl serde::Serialize, text: impl FnOnce() -> String) {
+    let json = || serde_json::to_string_pretty(value).unwrap_or_default() + "\n";
+    say(&if is_json { json() } else { text() });
+}

@@ -1,0 +1,168 @@
+//! `everspan backup list`.
+
+use std::path::PathBuf;
+
+use clap::Args;
+use everspan_backup::moments::{GAP_MIN, Stretch};
+use everspan_client::{
+    output::{cells, table},
+    terminal::escape,
+};
+use everspan_types::{Time, stuck::rough};
+use serde::Serialize;
+
+use super::{
+    choice,
+    source::{self, Origin, cluster_name},
+    when::{self, LocalZone},
+};
+use crate::store_args::StoreArgs;
+
+/// Flags of `everspan backup list`.
+#[derive(Debug, Args)]
+pub(super) struct ListArgs {
+    /// URL or directory of the continuous backup [default: backup.to of --config]
+    #[arg(long, value_name = "URL")]
+    from: Option<PathBuf>,
+    #[command(flatten)]
+    store: StoreArgs,
+}
+
+#[derive(Serialize)]
+struct BackupListing {
+    from: String,
+    /// None if the settings allow objects of both kinds.
+    encrypted: Option<bool>,
+    newest_age_seconds: Option<u64>,
+    ranges: Vec<ListedRange>,
+    gaps: Vec<ListedGap>,
+    unreadable: Vec<String>,
+}
+
+/// Moments of one writer without a gap.
+#[derive(Serialize)]
+struct ListedRange {
+    first: u64,
+    last: u64,
+    from: String,
+    to: String,
+    epoch: u64,
+    cluster: String,
+    cluster_id: String,
+    address: String,
+    version: String,
+}
+
+/// A time without moments.
+#[derive(Serialize)]
+struct ListedGap {
+    from: String,
+    /// None if it has not ended.
+    to: Option<String>,
+    seconds: u64,
+    reason: &'static str,
+}
+
+impl BackupListing {
+    fn add_gap(
+        &mut self,
+        rows: &mut Vec<Vec<String>>,
+        from: Time,
+        to: Option<Time>,
+        has_manifests: bool,
+    ) {
+        let lasted = to.unwrap_or_else(everspan_clock::now).since(from);
+        let reason = if has_manifests { "copying bases" } else { "nothing reached the store" };
+        if has_manifests || lasted > GAP_MIN {
+            let (end, what) =
+                (to.map_or("now".into(), when::utc), format!("{}: {reason}", rough(lasted)));
+            rows.push(cells(["gap", &when::utc(from), &end, "", &what]));
+            let (from, to) = (when::rfc3339(from), to.map(when::rfc3339));
+            self.gaps.push(ListedGap { from, to, seconds: lasted.as_secs(), reason });
+        }
+    }
+
+    fn add_range(&mut self, rows: &mut Vec<Vec<String>>, stretch: &Stretch) {
+        let Stretch { first, last, from, to, epoch, writer, .. } = stretch.clone();
+        let by = format!("{} at {}", cluster_name(&writer.name), writer.address);
+        let numbers = format!("{first}-{last}");
+        rows.push(cells([&numbers, &when::utc(from), &when::utc(to), &epoch.to_string(), &by]));
+        self.ranges.push(ListedRange {
+            first,
+            last,
+            from: when::rfc3339(from),
+            to: when::rfc3339(to),
+            epoch,
+            cluster: writer.name,
+            cluster_id: writer.cluster_id.to_string(),
+            address: writer.address,
+            version: writer.version,
+        });
+    }
+}
+
+pub(super) async fn run(args: &ListArgs, is_json: bool) -> Result<(), String> {
+    let timeline = match Origin::of(args.from.as_deref(), &args.store)? {
+        Origin::Store(store) => source::timeline(store),
+        Origin::OneTime(path) => {
+            return Err(format!(
+                "{} has no continuous backup. `everspan cluster restore --check` describes a one-time backup",
+                path.display()
+            ));
+        }
+    };
+    let survey = timeline.survey().await.map_err(|e| choice::failure(&timeline, &e))?;
+    // A reader with keys refuses plain objects unless they are allowed, and one without refuses encrypted objects.
+    let options = args.store.options().map_err(|e| e.to_string())?;
+    let encrypted =
+        Some(options.key_file.is_some()).filter(|is| !(*is && options.allows_unencrypted));
+    let newest = survey.stretches.iter().rfind(|stretch| stretch.are_moments);
+    let age = newest.map(|newest| everspan_clock::now().since(newest.to));
+    let mut listing = BackupListing {
+        from: timeline.url().into(),
+        encrypted,
+        newest_age_seconds: age.map(|age| age.as_secs()),
+        ranges: Vec::new(),
+        gaps: Vec::new(),
+        unreadable: survey.unreadable.iter().map(ToString::to_string).collect(),
+    };
+    let mut rows = vec![cells(["MOMENTS", "FROM", "TO", "EPOCH", "WRITER"])];
+    let (mut last, mut has_manifests) = (None, false);
+    for stretch in &survey.stretches {
+        if !stretch.are_moments {
+            has_manifests = true;
+            continue;
+        }
+        if let Some(last) = last {
+            listing.add_gap(&mut rows, last, Some(stretch.from), has_manifests);
+        }
+        listing.add_range(&mut rows, stretch);
+        (last, has_manifests) = (Some(stretch.to), false);
+    }
+    if let Some(last) = last {
+        listing.add_gap(&mut rows, last, None, has_manifests);
+    }
+    super::show(is_json, &listing, || {
+        let how = match encrypted {
+            Some(true) => "encrypted",
+            Some(false) => "not encrypted",
+            None => "encrypted or not, as --allow-unencrypted reads both",
+        };
+        let body = match newest.zip(age) {
+            Some((newest, age)) => {
+                let time = LocalZone::of_machine().show(newest.to);
+                format!(
+                    "{}The newest moment is {} of {time}, {} old.\n",
+                    table(&rows),
+                    newest.last,
+                    rough(age)
+                )
+            }
+            None => "It has no moment yet.\n".into(),
+        };
+        let faults: String =
+            listing.unreadable.iter().map(|f| format!("warning: {}\n", escape(f))).collect();
+        format!("{}: {how}\n{body}{faults}", listing.from)
+    });
+    Ok(())
+}

@@ -1,0 +1,325 @@
+//! What a restore reads: a one-time backup, or a moment of a continuous one.
+
+use std::{
+    path::{Path, PathBuf},
+    sync::Arc,
+};
+
+use clap::Args;
+use everspan_admin_api::{BackupInfo, BackupPart};
+use everspan_backup::{
+    BackupError, BackupReader,
+    moments::{MomentError, ShardRows, Timeline},
+};
+use everspan_client::{
+    connect::{self, Client},
+    terminal::escape,
+};
+use everspan_objects::ObjectStore;
+use everspan_timeline::{Manifest, Plan, names};
+use everspan_types::Time;
+use futures::{StreamExt, TryStreamExt, stream};
+use serde::Serialize;
+use tokio::sync::mpsc;
+use tonic::{Code, Status};
+use uuid::Uuid;
+
+use super::{
+    choice::{self, MomentChoice},
+    progress::{BackupProgress, inform, megabytes},
+    when::{self, LocalZone},
+};
+use crate::store_args::StoreArgs;
+
+/// Number of parts read ahead.
+const PARTS_MAX: usize = 4;
+/// How often a failed read of the store is repeated.
+const RETRIES: u32 = 3;
+/// The bits of a moment's ID that hold its number. The others are those of the timeline's ID.
+const NUMBER_MASK: u128 = (1 << 48) - 1;
+
+/// Flags that name a backup.
+#[derive(Clone, Debug, Default, Args)]
+pub(crate) struct SourceArgs {
+    /// URL or directory of a continuous backup, or the directory or file of a one-time backup [default: backup.to of
+    /// --config]
+    #[arg(long, value_name = "URL")]
+    pub(crate) from: Option<PathBuf>,
+    /// Take the newest moment at or before this time: "2026-12-28 14:03" (local time), 2026-12-28T13:03:00Z,
+    /// "10 minutes ago", or the number of a moment [default: the newest]
+    #[arg(long, value_name = "TIME")]
+    pub(crate) at: Option<String>,
+    #[command(flatten)]
+    pub(crate) store: StoreArgs,
+}
+
+/// Where a backup is.
+pub(super) enum Origin {
+    OneTime(PathBuf),
+    Store(ObjectStore),
+}
+
+impl Origin {
+    pub(super) fn of(from: Option<&Path>, store: &StoreArgs) -> Result<Self, String> {
+        let url = from.map(Path::to_string_lossy);
+        if let (Some(from), Some(url)) = (from, &url) {
+            let path = url.strip_prefix("file://").map_or(from, Path::new);
+            let is_url = !path.exists() && url.contains(":/");
+            if !is_url && !path.join(names::MANIFESTS).is_dir() {
+                return Ok(Self::OneTime(path.to_owned()));
+            }
+        }
+        store.open(url.as_deref()).map(Self::Store).map_err(|e| e.to_string())
+    }
+}
+
+/// A reader for a store, which outlasts short failures.
+pub(super) fn timeline(store: ObjectStore) -> Timeline {
+    Timeline::new(store).with_retries(RETRIES)
+}
+
+enum SourceRows {
+    OneTime(Arc<BackupReader>),
+    Moment(Timeline, Arc<Plan>),
+}
+
+/// A backup all of whose files or objects were read and found whole.
+pub(crate) struct Source {
+    rows: SourceRows,
+    summary: SourceSummary,
+}
+
+/// A backup, as `--json` prints it.
+#[derive(Clone, Debug, Serialize)]
+pub(crate) struct SourceSummary {
+    #[serde(flatten)]
+    info: BackupInfo,
+    /// The path or URL.
+    from: String,
+    /// None for a one-time backup.
+    moment: Option<u64>,
+    bytes: u64,
+}
+
+fn info_of(manifest: &Manifest) -> BackupInfo {
+    let id = (manifest.timeline.as_u128() & !NUMBER_MASK) | u128::from(manifest.number);
+    BackupInfo {
+        id: Uuid::from_u128(id).to_string(),
+        cluster: manifest.writer.name.clone(),
+        cluster_id: manifest.writer.cluster_id.to_string(),
+        founded_shards: manifest.founded_shards,
+        shards: u32::try_from(manifest.shards.len()).unwrap_or(u32::MAX),
+        taken_at: when::rfc3339(manifest.taken_at),
+        version: manifest.writer.version.clone(),
+        protocol: manifest.protocol.into(),
+    }
+}
+
+/// The name of a cluster in a sentence.
+pub(crate) fn cluster_name(name: &str) -> String {
+    if name.is_empty() { "a single node".into() } else { escape(name).into_owned() }
+}
+
+impl Source {
+    /// Finds the backup, and reads all of it.
+    ///
+    /// # Errors
+    /// The message for the user. After damage it offers an earlier moment.
+    pub(crate) async fn open(args: &SourceArgs, is_json: bool) -> Result<Self, String> {
+        match Origin::of(args.from.as_deref(), &args.store)? {
+            Origin::OneTime(path) => {
+                let reader = BackupReader::open(&path).map_err(|e| e.to_string())?;
+                let (info, bytes) = (reader.manifest.info.clone(), reader.manifest.bytes());
+                let from = path.display().to_string();
+                if args.at.is_some() {
+                    let taken_at = escape(&info.taken_at);
+                    return Err(format!(
+                        "{from} is a one-time backup, with the one moment {taken_at}: leave out --at"
+                    ));
+                }
+                reader.check().map_err(|e| e.to_string())?;
+                let summary = SourceSummary { info, from, moment: None, bytes };
+                Ok(Self { rows: SourceRows::OneTime(Arc::new(reader)), summary })
+            }
+            Origin::Store(store) => {
+                let (timeline, zone) = (timeline(store), LocalZone::of_machine());
+                let choice = MomentChoice { timeline: &timeline, zone: &zone, is_json };
+                let (plan, bytes) = choice.checked(args.at.as_deref()).await?;
+                let (info, moment) = (info_of(&plan.target), Some(plan.target.number));
+                let summary = SourceSummary { info, from: timeline.url().into(), moment, bytes };
+                Ok(Self { rows: SourceRows::Moment(timeline, Arc::new(plan)), summary })
+            }
+        }
+    }
+
+    /// Its ID is the same for the same moment.
+    pub(crate) fn info(&self) -> &BackupInfo {
+        &self.summary.info
+    }
+
+    /// The value of `--at` that names this moment; None for a one-time backup.
+    pub(crate) fn number(&self) -> Option<u64> {
+        self.summary.moment
+    }
+
+    pub(crate) fn summary(&self) -> &SourceSummary {
+        &self.summary
+    }
+
+    pub(crate) fn taken_at(&self) -> Option<Time> {
+        when::from_rfc3339(&self.info().taken_at)
+    }
+
+    /// Describes the backup in one line.
+    pub(crate) fn described(&self) -> String {
+        let SourceSummary { info, from, moment, bytes } = &self.summary;
+        let time = match (moment, self.taken_at()) {
+            (Some(number), Some(time)) => {
+                format!("{}, moment {number}", LocalZone::of_machine().show(time))
+            }
+            _ => escape(&info.taken_at).into_owned(),
+        };
+        let (name, size) = (cluster_name(&info.cluster), megabytes(*bytes));
+        format!("{from}: {name} as of {time}, {} shards, {size}\n", info.shards)
+    }
+
+    /// Prints the moment, and the command that repeats this restore whatever `--at` means later.
+    pub(crate) fn announce(&self) {
+        if let Some(number) = self.number() {
+            let (what, again) = (self.described(), choice::command_at(number));
+            inform(&format!("restoring {what}If this is interrupted, run\n  {again}"));
+        }
+    }
+
+    /// Fills a new cluster. Returns false if it already had this backup.
+    ///
+    /// # Errors
+    /// The message for the user. If the restore had begun, the cluster does nothing until the same backup is restored
+    /// again.
+    pub(crate) async fn restore(
+        &self,
+        client: Client,
+        is_frozen: bool,
+        is_json: bool,
+    ) -> Result<bool, String> {
+        self.restore_observed(client, is_frozen, is_json, |_| {}).await
+    }
+
+    /// Like [`Self::restore`], and shows each part to `observe`.
+    pub(crate) async fn restore_observed(
+        &self,
+        mut client: Client,
+        is_frozen: bool,
+        is_json: bool,
+        mut observe: impl FnMut(&BackupPart),
+    ) -> Result<bool, String> {
+        let (parts, sent) = mpsc::channel(PARTS_MAX);
+        let sending = async move {
+            let info = || BackupPart { info: Some(self.info().clone()), ..BackupPart::default() };
+            let mut all = stream::iter([Ok(info())])
+                .chain(self.parts(is_json))
+                .chain(stream::iter([Ok(info())]));
+            // After an error the last part stays away, so the node does not take the rows for complete.
+            while let Some(part) = all.try_next().await? {
+                observe(&part);
+                if parts.send(part).await.is_err() {
+                    break;
+                }
+            }
+            Ok::<_, String>(())
+        };
+        let sent = stream::unfold(sent, |mut sent| async { Some((sent.recv().await?, sent)) });
+        let restoring = async {
+            if is_frozen { client.restore_frozen(sent).await } else { client.restore(sent).await }
+        };
+        let (mut sending, mut restoring) = (std::pin::pin!(sending), std::pin::pin!(restoring));
+        let restored = tokio::select! {
+            biased;
+            sent = &mut sending => match (sent, restoring.await) {
+                (Err(error), _) => return Err(format!("{error}\n{UNFINISHED}")),
+                (Ok(()), restored) => restored,
+            },
+            restored = &mut restoring => restored,
+        };
+        restored.map(|r| r.into_inner().shards > 0).map_err(|e| self.refusal(&e, is_frozen))
+    }
+
+    fn refusal(&self, status: &Status, is_frozen: bool) -> String {
+        let message = match status.code() {
+            Code::Unimplemented if is_frozen => {
+                return "this server does not support --frozen".into();
+            }
+            Code::Unimplemented => return "this server does not support backups".into(),
+            _ => connect::message_of(status),
+        };
+        // The node names the backup of an unfinished restore by its ID.
+        let own = Uuid::parse_str(&self.info().id).unwrap_or_default().as_u128();
+        let ids = message.split([' ', ',', ':']).filter_map(|word| Uuid::parse_str(word).ok());
+        let mut others =
+            ids.map(|id| id.as_u128()).filter(|id| (1..=NUMBER_MASK).contains(&(id ^ own)));
+        match others.next().and_then(|id| u64::try_from(id & NUMBER_MASK).ok()) {
+            Some(number) => {
+                format!("{message}\nThat is moment {number}:\n  {}", choice::command_at(number))
+            }
+            None => message,
+        }
+    }
+
+    fn parts(&self, is_json: bool) -> stream::BoxStream<'static, Result<BackupPart, String>> {
+        let progress = BackupProgress::new(is_json);
+        match &self.rows {
+            SourceRows::OneTime(reader) => file_parts(reader.clone(), progress),
+            SourceRows::Moment(timeline, plan) => moment_parts(timeline, plan, progress),
+        }
+    }
+}
+
+const UNFINISHED: &str = "The restore is unfinished. The cluster does nothing until you restore the same \
+    moment again. For another one, start it with empty data directories.";
+
+fn file_parts(
+    reader: Arc<BackupReader>,
+    mut progress: BackupProgress,
+) -> stream::BoxStream<'static, Result<BackupPart, String>> {
+    let (parts, read) = mpsc::channel::<Result<_, BackupError>>(PARTS_MAX);
+    let reading = tokio::task::spawn_blocking(move || {
+        let (mut bytes, all) = (0, reader.manifest.bytes());
+        let ended = reader.read(|part, length| {
+            bytes += length;
+            progress.print(|| format!("{} of {}", megabytes(bytes), megabytes(all)));
+            parts.blocking_send(Ok(part)).is_ok()
+        });
+        if let Err(error) = ended {
+            let _ = parts.blocking_send(Err(error));
+        }
+    });
+    let read = stream::unfold(read, |mut read| async { Some((read.recv().await?, read)) });
+    let panicked =
+        stream::once(reading).filter_map(|ended| async { Some(Err(ended.err()?.to_string())) });
+    read.map_err(|e| e.to_string()).chain(panicked).boxed()
+}
+
+fn moment_parts(
+    timeline: &Timeline,
+    plan: &Arc<Plan>,
+    mut progress: BackupProgress,
+) -> stream::BoxStream<'static, Result<BackupPart, String>> {
+    let part = |shard, rows| BackupPart { shard, rows, ..BackupPart::default() };
+    let (number, all, mut bytes) = (plan.target.number, plan.objects(), 0);
+    let rows =
+        timeline.rows(plan.clone()).map_ok(move |ShardRows { shard, batch, objects_read }| {
+            let rows = batch.encode();
+            bytes += rows.len() as u64;
+            progress.print(|| {
+                format!("{objects_read} of {all} objects restored, {}", megabytes(bytes))
+            });
+            part(shard.0, rows)
+        });
+    let (reader, plan, timeline) = (timeline.clone(), plan.clone(), timeline.clone());
+    let meta = async move { Ok(part(0, reader.meta_rows(&plan.target).await?.encode())) };
+    let explained = move |error: MomentError| {
+        let timeline = timeline.clone();
+        async move { Err(choice::failure(&timeline, &timeline.explain(number, error).await)) }
+    };
+    stream::once(meta).chain(rows).or_else(explained).boxed()
+}

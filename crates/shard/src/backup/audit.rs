@@ -1,0 +1,141 @@
+//! Checks that the shards of a backup fit together: their messages and their slots.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use everspan_storage::Batch;
+use everspan_types::{ShardId, SlotMap, Slots};
+
+use crate::{backup::cut::MessageProgress, rows::keys, slots::SlotRecord};
+
+#[derive(Debug, Default)]
+struct AuditedShard {
+    messages: MessageProgress,
+    /// The last message to each shard whose row a change deleted.
+    acknowledged: BTreeMap<ShardId, u64>,
+    slot_record: Option<Bytes>,
+}
+
+/// Sees the rows of a backup pass, and keeps only undelivered messages' numbers and a few counters for each shard.
+#[derive(Debug, Default)]
+pub struct BackupAudit {
+    shards: BTreeMap<ShardId, AuditedShard>,
+}
+
+/// The result of a [`BackupAudit`].
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct AuditFindings {
+    /// A sentence for each inconsistency.
+    pub faults: Vec<String>,
+    /// The number of messages that were not acknowledged at the cut.
+    pub undelivered: u64,
+    /// Slots between two shards. Nobody serves their executions until the move goes on.
+    pub moving: Vec<Slots>,
+}
+
+impl BackupAudit {
+    /// Records the next rows of a shard.
+    pub fn record(&mut self, shard: ShardId, batch: &Batch) {
+        let own = self.shards.entry(shard).or_default();
+        for (key, value) in &batch.ops {
+            let number = || value.as_deref()?.try_into().ok().map(u64::from_be_bytes);
+            match key.as_ref() {
+                keys::SENT => own.messages.sent = number().unwrap_or(0),
+                keys::SLOT_RECORD => own.slot_record = value.as_deref().map(Bytes::copy_from_slice),
+                [b'i', from @ ..] => {
+                    let Ok(from) = from.try_into().map(u32::from_be_bytes) else { continue };
+                    own.messages.taken.insert(ShardId(from), number().unwrap_or(0));
+                }
+                [b'o', ..] => match (keys::parse_outbox(key), value) {
+                    (Some(message), Some(_)) => drop(own.messages.waiting.insert(message)),
+                    (Some((to, sequence)), None) => {
+                        own.messages.waiting.remove(&(to, sequence));
+                        let last = own.acknowledged.entry(to).or_default();
+                        *last = sequence.max(*last);
+                    }
+                    (None, _) => {}
+                },
+                _ => {}
+            }
+        }
+    }
+
+    fn taken(&self, by: ShardId, from: ShardId) -> u64 {
+        self.shards.get(&by).and_then(|by| by.messages.taken.get(&from)).copied().unwrap_or(0)
+    }
+
+    /// Checks the rows of a backup with `shards` shards, whose cluster was founded with `founded`.
+    #[must_use]
+    pub fn finish(&self, shards: u32, founded: u32) -> AuditFindings {
+        let mut findings = AuditFindings::default();
+        self.check_messages(&mut findings);
+        self.check_slots(shards, founded, &mut findings);
+        findings
+    }
+
+    fn check_messages(&self, findings: &mut AuditFindings) {
+        for (id, own) in &self.shards {
+            let MessageProgress { sent, waiting, taken } = &own.messages;
+            findings.undelivered += waiting.len() as u64;
+            for (from, last) in taken {
+                if *last > self.shards.get(from).map_or(0, |from| from.messages.sent) {
+                    findings.faults.push(format!(
+                        "shard {id} has applied message {last}, which shard {from} has not sent: it would come twice"
+                    ));
+                }
+            }
+            let mut is_last_known = *sent == 0 || waiting.iter().any(|(_, n)| n == sent);
+            for (to, last) in &own.acknowledged {
+                is_last_known |= last == sent;
+                if *last > self.taken(*to, *id) {
+                    findings
+                        .faults
+                        .push(format!("message {last} of shard {id} to shard {to} is lost"));
+                }
+            }
+            if !is_last_known && !self.shards.keys().any(|to| self.taken(*to, *id) >= *sent) {
+                findings.faults.push(format!("message {sent} of shard {id} is lost"));
+            }
+        }
+    }
+
+    fn check_slots(&self, shards: u32, founded: u32, findings: &mut AuditFindings) {
+        let founded = SlotMap::founded(founded);
+        let mut owned: Vec<(Slots, ShardId)> = Vec::new();
+        for id in (1..=shards).map(ShardId) {
+            let raw = self.shards.get(&id).and_then(|own| own.slot_record.as_deref());
+            match raw.map(SlotRecord::from_bytes) {
+                None => owned.push((founded.slots(id), id)),
+                Some(Err(error)) => {
+                    findings.faults.push(format!("the slots of shard {id}: {error}"))
+                }
+                Some(Ok(SlotRecord { slots, giving, .. })) => {
+                    owned.push((slots, id));
+                    let Some(giving) = giving else { continue };
+                    if giving.last.is_none_or(|last| last > self.taken(giving.to, id)) {
+                        owned.push((giving.slots, id));
+                        findings.moving.push(giving.slots);
+                    }
+                }
+            }
+        }
+        owned.retain(|(slots, _)| !slots.is_empty());
+        owned.sort_unstable();
+        let end = Slots { start: Slots::ALL.end, end: Slots::ALL.end };
+        let (mut next, mut before) = (0, ShardId(0));
+        for (slots, id) in owned.into_iter().chain([(end, ShardId(0))]) {
+            if slots.start > next {
+                let orphaned = Slots { start: next, end: slots.start };
+                findings.faults.push(format!("no shard owns the slots {orphaned}"));
+            } else if slots.start < next {
+                let shared = Slots { start: slots.start, end: next.min(slots.end) };
+                findings
+                    .faults
+                    .push(format!("shards {before} and {id} both own the slots {shared}"));
+            }
+            if slots.end > next {
+                (next, before) = (slots.end, id);
+            }
+        }
+    }
+}
