@@ -8,6 +8,7 @@ use everspan_admin_api::{BackupInfo, BackupPart};
 use everspan_clock::now;
 use everspan_meta::Snapshot;
 use everspan_placement::Placement;
+use everspan_shard::VoidCut;
 use everspan_storage::Batch;
 use everspan_types::{Error, Result, ShardId, Time};
 use futures::{
@@ -138,6 +139,7 @@ impl Backup {
             shards: count,
             taken_at: taken_at.to_proto().to_string(),
             version: env!("CARGO_PKG_VERSION").into(),
+            protocol: 0,
         };
         info!(backup = info.id, shards = count, took = ?began.elapsed(), "a backup is complete");
         self.send(BackupPart { info: Some(info), ..BackupPart::default() }).await?;
@@ -241,7 +243,11 @@ impl Backup {
     async fn cut(&mut self, number: u64) -> Result<bool> {
         self.wanted.send_replace(number);
         let shards = &self.placement.shards;
-        try_join_all(self.shards.keys().map(|shard| shards.cut(*shard, number))).await?;
+        if shards.can_hold() {
+            shards.write_cut(number).await.map_err(VoidCut::into_error)?;
+        } else {
+            try_join_all(self.shards.keys().map(|shard| shards.cut(*shard, number))).await?;
+        }
         loop {
             let is_void =
                 |step: &CopyStep| *step == CopyStep::Copying || *step == CopyStep::Missed(number);

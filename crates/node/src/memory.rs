@@ -17,6 +17,8 @@ pub(crate) struct MemoryPlan {
     pub(crate) budget: usize,
     pub(crate) cache_bytes: u64,
     pub(crate) lag_bytes_max: usize,
+    /// Most bytes of entries that the log keeps for a continuous backup; 0 without a store.
+    pub(crate) kept_bytes_max: usize,
     /// Most cores that get threads by default. Each thread has a heap of its own.
     pub(crate) cores_max: usize,
 }
@@ -34,6 +36,9 @@ impl MemoryPlan {
             cache_bytes: config.storage.cache_bytes.min(budget as u64 / 12),
             // The log keeps four times as much while replicas copy rows.
             lag_bytes_max: config.cluster.lag_bytes_max.min(budget / 24),
+            kept_bytes_max: config.store_url().map_or(0, |_| {
+                usize::try_from(config.backup.log_bytes_max).unwrap_or(usize::MAX).min(budget / 6)
+            }),
             cores_max: (budget / MEMORY_BYTES_MIN).max(2),
         }
     }

@@ -92,6 +92,8 @@ pub(crate) struct RaftGroup {
     pub(crate) reported_term: u64,
     /// Index of the last entry that was reported, or that the rows had from the start.
     pub(crate) reported_index: u64,
+    /// Index up to which the rows are in the store.
+    pub(crate) checkpointed: u64,
     /// The replica ignores and sends no messages, because it is about to be removed.
     pub(crate) is_silent: bool,
     /// Its rows are damaged, so other replicas should lead.
@@ -204,6 +206,7 @@ impl RaftGroup {
             broken,
             reported_term,
             reported_index: applied,
+            checkpointed: applied,
             reported_leader: 0,
             announced_shared: 0,
             age: 0,

@@ -11,9 +11,12 @@ use std::{
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use tokio::sync::mpsc::UnboundedSender;
+use tokio::sync::{mpsc::UnboundedSender, oneshot};
 
-use crate::{Error, GroupStatus, LogEvent, Members, Result, RowsAt, Trace, log::PROPOSAL_OVERHEAD};
+use crate::{
+    EntryRange, Error, GroupStatus, LogEvent, LogExtent, Members, MissingEntries, Result, RowsAt,
+    Trace, log::PROPOSAL_OVERHEAD,
+};
 
 /// Receives a group's events, in order. The log's thread calls it, so it must not block or wait for the log.
 pub type Sink = Box<dyn FnMut(Vec<LogEvent>) + Send>;
@@ -98,6 +101,22 @@ pub(crate) enum LogCall {
     Compact {
         group: u64,
         index: u64,
+    },
+    SetKeeping(bool),
+    KeptBytes(oneshot::Sender<usize>),
+    Extents {
+        kept: Vec<(u64, u64)>,
+        done: oneshot::Sender<Vec<LogExtent>>,
+    },
+    Fingerprints {
+        entries: Vec<(u64, u64)>,
+        done: oneshot::Sender<Vec<u64>>,
+    },
+    ReadEntries {
+        group: u64,
+        range: (u64, u64),
+        bytes_max: usize,
+        done: oneshot::Sender<Result<EntryRange, MissingEntries>>,
     },
     Stop,
 }
@@ -212,6 +231,48 @@ impl Handle {
     /// Allows the log to drop entries whose rows are in the store.
     pub fn compact(&self, group: u64, index: u64) {
         let _ = self.tx.send(LogCall::Compact { group, index });
+    }
+
+    /// See [`crate::RaftNode::set_keeping`].
+    pub fn set_keeping(&self, is_on: bool) {
+        let _ = self.tx.send(LogCall::SetKeeping(is_on));
+    }
+
+    /// See [`crate::RaftNode::kept_bytes`]. 0 if the log's thread has ended.
+    pub async fn kept_bytes(&self) -> usize {
+        let (done, answer) = oneshot::channel();
+        let _ = self.tx.send(LogCall::KeptBytes(done));
+        answer.await.unwrap_or(0)
+    }
+
+    /// Calls [`crate::RaftNode::keep_from`] with each group and index, and then [`crate::RaftNode::extents`]. Empty if
+    /// the log's thread has ended.
+    pub async fn extents(&self, kept: Vec<(u64, u64)>) -> Vec<LogExtent> {
+        let (done, answer) = oneshot::channel();
+        let _ = self.tx.send(LogCall::Extents { kept, done });
+        answer.await.unwrap_or_default()
+    }
+
+    /// The [`crate::RaftNode::fingerprint`] of each group and index. Empty if the log's thread has ended.
+    pub async fn fingerprints(&self, entries: Vec<(u64, u64)>) -> Vec<u64> {
+        let (done, answer) = oneshot::channel();
+        let _ = self.tx.send(LogCall::Fingerprints { entries, done });
+        answer.await.unwrap_or_default()
+    }
+
+    /// See [`crate::RaftNode::read_entries`].
+    ///
+    /// # Errors
+    /// Those of [`crate::RaftNode::read_entries`].
+    pub async fn read_entries(
+        &self,
+        group: u64,
+        range: (u64, u64),
+        bytes_max: usize,
+    ) -> Result<EntryRange, MissingEntries> {
+        let (done, answer) = oneshot::channel();
+        let _ = self.tx.send(LogCall::ReadEntries { group, range, bytes_max, done });
+        answer.await.unwrap_or(Err(MissingEntries::NoReplica))
     }
 
     /// Queues a batch of messages from another node's log. Drops it if the queue is full; the sender repeats

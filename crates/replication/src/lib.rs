@@ -23,8 +23,8 @@
 //! A replica may lack entries that the leader no longer has. It then gets [`LogEvent::Behind`], and the
 //! caller fetches rows from another replica and reports them with [`RaftNode::restored`].
 //! [`RaftNode::set_members`] sets the wanted members, and the leader changes the membership step by step
-//! (`members.rs`). An idle group sleeps and sends nothing (`node/sleep.rs`). `tests/replicas/` runs three to five
-//! replicas under faults.
+//! (`members.rs`). An idle group sleeps and sends nothing (`node/sleep.rs`). The log keeps entries for a
+//! continuous backup (`node/keeping.rs`). `tests/replicas/` runs three to five replicas under faults.
 //!
 //! Proposals that arrive while the disk is busy wait in the channel, and share the next fsync. If the disk
 //! is fast and the log busy, they wait up to a millisecond (`pace.rs`).
@@ -63,7 +63,12 @@ pub use event::LogEvent;
 pub use group::RowsAt;
 pub use handle::{Handle, QUEUED_BYTES_MAX, Sink};
 pub use members::{GroupStatus, Members, Trace, Votes};
-pub use node::{Config, RaftNode, WAITING_BYTES_MAX, recover::OrphanedGroup, turn::BeforeWrite};
+pub use node::{
+    Config, RaftNode, WAITING_BYTES_MAX,
+    keeping::{EntryRange, LogExtent, MissingEntries},
+    recover::OrphanedGroup,
+    turn::BeforeWrite,
+};
 pub use outbox::Outgoing;
 pub use raft::eraftpb::Message;
 pub use runner::{Runner, TICK};

@@ -11,7 +11,7 @@ use raft::{
 /// Approximate memory overhead of a proposal, in bytes.
 pub(crate) const PROPOSAL_OVERHEAD: usize = 128;
 /// Storage for raft-rs. It keeps all entries since the last compaction in memory. The shard's checkpoints
-/// bound them.
+/// bound them, and so do the limits for lagging replicas and for backups.
 #[derive(Debug, Default)]
 pub(crate) struct Log {
     pub(crate) hard_state: HardState,

@@ -1,5 +1,6 @@
 //! The Raft groups of one node, over one log.
 
+pub(crate) mod keeping;
 mod members;
 pub(crate) mod recover;
 mod replicas;
@@ -25,7 +26,7 @@ use raft_engine::{
 };
 use slog::o;
 
-use self::sleep::Neighbour;
+use self::{keeping::KeptEntries, sleep::Neighbour};
 use crate::{
     beat::Beat,
     error::{Error, Result},
@@ -63,6 +64,8 @@ pub struct Config {
     /// Most bytes of entries of all groups kept in memory for lagging replicas. A replica that lacks older
     /// entries fetches rows. Meanwhile the log keeps up to four times as many bytes.
     pub lag_bytes_max: usize,
+    /// Most bytes of entries of all groups kept in memory for a continuous backup; 0: none.
+    pub kept_bytes_max: usize,
     /// Idle ticks before a group sleeps; 0: never.
     pub sleep_ticks: usize,
     /// Injects disk faults, on servers that allow fault injection.
@@ -80,6 +83,7 @@ impl Config {
             file_bytes: 64 << 20,
             purge_bytes: 256 << 20,
             lag_bytes_max: LAG_BYTES_MAX,
+            kept_bytes_max: 0,
             sleep_ticks: SLEEP_TICKS,
             disk: None,
         }
@@ -107,6 +111,7 @@ pub struct RaftNode<F: FileSystem = DefaultFileSystem> {
     pub(crate) id: u64,
     pub(crate) file_bytes: u64,
     pub(crate) lag_bytes_max: usize,
+    pub(crate) kept: KeptEntries,
     /// Bytes of entries in memory at the last [`RaftNode::measure`].
     pub(crate) measured_bytes: usize,
     pub(crate) groups: BTreeMap<u64, RaftGroup>,
@@ -208,6 +213,7 @@ impl<F: FileSystem> RaftNode<F> {
             id: config.node_id,
             file_bytes: config.file_bytes,
             lag_bytes_max: config.lag_bytes_max,
+            kept: KeptEntries::new(config.kept_bytes_max),
             measured_bytes: 0,
             groups: BTreeMap::new(),
             awake: BTreeSet::new(),
@@ -373,7 +379,6 @@ impl<F: FileSystem> RaftNode<F> {
     /// # Errors
     /// [`Error::Raft`] if the entries have not been reported yet.
     pub fn compact(&mut self, group: u64, index: u64) -> Result<()> {
-        let group_count = self.groups.len();
         let Some(opened) = self.groups.get_mut(&group) else { return Ok(()) };
         if index > opened.reported_index && opened.has_peers() {
             // The rows were just restored, and the log does not know it yet.
@@ -386,20 +391,22 @@ impl<F: FileSystem> RaftNode<F> {
             )));
         }
         let shared = opened.shared_index();
-        let share =
-            (self.lag_bytes_max / group_count.max(1)).max(LAG_BYTES_MIN.min(self.lag_bytes_max));
-        let is_room = self.measured_bytes <= self.lag_bytes_max.saturating_mul(FETCH_SHARE);
-        let index = opened.compact_index(index, share, is_room);
+        opened.checkpointed = index;
         if opened.has_peers() && opened.raw.raft.state == StateRole::Leader {
             let others = opened.raw.raft.prs().iter().map(|(node, _)| *node);
             let others = others.filter(|node| *node != self.id);
             self.shared_indexes.extend(others.map(|node| (node, group, shared)));
         }
-        if index > 0 {
-            opened.raw.mut_store().compact(index);
-            self.compactions.insert(group, index);
-        }
+        self.compact_within_limit(group);
         Ok(())
+    }
+
+    /// The bytes that one group may keep for lagging replicas, and whether there is room for those that fetch rows.
+    fn lag_share(&self) -> (usize, bool) {
+        let share = self.lag_bytes_max / self.groups.len().max(1);
+        let lag_bytes = self.measured_bytes.saturating_sub(self.kept_bytes());
+        let is_room = lag_bytes <= self.lag_bytes_max.saturating_mul(FETCH_SHARE);
+        (share.max(LAG_BYTES_MIN.min(self.lag_bytes_max)), is_room)
     }
 
     /// Approximate size of all groups' entries in memory, in bytes.

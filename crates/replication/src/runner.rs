@@ -273,6 +273,21 @@ impl<F: FileSystem> LogDriver<F> {
                         warn!(group, index, %error, "the log cannot be compacted");
                     }
                 }
+                LogCall::SetKeeping(is_on) => self.node.set_keeping(is_on),
+                LogCall::KeptBytes(done) => drop(done.send(self.node.kept_bytes())),
+                LogCall::Extents { kept, done } => {
+                    kept.into_iter().for_each(|(group, index)| self.node.keep_from(group, index));
+                    // Without peers, measurements are rare.
+                    self.measure();
+                    let _ = done.send(self.node.extents());
+                }
+                LogCall::Fingerprints { entries, done } => {
+                    let of = |(group, index)| self.node.fingerprint(group, index);
+                    let _ = done.send(entries.into_iter().map(of).collect());
+                }
+                LogCall::ReadEntries { group, range, bytes_max, done } => {
+                    let _ = done.send(self.node.read_entries(group, range, bytes_max));
+                }
                 LogCall::Stop => return false,
             }
             count += 1;

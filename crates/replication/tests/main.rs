@@ -2,6 +2,7 @@
 
 mod common;
 mod golden;
+mod keeping;
 mod node;
 mod replicas;
 mod runner;

@@ -115,13 +115,15 @@ fn main() -> ExitCode {
     let seconds = began.elapsed().as_secs_f64();
     println!(
         "{done} seeds in {seconds:.1} s, {:.1} a second: {} workflow runs, {} calls ({} \
-         acknowledged), {} activity attempts, {} crashes; {failed} seeds failed",
+         acknowledged), {} activity attempts, {} crashes, {} cuts, {} restores; {failed} seeds failed",
         done as f64 / seconds,
         counts.runs,
         counts.calls,
         counts.acknowledged,
         counts.activities,
-        counts.crashes
+        counts.crashes,
+        counts.cuts,
+        counts.restores
     );
     if failed == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }

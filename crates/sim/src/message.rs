@@ -94,6 +94,10 @@ pub(crate) struct ShardCaller {
     pub(crate) question_id: Option<QuestionId>,
     /// True if the caller wants to start a task.
     pub(crate) is_start: bool,
+    /// The number of a cut's step, if the backup's coordinator waits for it.
+    pub(crate) hold_step: Option<u64>,
+    /// The proposal with the caller's change, or an earlier one of the same shard.
+    pub(crate) proposal: Option<u64>,
 }
 
 impl ShardCaller {
@@ -101,8 +105,10 @@ impl ShardCaller {
         Self {
             question_id: Some(question_id),
             is_start: matches!(request, ShardRequest::Start { .. }),
+            ..Self::NOBODY
         }
     }
 
-    pub(crate) const NOBODY: Self = Self { question_id: None, is_start: false };
+    pub(crate) const NOBODY: Self =
+        Self { question_id: None, is_start: false, hold_step: None, proposal: None };
 }

@@ -303,6 +303,7 @@ impl Machine {
             purge_bytes: setup.file_bytes * 2,
             node_id: self.id,
             lag_bytes_max: setup.lag_bytes_max,
+            kept_bytes_max: setup.kept_bytes_max,
             ..Config::new(self.dir.path().join("log"))
         };
         let log = Log::open_with(&config, self.fs.clone());

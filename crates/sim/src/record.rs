@@ -4,6 +4,7 @@
 mod backups;
 pub(crate) mod calls;
 mod changes;
+pub(crate) mod entries;
 pub(crate) mod tasks;
 
 use std::{
@@ -32,6 +33,7 @@ use self::{
     backups::BackupCuts,
     calls::CallKind,
     changes::Changes,
+    entries::Ledger,
     tasks::{DeliveredTask, LongPoll, MATCHED_AFTER},
 };
 use crate::{
@@ -162,6 +164,8 @@ pub(crate) struct Observations {
     /// The latest term in which each shard had a leader.
     pub(crate) terms: BTreeMap<u32, u64>,
     pub(crate) cuts: BackupCuts,
+    /// Kept only in seeds with a continuous backup.
+    pub(crate) ledger: Ledger,
     /// True time of the latest answer.
     now: Time,
     /// Attempts of activities that workers received.

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use everspan_shard::{call::Reply, message::SelfMessage};
+use everspan_shard::{HeldAt, HoldStep, call::Reply, message::SelfMessage};
 use everspan_types::{Error, QueueKey, Result, StartedTask, Time};
 
 use crate::{
@@ -63,6 +63,23 @@ pub(crate) enum NodeEvent {
     Purge,
 }
 
+/// An event of the continuous backup.
+#[derive(Debug)]
+pub(crate) enum BackupEvent {
+    /// A round begins.
+    Survey,
+    /// The round's cut begins.
+    Hold,
+    /// A step of the cut reaches a node.
+    Request { step: u64, node: u64, shard: u32, request: HoldStep },
+    /// A shard's answer reaches the coordinator.
+    Answer { step: u64, shard: u32, held: Result<HeldAt> },
+    /// The coordinator waits no longer for the answers to this step.
+    Timeout(u64),
+    /// The next part of this shard's base is copied.
+    Page(u32),
+}
+
 /// An event of the simulation.
 #[derive(Debug)]
 pub(crate) enum SimEvent {
@@ -84,6 +101,7 @@ pub(crate) enum SimEvent {
     List,
     /// The replicas' rows are compared.
     Compare,
+    Backup(BackupEvent),
     Answer(Attempt, Result<Box<Reply>, Error>),
     PollAnswer(PollId, Option<Box<StartedTask>>),
     /// A caller's timeout ends.

@@ -86,10 +86,20 @@ pub enum Mutation {
     AnyTermination,
     /// A worker's answer to a query without history counts, although the run has changed since.
     TrustCaches,
+    /// A shard that is held for a cut still replies.
+    ReplyWhileHeld,
+    /// A deposed leader confirms that it held its shard.
+    ReleaseWithoutLease,
+    /// A cut counts although a shard went on before all were held.
+    TrustBrokenHolds,
+    /// A base counts at a cut that is older than some of its rows.
+    EarlyBases,
+    /// A segment lacks the first entry of its range.
+    SkipEntries,
 }
 
 /// All planted bugs.
-pub const MUTATIONS: [Mutation; 34] = [
+pub const MUTATIONS: [Mutation; 39] = [
     Mutation::EffectsBeforeCommit,
     Mutation::ReadsBeforeCommit,
     Mutation::ForgetDedupe,
@@ -124,6 +134,11 @@ pub const MUTATIONS: [Mutation; 34] = [
     Mutation::RepeatOnLatestRun,
     Mutation::AnyTermination,
     Mutation::TrustCaches,
+    Mutation::ReplyWhileHeld,
+    Mutation::ReleaseWithoutLease,
+    Mutation::TrustBrokenHolds,
+    Mutation::EarlyBases,
+    Mutation::SkipEntries,
 ];
 
 /// The parameters of one seed.
@@ -197,12 +212,21 @@ pub(crate) struct Setup {
     pub(crate) partitions: PartitionLimits,
     /// Rate limit of each queue in tasks a second, until the faults stop. None for no limit.
     pub(crate) queue_rate: Option<f32>,
+    /// Bytes of log entries that a node keeps for the continuous backup; 0 if there is none.
+    pub(crate) kept_bytes_max: usize,
+    /// Longest pause between two of its cuts, in milliseconds.
+    pub(crate) cut_every_ms: u64,
 }
 
 impl Setup {
     /// The nodes that form the cluster at its start.
     pub(crate) fn nodes(&self) -> Vec<u64> {
         (1..=u64::from(self.nodes)).collect()
+    }
+
+    /// True if the cluster has a continuous backup.
+    pub(crate) fn has_backup(&self) -> bool {
+        self.kept_bytes_max > 0
     }
 
     /// How many shards there are.
@@ -214,6 +238,9 @@ impl Setup {
     pub(crate) fn draw(rng: &mut Rng, mutation: Option<Mutation>) -> Self {
         let mut setup = Self::draw_any(rng, mutation);
         setup.drives &= mutation.is_none();
+        if mutation.is_some() {
+            setup.kept_bytes_max = 0;
+        }
         // Each version needs a worker.
         setup.workers = setup.workers.max(if setup.versions > 0 { setup.versions + 1 } else { 1 });
         if setup.keepers > 0 {
@@ -242,6 +269,20 @@ impl Setup {
                 setup.fault_every_ms = 60_000;
                 (setup.clients, setup.workflow_ids, setup.think_ms) = (4, 1, 100);
                 setup.meddles = false;
+            }
+            Some(
+                mutation @ (Mutation::ReplyWhileHeld
+                | Mutation::ReleaseWithoutLease
+                | Mutation::TrustBrokenHolds
+                | Mutation::EarlyBases
+                | Mutation::SkipEntries),
+            ) => {
+                let needs_peers = mutation == Mutation::ReleaseWithoutLease;
+                (setup.nodes, setup.skew) = (if needs_peers { 3 } else { 1 }, Duration::ZERO);
+                (setup.kept_bytes_max, setup.cut_every_ms) = (usize::MAX, 300);
+                (setup.shards, setup.workflow_ids, setup.hiccup_every) = (2, 5, 0);
+                setup.think_ms = setup.think_ms.min(300);
+                setup.fault_every_ms = if needs_peers { 2_000 } else { 20_000 };
             }
             Some(Mutation::LeaveEarly | Mutation::CountAllMoves) => {
                 setup.nodes = 5;
@@ -345,6 +386,8 @@ impl Setup {
             },
             keepers: if rng.chance(15) { 1 + rng.below(2) } else { 0 },
             queue_rate: if rng.chance(10) { Some(1.0 + rng.below(3) as f32) } else { None },
+            kept_bytes_max: [0, 0, 0, 16 << 10, usize::MAX, usize::MAX][rng.below(6)],
+            cut_every_ms: [300, 2_000, 5_000][rng.below(3)],
         }
     }
 }

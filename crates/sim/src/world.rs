@@ -2,10 +2,12 @@
 
 mod calls;
 mod changes;
+mod cuts;
 mod deployments;
 mod driver;
 mod ending;
 mod faults;
+mod freezing;
 mod members;
 mod polls;
 mod refusals;
@@ -13,6 +15,7 @@ mod schedules;
 mod slots;
 mod stranger;
 mod successors;
+mod timeline;
 mod usage;
 
 use std::{collections::BTreeMap, panic::catch_unwind, sync::Arc, time::Duration};
@@ -23,14 +26,15 @@ use everspan_types::Error;
 use everspan_visibility::Query;
 
 use self::{
-    deployments::Deployments, driver::PlacementDriver, faults::FAULTS, schedules::ScheduleClient,
+    cuts::CutCoordinator, deployments::Deployments, driver::PlacementDriver, faults::FAULTS,
+    freezing::SimRole, schedules::ScheduleClient,
 };
 use crate::{
     message::{Packet, PeerMessage},
     node::{Machine, NodeContext, NodeProcess, meta::META},
     record::Observations,
     rng::Rng,
-    sched::{BEGIN, NodeEvent, Scheduler, SimEvent},
+    sched::{BEGIN, BackupEvent, NodeEvent, Scheduler, SimEvent},
     setup::{Mutation, Setup},
     worker::Workers,
 };
@@ -81,6 +85,10 @@ pub struct Counts {
     pub crashes: u64,
     /// Attempts of activities that workers received.
     pub activities: u64,
+    /// Valid cuts by holding.
+    pub cuts: u64,
+    /// Moments that were restored, and compared with the shards' rows.
+    pub restores: u64,
 }
 
 impl Counts {
@@ -91,6 +99,8 @@ impl Counts {
         self.acknowledged += other.acknowledged;
         self.crashes += other.crashes;
         self.activities += other.activities;
+        self.cuts += other.cuts;
+        self.restores += other.restores;
     }
 }
 
@@ -108,6 +118,8 @@ pub(crate) struct Simulation {
     pub(crate) polled: BTreeMap<usize, u64>,
     pub(crate) keepers: Vec<ScheduleClient>,
     pub(crate) deployments: Deployments,
+    backup: CutCoordinator,
+    role: SimRole,
     pub(crate) is_calm: bool,
     /// True at the end, when clients and workers stop.
     pub(crate) is_over: bool,
@@ -164,6 +176,8 @@ impl Simulation {
             polled,
             keepers,
             deployments,
+            backup: CutCoordinator::default(),
+            role: SimRole::default(),
             is_calm,
             is_over,
         })
@@ -180,6 +194,9 @@ impl Simulation {
         self.sched.after(Duration::ZERO, SimEvent::List);
         self.sched.after(Duration::ZERO, SimEvent::Administrate);
         self.sched.after(COMPARE_EVERY, SimEvent::Compare);
+        if self.setup.has_backup() {
+            self.sched.after(Duration::ZERO, SimEvent::Backup(BackupEvent::Survey));
+        }
         for client in 0..self.setup.clients {
             self.sched.after(Duration::ZERO, SimEvent::Client(client));
         }
@@ -287,6 +304,7 @@ impl Simulation {
             SimEvent::Place => self.place(),
             SimEvent::List => self.list(),
             SimEvent::Compare => self.compare(),
+            SimEvent::Backup(event) => self.back_up(event),
             SimEvent::Arrive(node, packet) => self.arrive(node, *packet),
             SimEvent::Answer(attempt, result) => self.answer(attempt, result),
             SimEvent::PollAnswer(id, task) => self.poll_answer(id, task.map(|t| *t)),
@@ -490,6 +508,8 @@ impl Simulation {
             acknowledged: ops.iter().filter(|op| op.acknowledged().next().is_some()).count() as u64,
             crashes: self.machines.iter().map(|m| m.life).sum(),
             activities: self.record.attempts.len() as u64,
+            cuts: self.backup.cuts,
+            restores: self.backup.timeline.restores,
         };
         let digest = self.sched.trace.digest();
         let lines = self.sched.trace.take_lines();

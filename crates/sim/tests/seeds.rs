@@ -128,5 +128,10 @@ fn bugs_that_were_put_in_are_found() {
         (Mutation::RepeatOnLatestRun, 1_000),
         (Mutation::AnyTermination, 2_000),
         (Mutation::TrustCaches, 2_000),
+        (Mutation::ReplyWhileHeld, 1_000),
+        (Mutation::ReleaseWithoutLease, 2_000),
+        (Mutation::TrustBrokenHolds, 1_000),
+        (Mutation::EarlyBases, 1_000),
+        (Mutation::SkipEntries, 1_000),
     ]);
 }

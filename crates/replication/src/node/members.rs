@@ -158,6 +158,7 @@ impl<F: FileSystem> RaftNode<F> {
         self.fenced.remove(&group);
         self.reconfigured.remove(&group);
         self.compactions.remove(&group);
+        self.kept.record_bytes(group, 0);
         self.confirms.remove(&group);
         self.outbox.retain(|(id, _)| *id != group);
         self.pending_events.retain(|(id, _)| *id != group);

@@ -23,7 +23,7 @@ use crate::{
     message::{NodeReply, PeerMessage, ShardCaller},
     record::WaitingCalls,
     rng::Rng,
-    sched::{Addr, NodeEvent, SimEvent},
+    sched::{Addr, BackupEvent, NodeEvent, SimEvent},
     setup::Mutation,
 };
 
@@ -38,6 +38,8 @@ pub(crate) struct SimReplicaDriver {
     mutation: Option<Mutation>,
     waiting: WaitingCalls,
     now: Time,
+    /// The number of the next proposal, if the seed records proposals.
+    proposal: Option<u64>,
     dice: RefCell<Rng>,
     suspicions: RefCell<Vec<String>>,
 }
@@ -60,6 +62,14 @@ impl Driver for SimReplicaDriver {
     fn fill(&self, pool: Pool) -> Fill {
         let is_short = pool == Pool::Runs && self.now.since(Time::ZERO).as_secs().is_multiple_of(4);
         if is_short { Fill::Full } else { Fill::Low }
+    }
+
+    fn traces(&self) -> bool {
+        self.proposal.is_some()
+    }
+
+    fn on_submitted(&self, caller: &mut ShardCaller) {
+        caller.proposal = self.proposal;
     }
 
     fn suspect(&self, error: &Error) {
@@ -88,6 +98,9 @@ impl Driver for SimReplicaDriver {
             ReplicaBug::RepeatOnLatestRun => Mutation::RepeatOnLatestRun,
             ReplicaBug::AnyTermination => Mutation::AnyTermination,
             ReplicaBug::TrustCaches => Mutation::TrustCaches,
+            ReplicaBug::ReplyWhileHeld => Mutation::ReplyWhileHeld,
+            ReplicaBug::ReleaseWithoutLease => Mutation::ReleaseWithoutLease,
+            ReplicaBug::TrustBrokenHolds => Mutation::TrustBrokenHolds,
         };
         // One start in five is enough for the checker to notice.
         let is_now = bug != ReplicaBug::ForgetStart || self.dice.borrow_mut().chance(20);
@@ -149,6 +162,7 @@ impl ShardShell {
             mutation: cx.setup.mutation,
             waiting: cx.record.waiting.clone(),
             now: self.last_now + if is_ahead { EARLY } else { Duration::ZERO },
+            proposal: cx.setup.has_backup().then(|| cx.record.ledger.next_proposal()),
             dice: RefCell::new(Rng::new(cx.sched.rng.next())),
             suspicions: RefCell::default(),
         }
@@ -199,28 +213,42 @@ impl ShardShell {
             for batch in events.iter().filter_map(change_of) {
                 cx.record.cuts.record_sent(self.replica.shard.id, MessageProgress::sent_in(&batch));
             }
-        }
-        let change = match &input {
-            Input::LogEvents(events) => {
-                events.first().filter(|_| events.len() == 1).and_then(change_of)
+            for event in events.iter().filter(|_| cx.setup.has_backup()) {
+                if let LogEvent::Committed { index, term, data, .. } = event {
+                    cx.record.ledger.record_commit(self.id, *index, *term, data);
+                }
             }
+        }
+        let cut = match &input {
+            Input::LogEvents(events) => match events.as_slice() {
+                [event @ LogEvent::Committed { index, .. }] => {
+                    change_of(event).and_then(|batch| Some((cut_of(&batch)?, *index)))
+                }
+                _ => None,
+            },
             _ => None,
         };
         let player = self.player(cx, matches!(input, Input::FromSelf(SelfMessage::Wake)));
         let at = self.moment(post, cx, &player);
         let actions = self.replica.handle(&at, input);
-        if let Some(number) = change.and_then(|batch| cut_of(&batch)) {
-            self.record_cut(cx, number);
+        if let Some((number, index)) = cut {
+            self.record_cut(cx, number, index);
         }
         self.act(post, cx, &player, actions);
+        if cx.setup.has_backup() && self.replica.term().is_some() {
+            cx.record.ledger.record_visible(self.id, self.replica.shard.table.applied());
+        }
     }
 
     /// Records the shard's messages as of a backup's cut.
-    fn record_cut(&self, cx: &mut NodeContext<'_>, number: u64) {
+    fn record_cut(&self, cx: &mut NodeContext<'_>, number: u64, index: u64) {
         let id = self.replica.shard.id;
         let node = cx.at.node;
         cx.sched.log(|| format!("shard {id} on node {node} is cut: {number}"));
-        if !self.replica.is_copying() {
+        if cx.setup.has_backup() {
+            // A held shard has not applied the entry yet. The audit reads the messages from the ledger.
+            cx.record.cuts.record_index(id, number, index);
+        } else if !self.replica.is_copying() {
             cx.record.cuts.record_cut(id, number, MessageProgress::of(&self.replica.shard).ok());
         }
     }
@@ -400,6 +428,15 @@ impl ShardShell {
         waiter: ShardCaller,
         answer: Result<Answer>,
     ) {
+        if let Some(proposal) = waiter.proposal.filter(|_| answer.is_ok()) {
+            cx.record.ledger.record_reply(self.id, proposal);
+        }
+        if let Some(step) = waiter.hold_step {
+            let (shard, held) = (self.id, answer.and_then(FromAnswer::from_answer));
+            let wait = cx.sched.rng.micros(50, 2_000);
+            let event = BackupEvent::Answer { step, shard, held };
+            return cx.sched.after(wait, SimEvent::Backup(event));
+        }
         let Some(question_id) = waiter.question_id else { return };
         let answer = if waiter.is_start {
             let started = answer.and_then(FromAnswer::from_answer);
@@ -411,6 +448,11 @@ impl ShardShell {
     }
 
     fn send_to_log(&self, post: &mut Mailboxes, cx: &mut NodeContext<'_>, action: LogAction) {
+        if let LogAction::Propose { term, data, .. } = &action
+            && cx.setup.has_backup()
+        {
+            cx.record.ledger.record_proposal(self.id, *term, data);
+        }
         if let LogAction::Fetching(from) = action {
             let leader = post.routes.leader(self.replica.shard.id);
             let to = if [0, cx.at.node].contains(&leader) { from } else { leader };

@@ -290,6 +290,7 @@ impl Simulation {
                 }
             }
         }
+        self.record.cuts.read_messages(&self.record.ledger);
         self.record.violations.extend(self.record.cuts.faults());
         let wrong = check::check(&self.record, &histories);
         self.record.violations.extend(wrong);

@@ -79,6 +79,7 @@ impl Simulation {
                 }
             }
         }
+        self.reconcile_role();
         self.record_versions();
         self.sched.after(PLACE_EVERY, SimEvent::Place);
     }

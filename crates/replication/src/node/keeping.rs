@@ -1,0 +1,228 @@
+//! Keeps committed entries for a continuous backup until it has shipped them, and reads them.
+//!
+//! Group 0 keeps none. Beyond a limit for the node, the groups that keep the most lose theirs.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use raft::eraftpb::{Entry, EntryType};
+use raft_engine::env::FileSystem;
+
+use super::RaftNode;
+use crate::{
+    log::{Log, cost},
+    members::Votes,
+};
+
+/// Most entries of one read, so that it does not delay the log's writes.
+const READ_ENTRIES_MAX: usize = 16_384;
+
+/// What the groups of a node keep.
+#[derive(Debug)]
+pub(crate) struct KeptEntries {
+    is_on: bool,
+    bytes_max: usize,
+    /// The first entry that each group keeps. A group without one keeps all.
+    from: BTreeMap<u64, u64>,
+    /// Bytes of entries that a group has for the backup alone, as of its last compaction.
+    bytes: BTreeMap<u64, usize>,
+    total_bytes: usize,
+}
+
+impl KeptEntries {
+    pub(crate) fn new(bytes_max: usize) -> Self {
+        let (from, bytes) = (BTreeMap::new(), BTreeMap::new());
+        Self { is_on: bytes_max > 0, bytes_max, from, bytes, total_bytes: 0 }
+    }
+
+    /// The highest index up to which a group may be compacted.
+    fn limit(&self, group: u64) -> u64 {
+        if !self.is_on || group == 0 {
+            return u64::MAX;
+        }
+        self.from.get(&group).map_or(0, |from| from.saturating_sub(1))
+    }
+
+    pub(crate) fn record_bytes(&mut self, group: u64, bytes: usize) {
+        let before =
+            if bytes == 0 { self.bytes.remove(&group) } else { self.bytes.insert(group, bytes) };
+        self.total_bytes = self.total_bytes + bytes - before.unwrap_or(0);
+    }
+
+    /// The group that must drop its entries next, if any.
+    fn excess(&self) -> Option<u64> {
+        if self.total_bytes <= self.bytes_max {
+            return None;
+        }
+        self.bytes.iter().max_by_key(|(_, bytes)| **bytes).map(|(group, _)| *group)
+    }
+}
+
+/// The committed entries of one replica.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LogExtent {
+    pub group: u64,
+    /// The replica's term.
+    pub term: u64,
+    /// The voters, if this replica leads.
+    pub votes: Option<Votes>,
+    /// The log has all entries after this index.
+    pub first: u64,
+    /// Index of the last committed entry.
+    pub last: u64,
+    /// No committed entry after this index has data.
+    pub changed_at: u64,
+    /// Fingerprint of the entry from which the group keeps its entries; 0 if unknown.
+    pub kept_fingerprint: u64,
+}
+
+/// Consecutive committed entries.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct EntryRange {
+    /// Fingerprint of the entry before them; 0 if unknown.
+    pub after_fingerprint: u64,
+    /// Index of the last one.
+    pub last: u64,
+    /// The data of those that have some.
+    pub data: Vec<Bytes>,
+}
+
+/// Why a replica cannot return a range of entries.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum MissingEntries {
+    /// The log is compacted up to `first`.
+    #[error("the log no longer has the entries up to {first}")]
+    Gone { first: u64 },
+    /// The replica knows of commits up to `reached` only.
+    #[error("the log has only reached entry {reached}")]
+    NotYet { reached: u64 },
+    /// The group has no replica on this node.
+    #[error("this node has no replica")]
+    NoReplica,
+}
+
+/// The proposed data of an entry. Raft's own entries have none.
+fn data_of(entry: &Entry) -> Option<&Bytes> {
+    (entry.entry_type == EntryType::EntryNormal && !entry.data.is_empty()).then_some(&entry.data)
+}
+
+fn fingerprint(log: &Log, index: u64) -> u64 {
+    let entry = log.at(index).filter(|_| index <= log.reported);
+    entry.map_or(0, |entry| {
+        let sum = data_of(entry).map_or(0, |data| crc32fast::hash(data));
+        (entry.term << 32 | u64::from(sum)).max(1)
+    })
+}
+
+impl<F: FileSystem> RaftNode<F> {
+    /// Switches keeping on or off. It is on at the start, unless [`crate::Config::kept_bytes_max`] is 0. Once it is
+    /// switched on, each group keeps all of its entries until [`RaftNode::keep_from`].
+    pub fn set_keeping(&mut self, is_on: bool) {
+        let is_on = is_on && self.kept.bytes_max > 0;
+        if std::mem::replace(&mut self.kept.is_on, is_on) == is_on {
+            return;
+        }
+        self.kept.from.clear();
+        for group in self.groups.keys().copied().collect::<Vec<_>>() {
+            self.compact_unneeded(group, self.kept.limit(group));
+        }
+    }
+
+    /// Makes a group keep the entry at `index` and all later ones, and frees the earlier ones.
+    pub fn keep_from(&mut self, group: u64, index: u64) {
+        if self.kept.is_on && self.kept.from.insert(group, index) != Some(index) {
+            self.compact_within_limit(group);
+        }
+    }
+
+    /// Bytes of entries that only the backup needs.
+    #[must_use]
+    pub fn kept_bytes(&self) -> usize {
+        self.kept.total_bytes
+    }
+
+    /// Compacts a group as far as its rows, its peers and the backup allow.
+    pub(crate) fn compact_within_limit(&mut self, group: u64) {
+        self.compact_unneeded(group, self.kept.limit(group));
+        while let Some(largest) = self.kept.excess() {
+            self.compact_unneeded(largest, u64::MAX);
+        }
+    }
+
+    /// Compacts what neither rows nor peers need, up to `limit`. Counts the rest of that as kept.
+    fn compact_unneeded(&mut self, group: u64, limit: u64) {
+        let (share, is_room) = self.lag_share();
+        let Some(opened) = self.groups.get_mut(&group) else {
+            return self.kept.record_bytes(group, 0);
+        };
+        let unneeded = opened.compact_index(opened.checkpointed, share, is_room);
+        let (index, log) = (unneeded.min(limit), opened.raw.mut_store());
+        if index > 0 && index >= log.before.0 {
+            log.compact(index);
+            self.compactions.insert(group, index);
+        }
+        let needed = log.entries.iter().rev().take_while(|entry| entry.index > unneeded);
+        let kept = if index < unneeded { log.bytes - needed.map(cost).sum::<usize>() } else { 0 };
+        self.kept.record_bytes(group, kept);
+    }
+
+    /// The committed entries of all replicas on this node. It wakes no group.
+    #[must_use]
+    pub fn extents(&self) -> Vec<LogExtent> {
+        let working = self.groups.iter().filter(|(_, group)| group.broken.is_none());
+        let extents = working.map(|(id, group)| {
+            let (log, last) = (group.raw.store(), group.reported_index);
+            let mut committed = log.entries.iter().rev().skip_while(|entry| entry.index > last);
+            let changed = committed.find(|entry| data_of(entry).is_some());
+            LogExtent {
+                group: *id,
+                term: group.raw.raft.term,
+                votes: group.leads().then(|| Votes::of(log.conf_state())),
+                first: log.before.0,
+                last,
+                changed_at: changed.map_or(log.before.0, |entry| entry.index),
+                kept_fingerprint: self.kept.from.get(id).map_or(0, |from| fingerprint(log, *from)),
+            }
+        });
+        extents.collect()
+    }
+
+    /// Identifies a committed entry by its term and a checksum of its data, on all replicas alike; 0 if the log does
+    /// not have it.
+    #[must_use]
+    pub fn fingerprint(&self, group: u64, index: u64) -> u64 {
+        self.groups.get(&group).map_or(0, |group| fingerprint(group.raw.store(), index))
+    }
+
+    /// Returns the first entries of `after + 1..=last`. The last one of them may exceed `bytes_max`.
+    ///
+    /// # Errors
+    /// If the log does not have the whole range as committed.
+    pub fn read_entries(
+        &self,
+        group: u64,
+        (after, last): (u64, u64),
+        bytes_max: usize,
+    ) -> Result<EntryRange, MissingEntries> {
+        let opened = self.groups.get(&group).ok_or(MissingEntries::NoReplica)?;
+        let (log, reached) = (opened.raw.store(), opened.reported_index);
+        if after < log.before.0 {
+            return Err(MissingEntries::Gone { first: log.before.0 });
+        }
+        if last > reached {
+            return Err(MissingEntries::NotYet { reached });
+        }
+        let after_fingerprint = fingerprint(log, after);
+        let mut range = EntryRange { after_fingerprint, last: after, data: Vec::new() };
+        let mut bytes = 0;
+        while range.last < last && range.data.len() < READ_ENTRIES_MAX && bytes < bytes_max.max(1) {
+            let entry = log.at(range.last + 1).ok_or(MissingEntries::NotYet { reached })?;
+            range.last = entry.index;
+            if let Some(data) = data_of(entry) {
+                bytes += data.len();
+                range.data.push(data.clone());
+            }
+        }
+        Ok(range)
+    }
+}

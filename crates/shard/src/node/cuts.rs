@@ -1,0 +1,212 @@
+//! Surveys the logs of all shards, and takes a cut by holding them. Each step is one question to each node.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+
+use everspan_types::{Error, Result, ShardId, wire::CONTINUOUS_BACKUPS};
+use futures::{StreamExt, future::join_all, stream::FuturesUnordered};
+use tokio::time::{Instant, timeout};
+use uuid::Uuid;
+
+use crate::{
+    backup::survey::{LogSurvey, NodeLogs, VoidCut},
+    node::{client::Shards, wire::ShardQuestion},
+    replica::{
+        hold::{HOLD_MAX, HeldAt, HoldStep},
+        message::ShardRequest,
+    },
+};
+
+/// How long a node may take to answer a survey, or the end of a hold. No shard waits meanwhile.
+const ANSWER_MAX: Duration = Duration::from_secs(3);
+
+/// One shard at a cut.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct CutPosition {
+    pub shard: ShardId,
+    /// The node that led it.
+    pub leader: u64,
+    /// Index of the last entry of the cut.
+    pub index: u64,
+    /// Fingerprint of that entry; 0 if unknown.
+    pub fingerprint: u64,
+}
+
+/// A shard's answer to a step of a hold. After the last step, it has the fingerprint of the cut's entry.
+pub(crate) type HoldAnswer = Result<(HeldAt, u64)>;
+
+/// The answers of shards, and the first reason why one is missing.
+#[derive(Default)]
+struct HoldAnswers {
+    held: BTreeMap<ShardId, (HeldAt, u64)>,
+    void: Option<VoidCut>,
+}
+
+impl Shards {
+    /// True if all nodes can hold their shards.
+    #[must_use]
+    pub fn can_hold(&self) -> bool {
+        let peers = self.routes().peers();
+        peers.is_alone() || peers.protocol() >= CONTINUOUS_BACKUPS
+    }
+
+    /// Surveys the logs of all shards, and wakes none. Each replica of a shard in `kept` keeps the entry with that
+    /// index and the later ones, and frees the others.
+    ///
+    /// # Errors
+    /// If a shard has no leader, or the cluster has nodes of an earlier release.
+    pub async fn survey(&self, kept: &[(ShardId, u64)]) -> Result<LogSurvey, VoidCut> {
+        if !self.can_hold() {
+            return Err(VoidCut::OldNodes);
+        }
+        let routes = self.routes();
+        let shards: Vec<ShardId> = routes.shards().collect();
+        let mut nodes: BTreeSet<u64> = shards.iter().flat_map(|id| routes.replicas(*id)).collect();
+        nodes.insert(routes.peers().me());
+        // As tasks, the questions reach slow nodes after the survey has ended.
+        let request = |node| tokio::spawn(self.clone().survey_node(node, kept.to_vec()));
+        let mut pending: FuturesUnordered<_> = nodes.into_iter().map(request).collect();
+        let mut reports = BTreeMap::new();
+        loop {
+            let survey = LogSurvey::of(shards.iter().copied(), &reports);
+            if survey.is_ok() {
+                return survey;
+            }
+            let Some(report) = pending.next().await else { return survey };
+            reports.extend(report.ok().flatten());
+        }
+    }
+
+    async fn survey_node(self, node: u64, kept: Vec<(ShardId, u64)>) -> Option<(u64, NodeLogs)> {
+        let logs = if node == self.routes().peers().me() {
+            timeout(ANSWER_MAX, self.survey_local(kept)).await.ok()
+        } else {
+            let question = ShardQuestion::SurveyLogs { kept };
+            self.routes().request(node, ShardId(0), &question, ANSWER_MAX).await.ok()
+        };
+        Some((node, logs?))
+    }
+
+    pub(crate) async fn survey_local(&self, kept: Vec<(ShardId, u64)>) -> NodeLogs {
+        let kept = kept.into_iter().map(|(shard, index)| (u64::from(shard.0), index)).collect();
+        NodeLogs::new(self.routes().peers().me(), self.log().extents(kept).await)
+    }
+
+    /// Takes a cut of the surveyed shards. It has everything that was visible before this call, and the cause of each
+    /// of its changes.
+    ///
+    /// # Errors
+    /// If a shard could not be held. The next call then holds none until all have answered.
+    pub async fn take_cut(&self, survey: &LogSurvey) -> Result<Vec<CutPosition>, VoidCut> {
+        self.hold_all(survey, None).await
+    }
+
+    /// Writes the row of a cut into each shard's log while all are held. The rows mark a cut like that of
+    /// [`Shards::take_cut`].
+    ///
+    /// # Errors
+    /// If a shard could not be held. Some shards may have the row then, so the next cut needs a new number.
+    pub async fn write_cut(&self, number: u64) -> Result<(), VoidCut> {
+        self.hold_all(&self.survey(&[]).await?, Some(number)).await.map(drop)
+    }
+
+    async fn hold_all(
+        &self,
+        survey: &LogSurvey,
+        number: Option<u64>,
+    ) -> Result<Vec<CutPosition>, VoidCut> {
+        let (pace, token) = (*self.hold_pace().lock(), Uuid::new_v4());
+        if pace.needs_rehearsal {
+            let step = |_| HoldStep::Begin { token, max: Duration::ZERO };
+            self.step_all(survey, HOLD_MAX, step).await.void.map_or(Ok(()), Err)?;
+        }
+        let began = Instant::now();
+        let begin = |_| HoldStep::Begin { token, max: pace.max };
+        let HoldAnswers { held, mut void } = self.step_all(survey, HOLD_MAX, begin).await;
+        if let Some(number) = number.filter(|_| void.is_none()) {
+            void = match held.iter().find(|(_, (at, _))| at.cut >= number) {
+                Some((shard, _)) => {
+                    Some(VoidCut::Refused(*shard, Error::unavailable("another backup cut it")))
+                }
+                None => {
+                    self.step_all(survey, HOLD_MAX, |_| HoldStep::WriteCut { number }).await.void
+                }
+            };
+        }
+        let took = began.elapsed();
+        let end = |shard| {
+            let index = held.get(&shard).map_or(0, |(at, _)| at.index);
+            HoldStep::End { token, index, is_written: number.is_some() }
+        };
+        let ended = self.step_all(survey, ANSWER_MAX, end).await;
+        if let Some(void) = void.or(ended.void) {
+            self.hold_pace().lock().record_void(took, HOLD_MAX);
+            return Err(void);
+        }
+        self.hold_pace().lock().record_cut(took, HOLD_MAX);
+        let positions = survey.shards.iter().map(|led| {
+            let (at, fingerprint) =
+                ended.held.get(&led.shard).ok_or(VoidCut::Silent(led.leader))?;
+            let (shard, leader) = (led.shard, led.leader);
+            Ok(CutPosition { shard, leader, index: at.index, fingerprint: *fingerprint })
+        });
+        positions.collect()
+    }
+
+    /// Sends a step to the leader of each shard, and waits for all answers.
+    async fn step_all(
+        &self,
+        survey: &LogSurvey,
+        wait: Duration,
+        step: impl Fn(ShardId) -> HoldStep,
+    ) -> HoldAnswers {
+        let mut by_node: BTreeMap<u64, Vec<(ShardId, HoldStep)>> = BTreeMap::new();
+        for led in &survey.shards {
+            by_node.entry(led.leader).or_default().push((led.shard, step(led.shard)));
+        }
+        let requests = by_node.into_iter().map(|(node, steps)| async move {
+            let shards: Vec<ShardId> = steps.iter().map(|(shard, _)| *shard).collect();
+            let answers = if node == self.routes().peers().me() {
+                timeout(wait, self.hold_local(steps)).await.ok()
+            } else {
+                let question = ShardQuestion::Hold { steps };
+                self.routes().request(node, ShardId(0), &question, wait).await.ok()
+            };
+            (node, answers.filter(|answers| answers.len() == shards.len()), shards)
+        });
+        let mut all = HoldAnswers::default();
+        for (node, answers, shards) in join_all(requests).await {
+            let Some(answers) = answers else {
+                all.void.get_or_insert(VoidCut::Silent(node));
+                continue;
+            };
+            for (shard, answer) in shards.into_iter().zip(answers) {
+                match answer {
+                    Ok(held) => drop(all.held.insert(shard, held)),
+                    Err(error) => drop(all.void.get_or_insert(VoidCut::Refused(shard, error))),
+                }
+            }
+        }
+        all
+    }
+
+    pub(crate) async fn hold_local(&self, steps: Vec<(ShardId, HoldStep)>) -> Vec<HoldAnswer> {
+        let request = |(shard, step): &(_, _)| {
+            self.request_local::<HeldAt>(*shard, ShardRequest::Hold(*step))
+        };
+        let answers = join_all(steps.iter().map(request)).await;
+        let cut_entry = |(shard, step): &(ShardId, HoldStep)| match step {
+            HoldStep::End { index, .. } => Some((u64::from(shard.0), *index)),
+            HoldStep::Begin { .. } | HoldStep::WriteCut { .. } => None,
+        };
+        // A hold must not wait for the log's thread, which may be writing.
+        let fingerprints = match steps.iter().map(cut_entry).collect() {
+            Some(entries) => self.log().fingerprints(entries).await,
+            None => Vec::new(),
+        };
+        let fingerprints = fingerprints.into_iter().chain(std::iter::repeat(0));
+        answers.into_iter().zip(fingerprints).map(|(held, mark)| Ok((held?, mark))).collect()
+    }
+}

@@ -1,0 +1,59 @@
+//! Reads the entries that the logs keep for a continuous backup.
+
+use everspan_types::{Result, ShardId};
+
+use crate::{
+    backup::entries::{MergedRows, RangeError},
+    node::{client::Shards, questions::ANSWER_MAX, wire::ShardQuestion},
+};
+
+/// Most bytes of entries whose rows go to another node in one reply. The last entry may exceed it.
+const SENT_BYTES_MAX: usize = 1 << 20;
+
+impl Shards {
+    /// Switches on or off whether this node's log keeps entries for the backup. It is on from the start if the node has
+    /// a store. Once it is switched on, the log keeps all entries until a survey frees some.
+    pub fn keep_entries(&self, is_on: bool) {
+        self.log().set_keeping(is_on);
+    }
+
+    /// Bytes of entries that this node's log has for the backup alone.
+    pub async fn kept_log_bytes(&self) -> u64 {
+        self.log().kept_bytes().await as u64
+    }
+
+    /// Merges the first entries of `after + 1..=last` in this node's log: those in `bytes_max`, and at least one.
+    ///
+    /// # Errors
+    /// If this node does not have the whole range.
+    pub async fn read_rows(
+        &self,
+        shard: ShardId,
+        after: u64,
+        last: u64,
+        bytes_max: usize,
+    ) -> Result<MergedRows, RangeError> {
+        let range = self.log().read_entries(u64::from(shard.0), (after, last), bytes_max).await?;
+        let merged = tokio::task::spawn_blocking(move || MergedRows::of(&range)).await;
+        // The task fails only while the node stops.
+        merged.map_err(|_| RangeError::NoReplica)?
+    }
+
+    /// Like [`Shards::read_rows`], in the log of any node.
+    ///
+    /// # Errors
+    /// If the node does not answer.
+    pub async fn read_rows_on(
+        &self,
+        node: u64,
+        shard: ShardId,
+        after: u64,
+        last: u64,
+    ) -> Result<Result<MergedRows, RangeError>> {
+        if node == self.routes().peers().me() {
+            return Ok(self.read_rows(shard, after, last, SENT_BYTES_MAX).await);
+        }
+        let question = ShardQuestion::LogRows { shard, after, last };
+        self.routes().request(node, shard, &question, ANSWER_MAX).await
+    }
+}

@@ -1,0 +1,130 @@
+//! Holds a shard for a cut. Its leader defers the commits that the log reports, as if the log were slow. So no later
+//! change becomes visible: no reply, task, read or message depends on one.
+//!
+//! While all shards are held, their indices are a cut. It has everything that was visible, so it has the cause of each
+//! of its changes, even one that passed through a client. Each leader proves at the end that it has applied nothing
+//! since, and still leads.
+
+use std::time::Duration;
+
+use everspan_replication::LogEvent;
+use everspan_types::Error;
+use serde::{Deserialize, Serialize};
+use uuid::Uuid;
+
+use crate::replica::{
+    Replica,
+    changes::PendingRead,
+    message::{Action, Answer, Driver, ReplicaBug, ReplicaContext, SelfMessage},
+};
+
+/// Longest hold.
+pub(crate) const HOLD_MAX: Duration = Duration::from_secs(1);
+
+/// A step of a cut, for one shard. Each step begins only after all shards have answered the one before.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum HoldStep {
+    /// Defer commits until `End`, for `max` at most. A shard that is held for another cut stays held for that one.
+    Begin { token: Uuid, max: Duration },
+    /// Propose the row of a cut, for a one-time backup.
+    WriteCut { number: u64 },
+    /// Go on. Succeeds only if the shard is still at `index` and its leader is confirmed.
+    End {
+        token: Uuid,
+        index: u64,
+        /// True if the answer must wait for the commit of the cut's row.
+        is_written: bool,
+    },
+}
+
+/// Where a held shard is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HeldAt {
+    /// Index of the last entry that is visible.
+    pub index: u64,
+    /// Number of the last cut row, including a proposed one.
+    pub cut: u64,
+}
+
+/// A running hold.
+#[derive(Debug)]
+pub(crate) struct Hold {
+    token: Uuid,
+    deferred: Vec<LogEvent>,
+}
+
+impl<D: Driver> Replica<D> {
+    pub(super) fn hold(&mut self, at: &ReplicaContext<'_, D>, step: HoldStep, caller: D::Caller) {
+        let held = HeldAt { index: self.shard.table.applied(), cut: self.shard.cut() };
+        if let HoldStep::End { token, .. } = step {
+            self.end_hold(at, token);
+        }
+        let refusal = if self.term().is_none() {
+            Some(self.elsewhere(at))
+        } else {
+            self.shard.refusal_while_filling().or_else(|| self.shard.refusal_while_torn())
+        };
+        if let Some(error) = refusal {
+            return self.act(Action::Answer(caller, Err(error)));
+        }
+        let answer = Answer::Held(held);
+        match step {
+            HoldStep::Begin { token, max } => {
+                if self.hold.is_none() && !max.is_zero() {
+                    self.hold = Some(Hold { token, deferred: Vec::new() });
+                    self.act(Action::After(max.min(HOLD_MAX), SelfMessage::EndHold(token)));
+                }
+                self.act(Action::Answer(caller, Ok(answer)));
+            }
+            HoldStep::WriteCut { number } => {
+                let refusal = self.refusal_of_changes(at);
+                if refusal.is_none() {
+                    self.cut_at(at, number);
+                }
+                self.act(Action::Answer(caller, refusal.map_or(Ok(answer), Err)));
+            }
+            HoldStep::End { index, .. }
+                if index != held.index && !at.driver.has(ReplicaBug::TrustBrokenHolds) =>
+            {
+                let error = Error::unavailable("its hold ended before all shards were held");
+                self.act(Action::Answer(caller, Err(error)));
+            }
+            HoldStep::End { .. } if at.driver.has(ReplicaBug::ReleaseWithoutLease) => {
+                self.act(Action::Answer(caller, Ok(answer)));
+            }
+            HoldStep::End { is_written: true, .. } => self.answer_after_pending(at, caller, answer),
+            HoldStep::End { .. } => self.answer_leading(at, PendingRead { caller, answer }),
+        }
+    }
+
+    /// Handles an event of the log, or defers it while the shard is held.
+    pub(super) fn receive_log_event(&mut self, at: &ReplicaContext<'_, D>, event: LogEvent) {
+        match (&mut self.hold, &event) {
+            (Some(hold), LogEvent::Committed { seq, .. }) => {
+                let leaked = seq.filter(|_| at.driver.has(ReplicaBug::ReplyWhileHeld));
+                hold.deferred.push(event);
+                if let Some(seq) = leaked {
+                    self.release(at, seq);
+                }
+                return;
+            }
+            // What waits for a confirmation depends on no deferred commit.
+            (None, _) | (_, LogEvent::Confirmed { .. }) => {}
+            (Some(_), _) => self.break_hold(at),
+        }
+        self.handle_log_event(at, event);
+    }
+
+    pub(super) fn end_hold(&mut self, at: &ReplicaContext<'_, D>, token: Uuid) {
+        if self.hold.as_ref().is_some_and(|hold| hold.token == token) {
+            self.break_hold(at);
+        }
+    }
+
+    /// Ends any hold, and handles the deferred commits.
+    pub(super) fn break_hold(&mut self, at: &ReplicaContext<'_, D>) {
+        let Some(hold) = self.hold.take() else { return };
+        hold.deferred.into_iter().for_each(|event| self.handle_log_event(at, event));
+        self.checkpoint_if_large(at);
+    }
+}

@@ -1,0 +1,245 @@
+//! Takes cuts by holding the shards, like `Shards::take_cut`, and checks each of them.
+//!
+//! The coordinator reaches even nodes that are cut off, and may pause after its survey. So it meets deposed leaders.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use everspan_shard::{
+    HeldAt, HoldStep, LogSurvey, MessageProgress, NodeLogs, Shard, cut_of,
+    message::{Input, ShardRequest},
+};
+use everspan_storage::Batch;
+use everspan_types::{Error, Result, ShardId, Slots};
+use uuid::Uuid;
+
+use super::{Simulation, timeline::SimTimeline};
+use crate::{
+    message::ShardCaller,
+    node::MailboxMessage,
+    record::entries::empty_shard,
+    sched::{Addr, BackupEvent, SimEvent},
+};
+
+/// Time for all shards to answer a step.
+const STEP_MAX: Duration = Duration::from_secs(1);
+
+/// The coordinator of the continuous backup.
+#[derive(Debug, Default)]
+pub(crate) struct CutCoordinator {
+    /// The last survey that succeeded.
+    survey: Option<LogSurvey>,
+    cut: Option<RunningCut>,
+    /// Number of the current step. Answers to earlier ones are ignored.
+    step: u64,
+    /// The committed rows of each shard at the last cut.
+    pub(super) shards: Vec<Shard>,
+    pub(super) timeline: SimTimeline,
+    /// Number of valid cuts.
+    pub(super) cuts: u64,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum CutPhase {
+    Holding,
+    Writing,
+    Releasing,
+}
+
+#[derive(Debug)]
+struct RunningCut {
+    token: Uuid,
+    /// The number of its rows, if it is a one-time backup's.
+    number: Option<u64>,
+    /// The entries that were visible when it began.
+    began: BTreeMap<u32, u64>,
+    phase: CutPhase,
+    held: BTreeMap<u32, u64>,
+    /// Number of shards that have not answered the step.
+    left: usize,
+    is_void: bool,
+}
+
+impl Simulation {
+    pub(super) fn back_up(&mut self, event: BackupEvent) {
+        match event {
+            BackupEvent::Survey => self.survey(),
+            BackupEvent::Hold => self.begin_cut(),
+            BackupEvent::Request { step, node, shard, request } => {
+                let (machine, mut cx) = self.at(node);
+                let Some(up) = &mut machine.up else { return };
+                let caller = ShardCaller { hold_step: Some(step), ..ShardCaller::NOBODY };
+                let input = Input::Request(ShardRequest::Hold(request), caller);
+                up.post.send(&mut cx, Addr::Shard(shard), MailboxMessage::Shard(input));
+            }
+            BackupEvent::Answer { step, shard, held } if step == self.backup.step => {
+                self.record_held(shard, held);
+            }
+            BackupEvent::Timeout(step) if step == self.backup.step => self.end_step(),
+            BackupEvent::Answer { .. } | BackupEvent::Timeout(_) => {}
+            BackupEvent::Page(shard) => self.copy_page(shard),
+        }
+    }
+
+    fn next_round(&mut self) {
+        let wait = self.sched.rng.millis(1, self.setup.cut_every_ms);
+        self.sched.after(wait, SimEvent::Backup(BackupEvent::Survey));
+    }
+
+    fn survey(&mut self) {
+        if self.is_calm {
+            return;
+        }
+        let (kept, now) = (self.backup.timeline.kept(), self.sched.now);
+        let mut reports = BTreeMap::new();
+        for machine in self.machines.iter_mut().filter(|machine| machine.paused_until <= now) {
+            let Some(up) = &mut machine.up else { continue };
+            kept.iter().for_each(|(group, index)| up.log.keep_from(*group, *index));
+            reports.insert(machine.id, NodeLogs::new(machine.id, up.log.extents()));
+        }
+        if let Ok(survey) = LogSurvey::of((1..=self.setup.all_shards()).map(ShardId), &reports) {
+            let visible = self.record.ledger.visible_now();
+            for led in &survey.shards {
+                let last = visible.get(&led.shard.0).copied().unwrap_or(0);
+                let missed = self.record.ledger.range(led.shard.0, led.changed_at, last).next();
+                if let Some((index, _)) = missed {
+                    self.record.fail(format!("a survey misses entry {index}: {led:?}"));
+                }
+            }
+            self.finish_bases(&survey);
+            self.backup.survey = Some(survey);
+        }
+        let pause = if self.sched.rng.chance(10) { 4_000 } else { 5 };
+        let wait = self.sched.rng.millis(0, pause);
+        self.sched.after(wait, SimEvent::Backup(BackupEvent::Hold));
+    }
+
+    fn begin_cut(&mut self) {
+        if self.is_calm || self.backup.survey.is_none() {
+            return self.next_round();
+        }
+        let token = Uuid::from_u128(self.backup.step.into());
+        self.backup.cut = Some(RunningCut {
+            token,
+            number: self.sched.rng.chance(10).then(|| self.record.cuts.begin()),
+            began: self.record.ledger.visible_now(),
+            phase: CutPhase::Holding,
+            held: BTreeMap::new(),
+            left: 0,
+            is_void: false,
+        });
+        let max = Duration::from_millis([20, 50, 400, 1_000][self.sched.rng.below(4)]);
+        self.begin_step(CutPhase::Holding, |_, _| HoldStep::Begin { token, max });
+    }
+
+    /// Sends a step to the leaders of all shards.
+    fn begin_step(&mut self, phase: CutPhase, request: impl Fn(&RunningCut, u32) -> HoldStep) {
+        let CutCoordinator { survey: Some(survey), cut: Some(cut), step, .. } = &mut self.backup
+        else {
+            return;
+        };
+        *step += 1;
+        (cut.phase, cut.left) = (phase, survey.shards.len());
+        let spread = [1, 30, 300][self.sched.rng.below(3)];
+        for led in &survey.shards {
+            let (step, node, shard) = (*step, led.leader, led.shard.0);
+            let event = BackupEvent::Request { step, node, shard, request: request(cut, shard) };
+            let wait = self.sched.rng.millis(0, spread);
+            self.sched.after(wait, SimEvent::Backup(event));
+        }
+        self.sched.after(STEP_MAX, SimEvent::Backup(BackupEvent::Timeout(*step)));
+    }
+
+    fn record_held(&mut self, shard: u32, held: Result<HeldAt>) {
+        let Some(cut) = &mut self.backup.cut else { return };
+        match held {
+            Ok(held) if cut.phase == CutPhase::Holding => {
+                cut.held.insert(shard, held.index);
+                cut.is_void |= cut.number.is_some_and(|number| held.cut >= number);
+            }
+            Ok(_) => {}
+            Err(_) => cut.is_void = true,
+        }
+        cut.left -= 1;
+        if cut.left == 0 {
+            self.end_step();
+        }
+    }
+
+    fn end_step(&mut self) {
+        let Some(cut) = &mut self.backup.cut else { return };
+        cut.is_void |= cut.left > 0;
+        match (cut.phase, cut.number) {
+            (CutPhase::Holding, Some(number)) if !cut.is_void => {
+                self.begin_step(CutPhase::Writing, |_, _| HoldStep::WriteCut { number });
+            }
+            (CutPhase::Holding | CutPhase::Writing, number) => {
+                self.begin_step(CutPhase::Releasing, |cut, shard| HoldStep::End {
+                    token: cut.token,
+                    index: cut.held.get(&shard).copied().unwrap_or(0),
+                    is_written: number.is_some(),
+                });
+            }
+            (CutPhase::Releasing, _) => {
+                self.backup.step += 1;
+                if let Some(cut) = self.backup.cut.take().filter(|cut| !cut.is_void) {
+                    self.sched
+                        .log(|| format!("a cut by holding: {:?}, {:?}", cut.held, cut.number));
+                    self.backup.cuts += 1;
+                    if let Err(error) = self.use_cut(&cut) {
+                        self.record.fail(format!("the cut {:?} is wrong: {error}", cut.held));
+                    }
+                }
+                self.next_round();
+            }
+        }
+    }
+
+    /// Checks a valid cut, and ships it.
+    fn use_cut(&mut self, cut: &RunningCut) -> Result<()> {
+        let ledger = &self.record.ledger;
+        let mut indices = cut.held.clone();
+        for (shard, index) in &mut indices {
+            let Some(number) = cut.number else { break };
+            let is_cut = |batch: Batch| cut_of(&batch) >= Some(number);
+            let mut later = ledger.range(*shard, *index, u64::MAX);
+            let row = later.find(|(_, data)| Batch::decode(data).is_ok_and(is_cut));
+            *index = row.ok_or_else(|| Error::internal(format!("shard {shard} lacks its row")))?.0;
+        }
+        if let Some(fault) = ledger.order_fault(&indices, &cut.began) {
+            return Err(Error::internal(fault));
+        }
+        if cut.number.is_some() {
+            // The audit checks the messages at its rows.
+            return Ok(());
+        }
+        if self.backup.shards.is_empty() {
+            let empty = |id: &u32| empty_shard(ShardId(*id), self.setup.shards);
+            self.backup.shards = indices.keys().filter_map(empty).collect();
+        }
+        for (shard, index) in self.backup.shards.iter_mut().zip(indices.values()) {
+            ledger.replay(shard, *index)?;
+        }
+        let shards = &self.backup.shards;
+        let progress = shards.iter().map(|shard| Ok((shard.id, MessageProgress::of(shard)?)));
+        let message_fault = self.record.cuts.fault_of(&progress.collect::<Result<_>>()?);
+        if let Some(fault) = message_fault.or_else(|| slot_fault(shards)) {
+            return Err(Error::internal(fault));
+        }
+        self.ship(&indices)
+    }
+}
+
+/// A slot with several owners, or with none although no shard is giving it.
+fn slot_fault(shards: &[Shard]) -> Option<String> {
+    let owned: Vec<Slots> = shards.iter().map(|shard| shard.slot_record().slots).collect();
+    let giving = shards.iter().filter_map(|shard| Some(shard.slot_record().giving.as_ref()?.slots));
+    let giving: Vec<Slots> = giving.collect();
+    // Owners change only at the ends of ranges.
+    let ends = owned.iter().chain(&giving).flat_map(|slots| [slots.start, slots.end]);
+    ends.chain([0]).filter(|slot| Slots::ALL.has(*slot)).find_map(|slot| {
+        let owners = owned.iter().filter(|slots| slots.has(slot)).count();
+        let is_moving = giving.iter().any(|slots| slots.has(slot));
+        (owners > 1 || (owners == 0 && !is_moving))
+            .then(|| format!("slot {slot} has {owners} owners"))
+    })
+}
