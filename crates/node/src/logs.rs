@@ -21,7 +21,8 @@ use everspan_config::{Log, LogFormat};
 
 /// Libraries whose lines do not help operators: "info" of most, and every line of `actix_http`, which has an error for
 /// each request that is not HTTP. A filter that names them takes precedence.
-const QUIET: &str = "actix_http=off,actix_server=warn,h2=warn,raft_engine=warn,sled=warn";
+const QUIET: &str =
+    "actix_http=off,actix_server=warn,h2=warn,object_store=warn,raft_engine=warn,sled=warn";
 
 /// Targets of release 0.3, and those that have their lines now.
 const RENAMED: [(&str, &[&str]); 5] = [
