@@ -181,7 +181,8 @@ def seaweedfs(directory: pathlib.Path) -> Iterator[int]:
 
     def is_ready() -> bool:
         s3_request(port, "PUT", f"/{BUCKET}", keys=ADMIN_KEYS)
-        return s3_request(port, "PUT", f"/{BUCKET}/ready", b"ready")[0] == 200
+        # SeaweedFS 4.18 takes one write, and then blocks the next until it is 15 s old.
+        return all(s3_request(port, "PUT", f"/{BUCKET}/ready", b"1")[0] == 200 for _ in range(2))
 
     try:
         with _running(command, directory, is_ready):
