@@ -110,6 +110,7 @@ pub(crate) struct NodeServices {
     pub(crate) brokers: Arc<OnceLock<Brokers>>,
     pub(crate) frontend: Arc<OnceLock<Frontend>>,
     pub(crate) drills: Arc<OnceLock<DrillMember>>,
+    pub(crate) backup: Arc<OnceLock<everspan_backup::continuous::ContinuousBackup>>,
     pub(crate) page: Arc<OnceLock<PageNodes>>,
 }
 
@@ -131,6 +132,9 @@ impl Service for NodeServices {
             Topic::Meta => answer(&self.meta, |part| async move { part.answer(question).await }),
             Topic::Frontend => answer(&self.frontend, |part| async move { part.answer(&question) }),
             Topic::Page => answer(&self.page, |part| async move { part.answer(question).await }),
+            Topic::Backup => {
+                answer(&self.backup, |part| async move { part.answer(question).await })
+            }
             Topic::Drills => answer(&self.drills, |part| async move { part.answer(&question) }),
         }
     }

@@ -1,11 +1,14 @@
 //! One node. It starts the store, the log, the shards and the gateway in this order, and stops them in
 //! reverse.
 
+mod backup;
+mod standby;
 mod start;
 mod threads;
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
+use everspan_backup::continuous::ContinuousBackup;
 use everspan_broker::Brokers;
 use everspan_gateway::Gateway;
 use everspan_jobs::Jobs;
@@ -44,6 +47,7 @@ pub struct Node {
     gateway: Gateway,
     jobs: Jobs,
     drills: DrillMember,
+    backup: ContinuousBackup,
     peers: Peers,
     /// Listener for other nodes; `None` without a cluster.
     listening: Option<PeerListener>,
@@ -162,7 +166,7 @@ impl Node {
             gateway, jobs, drills, peers, listening, brokers, placement, log, threads, ..
         } = self;
         let shards = placement.shards;
-        let shutdown_timeout = self.shutdown_timeout;
+        let (shutdown_timeout, backup) = (self.shutdown_timeout, self.backup);
         let (leaving, groups) = (shards.clone(), log.handle());
         let stopped = run_on(&threads.grpc, async move {
             if listening.is_some() {
@@ -177,6 +181,7 @@ impl Node {
             // Otherwise polls would wait for tasks until their deadlines.
             brokers.release_all();
             gateway.stop(shutdown_timeout).await;
+            backup.stop().await;
             if let Some(listening) = &listening {
                 // A task that was matched with a poll would be lost if the poll got no answer.
                 listening.settle(ANSWERS_MAX).await;

@@ -29,11 +29,20 @@ pub enum Topic {
     Drills,
     /// Sign-ins to the web page. Earlier releases refuse this topic.
     Page,
+    /// The continuous backup. Earlier releases refuse this topic.
+    Backup,
 }
 
 impl Topic {
-    pub(crate) const ALL: [Topic; 6] =
-        [Topic::Shards, Topic::Brokers, Topic::Meta, Topic::Frontend, Topic::Drills, Topic::Page];
+    pub(crate) const ALL: [Topic; 7] = [
+        Topic::Shards,
+        Topic::Brokers,
+        Topic::Meta,
+        Topic::Frontend,
+        Topic::Drills,
+        Topic::Page,
+        Topic::Backup,
+    ];
 
     pub(crate) fn of(number: u32) -> Option<Self> {
         Self::ALL.into_iter().find(|topic| topic.number() == number)
@@ -47,6 +56,7 @@ impl Topic {
             Topic::Frontend => 4,
             Topic::Drills => 5,
             Topic::Page => 6,
+            Topic::Backup => 7,
         }
     }
 }

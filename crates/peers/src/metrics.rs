@@ -38,6 +38,7 @@ fn label(topic: Topic) -> &'static str {
         Topic::Frontend => "frontend",
         Topic::Drills => "drills",
         Topic::Page => "page",
+        Topic::Backup => "backup",
     }
 }
 

@@ -1,0 +1,23 @@
+//! The state of the continuous backup.
+
+use everspan_admin_api::{BackupStatus, status};
+use tonic::Status;
+
+use super::AdminService;
+
+impl AdminService {
+    pub(super) async fn backup_status(&self) -> Result<BackupStatus, Status> {
+        let (found, standbys) = futures::join!(self.backup.status(), self.standby.standbys());
+        let mut found = BackupStatus { standbys, ..found.map_err(status)? };
+        if let Some(own) = found.standbys.iter().find(|standby| standby.is_this_cluster) {
+            let (state, detail) = match (own.problem.as_str(), own.manifest) {
+                ("", 0) => ("filling", "this standby has no whole moment yet"),
+                ("", _) => ("following", ""),
+                (problem, _) => ("behind", problem),
+            };
+            (found.state, found.detail) = (state.into(), detail.into());
+            found.is_healthy = state == "following";
+        }
+        Ok(found)
+    }
+}

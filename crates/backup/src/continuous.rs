@@ -1,0 +1,194 @@
+//! The continuous backup: its coordinator, and each node's uploads.
+//!
+//! ```text
+//!  coordinator, where the meta group is led                      each node
+//!    round: check the store ─ survey ─ cut ─ ship ─ manifest ──▶ uploads segments of its logs
+//!    bases: chooses a replica for each copy ───────────────────▶ uploads the pages of its rows
+//!    upkeep: expiry, and checks of the stored objects
+//!    announces the time of the newest moment ──────────────────▶ metrics
+//! ```
+//!
+//! The newest manifest in the store is the coordinator's only state. `everspan_timeline` makes its decisions.
+
+mod attach;
+mod bases;
+mod context;
+mod coordinator;
+mod cut;
+mod metrics;
+mod questions;
+mod shipping;
+mod status;
+mod upkeep;
+mod uploads;
+
+use std::{sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use everspan_admin_api::BackupStatus;
+use everspan_objects::ObjectStore;
+use everspan_peers::RawAnswer;
+use everspan_placement::Placement;
+use everspan_timeline::{Manifest, Writer};
+use everspan_types::{Error, Result, wire};
+use parking_lot::Mutex;
+use tokio::{
+    sync::{mpsc, oneshot, watch},
+    task::JoinSet,
+    time::timeout,
+};
+use tracing::warn;
+use uuid::Uuid;
+
+pub use context::ContinuousOptions;
+use context::{Context, NO_STORE};
+use coordinator::{Command, Coordinator};
+pub use questions::message_samples;
+use questions::{BackupQuestion, EncodedStatus};
+
+/// Most commands that wait for the coordinator.
+const COMMANDS_MAX: usize = 16;
+/// Limit for the last manifest of a single node that stops.
+const LAST_MANIFEST_MAX: Duration = Duration::from_secs(2);
+/// Limit for an operator's take-over.
+const TAKE_OVER_MAX: Duration = Duration::from_secs(25);
+/// Limit for the coordinator's status.
+const STATUS_MAX: Duration = Duration::from_secs(5);
+
+/// One node's part of the continuous backup. Cloning is cheap.
+#[derive(Clone, Debug)]
+pub struct ContinuousBackup {
+    context: Arc<Context>,
+    commands: mpsc::Sender<Command>,
+    tasks: Arc<Mutex<JoinSet<()>>>,
+}
+
+impl ContinuousBackup {
+    /// Starts the node's tasks on the current runtime, if it has a store. Waits for nothing.
+    #[must_use]
+    pub fn start(placement: Placement, options: ContinuousOptions) -> Self {
+        let context = Arc::new(Context::new(placement, options));
+        let (commands, received) = mpsc::channel(COMMANDS_MAX);
+        let mut tasks = JoinSet::new();
+        if let Some(store) = context.options.store.clone() {
+            metrics::register(context.freshness.clone(), context.options.kept_log_bytes_max);
+            tasks.spawn(Coordinator::new(context.clone(), store).run(received));
+            tasks.spawn(status::announce(context.clone()));
+        }
+        Self { context, commands, tasks: Arc::new(Mutex::new(tasks)) }
+    }
+
+    /// The store, if this node has one.
+    #[must_use]
+    pub fn store(&self) -> Option<&ObjectStore> {
+        self.context.options.store.as_ref()
+    }
+
+    /// This cluster, as its manifests name it.
+    #[must_use]
+    pub fn writer(&self) -> Writer {
+        self.context.writer()
+    }
+
+    /// True on the coordinator while the store has a later epoch of the timeline that this cluster wrote.
+    #[must_use]
+    pub fn successor(&self) -> watch::Receiver<bool> {
+        self.context.successor.subscribe()
+    }
+
+    /// Cuts all shards, and offers the timeline to a standby in the manifest with exactly this number.
+    ///
+    /// # Errors
+    /// If this node does not lead the meta group, the number is not the next, or a shard has no base. After any error,
+    /// the offer may exist.
+    pub async fn hand_over(&self, to: Uuid, number: u64) -> Result<Manifest> {
+        self.command(|done| Command::HandOver { to, number, done }).await
+    }
+
+    /// On the coordinator, replaces each base whose restore needs manifest `up_to` or an earlier one.
+    pub fn renew_bases(&self, up_to: u64) {
+        // The standby repeats its report.
+        let _ = self.commands.try_send(Command::RenewBases { up_to });
+    }
+
+    /// The state of the backup, as its coordinator knows it.
+    ///
+    /// # Errors
+    /// `UNAVAILABLE` if the meta group has no leader.
+    pub async fn status(&self) -> Result<BackupStatus> {
+        let Placement { meta, shards, .. } = &self.context.placement;
+        if !shards.can_hold() || meta.leads() {
+            return Ok(status::describe(&self.context).await);
+        }
+        meta.snapshot_if_led().await?;
+        let request = self.context.request(meta.leader(), &BackupQuestion::Status, STATUS_MAX);
+        let EncodedStatus(mut status) = request.await?;
+        if let Some(store) = self.store().filter(|_| status.store.is_empty()) {
+            status.store = store.url().to_owned();
+            status.detail = format!("node {} coordinates, but {NO_STORE}", status.coordinator);
+            status.is_healthy = false;
+        }
+        Ok(status)
+    }
+
+    /// Ends the state `blocked`: begins a new epoch with new bases, which fences the store's other writer.
+    ///
+    /// # Errors
+    /// `FAILED_PRECONDITION` unless the backup is blocked; `UNAVAILABLE` if the store does not answer.
+    pub async fn take_over(&self) -> Result<()> {
+        let Placement { meta, shards, .. } = &self.context.placement;
+        if !shards.can_hold() || meta.leads() {
+            return self.take_over_here().await;
+        }
+        let wait = TAKE_OVER_MAX + STATUS_MAX;
+        self.context.request(meta.leader(), &BackupQuestion::TakeOver, wait).await?
+    }
+
+    async fn take_over_here(&self) -> Result<()> {
+        let late = "the store did not answer in time; see `everspan backup status` for the result";
+        let done = timeout(TAKE_OVER_MAX, self.command(|done| Command::TakeOver { done })).await;
+        done.unwrap_or_else(|_| Err(Error::unavailable(late)))
+    }
+
+    async fn command<T>(
+        &self,
+        command: impl FnOnce(oneshot::Sender<Result<T>>) -> Command,
+    ) -> Result<T> {
+        self.context.store()?;
+        let stopped = || Error::unavailable("the backup has stopped on this node");
+        let (done, reply) = oneshot::channel();
+        self.commands.send(command(done)).await.map_err(|_| stopped())?;
+        reply.await.map_err(|_| stopped())?
+    }
+
+    /// Answers a question of another node.
+    ///
+    /// # Errors
+    /// If it is malformed.
+    pub async fn answer(&self, question: Bytes) -> RawAnswer {
+        let context = &self.context;
+        Ok(match wire::from_bytes(&question)? {
+            BackupQuestion::Upload(order) => wire::to_bytes(&uploads::poll(context, order).await),
+            BackupQuestion::Announce(known) => {
+                wire::to_bytes(&status::receive(context, known).await)
+            }
+            BackupQuestion::Leader => wire::to_bytes(&context.placement.meta.leader()),
+            BackupQuestion::Status => {
+                wire::to_bytes(&EncodedStatus(status::describe(context).await))
+            }
+            BackupQuestion::TakeOver => wire::to_bytes(&self.take_over_here().await),
+        })
+    }
+
+    /// Ends the node's tasks. A single node first writes a last manifest, if the store answers within two seconds.
+    pub async fn stop(&self) {
+        if self.store().is_some() && self.context.placement.peers.is_alone() {
+            let last = timeout(LAST_MANIFEST_MAX, self.command(|done| Command::Finish { done }));
+            let late = || Err(Error::unavailable("the store did not answer in time"));
+            if let Err(error) = last.await.unwrap_or_else(|_| late()) {
+                warn!(%error, "the backup lacks the last changes before the stop");
+            }
+        }
+        self.tasks.lock().abort_all();
+    }
+}

@@ -1,0 +1,98 @@
+//! Finds out from the store whether this cluster may write there, and where it goes on.
+
+use everspan_meta::TimelineEpoch;
+use everspan_objects::ObjectStore;
+use everspan_timeline::{Manifest, ManifestKind, Progress, Writer, names};
+use everspan_types::Time;
+use tracing::warn;
+use uuid::Uuid;
+
+use super::{context::RoundError, metrics};
+use crate::moments::{MomentError, Timeline};
+
+/// What the store means to this cluster.
+pub(super) enum Attachment {
+    /// It is empty, or this cluster wrote its newest manifest.
+    Own(Progress),
+    /// It has a later epoch of the timeline that this cluster wrote.
+    Succeeded,
+    /// This cluster has no claim to it. A take-over continues after `newest`.
+    Blocked { newest: Manifest, reason: String },
+}
+
+/// Lists the store. `writes` is from the cluster's role, and `known` is the last manifest that this node wrote.
+pub(super) async fn attach(
+    store: &ObjectStore,
+    writer: Writer,
+    writes: Option<TimelineEpoch>,
+    known: Option<Manifest>,
+) -> Result<Attachment, RoundError> {
+    let timeline = Timeline::new(store.clone());
+    let Some(number) = timeline.newest_number().await? else {
+        if writes.is_some() {
+            report_loss("all manifests");
+        }
+        store.delete(vec![names::OLDEST.to_owned()]).await?;
+        return Ok(Attachment::Own(Progress::begin(Uuid::new_v4(), writer)));
+    };
+    let newest = match timeline.newest_manifest().await {
+        Ok(found) => found.manifest,
+        Err(MomentError::NoMoment { .. }) => unreadable(writes),
+        Err(error) => return Err(error.into()),
+    };
+    let ours = writes.filter(|writes| writes.timeline == newest.timeline);
+    if ours.is_some_and(|ours| ours.epoch < newest.epoch) {
+        return Ok(Attachment::Succeeded);
+    }
+    let is_own = newest.writer.cluster_id == writer.cluster_id;
+    // Standbys may have applied a manifest that is gone now, so no other gets its number.
+    let known = known.filter(|known| known.timeline == newest.timeline);
+    let number = known.map_or(number, |known| known.number.max(number));
+    match ours {
+        _ if is_own && newest.number == number => {
+            Ok(Attachment::Own(Progress::resume(newest, writer)))
+        }
+        _ if is_own || (ours.is_some() && newest.number < number) => {
+            report_loss(&names::manifest(number));
+            let epoch = ours.map_or(newest.epoch, |ours| ours.epoch);
+            Ok(Attachment::Own(Progress::restart(Manifest { number, epoch, ..newest }, writer)))
+        }
+        _ => {
+            let Writer { name, address, cluster_id, .. } = &newest.writer;
+            let reason = match newest.number {
+                0 => "no manifest in the store is readable".to_owned(),
+                _ => format!(
+                    "the store has the backup of another cluster: {name:?} at {address:?}, ID {cluster_id}"
+                ),
+            };
+            Ok(Attachment::Blocked { newest: Manifest { number, ..newest }, reason })
+        }
+    }
+}
+
+/// Logs and counts the loss of something that the newest moment needs.
+pub(super) fn report_loss(object: &str) {
+    warn!(object, "the backup's store has lost an object; copying new bases");
+    metrics::update(|metrics| metrics.losses.inc());
+}
+
+/// Stands for the manifests of a store in which none is readable.
+fn unreadable(writes: Option<TimelineEpoch>) -> Manifest {
+    let TimelineEpoch { timeline, epoch } =
+        writes.unwrap_or(TimelineEpoch { timeline: Uuid::new_v4(), epoch: 1 });
+    let text = String::new;
+    Manifest {
+        timeline,
+        number: 0,
+        previous: 0,
+        epoch,
+        writer: Writer { cluster_id: Uuid::nil(), name: text(), address: text(), version: text() },
+        kind: ManifestKind::Cut,
+        taken_at: Time::ZERO,
+        protocol: 0,
+        founded_shards: 0,
+        meta: text(),
+        shards: Vec::new(),
+        segments: Vec::new(),
+    }
+}

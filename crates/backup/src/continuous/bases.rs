@@ -1,0 +1,155 @@
+//! The coordinator lets nodes copy bases in the background.
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use everspan_shard::LogSurvey;
+use everspan_timeline::{CopiedBase, Progress};
+use everspan_types::{Error, Result, ShardId};
+use tokio::{
+    task::{AbortHandle, JoinSet},
+    time::Instant,
+};
+use tracing::warn;
+use uuid::Uuid;
+
+use super::{
+    context::{BASES_PER_NODE, Context},
+    metrics::{self, FailedWork},
+    questions::{StoredParts, UploadOrder, UploadWork, Uploaded},
+    uploads,
+};
+
+/// Delay after a shard's first failed copy. It doubles with each further one.
+const RETRY_DELAY: Duration = Duration::from_millis(500);
+const RETRY_DOUBLINGS_MAX: u32 = 6;
+
+/// The name of a base, and the result of its copy.
+pub(super) type EndedCopy = (String, Result<Uploaded>);
+
+struct RunningCopy {
+    shard: ShardId,
+    node: u64,
+    task: AbortHandle,
+}
+
+/// The failures of a shard's copies since its last base.
+struct CopyFailures {
+    count: u32,
+    node: u64,
+    retry_at: Instant,
+}
+
+/// The copies that run. Dropping it ends them.
+#[derive(Default)]
+pub(super) struct BaseCopies {
+    tasks: JoinSet<EndedCopy>,
+    running: BTreeMap<String, RunningCopy>,
+    failures: BTreeMap<ShardId, CopyFailures>,
+    /// Copies that have ended since the last survey.
+    copied: Vec<(ShardId, String, StoredParts)>,
+}
+
+impl BaseCopies {
+    pub(super) fn is_idle(&self) -> bool {
+        self.running.is_empty()
+    }
+
+    pub(super) fn has_copied(&self) -> bool {
+        !self.copied.is_empty()
+    }
+
+    /// Finishes the copies that ended before a survey. Only a leader's index bounds their rows: a replica may have
+    /// rows of entries that it has not applied.
+    pub(super) fn finish(&mut self, progress: &mut Progress, survey: &LogSurvey) {
+        for (shard, name, StoredParts { parts, bytes }) in self.copied.drain(..) {
+            match survey.shards.iter().find(|log| log.shard == shard) {
+                Some(log) => {
+                    progress.finish_base(&name, CopiedBase { parts, bytes, applied: log.index });
+                }
+                None => progress.abandon_base(&name),
+            }
+        }
+    }
+
+    /// Ends the copies that a gap has made useless, and starts those for which a node is free.
+    pub(super) fn reconcile(&mut self, context: &Arc<Context>, progress: &mut Progress) {
+        self.running.retain(|name, copy| {
+            let is_awaited = progress.awaits_base(name);
+            if !is_awaited {
+                copy.task.abort();
+            }
+            is_awaited
+        });
+        let Some((timeline, manifest)) = progress.continued().map(|m| (m.timeline, m.number))
+        else {
+            return;
+        };
+        let now = everspan_clock::now();
+        for shard in progress.wanted_bases(now, context.options.keep) {
+            let Some(node) = self.source(context, shard) else { continue };
+            let Some(base) = progress.begin_base(shard, Uuid::new_v4(), now) else { continue };
+            let (name, context) = (base.name.clone(), context.clone());
+            let order = UploadOrder { timeline, manifest, work: UploadWork::Base(base) };
+            let task = self.tasks.spawn(async move {
+                (order.name().to_owned(), uploads::run_on(&context, node, order).await)
+            });
+            self.running.insert(name, RunningCopy { shard, node, task });
+        }
+    }
+
+    /// A free replica. Followers come first, because leaders have more work.
+    fn source(&self, context: &Context, shard: ShardId) -> Option<u64> {
+        let (routes, peers) = (&context.placement.routes, &context.placement.peers);
+        let failed = self.failures.get(&shard);
+        if failed.is_some_and(|failed| Instant::now() < failed.retry_at) {
+            return None;
+        }
+        let copies = |node: u64| self.running.values().filter(|copy| copy.node == node).count();
+        let leader = routes.leader(shard);
+        let nodes = routes.replicas(shard).into_iter();
+        let free = nodes
+            .filter(|node| *node == peers.me() || peers.is_reachable(*node))
+            .filter(|node| copies(*node) < BASES_PER_NODE);
+        match failed {
+            // Each replica gets its turn.
+            Some(failed) => free.min_by_key(|node| (*node <= failed.node, *node)),
+            None => free.min_by_key(|node| (*node == leader, copies(*node))),
+        }
+    }
+
+    /// Waits until a copy ends.
+    pub(super) async fn next(&mut self) -> EndedCopy {
+        loop {
+            match self.tasks.join_next().await {
+                Some(Ok(ended)) => return ended,
+                Some(Err(_aborted)) => {}
+                None => std::future::pending().await,
+            }
+        }
+    }
+
+    /// Records the end of a copy.
+    pub(super) fn record(&mut self, context: &Context, progress: &mut Progress, ended: EndedCopy) {
+        let (name, result) = ended;
+        let Some(RunningCopy { shard, node, .. }) = self.running.remove(&name) else { return };
+        if let Ok(Uploaded::Base(copied)) = result {
+            self.copied.push((shard, name, copied));
+            self.failures.remove(&shard);
+            if self.failures.is_empty() {
+                context.view.lock().base_error = None;
+            }
+            return;
+        }
+        let error = result.err().unwrap_or_else(|| Error::internal("a wrong answer"));
+        progress.abandon_base(&name);
+        metrics::count_failure(FailedWork::Base);
+        let count = self.failures.get(&shard).map_or(0, |failed| failed.count);
+        if self.failures.is_empty() {
+            warn!(%shard, node, %error, "copying a base for the backup failed; trying again");
+        }
+        let retry_at = Instant::now() + RETRY_DELAY * (1 << count.min(RETRY_DOUBLINGS_MAX));
+        self.failures.insert(shard, CopyFailures { count: count + 1, node, retry_at });
+        context.view.lock().base_error =
+            Some(format!("the base of shard {shard} on node {node}: {error}"));
+    }
+}

@@ -1,0 +1,201 @@
+//! What the tasks of one node's continuous backup share.
+
+use std::{collections::HashMap, sync::Arc, time::Duration};
+
+use everspan_meta::ClusterRole;
+use everspan_objects::{ObjectStore, StoreError};
+use everspan_peers::Topic;
+use everspan_placement::Placement;
+use everspan_timeline::{Manifest, Writer};
+use everspan_types::{Error, Result, Time, wire};
+use parking_lot::Mutex;
+use serde::de::DeserializeOwned;
+use tokio::{
+    runtime::Handle,
+    sync::{Notify, Semaphore, watch},
+};
+use uuid::Uuid;
+
+use super::{
+    metrics::{self, ObjectKind},
+    questions::{BackupQuestion, Freshness, Uploaded},
+};
+use crate::moments::MomentError;
+
+/// Most bases that one node copies at the same time.
+pub(super) const BASES_PER_NODE: usize = 2;
+/// Why a node takes no part.
+pub(super) const NO_STORE: &str = "the node has no store: set backup.to on all nodes";
+
+/// The settings of a continuous backup.
+#[derive(Clone, Debug)]
+pub struct ContinuousOptions {
+    /// `None` switches the backup off.
+    pub store: Option<ObjectStore>,
+    /// True if the cluster's first role is that of a standby.
+    pub begins_as_standby: bool,
+    pub is_encrypted: bool,
+    /// Time between two cuts.
+    pub interval: Duration,
+    /// How long moments stay restorable.
+    pub keep: Duration,
+    /// Bytes of rows at which a segment or a part of a base is full.
+    pub object_bytes: usize,
+    /// Most bytes of entries that this node's log keeps for the backup.
+    pub kept_log_bytes_max: usize,
+    /// Name of the cluster.
+    pub name: String,
+    /// Where clients reach it.
+    pub address: String,
+}
+
+/// Why a round wrote no manifest.
+#[derive(Clone, Debug, thiserror::Error)]
+pub(super) enum RoundError {
+    /// The shards could not be cut at one moment.
+    #[error("no cut: {0}")]
+    Void(Error),
+    /// The store failed a request, or a node its upload.
+    #[error("{0}")]
+    Store(String),
+    /// Somebody else has written the next manifest.
+    #[error("another writer was faster")]
+    Overtaken,
+}
+
+impl From<StoreError> for RoundError {
+    fn from(error: StoreError) -> Self {
+        Self::Store(error.to_string())
+    }
+}
+
+impl From<MomentError> for RoundError {
+    fn from(error: MomentError) -> Self {
+        Self::Store(error.to_string())
+    }
+}
+
+impl From<RoundError> for Error {
+    fn from(error: RoundError) -> Self {
+        Error::unavailable(error.to_string())
+    }
+}
+
+/// What the coordinator knows. Other nodes have the default.
+#[derive(Clone, Debug, Default)]
+pub(super) struct CoordinatorView {
+    /// The newest manifest, if this cluster wrote it.
+    pub(super) last: Option<Arc<Manifest>>,
+    pub(super) newest_moment: Option<Time>,
+    pub(super) oldest_moment: Option<Time>,
+    /// Why the store belongs to another cluster.
+    pub(super) blocked: Option<String>,
+    pub(super) round_error: Option<RoundError>,
+    pub(super) base_error: Option<String>,
+    pub(super) upkeep_error: Option<String>,
+    pub(super) can_fence: Option<bool>,
+}
+
+/// Shared by the coordinator, the uploads and the status.
+#[derive(Debug)]
+pub(super) struct Context {
+    pub(super) placement: Placement,
+    pub(super) options: ContinuousOptions,
+    pub(super) runtime: Handle,
+    pub(super) view: Mutex<CoordinatorView>,
+    /// `None` while the cluster's role writes no backup.
+    pub(super) freshness: Arc<Mutex<Option<Freshness>>>,
+    pub(super) round_ended: Notify,
+    pub(super) successor: watch::Sender<bool>,
+    /// This node's uploads by name. A receiver exists while a question waits for the result.
+    pub(super) uploads: Mutex<HashMap<String, watch::Sender<Option<Result<Uploaded>>>>>,
+    pub(super) base_turns: Semaphore,
+    /// The timeline that this node has seen in its store.
+    pub(super) seen_timeline: Mutex<Option<Uuid>>,
+}
+
+impl Context {
+    pub(super) fn new(placement: Placement, options: ContinuousOptions) -> Self {
+        let this = Self {
+            placement,
+            options,
+            runtime: Handle::current(),
+            view: Mutex::default(),
+            freshness: Arc::default(),
+            round_ended: Notify::new(),
+            successor: watch::Sender::new(false),
+            uploads: Mutex::default(),
+            base_turns: Semaphore::new(BASES_PER_NODE),
+            seen_timeline: Mutex::default(),
+        };
+        this.merge_freshness(None);
+        this
+    }
+
+    pub(super) fn store(&self) -> Result<&ObjectStore> {
+        self.options.store.as_ref().ok_or_else(|| Error::FailedPrecondition(NO_STORE.into()))
+    }
+
+    pub(super) fn writer(&self) -> Writer {
+        Writer {
+            cluster_id: self.placement.meta.snapshot().cluster_id,
+            name: self.options.name.clone(),
+            address: self.options.address.clone(),
+            version: env!("CARGO_PKG_VERSION").into(),
+        }
+    }
+
+    /// The cluster's role, if it is one that writes.
+    pub(super) fn writing_role(&self) -> Option<ClusterRole> {
+        let snapshot = self.placement.meta.snapshot();
+        let writes = match snapshot.role {
+            ClusterRole::Primary { .. } => {
+                snapshot.has_stored_role() || !self.options.begins_as_standby
+            }
+            ClusterRole::HandingOver { .. } => true,
+            _ => false,
+        };
+        writes.then(|| snapshot.role.clone())
+    }
+
+    pub(super) fn is_restoring(&self) -> bool {
+        self.placement.meta.snapshot().restore.is_some_and(|restore| !restore.is_done)
+    }
+
+    /// Adds what the coordinator or another node knows, and returns all that this node knows.
+    pub(super) fn merge_freshness(&self, other: Option<Freshness>) -> Option<Freshness> {
+        let writes = self.options.store.is_some() && self.writing_role().is_some();
+        let mut known = self.freshness.lock();
+        let own = known.unwrap_or(Freshness { began_at: everspan_clock::now(), whole_at: None });
+        *known = writes.then(|| other.map_or(own, |other| own.merge(other)));
+        *known
+    }
+
+    /// Records that a restore has everything that was acknowledged before this time.
+    pub(super) fn record_whole(&self, time: Time) {
+        self.merge_freshness(Some(Freshness { began_at: Time::MAX, whole_at: Some(time) }));
+    }
+
+    /// Writes an object, and counts it.
+    pub(super) async fn put(
+        store: &ObjectStore,
+        kind: ObjectKind,
+        name: &str,
+        body: bytes::Bytes,
+    ) -> Result<(), StoreError> {
+        store.put(name, body).await.map(|bytes| metrics::count_object(kind, bytes))
+    }
+
+    /// Sends a question to another node.
+    pub(super) async fn request<T: DeserializeOwned>(
+        &self,
+        node: u64,
+        question: &BackupQuestion,
+        wait: Duration,
+    ) -> Result<T> {
+        let request =
+            self.placement.peers.request(node, Topic::Backup, wire::to_bytes(question), wait);
+        let answer = request.await.map_err(|e| Error::unavailable(e.to_string()))?;
+        wire::from_bytes(&answer).map_err(|e| Error::internal(e.to_string()))
+    }
+}

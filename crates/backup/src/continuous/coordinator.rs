@@ -1,0 +1,535 @@
+//! The loop that writes manifests, on the node that leads the meta group.
+
+use std::{sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use everspan_meta::{ClusterRole, TimelineEpoch};
+use everspan_objects::{ObjectStore, StoreError};
+use everspan_shard::CutPosition;
+use everspan_timeline::{CutSummary, LogPosition, Manifest, ManifestKind, Progress, names};
+use everspan_types::{Error, Result, ShardId, wire};
+use tokio::{
+    sync::{mpsc, oneshot},
+    task::JoinSet,
+    time::{Instant, sleep_until},
+};
+use tracing::{info, warn};
+use uuid::Uuid;
+
+use super::{
+    attach::{Attachment, attach, report_loss},
+    bases::BaseCopies,
+    context::{Context, CoordinatorView, RoundError},
+    cut::Cutter,
+    metrics::{self, FailedWork, ObjectKind},
+    shipping::Shipper,
+    upkeep::{Loss, Upkeep},
+};
+use crate::moments::{MomentError, Timeline};
+
+/// Time between two manifests of an idle cluster.
+const IDLE_INTERVAL: Duration = Duration::from_secs(5 * 60);
+/// Delay after a void cut, and between two checks for a take-over during a hand-over.
+const SOON: Duration = Duration::from_millis(200);
+/// Attempts of an operator's command while cuts are void.
+const COMMAND_TRIES: u32 = 5;
+/// Time between two listings of a store that belongs to another cluster, in rounds.
+const BLOCKED_ROUNDS: u32 = 6;
+/// A cluster that does not write frees log entries that are at least so old. A promotion continues from younger ones.
+const RELEASE_DELAY: Duration = Duration::from_secs(10);
+
+pub(super) enum Command {
+    HandOver {
+        to: Uuid,
+        number: u64,
+        done: oneshot::Sender<Result<Manifest>>,
+    },
+    TakeOver {
+        done: oneshot::Sender<Result<()>>,
+    },
+    RenewBases {
+        up_to: u64,
+    },
+    /// The node stops.
+    Finish {
+        done: oneshot::Sender<Result<()>>,
+    },
+}
+
+pub(super) struct Coordinator {
+    context: Arc<Context>,
+    store: ObjectStore,
+    /// `None` until the store is listed, and while this node may not write there.
+    progress: Option<Progress>,
+    /// A manifest whose write failed, but may still take effect. No other gets its number: a store that ignores
+    /// conditions could keep either.
+    unsettled: Option<Manifest>,
+    /// The name and the rows of the last meta object.
+    meta: Option<(String, Bytes)>,
+    cutter: Cutter,
+    shipper: Shipper,
+    bases: BaseCopies,
+    upkeep: JoinSet<()>,
+    losses: (mpsc::Sender<Loss>, mpsc::Receiver<Loss>),
+    /// The indices that the logs may free next, and when they were read.
+    releasable: Option<(Instant, Vec<(ShardId, u64)>)>,
+    /// Void cuts in a row.
+    voids: u32,
+}
+
+fn writes(role: &ClusterRole) -> Option<TimelineEpoch> {
+    match role {
+        ClusterRole::Primary { writes } => *writes,
+        ClusterRole::HandingOver { writes, .. } => Some(*writes),
+        _ => None,
+    }
+}
+
+fn refusal(reason: &str) -> Error {
+    Error::FailedPrecondition(reason.to_owned())
+}
+
+impl Coordinator {
+    pub(super) fn new(context: Arc<Context>, store: ObjectStore) -> Self {
+        Self {
+            context,
+            store,
+            progress: None,
+            unsettled: None,
+            meta: None,
+            cutter: Cutter::default(),
+            shipper: Shipper::default(),
+            bases: BaseCopies::default(),
+            upkeep: JoinSet::new(),
+            losses: mpsc::channel(1),
+            releasable: None,
+            voids: 0,
+        }
+    }
+
+    pub(super) async fn run(mut self, mut commands: mpsc::Receiver<Command>) {
+        let meta = self.context.placement.meta.clone();
+        let (mut next, mut seen) = (Instant::now(), None);
+        loop {
+            let changed = meta.changed();
+            let role = self.role();
+            if role != seen {
+                (next, seen) = (Instant::now(), role);
+            }
+            tokio::select! {
+                biased;
+                Some(command) = commands.recv() => self.command(command).await,
+                Some(loss) = self.losses.1.recv() => self.record_loss(loss),
+                ended = self.bases.next() => {
+                    let Some(progress) = &mut self.progress else { continue };
+                    self.bases.record(&self.context, progress, ended);
+                    self.bases.reconcile(&self.context, progress);
+                    let lacks_moment = progress.last().is_some_and(|last| !last.is_moment());
+                    if lacks_moment && self.bases.is_idle() && self.bases.has_copied() {
+                        next = Instant::now();
+                    }
+                }
+                () = sleep_until(next) => {
+                    let began = Instant::now();
+                    next = began + self.tick().await;
+                }
+                () = changed => {}
+            }
+        }
+    }
+
+    /// The cluster's role, if this node is to write now.
+    fn role(&self) -> Option<ClusterRole> {
+        let placement = &self.context.placement;
+        let may_write =
+            placement.meta.leads() && placement.shards.can_hold() && !self.context.is_restoring();
+        self.context.writing_role().filter(|_| may_write)
+    }
+
+    /// Forgets the timeline, and ends the work on it.
+    fn detach(&mut self) {
+        let releasable = self.releasable.take();
+        *self = Self { releasable, ..Self::new(self.context.clone(), self.store.clone()) };
+        *self.context.view.lock() = CoordinatorView::default();
+        metrics::update(|metrics| metrics.blocked.set(0));
+    }
+
+    fn set_successor(&self, exists: bool) {
+        self.context.successor.send_if_modified(|known| std::mem::replace(known, exists) != exists);
+    }
+
+    /// Does a round, and returns the time from its start to the next.
+    async fn tick(&mut self) -> Duration {
+        let interval = self.context.options.interval;
+        let Some(role) = self.role() else {
+            self.detach();
+            self.set_successor(false);
+            self.release_logs().await;
+            return interval;
+        };
+        let result = self.round(&role).await;
+        self.record_round(&result);
+        let is_blocked = self.context.view.lock().blocked.is_some();
+        if is_blocked {
+            self.release_logs().await;
+            return interval * BLOCKED_ROUNDS;
+        }
+        match result {
+            Err(RoundError::Void(_) | RoundError::Overtaken) => interval.min(SOON * self.voids),
+            _ if !role.takes_changes() => interval.min(SOON),
+            _ => interval,
+        }
+    }
+
+    fn record_round(&mut self, result: &Result<(), RoundError>) {
+        let mut view = self.context.view.lock();
+        let was_failing = matches!(view.round_error, Some(RoundError::Store(_)));
+        view.round_error = result.clone().err();
+        match result {
+            Ok(()) if was_failing => info!("the backup's store works again"),
+            Ok(()) | Err(RoundError::Overtaken) => {}
+            Err(RoundError::Void(_)) => metrics::update(|metrics| metrics.void_cuts.inc()),
+            Err(RoundError::Store(error)) => {
+                metrics::count_failure(FailedWork::Round);
+                if !was_failing {
+                    warn!(error, "the backup cannot write to its store; trying again");
+                }
+            }
+        }
+        self.voids = if result.is_ok() { 0 } else { self.voids.saturating_add(1) };
+        self.context.round_ended.notify_one();
+    }
+
+    /// Frees log entries of a cluster that will need new bases anyway, or that continues from a promotion.
+    async fn release_logs(&mut self) {
+        let placement = &self.context.placement;
+        // A fenced cluster lists its unshipped changes from its logs.
+        let is_fenced = matches!(placement.meta.snapshot().role, ClusterRole::Fenced { .. });
+        if is_fenced || !placement.meta.leads() {
+            self.releasable = None;
+        } else if self.releasable.as_ref().is_none_or(|(at, _)| at.elapsed() >= RELEASE_DELAY) {
+            let kept = self.releasable.take().map(|(_, kept)| kept).unwrap_or_default();
+            let shards = placement.shards.survey(&kept).await.map(|s| s.shards).unwrap_or_default();
+            let indices = shards.iter().map(|log| (log.shard, log.index)).collect();
+            self.releasable = Some((Instant::now(), indices));
+        }
+    }
+
+    async fn round(&mut self, role: &ClusterRole) -> Result<(), RoundError> {
+        self.check_store(role).await?;
+        if !role.takes_changes() || self.progress.is_none() {
+            return Ok(());
+        }
+        // The role is part of a cut, so it changes first.
+        self.record_epoch().await?;
+        self.write(ManifestKind::Cut, None).await?;
+        if let Some(progress) = &mut self.progress {
+            self.bases.reconcile(&self.context, progress);
+        }
+        self.record_epoch().await
+    }
+
+    /// Checks that the last manifest is still the newest, and lists the store otherwise. Returns the newest manifest of
+    /// a store that blocks this cluster.
+    async fn check_store(&mut self, role: &ClusterRole) -> Result<Option<Manifest>, RoundError> {
+        let timeline = Timeline::new(self.store.clone());
+        let read = async |number| match timeline.try_manifest(number).await {
+            Err(MomentError::Fault(_)) => Ok(Err(())),
+            other => other.map(Ok),
+        };
+        let known = self.progress.as_ref().and_then(Progress::last).cloned();
+        if let Some(progress) = &self.progress {
+            let continued = progress.continued();
+            let (next, last) = tokio::try_join!(read(progress.number()), async {
+                match continued {
+                    Some(last) => read(last.number).await,
+                    None => Ok(Ok(None)),
+                }
+            })?;
+            match (next, last.is_ok_and(|last| last.as_ref() == continued)) {
+                (Ok(None), true) => return Ok(None),
+                (Ok(Some(next)), true) if self.unsettled.as_ref() == Some(&next) => {
+                    self.commit(next);
+                    return Ok(None);
+                }
+                _ => {}
+            }
+        }
+        let attached = attach(&self.store, self.context.writer(), writes(role), known).await?;
+        let CoordinatorView { blocked, round_error, .. } = self.context.view.lock().clone();
+        self.detach();
+        self.context.view.lock().round_error = round_error;
+        self.set_successor(matches!(attached, Attachment::Succeeded));
+        let (reason, newest) = match attached {
+            Attachment::Own(progress) => {
+                self.releasable = None;
+                self.progress = Some(progress);
+                self.publish();
+                self.find_newest_moment(&timeline).await;
+                return Ok(None);
+            }
+            Attachment::Succeeded => {
+                return Err(RoundError::Store(
+                    "another cluster has taken the timeline over".into(),
+                ));
+            }
+            Attachment::Blocked { newest, reason } => (reason, newest),
+        };
+        if blocked.is_none() {
+            warn!(
+                reason,
+                "the backup is blocked: its store belongs to another cluster"
+            );
+        }
+        self.context.view.lock().blocked = Some(reason);
+        metrics::update(|metrics| metrics.blocked.set(1));
+        Ok(Some(newest))
+    }
+
+    /// Lets the status show the last moment before a gap.
+    async fn find_newest_moment(&self, timeline: &Timeline) {
+        let last = self.progress.as_ref().and_then(Progress::continued);
+        if last.is_some_and(|last| !last.is_moment())
+            && let Ok(found) = timeline.newest_moment().await
+            && found.manifest.writer.cluster_id == self.context.writer().cluster_id
+        {
+            self.context.view.lock().newest_moment = Some(found.manifest.taken_at);
+            self.context.record_whole(found.manifest.taken_at);
+        }
+    }
+
+    /// Shows the newest manifest to the status and to the upkeep.
+    fn publish(&mut self) {
+        let Some(last) = self.progress.as_ref().and_then(Progress::continued) else { return };
+        let mut view = self.context.view.lock();
+        view.last = Some(Arc::new(last.clone()));
+        if last.is_moment() {
+            view.newest_moment = Some(last.taken_at);
+            self.context.record_whole(last.taken_at);
+        }
+        if self.upkeep.is_empty() {
+            let losses = self.losses.0.clone();
+            self.upkeep.spawn(Upkeep::new(self.context.clone(), self.store.clone(), losses).run());
+        }
+    }
+
+    /// Stores in the role which epoch this cluster writes, so that it recognises a successor.
+    async fn record_epoch(&self) -> Result<(), RoundError> {
+        let Some(last) = self.progress.as_ref().and_then(Progress::continued) else {
+            return Ok(());
+        };
+        self.set_writes(Some(TimelineEpoch { timeline: last.timeline, epoch: last.epoch })).await
+    }
+
+    async fn set_writes(&self, writes: Option<TimelineEpoch>) -> Result<(), RoundError> {
+        let after = ClusterRole::Primary { writes };
+        match self.role() {
+            Some(before @ ClusterRole::Primary { .. }) if before != after => {
+                self.context.placement.meta.set_role(before, after).await.map_err(RoundError::Void)
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Writes the next manifest, unless the cluster is idle. With `number`, it writes that moment or nothing.
+    async fn write(&mut self, kind: ManifestKind, number: Option<u64>) -> Result<(), RoundError> {
+        if let Some(manifest) = self.unsettled.clone() {
+            self.create(manifest).await?;
+        }
+        let (context, role) = (self.context.clone(), self.role());
+        let progress = self.progress.as_mut().ok_or(RoundError::Overtaken)?;
+        if number.is_some_and(|number| number != progress.number()) {
+            return Err(RoundError::Overtaken);
+        }
+        let last = progress.continued().cloned();
+        let must_hold = progress.has_news() || self.bases.has_copied() || number.is_some();
+        let cut = self.cutter.cut(&context, last.as_ref(), must_hold).await;
+        let cut = cut.map_err(RoundError::Void)?;
+        self.bases.finish(progress, &cut.survey);
+        let stored = self.meta.clone().filter(|(_, rows)| *rows == cut.meta).map(|(name, _)| name);
+        if let Some(last) = last.as_ref().filter(|last| stored.as_ref() == Some(&last.meta))
+            && cut.is_idle
+            && cut.taken_at.since(last.taken_at) < IDLE_INTERVAL
+        {
+            if last.is_moment() {
+                context.record_whole(cut.taken_at);
+            }
+            return Ok(());
+        }
+        self.shipper.ship(&context, progress, &cut.shards).await?;
+        let meta = match stored {
+            Some(name) => name,
+            None => {
+                let name = names::meta(progress.number(), Uuid::new_v4());
+                Context::put(&self.store, ObjectKind::Meta, &name, cut.meta.clone()).await?;
+                self.meta.insert((name, cut.meta)).0.clone()
+            }
+        };
+        let peers = &context.placement.peers;
+        let position =
+            |at: &CutPosition| LogPosition { index: at.index, fingerprint: at.fingerprint };
+        let summary = CutSummary {
+            taken_at: cut.taken_at,
+            protocol: if peers.is_alone() { wire::PROTOCOL } else { peers.protocol() },
+            founded_shards: last.map_or(context.placement.founded, |last| last.founded_shards),
+            meta,
+            shards: cut.shards.iter().map(position).collect(),
+        };
+        let manifest = progress.manifest(kind, &summary);
+        if number.is_some() && !manifest.is_moment() {
+            return Err(RoundError::Store("a shard has no base in the store yet".into()));
+        }
+        if role.is_none() || self.role() != role {
+            let what = "the cluster's role or its coordinator changed meanwhile";
+            return Err(RoundError::Void(Error::unavailable(what)));
+        }
+        self.create(manifest).await
+    }
+
+    async fn create(&mut self, manifest: Manifest) -> Result<(), RoundError> {
+        // A late offer could let a standby take over from a cluster that serves again.
+        let is_offer = matches!(manifest.kind, ManifestKind::HandOver { .. });
+        self.unsettled = (!is_offer).then(|| manifest.clone());
+        match self.store.create(&names::manifest(manifest.number), manifest.to_bytes().into()).await
+        {
+            Ok(bytes) => metrics::count_object(ObjectKind::Manifest, bytes),
+            Err(StoreError::Exists { .. }) => return Err(RoundError::Overtaken),
+            Err(error) => return Err(error.into()),
+        }
+        self.commit(manifest);
+        Ok(())
+    }
+
+    fn commit(&mut self, manifest: Manifest) {
+        self.unsettled = None;
+        let Some(progress) = &mut self.progress else { return };
+        if progress.continued().is_some() {
+            let gaps = manifest.shards.iter().filter(|at| at.continuous_since == manifest.number);
+            let shards: Vec<u32> = gaps.map(|at| at.shard.0).collect();
+            if !shards.is_empty() {
+                warn!(?shards, "no log continues the backup of some shards; copying new bases");
+                metrics::update(|metrics| metrics.gaps.inc_by(shards.len() as u64));
+            }
+        }
+        progress.commit(manifest);
+        self.publish();
+    }
+
+    fn record_loss(&mut self, loss: Loss) {
+        let Some(progress) = &mut self.progress else { return };
+        let last = progress.continued();
+        let bases = last.iter().flat_map(|last| &last.shards).filter_map(|at| at.base.clone());
+        let (object, lost): (_, Vec<_>) = match loss {
+            Loss::Meta(name) => {
+                if self.meta.take_if(|(stored, _)| *stored == name).is_some() {
+                    report_loss(&name);
+                }
+                return;
+            }
+            Loss::Base(name) => (name.clone(), bases.filter(|base| base.name == name).collect()),
+            Loss::Changes { number, object } => {
+                (object, bases.filter(|base| base.after <= number).collect())
+            }
+        };
+        if !lost.is_empty() {
+            report_loss(&object);
+        }
+        lost.iter().for_each(|base| progress.lose_base(&base.name));
+    }
+
+    async fn command(&mut self, command: Command) {
+        // A caller that has given up needs no reply.
+        match command {
+            Command::HandOver { done, .. } if done.is_closed() => {}
+            Command::TakeOver { done } if done.is_closed() => {}
+            Command::HandOver { to, number, done } => {
+                let _ = done.send(self.hand_over(to, number).await);
+            }
+            Command::TakeOver { done } => {
+                let _ = done.send(self.take_over().await);
+            }
+            Command::RenewBases { up_to } => {
+                let object = format!("an object of manifest {up_to}");
+                self.record_loss(Loss::Changes { number: up_to.saturating_sub(1), object });
+            }
+            Command::Finish { done } => {
+                let _ = done.send(self.finish().await.map_err(Error::from));
+                std::future::pending().await
+            }
+        }
+    }
+
+    async fn write_despite_voids(
+        &mut self,
+        kind: ManifestKind,
+        number: Option<u64>,
+    ) -> Result<(), RoundError> {
+        for _ in 1..COMMAND_TRIES {
+            match self.write(kind, number).await {
+                Err(RoundError::Void(_)) => tokio::time::sleep(SOON).await,
+                other => return other,
+            }
+        }
+        self.write(kind, number).await
+    }
+
+    async fn hand_over(&mut self, to: Uuid, number: u64) -> Result<Manifest> {
+        let Some(role @ ClusterRole::HandingOver { .. }) = self.role() else {
+            return Err(refusal("this node does not coordinate a cluster that hands over"));
+        };
+        self.check_store(&role).await?;
+        self.write_despite_voids(ManifestKind::HandOver { to }, Some(number)).await?;
+        let last = self.progress.as_ref().and_then(Progress::last).cloned();
+        last.ok_or_else(|| RoundError::Overtaken.into())
+    }
+
+    async fn take_over(&mut self) -> Result<()> {
+        let Some(role @ ClusterRole::Primary { .. }) = self.role() else {
+            return Err(refusal("the backup is not blocked; see `everspan backup status`"));
+        };
+        let mut tries = 1;
+        loop {
+            let Some(newest) = self.check_store(&role).await? else {
+                return Err(refusal("the backup is not blocked; see `everspan backup status`"));
+            };
+            // Otherwise the new epoch could look like that of a successor.
+            self.set_writes(None).await?;
+            self.detach();
+            self.progress = Some(Progress::take_over(newest, self.context.writer()));
+            match self.write_despite_voids(ManifestKind::TakeOver, None).await {
+                Ok(()) => break,
+                Err(RoundError::Overtaken) if tries < COMMAND_TRIES => tries += 1,
+                Err(error) => {
+                    self.detach();
+                    return Err(error.into());
+                }
+            }
+        }
+        info!("the backup has taken its store over");
+        self.releasable = None;
+        Ok(self.record_epoch().await?)
+    }
+
+    /// Writes the last changes, and a first moment if the bases are quick.
+    async fn finish(&mut self) -> Result<(), RoundError> {
+        while let Some(role) = self.role() {
+            match self.round(&role).await {
+                Err(RoundError::Void(_)) => {
+                    tokio::time::sleep(SOON).await;
+                    continue;
+                }
+                other => other?,
+            }
+            let Some(progress) = &mut self.progress else { break };
+            if self.bases.is_idle() || progress.last().is_some_and(Manifest::is_moment) {
+                break;
+            }
+            while !self.bases.is_idle() {
+                let ended = self.bases.next().await;
+                self.bases.record(&self.context, progress, ended);
+                self.bases.reconcile(&self.context, progress);
+            }
+        }
+        Ok(())
+    }
+}

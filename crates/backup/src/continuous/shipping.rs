@@ -1,0 +1,120 @@
+//! The coordinator lets the nodes ship their logs up to a cut, one segment at a time on each node.
+
+use std::{
+    collections::{BTreeMap, BTreeSet, VecDeque},
+    sync::Arc,
+};
+
+use everspan_shard::CutPosition;
+use everspan_timeline::{LogPosition, Progress, names};
+use everspan_types::ShardId;
+use futures::{StreamExt, stream::FuturesUnordered};
+use uuid::Uuid;
+
+use super::{
+    context::{Context, RoundError},
+    questions::{RangeOrder, UploadOrder, UploadWork, Uploaded},
+    uploads,
+};
+
+/// Most times that failures halve the size of segments.
+const HALVINGS_MAX: u32 = 5;
+
+/// A shard that is not shipped up to the cut.
+struct Unshipped {
+    cut: CutPosition,
+    /// The replicas that may have its entries. The first one ships.
+    nodes: VecDeque<u64>,
+}
+
+/// Remembers how large a segment gets through to the store.
+#[derive(Debug, Default)]
+pub(super) struct Shipper {
+    halvings: u32,
+}
+
+impl Shipper {
+    /// Ships each shard up to the cut, or records its gap. After an error, `progress` has the stored segments.
+    pub(super) async fn ship(
+        &mut self,
+        context: &Arc<Context>,
+        progress: &mut Progress,
+        cut: &[CutPosition],
+    ) -> Result<(), RoundError> {
+        let Some((timeline, manifest)) = progress.continued().map(|m| (m.timeline, m.number))
+        else {
+            return Ok(());
+        };
+        let with_nodes = |cut: &CutPosition| {
+            let others = context.placement.routes.replicas(cut.shard).into_iter();
+            let nodes = std::iter::once(cut.leader).chain(others.filter(|n| *n != cut.leader));
+            (cut.shard, Unshipped { cut: *cut, nodes: nodes.collect() })
+        };
+        let mut unshipped: BTreeMap<ShardId, Unshipped> = cut.iter().map(with_nodes).collect();
+        let (mut running, mut busy, mut failure) = (FuturesUnordered::new(), BTreeSet::new(), None);
+        loop {
+            for (node, ranges) in next_ranges(progress, &mut unshipped) {
+                if failure.is_some() || !busy.insert(node) {
+                    continue;
+                }
+                let name = names::segment(progress.number(), Uuid::new_v4());
+                let shards: Vec<ShardId> = ranges.iter().map(|range| range.shard).collect();
+                let work =
+                    UploadWork::Segment { name: name.clone(), ranges, halvings: self.halvings };
+                let upload =
+                    uploads::run_on(context, node, UploadOrder { timeline, manifest, work });
+                running.push(async move { (node, name, shards, upload.await) });
+            }
+            let Some((node, name, shards, uploaded)) = running.next().await else { break };
+            busy.remove(&node);
+            let lacking = match uploaded {
+                Ok(Uploaded::Segment { shipped, lacking }) => {
+                    if !shipped.is_empty() {
+                        progress.record_segment(name, &shipped);
+                        self.halvings = self.halvings.saturating_sub(1);
+                    }
+                    lacking
+                }
+                // A lost follower must not delay the new base of a shard whose leader lacks the entries.
+                Err(_)
+                    if !context.placement.peers.is_reachable(node)
+                        && node != context.placement.peers.me()
+                        && cut.iter().all(|at| at.leader != node) =>
+                {
+                    shards
+                }
+                other => {
+                    let reason = other.err().map_or("a wrong answer".into(), |e| e.to_string());
+                    failure.get_or_insert(RoundError::Store(format!("node {node}: {reason}")));
+                    Vec::new()
+                }
+            };
+            for shard in lacking {
+                unshipped.get_mut(&shard).and_then(|shard| shard.nodes.pop_front());
+            }
+        }
+        self.halvings = (self.halvings + u32::from(failure.is_some())).min(HALVINGS_MAX);
+        failure.map_or(Ok(()), Err)
+    }
+}
+
+/// Drops the shards that are shipped or have a gap, and returns the ranges of the others for each node.
+fn next_ranges(
+    progress: &mut Progress,
+    unshipped: &mut BTreeMap<ShardId, Unshipped>,
+) -> BTreeMap<u64, Vec<RangeOrder>> {
+    let mut ranges: BTreeMap<u64, Vec<RangeOrder>> = BTreeMap::new();
+    unshipped.retain(|&shard, Unshipped { cut, nodes }| {
+        let last = LogPosition { index: cut.index, fingerprint: cut.fingerprint };
+        let Some(after) = progress.position(shard).filter(|at| !at.is_same_entry(last)) else {
+            return false;
+        };
+        let Some(node) = nodes.front().filter(|_| after.index < last.index) else {
+            progress.record_gap(shard);
+            return false;
+        };
+        ranges.entry(*node).or_default().push(RangeOrder { shard, after, last });
+        true
+    });
+    ranges
+}

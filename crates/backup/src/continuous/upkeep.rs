@@ -1,0 +1,238 @@
+//! The coordinator's slow work on the store: expiry, and checks that the newest moment's objects still exist.
+
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
+
+use everspan_objects::ObjectStore;
+use everspan_timeline::{Expiry, Manifest, names};
+use tokio::{sync::mpsc, time::Instant};
+use tracing::warn;
+
+use super::{
+    context::Context,
+    metrics::{self, FailedWork},
+};
+use crate::moments::{MomentError, Timeline};
+
+/// Time between two checks, in rounds.
+const CHECK_ROUNDS: u32 = 12;
+/// Shortest and longest time between two checks.
+const CHECK_INTERVALS: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
+/// Longest time between two expiries.
+const EXPIRY_INTERVAL_MAX: Duration = Duration::from_secs(10 * 60);
+/// Bases whose parts one check lists.
+const CHECKED_BASES: usize = 4;
+/// Manifests whose segments one check looks for. More than are written meanwhile.
+const CHECKED_MANIFESTS: usize = 32;
+
+/// Something that the newest moment needs is missing or damaged.
+#[derive(Debug)]
+pub(super) enum Loss {
+    /// A part of the base with this name.
+    Base(String),
+    /// The meta group's rows with this name.
+    Meta(String),
+    /// A manifest, or one of its segments.
+    Changes { number: u64, object: String },
+}
+
+/// Runs while this cluster writes the timeline.
+pub(super) struct Upkeep {
+    context: Arc<Context>,
+    store: ObjectStore,
+    timeline: Timeline,
+    losses: mpsc::Sender<Loss>,
+    /// The next base and the next manifest to check.
+    next_base: usize,
+    next_manifest: u64,
+    /// The oldest moment at the end of the last expiry.
+    expired_before: u64,
+}
+
+impl Upkeep {
+    pub(super) fn new(
+        context: Arc<Context>,
+        store: ObjectStore,
+        losses: mpsc::Sender<Loss>,
+    ) -> Self {
+        let timeline = Timeline::new(store.clone());
+        Self { context, store, timeline, losses, next_base: 0, next_manifest: 0, expired_before: 0 }
+    }
+
+    pub(super) async fn run(mut self) {
+        let options = &self.context.options;
+        let pause = (options.interval * CHECK_ROUNDS).clamp(CHECK_INTERVALS.0, CHECK_INTERVALS.1);
+        let expiry_interval = (options.keep / 10).min(EXPIRY_INTERVAL_MAX);
+        let mut expire_at = Instant::now();
+        loop {
+            let view = self.context.view.lock().clone();
+            // Only a round confirms that the timeline is still this cluster's.
+            if let Some(last) = view.last.filter(|_| view.round_error.is_none()) {
+                let mut result = self.check(&last).await;
+                if result.is_ok() && (Instant::now() >= expire_at || view.oldest_moment.is_none()) {
+                    result = self.expire(&last).await;
+                    expire_at =
+                        Instant::now() + result.as_ref().map_or(pause, |()| expiry_interval);
+                }
+                if let Err(error) = &result {
+                    metrics::count_failure(FailedWork::Upkeep);
+                    if view.upkeep_error.is_none() {
+                        warn!(%error, "expiry or a check of the backup failed; trying again");
+                    }
+                }
+                self.context.view.lock().upkeep_error = result.err().map(|e| e.to_string());
+            }
+            tokio::time::sleep(pause).await;
+        }
+    }
+
+    async fn report(&self, loss: Loss) {
+        // The coordinator ends this task before it stops to listen.
+        let _ = self.losses.send(loss).await;
+    }
+
+    async fn check(&mut self, last: &Manifest) -> Result<(), MomentError> {
+        if self.context.view.lock().can_fence.is_none() {
+            let can_fence = self.store.honours_conditions().await?;
+            self.context.view.lock().can_fence = Some(can_fence);
+        }
+        match self.timeline.meta_rows(last).await {
+            Err(MomentError::Fault(_)) => self.report(Loss::Meta(last.meta.clone())).await,
+            other => drop(other?),
+        }
+        self.check_bases(last).await?;
+        self.check_changes(last).await
+    }
+
+    async fn check_bases(&mut self, last: &Manifest) -> Result<(), MomentError> {
+        let bases = last.shards.iter().filter_map(|at| at.base.as_ref());
+        let bases: Vec<_> = bases.filter(|base| base.parts > 0).collect();
+        let folders = self.list(names::BASES).await?;
+        let first = if self.next_base < bases.len() { self.next_base } else { 0 };
+        self.next_base = first + CHECKED_BASES;
+        let mut has_losses = false;
+        for (at, base) in bases.iter().enumerate().cycle().skip(first).take(bases.len()) {
+            let mut is_whole = folders.contains(&base.name);
+            if is_whole && (has_losses || (first..self.next_base).contains(&at)) {
+                let parts = self.list(&base.name).await?;
+                is_whole =
+                    (0..base.parts).all(|n| parts.contains(&names::base_part(&base.name, n)));
+            }
+            if !is_whole {
+                has_losses = true;
+                self.report(Loss::Base(base.name.clone())).await;
+            }
+        }
+        Ok(())
+    }
+
+    /// Walks a stretch of the chain, backwards. The next check goes on where this one ends.
+    async fn check_changes(&mut self, last: &Manifest) -> Result<(), MomentError> {
+        let first = last.first_needed();
+        if self.next_manifest < first.max(1) {
+            self.next_manifest = last.number;
+        }
+        let (mut folder, mut segments) = (String::new(), BTreeSet::new());
+        for _ in 0..CHECKED_MANIFESTS {
+            let number = self.next_manifest;
+            if number < first.max(1) {
+                break;
+            }
+            let (lost, previous) = match self.timeline.manifest(number).await {
+                Err(MomentError::Fault(fault)) => (Some(fault.object), 0),
+                Err(error) => return Err(error),
+                Ok(_) if number == first => (None, 0),
+                Ok(manifest) => {
+                    let group = names::group(names::SEGMENTS, number);
+                    if group != folder && !manifest.segments.is_empty() {
+                        (segments, folder) = (self.list(&group).await?, group);
+                    }
+                    let lost = manifest.segments.into_iter().find(|name| !segments.contains(name));
+                    (lost, manifest.previous)
+                }
+            };
+            self.next_manifest = previous;
+            if let Some(object) = lost {
+                self.report(Loss::Changes { number, object }).await;
+                self.next_manifest = 0;
+            }
+        }
+        Ok(())
+    }
+
+    async fn list(&self, folder: &str) -> Result<BTreeSet<String>, MomentError> {
+        Ok(self.store.list(folder).await?.into_iter().collect())
+    }
+
+    async fn expire(&mut self, last: &Manifest) -> Result<(), MomentError> {
+        let due = everspan_clock::now() - self.context.options.keep;
+        let oldest = match self.timeline.moment_at(due).await {
+            Ok(found) => {
+                self.delete_before(&found.manifest, last).await?;
+                Ok(found)
+            }
+            Err(MomentError::NoMoment { .. }) => self.timeline.oldest_moment().await,
+            Err(error) => Err(error),
+        };
+        self.context.view.lock().oldest_moment = match oldest {
+            Err(MomentError::NoMoment { .. }) => None,
+            other => Some(other?.manifest.taken_at),
+        };
+        Ok(())
+    }
+
+    async fn delete_before(
+        &mut self,
+        oldest: &Manifest,
+        last: &Manifest,
+    ) -> Result<(), MomentError> {
+        let is_ours = oldest.timeline == last.timeline && oldest.epoch <= last.epoch;
+        if !is_ours || oldest.number <= self.expired_before {
+            return Ok(());
+        }
+        let take_overs = self.take_overs(oldest, last).await?;
+        let Some(expiry) = Expiry::new(oldest, &take_overs) else { return Ok(()) };
+        self.store.put(names::OLDEST, oldest.number.to_string().into()).await?;
+        for kind in [names::MANIFESTS, names::SEGMENTS, names::META] {
+            for group in self.store.list(kind).await? {
+                if names::number(&group).is_some_and(|number| number < expiry.floor()) {
+                    let mut objects = self.store.list(&group).await?;
+                    objects.retain(|name| expiry.is_expired(name));
+                    self.delete(objects).await?;
+                }
+            }
+        }
+        for base in self.store.list(names::BASES).await? {
+            if expiry.is_expired(&base) {
+                self.delete(self.store.list(&base).await?).await?;
+            }
+        }
+        self.expired_before = oldest.number;
+        Ok(())
+    }
+
+    async fn delete(&self, names: Vec<String>) -> Result<(), MomentError> {
+        if !names.is_empty() {
+            self.store.delete(names).await?;
+        }
+        Ok(())
+    }
+
+    /// The first readable manifest of each epoch after that of `oldest`.
+    async fn take_overs(
+        &self,
+        oldest: &Manifest,
+        last: &Manifest,
+    ) -> Result<Vec<Manifest>, MomentError> {
+        let (mut found, mut epoch, mut number) = (Vec::new(), oldest.epoch, oldest.number);
+        while epoch < last.epoch {
+            let is_earlier = |manifest: &Manifest| manifest.epoch <= epoch;
+            let (end, _) = self.timeline.last_where(number, last.number, is_earlier).await?;
+            let after = end.map_or(number, |end| end.number) + 1;
+            let first = self.timeline.first_readable(after, last.number, &mut Vec::new()).await?;
+            let first = first.unwrap_or_else(|| last.clone());
+            (epoch, number) = (first.epoch, first.number);
+            found.push(first);
+        }
+        Ok(found)
+    }
+}

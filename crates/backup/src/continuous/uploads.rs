@@ -1,0 +1,214 @@
+//! A node uploads segments of its logs and bases of its replicas. An upload is a task of its own, which outlasts the
+//! timeouts of the questions that wait for it.
+
+use std::{sync::Arc, time::Duration};
+
+use everspan_objects::{ObjectStore, StoreError};
+use everspan_shard::{RangeError, is_local_row};
+use everspan_storage::Batch;
+use everspan_timeline::{BaseOrder, LogPosition, Segment, SegmentPart, ShippedRange, names};
+use everspan_types::{Error, Result};
+use tokio::{
+    sync::watch,
+    time::{Instant, sleep, timeout},
+};
+
+use super::{
+    context::Context,
+    metrics::ObjectKind,
+    questions::{BackupQuestion, RangeOrder, StoredParts, UploadOrder, UploadWork, Uploaded},
+};
+use crate::moments::Timeline;
+
+/// How long a question waits for an upload.
+const POLL_MAX: Duration = Duration::from_secs(3);
+/// Timeout of that question.
+const ANSWER_MAX: Duration = Duration::from_secs(8);
+/// An upload ends, and its result is dropped, if no question has waited for it for so long.
+const UNWANTED_MAX: Duration = Duration::from_secs(10);
+/// Size below which failures do not shrink an object.
+const OBJECT_BYTES_MIN: usize = 256 << 10;
+/// Most bytes per second read from one shard, so that its replica can keep working.
+const BYTES_PER_SECOND: f64 = 64e6;
+/// Attempts to store one part of a base. The delay between them doubles.
+const PART_TRIES: u32 = 6;
+const PART_DELAY: Duration = Duration::from_millis(250);
+/// How long a replica may take to reach an entry that its leader has committed.
+const LAG_MAX: Duration = Duration::from_secs(2);
+const LAG_DELAY: Duration = Duration::from_millis(20);
+
+/// Lets a node upload, however long that takes.
+pub(super) async fn run_on(
+    context: &Arc<Context>,
+    node: u64,
+    order: UploadOrder,
+) -> Result<Uploaded> {
+    loop {
+        let result = if node == context.placement.peers.me() {
+            poll(context, order.clone()).await
+        } else {
+            context.request(node, &BackupQuestion::Upload(order.clone()), ANSWER_MAX).await?
+        };
+        if let Some(result) = result {
+            return result;
+        }
+    }
+}
+
+/// Starts an upload on this node unless it runs. Returns `None` if it does not end soon.
+pub(super) async fn poll(context: &Arc<Context>, order: UploadOrder) -> Option<Result<Uploaded>> {
+    let name = order.name().to_owned();
+    let start = || {
+        let result = watch::Sender::new(None);
+        context.runtime.spawn(supervise(context.clone(), order, result.clone()));
+        result
+    };
+    let mut result = context.uploads.lock().entry(name).or_insert_with(start).subscribe();
+    let ended = timeout(POLL_MAX, result.wait_for(Option::is_some)).await;
+    ended.ok()?.ok()?.clone()
+}
+
+async fn supervise(
+    context: Arc<Context>,
+    order: UploadOrder,
+    result: watch::Sender<Option<Result<Uploaded>>>,
+) {
+    let work = async {
+        result.send_replace(Some(upload(&context, &order).await));
+        std::future::pending().await
+    };
+    let unwanted = async {
+        let mut wanted_at = Instant::now();
+        while wanted_at.elapsed() < UNWANTED_MAX {
+            sleep(POLL_MAX).await;
+            if result.receiver_count() > 0 {
+                wanted_at = Instant::now();
+            }
+        }
+    };
+    tokio::select! {
+        () = work => {}
+        () = unwanted => {}
+    }
+    context.uploads.lock().remove(order.name());
+}
+
+fn unavailable(error: impl std::fmt::Display) -> Error {
+    Error::unavailable(error.to_string())
+}
+
+async fn upload(context: &Context, order: &UploadOrder) -> Result<Uploaded> {
+    let store = context.store()?;
+    // Otherwise a node with another URL, or with a directory of its own, would upload where no restore reads.
+    if *context.seen_timeline.lock() != Some(order.timeline) {
+        let found = Timeline::new(store.clone()).try_manifest(order.manifest).await;
+        if found.map_err(unavailable)?.is_none_or(|found| found.timeline != order.timeline) {
+            return Err(Error::FailedPrecondition(format!(
+                "its store {} lacks the coordinator's manifests: all nodes need the same store",
+                store.url()
+            )));
+        }
+        *context.seen_timeline.lock() = Some(order.timeline);
+    }
+    match &order.work {
+        UploadWork::Segment { name, ranges, halvings } => {
+            let room = context.options.object_bytes.checked_shr(*halvings).unwrap_or(0);
+            upload_segment(context, store, name, ranges, room.max(OBJECT_BYTES_MIN)).await
+        }
+        UploadWork::Base(base) => upload_base(context, store, base).await.map(Uploaded::Base),
+    }
+}
+
+async fn upload_segment(
+    context: &Context,
+    store: &ObjectStore,
+    name: &str,
+    ranges: &[RangeOrder],
+    mut room: usize,
+) -> Result<Uploaded> {
+    let (mut segment, mut shipped, mut lacking) = (Segment::default(), Vec::new(), Vec::new());
+    let until = Instant::now() + LAG_MAX;
+    for &RangeOrder { shard, after, last } in ranges {
+        let read = loop {
+            match context.placement.shards.read_rows(shard, after.index, last.index, room).await {
+                Err(RangeError::NotYet { .. }) if Instant::now() < until => sleep(LAG_DELAY).await,
+                read => break read,
+            }
+        };
+        let continues = |fingerprint| after.is_same_entry(LogPosition { fingerprint, ..after });
+        let Some(read) = read.ok().filter(|read| continues(read.after_fingerprint)) else {
+            lacking.push(shard);
+            continue;
+        };
+        let is_whole = read.last == last.index;
+        let reached =
+            if is_whole { last } else { LogPosition { index: read.last, fingerprint: 0 } };
+        let bytes = if read.is_empty { 0 } else { read.rows.len() as u64 };
+        shipped.push(ShippedRange { shard, last: reached, bytes });
+        room = room.saturating_sub(read.rows.len());
+        segment.parts.push(SegmentPart {
+            shard,
+            after: after.index,
+            last: read.last,
+            rows: read.rows,
+        });
+        if room == 0 {
+            break;
+        }
+    }
+    if !shipped.is_empty() {
+        let body = tokio::task::spawn_blocking(move || segment.to_bytes());
+        let body = body.await.map_err(unavailable)?.into();
+        Context::put(store, ObjectKind::Segment, name, body).await.map_err(unavailable)?;
+    }
+    Ok(Uploaded::Segment { shipped, lacking })
+}
+
+async fn upload_base(
+    context: &Context,
+    store: &ObjectStore,
+    order: &BaseOrder,
+) -> Result<StoredParts> {
+    let _turn = context.base_turns.acquire().await.map_err(unavailable)?;
+    let (shards, me) = (&context.placement.shards, context.placement.peers.me());
+    let mut copied = StoredParts { parts: 0, bytes: 0 };
+    let (mut next, mut part, mut part_bytes) = (Some(bytes::Bytes::new()), Batch::default(), 0);
+    while let Some(from) = next {
+        let until = Instant::now() + LAG_MAX;
+        let page = loop {
+            match shards.page(me, order.shard, order.index, from.clone()).await {
+                Err(Error::Unavailable(_)) if Instant::now() < until => sleep(LAG_DELAY).await,
+                page => break page?,
+            }
+        };
+        sleep(Duration::from_secs_f64(page.bytes() as f64 / BYTES_PER_SECOND)).await;
+        let rows;
+        (rows, next) = page.into_rows();
+        for (key, value) in rows.into_iter().filter(|(key, _)| !is_local_row(key)) {
+            part_bytes += key.len() + value.len();
+            part.put(key, value);
+        }
+        if part_bytes >= context.options.object_bytes / 2 || (next.is_none() && !part.is_empty()) {
+            let name = names::base_part(&order.name, copied.parts);
+            put_part(store, &name, std::mem::take(&mut part)).await?;
+            copied.parts += 1;
+            copied.bytes += std::mem::take(&mut part_bytes) as u64;
+        }
+    }
+    Ok(copied)
+}
+
+/// Repeats a failed write, because a large base would never end on a store that fails now and then.
+async fn put_part(store: &ObjectStore, name: &str, part: Batch) -> Result<()> {
+    let body = tokio::task::spawn_blocking(move || part.encode()).await.map_err(unavailable)?;
+    let mut tries = 1;
+    loop {
+        match Context::put(store, ObjectKind::Base, name, body.clone()).await {
+            Err(StoreError::Unavailable(_)) if tries < PART_TRIES => {
+                sleep(PART_DELAY * (1 << (tries - 1))).await;
+                tries += 1;
+            }
+            written => return written.map_err(unavailable),
+        }
+    }
+}

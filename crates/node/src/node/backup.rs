@@ -1,0 +1,41 @@
+//! Connects the continuous backup to a node.
+
+use everspan_backup::continuous::{ContinuousBackup, ContinuousOptions};
+use everspan_config::Config;
+use everspan_placement::Placement;
+use tokio::runtime::Handle;
+
+use super::Error;
+use crate::memory::MemoryPlan;
+
+/// Smallest and largest size of a segment, in bytes.
+const OBJECT_BYTES: (usize, usize) = (256 << 10, 8 << 20);
+/// A segment's size as a share of the node's memory. Uploads hold about six times as much at most.
+const OBJECT_SHARE: usize = 128;
+
+/// Reads the settings and the keys of the store. It sends no request, so a store that is gone delays no start.
+pub(super) fn options(config: &Config, memory: &MemoryPlan) -> Result<ContinuousOptions, Error> {
+    let store =
+        config.open_store().map_err(|e| Error::Listen(format!("the backup's store: {e}")))?;
+    Ok(ContinuousOptions {
+        store,
+        begins_as_standby: config.standby.of.get().is_some(),
+        is_encrypted: config.backup.key_file.path().is_some(),
+        interval: config.backup.interval_ms,
+        keep: config.backup.keep.get(),
+        object_bytes: (memory.budget / OBJECT_SHARE).clamp(OBJECT_BYTES.0, OBJECT_BYTES.1),
+        kept_log_bytes_max: memory.kept_bytes_max,
+        name: config.cluster.name.as_str().to_owned(),
+        address: config.public_address(),
+    })
+}
+
+/// Starts the backup's tasks on a runtime.
+pub(super) fn start(
+    runtime: &Handle,
+    placement: &Placement,
+    options: ContinuousOptions,
+) -> ContinuousBackup {
+    let _entered = runtime.enter();
+    ContinuousBackup::start(placement.clone(), options)
+}
