@@ -7,10 +7,11 @@ use prost_types::FileDescriptorSet;
 
 const PACKAGE: &str = ".everspan.admin.v1";
 /// Messages that commands print as JSON.
-const SHOWN: [&str; 17] = [
+const SHOWN: [&str; 22] = [
     "ApiKey",
     "AutomaticSplits",
     "BackupInfo",
+    "BackupStatus",
     "Cluster",
     "CreatedApiKey",
     "DrillProgress",
@@ -20,20 +21,25 @@ const SHOWN: [&str; 17] = [
     "NewNode",
     "Node",
     "NodeMemory",
+    "Promoted",
     "Shard",
     "SlotMove",
+    "StandbyStatus",
     "StuckExecutions",
     "StuckGroup",
     "StuckSchedule",
+    "SwitchedOver",
+    "UnshippedExecution",
 ];
 
 /// The role that each method needs, in all namespaces.
-const NEEDS: [(&str, &str); 25] = [
+const NEEDS: [(&str, &str); 32] = [
     ("Backup", "Admin"),
     ("CreateApiKey", "Admin"),
     ("DrainNode", "Admin"),
     ("EndDrill", "Admin"),
     ("EndFault", "Admin"),
+    ("GetBackupStatus", "Read"),
     ("GetCluster", "Read"),
     ("GetNewNode", "Admin"),
     ("ImportRun", "Admin"),
@@ -43,16 +49,22 @@ const NEEDS: [(&str, &str); 25] = [
     ("ListFaults", "Credentials"),
     ("ListNamespaceLimits", "Read"),
     ("ListStuck", "Read"),
+    ("ListUnshipped", "Read"),
     ("MergeShards", "Admin"),
+    ("Promote", "Admin"),
     ("Rebalance", "Admin"),
     ("RemoveNode", "Admin"),
     ("RenewShard", "Admin"),
     ("Restore", "Admin"),
+    ("RestoreFrozen", "Admin"),
     ("RevokeApiKey", "Admin"),
     ("SetNamespaceLimits", "Admin"),
     ("SplitShards", "Admin"),
     ("StartDrill", "Admin"),
     ("StartFault", "Admin"),
+    ("SwitchOver", "Admin"),
+    ("TakeOverBackup", "Admin"),
+    ("Thaw", "Admin"),
     ("TransferLeader", "Admin"),
     ("VerifyRows", "Read"),
 ];
@@ -98,6 +110,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     }
     // Backups store this message as JSON, so it must be readable too.
     config.type_attribute(format!("{PACKAGE}.BackupInfo"), "#[derive(serde::Deserialize)]");
+    config.field_attribute(format!("{PACKAGE}.BackupInfo.protocol"), "#[serde(default)]");
     tonic_prost_build::configure().compile_fds_with_config(set, config)?;
     Ok(())
 }

@@ -7,7 +7,7 @@ use std::{
 
 use bytes::Bytes;
 use everspan_admin_api::BackupPart;
-use everspan_shard::{Routes, Shards, cut_of, decompressed, is_extra_index};
+use everspan_shard::{Routes, Shards, cut_of, decompressed, is_local_row};
 use everspan_storage::Batch;
 use everspan_types::{Error, Result, ShardId};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
@@ -104,7 +104,7 @@ impl Copier {
     /// them.
     async fn send_rows(&mut self, rows: Batch) -> Result<()> {
         let (mut part, mut size) = (Batch::default(), 0);
-        let mut rows = rows.ops.into_iter().filter(|(key, _)| !is_extra_index(key)).peekable();
+        let mut rows = rows.ops.into_iter().filter(|(key, _)| !is_local_row(key)).peekable();
         while let Some((key, value)) = rows.next() {
             let value = value.map(|value| decompressed(&key, &value)).transpose()?;
             size += key.len() + value.as_ref().map_or(0, Bytes::len);

@@ -13,7 +13,7 @@
 mod one_file;
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, VecDeque},
     fs::{self, DirBuilder, File, OpenOptions},
     io::{self, BufReader, Write},
     os::unix::fs::{DirBuilderExt, OpenOptionsExt},
@@ -30,6 +30,8 @@ use everspan_storage::dirs;
 /// Format that this release writes and reads.
 const FORMAT: u32 = 1;
 const MANIFEST: &str = "backup.json";
+/// Most files of shards that are read in turns.
+const OPEN_FILES_MAX: usize = 16;
 
 /// Reasons why a backup cannot be read.
 #[derive(Debug, thiserror::Error)]
@@ -288,24 +290,32 @@ impl BackupReader {
         Ok(Self { dir: dir.to_owned(), manifest, file: None })
     }
 
-    /// Passes all parts to `take`, those of each shard in order, with their size on disk. It may pass some parts before it
-    /// finds damage. `take` returns false to stop.
+    /// Passes all parts to `take`, with their size on disk. The shards take turns, so that a restore fills them side by
+    /// side, and the parts of each are in order. It may pass some parts before it finds damage.
+    /// `take` returns false to stop.
     pub fn read(&self, mut take: impl FnMut(BackupPart, u64) -> bool) -> Result<(), BackupError> {
         if let Some(file) = &self.file {
             return file.read(&self.dir, take);
         }
-        for (name, part) in &self.manifest.parts {
-            let read = self.read_part(name, part, &mut take);
-            let more = read.map_err(|e| BackupError::Part {
-                dir: self.dir.clone(),
-                part: name.clone(),
-                reason: e.to_string(),
-            })?;
-            if !more {
-                break;
+        let damaged = |name: &str, e: io::Error| BackupError::Part {
+            dir: self.dir.clone(),
+            part: name.into(),
+            reason: e.to_string(),
+        };
+        let (mut unread, mut open) = (self.manifest.parts.iter(), VecDeque::new());
+        loop {
+            for (name, part) in unread.by_ref().take(OPEN_FILES_MAX - open.len()) {
+                let file = PartFile::open(&self.dir.join(name), part);
+                open.push_back((name, file.map_err(|e| damaged(name, e))?));
+            }
+            let Some((name, mut file)) = open.pop_front() else { return Ok(()) };
+            if let Some((part, length)) = file.next_part().map_err(|e| damaged(name, e))? {
+                if !take(part, length) {
+                    return Ok(());
+                }
+                open.push_back((name, file));
             }
         }
-        Ok(())
     }
 
     /// Reads the whole backup to check it for damage.
@@ -316,14 +326,19 @@ impl BackupReader {
         }
         self.read(|_, _| true)
     }
+}
 
-    fn read_part(
-        &self,
-        name: &str,
-        part: &Part,
-        take: &mut impl FnMut(BackupPart, u64) -> bool,
-    ) -> io::Result<bool> {
-        let file = File::open(self.dir.join(name))?;
+/// The file of one shard, while it is read.
+struct PartFile<'a> {
+    part: &'a Part,
+    file: BufReader<File>,
+    sum: crc32fast::Hasher,
+    at: u64,
+}
+
+impl<'a> PartFile<'a> {
+    fn open(path: &Path, part: &'a Part) -> io::Result<Self> {
+        let file = File::open(path)?;
         let found = file.metadata()?.len();
         if found != part.bytes {
             return Err(io::Error::other(format!(
@@ -331,21 +346,23 @@ impl BackupReader {
                 part.bytes
             )));
         }
-        let (mut file, mut all, mut at) = (BufReader::new(file), crc32fast::Hasher::new(), 0);
-        while let Some(frame) = BackupFrame::read(&mut file, at)? {
-            let rows = Bytes::from(frame.content()?);
-            let frame = frame.into_bytes();
-            all.update(&frame);
-            let length = frame.len() as u64;
-            at += length;
-            if !take(BackupPart { shard: part.shard, rows, ..BackupPart::default() }, length) {
-                return Ok(false);
+        Ok(Self { part, file: BufReader::new(file), sum: crc32fast::Hasher::new(), at: 0 })
+    }
+
+    /// The next part, with its size on disk.
+    fn next_part(&mut self) -> io::Result<Option<(BackupPart, u64)>> {
+        let Some(frame) = BackupFrame::read(&mut self.file, self.at)? else {
+            if self.sum.clone().finalize() != self.part.sum {
+                return Err(io::Error::other("wrong checksum of the whole file"));
             }
-        }
-        if all.finalize() != part.sum {
-            return Err(io::Error::other("wrong checksum of the whole file"));
-        }
-        Ok(true)
+            return Ok(None);
+        };
+        let rows = Bytes::from(frame.content()?);
+        let frame = frame.into_bytes();
+        self.sum.update(&frame);
+        let length = frame.len() as u64;
+        self.at += length;
+        Ok(Some((BackupPart { shard: self.part.shard, rows, ..BackupPart::default() }, length)))
     }
 }
 
@@ -392,7 +409,7 @@ mod tests {
         let reader = BackupReader::open(&dir).unwrap();
         assert_eq!(reader.manifest, manifest);
         let expected: [(u32, &[u8]); 4] =
-            [(0, b"all of"), (1, b"first "), (1, b"and more"), (2, b"second")];
+            [(0, b"all of"), (1, b"first "), (2, b"second"), (1, b"and more")];
         assert_eq!(all(&reader), expected.map(|(shard, rows)| (shard, Bytes::from(rows))));
         assert!(BackupWriter::new(&dir).unwrap_err().to_string().contains("exists"));
     }

@@ -2,122 +2,275 @@
 //! After an interrupted restore, the user runs it again with the same backup. Until then the cluster does
 //! nothing.
 
-use std::collections::BTreeMap;
+use std::{
+    collections::{BTreeMap, VecDeque},
+    time::Duration,
+};
 
 use bytes::Bytes;
-use everspan_admin_api::{BackupInfo, BackupPart, Restored};
-use everspan_meta::MemberState;
+use everspan_admin_api::{BackupInfo, BackupPart, Restored, status};
+use everspan_meta::{ClusterRole, MetaHandle};
 use everspan_placement::Placement;
-use everspan_shard::{Fill, SHARDS_MAX};
+use everspan_shard::Fill;
 use everspan_storage::Batch;
-use everspan_types::{Error, Result, ShardId, founding};
-use futures::future::try_join_all;
+use everspan_types::{Error, Result, ShardId, wire};
+use futures::{
+    StreamExt,
+    future::{BoxFuture, try_join_all},
+    stream::FuturesUnordered,
+};
+use tokio::time::Instant;
 use tonic::{Status, Streaming};
 use tracing::info;
 use uuid::Uuid;
 
-use everspan_admin_api::status;
+use crate::layout::SourceLayout;
 
-/// Fills the cluster with the parts of a backup.
+/// Bytes of parts that wait for their shards or are being written. No further part is read beyond that.
+const BUFFER_BYTES: usize = 32 << 20;
+/// Most parts that wait or are being written.
+const BUFFER_PARTS: usize = 1_024;
+/// How long a new cluster may take to agree on its protocol.
+const PROTOCOL_WAIT: Duration = Duration::from_secs(10);
+/// Delay between two checks of the protocol.
+const AGAIN: Duration = Duration::from_millis(50);
+
+/// Fills the cluster with the parts of a backup. If `is_frozen`, it then only answers reads until [`thaw`].
 pub async fn restore(
     placement: &Placement,
     mut parts: Streaming<BackupPart>,
+    is_frozen: bool,
 ) -> Result<Restored, Status> {
     let broken = || Status::invalid_argument("the backup is incomplete");
     let first = parts.message().await?.ok_or_else(broken)?;
     let info = first.info.ok_or_else(broken)?;
-    if info.shards > SHARDS_MAX {
-        let what =
-            format!("the backup has {} shards, more than the {SHARDS_MAX} allowed", info.shards);
-        return Err(Status::invalid_argument(what));
+    let layout = SourceLayout::new(info.founded_shards, info.shards).map_err(status)?;
+    if info.shards < info.founded_shards {
+        return Err(broken());
     }
     let backup = Uuid::parse_str(&info.id).map_err(|_| broken())?;
+    check_protocol(placement, &info, is_frozen).await.map_err(status)?;
+    let mut attempt = RestoreAttempt::new(placement, layout, backup);
     let known = placement.meta.snapshot().restore;
     if known.is_some_and(|known| known.backup == backup && known.is_done) {
         // All rows are there, but some shards may not have started yet.
-        end(placement, &info, backup).await.map_err(status)?;
+        attempt.end(is_frozen).await.map_err(status)?;
         return Ok(Restored::default());
     }
-    let filling = RestoreAttempt::begin(placement, &info, backup).await.map_err(status)?;
-    info!(%backup, shards = info.shards, "restoring a backup");
-    let mut counts: BTreeMap<u32, u64> = BTreeMap::new();
+    attempt.begin(is_frozen).await.map_err(status)?;
+    info!(%backup, shards = info.shards, is_frozen, "restoring a backup");
     let mut meta: Vec<(Bytes, Bytes)> = Vec::new();
     loop {
-        let part = parts.message().await?.ok_or_else(broken)?;
+        let part = tokio::select! {
+            part = parts.message(), if attempt.has_room() => part?.ok_or_else(broken)?,
+            written = attempt.next_written(), if attempt.is_writing() => {
+                written.map_err(status)?;
+                continue;
+            }
+        };
         if part.info.is_some() {
             break;
+        }
+        if part.shard > info.shards {
+            return Err(Status::invalid_argument(format!("the backup has no shard {}", part.shard)));
         }
         if part.shard == 0 {
             let rows = Batch::decode(&part.rows);
             let rows = rows.map_err(|e| Status::invalid_argument(e.to_string()))?;
             meta.extend(rows.ops.into_iter().filter_map(|(key, value)| Some((key, value?))));
-            continue;
+        } else {
+            attempt.write(ShardId(part.shard), part.rows);
         }
-        let count = counts.entry(part.shard).or_default();
-        filling.write(part, *count).await.map_err(status)?;
-        *count += 1;
     }
+    let meta = layout.meta_rows(placement, meta).map_err(status)?;
     // Another restore of the same backup may be running. It finds the shards full.
-    filling.seal().await.map_err(status)?;
+    attempt.seal().await.map_err(status)?;
     placement.meta.end_restore(backup, meta).await.map_err(status)?;
-    end(placement, &info, backup).await.map_err(status)?;
+    attempt.end(is_frozen).await.map_err(status)?;
     info!(%backup, "restored a backup");
     Ok(Restored { shards: info.shards })
 }
 
+/// Lets a cluster run that was restored frozen. False if it was running before.
+///
+/// # Errors
+/// `FAILED_PRECONDITION` if it takes no changes for another reason, or its restore is unfinished.
+pub async fn thaw(placement: &Placement) -> Result<bool> {
+    let meta = &placement.meta;
+    meta.catch_up().await?;
+    let (role, restore) = (meta.snapshot().role.clone(), meta.snapshot().restore);
+    let is_frozen = role == ClusterRole::Frozen;
+    if is_frozen {
+        meta.set_role(role, ClusterRole::default()).await?;
+        info!("the cluster is thawed");
+    } else if let Some(reason) = role.reason() {
+        return Err(Error::FailedPrecondition(format!("only a frozen restore can be thawed; {reason}")));
+    }
+    if let Some(restore) = restore.filter(|restore| restore.is_done) {
+        // The restore's node may have died before it started all shards.
+        start_shards(placement, restore.backup).await?;
+    }
+    placement.settle_role().await?;
+    Ok(is_frozen)
+}
+
+async fn freeze(meta: &MetaHandle) -> Result<()> {
+    loop {
+        let role = meta.snapshot().role.clone();
+        if !role.takes_changes() {
+            return Ok(());
+        }
+        let Err(error) = meta.set_role(role.clone(), ClusterRole::Frozen).await else {
+            return Ok(());
+        };
+        // The cluster's own continuous backup may have begun just now.
+        meta.catch_up().await?;
+        if meta.snapshot().role == role {
+            return Err(error);
+        }
+    }
+}
+
+/// Checks that all nodes can read the backup's rows.
+async fn check_protocol(placement: &Placement, info: &BackupInfo, is_frozen: bool) -> Result<()> {
+    let wanted = info.protocol.max(if is_frozen { wire::CLUSTER_ROLES.into() } else { 0 });
+    let (peers, until) = (&placement.peers, Instant::now() + PROTOCOL_WAIT);
+    while u32::from(peers.protocol()) < wanted {
+        if u32::from(peers.speaks()) < wanted || Instant::now() >= until {
+            let what = if wanted == info.protocol { "the backup" } else { "a frozen restore" };
+            return Err(Error::FailedPrecondition(format!(
+                "{what} needs protocol {wanted}, but this cluster speaks {}: upgrade all of its nodes",
+                peers.protocol()
+            )));
+        }
+        tokio::time::sleep(AGAIN).await;
+    }
+    Ok(())
+}
+
+/// The parts of one shard. It takes one at a time, in order.
+#[derive(Default)]
+struct ShardParts {
+    /// The number of the next part.
+    number: u64,
+    waiting: VecDeque<Bytes>,
+    is_writing: bool,
+}
+
 struct RestoreAttempt<'a> {
     placement: &'a Placement,
+    layout: SourceLayout,
+    backup: Uuid,
     attempt: Uuid,
-    shards: u32,
+    shards: BTreeMap<ShardId, ShardParts>,
+    /// Each returns its shard and its bytes.
+    writes: FuturesUnordered<BoxFuture<'a, Result<(ShardId, usize)>>>,
+    buffered_parts: usize,
+    buffered_bytes: usize,
 }
 
 impl<'a> RestoreAttempt<'a> {
-    async fn begin(placement: &'a Placement, info: &BackupInfo, backup: Uuid) -> Result<Self> {
-        let Placement { meta, shards, founded, founders, .. } = placement;
-        if info.founded_shards != *founded || info.shards < *founded {
-            return Err(Error::FailedPrecondition(format!(
-                "the backup's cluster was founded with {} shards, but this cluster with {founded}: create a \
-                 new cluster with shards.count = {}",
-                info.founded_shards, info.founded_shards
-            )));
+    fn new(placement: &'a Placement, layout: SourceLayout, backup: Uuid) -> Self {
+        Self {
+            placement,
+            layout,
+            backup,
+            attempt: Uuid::new_v4(),
+            shards: BTreeMap::new(),
+            writes: FuturesUnordered::new(),
+            buffered_parts: 0,
+            buffered_bytes: 0,
         }
+    }
+
+    /// The backup's shards, and further ones that this cluster was founded with.
+    fn all(&self) -> impl Iterator<Item = ShardId> + use<> {
+        (1..=self.layout.shards.max(self.placement.founded)).map(ShardId)
+    }
+
+    async fn begin(&mut self, is_frozen: bool) -> Result<()> {
+        let (placement, backup, attempt) = (self.placement, self.backup, self.attempt);
+        let Placement { meta, shards, founded, .. } = placement;
         // Check all shards before changing anything.
         let checks = (1..=*founded).map(|id| shards.fill(ShardId(id), Fill::Check { backup }));
         try_join_all(checks).await?;
-        let states = meta.snapshot().states(founders);
-        let up = states.into_iter().filter(|(_, state)| *state == MemberState::Up);
-        let up: Vec<u64> = up.map(|(node, _)| node).collect();
-        let added = (founded + 1..=info.shards).map(ShardId);
-        let added = added.map(|id| (id, founding(&up, id))).collect();
-        meta.begin_restore(backup, added).await?;
+        meta.begin_restore(backup, self.layout.added(placement)).await?;
         placement.follow().await;
-        let filling = Self { placement, attempt: Uuid::new_v4(), shards: info.shards };
-        let attempt = filling.attempt;
-        let begin = |id| shards.fill(ShardId(id), Fill::Begin { backup, attempt });
-        try_join_all((1..=info.shards).map(begin)).await?;
-        Ok(filling)
-    }
-
-    async fn write(&self, part: BackupPart, number: u64) -> Result<()> {
-        let BackupPart { shard, rows, .. } = part;
-        if shard > self.shards {
-            return Err(Error::invalid(format!("the backup has no shard {shard}")));
+        try_join_all(self.all().map(|id| shards.fill(id, Fill::Begin { backup, attempt }))).await?;
+        if is_frozen {
+            freeze(meta).await?;
         }
-        let step = Fill::Rows { attempt: self.attempt, number, rows };
-        self.placement.shards.fill(ShardId(shard), step).await
+        for shard in self.all() {
+            if let Some(rows) = self.layout.first_rows(placement, shard) {
+                self.write(shard, rows.encode());
+            }
+        }
+        Ok(())
     }
 
-    /// Marks all shards as completely restored.
-    async fn seal(&self) -> Result<()> {
+    fn has_room(&self) -> bool {
+        self.buffered_bytes < BUFFER_BYTES && self.buffered_parts < BUFFER_PARTS
+    }
+
+    fn is_writing(&self) -> bool {
+        !self.writes.is_empty()
+    }
+
+    fn write(&mut self, shard: ShardId, rows: Bytes) {
+        self.buffered_parts += 1;
+        self.buffered_bytes += rows.len();
+        self.shards.entry(shard).or_default().waiting.push_back(rows);
+        self.send_next(shard);
+    }
+
+    fn send_next(&mut self, shard: ShardId) {
+        let Some(parts) = self.shards.get_mut(&shard).filter(|parts| !parts.is_writing) else {
+            return;
+        };
+        let Some(rows) = parts.waiting.pop_front() else { return };
+        let (bytes, shards) = (rows.len(), &self.placement.shards);
+        let step = Fill::Rows { attempt: self.attempt, number: parts.number, rows };
+        (parts.number, parts.is_writing) = (parts.number + 1, true);
+        self.writes.push(Box::pin(async move { shards.fill(shard, step).await.map(|()| (shard, bytes)) }));
+    }
+
+    /// Waits until a shard has written a part, and sends it the next one.
+    async fn next_written(&mut self) -> Result<()> {
+        let Some(written) = self.writes.next().await else { return Ok(()) };
+        let (shard, bytes) = written?;
+        self.buffered_parts -= 1;
+        self.buffered_bytes -= bytes;
+        self.shards.entry(shard).or_default().is_writing = false;
+        self.send_next(shard);
+        Ok(())
+    }
+
+    /// Writes the last parts, and marks all shards as completely restored.
+    async fn seal(&mut self) -> Result<()> {
+        while self.is_writing() {
+            self.next_written().await?;
+        }
         let (shards, attempt) = (&self.placement.shards, self.attempt);
-        let full = |id| shards.fill(ShardId(id), Fill::Full { attempt });
-        try_join_all((1..=self.shards).map(full)).await.map(drop)
+        try_join_all(self.all().map(|id| shards.fill(id, Fill::Full { attempt }))).await.map(drop)
+    }
+
+    /// Starts all shards, frozen if the role says so.
+    async fn end(self, is_frozen: bool) -> Result<()> {
+        let placement = self.placement;
+        placement.meta.catch_up().await?;
+        if is_frozen && placement.meta.snapshot().role != ClusterRole::Frozen {
+            return Err(Error::FailedPrecondition(
+                "this backup has been restored here already, and the cluster is not frozen".into(),
+            ));
+        }
+        placement.settle_role().await?;
+        start_shards(placement, self.backup).await
     }
 }
 
-/// Starts all shards.
-async fn end(placement: &Placement, info: &BackupInfo, backup: Uuid) -> Result<()> {
+async fn start_shards(placement: &Placement, backup: Uuid) -> Result<()> {
     placement.follow().await;
-    let end = |id| placement.shards.fill(ShardId(id), Fill::End { backup });
-    try_join_all((1..=info.shards).map(end)).await.map(drop)
+    let shards: Vec<ShardId> = placement.routes.shards().collect();
+    let ends = shards.into_iter().map(|id| placement.shards.fill(id, Fill::End { backup }));
+    try_join_all(ends).await.map(drop)
 }

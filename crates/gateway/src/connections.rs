@@ -26,6 +26,7 @@ use futures::{
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
     net::TcpStream,
+    sync::Notify,
     task::JoinSet,
 };
 use tonic::Status;
@@ -121,6 +122,7 @@ pub(crate) struct ConnectionInfo {
     connection: Option<ConnectionId>,
     /// True if the connection is to end at once; see [`ConnectionEnd`].
     ends: AtomicBool,
+    retirement: Notify,
     loss: ConnectionLoss,
 }
 
@@ -157,6 +159,7 @@ impl ConnectionInfo {
             memory: Arc::default(),
             connection,
             ends: AtomicBool::new(false),
+            retirement: Notify::new(),
             loss: ConnectionLoss::default(),
         }
     }
@@ -176,6 +179,16 @@ impl ConnectionInfo {
         if status.source().is_some_and(|source| source.is::<ConnectionEnd>()) {
             self.ends.store(true, Ordering::Relaxed);
         }
+    }
+
+    /// Ends the connection as if it had reached its age. The client then resolves the address again.
+    pub(crate) fn retire(&self) {
+        self.retirement.notify_one();
+    }
+
+    /// Waits for [`ConnectionInfo::retire`].
+    pub(crate) async fn retired(&self) {
+        self.retirement.notified().await;
     }
 
     /// Takes a place for an unauthenticated call, if one is free.

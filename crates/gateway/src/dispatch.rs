@@ -24,7 +24,7 @@ use http_body::Frame;
 use http_body_util::{BodyExt, Either, StreamBody};
 use hyper::body::Incoming;
 use tokio::time::timeout;
-use tonic::{Status, body::Body};
+use tonic::{Code, Status, body::Body};
 
 use crate::{
     Services, call_tracking,
@@ -88,6 +88,9 @@ impl Dispatcher {
         let answer = self.services.answer(method, from, headers, &mut body).await;
         let answer = answer.unwrap_or_else(|status| {
             connection.end_if_requested(&status);
+            if status.code() == Code::Unavailable && self.services.frontend.has_other_primary() {
+                connection.retire();
+            }
             status.into_http()
         });
         answer.map(|body| ResponseBody { body: Either::Left(body), _place: place })

@@ -1,5 +1,6 @@
 //! The gRPC health service, which reports whether the node takes calls.
 
+use everspan_meta::MetaHandle;
 use futures::{StreamExt, stream, stream::BoxStream};
 use tonic::{Request, Response, Status};
 use tonic_health::{
@@ -10,7 +11,29 @@ use tonic_health::{
     server::{HealthReporter, HealthService},
 };
 
-use crate::stop::StopSignal;
+use crate::{metrics, stop::StopSignal};
+
+/// The name that is SERVING only while the cluster takes changes.
+pub(crate) const PRIMARY: &str = "everspan.Primary";
+
+/// Keeps the status of [`PRIMARY`] and the role's gauge. Never returns.
+pub(crate) async fn report_role(reporter: HealthReporter, meta: MetaHandle) {
+    let mut reported = None;
+    loop {
+        // Subscribe before reading, so that no change is missed.
+        let changed = meta.changed();
+        let role = meta.snapshot().role.clone();
+        if reported.replace(role.name()) != Some(role.name()) {
+            metrics::record_role(&role);
+            let status = match role.takes_changes() {
+                true => tonic_health::ServingStatus::Serving,
+                false => tonic_health::ServingStatus::NotServing,
+            };
+            reporter.set_service_status(PRIMARY, status).await;
+        }
+        changed.await;
+    }
+}
 
 /// The library's health service, which also ends `Watch` streams when the listener stops. Otherwise the listener
 /// would wait for them.

@@ -105,6 +105,7 @@ impl Http2 {
             ended = &mut connection => return log_failure(ended),
             () = sleep(age.unwrap_or_default()), if age.is_some() => false,
             () = self.stop.clone().given() => true,
+            () = info.retired() => false,
         };
         // The client gets a GOAWAY frame. The connection ends with its last call.
         info.loss().record_goaway();

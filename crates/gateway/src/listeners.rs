@@ -8,7 +8,7 @@ use everspan_types::{
     Error, Result,
     rpc::{Needs, SERVICES},
 };
-use futures::StreamExt;
+use futures::{StreamExt, future::join};
 use tokio::{sync::watch, task::JoinHandle};
 use tonic::{codec::CompressionEncoding, service::Routes};
 use tonic_health::{ServingStatus, pb::health_server::HealthServer, server::HealthReporter};
@@ -60,6 +60,8 @@ pub struct Gateway {
     serving: JoinHandle<()>,
     services: Services,
     health: HealthReporter,
+    /// Follows the cluster's role.
+    following: JoinHandle<((), ())>,
     http_server: http::HttpListener,
 }
 
@@ -161,10 +163,12 @@ impl Gateway {
         for service in SERVICES {
             health.set_service_status(service, ServingStatus::Serving).await;
         }
+        let reporting = health::report_role(health.clone(), frontend.meta().clone());
+        let following = tokio::spawn(join(reporting, frontend.end_polls_by_role()));
         let serving = tokio::spawn(accepting);
         let http = http_server.addr();
         http_server.set_ready(options.is_ready);
-        Ok(Self { grpc, http, stop, serving, services, health, http_server })
+        Ok(Self { grpc, http, stop, serving, services, health, following, http_server })
     }
 
     /// Address of the gRPC port.
@@ -200,8 +204,9 @@ impl Gateway {
     pub async fn unready(&self) {
         self.http_server.set_ready(false);
         self.services.frontend.stop_waits();
+        self.following.abort();
         // The empty name stands for the whole server.
-        for service in [""].into_iter().chain(SERVICES) {
+        for service in ["", health::PRIMARY].into_iter().chain(SERVICES) {
             self.health.set_service_status(service, ServingStatus::NotServing).await;
         }
     }

@@ -8,6 +8,7 @@ use std::{
 
 use everspan_broker::kind_label;
 use everspan_memory::{Pool, budget};
+use everspan_meta::ClusterRole;
 use everspan_types::{LimitKind, QueueKey, Time, Usage};
 
 use prometheus::{
@@ -40,6 +41,19 @@ static SECONDS: LazyLock<Option<HistogramVec>> = LazyLock::new(|| {
 static IN_FLIGHT: LazyLock<Option<IntGaugeVec>> = LazyLock::new(|| {
     register_int_gauge_vec!("everspan_rpc_in_flight", "RPCs not answered yet", &["method"]).ok()
 });
+
+static ROLE: LazyLock<Option<IntGaugeVec>> = LazyLock::new(|| {
+    let help = "1 for the cluster's role, and 0 for the other roles";
+    register_int_gauge_vec!("everspan_cluster_role", help, &["role"]).ok()
+});
+
+/// Sets the gauge of the cluster's role.
+pub(crate) fn record_role(role: &ClusterRole) {
+    let Some(gauges) = ROLE.as_ref() else { return };
+    for name in ClusterRole::NAMES {
+        gauges.with_label_values(&[name]).set((name == role.name()).into());
+    }
+}
 
 static AUDIT_MISSING: LazyLock<Option<IntCounter>> = LazyLock::new(|| {
     let help = "Lines that the audit log lacks, because its disk refused them or did not answer";

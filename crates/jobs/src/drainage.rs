@@ -35,7 +35,7 @@ impl<R: Rpcs> Drainage<R> {
     pub(crate) async fn run(self) {
         loop {
             sleep(self.interval).await;
-            if !self.meta.leads() {
+            if !self.meta.leads_primary() {
                 continue;
             }
             let snapshot = self.meta.snapshot().clone();

@@ -56,7 +56,7 @@ impl NamespaceCleaner {
             }
             // Subscribe before reading, so that no change is missed.
             changed = self.meta.changed();
-            if !self.meta.leads() {
+            if !self.meta.leads_primary() {
                 continue;
             }
             let all = self.meta.snapshot().by_id.clone();
@@ -130,8 +130,8 @@ impl NamespaceCleaner {
         loop {
             let page = self.shards.list(namespace, query.clone(), after, PAGE).await?;
             for crowd in page.records.chunks(AT_ONCE) {
-                if !self.meta.leads() {
-                    return Err(Error::unavailable("another node leads the meta group"));
+                if !self.meta.leads_primary() {
+                    return Err(Error::unavailable("this node no longer runs the cluster's jobs"));
                 }
                 let begun = Instant::now();
                 let deleted = crowd.iter().map(|run| self.delete(run));

@@ -21,6 +21,7 @@ use crate::{
         endpoint::EndpointSpec,
         limits::LimitChanges,
         members::MemberState,
+        role::ClusterRole,
         rules::Rule,
         sizing::Resize,
     },
@@ -114,17 +115,61 @@ pub enum Change {
     SetCopysets(Copysets, Copysets),
     /// See [`Meta::resize`].
     Resize(Box<Resize>),
+    /// See [`Meta::set_role`].
+    SetRole(Box<(ClusterRole, ClusterRole)>),
+    /// See [`Meta::add_shards`].
+    AddShards(BTreeMap<ShardId, Vec<u64>>),
+    /// See [`Meta::replace_rows`].
+    ReplaceRows(u64, Vec<(Bytes, Bytes)>),
 }
 
 impl Change {
-    /// True if the change needs an entry of its own: the index of a cut's entry is its number.
+    /// True if the change needs an entry of its own: the index of a cut's entry is its number, and a replacement
+    /// compares with committed rows.
     pub(crate) fn is_of_its_own(&self) -> bool {
-        matches!(self, Change::Cut)
+        matches!(self, Change::Cut | Change::ReplaceRows(..))
     }
 
-    /// Decides on the change. Updates the state and returns the rows to write.
-    pub(crate) fn decide(self, meta: &mut Meta, is_system: fn(&str) -> bool) -> Result<Batch> {
+    /// True if a cluster takes the change in every role. It is about the cluster's own nodes, replicas and keys, or
+    /// checks the role itself.
+    fn is_for_any_role(&self) -> bool {
+        matches!(
+            self,
+            Change::Found(_)
+                | Change::Join(..)
+                | Change::SetMember(..)
+                | Change::Place(..)
+                | Change::Cut
+                | Change::BeginRestore(..)
+                | Change::EndRestore(..)
+                | Change::RaiseProtocol(_)
+                | Change::Renew(..)
+                | Change::RecordLost(_)
+                | Change::RecordSettled(_)
+                | Change::SetCopysets(..)
+                | Change::CreateApiKey(_)
+                | Change::RevokeApiKey(_)
+                | Change::SetRole(_)
+                | Change::AddShards(_)
+                | Change::ReplaceRows(..)
+        )
+    }
+
+    /// Decides on the change. Updates the state and returns the rows to write. `backed_up` reads the committed rows
+    /// that go into backups.
+    pub(crate) fn decide(
+        self,
+        meta: &mut Meta,
+        is_system: fn(&str) -> bool,
+        backed_up: impl FnOnce() -> Result<Vec<(Bytes, Bytes)>>,
+    ) -> Result<Batch> {
+        if let Some(error) = meta.snapshot().role.refusal().filter(|_| !self.is_for_any_role()) {
+            return Err(error);
+        }
         match self {
+            Change::SetRole(roles) => meta.set_role(&roles.0, roles.1),
+            Change::AddShards(added) => meta.add_shards(added),
+            Change::ReplaceRows(follower, rows) => meta.replace_rows(follower, &rows, backed_up()?),
             Change::Found(id) => Ok(meta.found(id)),
             Change::Join(node, dir, address, zone) => {
                 meta.join(node, dir, &address, zone.as_deref())

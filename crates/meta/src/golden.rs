@@ -154,5 +154,13 @@ fn golden_meta_questions() {
             ]
             .map(MetaQuestion::Change),
         )
+        .and(
+            [
+                Change::SetRole(Box::new((crate::ClusterRole::default(), crate::ClusterRole::Frozen))),
+                Change::AddShards([(shard, vec![1])].into()),
+                Change::ReplaceRows(5, vec![(b"k"[..].into(), b"v"[..].into())]),
+            ]
+            .map(MetaQuestion::Change),
+        )
         .check(env!("CARGO_MANIFEST_DIR"), "meta-questions");
 }

@@ -4,6 +4,7 @@ mod api_keys;
 mod cluster;
 mod limits;
 mod registry;
+mod role;
 mod rules;
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
@@ -262,7 +263,8 @@ impl MetaHandle {
                 Err(Error::Unavailable(reason)) if !self.peers.is_alone() => reason,
                 other => return other,
             };
-            if self.log.has_failed() {
+            let is_refused_by_role = self.snapshot().role.reason().is_some_and(|own| own == reason);
+            if self.log.has_failed() || is_refused_by_role {
                 return Err(Error::Unavailable(reason));
             }
             if logged_at.is_none_or(|logged_at| logged_at.elapsed() >= REMIND) {

@@ -46,9 +46,12 @@ pub use state::{
         DeploymentVersion, Drainage, Settings, VERSIONS_MAX, missing_queues,
     },
     endpoint::{Endpoint, EndpointSpec},
+    following::with_explicit_slots,
     limits::{LimitChanges, LimitOverrides},
     members::{Member, MemberState},
     registry::type_name,
+    role::{ClusterRole, OtherCluster, TimelineEpoch},
     rules::Rule,
     sizing::{AutomaticSplit, ChosenCount, Resize, SizeHold, Sizing, SplitReason},
 };
+pub use state::role::{Applying, Promotion, StandbyProgress, TakeOverClaim};

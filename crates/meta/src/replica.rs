@@ -452,7 +452,7 @@ impl<C> Replica<C> {
                 let mut next = meta.clone();
                 let outcome = match self.refusal(at) {
                     Some(error) => Err(error),
-                    None => change.decide(&mut next, self.options.is_system),
+                    None => change.decide(&mut next, self.options.is_system, || self.backup(at)),
                 };
                 let outcome = outcome.map(|batch| {
                     rows.merge(batch);

@@ -9,9 +9,11 @@ pub(crate) mod batch;
 pub(crate) mod copysets;
 pub(crate) mod deployment;
 pub(crate) mod endpoint;
+pub(crate) mod following;
 pub(crate) mod limits;
 pub(crate) mod members;
 pub(crate) mod registry;
+pub(crate) mod role;
 mod rows;
 pub(crate) mod rules;
 pub(crate) mod sizing;
@@ -39,6 +41,7 @@ use self::{
     endpoint::Endpoint,
     limits::LimitOverrides,
     members::{Member, MemberState, removed},
+    role::{ClusterRole, FollowedRows},
     rules::Rule,
     sizing::Sizing,
 };
@@ -106,6 +109,11 @@ pub struct Snapshot {
     pub cuts: u64,
     /// The backup that this cluster was restored from, if any.
     pub restore: Option<Restore>,
+    pub role: ClusterRole,
+    /// How often the cluster has stopped or begun to take changes.
+    pub role_number: u64,
+    /// None until a role is stored.
+    pub(crate) following: Option<FollowedRows>,
 }
 
 impl Snapshot {

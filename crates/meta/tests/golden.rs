@@ -177,6 +177,43 @@ fn golden_meta_placement() {
     });
 }
 
+/// Each role of a cluster.
+#[test]
+fn golden_meta_roles() {
+    use everspan_meta::{ClusterRole, OtherCluster, StandbyProgress, TimelineEpoch};
+    let (timeline, at) = (Uuid::from_u128(4), Time::from_millis(9));
+    let writes = TimelineEpoch { timeline, epoch: 2 };
+    let other = || OtherCluster {
+        cluster_id: Uuid::from_u128(5),
+        name: "west".into(),
+        address: "west:7233".into(),
+    };
+    let progress = StandbyProgress { shards: 4, follower: 6, ..StandbyProgress::default() };
+    let (timeline, primary) = (Some(timeline), other());
+    let mut meta = Meta::default();
+    let (mut rows, mut sample) = (Rows::new(), Vec::new());
+    for role in [
+        ClusterRole::Frozen,
+        ClusterRole::Standby { timeline, applied: 7, taken_at: at, primary, progress },
+        ClusterRole::Primary { writes: Some(writes) },
+        ClusterRole::HandingOver { writes, to: other(), until: at, offer: 8 },
+        ClusterRole::Fenced { writes, by: other(), last_own: 7 },
+    ] {
+        let before = meta.snapshot().role.clone();
+        let ops = meta.set_role(&before, role.clone()).unwrap().ops;
+        rows.extend(ops.into_iter().filter_map(|(k, v)| Some((k.to_vec(), v?.to_vec()))));
+        sample.push((role, meta.snapshot().role_number));
+    }
+    let (manifest_dir, version) = (env!("CARGO_MANIFEST_DIR"), rows[0].1[0]);
+    RecordKind { manifest_dir, name: "meta-roles", version }.check(&sample, &rows, |rows| {
+        let read = |(key, value): &(Vec<u8>, Vec<u8>)| {
+            let meta = Meta::load(&[(key.clone().into(), value.clone().into())]);
+            meta.map(|meta| (meta.snapshot().role.clone(), meta.snapshot().role_number))
+        };
+        rows.iter().map(read).collect::<Result<Vec<_>, _>>()
+    });
+}
+
 /// Limits of a namespace.
 #[test]
 fn golden_meta_limits() {

@@ -55,8 +55,11 @@ pub fn update_routes(routes: &Routes, snapshot: &Snapshot) {
 /// Updates the slot map of the shards. Starts pending moves only if `is_current`: slots that moved and have moved
 /// back since must not move again.
 pub fn update_slots(shards: &Shards, snapshot: &Snapshot, is_current: bool) {
+    let is_frozen = !snapshot.role.takes_changes();
+    shards.set_frozen(is_frozen);
     if let Some(map) = &snapshot.slots {
-        shards.set_slots(map, if is_current { snapshot.moves.clone() } else { Vec::new() });
+        let may_move = is_current && !is_frozen;
+        shards.set_slots(map, if may_move { snapshot.moves.clone() } else { Vec::new() });
     }
 }
 
@@ -84,7 +87,11 @@ impl Placement {
             let mut is_quiet = self.follow().await;
             if self.meta.leads() {
                 let round = self.drive(&mut memory).await;
-                self.size_shards(&mut timer, round.is_settled).await;
+                let takes_changes = self.meta.snapshot().role.takes_changes();
+                match takes_changes {
+                    true => self.size_shards(&mut timer, round.is_settled).await,
+                    false => timer = SplitTimer::default(),
+                }
                 is_quiet &= round.is_quiet;
             } else {
                 (memory, timer) = (DriverMemory::default(), SplitTimer::default());
@@ -184,7 +191,7 @@ impl Placement {
     }
 
     /// Records an update in the meta group. If that fails, the next round finds it again.
-    async fn record(&self, update: MetaUpdate) {
+    pub(crate) async fn record(&self, update: MetaUpdate) {
         match update {
             MetaUpdate::SlotsMoved(order) => {
                 info!(from = %order.from, to = %order.to, slots = %order.slots, "slots moved");

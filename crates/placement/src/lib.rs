@@ -8,7 +8,7 @@
 //! - `reconcile.rs` turns the nodes' reports into facts for the plan and updates for the meta group.
 //! - `orders.rs` decides on an operator's commands.
 //! - `restart.rs` decides when a starting node has caught up, and when a stopping one may shut down.
-//! - [`Placement`] is a thin shell around them (`driver.rs`, `operator.rs`, `splits.rs`, `waits.rs`).
+//! - [`Placement`] is a thin shell around them (`driver.rs`, `operator.rs`, `role.rs`, `splits.rs`, `waits.rs`).
 //!
 //! What may not: copying replicas and slots, which the shards do; choosing the members of the meta group, which
 //! that group does.
@@ -33,6 +33,7 @@ mod orders;
 mod plan;
 mod reconcile;
 mod restart;
+mod role;
 mod sizing;
 mod splits;
 mod spread;
@@ -46,4 +47,5 @@ pub use load::Loads;
 pub use moves::COPIES_MAX;
 pub use plan::plan;
 pub use reconcile::leaders;
+pub use role::known_role;
 pub use sizing::{SplitObstacle, SplitOutlook, SplitPolicy};

@@ -109,7 +109,10 @@ impl DriverMemory {
         let is_settled = shards.values().all(|shard| shard.is_settled && shard.leader != 0)
             && !actions.iter().any(|action| matches!(action, PlacementAction::Place { .. }));
         let is_quiet = is_settled && actions.is_empty();
-        let mut updates = moved_slots(cluster, &leaders);
+        let mut updates = match cluster.snapshot.role.takes_changes() {
+            true => moved_slots(&cluster.snapshot.moves, &leaders),
+            false => Vec::new(),
+        };
         if cluster.protocol >= LOST_NODES {
             updates.extend(lost_nodes(cluster, &nodes));
             updates.extend(settled_shards(cluster, &shards));
@@ -189,8 +192,8 @@ pub(crate) fn shard_facts(
 }
 
 /// Slot moves that are complete.
-fn moved_slots(
-    cluster: &ClusterView<'_>,
+pub(crate) fn moved_slots(
+    moves: &[SlotMove],
     leaders: &BTreeMap<ShardId, (u64, &ReplicaStatus)>,
 ) -> Vec<MetaUpdate> {
     let has = |shard| leaders.get(&shard).and_then(|(_, status)| status.slots);
@@ -199,7 +202,7 @@ fn moved_slots(
         has(from).is_some_and(|own| own.shared(slots).is_empty())
             && has(to).is_some_and(|own| own.has_all(slots))
     };
-    cluster.snapshot.moves.iter().filter(is_done).copied().map(MetaUpdate::SlotsMoved).collect()
+    moves.iter().filter(is_done).copied().map(MetaUpdate::SlotsMoved).collect()
 }
 
 /// The lost nodes, if they changed.

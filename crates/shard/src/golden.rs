@@ -36,6 +36,7 @@ use crate::{
     },
     shard::{
         filling::FillProgress,
+        freezing::Freezing,
         outbox::{Delivery, Receipt},
         overlaps::{FactIndex, RunOverlap, RunOverlaps},
         queue_sums::{BacklogSurvey, QueueBacklog, WaitingRuns},
@@ -225,6 +226,21 @@ fn golden_filling() {
 }
 
 #[test]
+fn golden_freezing() {
+    let sample = Freezing {
+        role_number: 3,
+        is_frozen: true,
+        follower: 5,
+        marked: Some(6),
+        applying: Some((7, 2)),
+        wiping: Some(b"r"[..].into()),
+        is_torn: true,
+    };
+    let rows: Rows = vec![(keys::FREEZING.to_vec(), sample.to_bytes())];
+    kind("freezing", rows[0].1[0]).check(&sample, &rows, |rows| Freezing::from_bytes(&rows[0].1));
+}
+
+#[test]
 fn golden_history_tokens() {
     let sample = Token { run_id: RUN, from: 5, to: 300, is_running: true };
     let rows = vec![(Vec::new(), sample.to_bytes().to_vec())];
@@ -385,6 +401,32 @@ fn golden_shard_questions() {
             after: None,
             limit: 100,
         }])
+        .and([ShardQuestion::SurveyLogs { kept: vec![(shard, 7)] }])
+        .and([ShardQuestion::Hold {
+            steps: vec![
+                (
+                    shard,
+                    crate::HoldStep::Begin { token: id, max: std::time::Duration::from_millis(50) },
+                ),
+                (shard, crate::HoldStep::WriteCut { number: 3 }),
+                (shard, crate::HoldStep::End { token: id, index: 7, is_written: true }),
+            ],
+        }])
+        .and([ShardQuestion::LogRows { shard, after: 7, last: 9 }])
+        .and([ShardQuestion::Freeze {
+            shard,
+            order: crate::FreezeOrder { role_number: 3, is_frozen: true },
+        }])
+        .and(
+            [
+                crate::FollowStep::Position,
+                crate::FollowStep::BeginWipe,
+                crate::FollowStep::Wipe { first_rows: b"rows"[..].into() },
+                crate::FollowStep::Rows { manifest: 7, part: 2, rows: b"rows"[..].into() },
+                crate::FollowStep::Mark { manifest: 7 },
+            ]
+            .map(|step| ShardQuestion::Follow { shard, follower: 5, step }),
+        )
         .check(env!("CARGO_MANIFEST_DIR"), "shard-questions");
 }
 
@@ -494,5 +536,36 @@ fn golden_shard_answers() {
             release: "0.4.0".into(),
         })])
         .and([Ok::<_, Error>((StuckFacts::default(), Some(overlaps)))])
+        .and([Ok::<_, Error>(crate::NodeLogs {
+            terms: vec![(SHARD, 2)],
+            led: vec![(
+                crate::SurveyedShard {
+                    shard: SHARD,
+                    leader: 1,
+                    index: 9,
+                    changed_at: 8,
+                    first: 6,
+                    kept_fingerprint: 5,
+                },
+                vec![vec![1, 2, 3]],
+            )],
+        })])
+        .and([Ok::<_, Error>(vec![Ok::<_, Error>((crate::HeldAt { index: 7, cut: 3 }, 5u64))])])
+        .and(
+            [
+                Ok(crate::MergedRows {
+                    last: 9,
+                    rows: b"rows"[..].into(),
+                    is_empty: false,
+                    after_fingerprint: 5,
+                }),
+                Err(crate::RangeError::Gone { first: 6 }),
+                Err(crate::RangeError::NotYet { reached: 8 }),
+                Err(crate::RangeError::NoReplica),
+                Err(crate::RangeError::Damaged("why".into())),
+            ]
+            .map(Ok::<_, Error>),
+        )
+        .and([Ok::<_, Error>(crate::ShardProgress { manifest: Some(7), index: 9, is_wiping: true })])
         .check(env!("CARGO_MANIFEST_DIR"), "shard-answers");
 }

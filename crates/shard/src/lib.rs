@@ -53,11 +53,17 @@ mod slots;
 mod turns;
 mod usage;
 
+pub use backup::changed_runs::{ChangedRun, LoggedRuns, RunChange, RunScan};
 pub use backup::{
+    audit::{AuditFindings, BackupAudit},
     change_feed::Changes,
     cut::{MessageProgress, cut_of},
-    restore::Fill,
+    entries::{MergedRows, RangeError},
+    survey::{LogSurvey, NodeLogs, SurveyedShard, VoidCut},
+    follow::{FollowStep, ShardProgress, founding_rows},
+    restore::{Fill, is_local_row},
 };
+pub use backup::transit::TransitScan;
 pub use call::{
     CallId,
     attempt::CallAttempt,
@@ -67,6 +73,7 @@ pub use call::{
 pub use decisions::start::StartParams;
 pub use node::{
     client::Shards,
+    cuts::CutPosition,
     members::ReplicaStatus,
     opening::{ReplicaServices, ShardOptions},
     tasks::ShardTasks,
@@ -76,19 +83,21 @@ pub use outcome::{Effect, Outcome};
 pub use replica::{
     Replica, ReplicaOptions,
     execution::Execution,
+    hold::{HeldAt, HoldStep},
     lists::{CountCall, ListCall},
     memory::short_of_memory,
     message,
     verify::RowSum,
 };
 pub use routes::{Routes, leader_search, slot_search::SlotSearch};
-pub use rows::{history::decompressed, keys::is_extra_index, letter::Letter};
+pub use rows::{history::decompressed, letter::Letter};
 pub use run::Run;
 pub use run_key::RunKey;
 pub use shard::{
     Shard,
     compression::CompressionPermit,
     derived::ListEras,
+    freezing::{FreezeOrder, KnownRole},
     outbox::{Delivery, Outbox, Receipt},
     overlaps::{FactIndex, RunOverlap, RunOverlaps},
     queue_sums::{BacklogSurvey, QueueBacklog, TASKS_READ, WaitingRuns},

@@ -6,6 +6,8 @@ pub(crate) mod checkpoints;
 pub(crate) mod client;
 mod clock_jumps;
 pub(crate) mod comparison;
+pub(crate) mod cuts;
+mod entries;
 mod import;
 mod lists;
 mod load;

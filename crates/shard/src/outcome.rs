@@ -26,7 +26,7 @@ pub enum Effect {
     Deliver(ShardId, u64),
     /// Runs arrived with their slots: offer their tasks, and wake them.
     Adopt,
-    /// The shard has all rows of a backup and starts its work.
+    /// The shard has all rows of a backup, or is thawed, and starts its work.
     Filled,
     /// Route a call again, since the run that it waited on closed.
     Route(CallId, Box<Request>),

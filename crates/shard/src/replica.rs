@@ -15,6 +15,8 @@ mod counting;
 mod damage;
 mod delivery;
 pub(crate) mod execution;
+mod frozen;
+pub(crate) mod hold;
 mod import;
 mod leadership;
 pub(crate) mod lease;
@@ -44,6 +46,8 @@ use crate::{
         attempts::LatestAttempts,
         changes::{LeaseWaiter, PendingRead},
         delivery::Inbox,
+        frozen::FrozenReads,
+        hold::Hold,
         leadership::Role,
         lease::Lease,
         loaded_runs::LoadedRuns,
@@ -99,11 +103,13 @@ pub struct Replica<D: Driver> {
     runs: LoadedRuns,
     last_execution: u64,
     callers: Map<CallId, D::Caller>,
+    frozen_reads: FrozenReads,
     last_call: u64,
     attempts: LatestAttempts,
     last_fetch: u64,
     pipeline: Pipeline<PendingRead<D::Caller>>,
     lease: Lease<LeaseWaiter<D::Caller>>,
+    hold: Option<Hold>,
     outbox: Outbox,
     inbox: Inbox<D::Caller>,
     giver: SlotGiver,
@@ -145,11 +151,13 @@ impl<D: Driver> Replica<D> {
             runs: LoadedRuns::default(),
             last_execution: 0,
             callers: Map::default(),
+            frozen_reads: FrozenReads::default(),
             last_call: 0,
             attempts: LatestAttempts::default(),
             last_fetch: 0,
             pipeline: Pipeline::default(),
             lease,
+            hold: None,
             outbox: Outbox::default(),
             inbox: Inbox::default(),
             giver: SlotGiver::default(),
@@ -184,7 +192,7 @@ impl<D: Driver> Replica<D> {
         match input {
             Input::Request(shard_request, caller) => self.handle_request(at, shard_request, caller),
             Input::LogEvents(events) => {
-                events.into_iter().for_each(|event| self.handle_log_event(at, event));
+                events.into_iter().for_each(|event| self.receive_log_event(at, event));
                 self.checkpoint_if_large(at);
             }
             Input::Give { slots, to } => self.order_giving(at, slots, to),
@@ -263,6 +271,11 @@ impl<D: Driver> Replica<D> {
             }
             ShardRequest::Cut { number } => return self.cut(at, number, caller),
             ShardRequest::Fill(step) => return self.fill(at, &step, caller),
+            ShardRequest::Hold(step) => return self.hold(at, step, caller),
+            ShardRequest::Freeze(order) => return self.freeze(at, order, caller),
+            ShardRequest::Follow { follower, step } => {
+                return self.follow_step(at, (follower, &step), caller);
+            }
             ShardRequest::HandOver { to } => return self.hand_over(to, caller),
         };
         self.act(Action::Answer(caller, answer));
@@ -293,6 +306,7 @@ impl<D: Driver> Replica<D> {
             SelfMessage::Filled(term) => self.end_filling(at, term),
             SelfMessage::Settle => self.settle(at),
             SelfMessage::EndHandOver => self.end_hand_over(),
+            SelfMessage::EndHold(token) => self.end_hold(at, token),
             SelfMessage::Give => self.give(at),
             SelfMessage::Fetch => self.fetch(at),
             SelfMessage::Checkpoint => self.checkpoint_if_due(at),
@@ -381,6 +395,7 @@ impl<D: Driver> Replica<D> {
         self.see_to_damage(at);
         self.give_up_if_stalled(at);
         self.forget_gone(at);
+        self.forget_answered_reads();
         self.tick += 1;
         self.feeds.forget_idle(at.counted);
         let (tick, idle_ticks) = (self.tick, self.options.idle_ticks);

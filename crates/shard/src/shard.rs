@@ -5,6 +5,7 @@ pub(crate) mod compression;
 pub(crate) mod derived;
 mod events;
 pub(crate) mod filling;
+pub(crate) mod freezing;
 mod list_sums;
 mod lists;
 pub(crate) mod outbox;
@@ -41,6 +42,7 @@ use crate::{
         compression::CompressionPermit,
         derived::{DerivedRows, ListEras},
         filling::FillProgress,
+        freezing::{Freezing, KnownRole},
         outbox::Mail,
         protocol::SpokenProtocol,
         queue_sums::QueueSums,
@@ -76,6 +78,10 @@ pub struct Shard {
     pub(crate) cut: u64,
     /// The backup that the shard is being filled with.
     pub(crate) filling: Option<FillProgress>,
+    /// Includes proposed changes.
+    pub(crate) freezing: Freezing,
+    pub(crate) is_frozen: bool,
+    pub(crate) role: KnownRole,
     /// The shard's slots, and those that it is giving away.
     pub(crate) slots: OwnSlots,
     /// Messages to other shards.
@@ -116,6 +122,9 @@ impl Shard {
             rules: WorkflowRules::default(),
             cut: 0,
             filling: None,
+            freezing: Freezing::default(),
+            is_frozen: false,
+            role: KnownRole::default(),
             slots: OwnSlots::founded(slots),
             mail: Mail::default(),
             wakes: Wakes::default(),

@@ -67,6 +67,14 @@ impl ShardMap {
         }
     }
 
+    /// Sets the meta group's map, even an older one.
+    pub(crate) fn replace(&self, map: &SlotMap) {
+        let mut known = self.known.write();
+        if *map != *known.map {
+            *known = HintedMap { map: Arc::new(map.clone()), hints: Vec::new() };
+        }
+    }
+
     /// Records another shard's report that `shard` owns `slots`.
     pub fn learn(&self, slots: Slots, shard: ShardId) {
         let mut known = self.known.write();

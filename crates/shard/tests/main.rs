@@ -5,6 +5,7 @@ mod compression;
 mod deletion;
 mod eager;
 mod echo;
+mod frozen;
 mod giving;
 mod growth;
 mod leader;

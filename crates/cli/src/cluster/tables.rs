@@ -46,6 +46,11 @@ pub(super) fn status(cluster: &Cluster) -> String {
         ]),
         cells(["protocol", &protocol(cluster)]),
     ];
+    match (cluster.role.as_str(), cluster.role_detail.as_str()) {
+        ("", _) => {}
+        (role, "") => rows.insert(1, cells(["role", role])),
+        (role, detail) => rows.insert(1, cells(["role", &format!("{role}: {detail}")])),
+    }
     if let Some(splits) = &cluster.automatic_splits {
         rows.push(cells(["splits", &next_split(splits)]));
         if !splits.last.is_empty() {

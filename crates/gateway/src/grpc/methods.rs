@@ -7,6 +7,7 @@ use std::{
     collections::HashMap,
     pin::Pin,
     sync::{LazyLock, OnceLock},
+    time::Duration,
 };
 
 use bytes::Bytes;
@@ -15,10 +16,15 @@ use everspan_types::{
     Error, Result,
     rpc::{Request, Rpc},
 };
-use futures::{FutureExt, future};
+use futures::{
+    FutureExt, TryFutureExt,
+    future::{self, BoxFuture},
+};
 use prost::{DecodeError, Message, Name};
 
-use super::{CallContext, Frontend, message::FramedMessage, refusals::RefusalContext};
+use super::{
+    CallContext, Frontend, message::FramedMessage, refusals::RefusalContext, role::RoleDecision,
+};
 use crate::{audit::CallSubject, call_tracking, guard, metrics::RpcMetrics};
 
 /// A call with a decoded request.
@@ -57,7 +63,7 @@ pub(crate) fn find(path: &str) -> Option<&'static Method> {
 }
 
 fn begin<'f, R: Request, F, M: Message>(
-    (frontend, who): (&'f Frontend, &CallerIdentity),
+    (frontend, who, timeout): (&'f Frontend, &CallerIdentity, Option<Duration>),
     request: Bytes,
     answer: impl FnOnce(R) -> F,
 ) -> Result<DecodedCall<'f>, DecodeError>
@@ -75,6 +81,9 @@ where
     if let Err(refused) = guard::check(who, R::RPC, request.scope(), frontend.meta()) {
         return Ok(DecodedCall { waits, about, answer: Box::pin(future::ready(Err(refused))) });
     }
+    if let Some(answer) = answer_by_role(frontend, R::RPC, timeout) {
+        return Ok(DecodedCall { waits, about, answer });
+    }
     call_tracking::record_call(R::RPC, request.task_token());
     let refusal = RefusalContext::of(&request, frontend.meta());
     let answer = answer(request).map(|response| match response {
@@ -82,6 +91,22 @@ where
         Err(error) => Err(refusal.explain(error, frontend.meta())),
     });
     Ok(DecodedCall { waits, about, answer: Box::pin(answer) })
+}
+
+/// The answer of a cluster whose role does not let it serve an RPC.
+fn answer_by_role<'f>(
+    frontend: &'f Frontend,
+    rpc: &Rpc,
+    timeout: Option<Duration>,
+) -> Option<BoxFuture<'f, Result<FramedMessage>>> {
+    match frontend.decide_by_role(rpc) {
+        RoleDecision::Serve => None,
+        RoleDecision::Refuse(error) => Some(Box::pin(future::ready(Err(error)))),
+        // An empty message of any type has no bytes.
+        RoleDecision::WaitEmpty => {
+            Some(frontend.wait_empty(timeout).map_ok(|()| FramedMessage::encode(&())).boxed())
+        }
+    }
 }
 
 fn not_yet<R: Request>(_: R) -> future::Ready<Result<R::Response>> {
@@ -114,9 +139,9 @@ macro_rules! methods {
             rpc: <everspan_proto::$service::[<$name Request>] as Request>::RPC,
             response: <everspan_proto::$service::[<$name Response>] as Name>::full_name,
             begin: |frontend, cx, request| {
-                let who = cx.who.clone();
+                let (who, timeout) = (cx.who.clone(), cx.timeout);
                 begin::<everspan_proto::$service::[<$name Request>], _, _>(
-                    (frontend, &who),
+                    (frontend, &who, timeout),
                     request,
                     answer!($state [<$name:snake>], frontend, cx),
                 )

@@ -22,6 +22,7 @@ mod polls;
 mod queries;
 mod queue_lists;
 mod refusals;
+mod role;
 mod rules;
 mod scaling_groups;
 mod schedules;
@@ -91,6 +92,8 @@ pub(crate) struct FrontendState {
     pub(crate) shard_count: u32,
     /// True once the server is stopping and long polls must end.
     stopping: watch::Sender<bool>,
+    /// Changes when the polls that wait must go to another cluster.
+    polls_ended: watch::Sender<()>,
     quotas: Quotas,
     /// External addresses that the server may call.
     policy: Policy,
@@ -174,6 +177,7 @@ impl Frontend {
             limits,
             shard_count,
             stopping,
+            polls_ended: watch::Sender::default(),
             quotas: Quotas::default(),
             policy,
             calls,

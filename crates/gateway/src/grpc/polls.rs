@@ -1,6 +1,6 @@
 //! RPCs by which workers poll for tasks.
 
-use std::time::Duration;
+use std::{pin::pin, time::Duration};
 
 use everspan_meta::Namespace;
 use everspan_proto::{
@@ -78,7 +78,7 @@ impl Frontend {
         let peers = &self.inner.peers;
         let is_sticky = is_sticky && (peers.is_alone() || peers.protocol() >= QUEUE_LISTS);
         let poller = Poller { request_id, queue: key.name.clone(), is_sticky, ..poller };
-        let task = self.inner.brokers.poll(key, poller, wait).await;
+        let task = self.while_primary(pin!(self.inner.brokers.poll(key, poller, wait))).await;
         open.end(matches!(task, Ok(Some(_))));
         task
     }

@@ -26,19 +26,22 @@ pub(super) enum HealthCheck {
     Liveness,
     /// Whether the node has caught up, and does not stop.
     Readiness,
+    /// Whether the node is ready, and its cluster takes changes.
+    Primary,
 }
 
 impl HealthCheck {
     /// The check with this path, if there is one.
     pub(super) fn at(path: &str) -> Option<Self> {
         let path = path.strip_suffix('/').unwrap_or(path);
-        [Self::Liveness, Self::Readiness].into_iter().find(|check| check.path() == path)
+        [Self::Liveness, Self::Readiness, Self::Primary].into_iter().find(|check| check.path() == path)
     }
 
     fn path(self) -> &'static str {
         match self {
             Self::Liveness => "/healthz",
             Self::Readiness => "/readyz",
+            Self::Primary => "/primaryz",
         }
     }
 }
@@ -56,6 +59,19 @@ impl Readiness {
 /// Adds the health checks.
 pub(super) fn add_health(app: &mut web::ServiceConfig, readiness: &Readiness) {
     page(app, HealthCheck::Liveness.path(), || async { HttpResponse::Ok().body(ALIVE) });
+    let of_primary = readiness.clone();
+    page(app, HealthCheck::Primary.path(), move |frontend: web::Data<Frontend>| {
+        let is_ready = of_primary.0.load(Ordering::Acquire);
+        let role = &frontend.meta().snapshot().role;
+        let (is_primary, name) = (role.takes_changes(), format!("{}\n", role.name()));
+        async move {
+            match (is_ready, is_primary) {
+                (true, true) => HttpResponse::Ok().body(name),
+                (true, false) => HttpResponse::ServiceUnavailable().body(name),
+                (false, _) => HttpResponse::ServiceUnavailable().body(UNREADY),
+            }
+        }
+    });
     let readiness = readiness.clone();
     page(app, HealthCheck::Readiness.path(), move || {
         let is_ready = readiness.0.load(Ordering::Acquire);

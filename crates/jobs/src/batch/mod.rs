@@ -63,7 +63,7 @@ impl<R: Rpcs + Clone> BatchRunner<R> {
         let meta = &self.meta;
         loop {
             let changed = meta.changed();
-            if meta.leads() {
+            if meta.leads_primary() {
                 let snapshot = meta.snapshot().clone();
                 for (name, job) in &snapshot.batches {
                     // Jobs of deleted namespaces would end at once, then start again.
@@ -98,7 +98,7 @@ impl<R: Rpcs + Clone> BatchRunner<R> {
         let has_namespace =
             snapshot.by_id.get(&name.namespace).is_some_and(|n| n.check(false).is_ok());
         match known {
-            Some(_) if !self.meta.leads() => JobState::Gone,
+            Some(_) if !self.meta.leads_primary() => JobState::Gone,
             Some(job) if job.is_running() && has_namespace => JobState::Wanted,
             Some(job) if !job.is_running() => JobState::Stopped,
             _ => JobState::Gone,

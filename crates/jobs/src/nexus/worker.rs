@@ -97,6 +97,11 @@ impl<R: Rpcs + Clone> NexusWorker<R> {
 
     async fn poll(self, queue: String, places: Arc<Semaphore>) {
         while !self.stopping.is_cancelled() {
+            let changed = self.meta.changed();
+            if !self.meta.snapshot().role.takes_changes() {
+                self.stopping.run_until_cancelled(changed).await;
+                continue;
+            }
             let Ok(place) = places.clone().acquire_owned().await else { return };
             let key =
                 QueueKey { namespace: OWN_NAMESPACE, kind: TaskKind::Nexus, name: queue.clone() };

@@ -2,11 +2,12 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
+use bytes::Bytes;
 use everspan_storage::Batch;
 use everspan_types::{Error, NamespaceId, Result, Time, encode};
 use serde::{Deserialize, Serialize};
 
-use super::{Meta, Snapshot, VERSION};
+use super::{Meta, Snapshot, VERSION, role::ClusterRole};
 use crate::namespace::NamespaceLifecycle;
 
 /// Most keys of a cluster. Every node keeps all of them in memory.
@@ -44,6 +45,11 @@ impl ApiKey {
 
 fn row(id: &str) -> Vec<u8> {
     [&[API_KEY], id.as_bytes()].concat()
+}
+
+/// The key and the value of a key's row.
+pub(super) fn stored(key: &ApiKey) -> (Bytes, Bytes) {
+    (row(&key.id).into(), encode(VERSION, key).into())
 }
 
 impl Snapshot {
@@ -100,6 +106,11 @@ impl Meta {
             self.remove_api_key(&oldest, &mut batch);
         }
         batch.put(row(&key.id), encode(VERSION, &key));
+        if !self.snapshot.role.takes_changes() {
+            self.put_role(&mut batch, |following| {
+                following.own_keys.insert(key.id.clone());
+            });
+        }
         self.load_api_key(key);
         Ok(batch)
     }
@@ -107,10 +118,19 @@ impl Meta {
     /// Revokes a key.
     ///
     /// # Errors
-    /// `NOT_FOUND` if it does not exist.
+    /// `NOT_FOUND` if it does not exist. `FAILED_PRECONDITION` if the primary's next manifest would bring it back.
     pub fn revoke_api_key(&mut self, id: &str) -> Result<Batch> {
         if !self.snapshot.api_keys.contains_key(id) {
             return Err(Error::not_found(format!("there is no API key {id:?}")));
+        }
+        let is_own = self.snapshot.following.as_ref().is_some_and(|f| f.own_keys.contains(id));
+        if let ClusterRole::Standby { primary, .. } | ClusterRole::HandingOver { to: primary, .. } =
+            &self.snapshot.role
+            && !is_own
+        {
+            return Err(Error::FailedPrecondition(format!(
+                "API key {id:?} belongs to the primary, which is {primary}: revoke it there"
+            )));
         }
         let mut batch = Batch::default();
         self.remove_api_key(id, &mut batch);

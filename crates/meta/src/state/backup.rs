@@ -1,7 +1,7 @@
 //! Selects the part of the cluster's own state that goes into backups, and restores it in another cluster.
 //! Backups have neither the cluster's ID nor anything about nodes.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, btree_map::Entry};
 
 use bytes::Bytes;
 use everspan_storage::Batch;
@@ -13,11 +13,12 @@ use super::{
     Meta, Snapshot, VERSION,
     batch::{ORDER, PROGRESS},
     namespace_row,
+    role::ClusterRole,
     sizing::SIZING,
 };
 
 /// First bytes of the keys of rows that stay out of backups. See [`Meta::load`].
-const OWN: &[u8] = b"acdfgmpekrsw";
+const OWN: &[u8] = b"acdfgjmpekrsw";
 
 /// The backup that a cluster was restored from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -52,7 +53,50 @@ pub(crate) fn is_backed_up(key: &[u8]) -> bool {
     key.first().is_some_and(|kind| !OWN.contains(kind))
 }
 
+/// The state that a backup's rows describe.
+pub(super) fn load_backed_up(rows: &[(Bytes, Bytes)]) -> Result<Meta> {
+    let bad = |what: String| Error::invalid(format!("rows of a backup: {what}"));
+    if !rows.iter().all(|(key, _)| is_backed_up(key)) {
+        return Err(bad("a row describes nodes of another cluster".into()));
+    }
+    Meta::load(rows).map_err(|e| bad(e.to_string()))
+}
+
+impl Snapshot {
+    /// Takes from `own` what stays out of backups.
+    pub(super) fn with_own_rows_of(self, own: Snapshot) -> Snapshot {
+        Snapshot {
+            protocol: own.protocol,
+            cluster_id: own.cluster_id,
+            nodes: own.nodes,
+            added: own.added,
+            copysets: own.copysets,
+            lost: own.lost,
+            role: own.role,
+            role_number: own.role_number,
+            following: own.following,
+            cuts: own.cuts,
+            members: own.members,
+            placements: own.placements,
+            restore: own.restore,
+            sizing: own.sizing,
+            renewed: own.renewed,
+            ..self
+        }
+    }
+}
+
 impl Meta {
+    /// Adds those of these shards that are new.
+    pub(super) fn put_added(&mut self, added: BTreeMap<ShardId, Vec<u64>>, batch: &mut Batch) {
+        for (shard, nodes) in added {
+            if let Entry::Vacant(new) = self.snapshot.added.entry(shard) {
+                let key = [&b"e"[..], &shard.0.to_be_bytes()].concat();
+                batch.put(key, encode(VERSION, new.insert(nodes)));
+            }
+        }
+    }
+
     /// Records a new cut. The index of its entry is the number with which to cut the shards.
     pub fn cut(&mut self) -> Batch {
         self.snapshot.cuts += 1;
@@ -77,6 +121,11 @@ impl Meta {
         added: BTreeMap<ShardId, Vec<u64>>,
     ) -> Result<Batch> {
         let refuse = |what: String| Err(Error::FailedPrecondition(what));
+        if self.snapshot.role != ClusterRole::Frozen
+            && let Some(reason) = self.snapshot.role.reason()
+        {
+            return refuse(reason);
+        }
         match self.snapshot.restore {
             Some(restore) if restore.backup == backup => return Ok(Batch::default()),
             Some(Restore { backup: other, is_done }) => {
@@ -96,11 +145,7 @@ impl Meta {
             );
         }
         let mut batch = Batch::default();
-        for (shard, nodes) in &added {
-            let key = [&b"e"[..], &shard.0.to_be_bytes()].concat();
-            batch.put(key, encode(VERSION, nodes));
-        }
-        self.snapshot.added = added;
+        self.put_added(added, &mut batch);
         self.put_restore(Restore { backup, is_done: false }, &mut batch);
         Ok(batch)
     }
@@ -120,13 +165,9 @@ impl Meta {
         if is_done {
             return Ok(batch);
         }
-        let bad = |what: String| Error::invalid(format!("rows of a backup: {what}"));
-        if !rows.iter().all(|(key, _)| is_backed_up(key)) {
-            return Err(bad("a row describes nodes of another cluster".into()));
-        }
-        let mut new = Meta::load(rows).map_err(|e| bad(e.to_string()))?.snapshot;
-        let own = std::mem::take(&mut self.snapshot);
-        self.snapshot.limits = own.limits;
+        let mut new = load_backed_up(rows)?.snapshot;
+        let mut own = std::mem::take(&mut self.snapshot);
+        self.snapshot.limits = std::mem::take(&mut own.limits);
         let mut replaced = BTreeMap::new();
         for (id, namespace) in &own.by_id {
             if let Some(other) = new.by_name.get(&namespace.name) {
@@ -151,22 +192,10 @@ impl Meta {
         }
         new.move_api_keys(&replaced, &mut batch);
         // The cluster has other shards now, and measures them again.
-        if own.sizing.is_some() {
+        if own.sizing.take().is_some() {
             batch.delete(vec![SIZING]);
         }
-        self.snapshot = Snapshot {
-            copysets: own.copysets,
-            cluster_id: own.cluster_id,
-            nodes: own.nodes,
-            members: own.members,
-            lost: own.lost,
-            placements: own.placements,
-            added: own.added,
-            renewed: own.renewed,
-            protocol: own.protocol,
-            cuts: own.cuts,
-            ..new
-        };
+        self.snapshot = new.with_own_rows_of(own);
         for (key, value) in rows {
             batch.put(key.clone(), value.clone());
         }

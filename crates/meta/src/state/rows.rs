@@ -8,7 +8,7 @@ use everspan_types::{EnvelopeError, NamespaceId, ShardId, decode, wire::PROTOCOL
 use uuid::Uuid;
 
 use super::{
-    Meta, VERSION, api_keys::API_KEY, copysets::COPYSETS, limits::LIMITS, rules::RULE,
+    Meta, VERSION, api_keys::API_KEY, copysets::COPYSETS, limits::LIMITS, role::ROLE, rules::RULE,
     sizing::SIZING,
 };
 
@@ -96,6 +96,7 @@ impl Meta {
             Some((&API_KEY, _)) => self.load_api_key(decode(VERSION, value)?),
             Some((b'v', _)) => self.load_deployment(value)?,
             Some((b'u', _)) => self.load_deployment_version(value)?,
+            Some((&ROLE, _)) => self.load_role(decode(VERSION, value)?),
             Some((b'k', _)) => self.snapshot.cuts = decode(VERSION, value)?,
             Some((b'r', _)) => self.snapshot.restore = Some(decode(VERSION, value)?),
             Some((b'q', _)) => {

@@ -13,6 +13,15 @@ use crate::{
     shard::{Shard, filling::FillProgress},
 };
 
+/// Most rows of a shard that was never used.
+const NEW_ROWS_MAX: usize = 8;
+
+/// True for the rows that record which runs the sums and the extra index include. A new shard writes them if it leads
+/// before its cluster has agreed on a protocol.
+fn is_extent(key: &[u8]) -> bool {
+    [keys::SUMMED, keys::INDEXED].contains(&key) || key.starts_with(keys::COUNTED)
+}
+
 /// A step of filling a shard. Every step is idempotent.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Fill {
@@ -43,10 +52,9 @@ pub enum Fill {
 impl Shard {
     /// True if the shard was never used.
     fn is_new(&self) -> Result<bool> {
-        // Comparisons and backups write these rows into any shard.
-        let marks = [keys::MARK, keys::CUT];
-        let rows = self.scan(&[1], &[u8::MAX], marks.len() + 1)?;
-        Ok(rows.iter().all(|(key, _)| marks.contains(&key.as_ref())))
+        let rows = self.scan(&[1], &[u8::MAX], NEW_ROWS_MAX + 1)?;
+        let is_unused = |key: &[u8]| keys::is_of_cluster(key) || is_extent(key);
+        Ok(rows.len() <= NEW_ROWS_MAX && rows.iter().all(|(key, _)| is_unused(key)))
     }
 
     fn may_fill(&self, backup: Uuid) -> Result<()> {
@@ -89,6 +97,12 @@ impl Shard {
                 if is_full {
                     return Ok(out);
                 }
+                if self.filling.is_none() {
+                    // They would claim that the sums and the index include the backup's runs.
+                    let rows = self.scan(&[1], &[u8::MAX], NEW_ROWS_MAX)?.into_iter();
+                    let extents = rows.filter(|(key, _)| is_extent(key));
+                    out.batch.ops.extend(extents.map(|(key, _)| (key, None)));
+                }
                 Some(FillProgress { backup: *backup, attempt: *attempt, count: 0, is_full })
             }
             Fill::Rows { .. } | Fill::Full { .. } if is_full => return Ok(out),
@@ -103,7 +117,7 @@ impl Shard {
                         filling.count
                     )));
                 }
-                out.batch = rows_of(rows)?;
+                out.batch = self.restored_rows(rows)?;
                 if !self.admission.is_on() {
                     // Older nodes would not update these rows.
                     out.batch.ops.retain(|(key, _)| !keys::is_usage(key));
@@ -131,6 +145,13 @@ impl Shard {
         }
         Ok(out)
     }
+
+    /// The rows of an encoded batch of another cluster that this shard stores.
+    pub(super) fn restored_rows(&self, raw: &Bytes) -> Result<Batch> {
+        let batch = rows_of(raw)?;
+        self.check_compressed(&batch)?;
+        Ok(batch)
+    }
 }
 
 /// Decodes rows of a backup and drops those that belong to the old cluster only.
@@ -141,11 +162,16 @@ fn rows_of(raw: &Bytes) -> Result<Batch> {
     if batch.ops.iter().any(|(key, _)| matches!(key.first(), None | Some(&(0 | u8::MAX)))) {
         return Err(bad("invalid key".into()));
     }
-    // Rows derived from lists belong to an era of the old cluster, and may be outdated: the shard derives them again.
-    let own = [keys::CUT, keys::MARK, keys::FILLING, keys::SUMMED];
-    batch.ops.retain(|(key, _)| !own.contains(&key.as_ref()) && !key.starts_with(keys::LIST_SUMS));
-    batch.ops.retain(|(key, _)| !keys::is_extra_index(key));
+    batch.ops.retain(|(key, _)| !is_local_row(key));
     Ok(batch)
+}
+
+/// True for a row that belongs to its own cluster only, so that a restore drops it.
+#[must_use]
+pub fn is_local_row(key: &[u8]) -> bool {
+    // Rows derived from lists belong to an era of the old cluster, and may be outdated: the shard derives them again.
+    let own = [keys::CUT, keys::MARK, keys::FILLING, keys::FREEZING, keys::SUMMED];
+    own.contains(&key) || key.starts_with(keys::LIST_SUMS) || keys::is_extra_index(key)
 }
 
 #[cfg(test)]

@@ -41,12 +41,17 @@ impl Run {
         } else if !self.state.is_running() && (is_woken || self.wakes_too_late(shard)) {
             self.wake_closed(shard, now, &mut out);
         }
-        self.answer_describers(now, &mut out);
-        self.answer_watchers(shard, now, &mut out);
-        self.expire_waiters(shard, now, &mut out);
-        self.expire_update_waiters(shard, now, &mut out);
-        self.expire_sticky_queries(shard, now, &mut out);
+        self.expire_callers(shard, now, &mut out);
         out
+    }
+
+    /// Answers the callers whose wait is over.
+    pub(crate) fn expire_callers(&mut self, shard: &mut Shard, now: Time, out: &mut Outcome) {
+        self.answer_describers(now, out);
+        self.answer_watchers(shard, now, out);
+        self.expire_waiters(shard, now, out);
+        self.expire_update_waiters(shard, now, out);
+        self.expire_sticky_queries(shard, now, out);
     }
 
     /// Reloads this run's row after a reset of a later run changed it.

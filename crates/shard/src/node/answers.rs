@@ -91,6 +91,16 @@ impl Shards {
                 let page = self.list_local(&shards, namespace, query.into(), after, limit);
                 wire::to_bytes(&Box::pin(page).await)
             }
+            ShardQuestion::SurveyLogs { kept } => {
+                wire::to_bytes(&Ok::<_, Error>(self.survey_local(kept).await))
+            }
+            ShardQuestion::Hold { steps } => {
+                wire::to_bytes(&Ok::<_, Error>(self.hold_local(steps).await))
+            }
+            ShardQuestion::LogRows { shard, after, last } => {
+                let me = self.routes().peers().me();
+                wire::to_bytes(&Box::pin(self.read_rows_on(me, shard, after, last)).await)
+            }
             question => {
                 let answer = match question.into_request(now()) {
                     Ok((shard, what)) => self.answer_of(shard, what).await,

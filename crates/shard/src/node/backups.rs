@@ -5,13 +5,19 @@ use std::time::Duration;
 use bytes::Bytes;
 use everspan_storage::Page;
 use everspan_types::{Error, Result, ShardId};
+use serde::de::DeserializeOwned;
 use tokio::time::Instant;
 use uuid::Uuid;
 
 use crate::{
-    backup::{change_feed::Changes, restore::Fill},
+    backup::{
+        change_feed::Changes,
+        follow::{FollowStep, ShardProgress},
+        restore::Fill,
+    },
     node::{client::Shards, questions::ANSWER_MAX, wire::ShardQuestion},
-    replica::message::ShardRequest,
+    replica::message::{FromAnswer, ShardRequest},
+    shard::freezing::FreezeOrder,
 };
 
 /// Timeout for one step of filling a shard. It may have to write earlier rows first.
@@ -68,11 +74,43 @@ impl Shards {
     /// # Errors
     /// `FAILED_PRECONDITION` if the shard is not new; `UNAVAILABLE` if it has no leader.
     pub async fn fill(&self, shard: ShardId, step: Fill) -> Result<()> {
+        let local = ShardRequest::Fill(step.clone());
+        self.repeat_step(shard, &local, &ShardQuestion::Fill { shard, step }).await
+    }
+
+    /// Freezes or thaws a shard, and waits until that and all of its earlier decisions are committed.
+    ///
+    /// # Errors
+    /// `UNAVAILABLE` if it has no leader; `FAILED_PRECONDITION` for the thaw of a shard that lacks rows.
+    pub async fn freeze(&self, shard: ShardId, order: FreezeOrder) -> Result<()> {
+        let question = ShardQuestion::Freeze { shard, order };
+        self.repeat_step(shard, &ShardRequest::Freeze(order), &question).await
+    }
+
+    /// Does a step of following another cluster in a frozen shard.
+    ///
+    /// # Errors
+    /// `FAILED_PRECONDITION` if it is not frozen or has a later follower; `UNAVAILABLE` if it has no leader.
+    pub async fn follow(
+        &self,
+        shard: ShardId,
+        follower: u64,
+        step: FollowStep,
+    ) -> Result<ShardProgress> {
+        let local = ShardRequest::Follow { follower, step: step.clone() };
+        self.repeat_step(shard, &local, &ShardQuestion::Follow { shard, follower, step }).await
+    }
+
+    /// Sends an idempotent step until the shard takes it.
+    async fn repeat_step<T: FromAnswer + DeserializeOwned>(
+        &self,
+        shard: ShardId,
+        local: &ShardRequest,
+        question: &ShardQuestion,
+    ) -> Result<T> {
         let until = Instant::now() + FILL_MAX;
         loop {
-            let local = ShardRequest::Fill(step.clone());
-            let question = ShardQuestion::Fill { shard, step: step.clone() };
-            match self.request_from_leader(shard, FILL_MAX, &local, &question).await {
+            match self.request_from_leader(shard, FILL_MAX, local, question).await {
                 // The shard must write earlier rows first, or is about to start.
                 Err(Error::ResourceExhausted { .. } | Error::Unavailable(_))
                     if Instant::now() < until =>
@@ -84,13 +122,13 @@ impl Shards {
         }
     }
 
-    async fn request_from_leader(
+    async fn request_from_leader<T: FromAnswer + DeserializeOwned>(
         &self,
         shard: ShardId,
         wait: Duration,
         local: &ShardRequest,
         question: &ShardQuestion,
-    ) -> Result<()> {
+    ) -> Result<T> {
         let routes = self.routes();
         let me = routes.peers().me();
         let send = |node| async move {

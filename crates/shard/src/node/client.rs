@@ -1,6 +1,13 @@
 //! Access to all shards from one node.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeMap,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
 
 use actix::Addr;
 use bytes::Bytes;
@@ -17,6 +24,7 @@ use uuid::Uuid;
 
 use crate::{
     actors::{Caller, ShardActor},
+    backup::survey::HoldPace,
     call::{Reply, Request, attempt::CallAttempt},
     node::{
         checkpoints::Checkpoints,
@@ -54,6 +62,7 @@ struct ShardsInner {
     leaving: LeavingReplicas,
     /// Planned moves of slots between shards.
     moves: RwLock<Vec<SlotMove>>,
+    is_frozen: AtomicBool,
     /// Members last sent to the log, for each replica here.
     sent_members: Mutex<BTreeMap<ShardId, Vec<u64>>>,
     /// Tasks started through brokers on other nodes.
@@ -62,6 +71,7 @@ struct ShardsInner {
     meters: Mutex<BTreeMap<ShardId, Arc<LoadMeter>>>,
     /// Each backup that this node writes has a clone.
     backups: Arc<()>,
+    hold_pace: Mutex<HoldPace>,
     search_turns: SearchTurns,
     turns: Turns,
 }
@@ -125,10 +135,12 @@ impl Shards {
             checkpoints,
             leaving: LeavingReplicas::default(),
             moves: RwLock::default(),
+            is_frozen: AtomicBool::default(),
             sent_members: Mutex::default(),
             taken: Mutex::default(),
             meters: Mutex::default(),
             backups: Arc::default(),
+            hold_pace: Mutex::default(),
             search_turns: SearchTurns::default(),
         };
         Self { inner: Arc::new(inner) }
@@ -155,8 +167,22 @@ impl Shards {
 
     /// Applies the meta group's slot map and its planned moves.
     pub fn set_slots(&self, map: &SlotMap, moves: Vec<SlotMove>) {
-        self.inner.map.set(map);
+        match self.is_frozen() {
+            // A standby goes back if the timeline's next writer has skipped manifests.
+            true => self.inner.map.replace(map),
+            false => self.inner.map.set(map),
+        }
         *self.inner.moves.write() = moves;
+    }
+
+    /// Records whether the cluster's role freezes its shards.
+    pub fn set_frozen(&self, is_frozen: bool) {
+        self.inner.is_frozen.store(is_frozen, Ordering::Relaxed);
+    }
+
+    /// True if the cluster's role freezes its shards. Slots that are between two shards then stay there.
+    pub(crate) fn is_frozen(&self) -> bool {
+        self.inner.is_frozen.load(Ordering::Relaxed)
     }
 
     /// Planned moves of slots between shards.
@@ -209,6 +235,10 @@ impl Shards {
 
     pub(crate) fn backups(&self) -> &Arc<()> {
         &self.inner.backups
+    }
+
+    pub(crate) fn hold_pace(&self) -> &Mutex<HoldPace> {
+        &self.inner.hold_pace
     }
 
     /// The number of threads that run shards.

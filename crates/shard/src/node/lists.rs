@@ -103,7 +103,7 @@ impl<'a> PageSearch<'a> {
     /// match, so that another search need not read them again.
     async fn run(&mut self, after: &mut Option<Cursor>) -> Result<(), ListFailure> {
         self.begin(*after).await?;
-        if !Slots::are_all(self.slots.iter().flatten().copied()) {
+        if !Slots::are_all(self.slots.iter().flatten().copied()) && !self.shards.is_frozen() {
             return Err(ListFailure::SlotsMove);
         }
         loop {
@@ -285,7 +285,7 @@ impl Shards {
             let shards: Vec<ShardId> = self.routes().shards().collect();
             let requests: Vec<F> = shards.iter().copied().map(&send).collect();
             let (slots, answers): (Vec<_>, _) = try_join_all(requests).await?.into_iter().unzip();
-            if Slots::are_all(slots.iter().copied()) {
+            if Slots::are_all(slots.iter().copied()) || self.is_frozen() {
                 return Ok((shards.into_iter().zip(slots).collect(), answers));
             }
             if Instant::now() >= until {

@@ -63,6 +63,7 @@ pub struct ShardOptions {
     /// See [`Shard::with_list_eras`].
     pub list_eras: ListEras,
     pub compression: CompressionPermit,
+    pub role: crate::shard::freezing::KnownRole,
 }
 
 /// Everything that the replicas on a node share.
@@ -168,6 +169,7 @@ impl Shards {
             .with_endpoints(options.endpoints.clone())
             .with_routing(options.routing.clone())
             .with_rules(options.rules.clone())
+            .with_role(options.role.clone())
             .with_admission(options.admission.clone())
             .with_list_eras(options.list_eras)
             .with_compression(options.compression.clone())

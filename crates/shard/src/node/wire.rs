@@ -14,18 +14,22 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use crate::{
-    backup::restore::Fill,
+    backup::{
+        follow::FollowStep,
+        restore::Fill,
+    },
     call::{
         Call, Request,
         attempt::CallAttempt,
         import::{ImportCall, ScheduleImportCall},
     },
     replica::{
+        hold::HoldStep,
         lists::{CountCall, ListCall},
         message::{Answer, ShardRequest},
     },
     rows::letter::Letter,
-    shard::{outbox::Delivery, stuck::ObstaclesCall},
+    shard::{freezing::FreezeOrder, outbox::Delivery, stuck::ObstaclesCall},
     usage::sums::SumsPosition,
 };
 
@@ -201,6 +205,34 @@ pub(crate) enum ShardQuestion {
         after: Option<visibility::Cursor>,
         limit: u64,
     },
+    /// Frees the entries before these indices, and reports the node's logs: `NodeLogs`. Since
+    /// [`wire::CONTINUOUS_BACKUPS`].
+    SurveyLogs {
+        kept: Vec<(ShardId, u64)>,
+    },
+    /// Does a step of a cut in shards that the node leads: a `HoldAnswer` for each. Since
+    /// [`wire::CONTINUOUS_BACKUPS`].
+    Hold {
+        steps: Vec<(ShardId, HoldStep)>,
+    },
+    /// The first entries of `after + 1..=last`: `MergedRows`, or a `RangeError` as the value. Since
+    /// [`wire::CONTINUOUS_BACKUPS`].
+    LogRows {
+        shard: ShardId,
+        after: u64,
+        last: u64,
+    },
+    /// Freezes or thaws the shard. No value. Since [`wire::CLUSTER_ROLES`].
+    Freeze {
+        shard: ShardId,
+        order: FreezeOrder,
+    },
+    /// Does a step of following another cluster: a `ShardProgress`. Since [`wire::CLUSTER_ROLES`].
+    Follow {
+        shard: ShardId,
+        follower: u64,
+        step: FollowStep,
+    },
 }
 
 impl ShardQuestion {
@@ -274,6 +306,10 @@ impl ShardQuestion {
             }
             ShardQuestion::Cut { shard, number } => (shard, ShardRequest::Cut { number }),
             ShardQuestion::Fill { shard, step } => (shard, ShardRequest::Fill(step)),
+            ShardQuestion::Freeze { shard, order } => (shard, ShardRequest::Freeze(order)),
+            ShardQuestion::Follow { shard, follower, step } => {
+                (shard, ShardRequest::Follow { follower, step })
+            }
             ShardQuestion::Import { shard, call } => (shard, ShardRequest::Import(call)),
             ShardQuestion::ImportSchedule { shard, call } => {
                 (shard, ShardRequest::ImportSchedule(call))
@@ -285,6 +321,9 @@ impl ShardQuestion {
             | ShardQuestion::Sizes
             | ShardQuestion::UsageChanged { .. }
             | ShardQuestion::MergedList { .. }
+            | ShardQuestion::SurveyLogs { .. }
+            | ShardQuestion::Hold { .. }
+            | ShardQuestion::LogRows { .. }
             | ShardQuestion::Usage { .. } => {
                 return Err(Error::internal("a question to a node, not to a shard"));
             }
@@ -315,6 +354,8 @@ pub(crate) fn answer_bytes(answer: Result<Answer>) -> Bytes {
         Ok(Answer::Sum(sum)) => bytes(sum),
         Ok(Answer::Slots(slots)) => bytes(slots),
         Ok(Answer::Changes(changes)) => bytes(changes),
+        Ok(Answer::Held(held)) => bytes(held),
+        Ok(Answer::Followed(progress)) => bytes(progress),
         Ok(Answer::Done(())) => bytes(()),
         Err(error) => wire::to_bytes(&Err::<(), Error>(error)),
     }

@@ -40,7 +40,7 @@ impl<D: Driver> Replica<D> {
         }
     }
 
-    fn cut_at(&mut self, at: &ReplicaContext<'_, D>, number: u64) {
+    pub(super) fn cut_at(&mut self, at: &ReplicaContext<'_, D>, number: u64) {
         if let Some(outcome) = self.shard.cut_at(number) {
             self.submit(at, outcome);
         }
@@ -73,12 +73,15 @@ impl<D: Driver> Replica<D> {
         self.answer_after_pending(at, caller, Answer::Done(()));
     }
 
-    /// Starts the shard's work once it is full, in the term that committed the last step.
+    /// Starts the shard's work once it is full or thawed, in the term that committed the last step.
     pub(super) fn end_filling(&mut self, at: &ReplicaContext<'_, D>, term: u64) {
-        if self.term() != Some(term) || !self.shard.is_filling() {
+        if self.term() != Some(term) || !self.shard.stands_still() {
             return;
         }
-        info!(shard = %self.shard.id, "the shard is restored");
+        match self.shard.is_filling() {
+            true => info!(shard = %self.shard.id, "the shard is restored"),
+            false => info!(shard = %self.shard.id, "the shard is thawed"),
+        }
         self.shard.read_wakes_again();
         self.lead(at, term);
     }

@@ -12,6 +12,7 @@ use crate::{
     replica::{
         Replica,
         attempts::refusal_of_attempt,
+        frozen::is_answered_frozen,
         loaded_runs::RunHandle,
         memory::short_of_memory,
         message::{Action, Answer, Driver, ReplicaBug, ReplicaContext, RunInput},
@@ -46,7 +47,9 @@ impl<D: Driver> Replica<D> {
     }
 
     pub(super) fn call(&mut self, at: &ReplicaContext<'_, D>, request: Request, caller: D::Caller) {
-        let refusal = if request.call.is_read() {
+        let refusal = if request.call.is_read()
+            || (self.shard.is_frozen() && is_answered_frozen(&request.call))
+        {
             self.readable(at).err()
         } else {
             self.refusal_of_request(at, || request.call.encoded_len()).or_else(|| {
@@ -62,9 +65,16 @@ impl<D: Driver> Replica<D> {
     }
 
     pub(super) fn route(&mut self, at: &ReplicaContext<'_, D>, id: CallId, request: Request) {
-        let namespace = request.namespace;
+        let (namespace, is_frozen) = (request.namespace, self.shard.is_frozen());
+        if is_frozen && let Some(error) = self.refusal_of_frozen_call(&request.call) {
+            return self.submit(at, Outcome::refuse(id, error));
+        }
         match self.shard.ownership(namespace, &request.workflow_id) {
             Ownership::Owned => {}
+            Ownership::Leaving if is_frozen => {
+                let what = "the execution was moving to another shard when this one was frozen";
+                return self.submit(at, Outcome::refuse(id, Error::unavailable(what)));
+            }
             Ownership::Leaving => return self.giver.wait(id, request),
             Ownership::Elsewhere(slots, shard) => {
                 let checked = request
@@ -77,7 +87,12 @@ impl<D: Driver> Replica<D> {
         let refused = match self.route_attempt(at, &request) {
             Ok(CallRoute::Run(run_id)) => self
                 .load(at, RunKey { namespace, workflow_id: &request.workflow_id, run_id })
-                .map(|run| self.send_to_run(run, RunInput::Call(id, request))),
+                .map(|run| {
+                    if is_frozen {
+                        self.frozen_reads.insert(id, (run_id, request.clone()));
+                    }
+                    self.send_to_run(run, RunInput::Call(id, request));
+                }),
             Ok(CallRoute::Start) => self.start(at, id, &request),
             Err(error) => Err(error),
         };

@@ -39,6 +39,14 @@ impl<D: Driver> Replica<D> {
     /// Proposes an outcome's rows. Its effects follow their commit. Without the leadership, the outcome is
     /// dropped: its callers were already notified.
     pub(crate) fn submit(&mut self, at: &ReplicaContext<'_, D>, mut outcome: Outcome) {
+        if self.shard.is_frozen() {
+            self.keep_frozen(at, &mut outcome);
+        }
+        self.propose(at, outcome);
+    }
+
+    /// Like [`Replica::submit`], but also changes a frozen shard.
+    pub(super) fn propose(&mut self, at: &ReplicaContext<'_, D>, mut outcome: Outcome) {
         let Some(term) = self.term() else { return };
         let has_rows = !outcome.batch.is_empty();
         if at.driver.has(ReplicaBug::EffectsBeforeCommit)
@@ -97,6 +105,13 @@ impl<D: Driver> Replica<D> {
         data: &Bytes,
     ) {
         self.shard.table.commit(seq, index);
+        self.release(at, seq);
+        self.sum_up_own(index, data);
+        self.feeds.record(index, data);
+    }
+
+    /// Performs what waits for the commit of proposal `seq`.
+    pub(super) fn release(&mut self, at: &ReplicaContext<'_, D>, seq: u64) {
         while let Some(released) = self.pipeline.release(seq) {
             self.perform(at, released.effects);
             self.perform_leading(at, released.later);
@@ -104,8 +119,6 @@ impl<D: Driver> Replica<D> {
                 self.answer_leading(at, read);
             }
         }
-        self.sum_up_own(index, data);
-        self.feeds.record(index, data);
     }
 
     /// Answers once all earlier proposals are committed, and this replica is certain to have led at
@@ -121,7 +134,11 @@ impl<D: Driver> Replica<D> {
         }
     }
 
-    fn answer_leading(&mut self, at: &ReplicaContext<'_, D>, read: PendingRead<D::Caller>) {
+    pub(super) fn answer_leading(
+        &mut self,
+        at: &ReplicaContext<'_, D>,
+        read: PendingRead<D::Caller>,
+    ) {
         if self.term().is_none() || self.is_certain(at) {
             self.act(Action::Answer(read.caller, Ok(read.answer)));
         } else {

@@ -96,6 +96,7 @@ impl<D: Driver> Replica<D> {
 
     /// Refuses new requests and writes out all committed rows.
     pub(super) fn stop(&mut self, at: &ReplicaContext<'_, D>, caller: D::Caller) {
+        self.break_hold(at);
         if self.end_role() {
             // Nobody took the leadership. Another node can take it while this one writes.
             self.log(LogAction::Resign);

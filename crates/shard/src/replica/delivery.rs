@@ -54,7 +54,7 @@ impl<C> Default for Inbox<C> {
 impl<D: Driver> Replica<D> {
     /// Sends the waiting messages for a shard, unless a delivery is in flight.
     pub(super) fn send_messages(&mut self, to: ShardId) {
-        let Some(term) = self.term().filter(|_| !self.shard.is_filling()) else { return };
+        let Some(term) = self.term().filter(|_| !self.shard.stands_still()) else { return };
         match self.outbox.next(&self.shard, to) {
             Ok(None) => {}
             Ok(Some(delivery)) => self.act(Action::Deliver { to, delivery, term }),
@@ -238,8 +238,8 @@ impl<D: Driver> Replica<D> {
         term: u64,
         taken: Result<Receipt>,
     ) {
-        // The result belongs to an earlier term.
-        if self.term() != Some(term) {
+        // The next term, or the thaw, sends the messages again.
+        if self.term() != Some(term) || self.shard.is_frozen() {
             return;
         }
         if let Ok(Receipt { cut, .. }) = taken {

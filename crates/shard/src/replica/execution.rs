@@ -179,6 +179,10 @@ impl<D: Driver> Replica<D> {
         if execution.run.is_deleted() {
             return self.refuse(at, input);
         }
+        if self.shard.freezing.role_number != 0 && self.loaded(execution).is_none() {
+            // The shard dropped the run when it froze, or when a follower changed it.
+            return;
+        }
         if let Some(mut outcome) = self.decide(at, &mut execution.run, input) {
             execution.run.release_queries(&self.shard, at.now, &mut outcome);
             self.submit(at, outcome);
@@ -223,6 +227,14 @@ impl<D: Driver> Replica<D> {
             }
             RunInput::Start { id, task, poller } => {
                 run.start_task(&mut self.shard, now, id, &task, &poller)
+            }
+            RunInput::StickyUnavailable(_) | RunInput::OfferSoft if self.shard.is_frozen() => {
+                return None;
+            }
+            RunInput::Timer if self.shard.is_frozen() => {
+                let mut outcome = Outcome::default();
+                run.expire_callers(&mut self.shard, now, &mut outcome);
+                outcome
             }
             RunInput::StickyUnavailable(task) => {
                 run.sticky_unavailable(&mut self.shard, now, &task)

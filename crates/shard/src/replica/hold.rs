@@ -89,7 +89,9 @@ impl<D: Driver> Replica<D> {
                 let error = Error::unavailable("its hold ended before all shards were held");
                 self.act(Action::Answer(caller, Err(error)));
             }
-            HoldStep::End { .. } if at.driver.has(ReplicaBug::ReleaseWithoutLease) => {
+            HoldStep::End { is_written: false, .. }
+                if at.driver.has(ReplicaBug::ReleaseWithoutLease) =>
+            {
                 self.act(Action::Answer(caller, Ok(answer)));
             }
             HoldStep::End { is_written: true, .. } => self.answer_after_pending(at, caller, answer),

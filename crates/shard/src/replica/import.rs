@@ -72,7 +72,11 @@ impl<D: Driver> Replica<D> {
         call: ScheduleImportCall,
         caller: D::Caller,
     ) {
-        if let Some(error) = self.refusal_of_request(at, || call.step.to_bytes().len()) {
+        let refusal = match call.step {
+            ScheduleStep::Describe if self.shard.is_frozen() => self.readable(at).err(),
+            _ => self.refusal_of_request(at, || call.step.to_bytes().len()),
+        };
+        if let Some(error) = refusal {
             return self.act(Action::Answer(caller, Err(error)));
         }
         let id = self.admit(caller);

@@ -104,6 +104,7 @@ impl<D: Driver> Replica<D> {
             metrics::add(&metrics::SHARD_ACTORS, 1);
         }
         self.role = Role::Leading { term };
+        self.freeze_by_role(at);
         // Offers that were in flight when the leadership was lost reached nobody.
         self.act(Action::Refresh { is_adopted: false });
         self.act(Action::SetLeader(self.options.me));

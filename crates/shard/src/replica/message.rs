@@ -20,17 +20,23 @@ use everspan_visibility as visibility;
 use uuid::Uuid;
 
 use crate::{
-    backup::{change_feed::Changes, restore::Fill},
+    backup::{
+        change_feed::Changes,
+        follow::{FollowStep, ShardProgress},
+        restore::Fill,
+    },
     call::{
         CallId, Reply, Request,
         import::{ImportCall, ImportProgress, ScheduleImportCall},
     },
     replica::{
         execution::Execution,
+        hold::{HeldAt, HoldStep},
         lists::{CountCall, ListCall},
         verify::RowSum,
     },
     shard::{
+        freezing::FreezeOrder,
         outbox::{Delivery, Receipt},
         queue_sums::BacklogSurvey,
         stuck::{ObstaclesCall, StuckFacts},
@@ -131,6 +137,12 @@ pub enum ReplicaBug {
     AnyTermination,
     /// A worker's answer to a query without history counts, although the run has changed since.
     TrustCaches,
+    /// A held shard replies to calls that its deferred commits complete.
+    ReplyWhileHeld,
+    /// A deposed leader confirms its hold.
+    ReleaseWithoutLease,
+    /// A hold counts although it ended early.
+    TrustBrokenHolds,
 }
 
 /// A replica's view of its node when it takes an input.
@@ -216,6 +228,16 @@ pub enum ShardRequest {
     },
     /// Fill the shard with a backup. No answer value.
     Fill(Fill),
+    /// Freeze or thaw the shard. No answer value.
+    Freeze(FreezeOrder),
+    /// Do a step of following another cluster: [`Answer::Followed`].
+    Follow {
+        /// Later followers have greater numbers.
+        follower: u64,
+        step: FollowStep,
+    },
+    /// Do a step of a cut by holding: [`Answer::Held`].
+    Hold(HoldStep),
     /// Hand the leadership to another node. Answered without a value once this node no longer
     /// leads.
     HandOver { to: u64 },
@@ -257,6 +279,10 @@ pub enum Answer {
     Slots(Slots),
     /// Committed entries.
     Changes(Changes),
+    /// Where a held shard is.
+    Held(HeldAt),
+    /// How far a frozen shard has followed.
+    Followed(ShardProgress),
     /// Success without a value.
     Done(()),
 }
@@ -301,6 +327,8 @@ from_answer! {
     Sum: RowSum;
     Slots: Slots;
     Changes: Changes;
+    Held: HeldAt;
+    Followed: ShardProgress;
     Done: ();
 }
 
@@ -372,12 +400,14 @@ pub enum SelfMessage<C> {
     Tick,
     /// Try again to lead in this term.
     Lead(u64),
-    /// The shard was filled with a backup in this term.
+    /// The shard was filled with a backup, or thawed, in this term.
     Filled(u64),
     /// Check whether all work in flight is done, so that the leadership can move.
     Settle,
     /// Check whether another node took the leadership.
     EndHandOver,
+    /// End the hold with this token, since it has lasted too long.
+    EndHold(Uuid),
     /// Do the next step of giving slots.
     Give,
     /// Fetch the next page of another replica's rows.

@@ -46,7 +46,17 @@ impl<D: Driver> Replica<D> {
 
     /// Why the shard takes no calls now, if so.
     pub(super) fn refusal(&self, at: &ReplicaContext<'_, D>) -> Option<Error> {
+        self.refusal_of_own_rows(at).or_else(|| self.shard.refusal_while_frozen())
+    }
+
+    /// Why the shard writes no rows about itself now, if so. A frozen shard does.
+    pub(super) fn refusal_of_own_rows(&self, at: &ReplicaContext<'_, D>) -> Option<Error> {
         self.refusal_of_changes(at).or_else(|| self.shard.refusal_while_filling())
+    }
+
+    /// Why the shard cannot freeze or thaw now, if so. An overloaded shard can.
+    pub(super) fn refusal_of_orders(&self, at: &ReplicaContext<'_, D>) -> Option<Error> {
+        self.refusal_of_changes(at).filter(|error| !matches!(error, Error::ResourceExhausted { .. }))
     }
 
     /// Why the shard takes no changes now, if so.
@@ -81,7 +91,8 @@ impl<D: Driver> Replica<D> {
     /// The reason if it cannot.
     pub(super) fn readable(&self, at: &ReplicaContext<'_, D>) -> Result<()> {
         let is_leading = self.term().is_some();
-        if let Some(error) = self.shard.refusal_while_filling().filter(|_| is_leading) {
+        let refusal = self.shard.refusal_while_filling().or_else(|| self.shard.refusal_while_torn());
+        if let Some(error) = refusal.filter(|_| is_leading) {
             return Err(error);
         }
         if is_leading && self.options.is_alone && self.pipeline.is_idle() {

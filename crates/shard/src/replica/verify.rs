@@ -111,7 +111,7 @@ impl<D: Driver> Replica<D> {
     /// Writes a mark for the rows from `from` on. The caller gets the leader's checksum once the
     /// mark is committed.
     pub(super) fn mark(&mut self, at: &ReplicaContext<'_, D>, from: Bytes, caller: D::Caller) {
-        if let Some(error) = self.refusal(at) {
+        if let Some(error) = self.refusal_of_own_rows(at) {
             return self.act(Action::Answer(caller, Err(error)));
         }
         let mark = Mark { id: at.driver.fresh_id(), from };

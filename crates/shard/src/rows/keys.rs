@@ -24,6 +24,7 @@
 //! | `d` | slot | when a run of the slot was last deleted before its retention ended, in nanoseconds |
 //! | `b` | | number of the last cut for a backup, 64 bits |
 //! | `f` | | progress of filling the shard with a backup |
+//! | `F` | | whether the shard is frozen, and how far it has followed; since protocol 12 |
 //!
 //! Numbers are big-endian, so that rows are sorted in the order in which they are read.
 
@@ -60,6 +61,14 @@ pub(crate) const CUT: &[u8] = b"b";
 /// Key of the progress of filling the shard with a backup.
 pub(crate) const FILLING: &[u8] = b"f";
 
+/// Key of the record of freezing and following.
+pub(crate) const FREEZING: &[u8] = b"F";
+
+/// True for the rows that a cluster writes into any shard, whatever runs it has.
+pub(crate) fn is_of_cluster(key: &[u8]) -> bool {
+    [MARK, CUT, FREEZING].contains(&key)
+}
+
 /// Key of the shard's slots.
 pub(crate) const SLOT_RECORD: &[u8] = b"s";
 
@@ -86,8 +95,7 @@ pub(crate) const INDEXED: &[u8] = b"X";
 
 /// True for rows of the extra index of lists. Backups leave them out: an earlier release would restore them, and then
 /// not maintain them.
-#[must_use]
-pub fn is_extra_index(key: &[u8]) -> bool {
+pub(crate) fn is_extra_index(key: &[u8]) -> bool {
     key.starts_with(EXTRA_INDEX) || key == INDEXED
 }
 
@@ -245,6 +253,16 @@ pub(crate) fn in_run(run: RunId, mut row: Vec<u8>) -> Vec<u8> {
 /// The run ID in the key of a run's row.
 pub(crate) fn parse_run(key: &[u8]) -> Option<RunId> {
     Some(RunId(Uuid::from_slice(key.get(1..17)?).ok()?))
+}
+
+/// The run of a row of its state or its history.
+pub(crate) fn run_of(key: &[u8]) -> Option<RunId> {
+    matches!(key.first(), Some(b'r' | b'h')).then(|| parse_run(key))?
+}
+
+/// The key of a run's row within the run.
+pub(crate) fn row_in_run(key: &[u8]) -> Option<&[u8]> {
+    key.strip_prefix(b"r")?.get(16..)
 }
 
 pub(crate) fn history(run: RunId, first_event_id: i64) -> Vec<u8> {

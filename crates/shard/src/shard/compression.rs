@@ -4,7 +4,7 @@
 use std::{fmt, sync::Arc};
 
 use everspan_storage::Batch;
-use everspan_types::wire::COMPRESSED_HISTORIES;
+use everspan_types::{Error, Result, wire::COMPRESSED_HISTORIES};
 
 use crate::{
     rows::{history, keys},
@@ -41,6 +41,19 @@ impl Shard {
     #[must_use]
     pub fn with_compression(self, compression: CompressionPermit) -> Self {
         Self { compression, ..self }
+    }
+
+    /// Checks that all nodes can read the rows that another cluster has compressed.
+    pub(crate) fn check_compressed(&self, batch: &Batch) -> Result<()> {
+        let mut histories = batch.ops.iter().filter(|(key, _)| keys::is_history(key));
+        if histories.any(|(_, row)| row.as_deref().is_some_and(history::is_compressed))
+            && !(self.protocol.get() >= COMPRESSED_HISTORIES && (self.compression.0)())
+        {
+            return Err(Error::FailedPrecondition(
+                "the backup has compressed histories, which a node of this cluster cannot store now".into(),
+            ));
+        }
+        Ok(())
     }
 
     /// Compresses the history rows of `batch` that gain by it, if all nodes can read them.

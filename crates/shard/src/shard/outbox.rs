@@ -197,6 +197,7 @@ impl Shard {
         self.mail.sent = self.counter(keys::SENT)?.max((now + CLOCKS_APART).as_nanos());
         self.cut = self.counter(keys::CUT)?;
         self.load_filling()?;
+        self.load_freezing()?;
         self.mail.forwarded.clear();
         self.mail.forwarded_of.clear();
         if self.get(keys::SLOT_RECORD)?.is_none() {

@@ -230,8 +230,8 @@ impl Shard {
     /// # Errors
     /// If rows cannot be read. You can try again.
     pub fn continue_counting(&mut self) -> Result<CountingStep> {
-        if self.is_filling() {
-            // The shard starts leading again once it is filled.
+        if self.is_filling() || self.freezing.wiping.is_some() {
+            // The shard loads its sums again once it is filled or wiped.
             return Ok(CountingStep::Done);
         }
         if self.usage.unread.is_some() {

@@ -49,6 +49,8 @@ pub(crate) struct Leader {
     pub(crate) changes: u64,
     /// All offers so far, in order. Some may be outdated.
     pub(crate) offers: Vec<Offer>,
+    /// The entries of its log.
+    pub(crate) entries: Vec<bytes::Bytes>,
     runs: BTreeMap<u64, Execution>,
     answers: BTreeMap<u64, Result<Answer>>,
     last_caller: u64,
@@ -95,6 +97,7 @@ impl Leader {
             now: Time::from_millis(1_700_000_000_000),
             changes: 0,
             offers: Vec::new(),
+            entries: Vec::new(),
             runs: BTreeMap::new(),
             answers: BTreeMap::new(),
             last_caller: 0,
@@ -125,6 +128,7 @@ impl Leader {
                 Action::Answer(caller, answer) => drop(self.answers.insert(caller, answer)),
                 Action::Log(LogAction::Propose { term, seq, data }) => {
                     self.changes += 1;
+                    self.entries.push(data.clone());
                     let (index, seq) = (self.changes, Some(seq));
                     let committed = LogEvent::Committed { index, term, seq, data };
                     actions.extend(self.replica.handle(&at, Input::LogEvents(vec![committed])));

@@ -94,6 +94,7 @@ fn admit(
 ) -> Result<CallbackToken, Failure> {
     let token = CallbackToken::from_text(get(header, TOKEN_HEADER));
     let token = token.map_err(|_| bad("invalid callback token"))?;
+    super::check_role(frontend)?;
     let known = frontend.meta().snapshot().by_id.get(&token.namespace).cloned();
     let known = known.filter(|known| namespace.is_none_or(|name| name == known.name));
     let known = known.ok_or_else(not_found)?;

@@ -37,6 +37,12 @@ fn header_of(request: &HttpRequest) -> HeaderMap {
     header
 }
 
+/// Checks that the cluster takes changes. The caller may retry in every role, so a frozen restore loses no callback.
+fn check_role(frontend: &crate::Frontend) -> Result<(), Failure> {
+    let reason = frontend.meta().snapshot().role.reason();
+    reason.map_or(Ok(()), |reason| Err(handler_error("UNAVAILABLE", &reason)))
+}
+
 /// An HTTP status with the failure behind it.
 #[derive(Debug)]
 struct NexusError {

@@ -89,6 +89,7 @@ pub(crate) async fn operation(
     let mut entry = frontend.audit().begin(&who, path.rpc(), path.about());
     let call = CALL.scope(MeteredCall::new(PollNexusTaskQueueRequest::RPC, true, now()), async {
         let called = called(&frontend, &path, &who, &mut entry)?;
+        super::check_role(&frontend)?;
         let namespace = frontend.meta().snapshot().by_id.get(&called.queue.namespace).cloned();
         let gone = || handler_error("NOT_FOUND", "namespace not found");
         frontend.charge(&*namespace.ok_or_else(gone)?).map_err(|e| failure_of(&e))?;

@@ -32,6 +32,11 @@ thread_local! {
     static DECOMPRESSOR: RefCell<DCtx<'static>> = RefCell::new(DCtx::create());
 }
 
+/// True for a compressed row.
+pub(crate) fn is_compressed(row: &[u8]) -> bool {
+    row.first() == Some(&COMPRESSED)
+}
+
 /// True if a row is plain, and has a size that is worth an attempt.
 pub(crate) fn is_worth_compressing(row: &[u8]) -> bool {
     (PLAIN_BYTES_MIN..=PLAIN_BYTES_MAX).contains(&row.len()) && row[0] == EVENT_TAG

@@ -1,0 +1,60 @@
+//! Fits the shards of a backup into a cluster that was founded with any number of shards.
+//!
+//! Each shard keeps its number and its slots. Missing shards are added, and further ones get no slots. A shard without
+//! a row for its slots has those of its cluster's founding. So if the two foundings differ, each shard gets such a row.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use everspan_meta::{MemberState, with_explicit_slots};
+use everspan_placement::Placement;
+use everspan_shard::{SHARDS_MAX, founding_rows};
+use everspan_storage::Batch;
+use everspan_types::{Error, Result, ShardId, founding};
+
+/// The shards of the cluster that wrote a backup.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct SourceLayout {
+    founded: u32,
+    pub(crate) shards: u32,
+}
+
+impl SourceLayout {
+    pub(crate) fn new(founded: u32, shards: u32) -> Result<Self> {
+        let most = founded.max(shards);
+        if most > SHARDS_MAX {
+            let what = format!("the backup has {most} shards, more than the {SHARDS_MAX} allowed");
+            return Err(Error::invalid(what));
+        }
+        if founded == 0 {
+            return Err(Error::invalid("the backup's cluster was founded without shards"));
+        }
+        Ok(Self { founded, shards })
+    }
+
+    /// The shards beyond this cluster's founding, with the nodes where they start.
+    pub(crate) fn added(self, placement: &Placement) -> BTreeMap<ShardId, Vec<u64>> {
+        let states = placement.meta.snapshot().states(&placement.founders);
+        let up = states.into_iter().filter(|(_, state)| *state == MemberState::Up);
+        let up: Vec<u64> = up.map(|(node, _)| node).collect();
+        let added = (placement.founded + 1..=self.shards).map(ShardId);
+        added.map(|id| (id, founding(&up, id))).collect()
+    }
+
+    /// The rows that a shard needs before those of the backup, if any.
+    pub(crate) fn first_rows(self, placement: &Placement, shard: ShardId) -> Option<Batch> {
+        (self.founded != placement.founded).then(|| founding_rows(shard, self.founded))
+    }
+
+    /// The backup's meta rows for this cluster.
+    pub(crate) fn meta_rows(
+        self,
+        placement: &Placement,
+        rows: Vec<(Bytes, Bytes)>,
+    ) -> Result<Vec<(Bytes, Bytes)>> {
+        match self.founded == placement.founded {
+            true => Ok(rows),
+            false => with_explicit_slots(rows, self.founded),
+        }
+    }
+}

@@ -1,0 +1,55 @@
+//! Changes of the cluster's role, and those of a standby that follows its primary.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use everspan_types::{Error, Result, ShardId, wire};
+
+use super::MetaHandle;
+use crate::{change::Change, state::role::ClusterRole};
+
+impl MetaHandle {
+    /// True if this node leads the group, and the cluster takes changes. It then runs the jobs of the whole cluster.
+    #[must_use]
+    pub fn leads_primary(&self) -> bool {
+        self.leads() && self.snapshot().role.takes_changes()
+    }
+
+    /// Checks that all nodes know roles.
+    ///
+    /// # Errors
+    /// `FAILED_PRECONDITION` while a node does not speak [`wire::CLUSTER_ROLES`].
+    pub fn check_roles(&self) -> Result<()> {
+        if self.protocol() < wire::CLUSTER_ROLES {
+            let what = "a node of this cluster may be of a release that knows neither frozen clusters nor \
+                        standbys: wait until all nodes run this release";
+            return Err(Error::FailedPrecondition(what.into()));
+        }
+        Ok(())
+    }
+
+    /// Changes the cluster's role, if it is still `before`. The shards follow later.
+    ///
+    /// # Errors
+    /// See [`crate::Meta::set_role`] and [`MetaHandle::check_roles`].
+    pub async fn set_role(&self, before: ClusterRole, after: ClusterRole) -> Result<()> {
+        self.check_roles()?;
+        self.change(Change::SetRole(Box::new((before, after)))).await
+    }
+
+    /// Adds shards to a standby.
+    ///
+    /// # Errors
+    /// See [`crate::Meta::add_shards`].
+    pub async fn add_shards(&self, added: BTreeMap<ShardId, Vec<u64>>) -> Result<()> {
+        self.change(Change::AddShards(added)).await
+    }
+
+    /// Replaces a standby's rows that go into backups by those of a manifest.
+    ///
+    /// # Errors
+    /// See [`crate::Meta::replace_rows`].
+    pub async fn replace_rows(&self, follower: u64, rows: Vec<(Bytes, Bytes)>) -> Result<()> {
+        self.change(Change::ReplaceRows(follower, rows)).await
+    }
+}

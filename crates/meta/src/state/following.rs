@@ -1,0 +1,107 @@
+//! Replaces the rows that go into backups by those of another cluster, each time a standby applies a moment.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use everspan_storage::Batch;
+use everspan_types::{Error, Result, ShardId, SlotMap};
+
+use super::{Meta, api_keys, backup::load_backed_up, role::ClusterRole};
+
+/// Adapts the meta rows of a cluster that was founded with `founded` shards to one that was founded with another
+/// number. They then name the slots of each shard, in a map that is newer than any founding one.
+///
+/// # Errors
+/// `INVALID_ARGUMENT` if the rows are invalid.
+pub fn with_explicit_slots(rows: Vec<(Bytes, Bytes)>, founded: u32) -> Result<Vec<(Bytes, Bytes)>> {
+    let mut meta = load_backed_up(&rows)?;
+    let mut map = meta.snapshot.slots.take().unwrap_or_else(|| SlotMap::founded(founded));
+    map.version += 1;
+    let mut batch = Batch::default();
+    meta.put_slots(map, &mut batch);
+    let slots = batch.ops.into_iter().filter_map(|(key, value)| Some((key, value?)));
+    Ok(rows.into_iter().chain(slots).collect::<BTreeMap<_, _>>().into_iter().collect())
+}
+
+impl Meta {
+    /// Replaces `own`, the present rows that go into backups, by `rows`. Only the API keys that were issued here stay.
+    ///
+    /// # Errors
+    /// `FAILED_PRECONDITION` if the cluster is no standby, or has a later follower. `INVALID_ARGUMENT` if the rows are
+    /// invalid.
+    pub fn replace_rows(
+        &mut self,
+        follower: u64,
+        rows: &[(Bytes, Bytes)],
+        own: Vec<(Bytes, Bytes)>,
+    ) -> Result<Batch> {
+        self.check_standby()?;
+        let following = self.snapshot.following.clone().unwrap_or_default();
+        if follower < following.follower {
+            return Err(Error::FailedPrecondition("another node follows the primary now".into()));
+        }
+        let mut new = load_backed_up(rows)?;
+        let mut wanted: BTreeMap<Bytes, Bytes> = rows.iter().cloned().collect();
+        let mut own_keys = BTreeSet::new();
+        for id in &following.own_keys {
+            let Some(key) = self.snapshot.api_keys.get(id) else { continue };
+            if new.snapshot.api_keys.contains_key(id) {
+                continue;
+            }
+            let mut key = (**key).clone();
+            if let Some(namespace) = key.namespace
+                && !new.snapshot.by_id.contains_key(&namespace)
+            {
+                // A namespace of the configuration gives way to the primary's of the same name.
+                let known = self.snapshot.by_id.get(&namespace);
+                let same = known.and_then(|known| new.snapshot.by_name.get(&known.name));
+                let is_first = following.follower == 0;
+                let Some(same) = same.filter(|_| is_first) else { continue };
+                key.namespace = Some(same.id);
+            }
+            wanted.extend([api_keys::stored(&key)]);
+            own_keys.insert(id.clone());
+            new.load_api_key(key);
+        }
+        let mut batch = Batch::default();
+        for (key, value) in own {
+            match wanted.get(&key) {
+                None => batch.delete(key),
+                Some(same) if *same == value => drop(wanted.remove(&key)),
+                Some(_) => {}
+            }
+        }
+        batch.ops.extend(wanted.into_iter().map(|(key, value)| (key, Some(value))));
+        self.snapshot = new.snapshot.with_own_rows_of(std::mem::take(&mut self.snapshot));
+        if (follower, &own_keys) != (following.follower, &following.own_keys) {
+            self.put_role(&mut batch, |stored| {
+                (stored.follower, stored.own_keys) = (follower, own_keys);
+            });
+        }
+        Ok(batch)
+    }
+
+    /// Adds the shards that the primary has added, with the nodes where they start here.
+    ///
+    /// # Errors
+    /// `FAILED_PRECONDITION` if the cluster is no standby.
+    pub fn add_shards(
+        &mut self,
+        added: BTreeMap<ShardId, Vec<u64>>,
+    ) -> Result<Batch> {
+        self.check_standby()?;
+        let mut batch = Batch::default();
+        self.put_added(added, &mut batch);
+        Ok(batch)
+    }
+
+    fn check_standby(&self) -> Result<()> {
+        match &self.snapshot.role {
+            ClusterRole::Standby { .. } => Ok(()),
+            other => Err(Error::FailedPrecondition(format!(
+                "this cluster follows no other: its role is {}",
+                other.name()
+            ))),
+        }
+    }
+}

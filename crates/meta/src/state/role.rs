@@ -1,0 +1,252 @@
+//! The role of the cluster: whether it takes changes, and which timeline of backups it writes or follows.
+
+use std::{collections::BTreeSet, fmt};
+
+use everspan_storage::Batch;
+use everspan_types::{Error, Result, Time, encode};
+use serde::{Deserialize, Serialize};
+use uuid::Uuid;
+
+use super::{Meta, Snapshot, VERSION};
+
+/// The key of the row. Since `wire::CLUSTER_ROLES`.
+pub(crate) const ROLE: u8 = b'j';
+
+/// A writer's place in a timeline.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TimelineEpoch {
+    pub timeline: Uuid,
+    pub epoch: u64,
+}
+
+/// Another cluster of the same timeline. The default is one that is not known yet.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OtherCluster {
+    pub cluster_id: Uuid,
+    /// Its `cluster.name`.
+    pub name: String,
+    /// Where clients reach it.
+    pub address: String,
+}
+
+impl fmt::Display for OtherCluster {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (name, address) = (self.name.escape_debug(), self.address.escape_debug());
+        match (self.name.is_empty(), self.address.is_empty()) {
+            (true, true) => f.write_str("another cluster"),
+            (true, false) => write!(f, "the cluster at {address}"),
+            (false, true) => write!(f, "cluster {name}"),
+            (false, false) => write!(f, "cluster {name} at {address}"),
+        }
+    }
+}
+
+/// What the cluster is for. Only a primary takes changes; the shards of all others are frozen.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ClusterRole {
+    Primary {
+        /// The timeline of its continuous backup.
+        writes: Option<TimelineEpoch>,
+    },
+    /// It was restored, and waits for `everspan cluster thaw`.
+    Frozen,
+    /// It was the primary, and offers its timeline to a standby.
+    HandingOver {
+        writes: TimelineEpoch,
+        to: OtherCluster,
+        /// When it withdraws the offer.
+        until: Time,
+        /// The number of the manifest with the offer; 0 until it is chosen. It changes only once a manifest has it.
+        offer: u64,
+    },
+    Standby {
+        /// None before the first moment.
+        timeline: Option<Uuid>,
+        /// The last manifest that all shards have; 0 before the first moment.
+        applied: u64,
+        /// The time of that manifest.
+        taken_at: Time,
+        primary: OtherCluster,
+        progress: StandbyProgress,
+    },
+    /// It was the primary until another cluster took its timeline over. This is final.
+    Fenced {
+        writes: TimelineEpoch,
+        by: OtherCluster,
+        /// The last of its manifests that the other cluster has; 0 if that is not known.
+        last_own: u64,
+    },
+}
+
+/// What a standby is doing.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StandbyProgress {
+    /// The number of shards in the applied manifest.
+    pub shards: u32,
+    /// The latest follower that has begun to apply a manifest.
+    pub follower: u64,
+    /// While this is set, the shards may be at different moments.
+    pub applying: Option<Applying>,
+    pub promotion: Option<Promotion>,
+    /// Why it cannot apply the newest moment; empty if it can.
+    pub problem: String,
+}
+
+/// The manifest to which a standby brings its shards.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Applying {
+    pub manifest: u64,
+    /// True if all shards begin again with their bases.
+    pub is_refill: bool,
+}
+
+/// A standby's way to becoming the primary.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Promotion {
+    /// When it gives up, unless it has a claim.
+    pub until: Time,
+    /// How many claims it has lost to another writer.
+    pub chases: u32,
+    /// While this is set, no row changes. It ends only once a manifest has its number.
+    pub claim: Option<TakeOverClaim>,
+}
+
+/// The manifest by which a standby takes over.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TakeOverClaim {
+    pub number: u64,
+    pub epoch: u64,
+}
+
+impl Default for ClusterRole {
+    fn default() -> Self {
+        Self::Primary { writes: None }
+    }
+}
+
+impl ClusterRole {
+    /// All values of [`ClusterRole::name`].
+    pub const NAMES: [&'static str; 5] = ["primary", "frozen", "handing-over", "standby", "fenced"];
+
+    /// True for a primary.
+    #[must_use]
+    pub fn takes_changes(&self) -> bool {
+        matches!(self, Self::Primary { .. })
+    }
+
+    /// The name for the admin service and for metrics.
+    #[must_use]
+    pub fn name(&self) -> &'static str {
+        let [primary, frozen, handing_over, standby, fenced] = Self::NAMES;
+        match self {
+            Self::Primary { .. } => primary,
+            Self::Frozen => frozen,
+            Self::HandingOver { .. } => handing_over,
+            Self::Standby { .. } => standby,
+            Self::Fenced { .. } => fenced,
+        }
+    }
+
+    /// Why the cluster takes no changes, in words. None for a primary.
+    #[must_use]
+    pub fn reason(&self) -> Option<String> {
+        Some(match self {
+            Self::Primary { .. } => return None,
+            Self::Frozen => "this cluster is frozen after a restore, and only answers reads: \
+                             `everspan cluster thaw` lets it run"
+                .into(),
+            Self::HandingOver { to, .. } => {
+                format!("this cluster hands over to {to}, which is about to be the primary")
+            }
+            Self::Standby { primary, .. } => {
+                format!("this cluster is a standby, and only answers reads: the primary is {primary}")
+            }
+            Self::Fenced { by, .. } => {
+                format!("this cluster is fenced, and only answers reads: the primary is {by}")
+            }
+        })
+    }
+
+    /// The error for a change. None for a primary. Clients retry it if another cluster is the primary, since their
+    /// address may lead there soon.
+    #[must_use]
+    pub fn refusal(&self) -> Option<Error> {
+        let reason = self.reason()?;
+        Some(match self {
+            Self::Frozen => Error::FailedPrecondition(reason),
+            _ => Error::Unavailable(reason),
+        })
+    }
+}
+
+/// What the row has beside the role and its number.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct FollowedRows {
+    /// The latest follower that has replaced rows.
+    pub(crate) follower: u64,
+    /// IDs of the API keys that no manifest has had.
+    pub(crate) own_keys: BTreeSet<String>,
+}
+
+impl Snapshot {
+    /// False until the first change of the role.
+    #[must_use]
+    pub fn has_stored_role(&self) -> bool {
+        self.following.is_some()
+    }
+}
+
+impl Meta {
+    pub(crate) fn load_role(&mut self, (role, number, following): (ClusterRole, u64, FollowedRows)) {
+        let snapshot = &mut self.snapshot;
+        (snapshot.role, snapshot.role_number, snapshot.following) = (role, number, Some(following));
+    }
+
+    /// Writes the row, after a change of the role or by `change`.
+    pub(crate) fn put_role(&mut self, batch: &mut Batch, change: impl FnOnce(&mut FollowedRows)) {
+        let Snapshot { role, role_number, following, .. } = &mut self.snapshot;
+        let following = following.get_or_insert_default();
+        change(following);
+        batch.put(vec![ROLE], encode(VERSION, &(role, role_number, following)));
+    }
+
+    /// Changes the role. A repetition changes nothing.
+    ///
+    /// # Errors
+    /// `FAILED_PRECONDITION` if the role differs from `before`, or if a frozen restore is unfinished.
+    pub fn set_role(&mut self, before: &ClusterRole, after: ClusterRole) -> Result<Batch> {
+        let (mut batch, snapshot) = (Batch::default(), &mut self.snapshot);
+        if snapshot.role == after && snapshot.has_stored_role() {
+            return Ok(batch);
+        }
+        if snapshot.role != *before {
+            return Err(Error::FailedPrecondition(format!(
+                "the cluster's role has changed meanwhile: it is {} now",
+                snapshot.role.name()
+            )));
+        }
+        if *before == ClusterRole::Frozen
+            && let Some(restore) = snapshot.restore.filter(|restore| !restore.is_done)
+        {
+            return Err(Error::FailedPrecondition(format!(
+                "the restore of backup {} has not finished: wait for it, or run it again",
+                restore.backup
+            )));
+        }
+        // The keys of a primary are in its manifests, so the next primary decides on them.
+        let own_keys = match before {
+            ClusterRole::Primary { writes: None } if !after.takes_changes() => {
+                Some(snapshot.api_keys.values().map(|key| key.id.clone()).collect())
+            }
+            _ => after.takes_changes().then(BTreeSet::new),
+        };
+        snapshot.role_number += u64::from(before.takes_changes() != after.takes_changes());
+        snapshot.role = after;
+        self.put_role(&mut batch, |following| {
+            if let Some(own_keys) = own_keys {
+                following.own_keys = own_keys;
+            }
+        });
+        Ok(batch)
+    }
+}

@@ -1,0 +1,105 @@
+//! Freezes and thaws the shards as the cluster's role says.
+//!
+//! The meta group's row decides. Whoever changes it may wait for the shards, but the group's leader repeats the orders
+//! in any case. So all shards follow, even if that node dies.
+
+use std::time::Duration;
+
+use everspan_meta::{MetaHandle, Snapshot};
+use everspan_shard::{FreezeOrder, KnownRole};
+use everspan_types::{Result, ShardId};
+use futures::{StreamExt, stream};
+use tracing::{info, warn};
+
+use crate::{
+    driver::Placement,
+    reconcile::{leaders, moved_slots},
+};
+
+/// Most shards that get an order at a time.
+const ORDERS_MAX: usize = 256;
+/// Delay before unfinished work is tried again, and between two checks of who leads the meta group.
+const AGAIN: Duration = Duration::from_secs(1);
+
+fn order_of(snapshot: &Snapshot) -> FreezeOrder {
+    FreezeOrder { role_number: snapshot.role_number, is_frozen: !snapshot.role.takes_changes() }
+}
+
+/// Lets the shards of a node read the cluster's role.
+#[must_use]
+pub fn known_role(meta: MetaHandle) -> KnownRole {
+    KnownRole::new(move || order_of(&meta.snapshot()))
+}
+
+impl Placement {
+    /// Waits until all shards are frozen or thawed, as the role says. A frozen shard has committed all its decisions.
+    ///
+    /// # Errors
+    /// `UNAVAILABLE` if a shard has no leader. The other shards have the order then.
+    pub async fn settle_role(&self) -> Result<()> {
+        let order = order_of(&self.meta.snapshot());
+        if order.role_number == 0 {
+            return Ok(());
+        }
+        self.follow().await;
+        let shards: Vec<ShardId> = self.routes.shards().collect();
+        let orders = stream::iter(shards).map(|shard| self.shards.freeze(shard, order));
+        let results: Vec<Result<()>> = orders.buffer_unordered(ORDERS_MAX).collect().await;
+        results.into_iter().collect()
+    }
+
+    /// Keeps the shards as the role says, while this node leads the meta group. Never returns.
+    pub async fn keep_role(self) {
+        let mut settled = None;
+        loop {
+            // Subscribe before reading, so that no change is missed.
+            let changed = self.meta.changed();
+            let snapshot = self.meta.snapshot().clone();
+            self.shards.set_frozen(!snapshot.role.takes_changes());
+            // A shard that is added or renewed begins thawed.
+            let wanted = (order_of(&snapshot), snapshot.added.len(), snapshot.renewed.clone());
+            let mut is_done = snapshot.role_number == 0 || settled.as_ref() == Some(&wanted);
+            if !is_done && self.meta.leads() {
+                tokio::select! {
+                    result = self.settle_role() => match result {
+                        Ok(()) => {
+                            info!(role = snapshot.role.name(), "all shards match the cluster's role");
+                            (settled, is_done) = (Some(wanted), true);
+                        }
+                        Err(error) => warn!(%error, "a shard does not match the cluster's role yet"),
+                    },
+                    // A shard without a leader must not hold up the next role of the others.
+                    () = self.role_changed(snapshot.role_number) => continue,
+                }
+            }
+            if self.peers.is_alone() && snapshot.role.takes_changes() && !snapshot.moves.is_empty() {
+                self.continue_moves(&snapshot).await;
+                is_done = false;
+            }
+            tokio::select! {
+                () = changed => {}
+                () = tokio::time::sleep(AGAIN), if !is_done => {}
+            }
+        }
+    }
+
+    async fn role_changed(&self, role_number: u64) {
+        loop {
+            let changed = self.meta.changed();
+            if self.meta.snapshot().role_number != role_number {
+                return;
+            }
+            changed.await;
+        }
+    }
+
+    /// A single node has no driver, but a restored backup may have slots that were moving.
+    async fn continue_moves(&self, snapshot: &Snapshot) {
+        self.follow().await;
+        let statuses = self.statuses().await;
+        for update in moved_slots(&snapshot.moves, &leaders(&statuses)) {
+            self.record(update).await;
+        }
+        self.follow().await;
+    }
+}

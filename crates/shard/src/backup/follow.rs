@@ -1,0 +1,212 @@
+//! Freezes and thaws a shard, and writes the rows of another cluster into a frozen one.
+//!
+//! Each batch of a follower has whole entries of the other cluster's log, and is one entry here. So reads between two
+//! batches see whole runs. The shard derives its sums and its extra index from the batch, as it does from a decision.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use everspan_execution::State;
+use everspan_storage::Batch;
+use everspan_types::{Error, Result, ShardId, SlotMap, Usage};
+use everspan_visibility::{self as visibility, Record};
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    outcome::{Effect, Outcome},
+    rows::keys,
+    shard::{Shard, freezing::{FreezeOrder, Freezing}},
+    slots::{PostingMap, SlotRecord},
+    usage::of_run,
+};
+
+/// Most rows that one step deletes.
+const WIPE_STEP: usize = 4_096;
+
+/// A step of following another cluster. Every step is idempotent.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub enum FollowStep {
+    /// Changes no row of a run.
+    Position,
+    /// Begins to delete all rows. The shard is unreadable until the next mark.
+    BeginWipe,
+    /// Deletes the next rows. The step that deletes the last one then writes this encoded batch.
+    Wipe { first_rows: Bytes },
+    Rows {
+        /// 0 for a base.
+        manifest: u64,
+        /// Counts from 0 within the manifest.
+        part: u64,
+        /// An encoded batch.
+        rows: Bytes,
+    },
+    /// The shard has all rows of this manifest.
+    Mark { manifest: u64 },
+}
+
+/// How far a shard has followed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ShardProgress {
+    /// The last mark. None if the shard has never followed, or is not refilled yet.
+    pub manifest: Option<u64>,
+    /// The last committed entry of the shard's own log, before this step.
+    pub index: u64,
+    /// True if [`FollowStep::Wipe`] has more to delete.
+    pub is_wiping: bool,
+}
+
+/// The rows that give a shard the slots and the routes of messages that it had in a cluster that was founded with
+/// `founded` shards. Its rows from there may replace them.
+#[must_use]
+pub fn founding_rows(shard: ShardId, founded: u32) -> Batch {
+    let map = SlotMap::founded(founded);
+    let mut batch = Batch::default();
+    let slots = SlotRecord { slots: map.slots(shard), ..SlotRecord::default() };
+    batch.put(keys::SLOT_RECORD, slots.to_bytes());
+    batch.put(keys::POSTING, PostingMap::new(map).to_bytes());
+    batch
+}
+
+impl Shard {
+    /// Handles an order to freeze or to thaw. The outcome has no rows if the shard has had it before.
+    ///
+    /// # Errors
+    /// `FAILED_PRECONDITION` for a thaw of rows that may be of different moments.
+    pub(crate) fn freeze(&mut self, order: FreezeOrder) -> Result<Outcome> {
+        let FreezeOrder { role_number, is_frozen } = order;
+        let mut out = Outcome::default();
+        if role_number <= self.freezing.role_number {
+            return Ok(out);
+        }
+        if !is_frozen && self.freezing.is_torn {
+            let what = format!("shard {} does not have all of its rows", self.id);
+            return Err(Error::FailedPrecondition(what));
+        }
+        if !is_frozen && self.is_frozen {
+            out.effects.push(Effect::Filled);
+        }
+        self.is_frozen |= is_frozen;
+        let Freezing { follower, is_torn, .. } = self.freezing;
+        let wiping = self.freezing.wiping.take();
+        self.freezing =
+            Freezing { role_number, is_frozen, follower, is_torn, wiping, ..Freezing::default() };
+        out.batch.put(keys::FREEZING, self.freezing.to_bytes());
+        Ok(out)
+    }
+
+    /// Handles a step of a follower, and returns the rows to write.
+    ///
+    /// # Errors
+    /// `FAILED_PRECONDITION` if the shard is not frozen, has a later follower, or the step is out of order.
+    /// `INVALID_ARGUMENT` for invalid rows.
+    pub(crate) fn follow(&mut self, follower: u64, step: &FollowStep) -> Result<Batch> {
+        let id = self.id;
+        let refuse = |what: &str| Err(Error::FailedPrecondition(format!("shard {id} {what}")));
+        if !self.freezing.is_frozen || self.is_filling() {
+            return refuse("follows no other cluster");
+        }
+        if follower < self.freezing.follower {
+            return refuse("follows through another node now");
+        }
+        let mut next = Freezing { follower, ..self.freezing.clone() };
+        // A later follower repeats an unfinished manifest from its start, since it may cut the rows into other parts.
+        if follower > self.freezing.follower && next.applying.take().is_some() {
+            next.is_torn = true;
+        }
+        let mut batch = Batch::default();
+        match step {
+            FollowStep::Position => {}
+            FollowStep::BeginWipe => {
+                // Keys that begin with 0 belong to the table itself.
+                next.wiping = Some(Bytes::from_static(&[1]));
+                (next.marked, next.applying, next.is_torn) = (None, None, true);
+            }
+            FollowStep::Wipe { first_rows } => {
+                if let Some(from) = &next.wiping {
+                    (batch, next.wiping) = self.wipe_some(from, first_rows)?;
+                }
+            }
+            _ if next.wiping.is_some() => return refuse("is being wiped"),
+            FollowStep::Rows { manifest, part, rows } => {
+                let (last, parts) = next.applying.unwrap_or_default();
+                if next.marked >= Some(*manifest) || (*manifest, *part) < (last, parts) {
+                    return Ok(self.record_following(next, batch));
+                }
+                let is_same = *manifest == last;
+                if *part != if is_same { parts } else { 0 } {
+                    return refuse(&format!("lacks parts before {part} of manifest {manifest}"));
+                }
+                batch = self.followed_rows(rows)?;
+                // The parts of a later manifest may repeat changes that are older than the rows.
+                next.is_torn |= !is_same && next.applying.is_some();
+                next.applying = Some((*manifest, part + 1));
+            }
+            FollowStep::Mark { manifest } if next.marked >= Some(*manifest) => {}
+            FollowStep::Mark { manifest } => {
+                if next.applying.is_some_and(|(last, _)| last > *manifest) {
+                    return refuse(&format!("has rows of a later manifest than {manifest}"));
+                }
+                (next.marked, next.applying, next.is_torn) = (Some(*manifest), None, false);
+            }
+        }
+        Ok(self.record_following(next, batch))
+    }
+
+    /// How far the shard has followed, with its proposed changes.
+    pub(crate) fn progress(&self) -> ShardProgress {
+        let (manifest, is_wiping) = (self.freezing.marked, self.freezing.wiping.is_some());
+        ShardProgress { manifest, index: self.table.applied(), is_wiping }
+    }
+
+    fn record_following(&mut self, next: Freezing, mut batch: Batch) -> Batch {
+        if next != self.freezing {
+            batch.put(keys::FREEZING, next.to_bytes());
+            self.freezing = next;
+        }
+        batch
+    }
+
+    /// The next deletions, and where to continue.
+    fn wipe_some(&self, from: &[u8], first_rows: &Bytes) -> Result<(Batch, Option<Bytes>)> {
+        let part = self.scan_part(from, &[u8::MAX], WIPE_STEP)?;
+        let rows = part.rows.into_iter().filter(|(key, _)| !keys::is_of_cluster(key));
+        let mut batch = Batch::default();
+        batch.ops.extend(rows.map(|(key, _)| (key, None)));
+        if part.next.is_none() {
+            batch.merge(self.restored_rows(first_rows)?);
+        }
+        Ok((batch, part.next))
+    }
+
+    /// Decodes a follower's batch, and counts its changes of list records and of usage.
+    fn followed_rows(&mut self, raw: &Bytes) -> Result<Batch> {
+        let ops = self.restored_rows(raw)?.ops.into_iter();
+        // The other cluster's sums are of another era.
+        let rows: BTreeMap<Bytes, Option<Bytes>> =
+            ops.filter(|(key, _)| !keys::is_usage(key)).collect();
+        let (head, mut records, mut heads) = (State::head_row(), Vec::new(), Vec::new());
+        for (key, new) in &rows {
+            if visibility::is_record_key(keys::VISIBILITY, key) {
+                let read = |raw: Option<&[u8]>| raw.map(Record::from_bytes).transpose();
+                records.push((read(self.get(key)?.as_deref())?, read(new.as_deref())?));
+            } else if keys::row_in_run(key) == Some(head.as_slice()) {
+                let read = |raw: Option<&[u8]>| {
+                    let info = raw.map(|raw| State::head_of(&head, raw)).transpose();
+                    info.map_err(|e| Error::invalid(format!("rows of a backup: {e}")))
+                };
+                heads.push((read(self.get(key)?.as_deref())?, read(new.as_deref())?));
+            }
+        }
+        // Nothing fails from here on.
+        for (old, new) in &records {
+            self.lists.record_change(old.as_ref(), new.as_ref());
+        }
+        for (old, new) in &heads {
+            old.iter().for_each(|info| self.record_usage(info, of_run(info), Usage::default()));
+            new.iter().for_each(|info| self.record_usage(info, Usage::default(), of_run(info)));
+        }
+        let mut batch = Batch::default();
+        batch.ops.extend(rows);
+        Ok(batch)
+    }
+}

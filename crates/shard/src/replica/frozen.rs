@@ -1,0 +1,163 @@
+//! A frozen shard on its leader: ends the work in flight, keeps loaded runs in step with a follower's rows, and starts
+//! again after a thaw. The decisions on rows are in `backup::follow`.
+
+use std::collections::BTreeSet;
+
+use everspan_types::{Error, RunId, rpc::RpcEffect};
+use tracing::{error, info};
+
+use crate::{
+    backup::{
+        follow::FollowStep,
+        restore::is_local_row,
+    },
+    call::{Call, CallId, Request},
+    metrics,
+    outcome::{Effect, Outcome},
+    replica::{
+        Map, Replica,
+        message::{Action, Answer, Driver, ReplicaContext, RunInput},
+    },
+    rows::keys,
+    shard::freezing::FreezeOrder,
+};
+
+/// The reads that a frozen shard has sent to its runs. They start over when their run leaves memory.
+pub(super) type FrozenReads = Map<CallId, (RunId, Request)>;
+
+/// True if a frozen shard answers a call. A query needs a worker, and so a task.
+pub(super) fn is_answered_frozen(call: &Call) -> bool {
+    call.rpc().effect == RpcEffect::Reads && !matches!(call, Call::QueryWorkflow(_))
+}
+
+impl<D: Driver> Replica<D> {
+    /// Freezes or thaws the shard. Answers once that and all earlier decisions are committed.
+    pub(super) fn freeze(
+        &mut self,
+        at: &ReplicaContext<'_, D>,
+        order: FreezeOrder,
+        caller: D::Caller,
+    ) {
+        let was_frozen = self.shard.is_frozen();
+        let outcome = self.refusal_of_orders(at).map_or_else(|| self.shard.freeze(order), Err);
+        let mut outcome = match outcome {
+            Ok(outcome) => outcome,
+            Err(error) => return self.act(Action::Answer(caller, Err(error))),
+        };
+        if let Some(error) = self.shard.refusal_while_frozen().filter(|_| !was_frozen) {
+            info!(shard = %self.shard.id, "the shard is frozen");
+            self.refuse_deliveries("the shard is frozen");
+            self.giver.end();
+            self.shard.end_quiet();
+            self.unload(at, |_| true);
+            // The replies of earlier decisions come first, so only callers without a decision get this one.
+            let waiting = self.callers.keys().map(|id| Effect::Reply(*id, Err(error.clone())));
+            outcome.effects.extend(waiting);
+            self.act(Action::WakeAfter(None));
+        }
+        self.submit(at, outcome);
+        self.answer_after_pending(at, caller, Answer::Done(()));
+    }
+
+    /// Freezes a new leader whose node knows that the cluster takes no changes.
+    pub(super) fn freeze_by_role(&mut self, at: &ReplicaContext<'_, D>) {
+        let order = self.shard.role.get();
+        if order.is_frozen && self.runs.is_empty() {
+            let outcome = self.shard.freeze(order).unwrap_or_default();
+            self.submit(at, outcome);
+        }
+    }
+
+    /// Handles a step of a follower, and answers once it is committed.
+    pub(super) fn follow_step(
+        &mut self,
+        at: &ReplicaContext<'_, D>,
+        (follower, step): (u64, &FollowStep),
+        caller: D::Caller,
+    ) {
+        let was_wiping = self.shard.progress().is_wiping;
+        let batch =
+            self.refusal_of_changes(at).map_or_else(|| self.shard.follow(follower, step), Err);
+        let batch = match batch {
+            Ok(batch) => batch,
+            Err(error) => return self.act(Action::Answer(caller, Err(error))),
+        };
+        let has_rows = batch.ops.iter().any(|(key, _)| !keys::is_of_cluster(key));
+        let runs = batch.ops.iter().filter_map(|(key, _)| keys::run_of(key));
+        let changed: BTreeSet<RunId> = runs.filter(|run| self.runs.number(*run).is_some()).collect();
+        self.propose(at, Outcome { batch, ..Outcome::default() });
+        let progress = self.shard.progress();
+        if was_wiping && !progress.is_wiping {
+            self.shard.load_derived_rows();
+            self.shard.load_usage();
+            self.report_usage();
+            self.go_on_counting();
+        }
+        if has_rows {
+            self.read_followed_rows();
+        }
+        let is_torn = self.shard.freezing.is_torn;
+        if is_torn || !changed.is_empty() {
+            self.unload(at, |run| is_torn || changed.contains(&run));
+        }
+        self.answer_after_pending(at, caller, Answer::Followed(progress));
+    }
+
+    /// Reads again what the leader keeps in memory of the rows that a follower writes.
+    fn read_followed_rows(&mut self) {
+        let open_runs = self.shard.open_runs();
+        if let Err(error) = self.shard.load_open_runs() {
+            error!(shard = %self.shard.id, %error, "open runs cannot be counted");
+        }
+        metrics::add(&metrics::OPEN_EXECUTIONS, self.shard.open_runs() - open_runs);
+        if let Err(error) = self.shard.load_slots() {
+            error!(shard = %self.shard.id, %error, "the slots of a frozen shard cannot be read");
+        }
+        self.shard.forget_waiting();
+    }
+
+    /// Drops loaded runs with the inputs in their mailboxes, and routes the reads of a frozen shard again.
+    pub(super) fn unload(&mut self, at: &ReplicaContext<'_, D>, is_meant: impl Fn(RunId) -> bool) {
+        let runs = self.runs.iter().filter(|(run, _)| is_meant(*run));
+        for (run, number) in runs.map(|(run, loaded)| (run, loaded.number)).collect::<Vec<_>>() {
+            self.runs.remove(run);
+            self.act(Action::SendToRun { run, number, input: RunInput::Abandon });
+        }
+        self.forget_answered_reads();
+        let reads: Vec<_> = self.frozen_reads.extract_if(|_, (run, _)| is_meant(*run)).collect();
+        for (id, (_, request)) in reads {
+            self.route(at, id, request);
+        }
+    }
+
+    pub(super) fn forget_answered_reads(&mut self) {
+        self.frozen_reads.retain(|id, _| self.callers.contains_key(id));
+    }
+
+    /// Why a frozen shard does not route a call, if so.
+    pub(super) fn refusal_of_frozen_call(&self, call: &Call) -> Option<Error> {
+        match is_answered_frozen(call) {
+            true => self.shard.refusal_while_torn(),
+            false => self.shard.refusal_while_frozen(),
+        }
+    }
+
+    /// Turns a decision that would change a frozen shard into a refusal. No correct decision does.
+    pub(super) fn keep_frozen(&mut self, at: &ReplicaContext<'_, D>, outcome: &mut Outcome) {
+        let is_allowed = |key: &[u8]| is_local_row(key) || keys::is_usage(key);
+        if self.shard.is_filling() || outcome.batch.ops.iter().all(|(key, _)| is_allowed(key)) {
+            return;
+        }
+        let error = Error::internal(format!("a decision changes frozen shard {}", self.shard.id));
+        error!(shard = %self.shard.id, "a decision would change a frozen shard; it is dropped");
+        at.driver.suspect(&error);
+        let effects = std::mem::take(outcome).effects.into_iter();
+        outcome.effects.extend(effects.filter_map(|effect| match effect {
+            Effect::Reply(id, _) => Some(Effect::Reply(id, Err(error.clone()))),
+            _ => None,
+        }));
+        // The run has the change in memory.
+        self.frozen_reads.clear();
+        self.unload(at, |_| true);
+    }
+}

@@ -1,0 +1,210 @@
+"""A restore with --frozen answers reads, and does nothing else until it is thawed."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import pathlib
+import time
+from datetime import timedelta
+from typing import Awaitable, Callable
+
+import pytest
+import requests
+from temporalio import workflow
+from temporalio.api.batch.v1 import BatchOperationSignal
+from temporalio.api.taskqueue.v1 import TaskQueue
+from temporalio.api.workflowservice.v1 import (
+    DescribeBatchOperationRequest,
+    PollWorkflowTaskQueueRequest,
+    RegisterNamespaceRequest,
+    StartBatchOperationRequest,
+)
+from temporalio.client import (
+    Client,
+    Schedule,
+    ScheduleActionStartWorkflow,
+    ScheduleIntervalSpec,
+    ScheduleOverlapPolicy,
+    SchedulePolicy,
+    ScheduleSpec,
+)
+from temporalio.service import RPCError, RPCStatusCode
+from temporalio.worker import UnsandboxedWorkflowRunner, Worker
+
+import harness
+from cluster_commands import everspan, works
+from nodes import PATIENCE
+
+pytestmark = pytest.mark.everspan
+
+NAP = 4
+SIGNALLED = 12
+SERVING, NOT_SERVING = 1, 2
+
+
+@workflow.defn
+class Nap:
+    """Sleeps on a timer."""
+
+    @workflow.run
+    async def run(self) -> str:
+        """Ends after it."""
+        await workflow.sleep(NAP)
+        return "awake"
+
+
+def worker(client: Client) -> Worker:
+    """Runs naps."""
+    runner = UnsandboxedWorkflowRunner()
+    return Worker(client, task_queue="naps", workflows=[Nap], workflow_runner=runner)
+
+
+async def eventually(is_so: Callable[[], Awaitable[bool]]) -> None:
+    """Waits for a condition, with a bound."""
+    deadline = time.monotonic() + PATIENCE
+    while not await is_so():
+        assert time.monotonic() < deadline
+        await asyncio.sleep(0.05)
+
+
+async def everything(client: Client) -> dict[str, object]:
+    """What clients can read."""
+    listed = sorted([w.id async for w in client.list_workflows()])
+    assert (await client.count_workflows()).count == len(listed)
+    histories = [await client.get_workflow_handle(name).fetch_history() for name in listed]
+    batch = DescribeBatchOperationRequest(namespace="default", job_id="batch")
+    return {
+        "histories": {history.workflow_id: history.to_json() for history in histories},
+        "nap": (await client.get_workflow_handle("nap").describe()).status,
+        "schedules": [s.id async for s in await client.list_schedules()],
+        "actions": (await client.get_schedule_handle("often").describe()).info.num_actions,
+        "batch": await client.workflow_service.describe_batch_operation(batch),
+    }
+
+
+async def back_up_work_in_progress(node: harness.Process, backup: pathlib.Path) -> None:
+    """A timer, waiting tasks, a schedule and a batch operation are under way."""
+    client = await Client.connect(node.address)
+    for n in range(SIGNALLED):
+        await client.start_workflow("Idle", id=f"idle-{n}", task_queue="idle")
+    action = ScheduleActionStartWorkflow("Scheduled", id="scheduled", task_queue="nobody")
+    spec = ScheduleSpec(intervals=[ScheduleIntervalSpec(every=timedelta(seconds=1))])
+    policy = SchedulePolicy(overlap=ScheduleOverlapPolicy.ALLOW_ALL)
+    await client.create_schedule("often", Schedule(action=action, spec=spec, policy=policy))
+    async with worker(client):
+        nap = await client.start_workflow(Nap.run, id="nap", task_queue="naps")
+
+        async def sleeps() -> bool:
+            return (await nap.describe()).history_length >= 5
+
+        await eventually(sleeps)
+    await client.start_workflow(Nap.run, id="not-begun", task_queue="naps")
+    await client.workflow_service.start_batch_operation(
+        StartBatchOperationRequest(
+            namespace="default",
+            job_id="batch",
+            reason="a test",
+            visibility_query="WorkflowType = 'Idle'",
+            max_operations_per_second=2,
+            signal_operation=BatchOperationSignal(signal="hello", identity="test"),
+        )
+    )
+    works(node.address, "backup", "--to", str(backup))
+
+
+def role(node: harness.Process) -> tuple[str, int, int]:
+    """The role by the gauge, the status of /primaryz, and the primary's gRPC health."""
+    assert requests.get(f"http://{node.http}/readyz", timeout=10).status_code == 200
+    assert harness.health(node.address, timeout=10) == SERVING
+    lines = requests.get(f"http://{node.http}/metrics", timeout=10).text.splitlines()
+    (gauge,) = [x for x in lines if x.startswith("everspan_cluster_role{") and x.endswith(" 1")]
+    primaryz = requests.get(f"http://{node.http}/primaryz", timeout=10)
+    assert primaryz.text == gauge.split('"')[1] + "\n"
+    health = harness.health(node.address, "everspan.Primary", timeout=10)
+    return primaryz.text.strip(), primaryz.status_code, health
+
+
+async def assert_refuses_changes(node: harness.Process, client: Client) -> None:
+    """Each way to change something names the command that lets the cluster run."""
+    nap = client.get_workflow_handle("nap")
+    register = RegisterNamespaceRequest(namespace="another")
+    for call in (
+        client.start_workflow("Idle", id="new", task_queue="idle"),
+        nap.signal("hello"),
+        nap.terminate(),
+        nap.query("state"),
+        client.get_schedule_handle("often").trigger(),
+        client.workflow_service.register_namespace(register),
+    ):
+        with pytest.raises(RPCError, match="everspan cluster thaw") as refusal:
+            await call
+        assert refusal.value.status == RPCStatusCode.FAILED_PRECONDITION
+    base = f"http://{node.http}"
+    reply = requests.post(f"{base}/api/v1/namespaces/default/workflows/nap/terminate", json={})
+    assert reply.status_code == 400 and "everspan cluster thaw" in reply.text
+    # A Nexus caller must try again, or its call would be lost.
+    reply = requests.post(f"{base}/namespaces/default/task-queues/q/nexus-services/s/o", timeout=10)
+    assert reply.status_code == 503 and "everspan cluster thaw" in reply.text
+
+
+async def test_nothing_moves_until_the_thaw(tmp_path: pathlib.Path) -> None:
+    """Also after a restart, and with a worker that polls all the time."""
+    backup = tmp_path / "backup"
+    old, new = harness.process(tmp_path), harness.process(tmp_path, tmp_path / "data")
+    old.start()
+    new.start()
+    try:
+        await back_up_work_in_progress(old, backup)
+        due = time.monotonic() + NAP
+        old.kill9()
+        assert role(new) == ("primary", 200, SERVING)
+        assert "was not frozen" in works(new.address, "thaw")
+        said = works(new.address, "restore", "--from", str(backup), "--frozen")
+        assert "everspan cluster thaw" in said
+        client = await Client.connect(new.address)
+        restored = await everything(client)
+        assert restored["batch"].complete_operation_count < SIGNALLED
+        await assert_refuses_changes(new, client)
+
+        # A namespace of the configuration must not fail the start.
+        new.arguments += ["--namespace", "added-later"]
+        new.restart()
+        assert role(new) == ("frozen", 503, NOT_SERVING)
+        client = await Client.connect(new.address)
+        async with worker(client):
+            result = asyncio.create_task(client.get_workflow_handle("nap").result())
+            poll = PollWorkflowTaskQueueRequest(
+                namespace="default", task_queue=TaskQueue(name="idle")
+            )
+            while True:
+                wait = timedelta(seconds=2)
+                task = await client.workflow_service.poll_workflow_task_queue(poll, timeout=wait)
+                assert not task.task_token
+                if time.monotonic() > due:
+                    break
+            assert await everything(client) == restored
+            assert not result.done()
+            # A frozen cluster has backups, and a repeated restore leaves it frozen.
+            works(new.address, "backup", "--to", str(tmp_path / "second"))
+            works(new.address, "restore", "--from", str(backup), "--frozen")
+
+            assert json.loads(works(new.address, "thaw", "--json")) == {"was_frozen": True}
+            assert await asyncio.wait_for(result, PATIENCE) == "awake"
+            assert role(new) == ("primary", 200, SERVING)
+
+            async def goes_on() -> bool:
+                now = await everything(client)
+                return (
+                    now["actions"] > restored["actions"]
+                    and now["batch"].complete_operation_count == SIGNALLED
+                    and "TIMER_STARTED" in now["histories"]["not-begun"]
+                )
+
+            await eventually(goes_on)
+        done = everspan(new.address, "restore", "--from", str(backup), "--frozen")
+        assert done.returncode == 1 and "is not frozen" in done.stderr
+    finally:
+        for process in (old, new):
+            if process.running:
+                process.kill9()
