@@ -28,6 +28,7 @@ class Row:
     # The type of its task token; empty if it has none.
     token: str
     is_in_namespace: bool
+    reads: bool
 
     @property
     def name(self) -> str:
@@ -49,6 +50,7 @@ def _rows() -> list[Row]:
             subject=subject,
             token="".join(re.findall(r"task_token as (\w+)", rest)),
             is_in_namespace=rest.endswith(")"),
+            reads=" Reads," in rest,
         )
         for name, service, state, subject, rest in found
     ]

@@ -110,7 +110,9 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     }
     // Backups store this message as JSON, so it must be readable too.
     config.type_attribute(format!("{PACKAGE}.BackupInfo"), "#[derive(serde::Deserialize)]");
-    config.field_attribute(format!("{PACKAGE}.BackupInfo.protocol"), "#[serde(default)]");
+    // The checksum of a one-time backup covers this JSON, so it must stay as earlier releases write it.
+    let optional = "#[serde(default, skip_serializing_if = \"crate::is_zero\")]";
+    config.field_attribute(format!("{PACKAGE}.BackupInfo.protocol"), optional);
     tonic_prost_build::configure().compile_fds_with_config(set, config)?;
     Ok(())
 }

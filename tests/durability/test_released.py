@@ -67,9 +67,11 @@ async def test_released(commit: str, engine: str, tmp_path: pathlib.Path) -> Non
 
 
 @pytest.mark.parametrize("commit", WITH_BACKUP)
-async def test_released_backup(commit: str, tmp_path: pathlib.Path) -> None:
+@pytest.mark.parametrize("shards", ["4", "3"])
+async def test_released_backup(commit: str, shards: str, tmp_path: pathlib.Path) -> None:
     wanted = unpack(commit, tmp_path)
     own = harness.process(tmp_path, tmp_path / "restored")
+    own.environment = {"EVERSPAN_SHARDS_COUNT": shards}
     own.start()
     try:
         command = [harness.binary(), "cluster", "--address", own.address, "restore"]

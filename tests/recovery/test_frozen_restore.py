@@ -9,6 +9,7 @@ import time
 from datetime import timedelta
 from typing import Awaitable, Callable
 
+import grpc
 import pytest
 import requests
 from temporalio import workflow
@@ -35,6 +36,7 @@ from temporalio.worker import UnsandboxedWorkflowRunner, Worker
 import harness
 from cluster_commands import everspan, works
 from nodes import PATIENCE
+from rpc_table import ROWS
 
 pytestmark = pytest.mark.everspan
 
@@ -125,6 +127,13 @@ def role(node: harness.Process) -> tuple[str, int, int]:
     return primaryz.text.strip(), primaryz.status_code, health
 
 
+def refused_rpcs(node: harness.Process) -> set[str]:
+    """The RPCs that refuse an empty request because of the role."""
+    with grpc.insecure_channel(node.address) as channel:
+        calls = {row.name: channel.unary_unary(row.path).future(b"", timeout=2) for row in ROWS}
+        return {name for name, call in calls.items() if "cluster thaw" in (call.details() or "")}
+
+
 async def assert_refuses_changes(node: harness.Process, client: Client) -> None:
     """Each way to change something names the command that lets the cluster run."""
     nap = client.get_workflow_handle("nap")
@@ -140,6 +149,10 @@ async def assert_refuses_changes(node: harness.Process, client: Client) -> None:
         with pytest.raises(RPCError, match="everspan cluster thaw") as refusal:
             await call
         assert refusal.value.status == RPCStatusCode.FAILED_PRECONDITION
+    polls = {f"Poll{kind}TaskQueue" for kind in ("Workflow", "Activity", "Nexus")}
+    changes = {row.name for row in ROWS if not row.reads}
+    in_memory = {"RecordWorkerHeartbeat", "ShutdownWorker"}
+    assert refused_rpcs(node) == changes - polls - in_memory | {"QueryWorkflow"}
     base = f"http://{node.http}"
     reply = requests.post(f"{base}/api/v1/namespaces/default/workflows/nap/terminate", json={})
     assert reply.status_code == 400 and "everspan cluster thaw" in reply.text

@@ -4,8 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import pathlib
+import time
 
+import continuous
+import grpc
 import pytest
+from google.protobuf.empty_pb2 import Empty
+from google.protobuf.unknown_fields import UnknownFieldSet
 from temporalio import workflow
 from temporalio.client import Client, WorkflowExecutionStatus
 from temporalio.worker import UnsandboxedWorkflowRunner, Worker
@@ -160,3 +165,47 @@ async def test_into_a_cluster_that_then_splits_and_merges(
         await assert_all_end(client)
     finally:
         cluster.stop()
+
+
+def moves(node: harness.Process) -> bytes:
+    """The first of the running moves of slots, encoded. The command refuses a single node."""
+    with grpc.insecure_channel(node.address) as channel:
+        allow_single_node = b"\x08\x01"
+        reply = channel.unary_unary("/everspan.admin.v1.Admin/GetCluster")(allow_single_node)
+    fields = UnknownFieldSet(Empty.FromString(reply))
+    return next((field.data for field in fields if field.field_number == 6), b"")
+
+
+async def test_a_split_goes_on_after_the_thaw(tmp_path: pathlib.Path) -> None:
+    """A moment has a split that has begun. It is restored, frozen, into a single node."""
+    store, names = tmp_path / "store", sorted(f"idle-{n}" for n in range(100))
+    store.mkdir()
+    cluster = make(tmp_path, 3, environment=continuous.settings(store, interval_ms=50))
+    cluster.start()
+    try:
+        node = cluster.nodes[0]
+        client = await Client.connect(node.address)
+        await asyncio.gather(*(client.start_workflow("I", id=n, task_queue="q") for n in names))
+        before = (await continuous.await_shipped(node))["manifest"]
+        await asyncio.to_thread(works, node.address, "split")
+        after = (await continuous.await_shipped(node))["manifest"]
+    finally:
+        cluster.stop()
+
+    for number in sorted(range(before + 1, after), key=lambda n: abs(2 * n - before - after)):
+        with continuous.single(tmp_path / f"at-{number}", {"EVERSPAN_SHARDS_COUNT": "2"}) as new:
+            works(new.address, "restore", "--from", str(store), "--at", str(number), "--frozen")
+            if not moves(new):
+                continue
+            client = await Client.connect(new.address)
+            listed = [w.id async for w in client.list_workflows()]
+            assert len(listed) == len(set(listed)) == (await client.count_workflows()).count > 0
+            works(new.address, "thaw")
+            deadline = time.monotonic() + PATIENCE
+            while moves(new):
+                assert time.monotonic() < deadline
+                await asyncio.sleep(0.1)
+            assert sorted([w.id async for w in client.list_workflows()]) == names
+            await asyncio.gather(*(client.get_workflow_handle(n).signal("s") for n in names))
+            return
+    pytest.fail(f"no moment between {before} and {after} has a running split")

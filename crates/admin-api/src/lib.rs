@@ -56,6 +56,11 @@ pub fn status(error: Error) -> Status {
     }
 }
 
+#[allow(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]
+fn is_zero(number: &u32) -> bool {
+    *number == 0
+}
+
 #[allow(missing_docs, unreachable_pub, clippy::all, clippy::pedantic, reason = "generated")]
 mod v1 {
     include!(concat!(env!("OUT_DIR"), "/everspan.admin.v1.rs"));

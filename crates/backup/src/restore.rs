@@ -72,7 +72,10 @@ pub async fn restore(
             break;
         }
         if part.shard > info.shards {
-            return Err(Status::invalid_argument(format!("the backup has no shard {}", part.shard)));
+            return Err(Status::invalid_argument(format!(
+                "the backup has no shard {}",
+                part.shard
+            )));
         }
         if part.shard == 0 {
             let rows = Batch::decode(&part.rows);
@@ -104,7 +107,9 @@ pub async fn thaw(placement: &Placement) -> Result<bool> {
         meta.set_role(role, ClusterRole::default()).await?;
         info!("the cluster is thawed");
     } else if let Some(reason) = role.reason() {
-        return Err(Error::FailedPrecondition(format!("only a frozen restore can be thawed; {reason}")));
+        return Err(Error::FailedPrecondition(format!(
+            "only a frozen restore can be thawed; {reason}"
+        )));
     }
     if let Some(restore) = restore.filter(|restore| restore.is_done) {
         // The restore's node may have died before it started all shards.
@@ -231,7 +236,8 @@ impl<'a> RestoreAttempt<'a> {
         let (bytes, shards) = (rows.len(), &self.placement.shards);
         let step = Fill::Rows { attempt: self.attempt, number: parts.number, rows };
         (parts.number, parts.is_writing) = (parts.number + 1, true);
-        self.writes.push(Box::pin(async move { shards.fill(shard, step).await.map(|()| (shard, bytes)) }));
+        self.writes
+            .push(Box::pin(async move { shards.fill(shard, step).await.map(|()| (shard, bytes)) }));
     }
 
     /// Waits until a shard has written a part, and sends it the next one.

@@ -72,7 +72,8 @@ impl Placement {
                     () = self.role_changed(snapshot.role_number) => continue,
                 }
             }
-            if self.peers.is_alone() && snapshot.role.takes_changes() && !snapshot.moves.is_empty() {
+            if self.peers.is_alone() && snapshot.role.takes_changes() && !snapshot.moves.is_empty()
+            {
                 self.continue_moves(&snapshot).await;
                 is_done = false;
             }

@@ -25,14 +25,19 @@ pub(super) enum RoleDecision {
 
 /// True for a worker's poll for tasks.
 fn is_task_poll(rpc: &Rpc) -> bool {
-    matches!((rpc.effect, rpc.waits, rpc.needs), (RpcEffect::Changes, WaitMode::Always, Needs::Worker))
+    matches!(
+        (rpc.effect, rpc.waits, rpc.needs),
+        (RpcEffect::Changes, WaitMode::Always, Needs::Worker)
+    )
 }
 
 /// True if an RPC stores nothing and needs no task.
 fn is_for_any_role(rpc: &Rpc) -> bool {
     match rpc.effect {
         RpcEffect::Reads => rpc != api::QueryWorkflowRequest::RPC,
-        _ => [api::RecordWorkerHeartbeatRequest::RPC, api::ShutdownWorkerRequest::RPC].contains(&rpc),
+        _ => {
+            [api::RecordWorkerHeartbeatRequest::RPC, api::ShutdownWorkerRequest::RPC].contains(&rpc)
+        }
     }
 }
 
@@ -74,7 +79,10 @@ impl Frontend {
     }
 
     /// Ends a poll once another cluster is the primary, so that its worker goes there.
-    pub(super) async fn while_primary<T>(&self, poll: impl Future<Output = Result<T>>) -> Result<T> {
+    pub(super) async fn while_primary<T>(
+        &self,
+        poll: impl Future<Output = Result<T>>,
+    ) -> Result<T> {
         let mut ended = self.inner.polls_ended.subscribe();
         tokio::select! {
             biased;

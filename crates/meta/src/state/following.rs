@@ -85,10 +85,7 @@ impl Meta {
     ///
     /// # Errors
     /// `FAILED_PRECONDITION` if the cluster is no standby.
-    pub fn add_shards(
-        &mut self,
-        added: BTreeMap<ShardId, Vec<u64>>,
-    ) -> Result<Batch> {
+    pub fn add_shards(&mut self, added: BTreeMap<ShardId, Vec<u64>>) -> Result<Batch> {
         self.check_standby()?;
         let mut batch = Batch::default();
         self.put_added(added, &mut batch);

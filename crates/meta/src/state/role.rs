@@ -159,7 +159,9 @@ impl ClusterRole {
                 format!("this cluster hands over to {to}, which is about to be the primary")
             }
             Self::Standby { primary, .. } => {
-                format!("this cluster is a standby, and only answers reads: the primary is {primary}")
+                format!(
+                    "this cluster is a standby, and only answers reads: the primary is {primary}"
+                )
             }
             Self::Fenced { by, .. } => {
                 format!("this cluster is fenced, and only answers reads: the primary is {by}")
@@ -197,7 +199,10 @@ impl Snapshot {
 }
 
 impl Meta {
-    pub(crate) fn load_role(&mut self, (role, number, following): (ClusterRole, u64, FollowedRows)) {
+    pub(crate) fn load_role(
+        &mut self,
+        (role, number, following): (ClusterRole, u64, FollowedRows),
+    ) {
         let snapshot = &mut self.snapshot;
         (snapshot.role, snapshot.role_number, snapshot.following) = (role, number, Some(following));
     }

@@ -15,7 +15,10 @@ use serde::{Deserialize, Serialize};
 use crate::{
     outcome::{Effect, Outcome},
     rows::keys,
-    shard::{Shard, freezing::{FreezeOrder, Freezing}},
+    shard::{
+        Shard,
+        freezing::{FreezeOrder, Freezing},
+    },
     slots::{PostingMap, SlotRecord},
     usage::of_run,
 };

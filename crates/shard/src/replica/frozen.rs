@@ -7,10 +7,7 @@ use everspan_types::{Error, RunId, rpc::RpcEffect};
 use tracing::{error, info};
 
 use crate::{
-    backup::{
-        follow::FollowStep,
-        restore::is_local_row,
-    },
+    backup::{follow::FollowStep, restore::is_local_row},
     call::{Call, CallId, Request},
     metrics,
     outcome::{Effect, Outcome},
@@ -84,7 +81,8 @@ impl<D: Driver> Replica<D> {
         };
         let has_rows = batch.ops.iter().any(|(key, _)| !keys::is_of_cluster(key));
         let runs = batch.ops.iter().filter_map(|(key, _)| keys::run_of(key));
-        let changed: BTreeSet<RunId> = runs.filter(|run| self.runs.number(*run).is_some()).collect();
+        let changed: BTreeSet<RunId> =
+            runs.filter(|run| self.runs.number(*run).is_some()).collect();
         self.propose(at, Outcome { batch, ..Outcome::default() });
         let progress = self.shard.progress();
         if was_wiping && !progress.is_wiping {

@@ -56,7 +56,8 @@ impl<D: Driver> Replica<D> {
 
     /// Why the shard cannot freeze or thaw now, if so. An overloaded shard can.
     pub(super) fn refusal_of_orders(&self, at: &ReplicaContext<'_, D>) -> Option<Error> {
-        self.refusal_of_changes(at).filter(|error| !matches!(error, Error::ResourceExhausted { .. }))
+        self.refusal_of_changes(at)
+            .filter(|error| !matches!(error, Error::ResourceExhausted { .. }))
     }
 
     /// Why the shard takes no changes now, if so.
@@ -91,7 +92,8 @@ impl<D: Driver> Replica<D> {
     /// The reason if it cannot.
     pub(super) fn readable(&self, at: &ReplicaContext<'_, D>) -> Result<()> {
         let is_leading = self.term().is_some();
-        let refusal = self.shard.refusal_while_filling().or_else(|| self.shard.refusal_while_torn());
+        let refusal =
+            self.shard.refusal_while_filling().or_else(|| self.shard.refusal_while_torn());
         if let Some(error) = refusal.filter(|_| is_leading) {
             return Err(error);
         }
