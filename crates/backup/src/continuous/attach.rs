@@ -32,7 +32,9 @@ pub(super) async fn attach(
         if writes.is_some() {
             report_loss("all manifests");
         }
-        store.delete(vec![names::OLDEST.to_owned()]).await?;
+        if timeline.kept_from().await? > 0 {
+            store.delete(vec![names::OLDEST.to_owned()]).await?;
+        }
         return Ok(Attachment::Own(Progress::begin(Uuid::new_v4(), writer)));
     };
     let newest = match timeline.newest_manifest().await {

@@ -22,6 +22,10 @@ use super::{
 /// Delay after a shard's first failed copy. It doubles with each further one.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 const RETRY_DOUBLINGS_MAX: u32 = 6;
+/// Questions in a row without an answer, after which another node copies.
+const SILENCES_MAX: u32 = 3;
+/// Time with answers after which earlier silences do not count.
+const SILENCES_FORGOTTEN: Duration = Duration::from_secs(60);
 
 /// The name of a base, and the result of its copy.
 pub(super) type EndedCopy = (String, Result<Uploaded>);
@@ -90,9 +94,7 @@ impl BaseCopies {
             let Some(base) = progress.begin_base(shard, Uuid::new_v4(), now) else { continue };
             let (name, context) = (base.name.clone(), context.clone());
             let order = UploadOrder { timeline, manifest, work: UploadWork::Base(base) };
-            let task = self.tasks.spawn(async move {
-                (order.name().to_owned(), uploads::run_on(&context, node, order).await)
-            });
+            let task = self.tasks.spawn(copy(context, node, order));
             self.running.insert(name, RunningCopy { shard, node, task });
         }
     }
@@ -151,5 +153,19 @@ impl BaseCopies {
         self.failures.insert(shard, CopyFailures { count: count + 1, node, retry_at });
         context.view.lock().base_error =
             Some(format!("the base of shard {shard} on node {node}: {error}"));
+    }
+}
+
+/// Lets a node copy a base. A few lost questions do not end a long copy.
+async fn copy(context: Arc<Context>, node: u64, order: UploadOrder) -> EndedCopy {
+    let mut silences = 0;
+    loop {
+        let began = Instant::now();
+        let answer = uploads::run_on(&context, node, &order).await;
+        silences = if began.elapsed() > SILENCES_FORGOTTEN { 1 } else { silences + 1 };
+        if answer.is_ok() || silences == SILENCES_MAX {
+            return (order.name().to_owned(), answer.and_then(|result| result));
+        }
+        tokio::time::sleep(RETRY_DELAY).await;
     }
 }

@@ -52,7 +52,7 @@ pub struct ContinuousOptions {
 /// Why a round wrote no manifest.
 #[derive(Clone, Debug, thiserror::Error)]
 pub(super) enum RoundError {
-    /// The shards could not be cut at one moment.
+    /// The shards could not be cut at one moment, or a leader went away before it shipped.
     #[error("no cut: {0}")]
     Void(Error),
     /// The store failed a request, or a node its upload.

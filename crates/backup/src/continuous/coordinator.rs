@@ -276,10 +276,7 @@ impl Coordinator {
             Attachment::Blocked { newest, reason } => (reason, newest),
         };
         if blocked.is_none() {
-            warn!(
-                reason,
-                "the backup is blocked: its store belongs to another cluster"
-            );
+            warn!(reason, "the backup is blocked: its store belongs to another cluster");
         }
         self.context.view.lock().blocked = Some(reason);
         metrics::update(|metrics| metrics.blocked.set(1));

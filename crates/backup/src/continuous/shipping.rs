@@ -7,7 +7,7 @@ use std::{
 
 use everspan_shard::CutPosition;
 use everspan_timeline::{LogPosition, Progress, names};
-use everspan_types::ShardId;
+use everspan_types::{Error, ShardId};
 use futures::{StreamExt, stream::FuturesUnordered};
 use uuid::Uuid;
 
@@ -61,14 +61,15 @@ impl Shipper {
                 let shards: Vec<ShardId> = ranges.iter().map(|range| range.shard).collect();
                 let work =
                     UploadWork::Segment { name: name.clone(), ranges, halvings: self.halvings };
-                let upload =
-                    uploads::run_on(context, node, UploadOrder { timeline, manifest, work });
-                running.push(async move { (node, name, shards, upload.await) });
+                let order = UploadOrder { timeline, manifest, work };
+                running.push(async move {
+                    (node, name, shards, uploads::run_on(context, node, &order).await)
+                });
             }
             let Some((node, name, shards, uploaded)) = running.next().await else { break };
             busy.remove(&node);
             let lacking = match uploaded {
-                Ok(Uploaded::Segment { shipped, lacking }) => {
+                Ok(Ok(Uploaded::Segment { shipped, lacking })) => {
                     if !shipped.is_empty() {
                         progress.record_segment(name, &shipped);
                         self.halvings = self.halvings.saturating_sub(1);
@@ -76,14 +77,13 @@ impl Shipper {
                     lacking
                 }
                 // A lost follower must not delay the new base of a shard whose leader lacks the entries.
-                Err(_)
-                    if !context.placement.peers.is_reachable(node)
-                        && node != context.placement.peers.me()
-                        && cut.iter().all(|at| at.leader != node) =>
-                {
-                    shards
+                Err(_) if cut.iter().all(|at| at.leader != node) => shards,
+                Err(error) => {
+                    let what = format!("node {node} did not ship its logs: {error}");
+                    failure.get_or_insert(RoundError::Void(Error::unavailable(what)));
+                    Vec::new()
                 }
-                other => {
+                Ok(other) => {
                     let reason = other.err().map_or("a wrong answer".into(), |e| e.to_string());
                     failure.get_or_insert(RoundError::Store(format!("node {node}: {reason}")));
                     Vec::new()
@@ -93,7 +93,9 @@ impl Shipper {
                 unshipped.get_mut(&shard).and_then(|shard| shard.nodes.pop_front());
             }
         }
-        self.halvings = (self.halvings + u32::from(failure.is_some())).min(HALVINGS_MAX);
+        if matches!(failure, Some(RoundError::Store(_))) {
+            self.halvings = (self.halvings + 1).min(HALVINGS_MAX);
+        }
         failure.map_or(Ok(()), Err)
     }
 }

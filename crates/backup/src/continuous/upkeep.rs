@@ -81,7 +81,15 @@ impl Upkeep {
                 }
                 self.context.view.lock().upkeep_error = result.err().map(|e| e.to_string());
             }
-            tokio::time::sleep(pause).await;
+            // The status should not lack the oldest moment for long after the first one.
+            let until = Instant::now() + pause;
+            while Instant::now() < until {
+                tokio::time::sleep(self.context.options.interval.min(pause)).await;
+                if view.newest_moment.is_none() && self.context.view.lock().newest_moment.is_some()
+                {
+                    break;
+                }
+            }
         }
     }
 

@@ -37,12 +37,12 @@ const PART_DELAY: Duration = Duration::from_millis(250);
 const LAG_MAX: Duration = Duration::from_secs(2);
 const LAG_DELAY: Duration = Duration::from_millis(20);
 
-/// Lets a node upload, however long that takes.
+/// Lets a node upload, however long that takes. The outer error means that the node did not answer.
 pub(super) async fn run_on(
     context: &Arc<Context>,
     node: u64,
-    order: UploadOrder,
-) -> Result<Uploaded> {
+    order: &UploadOrder,
+) -> Result<Result<Uploaded>> {
     loop {
         let result = if node == context.placement.peers.me() {
             poll(context, order.clone()).await
@@ -50,7 +50,7 @@ pub(super) async fn run_on(
             context.request(node, &BackupQuestion::Upload(order.clone()), ANSWER_MAX).await?
         };
         if let Some(result) = result {
-            return result;
+            return Ok(result);
         }
     }
 }

@@ -1,0 +1,290 @@
+"""The continuous backup goes on by itself, and says so when it cannot."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import pathlib
+import shutil
+import time
+
+import pytest
+from continuous import (
+    INTERVAL,
+    Chain,
+    await_shipped,
+    await_status,
+    everspan,
+    metric,
+    restored_links,
+    settings,
+    single,
+    status,
+)
+
+import stores
+from nodes import cluster as make
+from nodes import until
+
+pytestmark = pytest.mark.everspan
+
+
+def objects(store: pathlib.Path, folder: str = "") -> list[pathlib.Path]:
+    """The objects in a directory, in order."""
+    return sorted(path for path in (store / folder).rglob("*") if path.is_file())
+
+
+async def test_a_single_node_ships_rests_and_writes_when_it_stops(tmp_path: pathlib.Path) -> None:
+    store, chain = tmp_path / "store", Chain()
+    with single(tmp_path / "node", {}) as node:
+        await chain.extend(node, 10)
+        assert (status(node)["state"], status(node)["is_healthy"]) == ("off", True)
+        refused = everspan("backup", "take-over", "--address", node.address)
+        assert refused.returncode == 1 and "backup.to" in refused.stderr
+        node.environment = settings(store)
+        node.restart()
+        await chain.extend(node, 10)
+        await await_shipped(node)
+        seen = await await_status(node, "working", lambda s: s["can_fence"] and s["oldest_moment"])
+        assert (seen["role"], seen["is_encrypted"]) == ("primary", False)
+        text = everspan("backup", "status", "--address", node.address).stdout
+        assert all(word in text for word in ("working", str(store), "newest moment")), text
+
+        # Idle rounds write nothing and hold nothing, and yet the backup stays fresh.
+        before = objects(store), metric(node, "hold_seconds_count")
+        for _ in range(4):
+            await await_shipped(node)
+        assert (objects(store), metric(node, "hold_seconds_count")) == before
+        assert metric(node, "age_seconds") < 5
+
+        # After a crash it goes on without new bases. Only the stop writes the last links.
+        bases = objects(store, "bases")
+        await chain.extend(node, 5)
+        node.environment = settings(store, interval_ms=60_000)
+        node.restart()
+        await await_status(node, "working", lambda s: s["manifest"] > seen["manifest"])
+        await chain.extend(node, 5)
+        node.stop()
+        assert objects(store, "bases") == bases
+    assert await restored_links(tmp_path, store) == 30
+
+
+async def test_three_nodes_go_on_through_splits_merges_and_kills(tmp_path: pathlib.Path) -> None:
+    store, chain = tmp_path / "store", Chain()
+    cluster = make(tmp_path, environment=settings(store))
+    try:
+        await asyncio.to_thread(cluster.start)
+        first = await await_shipped(cluster.nodes[0])
+        leader = cluster.nodes[first["coordinator"] - 1]
+        stays, other = cluster.others(leader)
+        # Moments, each with the number of links that it must have.
+        moments: list[tuple[int, int]] = []
+
+        async def record_moment() -> None:
+            links = chain.acknowledged
+            moments.append(((await await_shipped(stays))["manifest"], links))
+
+        def asleep() -> float:
+            return sum(node.metric("everspan_replicas_asleep") for node in cluster.nodes)
+
+        until(lambda: asleep() >= 3 * cluster.shards, lambda: f"{asleep()} replicas sleep")
+        await await_shipped(stays)
+        assert asleep() >= 3 * cluster.shards
+        async with chain.growing(stays):
+            for command in ("split", "merge"):
+                links, before = chain.acknowledged, (await await_shipped(stays))["manifest"]
+                done = await asyncio.to_thread(cluster.command, command, node=stays)
+                assert done.returncode == 0, done.stderr
+                after = (await await_shipped(stays))["manifest"]
+                moments.append(((before + after) // 2, links))
+            assert metric(leader, "gaps_total") == 0
+
+            # The next coordinator, and a restarted node, know how old the backup is.
+            away = store.rename(tmp_path / "away")
+            store.touch()
+            await await_status(stays, "behind")
+            broken_at = time.monotonic()
+            leader.kill9()
+            await await_status(stays, "behind", lambda s: s["coordinator"] != leader.number)
+            await asyncio.to_thread(leader.start)
+            await await_status(leader, "behind")
+            for node in cluster.nodes:
+                broken_for = time.monotonic() - broken_at
+                assert metric(node, "age_seconds") > broken_for
+            store.unlink()
+            away.rename(store)
+            await record_moment()
+            other.kill9()
+            await record_moment()
+            await asyncio.to_thread(other.start)
+        await record_moment()
+        assert status(stays)["epoch"] == 1
+        for node in cluster.nodes:
+            await await_status(node, "working")
+    finally:
+        cluster.stop()
+    for number, links in moments:
+        assert await restored_links(tmp_path, store, number) >= links
+    assert moments[-1][1] == chain.acknowledged
+
+
+async def test_a_broken_store_stops_nothing_and_the_backup_catches_up(
+    tmp_path: pathlib.Path, store_proxy: stores.StoreProxy
+) -> None:
+    bucket, chain = store_proxy.bucket, Chain()
+    environment = {**bucket.environment, **settings(bucket.url, log_bytes_max=256 << 10)}
+
+    def bases() -> set[str]:
+        return {name for name in bucket.names() if name.startswith("bases/")}
+
+    store_proxy.hang()
+    with single(tmp_path / "node", environment) as node:
+        await chain.extend(node, 5)
+        assert status(node)["state"] == "starting" and not status(node)["is_healthy"]
+        assert metric(node, "age_seconds") > 0
+        store_proxy.heal()
+        await await_shipped(node)
+        first_bases = bases()
+
+        # The logs bridge these faults.
+        store_proxy.lose_replies(only="PUT .*/manifests/", times=3)
+        await chain.extend(node, 5)
+        await await_shipped(node)
+        store_proxy.fail(507, "InsufficientStorage", only="PUT")
+        await chain.extend(node, 5)
+        behind = await await_status(node, "behind")
+        assert behind["last_error"] and metric(node, "failures_total") > 0
+        store_proxy.hang()
+        await chain.extend(node, 5)
+        store_proxy.heal()
+        bridged = await await_shipped(node)
+        assert (bases(), metric(node, "gaps_total")) == (first_bases, 0)
+
+        # They cannot bridge this one.
+        store_proxy.hang()
+        chain.payload_bytes = 64 << 10
+        await chain.extend(node, 40)
+        began = time.monotonic()
+        node.stop()
+        assert time.monotonic() - began < 8
+        assert "the backup lacks the last changes" in node.tail()
+        node.start()
+        await chain.extend(node, 20)
+        store_proxy.heal()
+        await await_shipped(node)
+        assert metric(node, "gaps_total") > 0 and bases() > first_bases
+    restore = {"url": bucket.url, "environment": bucket.environment}
+    assert await restored_links(tmp_path, at=bridged["manifest"], **restore) == 20
+    assert await restored_links(tmp_path, **restore) == 80
+
+
+async def test_expiry_keeps_the_store_small_and_its_oldest_moment_whole(
+    tmp_path: pathlib.Path,
+) -> None:
+    store, chain = tmp_path / "store", Chain()
+    orphan = store / "segments" / f"{0:012}" / f"{1:012}-{'a' * 32}"
+    foreign = store / "segments" / "notes.txt"
+    with single(tmp_path / "node", settings(store, keep="2s")) as node:
+        await chain.extend(node, 20)
+        await await_shipped(node)
+        orphan.parent.mkdir(parents=True, exist_ok=True)
+        early = [*objects(store, "manifests"), *objects(store, "segments"), orphan]
+        early += objects(store, "bases")
+        orphan.write_text("of a failed round")
+        foreign.write_text("not of the backup")
+        async with chain.growing(node):
+
+            def left() -> list[pathlib.Path]:
+                return [path for path in early if path.exists()]
+
+            await asyncio.to_thread(until, lambda: not left(), lambda: str(left()))
+        await await_shipped(node)
+        assert metric(node, "losses_total") == 0 and foreign.exists()
+        node.stop()
+    listed = everspan("backup", "list", "--from", store, "--json")
+    assert listed.returncode == 0, listed.stderr
+    oldest = json.loads(listed.stdout)["ranges"][0]["first"]
+    assert 20 <= await restored_links(tmp_path, store, oldest) <= chain.acknowledged
+    assert await restored_links(tmp_path, store) == chain.acknowledged
+
+
+async def test_lost_objects_are_noticed_and_replaced(tmp_path: pathlib.Path) -> None:
+    store, chain = tmp_path / "store", Chain()
+    losses = {
+        "newest manifest": lambda: objects(store, "manifests")[-1].unlink(),
+        "damaged manifest": lambda: objects(store, "manifests")[-1].write_text("damaged"),
+        "segment": lambda: objects(store, "segments")[-1].unlink(),
+        "base": lambda: objects(store, "bases")[-1].unlink(),
+        "meta": lambda: objects(store, "meta")[-1].unlink(),
+        "all": lambda: [shutil.rmtree(folder) for folder in store.iterdir()],
+    }
+    with single(tmp_path / "node", settings(store)) as node:
+        for name, lose in losses.items():
+            await await_shipped(node)
+            await chain.extend(node, 8)
+            await await_shipped(node)
+            count = metric(node, "losses_total")
+            lose()
+            until(lambda n=count: metric(node, "losses_total") > n, lambda n=name: n)
+            await await_shipped(node)
+            assert await restored_links(tmp_path, store) == chain.acknowledged, name
+
+
+async def test_a_second_cluster_is_blocked_until_it_takes_over(tmp_path: pathlib.Path) -> None:
+    store, old, new = tmp_path / "store", Chain(), Chain()
+    with single(tmp_path / "first", settings(store)) as first:
+        await old.extend(first, 7)
+        await await_shipped(first)
+        last = await await_status(first, "working", lambda s: s["can_fence"])
+        refused = everspan("backup", "take-over", "--address", first.address)
+        assert refused.returncode == 1 and "not blocked" in refused.stderr
+        before = objects(store)
+        with single(tmp_path / "second", settings(store)) as second:
+            await new.extend(second, 3)
+            blocked = await await_status(second, "blocked")
+            assert first.address.split(":")[1] in blocked["detail"] and not blocked["is_healthy"]
+            assert metric(second, "blocked") == 1
+            assert metric(second, "objects_total") == 0 and objects(store) == before
+
+            done = everspan("backup", "take-over", "--address", second.address)
+            assert done.returncode == 0, done.stderr
+            assert (await await_shipped(second))["epoch"] == 2
+            fenced = await await_status(first, "paused")
+            assert (fenced["role"], fenced["is_healthy"]) == ("fenced", False)
+    assert await restored_links(tmp_path, store) == 3
+    assert await restored_links(tmp_path, store, last["manifest"]) == 7
+
+
+async def test_nodes_with_directories_of_their_own_make_no_moment(tmp_path: pathlib.Path) -> None:
+    cluster = make(tmp_path)
+    for node in cluster.nodes:
+        node.environment = settings(tmp_path / f"store-{node.number}")
+    try:
+        await asyncio.to_thread(cluster.start)
+        async with Chain().growing(cluster.nodes[0]):
+            seen = await await_status(cluster.nodes[0], "behind")
+        assert "all nodes need the same store" in seen["detail"]
+        ages = [metric(node, "age_seconds") for node in cluster.nodes]
+        assert min(ages) > INTERVAL
+    finally:
+        cluster.stop()
+
+
+@pytest.mark.parametrize("target", ["store", "other-store"])
+async def test_a_restored_cluster_has_a_backup_again(tmp_path: pathlib.Path, target: str) -> None:
+    store, chain = tmp_path / "store", Chain()
+    with single(tmp_path / "lost", settings(store)) as lost:
+        await chain.extend(lost, 12)
+        await await_shipped(lost)
+    environment = {**settings(tmp_path / target), "EVERSPAN_SHARDS_COUNT": "3"}
+    with single(tmp_path / "new", environment) as new:
+        await await_status(new, "blocked" if target == "store" else "working")
+        done = everspan("cluster", "--address", new.address, "restore", "--from", store)
+        assert done.returncode == 0, done.stderr
+        if target == "store":
+            await await_status(new, "blocked")
+            done = everspan("backup", "take-over", "--address", new.address)
+            assert done.returncode == 0, done.stderr
+        await chain.extend(new, 6)
+        await await_shipped(new)
+    assert await restored_links(tmp_path, tmp_path / target) == 18
