@@ -10,6 +10,7 @@ use crate::{
     addresses::host,
     chaos::{self, ChaosArgs},
     fault_args::FaultArgs,
+    standby::StandbyArgs,
 };
 
 /// The variable of `drills.enabled`. A local cluster allows drills unless it is set.
@@ -67,6 +68,9 @@ pub struct DevArgs {
     /// Number of times that a client must unlock time skipping before it starts.
     #[arg(skip)]
     pub time_locks: u32,
+    /// A second site.
+    #[command(flatten)]
+    pub sites: StandbyArgs,
     /// Faults of a cluster.
     #[command(flatten)]
     pub chaos: ChaosArgs,
@@ -79,7 +83,7 @@ impl DevArgs {
     /// True if the data directory is deleted when the process ends.
     #[must_use]
     pub fn is_ephemeral(&self) -> bool {
-        self.ephemeral || self.time_skipping
+        self.ephemeral || self.time_skipping || self.sites.drill
     }
 
     /// Builds the configuration from these flags and the environment.
@@ -134,6 +138,12 @@ impl DevArgs {
             return Err(Error::Conflict {
                 key: "--nodes".into(),
                 message: "several nodes need ports other than 0".into(),
+            });
+        }
+        if self.sites.standby && ports[..2].iter().any(|address| address.port() == 0) {
+            return Err(Error::Conflict {
+                key: "--standby".into(),
+                message: "two sites need ports other than 0".into(),
             });
         }
         if self.chaos.is_on {

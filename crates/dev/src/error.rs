@@ -2,7 +2,7 @@
 
 use everspan_node::{ServeError, data_dir};
 
-use crate::local_cluster;
+use crate::{local_cluster, standby::SitesError};
 
 /// An error that ends a development server.
 #[derive(Debug, thiserror::Error)]
@@ -15,6 +15,8 @@ pub enum DevError {
     Serve(#[from] ServeError),
     #[error(transparent)]
     Cluster(#[from] local_cluster::Error),
+    #[error(transparent)]
+    Sites(#[from] SitesError),
     #[error("--tls: {0}")]
     Tls(String),
     #[error("{0}")]

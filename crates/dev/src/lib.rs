@@ -12,6 +12,7 @@ mod fault_args;
 mod local_cluster;
 pub mod pause;
 mod run;
+mod standby;
 mod start_dev;
 pub mod test_server;
 pub mod web_ui;

@@ -21,6 +21,7 @@ use std::{
 };
 
 use everspan_listen::Address;
+use everspan_node::signals::Signals;
 
 use everspan_config::Config;
 use everspan_config::{self as config, ClusterNode, MEMORY_BYTES_MIN};
@@ -46,7 +47,7 @@ pub enum Error {
         reason: String,
     },
     /// A node ended.
-    #[error("node {node} ended before it was ready. The last lines of {}:\n{tail}", log.display())]
+    #[error("{} ended before it was ready. The last lines of {}:\n{tail}", node_name(*node, " "), log.display())]
     Ended {
         node: u64,
         log: PathBuf,
@@ -59,6 +60,11 @@ pub enum Error {
         /// Directory of the logs.
         dir: PathBuf,
     },
+}
+
+/// A node's name in messages and files. A single node has no number.
+fn node_name(id: u64, separator: &str) -> String {
+    if id == 0 { "node".into() } else { format!("node{separator}{id}") }
 }
 
 /// A node in a child process.
@@ -79,19 +85,39 @@ pub(crate) struct LocalNode {
     is_gone: bool,
 }
 
+impl LocalNode {
+    /// The ID of its process, unless that is known to have ended.
+    pub(crate) fn pid(&self) -> Option<u32> {
+        (!self.is_gone).then(|| self.child.id())
+    }
+}
+
 /// The running nodes.
 #[derive(Debug)]
 pub(crate) struct LocalCluster {
     pub(crate) nodes: Vec<LocalNode>,
 }
 
-fn failed(what: impl Into<String>) -> impl FnOnce(io::Error) -> Error {
+/// Turns the system's error into that of a failed action.
+pub(crate) fn failed(what: impl Into<String>) -> impl FnOnce(io::Error) -> Error {
     let what = what.into();
     move |e| Error::Io { what, reason: e.to_string() }
 }
 
-fn shifted(address: &Address, by: u64) -> Address {
+/// The address with a later port.
+pub(crate) fn shifted(address: &Address, by: u64) -> Address {
     address.with_port(address.port().saturating_add(u16::try_from(by).unwrap_or(u16::MAX)))
+}
+
+/// Gives one of `count` nodes its share of the machine's cores and memory.
+pub(crate) fn share_machine(config: &mut Config, count: u64) {
+    let count = usize::try_from(count).unwrap_or(1).max(1);
+    if config.node.memory_bytes == 0 {
+        config.node.memory_bytes =
+            (everspan_node::memory_budget(config) / count).max(MEMORY_BYTES_MIN);
+    }
+    let cores = &mut config.threads.cores;
+    *cores = if *cores == 0 { everspan_node::machine_cores() } else { *cores }.div_ceil(count);
 }
 
 /// Returns the configuration of each node, with consecutive ports, its own directory, and a share of the
@@ -101,17 +127,9 @@ pub(crate) fn configs(base: &Config, count: u64) -> Vec<Config> {
     let nodes: Vec<ClusterNode> = (1..=count)
         .map(|id| ClusterNode { id, address: shifted(&base.cluster.address, id - 1).to_string() })
         .collect();
-    let cores =
-        if base.threads.cores == 0 { everspan_node::machine_cores() } else { base.threads.cores };
-    let part = cores.div_ceil(usize::try_from(count).unwrap_or(1).max(1));
-    let memory_bytes = match base.node.memory_bytes {
-        0 => (everspan_node::memory_budget(base) / count.max(1) as usize).max(MEMORY_BYTES_MIN),
-        configured => configured,
-    };
     let node = |id: u64| {
         let mut config = base.clone();
-        config.threads.cores = part;
-        config.node.memory_bytes = memory_bytes;
+        share_machine(&mut config, count);
         config.node.data_dir = base.node.data_dir.join(format!("node-{id}"));
         config.grpc.address = shifted(&base.grpc.address, id - 1);
         config.http.address = shifted(&base.http.address, id - 1);
@@ -216,15 +234,19 @@ impl LocalCluster {
         ended
     }
 
-    /// Stops all nodes, and waits until they have ended or `gives_up` returns true.
-    pub(crate) fn stop(&mut self, mut gives_up: impl FnMut() -> bool) {
+    /// Stops all nodes, and waits until they have ended. Another signal ends the process.
+    pub(crate) async fn stop_unless_signalled(mut self, signals: &mut Signals) {
+        tokio::select! {
+            _ = tokio::task::spawn_blocking(move || self.stop()) => {}
+            code = signals.second() => std::process::exit(code),
+        }
+    }
+
+    fn stop(&mut self) {
         for node in &mut self.nodes {
             drop(node.child.stdin.take());
         }
         while self.nodes.iter().any(|node| !node.is_gone) {
-            if gives_up() {
-                return;
-            }
             self.ended();
             thread::sleep(POLL_INTERVAL);
         }
@@ -250,11 +272,11 @@ fn spawn(config: &Config, acknowledged: Option<PathBuf>) -> Result<LocalNode, Er
     let (id, dir) = (config.cluster.node_id, &config.node.data_dir);
     let parent = dir.parent().unwrap_or(Path::new(".")).to_owned();
     fs::create_dir_all(&parent).map_err(failed(format!("cannot create {}", parent.display())))?;
-    let file = parent.join(format!("node-{id}.toml"));
-    let mut text = format!("# Written by `everspan dev` for node {id}.\n");
+    let file = parent.join(node_name(id, "-")).with_extension("toml");
+    let mut text = format!("# Written by `everspan dev` for {}.\n", node_name(id, " "));
     let _ = write!(text, "{}", config::to_toml(config));
     fs::write(&file, text).map_err(failed(format!("cannot write {}", file.display())))?;
-    let path = parent.join(format!("node-{id}.log"));
+    let path = file.with_extension("log");
     let cannot = || failed(format!("cannot write {}", path.display()));
     let log = File::options().create(true).append(true).open(&path).map_err(cannot())?;
     let binary = std::env::current_exe().map_err(failed("cannot find the everspan binary"))?;

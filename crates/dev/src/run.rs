@@ -6,6 +6,7 @@ use everspan_chaos::ChaosReport;
 use everspan_client::output::println;
 use everspan_config::{Config, environment};
 use everspan_node::{DataDir, ServeError, init_process, serve, signals::Signals};
+use tempfile::TempDir;
 
 use crate::{
     addresses::reachable,
@@ -14,6 +15,7 @@ use crate::{
     dev_tls::DevTls,
     error::DevError,
     local_cluster::{self, LocalCluster},
+    standby,
     start_dev::{StartDev, StartDevArgs},
     web_ui::WebUiArgs,
 };
@@ -54,6 +56,11 @@ fn run(
     let mut config = args.config(environment().chain(settings))?;
     init_process(&config)?;
     let tls = args.tls.then(|| DevTls::make(&mut config)).transpose().map_err(DevError::Tls)?;
+    if args.sites.standby {
+        let _temporary = use_temporary(args, &mut config)?;
+        let load = |variables| args.config(variables);
+        return Ok(standby::run(args.sites, &config, args.is_ephemeral(), load)?);
+    }
     if args.nodes > 1 {
         return dev_cluster(args, config, tls.as_ref());
     }
@@ -120,13 +127,19 @@ fn scheme(config: &Config) -> &'static str {
     if config.tls.files().is_some() { "https" } else { "http" }
 }
 
-/// Runs several nodes, each in its own process.
-fn dev_cluster(args: &DevArgs, mut config: Config, tls: Option<&DevTls>) -> Result<(), DevError> {
-    let temporary = args.ephemeral.then(|| tempfile::Builder::new().prefix("everspan-").tempdir());
-    let temporary = temporary.transpose().map_err(DevError::Temporary)?;
+/// Gives ephemeral child processes a data directory, which is deleted when the returned value is dropped.
+fn use_temporary(args: &DevArgs, config: &mut Config) -> Result<Option<TempDir>, DevError> {
+    let make = || tempfile::Builder::new().prefix("everspan-").tempdir();
+    let temporary = args.is_ephemeral().then(make).transpose().map_err(DevError::Temporary)?;
     if let Some(dir) = &temporary {
         config.node.data_dir = dir.path().to_owned();
     }
+    Ok(temporary)
+}
+
+/// Runs several nodes, each in its own process.
+fn dev_cluster(args: &DevArgs, mut config: Config, tls: Option<&DevTls>) -> Result<(), DevError> {
+    let temporary = use_temporary(args, &mut config)?;
     let system = actix_rt::System::new();
     let mut signals = system.block_on(async { Signals::catch() }).map_err(ServeError::Signals)?;
     let configs = local_cluster::configs(&config, args.nodes);
@@ -161,15 +174,7 @@ fn dev_cluster(args: &DevArgs, mut config: Config, tls: Option<&DevTls>) -> Resu
         system.block_on(watch(&mut cluster, &mut signals));
         None
     };
-    system.block_on(async {
-        let ended = tokio::task::spawn_blocking(move || {
-            cluster.stop(|| false);
-        });
-        tokio::select! {
-            _ = ended => {}
-            code = signals.second() => std::process::exit(code),
-        }
-    });
+    system.block_on(cluster.stop_unless_signalled(&mut signals));
     drop(temporary);
     report.and_then(|report| report.verdict()).map_or(Ok(()), |broken| Err(DevError::Chaos(broken)))
 }

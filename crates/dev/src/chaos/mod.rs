@@ -27,8 +27,8 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 use uuid::Uuid;
 
 pub use self::ack_log::AckLogWriter;
-pub(crate) use self::pulses::NAMESPACE;
-use self::{clients::NodeClient, pulses::Pulses};
+use self::pulses::Pulses;
+pub(crate) use self::{clients::NodeClient, pulses::NAMESPACE};
 use crate::local_cluster::LocalCluster;
 use everspan_client::connect::NodeArgs;
 use everspan_client::output::say;
