@@ -1,5 +1,6 @@
 //! Answers the calls of the admin service.
 
+mod backup_status;
 mod drill;
 mod import;
 mod keys;
@@ -15,6 +16,7 @@ use std::{
 };
 
 use everspan_admin_api::{
+    ThawRequest, Thawed,
     Admin, AllNamespaceLimits, ApiKeys, BackupPart, BackupRequest, Cluster, CreateApiKeyRequest,
     CreatedApiKey, Done, DrainNodeRequest, EndDrillRequest, EndFaultRequest, GetClusterRequest,
     GetNewNodeRequest, ImportRunRequest, ImportScheduleRequest, ImportedRun, ImportedSchedule,
@@ -49,6 +51,8 @@ pub struct AdminService {
     /// Default limits of namespaces.
     pub limits: Arc<Limits>,
     pub drills: DrillMember,
+    pub standby: backup::standby::StandbyService,
+    pub backup: backup::continuous::ContinuousBackup,
 }
 
 fn done(outcome: everspan_types::Result<()>) -> Result<Response<Done>, Status> {
@@ -200,6 +204,8 @@ impl AdminService {
             answering_node: peers.me(),
             drill: self.drills.known(),
             automatic_splits: splits::message(&self.placement, &sizes, is_settled),
+            role: self.placement.meta.snapshot().role.name().to_owned(),
+            role_detail: self.placement.meta.snapshot().role.reason().unwrap_or_default(),
         }
     }
 
@@ -438,9 +444,52 @@ impl Admin for AdminService {
         done(Ok(()))
     }
 
+    async fn promote(
+        &self,
+        request: Request<everspan_admin_api::PromoteRequest>,
+    ) -> Result<Response<everspan_admin_api::Promoted>, Status> {
+        self.standby.promote(request.into_inner()).await.map(Response::new).map_err(status)
+    }
+
+    async fn switch_over(
+        &self,
+        request: Request<everspan_admin_api::SwitchOverRequest>,
+    ) -> Result<Response<everspan_admin_api::SwitchedOver>, Status> {
+        self.standby.switch_over(request.into_inner()).await.map(Response::new).map_err(status)
+    }
+
+    type ListUnshippedStream = backup::standby::UnshippedStream;
+
+    async fn list_unshipped(
+        &self,
+        _: Request<everspan_admin_api::ListUnshippedRequest>,
+    ) -> Result<Response<Self::ListUnshippedStream>, Status> {
+        self.standby.unshipped().await.map(Response::new).map_err(status)
+    }
+
+    async fn get_backup_status(
+        &self,
+        _: Request<everspan_admin_api::GetBackupStatusRequest>,
+    ) -> Result<Response<everspan_admin_api::BackupStatus>, Status> {
+        self.backup_status().await.map(Response::new)
+    }
+
+    async fn take_over_backup(
+        &self,
+        _: Request<everspan_admin_api::TakeOverBackupRequest>,
+    ) -> Result<Response<everspan_admin_api::BackupStatus>, Status> {
+        self.backup.take_over().await.map_err(status)?;
+        self.backup_status().await.map(Response::new)
+    }
+
     type BackupStream = PartStream;
 
     async fn backup(&self, _: Request<BackupRequest>) -> Result<Response<PartStream>, Status> {
+        // The shards of a standby are at different moments while it applies one.
+        if let role @ everspan_meta::ClusterRole::Standby { .. } = &self.placement.meta.snapshot().role {
+            let reason = role.reason().unwrap_or_default();
+            return Err(Status::failed_precondition(format!("back up the primary instead: {reason}")));
+        }
         Ok(Response::new(backup::begin(self.placement.clone(), self.name.clone())))
     }
 
@@ -448,6 +497,18 @@ impl Admin for AdminService {
         &self,
         parts: Request<Streaming<BackupPart>>,
     ) -> Result<Response<Restored>, Status> {
-        backup::restore(&self.placement, parts.into_inner()).await.map(Response::new)
+        backup::restore(&self.placement, parts.into_inner(), false).await.map(Response::new)
+    }
+
+    async fn restore_frozen(
+        &self,
+        parts: Request<Streaming<BackupPart>>,
+    ) -> Result<Response<Restored>, Status> {
+        backup::restore(&self.placement, parts.into_inner(), true).await.map(Response::new)
+    }
+
+    async fn thaw(&self, _: Request<ThawRequest>) -> Result<Response<Thawed>, Status> {
+        let was_frozen = backup::thaw(&self.placement).await.map_err(status)?;
+        Ok(Response::new(Thawed { was_frozen }))
     }
 }

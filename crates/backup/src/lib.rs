@@ -16,11 +16,20 @@
 //! What lives here: the files of a backup, and the node's side of writing and restoring one. What may not: the command
 //! line, and what rows mean.
 
+mod audit;
+pub mod continuous;
 mod copier;
 mod files;
+mod follower;
+mod layout;
+pub mod moments;
 mod restore;
 mod source;
+pub mod standby;
 
+pub use audit::RowAudit;
+pub use everspan_shard::TransitScan;
 pub use files::{BackupError, BackupReader, BackupWriter, Manifest};
-pub use restore::restore;
+pub use follower::Follower;
+pub use restore::{restore, thaw};
 pub use source::{PartStream, begin};

@@ -3,7 +3,9 @@
 mod args;
 mod backup;
 mod drill;
+mod namespace_restore;
 mod slot_progress;
+mod standby;
 mod tables;
 
 use std::{
@@ -40,11 +42,16 @@ pub(crate) fn run(args: &ClusterArgs) -> Result<(), String> {
 }
 
 async fn command(args: &ClusterArgs) -> Result<(), String> {
-    if let ClusterCommand::Restore { from, check: true } = &args.command {
-        let manifest = backup::check(from)?;
-        return show(args, &manifest.info, || backup::described(from, &manifest));
+    if let ClusterCommand::Restore(restore) = &args.command {
+        return backup::restore(&args.node, restore, args.json).await;
     }
-    let is_long = matches!(args.command, ClusterCommand::Restore { .. } | ClusterCommand::Drill(_));
+    let is_long = matches!(
+        args.command,
+        ClusterCommand::Drill(_)
+            | ClusterCommand::Promote(_)
+            | ClusterCommand::SwitchOver(_)
+            | ClusterCommand::Unshipped
+    );
     let mut client = args.node.connect(is_long).await.map_err(|e| e.to_string())?;
     match &args.command {
         ClusterCommand::Status => {
@@ -120,12 +127,31 @@ async fn command(args: &ClusterArgs) -> Result<(), String> {
             let manifest = backup::backup(client, to, args.json).await?;
             show(args, &manifest.info, || backup::described(to, &manifest))
         }
-        ClusterCommand::Restore { from, .. } => {
-            let (manifest, is_new) = backup::restore(client, from, args.json).await?;
-            show(args, &manifest.info, || {
-                let what = if is_new { "restored" } else { "had already been restored here" };
-                format!("{what}: {}{}", backup::described(from, &manifest), backup::RESTART_WORKERS)
+        // It connects by itself, above.
+        ClusterCommand::Restore(_) => Ok(()),
+        ClusterCommand::Thaw => {
+            let thawed = client.thaw(everspan_admin_api::ThawRequest {}).await;
+            let thawed = thawed.map_err(|status| match status.code() {
+                Code::Unimplemented => "this server's release knows no frozen clusters".to_owned(),
+                _ => user_message(status),
+            })?;
+            let was_frozen = thawed.into_inner().was_frozen;
+            show(args, &serde_json::json!({ "was_frozen": was_frozen }), || match was_frozen {
+                true => "the cluster runs: timers, tasks and schedules go on\n".to_owned(),
+                false => "the cluster was not frozen\n".to_owned(),
             })
+        }
+        ClusterCommand::Promote(flags) => {
+            let reply = standby::promote(&mut client, flags).await?;
+            show(args, &reply, || standby::promoted(&reply))
+        }
+        ClusterCommand::SwitchOver(flags) => {
+            let reply = standby::switch_over(&mut client, flags).await?;
+            show(args, &reply, || standby::switched_over(&reply))
+        }
+        ClusterCommand::Unshipped => {
+            let all = standby::unshipped(&mut client).await?;
+            show(args, &all, || standby::unshipped_table(&all))
         }
         ClusterCommand::Rebalance => {
             rebalanced(args, &mut client).await?;

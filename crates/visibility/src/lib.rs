@@ -63,7 +63,7 @@ pub use page::{
 };
 pub use parse::{QUERY_BYTES_MAX, Query};
 pub use record::Record;
-pub use rows::{change, closed_keys, closed_run, extra_change, extra_rows, rows};
+pub use rows::{change, closed_keys, closed_run, extra_change, extra_rows, rows, run_in_id_key};
 pub use rules::{RuleQuery, RuleSubject};
 pub use sums::{Sum, count_sums, is_record_key, record_key, records_after};
 pub use value::{Value, attributes, is_valid, keeps_type};

@@ -144,6 +144,19 @@ pub(crate) fn index_from(prefix: &[u8], namespace: NamespaceId, tag: u8, value: 
     key
 }
 
+/// The run that a key in the index of workflow IDs names; None for any other key. Unlike a record, the key tells the
+/// workflow ID even if its row is deleted.
+#[must_use]
+pub fn run_in_id_key(prefix: &[u8], key: &[u8]) -> Option<(NamespaceId, String, RunId)> {
+    let (namespace, rest) = key.strip_prefix(prefix)?.split_first_chunk()?;
+    let (value, sort) = rest.strip_prefix(&[b'i', WORKFLOW_ID])?.split_last_chunk::<SORT>()?;
+    let mut id = value.strip_suffix(&VALUE_END)?.to_vec();
+    // No UTF-8 has this byte, so each one follows a zero.
+    id.retain(|byte| *byte != 0xFF);
+    let (namespace, run) = (Uuid::from_bytes(*namespace), Uuid::from_bytes(*sort.last_chunk()?));
+    Some((NamespaceId(namespace), String::from_utf8(id).ok()?, RunId(run)))
+}
+
 /// The name and value of a keyword attribute, as one indexed value.
 pub(crate) fn keyword(name: &str, value: &str) -> Vec<u8> {
     let mut key = name.as_bytes().to_vec();

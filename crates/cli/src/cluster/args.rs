@@ -6,6 +6,7 @@ use clap::{Args, Subcommand};
 use everspan_client::connect::NodeArgs;
 use everspan_listen::Address;
 
+use super::backup::RestoreArgs;
 use super::drill::DrillArgs;
 
 /// Flags of `everspan cluster`.
@@ -88,15 +89,16 @@ pub(crate) enum ClusterCommand {
         #[arg(long, value_name = "DIR")]
         to: PathBuf,
     },
-    /// Fill a new cluster, or a new single node, from a backup
-    Restore {
-        /// Directory of the backup, or the file that the web page saved
-        #[arg(long, value_name = "DIR")]
-        from: PathBuf,
-        /// Only describe the backup and check that it is complete; this needs no server
-        #[arg(long)]
-        check: bool,
-    },
+    /// Fill a new cluster, or a new single node, from a backup or a moment of a continuous one
+    Restore(Box<RestoreArgs>),
+    /// Let a cluster run that was restored with --frozen
+    Thaw,
+    /// Make this standby the primary, because the primary is gone; its last seconds are lost
+    Promote(super::standby::PromoteArgs),
+    /// Make a standby the primary and this primary its standby, without any loss
+    SwitchOver(super::standby::SwitchOverArgs),
+    /// List the executions that this fenced cluster changed, and the new primary never got
+    Unshipped,
     /// Spread replicas and leaders over the nodes now, and wait until that is done
     Rebalance,
     /// Recreate, empty, a shard whose replicas are all permanently lost

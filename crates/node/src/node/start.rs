@@ -6,6 +6,7 @@ use std::{
 };
 
 use everspan_admin_api::DESCRIPTORS;
+use everspan_backup::continuous::ContinuousBackup;
 use everspan_broker::{Brokers, PartitionLimits};
 use everspan_execution::nexus::{
     Endpoint, EndpointQuery, Endpoints,
@@ -33,7 +34,7 @@ use everspan_worker_faults::FaultPlan;
 use tracing::{error, warn};
 
 use super::{
-    Error, Node, state,
+    Error, Node, backup, standby, state,
     threads::{NodeThreads, ThreadCounts, machine_cores, run_on},
 };
 use crate::{
@@ -132,6 +133,7 @@ impl Node {
         faults: Option<FaultPlan>,
     ) -> Result<Self, Error> {
         let memory = MemoryPlan::apply(config);
+        let backup = backup::options(config, &memory)?;
         let mut database = open_database(config, data, memory.cache_bytes)?;
         if let Some(switches) = faults::switches() {
             database = Arc::new(SwitchedStore::new(database, switches.disk.clone()));
@@ -151,21 +153,33 @@ impl Node {
         let (log, network) = start.run_log(log).await?;
         let meta = start.open_meta_group(&network, &log, &database).await?;
         let nodes_up = start.join_cluster(&network, &meta).await?;
-        start.create_namespaces(&meta).await?;
+        standby::check_fence(&start.threads.grpc, &meta, &backup).await?;
+        // A cluster that takes no changes has the namespaces of its backup. Its role may reach this node late.
+        let takes_changes = || meta.snapshot().role.takes_changes();
+        if takes_changes()
+            && let Err(error) = start.create_namespaces(&meta).await
+            && (meta.catch_up().await.is_err() || takes_changes())
+        {
+            return Err(error);
+        }
         let joined = JoinedCluster { network, log, database, meta, nodes_up };
 
         let limits = Arc::new(config.limits());
         let (brokers, placement) = start.open_shards(&joined, &limits).await?;
         start.follow_cluster(&brokers, &placement).await?;
+        standby::take_first_role(config, &placement).await?;
         let drills = DrillMember::new(placement.clone(), joined.log.handle());
         let _ = start.parts.drills.set(drills.clone());
-        let (gateway, jobs) =
-            start.serve(&brokers, placement.clone(), limits, (drills.clone(), faults)).await?;
+        let backup = backup::start(&start.threads.grpc, &placement, backup);
+        let _ = start.parts.backup.set(backup.clone());
+        let members = (drills.clone(), backup.clone(), faults);
+        let (gateway, jobs) = start.serve(&brokers, placement.clone(), limits, members).await?;
         let JoinedCluster { network, log, database, nodes_up, .. } = joined;
         Ok(Self {
             gateway,
             jobs,
             drills,
+            backup,
             peers: network.peers,
             listening: network.listening,
             brokers,
@@ -237,6 +251,7 @@ impl StartContext<'_> {
             file_bytes: storage.log_file_bytes,
             purge_bytes: storage.log_purge_bytes,
             lag_bytes_max: self.memory.lag_bytes_max,
+            kept_bytes_max: self.memory.kept_bytes_max,
             sleep_ticks: ticks(cluster.sleep_after_ms),
             disk: faults::switches().map(|switches| switches.disk.clone()),
             ..LogConfig::new(self.data.log_path())
@@ -402,6 +417,7 @@ impl StartContext<'_> {
             endpoints: Endpoints::new(move |wanted| endpoint(&endpoints, &others, wanted)),
             routing: versions::routing(meta.clone(), peers.clone()),
             rules: rules::rules(meta.clone()),
+            role: everspan_placement::known_role(meta.clone()),
             admission: everspan_gateway::admission(
                 meta.clone(),
                 peers.clone(),
@@ -461,6 +477,7 @@ impl StartContext<'_> {
             tokio::spawn(node_usage::follow(peers.clone(), dir));
             tokio::spawn(versions::follow(meta.clone(), shards.clone()));
             tokio::spawn(shards.clone().follow_clock());
+            tokio::spawn(placement.clone().keep_role());
             if !is_cluster {
                 return;
             }
@@ -506,7 +523,7 @@ impl StartContext<'_> {
         brokers: &Brokers,
         placement: Placement,
         limits: Arc<Limits>,
-        (drills, injected): (DrillMember, Option<FaultPlan>),
+        (drills, backup, injected): (DrillMember, ContinuousBackup, Option<FaultPlan>),
     ) -> Result<(Gateway, Jobs), Error> {
         let has_faults = injected.is_some();
         if let Some(faults) = &injected {
@@ -530,12 +547,14 @@ impl StartContext<'_> {
             faults: injected,
         });
         let admin = AdminService {
+            standby: standby::start(&self.threads.grpc, self.config, &placement, &backup),
             name: if cluster.is_set() { cluster.name.as_str().to_owned() } else { String::new() },
             founders: cluster.nodes.iter().map(ToString::to_string).collect(),
             placement,
             frontend: frontend.clone(),
             limits: limits.clone(),
             drills,
+            backup,
         };
         let others = ExtraServices {
             routes: admin.into_routes(),

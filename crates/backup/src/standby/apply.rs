@@ -1,0 +1,335 @@
+//! Brings a standby's shards from one moment to a later one.
+//!
+//! Between two moments the shards are torn, and the standby cannot be promoted. So it leaves a moment only once it has
+//! read all that the next one needs.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use everspan_meta::{Applying, ClusterRole, MetaHandle};
+use everspan_objects::{ObjectStore, StoreError};
+use everspan_placement::Placement;
+use everspan_storage::Batch;
+use everspan_timeline::{Manifest, Plan, names};
+use everspan_types::{Error, ShardId};
+use futures::{
+    StreamExt, TryStreamExt,
+    stream::{self, BoxStream},
+};
+use tracing::info;
+
+use super::{
+    decide::{after_applying, before_applying, is_applied, shard_count},
+    head::readable,
+};
+use crate::{
+    follower::Follower,
+    moments::{Fault, MomentError, ShardRows, Timeline},
+};
+
+/// Bytes of rows that are read before any is applied. Of a larger step, each object is read twice.
+const WAVE_BYTES: usize = 32 << 20;
+/// Memory that a row takes beyond its key and value, in bytes.
+const ROW_OVERHEAD: usize = 64;
+/// The most shards that take a step at once.
+const SHARDS_MAX: usize = 32;
+/// How often a read is repeated while the shards are torn.
+const RETRIES: u32 = 10;
+/// The most earlier moments that are tried after a fault.
+const FALLBACKS_MAX: usize = 8;
+/// The most attempts to change a role that others change too.
+const CONFLICTS_MAX: usize = 8;
+
+/// Why a step of a standby or its primary failed.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum StepError {
+    #[error(transparent)]
+    Timeline(#[from] MomentError),
+    #[error(transparent)]
+    Cluster(#[from] Error),
+}
+
+impl From<StoreError> for StepError {
+    fn from(error: StoreError) -> Self {
+        Self::Timeline(error.into())
+    }
+}
+
+/// Changes the role by a function of the present one, and returns the new one.
+pub(super) async fn update_role(
+    meta: &MetaHandle,
+    change: impl Fn(&ClusterRole) -> Result<ClusterRole, Error>,
+) -> Result<ClusterRole, Error> {
+    let mut attempts = 0;
+    loop {
+        attempts += 1;
+        let before = meta.snapshot().role.clone();
+        let after = change(&before)?;
+        match meta.set_role(before, after.clone()).await {
+            Err(Error::FailedPrecondition(_)) if attempts < CONFLICTS_MAX => {
+                meta.catch_up().await?
+            }
+            changed => return changed.map(|()| after),
+        }
+    }
+}
+
+/// True if the bases of a moment, with their changes, include the object of a fault.
+fn needs(moment: &Manifest, fault: &Fault) -> bool {
+    if fault.object.starts_with(names::BASES) {
+        let mut bases = moment.shards.iter().filter_map(|shard| shard.base.as_ref());
+        bases.any(|base| fault.object.starts_with(&base.name))
+    } else if fault.object.starts_with(names::META) {
+        moment.meta == fault.object
+    } else {
+        moment.first_needed() <= fault.number()
+    }
+}
+
+async fn for_each_shard<F: Future<Output = Result<T, Error>> + Send, T: Send>(
+    steps: Vec<F>,
+) -> Result<(), Error> {
+    stream::iter(steps).buffer_unordered(SHARDS_MAX).try_collect::<Vec<T>>().await.map(drop)
+}
+
+/// The next rows of a stream, by shard.
+#[derive(Default)]
+struct Wave {
+    batches: BTreeMap<ShardId, Vec<Batch>>,
+    is_last: bool,
+}
+
+impl Wave {
+    async fn read(
+        rows: &mut BoxStream<'static, Result<ShardRows, MomentError>>,
+    ) -> Result<Self, MomentError> {
+        let (mut wave, mut bytes) = (Self::default(), 0);
+        while bytes < WAVE_BYTES && !wave.is_last {
+            let Some(ShardRows { shard, batch, .. }) = rows.try_next().await? else {
+                wave.is_last = true;
+                continue;
+            };
+            for (key, value) in &batch.ops {
+                bytes += ROW_OVERHEAD + key.len() + value.as_ref().map_or(0, bytes::Bytes::len);
+            }
+            wave.batches.entry(shard).or_default().push(batch);
+        }
+        Ok(wave)
+    }
+}
+
+/// Applies moments on the meta leader of a standby.
+#[derive(Debug)]
+pub(super) struct Applier {
+    placement: Placement,
+    store: ObjectStore,
+    timeline: Timeline,
+    /// Dropped after any failure, so that no request of a failed attempt can take effect during the next.
+    follower: Option<Follower>,
+    /// The meta object that the follower applied last, and the number of shards then.
+    meta: Option<(String, u32)>,
+    /// What keeps the standby from the newest moment, and the first manifest that is no use without it.
+    pub(super) fault: Option<(Fault, u64)>,
+}
+
+impl Applier {
+    pub(super) fn new(placement: Placement, store: ObjectStore) -> Self {
+        let timeline = Timeline::new(store.clone());
+        Self { placement, store, timeline, follower: None, meta: None, fault: None }
+    }
+
+    /// Applies `moment`, or finishes the manifest that is partly applied. If an object is damaged, it gets as far as
+    /// it can, and returns the fault.
+    pub(super) async fn follow(&mut self, moment: &Manifest) -> Result<(), StepError> {
+        let outcome = match self.go_on(moment).await {
+            Err(StepError::Timeline(e)) => {
+                Err(self.timeline.explain(moment.number, e).await.into())
+            }
+            other => other,
+        };
+        let fault = match outcome {
+            Err(StepError::Timeline(MomentError::Fault(fault))) => fault,
+            Err(error) => return Err(error),
+            Ok(()) => {
+                self.fault = None;
+                return Ok(());
+            }
+        };
+        let is_known = self.fault.as_ref().is_some_and(|(known, _)| *known == fault);
+        if !is_known {
+            self.fault = Some((fault.clone(), moment.number + 1));
+        }
+        if !needs(moment, &fault) {
+            info!(%fault, manifest = moment.number, "the standby begins again with later bases");
+            self.attempt(moment.clone(), true).await?;
+            self.fault = None;
+            return Ok(());
+        }
+        if !is_known {
+            self.fall_back(moment.clone(), fault.clone()).await?;
+        }
+        Err(MomentError::Fault(fault).into())
+    }
+
+    /// The applied manifest, and the one that is partly applied.
+    fn position(&self) -> Result<(u64, Option<Applying>), Error> {
+        match &self.placement.meta.snapshot().role {
+            ClusterRole::Standby { applied, progress, .. } => Ok((*applied, progress.applying)),
+            _ => Err(Error::unavailable("this cluster is no longer a standby")),
+        }
+    }
+
+    async fn go_on(&mut self, moment: &Manifest) -> Result<(), StepError> {
+        if let Some((fault, _)) = &self.fault
+            && needs(moment, fault)
+        {
+            // One request shows whether somebody has repaired it.
+            self.store.get(&fault.object).await?;
+        }
+        match self.position()? {
+            (_, Some(Applying { manifest, is_refill: false })) => {
+                self.attempt(self.timeline.manifest(manifest).await?, false).await
+            }
+            (_, torn) => self.attempt(moment.clone(), torn.is_some()).await,
+        }
+    }
+
+    /// Applies the newest moment before a fault.
+    async fn fall_back(&mut self, mut target: Manifest, mut fault: Fault) -> Result<(), StepError> {
+        for _ in 0..FALLBACKS_MAX {
+            let (applied, torn) = self.position()?;
+            match self.timeline.moment_without(&target, &fault).await? {
+                Some(earlier) if earlier.number > applied => target = earlier,
+                _ => break,
+            }
+            match self.attempt(target.clone(), torn.is_some()).await {
+                Err(StepError::Timeline(MomentError::Fault(next))) => fault = next,
+                other => return other,
+            }
+        }
+        Ok(())
+    }
+
+    async fn attempt(&mut self, target: Manifest, is_refill: bool) -> Result<(), StepError> {
+        let (applied, torn) = self.position()?;
+        let goes_on = applied > 0 && !is_refill && !self.is_replaced(applied).await?;
+        let from = goes_on.then_some(applied);
+        let plan = Arc::new(self.timeline.plan(target, from).await?);
+        let target = &plan.target;
+        let layout = (target.meta.clone(), shard_count(target));
+        let mut meta_rows = None;
+        if self.follower.is_none() || self.meta.as_ref() != Some(&layout) {
+            meta_rows = Some(self.timeline.meta_rows(target).await?);
+        }
+        let mut rows = self.timeline.clone().with_retries(RETRIES).rows(plan.clone());
+        let mut wave = Wave::read(&mut rows).await?;
+        if !wave.is_last && applied > 0 && torn.is_none() {
+            self.timeline.check(&plan, |_| {}).await?;
+        }
+
+        let follower = match self.follower.take() {
+            Some(follower) => follower,
+            None => self.begin().await?,
+        };
+        let mut parts = self.tear(&follower, &plan, applied).await?;
+        loop {
+            let is_last = wave.is_last;
+            write(&follower, target.number, wave, &mut parts).await?;
+            if is_last {
+                break;
+            }
+            wave = Wave::read(&mut rows).await?;
+        }
+        for_each_shard(parts.keys().map(|shard| follower.mark(*shard, target.number)).collect())
+            .await?;
+        if let Some(Batch { ops }) = meta_rows {
+            let rows = ops.into_iter().filter_map(|(key, value)| Some((key, value?))).collect();
+            follower.apply_meta(rows, target.founded_shards, layout.1).await?;
+        }
+        let finish = |role: &_| after_applying(role, follower.number(), target).ok_or_else(deposed);
+        update_role(&self.placement.meta, finish).await?;
+        if !plan.refilled.is_empty() {
+            info!(
+                manifest = target.number,
+                shards = plan.refilled.len(),
+                "the standby has filled shards"
+            );
+        }
+        (self.follower, self.meta) = (Some(follower), Some(layout));
+        Ok(())
+    }
+
+    /// True if the store has lost the applied manifest, and the primary has used its number again.
+    async fn is_replaced(&self, applied: u64) -> Result<bool, MomentError> {
+        let stored = readable(&self.timeline, applied).await?;
+        Ok(stored.is_some_and(|stored| !is_applied(&self.placement.meta.snapshot().role, &stored)))
+    }
+
+    /// Begins to follow, and ends all earlier followers in every shard.
+    async fn begin(&self) -> Result<Follower, Error> {
+        let follower = Follower::begin(&self.placement).await?;
+        let shards = self.placement.routes.shards();
+        for_each_shard(shards.map(|shard| follower.position(shard)).collect()).await?;
+        Ok(follower)
+    }
+
+    /// Records that the shards are torn, and empties those that begin again. Returns these, each with no parts yet.
+    async fn tear(
+        &self,
+        follower: &Follower,
+        plan: &Plan,
+        planned_from: u64,
+    ) -> Result<BTreeMap<ShardId, u64>, Error> {
+        let (target, count) = (&plan.target, shard_count(&plan.target));
+        let is_refill = plan.refilled.len() == target.shards.len();
+        let next = Applying { manifest: target.number, is_refill };
+        let begin = |role: &ClusterRole| {
+            let is_planned =
+                matches!(role, ClusterRole::Standby { applied, .. } if *applied == planned_from);
+            before_applying(role, follower.number(), next)
+                .filter(|_| is_planned)
+                .ok_or_else(deposed)
+        };
+        let known = match update_role(&self.placement.meta, begin).await? {
+            ClusterRole::Standby { progress, .. } => progress.shards,
+            _ => 0,
+        };
+        if !plan.refilled.is_empty() {
+            let (shards, objects) = (plan.refilled.len(), plan.objects());
+            info!(
+                manifest = target.number,
+                shards, objects, "the standby fills shards from their bases"
+            );
+        }
+        follower.add_shards(count).await?;
+        let emptied = plan.refilled.iter().copied().chain((known + 1..=count).map(ShardId));
+        let emptied: BTreeMap<ShardId, u64> = emptied.map(|shard| (shard, 0)).collect();
+        let wipe = |shard: &ShardId| follower.wipe(*shard, target.founded_shards);
+        for_each_shard(emptied.keys().map(wipe).collect()).await?;
+        Ok(emptied)
+    }
+}
+
+fn deposed() -> Error {
+    Error::unavailable("another node follows the primary now, or the standby is being promoted")
+}
+
+/// Writes a wave. `parts` counts the batches of each shard.
+async fn write(
+    follower: &Follower,
+    manifest: u64,
+    wave: Wave,
+    parts: &mut BTreeMap<ShardId, u64>,
+) -> Result<(), Error> {
+    let mut writes = Vec::new();
+    for (shard, batches) in wave.batches {
+        let count = parts.entry(shard).or_default();
+        let first = std::mem::replace(count, *count + batches.len() as u64);
+        writes.push(async move {
+            for (part, batch) in (first..).zip(batches) {
+                follower.apply(shard, manifest, part, batch.encode()).await?;
+            }
+            Ok(())
+        });
+    }
+    for_each_shard(writes).await
+}

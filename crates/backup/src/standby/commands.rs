@@ -1,0 +1,332 @@
+//! The admin service's side of promotions and switch-overs. Any node stores the role that begins one, and then waits
+//! for the meta leader. So a command goes on if its caller or its node fails.
+
+use std::time::Duration;
+
+use everspan_admin_api::{
+    PromoteRequest, Promoted, StandbyStatus, SwitchOverRequest, SwitchedOver,
+};
+use everspan_clock::now;
+use everspan_meta::{ClusterRole, OtherCluster};
+use everspan_objects::ObjectStore;
+use everspan_shard::VoidCut;
+use everspan_types::{Error, Result, Time};
+use futures::future::BoxFuture;
+use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tracing::{info, warn};
+
+use super::{
+    apply::update_role,
+    decide::{StoreHead, cluster_of},
+    head::{list_head, newest_moment, succession},
+    orders::{PROMOTION_MAX, PromoteOrder, SwitchOverOrder},
+    record::StandbyRecord,
+    service::{StandbyService, role_changed},
+};
+use crate::moments::{MomentError, Timeline};
+
+/// How long the standby has to take over, unless the request says otherwise. Callers then wait less than 10 s.
+const TAKE_OVER_DEFAULT: Duration = Duration::from_secs(8);
+/// The longest time that a request may give it.
+const TAKE_OVER_MAX: Duration = Duration::from_secs(300);
+/// How long a command waits for a standby that is behind, or for a leader.
+const CATCH_UP_MAX: Duration = Duration::from_secs(10);
+/// How long a command waits for the store where it can do without it.
+const OPTIONAL_READ_MAX: Duration = Duration::from_secs(3);
+/// How long a command waits for an outcome after its deadline.
+const OUTCOME_MAX: Duration = Duration::from_secs(20);
+/// Delay before a command checks a standby again.
+const AGAIN: Duration = Duration::from_millis(250);
+
+fn unavailable(error: impl std::fmt::Display) -> Error {
+    Error::unavailable(format!("the store does not answer: {error}"))
+}
+
+fn moment_text(time: Time) -> String {
+    if time == Time::ZERO { String::new() } else { time.to_proto().to_string() }
+}
+
+/// The reply of a standby that had this role last.
+fn promoted(standby: &ClusterRole) -> Promoted {
+    let ClusterRole::Standby { applied, taken_at, primary, progress, .. } = standby else {
+        return Promoted::default();
+    };
+    Promoted {
+        moment: moment_text(*taken_at),
+        moment_age_seconds: now().since(*taken_at).as_secs(),
+        manifest: *applied,
+        old_primary: primary.name.clone(),
+        old_primary_address: primary.address.clone(),
+        problem: progress.problem.clone(),
+        ..Promoted::default()
+    }
+}
+
+/// The end of a store that can fence.
+async fn fencing_head(store: &ObjectStore) -> Result<StoreHead> {
+    if !store.honours_conditions().await.map_err(unavailable)? {
+        return Err(Error::FailedPrecondition(format!(
+            "the store {} ignores conditional writes, so it cannot keep two clusters from both being the primary",
+            store.url()
+        )));
+    }
+    let head = list_head(&Timeline::new(store.clone())).await.map_err(unavailable)?;
+    head.ok_or_else(|| Error::FailedPrecondition("the store has no manifests".into()))
+}
+
+/// Adds the way to promote without the store.
+fn with_last_resort(error: Error) -> Error {
+    const ADVICE: &str =
+        "To promote anyway, make sure that the primary is stopped, and add --without-fencing";
+    match error {
+        Error::Unavailable(what) => Error::Unavailable(format!("{what}. {ADVICE}")),
+        Error::FailedPrecondition(what) => Error::FailedPrecondition(format!("{what}. {ADVICE}")),
+        other => other,
+    }
+}
+
+impl StandbyService {
+    pub(super) fn store(&self) -> Result<&ObjectStore> {
+        let none = || "this node has no store: set backup.to or standby.of".into();
+        self.backup.store().ok_or_else(|| Error::FailedPrecondition(none()))
+    }
+
+    /// Waits until this node has the present role, also while the meta group elects a leader.
+    async fn catch_up(&self) -> Result<()> {
+        let until = Instant::now() + CATCH_UP_MAX;
+        loop {
+            match self.placement.meta.catch_up().await {
+                Err(Error::Unavailable(_)) if Instant::now() < until => sleep(AGAIN).await,
+                other => return other,
+            }
+        }
+    }
+
+    /// Makes this standby the primary. Returns once its shards serve.
+    ///
+    /// # Errors
+    /// `FAILED_PRECONDITION` if the request needs a flag, or the cluster is no standby. `UNAVAILABLE` without the store
+    /// or a majority; the message says whether the promotion goes on.
+    pub fn promote(&self, request: PromoteRequest) -> BoxFuture<'_, Result<Promoted>> {
+        Box::pin(async move {
+            self.catch_up().await?;
+            if let ClusterRole::Primary { writes } = self.role() {
+                let epoch = writes.map_or(0, |writes| writes.epoch);
+                return Ok(Promoted { was_primary: true, epoch, ..Promoted::default() });
+            }
+            let reply = match request.without_fencing {
+                true => self.promote_without_fencing().await?,
+                false => self.promote_with_fencing(request.accept_loss).await?,
+            };
+            self.placement.settle_role().await.map_err(|error| {
+                Error::unavailable(format!(
+                    "this cluster is the primary now, but not all shards serve yet: {error}"
+                ))
+            })?;
+            Ok(reply)
+        })
+    }
+
+    async fn promote_with_fencing(&self, accepts_loss: bool) -> Result<Promoted> {
+        let meta = &self.placement.meta;
+        PromoteOrder::check_role(&self.role())?;
+        let store = self.store().map_err(with_last_resort)?;
+        let head = fencing_head(store).await.map_err(with_last_resort)?;
+        let order = PromoteOrder { now: now(), interval: self.interval, accepts_loss };
+        let mut last = update_role(meta, |role| order.begin(role, &head)).await?;
+        info!("promoting this standby");
+        let until = Instant::now() + PROMOTION_MAX + OUTCOME_MAX;
+        let epoch = loop {
+            if timeout_at(until, role_changed(meta, &last)).await.is_err() {
+                return Err(Error::unavailable(
+                    "the promotion has no outcome yet, and may still succeed: see `everspan backup status`",
+                ));
+            }
+            let role = self.role();
+            match &role {
+                ClusterRole::Primary { writes } => break writes.map_or(0, |writes| writes.epoch),
+                ClusterRole::Standby { progress, .. } if progress.promotion.is_some() => {
+                    last = role
+                }
+                _ => {
+                    let problem = promoted(&role).problem;
+                    let why =
+                        if problem.is_empty() { "see `everspan backup status`" } else { &problem };
+                    return Err(Error::unavailable(format!(
+                        "this standby did not reach a whole moment in {} s, and stays a standby: {why}",
+                        PROMOTION_MAX.as_secs()
+                    )));
+                }
+            }
+        };
+        let mut reply = Promoted { epoch, ..promoted(&last) };
+        // This node may have missed the standby's last state, which the take-over names.
+        let timeline = Timeline::new(store.clone());
+        let read = async {
+            let head = list_head(&timeline).await.ok()??;
+            let ended = succession(&timeline, &head, epoch.checked_sub(1)?).await.ok()?;
+            ended.take_over.zip(ended.previous)
+        };
+        if let Ok(Some((take_over, previous))) = timeout(OPTIONAL_READ_MAX, read).await {
+            reply.moment = moment_text(previous.taken_at);
+            reply.moment_age_seconds = now().since(previous.taken_at).as_secs();
+            reply.manifest = previous.number;
+            reply.skipped_manifests = take_over.number.saturating_sub(previous.number + 1);
+        }
+        Ok(reply)
+    }
+
+    async fn promote_without_fencing(&self) -> Result<Promoted> {
+        let meta = &self.placement.meta;
+        let read = async {
+            let timeline = Timeline::new(self.backup.store()?.clone());
+            let head = list_head(&timeline).await.ok()??;
+            Some((head.number, newest_moment(&timeline, &head).await.ok()??.number))
+        };
+        let (newest, moment) =
+            timeout(OPTIONAL_READ_MAX, read).await.ok().flatten().unwrap_or_default();
+        let until = Instant::now() + CATCH_UP_MAX;
+        loop {
+            let role = self.role();
+            let is_busy = matches!(&role, ClusterRole::Standby { applied, progress, .. }
+                if progress.problem.is_empty() && (*applied < moment || progress.applying.is_some()));
+            if is_busy && timeout_at(until, role_changed(meta, &role)).await.is_ok() {
+                continue;
+            }
+            match meta.set_role(role.clone(), PromoteOrder::without_fencing(&role)?).await {
+                Err(Error::FailedPrecondition(_)) if Instant::now() < until => {
+                    meta.catch_up().await?
+                }
+                Err(error) => return Err(error),
+                Ok(()) => {
+                    warn!("this cluster is the primary now, and has not fenced the other cluster");
+                    let reply = promoted(&role);
+                    let skipped_manifests =
+                        if reply.manifest == 0 { 0 } else { newest.saturating_sub(reply.manifest) };
+                    return Ok(Promoted { skipped_manifests, ..reply });
+                }
+            }
+        }
+    }
+
+    /// Hands this primary's role to a standby, and returns once this cluster follows that one.
+    ///
+    /// # Errors
+    /// `FAILED_PRECONDITION` or `UNAVAILABLE`. The message says which cluster is the primary, if the hand-over began.
+    pub fn switch_over(&self, request: SwitchOverRequest) -> BoxFuture<'_, Result<SwitchedOver>> {
+        Box::pin(async move {
+            let limit = match Duration::from_secs(request.timeout_seconds.into()) {
+                Duration::ZERO => TAKE_OVER_DEFAULT,
+                limit if limit <= TAKE_OVER_MAX => limit,
+                _ => {
+                    let max = TAKE_OVER_MAX.as_secs();
+                    return Err(Error::invalid(format!("the timeout may be at most {max} s")));
+                }
+            };
+            self.catch_up().await?;
+            let (role, began) = self.begin_hand_over(&request.to, limit).await?;
+            let primary = self.await_hand_over(role, began + limit + OUTCOME_MAX).await?;
+            Ok(SwitchedOver {
+                primary: primary.name,
+                primary_address: primary.address,
+                took_ms: u64::try_from(began.elapsed().as_millis()).unwrap_or(u64::MAX),
+            })
+        })
+    }
+
+    async fn begin_hand_over(&self, to: &str, limit: Duration) -> Result<(ClusterRole, Instant)> {
+        let until = Instant::now() + CATCH_UP_MAX.min(self.interval * 10);
+        SwitchOverOrder::check_role(&self.role())?;
+        let store = self.store()?;
+        loop {
+            let head = fencing_head(store).await?;
+            let records = StandbyRecord::read_all(store, self.me()).await.map_err(unavailable)?;
+            // Without a leader of each shard there is no cut, and callers would wait in vain.
+            self.placement.shards.survey(&[]).await.map_err(VoidCut::into_error)?;
+            let order = SwitchOverOrder { now: now(), interval: self.interval, to, timeout: limit };
+            let (before, began) = (self.role(), Instant::now());
+            match order.begin(&before, &head, &records) {
+                Err(Error::Unavailable(_)) if began < until => sleep(AGAIN).await,
+                Err(error) => return Err(error),
+                Ok(after) => {
+                    self.placement.meta.set_role(before, after.clone()).await?;
+                    info!("handing over to a standby");
+                    return Ok((after, began));
+                }
+            }
+        }
+    }
+
+    /// The new primary.
+    async fn await_hand_over(&self, mut role: ClusterRole, until: Instant) -> Result<OtherCluster> {
+        loop {
+            if timeout_at(until, role_changed(&self.placement.meta, &role)).await.is_err() {
+                return Err(Error::unavailable(
+                    "this cluster cannot tell whether the standby has taken over, and takes no changes until the \
+                     store answers. If the standby is stopped, `everspan cluster promote --without-fencing` lets \
+                     this cluster go on",
+                ));
+            }
+            role = self.role();
+            return match role {
+                ClusterRole::HandingOver { .. } => continue,
+                ClusterRole::Standby { primary, .. } => Ok(primary),
+                ClusterRole::Fenced { by, .. } => Err(Error::FailedPrecondition(format!(
+                    "{by} was promoted meanwhile, and this cluster is fenced: see `everspan cluster unshipped`"
+                ))),
+                ClusterRole::Primary { .. } | ClusterRole::Frozen => {
+                    // A shard that does not thaw now does so once it has a leader.
+                    let _ = self.placement.settle_role().await;
+                    Err(Error::unavailable(
+                        "the standby did not take over in time. This cluster is the primary again, and nothing \
+                         is lost",
+                    ))
+                }
+            };
+        }
+    }
+
+    /// This cluster if it is a standby, and the other standbys of the store. Without the store, it is only this one.
+    pub fn standbys(&self) -> BoxFuture<'_, Vec<StandbyStatus>> {
+        Box::pin(async move {
+            let Some(store) = self.backup.store() else { return Vec::new() };
+            let read = async {
+                let head = list_head(&Timeline::new(store.clone())).await?;
+                Ok::<_, MomentError>((head, StandbyRecord::read_all(store, self.me()).await?))
+            };
+            let read = match timeout(OPTIONAL_READ_MAX, read).await {
+                Ok(read) => read.map_err(|error| error.to_string()),
+                Err(_) => Err("it does not answer".to_owned()),
+            };
+            let failure = read.as_ref().err().map(|why| format!("it cannot read the store: {why}"));
+            let (head, mut records) = read.unwrap_or_default();
+            let (role, newest) = (self.role(), head.map(|head| head.newest));
+            let primary = match (&newest, &role) {
+                (Some(newest), _) => cluster_of(&newest.writer),
+                (None, ClusterRole::Standby { primary, .. }) => primary.clone(),
+                (None, _) => OtherCluster::default(),
+            };
+            records.retain(|record| record.cluster.cluster_id != primary.cluster_id);
+            let mut own = self.own_record(role);
+            if let Some((own, failure)) = own.as_mut().zip(failure) {
+                own.problem = failure;
+            }
+            let status = |record: StandbyRecord| StandbyStatus {
+                is_this_cluster: record.cluster.cluster_id == self.me(),
+                cluster_id: record.cluster.cluster_id.to_string(),
+                name: record.cluster.name,
+                address: record.cluster.address,
+                manifest: record.applied,
+                moment: moment_text(record.taken_at),
+                lag_seconds: (newest.as_ref())
+                    .filter(|newest| record.timeline == Some(newest.timeline))
+                    .map(|newest| newest.taken_at.since(record.taken_at).as_secs()),
+                problem: record.problem,
+                report_age_seconds: now().since(record.written_at).as_secs(),
+                primary: primary.name.clone(),
+                primary_address: primary.address.clone(),
+            };
+            own.into_iter().chain(records).map(status).collect()
+        })
+    }
+}

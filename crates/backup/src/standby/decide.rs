@@ -1,0 +1,370 @@
+//! The next step of a meta leader, from the stored role and the store.
+//!
+//! The caller reads the role first, and the store after it. Either may be outdated when the step takes effect: a role
+//! changes only from the value that was read, and a manifest is created only if its number is free.
+
+use std::time::Duration;
+
+use everspan_meta::{
+    Applying, ClusterRole, OtherCluster, Promotion, StandbyProgress, TakeOverClaim, TimelineEpoch,
+};
+use everspan_timeline::{Base, LogPosition, Manifest, ManifestKind, ShardPosition, Writer, names};
+use everspan_types::{ShardId, Time};
+use uuid::Uuid;
+
+/// A standby ignores an older offer: an operator may have let its primary go on without the store.
+const OFFER_AGE_MAX: Duration = Duration::from_secs(60);
+/// After losing this many numbers to a living primary, a promotion no longer applies the winners.
+const CHASES_MAX: u32 = 3;
+
+/// The end of a timeline.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct StoreHead {
+    /// The highest number of a manifest.
+    pub number: u64,
+    /// The newest manifest that can be read.
+    pub newest: Manifest,
+    /// Why the later ones cannot; empty if there are none.
+    pub fault: String,
+}
+
+/// How another cluster took over from this one. A manifest is absent if it has expired or is damaged.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Succession {
+    /// The first manifest after this cluster's epoch.
+    pub take_over: Option<Manifest>,
+    /// The manifest on which that one builds.
+    pub previous: Option<Manifest>,
+}
+
+impl Succession {
+    /// The take-over, if its writer was a standby. Any other cluster begins without bases, since it has other rows.
+    fn inherited(&self) -> Option<&Manifest> {
+        self.take_over.as_ref().filter(|take_over| take_over.is_moment())
+    }
+}
+
+/// What a meta leader knows.
+#[derive(Clone, Copy, Debug)]
+pub struct Observation<'a> {
+    pub now: Time,
+    /// This cluster's ID.
+    pub me: Uuid,
+    /// The protocol that all of its nodes speak.
+    pub protocol: u8,
+    pub role: &'a ClusterRole,
+    /// None if the store is empty or does not answer.
+    pub head: Option<&'a StoreHead>,
+    /// On a standby, the newest moment.
+    pub moment: Option<&'a Manifest>,
+    /// Matters only if [`StoreHead::succeeds`] this cluster.
+    pub succession: &'a Succession,
+}
+
+/// What a meta leader does next.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum NextStep {
+    Wait,
+    /// Replaces the role, if it is still the observed one.
+    SetRole(ClusterRole),
+    /// Applies rows, between [`before_applying`] and [`after_applying`].
+    Follow,
+    /// Waits until all shards are frozen, cuts them, and creates the offer with this number.
+    Offer {
+        to: Uuid,
+        number: u64,
+    },
+    /// Creates the [`withdrawal`] after the newest manifest.
+    Withdraw,
+    /// Creates the [`take_over`].
+    TakeOver(TakeOverClaim),
+}
+
+impl StoreHead {
+    /// True if another cluster writes a later epoch of the timeline.
+    #[must_use]
+    pub fn succeeds(&self, me: Uuid, writes: &TimelineEpoch) -> bool {
+        let Manifest { timeline, epoch, writer, .. } = &self.newest;
+        *timeline == writes.timeline && *epoch > writes.epoch && writer.cluster_id != me
+    }
+
+    /// The claim to the next number and epoch. Each unreadable manifest might have begun an epoch.
+    fn claim(&self) -> TakeOverClaim {
+        let unreadable = self.number - self.newest.number;
+        TakeOverClaim { number: self.number + 1, epoch: self.newest.epoch + unreadable + 1 }
+    }
+}
+
+pub(super) fn cluster_of(writer: &Writer) -> OtherCluster {
+    let Writer { cluster_id, name, address, .. } = writer.clone();
+    OtherCluster { cluster_id, name, address }
+}
+
+pub(super) fn shard_count(manifest: &Manifest) -> u32 {
+    u32::try_from(manifest.shards.len()).unwrap_or(u32::MAX)
+}
+
+/// The next step.
+#[must_use]
+pub fn decide(seen: &Observation<'_>) -> NextStep {
+    let successor = |writes| seen.head.filter(|head| head.succeeds(seen.me, writes));
+    match seen.role {
+        ClusterRole::Primary { writes: Some(writes) } => match successor(writes) {
+            Some(head) => NextStep::SetRole(fenced(*writes, head, seen.succession)),
+            None => NextStep::Wait,
+        },
+        ClusterRole::HandingOver { writes, to, until, offer } => match successor(writes) {
+            Some(head) => NextStep::SetRole(relieved(*writes, *offer, head, seen.succession)),
+            None => hand_over(seen, *writes, to, *until, *offer),
+        },
+        ClusterRole::Standby { timeline, applied, progress, .. } => {
+            follow(seen, *timeline, *applied, progress)
+        }
+        ClusterRole::Primary { writes: None }
+        | ClusterRole::Frozen
+        | ClusterRole::Fenced { .. } => NextStep::Wait,
+    }
+}
+
+fn fenced(writes: TimelineEpoch, head: &StoreHead, succession: &Succession) -> ClusterRole {
+    let last_own = succession.inherited().map_or(0, |take_over| take_over.previous);
+    ClusterRole::Fenced { writes, by: cluster_of(&head.newest.writer), last_own }
+}
+
+/// The role of a cluster that was handing over when another took over. It may follow from its own rows only if the
+/// other went on from the offer, since no other manifest has exactly these rows.
+fn relieved(
+    writes: TimelineEpoch,
+    offer: u64,
+    head: &StoreHead,
+    succession: &Succession,
+) -> ClusterRole {
+    let is_offer = |previous: &&Manifest| {
+        previous.number == offer && matches!(previous.kind, ManifestKind::HandOver { .. })
+    };
+    let Some(offered) = succession.inherited().and(succession.previous.as_ref()).filter(is_offer)
+    else {
+        return fenced(writes, head, succession);
+    };
+    ClusterRole::Standby {
+        timeline: Some(writes.timeline),
+        applied: offer,
+        taken_at: offered.taken_at,
+        primary: cluster_of(&head.newest.writer),
+        progress: StandbyProgress { shards: shard_count(offered), ..StandbyProgress::default() },
+    }
+}
+
+fn hand_over(
+    seen: &Observation<'_>,
+    writes: TimelineEpoch,
+    to: &OtherCluster,
+    until: Time,
+    offer: u64,
+) -> NextStep {
+    let is_late = seen.now >= until;
+    let serve = NextStep::SetRole(ClusterRole::Primary { writes: Some(writes) });
+    if offer == 0 && is_late {
+        return serve;
+    }
+    // An unreadable manifest may be the standby's take-over.
+    let is_own = |head: &&StoreHead| {
+        let Manifest { timeline, epoch, number, .. } = head.newest;
+        (TimelineEpoch { timeline, epoch }) == writes && number == head.number
+    };
+    let Some(head) = seen.head.filter(is_own) else { return NextStep::Wait };
+    let is_offered = offer > 0 && matches!(head.newest.kind, ManifestKind::HandOver { .. });
+    if head.number + 1 == offer {
+        return if is_late {
+            NextStep::Withdraw
+        } else {
+            NextStep::Offer { to: to.cluster_id, number: offer }
+        };
+    }
+    if is_offered || head.number < offer {
+        return if is_late && head.number == offer { NextStep::Withdraw } else { NextStep::Wait };
+    }
+    // No offer is open, and none can land any more.
+    if is_late {
+        return serve;
+    }
+    let offer = head.number + 1;
+    NextStep::SetRole(ClusterRole::HandingOver { writes, to: to.clone(), until, offer })
+}
+
+/// A standby's role with a change.
+pub(super) fn changed(
+    role: &ClusterRole,
+    change: impl FnOnce(&mut StandbyProgress),
+) -> ClusterRole {
+    let mut role = role.clone();
+    if let ClusterRole::Standby { progress, .. } = &mut role {
+        change(progress);
+    }
+    role
+}
+
+fn follow(
+    seen: &Observation<'_>,
+    timeline: Option<Uuid>,
+    applied: u64,
+    progress: &StandbyProgress,
+) -> NextStep {
+    let promote = |promotion| NextStep::SetRole(changed(seen.role, |p| p.promotion = promotion));
+    let report = |problem: String| match problem == progress.problem {
+        true => NextStep::Wait,
+        false => NextStep::SetRole(changed(seen.role, |p| p.problem = problem)),
+    };
+    let promotion = progress.promotion;
+    if promotion.is_some_and(|p| p.claim.is_none() && seen.now >= p.until) {
+        return promote(None);
+    }
+    let Some(head) = seen.head else { return NextStep::Wait };
+    if timeline.is_some_and(|timeline| timeline != head.newest.timeline) {
+        return report(
+            "the store has another timeline than the one that this standby follows".into(),
+        );
+    }
+    if head.number < applied {
+        return report(format!("the store ends at manifest {}, before {applied}", head.number));
+    }
+    if let Some(promotion @ Promotion { claim: Some(claim), .. }) = promotion {
+        let Manifest { timeline, epoch, writer, .. } = &head.newest;
+        return if head.number < claim.number {
+            NextStep::TakeOver(claim)
+        } else if writer.cluster_id == seen.me && *epoch == claim.epoch {
+            let writes = Some(TimelineEpoch { timeline: *timeline, epoch: *epoch });
+            NextStep::SetRole(ClusterRole::Primary { writes })
+        } else {
+            promote(Some(Promotion { claim: None, chases: promotion.chases + 1, ..promotion }))
+        };
+    }
+    let is_whole = applied > 0 && progress.applying.is_none();
+    let is_far_enough = is_whole
+        && promotion.is_some_and(|p| p.chases >= CHASES_MAX || !progress.problem.is_empty());
+    if let Some(moment) = seen.moment.filter(|moment| moment.number > applied && !is_far_enough) {
+        if moment.protocol <= seen.protocol || progress.applying.is_some() {
+            return NextStep::Follow;
+        }
+        return report(newer_protocol(moment, seen.protocol));
+    }
+    if !is_whole {
+        return if progress.applying.is_some() { NextStep::Follow } else { NextStep::Wait };
+    }
+    let is_offered = head.number == applied
+        && head.newest.number == applied
+        && head.newest.kind == ManifestKind::HandOver { to: seen.me }
+        && seen.now.since(head.newest.taken_at) < OFFER_AGE_MAX;
+    // An offer is good for one attempt.
+    let offered = is_offered.then_some(Promotion { until: Time::ZERO, chases: 0, claim: None });
+    match promotion.or(offered) {
+        Some(promotion) => promote(Some(Promotion { claim: Some(head.claim()), ..promotion })),
+        None => report(head.fault.clone()),
+    }
+}
+
+pub(super) fn newer_protocol(moment: &Manifest, own: u8) -> String {
+    format!(
+        "the primary writes protocol {}, and this cluster speaks protocol {own}: upgrade the standby first",
+        moment.protocol
+    )
+}
+
+/// True if a standby has the rows of this manifest, and not merely of one with its number.
+pub(super) fn is_applied(role: &ClusterRole, manifest: &Manifest) -> bool {
+    matches!(role, ClusterRole::Standby { applied, taken_at, .. }
+        if (*applied, *taken_at) == (manifest.number, manifest.taken_at))
+}
+
+/// The role to store before a follower changes any row. It marks the rows as torn, and keeps earlier followers from
+/// declaring them whole. None if the follower must not go on.
+#[must_use]
+pub fn before_applying(role: &ClusterRole, follower: u64, next: Applying) -> Option<ClusterRole> {
+    let ClusterRole::Standby { applied, progress, .. } = role else { return None };
+    let is_claimed = progress.promotion.is_some_and(|promotion| promotion.claim.is_some());
+    // Rows of another manifest may be anywhere.
+    let covers = |torn: Applying| next == torn || next.is_refill;
+    let may = progress.follower <= follower
+        && !is_claimed
+        && next.manifest > *applied
+        && progress.applying.is_none_or(covers);
+    may.then(|| changed(role, |p| (p.follower, p.applying) = (follower, Some(next))))
+}
+
+/// The role to store once all rows of `manifest` are applied. None if another follower has begun meanwhile.
+#[must_use]
+pub fn after_applying(
+    role: &ClusterRole,
+    follower: u64,
+    manifest: &Manifest,
+) -> Option<ClusterRole> {
+    let ClusterRole::Standby { progress, .. } = role else { return None };
+    let is_own = progress.follower == follower
+        && progress.applying.is_some_and(|applying| applying.manifest == manifest.number);
+    is_own.then(|| ClusterRole::Standby {
+        timeline: Some(manifest.timeline),
+        applied: manifest.number,
+        taken_at: manifest.taken_at,
+        primary: cluster_of(&manifest.writer),
+        progress: StandbyProgress {
+            shards: shard_count(manifest),
+            applying: None,
+            problem: String::new(),
+            ..progress.clone()
+        },
+    })
+}
+
+/// The manifest that ends an offer, or takes its number: the same cut as `newest` once more.
+#[must_use]
+pub fn withdrawal(newest: &Manifest) -> Manifest {
+    Manifest {
+        number: newest.number + 1,
+        previous: newest.number,
+        kind: ManifestKind::Cut,
+        segments: Vec::new(),
+        ..newest.clone()
+    }
+}
+
+/// The first manifest of a promoted standby. It has the rows and the bases of `applied`, at the positions of the
+/// standby's own `logs`. `taken_at` must not be before that of the newest manifest.
+#[must_use]
+pub fn take_over(
+    applied: &Manifest,
+    claim: TakeOverClaim,
+    writer: Writer,
+    taken_at: Time,
+    logs: &[LogPosition],
+) -> Manifest {
+    let position = |(at, (shard, log)): (usize, (ShardId, &LogPosition))| {
+        let LogPosition { index, fingerprint } = *log;
+        if let Some(known) = applied.shards.get(at) {
+            return ShardPosition { index, fingerprint, ..known.clone() };
+        }
+        // The timeline lacks this shard, so it is empty.
+        let name = names::base(claim.number, shard, Uuid::nil());
+        let base = Some(Base { name, parts: 0, bytes: 0, began_at: taken_at, after: claim.number });
+        let continuous_since = claim.number;
+        ShardPosition { shard, index, fingerprint, continuous_since, base, changed_bytes: 0 }
+    };
+    Manifest {
+        number: claim.number,
+        previous: applied.number,
+        epoch: claim.epoch,
+        writer,
+        kind: ManifestKind::TakeOver,
+        taken_at,
+        shards: (1..).map(ShardId).zip(logs).enumerate().map(position).collect(),
+        segments: Vec::new(),
+        ..applied.clone()
+    }
+}
+
+/// The take-over of a standby whose moment the store no longer has. Its backup begins again with new bases.
+pub(super) fn without_bases(mut take_over: Manifest) -> Manifest {
+    for shard in &mut take_over.shards {
+        (shard.base, shard.continuous_since, shard.changed_bytes) = (None, take_over.number, 0);
+    }
+    take_over
+}

@@ -1,0 +1,128 @@
+//! Reads the end of a timeline, and how one epoch followed another.
+
+use std::time::Duration;
+
+use everspan_timeline::{Manifest, ManifestKind};
+use tokio::time::Instant;
+
+use super::decide::{StoreHead, Succession};
+use crate::moments::{Fault, MomentError, Timeline};
+
+/// A missing next manifest shows the end only if it cannot have expired, or been deleted. So a reader lists the
+/// manifests at this interval,
+const LISTING_INTERVAL: Duration = Duration::from_secs(60);
+/// and after a pause of this length.
+const PAUSE_MAX: Duration = Duration::from_secs(3);
+/// With more new manifests than this, a listing is cheaper.
+const READS_MAX: usize = 4;
+
+/// The end of a timeline, by a listing. None if the store is empty.
+pub(super) async fn list_head(timeline: &Timeline) -> Result<Option<StoreHead>, MomentError> {
+    let found = match timeline.newest_manifest().await {
+        Err(MomentError::Empty) => return Ok(None),
+        found => found?,
+    };
+    let last = found.unreadable.iter().max_by_key(|fault| fault.number());
+    Ok(Some(StoreHead {
+        number: last.map_or(found.manifest.number, Fault::number),
+        fault: last.map(Fault::to_string).unwrap_or_default(),
+        newest: found.manifest,
+    }))
+}
+
+/// The newest moment up to a head.
+pub(super) async fn newest_moment(
+    timeline: &Timeline,
+    head: &StoreHead,
+) -> Result<Option<Manifest>, MomentError> {
+    if head.newest.is_moment() {
+        return Ok(Some(head.newest.clone()));
+    }
+    match timeline.moment_up_to(head.newest.number).await {
+        Err(MomentError::NoMoment { .. }) => Ok(None),
+        found => Ok(Some(found?.manifest)),
+    }
+}
+
+/// A manifest, unless it is missing or damaged.
+pub(super) async fn readable(
+    timeline: &Timeline,
+    number: u64,
+) -> Result<Option<Manifest>, MomentError> {
+    match timeline.manifest(number).await {
+        Err(MomentError::Fault(_)) => Ok(None),
+        read => read.map(Some),
+    }
+}
+
+/// How `epoch` ended. The newest manifest must be of a later one.
+pub(super) async fn succession(
+    timeline: &Timeline,
+    head: &StoreHead,
+    epoch: u64,
+) -> Result<Succession, MomentError> {
+    let (mut first, mut low) = (head.newest.clone(), 1);
+    while low < first.number {
+        let middle = low.midpoint(first.number);
+        match readable(timeline, middle).await? {
+            Some(later) if later.epoch > epoch => first = later,
+            _ => low = middle + 1,
+        }
+    }
+    if first.kind != ManifestKind::TakeOver {
+        return Ok(Succession::default());
+    }
+    // If it builds on a later epoch, then the take-over in question has expired.
+    match readable(timeline, first.previous).await? {
+        Some(previous) if previous.epoch <= epoch => {
+            Ok(Succession { take_over: Some(first), previous: Some(previous) })
+        }
+        _ => Ok(Succession::default()),
+    }
+}
+
+/// Follows the end of a timeline, with one request while nothing is new.
+#[derive(Debug, Default)]
+pub(super) struct HeadReader {
+    pub(super) head: Option<StoreHead>,
+    /// The newest moment.
+    pub(super) moment: Option<Manifest>,
+    /// Until when the next manifest's absence counts, and when the next listing is due.
+    trusted: Option<(Instant, Instant)>,
+}
+
+impl HeadReader {
+    /// Makes the next refresh list the manifests.
+    pub(super) fn distrust(&mut self) {
+        self.trusted = None;
+    }
+
+    /// Reads the present end. After an error, the reader knows nothing.
+    pub(super) async fn refresh(&mut self, timeline: &Timeline) -> Result<(), MomentError> {
+        let now = Instant::now();
+        let Self { mut head, mut moment, trusted } = std::mem::take(self);
+        if let Some((_, listing_at)) = trusted.filter(|(until, due)| now < *until.min(due))
+            && let Some(known) = &mut head
+        {
+            for _ in 0..READS_MAX {
+                match timeline.try_manifest(known.number + 1).await {
+                    Ok(Some(newest)) => {
+                        moment = newest.is_moment().then(|| newest.clone()).or(moment);
+                        *known = StoreHead { number: newest.number, newest, fault: String::new() };
+                    }
+                    Ok(None) => {
+                        *self = Self { head, moment, trusted: Some((now + PAUSE_MAX, listing_at)) };
+                        return Ok(());
+                    }
+                    Err(MomentError::Fault(_)) => break,
+                    Err(error) => return Err(error),
+                }
+            }
+        }
+        let Some(head) = list_head(timeline).await? else { return Ok(()) };
+        let moment = newest_moment(timeline, &head).await?;
+        let trusted = Some((now + PAUSE_MAX, now + LISTING_INTERVAL));
+        *self = Self { head: Some(head), moment, trusted };
+        Ok(())
+    }
+}

@@ -1,0 +1,247 @@
+//! Checks an operator's commands, and turns them into the role that begins them.
+
+use std::time::Duration;
+
+use everspan_meta::{ClusterRole, OtherCluster, Promotion, StandbyProgress};
+use everspan_timeline::ManifestKind;
+use everspan_types::{Error, Result, Time};
+
+use super::{
+    decide::{StoreHead, changed},
+    record::StandbyRecord,
+};
+
+/// A promotion that has claimed no number after this time is dropped, so that it cannot surprise anybody later.
+pub(super) const PROMOTION_MAX: Duration = Duration::from_secs(60);
+/// A standby writes its record at least this often.
+pub(super) const RECORD_INTERVAL_MAX: Duration = Duration::from_secs(60);
+/// Allowance for slow requests, and for the difference between two sites' clocks.
+const SLACK: Duration = Duration::from_secs(2);
+
+fn refuse<T>(what: String) -> Result<T> {
+    Err(Error::FailedPrecondition(what))
+}
+
+pub(super) fn named(cluster: &OtherCluster) -> String {
+    match cluster.name.as_str() {
+        "" => format!("at {}", cluster.address),
+        name => format!("{name} at {}", cluster.address),
+    }
+}
+
+fn frozen<T>() -> Result<T> {
+    refuse("this cluster is a frozen restore: `everspan cluster thaw` lets it go on".into())
+}
+
+fn fenced<T>(by: &OtherCluster) -> Result<T> {
+    refuse(format!(
+        "this cluster is fenced for good: the primary is {}. See `everspan cluster unshipped`",
+        named(by)
+    ))
+}
+
+/// `everspan cluster promote`.
+#[derive(Clone, Copy, Debug)]
+pub struct PromoteOrder {
+    pub now: Time,
+    /// `backup.interval_ms`.
+    pub interval: Duration,
+    /// The operator knows that the primary may be alive, or that the standby lacks some of the store.
+    pub accepts_loss: bool,
+}
+
+impl PromoteOrder {
+    /// Checks what needs no store, and returns a standby's state.
+    pub(super) fn check_role(role: &ClusterRole) -> Result<&StandbyProgress> {
+        match role {
+            ClusterRole::Standby { applied: 0, progress, .. } => refuse(format!(
+                "this standby has no whole moment yet{}",
+                if progress.problem.is_empty() {
+                    ": see `everspan backup status`".into()
+                } else {
+                    format!(": {}", progress.problem)
+                }
+            )),
+            ClusterRole::Standby { progress, .. } => Ok(progress),
+            ClusterRole::Primary { .. } => refuse("this cluster is the primary".into()),
+            ClusterRole::HandingOver { to, .. } => refuse(format!(
+                "this cluster is handing over to the standby {}: wait for that, or promote the standby",
+                named(to)
+            )),
+            ClusterRole::Frozen => frozen(),
+            ClusterRole::Fenced { by, .. } => fenced(by),
+        }
+    }
+
+    /// The role that begins a promotion.
+    ///
+    /// # Errors
+    /// `FAILED_PRECONDITION` with the reason, and what to do instead.
+    pub fn begin(&self, role: &ClusterRole, head: &StoreHead) -> Result<ClusterRole> {
+        let progress = Self::check_role(role)?;
+        let is_foreign = matches!(role, ClusterRole::Standby { timeline, applied, .. }
+            if *timeline != Some(head.newest.timeline) || head.number < *applied);
+        if is_foreign {
+            return refuse(
+                "the store no longer has what this standby has followed, so it cannot fence the primary. \
+                 Make sure that the primary is stopped, and add --without-fencing"
+                    .into(),
+            );
+        }
+        let age = self.now.since(head.newest.taken_at);
+        let is_frozen = matches!(head.newest.kind, ManifestKind::HandOver { .. });
+        if !self.accepts_loss && progress.promotion.is_none() {
+            if age < self.interval * 2 + SLACK && !is_frozen {
+                let address = &head.newest.writer.address;
+                return refuse(format!(
+                    "the primary wrote to the store {} s ago, so it seems to be alive. To lose nothing, run \
+                     `everspan cluster switch-over --address {address}`. To promote anyway, add --accept-loss",
+                    age.as_secs()
+                ));
+            }
+            if !progress.problem.is_empty() {
+                return refuse(format!(
+                    "this standby cannot apply the newest moment: {}. To go on from an earlier one, add \
+                     --accept-loss",
+                    progress.problem
+                ));
+            }
+        }
+        let until = self.now + PROMOTION_MAX;
+        let claim = progress.promotion.and_then(|promotion| promotion.claim);
+        Ok(changed(role, |progress| {
+            progress.promotion = Some(Promotion { until, chases: 0, claim });
+            // The standby tries once more to get further.
+            progress.problem.clear();
+        }))
+    }
+
+    /// The role after a promotion that writes nothing to the store.
+    ///
+    /// # Errors
+    /// `FAILED_PRECONDITION` if the cluster has no whole moment, or is fenced.
+    pub fn without_fencing(role: &ClusterRole) -> Result<ClusterRole> {
+        if let ClusterRole::HandingOver { writes, .. } = role {
+            return Ok(ClusterRole::Primary { writes: Some(*writes) });
+        }
+        match Self::check_role(role)?.applying {
+            Some(applying) => refuse(format!(
+                "this standby has applied only a part of manifest {}, and needs the store for the rest",
+                applying.manifest
+            )),
+            None => Ok(ClusterRole::Primary { writes: None }),
+        }
+    }
+}
+
+/// `everspan cluster switch-over`.
+#[derive(Clone, Copy, Debug)]
+pub struct SwitchOverOrder<'a> {
+    pub now: Time,
+    /// `backup.interval_ms`.
+    pub interval: Duration,
+    /// Cluster ID, name or address of the standby; empty for the only one.
+    pub to: &'a str,
+    /// How long the standby has to take over.
+    pub timeout: Duration,
+}
+
+impl SwitchOverOrder<'_> {
+    /// Checks what needs no store.
+    pub(super) fn check_role(role: &ClusterRole) -> Result<()> {
+        match role {
+            ClusterRole::Primary { .. } => Ok(()),
+            ClusterRole::Standby { primary, .. } if primary.address.is_empty() => {
+                refuse("this cluster is a standby: send the command to its primary".into())
+            }
+            ClusterRole::Standby { primary, .. } => refuse(format!(
+                "this cluster is a standby: send the command to its primary, with --address {}",
+                primary.address
+            )),
+            ClusterRole::HandingOver { to, .. } => {
+                refuse(format!("this cluster is already handing over to the standby {}", named(to)))
+            }
+            ClusterRole::Frozen => frozen(),
+            ClusterRole::Fenced { by, .. } => fenced(by),
+        }
+    }
+
+    /// The role that begins a switch-over.
+    ///
+    /// # Errors
+    /// `FAILED_PRECONDITION` with the reason; `UNAVAILABLE` if the standby or the backup is merely behind.
+    pub fn begin(
+        &self,
+        role: &ClusterRole,
+        head: &StoreHead,
+        records: &[StandbyRecord],
+    ) -> Result<ClusterRole> {
+        Self::check_role(role)?;
+        let newest = &head.newest;
+        let writes = match role {
+            ClusterRole::Primary { writes: Some(writes) }
+                if (writes.timeline, writes.epoch) == (newest.timeline, newest.epoch) =>
+            {
+                *writes
+            }
+            _ => {
+                return refuse(
+                    "the newest manifest in the store is not this cluster's: see `everspan backup status`"
+                        .into(),
+                );
+            }
+        };
+        let standby = self.choose(head, records)?;
+        let name = named(&standby.cluster);
+        if !standby.problem.is_empty() {
+            return refuse(format!("the standby {name} does not follow: {}", standby.problem));
+        }
+        let wait = |what: String| Err(Error::Unavailable(what));
+        if !newest.is_moment() {
+            return wait("the backup is still copying bases: see `everspan backup status`".into());
+        }
+        if standby.applied == 0 {
+            return wait(format!("the standby {name} has no whole moment yet"));
+        }
+        let lag = newest.taken_at.since(standby.taken_at);
+        if lag > self.interval * 4 + SLACK {
+            return wait(format!("the standby {name} is {} s behind", lag.as_secs()));
+        }
+        let (to, until) = (standby.cluster.clone(), self.now + self.timeout);
+        Ok(ClusterRole::HandingOver { writes, to, until, offer: 0 })
+    }
+
+    fn choose<'r>(
+        &self,
+        head: &StoreHead,
+        records: &'r [StandbyRecord],
+    ) -> Result<&'r StandbyRecord> {
+        let is_meant = |record: &&StandbyRecord| {
+            let OtherCluster { cluster_id, name, address } = &record.cluster;
+            record.timeline.is_none_or(|timeline| timeline == head.newest.timeline)
+                && ["", &cluster_id.to_string(), name, address].contains(&self.to)
+        };
+        let silence = |record: &StandbyRecord| self.now.since(record.written_at);
+        let (alive, silent): (Vec<_>, Vec<_>) =
+            records.iter().filter(is_meant).partition(|r| silence(r) < RECORD_INTERVAL_MAX * 2);
+        match (&alive[..], silent.into_iter().min_by_key(|record| silence(record))) {
+            ([only], _) => Ok(only),
+            ([], Some(last)) => refuse(format!(
+                "the standby {} has not reported for {} s",
+                named(&last.cluster),
+                silence(last).as_secs()
+            )),
+            ([], None) if self.to.is_empty() => {
+                Err(Error::unavailable("no standby follows this cluster"))
+            }
+            ([], None) => refuse(format!("no standby {} follows this cluster", self.to)),
+            (several, _) => {
+                let one = |r: &&StandbyRecord| {
+                    format!("{} ({})", r.cluster.cluster_id, named(&r.cluster))
+                };
+                let all: Vec<String> = several.iter().map(one).collect();
+                refuse(format!("several standbys follow: choose one with --to: {}", all.join(", ")))
+            }
+        }
+    }
+}

@@ -1,0 +1,78 @@
+//! What a standby writes to the store about itself.
+
+use everspan_meta::OtherCluster;
+use everspan_objects::{ObjectStore, StoreError};
+use everspan_types::{EnvelopeError, Time, decode, encode};
+use futures::{StreamExt, stream};
+use serde::{Deserialize, Serialize};
+use uuid::Uuid;
+
+const VERSION: u8 = 1;
+/// Folder of the records. Each has the name of its cluster's ID.
+const FOLDER: &str = "standbys";
+/// The most records that are read.
+const RECORDS_MAX: usize = 256;
+/// The most records that are read at once.
+const REQUESTS_MAX: usize = 8;
+
+/// A standby's progress. It informs operators and primaries; no change of a role is safe or unsafe because of it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StandbyRecord {
+    pub cluster: OtherCluster,
+    /// None before it has read a manifest.
+    pub timeline: Option<Uuid>,
+    /// The manifest whose rows it has; 0 during the first fill.
+    pub applied: u64,
+    /// The time of that manifest.
+    pub taken_at: Time,
+    /// Why it does not follow; empty if it does.
+    pub problem: String,
+    /// Only bases that need no manifest before this one get it past a damaged object; 0 if there is none.
+    pub needs_bases_from: u64,
+    pub written_at: Time,
+}
+
+fn name(cluster_id: Uuid) -> String {
+    format!("{FOLDER}/{cluster_id}")
+}
+
+impl StandbyRecord {
+    /// The stored form.
+    #[must_use]
+    pub fn to_bytes(&self) -> Vec<u8> {
+        encode(VERSION, self)
+    }
+
+    /// Reads the stored form.
+    ///
+    /// # Errors
+    /// If it is damaged, or of a newer release.
+    pub fn from_bytes(raw: &[u8]) -> Result<Self, EnvelopeError> {
+        decode(VERSION, raw)
+    }
+
+    pub(super) async fn write(&self, store: &ObjectStore) -> Result<(), StoreError> {
+        store.put(&name(self.cluster.cluster_id), self.to_bytes().into()).await.map(drop)
+    }
+
+    pub(super) async fn delete(store: &ObjectStore, cluster_id: Uuid) -> Result<(), StoreError> {
+        store.delete(vec![name(cluster_id)]).await
+    }
+
+    /// The records of all standbys but `me`. A damaged record is left out, since its standby replaces it within a
+    /// minute.
+    pub(super) async fn read_all(store: &ObjectStore, me: Uuid) -> Result<Vec<Self>, StoreError> {
+        let names = store.list(FOLDER).await?.into_iter().filter(|other| *other != name(me));
+        let reads = names.take(RECORDS_MAX).map(|name| async move { store.get(&name).await });
+        let reads: Vec<_> = stream::iter(reads).buffered(REQUESTS_MAX).boxed().collect().await;
+        let mut records = Vec::new();
+        for read in reads {
+            match read {
+                Ok(raw) => records.extend(Self::from_bytes(&raw).ok()),
+                Err(error @ StoreError::Unavailable(_)) => return Err(error),
+                Err(_) => {}
+            }
+        }
+        Ok(records)
+    }
+}

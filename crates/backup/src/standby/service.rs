@@ -1,0 +1,429 @@
+//! Takes the steps of `decide` on the meta leader, and exchanges the standbys' records.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use everspan_clock::now;
+use everspan_meta::{ClusterRole, MetaHandle, TakeOverClaim};
+use everspan_objects::{ObjectStore, StoreError};
+use everspan_placement::Placement;
+use everspan_shard::VoidCut;
+use everspan_timeline::{LogPosition, Manifest, names};
+use everspan_types::{Error, Time, wire};
+use tokio::{
+    sync::watch,
+    time::{Instant, sleep, timeout},
+};
+use tracing::{error, info, warn};
+use uuid::Uuid;
+
+use super::{
+    apply::{Applier, StepError, update_role},
+    decide::{
+        NextStep, Observation, Succession, changed, cluster_of, decide, is_applied, take_over,
+        withdrawal, without_bases,
+    },
+    head::{HeadReader, readable, succession},
+    metrics,
+    orders::RECORD_INTERVAL_MAX,
+    record::StandbyRecord,
+};
+use crate::{
+    continuous::ContinuousBackup,
+    moments::{MomentError, Timeline},
+};
+
+/// Longest interval between two reads of the next manifest.
+const POLL_MAX: Duration = Duration::from_secs(1);
+/// The interval while callers wait for a change of roles.
+const URGENT_POLL: Duration = Duration::from_millis(100);
+/// Shortest delay after a failed step.
+const RETRY_MIN: Duration = Duration::from_millis(250);
+/// After a damaged object, so many polls pass until the next attempt.
+const FAULT_POLLS: u32 = 5;
+/// A primary reads the standbys' records once in so many intervals of the backup.
+const RECORD_READ_INTERVALS: u32 = 6;
+/// Interval between log messages about the same failure.
+const REMIND: Duration = Duration::from_secs(60);
+
+/// A node's part in standbys. Cloning is cheap.
+#[derive(Clone, Debug)]
+pub struct StandbyService {
+    pub(super) placement: Placement,
+    pub(super) backup: ContinuousBackup,
+    /// `backup.interval_ms`.
+    pub(super) interval: Duration,
+}
+
+/// What only the meta leader of a standby knows.
+#[derive(Clone, Copy, Debug, Default)]
+struct LeaderState {
+    /// When the store had no later manifest than the applied one.
+    caught_up_at: Time,
+    needs_bases_from: u64,
+}
+
+/// Waits until the role is no longer `role`.
+pub(super) async fn role_changed(meta: &MetaHandle, role: &ClusterRole) {
+    loop {
+        // Subscribe before reading, so that no change is missed.
+        let changed = meta.changed();
+        if meta.snapshot().role != *role {
+            return;
+        }
+        changed.await;
+    }
+}
+
+/// Replaces the role, and logs what an operator wants to know of it.
+pub(super) async fn set_role(
+    meta: &MetaHandle,
+    before: &ClusterRole,
+    after: ClusterRole,
+) -> Result<(), Error> {
+    meta.set_role(before.clone(), after.clone()).await?;
+    match (before, &after) {
+        (_, ClusterRole::Fenced { by, .. }) => {
+            error!(%by, "another cluster has taken over: this cluster is fenced, and takes no more changes");
+        }
+        (ClusterRole::HandingOver { to, .. }, ClusterRole::Primary { .. }) => {
+            warn!(%to, "the standby did not take over in time: this cluster stays the primary");
+        }
+        (ClusterRole::Standby { progress: was, .. }, ClusterRole::Standby { progress, .. })
+            if progress.problem != was.problem && !progress.problem.is_empty() =>
+        {
+            error!(problem = progress.problem, "the standby cannot follow its primary");
+        }
+        _ if before.name() != after.name() => {
+            info!(role = after.name(), "the cluster has a new role")
+        }
+        _ => {}
+    }
+    Ok(())
+}
+
+impl StandbyService {
+    /// `interval` is `backup.interval_ms`.
+    #[must_use]
+    pub fn new(placement: Placement, backup: ContinuousBackup, interval: Duration) -> Self {
+        Self { placement, backup, interval }
+    }
+
+    /// Does the meta leader's work whenever this node is that. Returns at once if the node has no store.
+    pub fn run(self) -> futures::future::BoxFuture<'static, ()> {
+        Box::pin(async move {
+            let Some(store) = self.backup.store().cloned() else { return };
+            let (state, seen) = watch::channel(LeaderState::default());
+            let leader = Leader {
+                timeline: Timeline::new(store.clone()),
+                reader: HeadReader::default(),
+                applier: Applier::new(self.placement.clone(), store.clone()),
+                retry_at: Instant::now(),
+                service: &self,
+                store: &store,
+                state,
+            };
+            tokio::join!(
+                leader.run(),
+                self.measure(&seen),
+                self.report(&store, &seen),
+                self.serve_standbys(&store)
+            );
+        })
+    }
+
+    pub(super) fn role(&self) -> ClusterRole {
+        self.placement.meta.snapshot().role.clone()
+    }
+
+    pub(super) fn me(&self) -> Uuid {
+        self.placement.meta.snapshot().cluster_id
+    }
+
+    fn poll_interval(&self) -> Duration {
+        self.interval.min(POLL_MAX)
+    }
+
+    /// The role, if this node leads the meta group.
+    fn led_role(&self) -> Option<ClusterRole> {
+        self.placement.meta.leads().then(|| self.role())
+    }
+
+    /// Keeps the lag up to date, also while a request to the store hangs.
+    async fn measure(&self, state: &watch::Receiver<LeaderState>) {
+        let started_at = now();
+        loop {
+            let since = match self.led_role() {
+                Some(ClusterRole::Standby { applied: 0, .. }) => started_at,
+                Some(ClusterRole::Standby { taken_at, .. }) => {
+                    taken_at.max(state.borrow().caught_up_at)
+                }
+                _ => Time::MAX,
+            };
+            metrics::set_lag(now().since(since));
+            sleep(POLL_MAX).await;
+        }
+    }
+
+    /// The record of this cluster, if its role is that of a standby.
+    pub(super) fn own_record(&self, role: ClusterRole) -> Option<StandbyRecord> {
+        let ClusterRole::Standby { timeline, applied, taken_at, progress, .. } = role else {
+            return None;
+        };
+        Some(StandbyRecord {
+            cluster: cluster_of(&self.backup.writer()),
+            timeline,
+            applied,
+            taken_at,
+            problem: progress.problem,
+            needs_bases_from: 0,
+            written_at: now(),
+        })
+    }
+
+    /// Writes a standby's record, and deletes it once the cluster is a primary.
+    async fn report(&self, store: &ObjectStore, state: &watch::Receiver<LeaderState>) {
+        let (mut last, mut warned_at) = (None::<StandbyRecord>, None::<Instant>);
+        loop {
+            sleep(self.poll_interval()).await;
+            let role = self.led_role();
+            let is_primary = role.as_ref().is_some_and(ClusterRole::takes_changes);
+            let Some(mut record) = role.and_then(|role| self.own_record(role)) else {
+                if last.take().is_some() && is_primary {
+                    // Readers pass over the record of the timeline's writer anyway.
+                    let _ = StandbyRecord::delete(store, self.me()).await;
+                }
+                continue;
+            };
+            record.needs_bases_from = state.borrow().needs_bases_from;
+            if last.as_ref().is_some_and(|last| !is_due(last, &record, self.interval)) {
+                continue;
+            }
+            match record.write(store).await {
+                Ok(()) => last = Some(record),
+                Err(error) if warned_at.is_none_or(|at| at.elapsed() >= REMIND) => {
+                    warned_at = Some(Instant::now());
+                    warn!(%error, "the standby cannot write its progress to the store");
+                }
+                Err(_) => {}
+            }
+        }
+    }
+
+    /// On a primary, orders new bases for standbys that have met a damaged object.
+    async fn serve_standbys(&self, store: &ObjectStore) {
+        let mut ordered = BTreeMap::new();
+        loop {
+            sleep(self.interval * RECORD_READ_INTERVALS).await;
+            let Some(ClusterRole::Primary { writes: Some(writes) }) = self.led_role() else {
+                ordered.clear();
+                continue;
+            };
+            // The backup reports a store that fails.
+            for record in StandbyRecord::read_all(store, self.me()).await.unwrap_or_default() {
+                let from = record.needs_bases_from;
+                if from > 0
+                    && record.timeline.is_none_or(|timeline| timeline == writes.timeline)
+                    && now().since(record.written_at) < RECORD_INTERVAL_MAX * 2
+                    && ordered.insert(record.cluster.cluster_id, from) != Some(from)
+                {
+                    let (standby, problem) = (record.cluster, record.problem);
+                    warn!(%standby, problem, "a standby has met a damaged object: copying new bases");
+                    self.backup.renew_bases(from);
+                }
+            }
+        }
+    }
+}
+
+/// True if a record is worth a write.
+fn is_due(last: &StandbyRecord, next: &StandbyRecord, interval: Duration) -> bool {
+    let age = next.written_at.since(last.written_at);
+    let state = |r: &StandbyRecord| (r.applied == 0, r.problem.is_empty(), r.needs_bases_from);
+    age >= RECORD_INTERVAL_MAX
+        || state(last) != state(next)
+        || next.taken_at.since(last.taken_at) >= interval * 2
+        || (age >= interval * 2 && (last.applied, &last.problem) != (next.applied, &next.problem))
+}
+
+/// The steps of this node, while it leads the meta group.
+struct Leader<'a> {
+    service: &'a StandbyService,
+    store: &'a ObjectStore,
+    timeline: Timeline,
+    reader: HeadReader,
+    applier: Applier,
+    /// After a damaged object, the time of the next attempt.
+    retry_at: Instant,
+    state: watch::Sender<LeaderState>,
+}
+
+/// True while callers or an operator wait for a change of roles.
+fn is_urgent(role: &ClusterRole) -> bool {
+    match role {
+        ClusterRole::HandingOver { .. } => true,
+        ClusterRole::Standby { progress, .. } => progress.promotion.is_some(),
+        _ => false,
+    }
+}
+
+impl Leader<'_> {
+    async fn run(mut self) {
+        let service = self.service;
+        let (meta, mut successor) = (&service.placement.meta, service.backup.successor());
+        let mut warned_at: Option<Instant> = None;
+        loop {
+            let role = service.role();
+            let has_work = match role {
+                ClusterRole::Primary { .. } => *successor.borrow_and_update(),
+                ClusterRole::HandingOver { .. } | ClusterRole::Standby { .. } => true,
+                ClusterRole::Frozen | ClusterRole::Fenced { .. } => false,
+            };
+            let mut pause = if is_urgent(&role) { URGENT_POLL } else { service.poll_interval() };
+            if has_work && meta.leads() {
+                match Box::pin(self.step(&role)).await {
+                    Ok(true) => continue,
+                    Ok(false) => {}
+                    Err(error) => {
+                        pause = pause.max(RETRY_MIN);
+                        if warned_at.is_none_or(|at| at.elapsed() >= REMIND) {
+                            warned_at = Some(Instant::now());
+                            warn!(%error, role = role.name(), "a step of the standby failed; trying again");
+                        }
+                    }
+                }
+            } else {
+                self.applier = Applier::new(service.placement.clone(), self.store.clone());
+            }
+            // A failed step may have changed the role itself.
+            let role = if has_work && !is_urgent(&role) { service.role() } else { role };
+            tokio::select! {
+                () = sleep(pause) => {}
+                () = role_changed(meta, &role) => {}
+                Ok(()) = successor.changed() => {}
+            }
+        }
+    }
+
+    /// Observes, decides and acts. Returns true if the next step is due at once.
+    async fn step(&mut self, role: &ClusterRole) -> Result<bool, StepError> {
+        let Placement { meta, peers, .. } = &self.service.placement;
+        let (me, read_at) = (self.service.me(), now());
+        if is_urgent(role) {
+            self.reader.distrust();
+        }
+        let read = self.reader.refresh(&self.timeline).await;
+        let head = self.reader.head.as_ref();
+        let mut ended = Succession::default();
+        if let ClusterRole::Primary { writes: Some(writes) }
+        | ClusterRole::HandingOver { writes, .. } = role
+            && let Some(head) = head.filter(|head| head.succeeds(me, writes))
+        {
+            ended = succession(&self.timeline, head, writes.epoch).await?;
+        }
+        let protocol = if peers.is_alone() { wire::PROTOCOL } else { peers.protocol() };
+        let moment = self.reader.moment.as_ref();
+        let seen = Observation { now: now(), me, protocol, role, head, moment, succession: &ended };
+        match (decide(&seen), head.map(|head| head.newest.clone())) {
+            (NextStep::SetRole(next), _) => set_role(meta, role, next).await?,
+            (NextStep::Follow, _) => return self.follow(role, read_at).await,
+            (NextStep::Offer { to, number }, _) => self.offer(role, to, number).await?,
+            (NextStep::Withdraw, Some(newest)) => self.create(&withdrawal(&newest)).await?,
+            (NextStep::TakeOver(claim), Some(newest)) => {
+                self.take_over(role, claim, &newest).await?
+            }
+            (NextStep::Wait | NextStep::Withdraw | NextStep::TakeOver(_), _) => {
+                self.record_lag(read_at);
+                return read.map(|()| false).map_err(StepError::from);
+            }
+        }
+        Ok(true)
+    }
+
+    /// Records that the standby is up to date, if it has the end of the store as of `read_at`.
+    fn record_lag(&self, read_at: Time) {
+        if let ClusterRole::Standby { applied, progress, .. } = self.service.role()
+            && self.reader.head.as_ref().is_some_and(|head| head.number == applied)
+            && progress.problem.is_empty()
+        {
+            self.state.send_modify(|state| state.caught_up_at = read_at);
+        }
+    }
+
+    async fn follow(&mut self, role: &ClusterRole, read_at: Time) -> Result<bool, StepError> {
+        let has_problem =
+            matches!(role, ClusterRole::Standby { progress, .. } if !progress.problem.is_empty());
+        let Some(moment) = self.reader.moment.clone() else { return Ok(false) };
+        if has_problem && Instant::now() < self.retry_at {
+            return Ok(false);
+        }
+        let followed = self.applier.follow(&moment).await;
+        let needs_bases_from = self.applier.fault.as_ref().map_or(0, |(_, from)| *from);
+        self.state.send_modify(|state| state.needs_bases_from = needs_bases_from);
+        let problem = match followed {
+            Ok(()) => {
+                self.record_lag(read_at);
+                return Ok(true);
+            }
+            Err(StepError::Timeline(
+                error @ (MomentError::Fault(_) | MomentError::Store(StoreError::Invalid(_))),
+            )) => error.to_string(),
+            Err(error) => return Err(error),
+        };
+        self.retry_at = Instant::now() + self.service.poll_interval() * FAULT_POLLS;
+        if !matches!(self.service.role(), ClusterRole::Standby { progress, .. } if progress.problem == problem)
+        {
+            error!(problem, "the standby cannot follow its primary");
+            let report = |role: &_| Ok(changed(role, |p| p.problem.clone_from(&problem)));
+            update_role(&self.service.placement.meta, report).await?;
+        }
+        Ok(true)
+    }
+
+    async fn offer(&self, role: &ClusterRole, to: Uuid, number: u64) -> Result<(), Error> {
+        let ClusterRole::HandingOver { until, .. } = role else { return Ok(()) };
+        let offer = async {
+            self.service.placement.settle_role().await?;
+            self.service.backup.hand_over(to, number).await.map(drop)
+        };
+        // An offer that is still on its way then competes with the withdrawal.
+        timeout(until.since(now()), offer).await.unwrap_or(Ok(()))
+    }
+
+    async fn take_over(
+        &self,
+        role: &ClusterRole,
+        claim: TakeOverClaim,
+        newest: &Manifest,
+    ) -> Result<(), StepError> {
+        let ClusterRole::Standby { applied, .. } = role else { return Ok(()) };
+        let (stored, kept_from) =
+            tokio::try_join!(readable(&self.timeline, *applied), self.timeline.kept_from())?;
+        let applied =
+            stored.filter(|stored| is_applied(role, stored) && stored.number >= kept_from);
+        let placement = &self.service.placement;
+        placement.settle_role().await?;
+        let survey = placement.shards.survey(&[]).await.map_err(VoidCut::into_error)?;
+        let cut = placement.shards.take_cut(&survey).await.map_err(VoidCut::into_error)?;
+        let logs =
+            cut.iter().map(|at| LogPosition { index: at.index, fingerprint: at.fingerprint });
+        let (logs, writer): (Vec<_>, _) = (logs.collect(), self.service.backup.writer());
+        let taken_at = now().max(newest.taken_at);
+        let manifest = match applied {
+            Some(applied) if logs.len() < applied.shards.len() => {
+                return Err(Error::unavailable("this node does not know all shards yet").into());
+            }
+            Some(applied) => take_over(&applied, claim, writer, taken_at, &logs),
+            None => without_bases(take_over(newest, claim, writer, taken_at, &logs)),
+        };
+        self.create(&manifest).await
+    }
+
+    /// Creates a manifest unless one has its number. The next step sees which one that is.
+    async fn create(&self, manifest: &Manifest) -> Result<(), StepError> {
+        let name = names::manifest(manifest.number);
+        match self.store.create(&name, manifest.to_bytes().into()).await {
+            Ok(_) | Err(StoreError::Exists { .. }) => Ok(()),
+            Err(error) => Err(error.into()),
+        }
+    }
+}

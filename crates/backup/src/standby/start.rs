@@ -1,0 +1,140 @@
+//! What a starting node settles before it serves.
+
+use std::time::Duration;
+
+use everspan_clock::now;
+use everspan_meta::{ClusterRole, MetaHandle, OtherCluster, StandbyProgress};
+use everspan_objects::ObjectStore;
+use everspan_placement::Placement;
+use everspan_shard::Fill;
+use everspan_types::{Error, Result, Time};
+use futures::future::{BoxFuture, try_join_all};
+use tokio::time::{sleep, timeout};
+use tracing::warn;
+use uuid::Uuid;
+
+use super::{
+    decide::{NextStep, Observation, Succession, decide},
+    head::{list_head, succession},
+    service::set_role,
+};
+use crate::moments::Timeline;
+
+/// How long a starting primary waits for its store, and again for the details of a take-over.
+const STORE_WAIT_MAX: Duration = Duration::from_secs(3);
+/// Delay before the store is asked again.
+const AGAIN: Duration = Duration::from_millis(500);
+
+/// Fences a primary if another cluster has taken over while it was away. Call it before the shards open.
+///
+/// # Errors
+/// If the role cannot be stored. A store that does not answer is no error.
+pub fn check_take_over(meta: MetaHandle, store: ObjectStore) -> BoxFuture<'static, Result<()>> {
+    Box::pin(async move {
+        let (role, me) = (meta.snapshot().role.clone(), meta.snapshot().cluster_id);
+        let ClusterRole::Primary { writes: Some(writes) } = &role else { return Ok(()) };
+        let (timeline, mut failure) = (Timeline::new(store), None);
+        let read = async {
+            loop {
+                match list_head(&timeline).await {
+                    Ok(head) => return head,
+                    Err(error) => failure = Some(error.to_string()),
+                }
+                sleep(AGAIN).await;
+            }
+        };
+        let Ok(head) = timeout(STORE_WAIT_MAX, read).await else {
+            let error = failure.unwrap_or_else(|| "no answer".into());
+            warn!(
+                error,
+                "cannot check in the store whether a standby has taken over; serving anyway"
+            );
+            return Ok(());
+        };
+        let Some(head) = head.filter(|head| head.succeeds(me, writes)) else { return Ok(()) };
+        let ended = timeout(STORE_WAIT_MAX, succession(&timeline, &head, writes.epoch)).await;
+        let ended: Succession = ended.ok().and_then(std::result::Result::ok).unwrap_or_default();
+        let (head, succession) = (Some(&head), &ended);
+        let seen = Observation {
+            now: now(),
+            me,
+            protocol: 0,
+            role: &role,
+            head,
+            moment: None,
+            succession,
+        };
+        let NextStep::SetRole(fenced) = decide(&seen) else { return Ok(()) };
+        let fence = async || {
+            match set_role(&meta, &role, fenced.clone()).await {
+                // This node had an outdated role.
+                Ok(()) | Err(Error::FailedPrecondition(_)) => meta.catch_up().await,
+                Err(error) => Err(error),
+            }
+        };
+        loop {
+            match fence().await {
+                Err(Error::Unavailable(_)) => sleep(AGAIN).await,
+                other => return other,
+            }
+        }
+    })
+}
+
+/// Makes a cluster without a stored role a standby. Call it before the node takes calls. `configured` are the
+/// namespaces that the settings create.
+///
+/// # Errors
+/// `FAILED_PRECONDITION` if the cluster has been used, and `UNAVAILABLE` while a group has no leader.
+pub fn become_standby(
+    placement: Placement,
+    configured: Vec<String>,
+) -> BoxFuture<'static, Result<()>> {
+    Box::pin(async move {
+        let meta = &placement.meta;
+        if meta.snapshot().has_stored_role() {
+            return Ok(());
+        }
+        let unused = check_unused(&placement, &configured).await;
+        // Another node may have been faster, and its follower may have filled shards.
+        meta.catch_up().await?;
+        if meta.snapshot().has_stored_role() {
+            return Ok(());
+        }
+        unused?;
+        let standby = ClusterRole::Standby {
+            timeline: None,
+            applied: 0,
+            taken_at: Time::ZERO,
+            primary: OtherCluster::default(),
+            progress: StandbyProgress::default(),
+        };
+        // The refusal of a changed role, or of a protocol that the nodes have not agreed on yet, passes.
+        set_role(meta, &ClusterRole::default(), standby).await.map_err(|error| match error {
+            Error::FailedPrecondition(what) => Error::Unavailable(what),
+            other => other,
+        })
+    })
+}
+
+async fn check_unused(placement: &Placement, configured: &[String]) -> Result<()> {
+    let used = |what: &str| {
+        Error::FailedPrecondition(format!(
+            "standby.of is set, but this cluster has {what}, which a standby would lose. Nothing was changed: \
+             remove the setting, or start with empty data directories"
+        ))
+    };
+    let snapshot = placement.meta.snapshot().clone();
+    if snapshot.by_name.values().any(|namespace| !configured.contains(&namespace.name)) {
+        return Err(used("namespaces of its own"));
+    }
+    if !snapshot.endpoints.is_empty() {
+        return Err(used("Nexus endpoints"));
+    }
+    let check = |shard| placement.shards.fill(shard, Fill::Check { backup: Uuid::nil() });
+    let checks: Vec<_> = placement.routes.shards().map(check).collect();
+    match try_join_all(checks).await {
+        Err(Error::FailedPrecondition(_)) => Err(used("workflows")),
+        other => other.map(drop),
+    }
+}

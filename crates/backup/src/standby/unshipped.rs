@@ -1,0 +1,191 @@
+//! Lists the executions that a fenced cluster changed after the moment from which the new primary went on.
+
+use everspan_admin_api::{UnshippedExecution, UnshippedPage, status};
+use everspan_meta::ClusterRole;
+use everspan_shard::{ChangedRun, LoggedRuns, RunChange, RunScan, SurveyedShard, VoidCut};
+use everspan_storage::Batch;
+use everspan_timeline::Manifest;
+use everspan_types::{Error, Result};
+use futures::{
+    StreamExt,
+    future::BoxFuture,
+    stream::{self, BoxStream},
+};
+use tokio::sync::mpsc;
+use tonic::Status;
+
+use super::{
+    head::{list_head, readable, succession},
+    service::StandbyService,
+};
+use crate::moments::Timeline;
+
+/// The most executions in a page.
+const PAGE_MAX: usize = 500;
+
+/// The stream of pages to the client.
+pub type UnshippedStream = BoxStream<'static, Result<UnshippedPage, Status>>;
+
+impl StandbyService {
+    /// Starts the list. It ends when the client stops reading.
+    ///
+    /// # Errors
+    /// `FAILED_PRECONDITION` if the cluster is not fenced, or the store no longer tells what the new primary has.
+    pub fn unshipped(&self) -> BoxFuture<'_, Result<UnshippedStream>> {
+        Box::pin(async move {
+            let last = self.last_shipped().await?;
+            let survey = self.placement.shards.survey(&[]).await.map_err(VoidCut::into_error)?;
+            let (pages, taken) = mpsc::channel(1);
+            let lister = Lister { service: self.clone(), last, pages };
+            tokio::spawn(async move {
+                if let Err(error) = lister.run(&survey.shards).await {
+                    let _ = lister.pages.send(Err(status(error))).await;
+                }
+            });
+            Ok(stream::unfold(taken, |mut taken| async { Some((taken.recv().await?, taken)) })
+                .boxed())
+        })
+    }
+
+    /// The manifest from which the new primary went on.
+    async fn last_shipped(&self) -> Result<Manifest> {
+        let refuse = |what: String| Err(Error::FailedPrecondition(what));
+        let role = self.role();
+        let ClusterRole::Fenced { writes, by, last_own } = &role else {
+            return refuse(format!(
+                "this cluster's role is {}: only a fenced cluster has unshipped executions",
+                role.name()
+            ));
+        };
+        let timeline = Timeline::new(self.store()?.clone());
+        let failed = |error| Error::unavailable(format!("the store does not answer: {error}"));
+        let mut last = readable(&timeline, *last_own).await.map_err(failed)?;
+        if *last_own == 0
+            && let Some(head) = list_head(&timeline).await.map_err(failed)?
+            && head.succeeds(self.me(), writes)
+        {
+            // The store may have failed when this cluster was fenced.
+            let ended = succession(&timeline, &head, writes.epoch).await.map_err(failed)?;
+            last =
+                ended.previous.filter(|_| ended.take_over.is_some_and(|first| first.is_moment()));
+        }
+        match last {
+            Some(last) if last.timeline == writes.timeline => Ok(last),
+            _ => refuse(format!(
+                "the store does not tell what {by} has of this cluster: it was no standby, or its take-over \
+                 is older than backup.keep. All executions here are still readable"
+            )),
+        }
+    }
+}
+
+struct Lister {
+    service: StandbyService,
+    last: Manifest,
+    pages: mpsc::Sender<Result<UnshippedPage, Status>>,
+}
+
+impl Lister {
+    async fn run(&self, shards: &[SurveyedShard]) -> Result<()> {
+        let moment = self.last.taken_at.to_proto().to_string();
+        self.send(UnshippedPage { moment, ..UnshippedPage::default() }).await?;
+        let (mut logged, mut scanned) = (LoggedRuns::new(self.last.taken_at), Vec::new());
+        for shard in shards {
+            if self.read_log(shard, &mut logged).await? {
+                logged.end_shard();
+            } else {
+                logged.abandon_shard();
+                self.scan(shard).await?;
+                scanned.push(shard.shard.to_string());
+            }
+        }
+        let (runs, unnamed) = logged.finish();
+        self.send_runs(&runs).await?;
+        let mut omissions = Vec::new();
+        if !scanned.is_empty() {
+            omissions.push(format!(
+                "no log goes back to that moment for shards {}. Their executions are listed by the times of \
+                 their events, so the list lacks deleted ones, and changes without an event",
+                scanned.join(", ")
+            ));
+        }
+        if unnamed > 0 {
+            omissions.push(format!("the logs do not name {unnamed} deleted executions"));
+        }
+        self.send(UnshippedPage { omissions, ..UnshippedPage::default() }).await
+    }
+
+    /// Reads a shard's entries after the manifest. Returns false if no replica has them.
+    async fn read_log(&self, led: &SurveyedShard, logged: &mut LoggedRuns) -> Result<bool> {
+        let placement = &self.service.placement;
+        let at = self.last.shards.iter().find(|at| at.shard == led.shard);
+        let (mut after, mut fingerprint) = at.map_or((0, 0), |at| (at.index, at.fingerprint));
+        if self.last.writer.cluster_id != self.service.me() || led.index < after {
+            return Ok(false);
+        }
+        let others =
+            placement.routes.replicas(led.shard).into_iter().filter(|node| *node != led.leader);
+        let nodes: Vec<u64> = [led.leader].into_iter().chain(others).collect();
+        for node in nodes {
+            while after < led.index {
+                let read = placement.shards.read_rows_on(node, led.shard, after, led.index).await;
+                let Ok(Ok(piece)) = read else { break };
+                if ![0, piece.after_fingerprint].contains(&fingerprint)
+                    && piece.after_fingerprint != 0
+                {
+                    return Ok(false);
+                }
+                let rows =
+                    Batch::decode(&piece.rows).map_err(|e| Error::internal(e.to_string()))?;
+                logged.record(&rows)?;
+                (after, fingerprint) = (piece.last, 0);
+            }
+        }
+        Ok(after >= led.index)
+    }
+
+    async fn scan(&self, led: &SurveyedShard) -> Result<()> {
+        let mut scan = RunScan::new(self.last.taken_at);
+        while let Some(from) = scan.wanted() {
+            let page = self.service.placement.shards.page(led.leader, led.shard, 0, from).await?;
+            let (rows, next) = page.into_rows();
+            self.send_runs(&scan.read(&rows, next)?).await?;
+            if self.pages.is_closed() {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    async fn send_runs(&self, runs: &[ChangedRun]) -> Result<()> {
+        for runs in runs.chunks(PAGE_MAX) {
+            let executions = runs.iter().map(|run| self.message(run)).collect();
+            self.send(UnshippedPage { executions, ..UnshippedPage::default() }).await?;
+        }
+        Ok(())
+    }
+
+    fn message(&self, run: &ChangedRun) -> UnshippedExecution {
+        let snapshot = self.service.placement.meta.snapshot();
+        let namespace = snapshot.by_id.get(&run.namespace);
+        let (kind, id) = run.kind_and_id();
+        UnshippedExecution {
+            namespace: namespace
+                .map_or_else(|| run.namespace.to_string(), |known| known.name.clone()),
+            id: id.into(),
+            run_id: run.run_id.to_string(),
+            kind: kind.into(),
+            change: match run.change {
+                RunChange::New => "new",
+                RunChange::Changed => "changed",
+                RunChange::Deleted => "deleted",
+            }
+            .into(),
+        }
+    }
+
+    async fn send(&self, page: UnshippedPage) -> Result<()> {
+        let sent = self.pages.send(Ok(page)).await;
+        sent.map_err(|_| Error::unavailable("the client has disconnected"))
+    }
+}

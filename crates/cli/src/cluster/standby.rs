@@ -1,0 +1,142 @@
+//! `everspan cluster promote`, `switch-over` and `unshipped`.
+
+use std::fmt::Write;
+
+use clap::Args;
+use everspan_admin_api::{
+    ListUnshippedRequest, PromoteRequest, Promoted, SwitchOverRequest, SwitchedOver,
+    UnshippedExecution,
+};
+use everspan_client::{
+    connect::{self, Client},
+    output::{cells, table},
+    terminal::escape,
+};
+use tonic::Status;
+
+/// Flags of `everspan cluster promote`.
+#[derive(Debug, Args)]
+pub(crate) struct PromoteArgs {
+    /// Promote although the primary seems alive, or the standby cannot apply the newest moment
+    #[arg(long)]
+    accept_loss: bool,
+    /// Promote without the store. Nothing stops the old primary then: make sure that it never runs again
+    #[arg(long)]
+    without_fencing: bool,
+}
+
+/// Flags of `everspan cluster switch-over`.
+#[derive(Debug, Args)]
+pub(crate) struct SwitchOverArgs {
+    /// Cluster ID, name or address of the standby, if there are several
+    #[arg(long, value_name = "STANDBY")]
+    to: Option<String>,
+    /// Serve again if the standby has not taken over after so many seconds
+    #[arg(long, value_name = "SECONDS", default_value_t = 8)]
+    #[arg(value_parser = clap::value_parser!(u32).range(1..=300))]
+    timeout: u32,
+}
+
+/// The outcome of `everspan cluster unshipped`.
+#[derive(Debug, Default, serde::Serialize)]
+pub(super) struct Unshipped {
+    moment: String,
+    executions: Vec<UnshippedExecution>,
+    is_complete: bool,
+    omissions: Vec<String>,
+}
+
+/// The message may quote what other clusters wrote to the store.
+fn failure(status: Status) -> String {
+    escape(&connect::user_message(status)).into_owned()
+}
+
+pub(super) async fn promote(client: &mut Client, args: &PromoteArgs) -> Result<Promoted, String> {
+    let PromoteArgs { accept_loss, without_fencing } = *args;
+    let reply = client.promote(PromoteRequest { accept_loss, without_fencing }).await;
+    reply.map(tonic::Response::into_inner).map_err(failure)
+}
+
+pub(super) fn promoted(reply: &Promoted) -> String {
+    if reply.was_primary {
+        return "this cluster is the primary already\n".into();
+    }
+    if reply.manifest == 0 {
+        return "this cluster is the primary again. Its standby may have taken over too: keep that stopped\n".into();
+    }
+    let mut text = format!(
+        "this cluster is the primary now. It goes on from {} (manifest {}), {} s ago\n\
+         what the old primary acknowledged after that moment is lost here\n",
+        reply.moment, reply.manifest, reply.moment_age_seconds
+    );
+    if reply.skipped_manifests > 0 {
+        let _ =
+            writeln!(text, "later manifests that it did not apply: {}", reply.skipped_manifests);
+    }
+    if !reply.problem.is_empty() {
+        let _ = writeln!(text, "it could not follow further: {}", escape(&reply.problem));
+    }
+    let old = escape(&reply.old_primary_address);
+    let _ = match reply.epoch {
+        0 => writeln!(
+            text,
+            "the old primary at {old} is NOT fenced: keep it stopped. This cluster has no backup until you run \
+             `everspan backup take-over`"
+        ),
+        _ => writeln!(
+            text,
+            "the old primary is fenced as soon as it reads the store. If it comes back, `everspan cluster \
+             unshipped --address {old}` lists what is lost"
+        ),
+    };
+    text + "restart every worker: their caches may have events that are lost\n"
+}
+
+pub(super) async fn switch_over(
+    client: &mut Client,
+    args: &SwitchOverArgs,
+) -> Result<SwitchedOver, String> {
+    let to = args.to.clone().unwrap_or_default();
+    let reply = client.switch_over(SwitchOverRequest { to, timeout_seconds: args.timeout }).await;
+    reply.map(tonic::Response::into_inner).map_err(failure)
+}
+
+pub(super) fn switched_over(reply: &SwitchedOver) -> String {
+    format!(
+        "the primary is at {} now, and this cluster is its standby. Nothing is lost; the change took {} ms\n",
+        escape(&reply.primary_address),
+        reply.took_ms
+    )
+}
+
+pub(super) async fn unshipped(client: &mut Client) -> Result<Unshipped, String> {
+    let pages = client.list_unshipped(ListUnshippedRequest {}).await;
+    let (mut pages, mut all) = (pages.map_err(failure)?.into_inner(), Unshipped::default());
+    while let Some(page) = pages.message().await.map_err(failure)? {
+        all.moment += &page.moment;
+        all.executions.extend(page.executions);
+        all.omissions.extend(page.omissions);
+    }
+    all.executions.sort_by(|a, b| (&a.namespace, &a.id).cmp(&(&b.namespace, &b.id)));
+    all.is_complete = all.omissions.is_empty();
+    Ok(all)
+}
+
+pub(super) fn unshipped_table(all: &Unshipped) -> String {
+    let mut text = format!(
+        "the new primary went on from {}. Executions that changed here after that: {}\n",
+        all.moment,
+        all.executions.len()
+    );
+    if !all.executions.is_empty() {
+        let row =
+            |e: &UnshippedExecution| cells([&e.namespace, &e.kind, &e.id, &e.run_id, &e.change]);
+        let head = cells(["NAMESPACE", "KIND", "ID", "RUN", "CHANGE"]);
+        text +=
+            &table(&[head].into_iter().chain(all.executions.iter().map(row)).collect::<Vec<_>>());
+    }
+    for omission in &all.omissions {
+        let _ = writeln!(text, "the list is not complete: {omission}");
+    }
+    text
+}

@@ -1,0 +1,45 @@
+//! Settles a starting node's role, and starts its part in standbys.
+
+use everspan_backup::{
+    continuous::{ContinuousBackup, ContinuousOptions},
+    standby::{StandbyService, become_standby, check_take_over},
+};
+use everspan_config::Config;
+use everspan_meta::MetaHandle;
+use everspan_placement::Placement;
+use tokio::runtime::Handle;
+
+use super::{Error, state, threads::run_on};
+
+/// Fences a primary that another cluster has replaced. The shards must not be open yet.
+pub(super) async fn check_fence(
+    runtime: &Handle,
+    meta: &MetaHandle,
+    options: &ContinuousOptions,
+) -> Result<(), Error> {
+    let Some(store) = options.store.clone() else { return Ok(()) };
+    run_on(runtime, check_take_over(meta.clone(), store)).await?.map_err(state)
+}
+
+/// Gives a new cluster with `standby.of` its first role. The node must not take calls yet.
+pub(super) async fn take_first_role(config: &Config, placement: &Placement) -> Result<(), Error> {
+    if config.standby.of.get().is_none() {
+        return Ok(());
+    }
+    let names = config.namespaces.create.iter().map(|name| name.as_str().to_owned());
+    let names: Vec<String> = names.collect();
+    let settle = async || become_standby(placement.clone(), names.clone()).await;
+    placement.meta.retry_until_answered(settle).await.map_err(state)
+}
+
+/// Starts the service on a runtime.
+pub(super) fn start(
+    runtime: &Handle,
+    config: &Config,
+    placement: &Placement,
+    backup: &ContinuousBackup,
+) -> StandbyService {
+    let service = StandbyService::new(placement.clone(), backup.clone(), config.backup.interval_ms);
+    runtime.spawn(service.clone().run());
+    service
+}

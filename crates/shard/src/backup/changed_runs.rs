@@ -1,0 +1,217 @@
+//! Finds the runs that changed after a moment: exactly in the entries of logs, or by their times in a shard's rows.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+
+use bytes::Bytes;
+use everspan_execution::{
+    State, schedule,
+    standalone::{self, StandaloneKind},
+    state::Info,
+};
+use everspan_storage::Batch;
+use everspan_types::{Error, NamespaceId, Result, RunId, Time};
+
+use crate::rows::{history, keys};
+
+/// A run that began this long before a moment was there, even if its history was written again by a move of slots.
+const COMMIT_MAX: Duration = Duration::from_secs(10);
+
+/// What happened to a run.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RunChange {
+    New,
+    Changed,
+    Deleted,
+}
+
+/// A run that is no longer as it was.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ChangedRun {
+    pub namespace: NamespaceId,
+    pub workflow_id: String,
+    pub run_id: RunId,
+    pub change: RunChange,
+}
+
+impl ChangedRun {
+    fn of(info: Info, change: RunChange) -> Self {
+        let Info { namespace, workflow_id, run_id, .. } = info;
+        Self { namespace, workflow_id, run_id, change }
+    }
+
+    /// The kind of its execution, and the ID by which clients know that.
+    #[must_use]
+    pub fn kind_and_id(&self) -> (&'static str, &str) {
+        let id = self.workflow_id.as_str();
+        match (id.strip_prefix(schedule::WORKFLOW_ID_PREFIX), StandaloneKind::of(id)) {
+            (Some(id), _) => ("schedule", id),
+            (_, Some(StandaloneKind::Activity)) => ("activity", standalone::id_of(id)),
+            (_, Some(StandaloneKind::Operation)) => ("nexus-operation", standalone::id_of(id)),
+            (None, None) => ("workflow", id),
+        }
+    }
+}
+
+/// The run of a head row's key.
+fn run_of_head(key: &[u8]) -> Option<RunId> {
+    keys::parse_run(key).filter(|run| key == keys::run_row(*run, &State::head_row()))
+}
+
+fn head(run: RunId, raw: &[u8]) -> Result<Info> {
+    State::head_of(&State::head_row(), raw).map_err(|e| Error::internal(format!("run {run}: {e}")))
+}
+
+/// Collects the runs in the entries after a moment, shard by shard. Every change of a run writes its head row.
+#[derive(Debug)]
+pub struct LoggedRuns {
+    moment: Time,
+    /// Of the current shard.
+    open: BTreeMap<RunId, ChangedRun>,
+    done: BTreeMap<RunId, ChangedRun>,
+    unnamed: BTreeSet<RunId>,
+}
+
+impl LoggedRuns {
+    /// No runs yet.
+    #[must_use]
+    pub fn new(moment: Time) -> Self {
+        Self { moment, open: BTreeMap::new(), done: BTreeMap::new(), unnamed: BTreeSet::new() }
+    }
+
+    /// Records the next merged entries of the current shard.
+    ///
+    /// # Errors
+    /// If a head row is damaged.
+    pub fn record(&mut self, batch: &Batch) -> Result<()> {
+        let written = batch.ops.iter().filter(|(_, value)| value.is_some()).map(|(key, _)| key);
+        let is_first = |key: &&Bytes| keys::is_history(key) && keys::first_event(key) == Some(1);
+        let begun: BTreeSet<RunId> =
+            written.filter(is_first).filter_map(|key| keys::parse_run(key)).collect();
+        let named =
+            |(key, _): &(Bytes, _)| everspan_visibility::run_in_id_key(keys::VISIBILITY, key);
+        let names: BTreeMap<RunId, _> =
+            batch.ops.iter().filter_map(named).map(|(ns, id, run)| (run, (ns, id))).collect();
+        for (key, value) in &batch.ops {
+            let Some(run_id) = run_of_head(key) else { continue };
+            if let Some(raw) = value {
+                let info = head(run_id, raw)?;
+                let is_new = info.start_time > self.moment
+                    || (begun.contains(&run_id) && info.start_time + COMMIT_MAX > self.moment)
+                    || self.open.get(&run_id).is_some_and(|run| run.change == RunChange::New);
+                let change = if is_new { RunChange::New } else { RunChange::Changed };
+                self.open.insert(run_id, ChangedRun::of(info, change));
+            } else if let Some(known) = self.open.get_mut(&run_id) {
+                known.change = RunChange::Deleted;
+            } else if let Some((namespace, workflow_id)) = names.get(&run_id).cloned() {
+                let change = RunChange::Deleted;
+                self.open.insert(run_id, ChangedRun { namespace, workflow_id, run_id, change });
+            } else {
+                self.unnamed.insert(run_id);
+            }
+        }
+        Ok(())
+    }
+
+    /// Ends the current shard. A run that one shard deleted and another one wrote has moved.
+    pub fn end_shard(&mut self) {
+        for (id, run) in std::mem::take(&mut self.open) {
+            if run.change != RunChange::Deleted || !self.done.contains_key(&id) {
+                self.done.insert(id, run);
+            }
+        }
+    }
+
+    /// Forgets the current shard.
+    pub fn abandon_shard(&mut self) {
+        self.open.clear();
+    }
+
+    /// The runs, and the number of deleted ones whose workflow IDs the entries do not tell.
+    #[must_use]
+    pub fn finish(self) -> (Vec<ChangedRun>, usize) {
+        let unnamed = self.unnamed.iter().filter(|run| !self.done.contains_key(run)).count();
+        (self.done.into_values().collect(), unnamed)
+    }
+}
+
+/// Finds the runs of a shard that began, closed or got an event after a moment. It misses deletions, and changes
+/// without an event. The caller [`read`](Self::read)s each page that is [`wanted`](Self::wanted).
+#[derive(Debug)]
+pub struct RunScan {
+    moment: Time,
+    /// Where the runs' rows go on.
+    next_run: Option<Bytes>,
+    /// Open runs of the last page, whose histories decide.
+    undecided: BTreeMap<RunId, ChangedRun>,
+    /// The histories before this key are read.
+    next_history: Bytes,
+}
+
+impl RunScan {
+    /// A scan from the first run.
+    #[must_use]
+    pub fn new(moment: Time) -> Self {
+        let next_run = Some(keys::run(RunId(uuid::Uuid::nil())).into());
+        Self { moment, next_run, undecided: BTreeMap::new(), next_history: Bytes::new() }
+    }
+
+    /// The first key of the next page; None at the end.
+    #[must_use]
+    pub fn wanted(&self) -> Option<Bytes> {
+        match self.undecided.first_key_value() {
+            Some((run, _)) => {
+                Some(Bytes::from(keys::histories(*run)).max(self.next_history.clone()))
+            }
+            None => self.next_run.clone(),
+        }
+    }
+
+    /// Reads the wanted page, after which the rows go on at `next`. Returns the runs that it shows to have changed.
+    ///
+    /// # Errors
+    /// If a row is damaged.
+    pub fn read(
+        &mut self,
+        rows: &[(Bytes, Bytes)],
+        next: Option<Bytes>,
+    ) -> Result<Vec<ChangedRun>> {
+        if self.undecided.is_empty() {
+            self.next_run = next.filter(|key| key.first() == Some(&b'r'));
+            self.next_history = Bytes::new();
+            return self.read_heads(rows);
+        }
+        let mut found = Vec::new();
+        for (key, raw) in rows.iter().filter(|(key, _)| keys::is_history(key)) {
+            let run = keys::parse_run(key).filter(|run| self.undecided.contains_key(run));
+            let Some(run) = run else { continue };
+            let last = history::decode_row(raw)?.pop().and_then(|event| event.event_time);
+            if last.is_some_and(|time| Time::from_proto(&time) > self.moment) {
+                found.extend(self.undecided.remove(&run));
+            }
+        }
+        let next = next.filter(|key| keys::is_history(key));
+        let unread = next.as_ref().and_then(|key| keys::parse_run(key));
+        self.undecided.retain(|run, _| unread.is_some_and(|unread| *run >= unread));
+        self.next_history = next.unwrap_or_default();
+        Ok(found)
+    }
+
+    fn read_heads(&mut self, rows: &[(Bytes, Bytes)]) -> Result<Vec<ChangedRun>> {
+        let mut found = Vec::new();
+        for (key, raw) in rows {
+            let Some(run) = run_of_head(key) else { continue };
+            let info = head(run, raw)?;
+            if info.start_time > self.moment {
+                found.push(ChangedRun::of(info, RunChange::New));
+            } else if info.close_time.is_none() {
+                self.undecided.insert(run, ChangedRun::of(info, RunChange::Changed));
+            } else if info.close_time > Some(self.moment) {
+                found.push(ChangedRun::of(info, RunChange::Changed));
+            }
+        }
+        Ok(found)
+    }
+}

@@ -1,0 +1,193 @@
+"""A primary and its standby as real processes, and a balancer in front of them."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import json
+import pathlib
+import subprocess
+from collections.abc import AsyncIterator, Callable
+from dataclasses import dataclass, field
+from datetime import timedelta
+from typing import Any
+
+from temporalio import activity, workflow
+
+with workflow.unsafe.imports_passed_through():
+    import requests
+
+    import harness
+    import nodes
+
+QUEUE = "sites"
+
+
+@activity.defn
+async def double(number: int) -> int:
+    return 2 * number
+
+
+@workflow.defn
+class Doubler:
+    @workflow.run
+    async def run(self, number: int) -> int:
+        timeout = timedelta(seconds=3)
+        return await workflow.execute_activity(double, number, start_to_close_timeout=timeout)
+
+
+@workflow.defn
+class Collector:
+    """Collects numbers until it gets a negative one."""
+
+    def __init__(self) -> None:
+        self.numbers: list[int] = []
+
+    @workflow.run
+    async def run(self) -> list[int]:
+        await workflow.wait_condition(lambda: any(number < 0 for number in self.numbers))
+        return self.numbers[:-1]
+
+    @workflow.signal
+    def add(self, number: int) -> None:
+        self.numbers.append(number)
+
+
+@dataclass
+class Site:
+    """A cluster, or a single node."""
+
+    members: list[harness.Process]
+
+    @property
+    def address(self) -> str:
+        return next(member for member in self.members if member.running).address
+
+    def start(self) -> None:
+        stopped = [member for member in self.members if not member.running]
+        for member in stopped:
+            member.spawn()
+        for member in stopped:
+            member.await_serving()
+
+    def kill(self) -> None:
+        for member in self.members:
+            if member.running:
+                member.kill9()
+
+    def command(self, *arguments: str) -> subprocess.CompletedProcess[str]:
+        command = [str(harness.binary()), *arguments, "--address", self.address]
+        return subprocess.run(command, capture_output=True, text=True, timeout=120, check=False)
+
+    def does(self, *arguments: str) -> Any:
+        """The JSON of a command that succeeds."""
+        done = self.command(*arguments, "--json")
+        assert done.returncode == 0, done.stderr
+        return json.loads(done.stdout)
+
+    def refuses(self, *arguments: str) -> str:
+        """The message of a command that fails."""
+        done = self.command(*arguments)
+        assert done.returncode != 0, done.stdout
+        return done.stderr
+
+    def status(self) -> dict[str, Any]:
+        done = self.command("backup", "status", "--json")
+        return json.loads(done.stdout) if done.stdout else {"error": done.stderr}
+
+    def await_status(self, holds: Callable[[dict[str, Any]], bool]) -> None:
+        def is_so() -> bool:
+            status = self.status()
+            return "error" not in status and holds(status)
+
+        nodes.until(is_so, lambda: f"{self.status()}\n{self.members[0].tail(15)}")
+
+    def await_role(self, role: str) -> None:
+        self.await_status(lambda status: status["role"] == role)
+
+    def await_following(self) -> None:
+        self.await_status(lambda status: status["state"] == "following")
+
+
+@dataclass
+class Sites:
+    """Makes the sites of a test, and ends them."""
+
+    directory: pathlib.Path
+    made: list[Site] = field(default_factory=list)
+
+    @property
+    def store(self) -> pathlib.Path:
+        """A directory as the store."""
+        (self.directory / "store").mkdir(exist_ok=True)
+        return self.directory / "store"
+
+    def site(self, name: str, shards: int, count: int = 0, **settings: str) -> Site:
+        """A site that is not started yet: a cluster of `count` nodes, or a single node."""
+        directory = self.directory / name
+        directory.mkdir()
+        environment = {
+            "EVERSPAN_BACKUP_INTERVAL_MS": "200",
+            "EVERSPAN_SHARDS_COUNT": str(shards),
+            **settings,
+        }
+        if count:
+            environment["EVERSPAN_CLUSTER_NAME"] = name
+            members: list[harness.Process] = [*nodes.cluster(directory, count, environment).nodes]
+        else:
+            members = [harness.process(directory, directory / "data")]
+            public = {"EVERSPAN_GRPC_PUBLIC_ADDRESS": members[0].address}
+            members[0].environment = environment | public
+        self.made.append(Site(members))
+        return self.made[-1]
+
+    def end(self) -> None:
+        for site in self.made:
+            site.kill()
+
+
+def is_primary(member: harness.Process) -> bool:
+    try:
+        return requests.get(f"http://{member.http}/primaryz", timeout=1).status_code == 200
+    except requests.RequestException:
+        return False
+
+
+@contextlib.asynccontextmanager
+async def balancer(*sites: Site) -> AsyncIterator[str]:
+    """A TCP balancer that sends each new connection to a node whose /primaryz succeeds."""
+    members = [member for site in sites for member in site.members]
+    healthy: list[harness.Process] = []
+    tasks: set[asyncio.Task[Any]] = set()
+
+    async def check() -> None:
+        while True:
+            found = await asyncio.gather(*(asyncio.to_thread(is_primary, m) for m in members))
+            healthy[:] = [member for member, is_up in zip(members, found, strict=True) if is_up]
+            await asyncio.sleep(0.2)
+
+    async def copy(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        with contextlib.suppress(OSError), contextlib.closing(writer):
+            while data := await reader.read(65536):
+                writer.write(data)
+                await writer.drain()
+
+    def accept(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        async def serve() -> None:
+            with contextlib.suppress(OSError, IndexError), contextlib.closing(writer):
+                back = await asyncio.open_connection(*healthy[0].address.split(":"))
+                await asyncio.gather(copy(reader, back[1]), copy(back[0], writer))
+
+        tasks.add(asyncio.create_task(serve()))
+
+    tasks.add(asyncio.create_task(check()))
+    port = harness.free_port()
+    server = await asyncio.start_server(accept, "127.0.0.1", port)
+    try:
+        await asyncio.to_thread(nodes.until, lambda: bool(healthy), lambda: "no primary")
+        yield f"127.0.0.1:{port}"
+    finally:
+        server.close()
+        for task in tasks:
+            task.cancel()
+        await asyncio.gather(*tasks, return_exceptions=True)

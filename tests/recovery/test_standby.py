@@ -1,0 +1,478 @@
+"""A standby follows its primary, and takes over: planned, or after the primary is gone."""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+import pathlib
+import signal
+import time
+from collections.abc import Awaitable, Callable, Iterator
+from datetime import timedelta
+
+import grpc
+import pytest
+import requests
+from temporalio.api.common.v1 import WorkflowExecution
+from temporalio.api.workflowservice.v1 import (
+    DeleteWorkflowExecutionRequest,
+    RegisterNamespaceRequest,
+    SignalWorkflowExecutionRequest,
+)
+from temporalio.api.workflowservice.v1.service_pb2_grpc import WorkflowServiceStub
+from temporalio.client import Client, WorkflowExecutionStatus
+from temporalio.service import RPCError
+from temporalio.worker import UnsandboxedWorkflowRunner, Worker
+
+import nodes
+import stores
+from sites import QUEUE, Collector, Doubler, Site, Sites, balancer, double, is_primary
+
+pytestmark = pytest.mark.everspan
+
+
+@pytest.fixture
+def sites(tmp_path: pathlib.Path) -> Iterator[Sites]:
+    made = Sites(tmp_path)
+    yield made
+    made.end()
+
+
+def worker(client: Client) -> Worker:
+    return Worker(
+        client,
+        task_queue=QUEUE,
+        workflows=[Collector, Doubler],
+        activities=[double],
+        workflow_runner=UnsandboxedWorkflowRunner(),
+    )
+
+
+async def eventually(holds: Callable[[], Awaitable[bool]]) -> None:
+    deadline = time.monotonic() + nodes.PATIENCE
+    while not await holds():
+        assert time.monotonic() < deadline, "it never happened"
+        await asyncio.sleep(0.05)
+
+
+async def begin(site: Site, *ids: str) -> None:
+    client = await Client.connect(site.address)
+    await asyncio.gather(
+        *(client.start_workflow(Collector.run, id=i, task_queue=QUEUE) for i in ids)
+    )
+
+
+async def listed(site: Site) -> set[str] | None:
+    """The IDs of all workflows; None while the site cannot list them."""
+    try:
+        return {found.id async for found in (await Client.connect(site.address)).list_workflows()}
+    except RPCError:
+        return None
+
+
+async def await_listed(site: Site, ids: set[str]) -> None:
+    async def has_them() -> bool:
+        return await listed(site) == ids
+
+    await eventually(has_them)
+
+
+def refusal(site: Site, workflow_id: str) -> grpc.RpcError:
+    """The error of a signal, without the SDK's retries."""
+    request = SignalWorkflowExecutionRequest(
+        namespace="default",
+        workflow_execution=WorkflowExecution(workflow_id=workflow_id),
+        signal_name="add",
+    )
+    with grpc.insecure_channel(site.address) as channel, pytest.raises(grpc.RpcError) as refused:
+        WorkflowServiceStub(channel).SignalWorkflowExecution(request, timeout=10)
+    assert refused.value.code() == grpc.StatusCode.UNAVAILABLE
+    return refused.value
+
+
+def lag(site: Site) -> float:
+    lines = requests.get(f"http://{site.members[0].http}/metrics", timeout=10).text.splitlines()
+    return next(float(x.split()[1]) for x in lines if x.startswith("everspan_standby_lag_seconds "))
+
+
+async def test_switch_over_and_back_under_load(sites: Sites) -> None:
+    east = sites.site("east", 2, EVERSPAN_BACKUP_TO=str(sites.store))
+    west = sites.site("west", 4, count=3, EVERSPAN_STANDBY_OF=str(sites.store))
+    east.start()
+    assert "no standby follows" in east.refuses("cluster", "switch-over")
+    west.start()
+    collectors = [f"collector-{n}" for n in range(4)]
+    await begin(east, *collectors)
+    await await_listed(west, set(collectors))
+    assert east.address in refusal(west, collectors[0]).details()
+    assert f"--address {east.address}" in west.refuses("cluster", "switch-over")
+    assert "no standby north" in east.refuses("cluster", "switch-over", "--to", "north")
+    assert "only a fenced cluster" in west.refuses("cluster", "unshipped")
+    east.await_status(
+        lambda s: [(x["name"], x["manifest"] > 0) for x in s["standbys"]] == [("west", True)]
+    )
+    assert "behind the store (reported" in east.command("backup", "status").stdout
+    assert east.address in west.command("backup", "status").stdout
+
+    sent: dict[str, list[int]] = {collector: [] for collector in collectors}
+    started: list[int] = []
+    waits: list[float] = []
+    stops = False
+
+    async def load(client: Client, collector: str, numbers: Iterator[int]) -> None:
+        while not stops:
+            number, began = next(numbers), time.monotonic()
+            await client.get_workflow_handle(collector).signal(Collector.add, number)
+            sent[collector].append(number)
+            waits.append(time.monotonic() - began)
+            began = time.monotonic()
+            await client.start_workflow(
+                Doubler.run,
+                number,
+                id=f"doubler-{number}",
+                task_queue=QUEUE,
+                task_timeout=timedelta(seconds=3),
+            )
+            started.append(number)
+            waits.append(time.monotonic() - began)
+            await asyncio.sleep(0.1)
+
+    async def makes_progress() -> None:
+        count = len(started)
+
+        async def has_more() -> bool:
+            for task in loads:
+                assert not task.done(), task.exception()
+            return len(started) > count + 3 * len(collectors)
+
+        await eventually(has_more)
+
+    async with balancer(east, west) as address:
+        client, numbers = await Client.connect(address), itertools.count()
+        async with worker(client):
+            loads = [asyncio.create_task(load(client, c, numbers)) for c in collectors]
+            await makes_progress()
+            assert "switch-over" in await asyncio.to_thread(west.refuses, "cluster", "promote")
+            for old, new in ((east, west), (west, east)):
+                done = await asyncio.to_thread(old.does, "cluster", "switch-over")
+                assert done["primary_address"] in [member.address for member in new.members]
+                await makes_progress()
+                assert not any(map(is_primary, old.members))
+                assert all(map(is_primary, new.members))
+                print(done)
+            stops = True
+            await asyncio.gather(*loads)
+            for collector, numbers_sent in sent.items():
+                handle = client.get_workflow_handle(collector)
+                await handle.signal(Collector.add, -1)
+                assert await handle.result() == numbers_sent
+            for number in started:
+                assert await client.get_workflow_handle(f"doubler-{number}").result() == 2 * number
+    print(f"{len(waits)} calls, the longest took {max(waits):.1f} s")
+    assert max(waits) < 10
+    await await_listed(west, {*collectors, *(f"doubler-{number}" for number in started)})
+    # Neither side needed the bases again.
+    logs = "".join(member.log.read_text() for member in [*east.members, *west.members])
+    assert "copying new bases" not in logs
+
+
+async def test_a_switch_over_is_undone_without_the_standby(sites: Sites) -> None:
+    east = sites.site("east", 2, EVERSPAN_BACKUP_TO=str(sites.store))
+    west = sites.site("west", 1, EVERSPAN_STANDBY_OF=str(sites.store))
+    east.start()
+    west.start()
+    await begin(east, "before")
+    await await_listed(west, {"before"})
+    east.await_status(lambda s: [x["lag_seconds"] for x in s["standbys"]] == [0])
+    west.members[0].send(signal.SIGSTOP)
+    assert "is the primary again" in east.refuses("cluster", "switch-over", "--timeout", "1")
+    await begin(east, "after")
+    west.members[0].send(signal.SIGCONT)
+    await await_listed(west, {"before", "after"})
+    assert (east.status()["role"], west.status()["role"]) == ("primary", "standby")
+
+    # The stored roles outlive the settings, which stay as they were.
+    east.does("cluster", "switch-over")
+    for site in (east, west):
+        site.kill()
+        site.start()
+    await begin(west, "restarted")
+    await await_listed(east, {"before", "after", "restarted"})
+
+
+@pytest.mark.parametrize("keeps_log", [True, False])
+async def test_promote_fences_the_old_primary(
+    sites: Sites, bucket: stores.Bucket, store_proxy: stores.StoreProxy, keeps_log: bool
+) -> None:
+    east = sites.site("east", 3, EVERSPAN_BACKUP_TO=bucket.url, **store_proxy.bucket.environment)
+    west = sites.site("west", 2, EVERSPAN_STANDBY_OF=bucket.url, **bucket.environment)
+    east.start()
+    west.start()
+    shipped = {"untouched", "signalled", "deleted"}
+    await begin(east, *shipped)
+    old = await Client.connect(east.address)
+    await old.get_workflow_handle("deleted").terminate()
+    await begin(east, "last")
+    shipped.add("last")
+    await await_listed(west, shipped)
+
+    store_proxy.fail(503, "ServiceUnavailable")
+    await old.get_workflow_handle("signalled").signal(Collector.add, 1)
+    await old.workflow_service.delete_workflow_execution(
+        DeleteWorkflowExecutionRequest(
+            namespace="default", workflow_execution=WorkflowExecution(workflow_id="deleted")
+        )
+    )
+    await await_listed(east, shipped - {"deleted"})
+    if not keeps_log:
+        # Without a store, a node keeps no log for it.
+        settings = east.members[0].environment
+        east.members[0].stop()
+        east.members[0].environment = {k: v for k, v in settings.items() if "BACKUP" not in k}
+        east.start()
+        east.members[0].stop()
+        east.start()
+        east.members[0].environment = settings
+        old = await Client.connect(east.address)
+    times_out = time.monotonic() + 1.5
+    lost = await old.start_workflow(
+        Collector.run, id="lost\x1b[2J", task_queue=QUEUE, run_timeout=timedelta(seconds=1.5)
+    )
+    east.kill()
+
+    began = time.monotonic()
+    done = west.does("cluster", "promote", "--accept-loss")
+    assert (done["epoch"], done["old_primary_address"]) == (2, east.members[0].address)
+    new = await Client.connect(west.address)
+    async with worker(new):
+        assert await new.execute_workflow(Doubler.run, 21, id="after", task_queue=QUEUE) == 42
+        assert time.monotonic() - began < 30
+        await new.get_workflow_handle("signalled").signal(Collector.add, -1)
+        assert await new.get_workflow_handle("signalled").result() == []
+    assert west.does("cluster", "promote")["was_primary"]
+
+    store_proxy.heal()
+    await asyncio.sleep(times_out - time.monotonic())
+    east.start()
+    assert east.status()["role"] == "fenced"
+    assert west.address in refusal(east, "untouched").details()
+    unshipped = east.does("cluster", "unshipped")
+    found = {(x["namespace"], x["id"], x["change"]) for x in unshipped["executions"]}
+    expected = {("default", lost.id, "new"), ("default", "signalled", "changed")}
+    assert found == expected | ({("default", "deleted", "deleted")} if keeps_log else set())
+    assert unshipped["is_complete"] == keeps_log, unshipped
+    assert lost.result_run_id in [x["run_id"] for x in unshipped["executions"]]
+    text = east.command("cluster", "unshipped").stdout
+    assert "\x1b" not in text
+    assert ("not complete" in text) != keeps_log
+    # Its timeout is overdue, and has not fired.
+    described = await (await Client.connect(east.address)).get_workflow_handle(lost.id).describe()
+    assert described.status == WorkflowExecutionStatus.RUNNING
+    assert "fenced for good" in east.refuses("cluster", "promote", "--without-fencing")
+    if not keeps_log:
+        return
+
+    # It stays fenced without the store.
+    store_proxy.fail(503, "ServiceUnavailable")
+    east.kill()
+    east.start()
+    assert west.address in refusal(east, "untouched").details()
+
+    west.members[0].stop()
+    north = sites.site("north", 4)
+    north.start()
+    with pytest.MonkeyPatch.context() as patch:
+        for name, value in bucket.environment.items():
+            patch.setenv(name, value)
+        north.does("cluster", "restore", "--from", bucket.url)
+    await await_listed(north, shipped | {"after"})
+
+
+async def test_a_living_primary_is_fenced_too(sites: Sites) -> None:
+    east = sites.site("east", 2, EVERSPAN_BACKUP_TO=str(sites.store))
+    west = sites.site("west", 2, EVERSPAN_STANDBY_OF=str(sites.store))
+    east.start()
+    west.start()
+    west.await_following()
+    acknowledged: set[str] = set()
+
+    async def load() -> None:
+        client = await Client.connect(east.address)
+        for number in itertools.count():
+            await client.start_workflow(Collector.run, id=str(number), task_queue=QUEUE)
+            acknowledged.add(str(number))
+            await asyncio.sleep(0.02)
+
+    loading = asyncio.create_task(load())
+    await asyncio.to_thread(west.does, "cluster", "promote", "--accept-loss")
+    await asyncio.to_thread(east.await_role, "fenced")
+    loading.cancel()
+    unshipped = east.does("cluster", "unshipped")
+    lost, kept = {x["id"] for x in unshipped["executions"]}, await listed(west)
+    assert unshipped["is_complete"]
+    assert kept is not None
+    assert acknowledged <= lost | kept
+    assert not lost & kept
+
+
+async def test_a_store_that_cannot_fence(sites: Sites, rclone_bucket: stores.Bucket) -> None:
+    url, keys = rclone_bucket.url, rclone_bucket.environment
+    east = sites.site("east", 1, EVERSPAN_BACKUP_TO=url, **keys)
+    west = sites.site("west", 1, EVERSPAN_STANDBY_OF=url, **keys)
+    west.start()
+    assert "no whole moment" in west.refuses("cluster", "promote", "--without-fencing")
+    east.start()
+    await begin(east, "kept")
+    await await_listed(west, {"kept"})
+    assert "ignores conditional writes" in east.refuses("cluster", "switch-over")
+    east.kill()
+    refused = west.refuses("cluster", "promote", "--accept-loss")
+    assert "ignores conditional writes" in refused
+    assert "--without-fencing" in refused
+    assert "NOT fenced" in west.command("cluster", "promote", "--without-fencing").stdout
+    await begin(west, "new")
+    west.await_status(lambda status: status["state"] == "blocked")
+
+
+async def test_promote_without_the_store(sites: Sites) -> None:
+    east = sites.site("east", 1, EVERSPAN_BACKUP_TO=str(sites.store))
+    west = sites.site("west", 2, EVERSPAN_STANDBY_OF=str(sites.store))
+    east.start()
+    west.start()
+    await begin(east, "kept")
+    await await_listed(west, {"kept"})
+    east.kill()
+    west.await_status(lambda s: s["standbys"][0]["manifest"] == newest(sites.store))
+    store = sites.store
+    away = store.rename(store.with_name("away"))
+    nodes.until(lambda: lag(west) > 1, lambda: "the lag does not grow")
+    assert "cannot read the store" in west.refuses("backup", "status")
+    assert "--without-fencing" in west.refuses("cluster", "promote")
+    assert west.does("cluster", "promote", "--without-fencing")["epoch"] == 0
+    await begin(west, "new")
+
+    # Fencing can follow later.
+    away.rename(store)
+    west.await_status(lambda status: status["state"] == "blocked")
+    west.does("backup", "take-over")
+    east.start()
+    assert east.status()["role"] == "fenced"
+    assert "does not tell" in east.refuses("cluster", "unshipped")
+
+
+def newest(store: pathlib.Path) -> int:
+    return max(int(path.name) for path in store.glob("manifests/*/" + "[0-9]" * 12))
+
+
+async def test_following_through_splits_damage_and_expiry(sites: Sites) -> None:
+    east = sites.site("east", 2, count=1, EVERSPAN_BACKUP_TO=str(sites.store))
+    west = sites.site("west", 3, EVERSPAN_STANDBY_OF=str(sites.store))
+    ids: set[str] = set()
+
+    async def add(name: str) -> None:
+        new = [f"{name}-{number}" for number in range(12)]
+        await begin(east, *new)
+        ids.update(new)
+
+    east.start()
+    await add("first")
+    west.start()
+    for change in ("split", "merge"):
+        east.does("cluster", change)
+        await add(change)
+        await await_listed(west, ids)
+
+    west.kill()
+    shipped = newest(sites.store)
+    await add("damaged")
+
+    def unapplied() -> list[pathlib.Path]:
+        numbers = range(shipped + 1, newest(sites.store) + 1)
+        return [path for n in numbers for path in sites.store.glob(f"segments/*/{n:012}-*")]
+
+    nodes.until(lambda: unapplied() != [], lambda: "no new segment")
+    # The primary would copy new bases at once.
+    east.members[0].send(signal.SIGSTOP)
+    damaged = unapplied()[0]
+    damaged.write_bytes(damaged.read_bytes()[:-1])
+    west.start()
+    west.await_status(lambda status: damaged.name in status["detail"])
+    assert damaged.name in west.refuses("backup", "status")
+    assert await listed(west) is not None
+    east.members[0].send(signal.SIGCONT)
+    await await_listed(west, ids)
+    west.await_following()
+
+    # The standby is away for longer than the store keeps changes.
+    applied = west.status()["standbys"][0]["manifest"]
+    west.kill()
+    east.kill()
+    east.members[0].environment["EVERSPAN_BACKUP_KEEP"] = "2s"
+    east.start()
+    rounds = itertools.count()
+
+    async def has_expired() -> bool:
+        await add(f"expiring-{next(rounds)}")
+        await asyncio.sleep(0.5)
+        return not any(sites.store.glob(f"manifests/*/{applied + 1:012}"))
+
+    await eventually(has_expired)
+    west.start()
+    await await_listed(west, ids)
+    east.kill()
+    west.does("cluster", "promote", "--accept-loss")
+    client = await Client.connect(west.address)
+    await asyncio.gather(*(client.get_workflow_handle(i).signal(Collector.add, 1) for i in ids))
+
+
+@pytest.mark.parametrize("what", ["workflows", "namespaces of its own"])
+async def test_a_used_cluster_does_not_become_a_standby(sites: Sites, what: str) -> None:
+    used = sites.site("used", 2)
+    used.start()
+    if what == "workflows":
+        await begin(used, "mine")
+    else:
+        request = RegisterNamespaceRequest(namespace="mine")
+        request.workflow_execution_retention_period.FromTimedelta(timedelta(days=1))
+        await (await Client.connect(used.address)).workflow_service.register_namespace(request)
+    used.kill()
+    member = used.members[0]
+    member.environment["EVERSPAN_STANDBY_OF"] = str(sites.store)
+    member.spawn()
+    assert member.ends() != 0
+    assert f"this cluster has {what}" in member.tail()
+    del member.environment["EVERSPAN_STANDBY_OF"]
+    used.start()
+    await begin(used, "more")
+    assert await listed(used) == ({"mine", "more"} if what == "workflows" else {"more"})
+
+
+async def test_promote_past_damage(sites: Sites) -> None:
+    east = sites.site("east", 2, EVERSPAN_BACKUP_TO=str(sites.store))
+    west = sites.site("west", 2, count=1, EVERSPAN_STANDBY_OF=str(sites.store))
+    east.start()
+    west.start()
+    await begin(east, "kept")
+    await await_listed(west, {"kept"})
+    west.await_status(lambda s: s["standbys"][0]["manifest"] == newest(sites.store))
+    west.kill()
+    applied = newest(sites.store)
+    await begin(east, "lost")
+    east.members[0].stop()
+    # Even the manifest that the standby has applied is no use any more.
+    for path in [
+        *sites.store.glob("segments/*/*"),
+        *sites.store.glob(f"manifests/*/{applied:012}"),
+    ]:
+        path.write_bytes(b"damaged")
+    west.start()
+    west.await_status(lambda status: status["state"] == "behind")
+    nodes.until(lambda: "is damaged" in west.refuses("cluster", "promote"), west.members[0].tail)
+    done = west.does("cluster", "promote", "--accept-loss")
+    assert "is damaged" in done["problem"]
+    assert await listed(west) == {"kept"}
+    west.await_status(lambda status: status["state"] == "working")
+    north = sites.site("north", 1)
+    north.start()
+    north.does("cluster", "restore", "--from", str(sites.store))
+    await await_listed(north, {"kept"})
