@@ -73,11 +73,11 @@ async def eventually(is_so: Callable[[], Awaitable[bool]]) -> None:
 async def everything(client: Client) -> dict[str, object]:
     """What clients can read."""
     listed = sorted([w.id async for w in client.list_workflows()])
-    assert (await client.count_workflows()).count == len(listed)
     histories = [await client.get_workflow_handle(name).fetch_history() for name in listed]
     batch = DescribeBatchOperationRequest(namespace="default", job_id="batch")
     return {
         "histories": {history.workflow_id: history.to_json() for history in histories},
+        "count": (await client.count_workflows()).count,
         "nap": (await client.get_workflow_handle("nap").describe()).status,
         "schedules": [s.id async for s in await client.list_schedules()],
         "actions": (await client.get_schedule_handle("often").describe()).info.num_actions,
@@ -177,6 +177,7 @@ async def test_nothing_moves_until_the_thaw(tmp_path: pathlib.Path) -> None:
         assert "everspan cluster thaw" in said
         client = await Client.connect(new.address)
         restored = await everything(client)
+        assert restored["count"] == len(restored["histories"]) >= SIGNALLED + 2
         assert restored["batch"].complete_operation_count < SIGNALLED
         await assert_refuses_changes(new, client)
 
