@@ -9,7 +9,7 @@ use crate::{manifest::Manifest, names};
 pub struct Expiry {
     oldest: u64,
     floor: u64,
-    /// For each shard, the number of the oldest base in use.
+    /// For each shard, the number of the oldest base in use, or `oldest` if that is lower.
     bases: BTreeMap<u32, u64>,
     named: BTreeSet<String>,
 }
@@ -30,7 +30,7 @@ impl Expiry {
             for at in &manifest.shards {
                 let Some(base) = &at.base else { continue };
                 let number = names::number(&base.name).unwrap_or(0);
-                let known = this.bases.entry(at.shard.0).or_insert(number);
+                let known = this.bases.entry(at.shard.0).or_insert(oldest.number);
                 *known = number.min(*known);
                 this.floor = this.floor.min(base.after);
                 this.named.insert(base.name.clone());
