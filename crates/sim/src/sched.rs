@@ -76,6 +76,8 @@ pub(crate) enum BackupEvent {
     Answer { step: u64, shard: u32, held: Result<HeldAt> },
     /// The coordinator waits no longer for the answers to this step.
     Timeout(u64),
+    /// The cut with these indices is shipped.
+    Ship(BTreeMap<u32, u64>),
     /// The next part of this shard's base is copied.
     Page(u32),
 }

@@ -76,6 +76,12 @@ impl Simulation {
             }
             BackupEvent::Timeout(step) if step == self.backup.step => self.end_step(),
             BackupEvent::Answer { .. } | BackupEvent::Timeout(_) => {}
+            BackupEvent::Ship(cut) => {
+                if let Err(error) = self.ship(&cut) {
+                    self.record.fail(format!("the backup of the cut {cut:?} is wrong: {error}"));
+                }
+                self.next_round();
+            }
             BackupEvent::Page(shard) => self.copy_page(shard),
         }
     }
@@ -185,8 +191,12 @@ impl Simulation {
                     self.sched
                         .log(|| format!("a cut by holding: {:?}, {:?}", cut.held, cut.number));
                     self.backup.cuts += 1;
-                    if let Err(error) = self.use_cut(&cut) {
+                    if let Err(error) = self.check_cut(&cut) {
                         self.record.fail(format!("the cut {:?} is wrong: {error}", cut.held));
+                    } else if cut.number.is_none() {
+                        let wait = self.sched.rng.millis(1, 600);
+                        let ship = BackupEvent::Ship(cut.held);
+                        return self.sched.after(wait, SimEvent::Backup(ship));
                     }
                 }
                 self.next_round();
@@ -194,8 +204,8 @@ impl Simulation {
         }
     }
 
-    /// Checks a valid cut, and ships it.
-    fn use_cut(&mut self, cut: &RunningCut) -> Result<()> {
+    /// Checks a cut that counts as valid.
+    fn check_cut(&mut self, cut: &RunningCut) -> Result<()> {
         let ledger = &self.record.ledger;
         let mut indices = cut.held.clone();
         for (shard, index) in &mut indices {
@@ -222,10 +232,8 @@ impl Simulation {
         let shards = &self.backup.shards;
         let progress = shards.iter().map(|shard| Ok((shard.id, MessageProgress::of(shard)?)));
         let message_fault = self.record.cuts.fault_of(&progress.collect::<Result<_>>()?);
-        if let Some(fault) = message_fault.or_else(|| slot_fault(shards)) {
-            return Err(Error::internal(fault));
-        }
-        self.ship(&indices)
+        let fault = message_fault.or_else(|| slot_fault(shards));
+        fault.map_or(Ok(()), |fault| Err(Error::internal(fault)))
     }
 }
 
