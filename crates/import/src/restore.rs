@@ -43,6 +43,7 @@ use crate::{
 const SOURCE: &str = "a backup";
 /// Identity of the command in histories.
 const IDENTITY: &str = "everspan cluster restore";
+const INACTIVE: &str = "it was an inactive copy from an import: import it again";
 
 /// A restore of one namespace whose target has been checked.
 #[derive(Debug)]
@@ -175,8 +176,7 @@ impl Copying<'_> {
     async fn name_inactive_copies(&self) -> Result<()> {
         let Source { remote, namespace } = self.from;
         lists::for_each(remote, namespace, &lists::pending(), &async |run| {
-            let reason = "it was an inactive copy from an import: import it again";
-            self.record(|report| report.leave_out(ReportItem::workflow(&run, reason)));
+            self.record(|report| report.leave_out(ReportItem::workflow(&run, INACTIVE)));
             Ok(())
         })
         .await

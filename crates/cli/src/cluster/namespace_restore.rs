@@ -13,6 +13,7 @@ use everspan_import::restore::{
     NamespaceReport, NamespaceRestore, ReportItem, RestoreOrder, RestoreStage,
 };
 use everspan_types::Time;
+use tonic::Code;
 
 use crate::{
     backup::{
@@ -58,6 +59,8 @@ pub(crate) enum NamespaceError {
     Scratch(#[from] ScratchError),
     #[error("{}", escape_lines(&.0.to_string(), 2))]
     Restore(#[from] everspan_import::Error),
+    #[error("{}\nrepeat the command with the same moment: it resumes", escape_lines(&.0.to_string(), 2))]
+    Interrupted(everspan_import::Error),
     #[error(
         "no workflow has begun, because {0} open ones cannot be copied: mend that, and repeat the command"
     )]
@@ -130,12 +133,18 @@ async fn copy(
     let failed = |why| NamespaceError::Backup(format!("cannot make a temporary copy: {why}"));
     restored.await.map_err(failed)?;
     let transit = scanned.and_then(|()| scan.finish()).map_err(|e| failed(e.to_string()))?;
-    let from = scratch.node_args().access(0).await?;
+    let mut from = scratch.node_args().access(0).await?;
+    from.address = "the temporary node".into();
     let progress = RefCell::new(BackupProgress::new(is_json));
     let print = |report: &NamespaceReport| progress.borrow_mut().print(|| progress_line(report));
     let report = restore.run(from, transit, now(), &print).await;
     scratch.stop().await;
-    Ok(report?)
+    report.map_err(|error| match error {
+        everspan_import::Error::Call { code, .. } if code != Code::InvalidArgument => {
+            NamespaceError::Interrupted(error)
+        }
+        error => error.into(),
+    })
 }
 
 fn progress_line(report: &NamespaceReport) -> String {

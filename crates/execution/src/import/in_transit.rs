@@ -1,6 +1,9 @@
 //! What a backup has for runs besides their histories, and the events that it becomes.
 
-use std::{collections::HashMap, time::Duration};
+use std::{
+    collections::{HashMap, HashSet},
+    time::Duration,
+};
 
 use everspan_proto::{
     enums::{EventType, WorkflowTaskFailedCause},
@@ -14,13 +17,15 @@ use crate::{
     turn::{Ctx, SERVER_IDENTITY, Turn},
 };
 
-/// What a cluster had accepted at one moment, and no history showed yet.
+/// What a cluster had at one moment, and its histories did not show.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct InTransit {
     /// Events that waited for the end of a workflow task, in order of arrival.
     pub buffered: HashMap<RunId, Vec<HistoryEvent>>,
     /// Messages that their receivers had not taken, in each sender's order.
     pub messages: Vec<Message>,
+    /// Runs whose histories are open, but which must never begin.
+    pub inactive_copies: HashSet<RunId>,
     /// True if runs were between two shards, where nobody can read them.
     pub has_moving_runs: bool,
 }

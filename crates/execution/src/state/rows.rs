@@ -6,7 +6,13 @@ use everspan_types::{
     wire::{ATTACHED_REQUESTS, PROTOCOL, VERDICTS},
 };
 
-use super::{BufferedEvent, Info, State, VERSION, registry::Registry, schedule::Schedule, standalone};
+use super::{
+    BufferedEvent, Info, State, VERSION,
+    import::{Import, ImportStage},
+    registry::Registry,
+    schedule::Schedule,
+    standalone,
+};
 
 /// Types of rows. This is the first byte of a row's key within its run.
 const INFO: u8 = 0;
@@ -152,6 +158,15 @@ impl State {
     /// If the bytes are damaged or of a newer version.
     pub fn buffered_event(value: &[u8]) -> Result<HistoryEvent, EnvelopeError> {
         decode(VERSION, value).map(|BufferedEvent(event)| event)
+    }
+
+    /// For the row with a run's import state, whether the run is an inactive copy. None for other rows.
+    #[must_use]
+    pub fn is_copy_row(row: &[u8], value: Option<&[u8]>) -> Option<bool> {
+        (row == [IMPORT]).then(|| {
+            let import = value.and_then(|value| decode::<Option<Import>>(VERSION, value).ok()?);
+            import.is_some_and(|import| import.stage == ImportStage::Copy)
+        })
     }
 
     /// Key of the head record within the run.

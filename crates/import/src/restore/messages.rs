@@ -6,7 +6,7 @@
 //! | a request of a restored open run | nothing: the run sends it again when it begins |
 //! | a signal, a cancel request or a termination from any other run | sends it as a client |
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 
 use everspan_execution::{
     State,
@@ -34,6 +34,7 @@ pub(super) struct Transit {
     /// By the workflow ID of the receiver.
     replies: HashMap<String, Vec<Message>>,
     requests: Vec<Message>,
+    pub(super) inactive_copies: HashSet<RunId>,
 }
 
 /// What was in transit to one run.
@@ -46,8 +47,9 @@ pub(super) struct Arrivals<'t> {
 
 impl Transit {
     pub(super) fn of(all: InTransit, namespace: NamespaceId) -> Self {
-        let mut transit = Self { buffered: all.buffered, ..Self::default() };
-        for message in all.messages.into_iter().filter(|message| message.namespace == namespace) {
+        let InTransit { buffered, messages, inactive_copies, .. } = all;
+        let mut transit = Self { buffered, inactive_copies, ..Self::default() };
+        for message in messages.into_iter().filter(|message| message.namespace == namespace) {
             if message.is_answer() {
                 transit.replies.entry(message.workflow_id.clone()).or_default().push(message);
             } else {

@@ -10,7 +10,7 @@ use everspan_proto::{
 use everspan_types::{Limits, RunId, Time};
 use prost::Message;
 
-use super::{Copying, ReportItem, SOURCE, selection::Selected};
+use super::{Copying, INACTIVE, ReportItem, SOURCE, selection::Selected};
 use crate::{
     error::{Error, Result, found},
     histories::HistoryReader,
@@ -29,6 +29,11 @@ impl Copying<'_> {
     pub(super) async fn copy_runs(&self, selected: &Selected) -> Result<bool> {
         let (is_complete, has_earlier) = (Cell::new(true), Cell::new(false));
         let open = async |run: WorkflowExecution, _| {
+            if run.run_id.parse().is_ok_and(|id| self.transit.inactive_copies.contains(&RunId(id)))
+            {
+                self.record(|report| report.leave_out(ReportItem::workflow(&run, INACTIVE)));
+                return Ok(());
+            }
             let copied = self.copy_open(&run).await;
             is_complete.set(is_complete.get() & (copied.is_ok() || self.has_begun));
             self.leave_out_if_failed(&run, copied)

@@ -34,6 +34,16 @@ fn first_run(info: &WorkflowExecutionInfo) -> Uuid {
     info.first_run_id.parse().unwrap_or_default()
 }
 
+/// Describes a listed run, because lists do not name its first run.
+async fn described(
+    from: Source<'_>,
+    listed: &WorkflowExecutionInfo,
+) -> Result<WorkflowExecutionInfo> {
+    let run = listed.execution.clone().unwrap_or_default();
+    let description = from.describe(&run.workflow_id, &run.run_id).await?;
+    Ok(description.workflow_execution_info.unwrap_or_default())
+}
+
 /// Adds the chain of a run. Returns false if it was there.
 fn insert(first_runs: &mut BTreeMap<String, Vec<Uuid>>, info: &WorkflowExecutionInfo) -> bool {
     let id = info.execution.as_ref().map(|run| run.workflow_id.clone()).unwrap_or_default();
@@ -62,7 +72,10 @@ impl Selected {
                 }
                 page => page?,
             };
-            runs.iter().for_each(|info| _ = insert(&mut first_runs, info));
+            let mut runs = stream::iter(&runs).map(|run| described(from, run)).buffered(AT_ONCE);
+            while let Some(info) = runs.try_next().await? {
+                insert(&mut first_runs, &info);
+            }
             token = next;
             if token.is_empty() {
                 break;
@@ -116,11 +129,14 @@ impl Selected {
         let visit_list = async |query: String, chains: Option<&[Uuid]>, at_once: usize| {
             let mut token = Bytes::new();
             loop {
-                let (mut runs, next) =
-                    lists::page(from.remote, from.namespace, &query, token).await?;
-                runs.retain(|info| chains.is_none_or(|chains| chains.contains(&first_run(info))));
-                let visit = |info: WorkflowExecutionInfo| {
-                    visit(info.execution.clone().unwrap_or_default(), info)
+                let (runs, next) = lists::page(from.remote, from.namespace, &query, token).await?;
+                let visit = async |info: WorkflowExecutionInfo| {
+                    if let Some(chains) = chains
+                        && !chains.contains(&first_run(&described(from, &info).await?))
+                    {
+                        return Ok(());
+                    }
+                    visit(info.execution.clone().unwrap_or_default(), info).await
                 };
                 stream::iter(runs).map(Ok).try_for_each_concurrent(at_once, visit).await?;
                 token = next;

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use bytes::Bytes;
 use everspan_execution::{State, import::InTransit};
 use everspan_storage::Batch;
-use everspan_types::{Error, Result, ShardId};
+use everspan_types::{Error, Result, RunId, ShardId};
 
 use crate::{
     rows::{keys, letter::Letter},
@@ -17,12 +17,18 @@ use crate::{
 pub struct TransitScan {
     /// Values are copies: a slice would keep its whole batch in memory.
     rows: BTreeMap<(ShardId, Vec<u8>), Vec<u8>>,
+    inactive_copies: BTreeSet<(ShardId, RunId)>,
 }
 
-/// The part of a key within its run, if the row is a buffered event.
-fn buffered_row(key: &[u8]) -> Option<&[u8]> {
-    let prefix = keys::run(keys::parse_run(key).filter(|_| key.starts_with(b"r"))?);
-    key.strip_prefix(&prefix[..]).filter(|row| State::is_buffered_row(row))
+/// The run of a state row, and the row's key within it.
+fn run_row(key: &[u8]) -> Option<(RunId, &[u8])> {
+    let run = keys::parse_run(key).filter(|_| key.starts_with(b"r"))?;
+    Some((run, key.get(1 + size_of::<RunId>()..)?))
+}
+
+/// The run of a buffered event's row.
+fn buffered_for(key: &[u8]) -> Option<RunId> {
+    run_row(key).filter(|(_, row)| State::is_buffered_row(row)).map(|(run, _)| run)
 }
 
 fn damaged(error: impl std::fmt::Display) -> Error {
@@ -39,9 +45,16 @@ impl TransitScan {
             return Ok(());
         }
         for (key, value) in Batch::decode(rows).map_err(damaged)?.ops {
+            if let Some((run, row)) = run_row(&key) {
+                match State::is_copy_row(row, value.as_deref()) {
+                    Some(true) => _ = self.inactive_copies.insert((ShardId(shard), run)),
+                    Some(false) => _ = self.inactive_copies.remove(&(ShardId(shard), run)),
+                    None => {}
+                }
+            }
             let is_wanted = matches!(key.first(), Some(b'o' | b'i'))
                 || key == keys::SLOT_RECORD
-                || buffered_row(&key).is_some();
+                || buffered_for(&key).is_some();
             if is_wanted {
                 let key = (ShardId(shard), key.to_vec());
                 match value {
@@ -56,6 +69,7 @@ impl TransitScan {
     /// Forgets the rows of a shard whose copy starts again.
     pub fn restart(&mut self, shard: u32) {
         self.rows.retain(|(of, _), _| of.0 != shard);
+        self.inactive_copies.retain(|(of, _)| of.0 != shard);
     }
 
     /// What was in transit after the last batch.
@@ -64,15 +78,13 @@ impl TransitScan {
     /// If a row does not decode.
     pub fn finish(self) -> Result<InTransit> {
         let (mut buffered, mut messages) = (HashMap::<_, Vec<_>>::new(), Vec::new());
-        let mut giving = BTreeSet::new();
+        let mut has_moving_runs = false;
         for ((shard, key), value) in &self.rows {
-            if let (Some(_), Some(run)) = (buffered_row(key), keys::parse_run(key)) {
+            if let Some(run) = buffered_for(key) {
                 let event = State::buffered_event(value).map_err(damaged)?;
                 buffered.entry(run).or_default().push(event);
             } else if key == keys::SLOT_RECORD {
-                if SlotRecord::from_bytes(value).map_err(damaged)?.giving.is_some() {
-                    giving.insert(*shard);
-                }
+                has_moving_runs |= SlotRecord::from_bytes(value).map_err(damaged)?.giving.is_some();
             } else if let Some((to, sequence)) = keys::parse_outbox(key)
                 && sequence > self.taken(to, *shard)?
             {
@@ -80,11 +92,12 @@ impl TransitScan {
                     Letter::Message(message) | Letter::Forwarded(_, message) => {
                         messages.push(message);
                     }
-                    Letter::Rows { .. } | Letter::Slots(_) => drop(giving.insert(*shard)),
+                    Letter::Rows { .. } | Letter::Slots(_) => has_moving_runs = true,
                 }
             }
         }
-        Ok(InTransit { buffered, messages, has_moving_runs: !giving.is_empty() })
+        let inactive_copies = self.inactive_copies.iter().map(|(_, run)| *run).collect();
+        Ok(InTransit { buffered, messages, inactive_copies, has_moving_runs })
     }
 
     /// Sequence of the last letter that a shard has taken from another.

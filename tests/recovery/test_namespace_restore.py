@@ -1,0 +1,482 @@
+"""`everspan cluster restore --namespace`: one namespace comes back beside its original."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import os
+import pathlib
+import signal
+import subprocess
+import time
+import uuid
+from collections.abc import Awaitable, Callable, Iterator
+from dataclasses import dataclass
+from datetime import UTC, datetime, timedelta
+from typing import Any
+
+import pytest
+from google.protobuf.duration_pb2 import Duration
+from restorable import QUEUE, WORKFLOWS, Caller, Chatter, Listener, Order, Sleeper, stalls
+from temporalio.api import batch, common, enums, nexus, operatorservice, taskqueue, workflowservice
+from temporalio.client import (
+    Client,
+    Schedule,
+    ScheduleActionStartWorkflow,
+    ScheduleIntervalSpec,
+    ScheduleSpec,
+    WorkflowExecutionStatus,
+    WorkflowUpdateStage,
+)
+from temporalio.common import SearchAttributeKey, SearchAttributePair, TypedSearchAttributes
+from temporalio.service import RPCError
+from temporalio.worker import UnsandboxedWorkflowRunner, Worker
+
+from harness import Process, binary, process
+
+pytestmark = pytest.mark.everspan
+
+api = workflowservice.v1
+KEY = "the-key-of-the-administrator-of-these-tests"
+SHOP = SearchAttributeKey.for_keyword("Shop")
+RUNNING = "ExecutionStatus = 'Running'"
+
+
+@dataclass
+class Site:
+    """A server, and the commands against it."""
+
+    server: Process
+    dir: pathlib.Path
+
+    def spawn(self, *words: str, key: str = KEY) -> subprocess.Popen[str]:
+        # The scratch node must ignore these.
+        settings = {"EVERSPAN_GRPC_ADDRESS": self.server.address, "EVERSPAN_SHARDS_COUNT": "x"}
+        target = {"TEMPORAL_ADDRESS": self.server.address, "TEMPORAL_API_KEY": key}
+        return subprocess.Popen(
+            [binary(), *words],
+            env=os.environ | target | (settings if "restore" in words else {}),
+            stdout=subprocess.PIPE,
+            stderr=subprocess.PIPE,
+            text=True,
+        )
+
+    async def run(self, *words: str, code: int = 0, key: str = KEY) -> tuple[str, str]:
+        command = self.spawn(*words, key=key)
+        out, errors = await asyncio.to_thread(command.communicate, timeout=120)
+        assert command.returncode == code, out + errors
+        return out, errors
+
+    async def backup(self) -> str:
+        path = str(self.dir / uuid.uuid4().hex)
+        await self.run("cluster", "backup", "--to", path)
+        return path
+
+    @property
+    def scratch(self) -> pathlib.Path:
+        return self.dir / "scratch"
+
+    def words(self, backup: str, name: str, new: str = "") -> list[str]:
+        source = ["--from", backup, "--scratch-dir", str(self.scratch)]
+        names = ["--namespace", name, "--as", new or f"{name}-restored"]
+        return ["cluster", "restore", *source, *names]
+
+    async def restore(self, backup: str, name: str, *more: str, code: int = 0) -> Any:
+        out, _ = await self.run(*self.words(backup, name), "--json", *more, code=code)
+        assert list(self.scratch.iterdir()) == []
+        return json.loads(out)
+
+    async def client(self, name: str) -> Client:
+        return await Client.connect(self.server.address, namespace=name, api_key=KEY, tls=False)
+
+    async def namespace(self, name: str) -> Client:
+        client = await self.client(name)
+        await client.workflow_service.register_namespace(
+            api.RegisterNamespaceRequest(
+                namespace=name,
+                description="of a shop",
+                workflow_execution_retention_period=Duration(seconds=5 * 86_400),
+            )
+        )
+        return client
+
+
+@pytest.fixture(scope="module")
+def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
+    directory = tmp_path_factory.mktemp("namespace")
+    for name in ("scratch", "store"):
+        (directory / name).mkdir()
+    (directory / "key").write_text(KEY)
+    server = process(directory)
+    server.environment = {
+        "EVERSPAN_AUTH_ADMIN_KEY_FILE": str(directory / "key"),
+        "EVERSPAN_BACKUP_TO": str(directory / "store"),
+        "EVERSPAN_BACKUP_INTERVAL_MS": "200",
+    }
+    server.start()
+    yield Site(server, directory)
+    server.kill9()
+
+
+def worker(client: Client) -> Worker:
+    return Worker(
+        client,
+        task_queue=QUEUE,
+        workflows=WORKFLOWS,
+        activities=[stalls],
+        workflow_runner=UnsandboxedWorkflowRunner(),
+    )
+
+
+async def until(condition: Callable[[], Awaitable[Any]]) -> Any:
+    deadline = time.monotonic() + 60
+    while not (found := await condition()):
+        assert time.monotonic() < deadline, "the condition never held"
+        await asyncio.sleep(0.05)
+    return found
+
+
+async def count(client: Client, query: str = "") -> int:
+    return (await client.count_workflows(query)).count
+
+
+async def has(client: Client, number: int, query: str = "") -> None:
+    async def is_reached() -> bool:
+        return await count(client, query) == number
+
+    await until(is_reached)
+
+
+async def histories(client: Client) -> dict[str, str]:
+    found = {}
+    async for run in client.list_workflows():
+        handle = client.get_workflow_handle(run.id, run_id=run.run_id)
+        found[run.run_id] = (await handle.fetch_history()).to_json()
+    return found
+
+
+async def terminate_all(client: Client) -> None:
+    await client.workflow_service.start_batch_operation(
+        api.StartBatchOperationRequest(
+            namespace=client.namespace,
+            visibility_query=RUNNING,
+            job_id="wrong",
+            reason="a mistake",
+            termination_operation=batch.v1.BatchOperationTermination(),
+        )
+    )
+    await has(client, 0, RUNNING)
+
+
+async def busy_order(client: Client, workflow_id: str, **options: Any) -> list[Any]:
+    """Starts an order, and returns its random values once both of its activities stall."""
+    order = await client.start_workflow(Order.run, id=workflow_id, task_queue=QUEUE, **options)
+
+    async def is_busy() -> bool:
+        pending = (await order.describe()).raw_description.pending_activities
+        beating = [a for a in pending if a.heartbeat_details.payloads]
+        return len(beating) == 2
+
+    await until(is_busy)
+    return await order.query(Order.numbers)
+
+
+async def test_workflows_come_back_after_a_wrong_batch(site: Site) -> None:
+    orders, other = await site.namespace("orders"), await site.namespace("other")
+    await orders.operator_service.add_search_attributes(
+        operatorservice.v1.AddSearchAttributesRequest(
+            namespace="orders",
+            search_attributes={"Shop": enums.v1.IndexedValueType.INDEXED_VALUE_TYPE_KEYWORD},
+        )
+    )
+    await site.run("limits", "set", "--namespace", "orders", "--open", "500")
+    await other.start_workflow(Listener.run, [], id="order", task_queue=QUEUE)
+    action = ScheduleActionStartWorkflow(Sleeper.run, 0, id="nightly", task_queue=QUEUE)
+    spec = ScheduleSpec(intervals=[ScheduleIntervalSpec(timedelta(days=1000))])
+    await orders.create_schedule("nightly", Schedule(action, spec))
+    async with worker(orders):
+        shop = TypedSearchAttributes([SearchAttributePair(SHOP, "north")])
+        drawn = await busy_order(orders, "order", search_attributes=shop)
+        child = orders.get_workflow_handle(drawn[2])
+        await child.signal(Listener.hear, "again")
+        await has(orders, 1, "ExecutionStatus = 'ContinuedAsNew'")
+
+        await busy_order(orders, "reset")
+        await orders.workflow_service.reset_workflow_execution(
+            api.ResetWorkflowExecutionRequest(
+                namespace="orders",
+                workflow_execution=common.v1.WorkflowExecution(workflow_id="reset"),
+                workflow_task_finish_event_id=4,
+                request_id="reset",
+            )
+        )
+        drawn_after_reset = await until(
+            lambda: orders.get_workflow_handle("reset").query(Order.numbers)
+        )
+
+        for word in ("earlier", "later"):
+            reused = await orders.start_workflow(Listener.run, [word], id="done", task_queue=QUEUE)
+            await reused.signal(Listener.hear, "end")
+            await reused.result()
+        waiter = await orders.start_workflow(Listener.run, [], id="update", task_queue=QUEUE)
+        accepted = WorkflowUpdateStage.ACCEPTED
+        await waiter.start_update(Listener.await_word, "tea", id="tea", wait_for_stage=accepted)
+        sleeper = await orders.start_workflow(Sleeper.run, 3, id="timer", task_queue=QUEUE)
+
+        async def has_timer() -> bool:
+            return (await sleeper.describe()).history_length >= 5
+
+        await until(has_timer)
+        backup = await site.backup()
+    await terminate_all(orders)
+    before = await histories(orders), await histories(other)
+
+    out, errors = await site.run(*site.words(backup, "orders"))
+    assert "run again as soon as workers poll" in errors
+    assert "PAUSED" in out and f"for: {QUEUE}" in out, out
+
+    restored = await site.client("orders-restored")
+    assert await count(restored) == len(before[0])
+    assert await count(restored, "Shop = 'north'") == 1
+    assert not set(await histories(restored)) & set(before[0]), "run IDs are new"
+    described = await restored.workflow_service.describe_namespace(
+        api.DescribeNamespaceRequest(namespace="orders-restored")
+    )
+    assert described.config.workflow_execution_retention_ttl.seconds == 5 * 86_400
+    assert described.namespace_info.description == "of a shop"
+    assert "500" in (await site.run("limits", "list", "--namespace", "orders-restored"))[0]
+    assert (await restored.get_schedule_handle("nightly").describe()).schedule.state.paused
+    assert not (await orders.get_schedule_handle("nightly").describe()).schedule.state.paused
+
+    handle = restored.get_workflow_handle
+    async with worker(restored), asyncio.timeout(60):
+        assert await handle("done").result() == ["later", "end"]
+        for workflow_id in ("order", "reset"):
+            await handle(workflow_id).signal(Order.go)
+        order = await handle("order").result()
+        assert order["drawn"] == drawn
+        assert order["child"] == ["first", "again", "end"]
+        (runs, detail), (fails, _) = order["activities"]
+        assert runs >= 2 and fails >= 4 and detail == "halfway"
+        assert (await handle("reset").result())["drawn"] == drawn_after_reset
+        await handle("update").signal(Listener.hear, "tea")
+        assert await handle("update").get_update_handle("tea").result() == "heard tea"
+        await handle("timer").result()
+    for history in (await histories(restored)).values():
+        assert '"orders"' not in history and "NON_DETERMINISTIC" not in history
+    assert (await histories(orders), await histories(other)) == before
+
+    # A repetition brings nothing back that was deleted since.
+    await restored.get_schedule_handle("nightly").delete()
+    assert (await site.restore(backup, "orders"))["was_done_before"]
+    assert [schedule async for schedule in await restored.list_schedules()] == []
+
+
+async def test_a_signal_that_waited_for_a_workflow_task_is_kept(site: Site) -> None:
+    client = await site.namespace("buffered")
+    held = await client.start_workflow(
+        Listener.run, [], id="held", task_queue=QUEUE, task_timeout=timedelta(minutes=2)
+    )
+    await client.workflow_service.poll_workflow_task_queue(
+        api.PollWorkflowTaskQueueRequest(
+            namespace="buffered", task_queue=taskqueue.v1.TaskQueue(name=QUEUE)
+        )
+    )
+    for word in ("one", "two", "end"):
+        await held.signal(Listener.hear, word)
+    assert len((await held.fetch_history()).events) == 3, "no history has the signals"
+
+    await site.restore(await site.backup(), "buffered")
+    restored = await site.client("buffered-restored")
+    async with worker(restored), asyncio.timeout(30):
+        assert await restored.get_workflow_handle("held").result() == ["one", "two", "end"]
+
+
+async def test_a_busy_moment_survives_a_killed_command(site: Site) -> None:
+    client = await site.namespace("busy")
+    ids = [f"chatter-{n}" for n in range(8)]
+    async with worker(client):
+        for workflow_id in ids:
+            await client.start_workflow(
+                Chatter.run, id=workflow_id, task_queue=QUEUE, task_timeout=timedelta(seconds=2)
+            )
+
+        async def has_many() -> bool:
+            return await count(client) > 80
+
+        await until(has_many)
+        # Under this load, a moment has buffered events and messages between shards.
+        busy_at = datetime.now(UTC).isoformat()
+    store = str(site.dir / "store")
+    words = ["cluster", "restore", "--check", "--json", "--from", store, "--at", busy_at]
+    at = str(json.loads((await site.run(*words))[0])["moment"])
+    restored = await site.client("busy-restored")
+
+    async def has_runs() -> bool:
+        names = await client.workflow_service.list_namespaces(api.ListNamespacesRequest())
+        is_there = any(n.namespace_info.name == "busy-restored" for n in names.namespaces)
+        return (
+            is_there and await count(restored, "TemporalNamespaceDivision = 'EverspanImport'") > 0
+        )
+
+    async def is_tidy() -> bool:
+        return list(site.scratch.iterdir()) == []
+
+    for number in (signal.SIGKILL, signal.SIGINT):
+        command = site.spawn(*site.words(store, "busy"), "--at", at)
+        await until(has_runs if number == signal.SIGKILL else lambda: has_scratch(site))
+        command.send_signal(number)
+        await asyncio.to_thread(command.communicate, timeout=60)
+        assert command.returncode == -number
+        await until(is_tidy)
+
+    _, errors = await site.run(*site.words(await site.backup(), "busy"), code=1)
+    assert "is from another restore" in errors and "finish that restore" in errors
+    report = await site.restore(store, "busy", "--at", at)
+    assert report["open_workflows"] == report["begun_workflows"] >= len(ids)
+
+    for workflow_id in ids:
+        await restored.get_workflow_handle(workflow_id).signal(Chatter.stop)
+    async with worker(restored), asyncio.timeout(90):
+        for workflow_id in ids:
+            assert await restored.get_workflow_handle(workflow_id).result() is True
+    await has(restored, 0, "ExecutionStatus != 'Completed'")
+
+
+async def has_scratch(site: Site) -> bool:
+    return any(site.scratch.glob("*/admin.key"))
+
+
+async def test_a_query_brings_whole_families(site: Site) -> None:
+    client = await site.namespace("some")
+    async with worker(client):
+        drawn, _ = await asyncio.gather(busy_order(client, "hit"), busy_order(client, "spared"))
+        await client.get_workflow_handle(drawn[2]).signal(Listener.hear, "again")
+        await has(client, 5)
+        backup = await site.backup()
+
+    report = await site.restore(
+        backup, "some", "--query", f"WorkflowId = '{drawn[2]}' AND {RUNNING}"
+    )
+    assert (report["open_workflows"], report["closed_runs"], report["relatives"]) == (2, 1, 1)
+    restored = await site.client("some-restored")
+    assert {run.id async for run in restored.list_workflows()} == {"hit", drawn[2]}
+    await restored.get_workflow_handle("hit").terminate()
+    await has(restored, 0, RUNNING)
+    original = await client.get_workflow_handle(drawn[2]).describe()
+    assert original.status == WorkflowExecutionStatus.RUNNING
+
+
+async def test_what_stays_behind_is_named(site: Site) -> None:
+    client = await site.namespace("linked")
+    target = nexus.v1.EndpointTarget.Worker(namespace="linked", task_queue="nobody")
+    spec = nexus.v1.EndpointSpec(name="billing", target=nexus.v1.EndpointTarget(worker=target))
+    await client.operator_service.create_nexus_endpoint(
+        operatorservice.v1.CreateNexusEndpointRequest(spec=spec)
+    )
+    queue = taskqueue.v1.TaskQueue(name="nobody")
+    await client.workflow_service.start_activity_execution(
+        api.StartActivityExecutionRequest(
+            namespace="linked",
+            activity_id="alone",
+            activity_type=common.v1.ActivityType(name="any"),
+            task_queue=queue,
+            start_to_close_timeout=Duration(seconds=60),
+        )
+    )
+    callback = common.v1.Callback(nexus=common.v1.Callback.Nexus(url="temporal://system"))
+    await client.workflow_service.start_workflow_execution(
+        api.StartWorkflowExecutionRequest(
+            namespace="linked",
+            workflow_id="handler",
+            workflow_type=common.v1.WorkflowType(name="any"),
+            task_queue=queue,
+            request_id="handler",
+            completion_callbacks=[callback],
+        )
+    )
+    async with worker(client):
+        caller = await client.start_workflow(Caller.run, "billing", id="caller", task_queue=QUEUE)
+
+        async def calls() -> Any:
+            return (await caller.describe()).raw_description.pending_nexus_operations
+
+        await until(calls)
+
+    report = await site.restore(await site.backup(), "linked", code=1)
+    left_out, warnings = (
+        {(i["kind"], i["id"]) for i in report[k]} for k in ("left_out", "warnings")
+    )
+    assert left_out == {("workflow", "caller"), ("activity", "alone")}
+    assert warnings == {("workflow", "handler"), ("Nexus endpoint", "billing")}
+    restored = await site.client("linked-restored")
+    assert not (await restored.get_workflow_handle("handler").describe()).raw_description.callbacks
+    with pytest.raises(RPCError, match="stands still"):
+        await restored.get_workflow_handle("caller").cancel()
+
+    # Nothing may let an inactive copy run.
+    report = await site.restore(await site.backup(), "linked-restored", code=1)
+    (item,) = report["left_out"]
+    assert item["id"] == "caller" and "from an import" in item["reason"]
+
+
+async def test_nothing_begins_until_all_open_workflows_are_copied(
+    site: Site, tmp_path: pathlib.Path
+) -> None:
+    client = await site.namespace("long")
+    await client.start_workflow(Listener.run, [], id="short", task_queue=QUEUE)
+    long = await client.start_workflow(Listener.run, [], id="long", task_queue=QUEUE)
+    for _ in range(5):
+        await long.signal(Listener.hear, "x" * 300_000)
+    backup = await site.backup()
+
+    strict = Site(process(tmp_path, tmp_path / "data"), site.dir)
+    strict.server.environment = {
+        "EVERSPAN_LIMITS_HISTORY_BYTES_MAX": str(1 << 20),
+        "EVERSPAN_LIMITS_HISTORY_BYTES_WARN": str(1 << 20),
+    }
+    strict.server.start()
+    try:
+        report = await strict.restore(backup, "long", code=1)
+        assert (report["stage"], report["begun_workflows"]) == ("copying", 0)
+        (item,) = report["left_out"]
+        assert item["id"] == "long" and "limits.history_bytes_max" in item["reason"]
+        assert await count(await strict.client("long-restored")) == 0
+
+        strict.server.environment = {}
+        strict.server.restart()
+        assert (await strict.restore(backup, "long"))["begun_workflows"] == 2
+    finally:
+        strict.server.kill9()
+
+
+async def test_mistakes_change_nothing(site: Site) -> None:
+    client = await site.namespace("wrong")
+    await client.start_workflow(Listener.run, [], id="one", task_queue=QUEUE)
+    backup = await site.backup()
+    words = site.words(backup, "wrong")
+    made, _ = await site.run("keys", "create", "--namespace", "wrong", "--role", "admin", "--json")
+
+    async def names() -> set[str]:
+        found = await client.workflow_service.list_namespaces(api.ListNamespacesRequest())
+        return {namespace.namespace_info.name for namespace in found.namespaces}
+
+    before = await names()
+    elsewhere = [str(site.dir / "missing") if word == str(site.scratch) else word for word in words]
+    for command, code, message in [
+        (site.words(backup, "wrong", "wrong"), 1, "exists already"),
+        (site.words(backup, "missing"), 1, 'has no namespace "missing"'),
+        (site.words(str(site.dir / "missing"), "wrong"), 1, "missing"),
+        (site.words(backup, "wrong", "x" * 2000), 1, "amespace"),
+        ([*words, "--query", "Nonsense ="], 1, "--query: "),
+        ([*words, "--query", "WorkflowId = 'two'"], 1, "matches no workflow"),
+        ([*words, "--query", " "], 2, "it is empty"),
+        ([*words, "--frozen"], 2, "cannot be used with"),
+        (words[:-2], 2, "--as"),
+        (elsewhere, 1, "set --scratch-dir"),
+    ]:
+        assert message in (await site.run(*command, code=code))[1], command
+    _, errors = await site.run(*words, code=1, key=json.loads(made)["key"])
+    assert "Open workflows run again" not in errors, "the role is checked first"
+    assert await names() == before
+    assert list(site.scratch.iterdir()) == []
