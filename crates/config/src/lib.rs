@@ -6,6 +6,7 @@
 //! What lives here: every setting with its default, its range and its text, and the checks between settings. What may
 //! not: anything that a node does with them.
 
+mod backup_values;
 mod conflicts;
 mod derived;
 mod reference;
@@ -21,6 +22,7 @@ use std::{
 
 use toml_edit::{Document, Item, TableLike};
 
+pub use backup_values::{StoreUrl, TextDuration};
 pub use conflicts::MEMORY_BYTES_MIN;
 pub use reference::{reference, to_toml};
 pub use security::{OpenPort, SecurityError};
@@ -29,7 +31,6 @@ pub use settings::{
     SearchAttributes, Shards, StandbySettings, Storage, Threads,
 };
 use settings::{RawSetting, Setting, sections, settings};
-pub use store::{StoreUrl, TextDuration};
 pub use value::{
     ClusterName, ClusterNode, HostPort, LogFormat, LogLevel, NamespaceName, OptionalPath,
     OptionalPattern, SearchAttribute, ValueError, Zone,

@@ -12,7 +12,7 @@ use everspan_outbound::AddressRule;
 use everspan_types::{Limits, REPLICAS, wire::PROTOCOL};
 use toml_edit::Value as Toml;
 
-use super::store::{StoreUrl, TextDuration};
+use super::backup_values::{StoreUrl, TextDuration};
 use super::value::{
     ClusterName, ClusterNode, HostPort, LogFormat, LogLevel, NamespaceName, OptionalPath,
     OptionalPattern, QueryParameter, SearchAttribute, SecretText, StorageEngine, Value, WebUrl,
