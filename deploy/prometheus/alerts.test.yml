@@ -119,3 +119,60 @@ tests:
         exp_samples:
           - {labels: '{alertname="EverspanExecutionsStuck"}', value: 1}
           - {labels: '{alertname="EverspanTasksWait", queue="old"}', value: 1}
+
+  - name: a sound primary and its standby, with a node that is cut off, a short outage of the store, and a switch-over
+    interval: 1m
+    input_series:
+      - {series: 'everspan_backup_age_seconds{job="east", instance="a"}', values: 4x20 64 124 4x18}
+      - {series: 'everspan_backup_age_seconds{job="east", instance="b"}', values: 4+60x40}
+      - {series: 'everspan_backup_blocked{job="east", instance="a"}', values: 0x40}
+      - {series: 'everspan_backup_kept_log_bytes{job="east", instance="a"}', values: 10x40}
+      - {series: 'everspan_backup_kept_log_bytes_max{job="east", instance="a"}', values: 100x40}
+      - {series: 'everspan_cluster_role{job="east", instance="a", role="handing-over"}', values: 0x29 1 0x10}
+      - {series: 'everspan_cluster_role{job="west", instance="a", role="primary"}', values: 0x40}
+      - {series: 'everspan_standby_lag_seconds{job="west", instance="a"}', values: 1x20 61 121 1x18}
+      - {series: 'everspan_task_backlog{job="west", instance="a", queue="cards"}', values: 7x40}
+      - {series: 'everspan_stuck_executions{job="west", instance="a", cause="no_worker"}', values: 7x40}
+    promql_expr_test:
+      - {eval_time: 22m, expr: 'ALERTS{alertstate="firing"}'}
+      - {eval_time: 30m, expr: 'ALERTS{alertstate="firing"}'}
+      - {eval_time: 40m, expr: 'ALERTS{alertstate="firing"}'}
+
+  - name: backups and roles that need somebody
+    interval: 1m
+    input_series:
+      - {series: 'everspan_backup_age_seconds{job="east", instance="a"}', values: 0+60x200}
+      - {series: 'everspan_backup_kept_log_bytes{job="east", instance="a"}', values: 60x200}
+      - {series: 'everspan_backup_kept_log_bytes_max{job="east", instance="a"}', values: 100x200}
+      - {series: 'everspan_backup_losses_total{job="east", instance="a"}', values: 0x180 1x20}
+      - {series: 'everspan_backup_failures_total{job="east", instance="a", work="upkeep"}', values: 0+1x200}
+      - {series: 'everspan_cluster_role{job="east", instance="a", role="primary"}', values: 1x200}
+      - {series: 'everspan_task_backlog{job="east", instance="a", queue="cards"}', values: 7x200}
+      - {series: 'everspan_backup_age_seconds{job="copy", instance="a"}', values: 0+60x200}
+      - {series: 'everspan_backup_blocked{job="copy", instance="a"}', values: 1x200}
+      - {series: 'everspan_backup_blocked{job="copy", instance="b"}', values: 0x200}
+      - {series: 'everspan_standby_lag_seconds{job="west", instance="a"}', values: 0x200}
+      - {series: 'everspan_standby_lag_seconds{job="west", instance="b"}', values: 0+60x200}
+      - {series: 'everspan_cluster_role{job="old", instance="a", role="fenced"}', values: 1x200}
+      - {series: 'everspan_cluster_role{job="restored", instance="a", role="frozen"}', values: 1x200}
+      - {series: 'everspan_cluster_role{job="leaving", instance="a", role="handing-over"}', values: 1x200}
+    promql_expr_test:
+      - eval_time: 195m
+        expr: count by (alertname, job) (ALERTS{alertstate="firing"})
+        exp_samples:
+          - {labels: '{alertname="EverspanBackupBlocked", job="copy"}', value: 1}
+          - {labels: '{alertname="EverspanBackupDamaged", job="east"}', value: 1}
+          - {labels: '{alertname="EverspanBackupKeepsLog", job="east"}', value: 1}
+          - {labels: '{alertname="EverspanBackupOld", job="east"}', value: 1}
+          - {labels: '{alertname="EverspanBackupUpkeepFails", job="east"}', value: 1}
+          - {labels: '{alertname="EverspanClusterFenced", job="old"}', value: 1}
+          - {labels: '{alertname="EverspanClusterFrozen", job="restored"}', value: 1}
+          - {labels: '{alertname="EverspanStandbyLags", job="west"}', value: 1}
+          - {labels: '{alertname="EverspanSwitchOverHangs", job="leaving"}', value: 1}
+          - {labels: '{alertname="EverspanTasksWait", job="east"}', value: 1}
+    alert_rule_test:
+      - eval_time: 10m
+        alertname: EverspanBackupOld
+        exp_alerts:
+          - exp_labels: {severity: critical, job: east}
+            exp_annotations: {summary: A restore of east would lose the last 10m 0s}

@@ -42,6 +42,68 @@ groups:
         annotations:
           summary: "{{ $labels.method }} fails on node {{ $labels.instance }} with internal errors"
 
+      - alert: EverspanBackupOld
+        # A node that is cut off does not learn of newer moments, so the lowest age is the right one.
+        expr: min by (job) (everspan_backup_age_seconds) > 60 unless on (job) everspan_backup_blocked == 1
+        for: 3m
+        labels: {severity: critical}
+        annotations:
+          summary: "A restore of {{ $labels.job }} would lose the last {{ $value | humanizeDuration }}"
+
+      - alert: EverspanBackupBlocked
+        expr: max by (job) (everspan_backup_blocked) == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.job }} writes no backup, because its store has that of another cluster"
+
+      - alert: EverspanClusterFenced
+        expr: max by (job) (everspan_cluster_role{role="fenced"}) == 1
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.job }} is fenced: another cluster was promoted"
+
+      - alert: EverspanSwitchOverHangs
+        expr: min by (job) (everspan_cluster_role{role="handing-over"}) == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.job }} takes no changes, and does not know whether its standby has taken over"
+
+      - alert: EverspanBackupKeepsLog
+        expr: everspan_backup_kept_log_bytes / everspan_backup_kept_log_bytes_max > 0.5
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "Node {{ $labels.instance }} uses {{ $value | humanizePercentage }} of its room for changes that the backup lacks"
+
+      - alert: EverspanBackupDamaged
+        expr: sum by (job) (increase(everspan_backup_losses_total[1h])) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "The store of {{ $labels.job }} has lost or damaged objects of the backup"
+
+      - alert: EverspanBackupUpkeepFails
+        expr: sum by (job) (increase(everspan_backup_failures_total{work="upkeep"}[2h])) > 0
+        for: 3h
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }} cannot check or expire the objects of its backup"
+
+      - alert: EverspanStandbyLags
+        expr: max by (job) (everspan_standby_lag_seconds) > 60
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The standby {{ $labels.job }} is {{ $value | humanizeDuration }} behind"
+
+      - alert: EverspanClusterFrozen
+        expr: min by (job) (everspan_cluster_role{role="frozen"}) == 1
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }} has been frozen for an hour, so nothing in it runs"
+
       - alert: EverspanDamagedRows
         expr: increase(everspan_damaged_rows_total[1h]) > 0
         labels: {severity: warning}
@@ -113,7 +175,10 @@ groups:
 
       - alert: EverspanTasksWait
         # The series move to another node with the lead of the meta group. The window bridges the gap.
-        expr: max by (job, namespace, namespace_id, queue, kind) (min_over_time(everspan_task_backlog[2m])) > 0
+        # Only a primary hands out tasks.
+        expr: >-
+          max by (job, namespace, namespace_id, queue, kind) (min_over_time(everspan_task_backlog[2m])) > 0
+          unless on (job) max by (job) (everspan_cluster_role{role="primary"}) == 0
         for: 15m
         labels: {severity: warning}
         annotations:
@@ -122,7 +187,9 @@ groups:
             {{ $labels.namespace }}, which has not been empty for 15 minutes
 
       - alert: EverspanExecutionsStuck
-        expr: max by (job, namespace, cause) (last_over_time(everspan_stuck_executions[2m])) > 0
+        expr: >-
+          max by (job, namespace, cause) (last_over_time(everspan_stuck_executions[2m])) > 0
+          unless on (job) max by (job) (everspan_cluster_role{role="primary"}) == 0
         for: 15m
         labels: {severity: warning}
         annotations:

@@ -3,6 +3,7 @@ and a restore. The gauges come from the alerts' rules, so a new one fails until 
 
 from __future__ import annotations
 
+import functools
 import json
 import os
 import pathlib
@@ -27,6 +28,7 @@ import harness
 from certificates import node_files
 from nodes import PATIENCE, Cluster, Node, until
 from nodes import cluster as make
+from sites import Sites
 
 pytestmark = pytest.mark.everspan
 
@@ -102,6 +104,8 @@ class Site:
     crowded: str = ""
     shop: str = ""
     ahead: int = 0
+    # When the restored cluster began. The store has the backup of the one before.
+    restored: float | None = None
 
     @property
     def nodes(self) -> list[Node]:
@@ -186,6 +190,7 @@ def restore(site: Site) -> None:
     site.command("backup", "--to", backup)
     site.cluster.stop()
     directory.mkdir()
+    site.restored = site.now()
     shards, site.cluster = site.cluster.shards, make(directory, environment=site.environment)
     site.cluster.start()
     site.await_count("backlog")
@@ -201,9 +206,12 @@ def filled(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
     source = pathlib.Path(__file__).with_name("clock_ahead.c")
     subprocess.run(["cc", "-shared", "-fPIC", "-o", library, source, "-ldl"], check=True)
     ahead.write_bytes(bytes(8))
+    (directory / "store").mkdir()
     environment = {
         "LD_PRELOAD": str(library),
         "CLOCK_AHEAD": str(ahead),
+        "EVERSPAN_BACKUP_TO": str(directory / "store"),
+        "EVERSPAN_BACKUP_INTERVAL_MS": "500",
         "EVERSPAN_CLUSTER_TLS": str(node_files(directory / "tls")),
         "EVERSPAN_LIMITS_UNPOLLED_TASK_WAIT_MS_MAX": "0",
     }
@@ -320,6 +328,44 @@ def rpc_in_flight(site: Site, name: str) -> None:
     becomes(waiting, 0)
 
 
+def backup_age_seconds(site: Site, name: str) -> None:
+    """Each node knows that the backup is new. A blocked one is as old as its cluster."""
+    if site.restored is None:
+        becomes(lambda: [age < 5 for _, age in samples(site.nodes, name)], [True] * len(site.nodes))
+    else:
+        age = pytest.approx(site.now() - site.restored, abs=5)
+        assert series(site.nodes, name) == [(age,)] * len(site.nodes)
+
+
+def backup_blocked(site: Site, name: str) -> None:
+    """Only the coordinator of the restored cluster reports it."""
+    wanted = [(0,)] * (len(site.nodes) - 1) + [(int(site.restored is not None),)]
+    becomes(lambda: series(site.nodes, name), wanted)
+
+
+def backup_kept_log_bytes(site: Site, name: str) -> None:
+    """Logs keep next to nothing for a backup that has everything."""
+    most = 100_000 if site.restored is None else 8e6
+    becomes(lambda: [n < most for _, n in samples(site.nodes, name)], [True] * len(site.nodes))
+
+
+def backup_kept_log_bytes_max(site: Site, name: str) -> None:
+    """The setting, unless the node's memory allows less."""
+    for node in site.nodes:
+        assert node.metric(name) == min(1 << 30, node.metric("everspan_memory_budget_bytes") // 6)
+
+
+def cluster_role(site: Site, name: str) -> None:
+    """Each node has one role."""
+    roles = [row for row in series(site.nodes, name, "role") if row[-1]]
+    assert roles == [("primary", 1)] * len(site.nodes)
+
+
+def standby_lag_seconds(site: Site, name: str) -> None:
+    """A primary lags behind nothing."""
+    becomes(lambda: series(site.nodes, name), [(0,)] * len(site.nodes))
+
+
 def open_fds(site: Site, name: str) -> None:
     """As the kernel counts them. The scrape itself opens a few."""
     for node in site.nodes:
@@ -333,7 +379,12 @@ def max_fds(site: Site, name: str) -> None:
 
 
 CASES: dict[str, Callable[[Site, str], None]] = {
+    "everspan_backup_age_seconds": backup_age_seconds,
+    "everspan_backup_blocked": backup_blocked,
+    "everspan_backup_kept_log_bytes": backup_kept_log_bytes,
+    "everspan_backup_kept_log_bytes_max": backup_kept_log_bytes_max,
     "everspan_certificate_days_left": certificate_days_left,
+    "everspan_cluster_role": cluster_role,
     "everspan_cut_off": cut_off,
     "everspan_log_memory_bytes": log_memory_bytes,
     "everspan_log_stalled": log_stalled,
@@ -342,6 +393,7 @@ CASES: dict[str, Callable[[Site, str], None]] = {
     "everspan_memory_pressure": memory_pressure,
     "everspan_rpc_in_flight": rpc_in_flight,
     "everspan_shard_actors": shard_actors,
+    "everspan_standby_lag_seconds": standby_lag_seconds,
     "everspan_stuck_executions": stuck_executions,
     "everspan_task_backlog": task_backlog,
     "everspan_uncounted_shards": uncounted_shards,
@@ -373,6 +425,38 @@ def test_counting_wakes_no_shard(filled: Site) -> None:
     proposals = series(nodes, "everspan_proposals_total")
     filled.await_count("backlog")
     assert asleep() and series(nodes, "everspan_proposals_total") == proposals
+
+
+def test_gauges_follow_the_store_and_the_roles(tmp_path: pathlib.Path) -> None:
+    """They rise while the store is gone, and a cluster that writes no backup has no age."""
+    sites = Sites(tmp_path)
+    store, age, lag = sites.store, "everspan_backup_age_seconds", "everspan_standby_lag_seconds"
+    east = sites.site("east", 2, EVERSPAN_BACKUP_TO=str(store))
+    west = sites.site("west", 2, EVERSPAN_STANDBY_OF=str(store))
+
+    def are_high() -> list[bool]:
+        return [n > 2 for _, n in samples(east.members, age) + samples(west.members, lag)]
+
+    try:
+        east.start()
+        west.start()
+        west.await_status(lambda status: any(s["manifest"] for s in status["standbys"]))
+        store.rename(tmp_path / "away")
+        with grpc.insecure_channel(east.address) as channel:
+            start(WorkflowServiceStub(channel), "default", "unshipped")
+        becomes(are_high, [True, True])
+        assert samples(east.members, "everspan_backup_kept_log_bytes")[0][1] > 0
+        (tmp_path / "away").rename(store)
+        becomes(are_high, [False, False])
+        assert samples(west.members, age) == []
+        west.does("cluster", "promote", "--accept-loss")
+        for site, role in ((east, "fenced"), (west, "primary")):
+            roles = functools.partial(series, site.members, "everspan_cluster_role", "role")
+            becomes(lambda roles=roles: [row for row in roles() if row[-1]], [(role, 1)])
+        becomes(lambda: (len(samples(east.members, age)), len(samples(west.members, age))), (0, 1))
+        becomes(lambda: series(west.members, lag), [(0,)])
+    finally:
+        sites.end()
 
 
 def sees_all(node: Node) -> bool:

@@ -29,14 +29,20 @@ pytestmark = pytest.mark.everspan
 ROOT = harness.ROOT
 RULES = ROOT / "deploy" / "prometheus" / "alerts.yml"
 DASHBOARD = ROOT / "deploy" / "grafana" / "everspan.json"
-# What a sound node without a cluster does not show.
+# What a sound node without a cluster and without a store does not show.
 RARE = {
     "everspan_audit_lines_missing_total",
+    "everspan_backup_age_seconds",
+    "everspan_backup_failures_total",
+    "everspan_backup_kept_log_bytes",
+    "everspan_backup_losses_total",
+    "everspan_backup_written_bytes_total",
     "everspan_certificate_days_left",
     "everspan_damaged_rows_total",
     "everspan_limited_calls_total",
     "everspan_log_sent_bytes_total",
     "everspan_outbound_requests_total",
+    "everspan_standby_lag_seconds",
 }
 
 
