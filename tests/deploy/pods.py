@@ -111,13 +111,15 @@ class Machine:
         """The container of each pod."""
         return self.set["spec"]["template"]["spec"]["containers"][0]
 
-    def pod(self, name: str) -> Pod:
-        """A pod with all of its files, not yet started."""
-        root = self.directory / name
-        template = self.set["spec"]["template"]
+    def pod(self, name: str, job: dict[str, Any] | None = None) -> Pod:
+        """A pod with all of its files, not yet started. With the template of a job, that job's pod
+        in the place of this one."""
+        root = self.directory / (f"job-{name}" if job else name)
+        template = job or self.set["spec"]["template"]
+        container = template["spec"]["containers"][0]
         localize = self.localizer(name, root)
         volumes = {volume["name"]: volume for volume in template["spec"]["volumes"]}
-        for mount in self.container["volumeMounts"]:
+        for mount in container["volumeMounts"]:
             path = pathlib.Path(f"{root}{mount['mountPath']}")
             path.mkdir(parents=True)
             files = self.files(volumes.get(mount["name"], {}))
@@ -131,10 +133,10 @@ class Machine:
             for file, text in files.items():
                 (path / "..1" / file).write_text(localize(text))
                 (path / file).symlink_to(f"..data/{file}")
-        variables = self.variables(name, template["metadata"]["labels"])
+        variables = {} if job else self.variables(name, template["metadata"]["labels"])
         expanded = [
             re.sub(r"\$\((\w+)\)", lambda found: variables[found[1]], argument)
-            for argument in self.container["args"]
+            for argument in container["args"]
         ]
         return Pod(
             name=name,

@@ -16,6 +16,9 @@ WIDTH = 120
 # The settings for which the chart has values of its own.
 OF_CHART = {
     "auth.admin_key_file",
+    "backup.credentials_file",
+    "backup.key_file",
+    "backup.to",
     "cluster.address",
     "cluster.advertised_address",
     "cluster.name",
@@ -25,9 +28,11 @@ OF_CHART = {
     "cluster.tls",
     "cluster.zone",
     "grpc.address",
+    "grpc.public_address",
     "http.address",
     "node.data_dir",
     "shards.count",
+    "standby.of",
     "tls.certificate",
     "tls.client_authority",
     "tls.key",

@@ -28,7 +28,16 @@ EVERYTHING = {
     "storage": {"className": "local"},
     "zones": {"1": "a", "2": "b"},
     "numbers": {"2": 102},
-    "backup": {"schedule": "0 3 * * *", "className": "slow"},
+    "backup": {
+        "to": "s3://backups/east",
+        "verifySchedule": "0 4 * * *",
+        "schedule": "0 3 * * *",
+        "className": "slow",
+    },
+    "store": {"credentialsSecret": "store", "keySecret": "backup-keys"},
+    "publicAddress": "east.example.com:7233",
+    "serviceAccount": {"annotations": {"eks.amazonaws.com/role-arn": "arn"}},
+    "podLabels": {"azure.workload.identity/use": "true"},
     "restore": "2027-01-05T03-00-07Z",
     "monitoring": {
         "pods": True,
@@ -76,6 +85,7 @@ def test_all_values_make_valid_manifests(chart: Chart) -> None:
         "PersistentVolumeClaim",
         "PodMonitor",
         "PrometheusRule",
+        "ServiceAccount",
     }
 
 
@@ -88,6 +98,12 @@ def test_all_values_make_valid_manifests(chart: Chart) -> None:
         ({"numbers": {"2": 3}}, "/numbers/2"),
         ({"numbers": {"2": 102, "3": 102}}, "two pods have the same number"),
         ({"tls": {"clients": {"clientAuthority": "a"}}}, "the nodes need a certificate, too"),
+        ({"backup": {"to": "s3://a/b"}, "standby": {"of": "s3://a/c"}}, "names another store"),
+        ({"backup": {"to": "/mnt/store"}}, "a volume that all pods share"),
+        ({"backup": {"verifySchedule": "0 4 * * *"}}, "no store to check"),
+        ({"standby": {"of": "s3://a/b"}, "restore": "x"}, "gets its data from standby.of"),
+        ({"serviceAccount": {"name": "a", "annotations": {"b": "c"}}}, "the existing account"),
+        ({"publicAddress": "east.example.com"}, "/publicAddress"),
         ({"setings": {}}, "setings"),
         ({"settings": {"grpc": {"adress": "[::]:7233"}}}, "adress"),
         ({"settings": {"cluster": {"node_id": 3}}}, "node_id"),
@@ -121,6 +137,27 @@ def test_a_pod_gets_the_number_of_its_node(chart: Chart) -> None:
         cluster = found[f"everspan-{pod}"]["cluster"]
         assert cluster["advertised_address"] == peer.format(pod)
         assert [seed.split("=")[0] for seed in cluster["seeds"]] == [other]
+
+
+def test_nodes_and_the_check_have_the_identity_for_the_store(chart: Chart) -> None:
+    full = chart.render(EVERYTHING)
+    job = full["CronJob/everspan-verify"]["spec"]["jobTemplate"]
+    for pod in (owner["spec"]["template"] for owner in (full["StatefulSet/everspan"], job)):
+        assert pod["spec"]["serviceAccountName"] == "everspan"
+        assert pod["metadata"]["labels"]["azure.workload.identity/use"] == "true"
+    assert "ServiceAccount/everspan" not in chart.render({"serviceAccount": {"name": "ours"}})
+
+
+def test_a_directory_is_a_store_if_pods_mount_it(chart: Chart) -> None:
+    values = {
+        "standby": {"of": "/mnt/store/east"},
+        "volumes": [{"name": "shared", "persistentVolumeClaim": {"claimName": "shared"}}],
+        "volumeMounts": [{"name": "shared", "mountPath": "/mnt/store"}],
+    }
+    config = configurations(chart.render(values))["everspan-1"]
+    assert config["standby"] == {"of": "/mnt/store/east"}
+    assert config["grpc"]["public_address"] == "everspan.default.svc:7233"
+    assert "all pods share" in chart.refused(values | {"standby": {"of": "/mnt/stored"}})
 
 
 def test_only_settings_restart_the_pods(chart: Chart) -> None:

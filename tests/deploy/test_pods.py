@@ -7,6 +7,7 @@ import json
 import pathlib
 import re
 import shutil
+import subprocess
 from fnmatch import fnmatch
 from typing import Any
 
@@ -20,6 +21,7 @@ from chart import Chart
 from nodes import until
 from pods import Machine, Manifests, Pod, Secrets, Service
 from starts import Load
+from stores import Bucket
 
 # The kubelet looks at no certificates.
 pytestmark = [pytest.mark.everspan, pytest.mark.filterwarnings("ignore:Unverified HTTPS")]
@@ -103,6 +105,58 @@ async def test_three_pods_are_updated_one_by_one(chart: Chart, tmp_path: pathlib
     finally:
         server.close()
         machine.stop()
+
+
+def test_a_primary_and_its_standby(chart: Chart, bucket: Bucket, tmp_path: pathlib.Path) -> None:
+    """They share an encrypted bucket. The standby's pods become ready before the primary exists,
+    and again in an update. The job verifies the backup, and a switch-over needs no other values."""
+    variables = dict(bucket.environment)
+    settings = {"endpoint": variables.pop("EVERSPAN_BACKUP_ENDPOINT"), "interval_ms": 200}
+    new_key = subprocess.run(
+        [harness.binary(), "backup", "new-key"], capture_output=True, text=True
+    )
+    secrets = {
+        "store": {"credentials": "".join(f"{k}={v}\n" for k, v in variables.items())},
+        "keys": {"keys": new_key.stdout},
+    }
+    shared = {
+        "shards": 2,
+        "settings": {"backup": settings},
+        "store": {"credentialsSecret": "store", "keySecret": "keys"},
+    }
+    backup = {"to": bucket.url, "verifySchedule": "0 4 * * *"}
+    single = {"nodes": 1, "founders": 1, "backup": backup, "publicAddress": "east.invalid:7233"}
+    east = Machine(chart.render(shared | single), secrets, tmp_path / "east")
+    west = Machine(
+        chart.render(shared | {"standby": {"of": bucket.url}}), secrets, tmp_path / "west"
+    )
+
+    def own() -> dict[str, Any]:
+        # The command fails until the standby has a moment.
+        command = [harness.binary(), "backup", "status", "--json"]
+        done = subprocess.run(command, env=west.pods[0].environment, capture_output=True)
+        return json.loads(done.stdout)["standbys"][0]
+
+    try:
+        west.start()
+        east.start()
+        east.pods[0].execute("workflow", "start", "--type", "T", "--task-queue", "q", "-w", "kept")
+        until(lambda: own()["manifest"] > 0, lambda: str(own()))
+        assert own()["primary_address"] == "east.invalid:7233"
+        for pod in reversed(west.pods):
+            pod.stop()
+            pod.spawn()
+            pod.await_ready()
+        cron = east.manifests["CronJob/everspan-verify"]
+        job = east.pod("everspan-1", cron["spec"]["jobTemplate"]["spec"]["template"])
+        job.execute(*job.arguments)
+        assert json.loads(east.pods[0].execute("backup", "status", "--json"))["is_encrypted"]
+        east.pods[0].execute("cluster", "switch-over", "--timeout", "60")
+        assert "kept" in west.pods[0].execute("workflow", "describe", "-w", "kept")
+        assert all(pod.passes("readinessProbe") for pod in east.pods + west.pods)
+    finally:
+        east.stop()
+        west.stop()
 
 
 def test_a_founder_that_waits_is_alive_and_not_ready(chart: Chart, tmp_path: pathlib.Path) -> None:

@@ -91,8 +91,16 @@ zones: {}
 # Numbers of nodes that replace lost ones, from 101 on: {2: 102} makes pod RELEASE-2 node 102. Never use one again.
 numbers: {}
 
-# Backups of the whole cluster, written to a volume.
 backup:
+  # The store of the continuous backup: "s3://BUCKET/PREFIX", "gs://…", "az://…", or a directory within `volumeMounts`.
+  # `settings.backup` has its other settings, such as `endpoint`, `region`, and `keep` for how far back it goes.
+  to: ""
+  # When a job restores the newest moment and checks it, as a cron schedule in UTC. Empty: never.
+  verifySchedule: ""
+  # Size of that job's volume, which holds one replica of every shard. By default storage.size.
+  verifySize: ""
+
+  # The other keys are for one-time backups of the whole cluster, written to a volume.
   # When, as a cron schedule in UTC such as "0 3 * * *". Empty: never.
   schedule: ""
   # Number of backups to keep.
@@ -103,6 +111,27 @@ backup:
   size: 50Gi
   # An image with a shell, which names the backups by their time and deletes old ones.
   shellImage: busybox:1.37
+
+standby:
+  # Installs a standby of the cluster that has this store in backup.to. It needs no change after a promotion.
+  of: ""
+
+# How nodes get into the store of backup.to or standby.of.
+store:
+  # A secret whose `credentials` has lines such as AWS_ACCESS_KEY_ID=…. All its files are in /etc/everspan/store.
+  credentialsSecret: ""
+  # A secret whose `keys` is a file of `everspan backup new-key`. It encrypts the backup.
+  keySecret: ""
+
+# Where clients reach this cluster, as HOST:PORT. The other site names it when it refuses a call. By default the service.
+publicAddress: ""
+
+# The account of the nodes and of the job that verifies, for a cloud's web identity.
+serviceAccount:
+  # With annotations, the chart creates one: {eks.amazonaws.com/role-arn: "arn:aws:iam::111122223333:role/everspan"}
+  annotations: {}
+  # Or an existing one.
+  name: ""
 
 # Fills the new cluster from this backup, a directory on the volume for backups.
 restore: ""
@@ -120,6 +149,8 @@ monitoring:
   labels: {}
 
 podAnnotations: {}
+# More labels of the nodes and of the job that verifies, such as azure.workload.identity/use: "true".
+podLabels: {}
 # The user of the image. `null` removes a key, for example where OpenShift chooses the user.
 podSecurityContext:
   runAsNonRoot: true

@@ -56,6 +56,36 @@ capabilities: {drop: [ALL]}
 {{- printf "%s-%d.%s-peers.%s.svc:7253" $name (int .pod) $name .root.Release.Namespace }}
 {{- end }}
 
+{{/* The store of the continuous backup, if there is one. */}}
+{{- define "everspan.storeUrl" -}}
+{{- .Values.backup.to | default .Values.standby.of }}
+{{- end }}
+
+{{- define "everspan.storeMounts" -}}
+{{- if .Values.store.credentialsSecret }}
+- {name: store, mountPath: /etc/everspan/store, readOnly: true}
+{{- end }}
+{{- if .Values.store.keySecret }}
+- {name: backup-keys, mountPath: /etc/everspan/backup, readOnly: true}
+{{- end }}
+{{- end }}
+
+{{- define "everspan.storeVolumes" -}}
+{{- with .Values.store.credentialsSecret }}
+- name: store
+  secret: {secretName: {{ . }}, defaultMode: 0440}
+{{- end }}
+{{- with .Values.store.keySecret }}
+- name: backup-keys
+  secret: {secretName: {{ . }}, defaultMode: 0440, items: [{key: keys, path: keys}]}
+{{- end }}
+{{- end }}
+
+{{/* The service account, unless it is the namespace's default. */}}
+{{- define "everspan.serviceAccount" -}}
+{{- .Values.serviceAccount.name | default (ternary "" (include "everspan.name" .) (empty .Values.serviceAccount.annotations)) }}
+{{- end }}
+
 {{/* The settings that all nodes share, as JSON. Pods restart when they change. */}}
 {{- define "everspan.settings" -}}
 {{- $chart := dict
@@ -76,6 +106,26 @@ capabilities: {drop: [ALL]}
 {{- end }}
 {{- if .Values.adminKeySecret }}
 {{- $_ := set $chart "auth" (dict "admin_key_file" "/etc/everspan/admin/key") }}
+{{- end }}
+{{- $backup := dict }}
+{{- with .Values.backup.to }}
+{{- $_ := set $backup "to" . }}
+{{- end }}
+{{- if .Values.store.credentialsSecret }}
+{{- $_ := set $backup "credentials_file" "/etc/everspan/store/credentials" }}
+{{- end }}
+{{- if .Values.store.keySecret }}
+{{- $_ := set $backup "key_file" "/etc/everspan/backup/keys" }}
+{{- end }}
+{{- with $backup }}
+{{- $_ := set $chart "backup" . }}
+{{- end }}
+{{- with .Values.standby.of }}
+{{- $_ := set $chart "standby" (dict "of" .) }}
+{{- end }}
+{{- if or .Values.publicAddress (include "everspan.storeUrl" .) }}
+{{- $service := printf "%s.%s.svc:7233" (include "everspan.name" .) .Release.Namespace }}
+{{- $_ := set $chart.grpc "public_address" (.Values.publicAddress | default $service) }}
 {{- end }}
 {{- mergeOverwrite (deepCopy .Values.settings) $chart | toJson }}
 {{- end }}

@@ -31,6 +31,9 @@ spec:
     metadata:
       labels:
         {{- include "everspan.selector" . | nindent 8 }}
+        {{- with .Values.podLabels }}
+        {{- toYaml . | nindent 8 }}
+        {{- end }}
       annotations:
         checksum/settings: {{ include "everspan.settings" . | sha256sum }}
         {{- with .Values.podAnnotations }}
@@ -40,6 +43,9 @@ spec:
       # Kubernetes would set variables such as EVERSPAN_GRPC_PORT, which look like settings.
       enableServiceLinks: false
       automountServiceAccountToken: false
+      {{- with include "everspan.serviceAccount" . }}
+      serviceAccountName: {{ . }}
+      {{- end }}
       # 5 s of preStop, the wait for other nodes, 3 s to hand over leaders, the calls in progress, the last checkpoint.
       {{- $wait := dig "cluster" "stop_wait_ms_max" 30000 .Values.settings | int }}
       {{- $calls := dig "node" "shutdown_timeout_ms" 10000 .Values.settings | int }}
@@ -129,6 +135,7 @@ spec:
             {{- if .Values.adminKeySecret }}
             - {name: admin, mountPath: /etc/everspan/admin, readOnly: true}
             {{- end }}
+            {{- include "everspan.storeMounts" . | trim | nindent 12 }}
             {{- with .Values.volumeMounts }}
             {{- toYaml . | nindent 12 }}
             {{- end }}
@@ -153,6 +160,7 @@ spec:
         - name: admin
           secret: {secretName: {{ . }}, defaultMode: 0440, items: [{key: key, path: key}]}
         {{- end }}
+        {{- include "everspan.storeVolumes" . | trim | nindent 8 }}
         {{- with .Values.volumes }}
         {{- toYaml . | nindent 8 }}
         {{- end }}
