@@ -6,6 +6,7 @@ use std::{
 };
 
 use everspan_objects::{ObjectStore, StoreError, StoreOptions, new_key_line};
+use ring::rand::{SecureRandom, SystemRandom};
 
 use crate::{
     body, invalid,
@@ -192,15 +193,27 @@ async fn a_failing_store_gets_three_attempts() {
 }
 
 #[tokio::test]
-async fn a_hung_store_costs_seconds() {
+async fn a_hung_store_costs_seconds_and_a_slow_one_gets_its_time() {
     let began = Instant::now();
     let hang = async |fault: Fault| {
         let mock = Mock::start().await;
         mock.state().faults = vec![fault; 5].into();
         assert!(unavailable(mock.open(URL, &S3_KEYS).get("a").await).contains("no answer within"));
     };
-    tokio::join!(hang(Fault::Hang), hang(Fault::Announce(10)));
-    assert!(began.elapsed() < Duration::from_secs(20));
+    let hung = async {
+        tokio::join!(hang(Fault::Hang), hang(Fault::Announce(10)));
+        assert!(began.elapsed() < Duration::from_secs(20));
+    };
+    // 12 s, where a silence of 10 s would end the request.
+    let slow = async {
+        let mock = Mock::start().await;
+        mock.state().pause_per_mebibyte = Some(Duration::from_millis(600));
+        let mut noise = vec![0; 20 << 20];
+        SystemRandom::new().fill(&mut noise).unwrap();
+        mock.open(URL, &S3_KEYS).put("a", noise.into()).await.unwrap();
+        assert_eq!(mock.state().connections, 1);
+    };
+    tokio::join!(hung, slow);
 }
 
 #[tokio::test]

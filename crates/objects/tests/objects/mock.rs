@@ -4,6 +4,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
     sync::{Arc, Mutex, MutexGuard},
+    time::Duration,
 };
 
 use everspan_objects::{ObjectStore, StoreOptions};
@@ -45,6 +46,8 @@ pub(crate) struct MockState {
     /// For the next requests.
     pub(crate) faults: VecDeque<Fault>,
     pub(crate) conditions: Conditions,
+    /// Slows uploads down.
+    pub(crate) pause_per_mebibyte: Option<Duration>,
 }
 
 pub(crate) struct Mock {
@@ -94,7 +97,13 @@ async fn serve(stream: TcpStream, state: Arc<Mutex<MockState>>) -> Option<()> {
         }
         let length = head.lines().find_map(|line| line.strip_prefix("content-length: "));
         let mut body = vec![0; length.map_or(0, |length| length.parse().unwrap())];
-        stream.read_exact(&mut body).await.ok()?;
+        let pause = state.lock().unwrap().pause_per_mebibyte;
+        for piece in body.chunks_mut(1 << 20) {
+            stream.read_exact(piece).await.ok()?;
+            if let Some(pause) = pause {
+                tokio::time::sleep(pause).await;
+            }
+        }
         let fault = {
             let mut state = state.lock().unwrap();
             state.requests.push(head.clone());
