@@ -44,6 +44,14 @@ class Timeline:
     early_backup: pathlib.Path
     late_backup: pathlib.Path
 
+    def settings(self) -> dict[str, str]:
+        return {
+            "EVERSPAN_BACKUP_TO": str(self.store),
+            "EVERSPAN_BACKUP_KEY_FILE": str(self.key),
+            "EVERSPAN_BACKUP_INTERVAL_MS": "200",
+            "EVERSPAN_SHARDS_COUNT": "4",
+        }
+
     def flags(self, store: pathlib.Path | None = None) -> list[str]:
         return ["--from", str(store or self.store), "--key-file", str(self.key)]
 
@@ -110,9 +118,13 @@ async def chat(client: Client, name: str) -> None:
 
 async def work(server: harness.Process, timeline: Timeline) -> None:
     client = await Client.connect(server.address)
-    await ship(client, timeline, "first")
     for n in range(ORDERS):
         await client.start_workflow(Listener.run, [], id=f"order-{n}", task_queue="orders")
+    # The backup begins only now, so that its bases have rows.
+    server.environment = timeline.settings()
+    server.restart()
+    client = await Client.connect(server.address)
+    await ship(client, timeline, "first")
     action = ScheduleActionStartWorkflow(Listener.run, [], id="nightly", task_queue="nobody")
     await client.create_schedule("nightly", Schedule(action, ScheduleSpec()))
     await client.start_activity(
@@ -145,12 +157,7 @@ def timeline(tmp_path_factory: pytest.TempPathFactory) -> Timeline:
     made.store.mkdir()
     everspan("backup", "new-key", made.key)
     server = harness.process(home, home / "data")
-    server.environment = {
-        "EVERSPAN_BACKUP_TO": str(made.store),
-        "EVERSPAN_BACKUP_KEY_FILE": str(made.key),
-        "EVERSPAN_BACKUP_INTERVAL_MS": "200",
-        "EVERSPAN_SHARDS_COUNT": "4",
-    }
+    server.environment = {"EVERSPAN_SHARDS_COUNT": "4"}
     server.start()
     try:
         asyncio.run(asyncio.wait_for(work(server, made), 3 * PATIENCE))
@@ -319,6 +326,34 @@ def test_list_takes_the_store_from_a_configuration(
     assert result("cluster", "restore", "--check", "--config", config, "--at", only["from"])
     text = everspan("backup", "list", "--config", config).stdout
     assert f"{only['first']}-{only['last']} " in text and ": encrypted\n" in text
+
+
+async def test_a_gap_is_listed_and_a_time_in_it_gets_a_warning(tmp_path: pathlib.Path) -> None:
+    store, server = tmp_path / "store", harness.process(tmp_path, tmp_path / "data")
+    timeline = Timeline(store, tmp_path / "key", datetime.min, tmp_path, tmp_path)
+    store.mkdir()
+    everspan("backup", "new-key", timeline.key)
+    server.environment = {**timeline.settings(), "EVERSPAN_BACKUP_LOG_BYTES_MAX": "65536"}
+    server.start()
+    try:
+        client = await Client.connect(server.address)
+        await ship(client, timeline, "first")
+        store.rename(tmp_path / "away")
+        for n in range(30):
+            words = [os.urandom(200_000).hex()]
+            await client.start_workflow(Listener.run, words, id=f"large-{n}", task_queue="nobody")
+        during = datetime.now(timezone.utc).isoformat()
+        # The last checkpoint drops the log beyond the limit.
+        server.stop()
+        (tmp_path / "away").rename(store)
+        server.start()
+        await ship(client, timeline, "second")
+    finally:
+        server.kill9()
+    listing = result("backup", "list", *timeline.flags())
+    assert [gap["reason"] for gap in listing["gaps"]] == ["new bases were needed"]
+    ran = everspan("cluster", "restore", "--check", *timeline.flags(), "--at", during)
+    assert f"has a gap after moment {listing['ranges'][0]['last']} " in ran.stderr
 
 
 def test_verify_reads_everything(timeline: Timeline, tmp_path: pathlib.Path) -> None:

@@ -13,6 +13,6 @@ mod whole;
 
 pub use error::{Fault, MomentError};
 pub use rows::ShardRows;
-pub use search::Found;
+pub use search::FoundManifest;
 pub use survey::{GAP_MIN, Stretch, TimelineSurvey};
 pub use timeline::Timeline;

@@ -1,6 +1,12 @@
 //! Reads a sequence of objects ahead of its consumer.
 
-use std::collections::VecDeque;
+use std::{
+    collections::VecDeque,
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering::Relaxed},
+    },
+};
 
 use bytes::Bytes;
 use tokio::task::JoinHandle;
@@ -19,8 +25,8 @@ pub(super) struct Fetcher {
     names: Box<dyn Iterator<Item = String> + Send>,
     /// Tasks, so that requests go on and objects are unpacked while the consumer is busy.
     running: VecDeque<JoinHandle<Result<Bytes, MomentError>>>,
-    /// Size of the largest recent object, in bytes.
-    expected: usize,
+    /// Size of the largest recent object, in bytes. It rises as soon as an object arrives, and sinks slowly.
+    expected: Arc<AtomicUsize>,
 }
 
 impl Fetcher {
@@ -28,16 +34,22 @@ impl Fetcher {
         timeline: Timeline,
         names: impl Iterator<Item = String> + Send + 'static,
     ) -> Self {
-        let expected = AHEAD_BYTES / 4;
+        let expected = Arc::new(AtomicUsize::new(AHEAD_BYTES / 4));
         Self { timeline, names: Box::new(names), running: VecDeque::new(), expected }
     }
 
     /// The next object. After the last, an empty one.
     pub(super) async fn next(&mut self) -> Result<Bytes, MomentError> {
-        let window = (AHEAD_BYTES / self.expected.max(1)).clamp(1, REQUESTS_MAX);
+        let sink = |expected: usize| Some(expected - expected / 64);
+        let expected = self.expected.fetch_update(Relaxed, Relaxed, sink).unwrap_or(AHEAD_BYTES);
+        let window = (AHEAD_BYTES / expected.max(1)).clamp(1, REQUESTS_MAX);
         for name in self.names.by_ref().take(window.saturating_sub(self.running.len())) {
-            let timeline = self.timeline.clone();
-            self.running.push_back(tokio::spawn(async move { timeline.get(&name).await }));
+            let (timeline, expected) = (self.timeline.clone(), self.expected.clone());
+            self.running.push_back(tokio::spawn(async move {
+                let body = timeline.get(&name).await?;
+                expected.fetch_max(body.len(), Relaxed);
+                Ok(body)
+            }));
         }
         let Some(task) = self.running.front_mut() else { return Ok(Bytes::new()) };
         let ended = task.await;
@@ -45,9 +57,7 @@ impl Fetcher {
         let stopped = |e: tokio::task::JoinError| {
             MomentError::Store(everspan_objects::StoreError::Unavailable(e.to_string()))
         };
-        let body = ended.map_err(stopped)??;
-        self.expected = body.len().max(self.expected - self.expected / 8);
-        Ok(body)
+        ended.map_err(stopped)?
     }
 }
 

@@ -13,15 +13,15 @@ const FAULTS_MAX: usize = 2_000;
 
 /// The result of a search.
 #[derive(Clone, Debug)]
-pub struct Found {
+pub struct FoundManifest {
     pub manifest: Manifest,
     /// Missing or damaged manifests, each of which might have been the result.
     pub unreadable: Vec<Fault>,
 }
 
-fn found(manifest: Option<Manifest>, unreadable: Vec<Fault>) -> Result<Found, MomentError> {
+fn found(manifest: Option<Manifest>, unreadable: Vec<Fault>) -> Result<FoundManifest, MomentError> {
     match manifest {
-        Some(manifest) => Ok(Found { manifest, unreadable }),
+        Some(manifest) => Ok(FoundManifest { manifest, unreadable }),
         None => Err(MomentError::NoMoment { unreadable }),
     }
 }
@@ -141,7 +141,7 @@ impl Timeline {
     ///
     /// # Errors
     /// [`MomentError::Empty`], [`MomentError::NoMoment`] if none is readable, [`MomentError::Store`].
-    pub async fn newest_manifest(&self) -> Result<Found, MomentError> {
+    pub async fn newest_manifest(&self) -> Result<FoundManifest, MomentError> {
         let newest = self.newest_number().await?.ok_or(MomentError::Empty)?;
         let mut faults = Vec::new();
         found(self.last_readable(1, newest, &mut faults).await?, faults)
@@ -151,7 +151,7 @@ impl Timeline {
     ///
     /// # Errors
     /// [`MomentError::Empty`], [`MomentError::NoMoment`], [`MomentError::Store`].
-    pub async fn newest_moment(&self) -> Result<Found, MomentError> {
+    pub async fn newest_moment(&self) -> Result<FoundManifest, MomentError> {
         self.moment_up_to(u64::MAX).await
     }
 
@@ -159,7 +159,7 @@ impl Timeline {
     ///
     /// # Errors
     /// [`MomentError::Empty`], [`MomentError::NoMoment`], [`MomentError::Store`].
-    pub async fn moment_up_to(&self, number: u64) -> Result<Found, MomentError> {
+    pub async fn moment_up_to(&self, number: u64) -> Result<FoundManifest, MomentError> {
         let (oldest, newest) = self.kept_range().await?;
         let mut faults = Vec::new();
         let last = self.last_readable(oldest, number.min(newest), &mut faults).await?;
@@ -170,7 +170,7 @@ impl Timeline {
     ///
     /// # Errors
     /// [`MomentError::Empty`], [`MomentError::NoMoment`], [`MomentError::Store`].
-    pub async fn moment_at(&self, time: Time) -> Result<Found, MomentError> {
+    pub async fn moment_at(&self, time: Time) -> Result<FoundManifest, MomentError> {
         let (oldest, newest) = self.kept_range().await?;
         let (last, faults) = self.last_where(oldest, newest, |m| m.taken_at <= time).await?;
         self.back_to_moment(oldest, last, faults).await
@@ -181,7 +181,7 @@ impl Timeline {
         oldest: u64,
         mut last: Option<Manifest>,
         mut faults: Vec<Fault>,
-    ) -> Result<Found, MomentError> {
+    ) -> Result<FoundManifest, MomentError> {
         while let Some(manifest) = &last
             && let Some(at) = manifest.shards.iter().position(|shard| shard.base.is_none())
         {
@@ -202,7 +202,7 @@ impl Timeline {
     ///
     /// # Errors
     /// [`MomentError::Empty`], [`MomentError::NoMoment`], [`MomentError::Store`].
-    pub async fn oldest_moment(&self) -> Result<Found, MomentError> {
+    pub async fn oldest_moment(&self) -> Result<FoundManifest, MomentError> {
         let (mut low, newest) = self.kept_range().await?;
         let mut faults = Vec::new();
         while let Some(first) = self.first_readable(low, newest, &mut faults).await? {

@@ -1,6 +1,6 @@
 //! Chooses the moment that `--at` names, checks it, and explains why that fails.
 
-use everspan_backup::moments::{Fault, Found, GAP_MIN, MomentError, Timeline};
+use everspan_backup::moments::{Fault, FoundManifest, GAP_MIN, MomentError, Timeline};
 use everspan_client::terminal::escape;
 use everspan_timeline::{Manifest, Plan};
 use everspan_types::{Time, stuck::rough};
@@ -48,7 +48,7 @@ impl MomentChoice<'_> {
     pub(super) async fn checked(&self, at: Option<&str>) -> Result<(Plan, u64), String> {
         let now = everspan_clock::now();
         let when = at.map(|at| when::parse(at, now, self.zone)).transpose()?;
-        let Found { manifest, unreadable } = self.find(when, now).await?;
+        let FoundManifest { manifest, unreadable } = self.find(when, now).await?;
         if !unreadable.is_empty() {
             return Err(self.offer(&unreadable, Some(manifest)).await);
         }
@@ -82,7 +82,7 @@ impl MomentChoice<'_> {
         Ok((plan, bytes))
     }
 
-    async fn find(&self, when: Option<When>, now: Time) -> Result<Found, String> {
+    async fn find(&self, when: Option<When>, now: Time) -> Result<FoundManifest, String> {
         let (found, problem) = match when {
             None => {
                 let problem = "the backup has no moment yet: its first bases are not copied";
@@ -144,7 +144,7 @@ impl MomentChoice<'_> {
         };
         let early = time.since(moment.taken_at);
         let reason = match next {
-            Some(next) if !next.is_moment() && next.taken_at <= time => "it was copying new bases",
+            Some(next) if !next.is_moment() => "it needed new bases",
             Some(next) if next.epoch != moment.epoch && early.as_secs() > 15 => {
                 "another cluster took it over"
             }
@@ -153,7 +153,7 @@ impl MomentChoice<'_> {
             _ => return Ok(()),
         };
         inform(&format!(
-            "warning: the backup has a gap after moment {}: {reason}. The moment lacks the {} until {}",
+            "warning: the backup has a gap after moment {}: {reason}. The moment lacks all changes of the {} until {}",
             self.named(moment),
             rough(early),
             self.zone.show(time)

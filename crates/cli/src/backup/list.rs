@@ -72,7 +72,8 @@ impl BackupListing {
         has_manifests: bool,
     ) {
         let lasted = to.unwrap_or_else(everspan_clock::now).since(from);
-        let reason = if has_manifests { "copying bases" } else { "nothing reached the store" };
+        let reason =
+            if has_manifests { "new bases were needed" } else { "nothing reached the store" };
         if has_manifests || lasted > GAP_MIN {
             let (end, what) =
                 (to.map_or("now".into(), when::utc), format!("{}: {reason}", rough(lasted)));

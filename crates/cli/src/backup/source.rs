@@ -128,7 +128,12 @@ impl Source {
     pub(crate) async fn open(args: &SourceArgs, is_json: bool) -> Result<Self, String> {
         match Origin::of(args.from.as_deref(), &args.store)? {
             Origin::OneTime(path) => {
-                let reader = BackupReader::open(&path).map_err(|e| e.to_string())?;
+                let reader = BackupReader::open(&path).map_err(|error| match error {
+                    BackupError::None { .. } => {
+                        format!("{error}, and no folder {}", names::MANIFESTS)
+                    }
+                    other => other.to_string(),
+                })?;
                 let (info, bytes) = (reader.manifest.info.clone(), reader.manifest.bytes());
                 let from = path.display().to_string();
                 if args.at.is_some() {

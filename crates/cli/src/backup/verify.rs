@@ -5,7 +5,11 @@ use std::time::Duration;
 use clap::Args;
 use everspan_admin_api::BackupPart;
 use everspan_backup::RowAudit;
-use everspan_client::{connect::KeyUse, terminal::escape};
+use everspan_client::{
+    connect::KeyUse,
+    output::{cells, table},
+    terminal::escape,
+};
 use everspan_types::stuck::rough;
 use serde::Serialize;
 
@@ -95,20 +99,19 @@ async fn verify(
     let (counts, faults) = (&mut report.counts, &mut report.faults);
     executions::read_all(connection, &findings.moving, is_json, counts, faults).await?;
     node.stop().await;
-    *text += &format!(
-        "Read {} namespaces, {} workflows ({} open) with {} events, {} schedules, {} activities and {} Nexus \
-         operations.\n{} messages between executions were under way.\n",
-        counts.namespaces,
-        counts.workflows,
-        counts.open_workflows,
-        counts.events,
-        counts.schedules,
-        counts.activities,
-        counts.nexus_operations,
-        findings.undelivered
-    );
+    let rows = [
+        ("namespaces", counts.namespaces),
+        ("workflows", counts.workflows),
+        ("open workflows", counts.open_workflows),
+        ("events", counts.events),
+        ("schedules", counts.schedules),
+        ("activities without a workflow", counts.activities),
+        ("Nexus operations without a workflow", counts.nexus_operations),
+        ("messages under way", findings.undelivered),
+    ];
+    *text += &table(&rows.map(|(what, count)| cells([what, &count.to_string()])));
     if !findings.moving.is_empty() {
-        *text += "Slots were moving between shards. The check could not read the executions of those slots.\n";
+        *text += "Slots were moving between shards. The check skipped their executions, and compared no counts.\n";
     }
     Ok(())
 }

@@ -25,9 +25,9 @@ pub(crate) struct RestoreArgs {
     #[arg(long, conflicts_with = "check")]
     frozen: bool,
     #[command(flatten)]
-    source: SourceArgs,
-    #[command(flatten)]
     one: super::namespace_restore::NamespaceArgs,
+    #[command(flatten)]
+    source: SourceArgs,
 }
 
 /// Describes a backup in one line.
