@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import itertools
 import pathlib
 import signal
@@ -185,7 +186,17 @@ async def test_a_switch_over_is_undone_without_the_standby(sites: Sites) -> None
     await await_listed(west, {"before"})
     east.await_status(lambda s: [x["lag_seconds"] for x in s["standbys"]] == [0])
     west.members[0].send(signal.SIGSTOP)
-    assert "is the primary again" in east.refuses("cluster", "switch-over", "--timeout", "1")
+    command = asyncio.create_task(
+        asyncio.to_thread(east.refuses, "cluster", "switch-over", "--timeout", "1")
+    )
+    await asyncio.to_thread(
+        nodes.until, lambda: command.done() or not is_primary(east.members[0]), east.members[0].tail
+    )
+    if not command.done():
+        # A call waits for the outcome. On a slow machine it may even come after that.
+        with contextlib.suppress(pytest.fail.Exception):
+            assert "role has changed" in refusal(east, "before").details()
+    assert "is the primary again" in await command
     await begin(east, "after")
     west.members[0].send(signal.SIGCONT)
     await await_listed(west, {"before", "after"})
@@ -476,3 +487,20 @@ async def test_promote_past_damage(sites: Sites) -> None:
     north.start()
     north.does("cluster", "restore", "--from", str(sites.store))
     await await_listed(north, {"kept"})
+
+
+async def test_a_switch_over_survives_lost_replies(
+    sites: Sites, bucket: stores.Bucket, store_proxy: stores.StoreProxy
+) -> None:
+    keys = store_proxy.bucket.environment
+    east = sites.site("east", 1, EVERSPAN_BACKUP_TO=bucket.url, **keys)
+    west = sites.site("west", 1, EVERSPAN_STANDBY_OF=bucket.url, **keys)
+    east.start()
+    west.start()
+    await begin(east, "before")
+    await await_listed(west, {"before"})
+    store_proxy.lose_replies(only="PUT .*/manifests/")
+    east.does("cluster", "switch-over", "--timeout", "60")
+    west.await_role("primary")
+    await begin(west, "after")
+    await await_listed(east, {"before", "after"})

@@ -189,6 +189,8 @@ impl Coordinator {
             Ok(()) if was_failing => info!("the backup's store works again"),
             Ok(()) | Err(RoundError::Overtaken) => {}
             Err(RoundError::Void(_)) => metrics::update(|metrics| metrics.void_cuts.inc()),
+            // The store works. A switch-over ends like this, and fencing has a message of its own.
+            Err(RoundError::Store(_)) if *self.context.successor.borrow() => {}
             Err(RoundError::Store(error)) => {
                 metrics::count_failure(FailedWork::Round);
                 if !was_failing {

@@ -102,6 +102,7 @@ fn answer_by_role<'f>(
     match frontend.decide_by_role(rpc) {
         RoleDecision::Serve => None,
         RoleDecision::Refuse(error) => Some(Box::pin(future::ready(Err(error)))),
+        RoleDecision::RefuseLater => Some(frontend.refuse_after_hand_over(timeout).boxed()),
         // An empty message of any type has no bytes.
         RoleDecision::WaitEmpty => {
             Some(frontend.wait_empty(timeout).map_ok(|()| FramedMessage::encode(&())).boxed())

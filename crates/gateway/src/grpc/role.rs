@@ -15,10 +15,15 @@ use super::{Frontend, polls::POLL_MARGIN};
 /// How long a poll still waits after the cluster has stopped taking changes. A shard may have started its task.
 const POLL_GRACE: Duration = Duration::from_secs(1);
 
+/// The longest that a call waits for the end of a hand-over. SDKs retry a call for ten seconds.
+const HAND_OVER_WAIT_MAX: Duration = Duration::from_secs(8);
+
 /// What happens to a call.
 pub(super) enum RoleDecision {
     Serve,
     Refuse(Error),
+    /// The cluster hands over. SDKs would use up their retries while no cluster is the primary.
+    RefuseLater,
     /// The call is a poll of a frozen restore. Workers would end on an error that is not worth a retry.
     WaitEmpty,
 }
@@ -50,6 +55,9 @@ impl Frontend {
         if *role == ClusterRole::Frozen && is_task_poll(rpc) {
             return RoleDecision::WaitEmpty;
         }
+        if matches!(role, ClusterRole::HandingOver { .. }) {
+            return RoleDecision::RefuseLater;
+        }
         role.refusal().map_or(RoleDecision::Serve, RoleDecision::Refuse)
     }
 
@@ -74,6 +82,27 @@ impl Frontend {
         self.unless_stopping(async {
             let _ = tokio::time::timeout(wait, thawed).await;
             Ok(())
+        })
+        .await
+    }
+
+    /// Fails a call with this timeout once the hand-over has ended, so that its retry finds a primary.
+    pub(super) async fn refuse_after_hand_over<T>(&self, timeout: Option<Duration>) -> Result<T> {
+        let wait =
+            timeout.map_or(HAND_OVER_WAIT_MAX, |timeout| timeout.saturating_sub(POLL_MARGIN));
+        let ended = async {
+            loop {
+                let changed = self.meta().changed();
+                if !matches!(self.meta().snapshot().role, ClusterRole::HandingOver { .. }) {
+                    return;
+                }
+                changed.await;
+            }
+        };
+        self.unless_stopping(async {
+            let _ = tokio::time::timeout(wait.min(HAND_OVER_WAIT_MAX), ended).await;
+            let refusal = self.meta().snapshot().role.refusal();
+            Err(refusal.unwrap_or_else(|| Error::unavailable("the cluster's role has changed")))
         })
         .await
     }
