@@ -6,7 +6,8 @@ use ::http::{Request, Response};
 use bytes::Bytes;
 use everspan_access::{AccessError, IdentityClaims};
 use everspan_rpcs::{
-    CLIENT_NAME, PAGE_CLIENT, PageBackend, QueueListing, ReaderCredentials, Rpcs, Sender,
+    CLIENT_NAME, PAGE_CLIENT, PageBackend, PassiveRole, QueueListing, ReaderCredentials, Rpcs,
+    Sender,
 };
 use everspan_types::{
     rpc::{Needs, RpcSubject},
@@ -98,6 +99,11 @@ impl PageBackend for LocalServices {
             let queues = self.api.frontend.task_queues(namespace).await;
             queues.map_err(|error| errors::status(&error))
         })
+    }
+
+    fn role(&self) -> Option<PassiveRole> {
+        let role = &self.api.frontend.meta().snapshot().role;
+        Some(PassiveRole { name: role.name(), reason: role.reason()? })
     }
 
     fn grpc_address(&self) -> Option<SocketAddr> {

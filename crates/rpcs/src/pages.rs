@@ -97,11 +97,23 @@ pub trait PageBackend: fmt::Debug + Send + Sync {
         namespace: &'a str,
     ) -> BoxFuture<'a, Result<QueueListing, Status>>;
 
+    /// The cluster's role, unless it is a primary.
+    fn role(&self) -> Option<PassiveRole>;
+
     /// Address of the gRPC port.
     fn grpc_address(&self) -> Option<SocketAddr>;
 
     /// Returns once the server stops. Responses that wait for something must end then.
     fn stopping(&self) -> BoxFuture<'_, ()>;
+}
+
+/// The role of a cluster that takes no changes.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct PassiveRole {
+    /// Its name in the admin service.
+    pub name: &'static str,
+    /// The message with which it refuses a change.
+    pub reason: String,
 }
 
 impl dyn PageBackend {

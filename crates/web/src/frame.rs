@@ -3,7 +3,7 @@
 use std::{collections::HashSet, time::Duration};
 
 use actix_web::http::StatusCode;
-use everspan_admin_api::{Cluster, GetClusterRequest};
+use everspan_admin_api::{BackupStatus, Cluster, GetClusterRequest};
 use everspan_proto::workflowservice as api;
 use everspan_types::{
     rpc::Needs,
@@ -27,6 +27,9 @@ use crate::{
 const NAMESPACES_MAX: i32 = 200;
 /// How long a page waits for a part of its frame.
 const PART_WAIT: Duration = Duration::from_millis(300);
+/// Age of the backup's status that will do for the side bar, and how long a page waits for a newer one.
+const BACKUP_AGE: Duration = Duration::from_secs(15);
+const BACKUP_WAIT: Duration = Duration::from_millis(100);
 const RELEASE: &str = env!("CARGO_PKG_VERSION");
 
 /// A place in the side bar. To add one, add a line to [`PLACES`].
@@ -131,6 +134,7 @@ pub(crate) struct Frame {
     namespaces: Vec<String>,
     /// Missing if the reader may not see it.
     cluster: Option<Cluster>,
+    backup: Option<BackupStatus>,
     stuck: u64,
     /// Number of queues whose tasks no worker takes.
     unpolled: u64,
@@ -193,8 +197,9 @@ async fn soon<T: Default>(part: impl Future<Output = T>) -> T {
 impl Frame {
     /// Asks for what the frame shows. `namespace` is that of the page, if it has one.
     pub(crate) async fn read(visit: &Visit, namespace: Option<&str>) -> Self {
-        let (mut namespaces, cluster) =
-            futures::join!(soon(namespaces(visit)), soon(cluster(visit)));
+        let backup = visit.backup(BACKUP_AGE, BACKUP_WAIT);
+        let (mut namespaces, cluster, backup) =
+            futures::join!(soon(namespaces(visit)), soon(cluster(visit)), backup);
         let namespace = namespace.map_or_else(|| first(&namespaces), str::to_owned);
         if !namespaces.contains(&namespace) {
             namespaces.insert(0, namespace.clone());
@@ -208,6 +213,7 @@ impl Frame {
             namespace,
             namespaces,
             cluster,
+            backup,
             stuck,
             unpolled,
             blocked: schedules.len() as u64,
@@ -221,7 +227,10 @@ impl Frame {
             Place::Executions => self.stuck,
             Place::Queues => self.unpolled,
             Place::Schedules => self.blocked,
-            Place::Cluster => self.cluster.as_ref().map_or(0, |cluster| urgent(cluster) as u64),
+            Place::Cluster => self
+                .cluster
+                .as_ref()
+                .map_or(0, |cluster| urgent(cluster, self.backup.as_ref()) as u64),
             _ => 0,
         }
     }
@@ -323,6 +332,7 @@ pub(crate) fn document(visit: &Visit, frame: &Frame, screen: &Screen) -> Markup 
                 (frame.side(visit, screen.place))
                 main #main {
                     p.strip #lost hidden { (Mark::Stuck.silent()) span {} }
+                    (crate::role::banner(visit))
                     (frame.faults)
                     (screen.main)
                 }

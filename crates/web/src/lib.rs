@@ -30,6 +30,7 @@
 
 mod answer;
 mod assets;
+mod backup_cache;
 mod cluster;
 mod counts;
 mod extract;
@@ -47,6 +48,7 @@ mod paths;
 mod pieces;
 mod problem;
 mod provider;
+mod role;
 mod rows;
 mod run;
 mod schedule;

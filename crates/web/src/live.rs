@@ -11,6 +11,7 @@ use crate::{
     answer,
     frame::{self, Frame, Screen},
     problem::Problem,
+    role,
     site::StreamPlace,
     visit::Visit,
 };
@@ -130,6 +131,7 @@ impl<V: View> Following<V> {
             match self.view.render(&visit).await {
                 Ok(mut screen) => {
                     self.add_health(&visit, &mut screen).await;
+                    screen.parts.keep(role::BANNER, role::banner(&visit));
                     if let Some(news) = self.sent.news(&screen) {
                         return news;
                     }

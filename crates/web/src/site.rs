@@ -8,7 +8,9 @@ use std::sync::{
 use everspan_openid::IdentityProvider;
 use url::Url;
 
-use crate::{counts::CountCache, nodes::PageNodes, run::cache::Histories};
+use crate::{
+    backup_cache::BackupCache, counts::CountCache, nodes::PageNodes, run::cache::Histories,
+};
 
 /// Most streams at a time. Later pages stay as they were loaded.
 const STREAMS_MAX: usize = 500;
@@ -40,6 +42,7 @@ pub(crate) struct Site {
     pub(crate) options: PageOptions,
     pub(crate) histories: Histories,
     pub(crate) counts: CountCache,
+    pub(crate) backup: BackupCache,
     pub(crate) streams: StreamCount,
 }
 
@@ -49,6 +52,7 @@ impl Site {
             options,
             histories: Histories::default(),
             counts: CountCache::default(),
+            backup: BackupCache::default(),
             streams: StreamCount::default(),
         }
     }

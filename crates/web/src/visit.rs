@@ -4,7 +4,10 @@ use std::{sync::Arc, time::Duration};
 
 use actix_web::{HttpRequest, web};
 use everspan_access::{AccessError, IdentityClaims};
-use everspan_rpcs::{LocalChannel, PageBackend, QueueListing, ReaderCredentials, Sender};
+use everspan_admin_api::BackupStatus;
+use everspan_rpcs::{
+    LocalChannel, PageBackend, PassiveRole, QueueListing, ReaderCredentials, Sender,
+};
 use everspan_types::{
     Time,
     rpc::{Needs, Request, RpcClass, RpcSubject},
@@ -75,8 +78,11 @@ fn host_name(host: &str) -> &str {
 }
 
 impl Visit {
-    /// The stuck executions of a namespace.
+    /// The stuck executions of a namespace. Only those of a primary are expected to go on.
     pub(crate) async fn stuck(&self, namespace: &str) -> StuckListing {
+        if self.role().is_some() {
+            return StuckListing::default();
+        }
         self.backend.stuck(&self.sender, namespace).await
     }
 
@@ -87,6 +93,9 @@ impl Visit {
         subject: RpcSubject,
         run: (&str, &str),
     ) -> Vec<RunVerdict> {
+        if self.role().is_some() {
+            return Vec::new();
+        }
         self.backend.run_verdicts(&self.sender, namespace, subject, run).await
     }
 
@@ -173,10 +182,31 @@ impl Visit {
                 Err(status) if is_rate_limit(R::RPC.class, &status) => {
                     tokio::time::sleep(LIMITED_PAUSE).await;
                 }
-                answer => return answer,
+                answer => return answer.map_err(|status| self.final_if_by_role(status)),
             }
         }
         self.backend.call(request, &self.sender).await
+    }
+
+    /// Clients retry the refusal of a standby, since their address may lead to the primary soon. A page's does not.
+    fn final_if_by_role(&self, status: Status) -> Status {
+        let is_by_role = status.code() == Code::Unavailable
+            && self.role().is_some_and(|role| status.message().contains(&role.reason));
+        if is_by_role { Status::failed_precondition(status.message()) } else { status }
+    }
+
+    /// The cluster's role, unless it is a primary.
+    pub(crate) fn role(&self) -> Option<PassiveRole> {
+        self.backend.role()
+    }
+
+    /// The status of the continuous backup, as [`crate::backup_cache::BackupCache::get`] has it. `None` also if the
+    /// reader may not see the cluster.
+    pub(crate) async fn backup(&self, age: Duration, wait: Duration) -> Option<BackupStatus> {
+        if !self.may(Needs::Read, None) {
+            return None;
+        }
+        self.site.backup.get(self.admin(), age, wait).await
     }
 
     /// The admin service, on the reader's behalf.

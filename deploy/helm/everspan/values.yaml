@@ -92,7 +92,7 @@ zones: {}
 numbers: {}
 
 backup:
-  # The store of the continuous backup: "s3://BUCKET/PREFIX", "gs://…", "az://…", or a directory within `volumeMounts`.
+  # The store of the continuous backup: a URL such as "s3://BUCKET/PREFIX", or a directory within `volumeMounts`.
   # `settings.backup` has its other settings, such as `endpoint`, `region`, and `keep` for how far back it goes.
   to: ""
   # When a job restores the newest moment and checks it, as a cron schedule in UTC. Empty: never.
@@ -123,7 +123,7 @@ store:
   # A secret whose `keys` is a file of `everspan backup new-key`. It encrypts the backup.
   keySecret: ""
 
-# Where clients reach this cluster, as HOST:PORT. The other site names it when it refuses a call. By default the service.
+# Where clients reach this cluster, as HOST:PORT. The other site names it in refusals. By default the service.
 publicAddress: ""
 
 # The account of the nodes and of the job that verifies, for a cloud's web identity.

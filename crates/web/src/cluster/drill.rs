@@ -83,12 +83,12 @@ mod tests {
             ..DrillProgress::default()
         };
         let cluster = drilled(progress);
-        let first = &reasons(&cluster)[0];
+        let first = &reasons(&cluster, None)[0];
         assert_eq!(
             first.line.text(),
             "A drill cuts node 3 off. 1 of 120 calls failed; half took 3 ms at most, the longest 1.6 s"
         );
-        assert_eq!((first.time.as_str(), urgent(&cluster), outcome(&cluster)), {
+        assert_eq!((first.time.as_str(), urgent(&cluster, None), outcome(&cluster)), {
             ("43 s left", 0, None)
         });
     }
@@ -98,6 +98,6 @@ mod tests {
         let cluster = drilled(DrillProgress { is_over: true, ..DrillProgress::default() });
         let (line, is_well) = outcome(&cluster).unwrap_or_default();
         assert!(line.ends_with("Replicas were missing a minute later") && !is_well, "{line}");
-        assert_eq!(urgent(&cluster), 1);
+        assert_eq!(urgent(&cluster, None), 1);
     }
 }

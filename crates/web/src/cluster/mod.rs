@@ -1,5 +1,6 @@
 //! The cluster, as its nodes report it: what each node has of a shard, what moves, and what waits for somebody. Pure.
 
+pub(crate) mod backup;
 pub(crate) mod drill;
 mod reason;
 mod replica;

@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
-use everspan_admin_api::{Cluster, Node, Shard};
+use everspan_admin_api::{BackupStatus, Cluster, Node, Shard};
 
 use super::{
+    backup::{BackupFinding, of_backup, of_standby},
     drill, members, needs,
     replica::{incomplete, node_names},
 };
@@ -30,6 +31,8 @@ pub(crate) enum NextStep {
     EndDrill,
     /// See the shards.
     Shards,
+    /// See the continuous backup.
+    Backup,
 }
 
 /// Something that waits or moves.
@@ -64,7 +67,7 @@ pub(crate) struct ClusterHeadline {
 }
 
 /// All reasons, the worst first.
-pub(crate) fn reasons(cluster: &Cluster) -> Vec<ClusterReason> {
+pub(crate) fn reasons(cluster: &Cluster, backup: Option<&BackupStatus>) -> Vec<ClusterReason> {
     let find = [
         drills,
         leaderless_shards,
@@ -76,17 +79,34 @@ pub(crate) fn reasons(cluster: &Cluster) -> Vec<ClusterReason> {
         copied_shards,
         older_releases,
     ];
-    find.iter().flat_map(|find| find(cluster)).collect()
+    let mut reasons: Vec<_> = find.iter().flat_map(|find| find(cluster)).collect();
+    let (urgent, calm): (Vec<_>, Vec<_>) =
+        backup.into_iter().flat_map(backups).partition(|reason| reason.mark == Mark::Stuck);
+    let after_urgent = reasons.iter().rposition(|reason| reason.mark == Mark::Stuck);
+    let at = after_urgent.map_or(0, |last| last + 1);
+    reasons.splice(at..at, urgent);
+    reasons.extend(calm);
+    reasons
+}
+
+fn backups(status: &BackupStatus) -> impl Iterator<Item = ClusterReason> {
+    let findings = [of_backup(status)].into_iter().chain(status.standbys.iter().map(of_standby));
+    findings.filter_map(|found| {
+        Some(ClusterReason::new(found.mark?, found.line).next(NextStep::Backup))
+    })
 }
 
 /// The number of reasons that wait for somebody.
-pub(crate) fn urgent(cluster: &Cluster) -> usize {
-    reasons(cluster).iter().filter(|reason| reason.mark == Mark::Stuck).count()
+pub(crate) fn urgent(cluster: &Cluster, backup: Option<&BackupStatus>) -> usize {
+    reasons(cluster, backup).iter().filter(|reason| reason.mark == Mark::Stuck).count()
 }
 
 /// The line above the reasons; `None` if there are none.
-pub(crate) fn headline(cluster: &Cluster) -> Option<ClusterHeadline> {
-    let reasons = reasons(cluster);
+pub(crate) fn headline(
+    cluster: &Cluster,
+    backup: Option<&BackupStatus>,
+) -> Option<ClusterHeadline> {
+    let reasons = reasons(cluster, backup);
     if reasons.is_empty() {
         return None;
     }
@@ -106,6 +126,14 @@ pub(crate) fn headline(cluster: &Cluster) -> Option<ClusterHeadline> {
         (None, 1) => "The shard has a leader",
         (None, _) => "Every shard has a leader",
     };
+    let is_urgent = |found: &BackupFinding| found.mark == Some(Mark::Stuck);
+    let standbys = backup.iter().flat_map(|status| &status.standbys).map(of_standby);
+    let backup = backup.filter(|status| is_urgent(&of_backup(status))).map(|status| {
+        match status.role.as_str() {
+            role @ ("frozen" | "fenced") => format!("the cluster is {role}"),
+            _ => "the backup needs attention".into(),
+        }
+    });
     let waits: Vec<String> = [
         unled,
         word(silent(cluster).count(), "node does not answer", "nodes do not answer"),
@@ -116,6 +144,12 @@ pub(crate) fn headline(cluster: &Cluster) -> Option<ClusterHeadline> {
             "nodes are open to everybody",
         ),
         word(undrainable, "drain has no room", "drains have no room"),
+        backup,
+        word(
+            standbys.filter(is_urgent).count(),
+            "standby does not follow",
+            "standbys do not follow",
+        ),
     ]
     .into_iter()
     .flatten()
@@ -348,25 +382,25 @@ mod tests {
     use crate::cluster::samples::{cluster, node};
 
     fn headings(cluster: &Cluster) -> Vec<(Mark, String)> {
-        reasons(cluster).into_iter().map(|reason| (reason.mark, reason.line.text())).collect()
+        reasons(cluster, None).into_iter().map(|reason| (reason.mark, reason.line.text())).collect()
     }
 
     fn headlined(cluster: &Cluster) -> (String, String) {
-        let ClusterHeadline { calm, waits } = headline(cluster).unwrap_or_default();
+        let ClusterHeadline { calm, waits } = headline(cluster, None).unwrap_or_default();
         (calm, waits)
     }
 
     #[test]
     fn nothing_is_said_of_a_calm_cluster() {
-        assert_eq!((headings(&cluster(4)), headline(&cluster(4))), (vec![], None));
-        assert_eq!(urgent(&cluster(4)), 0);
+        assert_eq!((headings(&cluster(4)), headline(&cluster(4), None)), (vec![], None));
+        assert_eq!(urgent(&cluster(4), None), 0);
     }
 
     #[test]
     fn a_silent_node_is_named_with_what_it_has() {
         let mut one = cluster(4);
         one.nodes[2] = Node { is_there: false, silent_seconds: Some(130), ..node(3) };
-        let reason = reasons(&one).remove(0);
+        let reason = reasons(&one, None).remove(0);
         assert_eq!(reason.line.text(), "Node 3 does not answer. It has replicas of 4 shards");
         assert_eq!((reason.time.as_str(), reason.next), ("for 2 min", Some(NextStep::Replace(3))));
         let headline = ("Every shard has a leader".into(), "and one node does not answer".into());
@@ -385,7 +419,7 @@ mod tests {
         assert_eq!(headings(&one)[0], (Mark::Stuck, wanted.into()));
         let waits = "1 of 2 shards has no leader, and two nodes do not answer";
         assert_eq!(headlined(&one), (String::new(), waits.into()));
-        assert_eq!(urgent(&one), 3);
+        assert_eq!(urgent(&one, None), 3);
         one.shards[1].slots = 0;
         assert!(!headlined(&one).1.contains("leader"), "a new shard has nothing to serve");
         let mut many = cluster(9);
@@ -395,13 +429,24 @@ mod tests {
     }
 
     #[test]
+    fn a_backup_that_is_behind_waits_for_somebody() {
+        let (role, state) = ("primary".into(), "behind".into());
+        let backup = BackupStatus { role, state, age_ms: Some(120_000), ..BackupStatus::default() };
+        let reason = reasons(&cluster(1), Some(&backup)).remove(0);
+        let wanted = "The backup is behind: a restore would lose the last 2 min";
+        assert_eq!((reason.line.text().as_str(), reason.next), (wanted, Some(NextStep::Backup)));
+        let waits = headline(&cluster(1), Some(&backup)).unwrap_or_default().waits;
+        assert_eq!(waits, "and the backup needs attention");
+    }
+
+    #[test]
     fn a_disk_that_fills_up_is_said_in_time() {
         let mut one = cluster(1);
         let disk = |free| Node { disk_bytes: Some(500), disk_free_bytes: Some(free), ..node(3) };
         one.nodes[2] = disk(51);
         assert_eq!(headings(&one), []);
         one.nodes[2] = disk(40);
-        assert_eq!(reasons(&one)[0].much, "92 %");
+        assert_eq!(reasons(&one, None)[0].much, "92 %");
         assert_eq!(headlined(&one).1, "and one disk fills up");
         one.nodes[1].is_there = false;
         assert_eq!(headlined(&one).1, "one node does not answer, and one disk fills up");
@@ -430,7 +475,7 @@ mod tests {
         let mut one = cluster(5);
         let slots = |from| SlotMove { from, to: from + 9, count: 512, left: 194, first: 0 };
         one.moves = vec![slots(5)];
-        let reason = reasons(&one).remove(0);
+        let reason = reasons(&one, None).remove(0);
         assert_eq!(reason.line.text(), "Shard 5 gives 512 slots to shard 14");
         assert_eq!((reason.much.as_str(), reason.mark), ("62 %", Mark::Works));
         assert_eq!(headlined(&one).0, "Every shard has a leader, and something moves");

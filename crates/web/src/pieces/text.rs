@@ -25,6 +25,15 @@ pub(crate) fn id(text: &str) -> Markup {
     html! { span.cut title=(text) { span { (start) } @if !end.is_empty() { span { (end) } } } }
 }
 
+/// A message of the server, in which commands and settings are between backticks.
+pub(crate) fn with_commands(text: &str) -> Markup {
+    html! {
+        @for (n, part) in text.split('`').enumerate() {
+            @if n % 2 == 1 { code { (part) } } @else { (part) }
+        }
+    }
+}
+
 /// A button that copies a text.
 pub(crate) fn copy(text: &str, what: &str) -> Markup {
     html! {

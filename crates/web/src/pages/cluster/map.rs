@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use actix_web::web;
-use everspan_admin_api::{Cluster, GetClusterRequest};
+use everspan_admin_api::{BackupStatus, Cluster, GetClusterRequest};
 use everspan_types::rpc::Needs;
 use maud::{Markup, html};
 
@@ -22,6 +22,9 @@ use crate::{
 /// Interval between two renders while something moves, and otherwise.
 const MOVING: Duration = Duration::from_secs(1);
 const SETTLED: Duration = Duration::from_secs(5);
+/// Age of the backup's status that will do, and how long the page waits for a newer one.
+const BACKUP_AGE: Duration = Duration::from_secs(2);
+const BACKUP_WAIT: Duration = Duration::from_secs(1);
 
 pub(super) fn mount(config: &mut web::ServiceConfig) {
     let page =
@@ -60,8 +63,10 @@ impl View for ClusterMap {
     }
 
     async fn render(&mut self, visit: &Visit) -> Result<Screen, Problem> {
-        let cluster = fetch_cluster(visit).await?;
-        let reasons = cluster::reasons(&cluster);
+        let (cluster, backup) =
+            futures::join!(fetch_cluster(visit), visit.backup(BACKUP_AGE, BACKUP_WAIT));
+        let (cluster, backup) = (cluster?, backup.as_ref());
+        let reasons = cluster::reasons(&cluster, backup);
         self.is_moving = reasons.iter().any(|reason| reason.mark == Mark::Works);
         let may_change = visit.may(Needs::Admin, None);
         let page = MapPage { namespace: &self.namespace, cluster: &cluster, may_change };
@@ -82,9 +87,10 @@ impl View for ClusterMap {
                     }
                 }
             }
-            (parts.keep("why", page.reasons()))
+            (parts.keep("why", page.reasons(backup)))
             (parts.keep("map", draw::map(&page)))
             (parts.keep("shards", draw::table(&cluster)))
+            (parts.keep("backup", super::continuous::section(backup)))
             (parts.keep("memory", super::memory::section(&cluster)))
             @if cluster.is_single_node { (page.what_a_cluster_adds()) }
         };
@@ -161,6 +167,7 @@ impl MapPage<'_> {
         let order = |name: &str, node: u64| self.to(name).with("node", &node.to_string()).get();
         match next {
             NextStep::Shards => Some(("#shards".into(), "Show the shards".into())),
+            NextStep::Backup => Some(("#backup".into(), "Show the backup".into())),
             _ if !self.may_change || self.cluster.is_single_node => None,
             NextStep::Replace(node) => Some((order("drain", node), format!("Replace node {node}"))),
             NextStep::Remove(node) => Some((order("remove", node), format!("Remove node {node}"))),
@@ -169,9 +176,9 @@ impl MapPage<'_> {
         }
     }
 
-    fn reasons(&self) -> Markup {
-        let reasons = cluster::reasons(self.cluster);
-        let headline = cluster::headline(self.cluster);
+    fn reasons(&self, backup: Option<&BackupStatus>) -> Markup {
+        let reasons = cluster::reasons(self.cluster, backup);
+        let headline = cluster::headline(self.cluster, backup);
         html! {
             div #why {
                 @if let Some((line, is_well)) = cluster::drill::outcome(self.cluster) {
@@ -253,7 +260,7 @@ mod tests {
         let mut one = cluster(2);
         one.nodes[2].is_there = false;
         let reasons = |may_change| {
-            MapPage { namespace: "shop", cluster: &one, may_change }.reasons().into_string()
+            MapPage { namespace: "shop", cluster: &one, may_change }.reasons(None).into_string()
         };
         assert!(reasons(true).contains("/ui/shop/cluster/drain?node=3"));
         assert!(!reasons(false).contains("drain"));

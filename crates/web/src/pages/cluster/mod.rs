@@ -3,6 +3,7 @@
 mod add_node;
 mod backup;
 mod compare;
+mod continuous;
 mod draw;
 mod drill;
 mod map;

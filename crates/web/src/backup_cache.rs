@@ -1,0 +1,59 @@
+//! The status of the continuous backup. Each call for it reads the store, so readers share one.
+
+use std::time::Duration;
+
+use everspan_admin_api::{BackupStatus, GetBackupStatusRequest};
+use everspan_rpcs::LocalChannel;
+use tokio::{
+    sync::watch,
+    time::{Instant, timeout},
+};
+
+/// Time limit for a call.
+const CALL_MAX: Duration = Duration::from_secs(15);
+/// Age after which a status is not shown, even while no newer one is there.
+const STALE: Duration = Duration::from_secs(30);
+
+#[derive(Debug, Default)]
+struct CachedStatus {
+    /// The outcome of the last call, and its time.
+    last: Option<(Instant, Option<BackupStatus>)>,
+    is_loading: bool,
+}
+
+impl CachedStatus {
+    fn younger_than(&self, age: Duration) -> Option<&Option<BackupStatus>> {
+        self.last.as_ref().filter(|(at, _)| at.elapsed() < age).map(|(_, status)| status)
+    }
+}
+
+/// The last status.
+#[derive(Debug, Default)]
+pub(crate) struct BackupCache(watch::Sender<CachedStatus>);
+
+impl BackupCache {
+    /// Returns a status of at most this age. If a new one takes longer than `wait`, an older one will do. The caller
+    /// checks the reader's role.
+    pub(crate) async fn get(
+        &self,
+        mut admin: everspan_admin_api::AdminClient<LocalChannel>,
+        age: Duration,
+        wait: Duration,
+    ) -> Option<BackupStatus> {
+        if let Some(status) = self.0.borrow().younger_than(age) {
+            return status.clone();
+        }
+        if self.0.send_if_modified(|state| !std::mem::replace(&mut state.is_loading, true)) {
+            let state = self.0.clone();
+            // The call outlives a page that does not wait for it.
+            actix_rt::spawn(async move {
+                let reply = timeout(CALL_MAX, admin.get_backup_status(GetBackupStatusRequest {}));
+                let status = reply.await.ok().and_then(Result::ok).map(tonic::Response::into_inner);
+                let last = Some((Instant::now(), status));
+                state.send_replace(CachedStatus { last, is_loading: false });
+            });
+        }
+        let _ = timeout(wait, self.0.subscribe().wait_for(|state| !state.is_loading)).await;
+        self.0.borrow().younger_than(STALE)?.clone()
+    }
+}

@@ -1,0 +1,78 @@
+//! The continuous backup and the standbys.
+
+use everspan_admin_api::BackupStatus;
+use everspan_types::Time;
+use maud::{Markup, html};
+
+use crate::{
+    cluster::backup::{BackupFinding, of_backup, of_standby},
+    pieces::{mark::Mark, text, time},
+};
+
+fn moment(text: &str) -> Option<Time> {
+    time::read(text.parse::<prost_types::Timestamp>().ok().as_ref())
+}
+
+/// A finding, with more lines about it.
+fn row(finding: &BackupFinding, calm: Mark, details: &[String]) -> Markup {
+    html! {
+        li {
+            (finding.mark.unwrap_or(calm).silent())
+            div {
+                p { (finding.line) }
+                @for detail in details { p.soft { (text::with_commands(detail)) } }
+                @if !finding.advice.is_empty() { p { (text::with_commands(&finding.advice)) } }
+            }
+        }
+    }
+}
+
+fn details(status: &BackupStatus) -> Vec<String> {
+    if status.store.is_empty() {
+        return Vec::new();
+    }
+    let mut lines: Vec<String> = Vec::new();
+    // In other roles, a finding has the same words.
+    let detail = if status.role == "primary" { status.detail.as_str() } else { "" };
+    for problem in [detail, &status.last_error, &status.upkeep_error] {
+        lines.extend((!problem.is_empty()).then(|| text::capital(problem)));
+    }
+    lines.dedup();
+    if let Some((oldest, newest)) = moment(&status.oldest_moment).zip(moment(&status.newest_moment))
+    {
+        lines.push(format!("Moments from {} to {}", time::full(oldest), time::full(newest)));
+    }
+    lines.push(format!(
+        "{} · {} · keeps {}{}",
+        status.store,
+        if status.is_encrypted { "encrypted" } else { "not encrypted" },
+        time::exactly(std::time::Duration::from_secs(status.keep_seconds)),
+        if status.can_fence == Some(false) {
+            " · ignores conditional writes, so it cannot fence"
+        } else {
+            ""
+        },
+    ));
+    lines
+}
+
+/// The section. Without a status, it says so.
+pub(super) fn section(status: Option<&BackupStatus>) -> Markup {
+    html! {
+        section #backup {
+            header { h2 { "Continuous backup" } }
+            @if let Some(status) = status {
+                @let calm = if status.state == "working" { Mark::Completed } else { Mark::Paused };
+                ul.findings {
+                    (row(&of_backup(status), calm, &details(status)))
+                    @for standby in &status.standbys { (row(&of_standby(standby), Mark::Completed, &[])) }
+                    @if status.standbys.is_empty() && status.state == "working" {
+                        li { (Mark::Ended.silent()) p.soft { "No standby has reported" } }
+                    }
+                }
+            } @else {
+                p.soft { "The node that coordinates it has not answered yet." }
+            }
+        }
+    }
+}

@@ -1,0 +1,26 @@
+//! The banner of all pages of a cluster that is not a primary.
+
+use maud::{Markup, html};
+
+use crate::{
+    pieces::{mark::Mark, text},
+    visit::Visit,
+};
+
+/// ID of the banner's element.
+pub(crate) const BANNER: &str = "role";
+
+/// The banner. It is empty on a primary. It says only what each refused call says, so all readers get it.
+pub(crate) fn banner(visit: &Visit) -> Markup {
+    html! {
+        div id=(BANNER) {
+            @if let Some(role) = visit.role() {
+                @let is_planned = matches!(role.name, "standby" | "handing-over");
+                p.strip.calm[is_planned] role="status" {
+                    (if is_planned { Mark::Paused } else { Mark::Stuck }.silent())
+                    span { (text::with_commands(&text::capital(&role.reason))) "." }
+                }
+            }
+        }
+    }
+}
