@@ -6,6 +6,7 @@
 mod addresses;
 mod args;
 pub mod chaos;
+mod clients;
 mod dev_tls;
 mod error;
 mod fault_args;

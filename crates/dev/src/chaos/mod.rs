@@ -5,7 +5,6 @@
 //! processes from outside, and the nodes inject all other faults themselves ([`everspan_admin::faults`]).
 
 mod ack_log;
-mod clients;
 mod pulses;
 mod verify;
 
@@ -27,8 +26,9 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 use uuid::Uuid;
 
 pub use self::ack_log::AckLogWriter;
+pub(crate) use self::pulses::NAMESPACE;
 use self::pulses::Pulses;
-pub(crate) use self::{clients::NodeClient, pulses::NAMESPACE};
+use crate::clients::{self, NodeClient};
 use crate::local_cluster::LocalCluster;
 use everspan_client::connect::NodeArgs;
 use everspan_client::output::say;

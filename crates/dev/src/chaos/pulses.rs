@@ -21,7 +21,7 @@ use tokio::{
 };
 use uuid::Uuid;
 
-use super::clients::{ANSWER_MAX, NodeClient};
+use crate::clients::{ANSWER_MAX, NodeClient};
 
 /// The namespace of the pulses.
 pub(crate) const NAMESPACE: &str = "everspan-chaos";

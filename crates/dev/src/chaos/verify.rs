@@ -20,7 +20,8 @@ use futures::{StreamExt, stream};
 use tokio::time::{Instant, sleep};
 use tonic::{Code, Status};
 
-use super::{ack_log::AckLogs, clients::NodeClient};
+use super::ack_log::AckLogs;
+use crate::clients::NodeClient;
 
 /// Most workflows whose histories are read: the last ones.
 const WORKFLOWS_MAX: usize = 50_000;

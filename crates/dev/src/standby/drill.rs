@@ -19,7 +19,7 @@ use tonic::{Code, Status};
 use uuid::Uuid;
 
 use super::{SITES, front::SiteAddresses};
-use crate::chaos::NodeClient;
+use crate::clients::NodeClient;
 
 const NAMESPACE: &str = "default";
 /// Each caller signals a workflow of its own, so that all shards have work.

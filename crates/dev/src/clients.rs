@@ -10,7 +10,7 @@ use tokio::time::timeout;
 use everspan_client::connect::{Client, Connection, KeyUse, NodeArgs};
 
 /// Longest wait for an admin command.
-pub(super) const ANSWER_MAX: Duration = Duration::from_secs(10);
+pub(crate) const ANSWER_MAX: Duration = Duration::from_secs(10);
 
 /// The flags and variables by which commands connect.
 #[derive(Debug, Parser)]
