@@ -24,12 +24,15 @@
 //!   ├─▶ list_shards: the first page of a list, with few shards and with many
 //!   ├─▶ neighbour: starts of a quiet namespace beside floods of another
 //!   ├─▶ moving: workflows that `everspan import` moves
+//!   ├─▶ backup: echo with a continuous backup and without, in turn
+//!   ├─▶ restore: a restore of many workflows, and a standby's first fill
 //!   ├─▶ churn: echo for minutes, disk and memory over time
 //!   ├─▶ instructions: instructions of the server, for CI
 //!   ├─▶ steady: echo on a server that a test breaks, and its answers (tests/chaos)
 //!   └─▶ storage: checkpoints to the database, writes of the log; no server
 //! ```
 
+mod backup;
 mod churn;
 mod connection;
 mod failover;
@@ -47,6 +50,7 @@ mod nodes;
 mod page;
 mod ratios;
 mod report;
+mod restore;
 mod scale;
 mod server;
 mod split;
@@ -126,6 +130,10 @@ enum Command {
     Neighbour(neighbour::Neighbour),
     /// Time and memory of `everspan import`
     Moving(moving::Moving),
+    /// Echo with a continuous backup and without in turn: processor time, p99, and what the store gets
+    Backup(backup::Backup),
+    /// Time and memory of a restore from a continuous backup, and of a standby's first fill
+    Restore(restore::Restore),
     /// Echo for some minutes, with the server's disk and memory over time
     Churn(churn::Churn),
     /// Echo on running nodes that may fail, until standard input ends; prints the outcome of each start
@@ -139,7 +147,7 @@ enum Command {
 impl Command {
     /// True if it runs nothing but loads, one after the other. One thread makes their calls with the least effort.
     fn is_plain_load(&self) -> bool {
-        use Command::{All, Bare, Echo, Hot, Nodes, Ratios, Scale, Signal, Timer};
+        use Command::{All, Backup, Bare, Echo, Hot, Nodes, Ratios, Scale, Signal, Timer};
         matches!(
             self,
             Echo(_)
@@ -149,6 +157,7 @@ impl Command {
                 | All(_)
                 | Ratios(_)
                 | Nodes(_)
+                | Backup(_)
                 | Scale(_)
                 | Hot(_)
         )
@@ -268,6 +277,8 @@ async fn run(command: Command) -> Result {
         Command::ListShards(lists) => lists.run().await,
         Command::Neighbour(neighbour) => neighbour.run().await,
         Command::Moving(moving) => moving.run().await,
+        Command::Backup(backup) => backup.print().await,
+        Command::Restore(restore) => restore.run().await,
         Command::Churn(churn) => churn.run().await,
         Command::Instructions(instructions) => instructions.run().await,
         Command::Steady(steady) => steady.run().await,

@@ -49,7 +49,8 @@ impl Nodes {
     }
 }
 
-fn line(what: &str, mut ratios: Vec<f64>) {
+/// Prints the median, the least and the most.
+pub(crate) fn line(what: &str, mut ratios: Vec<f64>) {
     ratios.sort_unstable_by(f64::total_cmp);
     let last = ratios.len() - 1;
     let middle = f64::midpoint(ratios[last / 2], ratios[ratios.len() / 2]);

@@ -71,7 +71,8 @@ pub(crate) enum Place {
 pub(crate) struct Server {
     /// gRPC address of each node.
     pub(crate) grpc: Vec<SocketAddr>,
-    http: Vec<SocketAddr>,
+    /// HTTP address of each node; empty if the server was already running.
+    pub(crate) http: Vec<SocketAddr>,
     pids: Vec<u32>,
     child: Option<Child>,
     data: Option<TempDir>,
@@ -184,15 +185,7 @@ impl Server {
             );
         }
         let binary = binary(options)?;
-        let beside = binary.parent().unwrap_or(Path::new("."));
-        let dir = match place {
-            Place::Disk => options.dir.as_deref().unwrap_or(beside),
-            Place::Memory => &options.memory,
-        };
-        let data = tempfile::Builder::new()
-            .prefix("everspan-bench-")
-            .tempdir_in(dir)
-            .map_err(|e| format!("{}: {e}", dir.display()))?;
+        let data = scratch_beside(&binary, options, place)?;
         let mut grpc = free(3 * nodes)?;
         let mut http = grpc.split_off(nodes.into());
         let peers = http.split_off(nodes.into());
@@ -364,6 +357,21 @@ impl Server {
     }
 }
 
+/// A new temporary directory, where servers keep their data.
+pub(crate) fn scratch(options: &Options, place: Place) -> Result<TempDir> {
+    scratch_beside(&binary(options)?, options, place)
+}
+
+fn scratch_beside(binary: &Path, options: &Options, place: Place) -> Result<TempDir> {
+    let beside = binary.parent().unwrap_or(Path::new("."));
+    let dir = match place {
+        Place::Disk => options.dir.as_deref().unwrap_or(beside),
+        Place::Memory => &options.memory,
+    };
+    let made = tempfile::Builder::new().prefix("everspan-bench-").tempdir_in(dir);
+    Ok(made.map_err(|e| format!("{}: {e}", dir.display()))?)
+}
+
 /// A size in the `status` file of a process, in bytes; 0 if the process has ended.
 pub(crate) fn memory(pid: u32, name: &str) -> Result<u64> {
     let status = fs::read_to_string(format!("/proc/{pid}/status"))?;
@@ -417,7 +425,7 @@ fn terminate(child: &Child) -> std::io::Result<()> {
 }
 
 /// Disk use of all files under a directory, in bytes.
-fn bytes_in(dir: &Path) -> u64 {
+pub(crate) fn bytes_in(dir: &Path) -> u64 {
     let Ok(entries) = fs::read_dir(dir) else { return 0 };
     entries
         .flatten()
