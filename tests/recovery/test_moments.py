@@ -310,7 +310,7 @@ async def test_a_damaged_moment_changes_nothing(
     restore = ["cluster", "restore", *timeline.flags(copy), "--address", new.address]
     text = everspan(*restore, "--api-key=secret", code=1).stderr
     assert "is damaged" in text and "secret" not in text
-    assert result("backup", "list", *timeline.flags(copy))["unreadable"][0] in text
+    assert result("backup", "list", *timeline.flags(copy), code=1)["unreadable"][0] in text
     assert await count(await Client.connect(new.address), "Terminated") == 0
 
 

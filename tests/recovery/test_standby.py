@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import itertools
+import json
 import pathlib
 import signal
 import time
@@ -100,6 +101,7 @@ async def test_switch_over_and_back_under_load(sites: Sites) -> None:
     east = sites.site("east", 2, EVERSPAN_BACKUP_TO=str(sites.store))
     west = sites.site("west", 4, count=3, EVERSPAN_STANDBY_OF=str(sites.store))
     east.start()
+    east.await_status(lambda status: status["state"] == "working")
     assert "no standby follows" in east.refuses("cluster", "switch-over")
     west.start()
     collectors = [f"collector-{n}" for n in range(4)]
@@ -267,7 +269,9 @@ async def test_promote_fences_the_old_primary(
     east.start()
     assert east.status()["role"] == "fenced"
     assert west.address in refusal(east, "untouched").details()
-    unshipped = east.does("cluster", "unshipped")
+    listed = east.command("cluster", "unshipped", "--json")
+    assert (listed.returncode == 0) == keeps_log, listed.stderr
+    unshipped = json.loads(listed.stdout)
     found = {(x["namespace"], x["id"], x["change"]) for x in unshipped["executions"]}
     expected = {("default", lost.id, "new"), ("default", "signalled", "changed")}
     assert found == expected | ({("default", "deleted", "deleted")} if keeps_log else set())

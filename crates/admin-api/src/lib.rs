@@ -82,9 +82,9 @@ pub use v1::{
     import_run_request::Step as ImportStep,
 };
 pub use v1::{BackupStatus, GetBackupStatusRequest, TakeOverBackupRequest};
-pub use v1::{ThawRequest, Thawed};
 pub use v1::{InjectedFaults, ListFaultsRequest, WorkflowFault};
 pub use v1::{
     ListUnshippedRequest, PromoteRequest, Promoted, StandbyStatus, SwitchOverRequest, SwitchedOver,
     UnshippedExecution, UnshippedPage,
 };
+pub use v1::{ThawRequest, Thawed};

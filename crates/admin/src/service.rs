@@ -16,7 +16,6 @@ use std::{
 };
 
 use everspan_admin_api::{
-    ThawRequest, Thawed,
     Admin, AllNamespaceLimits, ApiKeys, BackupPart, BackupRequest, Cluster, CreateApiKeyRequest,
     CreatedApiKey, Done, DrainNodeRequest, EndDrillRequest, EndFaultRequest, GetClusterRequest,
     GetNewNodeRequest, ImportRunRequest, ImportScheduleRequest, ImportedRun, ImportedSchedule,
@@ -24,7 +23,8 @@ use everspan_admin_api::{
     NO_CLUSTER, NamespaceLimits, NewNode, Node, NodeMemory, RebalanceRequest, Rebalanced,
     RemoveNodeRequest, RenewShardRequest, Restored, RevokeApiKeyRequest, SetNamespaceLimitsRequest,
     Shard, SlotMove as Move, SplitShardsRequest, StartDrillRequest, StartFaultRequest,
-    StuckExecutions, TransferLeaderRequest, Verified, VerifyRowsRequest, status,
+    StuckExecutions, ThawRequest, Thawed, TransferLeaderRequest, Verified, VerifyRowsRequest,
+    status,
 };
 use everspan_gateway::Frontend;
 use everspan_meta::{Member, MemberState};
@@ -486,9 +486,13 @@ impl Admin for AdminService {
 
     async fn backup(&self, _: Request<BackupRequest>) -> Result<Response<PartStream>, Status> {
         // The shards of a standby are at different moments while it applies one.
-        if let role @ everspan_meta::ClusterRole::Standby { .. } = &self.placement.meta.snapshot().role {
+        if let role @ everspan_meta::ClusterRole::Standby { .. } =
+            &self.placement.meta.snapshot().role
+        {
             let reason = role.reason().unwrap_or_default();
-            return Err(Status::failed_precondition(format!("back up the primary instead: {reason}")));
+            return Err(Status::failed_precondition(format!(
+                "back up the primary instead: {reason}"
+            )));
         }
         Ok(Response::new(backup::begin(self.placement.clone(), self.name.clone())))
     }

@@ -105,7 +105,7 @@ impl ContinuousBackup {
         self.command(|done| Command::HandOver { to, number, done }).await
     }
 
-    /// On the coordinator, replaces each base whose restore needs manifest `up_to` or an earlier one.
+    /// On the coordinator, replaces each base that began for a manifest before `up_to`. A repetition changes nothing.
     pub fn renew_bases(&self, up_to: u64) {
         // The standby repeats its report.
         let _ = self.commands.try_send(Command::RenewBases { up_to });

@@ -151,7 +151,8 @@ async fn command(args: &ClusterArgs) -> Result<(), String> {
         }
         ClusterCommand::Unshipped => {
             let all = standby::unshipped(&mut client).await?;
-            show(args, &all, || standby::unshipped_table(&all))
+            show(args, &all, || standby::unshipped_table(&all))?;
+            all.is_complete.then_some(()).ok_or_else(|| "the list is incomplete".into())
         }
         ClusterCommand::Rebalance => {
             rebalanced(args, &mut client).await?;

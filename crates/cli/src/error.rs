@@ -15,6 +15,8 @@ pub(crate) enum CommandError {
     Dev(#[from] everspan_dev::DevError),
     #[error(transparent)]
     Recover(#[from] everspan_node::RecoverError),
+    #[error(transparent)]
+    Scratch(#[from] crate::scratch::ScratchError),
     /// The message may quote users' texts.
     #[error("{}", everspan_client::terminal::escape_lines(&.0.to_string(), 2))]
     Workflow(crate::workflow::WorkflowError),

@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use everspan_objects::{ObjectStore, StoreError, StoreOptions};
+use everspan_types::wire::CLUSTER_ROLES;
 
 use super::{Config, environment};
 
@@ -49,6 +50,14 @@ impl Config {
         if to.get().is_some() && of.get().is_some() && to != of {
             let what = "backup.to names another store; a promoted standby writes to the store that it followed";
             return Some(("standby.of", what.into()));
+        }
+        let is_held_back = !self.cluster.is_set() && self.cluster.speaks() < CLUSTER_ROLES;
+        if is_held_back && self.store_url().is_some() {
+            let what = format!(
+                "a single node with backup.to or standby.of needs protocol {CLUSTER_ROLES}, and cannot go back to \
+                 an earlier release"
+            );
+            return Some(("cluster.protocol_max", what));
         }
         let endpoint = self.backup.endpoint.get()?;
         (!endpoint.username().is_empty() || endpoint.password().is_some()).then(|| {

@@ -156,7 +156,10 @@ fn golden_meta_questions() {
         )
         .and(
             [
-                Change::SetRole(Box::new((crate::ClusterRole::default(), crate::ClusterRole::Frozen))),
+                Change::SetRole(Box::new((
+                    crate::ClusterRole::default(),
+                    crate::ClusterRole::Frozen,
+                ))),
                 Change::AddShards([(shard, vec![1])].into()),
                 Change::ReplaceRows(5, vec![(b"k"[..].into(), b"v"[..].into())]),
             ]

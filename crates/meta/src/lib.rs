@@ -35,6 +35,7 @@ pub use handle::MetaHandle;
 pub use namespace::{AttributeTypes, CLUSTER, Namespace, NamespaceLifecycle};
 pub use queue_config::{QueueConfig, QueueName, RateLimit};
 pub use shared_map::SharedMap;
+pub use state::role::{Applying, Promotion, StandbyProgress, TakeOverClaim};
 pub use state::{
     Meta, Snapshot,
     api_keys::ApiKey,
@@ -54,4 +55,3 @@ pub use state::{
     rules::Rule,
     sizing::{AutomaticSplit, ChosenCount, Resize, SizeHold, Sizing, SplitReason},
 };
-pub use state::role::{Applying, Promotion, StandbyProgress, TakeOverClaim};

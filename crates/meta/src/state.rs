@@ -411,6 +411,7 @@ impl Meta {
                  a new cluster"
             )));
         }
+        let role = self.role_after_renewal()?;
         // Another node's clock may be behind, and the shard has used numbers since the last renewal.
         let last = self.snapshot.renewed.get(&shard).map(|renewal| renewal.at + RENEWALS_APART);
         let at = last.map_or(now, |last| now.max(last));
@@ -425,6 +426,10 @@ impl Meta {
         let key = [&b"w"[..], &shard.0.to_be_bytes()].concat();
         batch.put(key, encode(VERSION, &renewal));
         self.snapshot.renewed.insert(shard, renewal);
+        if let Some(role) = role {
+            self.snapshot.role = role;
+            self.put_role(&mut batch, |_| {});
+        }
         Ok(batch)
     }
 

@@ -131,3 +131,18 @@ fn another_founding_gets_an_explicit_map() {
     assert_eq!(map.by_shard(), SlotMap::founded(4).by_shard());
     assert!(map.version > 0 && map.slots(ShardId(5)).is_empty());
 }
+
+#[test]
+fn a_standby_with_a_renewed_shard_has_no_moment() {
+    let mut standby = Stored::default();
+    standby.change(|meta| meta.join(2, Uuid::from_u128(2), "two:1", None));
+    standby.set_role(ClusterRole::Standby {
+        timeline: Some(Uuid::from_u128(1)),
+        applied: 7,
+        taken_at: Time::from_millis(7),
+        primary: OtherCluster::default(),
+        progress: StandbyProgress::default(),
+    });
+    standby.change(|meta| meta.renew(Time::ZERO, 1, ShardId(1), &[1], &[2]));
+    assert!(matches!(standby.meta.snapshot().role, ClusterRole::Standby { applied: 0, .. }));
+}

@@ -15,7 +15,8 @@ The lost nodes must never return: destroy their data directories. Otherwise two 
 would both take calls. The last acknowledged changes before the loss may be gone: starts, signals,
 results of activities. Workers may get tasks again although their results were acknowledged. Stop all
 remaining nodes, and run this command on each of them with the same list. Only then start them again.
-Restart all workers too: they may have cached workflows with changes that are gone.";
+Restart all workers too: they may have cached workflows with changes that are gone. Do not recover a
+standby, since it would miss changes for good: start it again with empty data directories.";
 
 /// Why `everspan recover` cannot do its work.
 #[derive(Debug, thiserror::Error)]

@@ -60,6 +60,8 @@ pub fn update_slots(shards: &Shards, snapshot: &Snapshot, is_current: bool) {
     if let Some(map) = &snapshot.slots {
         let may_move = is_current && !is_frozen;
         shards.set_slots(map, if may_move { snapshot.moves.clone() } else { Vec::new() });
+    } else if is_frozen {
+        shards.set_founding_slots();
     }
 }
 

@@ -7,5 +7,5 @@ pub(crate) mod cut;
 pub(crate) mod entries;
 pub(crate) mod follow;
 pub(crate) mod restore;
-pub(crate) mod transit;
 pub(crate) mod survey;
+pub(crate) mod transit;

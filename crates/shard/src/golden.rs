@@ -566,6 +566,10 @@ fn golden_shard_answers() {
             ]
             .map(Ok::<_, Error>),
         )
-        .and([Ok::<_, Error>(crate::ShardProgress { manifest: Some(7), index: 9, is_wiping: true })])
+        .and([Ok::<_, Error>(crate::ShardProgress {
+            manifest: Some(7),
+            index: 9,
+            is_wiping: true,
+        })])
         .check(env!("CARGO_MANIFEST_DIR"), "shard-answers");
 }

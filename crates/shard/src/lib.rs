@@ -54,16 +54,16 @@ mod turns;
 mod usage;
 
 pub use backup::changed_runs::{ChangedRun, LoggedRuns, RunChange, RunScan};
+pub use backup::transit::TransitScan;
 pub use backup::{
     audit::{AuditFindings, BackupAudit},
     change_feed::Changes,
     cut::{MessageProgress, cut_of},
     entries::{MergedRows, RangeError},
-    survey::{LogSurvey, NodeLogs, SurveyedShard, VoidCut},
     follow::{FollowStep, ShardProgress, founding_rows},
     restore::{Fill, is_local_row},
+    survey::{LogSurvey, NodeLogs, SurveyedShard, VoidCut},
 };
-pub use backup::transit::TransitScan;
 pub use call::{
     CallId,
     attempt::CallAttempt,

@@ -21,6 +21,6 @@ mod segment;
 
 pub use expiry::Expiry;
 pub use manifest::{Base, Manifest, ManifestKind, ShardPosition, Writer};
+pub use plan::{PlanError, PlanStep, Planner, RangeCheck, RestorePlan};
 pub use progress::{BaseOrder, CopiedBase, CutSummary, LogPosition, Progress, ShippedRange};
-pub use plan::{Plan, PlanError, PlanStep, Planner, RangeCheck};
 pub use segment::{Segment, SegmentPart};

@@ -46,7 +46,7 @@ impl PlanError {
 
 /// What brings shards to a manifest: the bases of the refilled shards, and then the segments of each step.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Plan {
+pub struct RestorePlan {
     pub target: Manifest,
     /// The shards that begin empty and get their base: all of them, except for a follower.
     pub refilled: Vec<ShardId>,
@@ -68,7 +68,7 @@ pub struct PlanStep {
     digest: u64,
 }
 
-impl Plan {
+impl RestorePlan {
     /// The bases of the refilled shards.
     pub fn bases(&self) -> impl Iterator<Item = (ShardId, &Base)> {
         let base = |shard: &ShardId| Some((*shard, position(&self.target, *shard)?.base.as_ref()?));
@@ -124,11 +124,11 @@ fn validate(manifest: &Manifest) -> Result<(), PlanError> {
     Ok(())
 }
 
-/// Makes a [`Plan`] from the target's ancestors: [`add`](Self::add) each manifest that is [`wanted`](Self::wanted).
+/// Makes a [`RestorePlan`] from the target's ancestors: [`add`](Self::add) each manifest that is [`wanted`](Self::wanted).
 #[derive(Debug)]
 pub struct Planner {
     /// Its steps are newest first.
-    plan: Plan,
+    plan: RestorePlan,
     /// The follower's manifest, if a shard goes on from it.
     applied: Option<u64>,
     /// The oldest manifest so far.
@@ -160,7 +160,7 @@ impl Planner {
             }
         }
         let applied = applied.filter(|_| refilled.len() < after.len());
-        let plan = Plan { target: target.clone(), refilled, steps: Vec::new(), after };
+        let plan = RestorePlan { target: target.clone(), refilled, steps: Vec::new(), after };
         Ok(Self { plan, applied, current: target })
     }
 
@@ -198,7 +198,7 @@ impl Planner {
     ///
     /// # Errors
     /// If a manifest is still wanted, or the first of the timeline lacks changes.
-    pub fn finish(mut self) -> Result<Plan, PlanError> {
+    pub fn finish(mut self) -> Result<RestorePlan, PlanError> {
         if let Some(number) = self.wanted() {
             return Err(PlanError::Inconsistent { number, reason: "the plan lacks it" });
         }
@@ -269,7 +269,7 @@ pub struct RangeCheck {
 impl RangeCheck {
     /// The check before the first step.
     #[must_use]
-    pub fn new(plan: &Plan) -> Self {
+    pub fn new(plan: &RestorePlan) -> Self {
         let indices = vec![0; plan.after.len()];
         Self { after: plan.after.clone(), indices, number: 0, digest: 0 }
     }

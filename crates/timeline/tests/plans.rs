@@ -6,8 +6,8 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use everspan_base::{ShardId, Time};
 use everspan_timeline::{
-    Base, Manifest, ManifestKind, Plan, PlanError, Planner, RangeCheck, SegmentPart, ShardPosition,
-    Writer,
+    Base, Manifest, ManifestKind, PlanError, Planner, RangeCheck, RestorePlan, SegmentPart,
+    ShardPosition, Writer,
 };
 use proptest::{prelude::*, test_runner::RngSeed};
 use uuid::Uuid;
@@ -128,7 +128,7 @@ impl Model {
         model
     }
 
-    fn plan(&self, target: u64, applied: Option<u64>) -> Result<Plan, PlanError> {
+    fn plan(&self, target: u64, applied: Option<u64>) -> Result<RestorePlan, PlanError> {
         let mut planner = Planner::new(self.manifests[&target].clone(), applied)?;
         while let Some(number) = planner.wanted() {
             planner.add(self.manifests[&number].clone())?;
@@ -136,7 +136,7 @@ impl Model {
         planner.finish()
     }
 
-    fn apply(&self, plan: &Plan, mut shards: Vec<Rows>) -> Result<Vec<Rows>, PlanError> {
+    fn apply(&self, plan: &RestorePlan, mut shards: Vec<Rows>) -> Result<Vec<Rows>, PlanError> {
         shards.resize(plan.target.shards.len(), Rows::new());
         for (shard, base) in plan.bases() {
             shards[shard.0 as usize - 1] = self.bases.get(&base.name).cloned().unwrap_or_default();

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use everspan_meta::{ClusterRole, TimelineEpoch};
 use everspan_objects::{ObjectStore, StoreError};
 use everspan_shard::CutPosition;
-use everspan_timeline::{CutSummary, LogPosition, Manifest, ManifestKind, Progress, names};
+use everspan_timeline::{Base, CutSummary, LogPosition, Manifest, ManifestKind, Progress, names};
 use everspan_types::{Error, Result, ShardId, wire};
 use tokio::{
     sync::{mpsc, oneshot},
@@ -429,6 +429,11 @@ impl Coordinator {
             Loss::Changes { number, object } => {
                 (object, bases.filter(|base| base.after <= number).collect())
             }
+            // The base of a shard without changes may be the damaged object, whatever its `after`.
+            Loss::UpTo(number) => {
+                let is_old = |base: &Base| names::number(&base.name).is_none_or(|n| n <= number);
+                (format!("an object of manifest {number}"), bases.filter(is_old).collect())
+            }
         };
         if !lost.is_empty() {
             report_loss(&object);
@@ -448,8 +453,7 @@ impl Coordinator {
                 let _ = done.send(self.take_over().await);
             }
             Command::RenewBases { up_to } => {
-                let object = format!("an object of manifest {up_to}");
-                self.record_loss(Loss::Changes { number: up_to.saturating_sub(1), object });
+                self.record_loss(Loss::UpTo(up_to.saturating_sub(1)));
             }
             Command::Finish { done } => {
                 let _ = done.send(self.finish().await.map_err(Error::from));
@@ -505,6 +509,8 @@ impl Coordinator {
             }
         }
         info!("the backup has taken its store over");
+        let can_fence = self.store.honours_conditions().await.ok();
+        self.context.view.lock().can_fence = can_fence;
         self.releasable = None;
         Ok(self.record_epoch().await?)
     }

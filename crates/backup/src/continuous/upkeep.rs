@@ -33,6 +33,8 @@ pub(super) enum Loss {
     Meta(String),
     /// A manifest, or one of its segments.
     Changes { number: u64, object: String },
+    /// Some object of this manifest or an earlier one, by a standby's report.
+    UpTo(u64),
 }
 
 /// Runs while this cluster writes the timeline.

@@ -7,7 +7,7 @@ use std::{
 
 use bytes::Bytes;
 use everspan_storage::Batch;
-use everspan_timeline::{Plan, RangeCheck, Segment, names};
+use everspan_timeline::{RangeCheck, RestorePlan, Segment, names};
 use everspan_types::ShardId;
 use futures::{
     StreamExt,
@@ -38,7 +38,7 @@ pub struct ShardRows {
 
 /// Reads the objects of a plan in order, and checks them.
 pub(super) struct PlanReader {
-    plan: Arc<Plan>,
+    plan: Arc<RestorePlan>,
     fetcher: Fetcher,
     base_parts: Box<dyn Iterator<Item = (ShardId, String)> + Send>,
     ranges: RangeCheck,
@@ -53,7 +53,7 @@ pub(super) struct ObjectRows {
     pub(super) batches: Vec<(ShardId, Batch)>,
 }
 
-fn base_parts(plan: &Plan) -> impl Iterator<Item = (ShardId, String)> + Send + use<> {
+fn base_parts(plan: &RestorePlan) -> impl Iterator<Item = (ShardId, String)> + Send + use<> {
     let bases: Vec<_> = plan.bases().map(|(shard, base)| (shard, base.clone())).collect();
     let parts_max = bases.iter().map(|(_, base)| base.parts).max().unwrap_or(0);
     // The shards take turns, so that a receiver can fill them side by side.
@@ -64,7 +64,7 @@ fn base_parts(plan: &Plan) -> impl Iterator<Item = (ShardId, String)> + Send + u
 }
 
 impl PlanReader {
-    pub(super) fn new(timeline: &Timeline, plan: Arc<Plan>) -> Self {
+    pub(super) fn new(timeline: &Timeline, plan: Arc<RestorePlan>) -> Self {
         let steps = plan.clone();
         let segments = (0..plan.steps.len()).flat_map(move |at| steps.steps[at].segments.clone());
         let names = base_parts(&plan).map(|(_, name)| name).chain(segments);
@@ -203,7 +203,10 @@ impl Timeline {
     /// The rows of a plan: its bases, then its merged changes. The batches of a shard are in order. The shards are at
     /// the target only once the stream has ended without an error.
     #[must_use]
-    pub fn rows(&self, plan: Arc<Plan>) -> BoxStream<'static, Result<ShardRows, MomentError>> {
+    pub fn rows(
+        &self,
+        plan: Arc<RestorePlan>,
+    ) -> BoxStream<'static, Result<ShardRows, MomentError>> {
         let reader = Some(PlanReader::new(self, plan));
         let rows = RowStream { reader, merger: Merger::default(), objects_read: 0 };
         stream::try_unfold(rows, RowStream::next).boxed()

@@ -11,7 +11,7 @@ use std::{
 use bytes::Bytes;
 use everspan_objects::{ObjectStore, StoreError};
 use everspan_storage::Batch;
-use everspan_timeline::{Manifest, Plan, PlanError, Planner, names};
+use everspan_timeline::{Manifest, PlanError, Planner, RestorePlan, names};
 use futures::{StreamExt, stream};
 
 use super::error::{Fault, MomentError};
@@ -135,7 +135,11 @@ impl Timeline {
     ///
     /// # Errors
     /// [`MomentError::Fault`], [`MomentError::NoBase`], [`MomentError::Store`].
-    pub async fn plan(&self, target: Manifest, applied: Option<u64>) -> Result<Plan, MomentError> {
+    pub async fn plan(
+        &self,
+        target: Manifest,
+        applied: Option<u64>,
+    ) -> Result<RestorePlan, MomentError> {
         if applied.is_some() {
             match self.walk(Planner::new(target.clone(), applied)).await {
                 Err(MomentError::Fault(_)) => {}
@@ -145,7 +149,7 @@ impl Timeline {
         self.walk(Planner::new(target, None)).await
     }
 
-    async fn walk(&self, planner: Result<Planner, PlanError>) -> Result<Plan, MomentError> {
+    async fn walk(&self, planner: Result<Planner, PlanError>) -> Result<RestorePlan, MomentError> {
         let mut planner = planner?;
         while let Some(first) = planner.wanted() {
             // Nearly every manifest follows the number before it, so those are read ahead.

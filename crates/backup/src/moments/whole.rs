@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use everspan_timeline::{Manifest, Plan, names};
+use everspan_timeline::{Manifest, RestorePlan, names};
 
 use super::{
     error::{Fault, MomentError},
@@ -21,7 +21,7 @@ impl Timeline {
     /// [`MomentError::Fault`] with the first fault, [`MomentError::Store`].
     pub async fn check(
         &self,
-        plan: &Plan,
+        plan: &RestorePlan,
         mut progress: impl FnMut(u64),
     ) -> Result<u64, MomentError> {
         self.meta_rows(&plan.target).await?;
@@ -42,7 +42,7 @@ impl Timeline {
     pub async fn newest_whole(
         &self,
         mut target: Manifest,
-    ) -> Result<Option<(Plan, Vec<Fault>)>, MomentError> {
+    ) -> Result<Option<(RestorePlan, Vec<Fault>)>, MomentError> {
         let mut faults = Vec::new();
         for _ in 0..CHECKS_MAX {
             let checked = match self.plan(target.clone(), None).await {

@@ -9,7 +9,7 @@ use everspan_meta::{Applying, ClusterRole, MetaHandle};
 use everspan_objects::{ObjectStore, StoreError};
 use everspan_placement::Placement;
 use everspan_storage::Batch;
-use everspan_timeline::{Manifest, Plan, names};
+use everspan_timeline::{Manifest, RestorePlan, names};
 use everspan_types::{Error, ShardId};
 use futures::{
     StreamExt, TryStreamExt,
@@ -276,7 +276,7 @@ impl Applier {
     async fn tear(
         &self,
         follower: &Follower,
-        plan: &Plan,
+        plan: &RestorePlan,
         planned_from: u64,
     ) -> Result<BTreeMap<ShardId, u64>, Error> {
         let (target, count) = (&plan.target, shard_count(&plan.target));

@@ -150,6 +150,12 @@ impl StandbyService {
                 }
                 _ => {
                     let problem = promoted(&role).problem;
+                    if !accepts_loss && !problem.is_empty() {
+                        return Err(Error::FailedPrecondition(format!(
+                            "this standby cannot apply the newest moment: {problem}. To go on from an earlier \
+                             one, add --accept-loss"
+                        )));
+                    }
                     let why =
                         if problem.is_empty() { "see `everspan backup status`" } else { &problem };
                     return Err(Error::unavailable(format!(
@@ -320,7 +326,12 @@ impl StandbyService {
                 moment: moment_text(record.taken_at),
                 lag_seconds: (newest.as_ref())
                     .filter(|newest| record.timeline == Some(newest.timeline))
-                    .map(|newest| newest.taken_at.since(record.taken_at).as_secs()),
+                    .map(|newest| {
+                        // An idle primary's manifests are minutes apart.
+                        let lag = newest.taken_at.since(record.taken_at);
+                        let is_next = newest.previous == record.applied;
+                        if is_next { lag.min(now().since(newest.taken_at)) } else { lag }.as_secs()
+                    }),
                 problem: record.problem,
                 report_age_seconds: now().since(record.written_at).as_secs(),
                 primary: primary.name.clone(),

@@ -216,7 +216,8 @@ fn follow(
         false => NextStep::SetRole(changed(seen.role, |p| p.problem = problem)),
     };
     let promotion = progress.promotion;
-    if promotion.is_some_and(|p| p.claim.is_none() && seen.now >= p.until) {
+    let would_lose = |p: &Promotion| !p.accepts_loss && !progress.problem.is_empty();
+    if promotion.is_some_and(|p| p.claim.is_none() && (seen.now >= p.until || would_lose(&p))) {
         return promote(None);
     }
     let Some(head) = seen.head else { return NextStep::Wait };
@@ -256,7 +257,12 @@ fn follow(
         && head.newest.kind == ManifestKind::HandOver { to: seen.me }
         && seen.now.since(head.newest.taken_at) < OFFER_AGE_MAX;
     // An offer is good for one attempt.
-    let offered = is_offered.then_some(Promotion { until: Time::ZERO, chases: 0, claim: None });
+    let offered = is_offered.then_some(Promotion {
+        until: Time::ZERO,
+        accepts_loss: false,
+        chases: 0,
+        claim: None,
+    });
     match promotion.or(offered) {
         Some(promotion) => promote(Some(Promotion { claim: Some(head.claim()), ..promotion })),
         None => report(head.fault.clone()),

@@ -110,7 +110,8 @@ impl PromoteOrder {
         let until = self.now + PROMOTION_MAX;
         let claim = progress.promotion.and_then(|promotion| promotion.claim);
         Ok(changed(role, |progress| {
-            progress.promotion = Some(Promotion { until, chases: 0, claim });
+            progress.promotion =
+                Some(Promotion { until, accepts_loss: self.accepts_loss, chases: 0, claim });
             // The standby tries once more to get further.
             progress.problem.clear();
         }))
@@ -183,6 +184,11 @@ impl SwitchOverOrder<'_> {
                 if (writes.timeline, writes.epoch) == (newest.timeline, newest.epoch) =>
             {
                 *writes
+            }
+            ClusterRole::Primary { writes: None } => {
+                return Err(Error::unavailable(
+                    "this cluster's backup has not begun: see `everspan backup status`",
+                ));
             }
             _ => {
                 return refuse(

@@ -42,6 +42,8 @@ const RETRY_MIN: Duration = Duration::from_millis(250);
 const FAULT_POLLS: u32 = 5;
 /// A primary reads the standbys' records once in so many intervals of the backup.
 const RECORD_READ_INTERVALS: u32 = 6;
+/// Time that a healthy standby may take to apply a moment.
+const LAG_SLACK: Duration = Duration::from_secs(30);
 /// Interval between log messages about the same failure.
 const REMIND: Duration = Duration::from_secs(60);
 
@@ -135,6 +137,19 @@ impl StandbyService {
         self.placement.meta.snapshot().role.clone()
     }
 
+    /// True while a standby fills all of its shards from their bases.
+    #[must_use]
+    pub fn is_refilling(&self) -> bool {
+        matches!(self.role(), ClusterRole::Standby { progress, .. }
+            if progress.applying.is_some_and(|applying| applying.is_refill))
+    }
+
+    /// The lag beyond which a standby is behind.
+    #[must_use]
+    pub fn lag_seconds_max(&self) -> u64 {
+        (self.interval * 2 + LAG_SLACK).as_secs()
+    }
+
     pub(super) fn me(&self) -> Uuid {
         self.placement.meta.snapshot().cluster_id
     }
@@ -224,10 +239,11 @@ impl StandbyService {
                 if from > 0
                     && record.timeline.is_none_or(|timeline| timeline == writes.timeline)
                     && now().since(record.written_at) < RECORD_INTERVAL_MAX * 2
-                    && ordered.insert(record.cluster.cluster_id, from) != Some(from)
                 {
-                    let (standby, problem) = (record.cluster, record.problem);
-                    warn!(%standby, problem, "a standby has met a damaged object: copying new bases");
+                    if ordered.insert(record.cluster.cluster_id, from) != Some(from) {
+                        let (standby, problem) = (record.cluster, record.problem);
+                        warn!(%standby, problem, "a standby has met a damaged object: copying new bases");
+                    }
                     self.backup.renew_bases(from);
                 }
             }

@@ -2,7 +2,7 @@
 
 use everspan_backup::moments::{Fault, FoundManifest, GAP_MIN, MomentError, Timeline};
 use everspan_client::terminal::escape;
-use everspan_timeline::{Manifest, Plan};
+use everspan_timeline::{Manifest, RestorePlan};
 use everspan_types::{Time, stuck::rough};
 
 use super::{
@@ -45,7 +45,7 @@ impl MomentChoice<'_> {
     }
 
     /// The plan of the moment that `at` names, after a check of all its objects, and their size.
-    pub(super) async fn checked(&self, at: Option<&str>) -> Result<(Plan, u64), String> {
+    pub(super) async fn checked(&self, at: Option<&str>) -> Result<(RestorePlan, u64), String> {
         let now = everspan_clock::now();
         let when = at.map(|at| when::parse(at, now, self.zone)).transpose()?;
         let FoundManifest { manifest, unreadable } = self.find(when, now).await?;
@@ -69,7 +69,7 @@ impl MomentChoice<'_> {
         Err(format!("moment {} is not whole: {offer}", self.named(&manifest)))
     }
 
-    async fn check(&self, manifest: Manifest) -> Result<(Plan, u64), MomentError> {
+    async fn check(&self, manifest: Manifest) -> Result<(RestorePlan, u64), MomentError> {
         let mut progress = BackupProgress::new(self.is_json);
         let links = manifest.number - manifest.first_needed();
         if links > 1_000 && !self.is_json {

@@ -165,5 +165,8 @@ pub(super) async fn run(args: &ListArgs, is_json: bool) -> Result<(), String> {
             listing.unreadable.iter().map(|f| format!("warning: {}\n", escape(f))).collect();
         format!("{}: {how}\n{body}{faults}", listing.from)
     });
-    Ok(())
+    match listing.unreadable.is_empty() {
+        true => Ok(()),
+        false => Err("the list is incomplete: some manifests cannot be read".into()),
+    }
 }

@@ -16,7 +16,7 @@ use everspan_client::{
     terminal::escape,
 };
 use everspan_objects::ObjectStore;
-use everspan_timeline::{Manifest, Plan, names};
+use everspan_timeline::{Manifest, RestorePlan, names};
 use everspan_types::Time;
 use futures::{StreamExt, TryStreamExt, stream};
 use serde::Serialize;
@@ -80,7 +80,7 @@ pub(super) fn timeline(store: ObjectStore) -> Timeline {
 
 enum SourceRows {
     OneTime(Arc<BackupReader>),
-    Moment(Timeline, Arc<Plan>),
+    Moment(Timeline, Arc<RestorePlan>),
 }
 
 /// A backup all of whose files or objects were read and found whole.
@@ -306,7 +306,7 @@ fn file_parts(
 
 fn moment_parts(
     timeline: &Timeline,
-    plan: &Arc<Plan>,
+    plan: &Arc<RestorePlan>,
     mut progress: BackupProgress,
 ) -> stream::BoxStream<'static, Result<BackupPart, String>> {
     let part = |shard, rows| BackupPart { shard, rows, ..BackupPart::default() };

@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use clap::Args;
-use everspan_admin_api::{BackupStatus, GetBackupStatusRequest, StandbyStatus, TakeOverBackupRequest};
+use everspan_admin_api::{
+    BackupStatus, GetBackupStatusRequest, StandbyStatus, TakeOverBackupRequest,
+};
 use everspan_client::{
     connect::{NodeArgs, user_message},
     output::{cells, table},
@@ -37,9 +39,14 @@ pub(super) async fn take_over(args: &StatusArgs, is_json: bool) -> Result<(), St
     let mut admin = args.node.connect(true).await.map_err(|e| e.to_string())?;
     let status = admin.take_over_backup(TakeOverBackupRequest {}).await;
     let status = status.map_err(user_message)?.into_inner();
-    let done =
-        "This cluster now writes to the store. The cluster that wrote there before is fenced.\n";
-    super::show(is_json, &status, || format!("{done}\n{}", text(&status)));
+    let other = match status.can_fence {
+        Some(true) => "is fenced",
+        _ => "may NOT be fenced, since the store has not shown conditional writes: keep it stopped",
+    };
+    let done = format!(
+        "This cluster now writes to the store. The cluster that wrote there before {other}."
+    );
+    super::show(is_json, &status, || format!("{done}\n\n{}", text(&status)));
     Ok(())
 }
 

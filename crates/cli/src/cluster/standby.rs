@@ -42,7 +42,7 @@ pub(crate) struct SwitchOverArgs {
 pub(super) struct Unshipped {
     moment: String,
     executions: Vec<UnshippedExecution>,
-    is_complete: bool,
+    pub(super) is_complete: bool,
     omissions: Vec<String>,
 }
 

@@ -34,7 +34,9 @@ impl HealthCheck {
     /// The check with this path, if there is one.
     pub(super) fn at(path: &str) -> Option<Self> {
         let path = path.strip_suffix('/').unwrap_or(path);
-        [Self::Liveness, Self::Readiness, Self::Primary].into_iter().find(|check| check.path() == path)
+        [Self::Liveness, Self::Readiness, Self::Primary]
+            .into_iter()
+            .find(|check| check.path() == path)
     }
 
     fn path(self) -> &'static str {

@@ -105,6 +105,8 @@ pub struct Applying {
 pub struct Promotion {
     /// When it gives up, unless it has a claim.
     pub until: Time,
+    /// Whether it may go on from an earlier moment if it cannot apply the newest.
+    pub accepts_loss: bool,
     /// How many claims it has lost to another writer.
     pub chases: u32,
     /// While this is set, no row changes. It ends only once a manifest has its number.
@@ -213,6 +215,28 @@ impl Meta {
         let following = following.get_or_insert_default();
         change(following);
         batch.put(vec![ROLE], encode(VERSION, &(role, role_number, following)));
+    }
+
+    /// The role once a shard is recreated empty, if that changes it. A standby then has no moment, and fills again.
+    pub(crate) fn role_after_renewal(&self) -> Result<Option<ClusterRole>> {
+        let changes_role = || {
+            let what = "the cluster is changing its role, and the next primary would lack the shard's rows";
+            Err(Error::FailedPrecondition(what.into()))
+        };
+        match &self.snapshot.role {
+            ClusterRole::HandingOver { .. } => changes_role(),
+            ClusterRole::Standby { progress, .. } if progress.promotion.is_some() => changes_role(),
+            ClusterRole::Standby { timeline, primary, progress, .. } => {
+                Ok(Some(ClusterRole::Standby {
+                    timeline: *timeline,
+                    applied: 0,
+                    taken_at: Time::ZERO,
+                    primary: primary.clone(),
+                    progress: StandbyProgress { applying: None, ..progress.clone() },
+                }))
+            }
+            _ => Ok(None),
+        }
     }
 
     /// Changes the role. A repetition changes nothing.

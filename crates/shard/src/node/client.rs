@@ -175,6 +175,11 @@ impl Shards {
         *self.inner.moves.write() = moves;
     }
 
+    /// Returns to the founding slot map, as a standby does whose timeline goes on from before the first split.
+    pub fn set_founding_slots(&self) {
+        self.set_slots(&self.inner.map.founded, Vec::new());
+    }
+
     /// Records whether the cluster's role freezes its shards.
     pub fn set_frozen(&self, is_frozen: bool) {
         self.inner.is_frozen.store(is_frozen, Ordering::Relaxed);

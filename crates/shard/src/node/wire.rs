@@ -14,10 +14,7 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use crate::{
-    backup::{
-        follow::FollowStep,
-        restore::Fill,
-    },
+    backup::{follow::FollowStep, restore::Fill},
     call::{
         Call, Request,
         attempt::CallAttempt,

@@ -14,7 +14,9 @@ use everspan_types::{Error, Result, RunId, decode, encode};
 use prost::Message;
 use serde::{Deserialize, Serialize};
 
-pub(crate) use self::compression::{compress, is_compressed, is_worth_compressing, plain, plain_len};
+pub(crate) use self::compression::{
+    compress, is_compressed, is_worth_compressing, plain, plain_len,
+};
 use crate::rows::{bookmark::Bookmark, keys, unreadable};
 
 /// A row with more bytes than this ends before the next event that schedules a task. So that event
