@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pathlib
 import re
+import shutil
 import subprocess
 import tomllib
 from typing import Any
@@ -122,6 +123,14 @@ def test_the_chart_is_of_this_release() -> None:
     workspace = tomllib.loads((harness.ROOT / "Cargo.toml").read_text())["workspace"]
     version = workspace["package"]["version"]
     assert f'appVersion: "{version}"' in (FOLDER / "Chart.yaml").read_text()
+
+
+def test_an_upgrade_may_reuse_the_values_of_a_release(chart: Chart, tmp_path: pathlib.Path) -> None:
+    """`helm upgrade --reuse-values` renders with the old defaults, which lack newer keys."""
+    upgraded = shutil.copytree(FOLDER, tmp_path / "chart")
+    shutil.copy(pathlib.Path(__file__).with_name("released_values.yaml"), upgraded / "values.yaml")
+    rendered = chart.run("template", "everspan", str(upgraded), values={"minReadySeconds": 0})
+    assert rendered == chart.run("template", "everspan", str(FOLDER))
 
 
 def test_a_pod_gets_the_number_of_its_node(chart: Chart) -> None:

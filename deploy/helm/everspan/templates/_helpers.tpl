@@ -58,24 +58,24 @@ capabilities: {drop: [ALL]}
 
 {{/* The store of the continuous backup, if there is one. */}}
 {{- define "everspan.storeUrl" -}}
-{{- .Values.backup.to | default .Values.standby.of }}
+{{- .Values.backup.to | default (.Values.standby).of | default "" }}
 {{- end }}
 
 {{- define "everspan.storeMounts" -}}
-{{- if .Values.store.credentialsSecret }}
+{{- if (.Values.store).credentialsSecret }}
 - {name: store, mountPath: /etc/everspan/store, readOnly: true}
 {{- end }}
-{{- if .Values.store.keySecret }}
+{{- if (.Values.store).keySecret }}
 - {name: backup-keys, mountPath: /etc/everspan/backup, readOnly: true}
 {{- end }}
 {{- end }}
 
 {{- define "everspan.storeVolumes" -}}
-{{- with .Values.store.credentialsSecret }}
+{{- with (.Values.store).credentialsSecret }}
 - name: store
   secret: {secretName: {{ . }}, defaultMode: 0440}
 {{- end }}
-{{- with .Values.store.keySecret }}
+{{- with (.Values.store).keySecret }}
 - name: backup-keys
   secret: {secretName: {{ . }}, defaultMode: 0440, items: [{key: keys, path: keys}]}
 {{- end }}
@@ -83,7 +83,7 @@ capabilities: {drop: [ALL]}
 
 {{/* The service account, unless it is the namespace's default. */}}
 {{- define "everspan.serviceAccount" -}}
-{{- .Values.serviceAccount.name | default (ternary "" (include "everspan.name" .) (empty .Values.serviceAccount.annotations)) }}
+{{- (.Values.serviceAccount).name | default (ternary "" (include "everspan.name" .) (empty (.Values.serviceAccount).annotations)) }}
 {{- end }}
 
 {{/* The settings that all nodes share, as JSON. Pods restart when they change. */}}
@@ -111,16 +111,16 @@ capabilities: {drop: [ALL]}
 {{- with .Values.backup.to }}
 {{- $_ := set $backup "to" . }}
 {{- end }}
-{{- if .Values.store.credentialsSecret }}
+{{- if (.Values.store).credentialsSecret }}
 {{- $_ := set $backup "credentials_file" "/etc/everspan/store/credentials" }}
 {{- end }}
-{{- if .Values.store.keySecret }}
+{{- if (.Values.store).keySecret }}
 {{- $_ := set $backup "key_file" "/etc/everspan/backup/keys" }}
 {{- end }}
 {{- with $backup }}
 {{- $_ := set $chart "backup" . }}
 {{- end }}
-{{- with .Values.standby.of }}
+{{- with (.Values.standby).of }}
 {{- $_ := set $chart "standby" (dict "of" .) }}
 {{- end }}
 {{- if or .Values.publicAddress (include "everspan.storeUrl" .) }}

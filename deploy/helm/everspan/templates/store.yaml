@@ -1,9 +1,9 @@
 {{- $name := include "everspan.name" . }}
 {{- $url := include "everspan.storeUrl" . }}
-{{- if and .Values.backup.to .Values.standby.of (ne .Values.backup.to .Values.standby.of) }}
+{{- if and .Values.backup.to (.Values.standby).of (ne .Values.backup.to (.Values.standby).of) }}
 {{- fail "standby.of: backup.to names another store, but a promoted standby writes to the store that it followed" }}
 {{- end }}
-{{- if and .Values.standby.of .Values.restore }}
+{{- if and (.Values.standby).of .Values.restore }}
 {{- fail "restore: a standby gets its data from standby.of" }}
 {{- end }}
 {{- if and $url (not (regexMatch "^(s3|gs|az|abfss)://" $url)) }}
@@ -15,8 +15,8 @@
 {{- fail (printf "the store %s is neither a bucket nor within volumeMounts: a directory needs a volume that all pods share" $url) }}
 {{- end }}
 {{- end }}
-{{- with .Values.serviceAccount.annotations }}
-{{- if $.Values.serviceAccount.name }}
+{{- with (.Values.serviceAccount).annotations }}
+{{- if ($.Values.serviceAccount).name }}
 {{- fail "serviceAccount.annotations: the chart does not change the existing account in serviceAccount.name" }}
 {{- end }}
 apiVersion: v1
