@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import itertools
 import json
 import os
@@ -17,7 +18,7 @@ from datetime import timedelta
 
 from temporalio import activity, workflow
 from temporalio.api.history.v1 import HistoryEvent
-from temporalio.client import Client
+from temporalio.client import Client, WorkflowFailureError
 from temporalio.service import RPCError, RPCStatusCode
 from temporalio.worker import UnsandboxedWorkflowRunner, Worker
 
@@ -148,7 +149,9 @@ class Load:
 
     async def open_inboxes(self, client: Client) -> None:
         for inbox in self.inboxes:
-            await client.start_workflow(Inbox.run, id=inbox, task_queue=QUEUE, task_timeout=TIMEOUT)
+            # A new worker replays its long history in one task.
+            timeout = 2 * TIMEOUT
+            await client.start_workflow(Inbox.run, id=inbox, task_queue=QUEUE, task_timeout=timeout)
 
     async def run(self, clients: list[Client], draw: random.Random) -> None:
         """Starts and signals through all nodes, until it is cancelled."""
@@ -182,17 +185,19 @@ class Load:
             handle = client.get_workflow_handle(name)
             try:
                 async with asyncio.timeout(PATIENCE):
-                    events = handle.fetch_history_events(wait_new_event=True)
-                    self.histories[name] = [event async for event in events]
+                    # The checks report failures.
+                    with contextlib.suppress(WorkflowFailureError):
+                        await handle.result()
+                    # Only a closed history has no transient events, whose IDs are used again.
+                    self.histories[name] = list((await handle.fetch_history()).events)
             except TimeoutError:
                 raise AssertionError(f"{name} does not end") from None
             except RPCError as error:
                 if error.status != RPCStatusCode.NOT_FOUND:
                     raise
 
-        for parent in self.parents:
-            await read(parent)
-            await read(child_of(parent))
+        await asyncio.gather(*map(read, self.parents))
+        await asyncio.gather(*map(read, map(child_of, self.parents)))
         for inbox in self.inboxes:
             await client.get_workflow_handle(inbox).signal("add", "end")
         await asyncio.gather(*map(read, self.inboxes))

@@ -132,7 +132,7 @@ class Lane:
                 primary, done = await self.lose(primary, number, name)
                 rounds.append(done)
                 print(f"{name}: lost {done.loss:.1f} s, served after {done.promotion:.1f} s")
-                assert done.faults() == []
+                assert not (faults := done.faults()), "\n".join(faults)
                 # Earlier rounds' workflows have survived this loss too, and nothing else exists.
                 client = await Client.connect(primary.address)
                 workflows = sum(len(each.load.histories) for each in rounds)
