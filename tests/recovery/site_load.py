@@ -26,6 +26,8 @@ from nodes import PATIENCE
 from sites import QUEUE, double
 
 INBOXES = 4
+# A slow machine gets fewer starts, so that no backlog grows.
+UNFINISHED_MAX = 6
 # Tasks that were running at the lost site are retried after this time.
 TIMEOUT = timedelta(seconds=3)
 # Mean seconds between two starts, and between two signals.
@@ -158,6 +160,10 @@ class Load:
 
         async def start() -> None:
             for number in itertools.count():
+                if number >= UNFINISHED_MAX:
+                    earlier = f"{self.prefix}-parent-{number - UNFINISHED_MAX}"
+                    with contextlib.suppress(RPCError):
+                        await clients[0].get_workflow_handle(earlier).result()
                 name = f"{self.prefix}-parent-{number}"
                 self.parents[name] = number
                 request = draw.choice(clients).start_workflow(
