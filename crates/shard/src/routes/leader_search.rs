@@ -33,6 +33,8 @@ pub struct LeaderSearch<T> {
     repeats: bool,
     pause: Duration,
     target: Option<u64>,
+    /// The known leader when the attempt began.
+    known: u64,
 }
 
 impl<T: Copy + Ord + Add<Duration, Output = T>> LeaderSearch<T> {
@@ -40,7 +42,7 @@ impl<T: Copy + Ord + Add<Duration, Output = T>> LeaderSearch<T> {
     /// unknown result is retried only if `repeats` marks it as idempotent.
     pub fn new(now: T, leaderless_max: Duration, until: T, repeats: bool) -> Self {
         let search_limit = SearchLimit::new(now, leaderless_max);
-        Self { search_limit, until, repeats, pause: PAUSES.0, target: None }
+        Self { search_limit, until, repeats, pause: PAUSES.0, target: None, known: 0 }
     }
 
     /// The node that currently has the request.
@@ -56,6 +58,7 @@ impl<T: Copy + Ord + Add<Duration, Output = T>> LeaderSearch<T> {
         shard: ShardId,
     ) -> Option<u64> {
         self.search_limit.record_attempt(now);
+        self.known = routes.leader(shard);
         self.target = routes.target(shard);
         self.target
     }
@@ -70,7 +73,8 @@ impl<T: Copy + Ord + Add<Duration, Output = T>> LeaderSearch<T> {
     ) -> SearchStep<A> {
         let (known, me) = (routes.leader(shard), routes.nodes().me());
         let (leader, is_answer) = read(&answer, self.target.take(), known, me, self.repeats);
-        if let Some(leader) = leader {
+        // A node may have begun to lead since it refused. If that is this node, nobody would record it again.
+        if let Some(leader) = leader.filter(|leader| *leader != 0 || known == self.known) {
             routes.learn(shard, leader);
         }
         if is_answer {
@@ -172,6 +176,16 @@ mod tests {
                 }
             }
         }
+    }
+
+    #[test]
+    fn an_old_refusal_does_not_erase_a_new_leader() {
+        let routes = Routes::new(FixedNodes(vec![ME]), vec![ME], 1);
+        let mut search = LeaderSearch::new(at(0), SEARCH_MAX, at(60_000), true);
+        assert_eq!(search.next_node(at(0), &routes, SHARD), Some(ME));
+        routes.learn(SHARD, ME);
+        search.handle_reply(at(1), &routes, SHARD, moved(0));
+        assert_eq!(routes.leader(SHARD), ME);
     }
 
     #[test]
