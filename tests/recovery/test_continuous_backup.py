@@ -69,6 +69,17 @@ async def test_a_single_node_ships_rests_and_writes_when_it_stops(tmp_path: path
     assert await restored_links(tmp_path, store) == 30
 
 
+async def test_a_filling_log_brings_the_next_cut_forward(tmp_path: pathlib.Path) -> None:
+    store, chain = tmp_path / "store", Chain(payload_bytes=200_000)
+    environment = settings(store, interval_ms=600_000, log_bytes_max=64 << 20)
+    with single(tmp_path / "node", environment) as node:
+        first = await await_status(node, "working")
+        await chain.extend(node, 60)
+        await await_status(node, "working", lambda s: s["manifest"] > first["manifest"])
+        assert metric(node, "gaps_total") == 0
+        assert await restored_links(tmp_path, store) > 0
+
+
 async def test_three_nodes_go_on_through_splits_merges_and_kills(tmp_path: pathlib.Path) -> None:
     store, chain = tmp_path / "store", Chain()
     cluster = make(tmp_path, environment=settings(store))

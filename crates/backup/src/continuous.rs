@@ -15,6 +15,7 @@ mod bases;
 mod context;
 mod coordinator;
 mod cut;
+mod early_cuts;
 mod metrics;
 mod questions;
 mod shipping;
@@ -74,6 +75,7 @@ impl ContinuousBackup {
             metrics::register(context.freshness.clone(), context.options.kept_log_bytes_max);
             tasks.spawn(Coordinator::new(context.clone(), store).run(received));
             tasks.spawn(status::announce(context.clone()));
+            tasks.spawn(early_cuts::request(context.clone()));
         }
         Self { context, commands, tasks: Arc::new(Mutex::new(tasks)) }
     }
@@ -177,6 +179,10 @@ impl ContinuousBackup {
                 wire::to_bytes(&EncodedStatus(status::describe(context).await))
             }
             BackupQuestion::TakeOver => wire::to_bytes(&self.take_over_here().await),
+            BackupQuestion::EarlyCut => {
+                context.log_fills.notify_one();
+                wire::to_bytes(&())
+            }
         })
     }
 

@@ -106,6 +106,8 @@ pub(super) struct Context {
     /// `None` while the cluster's role writes no backup.
     pub(super) freshness: Arc<Mutex<Option<Freshness>>>,
     pub(super) round_ended: Notify,
+    /// A node's log needs a cut before the interval ends.
+    pub(super) log_fills: Notify,
     pub(super) successor: watch::Sender<bool>,
     /// This node's uploads by name. A receiver exists while a question waits for the result.
     pub(super) uploads: Mutex<HashMap<String, watch::Sender<Option<Result<Uploaded>>>>>,
@@ -123,6 +125,7 @@ impl Context {
             view: Mutex::default(),
             freshness: Arc::default(),
             round_ended: Notify::new(),
+            log_fills: Notify::new(),
             successor: watch::Sender::new(false),
             uploads: Mutex::default(),
             base_turns: Semaphore::new(BASES_PER_NODE),

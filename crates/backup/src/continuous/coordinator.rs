@@ -108,7 +108,7 @@ impl Coordinator {
     }
 
     pub(super) async fn run(mut self, mut commands: mpsc::Receiver<Command>) {
-        let meta = self.context.placement.meta.clone();
+        let (context, meta) = (self.context.clone(), self.context.placement.meta.clone());
         let (mut next, mut seen) = (Instant::now(), None);
         loop {
             let changed = meta.changed();
@@ -133,6 +133,10 @@ impl Coordinator {
                     let began = Instant::now();
                     next = began + self.tick().await;
                 }
+                // After a failure, an early round would only burden the store.
+                () = context.log_fills.notified() => if self.progress.is_some() && self.voids == 0 {
+                    next = Instant::now();
+                },
                 () = changed => {}
             }
         }

@@ -21,6 +21,8 @@ pub(super) enum BackupQuestion {
     Status,
     /// Answer: `Result<()>`.
     TakeOver,
+    /// The node's log fills. Answer: `()`.
+    EarlyCut,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -125,6 +127,7 @@ pub fn message_samples() -> (MessageSamples, MessageSamples) {
         BackupQuestion::Leader,
         BackupQuestion::Status,
         BackupQuestion::TakeOver,
+        BackupQuestion::EarlyCut,
     ]);
     let shipped = vec![ShippedRange { shard, last: at(5), bytes: 9 }];
     let answers = MessageSamples::default()

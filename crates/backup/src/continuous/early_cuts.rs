@@ -1,0 +1,31 @@
+//! Requests cuts before their time. A burst of changes could otherwise fill a log between two cuts, and leave a gap
+//! although the store works.
+
+use std::{sync::Arc, time::Duration};
+
+use super::{context::Context, questions::BackupQuestion};
+
+/// Interval between two checks of this node's log.
+const CHECK_INTERVAL: Duration = Duration::from_millis(200);
+/// A log needs a cut once it keeps one part in this many of its limit. The rest is for changes during the upload.
+const LIMIT_PARTS: u64 = 8;
+
+/// Runs on every node.
+pub(super) async fn request(context: Arc<Context>) {
+    let (meta, shards) = (&context.placement.meta, &context.placement.shards);
+    let bytes_max = context.options.kept_log_bytes_max as u64 / LIMIT_PARTS;
+    loop {
+        tokio::time::sleep(CHECK_INTERVAL).await;
+        let writes = shards.can_hold() && context.writing_role().is_some();
+        if !writes || shards.kept_log_bytes().await <= bytes_max {
+            continue;
+        }
+        if meta.leads() {
+            context.log_fills.notify_one();
+        } else if meta.leader() != 0 {
+            // The next check repeats a lost request.
+            let question = BackupQuestion::EarlyCut;
+            let _ = context.request::<()>(meta.leader(), &question, CHECK_INTERVAL).await;
+        }
+    }
+}
