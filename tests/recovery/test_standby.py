@@ -7,6 +7,7 @@ import contextlib
 import itertools
 import json
 import pathlib
+import shutil
 import signal
 import time
 from collections.abc import Awaitable, Callable, Iterator
@@ -16,8 +17,10 @@ import grpc
 import pytest
 import requests
 from temporalio.api.common.v1 import WorkflowExecution
+from temporalio.api.enums.v1 import HistoryEventFilterType
 from temporalio.api.workflowservice.v1 import (
     DeleteWorkflowExecutionRequest,
+    GetWorkflowExecutionHistoryRequest,
     RegisterNamespaceRequest,
     SignalWorkflowExecutionRequest,
 )
@@ -508,3 +511,37 @@ async def test_a_switch_over_survives_lost_replies(
     west.await_role("primary")
     await begin(west, "after")
     await await_listed(east, {"before", "after"})
+
+
+async def test_long_polls_outlast_a_switch_over_and_an_empty_site_gets_no_clients(
+    sites: Sites,
+) -> None:
+    east = sites.site("east", 1, EVERSPAN_BACKUP_TO=str(sites.store))
+    west = sites.site("west", 1, EVERSPAN_STANDBY_OF=str(sites.store))
+    east.start()
+    west.start()
+    await begin(east, "awaited")
+    await await_listed(west, {"awaited"})
+    east.await_status(lambda status: any(x["manifest"] for x in status["standbys"]))
+    request = GetWorkflowExecutionHistoryRequest(
+        namespace="default",
+        execution=WorkflowExecution(workflow_id="awaited"),
+        wait_new_event=True,
+        history_event_filter_type=HistoryEventFilterType.HISTORY_EVENT_FILTER_TYPE_CLOSE_EVENT,
+    )
+    with grpc.insecure_channel(east.address) as channel:
+        waiting = WorkflowServiceStub(channel).GetWorkflowExecutionHistory.future(request, 20)
+        assert await listed(east) == {"awaited"}
+        east.does("cluster", "switch-over")
+        # SDKs retry no error after ten seconds of waiting, but they follow a token.
+        assert waiting.result().next_page_token
+
+    empty = sites.site("north", 1, EVERSPAN_BACKUP_TO=str(sites.store))
+    empty.start()
+    empty.await_status(lambda status: status["state"] == "blocked")
+    assert [is_primary(site.members[0]) for site in (east, west, empty)] == [False, True, False]
+
+    east.await_following()
+    west.kill()
+    shutil.rmtree(sites.store / "manifests")
+    east.await_status(lambda status: "no manifests" in status["detail"])

@@ -23,9 +23,10 @@ pub(crate) async fn report_role(reporter: HealthReporter, meta: MetaHandle) {
         // Subscribe before reading, so that no change is missed.
         let changed = meta.changed();
         let role = meta.snapshot().role.clone();
-        if reported.replace(role.name()) != Some(role.name()) {
+        let state = (role.name(), meta.invites_clients());
+        if reported.replace(state) != Some(state) {
             metrics::record_role(&role);
-            let status = match role.takes_changes() {
+            let status = match state.1 {
                 true => tonic_health::ServingStatus::Serving,
                 false => tonic_health::ServingStatus::NotServing,
             };

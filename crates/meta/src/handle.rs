@@ -7,7 +7,11 @@ mod registry;
 mod role;
 mod rules;
 
-use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeSet,
+    sync::{Arc, atomic::AtomicBool},
+    time::Duration,
+};
 
 use arc_swap::ArcSwap;
 use bytes::Bytes;
@@ -59,6 +63,8 @@ pub struct MetaHandle {
     inputs: mpsc::UnboundedSender<Input<MetaReplySender>>,
     peers: Peers,
     log: Handle,
+    /// True if this node has a store for a continuous backup.
+    has_store: Arc<AtomicBool>,
 }
 
 impl MetaHandle {
@@ -79,7 +85,7 @@ impl MetaHandle {
             MetaGroup::open(peers.clone(), replicas, log.clone(), store, tx.clone(), is_system)?;
         let (snapshot, status) = (group.snapshot(), group.status());
         tokio::spawn(group.run(inputs));
-        let this = Self { snapshot, status, inputs: tx, peers, log };
+        let this = Self { snapshot, status, inputs: tx, peers, log, has_store: Arc::default() };
         let is_open = |status: &MetaGroupStatus| {
             // A single node becomes the leader in a moment, and takes no calls before that.
             status.is_founded && (status.leader != 0 || !this.peers.is_alone())

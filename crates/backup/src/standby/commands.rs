@@ -8,8 +8,9 @@ use everspan_admin_api::{
 };
 use everspan_clock::now;
 use everspan_meta::{ClusterRole, OtherCluster};
-use everspan_objects::ObjectStore;
+use everspan_objects::{ObjectStore, StoreError};
 use everspan_shard::VoidCut;
+use everspan_timeline::Manifest;
 use everspan_types::{Error, Result, Time};
 use futures::future::BoxFuture;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
@@ -35,11 +36,27 @@ const CATCH_UP_MAX: Duration = Duration::from_secs(10);
 const OPTIONAL_READ_MAX: Duration = Duration::from_secs(3);
 /// How long a command waits for an outcome after its deadline.
 const OUTCOME_MAX: Duration = Duration::from_secs(20);
+/// Even an idle primary writes a manifest within this time.
+const SILENCE_MAX: Duration = Duration::from_secs(7 * 60);
 /// Delay before a command checks a standby again.
 const AGAIN: Duration = Duration::from_millis(250);
 
 fn unavailable(error: impl std::fmt::Display) -> Error {
     Error::unavailable(format!("the store does not answer: {error}"))
+}
+
+/// Why a standby that has all of its store may still lack the primary's changes; empty if there is no sign of that.
+fn silence(newest: Option<&Manifest>, now: Time) -> String {
+    match newest.map(|newest| now.since(newest.taken_at)) {
+        None => "the store has no manifests any more".into(),
+        Some(age) if age > SILENCE_MAX => {
+            format!(
+                "the primary has written nothing to this store for {} minutes",
+                age.as_secs() / 60
+            )
+        }
+        Some(_) => String::new(),
+    }
 }
 
 fn moment_text(time: Time) -> String {
@@ -70,7 +87,11 @@ async fn fencing_head(store: &ObjectStore) -> Result<StoreHead> {
             store.url()
         )));
     }
-    let head = list_head(&Timeline::new(store.clone())).await.map_err(unavailable)?;
+    let head = list_head(&Timeline::new(store.clone())).await.map_err(|error| match error {
+        // A missing key is no reason to go on without fencing.
+        MomentError::Store(StoreError::Invalid(what)) => Error::invalid(what),
+        other => unavailable(other),
+    })?;
     head.ok_or_else(|| Error::FailedPrecondition("the store has no manifests".into()))
 }
 
@@ -316,6 +337,10 @@ impl StandbyService {
             let mut own = self.own_record(role);
             if let Some((own, failure)) = own.as_mut().zip(failure) {
                 own.problem = failure;
+            }
+            if let Some(own) = own.as_mut().filter(|own| own.problem.is_empty() && own.applied > 0)
+            {
+                own.problem = silence(newest.as_ref(), now());
             }
             let status = |record: StandbyRecord| StandbyStatus {
                 is_this_cluster: record.cluster.cluster_id == self.me(),

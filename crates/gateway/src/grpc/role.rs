@@ -61,6 +61,10 @@ impl Frontend {
         role.refusal().map_or(RoleDecision::Serve, RoleDecision::Refuse)
     }
 
+    pub(crate) fn is_fenced(&self) -> bool {
+        matches!(self.meta().snapshot().role, ClusterRole::Fenced { .. })
+    }
+
     /// True if another cluster is the primary, or is about to be.
     pub(crate) fn has_other_primary(&self) -> bool {
         !matches!(self.meta().snapshot().role, ClusterRole::Primary { .. } | ClusterRole::Frozen)

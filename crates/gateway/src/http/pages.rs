@@ -65,7 +65,11 @@ pub(super) fn add_health(app: &mut web::ServiceConfig, readiness: &Readiness) {
     page(app, HealthCheck::Primary.path(), move |frontend: web::Data<Frontend>| {
         let is_ready = of_primary.0.load(Ordering::Acquire);
         let role = &frontend.meta().snapshot().role;
-        let (is_primary, name) = (role.takes_changes(), format!("{}\n", role.name()));
+        let is_primary = frontend.meta().invites_clients();
+        let name = match role.takes_changes() && !is_primary {
+            true => "not the writer of its backup's store\n".to_owned(),
+            false => format!("{}\n", role.name()),
+        };
         async move {
             match (is_ready, is_primary) {
                 (true, true) => HttpResponse::Ok().body(name),

@@ -1,6 +1,6 @@
 //! Changes of the cluster's role, and those of a standby that follows its primary.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, sync::atomic::Ordering};
 
 use bytes::Bytes;
 use everspan_types::{Error, Result, ShardId, wire};
@@ -13,6 +13,20 @@ impl MetaHandle {
     #[must_use]
     pub fn leads_primary(&self) -> bool {
         self.leads() && self.snapshot().role.takes_changes()
+    }
+
+    /// Records that this node has a store for a continuous backup.
+    pub fn record_store(&self) {
+        self.has_store.store(true, Ordering::Relaxed);
+    }
+
+    /// True if load balancers should send clients here. A new cluster with a store must first show that no other
+    /// cluster writes there: it may be a former primary that has lost its disks.
+    #[must_use]
+    pub fn invites_clients(&self) -> bool {
+        let snapshot = self.snapshot();
+        let is_new = !snapshot.has_stored_role() && snapshot.restore.is_none();
+        snapshot.role.takes_changes() && !(is_new && self.has_store.load(Ordering::Relaxed))
     }
 
     /// Checks that all nodes know roles.

@@ -18,6 +18,7 @@ pub(super) async fn check_fence(
     options: &ContinuousOptions,
 ) -> Result<(), Error> {
     let Some(store) = options.store.clone() else { return Ok(()) };
+    meta.record_store();
     run_on(runtime, check_take_over(meta.clone(), store)).await?.map_err(state)
 }
 

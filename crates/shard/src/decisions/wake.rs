@@ -54,6 +54,20 @@ impl Run {
         self.expire_sticky_queries(shard, now, out);
     }
 
+    /// Answers all callers that wait for events, updates or changes, as if their time were over.
+    pub(crate) fn end_waits(&mut self, shard: &mut Shard, now: Time) -> Outcome {
+        self.describers.iter_mut().for_each(|describer| describer.until = now);
+        self.watchers.iter_mut().for_each(|watcher| watcher.deadline = now);
+        self.waiters.iter_mut().for_each(|waiter| waiter.deadline = now);
+        self.update_waiters.iter_mut().for_each(|waiter| waiter.until = now);
+        let mut out = Outcome::default();
+        self.answer_describers(now, &mut out);
+        self.answer_watchers(shard, now, &mut out);
+        self.expire_waiters(shard, now, &mut out);
+        self.expire_update_waiters(shard, now, &mut out);
+        out
+    }
+
     /// Reloads this run's row after a reset of a later run changed it.
     pub fn refresh(&mut self, shard: &Shard) {
         match shard.load_any(self.id()) {

@@ -126,7 +126,12 @@ impl<D: Driver> Replica<D> {
         input: RunInput,
     ) -> RunOutput<D::Caller> {
         let is_over = match input {
-            RunInput::Abandon => true,
+            RunInput::Abandon => {
+                if execution.term == self.term() && !execution.run.is_deleted() {
+                    self.end_waits(at, &mut execution.run);
+                }
+                true
+            }
             RunInput::Passivate => self.passivate(execution),
             RunInput::Evict => self.evict(at, execution),
             input => {

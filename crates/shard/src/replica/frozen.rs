@@ -1,7 +1,7 @@
 //! A frozen shard on its leader: ends the work in flight, keeps loaded runs in step with a follower's rows, and starts
 //! again after a thaw. The decisions on rows are in `backup::follow`.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, time::Duration};
 
 use everspan_types::{Error, RunId, rpc::RpcEffect};
 use tracing::{error, info};
@@ -13,11 +13,15 @@ use crate::{
     outcome::{Effect, Outcome},
     replica::{
         Map, Replica,
-        message::{Action, Answer, Driver, ReplicaContext, RunInput},
+        message::{Action, Answer, Driver, ReplicaContext, RunInput, SelfMessage},
     },
     rows::keys,
+    run::Run,
     shard::freezing::FreezeOrder,
 };
+
+/// Time for the runs of a shard that freezes to end their long polls.
+const REFUSAL_DELAY: Duration = Duration::from_millis(50);
 
 /// The reads that a frozen shard has sent to its runs. They start over when their run leaves memory.
 pub(super) type FrozenReads = Map<CallId, (RunId, Request)>;
@@ -37,23 +41,40 @@ impl<D: Driver> Replica<D> {
     ) {
         let was_frozen = self.shard.is_frozen();
         let outcome = self.refusal_of_orders(at).map_or_else(|| self.shard.freeze(order), Err);
-        let mut outcome = match outcome {
+        let outcome = match outcome {
             Ok(outcome) => outcome,
             Err(error) => return self.act(Action::Answer(caller, Err(error))),
         };
-        if let Some(error) = self.shard.refusal_while_frozen().filter(|_| !was_frozen) {
+        if self.shard.is_frozen() && !was_frozen {
             info!(shard = %self.shard.id, "the shard is frozen");
             self.refuse_deliveries("the shard is frozen");
             self.giver.end();
             self.shard.end_quiet();
             self.unload(at, |_| true);
-            // The replies of earlier decisions come first, so only callers without a decision get this one.
-            let waiting = self.callers.keys().map(|id| Effect::Reply(*id, Err(error.clone())));
-            outcome.effects.extend(waiting);
+            self.frozen_after_call = self.last_call;
+            self.act(Action::After(REFUSAL_DELAY, SelfMessage::RefuseFrozen));
             self.act(Action::WakeAfter(None));
         }
         self.submit(at, outcome);
         self.answer_after_pending(at, caller, Answer::Done(()));
+    }
+
+    /// Ends the long polls of a run that the freeze has dropped, as their timeouts would. SDKs poll again then, but
+    /// they do not retry a call that fails after a long wait.
+    pub(super) fn end_waits(&mut self, at: &ReplicaContext<'_, D>, run: &mut Run) {
+        let is_earlier = |id: CallId| id.0 <= self.frozen_after_call;
+        if self.shard.is_frozen() && run.waiting().into_iter().any(is_earlier) {
+            let effects = run.end_waits(&mut self.shard, at.now).effects;
+            self.submit(at, Outcome { effects, ..Outcome::default() });
+        }
+    }
+
+    /// Refuses the callers from before the freeze. The replies of earlier decisions come first.
+    pub(super) fn refuse_frozen(&mut self, at: &ReplicaContext<'_, D>) {
+        let error = Error::unavailable(format!("shard {} is frozen", self.shard.id));
+        let earlier = self.callers.keys().filter(|id| id.0 <= self.frozen_after_call);
+        let effects = earlier.map(|id| Effect::Reply(*id, Err(error.clone()))).collect();
+        self.submit(at, Outcome { effects, ..Outcome::default() });
     }
 
     /// Freezes a new leader whose node knows that the cluster takes no changes.

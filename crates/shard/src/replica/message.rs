@@ -408,6 +408,8 @@ pub enum SelfMessage<C> {
     EndHandOver,
     /// End the hold with this token, since it has lasted too long.
     EndHold(Uuid),
+    /// Refuse the callers that have waited since before the shard froze.
+    RefuseFrozen,
     /// Do the next step of giving slots.
     Give,
     /// Fetch the next page of another replica's rows.
