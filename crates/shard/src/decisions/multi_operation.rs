@@ -3,10 +3,7 @@
 
 use everspan_proto::{
     common::Link,
-    enums::{
-        UpdateWorkflowExecutionLifecycleStage as Stage, WorkflowExecutionStatus as Status,
-        WorkflowIdConflictPolicy as Conflict,
-    },
+    enums::{WorkflowExecutionStatus as Status, WorkflowIdConflictPolicy as Conflict},
     workflowservice::{ExecuteMultiOperationRequest, StartWorkflowExecutionResponse},
 };
 use everspan_types::{Error, Result};
@@ -78,9 +75,8 @@ impl Run {
                     "Workflow was not started: StartDeduped",
                 )));
             }
-            return self
-                .answer_repeated_start(cx.shard, cx.now, start, cx.out)
-                .map_err(start_failed);
+            // A success means that the call has attached to this run before, which has closed since.
+            self.answer_repeated_start(cx.shard, cx.now, start, cx.out).map_err(start_failed)?;
         }
         let mut response = StartWorkflowExecutionResponse {
             run_id: self.id().to_string(),
@@ -89,9 +85,10 @@ impl Run {
             ..Default::default()
         };
         let update_id = update_id(&r);
-        if self.state.updates.get(update_id).is_some_and(|u| u.completed_event_id > 0) {
+        let is_completed =
+            self.state.updates.get(update_id).is_some_and(|u| u.completed_event_id > 0);
+        if is_completed || !self.state.is_running() {
             let reached = self.update_reached(cx.shard, cx.out, update_id)?;
-            debug_assert_eq!(reached.0, Stage::Completed);
             let mut update = self.update_response(update_id, reached);
             update.link = None;
             return Ok(Some(reply(response, update)));
