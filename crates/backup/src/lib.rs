@@ -17,6 +17,7 @@
 //! line, and what rows mean.
 
 mod audit;
+mod buffers;
 pub mod continuous;
 mod copier;
 mod files;

@@ -24,10 +24,9 @@ use tonic::{Status, Streaming};
 use tracing::info;
 use uuid::Uuid;
 
+use crate::buffers::buffer_bytes;
 use crate::layout::SourceLayout;
 
-/// Bytes of parts that wait for their shards or are being written. No further part is read beyond that.
-const BUFFER_BYTES: usize = 32 << 20;
 /// Most parts that wait or are being written.
 const BUFFER_PARTS: usize = 1_024;
 /// How long a new cluster may take to agree on its protocol.
@@ -214,7 +213,7 @@ impl<'a> RestoreAttempt<'a> {
     }
 
     fn has_room(&self) -> bool {
-        self.buffered_bytes < BUFFER_BYTES && self.buffered_parts < BUFFER_PARTS
+        self.buffered_bytes < buffer_bytes() && self.buffered_parts < BUFFER_PARTS
     }
 
     fn is_writing(&self) -> bool {

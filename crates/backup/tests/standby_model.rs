@@ -429,9 +429,10 @@ impl Model {
             }
             (NextStep::Wait, _) => return VecDeque::new(),
             (NextStep::SetRole(next), _) => Request::SetRole(role.clone(), next),
-            (NextStep::Offer { to, number }, _) => {
-                Request::Cut(ManifestKind::HandOver { to }, Some(number))
+            (NextStep::Offer { to, number }, ClusterRole::HandingOver { until, .. }) => {
+                Request::Cut(ManifestKind::HandOver { to, until: *until }, Some(number))
             }
+            (NextStep::Offer { .. }, _) => panic!("{role:?} offers the timeline"),
             (NextStep::Withdraw, _) => {
                 Request::Create(withdrawal(&head.newest), self.stored(head.number).1.clone())
             }

@@ -89,7 +89,10 @@ fn a_frozen_shard_only_reads_until_its_thaw() {
     shard.call(start("a")).unwrap();
     let (waiting, before) = (await_result(&mut shard), rows(&shard));
     order(&mut shard, 1, true).unwrap();
-    assert!(matches!(shard.answer::<Reply>(waiting), Some(Err(Error::Unavailable(_)))));
+    let Some(Ok(Reply::GetWorkflowExecutionHistory(ended))) = shard.answer(waiting) else {
+        panic!("the long poll has not ended as at its timeout");
+    };
+    assert!(!ended.next_page_token.is_empty());
     for _ in 0..2 {
         assert!(matches!(signal(&mut shard), Err(Error::Unavailable(_))));
         assert!(shard.take(|_| true).is_none());

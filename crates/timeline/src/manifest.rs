@@ -51,8 +51,9 @@ pub struct Writer {
 pub enum ManifestKind {
     /// The writer serves.
     Cut,
-    /// The writer is frozen at this cut, and offers the timeline to the standby with this cluster ID.
-    HandOver { to: Uuid },
+    /// The writer is frozen at this cut, and offers the timeline to the standby with this cluster ID. After `until`,
+    /// an operator may have let the writer go on without the store.
+    HandOver { to: Uuid, until: Time },
     /// The first manifest of an epoch after the first. It fences all earlier writers.
     TakeOver,
 }

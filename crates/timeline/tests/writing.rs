@@ -395,7 +395,7 @@ fn golden_manifest() {
         shards: vec![at(1, Some(base.clone())), at(2, None)],
         segments: vec![names::segment(1_042, Uuid::from_u128(4))],
     };
-    let offer = ManifestKind::HandOver { to: Uuid::from_u128(6) };
+    let offer = ManifestKind::HandOver { to: Uuid::from_u128(6), until: Time::from_millis(7) };
     let sample = [ManifestKind::Cut, offer, ManifestKind::TakeOver].map(manifest).to_vec();
     let rows = sample.iter().map(|m| (names::manifest(m.number).into(), m.to_bytes())).collect();
     let kind =

@@ -481,11 +481,11 @@ impl Coordinator {
     }
 
     async fn hand_over(&mut self, to: Uuid, number: u64) -> Result<Manifest> {
-        let Some(role @ ClusterRole::HandingOver { .. }) = self.role() else {
+        let Some(role @ ClusterRole::HandingOver { until, .. }) = self.role() else {
             return Err(refusal("this node does not coordinate a cluster that hands over"));
         };
         self.check_store(&role).await?;
-        self.write_despite_voids(ManifestKind::HandOver { to }, Some(number)).await?;
+        self.write_despite_voids(ManifestKind::HandOver { to, until }, Some(number)).await?;
         let last = self.progress.as_ref().and_then(Progress::last).cloned();
         last.ok_or_else(|| RoundError::Overtaken.into())
     }

@@ -15,11 +15,13 @@ use super::{
     error::MomentError,
     timeline::{REQUESTS_MAX, Timeline},
 };
+use crate::buffers::buffer_bytes;
 
-/// Bytes to read ahead. A size is known only after the request, so the largest recent object stands for the coming ones.
-const AHEAD_BYTES: usize = 32 << 20;
+/// The size to expect before any object has arrived.
+const FIRST_OBJECT_BYTES: usize = 8 << 20;
 
-/// Objects in order. Never holds more than [`REQUESTS_MAX`] of them.
+/// Objects in order. Never holds more than [`REQUESTS_MAX`] of them, and aims at one buffer. A size is known only after
+/// the request, so the largest recent object stands for the coming ones.
 pub(super) struct Fetcher {
     timeline: Timeline,
     names: Box<dyn Iterator<Item = String> + Send>,
@@ -34,15 +36,16 @@ impl Fetcher {
         timeline: Timeline,
         names: impl Iterator<Item = String> + Send + 'static,
     ) -> Self {
-        let expected = Arc::new(AtomicUsize::new(AHEAD_BYTES / 4));
+        let expected = Arc::new(AtomicUsize::new(FIRST_OBJECT_BYTES));
         Self { timeline, names: Box::new(names), running: VecDeque::new(), expected }
     }
 
     /// The next object. After the last, an empty one.
     pub(super) async fn next(&mut self) -> Result<Bytes, MomentError> {
         let sink = |expected: usize| Some(expected - expected / 64);
-        let expected = self.expected.fetch_update(Relaxed, Relaxed, sink).unwrap_or(AHEAD_BYTES);
-        let window = (AHEAD_BYTES / expected.max(1)).clamp(1, REQUESTS_MAX);
+        let expected =
+            self.expected.fetch_update(Relaxed, Relaxed, sink).unwrap_or(FIRST_OBJECT_BYTES);
+        let window = (buffer_bytes() / expected.max(1)).clamp(1, REQUESTS_MAX);
         for name in self.names.by_ref().take(window.saturating_sub(self.running.len())) {
             let (timeline, expected) = (self.timeline.clone(), self.expected.clone());
             self.running.push_back(tokio::spawn(async move {

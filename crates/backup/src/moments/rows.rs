@@ -19,11 +19,10 @@ use super::{
     fetch::Fetcher,
     timeline::{Timeline, decode_batch},
 };
+use crate::buffers::buffer_bytes;
 
 /// Changes of a shard are merged up to this size.
 const BATCH_BYTES: usize = 1 << 20;
-/// The most bytes of merged changes of all shards.
-const MERGED_BYTES_MAX: usize = 32 << 20;
 /// Memory that a merged row takes beyond its key and value, in bytes.
 const ROW_OVERHEAD: usize = 96;
 
@@ -147,7 +146,7 @@ impl Merger {
             }
         }
         self.bytes += merged.bytes;
-        while self.bytes > MERGED_BYTES_MAX {
+        while self.bytes > buffer_bytes() {
             let largest = self.shards.iter().max_by_key(|(_, merged)| merged.bytes);
             let Some((&largest, _)) = largest else { break };
             self.flush(largest);

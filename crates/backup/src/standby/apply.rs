@@ -22,12 +22,11 @@ use super::{
     head::readable,
 };
 use crate::{
+    buffers::buffer_bytes,
     follower::Follower,
     moments::{Fault, MomentError, ShardRows, Timeline},
 };
 
-/// Bytes of rows that are read before any is applied. Of a larger step, each object is read twice.
-const WAVE_BYTES: usize = 32 << 20;
 /// Memory that a row takes beyond its key and value, in bytes.
 const ROW_OVERHEAD: usize = 64;
 /// The most shards that take a step at once.
@@ -91,7 +90,7 @@ async fn for_each_shard<F: Future<Output = Result<T, Error>> + Send, T: Send>(
     stream::iter(steps).buffer_unordered(SHARDS_MAX).try_collect::<Vec<T>>().await.map(drop)
 }
 
-/// The next rows of a stream, by shard.
+/// The next rows of a stream, by shard: one buffer. Of a larger step, each object is read twice.
 #[derive(Default)]
 struct Wave {
     batches: BTreeMap<ShardId, Vec<Batch>>,
@@ -103,7 +102,7 @@ impl Wave {
         rows: &mut BoxStream<'static, Result<ShardRows, MomentError>>,
     ) -> Result<Self, MomentError> {
         let (mut wave, mut bytes) = (Self::default(), 0);
-        while bytes < WAVE_BYTES && !wave.is_last {
+        while bytes < buffer_bytes() && !wave.is_last {
             let Some(ShardRows { shard, batch, .. }) = rows.try_next().await? else {
                 wave.is_last = true;
                 continue;

@@ -3,8 +3,6 @@
 //! The caller reads the role first, and the store after it. Either may be outdated when the step takes effect: a role
 //! changes only from the value that was read, and a manifest is created only if its number is free.
 
-use std::time::Duration;
-
 use everspan_meta::{
     Applying, ClusterRole, OtherCluster, Promotion, StandbyProgress, TakeOverClaim, TimelineEpoch,
 };
@@ -12,8 +10,6 @@ use everspan_timeline::{Base, LogPosition, Manifest, ManifestKind, ShardPosition
 use everspan_types::{ShardId, Time};
 use uuid::Uuid;
 
-/// A standby ignores an older offer: an operator may have let its primary go on without the store.
-const OFFER_AGE_MAX: Duration = Duration::from_secs(60);
 /// After losing this many numbers to a living primary, a promotion no longer applies the winners.
 const CHASES_MAX: u32 = 3;
 
@@ -254,8 +250,7 @@ fn follow(
     }
     let is_offered = head.number == applied
         && head.newest.number == applied
-        && head.newest.kind == ManifestKind::HandOver { to: seen.me }
-        && seen.now.since(head.newest.taken_at) < OFFER_AGE_MAX;
+        && matches!(head.newest.kind, ManifestKind::HandOver { to, until } if to == seen.me && seen.now < until);
     // An offer is good for one attempt.
     let offered = is_offered.then_some(Promotion {
         until: Time::ZERO,

@@ -84,7 +84,7 @@ enum SourceRows {
 }
 
 /// A backup all of whose files or objects were read and found whole.
-pub(crate) struct Source {
+pub(crate) struct BackupSource {
     rows: SourceRows,
     summary: SourceSummary,
 }
@@ -120,7 +120,7 @@ pub(crate) fn cluster_name(name: &str) -> String {
     if name.is_empty() { "a single node".into() } else { escape(name).into_owned() }
 }
 
-impl Source {
+impl BackupSource {
     /// Finds the backup, and reads all of it.
     ///
     /// # Errors

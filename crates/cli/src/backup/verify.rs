@@ -15,7 +15,7 @@ use serde::Serialize;
 
 use super::{
     executions::{self, ExecutionCounts, FaultList},
-    source::{Source, SourceArgs, SourceSummary},
+    source::{BackupSource, SourceArgs, SourceSummary},
     when,
 };
 use crate::scratch::{ScratchArgs, ScratchNode};
@@ -74,7 +74,7 @@ async fn verify(
     text: &mut String,
 ) -> Result<(), String> {
     let began = everspan_clock::now();
-    let source = Source::open(&args.source, is_json).await?;
+    let source = BackupSource::open(&args.source, is_json).await?;
     let age = began.since(source.taken_at().ok_or("the backup has no valid time")?);
     (report.backup, report.age_seconds) = (Some(source.summary().clone()), Some(age.as_secs()));
     *text += &format!("{}It is {} old.\n", source.described(), rough(age));

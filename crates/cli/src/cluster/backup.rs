@@ -12,7 +12,7 @@ use tonic::{Code, Status};
 use crate::backup::{
     progress::{BackupProgress, megabytes},
     show,
-    source::{Source, SourceArgs, SourceSummary},
+    source::{BackupSource, SourceArgs, SourceSummary},
 };
 
 /// Flags of `everspan cluster restore`.
@@ -108,13 +108,13 @@ pub(crate) async fn restore(
         return restored.await.map_err(|e| e.to_string());
     }
     if args.check {
-        let source = Source::open(&args.source, is_json).await?;
+        let source = BackupSource::open(&args.source, is_json).await?;
         show(is_json, source.summary(), || source.described());
         return Ok(());
     }
     // The check may take long, so a wrong address is reported first.
     let client = node.connect(true).await.map_err(|e| e.to_string())?;
-    let source = Source::open(&args.source, is_json).await?;
+    let source = BackupSource::open(&args.source, is_json).await?;
     source.announce();
     let is_new = source.restore(client, args.frozen, is_json).await?;
     let result = RestoreResult { backup: source.summary(), was_restored_before: !is_new };

@@ -18,7 +18,7 @@ use tonic::Code;
 use crate::{
     backup::{
         progress::{BackupProgress, inform},
-        source::{Source, SourceArgs},
+        source::{BackupSource, SourceArgs},
     },
     scratch::{ScratchArgs, ScratchError, ScratchNode},
 };
@@ -77,7 +77,7 @@ pub(crate) async fn restore(
     is_json: bool,
 ) -> Result<(), NamespaceError> {
     let to = node.access_with(0, KeyUse::Released).await?;
-    let source = Source::open(source, is_json).await.map_err(NamespaceError::Backup)?;
+    let source = BackupSource::open(source, is_json).await.map_err(NamespaceError::Backup)?;
     let order = RestoreOrder {
         namespace: args.namespace.clone().unwrap_or_default(),
         new_name: args.new_name.clone().unwrap_or_default(),
@@ -116,7 +116,7 @@ fn now() -> Time {
 /// Restores the backup into a scratch node, and copies the namespace from there.
 async fn copy(
     restore: &NamespaceRestore,
-    source: &Source,
+    source: &BackupSource,
     args: &NamespaceArgs,
     is_json: bool,
 ) -> Result<NamespaceReport, NamespaceError> {

@@ -114,8 +114,9 @@ impl BackupAudit {
                     let Some(giving) = giving else { continue };
                     if giving.last.is_none_or(|last| last > self.taken(giving.to, id)) {
                         owned.push((giving.slots, id));
-                        findings.moving.push(giving.slots);
                     }
+                    // The giver refuses their reads until it has the receipt, even if the receiver has all rows.
+                    findings.moving.push(giving.slots);
                 }
             }
         }

@@ -61,7 +61,7 @@ impl<D: Driver> Replica<D> {
 
     /// Handles a step and answers once it is committed.
     pub(super) fn fill(&mut self, at: &ReplicaContext<'_, D>, step: &Fill, caller: D::Caller) {
-        let outcome = match self.refusal_of_changes(at) {
+        let outcome = match self.refusal_of_changes(at).or_else(|| self.refusal_of_rows(at)) {
             Some(error) => Err(error),
             None => self.shard.fill(step),
         };

@@ -25,7 +25,9 @@ impl<D: Driver> Replica<D> {
         call: ImportCall,
         caller: D::Caller,
     ) {
-        if let Some(error) = self.refusal_of_request(at, || call.step.history_bytes()) {
+        let refusal = self.refusal_of_request(at, || call.step.history_bytes());
+        let has_events = || call.step.history_bytes() > 0;
+        if let Some(error) = refusal.or_else(|| self.refusal_of_rows(at).filter(|_| has_events())) {
             return self.act(Action::Answer(caller, Err(error)));
         }
         let id = self.admit(caller);

@@ -17,6 +17,9 @@ use crate::{
 /// Size of a history from which the tasks of its run count as large responses, in bytes.
 const LARGE_HISTORY: u64 = 64 << 10;
 
+/// A shard with fewer bytes of rows in memory takes more in any case, so that a restore always goes on.
+const REFUSING_TABLE_BYTES: usize = 1 << 20;
+
 /// The error of a call for which a node has no memory.
 #[must_use]
 pub fn short_of_memory() -> Error {
@@ -41,6 +44,12 @@ impl<D: Driver> Replica<D> {
     #[must_use]
     pub fn runs_bytes(&self) -> usize {
         self.runs.bytes()
+    }
+
+    /// Why the shard takes no rows of a restore, a standby or an import now, if so. Its next checkpoint ends that.
+    pub(super) fn refusal_of_rows(&self, at: &ReplicaContext<'_, D>) -> Option<Error> {
+        let has_rows = self.shard.table.memory_bytes() >= REFUSING_TABLE_BYTES;
+        (has_rows && at.driver.fill(Pool::Tables) >= Fill::Full).then(short_of_memory)
     }
 
     /// Lets the older half of the loaded runs leave memory if the node is short of it, except those that calls wait on.
