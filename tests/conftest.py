@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import pathlib
+import signal
 import tempfile
 from typing import Iterator
 
@@ -11,6 +12,11 @@ import pytest
 
 import stores
 from harness import Process, Server, add_search_attributes, process
+
+# A shell starts a background job with SIGINT ignored. The commands that tests interrupt would
+# inherit that.
+if signal.getsignal(signal.SIGINT) == signal.SIG_IGN:
+    signal.signal(signal.SIGINT, signal.default_int_handler)
 
 
 @pytest.fixture(scope="session")
