@@ -72,6 +72,8 @@ struct ShardsInner {
     /// Each backup that this node writes has a clone.
     backups: Arc<()>,
     hold_pace: Mutex<HoldPace>,
+    /// Held while a replica opens. Two callers would otherwise both open its rows.
+    opening: tokio::sync::Mutex<()>,
     search_turns: SearchTurns,
     turns: Turns,
 }
@@ -138,6 +140,7 @@ impl Shards {
             is_frozen: AtomicBool::default(),
             sent_members: Mutex::default(),
             taken: Mutex::default(),
+            opening: tokio::sync::Mutex::default(),
             meters: Mutex::default(),
             backups: Arc::default(),
             hold_pace: Mutex::default(),
@@ -173,6 +176,15 @@ impl Shards {
             false => self.inner.map.set(map),
         }
         *self.inner.moves.write() = moves;
+    }
+
+    /// Opens a replica unless this node has it. Returns true if it did.
+    pub(super) async fn ensure_replica(&self, id: ShardId) -> Result<bool> {
+        let _alone = self.inner.opening.lock().await;
+        if self.addr(id).is_some() {
+            return Ok(false);
+        }
+        self.open_replica(id).await.map(|_| true)
     }
 
     /// Returns to the founding slot map, as a standby does whose timeline goes on from before the first split.

@@ -163,8 +163,9 @@ impl Shards {
             let (wanted, group) = (routes.wanted(id), u64::from(id.0));
             let is_mine = wanted.contains(&me);
             if is_mine && self.addr(id).is_none() {
-                match self.open_replica(id).await {
-                    Ok(_) => info!(shard = %id, "creating a replica"),
+                match self.ensure_replica(id).await {
+                    Ok(true) => info!(shard = %id, "creating a replica"),
+                    Ok(false) => {}
                     Err(error) => {
                         warn!(shard = %id, %error, "a replica cannot be opened");
                         is_done = false;
