@@ -27,7 +27,7 @@ use serde::{Serialize, de::DeserializeOwned};
 use crate::{EnvelopeError, decode, encode};
 
 /// The newest protocol that this release speaks.
-pub const PROTOCOL: u8 = 12;
+pub const PROTOCOL: u8 = 13;
 /// The oldest protocol that it speaks, so that nodes can be upgraded from earlier releases one by one.
 pub const PROTOCOL_OLDEST: u8 = 2;
 /// First protocol in which a shard can start again empty: see `everspan_types::Renewal`.
@@ -113,6 +113,18 @@ pub const RESTING_PEERS: u8 = 12;
 pub const CONTINUOUS_BACKUPS: u8 = 12;
 /// First protocol in which shards may be frozen, and the meta group records the cluster's role.
 pub const CLUSTER_ROLES: u8 = 12;
+/// First protocol with limits on how many activities or workflows run at a time.
+pub const CONCURRENCY_LIMITS: u8 = 13;
+/// First protocol in which a namespace may have an archive, and shards keep closed runs until it has them.
+pub const ARCHIVES: u8 = 13;
+/// First protocol in which a namespace may be deleted so that it can be restored.
+pub const SOFT_DELETIONS: u8 = 13;
+/// First protocol in which a call names its authenticated caller, for the events that it causes.
+pub const PRINCIPALS: u8 = 13;
+/// First protocol in which a batch operation may act on Nexus operations without a workflow.
+pub const OPERATION_BATCHES: u8 = 13;
+/// First protocol in which filters may have `NOW()`, and counts may group by any keyword.
+pub const GROUPED_COUNTS: u8 = 13;
 /// Format version of the envelope, in every protocol.
 const FORM: u8 = 2;
 

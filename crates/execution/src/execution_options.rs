@@ -133,6 +133,7 @@ impl Turn<'_> {
         let queue = self.state.workflow_queue();
         update.check(&queue.name, |version| self.ctx.routing.has(&queue, version))?;
         let (options, is_changed) = self.apply_options(&update);
+        #[expect(deprecated, reason = "clients of earlier releases read it")]
         Ok(UpdateWorkflowExecutionOptionsResponse {
             workflow_execution_options: Some(options),
             update_time: is_changed.then(|| self.ctx.now.to_proto()),

@@ -182,6 +182,8 @@ impl Namespace {
                 standalone_activity_start_delay: false,
                 standalone_activity_batch_operations: false,
                 standalone_activity_operator_commands: false,
+                standalone_nexus_operation_batch_operations: false,
+                standalone_nexus_operation_nexus_handler_callbacks: false,
             }),
             supports_schedules: true,
             ..Default::default()

@@ -66,6 +66,7 @@ impl QueueConfig {
                 .as_ref()
                 .map(RateLimit::to_proto),
             fairness_weight_overrides: self.weights.clone().into_iter().collect(),
+            queue_concurrency_limit: None,
         }
     }
 

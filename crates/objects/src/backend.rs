@@ -1,5 +1,7 @@
 //! What buckets and directories have in common: stored bytes under names.
 
+use std::ops::Range;
+
 use async_trait::async_trait;
 use bytes::Bytes;
 
@@ -27,6 +29,8 @@ pub(crate) enum BackendError {
 pub(crate) trait Backend: Send + Sync {
     async fn write(&self, name: &str, stored: Bytes, mode: WriteMode) -> Result<(), BackendError>;
     async fn read(&self, name: &str) -> Result<Bytes, BackendError>;
+    /// A part that is not empty. It is shorter if the object ends before it.
+    async fn read_range(&self, name: &str, range: Range<u64>) -> Result<Bytes, BackendError>;
     /// The last parts of the names directly in a folder, in any order.
     async fn list(&self, folder: &str) -> Result<Vec<String>, BackendError>;
     /// Missing objects are no error.

@@ -2,6 +2,7 @@
 
 use std::{
     error::Error,
+    ops::Range,
     sync::{Arc, Mutex, PoisonError},
 };
 
@@ -113,6 +114,15 @@ impl Backend for BucketBackend {
         let session = self.session().await?;
         match session.client.get(&self.path(name)).await {
             Ok(found) => found.bytes().await.map_err(|error| session.failure(&error)),
+            Err(object_store::Error::NotFound { .. }) => Err(BackendError::Missing),
+            Err(error) => Err(session.failure(&error)),
+        }
+    }
+
+    async fn read_range(&self, name: &str, range: Range<u64>) -> Result<Bytes, BackendError> {
+        let session = self.session().await?;
+        match session.client.get_range(&self.path(name), range).await {
+            Ok(found) => Ok(found),
             Err(object_store::Error::NotFound { .. }) => Err(BackendError::Missing),
             Err(error) => Err(session.failure(&error)),
         }

@@ -2,7 +2,8 @@
 
 use std::{
     fs::{self, DirBuilder, File, OpenOptions},
-    io::{self, ErrorKind, Read, Write},
+    io::{self, ErrorKind, Read, Seek, SeekFrom, Write},
+    ops::Range,
     os::unix::fs::{DirBuilderExt, OpenOptionsExt},
     path::{Path, PathBuf},
     sync::{
@@ -82,7 +83,12 @@ impl Backend for Directory {
 
     async fn read(&self, name: &str) -> Result<Bytes, BackendError> {
         let name = PathBuf::from(name);
-        self.run(move |root| root.read(&name)).await
+        self.run(move |root| root.read(&name, 0..u64::MAX)).await
+    }
+
+    async fn read_range(&self, name: &str, range: Range<u64>) -> Result<Bytes, BackendError> {
+        let name = PathBuf::from(name);
+        self.run(move |root| root.read(&name, range)).await
     }
 
     async fn list(&self, folder: &str) -> Result<Vec<String>, BackendError> {
@@ -196,8 +202,8 @@ impl Root {
         }
     }
 
-    fn read(&self, name: &Path) -> Result<Bytes, BackendError> {
-        let file = match File::open(self.path.join(name)) {
+    fn read(&self, name: &Path, range: Range<u64>) -> Result<Bytes, BackendError> {
+        let mut file = match File::open(self.path.join(name)) {
             Err(error) if is_absent(&error) => return self.check().and(Err(BackendError::Missing)),
             opened => opened?,
         };
@@ -205,9 +211,11 @@ impl Root {
         if found.is_dir() {
             return Err(BackendError::Missing);
         }
-        let size = usize::try_from(found.len()).ok().filter(|size| *size <= STORED_BYTES_MAX);
+        let length = range.end.min(found.len()).saturating_sub(range.start);
+        let size = usize::try_from(length).ok().filter(|size| *size <= STORED_BYTES_MAX);
         let mut stored = Vec::with_capacity(size.ok_or(BackendError::TooLarge)?);
-        file.take(found.len()).read_to_end(&mut stored)?;
+        file.seek(SeekFrom::Start(range.start))?;
+        file.take(length).read_to_end(&mut stored)?;
         Ok(stored.into())
     }
 

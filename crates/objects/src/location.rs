@@ -75,6 +75,43 @@ impl StoreLocation {
     pub fn as_str(&self) -> &str {
         &self.text
     }
+
+    /// The folder of this store that `inner` names, which is empty for the store itself. None if `inner` lies
+    /// elsewhere, or has a part such as `..` that no name of an object may have.
+    #[must_use]
+    pub fn folder_of(&self, inner: &Self) -> Option<String> {
+        let folder = match (&self.medium, &inner.medium) {
+            (Medium::Directory(outer), Medium::Directory(inner)) => {
+                let parts = inner.strip_prefix(outer).ok()?.iter().map(|part| part.to_str());
+                parts.collect::<Option<Vec<_>>>()?.join("/")
+            }
+            (Medium::Bucket(outer), Medium::Bucket(inner)) => {
+                if (outer.cloud, &outer.name, &outer.account)
+                    != (inner.cloud, &inner.name, &inner.account)
+                {
+                    return None;
+                }
+                match inner.prefix.strip_prefix(&outer.prefix)? {
+                    rest if rest.is_empty() || outer.prefix.is_empty() => rest.to_owned(),
+                    rest => rest.strip_prefix('/')?.to_owned(),
+                }
+            }
+            _ => return None,
+        };
+        let is_fine = |part: &str| is_part_of_prefix(part) && !part.starts_with('.');
+        (folder.is_empty() || folder.split('/').all(is_fine)).then_some(folder)
+    }
+
+    /// True if the store is a directory in which the way to a folder leads through a symbolic link. It reads the disk.
+    #[must_use]
+    pub fn has_link_to(&self, folder: &str) -> bool {
+        let Medium::Directory(root) = &self.medium else { return false };
+        let mut path = root.clone();
+        folder.split('/').filter(|part| !part.is_empty()).any(|part| {
+            path.push(part);
+            path.is_symlink()
+        })
+    }
 }
 
 fn unknown_form() -> StoreError {
@@ -128,14 +165,18 @@ fn of_url(scheme: &str, rest: &str) -> Result<Medium, StoreError> {
         return Err(invalid("the name of a bucket has only letters, digits, '.', '-' and '_'"));
     }
     let prefix = prefix.trim_end_matches('/');
-    let is_fine = |part: &str| is_plain(&part.replace(['=', '+'], "-"));
-    if !prefix.is_empty() && !prefix.split('/').all(is_fine) {
+    if !prefix.is_empty() && !prefix.split('/').all(is_part_of_prefix) {
         return Err(invalid(
             "the prefix of a store has only letters, digits, '.', '-', '_', '=' and '+' between single slashes",
         ));
     }
     let account = account.map(str::to_owned);
     Ok(Medium::Bucket(Bucket { cloud, name: name.into(), account, prefix: prefix.into() }))
+}
+
+/// Like [`is_plain`], but also with `=` and `+`.
+pub(crate) fn is_part_of_prefix(part: &str) -> bool {
+    is_plain(&part.replace(['=', '+'], "-"))
 }
 
 /// True for one part of a name that means the same in a URL and in a directory.

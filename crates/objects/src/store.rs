@@ -18,7 +18,7 @@ use crate::{
     directory::Directory,
     envelope::{seal, unseal},
     keys,
-    location::{Medium, is_plain},
+    location::{Medium, is_part_of_prefix},
 };
 
 /// Longest name of an object. S3 allows 1,024 bytes with the prefix.
@@ -26,8 +26,8 @@ const NAME_BYTES_MAX: usize = 512;
 
 /// The objects below one URL. Cloning is cheap. Every request ends within a bounded time.
 ///
-/// A name has letters, digits, `.`, `-` and `_` between slashes, and no part of it begins with a dot. Any other is
-/// [`StoreError::Invalid`]. A missing bucket or directory is [`StoreError::Unavailable`], never an empty store.
+/// A name has letters, digits, `.`, `-`, `_`, `=` and `+` between slashes, and no part of it begins with a dot. Any
+/// other is [`StoreError::Invalid`]. A missing bucket or directory is [`StoreError::Unavailable`], never an empty store.
 #[derive(Clone)]
 pub struct ObjectStore(Arc<OpenStore>);
 
@@ -48,10 +48,10 @@ impl fmt::Debug for ObjectStore {
 }
 
 fn is_name_part(part: &str) -> bool {
-    is_plain(part) && !part.starts_with('.')
+    is_part_of_prefix(part) && !part.starts_with('.')
 }
 
-fn check_name(name: &str) -> Result<(), StoreError> {
+pub(crate) fn check_name(name: &str) -> Result<(), StoreError> {
     if name.len() <= NAME_BYTES_MAX && name.split('/').all(is_name_part) {
         return Ok(());
     }
@@ -101,9 +101,24 @@ impl ObjectStore {
     /// [`StoreError::Exists`], and those of [`Self::put`].
     pub async fn create(&self, name: &str, body: Bytes) -> Result<u64, StoreError> {
         let stored = self.seal(name, body.clone()).await?;
+        let size = stored.len() as u64;
+        let Some(found) = self.write_new(name, stored).await? else { return Ok(size) };
+        let (size, own_name) = (found.len() as u64, name.to_owned());
+        let is_same = self.with_keys(name, move |keys, allows_unencrypted| {
+            Ok(unseal(&own_name, &found, keys, allows_unencrypted).is_ok_and(|found| found == body))
+        });
+        if is_same.await? { Ok(size) } else { Err(StoreError::Exists { name: name.into() }) }
+    }
+
+    /// Writes stored bytes unless an object has the name. Returns that object's stored bytes then.
+    pub(crate) async fn write_new(
+        &self,
+        name: &str,
+        stored: Bytes,
+    ) -> Result<Option<Bytes>, StoreError> {
         let backend = &self.0.backend;
         let found = match backend.write(name, stored.clone(), WriteMode::Create).await {
-            Ok(()) => return Ok(stored.len() as u64),
+            Ok(()) => return Ok(None),
             Err(BackendError::Exists) => match backend.read(name).await {
                 Err(BackendError::Missing) => {
                     Err(BackendError::Failed("the object exists, but cannot be read yet".into()))
@@ -114,18 +129,19 @@ impl ObjectStore {
                 if !self.0.has_passed_probe.load(Ordering::Relaxed) =>
             {
                 match backend.read(name).await {
-                    Err(BackendError::Missing) => return self.overwrite(name, stored).await,
+                    Err(BackendError::Missing) => {
+                        return self.overwrite(name, stored).await.map(|_| None);
+                    }
                     found => found,
                 }
             }
             Err(error) => Err(error),
         };
-        let found = found.map_err(|error| self.failure("write", name, error))?;
-        let (size, own_name) = (found.len() as u64, name.to_owned());
-        let is_same = self.with_keys(name, move |keys, allows_unencrypted| {
-            Ok(unseal(&own_name, &found, keys, allows_unencrypted).is_ok_and(|found| found == body))
-        });
-        if is_same.await? { Ok(size) } else { Err(StoreError::Exists { name: name.into() }) }
+        found.map(Some).map_err(|error| self.failure("write", name, error))
+    }
+
+    pub(crate) fn backend(&self) -> &dyn Backend {
+        self.0.backend.as_ref()
     }
 
     /// Reads and checks an object.
@@ -197,7 +213,7 @@ impl ObjectStore {
         }
     }
 
-    async fn overwrite(&self, name: &str, stored: Bytes) -> Result<u64, StoreError> {
+    pub(crate) async fn overwrite(&self, name: &str, stored: Bytes) -> Result<u64, StoreError> {
         let size = stored.len() as u64;
         let written = self.0.backend.write(name, stored, WriteMode::Overwrite).await;
         written.map(|()| size).map_err(|error| self.failure("write", name, error))
@@ -220,7 +236,7 @@ impl ObjectStore {
         blocking(run).await.map_err(|error| self.failure("process", name, error))?
     }
 
-    fn failure(&self, verb: &str, name: &str, error: BackendError) -> StoreError {
+    pub(crate) fn failure(&self, verb: &str, name: &str, error: BackendError) -> StoreError {
         let name = name.to_owned();
         match error {
             BackendError::Missing => StoreError::Missing { name },

@@ -99,6 +99,7 @@ pub(super) fn apply(
                 retry_policy: Some(retry.to_proto()),
                 use_workflow_build_id: a.use_workflow_build_id,
                 priority: a.priority.clone(),
+                session_options: None,
             },
         ),
         summary,

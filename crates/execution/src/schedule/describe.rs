@@ -85,6 +85,7 @@ pub(super) fn described(info: &Info, schedule: &Schedule, now: Time) -> Schedule
         update_time: p.updated.map(Time::to_proto),
         invalid_schedule_error: error,
         state_size_bytes: 0,
+        time_skipping_info: None,
     }
 }
 

@@ -146,6 +146,7 @@ impl Run {
         Ok(Some(Reply::PollActivityExecution(Box::new(api::PollActivityExecutionResponse {
             run_id: self.id().to_string(),
             outcome: activity::outcome(&self.state, &last),
+            propagated_nexus_serialization_context: None,
         }))))
     }
 }

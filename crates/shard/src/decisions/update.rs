@@ -163,6 +163,7 @@ impl Run {
                     outcome,
                     stage: stage as i32,
                     update_ref: Some(self.update_ref(&waiter.update_id)),
+                    propagated_nexus_serialization_context: None,
                 };
                 Ok(Reply::PollWorkflowExecutionUpdate(Box::new(response)))
             }
@@ -185,6 +186,7 @@ impl Run {
             outcome,
             stage: stage as i32,
             link: (stage >= Stage::Accepted).then(Link::default),
+            propagated_nexus_serialization_context: None,
         }
     }
 

@@ -63,6 +63,7 @@ pub fn poll(state: &State, last: &HistoryEvent) -> PollNexusOperationExecutionRe
             OperationOutcome::Result(result) => Polled::Result(result),
             OperationOutcome::Failure(failure) => Polled::Failure(*failure),
         }),
+        propagated_nexus_serialization_context: None,
     }
 }
 

@@ -1,0 +1,1 @@
+//! Writes closed runs to the archive, and reads them there.

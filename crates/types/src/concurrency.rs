@@ -1,0 +1,391 @@
+//! Limits on how many activities or workflows run at a time, and the gates that each of them must pass.
+//!
+//! The gates that an execution needs follow from the scopes of the limits alone, never from their places. So a key
+//! without a limit also passes its gate, which grants at once. A later limit on that key then counts what runs.
+
+use std::{collections::BTreeMap, fmt, sync::Arc};
+
+use everspan_base::{NamespaceId, Time};
+use everspan_proto::common::Payload;
+use serde::{Deserialize, Serialize};
+use serde_json::Value as Json;
+
+/// Longest key of a gate, in bytes. Stored: never changes.
+pub const GATE_KEY_MAX: usize = 255;
+
+/// What a concurrency limit counts. A namespace has at most one limit for each scope.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub enum ConcurrencyScope {
+    /// All activities of a task queue.
+    Activities { task_queue: String },
+    /// The activities of a task queue, for each fairness key.
+    ActivitiesByFairnessKey { task_queue: String },
+    /// All workflows of a type.
+    Workflows { workflow_type: String },
+    /// The workflows of one type or of all, for each fairness key.
+    WorkflowsByFairnessKey { workflow_type: Option<String> },
+    /// The workflows of one type or of all, for each value of a search attribute.
+    WorkflowsByAttribute { workflow_type: Option<String>, attribute: String },
+}
+
+impl ConcurrencyScope {
+    /// True if each key has a gate of its own. Otherwise there is one gate, whose key is empty.
+    #[must_use]
+    pub fn is_by_key(&self) -> bool {
+        !matches!(self, Self::Activities { .. } | Self::Workflows { .. })
+    }
+
+    /// The task queue, if the limit counts activities. Otherwise it counts workflows.
+    #[must_use]
+    pub fn task_queue(&self) -> Option<&str> {
+        match self {
+            Self::Activities { task_queue } | Self::ActivitiesByFairnessKey { task_queue } => {
+                Some(task_queue)
+            }
+            _ => None,
+        }
+    }
+
+    /// The workflow type, if the limit counts workflows of only one.
+    #[must_use]
+    pub fn workflow_type(&self) -> Option<&str> {
+        match self {
+            Self::Workflows { workflow_type } => Some(workflow_type),
+            Self::WorkflowsByFairnessKey { workflow_type }
+            | Self::WorkflowsByAttribute { workflow_type, .. } => workflow_type.as_deref(),
+            Self::Activities { .. } | Self::ActivitiesByFairnessKey { .. } => None,
+        }
+    }
+
+    /// The search attribute whose values are the keys, if any.
+    #[must_use]
+    pub fn attribute(&self) -> Option<&str> {
+        match self {
+            Self::WorkflowsByAttribute { attribute, .. } => Some(attribute),
+            _ => None,
+        }
+    }
+}
+
+/// As in "activities of task queue mail, for each fairness key". Names are not escaped.
+impl fmt::Display for ConcurrencyScope {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match (self.task_queue(), self.workflow_type()) {
+            (Some(queue), _) => write!(f, "activities of task queue {queue}")?,
+            (None, Some(name)) => write!(f, "workflows of type {name}")?,
+            (None, None) => f.write_str("workflows of all types")?,
+        }
+        match self.attribute() {
+            Some(attribute) => write!(f, ", for each {attribute}"),
+            None if self.is_by_key() => f.write_str(", for each fairness key"),
+            None => Ok(()),
+        }
+    }
+}
+
+/// How many holders a gate admits.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub enum Places {
+    /// 0 admits nothing.
+    AtMost(u32),
+    Unlimited,
+}
+
+impl Places {
+    /// True if a gate with this many holders admits one more.
+    #[must_use]
+    pub fn admits(self, holders: u64) -> bool {
+        self.count().is_none_or(|places| holders < u64::from(places))
+    }
+
+    /// None if unlimited.
+    #[must_use]
+    pub fn count(self) -> Option<u32> {
+        match self {
+            Self::AtMost(places) => Some(places),
+            Self::Unlimited => None,
+        }
+    }
+}
+
+impl From<Option<u32>> for Places {
+    fn from(count: Option<u32>) -> Self {
+        count.map_or(Self::Unlimited, Self::AtMost)
+    }
+}
+
+impl fmt::Display for Places {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::AtMost(places) => places.fmt(f),
+            Self::Unlimited => f.write_str("unlimited"),
+        }
+    }
+}
+
+/// The stage of a concurrency limit. It moves from the first to the second once.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ConcurrencyState {
+    /// The shards count what ran before the limit. Its gates queue requests and grant nothing.
+    Counting,
+    Active,
+}
+
+/// A limit on how many activities or workflows run at a time.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ConcurrencyLimit {
+    /// Counts from 1 within the namespace, and is never used again.
+    pub number: u64,
+    /// Never changes.
+    pub scope: ConcurrencyScope,
+    /// The places of each gate without an override.
+    pub places: Places,
+    /// The places of single keys. Empty unless the limit is by key.
+    pub overrides: BTreeMap<String, Places>,
+    pub state: ConcurrencyState,
+    /// The namespace's [`ConcurrencyLimits::revision`] after the last change of this limit.
+    pub revision: u64,
+    /// Why a user last changed it.
+    pub reason: String,
+    /// Who last changed it.
+    pub identity: String,
+    /// When a user last changed it.
+    pub time: Time,
+}
+
+impl ConcurrencyLimit {
+    /// A new limit without overrides, reason or identity.
+    #[must_use]
+    pub fn new(number: u64, scope: ConcurrencyScope, places: Places) -> Self {
+        Self {
+            number,
+            scope,
+            places,
+            overrides: BTreeMap::new(),
+            state: ConcurrencyState::Counting,
+            revision: 0,
+            reason: String::new(),
+            identity: String::new(),
+            time: Time::ZERO,
+        }
+    }
+
+    /// The places of the gate with this key, whatever the limit's state.
+    #[must_use]
+    pub fn places_of(&self, key: &str) -> Places {
+        self.overrides.get(key).copied().unwrap_or(self.places)
+    }
+
+    /// True if the gate with this key and this many holders may grant a place now.
+    #[must_use]
+    pub fn admits(&self, key: &str, holders: u64) -> bool {
+        self.state == ConcurrencyState::Active && self.places_of(key).admits(holders)
+    }
+}
+
+/// Identifies a gate: the holders and waiters of one limit for one key.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct GateName {
+    pub namespace: NamespaceId,
+    /// The limit's number.
+    pub limit: u64,
+    /// At most [`GATE_KEY_MAX`] bytes. Empty if and only if the limit is not by key.
+    pub key: String,
+}
+
+impl GateName {
+    /// An execution acquires its gates in ascending order of this, so that no two wait for each other.
+    #[must_use]
+    pub fn rank(&self) -> (bool, u64) {
+        (self.key.is_empty(), self.limit)
+    }
+}
+
+/// What a node knows of a limit's number.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LimitStatus<'a> {
+    Exists(&'a ConcurrencyLimit),
+    /// The limit is gone for good.
+    Removed,
+    /// The limit is newer than this node's copy of the meta group's state.
+    NotYetKnown,
+}
+
+/// The concurrency limits of a namespace that has or had some.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ConcurrencyLimits {
+    pub namespace: NamespaceId,
+    /// The highest number that a limit ever had.
+    pub last_number: u64,
+    /// Rises with each change of a limit, including its activation and its removal.
+    pub revision: u64,
+    /// By number.
+    pub limits: BTreeMap<u64, Arc<ConcurrencyLimit>>,
+}
+
+impl ConcurrencyLimits {
+    /// The state before the first limit.
+    #[must_use]
+    pub fn new(namespace: NamespaceId) -> Self {
+        Self { namespace, last_number: 0, revision: 0, limits: BTreeMap::new() }
+    }
+
+    /// The state of a namespace that is gone for good: all limits are removed.
+    #[must_use]
+    pub fn purged(namespace: NamespaceId) -> Self {
+        Self { last_number: u64::MAX, revision: u64::MAX, ..Self::new(namespace) }
+    }
+
+    /// What is known of the limit with this number.
+    #[must_use]
+    pub fn status(&self, number: u64) -> LimitStatus<'_> {
+        match self.limits.get(&number) {
+            Some(limit) => LimitStatus::Exists(limit),
+            None if number <= self.last_number => LimitStatus::Removed,
+            None => LimitStatus::NotYetKnown,
+        }
+    }
+
+    /// The limit with this scope.
+    #[must_use]
+    pub fn find(&self, scope: &ConcurrencyScope) -> Option<&Arc<ConcurrencyLimit>> {
+        self.limits.values().find(|limit| limit.scope == *scope)
+    }
+
+    /// The places of a gate. None unless its limit exists.
+    #[must_use]
+    pub fn places_of(&self, gate: &GateName) -> Option<Places> {
+        Some(self.limits.get(&gate.limit)?.places_of(&gate.key))
+    }
+
+    /// The gates that an attempt of an activity needs, in the order of acquisition. `task_queue` is the name that
+    /// users know.
+    #[must_use]
+    pub fn activity_gates(&self, task_queue: &str, fairness_key: &str) -> Vec<GateName> {
+        self.gates(|scope| match scope.task_queue() {
+            Some(queue) if queue == task_queue && scope.is_by_key() => gate_key(fairness_key),
+            Some(queue) if queue == task_queue => Some(String::new()),
+            _ => None,
+        })
+    }
+
+    /// The gates that a workflow needs, in the order of acquisition. `attribute` looks up its search attributes.
+    #[must_use]
+    pub fn workflow_gates<'a>(
+        &self,
+        workflow_type: &str,
+        fairness_key: &str,
+        attribute: impl Fn(&str) -> Option<&'a Payload>,
+    ) -> Vec<GateName> {
+        self.gates(|scope| {
+            let is_other_type = scope.workflow_type().is_some_and(|name| name != workflow_type);
+            if scope.task_queue().is_some() || is_other_type {
+                return None;
+            }
+            match scope.attribute() {
+                Some(name) => attribute_key(attribute(name)?),
+                None if scope.is_by_key() => gate_key(fairness_key),
+                None => Some(String::new()),
+            }
+        })
+    }
+
+    fn gates(&self, key_in: impl Fn(&ConcurrencyScope) -> Option<String>) -> Vec<GateName> {
+        let gate = |limit: &Arc<ConcurrencyLimit>| {
+            let key = key_in(&limit.scope)?;
+            Some(GateName { namespace: self.namespace, limit: limit.number, key })
+        };
+        let mut gates: Vec<GateName> = self.limits.values().filter_map(gate).collect();
+        gates.sort_by_key(GateName::rank);
+        gates
+    }
+}
+
+/// The key of the gate for a fairness key or an attribute's value. None for an empty one. A value that is too long
+/// ends with a checksum of the whole.
+#[must_use]
+pub fn gate_key(value: &str) -> Option<String> {
+    if value.len() <= GATE_KEY_MAX {
+        return (!value.is_empty()).then(|| value.to_owned());
+    }
+    let checksum = format!("…{:08x}", crc32fast::hash(value.as_bytes()));
+    let mut starts = (0..=GATE_KEY_MAX - checksum.len()).rev().filter_map(|end| value.get(..end));
+    Some(starts.next().unwrap_or_default().to_owned() + &checksum)
+}
+
+/// The key of the gate for a search attribute's value. A list counts as its first element.
+fn attribute_key(payload: &Payload) -> Option<String> {
+    let value = match serde_json::from_slice(&payload.data).ok()? {
+        Json::Array(all) => all.into_iter().next()?,
+        value => value,
+    };
+    match value {
+        Json::String(text) => gate_key(&text),
+        Json::Number(_) | Json::Bool(_) => gate_key(&value.to_string()),
+        _ => None,
+    }
+}
+
+/// What a node knows of a namespace's concurrency limits.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum KnownLimits {
+    /// The node's copy of the meta group's state lacks the namespace. No task may start.
+    Unknown,
+    /// The namespace never had a limit.
+    None,
+    /// It has or had some.
+    Some(Arc<ConcurrencyLimits>),
+}
+
+/// A node's copy of the concurrency limits of all namespaces. It may lag behind the meta group.
+pub trait ConcurrencySource: Send + Sync {
+    /// The limits of a namespace.
+    fn of(&self, namespace: NamespaceId) -> KnownLimits;
+    /// The limits of all namespaces that have or had some, except purged ones.
+    fn all(&self) -> Vec<Arc<ConcurrencyLimits>>;
+}
+
+/// How a shard looks up concurrency limits. By default, there are none.
+#[derive(Clone, Default)]
+pub struct ConcurrencyLookup(Option<Arc<dyn ConcurrencySource>>);
+
+impl ConcurrencyLookup {
+    /// Uses `source` for each lookup.
+    #[must_use]
+    pub fn new(source: Arc<dyn ConcurrencySource>) -> Self {
+        Self(Some(source))
+    }
+
+    /// See [`ConcurrencySource::of`].
+    #[must_use]
+    pub fn of(&self, namespace: NamespaceId) -> KnownLimits {
+        self.0.as_ref().map_or(KnownLimits::None, |source| source.of(namespace))
+    }
+
+    /// See [`ConcurrencySource::all`].
+    #[must_use]
+    pub fn all(&self) -> Vec<Arc<ConcurrencyLimits>> {
+        self.0.as_ref().map(|source| source.all()).unwrap_or_default()
+    }
+}
+
+impl fmt::Debug for ConcurrencyLookup {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("ConcurrencyLookup")
+    }
+}
+
+/// Limits that never change, for tests.
+impl ConcurrencySource for ConcurrencyLimits {
+    fn of(&self, namespace: NamespaceId) -> KnownLimits {
+        if namespace == self.namespace {
+            KnownLimits::Some(Arc::new(self.clone()))
+        } else {
+            KnownLimits::None
+        }
+    }
+
+    fn all(&self) -> Vec<Arc<ConcurrencyLimits>> {
+        vec![Arc::new(self.clone())]
+    }
+}
