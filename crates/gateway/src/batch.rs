@@ -8,7 +8,7 @@ use everspan_proto::{
     enums::{ExecutionType, ResetType},
     workflowservice::{StartBatchOperationRequest, start_batch_operation_request::Operation},
 };
-use everspan_rpcs::batch::is_for_activities;
+use everspan_rpcs::batch::execution_type;
 use everspan_types::{Error, Result};
 
 const NO_ACTIVITY: &str = "Either activity type must be set, or match all should be set to true";
@@ -32,17 +32,28 @@ fn name(operation: &Operation) -> String {
         Operation::CancelActivitiesOperation(_) => "CancelActivitiesOperation",
         Operation::TerminateActivitiesOperation(_) => "TerminateActivitiesOperation",
         Operation::DeleteActivitiesOperation(_) => "DeleteActivitiesOperation",
+        Operation::CancelNexusOperationsOperation(_) => "CancelNexusOperationsOperation",
+        Operation::TerminateNexusOperationsOperation(_) => "TerminateNexusOperationsOperation",
+        Operation::DeleteNexusOperationsOperation(_) => "DeleteNexusOperationsOperation",
     };
     format!("*workflowservice.StartBatchOperationRequest_{name}")
 }
 
-/// Validates a request on its own. `has_activities` is true if every node supports activities without a workflow.
+fn type_name(kind: ExecutionType) -> &'static str {
+    match kind {
+        ExecutionType::Workflow => "Workflow",
+        ExecutionType::Activity => "Activity",
+        ExecutionType::NexusOperation => "NexusOperation",
+        ExecutionType::Unspecified => "Unspecified",
+    }
+}
+
+/// Validates a request on its own. `is_supported` is true if every node can run a job for its type of executions.
 ///
 /// # Errors
 /// `INVALID_ARGUMENT`.
-pub(crate) fn check(r: &StartBatchOperationRequest, has_activities: bool) -> Result<()> {
-    let is_for_activities = is_for_activities(r);
-    if let Some(operation) = r.operation.as_ref().filter(|_| is_for_activities && !has_activities) {
+pub(crate) fn check(r: &StartBatchOperationRequest, is_supported: bool) -> Result<()> {
+    if let Some(operation) = r.operation.as_ref().filter(|_| !is_supported) {
         return invalid(format!(
             "The operation type {} is not supported for this namespace",
             name(operation)
@@ -70,12 +81,7 @@ pub(crate) fn check(r: &StartBatchOperationRequest, has_activities: bool) -> Res
         );
     }
     for (place, execution) in r.target_executions.iter().enumerate() {
-        let wanted = if is_for_activities { "Activity" } else { "Workflow" };
-        let kind = match execution.r#type() {
-            ExecutionType::Workflow => "Workflow",
-            ExecutionType::Activity => "Activity",
-            _ => "Unspecified",
-        };
+        let (kind, wanted) = (type_name(execution.r#type()), type_name(execution_type(r)));
         if kind != wanted {
             return invalid(format!(
                 "target_executions[{place}] has type {kind}, but operation {} requires {wanted}",

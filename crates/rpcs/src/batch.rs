@@ -7,17 +7,22 @@ use everspan_proto::{
     workflowservice::{StartBatchOperationRequest, start_batch_operation_request::Operation},
 };
 
-/// True if an operation applies to activities without a workflow, rather than to workflows.
+/// The type of the executions that a request applies to.
 #[must_use]
-pub fn is_for_activities(request: &StartBatchOperationRequest) -> bool {
-    matches!(
-        request.operation,
+pub fn execution_type(request: &StartBatchOperationRequest) -> ExecutionType {
+    match request.operation {
         Some(
             Operation::TerminateActivitiesOperation(_)
-                | Operation::CancelActivitiesOperation(_)
-                | Operation::DeleteActivitiesOperation(_)
-        )
-    )
+            | Operation::CancelActivitiesOperation(_)
+            | Operation::DeleteActivitiesOperation(_),
+        ) => ExecutionType::Activity,
+        Some(
+            Operation::TerminateNexusOperationsOperation(_)
+            | Operation::CancelNexusOperationsOperation(_)
+            | Operation::DeleteNexusOperationsOperation(_),
+        ) => ExecutionType::NexusOperation,
+        _ => ExecutionType::Workflow,
+    }
 }
 
 /// The executions that a request names, as the API shows them.
@@ -29,10 +34,7 @@ pub fn named(request: &StartBatchOperationRequest) -> Vec<Execution> {
     // Clients still send deprecated fields. They name the same kind of execution as the operation.
     #[allow(deprecated)]
     let given = request.executions.iter();
-    let kind = match is_for_activities(request) {
-        true => ExecutionType::Activity,
-        false => ExecutionType::Workflow,
-    };
+    let kind = execution_type(request);
     let unified = given.map(|execution| Execution {
         r#type: kind as i32,
         business_id: execution.workflow_id.clone(),
@@ -56,7 +58,8 @@ pub fn filter(request: &StartBatchOperationRequest) -> String {
         Some(
             Operation::DeletionOperation(_)
             | Operation::ResetOperation(_)
-            | Operation::DeleteActivitiesOperation(_),
+            | Operation::DeleteActivitiesOperation(_)
+            | Operation::DeleteNexusOperationsOperation(_),
         ) => query,
         _ => format!("({query}) AND (ExecutionStatus = 'Running' OR ExecutionStatus = 'Paused')"),
     }

@@ -6,16 +6,17 @@ use everspan_execution::standalone::StandaloneKind;
 use everspan_meta::{BatchJob, BatchName, BatchOrder, BatchState, Namespace};
 use everspan_proto::{
     batch::BatchOperationInfo,
-    enums::{BatchOperationState, BatchOperationType},
+    enums::{BatchOperationState, BatchOperationType, ExecutionType},
     workflowservice::{self as api, start_batch_operation_request::Operation},
 };
 use everspan_rpcs::batch;
-use everspan_types::{Error, Result, Time};
+use everspan_types::{Error, Result, Time, wire::OPERATION_BATCHES};
+use everspan_visibility::Query;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use uuid::Uuid;
 
-use super::{CallContext, Frontend, activities::activity_query};
+use super::{CallContext, Frontend, activities::activity_query, nexus_operations::operation_query};
 use crate::{paging::take_page, validate};
 
 /// Sort key of a job in a list: running jobs first, then those that closed last. Also the page token.
@@ -58,6 +59,13 @@ fn kind(job: &BatchJob) -> (BatchOperationType, &str) {
         Some(Operation::CancelActivitiesOperation(o)) => (Kind::CancelActivity, &o.identity),
         Some(Operation::TerminateActivitiesOperation(o)) => (Kind::TerminateActivity, &o.identity),
         Some(Operation::DeleteActivitiesOperation(_)) => (Kind::DeleteActivity, ""),
+        Some(Operation::CancelNexusOperationsOperation(o)) => {
+            (Kind::CancelNexusOperation, &o.identity)
+        }
+        Some(Operation::TerminateNexusOperationsOperation(o)) => {
+            (Kind::TerminateNexusOperation, &o.identity)
+        }
+        Some(Operation::DeleteNexusOperationsOperation(_)) => (Kind::DeleteNexusOperation, ""),
     }
 }
 
@@ -72,14 +80,14 @@ fn check_batch_query(
     frontend: &Frontend,
     namespace: &Namespace,
     query: &str,
-    is_for_activities: bool,
-) -> Result<()> {
-    let parsed = if is_for_activities {
-        activity_query(namespace, query)
-    } else {
-        frontend.parse(namespace, query)
+    kind: ExecutionType,
+) -> Result<Query> {
+    let parsed = match kind {
+        ExecutionType::Activity => activity_query(namespace, query),
+        ExecutionType::NexusOperation => operation_query(namespace, query),
+        ExecutionType::Workflow | ExecutionType::Unspecified => frontend.parse(namespace, query),
     };
-    parsed.map(drop).map_err(|error| match error {
+    parsed.map_err(|error| match error {
         Error::InvalidArgument(text) => {
             let why = text.strip_prefix("invalid query: ").unwrap_or(&text);
             let why = why.strip_prefix("malformed SQL query: ").unwrap_or(why);
@@ -90,22 +98,47 @@ fn check_batch_query(
 }
 
 impl Frontend {
+    /// True if every node can run a job for executions of this type.
+    pub(super) fn has_batches_of(&self, kind: ExecutionType) -> bool {
+        match kind {
+            ExecutionType::Activity => self.has(StandaloneKind::Activity),
+            ExecutionType::NexusOperation => {
+                self.peers().is_alone() || self.peers().protocol() >= OPERATION_BATCHES
+            }
+            ExecutionType::Workflow | ExecutionType::Unspecified => true,
+        }
+    }
+
     pub(crate) async fn start_batch_operation(
         &self,
         cx: CallContext,
         mut r: api::StartBatchOperationRequest,
     ) -> Result<api::StartBatchOperationResponse> {
         let namespace = self.namespace(&r.namespace)?;
-        crate::batch::check(&r, self.has(StandaloneKind::Activity))?;
+        let kind = batch::execution_type(&r);
+        crate::batch::check(&r, self.has_batches_of(kind))?;
+        // Otherwise the job would fail for each execution.
+        match &r.operation {
+            Some(Operation::CancelNexusOperationsOperation(o)) => {
+                self.check_reason(&o.identity, &o.reason)?;
+            }
+            Some(Operation::TerminateNexusOperationsOperation(o)) => {
+                self.check_reason(&o.identity, &o.reason)?;
+            }
+            _ => {}
+        }
         if r.job_id.len() > self.limits().id_length_max {
             return Err(Error::invalid("JobId length exceeds limit."));
         }
         if !r.visibility_query.is_empty() {
             // Parse the client's filter first, so that error positions are right. Then parse the filter that is
             // used.
-            let is_for_activities = batch::is_for_activities(&r);
-            check_batch_query(self, &namespace, &r.visibility_query, is_for_activities)?;
-            check_batch_query(self, &namespace, &batch::filter(&r), is_for_activities)?;
+            let query = check_batch_query(self, &namespace, &r.visibility_query, kind)?;
+            // The job may run much later, and on a node that does not know NOW().
+            if let Some(absolute) = query.absolute_text(&r.visibility_query) {
+                r.visibility_query = absolute;
+            }
+            check_batch_query(self, &namespace, &batch::filter(&r), kind)?;
         }
         self.check_time_skipping_by(r.operation.as_mut())?;
         validate::blob(Some(&r), self.limits())?;

@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 use everspan_execution::{convert::checked_duration, standalone::StandaloneKind};
 use everspan_meta::{AttributeTypes, CLUSTER, Namespace, NamespaceLifecycle};
 use everspan_proto::{
-    enums::IndexedValueType,
+    enums::{ExecutionType, IndexedValueType},
     namespace::{NamespaceInfo, namespace_info},
     operatorservice as operator, workflowservice as api,
 };
@@ -74,6 +74,8 @@ impl Frontend {
             capabilities.standalone_activity_operator_commands = has_activities;
             capabilities.standalone_activity_batch_operations = has_activities;
             capabilities.standalone_nexus_operation = self.has(StandaloneKind::Operation);
+            capabilities.standalone_nexus_operation_batch_operations =
+                self.has_batches_of(ExecutionType::NexusOperation);
             capabilities.workflow_task_completion_pagination = self.takes_pages();
             capabilities.workflow_update_callbacks = self.has_outbound();
         }

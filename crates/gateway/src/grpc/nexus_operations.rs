@@ -15,12 +15,12 @@ use everspan_proto::{
     workflowservice::{self as api, count_nexus_operation_executions_response::AggregationGroup},
 };
 use everspan_types::{Error, Result, rpc::Request};
-use everspan_visibility::{Division, Value};
+use everspan_visibility::{Division, Query, Value};
 use uuid::Uuid;
 
 use super::{
     CallContext, Frontend,
-    standalone::{check_length, check_run, custom_attributes, duration},
+    standalone::{check_length, check_run, custom_attributes, duration, query_within},
 };
 use crate::validate;
 
@@ -184,7 +184,7 @@ impl Frontend {
         check_length("request_id", request_id, self.limits().id_length_max)
     }
 
-    fn check_reason(&self, identity: &str, reason: &str) -> Result<()> {
+    pub(super) fn check_reason(&self, identity: &str, reason: &str) -> Result<()> {
         check_length("identity", identity, self.limits().id_length_max)?;
         check_length("reason", reason, REASON_MAX)
     }
@@ -213,6 +213,11 @@ impl Frontend {
         let (count, groups) = (counted.count, groups.collect());
         Ok(api::CountNexusOperationExecutionsResponse { count, groups })
     }
+}
+
+/// Limits a client's filter to operations.
+pub(super) fn operation_query(namespace: &Namespace, text: &str) -> Result<Query> {
+    query_within(&LISTS, namespace, text)
 }
 
 /// An operation's entry in a list.

@@ -11,10 +11,10 @@
 //! Describe, List ◀─ snapshot └────────── progress ──────────────┴─── Save
 //! ```
 
-mod activities;
 mod job;
 mod operation;
 mod reset;
+mod standalone;
 mod targets;
 
 use std::{collections::BTreeSet, pin::pin, sync::Arc, time::Duration};

@@ -17,7 +17,7 @@ use everspan_rpcs::{Rpcs, Sender};
 use tokio::time::timeout;
 use tonic::{Code, Status};
 
-use super::{activities::operate_on_activity, job::AttemptOutcome, reset::reset};
+use super::{job::AttemptOutcome, reset::reset, standalone::operate_on_standalone};
 
 /// Timeout of an attempt, as in the Temporal server.
 const ATTEMPT_MAX: Duration = Duration::from_secs(30);
@@ -183,8 +183,11 @@ async fn attempt<R: Rpcs>(
         }
         Operation::TerminateActivitiesOperation(_)
         | Operation::CancelActivitiesOperation(_)
-        | Operation::DeleteActivitiesOperation(_) => {
-            operate_on_activity(rpcs, &server, order, target).await
+        | Operation::DeleteActivitiesOperation(_)
+        | Operation::TerminateNexusOperationsOperation(_)
+        | Operation::CancelNexusOperationsOperation(_)
+        | Operation::DeleteNexusOperationsOperation(_) => {
+            operate_on_standalone(rpcs, &server, order, target).await
         }
     }
 }

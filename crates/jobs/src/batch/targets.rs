@@ -6,7 +6,8 @@ use everspan_meta::{BatchCursor, BatchOrder, BatchTarget};
 use everspan_proto::{
     activity::ActivityExecutionListInfo,
     common::{Execution, WorkflowExecution},
-    enums::WorkflowExecutionStatus,
+    enums::{ExecutionType, WorkflowExecutionStatus},
+    nexus_api::NexusOperationExecutionListInfo,
     workflow::WorkflowExecutionInfo,
     workflowservice::{
         self as api, StartBatchOperationRequest, start_batch_operation_request::Operation,
@@ -51,12 +52,15 @@ pub(super) async fn find<R: Rpcs>(
         return named(rpcs, request, place).await;
     }
     let (namespace, query) = (request.namespace.clone(), batch::filter(request));
-    let is_for_activities = batch::is_for_activities(request);
+    let kind = batch::execution_type(request);
     let total = if *place == BatchCursor::Start {
         // The total is corrected at the end, so a count that fails must not delay the job.
         let (namespace, query) = (namespace.clone(), query.clone());
-        let counted = if is_for_activities {
+        let counted = if kind == ExecutionType::Activity {
             let count = api::CountActivityExecutionsRequest { namespace, query };
+            rpcs.call(&count, &server).await.map(|counted| counted.count)
+        } else if kind == ExecutionType::NexusOperation {
+            let count = api::CountNexusOperationExecutionsRequest { namespace, query };
             rpcs.call(&count, &server).await.map(|counted| counted.count)
         } else {
             let count = api::CountWorkflowExecutionsRequest { namespace, query };
@@ -72,7 +76,7 @@ pub(super) async fn find<R: Rpcs>(
     };
     let server = Sender::server(SEARCH_MAX);
     let page_size = i32::try_from(PAGE).unwrap_or(i32::MAX);
-    let (targets, next) = if is_for_activities {
+    let (targets, next) = if kind == ExecutionType::Activity {
         let list =
             api::ListActivityExecutionsRequest { namespace, page_size, next_page_token, query };
         let page = rpcs.call(&list, &server).await?;
@@ -81,6 +85,19 @@ pub(super) async fn find<R: Rpcs>(
             run_id: e.run_id,
         };
         (page.executions.into_iter().map(target).collect(), page.next_page_token)
+    } else if kind == ExecutionType::NexusOperation {
+        let list = api::ListNexusOperationExecutionsRequest {
+            namespace,
+            page_size,
+            next_page_token,
+            query,
+        };
+        let page = rpcs.call(&list, &server).await?;
+        let target = |e: NexusOperationExecutionListInfo| BatchTarget {
+            workflow_id: e.operation_id,
+            run_id: e.run_id,
+        };
+        (page.operations.into_iter().map(target).collect(), page.next_page_token)
     } else {
         let list =
             api::ListWorkflowExecutionsRequest { namespace, page_size, next_page_token, query };
@@ -136,10 +153,19 @@ async fn current_run<R: Rpcs>(
     }
     let server = Sender::server(LOOKUP_MAX);
     let namespace = request.namespace.clone();
-    let found = if batch::is_for_activities(request) {
+    let kind = batch::execution_type(request);
+    let found = if kind == ExecutionType::Activity {
         let activity_id = workflow_id.clone();
         let describe =
             api::DescribeActivityExecutionRequest { namespace, activity_id, ..Default::default() };
+        rpcs.call(&describe, &server).await.map(|described| described.run_id)
+    } else if kind == ExecutionType::NexusOperation {
+        let operation_id = workflow_id.clone();
+        let describe = api::DescribeNexusOperationExecutionRequest {
+            namespace,
+            operation_id,
+            ..Default::default()
+        };
         rpcs.call(&describe, &server).await.map(|described| described.run_id)
     } else {
         let execution = Some(WorkflowExecution { workflow_id: workflow_id.clone(), run_id });

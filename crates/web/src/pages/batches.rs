@@ -3,8 +3,10 @@
 use actix_web::{HttpResponse, web};
 use everspan_proto::{
     batch::{
-        BatchOperationCancelActivities, BatchOperationCancellation, BatchOperationReset,
-        BatchOperationSignal, BatchOperationTerminateActivities, BatchOperationTermination,
+        BatchOperationCancelActivities, BatchOperationCancelNexusOperations,
+        BatchOperationCancellation, BatchOperationReset, BatchOperationSignal,
+        BatchOperationTerminateActivities, BatchOperationTerminateNexusOperations,
+        BatchOperationTermination,
     },
     common::{ResetOptions, reset_options::Target},
     enums::{BatchOperationState as State, BatchOperationType as Kind},
@@ -86,8 +88,9 @@ impl Bulk {
     fn is_for(self, kind: ExecutionKind) -> bool {
         match kind {
             ExecutionKind::Workflow => true,
-            ExecutionKind::Activity => matches!(self, Self::Cancel | Self::Terminate),
-            ExecutionKind::Operation => false,
+            ExecutionKind::Activity | ExecutionKind::Operation => {
+                matches!(self, Self::Cancel | Self::Terminate)
+            }
         }
     }
 
@@ -261,6 +264,14 @@ fn operation(
                 reason,
             })
         }
+        (Bulk::Terminate, ExecutionKind::Operation) => {
+            let terminate = BatchOperationTerminateNexusOperations { identity, reason };
+            Operation::TerminateNexusOperationsOperation(terminate)
+        }
+        (_, ExecutionKind::Operation) => {
+            let cancel = BatchOperationCancelNexusOperations { identity, reason };
+            Operation::CancelNexusOperationsOperation(cancel)
+        }
         (Bulk::Terminate, _) => Operation::TerminationOperation(BatchOperationTermination {
             identity,
             ..Default::default()
@@ -348,6 +359,9 @@ fn done(kind: Kind) -> &'static str {
         Kind::CancelActivity => "Cancels activities",
         Kind::TerminateActivity => "Terminates activities",
         Kind::DeleteActivity => "Deletes activities",
+        Kind::CancelNexusOperation => "Cancels Nexus operations",
+        Kind::TerminateNexusOperation => "Terminates Nexus operations",
+        Kind::DeleteNexusOperation => "Deletes Nexus operations",
         _ => "Changes options",
     }
 }
@@ -521,7 +535,8 @@ mod tests {
                 && html.contains("do=Terminate&amp;kind=activities&amp;query=A%20%3D%201")
         );
         assert!(!html.contains("Signal"), "{html}");
-        assert!(menu("shop", ExecutionKind::Operation, "", None).into_string().is_empty());
+        let html = menu("shop", ExecutionKind::Operation, "", None).into_string();
+        assert!(html.contains("Terminate") && !html.contains("Signal"), "{html}");
     }
 
     #[test]
