@@ -141,7 +141,7 @@ fn test(flags: &[&str]) -> Result {
     if sdk {
         let python = python()?;
         // Most tests spend their time waiting. Tests in one file share a server.
-        let at_once = thread::available_parallelism().map_or(1, usize::from);
+        let at_once = thread::available_parallelism().map_or(1, usize::from) * 3 / 2;
         run(without_package_variables(Command::new(python))
             // A selected test builds the other programs that it needs.
             .envs(is_selection.then(|| ("EVERSPAN_CARGO", cargo().get_program().to_owned())))
