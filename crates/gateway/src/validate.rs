@@ -219,6 +219,10 @@ pub(crate) fn start(
     namespace: &Namespace,
     has_version: impl Fn(&str, &Version) -> bool,
 ) -> Result<()> {
+    if r.time_skipping_state_propagation.is_some() {
+        let what = "time_skipping_state_propagation is experimental, and only the server may set it";
+        return Err(Error::Unimplemented(what.into()));
+    }
     policies(&mut r.workflow_id_reuse_policy, &mut r.workflow_id_conflict_policy, false)?;
     if r.workflow_id.len() > limits.id_length_max {
         return invalid(format!(
@@ -354,6 +358,10 @@ pub(crate) fn search_attributes(
                 namespace.name
             ));
         };
+        let is_list = kind == "Keyword"
+            && everspan_visibility::is_several_keywords(payload)
+            && !everspan_visibility::is_system_attribute(name);
+        let kind = if is_list { "KeywordList" } else { kind };
         let registered = everspan_visibility::AttributeType::from_name(kind);
         let keeps = registered.is_some_and(|r| everspan_visibility::keeps_type(name, payload, r));
         let given = payload.metadata.insert("type".into(), kind.into()).filter(|_| keeps);

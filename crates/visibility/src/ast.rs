@@ -1,6 +1,6 @@
 //! The syntax tree of a filter, and its text for error messages.
 
-use std::fmt;
+use std::{fmt, ops::Range};
 
 use crate::keyword::{Class, classify};
 
@@ -27,6 +27,15 @@ pub(crate) enum Literal {
     Argument,
 }
 
+/// `NOW()`, plus or minus durations.
+#[derive(Clone, Debug)]
+pub(crate) struct RelativeTime {
+    /// The sign and the text of each duration. None for an operand that is no text.
+    pub(crate) offsets: Vec<(i8, Option<String>)>,
+    /// The expression in the trimmed filter, with the spaces before it.
+    pub(crate) bytes: Range<usize>,
+}
+
 #[derive(Clone, Debug)]
 pub(crate) enum AstNode {
     And(Box<Ast>, Box<Ast>),
@@ -49,6 +58,7 @@ pub(crate) enum AstNode {
     Null,
     Tuple(Vec<Ast>),
     Unary(&'static str, Box<Ast>),
+    Now(Box<RelativeTime>),
     Function,
     GroupConcat,
     /// An expression that filters cannot contain, by its name in error messages.
@@ -99,7 +109,7 @@ impl AstNode {
             AstNode::Null => "*sqlparser.NullVal",
             AstNode::Tuple(_) => "sqlparser.ValTuple",
             AstNode::Unary(..) => "*sqlparser.UnaryExpr",
-            AstNode::Function => "*sqlparser.FuncExpr",
+            AstNode::Function | AstNode::Now(_) => "*sqlparser.FuncExpr",
             AstNode::GroupConcat => "*sqlparser.GroupConcatExpr",
             AstNode::Other(name) => name,
         }

@@ -1,21 +1,16 @@
 //! Counts of runs, by group if the query groups them.
 
-use std::{cmp::Ordering, collections::BTreeMap, fmt};
+use std::cmp::Ordering;
 
-use everspan_proto::{
-    common::Payload,
-    workflowservice::{
-        CountWorkflowExecutionsResponse, count_workflow_executions_response::AggregationGroup,
-    },
+use everspan_proto::workflowservice::{
+    CountWorkflowExecutionsResponse, count_workflow_executions_response::AggregationGroup,
 };
 use everspan_types::Result;
-use serde::{Deserialize, Serialize};
 
 use crate::{
-    Query, Record, Value,
-    attribute::{DIVISION, status_name},
+    Record,
+    groups::{Counts, limit_groups},
     index::{CHUNK, Cursor, Search, SearchPosition, Stream, following, walk},
-    parse::Grouping,
     plan::{NEVER, OPEN, Window},
     rows::{self, DURATION, HIDDEN, STATUS},
 };
@@ -24,51 +19,6 @@ use crate::{
 const ROWS_PER_READ: usize = 8;
 /// Conditions that are checked in the time that an index row takes.
 const TESTS_PER_ROW: usize = 8;
-
-/// What groups the runs of a count.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub enum CountGroup {
-    /// A `WorkflowExecutionStatus`.
-    Status(i32),
-    /// A namespace division. None for ordinary runs.
-    Division(Option<String>),
-}
-
-impl fmt::Display for CountGroup {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            CountGroup::Status(status) => f.write_str(status_name(*status)),
-            CountGroup::Division(name) => f.write_str(name.as_deref().unwrap_or_default()),
-        }
-    }
-}
-
-impl CountGroup {
-    /// The API's form.
-    #[must_use]
-    pub fn to_payload(&self) -> Payload {
-        Value::Keyword(self.to_string()).to_payload()
-    }
-}
-
-/// Counts by group. Without grouping, the only key is `None`.
-pub type Counts = BTreeMap<Option<CountGroup>, i64>;
-
-impl Query {
-    /// The group of a matching record.
-    pub(crate) fn group_of(&self, record: &Record) -> Option<CountGroup> {
-        match self.grouping {
-            Grouping::None => None,
-            Grouping::Status => Some(CountGroup::Status(record.status)),
-            Grouping::Division => {
-                Some(CountGroup::Division(match record.search_attributes.get(DIVISION) {
-                    Some(Value::Keyword(name)) => Some(name.clone()),
-                    _ => None,
-                }))
-            }
-        }
-    }
-}
 
 /// A count in the API's form.
 #[must_use]
@@ -126,9 +76,10 @@ pub fn count_part(
     let Some(indexes) = counted_indexes(search)? else {
         let from = (from.position, (reads / ROWS_PER_READ).max(1));
         let end = walk(search, from, CHUNK, |record| {
-            *counts.entry(query.group_of(&record)).or_default() += 1;
+            query.add_to_groups(&record, 1, counts);
             true
         })?;
+        limit_groups(counts);
         return Ok(end.map(|position| CountCursor { index: 0, position, has_extra }));
     };
     // Rows of these queries contain the status and the start of their run. Those of other queries all match.
@@ -149,7 +100,7 @@ pub fn count_part(
             sample.start_time = rows::time_of(rows::start_in(&sort));
             if (query.names_division || value != HIDDEN) && (!is_checked || query.matches(&sample))
             {
-                *counts.entry(query.group_of(&sample)).or_default() += 1;
+                query.add_to_groups(&sample, 1, counts);
             }
             reads = reads.saturating_sub(reads_per_row);
             if reads == 0 {
@@ -174,6 +125,9 @@ struct CountedIndex<'a> {
 /// The index rows that are enough to count a query. None if the count needs records.
 fn counted_indexes(search: Search<'_>) -> Result<Option<Vec<CountedIndex<'_>>>> {
     let (query, plan, has_extra) = (search.query, search.plan(), search.extra_prefix.is_some());
+    if query.groups_by_keyword() {
+        return Ok(None);
+    }
     let by_status = |window: Window| {
         move |(number, status): (usize, i32)| {
             let stream = search.stream(STATUS, &status.to_be_bytes(), window, CHUNK);
@@ -204,8 +158,11 @@ fn counted_indexes(search: Search<'_>) -> Result<Option<Vec<CountedIndex<'_>>>> 
 #[must_use]
 pub fn merge_counts(all: Vec<Counts>) -> Counts {
     let mut sum = Counts::new();
-    for (group, n) in all.into_iter().flatten() {
-        *sum.entry(group).or_default() += n;
+    for counts in all {
+        for (group, n) in counts {
+            *sum.entry(group).or_default() += n;
+        }
+        limit_groups(&mut sum);
     }
     sum
 }

@@ -4,6 +4,7 @@ use crate::{
     Query,
     attribute::{AttributeType, DIVISION, Field},
     eval::{Comparison, Constant, Expr, Op, Test},
+    parse::Grouping,
 };
 
 /// A kind of executions with its own lists.
@@ -41,6 +42,9 @@ impl Query {
             rename(&mut filter, division);
             parts.push(filter);
         }
+        if let Grouping::Keyword { field, prefix } = &mut self.grouping {
+            rename_field(field, division).clone_into(prefix);
+        }
         self.filter = Some(Expr::And(parts));
         self.names_division = true;
         self
@@ -55,15 +59,21 @@ fn rename(expr: &mut Expr, division: &Division<'_>) {
         }
         Expr::Test(test) => test,
     };
-    let Field::Attribute(name, _) = &test.field else { return };
+    lengthen(&mut test.op, rename_field(&mut test.field, division));
+}
+
+/// Replaces one name. Returns the prefix that the field's values have in records.
+fn rename_field<'a>(field: &mut Field, division: &Division<'a>) -> &'a str {
+    let Field::Attribute(name, _) = &*field else { return "" };
     if name == division.kind {
-        test.field = Field::WorkflowType;
+        *field = Field::WorkflowType;
     } else if name == division.id {
-        test.field = Field::WorkflowId;
-        lengthen(&mut test.op, division.id_prefix);
+        *field = Field::WorkflowId;
+        return division.id_prefix;
     } else if let Some((_, kept)) = division.attributes.iter().find(|(own, _)| own == name) {
-        test.field = Field::Attribute((*kept).to_owned(), AttributeType::Keyword);
+        *field = Field::Attribute((*kept).to_owned(), AttributeType::Keyword);
     }
+    ""
 }
 
 /// Adds a prefix to the texts in a comparison.

@@ -3,9 +3,11 @@
 //! not contain the value.
 //!
 //! Keywords are compared by their bytes, and words of a Text regardless of case. The stores of the Temporal
-//! server differ here: with SQLite, STARTS_WITH and KeywordList ignore case.
+//! server differ here: with SQLite, STARTS_WITH and KeywordList ignore case, and an underscore separates words.
+//!
+//! A Keyword may have several values, as in Elasticsearch. A comparison then holds if it holds for any of them.
 
-use std::{borrow::Cow, cmp::Ordering, fmt};
+use std::{borrow::Cow, cmp::Ordering, collections::BTreeSet, fmt};
 
 use serde::{Deserialize, Serialize};
 
@@ -157,13 +159,12 @@ impl Op {
     }
 
     fn holds(&self, found: &FieldValue<'_>) -> bool {
+        if let FieldValue::List(all) = found {
+            return all.iter().any(|one| self.holds(&FieldValue::Text(Cow::Borrowed(one))));
+        }
         match self {
             Op::IsNull => false,
             Op::Compare(order, constant) => match found {
-                FieldValue::List(all) => {
-                    let Constant::Text(c) = constant else { return false };
-                    *order == Comparison::Equal && all.contains(c)
-                }
                 FieldValue::Words(text) => {
                     let Constant::Text(c) = constant else { return false };
                     *order == Comparison::Equal && has_words(text, c)
@@ -179,11 +180,7 @@ impl Op {
             }
             Op::InTexts(all) => {
                 let has = |text: &str| all.binary_search_by(|t| t.as_str().cmp(text)).is_ok();
-                match found {
-                    FieldValue::Text(text) => has(text),
-                    FieldValue::List(list) => list.iter().any(|text| has(text)),
-                    _ => false,
-                }
+                matches!(found, FieldValue::Text(text) if has(text))
             }
             Op::In(all) => all.iter().any(|c| compare(found, c).is_some_and(Ordering::is_eq)),
         }
@@ -199,6 +196,15 @@ impl Comparison {
             Comparison::More => order.is_gt(),
             Comparison::AtLeast => order.is_ge(),
         }
+    }
+}
+
+/// A record's values of a keyword field.
+pub(crate) fn keywords(field: &Field, record: &Record) -> BTreeSet<String> {
+    match find(field, record) {
+        Some(FieldValue::Text(one)) => BTreeSet::from([one.into_owned()]),
+        Some(FieldValue::List(all)) => all.iter().cloned().collect(),
+        _ => BTreeSet::new(),
     }
 }
 
@@ -234,7 +240,7 @@ fn attribute(value: &Value, kind: crate::AttributeType) -> Option<FieldValue<'_>
     use crate::AttributeType as T;
     match (kind, value) {
         (T::Keyword, Value::Keyword(s)) => Some(FieldValue::Text(Cow::Borrowed(s))),
-        (T::KeywordList, Value::KeywordList(all)) => Some(FieldValue::List(all)),
+        (T::Keyword | T::KeywordList, Value::KeywordList(all)) => Some(FieldValue::List(all)),
         (T::KeywordList, Value::Keyword(s)) => Some(FieldValue::List(std::slice::from_ref(s))),
         (T::Text, Value::Text(s) | Value::Keyword(s)) => Some(FieldValue::Words(s)),
         (T::Int | T::Double, Value::Int(n)) => Some(FieldValue::Int(*n)),
@@ -266,10 +272,11 @@ fn compare_mixed(whole: i64, float: f64) -> Option<Ordering> {
     Some(rough.then_with(|| i128::from(whole).cmp(&(float as i128))))
 }
 
-/// Splits `wanted` at spaces. True if the text contains all words of one part in sequence.
+/// Splits `wanted` at spaces. True if the text contains all words of one part in sequence. An underscore
+/// belongs to its word, as in PostgreSQL, MySQL and Elasticsearch.
 fn has_words(text: &str, wanted: &str) -> bool {
     let words = |s: &str| -> Vec<String> {
-        let all = s.split(|c: char| !c.is_alphanumeric()).filter(|w| !w.is_empty());
+        let all = s.split(|c: char| !c.is_alphanumeric() && c != '_').filter(|w| !w.is_empty());
         all.map(str::to_lowercase).collect()
     };
     let there = words(text);

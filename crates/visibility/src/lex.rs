@@ -1,6 +1,8 @@
 //! Splits text into tokens. The Temporal server parses a filter as the WHERE clause of a statement. So
 //! positions count from the start of that statement, as in its error messages.
 
+use std::ops::Range;
+
 use crate::keyword::{Class, classify};
 
 #[derive(Clone, Debug, PartialEq)]
@@ -29,6 +31,8 @@ pub(crate) struct Token {
     pub(crate) text: String,
     /// The original text of keywords that serve as names.
     pub(crate) raw: String,
+    /// The token in the text, with the spaces before it.
+    pub(crate) bytes: Range<usize>,
 }
 
 pub(crate) struct Lexer<'a> {
@@ -70,13 +74,15 @@ impl<'a> Lexer<'a> {
     /// The next token. Skips comments.
     pub(crate) fn next(&mut self) -> Token {
         loop {
+            let start = self.at;
             if let Some((kind, text)) = self.scan() {
+                let bytes = start..self.at;
                 let text = String::from_utf8_lossy(&text).into_owned();
                 return match kind {
                     TokenKind::Keyword(..) => {
-                        Token { kind, text: text.to_ascii_lowercase(), raw: text }
+                        Token { kind, text: text.to_ascii_lowercase(), raw: text, bytes }
                     }
-                    kind => Token { kind, raw: text.clone(), text },
+                    kind => Token { kind, raw: text.clone(), text, bytes },
                 };
             }
         }

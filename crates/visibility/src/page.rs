@@ -3,7 +3,7 @@
 use std::collections::HashSet;
 
 use bytes::Bytes;
-use everspan_types::{Error, Result, RunId, decode, encode};
+use everspan_types::{Error, Result, RunId, Time, decode, encode};
 use serde::{Deserialize, Serialize};
 
 use crate::{
@@ -25,18 +25,26 @@ pub struct ListPage {
 }
 
 /// The position at which a client's next page starts.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq)]
 pub struct PageToken {
     /// Checksum of the query that the token belongs to.
     pub query: u32,
     pub cursor: Cursor,
+    /// The time of `NOW()` on the first page, if the filter has it.
+    pub now: Option<Time>,
 }
+
+/// The version of tokens with a time. Those without one keep version 1, which earlier releases read.
+const TOKEN_WITH_TIME: u8 = 2;
 
 impl PageToken {
     /// The token in its opaque form.
     #[must_use]
     pub fn to_bytes(&self) -> Bytes {
-        encode(1, self).into()
+        match self.now {
+            None => encode(1, &(self.query, self.cursor)).into(),
+            Some(now) => encode(TOKEN_WITH_TIME, &(self.query, self.cursor, now)).into(),
+        }
     }
 
     /// Reads a token from its opaque form.
@@ -44,7 +52,16 @@ impl PageToken {
     /// # Errors
     /// `INVALID_ARGUMENT` for anything but a token of this server.
     pub fn from_bytes(raw: &[u8]) -> Result<Self> {
-        decode(1, raw).map_err(|_| Error::invalid("unable to deserialize page token"))
+        let token = if raw.first() == Some(&TOKEN_WITH_TIME) {
+            decode(TOKEN_WITH_TIME, raw).map(|(query, cursor, now)| Self {
+                query,
+                cursor,
+                now: Some(now),
+            })
+        } else {
+            decode(1, raw).map(|(query, cursor)| Self { query, cursor, now: None })
+        };
+        token.map_err(|_| Error::invalid("unable to deserialize page token"))
     }
 }
 

@@ -1,14 +1,15 @@
 //! Converts a syntax tree to conditions on records, and checks them against the known attributes. Refuses the
 //! same filters as the Temporal server, with the same messages.
 
-use everspan_types::{Error, Result};
+use everspan_types::{Error, Result, Time};
 use serde::{Deserialize, Serialize};
 
 use crate::{
     Record,
-    ast::{Ast, AstNode, Literal},
-    attribute::{AttributeType, DIVISION, Field, STATUSES, status, status_name},
+    ast::{Ast, AstNode, Literal, RelativeTime},
+    attribute::{AttributeType, DIVISION, Field, STATUSES, WAITS_IN_QUEUE, status, status_name},
     eval::{Comparison, Constant, Expr, Op, Test},
+    now::ResolvedTimes,
     syntax, time,
 };
 
@@ -16,11 +17,17 @@ use crate::{
 pub const QUERY_BYTES_MAX: usize = 1 << 20;
 
 /// How a count groups runs.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) enum Grouping {
     None,
     Status,
     Division,
+    /// Since [`everspan_types::wire::GROUPED_COUNTS`].
+    Keyword {
+        field: Field,
+        /// The start of all values, which clients do not see.
+        prefix: String,
+    },
 }
 
 /// A parsed filter.
@@ -31,32 +38,76 @@ pub struct Query {
     /// True if the filter names the namespace division. Only then does it match runs in a division.
     pub(crate) names_division: bool,
     checksum: u32,
+    /// None if the filter has no `NOW()`. Only the node that parsed it needs this.
+    #[serde(skip)]
+    times: Option<ResolvedTimes>,
 }
 
 impl Query {
     /// Parses a filter. An empty filter matches every run. `custom` returns the types of custom search
-    /// attributes.
+    /// attributes. Without a time, it refuses `NOW()`.
     ///
     /// # Errors
     /// `INVALID_ARGUMENT` with the reason and the position.
     pub fn parse(text: &str, custom: &dyn Fn(&str) -> Option<AttributeType>) -> Result<Query> {
+        Query::read(text, FilterReader::new(custom, None))
+    }
+
+    /// Like [`Self::parse`], with `now` for `NOW()`.
+    ///
+    /// # Errors
+    /// `INVALID_ARGUMENT` with the reason and the position.
+    pub fn parse_at(
+        text: &str,
+        custom: &dyn Fn(&str) -> Option<AttributeType>,
+        now: Time,
+    ) -> Result<Query> {
+        Query::read(text, FilterReader::new(custom, Some(now)))
+    }
+
+    /// Like [`Self::parse_at`], for a count. It may group by any keyword: see [`Self::groups_by_keyword`].
+    ///
+    /// # Errors
+    /// `INVALID_ARGUMENT` with the reason and the position.
+    pub fn parse_count(
+        text: &str,
+        custom: &dyn Fn(&str) -> Option<AttributeType>,
+        now: Time,
+    ) -> Result<Query> {
+        Query::read(text, FilterReader { is_count: true, ..FilterReader::new(custom, Some(now)) })
+    }
+
+    fn read(text: &str, mut reader: FilterReader<'_>) -> Result<Query> {
         let invalid = |e: String| Error::invalid(format!("invalid query: {e}"));
         let malformed = |e| invalid(format!("malformed SQL query: {e}"));
         if text.len() > QUERY_BYTES_MAX {
             return Err(malformed(format!("longer than {QUERY_BYTES_MAX} bytes")));
         }
         let statement = syntax::parse(text).map_err(malformed)?;
-        let mut reader = FilterReader { custom, names_division: false };
         let (filter, grouping) = reader.statement(&statement).map_err(invalid)?;
         let names_division = reader.names_division;
-        Ok(Query { filter, grouping, names_division, checksum: checksum(text) })
+        let times = reader.times.filter(|times| !times.is_empty());
+        Ok(Query { filter, grouping, names_division, checksum: checksum(text), times })
+    }
+
+    /// The time of `NOW()`, if the filter has it. All pages of a list must use the same.
+    #[must_use]
+    pub fn now(&self) -> Option<Time> {
+        self.times.as_ref().map(|times| times.now)
+    }
+
+    /// The filter with times in the place of `NOW()` and its durations. `text` is what the query was parsed from. None
+    /// if it has no `NOW()`.
+    #[must_use]
+    pub fn absolute_text(&self, text: &str) -> Option<String> {
+        self.times.as_ref()?.substitute(text)
     }
 
     /// Matches all runs, including those in namespace divisions.
     #[must_use]
     pub fn everything() -> Query {
         let (filter, grouping) = (None, Grouping::None);
-        Query { filter, grouping, names_division: true, checksum: checksum("*") }
+        Query { filter, grouping, names_division: true, checksum: checksum("*"), times: None }
     }
 
     /// Matches the runs of a workflow ID, also in a namespace division.
@@ -70,7 +121,7 @@ impl Query {
     pub(crate) fn all_of(tests: Vec<Test>) -> Query {
         let filter = Some(Expr::And(tests.into_iter().map(Expr::Test).collect()));
         let checksum = checksum(&format!("{filter:?}"));
-        Query { filter, grouping: Grouping::None, names_division: false, checksum }
+        Query { filter, grouping: Grouping::None, names_division: false, checksum, times: None }
     }
 
     /// True if the record matches.
@@ -119,6 +170,9 @@ struct NamedField {
 
 struct FilterReader<'a> {
     custom: &'a dyn Fn(&str) -> Option<AttributeType>,
+    is_count: bool,
+    /// None if the filter may not have `NOW()`.
+    times: Option<ResolvedTimes>,
     names_division: bool,
 }
 
@@ -132,7 +186,11 @@ fn unsupported<T>(what: impl std::fmt::Display) -> ReadResult<T> {
     Err(format!("operation is not supported: {what}"))
 }
 
-impl FilterReader<'_> {
+impl<'a> FilterReader<'a> {
+    fn new(custom: &'a dyn Fn(&str) -> Option<AttributeType>, now: Option<Time>) -> Self {
+        Self { custom, is_count: false, times: now.map(ResolvedTimes::new), names_division: false }
+    }
+
     fn statement(&mut self, s: &syntax::Statement) -> ReadResult<(Option<Expr>, Grouping)> {
         if s.has_limit {
             return unsupported("'LIMIT' clause");
@@ -142,9 +200,14 @@ impl FilterReader<'_> {
             [] => Grouping::None,
             [one] => {
                 let named = self.name(one)?;
+                let is_keyword =
+                    matches!(named.kind, AttributeType::Keyword | AttributeType::KeywordList);
                 match &named.field {
                     Field::Status => Grouping::Status,
                     Field::Attribute(name, _) if name == DIVISION => Grouping::Division,
+                    field if self.is_count && is_keyword && field.name() != WAITS_IN_QUEUE => {
+                        Grouping::Keyword { field: field.clone(), prefix: String::new() }
+                    }
                     _ => {
                         return unsupported(format!(
                             "'GROUP BY' clause is not supported for search attribute {}",
@@ -210,7 +273,7 @@ impl FilterReader<'_> {
                 self.name(inner)?;
                 bad("'IS' operator can only be used as 'IS NULL' or 'IS NOT NULL'")
             }
-            AstNode::Function => unsupported("function expression"),
+            AstNode::Function | AstNode::Now(_) => unsupported("function expression"),
             AstNode::Column(_) => bad("incomplete expression"),
             other => unsupported(format!("expression of type {}", other.type_name())),
         }
@@ -230,7 +293,7 @@ impl FilterReader<'_> {
         Ok(NamedField { name, field, kind })
     }
 
-    fn value(&self, ast: &Ast, named: &NamedField) -> ReadResult<Constant> {
+    fn value(&mut self, ast: &Ast, named: &NamedField) -> ReadResult<Constant> {
         match &ast.node {
             AstNode::Value(literal, text) => constant(raw(ast, *literal, text)?, named),
             AstNode::Bool(b) => fit(Constant::Bool(*b), named),
@@ -256,6 +319,7 @@ impl FilterReader<'_> {
                     _ => bad(format!("unary expression {}", quoted(&ast.to_string()))),
                 }
             }
+            AstNode::Now(relative) => self.relative_time(relative, named),
             AstNode::GroupConcat => unsupported("'group_concat'"),
             AstNode::Function => unsupported("nested func"),
             AstNode::Column(_) => unsupported(format!(
@@ -265,6 +329,18 @@ impl FilterReader<'_> {
             )),
             other => bad(format!("unexpected value type {}", other.type_name())),
         }
+    }
+
+    fn relative_time(&mut self, time: &RelativeTime, named: &NamedField) -> ReadResult<Constant> {
+        let Some(times) = &mut self.times else { return unsupported("nested func") };
+        if named.kind != AttributeType::Datetime {
+            return bad(format!(
+                "NOW() is a time, but search attribute {} has the type {}",
+                named.name,
+                named.kind.name()
+            ));
+        }
+        times.resolve(time).map(|nanos| Constant::Time(crate::eval::micros(nanos))).or_else(bad)
     }
 }
 

@@ -4,7 +4,7 @@
 //! Without such a condition, it scans the records themselves. Either way, the query's status and times limit the range
 //! of rows.
 
-use std::{collections::BTreeSet, slice::from_ref};
+use std::{collections::BTreeSet, ops::RangeInclusive, slice::from_ref};
 
 use uuid::Uuid;
 
@@ -59,6 +59,10 @@ impl Span {
             return self;
         }
         Span(self.0.min(other.0), self.1.max(other.1))
+    }
+
+    fn to_range(self) -> Option<RangeInclusive<i64>> {
+        (!self.is_empty()).then_some(self.0..=self.1)
     }
 
     pub(crate) fn contains(self, time: i64) -> bool {
@@ -158,7 +162,7 @@ impl Query {
             && tests.iter().all(|test| matches!(test.field, Field::StartTime | Field::Status))
     }
 
-    /// True if the query only has conditions on what [`crate::Sum`]s distinguish.
+    /// True if the query only has conditions on, and groups by, what [`crate::Sum`]s distinguish.
     #[must_use]
     pub fn has_sums(&self) -> bool {
         let is_summed = |test: &Test| match &test.field {
@@ -166,7 +170,34 @@ impl Query {
             Field::Attribute(name, _) => name == DIVISION,
             _ => false,
         };
-        self.tests().into_iter().all(is_summed)
+        let has_summed_groups = match &self.grouping {
+            Grouping::Keyword { field, .. } => *field == Field::WorkflowType,
+            Grouping::None | Grouping::Status | Grouping::Division => true,
+        };
+        has_summed_groups && self.tests().into_iter().all(is_summed)
+    }
+
+    /// Contains the close times of all closed matches, in microseconds. A run counts as closed no earlier than it
+    /// started. None if no closed run matches.
+    #[must_use]
+    pub fn close_times(&self) -> Option<RangeInclusive<i64>> {
+        self.filter.as_ref().map_or(ALWAYS, |filter| window(filter).closed).to_range()
+    }
+
+    /// Contains the start times of all matches, in microseconds. None if no run matches.
+    #[must_use]
+    pub fn start_times(&self) -> Option<RangeInclusive<i64>> {
+        self.filter.as_ref().map_or(ALWAYS, started).to_range()
+    }
+
+    /// Contains the workflow IDs of all matches. None if the filter does not limit them to a few.
+    #[must_use]
+    pub fn workflow_ids(&self) -> Option<Vec<String>> {
+        let id = |(tag, value)| String::from_utf8(value).ok().filter(|_| tag == WORKFLOW_ID);
+        sets(self.filter.as_ref()?, false).into_iter().find_map(|(_, set)| match set {
+            IndexSet::Values(values) => values.into_iter().map(id).collect(),
+            IndexSet::Prefixes(_) | IndexSet::Starts => None,
+        })
     }
 }
 
@@ -295,7 +326,7 @@ const PAUSED: i32 = 8;
 /// The statuses that open runs may have.
 pub(crate) const OPEN: [i32; 3] = [0, RUNNING, PAUSED];
 /// The statuses of closed runs.
-const CLOSED: std::ops::RangeInclusive<i32> = 2..=7;
+const CLOSED: RangeInclusive<i32> = 2..=7;
 
 /// True if runs with this status are open. None for the unspecified status, which may be either.
 fn is_open(status: i32) -> Option<bool> {

@@ -13,6 +13,7 @@ use uuid::Uuid;
 use crate::{
     Counts, Record, Rows, Search, Value,
     attribute::DIVISION,
+    groups::limit_groups,
     rows::{self, SORT},
 };
 
@@ -86,10 +87,11 @@ pub fn count_sums(search: Search<'_>) -> Result<Option<Counts>> {
         for (status, number) in Sum::from_row(&raw)?.0 {
             record.status = status;
             if query.matches(&record) {
-                *counts.entry(query.group_of(&record)).or_default() += number;
+                query.add_to_groups(&record, number, &mut counts);
             }
         }
     }
+    limit_groups(&mut counts);
     Ok(Some(counts))
 }
 

@@ -2,7 +2,7 @@
 //! including parts that filters cannot contain. This gives the same errors.
 
 use crate::{
-    ast::{Ast, AstNode, Literal, ParseResult, above, both, checked, leaf},
+    ast::{Ast, AstNode, Literal, ParseResult, RelativeTime, above, both, checked, leaf},
     keyword::Class,
     lex::{Lexer, Token, TokenKind},
 };
@@ -28,13 +28,15 @@ pub(crate) fn parse(text: &str) -> Result<Statement, String> {
     let offset = SELECT + if has_filter { WHERE } else { 0 };
     let mut lexer = Lexer::new(text, offset);
     let token = lexer.next();
-    Parser { lexer, token, nesting: 0 }.statement(has_filter)
+    Parser { lexer, token, consumed: 0, nesting: 0 }.statement(has_filter)
 }
 
 struct Parser<'a> {
     lexer: Lexer<'a>,
     /// The next token, which is not consumed yet.
     token: Token,
+    /// The end of the last consumed token, in bytes.
+    consumed: usize,
     nesting: usize,
 }
 
@@ -238,7 +240,14 @@ impl Parser<'_> {
             if priority < level {
                 return Ok(left);
             }
-            self.advance();
+            let operator = self.advance().kind;
+            if let (AstNode::Now(time), TokenKind::Symbol(sign @ ("+" | "-"))) =
+                (&mut left.node, operator)
+            {
+                self.offset(time, if sign == "-" { -1 } else { 1 }, priority)?;
+                left = checked(left.node, left.height + 1)?;
+                continue;
+            }
             let (name, right) = if priority == COLLATE {
                 if !matches!(self.token.kind, TokenKind::Name | TokenKind::Text) {
                     return Err(self.syntax());
@@ -250,6 +259,17 @@ impl Parser<'_> {
             };
             left = checked(AstNode::Other(name), left.height.max(right) + 1)?;
         }
+    }
+
+    /// Parses the operand after `NOW() +` or `NOW() -`.
+    fn offset(&mut self, time: &mut RelativeTime, sign: i8, priority: u8) -> Result<(), String> {
+        let duration = match self.value(priority + 1)?.node {
+            AstNode::Value(Literal::Text, text) => Some(text),
+            _ => None,
+        };
+        time.offsets.push((sign, duration));
+        time.bytes.end = self.consumed;
+        Ok(())
     }
 
     fn primary(&mut self) -> ParseResult {
@@ -310,6 +330,7 @@ impl Parser<'_> {
 
     /// Parses a column name or a function call.
     fn column(&mut self) -> ParseResult {
+        let start = self.token.bytes.start;
         let mut parts = vec![self.advance().raw];
         while parts.len() < 3 && self.take_symbol(".") {
             match self.token.kind {
@@ -322,7 +343,13 @@ impl Parser<'_> {
         if parts.len() < 3 && self.is_symbol("(") {
             self.enter()?;
             self.advance();
+            let is_now = self.is_symbol(")")
+                && matches!(&parts[..], [name] if name.eq_ignore_ascii_case("now"));
             self.skip_to_close()?;
+            if is_now {
+                let time = RelativeTime { offsets: Vec::new(), bytes: start..self.consumed };
+                return Ok(leaf(AstNode::Now(Box::new(time))));
+            }
             return Ok(leaf(AstNode::Function));
         }
         if self.take_symbol("->") || self.take_symbol("->>") {
@@ -451,6 +478,7 @@ impl Parser<'_> {
 
     fn advance(&mut self) -> Token {
         let next = self.lexer.next();
+        self.consumed = self.token.bytes.end;
         std::mem::replace(&mut self.token, next)
     }
 

@@ -159,6 +159,14 @@ pub fn is_valid(payload: &Payload) -> bool {
         && Value::from_payload("", payload).is_some()
 }
 
+/// True if a payload is a list of two or more texts. A custom Keyword stores it with the type KeywordList, which all
+/// releases index.
+#[must_use]
+pub fn is_several_keywords(payload: &Payload) -> bool {
+    payload.data.first() == Some(&b'[')
+        && serde_json::from_slice::<Vec<String>>(&payload.data).is_ok_and(|all| all.len() > 1)
+}
+
 /// True if a payload may keep the type in its metadata, although its attribute has the type `registered`. A record takes
 /// the type from the payload, so filters must find the same value with either.
 #[must_use]

@@ -10,7 +10,8 @@ use everspan_types::{
     golden::{MessageSamples, RecordKind, Rows as GoldenRows},
 };
 use everspan_visibility::{
-    ListPage, PageToken, Query, Record, Rows, Search, Value, extra_rows, list, rows,
+    CountGroup, Counts, ListPage, PageToken, Query, Record, Rows, Search, Value, extra_rows, list,
+    rows,
 };
 use uuid::Uuid;
 
@@ -130,7 +131,7 @@ fn golden_page_tokens() {
         .map(|(k, v)| (k.to_vec(), v.to_vec()))
         .collect();
     let cursor = all(&table(&all_rows), 1).unwrap().next.unwrap();
-    let sample = PageToken { query: 77, cursor };
+    let sample = PageToken { query: 77, cursor, now: None };
     let rows = vec![(Vec::new(), sample.to_bytes().to_vec())];
     let kind = RecordKind {
         manifest_dir: env!("CARGO_MANIFEST_DIR"),
@@ -138,4 +139,24 @@ fn golden_page_tokens() {
         version: rows[0].1[0],
     };
     kind.check(&sample, &rows, |rows| PageToken::from_bytes(&rows[0].1));
+
+    let sample = PageToken { now: Some(Time::from_millis(4_000)), ..sample };
+    let rows = vec![(Vec::new(), sample.to_bytes().to_vec())];
+    let kind = RecordKind { name: "page-token-with-time", version: rows[0].1[0], ..kind };
+    kind.check(&sample, &rows, |rows| PageToken::from_bytes(&rows[0].1));
+}
+
+/// The query and the reply of a count by keywords.
+#[test]
+fn golden_grouped_counts() {
+    let groups = [
+        CountGroup::Status(1),
+        CountGroup::Division(None),
+        CountGroup::Keyword("a".into()),
+        CountGroup::Rest("b".into()),
+    ];
+    MessageSamples::default()
+        .and([Query::parse_count("GROUP BY WorkflowType", &|_| None, Time::ZERO).unwrap()])
+        .and([groups.into_iter().map(Some).zip(1..).collect::<Counts>()])
+        .check(env!("CARGO_MANIFEST_DIR"), "grouped-counts");
 }

@@ -5,8 +5,10 @@
 mod evaluator;
 mod filters;
 mod golden;
+mod groups;
 mod literals;
 mod merge;
+mod now;
 mod planner;
 mod sums;
 mod table;

@@ -37,7 +37,7 @@ pub(super) struct ListFlags {
 
 #[derive(Debug, Args)]
 pub(super) struct CountFlags {
-    /// A filter. It may end in GROUP BY ExecutionStatus
+    /// A filter. It may end in GROUP BY and a keyword, such as ExecutionStatus or WorkflowType
     #[arg(long, short = 'q', value_name = "FILTER")]
     query: Option<String>,
 }

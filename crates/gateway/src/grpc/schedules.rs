@@ -24,7 +24,7 @@ use everspan_types::{Error, NamespaceId, Result, Time};
 use everspan_visibility::{AttributeType, Query};
 use prost::Message;
 
-use super::{CallContext, Frontend};
+use super::{CallContext, Frontend, visibility::list_time};
 use crate::validate;
 
 /// Longest notes of a schedule, in bytes.
@@ -109,7 +109,7 @@ impl Frontend {
         r: api::ListSchedulesRequest,
     ) -> Result<api::ListSchedulesResponse> {
         let namespace = self.namespace(&r.namespace)?;
-        let query = schedules(&namespace, &r.query)?;
+        let query = schedules(&namespace, &r.query, list_time(&cx, &r.next_page_token))?;
         let (found, next_page_token) =
             self.page(&cx, &namespace, query, r.maximum_page_size, &r.next_page_token).await?;
         let schedules = found.into_iter().map(|found| entry(found, namespace.id, cx.now)).collect();
@@ -118,11 +118,11 @@ impl Frontend {
 
     pub(crate) async fn count_schedules(
         &self,
-        _: CallContext,
+        cx: CallContext,
         r: api::CountSchedulesRequest,
     ) -> Result<api::CountSchedulesResponse> {
         let namespace = self.namespace(&r.namespace)?;
-        let query = Arc::new(schedules(&namespace, &r.query)?);
+        let query = Arc::new(schedules(&namespace, &r.query, cx.now)?);
         let counts = self.inner.shards.count(namespace.id, query).await?;
         Ok(api::CountSchedulesResponse { count: counts.values().sum(), groups: Vec::new() })
     }
@@ -159,6 +159,10 @@ impl Frontend {
     }
 
     fn check_patch(&self, patch: &SchedulePatch) -> Result<()> {
+        if patch.time_skipping_config.as_ref().is_some_and(|config| config.enabled) {
+            let what = "time skipping of schedules is experimental, and not implemented by Everspan";
+            return Err(Error::Unimplemented(what.into()));
+        }
         if patch.pause.len() > NOTES_MAX || patch.unpause.len() > NOTES_MAX {
             return Err(Error::invalid("Schedule notes exceeds limit."));
         }
@@ -235,7 +239,7 @@ fn check_attributes(attributes: Option<&mut SearchAttributes>, of: &Namespace) -
 }
 
 /// Limits a client's filter to schedules.
-fn schedules(namespace: &Namespace, text: &str) -> Result<Query> {
+fn schedules(namespace: &Namespace, text: &str, now: Time) -> Result<Query> {
     let custom = |name: &str| {
         if let Some(kind) = namespace.attributes.get(name) {
             return AttributeType::from_name(validate::type_name(*kind)?);
@@ -246,7 +250,7 @@ fn schedules(namespace: &Namespace, text: &str) -> Result<Query> {
     if text.trim().is_empty() {
         return Query::parse(&all, &custom);
     }
-    let parsed_query = Query::parse(text, &custom)?;
+    let parsed_query = Query::parse_at(text, &custom, now)?;
     let is_reserved =
         |name: &&&str| everspan_visibility::is_system_attribute(name) && **name != PAUSED;
     if let Some(name) = parsed_query.names().iter().find(is_reserved) {
@@ -254,7 +258,7 @@ fn schedules(namespace: &Namespace, text: &str) -> Result<Query> {
             "invalid query filter for schedules: cannot filter on {name:?}"
         )));
     }
-    Query::parse(&format!("{all} AND ({text})"), &custom)
+    Query::parse_at(&format!("{all} AND ({text})"), &custom, now)
 }
 
 /// A schedule's entry in a list at the time `now`.

@@ -1,8 +1,7 @@
 //! Shared code of the RPCs for activities and Nexus operations without a workflow.
 
-use std::sync::Arc;
-
 use bytes::Bytes;
+use everspan_clock::now;
 use everspan_execution::standalone::StandaloneKind;
 use everspan_meta::Namespace;
 use everspan_proto::{
@@ -14,10 +13,10 @@ use everspan_types::{
     Error, Result, Time,
     wire::{ACTIVITIES, OPERATIONS, STANDALONE_CALLBACKS},
 };
-use everspan_visibility::{AttributeType, Division, Query, count_response};
+use everspan_visibility::{AttributeType, Division, Query};
 use uuid::Uuid;
 
-use super::{CallContext, Frontend};
+use super::{CallContext, Frontend, visibility::list_time};
 use crate::{callbacks::CallbackRules, validate};
 
 impl Frontend {
@@ -73,7 +72,8 @@ impl Frontend {
         token: &[u8],
     ) -> Result<(Vec<WorkflowExecutionInfo>, Bytes)> {
         let namespace = self.namespace(namespace)?;
-        let query = query_within(division, &namespace, filter)?;
+        let types = attribute_types(division, &namespace);
+        let query = Query::parse_at(filter, &types, list_time(cx, token))?.within(division);
         self.page(cx, &namespace, query, size, token).await
     }
 
@@ -84,8 +84,8 @@ impl Frontend {
         (namespace, filter): (&str, &str),
     ) -> Result<CountWorkflowExecutionsResponse> {
         let namespace = self.namespace(namespace)?;
-        let query = Arc::new(query_within(division, &namespace, filter)?);
-        Ok(count_response(self.inner.shards.count(namespace.id, query).await?))
+        let query = Query::parse_count(filter, &attribute_types(division, &namespace), now())?;
+        self.count_runs(&namespace, query.within(division)).await
     }
 }
 
@@ -95,13 +95,20 @@ pub(super) fn query_within(
     namespace: &Namespace,
     text: &str,
 ) -> Result<Query> {
-    let custom = |name: &str| {
+    Ok(Query::parse_at(text, &attribute_types(division, namespace), now())?.within(division))
+}
+
+/// The types of a division's own names, and of a namespace's custom attributes.
+fn attribute_types(
+    division: &Division<'_>,
+    namespace: &Namespace,
+) -> impl Fn(&str) -> Option<AttributeType> {
+    move |name| {
         if division.names(name) {
             return Some(AttributeType::Keyword);
         }
         AttributeType::from_name(validate::type_name(*namespace.attributes.get(name)?)?)
-    };
-    Ok(Query::parse(text, &custom)?.within(division))
+    }
 }
 
 /// Custom search attributes of a listed execution.

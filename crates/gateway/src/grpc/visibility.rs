@@ -3,9 +3,10 @@
 use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
+use everspan_clock::now;
 use everspan_meta::Namespace;
 use everspan_proto::{workflow::WorkflowExecutionInfo, workflowservice as api};
-use everspan_types::{Error, Result};
+use everspan_types::{Error, Result, Time, wire::GROUPED_COUNTS};
 use everspan_visibility::{
     AttributeType, PageToken, Query, Record, closed_query, count_response, open_query,
 };
@@ -31,10 +32,37 @@ fn info(mut record: Record, namespace: &Namespace) -> WorkflowExecutionInfo {
     record.to_info()
 }
 
+/// The time of `NOW()` in a list: that of its first page.
+pub(super) fn list_time(cx: &CallContext, token: &[u8]) -> Time {
+    PageToken::from_bytes(token).ok().and_then(|token| token.now).unwrap_or(cx.now)
+}
+
 impl Frontend {
     /// Parses a filter for a namespace's runs.
     pub(crate) fn parse(&self, namespace: &Namespace, text: &str) -> Result<Query> {
-        Query::parse(text, &|name| custom_type(namespace, name))
+        self.parse_at(namespace, text, now())
+    }
+
+    /// The same, with a time for `NOW()`.
+    pub(crate) fn parse_at(&self, namespace: &Namespace, text: &str, now: Time) -> Result<Query> {
+        Query::parse_at(text, &|name| custom_type(namespace, name), now)
+    }
+
+    /// Counts runs over all shards.
+    ///
+    /// # Errors
+    /// `UNIMPLEMENTED` for groups that some nodes do not know.
+    pub(super) async fn count_runs(
+        &self,
+        namespace: &Namespace,
+        query: Query,
+    ) -> Result<api::CountWorkflowExecutionsResponse> {
+        let peers = self.peers();
+        if query.groups_by_keyword() && !peers.is_alone() && peers.protocol() < GROUPED_COUNTS {
+            let why = "counts group only by ExecutionStatus until all nodes run this release";
+            return Err(Error::Unimplemented(why.into()));
+        }
+        Ok(count_response(self.inner.shards.count(namespace.id, Arc::new(query)).await?))
     }
 
     /// Lists a page of runs. Also returns the next page token, which is empty at the end.
@@ -51,12 +79,12 @@ impl Frontend {
     ) -> Result<(Vec<WorkflowExecutionInfo>, Bytes)> {
         let max = self.limits().visibility_page_max;
         let size = usize::try_from(size).ok().filter(|n| *n > 0).unwrap_or(max).min(max);
-        let checksum = query.checksum();
+        let (checksum, now) = (query.checksum(), query.now());
         let after = if token.is_empty() {
             None
         } else {
             let token = PageToken::from_bytes(token)?;
-            if token.query != checksum {
+            if (token.query, token.now) != (checksum, now) {
                 return Err(Error::invalid("the page token belongs to another query"));
             }
             Some(token.cursor)
@@ -68,7 +96,7 @@ impl Frontend {
                        filter, or allow more time";
             Error::DeadlineExceeded(why.into())
         })??;
-        let next = page.next.map(|cursor| PageToken { query: checksum, cursor }.to_bytes());
+        let next = page.next.map(|cursor| PageToken { query: checksum, cursor, now }.to_bytes());
         let infos = page.records.into_iter().map(|record| info(record, namespace)).collect();
         Ok((infos, next.unwrap_or_default()))
     }
@@ -79,7 +107,7 @@ impl Frontend {
         r: api::ListWorkflowExecutionsRequest,
     ) -> Result<api::ListWorkflowExecutionsResponse> {
         let namespace = self.namespace(&r.namespace)?;
-        let query = self.parse(&namespace, &r.query)?;
+        let query = self.parse_at(&namespace, &r.query, list_time(&cx, &r.next_page_token))?;
         let (executions, next_page_token) =
             self.page(&cx, &namespace, query, r.page_size, &r.next_page_token).await?;
         Ok(api::ListWorkflowExecutionsResponse { executions, next_page_token })
@@ -91,7 +119,7 @@ impl Frontend {
         r: api::ScanWorkflowExecutionsRequest,
     ) -> Result<api::ScanWorkflowExecutionsResponse> {
         let namespace = self.namespace(&r.namespace)?;
-        let query = self.parse(&namespace, &r.query)?;
+        let query = self.parse_at(&namespace, &r.query, list_time(&cx, &r.next_page_token))?;
         let (executions, next_page_token) =
             self.page(&cx, &namespace, query, r.page_size, &r.next_page_token).await?;
         Ok(api::ScanWorkflowExecutionsResponse { executions, next_page_token })
@@ -133,11 +161,11 @@ impl Frontend {
 
     pub(crate) async fn count_workflow_executions(
         &self,
-        _: CallContext,
+        cx: CallContext,
         r: api::CountWorkflowExecutionsRequest,
     ) -> Result<api::CountWorkflowExecutionsResponse> {
         let namespace = self.namespace(&r.namespace)?;
-        let query = Arc::new(self.parse(&namespace, &r.query)?);
-        Ok(count_response(self.inner.shards.count(namespace.id, query).await?))
+        let query = Query::parse_count(&r.query, &|name| custom_type(&namespace, name), cx.now)?;
+        self.count_runs(&namespace, query).await
     }
 }

@@ -64,7 +64,7 @@ impl Table {
             assert!(page.records.len() == *size || page.next.is_none());
             all.extend(page.records);
             let Some(next) = page.next else { break };
-            let token = PageToken { query: query.checksum(), cursor: next };
+            let token = PageToken { query: query.checksum(), cursor: next, now: None };
             after = Some(PageToken::from_bytes(&token.to_bytes()).unwrap().cursor);
         }
         all
