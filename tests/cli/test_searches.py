@@ -17,7 +17,8 @@ from google.protobuf.duration_pb2 import Duration
 from google.protobuf.empty_pb2 import Empty
 from temporalio.api.batch.v1 import BatchOperationTermination
 from temporalio.api.enums.v1 import BatchOperationState
-from temporalio.api.testservice.v1 import SleepRequest
+from temporalio.api.testservice.v1 import LockTimeSkippingRequest, SleepRequest
+from temporalio.api.testservice.v1.service_pb2_grpc import TestServiceStub as Clock
 from temporalio.api.workflowservice.v1 import (
     DescribeBatchOperationRequest,
     StartBatchOperationRequest,
@@ -42,13 +43,17 @@ def own(tmp_path_factory: pytest.TempPathFactory) -> Iterator[harness.Process]:
     flags = [f"--search-attribute={name}={kind}" for name, kind in ATTRIBUTES.items()]
     made = harness.process(tmp_path_factory.mktemp("searches"), None, [*flags, "--time-skipping"])
     made.start()
+    with grpc.insecure_channel(made.address) as channel:
+        Clock(channel).LockTimeSkipping(LockTimeSkippingRequest(), timeout=30)
     yield made
     made.stop()
 
 
 async def start(client: Client, queue: str, name: str, kind: str = "Any", **values: Any) -> None:
+    # Time skipping would wait for a worker to take the first task.
+    later = timedelta(days=30)
     await client.start_workflow(
-        kind, id=f"{queue}/{name}", task_queue=queue, search_attributes=values
+        kind, id=f"{queue}/{name}", task_queue=queue, search_attributes=values, start_delay=later
     )
 
 

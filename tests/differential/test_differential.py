@@ -30,9 +30,11 @@ DIFFERENT = {
     "SDK can pass on",
     "eager_activities": "an eager activity has its workflow's priority, as one from the queue has",
     "heirs_continuing_overridden_upgraded": "an override goes on wherever its version has workers",
+    "list_groups_and_older_lists": "counts group by any keyword",
     "newer_reset": "options that leave the retry policy alone leave the wait and the last failure",
     "options_started": "a worker is told the timeouts as they are, and ends its attempt by them",
     "options_waiting": "likewise; and the whole activity ends by the timeout as it was changed",
+    "search_attributes_that_are_set": "a Keyword takes a list, as on Elasticsearch",
     "signal_with_start_again": "a request that comes again changes nothing, also after the close",
     "versioning_override": "a run that continues as new is told of the last failure in its chain",
 }
