@@ -45,10 +45,15 @@ class Collector:
     """Takes spans on the loopback interface."""
 
     spans: list[Span] = field(default_factory=list)
+    # The texts among the attributes of the resource.
+    resource: dict[str, str] = field(default_factory=dict)
 
     def take(self, message: bytes) -> None:
         """Reads an ExportTraceServiceRequest."""
         for resource in parts(message, 1):
+            for pair in parts(next(parts(resource, 1)), 1):
+                for value in parts(next(parts(pair, 2)), 1):
+                    self.resource[next(parts(pair, 1)).decode()] = value.decode()
             for scope in parts(resource, 2):
                 for span in parts(scope, 2):
                     text = [next(parts(span, n), b"") for n in (TRACE_ID, SPAN_ID, PARENT)]
@@ -83,7 +88,7 @@ def collector() -> Iterator[tuple[Collector, str]]:
     server.server_close()
 
 
-def started(directory: pathlib.Path, address: str, one_in: int) -> Process:
+def started(directory: pathlib.Path, address: str, one_in: int, **variables: str) -> Process:
     """A server that sends its spans there."""
     own = process(directory)
     own.environment = {
@@ -91,6 +96,7 @@ def started(directory: pathlib.Path, address: str, one_in: int) -> Process:
         "EVERSPAN_TRACES_SAMPLED_ONE_IN": str(one_in),
         "EVERSPAN_LOG_FORMAT": "json",
         "EVERSPAN_LOG_LEVEL": "info,everspan_gateway=debug",
+        **variables,
     }
     own.start()
     return own
@@ -146,6 +152,34 @@ def test_a_call_is_traced_through_shard_and_log(
         assert (call.parent, shard.parent, log.parent) == (SPAN, call.id, shard.id)
     refused = [line for line in own.log.read_text().splitlines() if traces["lost"] in line]
     assert any("a call was refused" in line for line in refused), own.tail()
+
+
+NAMED = {"OTEL_RESOURCE_ATTRIBUTES": "service.name=shop, team=a%2Cb%20%C3%BC"}
+
+
+@pytest.mark.parametrize(
+    ("variables", "service", "team"),
+    [
+        ({"OTEL_SDK_DISABLED": "false", "OTEL_SERVICE_NAME": ""}, "everspan", None),
+        (NAMED, "shop", "a,b ü"),
+        (NAMED | {"OTEL_SERVICE_NAME": "first"}, "first", "a,b ü"),
+        (NAMED | {"OTEL_SDK_DISABLED": "TRUE"}, None, None),
+    ],
+)
+def test_the_standard_variables_apply(
+    tmp_path: pathlib.Path,
+    collector: tuple[Collector, str],
+    variables: dict[str, str],
+    service: str | None,
+    team: str | None,
+) -> None:
+    received, address = collector
+    own = started(tmp_path, address, 1, **variables)
+    with grpc.insecure_channel(own.address) as channel:
+        start(WorkflowServiceStub(channel), "traced")
+    own.stop()
+    assert (received.resource.get("service.name"), received.resource.get("team")) == (service, team)
+    assert bool(received.spans) == bool(service)
 
 
 def test_some_of_the_other_calls_are_traced(

@@ -28,6 +28,7 @@ use opentelemetry_sdk::{
     trace::{SdkTracer, SdkTracerProvider},
 };
 use parking_lot::Mutex;
+use percent_encoding::percent_decode_str;
 use tokio::runtime::{self, Runtime};
 use tracing::{Span, field::Empty, info, info_span, warn};
 use tracing_opentelemetry::OpenTelemetrySpanExt;
@@ -63,6 +64,9 @@ struct Traces {
 /// If the system gives no thread.
 pub(crate) fn start(config: &Config) -> Result<Option<SdkTracer>, String> {
     let Some(url) = config.traces.otlp_url.get() else { return Ok(None) };
+    if variable("OTEL_SDK_DISABLED").is_some_and(|value| value.eq_ignore_ascii_case("true")) {
+        return Ok(None);
+    }
     let exporter = SpanExporter::builder()
         .with_http()
         .with_http_client(Collector::new(url)?)
@@ -71,13 +75,15 @@ pub(crate) fn start(config: &Config) -> Result<Option<SdkTracer>, String> {
         .build()
         .map_err(|e| e.to_string())?;
     let node = i64::try_from(config.cluster.node_id.max(1)).unwrap_or(i64::MAX);
-    let mut resource = Resource::builder().with_attributes([
-        KeyValue::new("service.version", env!("CARGO_PKG_VERSION")),
-        KeyValue::new("everspan.node", node),
-    ]);
-    if std::env::var_os("OTEL_SERVICE_NAME").is_none() {
-        resource = resource.with_service_name(SERVICE);
-    }
+    // Later values replace earlier ones.
+    let resource = Resource::builder()
+        .with_service_name(SERVICE)
+        .with_attributes(attributes(&variable("OTEL_RESOURCE_ATTRIBUTES").unwrap_or_default()))
+        .with_attributes(variable("OTEL_SERVICE_NAME").map(|n| KeyValue::new("service.name", n)))
+        .with_attributes([
+            KeyValue::new("service.version", env!("CARGO_PKG_VERSION")),
+            KeyValue::new("everspan.node", node),
+        ]);
     let provider = SdkTracerProvider::builder()
         .with_batch_exporter(exporter)
         .with_resource(resource.build())
@@ -86,6 +92,20 @@ pub(crate) fn start(config: &Config) -> Result<Option<SdkTracer>, String> {
     let sampled_one_in = config.traces.sampled_one_in;
     let _ = TRACES.set(Traces { provider, sampled_one_in, calls: AtomicU32::new(0) });
     Ok(Some(tracer))
+}
+
+/// A variable of OpenTelemetry. An empty one counts as unset.
+fn variable(name: &str) -> Option<String> {
+    std::env::var(name).ok().map(|value| value.trim().to_owned()).filter(|value| !value.is_empty())
+}
+
+/// Reads `KEY=VALUE,…`. The library does not decode the percent signs in values.
+fn attributes(text: &str) -> Vec<KeyValue> {
+    let attribute = |(key, value): (&str, &str)| {
+        let value = percent_decode_str(value.trim()).decode_utf8_lossy();
+        KeyValue::new(key.trim().to_owned(), value.into_owned())
+    };
+    text.split(',').filter_map(|entry| entry.split_once('=')).map(attribute).collect()
 }
 
 /// Makes the spans of calls; none without traces.
