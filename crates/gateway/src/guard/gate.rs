@@ -14,6 +14,11 @@ use crate::{
 
 const HEALTH: &str = "/grpc.health.v1.Health/";
 const REFLECTION: &str = "/grpc.reflection.";
+/// The service of `tdbg`, `tctl admin` and replication between Temporal's clusters.
+const TEMPORAL_ADMIN: &str = "/temporal.server.api.adminservice.v1.AdminService/";
+const NO_TEMPORAL_ADMIN: &str = "Everspan does not have Temporal's AdminService. Use `temporal operator` \
+    (OperatorService) for search attributes and namespaces, `temporal workflow` to describe or delete \
+    workflows, and `everspan cluster` for nodes and shards";
 
 /// Authorises calls of services other than the API's, and records them in the audit log. The API's RPCs depend on a
 /// namespace, so they check permissions themselves.
@@ -58,11 +63,14 @@ impl Gate {
         let entry = is_audited.then(|| self.audit.begin(&who, path, CallSubject::default()));
         let answer = match who.check(needs, None) {
             Err(refused) => errors::status(&refused).into_http(),
+            Ok(()) if path.starts_with(TEMPORAL_ADMIN) => {
+                Status::unimplemented(NO_TEMPORAL_ADMIN).into_http()
+            }
             Ok(()) => {
                 request.extensions_mut().insert(who);
                 // The routes are always ready.
                 let Ok(answer) = self.routes.clone().call(request).await;
-                answer
+                crate::unsent::hold_until_sent(answer)
             }
         };
         if let Some(entry) = entry {
