@@ -133,6 +133,28 @@ def test_an_upgrade_may_reuse_the_values_of_a_release(chart: Chart, tmp_path: pa
     assert rendered == chart.run("template", "everspan", str(FOLDER))
 
 
+def test_controllers_in_other_namespaces_find_temporals_service(chart: Chart) -> None:
+    """The alias leads to the same pods, and is in the certificate. Only gRPC opens."""
+    found = chart.render(
+        {
+            "service": {"type": "LoadBalancer", "aliases": ["temporal-frontend"]},
+            "networkPolicy": {"namespaces": ["keda", "temporal-system"]},
+            "tls": {"clients": {"issuer": ISSUER}},
+        }
+    )
+    own, alias = (found[f"Service/{name}"]["spec"] for name in ("everspan", "temporal-frontend"))
+    assert alias == {"selector": own["selector"], "ports": own["ports"]}
+    names = found["Certificate/everspan-clients"]["spec"]["dnsNames"]
+    assert names[0] == "everspan.default.svc"
+    assert {"temporal-frontend", "temporal-frontend.default.svc.cluster.local"} <= set(names)
+    *before, rule = found["NetworkPolicy/everspan"]["spec"]["ingress"]
+    assert before == chart.render()["NetworkPolicy/everspan"]["spec"]["ingress"]
+    assert rule["ports"] == [{"port": "grpc"}]
+    [selector] = rule["from"][0]["namespaceSelector"]["matchExpressions"]
+    assert selector["values"] == ["keda", "temporal-system"]
+    assert "aliases" in chart.refused({"service": {"aliases": ["Temporal.Frontend"]}})
+
+
 def test_a_pod_gets_the_number_of_its_node(chart: Chart) -> None:
     """Founders find each other, later nodes find them, and a node that replaces a lost one has
     another number in the same pod."""

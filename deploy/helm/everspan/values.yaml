@@ -59,11 +59,15 @@ networkPolicy:
   # Peers of a NetworkPolicy that may reach the gRPC port and the HTTP port. By default all pods of the namespace.
   clients:
     - podSelector: {}
+  # Other namespaces whose pods may reach the gRPC port, such as those of KEDA and of Temporal's worker controller.
+  namespaces: []
 
 service:
   # With another type, let the addresses in that come from outside: networkPolicy.clients takes an `ipBlock`.
   type: ClusterIP
   annotations: {}
+  # More names for the service within Kubernetes, such as temporal-frontend.
+  aliases: []
 
 # Seconds for which a pod must be ready before an update stops the next one, for example to watch a new release. The
 # nodes need no such pause. Kubernetes 1.31 to 1.33 ignore it.

@@ -47,6 +47,10 @@ capabilities: {drop: [ALL]}
 {{- $name := include "everspan.name" . }}
 {{- $service := printf "%s.%s" $name .Release.Namespace }}
 {{- $defaults := list (printf "%s.svc" $service) $service $name (printf "%s.svc.cluster.local" $service) "localhost" }}
+{{- range (.Values.service).aliases }}
+{{- $alias := printf "%s.%s" . $.Release.Namespace }}
+{{- $defaults = concat $defaults (list (printf "%s.svc" $alias) $alias . (printf "%s.svc.cluster.local" $alias)) }}
+{{- end }}
 {{- .Values.tls.clients.names | default $defaults | toJson }}
 {{- end }}
 

@@ -17,6 +17,22 @@ spec:
   ports:
     - {name: grpc, port: 7233, targetPort: grpc}
     - {name: http, port: 7243, targetPort: http}
+{{- range (.Values.service).aliases }}
+---
+# Another name for clients within Kubernetes.
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ . | quote }}
+  labels:
+    {{- include "everspan.labels" $ | nindent 4 }}
+spec:
+  selector:
+    {{- include "everspan.selector" $ | nindent 4 }}
+  ports:
+    - {name: grpc, port: 7233, targetPort: grpc}
+    - {name: http, port: 7243, targetPort: http}
+{{- end }}
 ---
 # For the nodes: a name for each pod, also before it is ready, since founders wait for each other.
 apiVersion: v1
@@ -71,4 +87,11 @@ spec:
               app.kubernetes.io/name: everspan
               app.kubernetes.io/instance: {{ .Release.Name }}
         {{- toYaml .Values.networkPolicy.clients | nindent 8 }}
+    {{- with (.Values.networkPolicy).namespaces }}
+    - ports: [{port: grpc}]
+      from:
+        - namespaceSelector:
+            matchExpressions:
+              - {key: kubernetes.io/metadata.name, operator: In, values: {{ toJson . }}}
+    {{- end }}
 {{- end }}
