@@ -22,5 +22,8 @@ USER 65532:65532
 VOLUME /var/lib/everspan
 EXPOSE 7233 7243 7253
 STOPSIGNAL SIGTERM
+# The check needs no credentials. With TLS, it needs TEMPORAL_TLS and its variables (deploy/README.md).
+HEALTHCHECK --interval=5s --timeout=5s --start-period=60s --retries=6 \
+    CMD ["/usr/local/bin/everspan", "operator", "cluster", "health", "--command-timeout", "4s"]
 ENTRYPOINT ["/usr/local/bin/everspan"]
-CMD ["server", "--config", "/etc/everspan/everspan.toml"]
+CMD ["server", "--config", "/etc/everspan/everspan.toml", "--auto-setup", "/etc/temporal"]

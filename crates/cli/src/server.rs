@@ -8,9 +8,10 @@ use everspan_admin::{
     faults::{self, Breaker},
 };
 use everspan_client::output::println;
-use everspan_config::{Config, environment};
+use everspan_config::{AutoSetup, Config, IgnoredSetting, environment};
 use everspan_dev::{StartDevArgs, chaos::AckLogWriter};
 use everspan_node::{Daemon, DataDir, init_process, privacy, serve};
+use tracing::{info, warn};
 
 use crate::error::CommandError;
 
@@ -21,6 +22,9 @@ pub(crate) struct ServerArgs {
     /// Configuration file; `everspan config` prints one to start from
     #[arg(long, value_name = "FILE", required = true)]
     pub(crate) config: Option<PathBuf>,
+    /// Also read the variables of Temporal's image auto-setup. A relative DYNAMIC_CONFIG_FILE_PATH begins at DIR
+    #[arg(long, value_name = "DIR")]
+    pub(crate) auto_setup: Option<PathBuf>,
     /// Stop when standard input ends
     #[arg(long, hide = true)]
     pub(crate) stop_at_eof: bool,
@@ -54,8 +58,19 @@ pub(crate) struct RecoverArgs {
 }
 
 pub(crate) fn run(args: &ServerArgs) -> Result<(), CommandError> {
-    let config = Config::load(args.config.as_deref(), environment())?;
+    let file = args.config.as_deref();
+    let AutoSetup { config, ignored } = match &args.auto_setup {
+        Some(home) => AutoSetup::load(file, environment(), home)?,
+        None => AutoSetup { config: Config::load(file, environment())?, ignored: Vec::new() },
+    };
     init_process(&config)?;
+    for IgnoredSetting { name, reason, matters } in ignored {
+        if matters {
+            warn!(name, reason, "a key of Temporal's dynamic configuration has no effect");
+        } else {
+            info!(name, reason, "a setting of Temporal is ignored");
+        }
+    }
     if let Some(path) = &args.chaos {
         let notes = AckLogWriter::open(path);
         let notes = notes.map_err(|e| CommandError::Message(format!("{}: {e}", path.display())))?;

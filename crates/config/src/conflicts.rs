@@ -7,6 +7,9 @@ use super::{Cluster, Config};
 /// The smallest budget of memory of a node, in bytes.
 pub const MEMORY_BYTES_MIN: usize = 128 << 20;
 
+/// Shortest retention that a namespace may have.
+const RETENTION_MIN: std::time::Duration = std::time::Duration::from_secs(3600);
+
 impl Cluster {
     fn conflict(&self) -> Option<(&'static str, String)> {
         let ids = self.node_ids();
@@ -86,6 +89,10 @@ impl Config {
                     format!("{bytes} bytes are too few: a node needs {MEMORY_BYTES_MIN}"),
                 )
             })
+        })
+        .or_else(|| {
+            (self.namespaces.retention.get() < RETENTION_MIN)
+                .then(|| ("namespaces.retention", "the shortest retention is 1h".into()))
         })
         .or_else(|| self.security_conflict())
         .or_else(|| self.store_conflict())

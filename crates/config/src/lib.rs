@@ -1,19 +1,24 @@
 //! The configuration: a table of settings, a TOML file, the environment.
 //!
 //! Later sources override earlier ones: defaults, the file, the environment (`EVERSPAN_SECTION_KEY`), flags.
-//! [`settings`] has the table; everything else here follows from it.
+//! [`settings`] has the table; everything else here follows from it. [`TranslatedSettings`] and [`AutoSetup`] convert
+//! the settings of a Temporal server.
 //!
 //! What lives here: every setting with its default, its range and its text, and the checks between settings. What may
 //! not: anything that a node does with them.
 
+mod auto_setup;
 mod backup_values;
+mod concurrency;
 mod conflicts;
 mod derived;
+mod dynamic;
 mod reference;
 mod security;
 mod settings;
 mod store;
 mod value;
+mod yaml;
 
 use std::{
     ops::Range,
@@ -22,8 +27,11 @@ use std::{
 
 use toml_edit::{Document, Item, TableLike};
 
+pub use auto_setup::{AutoSetup, IgnoredSetting};
 pub use backup_values::{StoreUrl, TextDuration};
+pub use concurrency::DeclaredLimit;
 pub use conflicts::MEMORY_BYTES_MIN;
+pub use dynamic::{TranslatedSettings, UnusedKey};
 pub use reference::{reference, to_toml};
 pub use security::{OpenPort, SecurityError};
 pub use settings::{

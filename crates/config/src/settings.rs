@@ -375,6 +375,16 @@ settings! {
         of: StoreUrl = StoreUrl::default();
     }
 
+    /// Archives, which keep closed workflows beyond their retention. docs/archive.md describes them.
+    archive: ArchiveSettings {
+        /// The stores in which namespaces may have their archives: "s3://BUCKET/PREFIX", "gs://…", "az://…", or
+        /// directories that all nodes share. The first is the default. The settings of [backup] say how to reach
+        /// them, but archives are not encrypted. Set the same on all nodes.
+        stores: Vec<StoreUrl> = Vec::new();
+        /// Time after which closed runs go to the archive, in milliseconds. A shorter time makes more files.
+        interval_ms: Duration = Duration::from_secs(60), in 50..=HOUR_MS;
+    }
+
     /// Drills, in which nodes of a running cluster fail on purpose. docs/chaos.md describes them.
     drills: DrillSettings {
         /// Whether `everspan cluster drill` can have nodes fail. Set the same on all nodes.
@@ -475,12 +485,22 @@ settings! {
         /// Their names.
         create: Vec<NamespaceName> =
             NamespaceName::parse("default").into_iter().collect();
+        /// How long they keep closed workflows, such as "7d" or "36h"; at least "1h". A namespace that exists keeps its
+        /// retention.
+        retention: TextDuration = TextDuration::days(1);
     }
 
     /// Search attributes that the node adds to the namespaces above when it starts.
     search_attributes: SearchAttributes {
         /// "NAME=TYPE", with the types Text, Keyword, Int, Double, Bool, Datetime and KeywordList.
         create: Vec<SearchAttribute> = Vec::new();
+    }
+
+    /// Concurrency limits that the node creates in the namespaces above when it starts, unless they exist.
+    concurrency_limits: ConcurrencyLimitSettings {
+        /// Each has the flags of `everspan limits concurrency set` without dashes, such as
+        /// "task-queue=mail by-fairness-key places=3" or "workflow-type=Order by-attribute=Customer places=1".
+        create: Vec<crate::concurrency::DeclaredLimit> = Vec::new();
     }
 
     /// Nexus operations and completion callbacks outside the cluster, over HTTP.

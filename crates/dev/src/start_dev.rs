@@ -1,9 +1,7 @@
 //! `everspan server start-dev`: the flags of the `temporal` command of that name, which SDKs use to
 //! start a server for tests, and people type by hand.
 //!
-//! Each flag keeps its meaning. [`dynamic`] translates the real server's dynamic settings.
-
-mod dynamic;
+//! Each flag keeps its meaning. [`TranslatedSettings`] translates the real server's dynamic settings.
 
 use std::path::PathBuf;
 
@@ -12,9 +10,8 @@ use everspan_listen::Address;
 use serde_json::Value;
 
 use crate::{addresses::host, args::DevArgs, fault_args::FaultArgs, web_ui::WebUiArgs};
-use dynamic::TranslatedSettings;
 use everspan_client::IgnoredGlobalFlags;
-use everspan_config::{LogFormat, LogLevel, NamespaceName, SearchAttribute};
+use everspan_config::{LogFormat, LogLevel, NamespaceName, SearchAttribute, TranslatedSettings};
 
 /// Flags of `everspan server start-dev`.
 #[derive(Debug, Args)]
@@ -122,8 +119,10 @@ pub struct StartDev {
 impl StartDevArgs {
     /// Converts the flags to those of `everspan dev`, and to settings.
     pub fn translate(&self) -> StartDev {
-        let TranslatedSettings { settings, mut warnings } =
+        let TranslatedSettings { settings, unused, .. } =
             TranslatedSettings::new(&self.dynamic_config_value);
+        let mut warnings: Vec<_> =
+            unused.iter().map(|key| format!("--dynamic-config-value {key}")).collect();
         let http_port = match (self.http_port, self.metrics_port) {
             (0, metrics) => metrics,
             (http, metrics) => {

@@ -3,15 +3,15 @@
 
 use std::sync::Arc;
 
-use everspan_proto::workflowservice as api;
-use everspan_types::{Error, NamespaceId, Result, Time, wire};
+use everspan_proto::{taskqueue::TaskQueueConfig, workflowservice as api};
+use everspan_types::{Principal, Error, NamespaceId, Result, Time, wire};
 use uuid::Uuid;
 
 use super::MetaHandle;
 use crate::{
     change::Change,
     namespace::{AttributeTypes, Namespace},
-    queue_config::{QueueConfig, QueueName},
+    queue_config::QueueName,
     state::{
         batch::{BatchName, BatchOrder, BatchProgress},
         deployment::{DeploymentName, DeploymentOrder},
@@ -29,16 +29,27 @@ impl MetaHandle {
         self.change(Change::Register(id, Box::new(r.clone()), max as u64)).await
     }
 
-    /// Registers a namespace with defaults unless it exists.
+    /// Registers a namespace with a retention unless it exists.
     ///
     /// # Errors
     /// See [`crate::Meta::ensure`].
-    pub async fn ensure(&self, name: &str) -> Result<()> {
+    pub async fn ensure(&self, name: &str, retention: std::time::Duration) -> Result<()> {
         // A node that restarts needs no leader for a namespace that exists.
         if self.snapshot().namespace(name).is_ok() {
             return Ok(());
         }
-        self.change(Change::Ensure(NamespaceId(Uuid::new_v4()), name.to_owned())).await
+        let request = api::RegisterNamespaceRequest {
+            namespace: name.to_owned(),
+            workflow_execution_retention_period: retention.try_into().ok(),
+            ..Default::default()
+        };
+        match self.register(&request, usize::MAX).await {
+            // Another node was first. This change does nothing, but waits until this node sees the namespace.
+            Err(everspan_types::Error::NamespaceAlreadyExists(_)) => {
+                self.change(Change::Ensure(NamespaceId(Uuid::new_v4()), name.to_owned())).await
+            }
+            other => other,
+        }
     }
 
     /// Changes a namespace.
@@ -68,11 +79,14 @@ impl MetaHandle {
         queue: QueueName,
         r: &api::UpdateTaskQueueConfigRequest,
         id_length_max: usize,
-    ) -> Result<Arc<QueueConfig>> {
+    ) -> Result<TaskQueueConfig> {
+        if r.update_queue_concurrency_limit.is_some() {
+            self.check_concurrency_limits()?;
+        }
         let name = queue.clone();
         let (request, id_length_max) = (Box::new(r.clone()), id_length_max as u64);
         self.change(Change::ConfigureQueue { now, queue, request, id_length_max }).await?;
-        Ok(self.snapshot().queue_configs.get(&name).cloned().unwrap_or_default())
+        Ok(self.snapshot().queue_config(&name).unwrap_or_default())
     }
 
     /// Deletes a namespace and returns its new name. It can be described until `kept_until` at least.
@@ -171,7 +185,7 @@ impl MetaHandle {
         self.change(Change::Deploy(now, name, order)).await
     }
 
-    /// Starts a batch operation.
+    /// Starts a batch operation. A `creator` requires that all nodes speak [`wire::PRINCIPALS`].
     ///
     /// # Errors
     /// See [`crate::Meta::start_batch`].
@@ -180,8 +194,13 @@ impl MetaHandle {
         name: BatchName,
         order: BatchOrder,
         running_max: usize,
+        creator: Option<Principal>,
     ) -> Result<()> {
-        self.change(Change::StartBatch(name, order, running_max as u64)).await
+        let change = match creator {
+            Some(creator) => Change::StartBatchAs(name, order, running_max as u64, creator),
+            None => Change::StartBatch(name, order, running_max as u64),
+        };
+        self.change(change).await
     }
 
     /// Records the progress of a batch operation. Other nodes see it a little later than this one.

@@ -34,7 +34,7 @@ use everspan_worker_faults::FaultPlan;
 use tracing::{error, warn};
 
 use super::{
-    Error, Node, backup, standby, state,
+    Error, Node, archive, backup, standby, state,
     threads::{NodeThreads, ThreadCounts, machine_cores, run_on},
 };
 use crate::{
@@ -91,6 +91,7 @@ struct StartContext<'a> {
     data: &'a DataDir,
     ports: &'a ClientPorts,
     memory: MemoryPlan,
+    archive_stores: everspan_archiver::ArchiveStores,
     threads: NodeThreads,
     /// The services that other nodes call.
     parts: NodeServices,
@@ -134,6 +135,7 @@ impl Node {
     ) -> Result<Self, Error> {
         let memory = MemoryPlan::apply(config);
         let backup = backup::options(config, &memory)?;
+        let archive_stores = archive::stores(config)?;
         let mut database = open_database(config, data, memory.cache_bytes)?;
         if let Some(switches) = faults::switches() {
             database = Arc::new(SwitchedStore::new(database, switches.disk.clone()));
@@ -145,6 +147,7 @@ impl Node {
             data,
             ports,
             memory,
+            archive_stores,
             threads,
             parts: NodeServices::default(),
             calls: Calls::default(),
@@ -172,6 +175,8 @@ impl Node {
         let _ = start.parts.drills.set(drills.clone());
         let backup = backup::start(&start.threads.grpc, &placement, backup);
         let _ = start.parts.backup.set(backup.clone());
+        let archive =
+            archive::start(&start.threads.grpc, config, &placement, start.archive_stores.clone());
         let members = (drills.clone(), backup.clone(), faults);
         let (gateway, jobs) = start.serve(&brokers, placement.clone(), limits, members).await?;
         let JoinedCluster { network, log, database, nodes_up, .. } = joined;
@@ -180,6 +185,7 @@ impl Node {
             jobs,
             drills,
             backup,
+            archive,
             peers: network.peers,
             listening: network.listening,
             brokers,
@@ -349,13 +355,13 @@ impl StartContext<'_> {
         Ok(nodes_up)
     }
 
-    /// Creates the namespaces and search attributes of the configuration. Existing ones need no leader.
+    /// Creates the namespaces, search attributes and concurrency limits of the configuration. Existing ones need no
+    /// leader.
     async fn create_namespaces(&self, meta: &MetaHandle) -> Result<(), Error> {
         let Config { namespaces, search_attributes, .. } = self.config;
         for name in &namespaces.create {
-            meta.retry_until_answered(async || meta.ensure(name.as_str()).await)
-                .await
-                .map_err(state)?;
+            let ensure = async || meta.ensure(name.as_str(), namespaces.retention.get()).await;
+            meta.retry_until_answered(ensure).await.map_err(state)?;
             if everspan_clock::skipping::can_skip() {
                 time_skipping::keep_runs(meta, name.as_str()).await.map_err(state)?;
             }
@@ -373,7 +379,7 @@ impl StartContext<'_> {
                 meta.retry_until_answered(add).await.map_err(state)?;
             }
         }
-        Ok(())
+        crate::concurrency::create_declared(meta, self.config).await.map_err(state)
     }
 
     /// Opens the brokers and this node's replicas of the shards.
@@ -417,6 +423,9 @@ impl StartContext<'_> {
             endpoints: Endpoints::new(move |wanted| endpoint(&endpoints, &others, wanted)),
             routing: versions::routing(meta.clone(), peers.clone()),
             rules: rules::rules(meta.clone()),
+            suspensions: crate::suspensions::suspensions(meta.clone(), &peers),
+            archival: archive::lookup(meta.clone()),
+            concurrency: meta.concurrency_lookup(),
             role: everspan_placement::known_role(meta.clone()),
             admission: everspan_gateway::admission(
                 meta.clone(),
@@ -539,6 +548,7 @@ impl StartContext<'_> {
             peers: peers.clone(),
             limits: limits.clone(),
             shard_count: founded,
+            archive_stores: self.archive_stores.clone(),
             policy: client.policy().clone(),
             calls: self.calls.clone(),
             poll_max: queues.poll_ms_max,
@@ -560,6 +570,7 @@ impl StartContext<'_> {
             routes: admin.into_routes(),
             descriptors: DESCRIPTORS,
             needs: everspan_admin_api::needs,
+            json_methods: everspan_admin_api::JSON_METHODS,
         };
         let _ = self.parts.frontend.set(frontend.clone());
         let options = everspan_gateway::Options {

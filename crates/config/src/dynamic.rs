@@ -1,8 +1,8 @@
-//! Translates the Temporal server's dynamic settings (`--dynamic-config-value`) to settings of this server.
+//! Translates the Temporal server's dynamic settings to settings of this server.
 //!
 //! Keys are in lower case here, because the Temporal server ignores their case.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{collections::BTreeMap, fmt, time::Duration};
 
 use everspan_outbound::AddressRule;
 use everspan_types::duration;
@@ -214,26 +214,56 @@ const DIFFERENT: &[(&str, &str)] = &[
 ];
 const REPLACED: &str = "worker deployments replace this form of versioning";
 
+/// Why a key in [`INTERNAL`] has no effect.
+pub(crate) const INTERNAL_KEY: &str = "it concerns internals of the Temporal server";
+
+/// A dynamic setting that would matter on the Temporal server, and has no effect here.
+#[derive(Debug)]
+pub struct UnusedKey {
+    pub key: String,
+    /// None if only an entry of its list has no effect.
+    value: Option<String>,
+    /// None for an unknown key.
+    pub reason: Option<String>,
+}
+
+/// Names the key with its value.
+impl fmt::Display for UnusedKey {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &self.value {
+            Some(value) => write!(f, "{}={value} has no effect", self.key)?,
+            None => write!(f, "{}: an entry has no effect", self.key)?,
+        }
+        self.reason.iter().try_for_each(|reason| write!(f, ": {reason}"))
+    }
+}
+
 /// Dynamic settings, translated to those of this server.
 #[derive(Debug, Default)]
-pub(super) struct TranslatedSettings {
+pub struct TranslatedSettings {
     /// Settings of this server, by environment variable.
-    pub(super) settings: BTreeMap<String, String>,
-    pub(super) warnings: Vec<String>,
+    pub settings: BTreeMap<String, String>,
+    pub unused: Vec<UnusedKey>,
+    /// The key from which each variable comes.
+    pub(crate) origins: BTreeMap<String, String>,
+    /// Keys without a visible effect.
+    pub(crate) internal: Vec<String>,
 }
 
 impl TranslatedSettings {
     /// Translates keys and their values. If a key occurs twice, the last value counts.
-    pub(super) fn new(given: &[(String, Value)]) -> Self {
+    #[must_use]
+    pub fn new(given: &[(String, Value)]) -> Self {
         let by_key: BTreeMap<String, &(String, Value)> =
             given.iter().map(|setting| (setting.0.to_ascii_lowercase(), setting)).collect();
         let mut all = Self::default();
         for (known, setting) in &by_key {
             if let Err(why) = all.take(known, setting) {
-                let (key, value) = (&setting.0, text(&setting.1));
-                let why = if why.is_empty() { why } else { format!(": {why}") };
-                all.warnings
-                    .push(format!("--dynamic-config-value {key}={value} has no effect{why}"));
+                let (key, value) = (setting.0.clone(), Some(text(&setting.1)));
+                all.unused.push(UnusedKey { key, value, reason: (!why.is_empty()).then_some(why) });
+            }
+            for variable in all.settings.keys() {
+                all.origins.entry(variable.clone()).or_insert_with(|| setting.0.clone());
             }
         }
         let number = |key: &str| by_key.get(key).and_then(|(_, value)| text(value).parse().ok());
@@ -263,11 +293,8 @@ impl TranslatedSettings {
         if ALLOWED_ADDRESSES.contains(&known) {
             let (rules, wrong) = allowed_addresses(value);
             self.set("NEXUS_ALLOWED_ADDRESSES", rules);
-            self.warnings.extend(
-                wrong.into_iter().map(|why| {
-                    format!("--dynamic-config-value {key}: an entry has no effect: {why}")
-                }),
-            );
+            let unused = |why| UnusedKey { key: key.clone(), value: None, reason: Some(why) };
+            self.unused.extend(wrong.into_iter().map(unused));
             return Ok(());
         }
         if let Some(url) = value.as_str().and_then(|url| url.strip_suffix(CALLBACK_PATH))
@@ -284,9 +311,9 @@ impl TranslatedSettings {
             return if is_true(value) { Ok(()) } else { Err("this is always on".into()) };
         } else if let Some(why) = named(DIFFERENT) {
             return Err(why.into());
-        } else if known != MAX_UPDATES_SHARE
-            && !INTERNAL.iter().any(|beginning| known.starts_with(beginning))
-        {
+        } else if INTERNAL.iter().any(|beginning| known.starts_with(beginning)) {
+            self.internal.push(key.clone());
+        } else if known != MAX_UPDATES_SHARE {
             return Err(String::new());
         }
         Ok(())
@@ -350,7 +377,7 @@ mod tests {
 
     #[test]
     fn settings_that_are_named_exist() {
-        let reference = everspan_config::reference();
+        let reference = crate::reference();
         for (_, name) in NUMBERS.iter().chain(TIMES) {
             assert!(reference.contains(&format!("# EVERSPAN_{name}\n")), "{name}");
         }
@@ -374,7 +401,7 @@ mod tests {
                 ("matching.wv.VersionDrainageStatusRefreshInterval", refresh),
                 ("matching.wv.VersionDrainageStatusVisibilityGracePeriod", grace),
             ]);
-            assert!(all.warnings.is_empty(), "{:?}", all.warnings);
+            assert!(all.unused.is_empty(), "{:?}", all.unused);
             all.settings["EVERSPAN_QUEUES_DRAINAGE_INTERVAL_MS"].clone()
         };
         assert_eq!(drainage("1", "10"), "10000");
@@ -411,16 +438,16 @@ mod tests {
             ("matching.rps", "12000"),
             ("system.forceSearchAttributesCacheRefreshOnRead", "true"),
         ]);
-        assert!(quiet.warnings.is_empty() && quiet.settings.is_empty(), "{quiet:?}");
+        assert!(quiet.unused.is_empty() && quiet.settings.is_empty(), "{quiet:?}");
         let translation = translated(&[
             ("frontend.enableSchedules", "false"),
             ("frontend.workerVersioningDataAPIs", "true"),
             ("history.unheardOf", "x"),
             ("history.workflowTaskHeartbeatTimeout", "soon"),
         ]);
-        let beginning = "--dynamic-config-value ";
+        let unused: Vec<_> = translation.unused.iter().map(ToString::to_string).collect();
         assert_eq!(
-            translation.warnings.join("\n").replace(beginning, ""),
+            unused.join("\n"),
             format!(
                 "frontend.enableSchedules=false has no effect: this is always on\n\
                  frontend.workerVersioningDataAPIs=true has no effect: {REPLACED}\n\

@@ -1,0 +1,176 @@
+"""The image's command and health check, run without a container, with auto-setup's variables."""
+
+from __future__ import annotations
+
+import json
+import os
+import pathlib
+import re
+import subprocess
+from dataclasses import dataclass
+
+import pytest
+from temporalio.api.operatorservice.v1 import ListSearchAttributesRequest
+from temporalio.api.workflowservice.v1 import ListNamespacesRequest
+from temporalio.client import Client
+from temporalio.service import RPCError
+
+import harness
+
+pytestmark = pytest.mark.everspan
+
+DEPLOY = harness.ROOT / "deploy"
+SECRET = "hunter2"
+FILE = "config/dynamicconfig/development.yaml"
+DYNAMIC = f"""\
+# In the styles that projects use.
+history.persistenceMaxQPS:
+  - value: 3000
+    constraints: {{}}
+frontend.enableUpdateWorkflowExecution:
+- value: true
+history.defaultActivityRetryPolicy:
+  - value:
+      InitialIntervalInSeconds: 1
+      BackoffCoefficient: 2.0
+limit.blobSize.error:
+  - value: 1024
+    constraints:
+      namespace: other
+  - value: 6291456 # 6MB
+    constraints: {{}}
+limit.maxIDLength: [{{value: 255}}]
+limit.memoSize.error:
+  - value: 1024
+some.token:
+  - value: "{SECRET}"
+some.anchor:
+  - value: &a {SECRET}
+"""
+
+
+def instruction(pattern: str) -> list[str]:
+    """The words of a CMD in the Dockerfile."""
+    found = re.search(pattern + r"CMD (\[.*\])$", (DEPLOY / "Dockerfile").read_text(), re.M)
+    assert found
+    return json.loads(found[1])
+
+
+@dataclass
+class Container(harness.Process):
+    """What the image runs, with a directory in the place of /etc/temporal."""
+
+    def command(self) -> list[str]:
+        paths = {
+            "/etc/everspan/everspan.toml": DEPLOY / "container.toml",
+            "/etc/temporal": self.log.parent,
+        }
+        return [str(harness.binary()), *(str(paths.get(word, word)) for word in instruction("^"))]
+
+    def is_healthy(self) -> bool:
+        check = [harness.binary(), *instruction("^ +")[1:]]
+        environment = self.environment | {"TEMPORAL_ADDRESS": self.address}
+        return subprocess.run(check, env=environment, capture_output=True).returncode == 0
+
+
+def container(directory: pathlib.Path, dynamic: str = "", **variables: str) -> Container:
+    address, http = (f"127.0.0.1:{harness.free_port()}" for _ in range(2))
+    (directory / FILE).parent.mkdir(parents=True, exist_ok=True)
+    (directory / FILE).write_text(dynamic)
+    own = {
+        "EVERSPAN_NODE_DATA_DIR": str(directory / "data"),
+        "EVERSPAN_GRPC_ADDRESS": address,
+        "EVERSPAN_HTTP_ADDRESS": http,
+        "EVERSPAN_CLUSTER_ADDRESS": f"127.0.0.1:{harness.free_port()}",
+        "DYNAMIC_CONFIG_FILE_PATH": FILE,
+    }
+    return Container(address, http, log=directory / "server.log", environment=own | variables)
+
+
+async def namespaces(client: Client) -> dict[str, tuple[int, int]]:
+    """The hours of retention and the number of custom attributes, by name."""
+    all_ = {}
+    for one in (await client.workflow_service.list_namespaces(ListNamespacesRequest())).namespaces:
+        request = ListSearchAttributesRequest(namespace=one.namespace_info.name)
+        custom = (await client.operator_service.list_search_attributes(request)).custom_attributes
+        hours = one.config.workflow_execution_retention_ttl.seconds // 3600
+        all_[one.namespace_info.name] = (hours, len(custom))
+    return all_
+
+
+async def test_the_variables_of_auto_setup_apply_or_are_named(tmp_path: pathlib.Path) -> None:
+    own = container(
+        tmp_path,
+        DYNAMIC,
+        DEFAULT_NAMESPACE="shop",
+        DEFAULT_NAMESPACE_RETENTION="7",
+        SKIP_ADD_CUSTOM_SEARCH_ATTRIBUTES="false",
+        DB="postgres12",
+        POSTGRES_PWD=SECRET,
+        ES_SEEDS="elasticsearch",
+        EVERSPAN_LIMITS_MEMO_BYTES_MAX="4096",
+    )
+    own.start()
+    try:
+        assert own.is_healthy()
+        client = await Client.connect(own.address, namespace="shop")
+        assert await namespaces(client) == {"shop": (7 * 24, 7)}
+        # More than a request may have by default.
+        large, memo = "x" * 5_000_000, {"note": "x" * 2000}
+        await client.start_workflow("Any", large, id="large", task_queue="nobody", memo=memo)
+        with pytest.raises(RPCError, match="[Bb]lob"):
+            await client.start_workflow("Any", "x" * 6_400_000, id="larger", task_queue="nobody")
+        with pytest.raises(RPCError, match="256/255"):
+            await client.start_workflow("Any", id="x" * 256, task_queue="nobody")
+    finally:
+        own.stop()
+    assert not own.is_healthy()
+    assert SECRET not in own.log.read_text()
+    lines = [json.loads(line) for line in own.log.read_text().splitlines()]
+    assert {line["name"]: line["level"] for line in lines if "Temporal" in line["message"]} == {
+        "DB": "INFO",
+        "POSTGRES_PWD": "INFO",
+        "ES_SEEDS": "INFO",
+        "history.persistenceMaxQPS": "INFO",
+        "limit.memoSize.error": "INFO",
+        "limit.blobSize.error": "WARN",
+        "history.defaultActivityRetryPolicy": "WARN",
+        "some.token": "WARN",
+        "some.anchor": "WARN",
+    }
+
+    # The compose file's environment adds a namespace, and leaves the first as it is.
+    compose = (DEPLOY / "docker-compose.single.yml").read_text()
+    own = container(tmp_path, **dict(re.findall(r"^ +([A-Z_]+): (\S+)$", compose, re.M)))
+    own.environment["EVERSPAN_NAMESPACES_CREATE"] = "shop,default"
+    own.environment["DYNAMIC_CONFIG_FILE_PATH"] = "config/dynamicconfig/docker.yaml"
+    own.start()
+    try:
+        client = await Client.connect(own.address)
+        assert await namespaces(client) == {"shop": (7 * 24, 7), "default": (72, 0)}
+    finally:
+        own.stop()
+
+
+@pytest.mark.parametrize(
+    ("dynamic", "variables", "words"),
+    [
+        ("", {"DYNAMIC_CONFIG_FILE_PATH": "gone.yaml"}, "DYNAMIC_CONFIG_FILE_PATH: cannot read"),
+        ("a: 1\nnonsense", {}, "line 2 is not plain YAML"),
+        ("limit.blobSize.error:\n- value: 5", {}, "limit.blobSize.error: 5 is not between"),
+        ("", {"DEFAULT_NAMESPACE_RETENTION": "soon"}, "DEFAULT_NAMESPACE_RETENTION: "),
+        ("", {"DEFAULT_NAMESPACE_RETENTION": "10m"}, "the shortest retention is 1h"),
+        ("", {"TEMPORAL_AUTH_AUTHORIZER": "default"}, "protects Temporal, but not this server"),
+        ("", {"TEMPORAL_TLS_FRONTEND_CERT_DATA": SECRET}, "Set tls.certificate"),
+    ],
+)
+def test_mistakes_end_the_start(
+    tmp_path: pathlib.Path, dynamic: str, variables: dict[str, str], words: str
+) -> None:
+    own = container(tmp_path, dynamic, **variables)
+    environment = os.environ | own.environment
+    done = subprocess.run(
+        own.command(), env=environment, capture_output=True, text=True, timeout=60
+    )
+    assert done.returncode == 1 and words in done.stderr, done.stderr
+    assert SECRET not in done.stderr
