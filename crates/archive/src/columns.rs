@@ -1,0 +1,140 @@
+//! The columns of all tables. The Parquet schema, the tables of SQL and the manual follow from these lists.
+//!
+//! Released columns keep their names, types and meanings. Files of earlier releases lack later columns, and read as
+//! null there.
+
+use ColumnKind::{Bytes, Double, Int, Json, Text, Time};
+
+/// The type of a column.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ColumnKind {
+    Text,
+    /// Text that is a JSON document.
+    Json,
+    Int,
+    Double,
+    /// An instant in UTC, to the microsecond.
+    Time,
+    Bytes,
+}
+
+/// A column of a table. Every column may be null.
+#[derive(Clone, Copy, Debug)]
+pub struct Column {
+    pub name: &'static str,
+    pub kind: ColumnKind,
+    /// The column's text in the manual.
+    pub description: &'static str,
+    /// True if the column serves the server's own reads. SQL does not show it.
+    pub is_internal: bool,
+}
+
+const fn shown(name: &'static str, kind: ColumnKind, description: &'static str) -> Column {
+    Column { name, kind, description, is_internal: false }
+}
+
+const fn internal(name: &'static str, kind: ColumnKind, description: &'static str) -> Column {
+    Column { name, kind, description, is_internal: true }
+}
+
+/// Defines a table's columns, and a module with the position of each.
+macro_rules! columns {
+    ($module:ident { $($position:ident = $column:expr,)* }) => {
+        #[allow(dead_code, reason = "not every position is used")]
+        pub(crate) mod $module {
+            use super::*;
+
+            pub(crate) const COLUMNS: &[Column] = &[$($column),*];
+
+            #[allow(non_camel_case_types, clippy::upper_case_acronyms)]
+            enum Position { $($position),* }
+            $(pub(crate) const $position: usize = Position::$position as usize;)*
+        }
+    };
+}
+
+/// Defines a table of steps. All of them begin with the same columns.
+macro_rules! step_columns {
+    ($module:ident { $($rest:tt)* }) => {
+        columns!($module {
+            WORKFLOW_ID = shown("workflow_id", Text, "The ID of the workflow."),
+            RUN_ID = shown("run_id", Text, "The ID of its run."),
+            WORKFLOW_TYPE = shown("workflow_type", Text, "The type of the workflow."),
+            WORKFLOW_CLOSE_TIME = shown("workflow_close_time", Time, "When the run closed."),
+            EVENT_ID = shown("event_id", Int, "The first event of this step in the run's history."),
+            $($rest)*
+        });
+    };
+}
+
+#[rustfmt::skip]
+columns!(workflows {
+    WORKFLOW_ID = shown("workflow_id", Text, "The ID of the workflow."),
+    RUN_ID = shown("run_id", Text, "The ID of the run."),
+    TYPE = shown("type", Text, "The type of the workflow."),
+    STATUS = shown("status", Text, "As in filters: `Completed`, `Failed`, `ContinuedAsNew` and so on."),
+    TASK_QUEUE = shown("task_queue", Text, "The task queue of its workflow tasks."),
+    START_TIME = shown("start_time", Time, "When the run was created."),
+    EXECUTION_TIME = shown("execution_time", Time, "When its first workflow task was due."),
+    CLOSE_TIME = shown("close_time", Time, "When it closed."),
+    DURATION = shown("duration", Double, "Seconds from `execution_time` to `close_time`."),
+    HISTORY_LENGTH = shown("history_length", Int, "The number of events."),
+    HISTORY_SIZE = shown("history_size_bytes", Int, "The size of the history."),
+    TRANSITIONS = shown("state_transition_count", Int, "How often the run changed."),
+    FIRST_RUN_ID = shown("first_run_id", Text, "The first run of its chain."),
+    PARENT_WORKFLOW_ID = shown("parent_workflow_id", Text, "The parent's ID. Null without a parent."),
+    PARENT_RUN_ID = shown("parent_run_id", Text, "The parent's run."),
+    ROOT_WORKFLOW_ID = shown("root_workflow_id", Text, "The topmost ancestor's ID, or the workflow's own."),
+    ROOT_RUN_ID = shown("root_run_id", Text, "The topmost ancestor's run, or the run itself."),
+    ATTRIBUTES = shown("search_attributes", Json, "An object with the value of each search attribute."),
+    ATTRIBUTE_TYPES = internal("search_attribute_types", Json, "An object with the type of each search attribute."),
+    HISTORY_OBJECT = internal("history_object", Int, "The number of the object with the run's history, or null."),
+    HISTORY_OFFSET = internal("history_offset", Int, "The first byte of its block in that object."),
+    HISTORY_BLOCK_BYTES = internal("history_block_bytes", Int, "The length of the block."),
+    HISTORY_ITEM = internal("history_item", Int, "The history's position in the block, from 0."),
+    MEMO = internal("memo", Bytes, "The protobuf message `Memo`."),
+    DESCRIPTION = internal("description", Bytes, "`DescribeWorkflowExecutionResponse`, without the memo."),
+});
+
+#[rustfmt::skip]
+step_columns!(activities {
+    ACTIVITY_ID = shown("activity_id", Text, "The ID of the activity."),
+    TYPE = shown("type", Text, "The type of the activity."),
+    STATUS = shown("status", Text, "`Completed`, `Failed`, `TimedOut`, `Canceled`, `Pending` or `Unfinished`."),
+    TASK_QUEUE = shown("task_queue", Text, "The task queue in which it was scheduled."),
+    SCHEDULE_TIME = shown("schedule_time", Time, "When the workflow scheduled it."),
+    START_TIME = shown("start_time", Time, "When its last attempt started."),
+    CLOSE_TIME = shown("close_time", Time, "When it ended."),
+    DURATION = shown("duration", Double, "Seconds from `start_time` to `close_time`: the last attempt."),
+    TOTAL_DURATION = shown("total_duration", Double, "Seconds from `schedule_time` to `close_time`."),
+    QUEUE_WAIT = shown("queue_wait", Double, "Seconds from `schedule_time` to `start_time`. Null after a retry."),
+    ATTEMPTS = shown("attempts", Int, "The number of its last attempt."),
+    WORKER = shown("worker", Text, "The identity of the worker of its last attempt."),
+    FAILURE_TYPE = shown("failure_type", Text, "The type of its last failure, even if a retry succeeded."),
+    FAILURE_MESSAGE = shown("failure_message", Text, "The first 1,000 bytes of that failure's message."),
+});
+
+#[rustfmt::skip]
+step_columns!(children {
+    CHILD_WORKFLOW_ID = shown("child_workflow_id", Text, "The ID of the child."),
+    CHILD_RUN_ID = shown("child_run_id", Text, "The child's first run."),
+    TYPE = shown("type", Text, "The type of the child."),
+    STATUS = shown("status", Text, "How it closed, or `StartFailed`, `Pending`, `Running` or `Unfinished`."),
+    TASK_QUEUE = shown("task_queue", Text, "The child's task queue."),
+    SCHEDULE_TIME = shown("schedule_time", Time, "When the parent requested the start."),
+    START_TIME = shown("start_time", Time, "When the parent recorded the start."),
+    CLOSE_TIME = shown("close_time", Time, "When the parent recorded the end."),
+    DURATION = shown("duration", Double, "Seconds from `start_time` to `close_time`."),
+    FAILURE_TYPE = shown("failure_type", Text, "The type of its failure."),
+    FAILURE_MESSAGE = shown("failure_message", Text, "The first 1,000 bytes of that failure's message."),
+});
+
+#[rustfmt::skip]
+step_columns!(timers {
+    TIMER_ID = shown("timer_id", Text, "The ID of the timer."),
+    STATUS = shown("status", Text, "`Fired`, `Canceled`, `Pending` or `Unfinished`."),
+    START_TIME = shown("start_time", Time, "When the workflow started it."),
+    CLOSE_TIME = shown("close_time", Time, "When it fired or was canceled."),
+    DURATION = shown("duration", Double, "Seconds from `start_time` to `close_time`."),
+    TIMEOUT = shown("timeout", Double, "The seconds for which it was set."),
+});

@@ -1,0 +1,43 @@
+//! The names of objects, below `<URI>/<namespace ID>/`.
+
+use crate::{order::Day, table::Table};
+
+/// The folder of roots. The root with the highest number is the current one.
+pub const ROOTS: &str = "roots";
+
+/// The name of a root.
+#[must_use]
+pub fn root(number: u64) -> String {
+    format!("{ROOTS}/{number:020}.json")
+}
+
+/// The number of a root, from its name with or without folders. None for other names.
+#[must_use]
+pub fn root_number(name: &str) -> Option<u64> {
+    let digits = name.rsplit('/').next()?.strip_suffix(".json")?;
+    digits.parse().ok().filter(|number| format!("{number:020}") == digits)
+}
+
+/// The name of a day's catalogue.
+#[must_use]
+pub fn day_catalogue(day: Day, number: u64) -> String {
+    format!("catalogue/day={day}/{number}.json")
+}
+
+/// The name of a Parquet file.
+#[must_use]
+pub fn table_file(table: Table, day: Day, number: u64) -> String {
+    format!("{}/day={day}/{number}.parquet", table.name())
+}
+
+/// The name of an object of histories.
+#[must_use]
+pub fn histories(day: Day, number: u64) -> String {
+    format!("histories/day={day}/{number}.pb.zst")
+}
+
+/// The name of a file of the index.
+#[must_use]
+pub fn index(number: u64) -> String {
+    format!("index/{number}.idx")
+}

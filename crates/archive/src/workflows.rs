@@ -1,0 +1,198 @@
+//! Converts a run to its row of the table `workflows`, and back.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use everspan_proto::{
+    common::Payload, workflow::WorkflowExecutionInfo,
+    workflowservice::DescribeWorkflowExecutionResponse as Description,
+};
+use everspan_types::{NamespaceId, RunId, Time};
+use everspan_visibility::{AttributeType, Record, Value, status_name};
+use prost::Message;
+use serde_json::{Value as Json, value::RawValue};
+
+use crate::{
+    columns::workflows as at,
+    error::{Result, damaged},
+    histories::HistoryPlace,
+    order::micros,
+    table::{Cell, Row, Table},
+};
+
+const PART: &str = "a row";
+/// More than the API has statuses.
+const STATUSES_MAX: i32 = 32;
+
+/// The row of a run, open or closed.
+#[must_use]
+pub fn workflow_row(
+    record: &Record,
+    description: Option<&Description>,
+    history: Option<HistoryPlace>,
+) -> Row {
+    let text = |text: &str| Cell::Text(text.to_owned());
+    let optional = |value: &Option<String>| value.as_deref().map_or(Cell::Null, text);
+    let run_id = record.run_id.to_string();
+    let mut row = Table::Workflows.empty_row();
+    row[at::WORKFLOW_ID] = text(&record.workflow_id);
+    row[at::RUN_ID] = text(&run_id);
+    row[at::TYPE] = text(&record.workflow_type);
+    row[at::STATUS] = text(status_name(record.status));
+    row[at::TASK_QUEUE] = text(&record.task_queue);
+    row[at::START_TIME] = Cell::Time(micros(record.start_time));
+    row[at::EXECUTION_TIME] = Cell::Time(micros(record.execution_time));
+    if let Some(close) = record.close_time {
+        let nanos = i128::from(close.as_nanos()) - i128::from(record.execution_time.as_nanos());
+        row[at::CLOSE_TIME] = Cell::Time(micros(close));
+        row[at::DURATION] = Cell::Double(nanos as f64 / 1e9);
+        row[at::HISTORY_LENGTH] = Cell::Int(record.history_length);
+        row[at::HISTORY_SIZE] = Cell::Int(record.history_size_bytes);
+        row[at::TRANSITIONS] = Cell::Int(record.state_transition_count);
+    }
+    row[at::FIRST_RUN_ID] = Cell::Text(record.first_run_id.to_string());
+    row[at::PARENT_WORKFLOW_ID] = optional(&record.parent_workflow_id);
+    row[at::PARENT_RUN_ID] = optional(&record.parent_run_id);
+    row[at::ROOT_WORKFLOW_ID] =
+        text(record.root_workflow_id.as_ref().unwrap_or(&record.workflow_id));
+    row[at::ROOT_RUN_ID] = text(record.root_run_id.as_ref().unwrap_or(&run_id));
+    let attributes = &record.search_attributes;
+    row[at::ATTRIBUTES] = json_object(attributes, |value| {
+        String::from_utf8_lossy(&value.to_payload().data).into_owned()
+    });
+    row[at::ATTRIBUTE_TYPES] =
+        json_object(attributes, |value| format!("\"{}\"", value.kind().name()));
+    row[at::MEMO] = record.memo.clone().map_or(Cell::Null, Cell::Bytes);
+    if let Some(mut description) = description.cloned() {
+        if let Some(info) = &mut description.workflow_execution_info {
+            info.memo = None;
+        }
+        row[at::DESCRIPTION] = Cell::Bytes(description.encode_to_vec().into());
+    }
+    set_history_place(&mut row, history);
+    row
+}
+
+fn json_object(attributes: &BTreeMap<String, Value>, json: impl Fn(&Value) -> String) -> Cell {
+    let member = |(name, value): (&String, _)| format!("{}:{}", Json::from(&**name), json(value));
+    Cell::Text(format!("{{{}}}", attributes.iter().map(member).collect::<Vec<_>>().join(",")))
+}
+
+/// Where the history of a row's run is. None if it was not archived.
+#[must_use]
+pub fn history_place(row: &[Cell]) -> Option<HistoryPlace> {
+    let number = |position: usize| Some(row.get(position)?.as_int()?.cast_unsigned());
+    Some(HistoryPlace {
+        object: number(at::HISTORY_OBJECT)?,
+        offset: number(at::HISTORY_OFFSET)?,
+        length: number(at::HISTORY_BLOCK_BYTES)?,
+        item: number(at::HISTORY_ITEM)?.try_into().ok()?,
+    })
+}
+
+/// Records in a row of `workflows` where the run's history is.
+pub fn set_history_place(row: &mut [Cell], place: Option<HistoryPlace>) {
+    let numbers = [
+        (at::HISTORY_OBJECT, place.map(|place| place.object)),
+        (at::HISTORY_OFFSET, place.map(|place| place.offset)),
+        (at::HISTORY_BLOCK_BYTES, place.map(|place| place.length)),
+        (at::HISTORY_ITEM, place.map(|place| place.item.into())),
+    ];
+    for (position, number) in numbers {
+        if let Some(cell) = row.get_mut(position) {
+            *cell = number.map_or(Cell::Null, |number| Cell::Int(number.cast_signed()));
+        }
+    }
+}
+
+/// Rebuilds the list record of a row. Lists and filters cannot distinguish it from the original.
+///
+/// # Errors
+/// If the row lacks a column of [`crate::ColumnSet::FILTER`], or has a value that no run has.
+pub fn record_of(namespace: NamespaceId, row: &[Cell]) -> Result<Record> {
+    rebuild(namespace, row).ok_or_else(|| damaged(PART, "it does not describe a run"))
+}
+
+fn rebuild(namespace: NamespaceId, row: &[Cell]) -> Option<Record> {
+    let text = |position: usize| row.get(position)?.as_text();
+    let owned = |position| text(position).map(str::to_owned);
+    let run_id = |position| Some(RunId(text(position)?.parse().ok()?));
+    let count = |position: usize| row.get(position).and_then(Cell::as_int).unwrap_or(0);
+    let nanos =
+        |position: usize| u64::try_from(row.get(position)?.as_time()?).ok()?.checked_mul(1000);
+    let (mut execution, mut close) = (nanos(at::EXECUTION_TIME)?, nanos(at::CLOSE_TIME));
+    // Lists show times to the microsecond, but durations to the nanosecond.
+    if let (Some(close), Some(seconds)) = (&mut close, row.get(at::DURATION)?.as_double()) {
+        let whole = i128::from(*close) - i128::from(execution);
+        let rest = ((seconds * 1e9).round() as i128).saturating_sub(whole).clamp(-999, 999);
+        let time = if rest < 0 { &mut execution } else { close };
+        *time = time.checked_add(rest.unsigned_abs().try_into().ok()?)?;
+    }
+    let status = text(at::STATUS)?;
+    let has_root = text(at::ROOT_RUN_ID) != text(at::RUN_ID)
+        || text(at::ROOT_WORKFLOW_ID) != text(at::WORKFLOW_ID);
+    Some(Record {
+        namespace,
+        workflow_id: owned(at::WORKFLOW_ID)?,
+        run_id: run_id(at::RUN_ID)?,
+        first_run_id: run_id(at::FIRST_RUN_ID)?,
+        workflow_type: owned(at::TYPE)?,
+        task_queue: owned(at::TASK_QUEUE)?,
+        status: (0..STATUSES_MAX).find(|n| status_name(*n) == status)?,
+        start_time: Time::from_nanos(nanos(at::START_TIME)?),
+        execution_time: Time::from_nanos(execution),
+        close_time: close.map(Time::from_nanos),
+        history_length: count(at::HISTORY_LENGTH),
+        history_size_bytes: count(at::HISTORY_SIZE),
+        state_transition_count: count(at::TRANSITIONS),
+        parent_workflow_id: owned(at::PARENT_WORKFLOW_ID),
+        parent_run_id: owned(at::PARENT_RUN_ID),
+        root_workflow_id: owned(at::ROOT_WORKFLOW_ID).filter(|_| has_root),
+        root_run_id: owned(at::ROOT_RUN_ID).filter(|_| has_root),
+        memo: row.get(at::MEMO)?.as_bytes().cloned(),
+        search_attributes: attributes(text(at::ATTRIBUTES)?, text(at::ATTRIBUTE_TYPES)?)?,
+    })
+}
+
+fn attributes(values: &str, types: &str) -> Option<BTreeMap<String, Value>> {
+    let values: BTreeMap<String, &RawValue> = serde_json::from_str(values).ok()?;
+    let types: BTreeMap<String, AttributeType> = serde_json::from_str(types).ok()?;
+    let read = |(name, json): (String, &RawValue)| {
+        let value = attribute(*types.get(&name)?, json.get())?;
+        Some((name, value))
+    };
+    values.into_iter().map(read).collect()
+}
+
+fn attribute(kind: AttributeType, json: &str) -> Option<Value> {
+    Some(match kind {
+        AttributeType::Keyword => Value::Keyword(serde_json::from_str(json).ok()?),
+        AttributeType::Text => Value::Text(serde_json::from_str(json).ok()?),
+        AttributeType::KeywordList => Value::KeywordList(serde_json::from_str(json).ok()?),
+        AttributeType::Int => Value::Int(json.parse().ok()?),
+        // The JSON library may round the last digit differently.
+        AttributeType::Double => Value::Double(json.parse().ok()?),
+        AttributeType::Bool => Value::Bool(json.parse().ok()?),
+        AttributeType::Datetime => {
+            let metadata = [("type".to_owned(), Bytes::from_static(kind.name().as_bytes()))];
+            let data = Bytes::copy_from_slice(json.as_bytes());
+            let metadata = metadata.into_iter().collect();
+            Value::from_payload("", &Payload { metadata, data, ..Payload::default() })?
+        }
+    })
+}
+
+/// The response to DescribeWorkflowExecution for a row. Without a stored description it has what lists show.
+///
+/// # Errors
+/// As [`record_of`], or if the stored description is damaged.
+pub fn description_of(namespace: NamespaceId, row: &[Cell]) -> Result<Description> {
+    let record = record_of(namespace, row)?;
+    let listed =
+        WorkflowExecutionInfo { first_run_id: record.first_run_id.to_string(), ..record.to_info() };
+    let stored = row.get(at::DESCRIPTION).and_then(Cell::as_bytes).map_or(&[][..], |raw| raw);
+    let mut description = Description::decode(stored).map_err(|e| damaged(PART, e))?;
+    let memo = listed.memo.clone();
+    description.workflow_execution_info.get_or_insert(listed).memo = memo;
+    Ok(description)
+}

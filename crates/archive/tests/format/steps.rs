@@ -1,0 +1,56 @@
+//! The rows of activities, children and timers.
+
+use everspan_archive::{Cell, Row, Steps, Table};
+use everspan_visibility::Record;
+use prost::Message;
+
+use crate::samples::{NOON_MILLIS, history, record};
+
+/// The cells after the run's, with times as seconds after noon.
+fn shown(rows: &[Row]) -> Vec<String> {
+    let cell = |cell: &Cell| match cell {
+        Cell::Null => "-".to_owned(),
+        Cell::Text(text) if text.len() > 100 => format!("{}B", text.len()),
+        Cell::Text(text) => text.clone(),
+        Cell::Int(n) => n.to_string(),
+        Cell::Double(n) => format!("{n}s"),
+        Cell::Time(micros) => format!("@{}", micros / 1_000_000 - NOON_MILLIS.cast_signed() / 1000),
+        Cell::Bytes(_) => unreachable!(),
+    };
+    rows.iter().map(|row| row[4..].iter().map(cell).collect::<Vec<_>>().join(" ")).collect()
+}
+
+#[test]
+fn each_step_of_a_closed_run_has_a_row() {
+    let mut steps = Steps::new(&record(1));
+    steps.add_encoded(&history().encode_to_vec().into()).unwrap();
+    let rows = steps.finish();
+    assert_eq!(
+        shown(&rows.activities),
+        [
+            "1 a Charge Failed work @1 @5 @6 1s 5s 4s 1 w1 Declined 999B",
+            "2 b Charge Completed work @2 @3 @4 1s 2s - 3 w2 Busy later",
+            "7 c Charge Unfinished work @7 - - - - - - - - -",
+        ]
+    );
+    assert_eq!(shown(&rows.children), ["8 child its-run Ship TimedOut work @8 @9 @12 3s - -"]);
+    assert_eq!(shown(&rows.timers), ["10 t Fired @10 @11 1s 1.5s", "13 u Unfinished @13 - - 1.5s"]);
+    assert_eq!(Table::Timers.key(&rows.timers[0]), everspan_archive::RunKey::of(&record(1)));
+}
+
+#[test]
+fn the_steps_of_an_open_run_are_pending() {
+    let mut steps = Steps::new(&Record { close_time: None, ..record(1) });
+    history().events[..9].iter().for_each(|event| steps.add(event));
+    let rows = steps.finish();
+    assert!(shown(&rows.activities)[2].contains("Pending"));
+    assert!(shown(&rows.children)[0].contains("Running"));
+    assert_eq!(Table::Children.key(&rows.children[0]), None);
+}
+
+#[test]
+fn an_end_without_its_beginning_is_ignored() {
+    let mut steps = Steps::new(&record(1));
+    history().events[2..6].iter().for_each(|event| steps.add(event));
+    assert_eq!(steps.finish(), Default::default());
+}
