@@ -31,6 +31,23 @@ pub(crate) async fn page(
     Ok((page.executions, page.next_page_token))
 }
 
+/// The same of the archive.
+pub(crate) async fn archived_page(
+    remote: &Remote,
+    namespace: &str,
+    query: &str,
+    token: Bytes,
+) -> Result<(Vec<WorkflowExecutionInfo>, Bytes)> {
+    let request = api::ListArchivedWorkflowExecutionsRequest {
+        namespace: namespace.to_owned(),
+        page_size: PAGE,
+        next_page_token: token,
+        query: query.to_owned(),
+    };
+    let page = remote.list_archived_workflow_executions(request).await?;
+    Ok((page.executions, page.next_page_token))
+}
+
 /// A whole list.
 pub(crate) async fn all(
     remote: &Remote,

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use everspan_admin_api::{
+    ConcurrencyLimit, ConcurrencyLimitList, ListConcurrencyLimitsRequest, SetConcurrencyLimitRequest,
     AdminClient, AllNamespaceLimits, ImportRunRequest, ImportScheduleRequest, ImportedRun,
     ImportedSchedule, ListNamespaceLimitsRequest, NamespaceLimits, SetNamespaceLimitsRequest,
 };
@@ -234,6 +235,8 @@ impl Remote {
             -> api::RegisterNamespaceResponse;
         workflows.list_workflow_executions(api::ListWorkflowExecutionsRequest)
             -> api::ListWorkflowExecutionsResponse;
+        workflows.list_archived_workflow_executions(api::ListArchivedWorkflowExecutionsRequest)
+            -> api::ListArchivedWorkflowExecutionsResponse;
         workflows.describe_workflow_execution(api::DescribeWorkflowExecutionRequest)
             -> api::DescribeWorkflowExecutionResponse;
         workflows.request_cancel_workflow_execution(api::RequestCancelWorkflowExecutionRequest)
@@ -276,6 +279,8 @@ impl Remote {
             -> api::ListWorkflowRulesResponse;
         admin.list_namespace_limits(ListNamespaceLimitsRequest) -> AllNamespaceLimits;
         admin.set_namespace_limits(SetNamespaceLimitsRequest) -> NamespaceLimits;
+        admin.list_concurrency_limits(ListConcurrencyLimitsRequest) -> ConcurrencyLimitList;
+        admin.set_concurrency_limit(SetConcurrencyLimitRequest) -> ConcurrencyLimit;
         admin.import_run(ImportRunRequest) -> ImportedRun;
         admin.import_schedule(ImportScheduleRequest) -> ImportedSchedule;
     }

@@ -203,6 +203,9 @@ pub(crate) struct ExportArgs {
     /// Write the histories of all workflows that this list filter finds [default: all]
     #[arg(long, short = 'q', value_name = "FILTER")]
     pub(crate) query: Option<String>,
+    /// Find the workflows in the namespace's archive
+    #[arg(long, conflicts_with = "workflow_id")]
+    pub(crate) archived: bool,
     /// Most calls per second; 0 is unlimited
     #[arg(long, value_name = "N", default_value_t = 200)]
     pub(crate) rate: u32,

@@ -98,7 +98,7 @@ async fn export_all(remote: &Remote, args: &ExportArgs) -> Result<(), String> {
         progress.line(|| format!("{written} histories"));
     };
     let query = args.query.as_deref().unwrap_or_default();
-    files::export(remote, &args.namespace, query, &args.to, report_run)
+    files::export(remote, &args.namespace, query, args.archived, &args.to, report_run)
         .await
         .map_err(|e| e.to_string())?;
     say(&format!("{written} histories in {}\n", args.to.display()));

@@ -31,7 +31,8 @@ pub enum ExportOutcome {
     Failed(Error),
 }
 
-/// Writes the histories of all runs that `query` names into a directory. `on_result` gets the outcome of each.
+/// Writes the histories of all runs that `query` names into a directory. `on_result` gets the outcome of each. With
+/// `lists_archive`, the query is for the namespace's archive.
 ///
 /// # Errors
 /// If the server or the directory fails for all runs.
@@ -39,17 +40,23 @@ pub async fn export(
     from: &Remote,
     namespace: &str,
     query: &str,
+    lists_archive: bool,
     to: &Path,
     mut on_result: impl FnMut(&WorkflowExecution, ExportOutcome),
 ) -> Result<()> {
     std::fs::create_dir_all(to).map_err(|e| Error::file(to, e))?;
     let mut token = Bytes::new();
     loop {
-        let (runs, next) = lists::page(from, namespace, query, token).await?;
+        let (runs, next) = if lists_archive {
+            lists::archived_page(from, namespace, query, token).await?
+        } else {
+            lists::page(from, namespace, query, token).await?
+        };
         for run in runs.into_iter().filter_map(|info| info.execution) {
             let outcome = match export_run(from, namespace, &run, &to.join(file_name(&run))).await {
                 Ok(()) => ExportOutcome::Written,
-                Err(error) if error.is_not_found() => ExportOutcome::Deleted,
+                // An archive may have a run without its history.
+                Err(error) if error.is_not_found() && !lists_archive => ExportOutcome::Deleted,
                 Err(error) if error.is_of_all() || matches!(error, Error::File { .. }) => {
                     return Err(error);
                 }

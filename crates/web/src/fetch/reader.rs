@@ -77,7 +77,39 @@ pub(crate) async fn latest(
 
 /// The first event, with the run's input.
 pub(crate) async fn first(visit: &Visit, run: &RunName) -> Result<Option<HistoryEvent>, Status> {
-    Ok(forward(visit, run, (1, false), Bytes::new()).await?.0.into_iter().next())
+    Ok(beginning(visit, run).await?.0)
+}
+
+/// Where a run's history is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum HistorySource {
+    Shard,
+    Archive,
+    /// The run is archived without it.
+    Missing,
+}
+
+/// The first event, and where it came from.
+pub(crate) async fn beginning(
+    visit: &Visit,
+    run: &RunName,
+) -> Result<(Option<HistoryEvent>, HistorySource), Status> {
+    let request = api::GetWorkflowExecutionHistoryRequest {
+        namespace: run.namespace.clone(),
+        execution: Some(run.execution()),
+        maximum_page_size: 1,
+        ..Default::default()
+    };
+    match visit.call(&request).await {
+        Ok(page) => {
+            let source = if page.archived { HistorySource::Archive } else { HistorySource::Shard };
+            Ok((events(page.history).into_iter().next(), source))
+        }
+        Err(status) if status.message().contains("is archived without its history") => {
+            Ok((None, HistorySource::Missing))
+        }
+        Err(status) => Err(status),
+    }
 }
 
 /// Waits for an event after the `known` ones. `token` is kept for the next wait.

@@ -9,7 +9,7 @@ use everspan_types::stuck::StuckListing;
 use futures::future;
 use tonic::Code;
 
-use super::{failures::FailureSummary, first};
+use super::{archived, failures::FailureSummary, first};
 use crate::{
     answer,
     counts::{CountQuery, StatusCounts},
@@ -112,6 +112,8 @@ struct Found {
     /// Number of executions at the latest check for newer ones.
     total: u64,
     newer: usize,
+    /// True if the list is of workflows, and older ones may be in an archive.
+    has_archive: bool,
 }
 
 struct Executions {
@@ -143,7 +145,8 @@ impl View for Executions {
             },
         };
         let is_first = self.search.is_all() && self.params.after.is_empty();
-        if found.rows.is_empty() && is_first && self.kind == ExecutionKind::Workflow {
+        let is_unused = found.rows.is_empty() && !found.has_archive;
+        if is_unused && is_first && self.kind == ExecutionKind::Workflow {
             return Ok(first::screen(visit, &self.namespace, &self.params.sdk));
         }
         let is_failed = self.search.state == StateChoice::Failed && self.params.after.is_empty();
@@ -209,7 +212,9 @@ impl Executions {
         }
         let row = |listed: Listed| KnownRow { state: bare(listed.status), listed };
         let rows = page.rows.into_iter().map(row).collect();
-        Ok(Found { rows, next: page.next, typed, cut, total: 0, newer: 0 })
+        let has_archive = self.kind == ExecutionKind::Workflow
+            && archived::has_archive(visit, &self.namespace).await;
+        Ok(Found { rows, next: page.next, typed, cut, total: 0, newer: 0, has_archive })
     }
 
     /// The rows with what their executions do now.
@@ -295,6 +300,7 @@ mod tests {
             cut: String::new(),
             total: 0,
             newer: 0,
+            has_archive: false,
         }
     }
 

@@ -11,8 +11,8 @@ use crate::{
     filter::{STARTED, STATES, StateChoice},
     frame::{Parts, Place, Screen},
     listing::{ExecutionKind, KINDS},
-    pages::batches,
-    paths::Address,
+    pages::{archived, batches},
+    paths::{self, Address},
     pieces::{
         mark::{Mark, Tone, icon},
         text, time,
@@ -52,7 +52,7 @@ impl Executions {
             @if !found.cut.is_empty() { p."soft small searched" { (found.cut) } }
             (newer)
             @if rows.is_empty() {
-                (self.nothing(counts))
+                (self.nothing(counts, found.has_archive))
             } @else {
                 table."list runs" {
                     thead {
@@ -93,6 +93,7 @@ impl Executions {
                         h1 { (title) }
                     }
                 }
+                @if found.has_archive { a.button href=(self.in_archive()) { "Archive" } }
                 @if may_write && is_filtered && !found.rows.is_empty() {
                     (batches::menu(&self.namespace, self.kind, &self.search.whole(&found.typed, visit.now), count))
                 } @else if may_write && self.kind == ExecutionKind::Workflow {
@@ -102,6 +103,12 @@ impl Executions {
                 }
             }
         }
+    }
+
+    /// The address of the same search in the archive.
+    fn in_archive(&self) -> String {
+        let state = if self.search.state == StateChoice::Running { "" } else { &self.params.state };
+        archived::address(&self.namespace, &self.search.text).with("state", state).get()
     }
 
     /// The form with the filter. `wrong` says what the server does not understand.
@@ -212,7 +219,11 @@ impl Executions {
                         (text::id(&listed.id))
                     }
                 }
-                td."kind soft" title=(listed.name) { (listed.name) }
+                td."kind soft" title=(listed.name) {
+                    @if self.kind == ExecutionKind::Workflow {
+                        a.aside href=(paths::workflow_type(&self.namespace, &listed.name).get()) { (listed.name) }
+                    } @else { (listed.name) }
+                }
                 td class={ "sub " (state.tone.class()) } title=(state.line.text()) { (state.line) }
                 td."n up soft" { (time::moment(listed.started, now)) }
                 td class={ "n end" (over) } { (time::took(took)) }
@@ -271,7 +282,7 @@ impl Executions {
     }
 
     /// What a filter says that nothing matches.
-    fn nothing(&self, counts: Option<&StatusCounts>) -> Markup {
+    fn nothing(&self, counts: Option<&StatusCounts>, has_archive: bool) -> Markup {
         let state = STATES.iter().find(|state| state.0 == self.search.state).map_or("", |s| s.2);
         let all = counts.map_or(0, |counts| counts.values().sum::<u64>());
         let here = self.search.state != StateChoice::All && all > 0;
@@ -284,6 +295,12 @@ impl Executions {
                     }
                     @if self.kind == ExecutionKind::Workflow { (stuck::other_kinds(&self.namespace, &self.search.text)) }
                     @if here { p.soft { (text::number(all)) " are here in other states" } }
+                    @if has_archive {
+                        p.soft {
+                            "Workflows whose retention has ended are in "
+                            a.link href=(self.in_archive()) { "the archive" }
+                        }
+                    }
                     @if !self.search.is_all() {
                         a."button less" href=(self.address().get()) { "Clear the filter" }
                     }
