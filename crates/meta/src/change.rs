@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use everspan_proto::workflowservice as api;
 use everspan_storage::Batch;
-use everspan_types::{NamespaceId, Result, ShardId, SlotMove, Time, wire};
+use everspan_types::{Principal, NamespaceId, Result, ShardId, SlotMove, Time, wire};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
@@ -15,7 +15,9 @@ use crate::{
     state::{
         Meta,
         api_keys::ApiKey,
+        archive::ArchiveChange,
         batch::{BatchName, BatchOrder, BatchProgress},
+        concurrency::ConcurrencyChange,
         copysets::Copysets,
         deployment::{DeploymentName, DeploymentOrder},
         endpoint::EndpointSpec,
@@ -121,6 +123,20 @@ pub enum Change {
     AddShards(BTreeMap<ShardId, Vec<u64>>),
     /// See [`Meta::replace_rows`].
     ReplaceRows(u64, Vec<(Bytes, Bytes)>),
+    /// See [`Meta::change_concurrency`].
+    ChangeConcurrency(NamespaceId, Box<ConcurrencyChange>),
+    /// See [`Meta::activate_concurrency_limit`].
+    ActivateConcurrencyLimit(NamespaceId, u64),
+    /// See [`Meta::change_archive`].
+    Archive(NamespaceId, ArchiveChange),
+    /// See [`Meta::soft_delete`].
+    SoftDelete(NamespaceId, Time),
+    /// See [`Meta::restore_namespace`].
+    RestoreNamespace(NamespaceId, Uuid, Time),
+    /// See [`Meta::complete_restore`].
+    CompleteRestore(NamespaceId, Uuid, Time, u64),
+    /// See [`Meta::start_batch_as`].
+    StartBatchAs(BatchName, BatchOrder, u64, Principal),
 }
 
 impl Change {
@@ -213,6 +229,15 @@ impl Change {
             Change::RecordBatchProgress(name, id, progress) => {
                 meta.record_batch_progress(&name, id, progress)
             }
+            Change::StartBatchAs(name, order, running_max, creator) => {
+                let running_max = usize::try_from(running_max).unwrap_or(usize::MAX);
+                meta.start_batch_as(name, order, running_max, creator)
+            }
+            Change::SoftDelete(id, now) => meta.soft_delete(id, now),
+            Change::RestoreNamespace(id, restore, now) => meta.restore_namespace(id, restore, now),
+            Change::CompleteRestore(id, restore, now, executions) => {
+                Ok(meta.complete_restore(id, restore, now, executions))
+            }
             Change::StopBatch(now, name) => meta.stop_batch(now, &name),
             Change::ForgetBatches(now) => Ok(meta.forget_batches(now)),
             Change::Deploy(now, name, order) => meta.deploy(now, &name, order),
@@ -221,7 +246,12 @@ impl Change {
             Change::CreateApiKey(key) => meta.create_api_key(key),
             Change::RevokeApiKey(id) => meta.revoke_api_key(&id),
             Change::SetLimits(namespace, changes) => meta.set_limits(namespace, &changes),
+            Change::ChangeConcurrency(id, change) => meta.change_concurrency(id, &change),
+            Change::ActivateConcurrencyLimit(id, number) => {
+                Ok(meta.activate_concurrency_limit(id, number))
+            }
             Change::SetCopysets(before, after) => meta.set_copysets(&before, after),
+            Change::Archive(namespace, change) => meta.change_archive(namespace, &change),
             Change::Resize(resize) => meta.resize(*resize),
             Change::RaiseProtocol(to) => Ok(meta.raise_protocol(to)),
             Change::Renew(now, founded, shard, before, nodes) => {

@@ -19,6 +19,22 @@ use crate::{
     wire::MetaQuestion,
 };
 
+fn concurrency_changes(id: NamespaceId, now: Time) -> [Change; 3] {
+    use everspan_types::concurrency::{ConcurrencyScope, Places};
+
+    use crate::{ConcurrencyAction, ConcurrencyChange};
+    let change = |action| {
+        let scope = ConcurrencyScope::ActivitiesByFairnessKey { task_queue: "money".into() };
+        Change::ChangeConcurrency(id, Box::new(ConcurrencyChange::new(now, scope, action)))
+    };
+    let overrides = vec![("a".into(), Some(Places::Unlimited)), ("b".into(), None)];
+    [
+        change(ConcurrencyAction::Set { places: Some(Places::AtMost(3)), overrides }),
+        change(ConcurrencyAction::Remove),
+        Change::ActivateConcurrencyLimit(id, 7),
+    ]
+}
+
 #[test]
 fn golden_meta_questions() {
     let (uuid, now, name) = (Uuid::from_u128(1), Time::from_millis(9), || "billing".to_owned());
@@ -165,5 +181,40 @@ fn golden_meta_questions() {
             ]
             .map(MetaQuestion::Change),
         )
+        .and(
+            [
+                Change::SoftDelete(id, now),
+                Change::RestoreNamespace(id, uuid, now),
+                Change::CompleteRestore(id, uuid, now, 7),
+                Change::StartBatchAs(
+                    BatchName { namespace: id, job_id: "job".into() },
+                    BatchOrder { id: uuid, start_time: now, request: Box::default() },
+                    5,
+                    everspan_types::Principal::new("jwt", "alice"),
+                ),
+            ]
+            .map(MetaQuestion::Change),
+        )
+        .and(concurrency_changes(id, now).map(MetaQuestion::Change))
+        .and({
+            use crate::{ArchivalRequest, ArchiveChange};
+            let archival = ArchivalRequest {
+                keeps_histories: Some(true),
+                history_uri: "s3://kept/a".into(),
+                default_uri: "s3://kept".into(),
+                ..ArchivalRequest::default()
+            };
+            [
+                ArchiveChange::Register(Box::default(), 9, archival.clone()),
+                ArchiveChange::Update(Box::default(), archival),
+                ArchiveChange::SetRetention(Some(std::time::Duration::from_secs(86_400))),
+                ArchiveChange::TakeOver,
+                ArchiveChange::Begun,
+                ArchiveChange::Marked(2),
+                ArchiveChange::SetProblem("gone".into()),
+                ArchiveChange::Forget,
+            ]
+            .map(|change| MetaQuestion::Change(Change::Archive(id, change)))
+        })
         .check(env!("CARGO_MANIFEST_DIR"), "meta-questions");
 }

@@ -1,11 +1,14 @@
 //! The cluster's own state on this node. Reads use a snapshot; changes go to the leader.
 
 mod api_keys;
+mod archive;
 mod cluster;
+mod concurrency;
 mod limits;
 mod registry;
 mod role;
 mod rules;
+mod soft_deletion;
 
 use std::{
     collections::BTreeSet,

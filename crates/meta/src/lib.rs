@@ -1,6 +1,6 @@
 //! The cluster's own state: its nodes and what is placed on them, namespaces, search attributes,
 //! configuration of task queues, worker deployments, batch operations, Nexus endpoints,
-//! workflow rules, API keys, limits of namespaces.
+//! workflow rules, API keys, limits of namespaces, concurrency limits.
 //!
 //! What lives here:
 //! - [`Meta`] holds the state and the rules for changing it. Pure.
@@ -39,8 +39,12 @@ pub use state::role::{Applying, Promotion, StandbyProgress, TakeOverClaim};
 pub use state::{
     Meta, Snapshot,
     api_keys::ApiKey,
+    archive::{ArchivalRequest, ArchiveChange, NamespaceArchive},
     backup::{Restore, rows_as_of_a_cut},
     batch::{BatchCursor, BatchJob, BatchName, BatchOrder, BatchProgress, BatchState, BatchTarget},
+    concurrency::{
+        CONCURRENCY_LIMITS_MAX, CONCURRENCY_OVERRIDES_MAX, ConcurrencyAction, ConcurrencyChange,
+    },
     copysets::Copysets,
     deployment::{
         Deployment, DeploymentHead, DeploymentName, DeploymentOrder, DeploymentRouting,
@@ -54,4 +58,5 @@ pub use state::{
     role::{ClusterRole, OtherCluster, TimelineEpoch},
     rules::Rule,
     sizing::{AutomaticSplit, ChosenCount, Resize, SizeHold, Sizing, SplitReason},
+    soft_deletion::{NamespaceRestore, SoftDeletion},
 };

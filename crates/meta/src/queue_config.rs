@@ -3,7 +3,10 @@
 use std::collections::BTreeMap;
 
 use everspan_proto::{enums::TaskQueueType, taskqueue, workflowservice as api};
-use everspan_types::{Error, FAIRNESS_KEY_MAX, NamespaceId, Result, Time};
+use everspan_types::{
+    Error, FAIRNESS_KEY_MAX, NamespaceId, Result, Time,
+    concurrency::{ConcurrencyLimit, ConcurrencyScope},
+};
 use serde::{Deserialize, Serialize};
 
 /// Most weights of a queue. As in the Temporal server.
@@ -18,6 +21,28 @@ pub struct QueueName {
     /// The `TaskQueueType`.
     pub kind: i32,
     pub name: String,
+}
+
+impl QueueName {
+    /// The scope of the concurrency limit on the whole queue. None unless it is a queue of activities.
+    pub(crate) fn concurrency_scope(&self) -> Option<ConcurrencyScope> {
+        let scope = || ConcurrencyScope::Activities { task_queue: self.name.clone() };
+        (self.kind == TaskQueueType::Activity as i32).then(scope)
+    }
+}
+
+/// The concurrency limit on a whole queue in the API's form.
+pub(crate) fn concurrency_to_proto(limit: &ConcurrencyLimit) -> taskqueue::ConcurrencyLimitConfig {
+    let tasks = limit.places.count().and_then(|places| i32::try_from(places).ok());
+    taskqueue::ConcurrencyLimitConfig {
+        concurrency_limit: tasks
+            .map(|concurrent_tasks| taskqueue::ConcurrencyLimit { concurrent_tasks }),
+        metadata: Some(taskqueue::ConfigMetadata {
+            reason: limit.reason.clone(),
+            update_identity: limit.identity.clone(),
+            update_time: Some(limit.time.to_proto()),
+        }),
+    }
 }
 
 /// A rate limit, or its removal, and who set it.
@@ -56,9 +81,8 @@ pub struct QueueConfig {
 }
 
 impl QueueConfig {
-    /// The configuration in the API's form.
-    #[must_use]
-    pub fn to_proto(&self) -> taskqueue::TaskQueueConfig {
+    /// The configuration in the API's form, without the concurrency limit: see [`crate::Snapshot::queue_config`].
+    pub(crate) fn to_proto(&self) -> taskqueue::TaskQueueConfig {
         taskqueue::TaskQueueConfig {
             queue_rate_limit: self.rate_limit.as_ref().map(RateLimit::to_proto),
             fairness_keys_rate_limit_default: self

@@ -4,8 +4,10 @@
 //! and the methods of [`Snapshot`] and [`Meta`] that read and change it.
 
 pub(crate) mod api_keys;
+pub(crate) mod archive;
 pub(crate) mod backup;
 pub(crate) mod batch;
+pub(crate) mod concurrency;
 pub(crate) mod copysets;
 pub(crate) mod deployment;
 pub(crate) mod endpoint;
@@ -17,6 +19,7 @@ pub(crate) mod role;
 mod rows;
 pub(crate) mod rules;
 pub(crate) mod sizing;
+pub(crate) mod soft_deletion;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -24,16 +27,17 @@ use std::{
     time::Duration,
 };
 
-use everspan_proto::workflowservice as api;
+use everspan_proto::{taskqueue, workflowservice as api};
 use everspan_storage::Batch;
 use everspan_types::{
     Error, NamespaceId, QueueRoute, Renewal, Result, ShardId, ShardPlacement, SlotMap, SlotMove,
-    Time, encode,
+    Time, concurrency::ConcurrencyLimits, encode,
 };
 use uuid::Uuid;
 
 use self::{
     api_keys::ApiKey,
+    archive::NamespaceArchive,
     backup::Restore,
     batch::{BatchJob, BatchName},
     copysets::Copysets,
@@ -44,6 +48,7 @@ use self::{
     role::{ClusterRole, FollowedRows},
     rules::Rule,
     sizing::Sizing,
+    soft_deletion::SoftDeletion,
 };
 use crate::{
     namespace::{Namespace, NamespaceLifecycle},
@@ -100,6 +105,12 @@ pub struct Snapshot {
     pub rules: SharedMap<(NamespaceId, String), Arc<Rule>>,
     /// Limits of single namespaces.
     pub limits: SharedMap<NamespaceId, Arc<LimitOverrides>>,
+    /// The concurrency limits of namespaces that have or had some.
+    pub concurrency: SharedMap<NamespaceId, Arc<ConcurrencyLimits>>,
+    /// Archives by their namespaces, which may be removed already.
+    pub archives: SharedMap<NamespaceId, Arc<NamespaceArchive>>,
+    /// Namespaces that are or were soft-deleted.
+    pub soft_deletions: SharedMap<NamespaceId, SoftDeletion>,
     /// API keys by their IDs.
     pub api_keys: SharedMap<String, Arc<ApiKey>>,
     pub deployments: SharedMap<DeploymentName, Arc<Deployment>>,
@@ -128,8 +139,19 @@ impl Snapshot {
         self.by_name.get(name).cloned().ok_or_else(|| Error::NamespaceNotFound(name.to_owned()))
     }
 
+    /// The configuration of a task queue in the API's form. None if it has none.
+    #[must_use]
+    pub fn queue_config(&self, queue: &QueueName) -> Option<taskqueue::TaskQueueConfig> {
+        let scope = queue.concurrency_scope();
+        let limit = scope.and_then(|scope| self.concurrency_limit(queue.namespace, &scope));
+        let config = self.queue_configs.get(queue).map(|config| config.to_proto());
+        let Some(limit) = limit else { return config };
+        let queue_concurrency_limit = Some(queue_config::concurrency_to_proto(limit));
+        Some(taskqueue::TaskQueueConfig { queue_concurrency_limit, ..config.unwrap_or_default() })
+    }
+
     /// How long closed runs of a namespace are kept. None if they must not be deleted, because the namespace is
-    /// unknown, deprecated or deleted.
+    /// unknown, deprecated, soft-deleted or deleted.
     #[must_use]
     pub fn kept_for(&self, id: NamespaceId) -> Option<Duration> {
         let namespace = self.by_id.get(&id)?;
@@ -159,7 +181,7 @@ pub(crate) fn queue_row(queue: &QueueName) -> Vec<u8> {
 
 impl Meta {
     /// First and last key of the rows for [`Meta::load`].
-    pub const ROWS: (&'static [u8], &'static [u8]) = (b"a", b"z");
+    pub const ROWS: (&'static [u8], &'static [u8]) = (b"a", b"{");
 
     /// The state for readers.
     #[must_use]
@@ -454,16 +476,19 @@ impl Meta {
         id_length_max: usize,
     ) -> Result<Batch> {
         queue_config::check(r, id_length_max)?;
-        let configs = &mut self.snapshot.queue_configs;
+        let configs = &self.snapshot.queue_configs;
         if configs.len() >= QUEUE_CONFIGS_MAX && !configs.contains_key(&queue) {
             return Err(Error::FailedPrecondition(format!(
                 "the limit of {QUEUE_CONFIGS_MAX} configured task queues is reached"
             )));
         }
         let new = configs.get(&queue).map(|c| (**c).clone()).unwrap_or_default().updated(now, r)?;
-        let mut batch = Batch::default();
+        let mut batch = match concurrency::change_of_queue(now, &queue, r)? {
+            Some(change) => self.change_concurrency(queue.namespace, &change)?,
+            None => Batch::default(),
+        };
         batch.put(queue_row(&queue), encode(VERSION, &(&queue, &new)));
-        configs.insert(queue, Arc::new(new));
+        self.snapshot.queue_configs.insert(queue, Arc::new(new));
         Ok(batch)
     }
 }
@@ -472,7 +497,7 @@ impl Meta {
 mod tests {
     use bytes::Bytes;
     use everspan_proto::{
-        enums::TaskQueueType, taskqueue,
+        enums::TaskQueueType,
         workflowservice::update_task_queue_config_request::RateLimitUpdate,
     };
 

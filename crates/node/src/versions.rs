@@ -13,7 +13,7 @@ pub(crate) fn routing(meta: MetaHandle, peers: Peers) -> Routing {
     Routing::new(is_on, move |queue| meta.snapshot().route(queue).cloned())
 }
 
-/// Notifies the shards of task queues whose routing has changed. Never returns.
+/// Notifies the shards of task queues whose routing has changed, and of changed concurrency limits. Never returns.
 pub(crate) async fn follow(meta: MetaHandle, shards: Shards) {
     let mut before = Arc::clone(&meta.snapshot());
     loop {
@@ -21,7 +21,7 @@ pub(crate) async fn follow(meta: MetaHandle, shards: Shards) {
         let changed = meta.changed();
         let now = Arc::clone(&meta.snapshot());
         let queues = now.rerouted_since(&before);
-        if !queues.is_empty() {
+        if !queues.is_empty() || now.has_other_concurrency_limits(&before) {
             shards.reroute(&queues);
         }
         before = now;

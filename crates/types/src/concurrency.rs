@@ -10,6 +10,8 @@ use everspan_proto::common::Payload;
 use serde::{Deserialize, Serialize};
 use serde_json::Value as Json;
 
+use crate::error::{Error, Result};
+
 /// Longest key of a gate, in bytes. Stored: never changes.
 pub const GATE_KEY_MAX: usize = 255;
 
@@ -29,6 +31,41 @@ pub enum ConcurrencyScope {
 }
 
 impl ConcurrencyScope {
+    /// The scope that a user's choices name together.
+    ///
+    /// # Errors
+    /// `INVALID_ARGUMENT` if they name none.
+    pub fn of(
+        task_queue: Option<String>,
+        workflow_type: Option<String>,
+        attribute: Option<String>,
+        is_by_fairness_key: bool,
+    ) -> Result<Self> {
+        match (task_queue, workflow_type, attribute, is_by_fairness_key) {
+            (Some(task_queue), None, None, false) => Ok(Self::Activities { task_queue }),
+            (Some(task_queue), None, None, true) => {
+                Ok(Self::ActivitiesByFairnessKey { task_queue })
+            }
+            (None, Some(workflow_type), None, false) => Ok(Self::Workflows { workflow_type }),
+            (None, workflow_type, None, true) => Ok(Self::WorkflowsByFairnessKey { workflow_type }),
+            (None, workflow_type, Some(attribute), false) => {
+                Ok(Self::WorkflowsByAttribute { workflow_type, attribute })
+            }
+            (Some(_), Some(_), ..) => Err(Error::invalid(
+                "a limit counts the activities of a task queue or the workflows of a type, not both",
+            )),
+            (Some(_), None, Some(_), _) => Err(Error::invalid(
+                "activities can be limited by fairness key, but not by search attribute",
+            )),
+            (None, _, Some(_), true) => {
+                Err(Error::invalid("a limit is by fairness key or by search attribute, not both"))
+            }
+            (None, None, None, false) => {
+                Err(Error::invalid("a limit needs a task queue, a workflow type or a key"))
+            }
+        }
+    }
+
     /// True if each key has a gate of its own. Otherwise there is one gate, whose key is empty.
     #[must_use]
     pub fn is_by_key(&self) -> bool {

@@ -10,6 +10,7 @@ mod fair;
 mod limits;
 mod placed;
 mod polled_task;
+mod principal;
 mod priority;
 pub mod reset_guard;
 pub mod rpc;
@@ -34,6 +35,7 @@ pub use fair::FairShare;
 pub use limits::{LimitKind, Limits};
 pub use placed::{REPLICAS, ShardPlacement, founding};
 pub use polled_task::PolledWorkflowTask;
+pub use principal::Principal;
 pub use priority::{
     FAIRNESS_KEY_MAX, PRIORITY_DEFAULT, PRIORITY_LAST, Priority, WEIGHT_DEFAULT, check_priority,
     lane, merge_priority, weight_thousandths,

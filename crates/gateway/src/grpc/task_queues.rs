@@ -213,8 +213,7 @@ impl Frontend {
         if r.report_config {
             let queue =
                 QueueName { namespace: namespace.id, kind: api_type as i32, name: name.clone() };
-            let config = self.inner.meta.snapshot().queue_configs.get(&queue).cloned();
-            response.config = config.map(|c| c.to_proto());
+            response.config = self.inner.meta.snapshot().queue_config(&queue);
         }
         let is_sticky = r.task_queue.as_ref().is_some_and(|q| q.kind() == TaskQueueKind::Sticky);
         let Some(kind) = task_kind(api_type) else {
@@ -484,6 +483,6 @@ impl Frontend {
             }
             self.inner.brokers.reconfigure(key);
         }
-        Ok(api::UpdateTaskQueueConfigResponse { config: Some(config.to_proto()) })
+        Ok(api::UpdateTaskQueueConfigResponse { config: Some(config) })
     }
 }

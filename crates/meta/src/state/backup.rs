@@ -38,6 +38,7 @@ pub fn rows_as_of_a_cut(
 ) -> Vec<(Bytes, Bytes)> {
     let is_progress = |(key, _): &(Bytes, Bytes)| key.first() == Some(&PROGRESS);
     let mut rows: BTreeMap<Bytes, Bytes> = newer.into_iter().filter(|r| !is_progress(r)).collect();
+    super::concurrency::recount_newer(&older, &mut rows);
     for (key, value) in older.into_iter().filter(is_progress) {
         // The job may have been removed since.
         let order = [&[ORDER], &key[1..]].concat();
@@ -168,12 +169,14 @@ impl Meta {
         let mut new = load_backed_up(rows)?.snapshot;
         let mut own = std::mem::take(&mut self.snapshot);
         self.snapshot.limits = std::mem::take(&mut own.limits);
+        self.snapshot.concurrency = std::mem::take(&mut own.concurrency);
         let mut replaced = BTreeMap::new();
         for (id, namespace) in &own.by_id {
             if let Some(other) = new.by_name.get(&namespace.name) {
                 replaced.insert(*id, other.id);
                 batch.delete(namespace_row(*id));
                 self.forget_limits(*id, &mut batch);
+                self.forget_concurrency(*id, &mut batch);
             } else {
                 new.by_name.insert(namespace.name.clone(), namespace.clone());
                 new.by_id.insert(*id, namespace.clone());
@@ -185,6 +188,9 @@ impl Meta {
             if !new.limits.contains_key(id) {
                 new.limits.insert(*id, limits.clone());
             }
+        }
+        for (id, limits) in &self.snapshot.concurrency {
+            new.concurrency.insert(*id, limits.clone());
         }
         // Keep this cluster's keys, because the operator who restores may use one.
         for (id, key) in &own.api_keys {

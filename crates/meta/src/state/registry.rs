@@ -88,7 +88,12 @@ impl Meta {
     /// # Errors
     /// `NOT_FOUND`, `INVALID_ARGUMENT`, `FAILED_PRECONDITION` for a deleted one.
     pub fn update(&mut self, r: &api::UpdateNamespaceRequest) -> Result<Batch> {
-        let new = self.live(&r.namespace)?.updated(r)?;
+        let old = self.snapshot.namespace(&r.namespace)?;
+        // Operators may extend the retention before a restore lets it apply again.
+        if old.state != NamespaceLifecycle::SoftDeleted {
+            old.check(false)?;
+        }
+        let new = old.updated(r)?;
         let mut batch = Batch::default();
         self.store(new, &mut batch);
         Ok(batch)
@@ -159,6 +164,8 @@ impl Meta {
         self.forget_rules(id, &mut batch);
         self.forget_api_keys(id, &mut batch);
         self.forget_limits(id, &mut batch);
+        self.forget_soft_deletion(id, &mut batch);
+        self.forget_concurrency(id, &mut batch);
         self.snapshot.purged.insert(id, now);
         batch.put(purged_row(id), encode(VERSION, &now));
         if self.snapshot.purged.len() > PURGED_MAX {
@@ -239,7 +246,8 @@ impl Meta {
     /// Removes custom search attributes from a namespace. Ignores unknown ones.
     ///
     /// # Errors
-    /// `NOT_FOUND` for the namespace, `INVALID_ARGUMENT` for system attributes.
+    /// `NOT_FOUND` for the namespace, `INVALID_ARGUMENT` for system attributes, `FAILED_PRECONDITION` for one
+    /// that a concurrency limit uses.
     pub fn remove_attributes(
         &mut self,
         namespace: &str,
@@ -251,6 +259,7 @@ impl Meta {
         }
         let mut namespace = self.live(namespace)?;
         for name in names {
+            self.snapshot.check_unused_by_limits(namespace.id, name)?;
             if namespace.attributes.remove(name).is_none() && is_system(name) {
                 return Err(Error::invalid(format!(
                     "Unable to remove non-custom search attributes: {name}."

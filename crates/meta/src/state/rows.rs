@@ -8,7 +8,7 @@ use everspan_types::{EnvelopeError, NamespaceId, ShardId, decode, wire::PROTOCOL
 use uuid::Uuid;
 
 use super::{
-    Meta, VERSION, api_keys::API_KEY, copysets::COPYSETS, limits::LIMITS, role::ROLE, rules::RULE,
+    Meta, VERSION, api_keys::API_KEY, concurrency, copysets::COPYSETS, limits::LIMITS, role::ROLE, rules::RULE,
     sizing::SIZING,
 };
 
@@ -56,6 +56,8 @@ impl Meta {
                 }
                 self.snapshot.protocol = protocol;
             }
+            _ if key.starts_with(concurrency::COUNTERS) => self.load_concurrency_counters(value)?,
+            _ if key.starts_with(concurrency::LIMIT) => self.load_concurrency_limit(value)?,
             Some((b'c', _)) => self.snapshot.cluster_id = decode(VERSION, value)?,
             Some((b'd', node)) => {
                 let node: [u8; 8] = node.try_into().map_err(|_| bad())?;
@@ -77,6 +79,9 @@ impl Meta {
                 let shard: [u8; 4] = shard.try_into().map_err(|_| bad())?;
                 let shard = ShardId(u32::from_be_bytes(shard));
                 self.snapshot.renewed.insert(shard, decode(VERSION, value)?);
+            }
+            Some((b'n', rest)) if rest.get(16..) == Some(&[super::archive::ARCHIVE]) => {
+                self.load_archive(decode(VERSION, value)?);
             }
             Some((b'n', _)) => self.put(decode(VERSION, value)?),
             Some((b'e', shard)) => {
@@ -107,6 +112,10 @@ impl Meta {
                 let id = NamespaceId(Uuid::from_slice(id).map_err(|_| bad())?);
                 self.snapshot.purged.insert(id, decode(VERSION, value)?);
             }
+            _ if key.starts_with(super::soft_deletion::SOFT_DELETION) => {
+                self.load_soft_deletion(decode(VERSION, value)?);
+            }
+            _ if key.starts_with(super::batch::CREATOR) => self.load_batch_creator(value)?,
             _ => return Err(bad()),
         }
         Ok(())

@@ -83,6 +83,7 @@ impl NodeProcess {
         let shard = Shard::new(ShardId(id), table, cx.setup.limits.clone(), self.post.map.clone())
             .with_retention(Retention::constant(RETENTION))
             .with_endpoints(endpoints())
+            .with_concurrency(self.concurrency.clone())
             .with_routing(self.routing.clone());
         let is_alone = self.post.nodes.is_alone();
         self.shards.insert(id, ShardShell::new(id, shard, cx, is_alone));

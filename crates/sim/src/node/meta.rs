@@ -23,7 +23,7 @@ use super::{
 use crate::{
     message::{NodeReply, PeerMessage, Question, QuestionId, ReplyResult},
     sched::{Addr, NodeEvent},
-    setup::Mutation,
+    setup::{Mutation, NAMESPACE},
     store::SimStore,
 };
 
@@ -169,6 +169,13 @@ impl MetaShell {
     ) {
         post.meta.applied = applied;
         if !cx.mutated(Mutation::ForgetShows) || cx.sched.rng.chance(90) {
+            if snapshot.has_other_concurrency_limits(&self.known.snapshot()) {
+                let wait = cx.sched.rng.millis(1, REROUTED_MAX_MS);
+                cx.after(wait, NodeEvent::ConcurrencyChanged);
+            }
+            if let Some(limits) = snapshot.concurrency.get(&NAMESPACE) {
+                cx.record.places.record_shown(cx.sched.now, cx.at.node, limits.clone());
+            }
             let queues = self.known.learn(snapshot, applied);
             if !queues.is_empty() {
                 (cx.record.route, cx.record.rerouted_at) = (None, cx.sched.now);

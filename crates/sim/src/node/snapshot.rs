@@ -4,7 +4,10 @@ use std::sync::Arc;
 
 use everspan_meta::Snapshot;
 use everspan_shard::message::Input;
-use everspan_types::{QueueKey, Routing};
+use everspan_types::{
+    NamespaceId, QueueKey, Routing,
+    concurrency::{ConcurrencyLimits, ConcurrencyLookup, ConcurrencySource, KnownLimits},
+};
 use parking_lot::RwLock;
 
 use super::{NodeContext, NodeProcess};
@@ -20,6 +23,11 @@ impl SharedSnapshot {
         Routing::new(|| true, move |queue| this.0.read().1.route(queue).cloned())
     }
 
+    /// Looks up concurrency limits in the latest state.
+    pub(crate) fn concurrency(&self) -> ConcurrencyLookup {
+        ConcurrencyLookup::new(Arc::new(self.clone()))
+    }
+
     pub(crate) fn snapshot(&self) -> Arc<Snapshot> {
         self.0.read().1.clone()
     }
@@ -33,6 +41,20 @@ impl SharedSnapshot {
     pub(crate) fn learn(&self, latest: Arc<Snapshot>, applied: u64) -> Vec<QueueKey> {
         let before = std::mem::replace(&mut *self.0.write(), (applied, latest.clone()));
         latest.rerouted_since(&before.1)
+    }
+}
+
+impl ConcurrencySource for SharedSnapshot {
+    fn of(&self, namespace: NamespaceId) -> KnownLimits {
+        match self.0.read().1.known_limits(namespace) {
+            // Most seeds never register their namespace.
+            KnownLimits::Unknown => KnownLimits::None,
+            known => known,
+        }
+    }
+
+    fn all(&self) -> Vec<Arc<ConcurrencyLimits>> {
+        self.0.read().1.concurrency.values().cloned().collect()
     }
 }
 

@@ -1,0 +1,87 @@
+//! Changes of concurrency limits, and their lookup for shards.
+
+use std::{sync::Arc, time::Duration};
+
+use arc_swap::ArcSwap;
+use everspan_types::{
+    Error, NamespaceId, Result,
+    concurrency::{
+        ConcurrencyLimit, ConcurrencyLimits, ConcurrencyLookup, ConcurrencyScope,
+        ConcurrencySource, ConcurrencyState, KnownLimits,
+    },
+    wire,
+};
+use tokio::time::{Instant, timeout_at};
+
+use super::MetaHandle;
+use crate::{
+    change::Change,
+    state::{Snapshot, concurrency::ConcurrencyChange},
+};
+
+struct LatestSnapshot(Arc<ArcSwap<Snapshot>>);
+
+impl ConcurrencySource for LatestSnapshot {
+    fn of(&self, namespace: NamespaceId) -> KnownLimits {
+        self.0.load().known_limits(namespace)
+    }
+
+    fn all(&self) -> Vec<Arc<ConcurrencyLimits>> {
+        self.0.load().concurrency.values().cloned().collect()
+    }
+}
+
+impl MetaHandle {
+    /// Looks up concurrency limits in this node's latest snapshot.
+    #[must_use]
+    pub fn concurrency_lookup(&self) -> ConcurrencyLookup {
+        ConcurrencyLookup::new(Arc::new(LatestSnapshot(self.snapshot.clone())))
+    }
+
+    pub(super) fn check_concurrency_limits(&self) -> Result<()> {
+        if self.protocol() < wire::CONCURRENCY_LIMITS {
+            let what = "a node of this cluster is of a release without concurrency limits";
+            return Err(Error::Unimplemented(what.into()));
+        }
+        Ok(())
+    }
+
+    /// Creates, changes or removes a concurrency limit. Requires that all nodes speak [`wire::CONCURRENCY_LIMITS`].
+    ///
+    /// # Errors
+    /// See [`crate::Meta::change_concurrency`]; `UNIMPLEMENTED` while a node does not support such limits.
+    pub async fn change_concurrency(
+        &self,
+        id: NamespaceId,
+        change: ConcurrencyChange,
+    ) -> Result<()> {
+        self.check_concurrency_limits()?;
+        self.change(Change::ChangeConcurrency(id, Box::new(change))).await
+    }
+
+    /// See [`crate::Meta::activate_concurrency_limit`].
+    ///
+    /// # Errors
+    /// `UNAVAILABLE` if the meta group takes no changes now.
+    pub async fn activate_concurrency_limit(&self, id: NamespaceId, number: u64) -> Result<()> {
+        self.change(Change::ActivateConcurrencyLimit(id, number)).await
+    }
+
+    /// Returns the limit of a scope once it no longer counts, or after `wait`. None if there is no such limit.
+    pub async fn counted_concurrency_limit(
+        &self,
+        id: NamespaceId,
+        scope: &ConcurrencyScope,
+        wait: Duration,
+    ) -> Option<Arc<ConcurrencyLimit>> {
+        let until = Instant::now() + wait;
+        loop {
+            let changed = self.changed();
+            let limit = self.snapshot().concurrency_limit(id, scope).cloned()?;
+            if limit.state == ConcurrencyState::Active || timeout_at(until, changed).await.is_err()
+            {
+                return Some(limit);
+            }
+        }
+    }
+}

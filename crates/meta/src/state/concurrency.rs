@@ -1,0 +1,389 @@
+//! Limits on how many activities or workflows of a namespace run at a time.
+//!
+//! Each limit has a row. Another row has the namespace's counters, and outlives the limits, so that no number is
+//! used twice.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use bytes::Bytes;
+use everspan_proto::{enums::IndexedValueType, workflowservice as api};
+use everspan_storage::Batch;
+use everspan_types::{
+    EnvelopeError, Error, FAIRNESS_KEY_MAX, NamespaceId, OWN_NAMESPACE, RESERVED_QUEUE, Result,
+    Time,
+    concurrency::{
+        ConcurrencyLimit, ConcurrencyLimits, ConcurrencyScope, ConcurrencyState, KnownLimits,
+        Places, gate_key,
+    },
+    decode, encode,
+};
+use serde::{Deserialize, Serialize};
+
+use super::{Meta, Snapshot, VERSION};
+use crate::{
+    namespace::{Namespace, NamespaceLifecycle},
+    queue_config::QueueName,
+};
+
+/// Most concurrency limits of a namespace. Each new task is compared with all of them.
+pub const CONCURRENCY_LIMITS_MAX: usize = 100;
+/// Most overrides of a namespace's concurrency limits together. Every node has them in memory.
+pub const CONCURRENCY_OVERRIDES_MAX: usize = 2_000;
+/// Most places of a gate: the API's field has 31 bits.
+const PLACES_MAX: u32 = i32::MAX.unsigned_abs();
+/// Longest reason, identity, and name of a task queue or a workflow type, in bytes.
+const TEXT_MAX: usize = 1_000;
+/// Start of the keys of rows with a namespace's counters.
+pub(crate) const COUNTERS: &[u8] = b"zc";
+/// Start of the keys of rows with a limit.
+pub(crate) const LIMIT: &[u8] = b"zl";
+
+/// What a user does to the concurrency limit of a scope. Repeating it changes no limit.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ConcurrencyAction {
+    /// Creates or changes the limit. Whatever it does not name stays.
+    Set {
+        /// The places of each gate without an override. A new limit by key that lacks them is unlimited.
+        places: Option<Places>,
+        /// Keys with their new places. None removes the override.
+        overrides: Vec<(String, Option<Places>)>,
+    },
+    /// Removes the limit, if there is one.
+    Remove,
+}
+
+impl ConcurrencyAction {
+    /// Sets the places of each gate without an override.
+    #[must_use]
+    pub fn set(places: Places) -> Self {
+        Self::Set { places: Some(places), overrides: Vec::new() }
+    }
+}
+
+/// A user's change of a concurrency limit.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ConcurrencyChange {
+    pub scope: ConcurrencyScope,
+    pub action: ConcurrencyAction,
+    pub reason: String,
+    pub identity: String,
+    pub time: Time,
+}
+
+impl ConcurrencyChange {
+    /// A change without a reason or an identity.
+    #[must_use]
+    pub fn new(time: Time, scope: ConcurrencyScope, action: ConcurrencyAction) -> Self {
+        Self { scope, action, reason: String::new(), identity: String::new(), time }
+    }
+}
+
+/// The change of a concurrency limit that an update of a task queue's configuration has, if any.
+pub(super) fn change_of_queue(
+    time: Time,
+    queue: &QueueName,
+    r: &api::UpdateTaskQueueConfigRequest,
+) -> Result<Option<ConcurrencyChange>> {
+    let Some(update) = &r.update_queue_concurrency_limit else { return Ok(None) };
+    let action = match &update.concurrency_limit {
+        Some(limit) => {
+            let negative = |_| Error::invalid("ConcurrentTasks must be non-negative.");
+            let places = u32::try_from(limit.concurrent_tasks).map_err(negative)?;
+            ConcurrencyAction::set(Places::AtMost(places))
+        }
+        None => ConcurrencyAction::Remove,
+    };
+    let (reason, identity) = (update.reason.clone(), r.identity.clone());
+    match queue.concurrency_scope() {
+        Some(scope) => Ok(Some(ConcurrencyChange { scope, action, reason, identity, time })),
+        None if action == ConcurrencyAction::Remove => Ok(None),
+        None => Err(Error::invalid(
+            "Setting a concurrency limit is allowed only on activity task queues. To limit workflows, \
+             use `everspan limits concurrency set`.",
+        )),
+    }
+}
+
+fn counters_row(namespace: NamespaceId) -> Vec<u8> {
+    [COUNTERS, namespace.0.as_bytes()].concat()
+}
+
+fn limit_row(namespace: NamespaceId, number: u64) -> Vec<u8> {
+    [LIMIT, namespace.0.as_bytes(), &number.to_be_bytes()].concat()
+}
+
+/// Sets the limits among a backup's `rows` to count again, unless they were active in `older`, which is from before
+/// the shards were cut. The shards in the backup may not have counted for them.
+pub(super) fn recount_newer(older: &[(Bytes, Bytes)], rows: &mut BTreeMap<Bytes, Bytes>) {
+    let read = |value: &[u8]| decode::<(NamespaceId, ConcurrencyLimit)>(VERSION, value).ok();
+    let older: BTreeMap<&Bytes, &Bytes> =
+        older.iter().filter(|(key, _)| key.starts_with(LIMIT)).map(|(k, v)| (k, v)).collect();
+    for (key, value) in rows.iter_mut().filter(|(key, _)| key.starts_with(LIMIT)) {
+        let before = older.get(key).and_then(|value| read(value));
+        if before.is_none_or(|(_, limit)| limit.state == ConcurrencyState::Counting)
+            && let Some((namespace, limit)) = read(value)
+        {
+            let limit = ConcurrencyLimit { state: ConcurrencyState::Counting, ..limit };
+            *value = encode(VERSION, &(namespace, limit)).into();
+        }
+    }
+}
+
+impl Snapshot {
+    /// What this state says of a namespace's concurrency limits.
+    #[must_use]
+    pub fn known_limits(&self, namespace: NamespaceId) -> KnownLimits {
+        if let Some(limits) = self.concurrency.get(&namespace) {
+            KnownLimits::Some(limits.clone())
+        } else if self.by_id.contains_key(&namespace) || namespace == OWN_NAMESPACE {
+            KnownLimits::None
+        } else if self.purged.contains_key(&namespace) {
+            KnownLimits::Some(Arc::new(ConcurrencyLimits::purged(namespace)))
+        } else {
+            KnownLimits::Unknown
+        }
+    }
+
+    /// The concurrency limit of a scope.
+    #[must_use]
+    pub fn concurrency_limit(
+        &self,
+        namespace: NamespaceId,
+        scope: &ConcurrencyScope,
+    ) -> Option<&Arc<ConcurrencyLimit>> {
+        self.concurrency.get(&namespace)?.find(scope)
+    }
+
+    /// The concurrency limits of a namespace, by number.
+    pub fn concurrency_limits_of(
+        &self,
+        namespace: NamespaceId,
+    ) -> impl Iterator<Item = &Arc<ConcurrencyLimit>> {
+        self.concurrency.get(&namespace).into_iter().flat_map(|all| all.limits.values())
+    }
+
+    /// True if any concurrency limit differs from those of an earlier state.
+    #[must_use]
+    pub fn has_other_concurrency_limits(&self, before: &Snapshot) -> bool {
+        let revision = |limits: &Arc<ConcurrencyLimits>| (limits.namespace, limits.revision);
+        !self.concurrency.values().map(revision).eq(before.concurrency.values().map(revision))
+    }
+
+    /// Refuses to remove a search attribute whose values are the keys of a limit.
+    pub(crate) fn check_unused_by_limits(&self, namespace: NamespaceId, name: &str) -> Result<()> {
+        let mut limits = self.concurrency_limits_of(namespace);
+        match limits.find(|limit| limit.scope.attribute() == Some(name)) {
+            Some(limit) => Err(Error::FailedPrecondition(format!(
+                "search attribute {name} is in use: first remove the concurrency limit on {}",
+                limit.scope
+            ))),
+            None => Ok(()),
+        }
+    }
+}
+
+impl Meta {
+    fn update_concurrency(&mut self, id: NamespaceId, update: impl FnOnce(&mut ConcurrencyLimits)) {
+        let known = self.snapshot.concurrency.get(&id);
+        let mut all = known.map_or_else(|| ConcurrencyLimits::new(id), |all| (**all).clone());
+        update(&mut all);
+        self.snapshot.concurrency.insert(id, Arc::new(all));
+    }
+
+    pub(crate) fn load_concurrency_counters(&mut self, value: &[u8]) -> Result<(), EnvelopeError> {
+        let (namespace, last_number, revision) = decode(VERSION, value)?;
+        self.update_concurrency(namespace, |all| {
+            (all.last_number, all.revision) = (last_number, revision);
+        });
+        Ok(())
+    }
+
+    pub(crate) fn load_concurrency_limit(&mut self, value: &[u8]) -> Result<(), EnvelopeError> {
+        let (namespace, limit): (NamespaceId, ConcurrencyLimit) = decode(VERSION, value)?;
+        self.update_concurrency(namespace, |all| {
+            all.limits.insert(limit.number, Arc::new(limit));
+        });
+        Ok(())
+    }
+
+    /// Stores or removes the limit with this number, as the namespace's next revision.
+    fn put_concurrency_limit(
+        &mut self,
+        namespace: NamespaceId,
+        number: u64,
+        limit: Option<ConcurrencyLimit>,
+    ) -> Batch {
+        let mut batch = Batch::default();
+        self.update_concurrency(namespace, |all| {
+            all.revision += 1;
+            all.last_number = all.last_number.max(number);
+            let counters = (namespace, all.last_number, all.revision);
+            batch.put(counters_row(namespace), encode(VERSION, &counters));
+            if let Some(limit) = limit {
+                let limit = ConcurrencyLimit { revision: all.revision, ..limit };
+                batch.put(limit_row(namespace, number), encode(VERSION, &(namespace, &limit)));
+                all.limits.insert(number, Arc::new(limit));
+            } else {
+                batch.delete(limit_row(namespace, number));
+                all.limits.remove(&number);
+            }
+        });
+        batch
+    }
+
+    /// Creates, changes or removes a concurrency limit. A new one begins to count.
+    ///
+    /// # Errors
+    /// `NOT_FOUND` for the namespace, `INVALID_ARGUMENT`, or `FAILED_PRECONDITION` over [`CONCURRENCY_LIMITS_MAX`]
+    /// or [`CONCURRENCY_OVERRIDES_MAX`].
+    pub fn change_concurrency(
+        &mut self,
+        id: NamespaceId,
+        change: &ConcurrencyChange,
+    ) -> Result<Batch> {
+        let namespace = self.snapshot.by_id.get(&id);
+        let namespace = namespace.filter(|known| known.state != NamespaceLifecycle::Deleted);
+        let namespace = namespace.ok_or_else(|| Error::NamespaceNotFound(id.to_string()))?;
+        let old = self.snapshot.concurrency_limit(id, &change.scope).cloned();
+        let ConcurrencyAction::Set { places, overrides } = &change.action else {
+            let removed = old.map(|old| self.put_concurrency_limit(id, old.number, None));
+            return Ok(removed.unwrap_or_default());
+        };
+        check_length("the reason", &change.reason)?;
+        check_length("the identity", &change.identity)?;
+        let mut new = match &old {
+            Some(old) => (**old).clone(),
+            None => self.new_concurrency_limit(namespace, &change.scope)?,
+        };
+        new.places = places.map_or(Ok(new.places), checked)?;
+        set_overrides(&mut new, overrides)?;
+        if !new.scope.is_by_key() && new.places == Places::Unlimited {
+            return Err(Error::invalid(format!(
+                "the limit on {} needs a number of places; to lift it, remove it",
+                new.scope
+            )));
+        }
+        if old.is_none() && places.is_none() && new.overrides.is_empty() {
+            return Err(Error::not_found(format!(
+                "there is no concurrency limit on {}",
+                new.scope
+            )));
+        }
+        let others = self.snapshot.concurrency_limits_of(id).filter(|l| l.number != new.number);
+        let count = others.map(|other| other.overrides.len()).sum::<usize>() + new.overrides.len();
+        if count > CONCURRENCY_OVERRIDES_MAX {
+            return Err(Error::FailedPrecondition(format!(
+                "a namespace's concurrency limits can have at most {CONCURRENCY_OVERRIDES_MAX} overrides"
+            )));
+        }
+        // An override leaves the reason for the limit, unless it gives another.
+        if places.is_some() || !change.reason.is_empty() {
+            new.reason.clone_from(&change.reason);
+        }
+        new.identity.clone_from(&change.identity);
+        if old.is_some_and(|old| *old == new) {
+            return Ok(Batch::default());
+        }
+        new.time = change.time;
+        Ok(self.put_concurrency_limit(id, new.number, Some(new)))
+    }
+
+    fn new_concurrency_limit(
+        &self,
+        namespace: &Namespace,
+        scope: &ConcurrencyScope,
+    ) -> Result<ConcurrencyLimit> {
+        check_scope(namespace, scope)?;
+        if self.snapshot.concurrency_limits_of(namespace.id).count() >= CONCURRENCY_LIMITS_MAX {
+            return Err(Error::FailedPrecondition(format!(
+                "a namespace can have at most {CONCURRENCY_LIMITS_MAX} concurrency limits"
+            )));
+        }
+        let last = self.snapshot.concurrency.get(&namespace.id).map_or(0, |all| all.last_number);
+        Ok(ConcurrencyLimit::new(last + 1, scope.clone(), Places::Unlimited))
+    }
+
+    /// Records that all shards have counted for a limit, so its gates may grant places. Does nothing if the limit is
+    /// active or gone.
+    pub fn activate_concurrency_limit(&mut self, namespace: NamespaceId, number: u64) -> Batch {
+        let limit =
+            self.snapshot.concurrency.get(&namespace).and_then(|all| all.limits.get(&number));
+        let Some(limit) = limit.filter(|limit| limit.state == ConcurrencyState::Counting) else {
+            return Batch::default();
+        };
+        let active = ConcurrencyLimit { state: ConcurrencyState::Active, ..(**limit).clone() };
+        self.put_concurrency_limit(namespace, number, Some(active))
+    }
+
+    /// Removes the concurrency limits of a removed namespace.
+    pub(crate) fn forget_concurrency(&mut self, namespace: NamespaceId, batch: &mut Batch) {
+        let Some(all) = self.snapshot.concurrency.remove(&namespace) else { return };
+        batch.delete(counters_row(namespace));
+        for number in all.limits.keys() {
+            batch.delete(limit_row(namespace, *number));
+        }
+    }
+}
+
+fn set_overrides(limit: &mut ConcurrencyLimit, changes: &[(String, Option<Places>)]) -> Result<()> {
+    for (value, places) in changes {
+        if !limit.scope.is_by_key() {
+            let scope = &limit.scope;
+            return Err(Error::invalid(format!("the limit on {scope} has no keys to override")));
+        }
+        if limit.scope.attribute().is_none() && value.len() > FAIRNESS_KEY_MAX {
+            return Err(Error::invalid(format!(
+                "a fairness key has at most {FAIRNESS_KEY_MAX} bytes"
+            )));
+        }
+        let key =
+            gate_key(value).ok_or_else(|| Error::invalid("the key of an override is empty"))?;
+        match places {
+            Some(places) => limit.overrides.insert(key, checked(*places)?),
+            None => limit.overrides.remove(&key),
+        };
+    }
+    Ok(())
+}
+
+fn checked(places: Places) -> Result<Places> {
+    if places.count().is_some_and(|count| count > PLACES_MAX) {
+        return Err(Error::invalid(format!("a limit has at most {PLACES_MAX} places")));
+    }
+    Ok(places)
+}
+
+fn check_length(what: &str, text: &str) -> Result<()> {
+    if text.len() > TEXT_MAX {
+        return Err(Error::invalid(format!("{what} is longer than {TEXT_MAX} bytes")));
+    }
+    Ok(())
+}
+
+fn check_scope(namespace: &Namespace, scope: &ConcurrencyScope) -> Result<()> {
+    for (what, name) in
+        [("the task queue", scope.task_queue()), ("the workflow type", scope.workflow_type())]
+    {
+        if name == Some("") {
+            return Err(Error::invalid(format!("{what} of a concurrency limit is empty")));
+        }
+        check_length(what, name.unwrap_or_default())?;
+    }
+    if scope.task_queue().is_some_and(|queue| queue.starts_with(RESERVED_QUEUE)) {
+        return Err(Error::invalid(format!(
+            "task queues that begin with {RESERVED_QUEUE} are reserved"
+        )));
+    }
+    let Some(name) = scope.attribute() else { return Ok(()) };
+    check_length("the search attribute", name)?;
+    match namespace.attributes.get(name).map(|kind| IndexedValueType::try_from(*kind)) {
+        Some(Ok(IndexedValueType::Keyword | IndexedValueType::Int)) => Ok(()),
+        Some(_) => Err(Error::invalid(format!(
+            "search attribute {name} must have the type Keyword or Int to be the key of a limit"
+        ))),
+        None => Err(Error::invalid(format!(
+            "namespace {} has no custom search attribute {name}",
+            namespace.name
+        ))),
+    }
+}

@@ -1,0 +1,233 @@
+//! Concurrency limits in the meta group's state, and the gates that follow from them.
+
+#![allow(clippy::unwrap_used)]
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use everspan_meta::{
+    CONCURRENCY_LIMITS_MAX, CONCURRENCY_OVERRIDES_MAX, ConcurrencyAction, ConcurrencyChange, Meta,
+    rows_as_of_a_cut,
+};
+use everspan_proto::{common::Payload, enums::IndexedValueType, workflowservice as api};
+use everspan_storage::Batch;
+use everspan_types::{
+    Error, NamespaceId, Result, Time,
+    concurrency::{
+        ConcurrencyLimits, ConcurrencyScope as Scope, ConcurrencyState, GATE_KEY_MAX, KnownLimits,
+        LimitStatus, Places, gate_key,
+    },
+    golden::{RecordKind, Rows},
+};
+use uuid::Uuid;
+
+const NAMESPACE: NamespaceId = NamespaceId(Uuid::from_u128(2));
+const NOW: Time = Time::from_millis(1_000);
+
+/// A state with a namespace, and its rows.
+#[derive(Default)]
+struct Stored {
+    meta: Meta,
+    rows: BTreeMap<Bytes, Bytes>,
+}
+
+impl Stored {
+    fn new() -> Self {
+        let mut this = Self::default();
+        let request = api::RegisterNamespaceRequest {
+            namespace: "billing".into(),
+            workflow_execution_retention_period: Some(prost_types::Duration {
+                seconds: 86_400,
+                nanos: 0,
+            }),
+            ..Default::default()
+        };
+        this.apply(|meta| meta.register(NAMESPACE, &request, 10)).unwrap();
+        let attributes = [("Customer".to_owned(), IndexedValueType::Keyword as i32)].into();
+        this.apply(|meta| meta.add_attributes("billing", &attributes, &|_| false)).unwrap();
+        this
+    }
+
+    /// Makes a change, and checks that the rows give the same limits as the memory has.
+    fn apply(&mut self, change: impl FnOnce(&mut Meta) -> Result<Batch>) -> Result<()> {
+        let outcome = change(&mut self.meta).map(|batch| {
+            for (key, value) in batch.ops {
+                match value {
+                    Some(value) => self.rows.insert(key, value),
+                    None => self.rows.remove(&key),
+                };
+            }
+        });
+        let read = Meta::load(&self.rows()).unwrap();
+        assert_eq!(read.snapshot().concurrency, self.meta.snapshot().concurrency);
+        outcome
+    }
+
+    fn change(&mut self, scope: Scope, action: ConcurrencyAction) -> Result<()> {
+        let change = ConcurrencyChange::new(NOW, scope, action);
+        self.apply(|meta| meta.change_concurrency(NAMESPACE, &change))
+    }
+
+    fn set(&mut self, scope: Scope, places: u32) -> Result<()> {
+        self.change(scope, ConcurrencyAction::set(Places::AtMost(places)))
+    }
+
+    fn activate(&mut self, number: u64) {
+        self.apply(|meta| Ok(meta.activate_concurrency_limit(NAMESPACE, number))).unwrap();
+    }
+
+    fn rows(&self) -> Vec<(Bytes, Bytes)> {
+        self.rows.clone().into_iter().collect()
+    }
+
+    fn limits(&self) -> &ConcurrencyLimits {
+        &self.meta.snapshot().concurrency[&NAMESPACE]
+    }
+
+    /// One limit of each kind, the whole ones first.
+    fn with_all_kinds() -> Self {
+        let mut this = Self::new();
+        for scope in [
+            queue("mail"),
+            Scope::Workflows { workflow_type: "Order".into() },
+            by_key(),
+            Scope::WorkflowsByFairnessKey { workflow_type: Some("Order".into()) },
+            by_customer(),
+        ] {
+            this.set(scope, 3).unwrap();
+        }
+        this
+    }
+}
+
+fn queue(name: &str) -> Scope {
+    Scope::Activities { task_queue: name.into() }
+}
+
+fn by_key() -> Scope {
+    Scope::ActivitiesByFairnessKey { task_queue: "mail".into() }
+}
+
+fn by_customer() -> Scope {
+    Scope::WorkflowsByAttribute { workflow_type: None, attribute: "Customer".into() }
+}
+
+fn overriding(keys: impl IntoIterator<Item = String>, places: Places) -> ConcurrencyAction {
+    let overrides = keys.into_iter().map(|key| (key, Some(places))).collect();
+    ConcurrencyAction::Set { places: None, overrides }
+}
+
+#[test]
+fn golden_meta_concurrency_limits() {
+    let mut stored = Stored::with_all_kinds();
+    let action = overriding(["gold".to_owned()], Places::Unlimited);
+    let change = ConcurrencyChange {
+        reason: "why".into(),
+        identity: "cli".into(),
+        ..ConcurrencyChange::new(NOW, by_key(), action)
+    };
+    stored.apply(|meta| meta.change_concurrency(NAMESPACE, &change)).unwrap();
+    stored.activate(3);
+    let own = stored.rows.iter().filter(|(key, _)| key.starts_with(b"z"));
+    let rows: Rows = own.map(|(key, value)| (key.to_vec(), value.to_vec())).collect();
+    let sample = format!("{:?}", stored.meta.snapshot().concurrency);
+    let (manifest_dir, version) = (env!("CARGO_MANIFEST_DIR"), rows[0].1[0]);
+    RecordKind { manifest_dir, name: "meta-concurrency", version }.check(&sample, &rows, |rows| {
+        let rows: Vec<_> = rows.iter().map(|(k, v)| (k.clone().into(), v.clone().into())).collect();
+        Meta::load(&rows).map(|meta| format!("{:?}", meta.snapshot().concurrency))
+    });
+}
+
+#[test]
+fn gates_by_key_come_before_whole_ones() {
+    let stored = Stored::with_all_kinds();
+    let limits = stored.limits();
+    let names = |gates: Vec<everspan_types::concurrency::GateName>| -> Vec<String> {
+        gates.iter().map(|gate| format!("{}/{}", gate.limit, gate.key)).collect()
+    };
+    assert_eq!(names(limits.activity_gates("mail", "a")), ["3/a", "1/"]);
+    assert_eq!(names(limits.activity_gates("mail", "")), ["1/"]);
+    assert!(limits.activity_gates("Order", "a").is_empty());
+    let workflow = |workflow_type, fairness_key, json: &'static str| {
+        let payload = Payload { data: json.into(), ..Payload::default() };
+        let attribute = |name: &str| (name == "Customer").then_some(&payload);
+        names(limits.workflow_gates(workflow_type, fairness_key, attribute))
+    };
+    assert_eq!(workflow("Order", "a", "\"c\""), ["4/a", "5/c", "2/"]);
+    assert_eq!(workflow("Other", "a", "[\"c\", \"d\"]"), ["5/c"]);
+    assert_eq!(workflow("Other", "", "42"), ["5/42"]);
+    for nothing in ["null", "\"\"", "[]", "{"] {
+        assert!(workflow("Other", "a", nothing).is_empty(), "{nothing}");
+    }
+}
+
+#[test]
+fn long_keys_are_cut_and_stay_apart() {
+    let [a, b] = ["a", "b"].map(|end| gate_key(&("ä".repeat(500) + end)).unwrap());
+    assert!(a != b && a.len() <= GATE_KEY_MAX);
+    assert_eq!(gate_key(&a).unwrap(), a, "a key that a list shows names its gate");
+}
+
+#[test]
+fn a_number_is_never_used_again() {
+    let mut stored = Stored::new();
+    assert_eq!(stored.meta.snapshot().known_limits(NAMESPACE), KnownLimits::None);
+    stored.set(queue("mail"), 1).unwrap();
+    stored.activate(1);
+    stored.set(queue("mail"), 2).unwrap();
+    assert_eq!(stored.limits().limits[&1].state, ConcurrencyState::Active);
+    let revision = stored.limits().revision;
+    stored.set(queue("mail"), 2).unwrap();
+    assert_eq!(stored.limits().revision, revision, "a repetition changes nothing");
+    stored.change(queue("mail"), ConcurrencyAction::Remove).unwrap();
+    assert_eq!(stored.limits().status(2), LimitStatus::NotYetKnown);
+    stored.set(queue("mail"), 1).unwrap();
+    stored.activate(1);
+    assert_eq!(stored.limits().status(1), LimitStatus::Removed);
+    assert_eq!(stored.limits().limits[&2].state, ConcurrencyState::Counting);
+}
+
+#[test]
+fn limits_and_overrides_are_bounded() {
+    let mut stored = Stored::new();
+    let keys = (0..CONCURRENCY_OVERRIDES_MAX).map(|n| n.to_string());
+    for n in 2..CONCURRENCY_LIMITS_MAX {
+        stored.set(queue(&n.to_string()), 1).unwrap();
+    }
+    stored.change(by_key(), overriding(keys, Places::AtMost(1))).unwrap();
+    let one_more = stored.change(by_customer(), overriding(["a".to_owned()], Places::AtMost(1)));
+    assert!(matches!(one_more, Err(Error::FailedPrecondition(_))));
+    stored.set(by_customer(), 1).unwrap();
+    assert!(matches!(stored.set(queue("more"), 1), Err(Error::FailedPrecondition(_))));
+    stored.set(by_customer(), 2).unwrap();
+}
+
+#[test]
+fn limits_end_with_their_namespace() {
+    let mut stored = Stored::with_all_kinds();
+    let other = NamespaceId(Uuid::from_u128(3));
+    assert_eq!(stored.meta.snapshot().known_limits(other), KnownLimits::Unknown);
+    stored.apply(|meta| meta.delete(NAMESPACE, NOW)).unwrap();
+    assert!(matches!(stored.set(queue("new"), 1), Err(Error::NamespaceNotFound(_))));
+    stored.apply(|meta| meta.purge(NAMESPACE, NOW)).unwrap();
+    assert!(stored.meta.snapshot().concurrency.is_empty());
+    let gone = KnownLimits::Some(ConcurrencyLimits::purged(NAMESPACE).into());
+    assert_eq!(stored.meta.snapshot().known_limits(NAMESPACE), gone);
+}
+
+/// The shards of the backup may be from before they counted.
+#[test]
+fn a_limit_that_became_active_during_a_cut_counts_again() {
+    let mut stored = Stored::new();
+    stored.set(queue("a"), 1).unwrap();
+    stored.activate(1);
+    stored.set(queue("b"), 1).unwrap();
+    let older = stored.rows();
+    stored.set(queue("c"), 1).unwrap();
+    stored.activate(2);
+    stored.activate(3);
+    let restored = Meta::load(&rows_as_of_a_cut(older, stored.rows())).unwrap();
+    let limits = restored.snapshot().concurrency_limits_of(NAMESPACE);
+    let active: Vec<bool> = limits.map(|limit| limit.state == ConcurrencyState::Active).collect();
+    assert_eq!(active, [true, false, false]);
+}
