@@ -7,14 +7,23 @@ use prost_types::FileDescriptorSet;
 
 const PACKAGE: &str = ".everspan.admin.v1";
 /// Messages that commands print as JSON.
-const SHOWN: [&str; 22] = [
+const SHOWN: [&str; 31] = [
     "ApiKey",
+    "ArchiveContents",
+    "ArchiveStatus",
     "AutomaticSplits",
     "BackupInfo",
     "BackupStatus",
     "Cluster",
+    "ConcurrencyLimit",
+    "ConcurrencyLimitDescription",
+    "ConcurrencyOverride",
+    "ConcurrencyScope",
+    "ConcurrencyUsage",
     "CreatedApiKey",
     "DrillProgress",
+    "Gate",
+    "GateMember",
     "KnownDrill",
     "Limits",
     "NamespaceLimits",
@@ -33,7 +42,7 @@ const SHOWN: [&str; 22] = [
 ];
 
 /// The role that each method needs, in all namespaces.
-const NEEDS: [(&str, &str); 32] = [
+const NEEDS: [(&str, &str); 40] = [
     ("Backup", "Admin"),
     ("CreateApiKey", "Admin"),
     ("DrainNode", "Admin"),
@@ -63,10 +72,19 @@ const NEEDS: [(&str, &str); 32] = [
     ("StartDrill", "Admin"),
     ("StartFault", "Admin"),
     ("SwitchOver", "Admin"),
+    ("TakeOverArchive", "Admin"),
     ("TakeOverBackup", "Admin"),
     ("Thaw", "Admin"),
     ("TransferLeader", "Admin"),
     ("VerifyRows", "Read"),
+    // These check the role in the namespace of their request.
+    ("DescribeConcurrencyLimit", "Credentials"),
+    ("ListConcurrencyLimits", "Credentials"),
+    ("ReadTable", "Credentials"),
+    ("GetArchive", "Credentials"),
+    ("SetArchiveRetention", "Credentials"),
+    ("RemoveConcurrencyLimit", "Credentials"),
+    ("SetConcurrencyLimit", "Credentials"),
 ];
 
 /// Generates a table from the path of each method to its role. A method without an entry fails the build.

@@ -32,6 +32,7 @@ from temporalio.common import SearchAttributeKey, SearchAttributePair, TypedSear
 from temporalio.service import RPCError
 from temporalio.worker import UnsandboxedWorkflowRunner, Worker
 
+from concurrency_limits import Limits
 from harness import Process, binary, process
 
 pytestmark = pytest.mark.everspan
@@ -367,6 +368,37 @@ async def test_a_query_brings_whole_families(site: Site) -> None:
     assert original.status == WorkflowExecutionStatus.RUNNING
 
 
+async def test_concurrency_limits_come_back_with_their_lines(site: Site) -> None:
+    client = await site.namespace("limited")
+    original, restored = (Limits(site.server.http, n, KEY) for n in ("limited", "limited-restored"))
+    original.set(1, workflow_type="any")
+    original.set(5, task_queue="nobody")
+    original.override("gold", 2, by_fairness_key=True)
+    rate = api.UpdateTaskQueueConfigRequest(namespace="limited", task_queue="nobody")
+    rate.task_queue_type = enums.v1.TaskQueueType.TASK_QUEUE_TYPE_ACTIVITY
+    rate.update_queue_rate_limit.rate_limit.requests_per_second = 7
+    await client.workflow_service.update_task_queue_config(rate)
+    for name in "abc":
+        await client.start_workflow("any", id=name, task_queue="nobody")
+
+    await site.restore(await site.backup(), "limited")
+
+    def rules(limits: Limits) -> list[Any]:
+        return [[one.get(f) for f in ("scope", "places", "overrides")] for one in limits.all()]
+
+    assert rules(restored) == rules(original)
+    restored.await_gate(1, 2, workflow_type="any")
+    # The queue's concurrency limit came first, and does not keep its rate out.
+    request = api.DescribeTaskQueueRequest(
+        namespace="limited-restored",
+        task_queue={"name": "nobody"},
+        task_queue_type=rate.task_queue_type,
+        report_config=True,
+    )
+    config = (await client.workflow_service.describe_task_queue(request)).config
+    assert config.queue_rate_limit.rate_limit.requests_per_second == 7
+
+
 async def test_what_stays_behind_is_named(site: Site) -> None:
     client = await site.namespace("linked")
     target = nexus.v1.EndpointTarget.Worker(namespace="linked", task_queue="nobody")
@@ -480,3 +512,21 @@ async def test_mistakes_change_nothing(site: Site) -> None:
     assert "Open workflows run again" not in errors, "the role is checked first"
     assert await names() == before
     assert list(site.scratch.iterdir()) == []
+
+
+async def test_a_closed_run_remembers_the_request_that_started_it(site: Site) -> None:
+    client = await site.namespace("repeated")
+    request = api.StartWorkflowExecutionRequest(
+        namespace="repeated",
+        workflow_id="once",
+        workflow_type=common.v1.WorkflowType(name="Once"),
+        task_queue=taskqueue.v1.TaskQueue(name="nobody"),
+        request_id="the-request",
+    )
+    await client.workflow_service.start_workflow_execution(request)
+    await client.get_workflow_handle("once").terminate()
+    await site.restore(await site.backup(), "repeated")
+    request.namespace = "repeated-restored"
+    await client.workflow_service.start_workflow_execution(request)
+    copy = await site.client(request.namespace)
+    assert (await count(copy), await count(copy, RUNNING)) == (1, 0)

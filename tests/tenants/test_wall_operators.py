@@ -18,8 +18,18 @@ from wall import Case, check, kinds_in, rewritten
 pytestmark = pytest.mark.everspan
 
 
-# test_wall_faults.py has the case of ListFaults.
-@pytest.mark.parametrize("name", [name for name in ADMIN_COMMANDS if name != "ListFaults"])
+# Commands that tenants may give, and the files that have their cases.
+OF_TENANTS = {
+    "ListFaults": "test_wall_faults.py",
+    "ReadTable": "../cli/test_sql.py",
+    **dict.fromkeys(
+        [name for name in ADMIN_COMMANDS if "ConcurrencyLimit" in name],
+        "../cli/test_concurrency_command.py",
+    ),
+}
+
+
+@pytest.mark.parametrize("name", [name for name in ADMIN_COMMANDS if name not in OF_TENANTS])
 def test_admin_command(world: World, name: str) -> None:
     """Each is refused, also about the caller's things. One that tenants may give needs a case."""
     method = admin_methods(world.channel)[name]

@@ -12,7 +12,10 @@
 
 pub mod backup_file;
 pub mod backup_frame;
+mod archive;
+mod concurrency;
 mod derived;
+mod table_rows;
 
 use everspan_types::{Error, rpc::Needs};
 use tonic::Status;
@@ -30,7 +33,9 @@ mod needs {
     include!(concat!(env!("OUT_DIR"), "/needs.rs"));
 }
 
+pub use concurrency::JSON_METHODS;
 pub use needs::NEEDS;
+pub use table_rows::SeenRuns;
 
 /// The role that a path needs in all namespaces; `None` if the path is not in this service.
 #[must_use]
@@ -81,10 +86,20 @@ pub use v1::{
     admin_server::{Admin, AdminServer},
     import_run_request::Step as ImportStep,
 };
+pub use v1::{
+    ArchiveContents, ArchiveStatus, GetArchiveRequest, SetArchiveRetentionRequest,
+    TakeOverArchiveRequest,
+};
 pub use v1::{BackupStatus, GetBackupStatusRequest, TakeOverBackupRequest};
+pub use v1::{
+    ConcurrencyLimit, ConcurrencyLimitDescription, ConcurrencyLimitList, ConcurrencyOverride,
+    ConcurrencyScope, ConcurrencyUsage, DescribeConcurrencyLimitRequest, Gate, GateMember,
+    ListConcurrencyLimitsRequest, RemoveConcurrencyLimitRequest, SetConcurrencyLimitRequest,
+};
 pub use v1::{InjectedFaults, ListFaultsRequest, WorkflowFault};
 pub use v1::{
     ListUnshippedRequest, PromoteRequest, Promoted, StandbyStatus, SwitchOverRequest, SwitchedOver,
     UnshippedExecution, UnshippedPage,
 };
+pub use v1::{ReadTableRequest, TableColumn, TablePage};
 pub use v1::{ThawRequest, Thawed};

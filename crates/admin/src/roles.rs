@@ -15,6 +15,10 @@ const ROLES: [(Needs, &str); 7] = [
     (Needs::Admin, "`admin`"),
 ];
 
+/// The admin methods that need `write` in their request's namespace. The others there need `read`.
+const CHANGES_IN_NAMESPACE: &[&str] =
+    &["RemoveConcurrencyLimit", "SetArchiveRetention", "SetConcurrencyLimit"];
+
 /// The table: a row for each role, with the RPCs that need it in one namespace and in all of them.
 #[must_use]
 pub fn table() -> String {
@@ -22,9 +26,13 @@ pub fn table() -> String {
     let api = RPCS.iter().map(|rpc| (rpc.needs, rpc.is_in_namespace, rpc.name.to_owned()));
     let admin = everspan_admin_api::NEEDS.iter().map(|(path, needs)| {
         let name = path.rsplit('/').next().unwrap_or(path);
-        // The gate takes any credentials for this method, which checks the role in its request's namespace.
-        let is_in_namespace = name == "ListFaults";
-        let needs = if is_in_namespace { Needs::Read } else { *needs };
+        // The gate takes any credentials for methods that check the role in their request's namespace.
+        let is_in_namespace = *needs == Needs::Credentials;
+        let needs = match needs {
+            Needs::Credentials if CHANGES_IN_NAMESPACE.contains(&name) => Needs::Write,
+            Needs::Credentials => Needs::Read,
+            other => *other,
+        };
         (needs, is_in_namespace, format!("Admin.{name}"))
     });
     for (needs, is_in_namespace, name) in api.chain(admin) {

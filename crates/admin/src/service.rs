@@ -1,12 +1,15 @@
 //! Answers the calls of the admin service.
 
+mod archive;
 mod backup_status;
+mod concurrency;
 mod drill;
 mod import;
 mod keys;
 mod limits;
 mod splits;
 mod stuck;
+mod tables;
 mod worker_faults;
 
 use std::{
@@ -384,6 +387,34 @@ impl Admin for AdminService {
         limits::list(self, request.get_ref()).await.map(Response::new).map_err(status)
     }
 
+    async fn set_concurrency_limit(
+        &self,
+        request: Request<everspan_admin_api::SetConcurrencyLimitRequest>,
+    ) -> Result<Response<everspan_admin_api::ConcurrencyLimit>, Status> {
+        concurrency::set(self, request).await
+    }
+
+    async fn remove_concurrency_limit(
+        &self,
+        request: Request<everspan_admin_api::RemoveConcurrencyLimitRequest>,
+    ) -> Result<Response<everspan_admin_api::ConcurrencyLimit>, Status> {
+        concurrency::remove(self, request).await
+    }
+
+    async fn list_concurrency_limits(
+        &self,
+        request: Request<everspan_admin_api::ListConcurrencyLimitsRequest>,
+    ) -> Result<Response<everspan_admin_api::ConcurrencyLimitList>, Status> {
+        concurrency::list(self, request).await
+    }
+
+    async fn describe_concurrency_limit(
+        &self,
+        request: Request<everspan_admin_api::DescribeConcurrencyLimitRequest>,
+    ) -> Result<Response<everspan_admin_api::ConcurrencyLimitDescription>, Status> {
+        concurrency::describe(self, request).await
+    }
+
     async fn import_run(
         &self,
         request: Request<ImportRunRequest>,
@@ -408,11 +439,39 @@ impl Admin for AdminService {
             .map_err(status)
     }
 
+    async fn get_archive(
+        &self,
+        request: Request<everspan_admin_api::GetArchiveRequest>,
+    ) -> Result<Response<everspan_admin_api::ArchiveStatus>, Status> {
+        archive::get(self, &request).await.map(Response::new)
+    }
+
+    async fn set_archive_retention(
+        &self,
+        request: Request<everspan_admin_api::SetArchiveRetentionRequest>,
+    ) -> Result<Response<everspan_admin_api::ArchiveStatus>, Status> {
+        archive::set_retention(self, &request).await.map(Response::new)
+    }
+
+    async fn take_over_archive(
+        &self,
+        request: Request<everspan_admin_api::TakeOverArchiveRequest>,
+    ) -> Result<Response<everspan_admin_api::ArchiveStatus>, Status> {
+        archive::take_over(self, request.get_ref()).await.map(Response::new)
+    }
+
     async fn list_faults(
         &self,
         request: Request<everspan_admin_api::ListFaultsRequest>,
     ) -> Result<Response<everspan_admin_api::InjectedFaults>, Status> {
         worker_faults::list(&self.frontend, &request).map(Response::new)
+    }
+
+    async fn read_table(
+        &self,
+        request: Request<everspan_admin_api::ReadTableRequest>,
+    ) -> Result<Response<everspan_admin_api::TablePage>, Status> {
+        tables::read(&self.frontend, request).await
     }
 
     async fn start_fault(

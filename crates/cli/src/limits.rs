@@ -1,5 +1,7 @@
 //! `everspan limits`: limits of single namespaces.
 
+mod concurrency;
+
 use std::str::FromStr;
 
 use clap::{Args, Subcommand};
@@ -50,6 +52,8 @@ pub(crate) enum LimitsCommand {
         #[arg(long, value_name = "NAME")]
         namespace: String,
     },
+    /// Limit how many activities or workflows run at a time
+    Concurrency(Box<concurrency::ConcurrencyArgs>),
 }
 
 /// The limits of `everspan limits set`.
@@ -92,6 +96,7 @@ async fn command(args: &LimitsArgs) -> Result<(), String> {
         .map_err(|e| e.to_string())?
         .max_decoding_message_size(usize::MAX);
     let request = match &args.command {
+        LimitsCommand::Concurrency(own) => return concurrency::run(client, own, args.json).await,
         LimitsCommand::List { namespace } => {
             let namespace = namespace.clone().unwrap_or_default();
             let found = client.list_namespace_limits(ListNamespaceLimitsRequest {

@@ -49,6 +49,8 @@ pub struct ExtraServices {
     pub descriptors: &'static [u8],
     /// The permission that a path needs in all namespaces. `None` for a path of another service.
     pub needs: fn(&str) -> Option<Needs>,
+    /// The unary methods that the HTTP port also serves, each as `SERVICE/METHOD`.
+    pub json_methods: &'static [&'static str],
 }
 
 /// The listeners of a node.
@@ -126,6 +128,8 @@ impl Gateway {
             routes: routes.prepare(),
         };
         let local = LocalServices { api: services.clone(), others: gate(others.routes.clone()) };
+        let json = http::JsonMethod::all(others.descriptors, others.json_methods, &local.others);
+        let json = json.ok_or_else(|| Error::internal("a method for JSON has no descriptor"))?;
         let routes = if is_for_tests {
             others.routes.add_service(TimeSkippingService::start(frontend.clone()))
         } else {
@@ -159,7 +163,7 @@ impl Gateway {
         let cannot = |e: std::io::Error| cannot("HTTP", &options.http, &e);
         let listeners = http_port.close().await.map_err(cannot)?;
         let http_server =
-            http::start(options, api, services.clone(), listeners, local).map_err(cannot)?;
+            http::start(options, api, services.clone(), listeners, local, json).map_err(cannot)?;
         for service in SERVICES {
             health.set_service_status(service, ServingStatus::Serving).await;
         }

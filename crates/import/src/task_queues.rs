@@ -8,7 +8,7 @@ use everspan_proto::{
     taskqueue::{RateLimitConfig, TaskQueue, TaskQueueConfig},
     workflowservice::{
         DescribeTaskQueueRequest, UpdateTaskQueueConfigRequest,
-        update_task_queue_config_request::RateLimitUpdate,
+        update_task_queue_config_request::{ConcurrencyLimitUpdate, RateLimitUpdate},
     },
 };
 use parking_lot::Mutex;
@@ -51,7 +51,7 @@ impl UsedQueues {
 }
 
 impl Migration {
-    /// Copies the rate limits and fairness weights of these queues from the old server, unless they have settings here.
+    /// Copies the limits and fairness weights of these queues from the old server, unless they have such settings here.
     pub(crate) async fn copy_queue_settings(&self, queues: UsedQueues) -> Result<()> {
         copy_settings(self.source(), self.target(), &queues, &self.settled_queues).await
     }
@@ -68,14 +68,24 @@ pub(crate) async fn copy_settings(
         if settled.lock().contains(queue) {
             continue;
         }
-        if let Some(config) = queue_settings(from.remote, from.namespace, queue).await?
-            && queue_settings(to.remote, to.namespace, queue).await?.is_none()
-        {
+        let mut config = queue_settings(from.remote, from.namespace, queue).await?;
+        if has_rates(&config) || concurrency_update(&config).is_some() {
+            let own = queue_settings(to.remote, to.namespace, queue).await?;
+            if has_rates(&own) {
+                let queue_concurrency_limit = config.queue_concurrency_limit;
+                config = TaskQueueConfig { queue_concurrency_limit, ..TaskQueueConfig::default() };
+            }
+            if concurrency_update(&own).is_some() {
+                config.queue_concurrency_limit = None;
+            }
+        }
+        if has_rates(&config) || concurrency_update(&config).is_some() {
             let request = UpdateTaskQueueConfigRequest {
                 namespace: to.namespace.to_owned(),
                 identity: IDENTITY.into(),
                 task_queue: queue.0.clone(),
                 task_queue_type: queue.1 as i32,
+                update_queue_concurrency_limit: concurrency_update(&config),
                 update_queue_rate_limit: update(config.queue_rate_limit),
                 update_fairness_key_rate_limit_default: update(
                     config.fairness_keys_rate_limit_default,
@@ -93,12 +103,11 @@ pub(crate) async fn copy_settings(
     Ok(())
 }
 
-/// None if a server has no limit and no weight for a queue.
 async fn queue_settings(
     remote: &Remote,
     namespace: &str,
     (name, kind): &(String, TaskQueueType),
-) -> Result<Option<TaskQueueConfig>> {
+) -> Result<TaskQueueConfig> {
     let request = DescribeTaskQueueRequest {
         namespace: namespace.to_owned(),
         task_queue: Some(TaskQueue { name: name.clone(), ..TaskQueue::default() }),
@@ -106,15 +115,26 @@ async fn queue_settings(
         report_config: true,
         ..Default::default()
     };
-    let config = match remote.describe_task_queue(request).await {
-        Err(error) if error.is_unsupported() => return Ok(None),
-        described => described?.config,
-    };
-    Ok(config.filter(|config| {
-        let limits = [&config.queue_rate_limit, &config.fairness_keys_rate_limit_default];
-        limits.into_iter().flatten().any(|limit| limit.rate_limit.is_some())
-            || !config.fairness_weight_overrides.is_empty()
-    }))
+    match remote.describe_task_queue(request).await {
+        Err(error) if error.is_unsupported() => Ok(TaskQueueConfig::default()),
+        described => Ok(described?.config.unwrap_or_default()),
+    }
+}
+
+/// True if a queue has a rate limit or a weight.
+fn has_rates(config: &TaskQueueConfig) -> bool {
+    let limits = [&config.queue_rate_limit, &config.fairness_keys_rate_limit_default];
+    limits.into_iter().flatten().any(|limit| limit.rate_limit.is_some())
+        || !config.fairness_weight_overrides.is_empty()
+}
+
+/// The update that sets a queue's concurrency limit, if it has one.
+fn concurrency_update(config: &TaskQueueConfig) -> Option<ConcurrencyLimitUpdate> {
+    let limit = config.queue_concurrency_limit.clone()?;
+    Some(ConcurrencyLimitUpdate {
+        concurrency_limit: Some(limit.concurrency_limit?),
+        reason: limit.metadata.unwrap_or_default().reason,
+    })
 }
 
 fn update(limit: Option<RateLimitConfig>) -> Option<RateLimitUpdate> {

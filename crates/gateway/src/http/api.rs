@@ -120,7 +120,7 @@ impl<R: Rpcs> Api<R> {
     }
 
     /// Builds an error response, with `google.rpc.Status` as its body.
-    fn refused(&self, refusal: &RequestError, form: Form) -> ApiResponse {
+    pub(super) fn refused(&self, refusal: &RequestError, form: Form) -> ApiResponse {
         let error = &refusal.error;
         // Damaged details are omitted.
         let details = google::rpc::Status::decode(error.details()).unwrap_or_default().details;

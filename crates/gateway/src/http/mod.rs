@@ -8,6 +8,7 @@
 
 mod api;
 mod certificate;
+mod extra;
 mod faults;
 mod metadata;
 mod nexus;
@@ -37,6 +38,7 @@ use pages::Readiness;
 use request::BodyLimit;
 
 pub(crate) use api::Api;
+pub(crate) use extra::JsonMethod;
 pub use starting::StartingPort;
 pub use transcoder::Transcoder;
 
@@ -78,6 +80,7 @@ pub(crate) fn start(
     services: Services,
     listeners: Vec<TcpListener>,
     others: LocalServices,
+    json_methods: Vec<JsonMethod>,
 ) -> std::io::Result<HttpListener> {
     let addr = everspan_listen::own_address(&listeners)?;
     let readiness = Readiness::default();
@@ -101,6 +104,7 @@ pub(crate) fn start(
             .configure(|app| pages::add_health(app, &shown))
             .configure(pages::add_metrics)
             .configure(|app| faults::add(app, &frontend))
+            .configure(|app| extra::add(app, &json_methods))
             .route("/swagger.json", web::get().to(openapi::v2))
             .route("/openapi.yaml", web::get().to(openapi::v3))
             .route("/nexus/callback", web::post().to(callback))

@@ -1,7 +1,10 @@
 //! Copies the settings of the namespace, and names what a restore cannot copy.
 
 use bytes::Bytes;
-use everspan_admin_api::{ListNamespaceLimitsRequest, SetNamespaceLimitsRequest};
+use everspan_admin_api::{
+    ListConcurrencyLimitsRequest, ListNamespaceLimitsRequest, SetConcurrencyLimitRequest,
+    SetNamespaceLimitsRequest,
+};
 use everspan_proto::{
     namespace::NamespaceConfig, nexus_api::endpoint_target::Variant, operatorservice as operator,
     workflowservice as api,
@@ -22,7 +25,7 @@ async fn pages(page: impl AsyncFn(Bytes) -> Result<Bytes>) -> Result<()> {
 }
 
 impl Copying<'_> {
-    /// Copies what runs depend on: search attributes and bad binaries.
+    /// Copies what runs depend on: search attributes, bad binaries and concurrency limits.
     pub(super) async fn copy_settings(
         &self,
         original: &api::DescribeNamespaceResponse,
@@ -48,6 +51,25 @@ impl Copying<'_> {
                 ..Default::default()
             };
             to.remote.update_namespace(request).await?;
+        }
+        self.copy_concurrency_limits().await
+    }
+
+    async fn copy_concurrency_limits(&self) -> Result<()> {
+        let namespace = self.from.namespace.into();
+        let request = ListConcurrencyLimitsRequest { namespace, include_usage: false };
+        for limit in self.from.remote.list_concurrency_limits(request).await?.limits {
+            let request = SetConcurrencyLimitRequest {
+                namespace: self.to.namespace.into(),
+                scope: limit.scope,
+                places: limit.places,
+                unlimited: limit.places.is_none(),
+                overrides: limit.overrides,
+                reason: limit.reason,
+                identity: limit.identity,
+                ..Default::default()
+            };
+            self.to.remote.set_concurrency_limit(request).await?;
         }
         Ok(())
     }

@@ -1,0 +1,291 @@
+//! Sets and shows the concurrency limits of a namespace, for callers with a role in it.
+
+use std::{sync::Arc, time::Duration};
+
+use everspan_admin_api as admin;
+use everspan_execution::standalone::{StandaloneKind, id_of};
+use everspan_gateway::TenantCall;
+use everspan_meta::{ConcurrencyAction, ConcurrencyChange, Namespace, Snapshot};
+use everspan_shard::{BusiestGates, GateMember, GateQuery};
+use everspan_types::{
+    Error, NamespaceId, Result, RunId, Time,
+    concurrency::{
+        ConcurrencyLimit, ConcurrencyScope, ConcurrencyState, GateName, Places, gate_key,
+    },
+};
+use futures::{StreamExt, stream};
+use tokio::time::{Instant, timeout_at};
+use tonic::{Request, Response, Status};
+
+use super::AdminService;
+
+/// How long a change waits until a new limit has counted what runs.
+const COUNTING_WAIT: Duration = Duration::from_secs(10);
+/// How long a list waits for the shards' sums.
+const USAGE_WAIT: Duration = Duration::from_secs(5);
+/// Limits whose sums a list requests at once.
+const USAGES_AT_ONCE: usize = 8;
+const ROWS_DEFAULT: u32 = 20;
+const ROWS_MAX: u32 = 1_000;
+
+/// The call of the method `$name`.
+macro_rules! call {
+    ($request:expr, $name:literal, is_change: $is_change:literal) => {
+        TenantCall {
+            extensions: $request.extensions(),
+            path: concat!("/everspan.admin.v1.Admin/", $name),
+            is_change: $is_change,
+            namespace: &$request.get_ref().namespace,
+        }
+    };
+}
+
+pub(super) async fn set(
+    service: &AdminService,
+    request: Request<admin::SetConcurrencyLimitRequest>,
+) -> Result<Response<admin::ConcurrencyLimit>, Status> {
+    let (r, meta) = (request.get_ref(), &service.placement.meta);
+    let caller = everspan_rpcs::caller_name(request.extensions()).unwrap_or_default();
+    let serve = |namespace: Arc<Namespace>| async move {
+        let scope = scope_of(&meta.snapshot(), namespace.id, r.scope.as_ref(), r.number)?;
+        let change = ConcurrencyChange {
+            reason: r.reason.clone(),
+            identity: if r.identity.is_empty() { caller } else { &r.identity }.to_owned(),
+            ..ConcurrencyChange::new(everspan_clock::now(), scope.clone(), action(r)?)
+        };
+        meta.change_concurrency(namespace.id, change).await?;
+        let limit = meta.counted_concurrency_limit(namespace.id, &scope, COUNTING_WAIT).await;
+        let unseen = || Error::unavailable("the limit was set, but this node does not show it now");
+        Ok(message(&*limit.ok_or_else(unseen)?, None))
+    };
+    let call = call!(request, "SetConcurrencyLimit", is_change: true);
+    service.frontend.serve_tenant(call, serve).await.map(Response::new)
+}
+
+pub(super) async fn remove(
+    service: &AdminService,
+    request: Request<admin::RemoveConcurrencyLimitRequest>,
+) -> Result<Response<admin::ConcurrencyLimit>, Status> {
+    let (r, meta) = (request.get_ref(), &service.placement.meta);
+    let serve = |namespace: Arc<Namespace>| async move {
+        let snapshot = meta.snapshot_if_led().await?;
+        let limit = find(&snapshot, namespace.id, r.scope.as_ref(), r.number)?;
+        let (now, scope) = (everspan_clock::now(), limit.scope.clone());
+        let change = ConcurrencyChange::new(now, scope, ConcurrencyAction::Remove);
+        meta.change_concurrency(namespace.id, change).await?;
+        Ok(message(&limit, None))
+    };
+    let call = call!(request, "RemoveConcurrencyLimit", is_change: true);
+    service.frontend.serve_tenant(call, serve).await.map(Response::new)
+}
+
+pub(super) async fn list(
+    service: &AdminService,
+    request: Request<admin::ListConcurrencyLimitsRequest>,
+) -> Result<Response<admin::ConcurrencyLimitList>, Status> {
+    let has_usage = request.get_ref().include_usage;
+    let serve = |namespace: Arc<Namespace>| async move {
+        let snapshot = service.placement.meta.snapshot_if_led().await?;
+        let (id, until) = (namespace.id, Instant::now() + USAGE_WAIT);
+        let limits: Vec<_> = snapshot.concurrency_limits_of(id).cloned().collect();
+        let shown = move |limit: Arc<ConcurrencyLimit>| async move {
+            if !has_usage {
+                return message(&limit, None);
+            }
+            let sums = service.placement.shards.busiest_gates(id, limit.number, 0);
+            let sums = timeout_at(until, sums).await.ok().and_then(Result::ok);
+            message(&limit, sums.as_ref().map(usage))
+        };
+        let limits: Vec<_> = limits.into_iter().map(shown).collect();
+        let limits = stream::iter(limits).buffered(USAGES_AT_ONCE).collect().await;
+        Ok(admin::ConcurrencyLimitList { limits })
+    };
+    let call = call!(request, "ListConcurrencyLimits", is_change: false);
+    service.frontend.serve_tenant(call, serve).await.map(Response::new)
+}
+
+pub(super) async fn describe(
+    service: &AdminService,
+    request: Request<admin::DescribeConcurrencyLimitRequest>,
+) -> Result<Response<admin::ConcurrencyLimitDescription>, Status> {
+    let r = request.get_ref();
+    let serve = |namespace: Arc<Namespace>| async move {
+        let snapshot = service.placement.meta.snapshot_if_led().await?;
+        let limit = find(&snapshot, namespace.id, r.scope.as_ref(), r.number)?;
+        let rows = match r.rows {
+            0 => ROWS_DEFAULT,
+            1..=ROWS_MAX => r.rows,
+            _ => return Err(Error::invalid(format!("rows must be at most {ROWS_MAX}"))),
+        };
+        match (limit.scope.is_by_key(), gate_key(&r.key)) {
+            (true, None) => describe_keys(service, namespace.id, &limit, rows).await,
+            (false, Some(_)) => {
+                Err(Error::invalid(format!("the limit on {} has no keys", limit.scope)))
+            }
+            (_, key) => {
+                let key = key.unwrap_or_default();
+                let gate = GateName { namespace: namespace.id, limit: limit.number, key };
+                let query = GateQuery { gate, rows, position_of: waiter(r)? };
+                describe_gate(service, &limit, query).await
+            }
+        }
+    };
+    let call = call!(request, "DescribeConcurrencyLimit", is_change: false);
+    service.frontend.serve_tenant(call, serve).await.map(Response::new)
+}
+
+async fn describe_keys(
+    service: &AdminService,
+    namespace: NamespaceId,
+    limit: &ConcurrencyLimit,
+    rows: u32,
+) -> Result<admin::ConcurrencyLimitDescription> {
+    let found = service.placement.shards.busiest_gates(namespace, limit.number, rows).await?;
+    let busiest = found.gates.iter().map(|load| admin::Gate {
+        key: load.key.clone(),
+        places: limit.places_of(&load.key).count(),
+        holder_count: load.holder_count,
+        waiter_count: load.waiter_count,
+        ..admin::Gate::default()
+    });
+    Ok(admin::ConcurrencyLimitDescription {
+        limit: Some(message(limit, Some(usage(&found)))),
+        gate: None,
+        busiest: busiest.collect(),
+        is_cut_off: found.is_cut_off,
+    })
+}
+
+async fn describe_gate(
+    service: &AdminService,
+    limit: &ConcurrencyLimit,
+    query: GateQuery,
+) -> Result<admin::ConcurrencyLimitDescription> {
+    let key = query.gate.key.clone();
+    let report = service.placement.shards.gate(query).await?;
+    let now = everspan_clock::now();
+    let members = |all: &[GateMember]| all.iter().map(|one| member(one, now)).collect();
+    let mut shown = message(limit, None);
+    shown.overrides.retain(|own| own.key == key);
+    let gate = admin::Gate {
+        places: limit.places_of(&key).count(),
+        key,
+        holder_count: report.holder_count,
+        waiter_count: report.waiter_count,
+        holders: members(&report.holders),
+        waiters: members(&report.waiters),
+        position: report.position,
+    };
+    Ok(admin::ConcurrencyLimitDescription {
+        limit: Some(shown),
+        gate: Some(gate),
+        ..Default::default()
+    })
+}
+
+/// The waiter whose position a request asks for.
+fn waiter(r: &admin::DescribeConcurrencyLimitRequest) -> Result<Option<(RunId, Option<String>)>> {
+    if r.run_id.is_empty() {
+        return Ok(None);
+    }
+    let run_id = r.run_id.parse().map_err(|_| Error::invalid("run_id is not a UUID"))?;
+    Ok(Some((RunId(run_id), Some(r.activity_id.clone()).filter(|id| !id.is_empty()))))
+}
+
+/// The scope that a request names, directly or by a limit's number.
+fn scope_of(
+    snapshot: &Snapshot,
+    namespace: NamespaceId,
+    scope: Option<&admin::ConcurrencyScope>,
+    number: u64,
+) -> Result<ConcurrencyScope> {
+    let scope = scope.cloned().unwrap_or_default();
+    if number == 0 {
+        return scope.read();
+    }
+    if scope != admin::ConcurrencyScope::default() {
+        return Err(Error::invalid("name a limit by its scope or by its number, not both"));
+    }
+    let found = snapshot.concurrency_limits_of(namespace).find(|limit| limit.number == number);
+    let missing = || Error::not_found(format!("there is no concurrency limit {number}"));
+    Ok(found.ok_or_else(missing)?.scope.clone())
+}
+
+fn find(
+    snapshot: &Snapshot,
+    namespace: NamespaceId,
+    scope: Option<&admin::ConcurrencyScope>,
+    number: u64,
+) -> Result<Arc<ConcurrencyLimit>> {
+    let scope = scope_of(snapshot, namespace, scope, number)?;
+    let found = snapshot.concurrency_limit(namespace, &scope).cloned();
+    let missing = format!("there is no concurrency limit on {:.2000}", scope.to_string());
+    found.ok_or_else(|| Error::not_found(missing))
+}
+
+fn action(r: &admin::SetConcurrencyLimitRequest) -> Result<ConcurrencyAction> {
+    let places = match (r.places, r.unlimited) {
+        (Some(_), true) => return Err(Error::invalid("places and unlimited exclude each other")),
+        (places, is_unlimited) => (places.is_some() || is_unlimited).then(|| Places::from(places)),
+    };
+    let set = r.overrides.iter().map(|own| (own.key.clone(), Some(Places::from(own.places))));
+    let removed = r.remove_overrides.iter().map(|key| (key.clone(), None));
+    let mut overrides: Vec<_> = set.chain(removed).collect();
+    if places.is_none() && overrides.is_empty() {
+        return Err(Error::invalid("the request sets neither places nor overrides"));
+    }
+    overrides.sort();
+    if let Some(pair) = overrides.windows(2).find(|pair| pair[0].0 == pair[1].0) {
+        return Err(Error::invalid(format!("the request has the key {:.300} twice", pair[0].0)));
+    }
+    Ok(ConcurrencyAction::Set { places, overrides })
+}
+
+fn usage(sums: &BusiestGates) -> admin::ConcurrencyUsage {
+    admin::ConcurrencyUsage {
+        holder_count: sums.holder_count,
+        waiter_count: sums.waiter_count,
+        key_count: sums.gate_count,
+    }
+}
+
+fn message(
+    limit: &ConcurrencyLimit,
+    usage: Option<admin::ConcurrencyUsage>,
+) -> admin::ConcurrencyLimit {
+    let own = |(key, places): (&String, &Places)| admin::ConcurrencyOverride {
+        key: key.clone(),
+        places: places.count(),
+    };
+    admin::ConcurrencyLimit {
+        number: limit.number,
+        scope: Some((&limit.scope).into()),
+        description: limit.scope.to_string(),
+        places: limit.places.count(),
+        overrides: limit.overrides.iter().map(own).collect(),
+        is_counting: limit.state == ConcurrencyState::Counting,
+        reason: limit.reason.clone(),
+        identity: limit.identity.clone(),
+        update_time: limit.time.to_proto().to_string(),
+        usage,
+    }
+}
+
+fn member(member: &GateMember, now: Time) -> admin::GateMember {
+    let owner = &member.owner;
+    let is_standalone = owner.activity_id.is_some()
+        && StandaloneKind::of(&owner.workflow_id) == Some(StandaloneKind::Activity);
+    let (workflow_id, activity_id) = if is_standalone {
+        ("", id_of(&owner.workflow_id))
+    } else {
+        (owner.workflow_id.as_str(), owner.activity_id.as_deref().unwrap_or_default())
+    };
+    admin::GateMember {
+        workflow_id: workflow_id.to_owned(),
+        run_id: owner.permit.run_id.to_string(),
+        activity_id: activity_id.to_owned(),
+        since: member.since.to_proto().to_string(),
+        seconds: now.since(member.since).as_secs(),
+        priority: member.priority.into(),
+    }
+}

@@ -1,0 +1,363 @@
+//! `everspan limits concurrency`: limits on how many activities or workflows run at a time.
+
+use std::{str::FromStr, time::Duration};
+
+use clap::{Args, Subcommand};
+use everspan_admin_api::{
+    ConcurrencyLimit, ConcurrencyLimitDescription, ConcurrencyOverride, ConcurrencyScope,
+    DescribeConcurrencyLimitRequest, Gate, GateMember, ListConcurrencyLimitsRequest,
+    RemoveConcurrencyLimitRequest, SetConcurrencyLimitRequest,
+};
+use everspan_client::{
+    connect::{Client, user_message},
+    output::{cells, say, table},
+    terminal::escape,
+};
+use everspan_types::{concurrency::Places, stuck::rough};
+use tokio::time::Instant;
+
+/// How long a command waits until a new limit has counted what runs.
+const COUNTING_MAX: Duration = Duration::from_secs(600);
+const COUNTING_POLL: Duration = Duration::from_secs(1);
+
+/// Flags of `everspan limits concurrency`.
+#[derive(Debug, Args)]
+pub(crate) struct ConcurrencyArgs {
+    /// Name of the namespace
+    #[arg(short, long, global = true, value_name = "NAME")]
+    #[arg(default_value = "default", env = "TEMPORAL_NAMESPACE")]
+    namespace: String,
+    #[command(subcommand)]
+    command: ConcurrencyCommand,
+}
+
+#[derive(Debug, Subcommand)]
+enum ConcurrencyCommand {
+    /// List the limits, and how many executions hold a place or wait for one
+    List,
+    /// Create or change a limit. Returns when the limit is in force
+    Set {
+        #[command(flatten)]
+        limit: LimitName,
+        /// How many may run at a time, for each key if the limit is by key. 0 holds all back. "unlimited" limits only
+        /// the keys that have an override
+        #[arg(long, value_name = "N")]
+        places: PlacesFlag,
+        /// Why, for those who look at the limit later
+        #[arg(long, value_name = "TEXT")]
+        reason: Option<String>,
+    },
+    /// Give single keys of a limit other places than the rest
+    Override {
+        #[command(flatten)]
+        limit: LimitName,
+        /// The fairness key, or the search attribute's value; repeatable
+        #[arg(long, value_name = "KEY", required = true)]
+        key: Vec<String>,
+        /// A number, "unlimited", or "default" to remove the override
+        #[arg(long, value_name = "N")]
+        places: OverrideFlag,
+        /// Why, for those who look at the limit later
+        #[arg(long, value_name = "TEXT")]
+        reason: Option<String>,
+    },
+    /// Remove a limit with its overrides. All that wait for its places go on
+    Remove {
+        #[command(flatten)]
+        limit: LimitName,
+    },
+    /// Show a limit with its busiest keys, or who holds and who waits for the places of one key
+    Show {
+        #[command(flatten)]
+        limit: LimitName,
+        /// The fairness key, or the search attribute's value
+        #[arg(long, value_name = "KEY")]
+        key: Option<String>,
+        /// Most keys, holders and waiters to show
+        #[arg(long, value_name = "N", default_value_t = 20)]
+        #[arg(value_parser = clap::value_parser!(u32).range(1..=1_000))]
+        rows: u32,
+    },
+}
+
+/// Names a limit by its scope, or by its number.
+#[derive(Debug, Args)]
+#[group(required = true, multiple = true)]
+struct LimitName {
+    /// The limit counts the activities of this task queue
+    #[arg(long, value_name = "NAME", conflicts_with_all = ["workflow_type", "by_attribute"])]
+    task_queue: Option<String>,
+    /// The limit counts the workflows of this type
+    #[arg(long, value_name = "NAME")]
+    workflow_type: Option<String>,
+    /// Each fairness key has places of its own. Alone, the limit counts workflows of all types
+    #[arg(long, conflicts_with = "by_attribute")]
+    by_fairness_key: bool,
+    /// Each value of this search attribute has places of its own. Alone, the limit counts workflows of all types
+    #[arg(long, value_name = "NAME")]
+    by_attribute: Option<String>,
+    /// The number of an existing limit, instead of the flags above
+    #[arg(long, value_name = "NUMBER", value_parser = clap::value_parser!(u64).range(1..))]
+    #[arg(conflicts_with_all = ["task_queue", "workflow_type", "by_fairness_key", "by_attribute"])]
+    limit: Option<u64>,
+}
+
+impl LimitName {
+    /// The scope and the number for a request.
+    fn fields(&self) -> Result<(Option<ConcurrencyScope>, u64), String> {
+        // An unset variable in a script must not widen the limit to all workflows.
+        let names = [&self.task_queue, &self.workflow_type, &self.by_attribute];
+        if names.iter().any(|name| name.as_deref() == Some("")) {
+            return Err("the name of a task queue, workflow type or attribute is empty".into());
+        }
+        let scope = ConcurrencyScope {
+            task_queue: self.task_queue.clone().unwrap_or_default(),
+            workflow_type: self.workflow_type.clone().unwrap_or_default(),
+            by_fairness_key: self.by_fairness_key,
+            by_attribute: self.by_attribute.clone().unwrap_or_default(),
+        };
+        Ok((Some(scope), self.limit.unwrap_or(0)))
+    }
+}
+
+#[derive(Clone, Copy, Debug)]
+struct PlacesFlag(Places);
+
+impl FromStr for PlacesFlag {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        if text == "unlimited" {
+            return Ok(Self(Places::Unlimited));
+        }
+        let places = text.parse().map(|places| Self(Places::AtMost(places)));
+        places.map_err(|_| format!("{text:?} is neither a whole number nor \"unlimited\""))
+    }
+}
+
+/// The places of a key. None removes its override.
+#[derive(Clone, Copy, Debug)]
+struct OverrideFlag(Option<Places>);
+
+impl FromStr for OverrideFlag {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        if text == "default" {
+            return Ok(Self(None));
+        }
+        let places = text.parse().map(|PlacesFlag(places)| Self(Some(places)));
+        places.map_err(|_| format!("{text:?} is not a whole number, \"unlimited\" or \"default\""))
+    }
+}
+
+/// Runs the command.
+pub(super) async fn run(
+    mut client: Client,
+    args: &ConcurrencyArgs,
+    is_json: bool,
+) -> Result<(), String> {
+    let namespace = args.namespace.clone();
+    let change = |limit: &LimitName, reason: &Option<String>| {
+        let (scope, number) = limit.fields()?;
+        let (namespace, reason) = (namespace.clone(), reason.clone().unwrap_or_default());
+        Ok::<_, String>(SetConcurrencyLimitRequest {
+            namespace,
+            scope,
+            number,
+            reason,
+            ..Default::default()
+        })
+    };
+    let request = match &args.command {
+        ConcurrencyCommand::List => {
+            let request = ListConcurrencyLimitsRequest { namespace, include_usage: true };
+            let found = client.list_concurrency_limits(request).await.map_err(user_message)?;
+            let limits = found.into_inner().limits;
+            return print(is_json, &limits, || listed(&args.namespace, &limits));
+        }
+        ConcurrencyCommand::Remove { limit } => {
+            let (scope, number) = limit.fields()?;
+            let request = RemoveConcurrencyLimitRequest { namespace, scope, number };
+            let gone = client.remove_concurrency_limit(request).await.map_err(user_message)?;
+            let gone = gone.into_inner();
+            let text =
+                || format!("Removed limit {} on {}\n", gone.number, escape(&gone.description));
+            return print(is_json, &gone, text);
+        }
+        ConcurrencyCommand::Show { limit, key, rows } => {
+            let ((scope, number), key) = (limit.fields()?, key.clone().unwrap_or_default());
+            let request = DescribeConcurrencyLimitRequest {
+                namespace,
+                scope,
+                number,
+                key,
+                rows: *rows,
+                ..Default::default()
+            };
+            let found = client.describe_concurrency_limit(request).await.map_err(user_message)?;
+            let found = found.into_inner();
+            return print(is_json, &found, || described(&found));
+        }
+        ConcurrencyCommand::Set { limit, places: PlacesFlag(places), reason } => {
+            let (places, unlimited) = (places.count(), *places == Places::Unlimited);
+            SetConcurrencyLimitRequest { places, unlimited, ..change(limit, reason)? }
+        }
+        ConcurrencyCommand::Override { limit, key, places: OverrideFlag(None), reason } => {
+            SetConcurrencyLimitRequest { remove_overrides: key.clone(), ..change(limit, reason)? }
+        }
+        ConcurrencyCommand::Override { limit, key, places: OverrideFlag(Some(places)), reason } => {
+            let own =
+                |key: &String| ConcurrencyOverride { key: key.clone(), places: places.count() };
+            let overrides = key.iter().map(own).collect();
+            SetConcurrencyLimitRequest { overrides, ..change(limit, reason)? }
+        }
+    };
+    let mut limit = client.set_concurrency_limit(request).await.map_err(user_message)?.into_inner();
+    let (number, until) = (limit.number, Instant::now() + COUNTING_MAX);
+    if limit.is_counting {
+        eprintln!(
+            "Limit {number} is set. It counts what runs already, and gives no place until then"
+        );
+    }
+    while limit.is_counting {
+        if Instant::now() >= until {
+            return Err(format!("limit {number} still counts: does every shard have a leader?"));
+        }
+        tokio::time::sleep(COUNTING_POLL).await;
+        let request = ListConcurrencyLimitsRequest {
+            namespace: args.namespace.clone(),
+            include_usage: false,
+        };
+        let all = client.list_concurrency_limits(request).await.map_err(user_message)?.into_inner();
+        let found = all.limits.into_iter().find(|limit| limit.number == number);
+        limit = found.ok_or_else(|| format!("limit {number} was removed meanwhile"))?;
+    }
+    print(is_json, &limit, || summary(&limit) + &overrides(&limit))
+}
+
+fn print(
+    is_json: bool,
+    value: &impl serde::Serialize,
+    text: impl FnOnce() -> String,
+) -> Result<(), String> {
+    if is_json {
+        say(&(serde_json::to_string_pretty(value).map_err(|e| e.to_string())? + "\n"));
+    } else {
+        say(&text());
+    }
+    Ok(())
+}
+
+fn places(count: Option<u32>) -> String {
+    Places::from(count).to_string()
+}
+
+fn listed(namespace: &str, limits: &[ConcurrencyLimit]) -> String {
+    if limits.is_empty() {
+        return format!("Namespace {} has no concurrency limit\n", escape(namespace));
+    }
+    let mut rows =
+        vec![cells(["LIMIT", "COUNTS", "PLACES", "OVERRIDES", "HOLDERS", "WAITERS", "STATE"])];
+    rows.extend(limits.iter().map(|limit| {
+        let [holders, waiters] = limit.usage.map_or(["?".to_owned(), "?".to_owned()], |usage| {
+            [usage.holder_count, usage.waiter_count].map(|count| count.to_string())
+        });
+        cells([
+            &limit.number.to_string(),
+            &limit.description,
+            &places(limit.places),
+            &limit.overrides.len().to_string(),
+            &holders,
+            &waiters,
+            if limit.is_counting { "counting" } else { "in force" },
+        ])
+    }));
+    let is_partial = limits.iter().any(|limit| limit.usage.is_none());
+    table(&rows) + if is_partial { "?: a shard did not answer\n" } else { "" }
+}
+
+/// What a limit is, and who set it.
+fn summary(limit: &ConcurrencyLimit) -> String {
+    let amount =
+        limit.places.map_or("any number of".to_owned(), |count| format!("at most {count}"));
+    let mut text = format!("Limit {}: {amount} {}\n", limit.number, escape(&limit.description));
+    if !limit.reason.is_empty() {
+        text += &format!("Reason: {}\n", escape(&limit.reason));
+    }
+    if limit.is_counting {
+        text += "It still counts what runs, and gives no place yet\n";
+    }
+    text
+}
+
+fn overrides(limit: &ConcurrencyLimit) -> String {
+    if limit.overrides.is_empty() {
+        return String::new();
+    }
+    let mut rows = vec![cells(["OVERRIDE", "PLACES"])];
+    rows.extend(limit.overrides.iter().map(|own| cells([&own.key, &places(own.places)])));
+    format!("\n{}", table(&rows))
+}
+
+fn described(found: &ConcurrencyLimitDescription) -> String {
+    let limit = found.limit.clone().unwrap_or_default();
+    let mut text = summary(&limit);
+    if let Some(gate) = &found.gate {
+        return text + &gate_text(gate);
+    }
+    let usage = limit.usage.unwrap_or_default();
+    text += &format!(
+        "Keys in use: {}, holders: {}, waiters: {}\n",
+        usage.key_count, usage.holder_count, usage.waiter_count
+    );
+    if !found.busiest.is_empty() {
+        let mut rows = vec![cells(["KEY", "PLACES", "HOLDERS", "WAITERS"])];
+        rows.extend(found.busiest.iter().map(|gate| {
+            let [holders, waiters] = [gate.holder_count, gate.waiter_count].map(|n| n.to_string());
+            cells([&gate.key, &places(gate.places), &holders, &waiters])
+        }));
+        text += &format!("\n{}{}", table(&rows), rest(usage.key_count, found.busiest.len()));
+    }
+    if found.is_cut_off {
+        text += "The server compared only some of the keys, so busier ones may exist\n";
+    }
+    text + &overrides(&limit)
+}
+
+fn gate_text(gate: &Gate) -> String {
+    let start = match gate.key.as_str() {
+        "" => "Places".to_owned(),
+        key => format!("Places of {}", escape(key)),
+    };
+    format!(
+        "{start}: {}, holders: {}, waiters: {}\n{}{}",
+        places(gate.places),
+        gate.holder_count,
+        gate.waiter_count,
+        members("HOLDS FOR", &gate.holders, gate.holder_count),
+        members("WAITS FOR", &gate.waiters, gate.waiter_count),
+    )
+}
+
+fn members(head: &str, members: &[GateMember], count: u64) -> String {
+    if members.is_empty() {
+        return String::new();
+    }
+    let mut rows = vec![cells([head, "WORKFLOW", "ACTIVITY", "PRIORITY", "RUN"])];
+    rows.extend(members.iter().map(|member| {
+        let [workflow, activity] = [&member.workflow_id, &member.activity_id]
+            .map(|id| if id.is_empty() { "-" } else { id.as_str() });
+        let age = rough(Duration::from_secs(member.seconds));
+        cells([&age, workflow, activity, &member.priority.to_string(), &member.run_id])
+    }));
+    format!("\n{}{}", table(&rows), rest(count, members.len()))
+}
+
+/// A line for those of `count` that a table does not show.
+fn rest(count: u64, shown: usize) -> String {
+    match count.saturating_sub(shown as u64) {
+        0 => String::new(),
+        rest => format!("and {rest} more\n"),
+    }
+}

@@ -1,0 +1,65 @@
+//! Calls about one namespace to the services beside the API's.
+
+use std::sync::Arc;
+
+use everspan_meta::Namespace;
+use everspan_proto::workflowservice::{DescribeTaskQueueRequest, UpdateTaskQueueConfigRequest};
+use everspan_rpcs::CallerIdentity;
+use everspan_types::{
+    Result,
+    rpc::{Request, Rpc},
+};
+use tonic::{Code, Status};
+
+use super::Frontend;
+use crate::{
+    audit::CallSubject,
+    errors,
+    quotas::{CALL, MeteredCall},
+};
+
+/// A call that is authorised, charged and audited like an RPC of the API.
+#[derive(Clone, Copy, Debug)]
+pub struct TenantCall<'c> {
+    /// The request's extensions, which identify the caller.
+    pub extensions: &'c tonic::Extensions,
+    /// The method's path, for the audit log.
+    pub path: &'static str,
+    /// True if the call needs the role `write`, and false if `read`.
+    pub is_change: bool,
+    pub namespace: &'c str,
+}
+
+impl Frontend {
+    /// Runs `serve` with the call's namespace, if the caller may make the call.
+    ///
+    /// # Errors
+    /// `PERMISSION_DENIED`, `NOT_FOUND` for the namespace, `RESOURCE_EXHAUSTED` over its quota, or those of `serve`.
+    pub async fn serve_tenant<T, F: Future<Output = Result<T>>>(
+        &self,
+        call: TenantCall<'_>,
+        serve: impl FnOnce(Arc<Namespace>) -> F,
+    ) -> Result<T, Status> {
+        let TenantCall { extensions, path, is_change, namespace } = call;
+        let like = if is_change {
+            UpdateTaskQueueConfigRequest::RPC
+        } else {
+            DescribeTaskQueueRequest::RPC
+        };
+        let who = extensions.get::<CallerIdentity>();
+        let who = who.ok_or_else(|| Status::permission_denied("the caller is not known"))?;
+        let about = CallSubject { namespace: namespace.into(), ..CallSubject::default() };
+        let record = self.audit().begin_rpc(who, &Rpc { name: path, ..*like }, about);
+        let admitted = who.check(like.needs, Some(namespace)).and_then(|()| {
+            let metered = MeteredCall::new(like, false, everspan_clock::now());
+            CALL.sync_scope(metered, || self.namespace(namespace))
+        });
+        let outcome = match admitted {
+            Ok(namespace) => self.unless_stopping(serve(namespace)).await,
+            Err(error) => Err(error),
+        };
+        let outcome = outcome.map_err(|error| errors::status(&error));
+        record.end(outcome.as_ref().map_or_else(Status::code, |_| Code::Ok)).await;
+        outcome
+    }
+}

@@ -1,0 +1,62 @@
+//! Creates the concurrency limits of the configuration.
+
+use std::time::Duration;
+
+use everspan_config::{Config, DeclaredLimit};
+use everspan_meta::{ConcurrencyAction, ConcurrencyChange, MetaHandle};
+use everspan_types::{Error, Result, concurrency::Places};
+use tracing::{info, warn};
+
+/// Delay between two attempts while a node does not support concurrency limits.
+const RETRY_AFTER: Duration = Duration::from_secs(1);
+
+/// Creates the limits that the configuration's namespaces lack. While a node does not support them, the attempts go on
+/// in the background.
+///
+/// # Errors
+/// If the meta group refuses a limit.
+pub(crate) async fn create_declared(meta: &MetaHandle, config: &Config) -> Result<()> {
+    let names = config.namespaces.create.iter().map(|name| name.as_str().to_owned());
+    let (names, limits): (Vec<_>, _) = (names.collect(), config.concurrency_limits.create.clone());
+    match meta.retry_until_answered(async || create(meta, &names, &limits).await).await {
+        Err(Error::Unimplemented(reason)) => {
+            info!(reason, "the concurrency limits of the configuration wait for the other nodes");
+        }
+        done => return done,
+    }
+    let meta = meta.clone();
+    tokio::spawn(async move {
+        loop {
+            tokio::time::sleep(RETRY_AFTER).await;
+            match create(&meta, &names, &limits).await {
+                Ok(()) => break,
+                Err(Error::Unimplemented(_) | Error::Unavailable(_)) => {}
+                Err(error) => {
+                    warn!(%error, "a concurrency limit of the configuration is refused");
+                    break;
+                }
+            }
+        }
+    });
+    Ok(())
+}
+
+async fn create(meta: &MetaHandle, namespaces: &[String], limits: &[DeclaredLimit]) -> Result<()> {
+    // A standby has the limits of its primary.
+    if !meta.snapshot().role.takes_changes() {
+        return Ok(());
+    }
+    for name in namespaces {
+        let Ok(namespace) = meta.snapshot().namespace(name) else { continue };
+        for DeclaredLimit { scope, places } in limits {
+            if meta.snapshot().concurrency_limit(namespace.id, scope).is_none() {
+                let action = ConcurrencyAction::set(Places::AtMost(*places));
+                let mut change =
+                    ConcurrencyChange::new(everspan_clock::now(), scope.clone(), action);
+                change.identity = "configuration".into();
+                meta.change_concurrency(namespace.id, change).await?;
+            }
+        }
+    }
+    Ok(())
+}

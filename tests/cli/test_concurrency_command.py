@@ -1,0 +1,216 @@
+"""`everspan limits concurrency`, its limits in the API and the configuration, and their roles."""
+
+from __future__ import annotations
+
+import json
+import pathlib
+import subprocess
+import uuid
+from typing import Any, Iterator
+
+import pytest
+import requests
+from guarded import ADMIN_KEY
+from temporalio.api.operatorservice.v1 import RemoveSearchAttributesRequest
+from temporalio.client import Client
+from temporalio.common import Priority
+from temporalio.service import RPCError
+
+from concurrency_limits import Limits, Refused
+from harness import Process, binary, process
+
+pytestmark = pytest.mark.everspan
+
+DECLARED = "task-queue=declared by-fairness-key places=3"
+HOSTILE = "a\x1b[31m\nb"
+
+
+@pytest.fixture(scope="module")
+def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Process]:
+    directory = tmp_path_factory.mktemp("concurrency")
+    (directory / "admin.key").write_text(ADMIN_KEY)
+    flags = ["--namespace=other", "--search-attribute=Customer=Keyword"]
+    own = process(directory, directory / "data", [*flags, "--search-attribute=Note=Text"])
+    own.environment = {
+        "EVERSPAN_AUTH_ADMIN_KEY_FILE": str(directory / "admin.key"),
+        "EVERSPAN_AUDIT_FILE": str(directory / "audit.log"),
+        "EVERSPAN_CONCURRENCY_LIMITS_CREATE": DECLARED,
+    }
+    own.start()
+    yield own
+    own.stop()
+
+
+def run(node: Process, *words: str, key: str = ADMIN_KEY) -> subprocess.CompletedProcess[str]:
+    command = [binary(), *words, "--address", node.address, "--tls=false", "--api-key", key]
+    return subprocess.run(command, capture_output=True, text=True, timeout=60)
+
+
+def limits(node: Process, *words: str) -> str:
+    done = run(node, "limits", "concurrency", *words)
+    assert done.returncode == 0, done.stderr
+    return done.stdout
+
+
+def api(node: Process, path: str, body: dict[str, Any] | None = None) -> requests.Response:
+    return requests.request(
+        "GET" if body is None else "POST",
+        f"http://{node.http}/api/v1/namespaces/default/{path}",
+        json=body,
+        headers={"authorization": f"Bearer {ADMIN_KEY}"},
+        timeout=30,
+    )
+
+
+async def test_a_limit_from_its_creation_to_its_removal(node: Process) -> None:
+    client = await Client.connect(node.address, api_key=ADMIN_KEY, tls=False)
+    scope = {"workflow_type": "Order", "by_fairness_key": True}
+    flags = ["--workflow-type", "Order", "--by-fairness-key"]
+    made = json.loads(limits(node, "set", *flags, "--places", "1", "--reason", "fair", "--json"))
+    assert (made["places"], made["is_counting"], made["reason"]) == (1, False, "fair")
+    assert made["identity"], "the caller is recorded"
+    number, own = ["--limit", str(made["number"])], Limits(node.http, key=ADMIN_KEY)
+    priority = Priority(fairness_key=HOSTILE)
+    for n, name in enumerate(["first", "second", "third"]):
+        await client.start_workflow("Order", id=name, task_queue="orders", priority=priority)
+        own.await_gate(1, n, HOSTILE, **scope)
+
+    (row,) = (line for line in limits(node, "list").splitlines() if "Order" in line)
+    assert row.split()[-6:] == ["1", "0", "1", "2", "in", "force"]
+    busiest = limits(node, "show", *number)
+    assert "Keys in use: 1, holders: 1, waiters: 2" in busiest and "a\\u{1b}[31m\\nb" in busiest
+    shown = limits(node, "show", *flags, "--key", HOSTILE, "--rows", "1")
+    holders, waiters = shown.split("WAITS FOR")
+    assert "first" in holders and "second" in waiters and "and 1 more" in waiters
+    assert "\x1b" not in busiest + shown
+
+    limits(node, "override", *number, "--key", HOSTILE, "--key", "gold", "--places", "2")
+    gate = own.await_gate(2, 1, HOSTILE, **scope)
+    assert [waiter["workflowId"] for waiter in gate["waiters"]] == ["third"]
+    assert "Reason: fair" in limits(node, "override", *number, "--key=gold", "--places=default")
+    changed = json.loads(limits(node, "set", *number, "--places", "unlimited", "--json"))
+    assert (changed["places"], changed["overrides"]) == (None, [{"key": HOSTILE, "places": 2}])
+
+    assert "Removed limit" in limits(node, "remove", *flags)
+    assert "Order" not in limits(node, "list")
+    assert (
+        "there is no concurrency limit"
+        in run(node, "limits", "concurrency", "show", *number).stderr
+    )
+
+
+@pytest.mark.parametrize(
+    ("words", "said"),
+    [
+        ("set --places 1", "required"),
+        ("set --task-queue q --places many", "neither a whole number"),
+        ("set --task-queue q --places 3000000000", "at most 2147483647 places"),
+        ("set --task-queue q --places unlimited", "to lift it, remove it"),
+        ("set --task-queue /_sys/q --places 1", "reserved"),
+        ("set --workflow-type= --by-fairness-key --places 1", "is empty"),
+        ("set --task-queue q --by-attribute Customer --places 1", "cannot be used with"),
+        ("set --by-attribute Nothing --places 1", "no custom search attribute Nothing"),
+        ("set --by-attribute Note --places 1", "Keyword or Int"),
+        ("set --limit 999 --places 1", "no concurrency limit 999"),
+        ("set -n nowhere --task-queue q --places 1", "nowhere"),
+        ("override --task-queue q --key a --places 1", "no keys"),
+        ("override --by-fairness-key --key= --places 1", "empty"),
+        (f"override --by-fairness-key --key {'k' * 65} --places 1", "at most 64 bytes"),
+        ("override --by-fairness-key --key a --key a --places 1", "twice"),
+        ("override --by-fairness-key --key a --places default", "no concurrency limit"),
+        ("remove --task-queue q", "no concurrency limit on activities of task queue q"),
+    ],
+)
+def test_mistakes_change_nothing(node: Process, words: str, said: str) -> None:
+    own = Limits(node.http, key=ADMIN_KEY)
+    before = own.call("ListConcurrencyLimits")
+    done = run(node, "limits", "concurrency", *words.split())
+    assert done.returncode != 0 and said in done.stderr, done.stderr
+    assert own.call("ListConcurrencyLimits") == before
+
+
+def test_the_api_has_the_limit_of_a_whole_queue(node: Process) -> None:
+    def update(change: dict[str, Any], kind: str = "ACTIVITY") -> requests.Response:
+        body = {"taskQueueType": f"TASK_QUEUE_TYPE_{kind}", "identity": "me"}
+        body |= {"updateQueueConcurrencyLimit": change}
+        return api(node, "task-queues/mail/update-config", body)
+
+    def described() -> Any:
+        query = "taskQueueType=TASK_QUEUE_TYPE_ACTIVITY&reportConfig=true"
+        config = api(node, f"task-queues/mail?{query}").json().get("config", {})
+        return config.get("queueConcurrencyLimit")
+
+    five = {"concurrencyLimit": {"concurrentTasks": 5}, "reason": "a small database"}
+    echoed = update(five).json()["config"]["queueConcurrencyLimit"]
+    assert echoed["concurrencyLimit"] == {"concurrentTasks": 5} and described() == echoed
+    assert echoed["metadata"]["updateIdentity"] == "me"
+    assert "Reason: a small database" in limits(node, "show", "--task-queue", "mail")
+    limits(node, "set", "--task-queue", "mail", "--places", "7")
+    assert update({"concurrencyLimit": {"concurrentTasks": -1}}).status_code == 400
+    assert update(five, "WORKFLOW").status_code == 400
+    assert described()["concurrencyLimit"] == {"concurrentTasks": 7}
+    assert update({}).ok and described() is None
+    assert "mail" not in limits(node, "list")
+
+
+async def test_an_attribute_stays_while_a_limit_uses_it(node: Process) -> None:
+    client = await Client.connect(node.address, api_key=ADMIN_KEY, tls=False)
+    request = RemoveSearchAttributesRequest(namespace="other", search_attributes=["Customer"])
+    limits(node, "-n", "other", "set", "--by-attribute", "Customer", "--places", "1")
+    with pytest.raises(RPCError, match="first remove the concurrency limit"):
+        await client.operator_service.remove_search_attributes(request)
+    limits(node, "-n", "other", "remove", "--by-attribute", "Customer")
+    await client.operator_service.remove_search_attributes(request)
+
+
+def test_a_tenant_has_only_its_own_limits(node: Process) -> None:
+    def key_of(role: str) -> str:
+        return run(node, "keys", "create", "--role", role, "--namespace", "other").stdout.strip()
+
+    reader, writer = key_of("read"), key_of("write")
+    secret = {"scope": {"task_queue": str(uuid.uuid4())}}
+    calls = {
+        "SetConcurrencyLimit": secret | {"places": 1},
+        "ListConcurrencyLimits": {},
+        "DescribeConcurrencyLimit": secret,
+        "RemoveConcurrencyLimit": secret,
+    }
+
+    def status(namespace: str, key: str, method: str) -> int:
+        try:
+            Limits(node.http, namespace, key).call(method, **calls[method])
+        except Refused as refusal:
+            return refusal.status
+        return 200
+
+    assert status("default", ADMIN_KEY, "SetConcurrencyLimit") == 200
+    for namespace, key in [("default", writer), ("nowhere", writer), ("", writer), ("other", "")]:
+        assert [status(namespace, key, method) for method in calls] == [403] * 4
+    assert [status("other", reader, method) for method in calls] == [403, 200, 404, 403]
+    assert [status("other", writer, method) for method in calls] == [200] * 4
+    assert status("default", ADMIN_KEY, "RemoveConcurrencyLimit") == 200
+    assert run(node, "limits", "concurrency", "list", key=writer).returncode == 1
+    assert run(node, "limits", "concurrency", "list", "-n", "other", key=reader).returncode == 0
+
+    url = f"http://{node.http}/everspan.admin.v1.Admin/"
+    headers = {"authorization": f"Bearer {ADMIN_KEY}"}
+    form = requests.post(url + "ListConcurrencyLimits", data="{}", headers=headers, timeout=30)
+    assert form.status_code == 415
+    assert (
+        requests.post(url + "ListApiKeys", json={}, headers=headers, timeout=30).status_code == 404
+    )
+
+
+def test_the_configuration_creates_what_is_missing(node: Process) -> None:
+    """The restart also writes out the audit log."""
+    scope = {"task_queue": "declared", "by_fairness_key": True}
+    changed, removed = (Limits(node.http, name, ADMIN_KEY) for name in ("default", "other"))
+    assert [own.gate("a", **scope)["places"] for own in (changed, removed)] == [3, 3]
+    changed.set(9, **scope)
+    removed.remove(**scope)
+    node.stop()
+    lines = pathlib.Path(node.environment["EVERSPAN_AUDIT_FILE"]).read_text().splitlines()
+    last = json.loads(lines[-1])
+    assert last["rpc"].endswith("/RemoveConcurrencyLimit") and last["namespace"] == "other"
+    node.start()
+    assert [own.gate("a", **scope)["places"] for own in (changed, removed)] == [9, 3]
