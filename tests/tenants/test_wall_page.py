@@ -38,6 +38,7 @@ AFTER = {
     "attributes": "attribute",
     "endpoints": "endpoint_id",
     "keys": "key_id",
+    "types": "workflow_id",
 }
 # Addresses that need a role in all namespaces.
 OF_OPERATORS = re.compile(r"/(cluster|keys|endpoints/|settings/limits|namespaces/new)")
@@ -77,6 +78,8 @@ FIELDS: dict[str, Callable[[Ids], dict[str, Any]]] = {
     "/edit": lambda ids: SCHEDULE | {"seen": as_text(ids["conflict_token"])},
     "/backfill": lambda _: {"from": "2019-12-31T00:00", "until": "2020-01-02T00:00", "count": 1},
     "/{queue}/limits": lambda _: {"kind": "activity", "rate": 7},
+    "/concurrency/new": lambda ids: {"name": f"new{ids['task_queue']}", "places": 7},
+    "/{limit}/change": lambda _: {"places": 7},
 }
 # Addresses that need other things than those that their identifiers suggest.
 THINGS = {
@@ -87,6 +90,7 @@ THINGS = {
         BEFORE["UnpauseActivityExecution activity"],
     ],
     "/deployments/{name}/delete": [Things.empty_deployment],
+    **{f"/{{limit}}{end}": [Things.concurrency_limit] for end in ("", "/change", "/remove")},
 }
 SCHEDULE = {"type": "guess", "queue": "guess", "workflow-id": "guess", "rules": "0 0 1 1 *"}
 
@@ -95,6 +99,8 @@ def request_of(verb: str, route: str, ids: Ids) -> tuple[str, dict[str, Any]]:
     """The path, and the fields of the form or the query string."""
     segments = route.split("/")
     known = {"{run}": lambda: ids["run_id"], "{event}": lambda: "1"}
+    # Each namespace counts its limits from 1, so a number identifies nothing of another.
+    known["{limit}"] = lambda: ids.get("limit_number", "1")
     path = [
         known[segment]() if segment in known else ids[AFTER[before]] if "{" in segment else segment
         for before, segment in zip(["", *segments], segments, strict=False)
@@ -138,7 +144,7 @@ def case_of(verb: str, route: str) -> Case:
 
     own_codes = {"403"} if OF_OPERATORS.search(route) else set()
     ways = {"the page": partial(send, verb, route)}
-    ends = route.endswith(("/settings/deprecate", "/settings/delete"))
+    ends = route.endswith(("/settings/deprecate", "/settings/delete", "/settings/soft-delete"))
     is_filter = route.endswith("/workflows")
     return Case(
         f"{verb} {route}", kinds, make, ways, verb == "POST", own_codes, ends, is_filter=is_filter

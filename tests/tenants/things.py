@@ -8,6 +8,7 @@ from typing import Any, Callable
 
 import grpc
 
+from concurrency_limits import Limits
 from surface import RPCS
 from tenant import DAY, SERVED, Tenant, awaited, new_tag
 
@@ -150,6 +151,11 @@ class Things:
     def attribute(self) -> None:
         kind = "INDEXED_VALUE_TYPE_KEYWORD"
         self.call("AddSearchAttributes", search_attributes={self.ids["attribute"]: kind})
+
+    def concurrency_limit(self) -> None:
+        limits = Limits(self.tenant.world.server.http, self.tenant.name, self.tenant.key)
+        self.ids["limit_number"] = str(limits.set(1, task_queue=self.ids["task_queue"]))
+        self.looks.append(lambda: limits.call("ListConcurrencyLimits"))
 
     def started(self, **fields: Any) -> None:
         """A workflow whose first task waits."""

@@ -8,7 +8,10 @@ use everspan_proto::{
 use everspan_types::{rpc::RpcSubject, stuck::RunVerdict};
 use tonic::Status;
 
-use super::reader;
+use super::{
+    places::{self, WaitDetail},
+    reader,
+};
 use crate::{
     listing::{self, ExecutionKind, Listed},
     pieces::mark::Mark,
@@ -135,7 +138,10 @@ async fn open_workflow(
     let recent =
         if is_quiet || fails { reader::latest(visit, run, RECENT).await? } else { Vec::new() };
     let verdicts = verdicts(visit, run, described).await;
-    let troubles = trouble::troubles(described, code_failure(&recent), &verdicts, visit.now);
+    let mut troubles = trouble::troubles(described, code_failure(&recent), &verdicts, visit.now);
+    if troubles.is_empty() && state::working(described).is_none() {
+        troubles = places::troubles(visit, run, described, WaitDetail::Row).await;
+    }
     let mut lanes = Lanes::default();
     recent.iter().rev().for_each(|event| lanes.fold(event));
     let is_whole = recent.last().is_some_and(|event| event.event_id == 1);
@@ -150,6 +156,7 @@ async fn activity(
     let found = describe_activity(visit, run.clone(), false).await?;
     let info = found.info.unwrap_or_default();
     let state = standalone::activity(&info, found.outcome.as_ref(), visit.now);
+    let state = places::of_activity(visit, &run, info.search_attributes.as_ref(), state).await;
     let state = judged(visit, RpcSubject::Activity, &run, state).await;
     let status = listing::activity_status(info.status());
     let took = listing::took(info.schedule_time.as_ref(), info.close_time.as_ref());

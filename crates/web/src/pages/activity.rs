@@ -11,7 +11,7 @@ use super::{progress, question::back};
 use crate::{
     answer,
     extract::Change,
-    fetch::watch,
+    fetch::{places, watch},
     frame::{Frame, Parts, Place, Screen},
     listing::{ExecutionKind, activity_status},
     live::{self, View},
@@ -20,6 +20,7 @@ use crate::{
     problem::Problem,
     run::{
         RunName, failure,
+        places::is_attribute,
         progress::RunningActivity,
         standalone,
         state::{RunState, is_open},
@@ -55,6 +56,7 @@ impl View for Activity {
         let mut parts = Parts::default();
         let info = found.info.clone().unwrap_or_default();
         let state = standalone::activity(&info, found.outcome.as_ref(), visit.now);
+        let state = places::of_activity(visit, &run, info.search_attributes.as_ref(), state).await;
         let state = watch::judged(visit, RpcSubject::Activity, &run, state).await;
         let page = parts.keep("page", draw(visit, &run, &found, &state));
         Ok(Screen::new(&run.id, Place::Executions, page).live(parts))
@@ -125,7 +127,16 @@ fn draw(
                         @if !info.last_worker_identity.is_empty() {
                             dt { "Worker" } dd { (info.last_worker_identity) }
                         }
-                        @for (name, value) in payload::fields(info.search_attributes.iter().flat_map(|a| &a.indexed_fields)) {
+                        @for (name, caller) in [
+                            ("Started by", &info.started_by_principal),
+                            ("Worked on by", &info.last_worker_principal),
+                            ("Closed by", &info.closed_by_principal),
+                        ] {
+                            @if let Some(caller) = caller {
+                                dt { (name) } dd { (crate::run::event::principal(&caller.r#type, &caller.name_at_write_time)) }
+                            }
+                        }
+                        @for (name, value) in payload::fields(info.search_attributes.iter().flat_map(|a| &a.indexed_fields).filter(|(name, _)| !is_attribute(name))) {
                             dt title=(name) { (name) } dd { (payload::plain(value)) }
                         }
                     }

@@ -20,7 +20,7 @@ use super::{
     progress, reset,
 };
 use crate::{
-    fetch::{details::CurrentDetails, reader, watch},
+    fetch::{details::CurrentDetails, places::{self, WaitDetail}, reader, watch},
     frame::{Parts, Place, Screen},
     live::{self, View},
     paths::{self, Address, ROOT},
@@ -72,6 +72,7 @@ struct Seen {
     /// Number of events.
     length: i64,
     first: Option<HistoryEvent>,
+    source: reader::HistorySource,
     table: EventTable,
     /// Where the wait for new events goes on.
     token: Bytes,
@@ -103,22 +104,27 @@ impl View for Execution {
         let seen = match self.seen.take().filter(|seen| seen.run == run) {
             Some(seen) if seen.length == length && seen.is_open == is_open => seen,
             known => {
-                let table = EventTable::read(visit, &run, &self.params, length).await?;
-                let (first, token) = match known {
-                    Some(Seen { first, token, .. }) => (first, token),
-                    None => (reader::first(visit, &run).await?, Bytes::new()),
+                let ((first, source), token) = match known {
+                    Some(Seen { first, source, token, .. }) => ((first, source), token),
+                    None => (reader::beginning(visit, &run).await?, Bytes::new()),
                 };
-                Seen { run: run.clone(), is_open, length, first, table, token }
+                let table = match source {
+                    reader::HistorySource::Missing => EventTable::default(),
+                    _ => EventTable::read(visit, &run, &self.params, length).await?,
+                };
+                Seen { run: run.clone(), is_open, length, first, source, table, token }
             }
         };
-        let (shared, verdicts, mut children) = futures::join!(
+        let (shared, verdicts, mut children, mut waits) = futures::join!(
             reader::lanes(visit, &run, length),
             watch::verdicts(visit, &run, &described),
             stuck_children(visit, &run.namespace, &described),
+            places::troubles(visit, &run, &described, WaitDetail::Page),
         );
         let code = watch::code_failure(&seen.table.latest);
         let mut troubles = trouble::troubles(&described, code, &verdicts, visit.now);
         troubles.append(&mut children);
+        troubles.append(&mut waits);
         let faults = crate::faults::RunFaults::read(visit, &run.namespace, &info).await;
         let read = shared.get();
         let is_whole = read.lanes.next > length;
@@ -195,8 +201,12 @@ impl Execution {
         let timeline = parts.keep("timeline", self.timeline(visit, shown, lanes));
         let facts = parts.keep("facts", shown.facts(visit, seen, lanes));
         let table = parts.keep("events", seen.table.draw(&self.params, shown.run, lanes));
+        let archived = shown.archived(seen.source);
+        if seen.source == reader::HistorySource::Missing {
+            return Screen::new(id, Place::Executions, html! { (head) (about) (archived) (facts) });
+        }
         let main = html! {
-            (head) (about) (limit) (work) (running)
+            (head) (about) (archived) (limit) (work) (running)
             section {
                 header {
                     h2 { "Timeline" }
@@ -255,17 +265,18 @@ impl Shown<'_> {
         let RunName { namespace, id, .. } = self.run;
         let kind = self.info.r#type.as_ref().map(|t| t.name.as_str()).unwrap_or_default();
         let list = Address::within(namespace, &["workflows"]);
-        let of_kind = format!("WorkflowType = {}", crate::filter::quoted(kind));
         let has_next = seen.table.latest.first().and_then(next_run).is_some();
         let is_paused = self.state.mark == Mark::Paused;
+        let is_here = seen.source == reader::HistorySource::Shard;
+        let has_history = seen.source != reader::HistorySource::Missing;
         let (label, change) =
             if is_paused { ("Let it go on", "unpause") } else { ("Pause", "pause") };
         html! {
             div.head #head {
                 div {
                     p {
-                        a.link href=(list.clone().get()) { "Executions" } " / "
-                        a href=(list.with("query", &of_kind).with("title", kind).get()) { (kind) }
+                        a.link href=(list.get()) { "Executions" } " / "
+                        a href=(paths::workflow_type(namespace, kind).get()) { (kind) }
                     }
                     h1.title { (self.state.mark) span { (id) } (text::copy(id, "ID")) }
                     @if self.troubles.is_empty() || is_paused {
@@ -275,29 +286,50 @@ impl Shown<'_> {
                         }
                     }
                 }
-                @if may_write && !has_next && reset::offers_retry(self.described) {
+                @if may_write && is_here && !has_next && reset::offers_retry(self.described) {
                     a."button main" href=(self.page("reset")) { "Retry from the failed step" }
                 }
                 @if self.is_open && may_write {
                     a.button href=(self.page("signal")) { "Signal or update" }
                     (form::button(label, &self.page(change), &visit.form_token, &[]))
                 }
-                details.menu {
-                    summary { "More" }
-                    ul {
-                        li { a href=(self.page("query")) { "Query" } }
-                        li { a href=(self.page("query") + "?name=__stack_trace") { "Stack trace" } }
-                        li { a href=(self.page("history.json")) { "Download the history" } }
-                        @if may_write {
-                            li { a href=(self.page("reset")) { "Reset: see what it would do" } }
-                            li { a href=(self.again()) { "Start another like it" } }
-                        }
-                        @if may_write && self.is_open {
-                            li { a href=(self.page("cancel")) { "Cancel…" } }
-                            li { a.fail href=(self.page("terminate")) { "Terminate…" } }
+                @if has_history {
+                    details.menu {
+                        summary { "More" }
+                        ul {
+                            @if is_here {
+                                li { a href=(self.page("query")) { "Query" } }
+                                li { a href=(self.page("query") + "?name=__stack_trace") { "Stack trace" } }
+                            }
+                            li { a href=(self.page("history.json")) { "Download the history" } }
+                            @if may_write {
+                                @if is_here { li { a href=(self.page("reset")) { "Reset: see what it would do" } } }
+                                li { a href=(self.again()) { "Start another like it" } }
+                            }
+                            @if may_write && self.is_open {
+                                li { a href=(self.page("cancel")) { "Cancel…" } }
+                                li { a.fail href=(self.page("terminate")) { "Terminate…" } }
+                            }
                         }
                     }
                 }
+            }
+        }
+    }
+
+    /// Says so if the run comes from the archive.
+    fn archived(&self, source: reader::HistorySource) -> Markup {
+        let consequence = match source {
+            reader::HistorySource::Shard => return html! {},
+            reader::HistorySource::Archive => "It can no longer be queried or reset",
+            reader::HistorySource::Missing => "Its history was not kept",
+        };
+        let runs = format!("WorkflowId = {}", crate::filter::quoted(&self.run.id));
+        let list = super::archived::address(&self.run.namespace, &runs).get();
+        html! {
+            p."strip calm" #archived {
+                span { b { "Archived. " } (consequence) }
+                a."push link" href=(list) { "Its runs in the archive" }
             }
         }
     }

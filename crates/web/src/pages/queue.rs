@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use actix_web::web;
+use everspan_admin_api::ConcurrencyLimit;
 use everspan_proto::{
     enums::{RateLimitSource, TaskQueueType},
     taskqueue::{RateLimitConfig, TaskQueue, TaskQueueConfig},
@@ -149,7 +150,8 @@ impl View for QueuePage {
         let beats: Vec<WorkerHeartbeat> = beats.collect();
         let polls = kinds.iter().flat_map(|kind| &kind.described.pollers);
         let workers = workers_of(&beats, polls);
-        Ok(self.draw(visit, &whole, &kinds, &workers))
+        let limits = super::concurrency::all(visit, &self.namespace, false).await;
+        Ok(self.draw(visit, &whole, &kinds, &workers, &limits.unwrap_or_default()))
     }
 }
 
@@ -216,6 +218,7 @@ impl QueuePage {
         whole: &ListedQueue,
         kinds: &[KindOfTasks],
         workers: &[WorkerRow],
+        concurrency: &[ConcurrencyLimit],
     ) -> Screen {
         let mut parts = Parts::default();
         let head = parts.keep("head", self.head(visit, whole));
@@ -229,7 +232,7 @@ impl QueuePage {
         let section = WorkerSection { namespace, queue, shows_all: self.params.workers == "all" };
         let workers = parts.keep("workers", section.draw(workers, versions, visit.now));
         let waiting = parts.keep("waiting", self.waiting(whole, visit.now));
-        let limits = parts.keep("limits", self.limits(visit, kinds));
+        let limits = parts.keep("limits", self.limits(visit, kinds, concurrency));
         let main = html! { (head) (why) (tasks) (workers) (waiting) (limits) };
         Screen::new(&self.name, Place::Queues, main).live(parts)
     }
@@ -318,13 +321,20 @@ impl QueuePage {
         }
     }
 
-    fn limits(&self, visit: &Visit, kinds: &[KindOfTasks]) -> Markup {
-        let rows: Vec<(TaskKind, Markup)> = kinds
+    fn limits(&self, visit: &Visit, kinds: &[KindOfTasks], concurrency: &[ConcurrencyLimit]) -> Markup {
+        let mut rows: Vec<(TaskKind, Markup)> = kinds
             .iter()
             .flat_map(|kind| {
                 limits_of(&kind.described, visit.now).into_iter().map(|l| (kind.kind, l))
             })
             .collect();
+        for limit in concurrency {
+            if limit.scope.as_ref().is_some_and(|scope| scope.task_queue == self.name) {
+                let to = crate::run::places::address(&self.namespace, limit.number, "");
+                let rule = html! { a.link href=(to) { (super::concurrency::rule(limit)) } };
+                rows.push((TaskKind::Activity, rule));
+            }
+        }
         html! {
             section #limits {
                 header { h2 { "Limits" } }

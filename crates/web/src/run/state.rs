@@ -66,6 +66,13 @@ pub(crate) fn closed(info: &WorkflowExecutionInfo, last: &[HistoryEvent]) -> Run
         "" => state.line.clone(),
         _ => state.line.clone().plain(format!(": {why}")),
     };
+    let by = |event: Option<&HistoryEvent>, why: &str| match event
+        .and_then(super::event::principal_of)
+    {
+        Some(caller) if why.is_empty() => state.line.clone().plain(format!(" by {caller}")),
+        Some(caller) => state.line.clone().plain(format!(" by {caller}: {why}")),
+        None => with(why),
+    };
     let line = match last.first().and_then(|event| event.attributes.as_ref()) {
         Some(Attributes::WorkflowExecutionFailedEventAttributes(a)) => {
             a.failure.as_ref().map_or_else(
@@ -79,15 +86,18 @@ pub(crate) fn closed(info: &WorkflowExecutionInfo, last: &[HistoryEvent]) -> Run
                 },
             )
         }
-        Some(Attributes::WorkflowExecutionTerminatedEventAttributes(a)) => with(&a.reason),
+        Some(Attributes::WorkflowExecutionTerminatedEventAttributes(a)) => {
+            by(last.first(), &a.reason)
+        }
         Some(Attributes::WorkflowExecutionCanceledEventAttributes(_)) => {
             let cause = last.iter().find_map(|event| match &event.attributes {
                 Some(Attributes::WorkflowExecutionCancelRequestedEventAttributes(a)) => {
-                    Some(a.cause.as_str())
+                    Some((event, a.cause.as_str()))
                 }
                 _ => None,
             });
-            with(cause.unwrap_or_default())
+            let (request, cause) = cause.unzip();
+            by(request, cause.unwrap_or_default())
         }
         Some(Attributes::WorkflowExecutionTimedOutEventAttributes(_)) => {
             let took = time::span(info.execution_duration.as_ref());
@@ -133,7 +143,7 @@ pub(crate) fn open(
 }
 
 /// What happens at this moment, if anything does.
-fn working(run: &DescribeWorkflowExecutionResponse) -> Option<RunState> {
+pub(crate) fn working(run: &DescribeWorkflowExecutionResponse) -> Option<RunState> {
     let running = run.pending_activities.iter().filter(|activity| {
         matches!(
             activity.state(),

@@ -11,7 +11,7 @@ use everspan_types::{
     stuck::{RunVerdict, StuckCause, StuckGroup},
 };
 
-use super::failure;
+use super::{failure, places::PlaceWait};
 use crate::{
     pieces::{line::Sentence, text, time},
     stuck,
@@ -54,6 +54,8 @@ pub(crate) enum Obstacle {
     Operation(String, String),
     /// A child is stuck: its ID, and why. Its parent only waits, and is not stuck itself.
     Child(String, Sentence),
+    /// It, or some of its activities, wait for a place of a concurrency limit.
+    Place(Box<PlaceWait>),
 }
 
 /// An obstacle, since when it is there, and whether somebody has to act.
@@ -89,6 +91,7 @@ impl Trouble {
             Obstacle::Operation(name, why) => {
                 Sentence::new("Nexus operation ").strong(name).plain(format!(" fails: {why}"))
             }
+            Obstacle::Place(wait) => wait.line(),
             Obstacle::Child(id, why) => {
                 Sentence::new("Child ").strong(id).plain(" is stuck: ").and(why.clone())
             }
@@ -99,7 +102,7 @@ impl Trouble {
 /// The heading above troubles of which none makes the run stuck.
 pub(crate) fn calm_heading(troubles: &[Trouble]) -> &'static str {
     let waits = |trouble: &Trouble| {
-        matches!(trouble.obstacle, Obstacle::Workers(_) | Obstacle::Polls(_) | Obstacle::Child(..))
+        matches!(trouble.obstacle, Obstacle::Workers(_) | Obstacle::Polls(_) | Obstacle::Child(..) | Obstacle::Place(_))
     };
     if troubles.iter().all(waits) { "What it waits for" } else { "Failed so far" }
 }

@@ -94,6 +94,13 @@ fn activity<'t>(troubles: &'t [Trouble], lane: &Lane) -> Option<(&'t FailingActi
     })
 }
 
+fn waits_for_place(troubles: &[Trouble], lane: &Lane) -> bool {
+    troubles.iter().any(|trouble| match &trouble.obstacle {
+        Obstacle::Place(wait) => wait.activities.iter().any(|id| *id == *lane.id),
+        _ => false,
+    })
+}
+
 fn is_held(troubles: &[Trouble], lane: &Lane) -> bool {
     let holds =
         |trouble: &Trouble| matches!(&trouble.obstacle, Obstacle::Child(id, _) if *id == *lane.id);
@@ -133,7 +140,8 @@ fn worked(lane: &Lane, end: Time, of: &Timeline<'_>) -> Vec<Piece> {
     let Some(started) = lane.started.map(|started| started.min(end)) else {
         // The start of an open activity is written with its end.
         let is_over = lane.closed.is_some() || of.closed.is_some();
-        let piece = if is_over { Piece::Queued } else { Piece::Works };
+        let is_queued = is_over || waits_for_place(of.troubles, lane);
+        let piece = if is_queued { Piece::Queued } else { Piece::Works };
         return vec![piece(lane.begun, end)];
     };
     let before = if lane.tries > 1 { Piece::Tries } else { Piece::Queued };
@@ -157,6 +165,7 @@ fn row(lane: &Lane, of: &Timeline<'_>) -> Row {
     let mark = match lane.end {
         LaneEnd::Open if is_stuck => Mark::Stuck,
         LaneEnd::Open if !is_on => Mark::Ended,
+        LaneEnd::Open if waits_for_place(of.troubles, lane) => Mark::Waits,
         LaneEnd::Open if lane.kind == LaneKind::Activity && failing.is_none() => Mark::Works,
         LaneEnd::Open => Mark::Waits,
         LaneEnd::Completed => Mark::Completed,

@@ -36,6 +36,7 @@ impl Shown<'_> {
                 "",
                 Markup::default(),
             ),
+            Obstacle::Place(wait) => (wait.line(), wait.hint(), "", Markup::default()),
             Obstacle::Child(id, why) => {
                 let to = paths::run(&self.run.namespace, id, "", "");
                 let line =

@@ -1,0 +1,275 @@
+//! Creates, changes and removes a concurrency limit.
+
+use std::collections::BTreeMap;
+
+use everspan_admin_api::{
+    ConcurrencyLimit, ConcurrencyOverride, ConcurrencyScope, RemoveConcurrencyLimitRequest,
+    SetConcurrencyLimitRequest,
+};
+use everspan_types::rpc::Needs;
+use maud::html;
+use tonic::Status;
+
+use super::{LIST, TITLE, all, number_in, rule};
+use crate::{
+    answer,
+    frame::Place,
+    pages::{
+        collection::{Collection, EntryForm, FormContent, FormOutcome, FormRequest},
+        question::Weight,
+    },
+    paths::Address,
+    pieces::{
+        form::{self, Field, FieldErrors},
+        text,
+    },
+    run::places,
+};
+
+const COLLECTION: Collection =
+    Collection { segment: LIST, title: TITLE, place: Place::Concurrency };
+const UNLIMITED: &str = "unlimited";
+const KINDS: [(&str, &str); 2] =
+    [("activities", "Activities of a task queue"), ("workflows", "Workflows of a type")];
+const KEYS: [(&str, &str); 3] = [
+    ("", "All of them together"),
+    ("fairness", "Each fairness key"),
+    ("attribute", "Each value of a search attribute"),
+];
+
+/// Places as a reader types them. None stands for unlimited.
+fn read_places(text: &str) -> Result<Option<u32>, String> {
+    if text.eq_ignore_ascii_case(UNLIMITED) {
+        return Ok(None);
+    }
+    text.parse()
+        .map(Some)
+        .map_err(|_| format!("“{text}” is neither a whole number nor “{UNLIMITED}”"))
+}
+
+fn typed_places(places: Option<u32>) -> String {
+    places.map_or_else(|| UNLIMITED.to_owned(), |places| places.to_string())
+}
+
+/// Lines such as `customer-42 = 10`.
+fn read_overrides(text: &str) -> Result<BTreeMap<String, Option<u32>>, String> {
+    let mut all = BTreeMap::new();
+    for line in text.lines().map(str::trim).filter(|line| !line.is_empty()) {
+        let pair = line.rsplit_once('=').filter(|(key, _)| !key.trim().is_empty());
+        let (key, places) =
+            pair.ok_or_else(|| format!("“{line}” is no key with its places, such as gold = 10"))?;
+        if all.insert(key.trim().to_owned(), read_places(places.trim())?).is_some() {
+            return Err(format!("“{}” is there twice", key.trim()));
+        }
+    }
+    Ok(all)
+}
+
+/// True if a key survives as a line of the form.
+fn is_typable(own: &ConcurrencyOverride) -> bool {
+    own.key.trim() == own.key && !own.key.contains(char::is_control)
+}
+
+/// Makes the change, and leads to the limit's page.
+async fn save(request: &FormRequest, change: SetConcurrencyLimitRequest) -> FormOutcome {
+    let FormRequest { visit, namespace, sent, .. } = request;
+    let change = SetConcurrencyLimitRequest {
+        namespace: namespace.clone(),
+        reason: sent.word("reason").to_owned(),
+        identity: visit.identity(),
+        ..change
+    };
+    match visit.admin().set_concurrency_limit(change).await {
+        Ok(limit) => {
+            let to = places::address(namespace, limit.get_ref().number, "");
+            FormOutcome::Page(answer::redirect(&to))
+        }
+        refused => FormOutcome::of_save(refused),
+    }
+}
+
+/// The limit that a form is about, if the reader may change it.
+async fn named(request: &FormRequest, include_usage: bool) -> Result<ConcurrencyLimit, Status> {
+    let FormRequest { visit, namespace, id, .. } = request;
+    visit.check(Needs::Write, Some(namespace))?;
+    let number = number_in(id)?;
+    let found =
+        all(visit, namespace, include_usage).await?.into_iter().find(|l| l.number == number);
+    found.ok_or_else(|| Status::not_found(format!("there is no concurrency limit {number}")))
+}
+
+pub(super) struct CreateLimit;
+
+impl EntryForm for CreateLimit {
+    const COLLECTION: Collection = COLLECTION;
+
+    async fn content(request: &FormRequest, wrong: &FieldErrors) -> Result<FormContent, Status> {
+        let FormRequest { visit, namespace, sent, .. } = request;
+        visit.check(Needs::Write, Some(namespace))?;
+        let field = |name: &'static str, label: &'static str| {
+            Field::new(name, label).value(sent.word(name)).wrong(wrong.of(name))
+        };
+        Ok(FormContent {
+            title: "Create a limit".into(),
+            text: html! { p { "What runs already counts, and goes on. Whatever finds no free place waits for one." } },
+            to: Address::within(namespace, &[LIST, "new"]).get(),
+            fields: html! {
+                (form::choice("kind", "It counts", &KINDS, sent.get("kind")))
+                (field("name", "Task queue or workflow type"))
+                p."hint soft small" { "Without a type, a limit by key counts all workflows." }
+                (form::choice("key", "Places are for", &KEYS, sent.get("key")))
+                (field("attribute", "Search attribute").placeholder("Only for the values of one, such as CustomerId"))
+                (field("places", "Places").placeholder("3").required())
+                (field("reason", "Reason"))
+            },
+            button: "Create",
+            weight: Weight::Usual,
+        })
+    }
+
+    async fn submit(request: &FormRequest) -> Result<FormOutcome, Status> {
+        let FormRequest { visit, namespace, sent, .. } = request;
+        visit.check(Needs::Write, Some(namespace))?;
+        let mut wrong = FieldErrors::default();
+        let places = wrong.read_or_default("places", read_places(sent.word("places")));
+        let (name, key) = (sent.word("name").to_owned(), sent.get("key"));
+        let mut scope = ConcurrencyScope {
+            by_fairness_key: key == "fairness",
+            by_attribute: sent.word("attribute").to_owned(),
+            ..ConcurrencyScope::default()
+        };
+        let is_workflows = sent.get("kind") == "workflows";
+        if name.is_empty() && (!is_workflows || key.is_empty()) {
+            wrong.add(
+                "name",
+                if is_workflows { "It needs a type" } else { "It needs a task queue" },
+            );
+        }
+        match (key == "attribute", scope.by_attribute.is_empty()) {
+            (true, true) => wrong.add("attribute", "It needs a search attribute"),
+            (false, false) => {
+                wrong.add("attribute", "Choose each value of a search attribute above")
+            }
+            _ => {}
+        }
+        if !wrong.is_empty() {
+            return Ok(FormOutcome::Invalid(wrong));
+        }
+        *if is_workflows { &mut scope.workflow_type } else { &mut scope.task_queue } = name;
+        let (scope, unlimited) = (Some(scope), places.is_none());
+        if let Some(old) = all(visit, namespace, false).await?.iter().find(|old| old.scope == scope)
+        {
+            let why = format!("There is a limit on {} already: change that one", old.description);
+            return Ok(FormOutcome::Refused(why));
+        }
+        let change = SetConcurrencyLimitRequest { scope, places, unlimited, ..Default::default() };
+        Ok(save(request, change).await)
+    }
+}
+
+pub(super) struct ChangeLimit;
+
+impl EntryForm for ChangeLimit {
+    const COLLECTION: Collection = COLLECTION;
+
+    async fn content(request: &FormRequest, wrong: &FieldErrors) -> Result<FormContent, Status> {
+        let FormRequest { namespace, id, sent, is_submitted, .. } = request;
+        let limit = named(request, false).await?;
+        let line =
+            |own: &ConcurrencyOverride| format!("{} = {}", own.key, typed_places(own.places));
+        let lines: Vec<_> =
+            limit.overrides.iter().filter(|own| is_typable(own)).map(line).collect();
+        let omitted = limit.overrides.len() - lines.len();
+        let value = |name, present: String| if *is_submitted { sent.lines(name) } else { present };
+        let places = value("places", typed_places(limit.places));
+        let (overrides, before) =
+            (value("overrides", lines.join("\n")), value("before", lines.join("\n")));
+        let reason = value("reason", limit.reason.clone());
+        let is_by_key = limit.scope.as_ref().is_some_and(ConcurrencyScope::is_by_key);
+        let label = if is_by_key { "Places of each key" } else { "Places" };
+        Ok(FormContent {
+            title: "Change the limit".into(),
+            text: html! { p { "It counts " (limit.description) ". A lower limit takes no place away." } },
+            to: Address::within(namespace, &[LIST, id, "change"]).get(),
+            fields: html! {
+                (Field::new("places", label).value(&places).wrong(wrong.of("places")).required())
+                @if is_by_key {
+                    (form::lines("overrides", "Overrides", &overrides, wrong.of("overrides")))
+                    input type="hidden" name="before" value=(before);
+                    p."hint soft small" {
+                        "One a line, such as " code { "gold = 10" } " or " code { "staff = unlimited" } "."
+                        @if omitted > 0 { " Keys that fit no line stay as they are: " (text::number(omitted)) "." }
+                    }
+                }
+                (Field::new("reason", "Reason").value(&reason))
+            },
+            button: "Save",
+            weight: Weight::Usual,
+        })
+    }
+
+    async fn submit(request: &FormRequest) -> Result<FormOutcome, Status> {
+        let FormRequest { id, sent, .. } = request;
+        let mut wrong = FieldErrors::default();
+        let places = wrong.read_or_default("places", read_places(sent.word("places")));
+        let after = wrong.read_or_default("overrides", read_overrides(sent.get("overrides")));
+        if !wrong.is_empty() {
+            return Ok(FormOutcome::Invalid(wrong));
+        }
+        // Only the reader's edits are sent, so that overrides which others set meanwhile stay.
+        let before = read_overrides(sent.get("before")).unwrap_or_default();
+        let edited = after.iter().filter(|(key, places)| before.get(*key) != Some(places));
+        let edited =
+            edited.map(|(key, places)| ConcurrencyOverride { key: key.clone(), places: *places });
+        let change = SetConcurrencyLimitRequest {
+            number: number_in(id)?,
+            places,
+            unlimited: places.is_none(),
+            overrides: edited.collect(),
+            remove_overrides: before
+                .keys()
+                .filter(|key| !after.contains_key(*key))
+                .cloned()
+                .collect(),
+            ..Default::default()
+        };
+        Ok(save(request, change).await)
+    }
+}
+
+pub(super) struct RemoveLimit;
+
+impl EntryForm for RemoveLimit {
+    const COLLECTION: Collection = COLLECTION;
+
+    async fn content(request: &FormRequest, _: &FieldErrors) -> Result<FormContent, Status> {
+        let FormRequest { namespace, id, .. } = request;
+        let limit = named(request, true).await?;
+        Ok(FormContent {
+            title: "Remove the limit?".into(),
+            text: html! {
+                p { "It counts " (limit.description) ". " (rule(&limit)) "." }
+                p {
+                    @match limit.usage.map(|usage| usage.waiter_count) {
+                        Some(0) => "Nothing waits for its places now.",
+                        Some(1) => "The one that waits for a place goes on at once.",
+                        Some(count) => { "All " (text::number(count)) " that wait for a place go on at once." },
+                        None => "All that wait for a place go on at once.",
+                    }
+                }
+            },
+            to: Address::within(namespace, &[LIST, id, "remove"]).get(),
+            fields: html! {},
+            button: "Remove",
+            weight: Weight::Danger,
+        })
+    }
+
+    async fn submit(request: &FormRequest) -> Result<FormOutcome, Status> {
+        let FormRequest { visit, namespace, id, .. } = request;
+        let number = number_in(id)?;
+        let remove =
+            RemoveConcurrencyLimitRequest { namespace: namespace.clone(), scope: None, number };
+        Ok(FormOutcome::of_delete(visit.admin().remove_concurrency_limit(remove).await))
+    }
+}

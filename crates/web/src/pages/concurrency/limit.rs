@@ -1,0 +1,250 @@
+//! One concurrency limit with its busiest keys, or the holders and waiters of one key.
+
+use std::time::Duration;
+
+use everspan_admin_api::{
+    ConcurrencyLimit, ConcurrencyLimitDescription, DescribeConcurrencyLimitRequest, Gate,
+    GateMember,
+};
+use everspan_types::Time;
+use maud::{Markup, html};
+
+use super::{LIST, TITLE, amount, counts, mark, number_in, rule};
+use crate::{
+    filter::quoted,
+    frame::{Parts, Place, Screen},
+    live::View,
+    paths::Address,
+    pieces::{mark::Mark, text, time},
+    problem::Problem,
+    run::places::{self, WAITS_FOR},
+    visit::Visit,
+};
+
+/// Most keys, holders and waiters in view.
+const ROWS: u32 = 50;
+
+#[derive(Debug, Default, serde::Deserialize)]
+#[serde(default)]
+pub(super) struct LimitParameters {
+    pub(super) key: String,
+}
+
+pub(super) struct LimitPage {
+    pub(super) namespace: String,
+    pub(super) number: String,
+    /// Empty for the whole limit.
+    pub(super) key: String,
+}
+
+impl View for LimitPage {
+    fn namespace(&self) -> Option<&str> {
+        Some(&self.namespace)
+    }
+
+    async fn render(&mut self, visit: &Visit) -> Result<Screen, Problem> {
+        let request = DescribeConcurrencyLimitRequest {
+            namespace: self.namespace.clone(),
+            number: number_in(&self.number)?,
+            key: self.key.clone(),
+            rows: ROWS,
+            ..Default::default()
+        };
+        let mut found = visit.admin().describe_concurrency_limit(request).await?.into_inner();
+        let limit = found.limit.take().unwrap_or_default();
+        let title = match self.key.as_str() {
+            "" => text::capital(&limit.description),
+            key => key.to_owned(),
+        };
+        let mut parts = Parts::default();
+        let head = parts.keep("head", self.head(visit, &title, &limit, found.gate.as_ref()));
+        let main = match &found.gate {
+            Some(gate) => html! { (head) (parts.keep("gate", self.gate(&limit, gate))) },
+            None => html! {
+                (head)
+                div.bar {
+                    form action=(self.address(&[]).get()) {
+                        input.field name="key" aria-label="Key" placeholder="Find a key" autocomplete="off" required;
+                        button.button { "Show" }
+                    }
+                }
+                (parts.keep("keys", self.keys(&limit, &found)))
+                (parts.keep("overrides", self.overrides(&limit)))
+            },
+        };
+        Ok(Screen::new(&title, Place::Concurrency, main).live(parts))
+    }
+}
+
+impl LimitPage {
+    fn address(&self, more: &[&str]) -> Address {
+        Address::within(&self.namespace, &[&[LIST, self.number.as_str()], more].concat())
+    }
+
+    fn head(
+        &self,
+        visit: &Visit,
+        title: &str,
+        limit: &ConcurrencyLimit,
+        gate: Option<&Gate>,
+    ) -> Markup {
+        let changed = limit.update_time.parse().ok().map(|at| Time::from_proto(&at));
+        html! {
+            div.head #head {
+                div {
+                    p {
+                        a.link href=(Address::within(&self.namespace, &[LIST]).get()) { (TITLE) }
+                        @if !self.key.is_empty() {
+                            " / " a.link href=(self.address(&[]).get()) { (text::capital(&limit.description)) }
+                        }
+                    }
+                    h1.title { span { (title) } }
+                    p {
+                        @if let Some(gate) = gate.filter(|_| !self.key.is_empty()) {
+                            "Places: " (amount(gate.places))
+                            @if !limit.overrides.is_empty() { ", by its override" }
+                        } @else {
+                            (rule(limit))
+                            @if let Some(changed) = changed { ". Set " (time::moment(changed, visit.now)) }
+                            @if !limit.identity.is_empty() { " by " (limit.identity) }
+                            @if !limit.reason.is_empty() { ": " (limit.reason) }
+                        }
+                    }
+                }
+                @if visit.may_write(&self.namespace) {
+                    a.button href=(self.address(&["change"]).get()) { "Change the limit" }
+                    @if self.key.is_empty() { a.button href=(self.address(&["remove"]).get()) { "Remove…" } }
+                }
+            }
+        }
+    }
+
+    /// Links to the lists of the executions that wait. `value` is one of [`WAITS_FOR`].
+    fn waiting_lists(&self, limit: &ConcurrencyLimit, value: &str) -> Markup {
+        let filter = format!("{WAITS_FOR} = {} AND ExecutionStatus = 'Running'", quoted(value));
+        let list = |kind| Address::within(&self.namespace, &[kind]).with("query", &filter).get();
+        let has_activities = limit.scope.as_ref().is_some_and(|scope| !scope.task_queue.is_empty());
+        html! {
+            p.small {
+                a.link href=(list("workflows")) { "List the workflows that wait" }
+                @if has_activities { ", or " a.link href=(list("activities")) { "activities without one" } }
+            }
+        }
+    }
+
+    fn keys(&self, limit: &ConcurrencyLimit, found: &ConcurrencyLimitDescription) -> Markup {
+        let usage = limit.usage.unwrap_or_default();
+        html! {
+            section #keys {
+                header {
+                    h2 { "Busiest keys" }
+                    @if usage.waiter_count > 0 { (self.waiting_lists(limit, &limit.number.to_string())) }
+                }
+                @if found.busiest.is_empty() {
+                    p.soft { "Nothing holds a place, and nothing waits" }
+                } @else {
+                    table.list {
+                        thead {
+                            tr {
+                                th.icon { span.hide { "State" } } th { "Key" } th."number n" { "Places" }
+                                th."number n" { "Holders" } th."number n" { "Waiters" }
+                            }
+                        }
+                        tbody {
+                            @for gate in &found.busiest {
+                                tr {
+                                    td.icon { (mark(gate.holder_count).silent()) }
+                                    (self.key_cell(&gate.key))
+                                    td.n { (amount(gate.places)) }
+                                    (counts(Some((gate.holder_count, gate.waiter_count))))
+                                }
+                            }
+                        }
+                    }
+                    p.pages {
+                        span {
+                            "Keys in use: " (text::number(usage.key_count)) ". Holders: " (text::number(usage.holder_count))
+                            ". Waiters: " (text::number(usage.waiter_count))
+                            @if found.is_cut_off { ". The server compared only some keys, so busier ones may exist" }
+                        }
+                    }
+                }
+            }
+        }
+    }
+
+    fn key_cell(&self, key: &str) -> Markup {
+        html! { td.lead { a href=(self.address(&[]).with("key", key).get()) { (text::id(key)) } } }
+    }
+
+    fn overrides(&self, limit: &ConcurrencyLimit) -> Markup {
+        html! {
+            section #overrides hidden[limit.overrides.is_empty()] {
+                header { h2 { "Overrides" } }
+                table.list {
+                    thead { tr { th { "Key" } th."number n" { "Places" } } }
+                    tbody {
+                        @for own in &limit.overrides {
+                            tr { (self.key_cell(&own.key)) td."n up" { (amount(own.places)) } }
+                        }
+                    }
+                }
+            }
+        }
+    }
+
+    fn gate(&self, limit: &ConcurrencyLimit, gate: &Gate) -> Markup {
+        html! {
+            div #gate {
+                section {
+                    header { h2 { "Holders " span.soft { (text::number(gate.holder_count)) } } }
+                    (self.members(&gate.holders, gate.holder_count, Mark::Works))
+                }
+                section {
+                    header {
+                        h2 { "Waiters " span.soft { (text::number(gate.waiter_count)) } }
+                        @if gate.waiter_count > 0 {
+                            (self.waiting_lists(limit, &format!("{}/{}", limit.number, gate.key)))
+                        }
+                    }
+                    (self.members(&gate.waiters, gate.waiter_count, Mark::Waits))
+                }
+            }
+        }
+    }
+
+    fn members(&self, members: &[GateMember], count: u64, mark: Mark) -> Markup {
+        let rest = count.saturating_sub(members.len() as u64);
+        html! {
+            @if members.is_empty() {
+                p.soft { "None" }
+            } @else {
+                table.list {
+                    thead {
+                        tr {
+                            th.icon { span.hide { "State" } } th { "Execution" } th.what { "What" }
+                            th."number n" { "Priority" } th."took n" { "For" }
+                        }
+                    }
+                    tbody {
+                        @for member in members {
+                            @let (name, to) = places::execution(&self.namespace, member);
+                            tr {
+                                td.icon { (mark.silent()) }
+                                td.lead { a href=(to) { (text::id(name)) } }
+                                td."sub soft" {
+                                    @if member.activity_id.is_empty() { "Workflow" }
+                                    @else if member.workflow_id.is_empty() { "Activity without a workflow" }
+                                    @else { "Its activity " (member.activity_id) }
+                                }
+                                td."n soft" { (member.priority) }
+                                td."n up soft" { (time::took(Duration::from_secs(member.seconds))) }
+                            }
+                        }
+                    }
+                }
+                @if rest > 0 { p.pages { span { "And " (text::number(rest)) " more" } } }
+            }
+        }
+    }
+}

@@ -1,0 +1,159 @@
+//! Concurrency limits: how many activities or workflows may run at a time.
+
+mod forms;
+mod limit;
+
+use actix_web::web;
+use everspan_admin_api::{ConcurrencyLimit, ConcurrencyScope, ListConcurrencyLimitsRequest};
+use maud::{Markup, html};
+use tonic::Status;
+
+use super::collection;
+use crate::{
+    extract::Segments,
+    frame::{Parts, Place, Screen},
+    live::{self, View},
+    paths::{Address, ROOT},
+    pieces::{line::Sentence, mark::Mark, text},
+    problem::Problem,
+    run::places,
+    visit::Visit,
+};
+
+const LIST: &str = "concurrency";
+const TITLE: &str = "Concurrency limits";
+
+pub(super) fn mount(config: &mut web::ServiceConfig) {
+    let root = format!("{ROOT}/{{namespace}}/{LIST}");
+    let list = |Segments([namespace]): Segments<1>, visit: Visit| {
+        live::show(visit, LimitList { namespace })
+    };
+    let one = |Segments([namespace, number]): Segments<2>,
+               params: web::Query<limit::LimitParameters>,
+               visit: Visit| {
+        live::show(visit, limit::LimitPage { namespace, number, key: params.into_inner().key })
+    };
+    config
+        .route(&root, web::get().to(list))
+        .service(collection::resource::<forms::CreateLimit>(format!("{root}/new")))
+        .route(&format!("{root}/{{limit}}"), web::get().to(one))
+        .service(collection::resource::<forms::ChangeLimit>(format!("{root}/{{limit}}/change")))
+        .service(collection::resource::<forms::RemoveLimit>(format!("{root}/{{limit}}/remove")));
+}
+
+/// The limits of a namespace.
+pub(super) async fn all(
+    visit: &Visit,
+    namespace: &str,
+    include_usage: bool,
+) -> Result<Vec<ConcurrencyLimit>, Status> {
+    let request = ListConcurrencyLimitsRequest { namespace: namespace.to_owned(), include_usage };
+    Ok(visit.admin().list_concurrency_limits(request).await?.into_inner().limits)
+}
+
+/// The number in a path's segment.
+fn number_in(segment: &str) -> Result<u64, Status> {
+    let number = segment.parse().ok().filter(|number| *number > 0);
+    number.ok_or_else(|| Status::not_found("there is no such concurrency limit"))
+}
+
+fn amount(places: Option<u32>) -> String {
+    places.map_or_else(|| "unlimited".to_owned(), text::number)
+}
+
+/// "At most 3 for each key, with 2 overrides".
+pub(super) fn rule(limit: &ConcurrencyLimit) -> Sentence {
+    let is_by_key = limit.scope.as_ref().is_some_and(ConcurrencyScope::is_by_key);
+    let line = match limit.places {
+        Some(0) => Sentence::new("None may start"),
+        Some(places) => {
+            let of = if is_by_key { " for each key" } else { " at a time" };
+            Sentence::new("At most ").strong(text::number(places)).plain(of)
+        }
+        None => Sentence::new("Unlimited"),
+    };
+    let line = match limit.overrides.len() {
+        0 => line,
+        count => line.plain(format!(", with {}", text::many(count, "override"))),
+    };
+    if limit.is_counting { line.plain(". It still counts what runs") } else { line }
+}
+
+fn mark(holder_count: u64) -> Mark {
+    if holder_count > 0 { Mark::Works } else { Mark::Waits }
+}
+
+/// The cells with the numbers of holders and waiters. Narrow screens have no heads, so there the cells say the words.
+fn counts(counts: Option<(u64, u64)>) -> Markup {
+    let (holders, waiters) = match counts {
+        Some((holders, waiters)) => (text::number(holders), text::number(waiters)),
+        None => ("?".to_owned(), "?".to_owned()),
+    };
+    let why = counts.is_none().then_some("A shard does not answer");
+    html! {
+        td."n up" title=[why] { (holders) span.unit { " hold" } }
+        td."n end" title=[why] { (waiters) span.unit { " wait" } }
+    }
+}
+
+struct LimitList {
+    namespace: String,
+}
+
+impl View for LimitList {
+    fn namespace(&self) -> Option<&str> {
+        Some(&self.namespace)
+    }
+
+    async fn render(&mut self, visit: &Visit) -> Result<Screen, Problem> {
+        let limits = all(visit, &self.namespace, true).await?;
+        let mut parts = Parts::default();
+        let main = html! {
+            div.head {
+                h1 { (TITLE) }
+                @if visit.may_write(&self.namespace) {
+                    a."button main" href=(Address::within(&self.namespace, &[LIST, "new"]).get()) { "Create a limit" }
+                }
+            }
+            (parts.keep("limits", self.table(&limits)))
+        };
+        Ok(Screen::new(TITLE, Place::Concurrency, main).live(parts))
+    }
+}
+
+impl LimitList {
+    fn table(&self, limits: &[ConcurrencyLimit]) -> Markup {
+        html! {
+            div #limits {
+                @if limits.is_empty() {
+                    div.note {
+                        p { b { "No limit yet" } }
+                        p.soft { "A limit lets only some activities or workflows run at a time, for example three for each customer" }
+                    }
+                } @else {
+                    table.list {
+                        thead {
+                            tr {
+                                th.icon { span.hide { "State" } } th { "What it counts" } th.what { "Places" }
+                                th."number n" { "Holders" } th."number n" { "Waiters" }
+                            }
+                        }
+                        tbody { @for limit in limits { (self.row(limit)) } }
+                    }
+                }
+            }
+        }
+    }
+
+    fn row(&self, limit: &ConcurrencyLimit) -> Markup {
+        let (name, rule) = (text::capital(&limit.description), rule(limit));
+        html! {
+            tr {
+                td.icon { (mark(limit.usage.unwrap_or_default().holder_count).silent()) }
+                td.lead title=(name) { a href=(places::address(&self.namespace, limit.number, "")) { (name) } }
+                td.sub title=(rule.text()) { (rule) }
+                (counts(limit.usage.map(|usage| (usage.holder_count, usage.waiter_count))))
+            }
+        }
+    }
+}

@@ -1,0 +1,102 @@
+"""Concurrency limits on the web page: their forms, their keys, and why an execution waits."""
+
+from __future__ import annotations
+
+from datetime import timedelta
+from typing import Iterator
+
+import pytest
+from playwright.sync_api import Page, expect
+from temporalio.common import Priority
+from test_page import HOSTILE
+
+from concurrency_limits import Limits
+from harness import Process, process
+from orders import QUEUE
+from shop import Shop
+from tabs import field, press
+
+LIMITS = "/ui/default/concurrency"
+WORKFLOWS = "/ui/default/workflows"
+
+
+@pytest.fixture(scope="module")
+def shown(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Process]:
+    """A server on which a task without a worker counts as stuck at once."""
+    own = process(tmp_path_factory.mktemp("concurrency"))
+    own.environment = {"EVERSPAN_LIMITS_UNPOLLED_TASK_WAIT_MS_MAX": "0"}
+    own.start()
+    yield own
+    own.stop()
+
+
+def test_a_limit_on_workflows(shown: Process, shop: Shop, tab: Page) -> None:
+    """A reader creates it, follows a waiter to its holders, overrides the key, and removes it."""
+    tab.goto(LIMITS)
+    tab.get_by_role("link", name="Create a limit").click()
+    field(tab, "It counts").select_option("workflows")
+    field(tab, "Places").fill("two")
+    press(tab, "Create")
+    expect(tab.get_by_role("alert")).to_contain_text(["It needs a type", "neither a whole number"])
+    field(tab, "Task queue or workflow type").fill("Order")
+    field(tab, "Places are for").select_option("fairness")
+    field(tab, "Places").fill("2")
+    press(tab, "Create")
+    expect(tab.locator("#head")).to_contain_text("At most 2 for each key")
+
+    limits, scope = Limits(shown.http), {"workflow_type": "Order", "by_fairness_key": True}
+    for n in range(1, 5):
+        shop.start(f"order-{n}", priority=Priority(fairness_key=HOSTILE))
+        limits.await_gate(min(n, 2), max(n - 2, 0), HOSTILE, **scope)
+    expect(tab.locator("#keys")).to_contain_text("Holders: 2. Waiters: 2")
+    tab.get_by_role("link", name="List the workflows that wait").click()
+    line = f"Waits for one of 2 places of {HOSTILE}, held by order-1 and order-2"
+    expect(tab.locator("tbody tr")).to_contain_text([line, line])
+
+    tab.goto(f"{WORKFLOWS}/order-4")
+    work = tab.locator("#work")
+    expect(work).to_contain_text(line)
+    expect(work).to_contain_text("Number 2 of 2 in line")
+    for absent in ("Stuck", "EverspanWait"):
+        expect(tab.locator("main")).not_to_contain_text(absent)
+    work.get_by_role("link", name="order-1").click()
+    expect(tab.get_by_role("heading", name="order-1")).to_be_visible()
+    tab.go_back()
+    work.get_by_role("link", name=HOSTILE).click()
+    expect(tab.locator("#gate .lead")).to_have_text([f"order-{n}" for n in range(1, 5)])
+
+    tab.get_by_role("link", name="Change the limit").click()
+    limits.override("meanwhile", 7, **scope)
+    field(tab, "Overrides").fill(f"{HOSTILE} = 3")
+    press(tab, "Save")
+    expect(tab.locator("#overrides .lead")).to_have_text([HOSTILE, "meanwhile"])
+    limits.await_gate(3, 1, HOSTILE, **scope)
+
+    tab.get_by_role("link", name="Remove…").click()
+    expect(tab.locator("main")).to_contain_text("The one that waits for a place goes on at once")
+    press(tab, "Remove")
+    expect(tab.locator("#limits")).to_contain_text("No limit yet")
+
+
+def test_activities_that_wait(shown: Process, shop: Shop, tab: Page) -> None:
+    """With a workflow and without one. Their queue leads to the limit."""
+    limits = Limits(shown.http)
+    limits.set(0, task_queue=QUEUE)
+    shop.start("held")
+    limits.await_gate(0, 1, task_queue=QUEUE)
+    hour = timedelta(hours=1)
+    shop.do(
+        shop.client.start_activity(
+            "check_fraud", "c", id="alone", task_queue=QUEUE, start_to_close_timeout=hour
+        )
+    )
+    limits.await_gate(0, 2, task_queue=QUEUE)
+    line = "for a place of queue orders, which has none"
+    tab.goto(f"{WORKFLOWS}/held")
+    expect(tab.locator("#work")).to_contain_text(f"check_fraud waits {line}")
+    tab.goto(f"/ui/default/queues/{QUEUE}")
+    tab.locator("#limits").get_by_role("link", name="None may start").click()
+    tab.locator("#gate").get_by_role("link", name="alone").click()
+    expect(tab.locator(".head")).to_contain_text(f"Waits {line}")
+    limits.remove(task_queue=QUEUE)
+    expect(tab.locator(".head")).to_contain_text("Completed", timeout=30_000)
