@@ -77,6 +77,10 @@
             <id>schedule</id>
             <configuration><mainClass>examples.ReportSchedule</mainClass></configuration>
           </execution>
+          <execution>
+            <id>exports</id>
+            <configuration><mainClass>examples.Exports</mainClass></configuration>
+          </execution>
         </executions>
       </plugin>
     </plugins>

@@ -29,6 +29,8 @@ PRINTED = {
     "reminder": ["Please pay invoice 7.", "invoice 7: reminded"],
     "schedule": ["Made the report of", "The next one is due at"],
 }
+if not os.environ.get("EVERSPAN_REFERENCE"):
+    PRINTED["exports"] = ["acme: at most 2 at a time", "globex: at most 2 at a time"]
 ANSWERS = "\nno\nyes\n"
 # The Python SDK may crash the process while Python ends, after the program did everything.
 CRASH_AT_END = frozenset({-signal.SIGABRT, -signal.SIGSEGV})
@@ -40,6 +42,17 @@ def check(example: str, said: str) -> None:
     for line in PRINTED[example]:
         assert line in rest, f"{example} did not print {line!r} in its place:\n{said}"
         rest = rest.split(line, 1)[1]
+
+
+@pytest.fixture(scope="module", autouse=True)
+def limit_of_exports(server: Server) -> None:
+    """Sets the limit with the command that the README has."""
+    if "exports" in PRINTED:
+        lines = (EXAMPLES / "README.md").read_text().splitlines()
+        (words,) = (line.split() for line in lines if line.startswith("    everspan limits"))
+        call(
+            [str(harness.binary()), *words[1:], "--address", server.address], EXAMPLES, RUN_TIMEOUT
+        )
 
 
 @pytest.fixture
