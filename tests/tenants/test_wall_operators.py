@@ -21,6 +21,8 @@ pytestmark = pytest.mark.everspan
 # Commands that tenants may give, and the files that have their cases.
 OF_TENANTS = {
     "ListFaults": "test_wall_faults.py",
+    "GetArchive": "../archive/test_archive_failures.py",
+    "SetArchiveRetention": "../archive/test_archive_failures.py",
     "ReadTable": "../cli/test_sql.py",
     **dict.fromkeys(
         [name for name in ADMIN_COMMANDS if "ConcurrencyLimit" in name],

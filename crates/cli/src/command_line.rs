@@ -15,6 +15,7 @@ use crate::{
     keys::KeysArgs,
     limits::LimitsArgs,
     server::{RecoverArgs, ServerArgs},
+    sql::SqlArgs,
     stuck::StuckArgs,
     temporal::{OperatorArgs, WorkerArgs},
     temporal_only,
@@ -43,14 +44,18 @@ pub(crate) enum Command {
     Cluster(ClusterArgs),
     /// Show, list and check continuous backups
     Backup(Box<BackupArgs>),
+    /// Show and change the archive of a namespace
+    Archive(crate::archive::ArchiveArgs),
     /// Issue, list and revoke API keys for clients
     Keys(KeysArgs),
-    /// Show and change the limits of single namespaces, while the server runs
+    /// Show and change the quotas and concurrency limits of single namespaces, while the server runs
     Limits(LimitsArgs),
     /// Take workflows over from a Temporal server, or read histories from files
     Import(Box<ImportArgs>),
     /// Write histories of workflows to files, in JSON
     Export(Box<ExportArgs>),
+    /// Run an SQL statement over live and archived runs
+    Sql(Box<SqlArgs>),
     /// Show stuck executions and their causes. Exits with 3 if there are any
     Stuck(StuckArgs),
     /// Commands of `temporal operator` that SDKs run in tests

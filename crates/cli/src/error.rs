@@ -20,6 +20,8 @@ pub(crate) enum CommandError {
     /// The message may quote users' texts.
     #[error("{}", everspan_client::terminal::escape_lines(&.0.to_string(), 2))]
     Workflow(crate::workflow::WorkflowError),
+    #[error("{}", everspan_client::terminal::escape_lines(&.0.to_string(), 2))]
+    Sql(crate::sql::SqlCommandError),
     #[error("{0}")]
     Message(String),
     #[error("cannot write man pages to {}: {reason}", dir.display())]

@@ -5,6 +5,7 @@
 //! Architecture invariant: after a user's mistake, the process ends with exit code 1 and one message that names the
 //! mistake, before it listens anywhere.
 
+mod archive;
 mod backup;
 mod cluster;
 mod command_line;
@@ -14,9 +15,11 @@ mod keys;
 mod limits;
 #[cfg(test)]
 mod reference;
+mod role;
 mod run;
 mod scratch;
 mod server;
+mod sql;
 mod store_args;
 mod stuck;
 mod temporal;

@@ -39,10 +39,12 @@ pub fn run() -> ExitCode {
         Command::Workflow(args) => workflow::run(&args).map_err(CommandError::Workflow),
         Command::Cluster(args) => cluster::run(&args).map_err(CommandError::Message),
         Command::Backup(args) => backup::run(&args),
+        Command::Archive(args) => crate::archive::run(&args).map_err(CommandError::Message),
         Command::Keys(args) => keys::run(&args).map_err(CommandError::Message),
         Command::Limits(args) => limits::run(&args).map_err(CommandError::Message),
         Command::Import(args) => import::import(&args).map_err(CommandError::Message),
         Command::Export(args) => import::export(&args).map_err(CommandError::Message),
+        Command::Sql(args) => crate::sql::run(&args).map_err(CommandError::Sql),
         Command::Stuck(args) => match stuck::run(&args) {
             Ok(code) => return code,
             Err(error) => Err(CommandError::Message(error)),

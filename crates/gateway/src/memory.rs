@@ -268,7 +268,7 @@ impl AsRef<[u8]> for CountedBytes {
 }
 
 /// What a namespace holds.
-fn holder_of(namespace: NamespaceId) -> Arc<Holder> {
+pub(crate) fn holder_of(namespace: NamespaceId) -> Arc<Holder> {
     static HOLDERS: LazyLock<Mutex<HashMap<NamespaceId, Weak<Holder>>>> =
         LazyLock::new(Mutex::default);
     let mut holders = HOLDERS.lock().unwrap_or_else(PoisonError::into_inner);

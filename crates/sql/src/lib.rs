@@ -1,1 +1,30 @@
 //! SQL over runs, in the client.
+//!
+//! What lives here: what a statement needs of the server, the temporary SQLite database that runs it, and its result
+//! as CSV or JSON. What may not: connections and terminals.
+//!
+//! ```text
+//! statement ─ Database::plan ─▶ Plan: tables, columns, list filters ─▶ (the caller requests the pages)
+//!                                                                              │
+//! rows ◀─ Database::run ◀─ temporary database ◀─ Database::insert ◀────────────┘
+//! ```
+//!
+//! Architecture invariant: a list filter only leaves out rows that cannot change the result. SQLite checks every
+//! condition again, and what `conditions` does not recognise is not sent.
+
+mod conditions;
+mod database;
+mod error;
+mod output;
+mod percentile;
+mod plan;
+mod schema;
+mod selects;
+mod time;
+mod tokens;
+
+pub use database::Database;
+pub use error::SqlError;
+pub use output::{CsvWriter, JsonWriter, RowWriter, Value, display};
+pub use plan::{Plan, TableRead};
+pub use schema::schema;

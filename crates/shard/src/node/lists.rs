@@ -189,12 +189,27 @@ impl Shards {
         mut after: Option<Cursor>,
         limit: usize,
     ) -> Result<ListPage> {
+        self.list_from(namespace, query, &mut after, limit).await
+    }
+
+    /// Like [`Self::list`], but moves `after` over records that do not match. A caller that drops the future can
+    /// continue from there.
+    ///
+    /// # Errors
+    /// If any shard cannot answer.
+    pub async fn list_from(
+        &self,
+        namespace: NamespaceId,
+        query: Arc<Query>,
+        after: &mut Option<Cursor>,
+        limit: usize,
+    ) -> Result<ListPage> {
         let mut merges_on_nodes = self.routes().peers().protocol() >= MERGED_LISTS;
         let mut moving_since = None;
         loop {
             let sources = self.list_sources(merges_on_nodes);
             let mut search = PageSearch::new(self, namespace, query.clone(), sources, limit);
-            match search.run(&mut after).await {
+            match search.run(after).await {
                 Ok(()) => return Ok(search.merge.into_page()),
                 Err(ListFailure::Shard(error)) => return Err(error),
                 // Requests to single shards find their leaders.

@@ -1,0 +1,42 @@
+//! A result as a table for people.
+
+use std::io::{self, Write};
+
+use everspan_client::terminal::Table;
+use everspan_sql::{RowWriter, Value, display};
+
+/// Rows that are aligned at a time. Later ones may widen columns.
+const ROWS_AT_ONCE: usize = 1_000;
+
+pub(super) struct TableWriter<'w> {
+    out: &'w mut dyn Write,
+    table: Table<'static>,
+    rows: Vec<Vec<String>>,
+}
+
+impl<'w> TableWriter<'w> {
+    pub(super) fn new(out: &'w mut dyn Write) -> Self {
+        Self { out, table: Table::new(&[], None), rows: Vec::new() }
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.out.write_all(self.table.format(&std::mem::take(&mut self.rows)).as_bytes())?;
+        self.out.flush()
+    }
+}
+
+impl RowWriter for TableWriter<'_> {
+    fn begin(&mut self, columns: &[String]) -> io::Result<()> {
+        self.rows.push(columns.to_vec());
+        Ok(())
+    }
+
+    fn row(&mut self, values: &[Value<'_>]) -> io::Result<()> {
+        self.rows.push(values.iter().map(display).collect());
+        if self.rows.len() < ROWS_AT_ONCE { Ok(()) } else { self.flush() }
+    }
+
+    fn end(&mut self) -> io::Result<()> {
+        self.flush()
+    }
+}
