@@ -19,10 +19,10 @@ from wall import Attempt, Case, assert_holds, check_unloaded, invalid_requests, 
 pytestmark = pytest.mark.everspan
 
 FORM = {"content-type": "application/x-www-form-urlencoded", "cookie": "everspan-form=t"}
-# What changes with time: clocks, durations, and the number of stuck executions.
+# What changes with time: clocks, durations, the number of stuck executions, and of a new limit.
 MOMENT = re.compile(
     r'data-live="\d+"|name="seen" value="[^"]*"|<time.*?</time>|"n end">[^<]*'
-    r'|<span class="n \w+">\d+</span>'
+    r'|<span class="n \w+">\d+</span>|(?<=/concurrency/)\d+'
 )
 # The kind of identifier that follows a segment of a path.
 AFTER = {

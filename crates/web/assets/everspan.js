@@ -213,7 +213,7 @@ addEventListener("keydown", event => {
     event.preventDefault();
     $("[data-find]")?.focus();
   } else if (event.key === "j" || event.key === "k") {
-    const links = [...document.querySelectorAll(".list tbody tr a:first-of-type")].filter(link => link.offsetParent);
+    const links = [...document.querySelectorAll(".list tbody tr a:first-of-type:not(.aside)")].filter(link => link.offsetParent);
     const at = links.indexOf(document.activeElement);
     links[event.key === "j" ? Math.min(at + 1, links.length - 1) : Math.max(at - 1, 0)]?.focus();
   }

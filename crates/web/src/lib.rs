@@ -56,6 +56,7 @@ mod session;
 mod site;
 mod stuck;
 mod timeline;
+mod trends;
 mod visit;
 
 use actix_web::web;

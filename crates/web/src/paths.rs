@@ -110,6 +110,11 @@ pub(crate) fn run(namespace: &str, id: &str, run: &str, page: &str) -> String {
     Address::within(namespace, &parts[..known]).get()
 }
 
+/// The address of a workflow type's page.
+pub(crate) fn workflow_type(namespace: &str, name: &str) -> Address {
+    Address::within(namespace, &["types", name])
+}
+
 /// A place to return to after the sign-in: a path of this page, or its first page. Anything else could lead to
 /// another server.
 pub(crate) fn own(text: &str) -> String {

@@ -14,7 +14,7 @@ use crate::{
     frame::{Place, Screen},
     listing::{ExecutionKind, Listed, ListedPage},
     live::{self, View},
-    paths::{Address, ROOT},
+    paths::{self, Address, ROOT},
     pieces::{mark::icon, text, time},
     problem::{self, Problem},
     run::state::bare,
@@ -138,8 +138,8 @@ impl ArchivedList {
         let mut query = search.whole(typed, visit.now);
         if let Some(day) = time::from_field(&self.params.day).map_err(Status::invalid_argument)? {
             let (from, to) = (quoted(&time::iso(day)), quoted(&time::iso(day + DAY)));
-            let rest = if query.is_empty() { query } else { format!(" AND ({query})") };
-            query = format!("CloseTime >= {from} AND CloseTime < {to}{rest}");
+            let typed = if query.is_empty() { query } else { format!("({query}) AND ") };
+            query = format!("{typed}CloseTime >= {from} AND CloseTime < {to}");
         }
         let request = api::ListArchivedWorkflowExecutionsRequest {
             namespace: self.namespace.clone(),
@@ -172,9 +172,9 @@ impl ArchivedList {
                             spellcheck="false";
                         kbd { "/" }
                     }
+                    label.tick for="day" { "Closed on" }
                     label {
-                        span.hide { "Closed on, UTC" }
-                        input.field type="date" name="day" value=(self.params.day) title="Closed on, UTC";
+                        input.field #day type="date" name="day" value=(self.params.day) title="A day in UTC";
                     }
                     @if chosen != StateChoice::All { input type="hidden" name="state" value=(self.params.state); }
                     button.button { "Find" }
@@ -264,7 +264,9 @@ impl ArchivedList {
             tr {
                 td.icon { (state.mark) }
                 td.lead { a href=(to) { (text::id(&listed.id)) } }
-                td."kind soft" title=(listed.name) { (listed.name) }
+                td."kind soft" title=(listed.name) {
+                    a.aside href=(paths::workflow_type(&self.namespace, &listed.name).get()) { (listed.name) }
+                }
                 td class={ "sub " (state.tone.class()) } { (state.line) }
                 td."n up soft" { (time::moment(listed.started + took, visit.now)) }
                 td."n end soft" { (time::took(took)) }

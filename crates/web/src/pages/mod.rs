@@ -1,11 +1,13 @@
 //! The pages, one in each file. `mount` of a file has its addresses.
 
 mod activity;
+mod archived;
 mod attributes;
 mod batches;
 mod change;
 mod cluster;
 mod collection;
+mod concurrency;
 mod cookies;
 mod deployment;
 mod deployment_orders;
@@ -39,6 +41,7 @@ mod schedules;
 mod sign_in;
 mod signal;
 mod start;
+mod workflow_type;
 
 use actix_web::{HttpResponse, web};
 
@@ -52,12 +55,14 @@ pub(crate) fn mount(config: &mut web::ServiceConfig) {
     openid::mount(config);
     cookies::mount(config);
     start::mount(config);
+    workflow_type::mount(config);
     batches::mount(config);
     cluster::mount(config);
     namespaces::mount(config);
     attributes::mount(config);
     endpoints::mount(config);
     rules::mount(config);
+    concurrency::mount(config);
     keys::mount(config);
     schedules::mount(config);
     schedule_form::mount(config);
@@ -80,6 +85,7 @@ pub(crate) fn mount(config: &mut web::ServiceConfig) {
     activity::mount(config);
     operation::mount(config);
     executions::mount(config);
+    archived::mount(config);
     // The JSON API has no paths here.
     let nothing = || async { HttpResponse::NotFound().finish() };
     config.route(&format!("{ROOT}/{{rest:.*}}"), web::to(nothing));

@@ -135,7 +135,7 @@ impl SchedulePage {
         let why = parts.keep("why", self.why(shown, visit.now));
         let running = parts.keep("running", self.running_now(shown, visit.now));
         let times = parts.keep("times", self.times(shown, visit.now));
-        let facts = parts.keep("facts", facts(shown, visit.now));
+        let facts = parts.keep("facts", facts(&self.namespace, shown, visit.now));
         let main = html! { (head) (why) (running) (times) (facts) };
         Screen::new(&self.id, Place::Schedules, main).live(parts)
     }
@@ -305,7 +305,7 @@ impl SchedulePage {
 }
 
 /// What it starts, how it does that, and what became of it.
-fn facts(shown: &ShownSchedule<'_>, now: Time) -> Markup {
+fn facts(namespace: &str, shown: &ShownSchedule<'_>, now: Time) -> Markup {
     let ShownSchedule { schedule, info, .. } = shown;
     let none = NewWorkflowExecutionInfo::default();
     let action = action(schedule).unwrap_or(&none);
@@ -334,7 +334,7 @@ fn facts(shown: &ShownSchedule<'_>, now: Time) -> Markup {
             div {
                 header { h2 { "What it starts" } }
                 dl {
-                    dt { "Type" } dd { (kind) }
+                    dt { "Type" } dd { a.link href=(paths::workflow_type(namespace, kind).get()) { (kind) } }
                     dt { "Queue" } dd { (queue) }
                     dt { "ID" } dd { (action.workflow_id) @if !policies.keep_original_workflow_id { span.soft { " and the time" } } }
                     dt { "Overlap" } dd { (overlap::label(policies.overlap_policy())) }

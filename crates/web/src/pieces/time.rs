@@ -106,6 +106,11 @@ pub(crate) fn day(time: Time) -> String {
     written(time, "%-d %b")
 }
 
+/// The day, with the year.
+pub(crate) fn date(time: Time) -> String {
+    written(time, "%-d %b %Y")
+}
+
 /// Day and time, in UTC.
 pub(crate) fn full(time: Time) -> String {
     written(time, "%-d %b %Y, %H:%M:%S UTC")

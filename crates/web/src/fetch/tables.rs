@@ -1,0 +1,134 @@
+//! Reads rows of live and archived runs, within a bound.
+
+use std::{ops::Range, time::Duration};
+
+use everspan_admin_api::{PART_BYTES_MAX, ReadTableRequest, SeenRuns, TableColumn};
+use everspan_types::Time;
+use tokio::time::{Instant, timeout_at};
+use tonic::Status;
+
+use crate::{filter::quoted, pieces::time, trends::Intervals, visit::Visit};
+
+/// Time after which a scan requests no further page.
+const SCAN_TIME: Duration = Duration::from_secs(4);
+/// How much longer it waits for its last page.
+const LAST_PAGE_WAIT: Duration = Duration::from_secs(6);
+/// After intervals with fewer rows, a scan requests several times as many intervals at once.
+const FEW_ROWS: usize = 4_000;
+const GROWTH: usize = 4;
+
+/// Takes a row: the requested columns, and its number in them.
+pub(crate) type RowReader<'r, const N: usize> = &'r mut dyn FnMut(&[TableColumn; N], usize);
+
+/// The time in a row.
+pub(crate) fn time_in(column: &TableColumn, row: usize) -> Option<Time> {
+    Some(Time::from_nanos(u64::try_from(column.integer(row)?).ok()?.checked_mul(1_000)?))
+}
+
+/// The filter for runs with a time in a range.
+pub(crate) fn within(field: &str, times: &Range<Time>) -> String {
+    let [from, until] = [times.start, times.end].map(|at| quoted(&time::iso(at)));
+    format!("{field} >= {from} AND {field} < {until}")
+}
+
+/// Which runs a page is about.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct TypeRuns<'t> {
+    pub(crate) visit: &'t Visit,
+    pub(crate) namespace: &'t str,
+    pub(crate) workflow_type: &'t str,
+    pub(crate) skips_archive: bool,
+}
+
+/// Reads of one table that share a bound. Each run comes once.
+#[derive(Debug)]
+pub(crate) struct TableScan<'t, const N: usize> {
+    runs: TypeRuns<'t>,
+    table: &'static str,
+    columns: [&'static str; N],
+    seen: SeenRuns,
+    until: Instant,
+    /// The scan requests no further page once it has this many rows.
+    rows_max: usize,
+    rows: usize,
+    /// True if the namespace has an archive.
+    pub(crate) has_archive: bool,
+}
+
+impl<'t, const N: usize> TableScan<'t, N> {
+    pub(crate) fn new(
+        runs: TypeRuns<'t>,
+        (table, columns): (&'static str, [&'static str; N]),
+        rows_max: usize,
+    ) -> Self {
+        let (seen, until) = (SeenRuns::default(), Instant::now() + SCAN_TIME);
+        Self { runs, table, columns, seen, until, rows_max, rows: 0, has_archive: false }
+    }
+
+    /// Reads the rows of the runs that match. Returns false if the bound ended that early.
+    pub(crate) async fn read(
+        &mut self,
+        filter: &str,
+        add: RowReader<'_, N>,
+    ) -> Result<bool, Status> {
+        let TypeRuns { visit, namespace, workflow_type, skips_archive } = self.runs;
+        let mut client = visit.admin().max_decoding_message_size(PART_BYTES_MAX);
+        let mut request = ReadTableRequest {
+            namespace: namespace.to_owned(),
+            table: self.table.to_owned(),
+            columns: self.columns.map(str::to_owned).into(),
+            query: format!("WorkflowType = {} AND {filter}", quoted(workflow_type)),
+            skip_archive: skips_archive,
+            page_token: Vec::new(),
+        };
+        while self.rows < self.rows_max && Instant::now() < self.until {
+            let page = timeout_at(self.until + LAST_PAGE_WAIT, client.read_table(request.clone()));
+            let late = |_| Status::unavailable("the runs were not read in time");
+            let page = page.await.map_err(late)??.into_inner();
+            let columns = <&[TableColumn; N]>::try_from(&page.columns[..]);
+            let columns = columns.map_err(|_| Status::internal("a page lacks columns"))?;
+            for row in self.seen.new_rows(&page) {
+                self.rows += 1;
+                add(columns, row);
+            }
+            self.has_archive = page.has_archive;
+            if page.next_page_token.is_empty() {
+                return Ok(true);
+            }
+            request.page_token = page.next_page_token;
+        }
+        Ok(false)
+    }
+
+    /// Like [`Self::read`], for open runs. They have a bound of their own, and leave the scan's time to closed runs.
+    pub(crate) async fn read_open(
+        &mut self,
+        (filter, rows_max): (&str, usize),
+        add: RowReader<'_, N>,
+    ) -> Result<bool, Status> {
+        let live = TypeRuns { skips_archive: true, ..self.runs };
+        let mut open = Self::new(live, (self.table, self.columns), rows_max);
+        let is_whole = open.read(&format!("CloseTime IS NULL AND {filter}"), add).await?;
+        (self.seen, self.rows, self.until) = (open.seen, open.rows, Instant::now() + SCAN_TIME);
+        Ok(is_whole)
+    }
+
+    /// Reads the runs that closed in these intervals, the latest first. Returns the number of earlier intervals that
+    /// the bound left incomplete.
+    pub(crate) async fn read_closed(
+        &mut self,
+        intervals: &Intervals,
+        add: RowReader<'_, N>,
+    ) -> Result<usize, Status> {
+        let (mut left, mut at_once) = (intervals.count, 1);
+        while left > 0 {
+            let (first, before) = (left.saturating_sub(at_once), self.rows);
+            if !self.read(&within("CloseTime", &intervals.times(first..left)), add).await? {
+                break;
+            }
+            at_once = if self.rows - before < FEW_ROWS { at_once * GROWTH } else { 1 };
+            left = first;
+        }
+        Ok(left)
+    }
+}

@@ -1,0 +1,146 @@
+//! Charts over time. Positions are percentages, so the server draws without knowing the width.
+
+use std::time::Duration;
+
+use everspan_types::Time;
+use maud::{Markup, html};
+
+use crate::{
+    pieces::{text, time},
+    trends::{Intervals, Percentiles},
+};
+
+/// Share of an interval's width that its bar takes.
+const BAR: f64 = 0.72;
+/// Least height of a bar, in percent.
+const BAR_MIN: f64 = 2.0;
+/// Round durations in seconds, for the middle of an axis. Longer ones are whole days.
+const ROUND_SECONDS: [f64; 28] = [
+    0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.2, 0.5, 1.0, 2.0, 5.0, 10.0, 15.0, 30.0, 60.0,
+    120.0, 300.0, 600.0, 900.0, 1_800.0, 3_600.0, 7_200.0, 10_800.0, 21_600.0, 43_200.0, 86_400.0,
+    172_800.0,
+];
+
+/// An interval that has runs.
+pub(super) struct ChartPoint<V> {
+    pub(super) interval: usize,
+    pub(super) value: V,
+    /// The value in words.
+    pub(super) words: String,
+    /// Address of its runs.
+    pub(super) to: String,
+}
+
+/// What all charts of a page share.
+#[derive(Clone, Copy)]
+pub(super) struct Chart<'c> {
+    pub(super) intervals: &'c Intervals,
+    pub(super) label: &'c str,
+    /// Number of first intervals that lack runs.
+    pub(super) incomplete: usize,
+}
+
+pub(super) fn took(seconds: f64) -> String {
+    time::took(Duration::try_from_secs_f64(seconds).unwrap_or_default())
+}
+
+/// A time at which an interval begins.
+pub(super) fn boundary(at: Time, step: Duration) -> String {
+    match step.as_secs() {
+        86_400.. => time::date(at),
+        _ => format!("{} {}", time::day(at), time::clock_min(at)),
+    }
+}
+
+fn percent(value: f64) -> String {
+    format!("{value:.2}%")
+}
+
+/// The least round number that is at least half of `max`.
+fn round_half(max: usize) -> usize {
+    let rounds = (0..10).flat_map(|power| [1, 2, 3, 4, 5].map(|digit| digit * 10usize.pow(power)));
+    rounds.into_iter().find(|half| half * 2 >= max).unwrap_or(max)
+}
+
+impl Chart<'_> {
+    fn x(&self, intervals: f64) -> String {
+        percent(intervals * 100.0 / self.intervals.count as f64)
+    }
+
+    /// Bars of counts. `class` gives their colour.
+    pub(super) fn bars(&self, points: &[ChartPoint<usize>], class: &str) -> Markup {
+        let half = round_half(points.iter().map(|point| point.value).max().unwrap_or(0));
+        let bar = |point: &ChartPoint<usize>| {
+            let height = (point.value as f64 * 50.0 / half as f64).max(BAR_MIN);
+            let x = self.x(point.interval as f64 + (1.0 - BAR) / 2.0);
+            let (y, height) = (percent(100.0 - height), percent(height));
+            self.link(
+                point,
+                html! { rect class=(class) x=(x) y=(y) width=(self.x(BAR)) height=(height) {} },
+            )
+        };
+        self.frame(
+            [2 * half, half].map(text::number),
+            html! { @for point in points { (bar(point)) } },
+        )
+    }
+
+    /// A dot for each median and a ring for each 95th percentile. Lines join neighbours.
+    pub(super) fn durations(&self, points: &[ChartPoint<Percentiles>]) -> Markup {
+        let max = points.iter().map(|point| point.value.p95).fold(0.0, f64::max);
+        let round = ROUND_SECONDS.into_iter().find(|half| half * 2.0 >= max);
+        let half = round.unwrap_or_else(|| (max / 2.0 / 86_400.0).ceil() * 86_400.0);
+        let x = |point: &ChartPoint<Percentiles>| self.x(point.interval as f64 + 0.5);
+        let y = |seconds: f64| percent(100.0 - seconds * 50.0 / half);
+        let marks = html! {
+            @for pair in points.windows(2).filter(|pair| pair[0].interval + 1 == pair[1].interval) {
+                @let (a, b) = (&pair[0], &pair[1]);
+                line.p95 x1=(x(a)) y1=(y(a.value.p95)) x2=(x(b)) y2=(y(b.value.p95)) {}
+                line.median x1=(x(a)) y1=(y(a.value.median)) x2=(x(b)) y2=(y(b.value.median)) {}
+            }
+            @for point in points {
+                (self.link(point, html! {
+                    circle.p95 cx=(x(point)) cy=(y(point.value.p95)) r="4" {}
+                    circle.median cx=(x(point)) cy=(y(point.value.median)) r="2.5" {}
+                }))
+            }
+        };
+        self.frame([2.0 * half, half].map(took), marks)
+    }
+
+    /// The whole height of an interval leads to its runs.
+    fn link<V>(&self, point: &ChartPoint<V>, marks: Markup) -> Markup {
+        let Intervals { step, .. } = *self.intervals;
+        let from = boundary(self.intervals.start(point.interval), step);
+        let lack = if point.interval < self.incomplete { " (incomplete)" } else { "" };
+        let words = format!("{} from {from}: {}{lack}", time::exactly(step), point.words);
+        html! {
+            a href=(point.to) aria-label=(words) {
+                title { (words) }
+                rect.reach x=(self.x(point.interval as f64)) width=(self.x(1.0)) height="100%" {}
+                (marks)
+            }
+        }
+    }
+
+    fn frame(&self, [top, middle]: [String; 2], marks: Markup) -> Markup {
+        let Intervals { step, count, .. } = *self.intervals;
+        html! {
+            div.chart {
+                p aria-hidden="true" { span { (top) } span { (middle) } span { "0" } }
+                svg role="group" aria-label=(self.label) {
+                    @if self.incomplete > 0 {
+                        rect.unread width=(self.x(self.incomplete as f64)) height="100%" {}
+                    }
+                    @for y in ["0", "50%", "100%"] { line.rule x2="100%" y1=(y) y2=(y) {} }
+                    (marks)
+                }
+                p aria-hidden="true" {
+                    @for number in [0, count / 2, count] {
+                        span { (boundary(self.intervals.start(number), step)) }
+                    }
+                }
+            }
+        }
+    }
+}

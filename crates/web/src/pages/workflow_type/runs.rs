@@ -1,0 +1,279 @@
+//! The runs behind a point or a row of a type's page. Unlike the list of executions, it has archived runs too.
+
+use std::ops::Range;
+
+use actix_web::{HttpResponse, web};
+use everspan_admin_api::TableColumn;
+use everspan_types::Time;
+use maud::{Markup, html};
+use tonic::Status;
+
+use super::{archive_warning, chart::took, warning, with_or_without_archive};
+use crate::{
+    extract::Segments,
+    fetch::tables::{TableScan, TypeRuns, time_in, within},
+    filter::quoted,
+    frame::{Place, Screen},
+    live::{self, View},
+    paths::{self, Address},
+    pieces::{mark::Mark, text, time},
+    problem::Problem,
+    trends::{COMPLETED, FAILED, Intervals, TrendRange, failed_attempts},
+    visit::Visit,
+};
+
+/// Rows of the list.
+const SHOWN_MAX: usize = 100;
+/// Most rows among which it chooses them.
+const READ_MAX: usize = 50_000;
+/// A scan of closed runs splits its range into this many intervals, to read the latest first. A range has whole
+/// minutes, so each has whole seconds.
+const INTERVALS: u32 = 30;
+
+/// Which runs of a range the list has.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(super) enum RunChoice {
+    #[default]
+    Started,
+    Failed,
+    Completed,
+    SlowActivity,
+    FailingActivity,
+}
+
+impl RunChoice {
+    pub(super) fn address(self, (namespace, name): (&str, &str), times: &Range<Time>) -> Address {
+        let which = match self {
+            Self::Started => "started",
+            Self::Failed => "failed",
+            Self::Completed => "completed",
+            Self::SlowActivity => "slow-activity",
+            Self::FailingActivity => "failing-activity",
+        };
+        let [from, until] = [times.start, times.end].map(time::for_field);
+        let address = Address::within(namespace, &["types", name, "runs"]).with("which", which);
+        address.with("from", &from).with("until", &until)
+    }
+
+    /// The filter for its runs.
+    fn filter(self, times: &Range<Time>) -> String {
+        let closed = within("CloseTime", times);
+        let with = |statuses: [&str; 2]| {
+            format!("{closed} AND ExecutionStatus IN ({})", statuses.map(quoted).join(", "))
+        };
+        match self {
+            Self::Started => within("StartTime", times),
+            Self::Failed => with(FAILED),
+            Self::Completed => with(COMPLETED),
+            Self::SlowActivity | Self::FailingActivity => closed.clone(),
+        }
+    }
+
+    fn is_of_activities(self) -> bool {
+        matches!(self, Self::SlowActivity | Self::FailingActivity)
+    }
+}
+
+#[derive(Debug, Default, serde::Deserialize)]
+#[serde(default)]
+pub(super) struct RunsParameters {
+    which: RunChoice,
+    from: String,
+    until: String,
+    activity: String,
+    /// The range of the type's page.
+    range: String,
+}
+
+pub(super) async fn show(
+    Segments([namespace, name]): Segments<2>,
+    params: web::Query<RunsParameters>,
+    visit: Visit,
+) -> HttpResponse {
+    live::show(visit, RunsPage { namespace, name, params: params.into_inner() }).await
+}
+
+/// A run, or one of its activities.
+struct RunRow {
+    id: String,
+    run: String,
+    status: String,
+    start: Option<Time>,
+    seconds: Option<f64>,
+    failed_attempts: usize,
+    /// The list has the highest first.
+    rank: f64,
+}
+
+/// The rows with the highest ranks.
+#[derive(Default)]
+struct TopRows {
+    rows: Vec<RunRow>,
+    count: usize,
+    is_cut: bool,
+}
+
+impl TopRows {
+    fn add(&mut self, row: RunRow) {
+        self.count += 1;
+        let at = self.rows.partition_point(|known| known.rank >= row.rank);
+        self.rows.insert(at, row);
+        self.rows.truncate(SHOWN_MAX);
+    }
+}
+
+struct RunsPage {
+    namespace: String,
+    name: String,
+    params: RunsParameters,
+}
+
+impl View for RunsPage {
+    fn namespace(&self) -> Option<&str> {
+        Some(&self.namespace)
+    }
+
+    async fn render(&mut self, visit: &Visit) -> Result<Screen, Problem> {
+        let intervals = TrendRange::read(&self.params.range).intervals(visit.now);
+        let read = |text: &str, default: Time| match time::from_field(text) {
+            Ok(time) => Ok(time.unwrap_or(default)),
+            Err(why) => Err(Status::invalid_argument(why)),
+        };
+        let whole = intervals.times(0..intervals.count);
+        let times = read(&self.params.from, whole.start)?..read(&self.params.until, whole.end)?;
+        let about = (visit, self.namespace.as_str(), self.name.as_str());
+        let (top, failure) =
+            with_or_without_archive(about, async |runs| self.read(runs, &times).await).await?;
+        Ok(self.draw(&top, (&times, visit.now), failure.as_ref()))
+    }
+}
+
+impl RunsPage {
+    async fn read(&self, runs: TypeRuns<'_>, times: &Range<Time>) -> Result<TopRows, Status> {
+        let (which, mut top) = (self.params.which, TopRows::default());
+        let mut add = |columns: &[TableColumn; 7], row: usize| {
+            let [id, run, name, status, start, duration, attempts] = columns;
+            if which.is_of_activities() && name.text(row) != Some(&self.params.activity) {
+                return;
+            }
+            let [id, run, status] =
+                [id, run, status].map(|c| c.text(row).unwrap_or_default().to_owned());
+            let (start, seconds) = (time_in(start, row), duration.double(row));
+            let failed_attempts = failed_attempts(&status, attempts.integer(row));
+            let rank = match which {
+                RunChoice::Started | RunChoice::Failed => start.map(|at| at.as_nanos() as f64),
+                RunChoice::Completed => seconds,
+                RunChoice::SlowActivity => seconds.filter(|_| status == "Completed"),
+                RunChoice::FailingActivity => {
+                    (failed_attempts > 0).then_some(failed_attempts as f64)
+                }
+            };
+            if let Some(rank) = rank {
+                top.add(RunRow { id, run, status, start, seconds, failed_attempts, rank });
+            }
+        };
+        // Workflows have no attempts. Another integer takes the place, and nothing shows it.
+        let (table, last) = if which.is_of_activities() {
+            ("activities", "attempts")
+        } else {
+            ("workflows", "history_length")
+        };
+        let columns = ["workflow_id", "run_id", "type", "status", "start_time", "duration", last];
+        let mut scan = TableScan::new(runs, (table, columns), READ_MAX);
+        let is_cut = if which.is_of_activities() {
+            let (step, count) = (times.end.since(times.start) / INTERVALS, INTERVALS as usize);
+            scan.read_closed(&Intervals { from: times.start, step, count }, &mut add).await? > 0
+        } else {
+            !scan.read(&which.filter(times), &mut add).await?
+        };
+        Ok(TopRows { is_cut, ..top })
+    }
+
+    fn draw(
+        &self,
+        top: &TopRows,
+        (times, now): (&Range<Time>, Time),
+        failure: Option<&Status>,
+    ) -> Screen {
+        let RunsParameters { which, activity, range, .. } = &self.params;
+        let (title, order) = match which {
+            RunChoice::Started => ("Runs that started".into(), "the latest first"),
+            RunChoice::Failed => ("Runs that failed".into(), "the latest start first"),
+            RunChoice::Completed => ("Runs that completed".into(), "the slowest first"),
+            RunChoice::SlowActivity => {
+                (format!("Runs in which {activity} completed"), "the slowest first")
+            }
+            RunChoice::FailingActivity => {
+                (format!("Runs in which {activity} failed"), "the most failed attempts first")
+            }
+        };
+        let list = Address::within(&self.namespace, &["workflows"]);
+        let filter = format!("WorkflowType = {} AND {}", quoted(&self.name), which.filter(times));
+        let back = paths::workflow_type(&self.namespace, &self.name).with("range", range);
+        let moment = |at| {
+            html! {
+                time datetime=(time::iso(at)) { span { (time::date(at)) " " (time::clock_min(at)) } span {} }
+            }
+        };
+        let main = html! {
+            div.head {
+                div {
+                    p { a.link href=(list.clone().get()) { "Executions" } " / " a href=(back.get()) { (self.name) } }
+                    h1.title { (title) }
+                    p { "From " (moment(times.start)) " until " (moment(times.end)) " UTC, " (order) }
+                }
+                @if !which.is_of_activities() {
+                    a.button href=(list.with("query", &filter).get()) { "Filter the live ones" }
+                }
+            }
+            (archive_warning(failure))
+            @if top.is_cut { (warning("The search was cut off. The list has only some of the latest runs.")) }
+            @if top.rows.is_empty() {
+                section { div.note { p { b { "No run matches" } } } }
+            } @else {
+                table."list runs" {
+                    thead {
+                        tr {
+                            th.icon { span.hide { "State" } }
+                            th { "ID" }
+                            th.what { @if which.is_of_activities() { "Status of the activity" } @else { "Status" } }
+                            th."when n" { "Started" }
+                            th."took n" { "Duration" }
+                        }
+                    }
+                    tbody { @for row in &top.rows { (self.row(row, now)) } }
+                }
+                p.pages { span { (top.rows.len()) " of " (text::number(top.count)) @if top.is_cut { " or more" } } }
+            }
+        };
+        Screen::new(&title, Place::Executions, main)
+    }
+
+    fn row(&self, row: &RunRow, now: Time) -> Markup {
+        let (mark, status) = match row.status.as_str() {
+            "Running" => (Mark::Waits, "Running"),
+            "Paused" => (Mark::Paused, "Paused"),
+            "Completed" => (Mark::Completed, "Completed"),
+            "ContinuedAsNew" => (Mark::Completed, "Continued as new"),
+            "Failed" => (Mark::Failed, "Failed"),
+            "TimedOut" => (Mark::Failed, "Timed out"),
+            "Canceled" => (Mark::Ended, "Cancelled"),
+            other => (Mark::Ended, other),
+        };
+        html! {
+            tr {
+                td.icon { (mark.silent()) }
+                td.lead { a href=(paths::run(&self.namespace, &row.id, &row.run, "")) { (text::id(&row.id)) } }
+                td.sub.fail[mark == Mark::Failed] {
+                    (status)
+                    @if self.params.which.is_of_activities() && row.failed_attempts > 0 {
+                        " after " (text::many(row.failed_attempts, "failed attempt"))
+                    }
+                }
+                td."n up soft" { @if let Some(start) = row.start { (time::moment(start, now)) } }
+                td."n end" { @if let Some(seconds) = row.seconds { (took(seconds)) } }
+            }
+        }
+    }
+}

@@ -1,0 +1,212 @@
+//! The figures of a workflow type over time, and those of its activities.
+
+use std::{collections::BTreeMap, ops::Range, time::Duration};
+
+use everspan_types::Time;
+
+const HOUR: u64 = 3_600;
+const DAY: u64 = 24 * HOUR;
+/// Statuses that count as failures, as in the lists' tab "Failed".
+pub(crate) const FAILED: [&str; 2] = ["Failed", "TimedOut"];
+/// Statuses whose durations count.
+pub(crate) const COMPLETED: [&str; 2] = ["Completed", "ContinuedAsNew"];
+
+/// A range of time that readers can choose.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct TrendRange {
+    /// Its name in addresses.
+    pub(crate) name: &'static str,
+    pub(crate) label: &'static str,
+    step_seconds: u64,
+    /// Even, so that the axis has a label in its middle.
+    steps: usize,
+}
+
+pub(crate) const RANGES: [TrendRange; 5] = [
+    TrendRange { name: "hour", label: "Last hour", step_seconds: 120, steps: 30 },
+    TrendRange { name: "day", label: "24 hours", step_seconds: HOUR, steps: 24 },
+    TrendRange { name: "week", label: "7 days", step_seconds: 6 * HOUR, steps: 28 },
+    TrendRange { name: "month", label: "30 days", step_seconds: DAY, steps: 30 },
+    TrendRange { name: "year", label: "Year", step_seconds: 14 * DAY, steps: 26 },
+];
+
+impl TrendRange {
+    /// The range with this name, or 24 hours.
+    pub(crate) fn read(name: &str) -> Self {
+        RANGES.into_iter().find(|range| range.name == name).unwrap_or(RANGES[1])
+    }
+
+    /// Its intervals. They begin at round times, and the last one has `now`.
+    pub(crate) fn intervals(self, now: Time) -> Intervals {
+        let step = self.step_seconds * 1_000_000_000;
+        let first = (now.as_nanos() / step + 1).saturating_sub(self.steps as u64);
+        let step_time = Duration::from_nanos(step);
+        Intervals { from: Time::from_nanos(first * step), step: step_time, count: self.steps }
+    }
+}
+
+/// Equal intervals of time, one after the other.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Intervals {
+    pub(crate) from: Time,
+    pub(crate) step: Duration,
+    pub(crate) count: usize,
+}
+
+impl Intervals {
+    /// When an interval begins.
+    pub(crate) fn start(&self, number: usize) -> Time {
+        self.from + self.step * number as u32
+    }
+
+    /// The times of some intervals.
+    pub(crate) fn times(&self, numbers: Range<usize>) -> Range<Time> {
+        self.start(numbers.start)..self.start(numbers.end)
+    }
+
+    pub(crate) fn number_of(&self, time: Time) -> Option<usize> {
+        let number = (time.since(self.from).as_nanos() / self.step.as_nanos()) as usize;
+        (time >= self.from && number < self.count).then_some(number)
+    }
+}
+
+/// The median and the 95th percentile of durations, in seconds.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) struct Percentiles {
+    pub(crate) median: f64,
+    pub(crate) p95: f64,
+}
+
+impl Percentiles {
+    /// Interpolates as `everspan sql` does. `None` without durations.
+    pub(crate) fn of(seconds: impl IntoIterator<Item = f64>) -> Option<Self> {
+        let mut sorted: Vec<f64> = seconds.into_iter().map(|s| s.max(0.0)).collect();
+        sorted.sort_unstable_by(f64::total_cmp);
+        let last = sorted.len().checked_sub(1)? as f64;
+        let at = |part: f64| {
+            let rank = part * last;
+            let (low, high) = (sorted[rank.floor() as usize], sorted[rank.ceil() as usize]);
+            low + (high - low) * rank.fract()
+        };
+        Some(Self { median: at(0.5), p95: at(0.95) })
+    }
+}
+
+/// The runs that started or closed in one interval.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct IntervalRuns {
+    pub(crate) started: usize,
+    pub(crate) closed: usize,
+    pub(crate) failed: usize,
+    /// Durations of those that completed, in seconds.
+    pub(crate) seconds: Vec<f64>,
+}
+
+/// The runs of a type over time.
+#[derive(Debug)]
+pub(crate) struct Trend {
+    pub(crate) intervals: Intervals,
+    pub(crate) runs: Vec<IntervalRuns>,
+    /// Number of runs that were read.
+    pub(crate) read: usize,
+    /// The first intervals, which lack closed runs. They lack starts, too.
+    pub(crate) lacks_closes: usize,
+    /// The first intervals, which lack starts.
+    pub(crate) lacks_starts: usize,
+}
+
+impl Trend {
+    pub(crate) fn new(intervals: Intervals) -> Self {
+        let runs = vec![IntervalRuns::default(); intervals.count];
+        Self { intervals, runs, read: 0, lacks_closes: 0, lacks_starts: 0 }
+    }
+
+    pub(crate) fn add(&mut self, status: &str, start: Time, close: Option<(Time, f64)>) {
+        self.read += 1;
+        if let Some(number) = self.intervals.number_of(start) {
+            self.runs[number].started += 1;
+        }
+        let Some((close, seconds)) = close else { return };
+        if let Some(number) = self.intervals.number_of(close) {
+            let runs = &mut self.runs[number];
+            runs.closed += 1;
+            runs.failed += usize::from(FAILED.contains(&status));
+            runs.seconds.extend(COMPLETED.contains(&status).then_some(seconds));
+        }
+    }
+
+    pub(crate) fn sum(&self, of: fn(&IntervalRuns) -> usize) -> usize {
+        self.runs.iter().map(of).sum()
+    }
+}
+
+/// The attempts of an activity that failed or timed out.
+pub(crate) fn failed_attempts(status: &str, attempts: Option<i64>) -> usize {
+    let retried = usize::try_from(attempts.unwrap_or(0).saturating_sub(1)).unwrap_or(0);
+    retried + usize::from(FAILED.contains(&status))
+}
+
+/// The activities of one type.
+#[derive(Debug, Default)]
+pub(crate) struct ActivityFigures {
+    pub(crate) count: usize,
+    /// Those that failed for good.
+    pub(crate) failed: usize,
+    pub(crate) failed_attempts: usize,
+    /// The first message of a failure that was read, which is a recent one.
+    pub(crate) message: String,
+    /// Durations of those that completed, in seconds.
+    pub(crate) seconds: Vec<f64>,
+}
+
+/// The activities of a workflow type, by their type.
+#[derive(Debug, Default)]
+pub(crate) struct ActivityRanking {
+    pub(crate) types: BTreeMap<String, ActivityFigures>,
+    /// True if only those of the latest runs were read.
+    pub(crate) is_sample: bool,
+}
+
+impl ActivityRanking {
+    /// The types with completed activities, the highest 95th percentile first.
+    pub(crate) fn slowest(&self) -> Vec<(&str, &ActivityFigures, Percentiles)> {
+        let timed = self.types.iter().filter_map(|(name, figures)| {
+            Some((name.as_str(), figures, Percentiles::of(figures.seconds.iter().copied())?))
+        });
+        let mut timed: Vec<_> = timed.collect();
+        timed.sort_by(|a, b| b.2.p95.total_cmp(&a.2.p95));
+        timed
+    }
+
+    /// The types with failed attempts, the most first.
+    pub(crate) fn most_failing(&self) -> Vec<(&str, &ActivityFigures)> {
+        let failing = self.types.iter().filter(|(_, figures)| figures.failed_attempts > 0);
+        let mut failing: Vec<_> = failing.map(|(name, figures)| (name.as_str(), figures)).collect();
+        failing.sort_by_key(|(_, figures)| std::cmp::Reverse(figures.failed_attempts));
+        failing
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_run_starts_in_one_interval_and_fails_in_another() {
+        let now = Time::from_millis(1_797_938_009_377);
+        let mut trend = Trend::new(TrendRange::read("day").intervals(now));
+        let (hour, first) = (Duration::from_secs(HOUR), trend.intervals.from);
+        trend.add("Failed", now - hour, Some((now, 3_600.0)));
+        trend.add("Completed", first - hour, Some((first, 3_600.0)));
+        let (earlier, last) = (&trend.runs[22], &trend.runs[23]);
+        assert_eq!((earlier.started, earlier.failed, last.started, last.failed), (1, 0, 0, 1));
+        assert_eq!((trend.sum(|runs| runs.started), trend.runs[0].seconds.len()), (1, 1));
+    }
+
+    #[test]
+    fn percentiles_interpolate() {
+        let found = Percentiles::of((0..=10).map(|n| f64::from(n) * 2.0));
+        assert_eq!(found, Some(Percentiles { median: 10.0, p95: 19.0 }));
+        assert_eq!(Percentiles::of([]), None);
+    }
+}
