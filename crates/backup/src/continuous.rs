@@ -15,6 +15,7 @@ mod bases;
 mod context;
 mod coordinator;
 mod cut;
+mod divergence;
 mod early_cuts;
 mod metrics;
 mod questions;

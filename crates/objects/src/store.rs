@@ -27,7 +27,8 @@ const NAME_BYTES_MAX: usize = 512;
 /// The objects below one URL. Cloning is cheap. Every request ends within a bounded time.
 ///
 /// A name has letters, digits, `.`, `-`, `_`, `=` and `+` between slashes, and no part of it begins with a dot. Any
-/// other is [`StoreError::Invalid`]. A missing bucket or directory is [`StoreError::Unavailable`], never an empty store.
+/// other is [`StoreError::Invalid`]. A missing bucket or directory is [`StoreError::Unavailable`], never an empty
+/// store.
 #[derive(Clone)]
 pub struct ObjectStore(Arc<OpenStore>);
 
@@ -223,6 +224,17 @@ impl ObjectStore {
         check_name(name)?;
         let own_name = name.to_owned();
         self.with_keys(name, move |keys, _| seal(&own_name, &body, keys.first())).await
+    }
+
+    /// The IDs of the keys that the key file has now.
+    ///
+    /// # Errors
+    /// [`StoreError::Invalid`] if the file cannot be read.
+    pub async fn key_ids(&self) -> Result<Vec<String>, StoreError> {
+        self.with_keys("the key file", |keys, _| {
+            Ok(keys.iter().map(|k| k.id.to_string()).collect())
+        })
+        .await
     }
 
     /// Runs `work` off the runtime's threads, with the present keys and `allows_unencrypted`.

@@ -43,10 +43,18 @@ pub(super) async fn attach(
         Err(error) => return Err(error.into()),
     };
     let ours = writes.filter(|writes| writes.timeline == newest.timeline);
-    if ours.is_some_and(|ours| ours.epoch < newest.epoch) {
-        return Ok(Attachment::Succeeded);
-    }
     let is_own = newest.writer.cluster_id == writer.cluster_id;
+    if ours.is_some_and(|ours| ours.epoch < newest.epoch) {
+        let reason = format!(
+            "the store has changes that this cluster lacks, written at {:?}: this cluster's data is a copy, or \
+             went back in time",
+            newest.writer.address
+        );
+        return Ok(match is_own {
+            true => Attachment::Blocked { newest: Manifest { number, ..newest }, reason },
+            false => Attachment::Succeeded,
+        });
+    }
     // Standbys may have applied a manifest that is gone now, so no other gets its number.
     let known = known.filter(|known| known.timeline == newest.timeline);
     let number = known.map_or(number, |known| known.number.max(number));

@@ -21,6 +21,7 @@ use super::{
     bases::BaseCopies,
     context::{Context, CoordinatorView, RoundError},
     cut::Cutter,
+    divergence::{DIVERGED_EPOCH, diverged_shard},
     metrics::{self, FailedWork, ObjectKind},
     shipping::Shipper,
     upkeep::{Loss, Upkeep},
@@ -324,6 +325,18 @@ impl Coordinator {
         self.set_writes(Some(TimelineEpoch { timeline: last.timeline, epoch: last.epoch })).await
     }
 
+    /// Keeps the cluster blocked also after its logs have freed the evidence.
+    async fn record_divergence(
+        &mut self,
+        timeline: Uuid,
+        shard: ShardId,
+    ) -> Result<(), RoundError> {
+        info!(%shard, "the newest manifest names an entry that this shard's log never had");
+        self.set_writes(Some(TimelineEpoch { timeline, epoch: DIVERGED_EPOCH })).await?;
+        self.detach();
+        Err(RoundError::Overtaken)
+    }
+
     async fn set_writes(&self, writes: Option<TimelineEpoch>) -> Result<(), RoundError> {
         let after = ClusterRole::Primary { writes };
         match self.role() {
@@ -348,6 +361,12 @@ impl Coordinator {
         let must_hold = progress.has_news() || self.bases.has_copied() || number.is_some();
         let cut = self.cutter.cut(&context, last.as_ref(), must_hold).await;
         let cut = cut.map_err(RoundError::Void)?;
+        let snapshot = context.placement.meta.snapshot().clone();
+        if let Some(last) = &last
+            && let Some(shard) = diverged_shard(last, &cut, &snapshot)
+        {
+            return self.record_divergence(last.timeline, shard).await;
+        }
         self.bases.finish(progress, &cut.survey);
         let stored = self.meta.clone().filter(|(_, rows)| *rows == cut.meta).map(|(name, _)| name);
         if let Some(last) = last.as_ref().filter(|last| stored.as_ref() == Some(&last.meta))

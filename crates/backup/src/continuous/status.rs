@@ -3,6 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use everspan_admin_api::BackupStatus;
+use everspan_meta::ClusterRole;
 use everspan_placement::Placement;
 use everspan_types::Time;
 use futures::future::join_all;
@@ -19,6 +20,8 @@ const REPORT_MAX: Duration = Duration::from_secs(1);
 const AGE_MAX: Duration = Duration::from_secs(15);
 /// That age, in rounds.
 const AGE_ROUNDS_MAX: u32 = 3;
+/// Time in which a working store takes the withdrawal of an offer.
+const WITHDRAWAL_MAX: Duration = Duration::from_secs(2);
 /// Longest time between two announcements.
 const ANNOUNCE_INTERVAL_MAX: Duration = Duration::from_secs(5);
 
@@ -107,6 +110,11 @@ pub(super) async fn describe(context: &Context) -> BackupStatus {
     }
 }
 
+fn is_hand_over_overdue(role: &ClusterRole) -> bool {
+    matches!(role, ClusterRole::HandingOver { until, .. }
+        if everspan_clock::now().since(*until) > WITHDRAWAL_MAX)
+}
+
 fn state(
     context: &Context,
     view: &CoordinatorView,
@@ -119,6 +127,8 @@ fn state(
         ("waiting-for-upgrade", "the backup begins once all nodes run this release".into())
     } else if context.is_restoring() {
         ("restoring", "the backup waits until the restore of this cluster is complete".into())
+    } else if is_hand_over_overdue(&context.placement.meta.snapshot().role) {
+        ("behind", "the hand-over waits for the store, and no cluster takes changes".into())
     } else if !context.writing_role().is_some_and(|role| role.takes_changes()) {
         ("paused", format!("the cluster's role is {role}, and only a primary writes"))
     } else if let Some(reason) = &view.blocked {

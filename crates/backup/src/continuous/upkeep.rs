@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use everspan_objects::ObjectStore;
+use everspan_objects::{ObjectStore, StoreError};
 use everspan_timeline::{Expiry, Manifest, names};
 use tokio::{sync::mpsc, time::Instant};
 use tracing::warn;
@@ -48,6 +48,8 @@ pub(super) struct Upkeep {
     next_manifest: u64,
     /// The oldest moment at the end of the last expiry.
     expired_before: u64,
+    /// The keys with which the oldest base was last read.
+    checked_keys: Vec<String>,
 }
 
 impl Upkeep {
@@ -57,7 +59,16 @@ impl Upkeep {
         losses: mpsc::Sender<Loss>,
     ) -> Self {
         let timeline = Timeline::new(store.clone());
-        Self { context, store, timeline, losses, next_base: 0, next_manifest: 0, expired_before: 0 }
+        Self {
+            context,
+            store,
+            timeline,
+            losses,
+            next_base: 0,
+            next_manifest: 0,
+            expired_before: 0,
+            checked_keys: Vec::new(),
+        }
     }
 
     pub(super) async fn run(mut self) {
@@ -106,11 +117,35 @@ impl Upkeep {
             self.context.view.lock().can_fence = Some(can_fence);
         }
         match self.timeline.meta_rows(last).await {
-            Err(MomentError::Fault(_)) => self.report(Loss::Meta(last.meta.clone())).await,
+            Err(MomentError::Fault(_) | MomentError::Store(StoreError::Invalid(_))) => {
+                self.report(Loss::Meta(last.meta.clone())).await;
+            }
             other => drop(other?),
         }
+        self.check_keys(last).await?;
         self.check_bases(last).await?;
         self.check_changes(last).await
+    }
+
+    /// Reports the bases whose key has left the key file. Keys leave oldest first, so it stops at a base that it can
+    /// read, and reads none while the keys stay the same.
+    async fn check_keys(&mut self, last: &Manifest) -> Result<(), MomentError> {
+        let keys = self.store.key_ids().await?;
+        if keys == self.checked_keys {
+            return Ok(());
+        }
+        let bases = last.shards.iter().filter_map(|at| at.base.as_ref());
+        let mut bases: Vec<_> = bases.filter(|base| base.parts > 0).collect();
+        bases.sort_by_key(|base| base.began_at);
+        for base in bases {
+            match self.store.get(&names::base_part(&base.name, 0)).await {
+                Ok(_) => break,
+                Err(error @ StoreError::Unavailable(_)) => return Err(error.into()),
+                Err(_) => self.report(Loss::Base(base.name.clone())).await,
+            }
+        }
+        self.checked_keys = keys;
+        Ok(())
     }
 
     async fn check_bases(&mut self, last: &Manifest) -> Result<(), MomentError> {
@@ -149,6 +184,9 @@ impl Upkeep {
             }
             let (lost, previous) = match self.timeline.manifest(number).await {
                 Err(MomentError::Fault(fault)) => (Some(fault.object), 0),
+                Err(MomentError::Store(StoreError::Invalid(_))) => {
+                    (Some(names::manifest(number)), 0)
+                }
                 Err(error) => return Err(error),
                 Ok(_) if number == first => (None, 0),
                 Ok(manifest) => {
