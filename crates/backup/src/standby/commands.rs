@@ -137,7 +137,10 @@ impl StandbyService {
             }
             let reply = match request.without_fencing {
                 true => self.promote_without_fencing().await?,
-                false => self.promote_with_fencing(request.accept_loss).await?,
+                false => match self.promote_with_fencing(request.accept_loss).await {
+                    Err(error) => return Err(self.with_further_standby(error).await),
+                    Ok(reply) => reply,
+                },
             };
             self.placement.settle_role().await.map_err(|error| {
                 Error::unavailable(format!(
@@ -146,6 +149,23 @@ impl StandbyService {
             })?;
             Ok(reply)
         })
+    }
+
+    /// Adds a better choice to the refusal of a standby that cannot follow.
+    async fn with_further_standby(&self, error: Error) -> Error {
+        let role = self.role();
+        let (Error::FailedPrecondition(what), Some(store)) = (&error, self.backup.store()) else {
+            return error;
+        };
+        if promoted(&role).problem.is_empty() {
+            return error;
+        }
+        let read = timeout(OPTIONAL_READ_MAX, StandbyRecord::read_all(store, self.me())).await;
+        let others = read.ok().and_then(Result::ok).unwrap_or_default();
+        match PromoteOrder::further_standby(&role, &others) {
+            Some(advice) => Error::FailedPrecondition(format!("{what}. {advice}")),
+            None => error,
+        }
     }
 
     async fn promote_with_fencing(&self, accepts_loss: bool) -> Result<Promoted> {
@@ -170,6 +190,14 @@ impl StandbyService {
                     last = role
                 }
                 _ => {
+                    if let Ok(Some(later)) = list_head(&Timeline::new(store.clone())).await
+                        && later.newest.epoch > head.newest.epoch
+                    {
+                        return Err(Error::FailedPrecondition(format!(
+                            "{} has become the primary meanwhile, and this cluster stays a standby",
+                            cluster_of(&later.newest.writer)
+                        )));
+                    }
                     let problem = promoted(&role).problem;
                     if !accepts_loss && !problem.is_empty() {
                         return Err(Error::FailedPrecondition(format!(

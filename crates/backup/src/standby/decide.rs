@@ -236,6 +236,9 @@ fn follow(
             promote(Some(Promotion { claim: None, chases: promotion.chases + 1, ..promotion }))
         };
     }
+    if promotion.is_some_and(|promotion| head.newest.epoch > promotion.epoch) {
+        return promote(None);
+    }
     let is_whole = applied > 0 && progress.applying.is_none();
     let is_far_enough = is_whole
         && promotion.is_some_and(|p| p.chases >= CHASES_MAX || !progress.problem.is_empty());
@@ -257,6 +260,7 @@ fn follow(
         accepts_loss: false,
         chases: 0,
         claim: None,
+        epoch: head.newest.epoch,
     });
     match promotion.or(offered) {
         Some(promotion) => promote(Some(Promotion { claim: Some(head.claim()), ..promotion })),

@@ -110,11 +110,23 @@ impl PromoteOrder {
         let until = self.now + PROMOTION_MAX;
         let claim = progress.promotion.and_then(|promotion| promotion.claim);
         Ok(changed(role, |progress| {
-            progress.promotion =
-                Some(Promotion { until, accepts_loss: self.accepts_loss, chases: 0, claim });
+            let (accepts_loss, epoch) = (self.accepts_loss, head.newest.epoch);
+            progress.promotion = Some(Promotion { until, accepts_loss, chases: 0, claim, epoch });
             // The standby tries once more to get further.
             progress.problem.clear();
         }))
+    }
+
+    /// Names the standby with the newest moment, if that is newer than this one's.
+    pub(super) fn further_standby(role: &ClusterRole, others: &[StandbyRecord]) -> Option<String> {
+        let ClusterRole::Standby { timeline, applied, taken_at, .. } = role else { return None };
+        let further = others.iter().filter(|r| r.timeline == *timeline && r.applied > *applied);
+        let best = further.max_by_key(|record| record.applied)?;
+        Some(format!(
+            "The standby {} has a moment that is {} s newer: promote that one if it works",
+            named(&best.cluster),
+            best.taken_at.since(*taken_at).as_secs()
+        ))
     }
 
     /// The role after a promotion that writes nothing to the store.

@@ -111,6 +111,8 @@ pub struct Promotion {
     pub chases: u32,
     /// While this is set, no row changes. It ends only once a manifest has its number.
     pub claim: Option<TakeOverClaim>,
+    /// The newest epoch when it began. It gives up if another cluster begins a later one.
+    pub epoch: u64,
 }
 
 /// The manifest by which a standby takes over.
@@ -270,7 +272,11 @@ impl Meta {
             _ => after.takes_changes().then(BTreeSet::new),
         };
         snapshot.role_number += u64::from(before.takes_changes() != after.takes_changes());
+        let is_primary = after.takes_changes();
         snapshot.role = after;
+        if is_primary && let ClusterRole::Standby { primary, .. } = before {
+            self.inherit_archives(primary.cluster_id, &mut batch);
+        }
         self.put_role(&mut batch, |following| {
             if let Some(own_keys) = own_keys {
                 following.own_keys = own_keys;
