@@ -9,6 +9,8 @@ use everspan_client::connect::NodeArgs;
 use everspan_client::connect::{self, user_message};
 use everspan_client::output::{cells, say, table};
 
+use crate::backup::progress::inform;
+
 /// Flags of `everspan keys`.
 #[derive(Debug, Args)]
 pub(crate) struct KeysArgs {
@@ -93,6 +95,9 @@ async fn command(args: &KeysArgs) -> Result<(), String> {
         KeysCommand::Revoke { id } => {
             let request = RevokeApiKeyRequest { id: id.clone() };
             client.revoke_api_key(request).await.map_err(user_message)?;
+            if let Some(reason) = crate::role::refusal_reason(&mut client).await {
+                inform(&format!("The key is revoked only here, because {reason}."));
+            }
         }
     }
     Ok(())

@@ -9,10 +9,13 @@ use everspan_client::connect::{Client, NodeArgs};
 use serde::Serialize;
 use tonic::{Code, Status};
 
-use crate::backup::{
-    progress::{BackupProgress, megabytes},
-    show,
-    source::{BackupSource, SourceArgs, SourceSummary},
+use crate::{
+    backup::{
+        progress::{BackupProgress, megabytes},
+        show,
+        source::{BackupSource, SourceArgs, SourceSummary},
+    },
+    role,
 };
 
 /// Flags of `everspan cluster restore`.
@@ -113,14 +116,15 @@ pub(crate) async fn restore(
         return Ok(());
     }
     // The check may take long, so a wrong address is reported first.
-    let client = node.connect(true).await.map_err(|e| e.to_string())?;
+    let mut client = node.connect(true).await.map_err(|e| e.to_string())?;
     let source = BackupSource::open(&args.source, is_json).await?;
     source.announce();
-    let is_new = source.restore(client, args.frozen, is_json).await?;
+    let is_new = source.restore(client.clone(), args.frozen, is_json).await?;
+    let is_frozen = role::is_frozen(&mut client).await.unwrap_or(args.frozen && is_new);
     let result = RestoreResult { backup: source.summary(), was_restored_before: !is_new };
     show(is_json, &result, || {
         let what = if is_new { "restored" } else { "had already been restored here" };
-        let frozen = if args.frozen && is_new { FROZEN } else { "" };
+        let frozen = if is_frozen { FROZEN } else { "" };
         format!("{what}: {}{frozen}{RESTART_WORKERS}", source.described())
     });
     Ok(())

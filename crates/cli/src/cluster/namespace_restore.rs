@@ -20,6 +20,7 @@ use crate::{
         progress::{BackupProgress, inform},
         source::{BackupSource, SourceArgs},
     },
+    role::refusal_reason,
     scratch::{ScratchArgs, ScratchError, ScratchNode},
 };
 
@@ -53,6 +54,8 @@ pub(crate) enum NamespaceError {
     /// The backup cannot be read, or the scratch node does not take it.
     #[error("{0}")]
     Backup(String),
+    #[error("{0}")]
+    NoPrimary(String),
     #[error(transparent)]
     Connect(#[from] ConnectError),
     #[error(transparent)]
@@ -76,6 +79,9 @@ pub(crate) async fn restore(
     args: &NamespaceArgs,
     is_json: bool,
 ) -> Result<(), NamespaceError> {
+    if let Some(reason) = refusal_reason(&mut node.connect(false).await?).await {
+        return Err(NamespaceError::NoPrimary(reason));
+    }
     let to = node.access_with(0, KeyUse::Released).await?;
     let source = BackupSource::open(source, is_json).await.map_err(NamespaceError::Backup)?;
     let order = RestoreOrder {

@@ -12,6 +12,7 @@ use everspan_client::{
     output::{cells, table},
     terminal::escape,
 };
+use everspan_types::duration;
 use tonic::Status;
 
 /// Flags of `everspan cluster promote`.
@@ -31,10 +32,15 @@ pub(crate) struct SwitchOverArgs {
     /// Cluster ID, name or address of the standby, if there are several
     #[arg(long, value_name = "STANDBY")]
     to: Option<String>,
-    /// Serve again if the standby has not taken over after so many seconds
-    #[arg(long, value_name = "SECONDS", default_value_t = 8)]
-    #[arg(value_parser = clap::value_parser!(u32).range(1..=300))]
+    /// Serve again if the standby has not taken over after this time, from 1s to 5m
+    #[arg(long, value_name = "DURATION", default_value = "8s", value_parser = whole_seconds)]
     timeout: u32,
+}
+
+fn whole_seconds(text: &str) -> Result<u32, String> {
+    let seconds = duration::flag(text).map_err(|e| e.to_string())?.as_secs();
+    let seconds = u32::try_from(seconds).ok().filter(|seconds| (1..=300).contains(seconds));
+    seconds.ok_or_else(|| "it must be from 1s to 5m".into())
 }
 
 /// The outcome of `everspan cluster unshipped`.
