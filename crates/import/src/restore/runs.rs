@@ -6,6 +6,7 @@ use everspan_admin_api::{ImportDescription, ImportOrder, ImportStage, ImportStep
 use everspan_execution::{State, import};
 use everspan_proto::{
     common::WorkflowExecution, enums::CallbackState, workflow::WorkflowExecutionInfo,
+    workflowservice::DescribeWorkflowExecutionResponse,
 };
 use everspan_types::{Limits, RunId, Time};
 use prost::Message;
@@ -47,11 +48,12 @@ impl Copying<'_> {
                     self.record(|report| report.expired_runs += u64::from(wants_latest));
                     return Ok(());
                 }
-                if self.is_latest(&run).await? != wants_latest {
+                let latest = self.description_if_latest(&run).await?;
+                if latest.is_some() != wants_latest {
                     has_earlier.set(true);
                     return Ok(());
                 }
-                self.leave_out_if_failed(&run, self.copy_closed(&run).await)
+                self.leave_out_if_failed(&run, self.copy_closed(&run, latest).await)
             };
             if is_complete.get() && (wants_latest || has_earlier.get()) {
                 selected.for_each(self.from, CLOSED, &closed).await?;
@@ -80,10 +82,14 @@ impl Copying<'_> {
         Ok(None)
     }
 
-    async fn is_latest(&self, run: &WorkflowExecution) -> Result<bool> {
+    async fn description_if_latest(
+        &self,
+        run: &WorkflowExecution,
+    ) -> Result<Option<DescribeWorkflowExecutionResponse>> {
         let latest = found(self.from.describe(&run.workflow_id, "").await)?;
-        let latest = latest.and_then(|latest| latest.workflow_execution_info?.execution);
-        Ok(latest.as_ref() == Some(run))
+        Ok(latest.filter(|latest| {
+            latest.workflow_execution_info.as_ref().and_then(|i| i.execution.as_ref()) == Some(run)
+        }))
     }
 
     /// The copy of a run, and whether it still needs events.
@@ -92,15 +98,25 @@ impl Copying<'_> {
         Ok((on_target, !on_target.is_here || on_target.stage() == ImportStage::Arriving))
     }
 
-    async fn copy_closed(&self, run: &WorkflowExecution) -> Result<()> {
+    /// The latest run of a workflow ID comes with its description: only that has the ID of the request that started it.
+    async fn copy_closed(
+        &self,
+        run: &WorkflowExecution,
+        description: Option<DescribeWorkflowExecutionResponse>,
+    ) -> Result<()> {
         let copy = self.renaming.copy_of(run);
         let (on_target, is_incomplete) = self.find_copy(&copy).await?;
-        if is_incomplete {
+        if is_incomplete || on_target.stage() == ImportStage::Ready {
             let copied = self.copy_history(run, on_target, true).await;
             if copied.as_ref().is_err_and(Error::is_definite) {
                 self.to.order(&copy, ImportOrder::Discard).await?;
             }
             copied?;
+            if let Some(description) = description {
+                let description = description.encode_to_vec().into();
+                let step = ImportDescription { description, parent_run_id: String::new() };
+                self.to.import(&copy, ImportStep::Description(step)).await?;
+            }
             self.to.order(&copy, ImportOrder::Keep).await?;
         }
         self.record(|report| report.closed_runs += 1);
