@@ -6,7 +6,6 @@ import asyncio
 import json
 import os
 import pathlib
-import subprocess
 import uuid
 
 import pytest
@@ -22,6 +21,7 @@ from temporalio.client import Client, WorkflowExecutionStatus
 from temporalio.worker import UnsandboxedWorkflowRunner, Worker
 
 import harness
+from cluster_commands import everspan, works
 from nodes import PATIENCE, until
 from nodes import cluster as make
 from starts import Load
@@ -76,19 +76,6 @@ class Player:
     def go(self) -> None:
         """Lets it play."""
         self.may_go = True
-
-
-def everspan(address: str, *arguments: str) -> subprocess.CompletedProcess[str]:
-    """What `everspan cluster` says."""
-    command = [str(harness.binary()), "cluster", "--address", address, *arguments]
-    return subprocess.run(command, capture_output=True, text=True, timeout=PATIENCE, check=False)
-
-
-def works(address: str, *arguments: str) -> str:
-    """The same of a command that works."""
-    done = everspan(address, *arguments)
-    assert done.returncode == 0, done.stderr
-    return done.stdout
 
 
 def worker(client: Client, queue: str) -> Worker:

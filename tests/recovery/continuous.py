@@ -8,7 +8,6 @@ import json
 import os
 import pathlib
 import re
-import subprocess
 import time
 import uuid
 from collections.abc import AsyncIterator, Callable, Iterator
@@ -20,6 +19,7 @@ from temporalio.exceptions import WorkflowAlreadyStartedError
 from temporalio.service import RPCError
 
 import harness
+from cluster_commands import run_everspan
 from nodes import PATIENCE, until
 
 INTERVAL = 0.2
@@ -45,21 +45,9 @@ def single(directory: pathlib.Path, environment: dict[str, str]) -> Iterator[har
             node.kill9()
 
 
-def everspan(*arguments: object, environment: dict[str, str] | None = None):
-    """Runs a command to its end."""
-    return subprocess.run(
-        [str(harness.binary()), *map(str, arguments)],
-        env={**os.environ, **(environment or {})},
-        capture_output=True,
-        text=True,
-        timeout=PATIENCE,
-        check=False,
-    )
-
-
 def status(node: harness.Process) -> dict[str, Any]:
     """`everspan backup status`; only a reason if the node does not know it."""
-    done = everspan("backup", "status", "--json", "--address", node.address)
+    done = run_everspan("backup", "status", "--json", "--address", node.address)
     if not done.stdout:
         return {"state": done.stderr}
     found = json.loads(done.stdout)
@@ -158,7 +146,7 @@ async def restored_links(
         node = await asyncio.to_thread(stack.enter_context, new)
         command = ["cluster", "--address", node.address, "restore", "--from", url]
         command += ["--at", at] if at else []
-        done = await asyncio.to_thread(everspan, *command, environment=environment)
+        done = await asyncio.to_thread(run_everspan, *command, environment=environment)
         assert done.returncode == 0, done.stderr
         client = await Client.connect(node.address)
         links = sorted([int(run.id.split("-")[1]) async for run in client.list_workflows()])

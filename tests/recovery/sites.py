@@ -7,18 +7,22 @@ import contextlib
 import json
 import pathlib
 import subprocess
-from collections.abc import AsyncIterator, Callable
+import time
+from collections.abc import AsyncIterator, Awaitable, Callable
 from dataclasses import dataclass, field
 from datetime import timedelta
 from typing import Any
 
 from temporalio import activity, workflow
+from temporalio.client import Client
+from temporalio.service import RPCError
 
 with workflow.unsafe.imports_passed_through():
     import requests
 
     import harness
     import nodes
+    from cluster_commands import run_everspan
 
 QUEUE = "sites"
 
@@ -76,8 +80,7 @@ class Site:
                 member.kill9()
 
     def command(self, *arguments: str) -> subprocess.CompletedProcess[str]:
-        command = [str(harness.binary()), *arguments, "--address", self.address]
-        return subprocess.run(command, capture_output=True, text=True, timeout=120, check=False)
+        return run_everspan(*arguments, "--address", self.address, timeout=120)
 
     def does(self, *arguments: str) -> Any:
         """The JSON of a command that succeeds."""
@@ -144,6 +147,39 @@ class Sites:
     def end(self) -> None:
         for site in self.made:
             site.kill()
+
+
+async def eventually(holds: Callable[[], Awaitable[bool]]) -> None:
+    deadline = time.monotonic() + nodes.PATIENCE
+    while not await holds():
+        assert time.monotonic() < deadline, "it never happened"
+        await asyncio.sleep(0.05)
+
+
+async def begin(site: Site, *ids: str) -> None:
+    client = await Client.connect(site.address)
+    await asyncio.gather(
+        *(client.start_workflow(Collector.run, id=i, task_queue=QUEUE) for i in ids)
+    )
+
+
+async def listed(site: Site) -> set[str] | None:
+    """The IDs of all workflows; None while the site cannot list them."""
+    try:
+        return {found.id async for found in (await Client.connect(site.address)).list_workflows()}
+    except RPCError:
+        return None
+
+
+async def await_listed(site: Site, ids: set[str]) -> None:
+    async def has_them() -> bool:
+        return await listed(site) == ids
+
+    await eventually(has_them)
+
+
+def newest(store: pathlib.Path) -> int:
+    return max(int(path.name) for path in store.glob("manifests/*/" + "[0-9]" * 12))
 
 
 def is_primary(member: harness.Process) -> bool:

@@ -14,7 +14,6 @@ from continuous import (
     Chain,
     await_shipped,
     await_status,
-    everspan,
     metric,
     restored_links,
     settings,
@@ -23,6 +22,7 @@ from continuous import (
 )
 
 import stores
+from cluster_commands import run_everspan
 from nodes import cluster as make
 from nodes import until
 
@@ -39,7 +39,7 @@ async def test_a_single_node_ships_rests_and_writes_when_it_stops(tmp_path: path
     with single(tmp_path / "node", {}) as node:
         await chain.extend(node, 10)
         assert (status(node)["state"], status(node)["is_healthy"]) == ("off", True)
-        refused = everspan("backup", "take-over", "--address", node.address)
+        refused = run_everspan("backup", "take-over", "--address", node.address)
         assert refused.returncode == 1 and "backup.to" in refused.stderr
         node.environment = settings(store)
         node.restart()
@@ -47,7 +47,7 @@ async def test_a_single_node_ships_rests_and_writes_when_it_stops(tmp_path: path
         await await_shipped(node)
         seen = await await_status(node, "working", lambda s: s["can_fence"] and s["oldest_moment"])
         assert (seen["role"], seen["is_encrypted"]) == ("primary", False)
-        text = everspan("backup", "status", "--address", node.address).stdout
+        text = run_everspan("backup", "status", "--address", node.address).stdout
         assert all(word in text for word in ("working", str(store), "newest moment")), text
 
         # Idle rounds write nothing and hold nothing, and yet the backup stays fresh.
@@ -212,7 +212,7 @@ async def test_expiry_keeps_the_store_small_and_its_oldest_moment_whole(
         await await_shipped(node)
         assert metric(node, "losses_total") == 0 and foreign.exists()
         node.stop()
-    listed = everspan("backup", "list", "--from", store, "--json")
+    listed = run_everspan("backup", "list", "--from", store, "--json")
     assert listed.returncode == 0, listed.stderr
     oldest = json.loads(listed.stdout)["ranges"][0]["first"]
     assert 20 <= await restored_links(tmp_path, store, oldest) <= chain.acknowledged
@@ -247,7 +247,7 @@ async def test_a_second_cluster_is_blocked_until_it_takes_over(tmp_path: pathlib
         await old.extend(first, 7)
         await await_shipped(first)
         last = await await_status(first, "working", lambda s: s["can_fence"])
-        refused = everspan("backup", "take-over", "--address", first.address)
+        refused = run_everspan("backup", "take-over", "--address", first.address)
         assert refused.returncode == 1 and "not blocked" in refused.stderr
         before = objects(store)
         with single(tmp_path / "second", settings(store)) as second:
@@ -257,7 +257,7 @@ async def test_a_second_cluster_is_blocked_until_it_takes_over(tmp_path: pathlib
             assert metric(second, "blocked") == 1
             assert metric(second, "objects_total") == 0 and objects(store) == before
 
-            done = everspan("backup", "take-over", "--address", second.address)
+            done = run_everspan("backup", "take-over", "--address", second.address)
             assert done.returncode == 0, done.stderr
             assert (await await_shipped(second))["epoch"] == 2
             fenced = await await_status(first, "paused")
@@ -290,11 +290,11 @@ async def test_a_restored_cluster_has_a_backup_again(tmp_path: pathlib.Path, tar
     environment = {**settings(tmp_path / target), "EVERSPAN_SHARDS_COUNT": "3"}
     with single(tmp_path / "new", environment) as new:
         await await_status(new, "blocked" if target == "store" else "working")
-        done = everspan("cluster", "--address", new.address, "restore", "--from", store)
+        done = run_everspan("cluster", "--address", new.address, "restore", "--from", store)
         assert done.returncode == 0, done.stderr
         if target == "store":
             await await_status(new, "blocked")
-            done = everspan("backup", "take-over", "--address", new.address)
+            done = run_everspan("backup", "take-over", "--address", new.address)
             assert done.returncode == 0, done.stderr
         await chain.extend(new, 6)
         await await_shipped(new)

@@ -76,7 +76,7 @@ async def everything(client: Client) -> dict[str, object]:
     histories = [await client.get_workflow_handle(name).fetch_history() for name in listed]
     batch = DescribeBatchOperationRequest(namespace="default", job_id="batch")
     return {
-        "histories": {history.workflow_id: history.to_json() for history in histories},
+        "histories": {history.workflow_id: list(history.events) for history in histories},
         "count": (await client.count_workflows()).count,
         "nap": (await client.get_workflow_handle("nap").describe()).status,
         "schedules": [s.id async for s in await client.list_schedules()],
@@ -201,7 +201,7 @@ async def test_nothing_moves_until_the_thaw(tmp_path: pathlib.Path) -> None:
             assert not result.done()
             # A frozen cluster has backups, and a repeated restore leaves it frozen.
             works(new.address, "backup", "--to", str(tmp_path / "second"))
-            works(new.address, "restore", "--from", str(backup), "--frozen")
+            assert "is frozen" in works(new.address, "restore", "--from", str(backup))
 
             assert json.loads(works(new.address, "thaw", "--json")) == {"was_frozen": True}
             assert await asyncio.wait_for(result, PATIENCE) == "awake"

@@ -148,11 +148,11 @@ async def has(client: Client, number: int, query: str = "") -> None:
     await until(is_reached)
 
 
-async def histories(client: Client) -> dict[str, str]:
+async def histories(client: Client) -> dict[str, Any]:
     found = {}
     async for run in client.list_workflows():
         handle = client.get_workflow_handle(run.id, run_id=run.run_id)
-        found[run.run_id] = (await handle.fetch_history()).to_json()
+        found[run.run_id] = list((await handle.fetch_history()).events)
     return found
 
 

@@ -10,7 +10,7 @@ import pathlib
 import shutil
 import signal
 import time
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Iterator
 from datetime import timedelta
 
 import grpc
@@ -26,21 +26,27 @@ from temporalio.api.workflowservice.v1 import (
 )
 from temporalio.api.workflowservice.v1.service_pb2_grpc import WorkflowServiceStub
 from temporalio.client import Client, WorkflowExecutionStatus
-from temporalio.service import RPCError
 from temporalio.worker import UnsandboxedWorkflowRunner, Worker
 
 import nodes
 import stores
-from sites import QUEUE, Collector, Doubler, Site, Sites, balancer, double, is_primary
+from sites import (
+    QUEUE,
+    Collector,
+    Doubler,
+    Site,
+    Sites,
+    await_listed,
+    balancer,
+    begin,
+    double,
+    eventually,
+    is_primary,
+    listed,
+    newest,
+)
 
 pytestmark = pytest.mark.everspan
-
-
-@pytest.fixture
-def sites(tmp_path: pathlib.Path) -> Iterator[Sites]:
-    made = Sites(tmp_path)
-    yield made
-    made.end()
 
 
 def worker(client: Client) -> Worker:
@@ -51,35 +57,6 @@ def worker(client: Client) -> Worker:
         activities=[double],
         workflow_runner=UnsandboxedWorkflowRunner(),
     )
-
-
-async def eventually(holds: Callable[[], Awaitable[bool]]) -> None:
-    deadline = time.monotonic() + nodes.PATIENCE
-    while not await holds():
-        assert time.monotonic() < deadline, "it never happened"
-        await asyncio.sleep(0.05)
-
-
-async def begin(site: Site, *ids: str) -> None:
-    client = await Client.connect(site.address)
-    await asyncio.gather(
-        *(client.start_workflow(Collector.run, id=i, task_queue=QUEUE) for i in ids)
-    )
-
-
-async def listed(site: Site) -> set[str] | None:
-    """The IDs of all workflows; None while the site cannot list them."""
-    try:
-        return {found.id async for found in (await Client.connect(site.address)).list_workflows()}
-    except RPCError:
-        return None
-
-
-async def await_listed(site: Site, ids: set[str]) -> None:
-    async def has_them() -> bool:
-        return await listed(site) == ids
-
-    await eventually(has_them)
 
 
 def refusal(site: Site, workflow_id: str) -> grpc.RpcError:
@@ -376,10 +353,6 @@ async def test_promote_without_the_store(sites: Sites) -> None:
     east.start()
     assert east.status()["role"] == "fenced"
     assert "does not tell" in east.refuses("cluster", "unshipped")
-
-
-def newest(store: pathlib.Path) -> int:
-    return max(int(path.name) for path in store.glob("manifests/*/" + "[0-9]" * 12))
 
 
 async def test_following_through_splits_damage_and_expiry(sites: Sites) -> None:

@@ -1,0 +1,148 @@
+"""A store has one writer, also if operators copy directories or race each other."""
+
+from __future__ import annotations
+
+import asyncio
+import shutil
+import signal
+
+import pytest
+
+import nodes
+from cluster_commands import run_everspan
+from sites import Site, Sites, await_listed, begin, listed, newest
+
+pytestmark = pytest.mark.everspan
+
+
+def await_state(site: Site, state: str) -> None:
+    site.await_status(lambda status: status["state"] == state)
+
+
+async def primary_with_standbys(sites: Sites, *names: str) -> list[Site]:
+    """All have the workflow "first"."""
+    made = [sites.site("east", 1, EVERSPAN_BACKUP_TO=str(sites.store))]
+    made += [sites.site(name, 1, EVERSPAN_STANDBY_OF=str(sites.store)) for name in names]
+    for site in made:
+        site.start()
+    await begin(made[0], "first")
+    for site in made:
+        await await_listed(site, {"first"})
+    return made
+
+
+async def test_a_copy_of_the_data_directory_is_blocked(sites: Sites) -> None:
+    east, west = await primary_with_standbys(sites, "west")
+    copy = sites.site("copy", 1, EVERSPAN_BACKUP_TO=str(sites.store))
+    east.members[0].stop()
+    shutil.copytree(sites.directory / "east/data", sites.directory / "copy/data")
+    east.start()
+    await begin(east, "original")
+    await await_listed(west, {"first", "original"})
+
+    copy.start()
+    await begin(copy, *(f"copy-{number}" for number in range(20)))
+    await_state(copy, "blocked")
+    assert "is a copy, or went back in time" in copy.refuses("backup", "status")
+    copy.members[0].stop()
+    copy.start()
+    await_state(copy, "blocked")
+    await begin(east, "later")
+    await await_listed(west, {"first", "original", "later"})
+    assert "copying new bases" not in east.members[0].log.read_text()
+
+    copy.does("backup", "take-over")
+    await_state(east, "blocked")
+    await await_listed(west, await listed(copy) or set())
+    await_state(copy, "working")
+
+
+async def test_only_one_of_two_promotions_succeeds(sites: Sites) -> None:
+    east, *standbys = await primary_with_standbys(sites, "west", "north")
+    east.members[0].stop()
+    last = newest(sites.store)
+    for site in standbys:
+        site.await_status(lambda status: status["standbys"][0]["manifest"] == last)
+    while True:
+        done = await asyncio.gather(
+            *(asyncio.to_thread(site.command, "cluster", "promote") for site in standbys)
+        )
+        if not all("seems to be alive" in x.stderr for x in done):
+            break
+    assert sorted(x.returncode for x in done) == [0, 1], done
+    winner, loser = standbys if done[0].returncode == 0 else reversed(standbys)
+    await begin(winner, "new")
+    await await_listed(loser, {"first", "new"})
+
+
+async def test_a_standby_that_cannot_follow_names_a_better_one(sites: Sites) -> None:
+    east, west, north = await primary_with_standbys(sites, "west", "north")
+    west.kill()
+    applied = newest(sites.store)
+    await begin(east, "second")
+    await await_listed(north, {"first", "second"})
+    east.members[0].stop()
+    for path in sites.store.glob("segments/*/*"):
+        if int(path.name[:12]) > applied:
+            path.write_bytes(b"damaged")
+    west.start()
+    advice = f"{north.address} has a moment"
+    nodes.until(lambda: advice in west.refuses("cluster", "promote"), west.members[0].tail)
+
+
+async def test_an_offer_lapses_and_a_stuck_hand_over_is_not_healthy(sites: Sites) -> None:
+    east, west = await primary_with_standbys(sites, "west")
+    east.await_status(lambda status: [x["lag_seconds"] for x in status["standbys"]] == [0])
+    west.kill()
+    store, before = sites.store, newest(sites.store)
+    arguments = ("cluster", "switch-over", "--timeout", "3s")
+    command = asyncio.create_task(asyncio.to_thread(east.refuses, *arguments))
+    await asyncio.to_thread(east.await_role, "handing-over")
+    nodes.until(lambda: newest(store) > before, east.members[0].tail)
+    away = store.rename(store.with_name("away"))
+    await_state(east, "behind")
+    assert "no cluster takes changes" in east.refuses("backup", "status")
+    east.does("cluster", "promote", "--without-fencing")
+    await command
+    await begin(east, "after")
+
+    # The offer is the newest manifest when the standby returns.
+    east.members[0].send(signal.SIGSTOP)
+    away.rename(store)
+    west.start()
+    west.await_status(lambda status: status["standbys"][0]["manifest"] == newest(store))
+    east.members[0].send(signal.SIGCONT)
+    await await_listed(west, {"first", "after"})
+    assert (east.status()["role"], west.status()["role"]) == ("primary", "standby")
+
+    # Commands that a standby cannot do say so before they read the backup.
+    names = ("--namespace", "default", "--as", "again")
+    assert "is a standby" in west.refuses("cluster", "restore", "--from", "nowhere", *names)
+
+
+async def test_a_removed_key_brings_new_bases(sites: Sites) -> None:
+    keys = sites.directory / "keys"
+    old, new = (run_everspan("backup", "new-key").stdout for _ in range(2))
+    keys.write_text(old)
+    east = sites.site(
+        "east", 2, EVERSPAN_BACKUP_TO=str(sites.store), EVERSPAN_BACKUP_KEY_FILE=str(keys)
+    )
+    east.start()
+    await begin(east, "under-the-old-key")
+    await_state(east, "working")
+    keys.write_text(new + old)
+    before = newest(sites.store)
+    await begin(east, "under-the-new-key")
+    nodes.until(lambda: newest(sites.store) > before, east.members[0].tail)
+    await begin(east, "the-newest-manifest-has-the-new-key")
+    nodes.until(lambda: newest(sites.store) > before + 1, east.members[0].tail)
+    keys.write_text(new)
+
+    def verify() -> str:
+        done = run_everspan(
+            "cluster", "restore", "--check", "--from", sites.store, "--key-file", keys
+        )
+        return done.stderr if done.returncode else ""
+
+    nodes.until(lambda: not verify(), verify)
+    await_state(east, "working")
