@@ -44,15 +44,15 @@ def store_program(name: str) -> str:
     return found
 
 
-def s3_request(
+def signed(
     port: int,
     method: str,
     path: str,
     body: bytes = b"",
     query: dict[str, str] | None = None,
     keys: tuple[str, str] = KEYS,
-) -> tuple[int, bytes]:
-    """Sends a request with a signature of version 4; its status and body."""
+) -> dict[str, str]:
+    """The headers of a request with a signature of version 4."""
     now = time.strftime("%Y%m%dT%H%M%SZ", time.gmtime())
     digest = hashlib.sha256(body).hexdigest()
     headers = {"host": f"{HOST}:{port}", "x-amz-content-sha256": digest, "x-amz-date": now}
@@ -68,6 +68,20 @@ def s3_request(
         f"AWS4-HMAC-SHA256 Credential={keys[0]}/{scope}, "
         f"SignedHeaders={';'.join(headers)}, Signature={key.hex()}"
     )
+    return headers
+
+
+def s3_request(
+    port: int,
+    method: str,
+    path: str,
+    body: bytes = b"",
+    query: dict[str, str] | None = None,
+    keys: tuple[str, str] = KEYS,
+) -> tuple[int, bytes]:
+    """Sends a signed request; its status and body."""
+    headers = signed(port, method, path, body, query, keys)
+    text = urllib.parse.urlencode(query or {}, quote_via=urllib.parse.quote)
     with contextlib.closing(http.client.HTTPConnection(HOST, port, timeout=30)) as connection:
         connection.request(method, f"{path}?{text}" if text else path, body, headers)
         response = connection.getresponse()
@@ -101,7 +115,8 @@ class Bucket:
         }
 
     def _call(self, method: str, name: str, body: bytes = b"") -> bytes:
-        status, reply = s3_request(self.port, method, f"/{BUCKET}/{self.prefix}/{name}", body)
+        path = urllib.parse.quote(f"/{BUCKET}/{self.prefix}/{name}")
+        status, reply = s3_request(self.port, method, path, body)
         assert status < 300, (method, name, status, reply)
         return reply
 

@@ -142,6 +142,8 @@ tests:
     interval: 1m
     input_series:
       - {series: 'everspan_backup_age_seconds{job="east", instance="a"}', values: 0+60x200}
+      - {series: 'everspan_archive_oldest_pending_seconds{job="east", instance="a", namespace="shop"}', values: 0+60x200}
+      - {series: 'everspan_archive_oldest_pending_seconds{job="west", instance="a", namespace="shop"}', values: 59x200}
       - {series: 'everspan_backup_kept_log_bytes{job="east", instance="a"}', values: 60x200}
       - {series: 'everspan_backup_kept_log_bytes_max{job="east", instance="a"}', values: 100x200}
       - {series: 'everspan_backup_losses_total{job="east", instance="a"}', values: 0x180 1x20}
@@ -160,6 +162,7 @@ tests:
       - eval_time: 195m
         expr: count by (alertname, job) (ALERTS{alertstate="firing"})
         exp_samples:
+          - {labels: '{alertname="EverspanArchiveBehind", job="east"}', value: 1}
           - {labels: '{alertname="EverspanBackupBlocked", job="copy"}', value: 1}
           - {labels: '{alertname="EverspanBackupDamaged", job="east"}', value: 1}
           - {labels: '{alertname="EverspanBackupKeepsLog", job="east"}', value: 1}

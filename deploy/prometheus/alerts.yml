@@ -70,6 +70,13 @@ groups:
         annotations:
           summary: "{{ $labels.job }} takes no changes, and does not know whether its standby has taken over"
 
+      - alert: EverspanArchiveBehind
+        expr: max by (job, namespace) (everspan_archive_oldest_pending_seconds) > 1500
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Runs of {{ $labels.namespace }} have waited {{ $value | humanizeDuration }} for the archive"
+
       - alert: EverspanBackupKeepsLog
         expr: everspan_backup_kept_log_bytes / everspan_backup_kept_log_bytes_max > 0.5
         for: 2m

@@ -65,13 +65,14 @@ def becomes(look: Callable[[], Any], wanted: Any) -> None:
     until(lambda: look() == wanted, lambda: f"{look()!r:.2000} instead of {wanted!r:.2000}")
 
 
-def start(service: WorkflowServiceStub, namespace: str, queue: str) -> None:
-    """Starts a workflow."""
+def start(service: WorkflowServiceStub, namespace: str, queue: str) -> str:
+    """Starts a workflow; its ID."""
     request = api.StartWorkflowExecutionRequest(
         namespace=namespace, workflow_id=str(uuid.uuid4()), request_id=str(uuid.uuid4())
     )
     request.workflow_type.name, request.task_queue.name = "Order", queue
     service.StartWorkflowExecution(request, timeout=PATIENCE)
+    return request.workflow_id
 
 
 def schedule(service: WorkflowServiceStub, namespace: str, queues: list[str]) -> None:
@@ -104,6 +105,8 @@ class Site:
     crowded: str = ""
     shop: str = ""
     ahead: int = 0
+    # When a run of `shop` closed. The store of its archive is gone.
+    closed: float = 0
     # When the restored cluster began. The store has the backup of the one before.
     restored: float | None = None
 
@@ -145,6 +148,14 @@ class Site:
             schedule(service, self.crowded, [f"host-{n}" for n in range(ABANDONED_QUEUES)])
             for _ in range(40):
                 start(service, self.shop, "orders")
+            archived = {"history_archival_state": "ARCHIVAL_STATE_ENABLED"}
+            service.UpdateNamespace(
+                api.UpdateNamespaceRequest(namespace=self.shop, config=archived)
+            )
+            run = {"workflow_id": start(service, self.shop, "orders")}
+            end = api.TerminateWorkflowExecutionRequest(namespace=self.shop, workflow_execution=run)
+            service.TerminateWorkflowExecution(end, timeout=PATIENCE)
+            self.closed = self.now()
             schedule(service, self.shop, ["cards"] * 200 + ["broken"])
             poll = api.PollActivityTaskQueueRequest(
                 namespace=self.shop, task_queue={"name": "broken"}
@@ -207,9 +218,12 @@ def filled(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
     subprocess.run(["cc", "-shared", "-fPIC", "-o", library, source, "-ldl"], check=True)
     ahead.write_bytes(bytes(8))
     (directory / "store").mkdir()
+    (directory / "no-directory").touch()
     environment = {
         "LD_PRELOAD": str(library),
         "CLOCK_AHEAD": str(ahead),
+        "EVERSPAN_ARCHIVE_STORES": str(directory / "no-directory"),
+        "EVERSPAN_ARCHIVE_INTERVAL_MS": "500",
         "EVERSPAN_BACKUP_TO": str(directory / "store"),
         "EVERSPAN_BACKUP_INTERVAL_MS": "500",
         "EVERSPAN_CLUSTER_TLS": str(node_files(directory / "tls")),
@@ -328,6 +342,16 @@ def rpc_in_flight(site: Site, name: str) -> None:
     becomes(waiting, 0)
 
 
+def archive_oldest_pending_seconds(site: Site, name: str) -> None:
+    """One node reports how long the closed run has waited."""
+
+    def errors() -> list[tuple[str, bool]]:
+        found, age = series(site.nodes, name, "namespace"), site.now() - site.closed
+        return [(namespace, abs(seconds - age) < 5) for namespace, seconds in found]
+
+    becomes(errors, [(site.shop, True)])
+
+
 def backup_age_seconds(site: Site, name: str) -> None:
     """Each node knows that the backup is new. A blocked one is as old as its cluster."""
     if site.restored is None:
@@ -379,6 +403,7 @@ def max_fds(site: Site, name: str) -> None:
 
 
 CASES: dict[str, Callable[[Site, str], None]] = {
+    "everspan_archive_oldest_pending_seconds": archive_oldest_pending_seconds,
     "everspan_backup_age_seconds": backup_age_seconds,
     "everspan_backup_blocked": backup_blocked,
     "everspan_backup_kept_log_bytes": backup_kept_log_bytes,

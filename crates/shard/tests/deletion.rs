@@ -4,7 +4,7 @@
 
 use std::{
     sync::{
-        Arc,
+        Arc, Mutex,
         atomic::{AtomicU64, Ordering},
     },
     time::Duration,
@@ -16,7 +16,8 @@ use everspan_proto::{
     workflowservice as api,
 };
 use everspan_shard::{
-    CallId, Effect, Outcome, Retention, Run, Shard, ShardMap, StartParams,
+    Archival, ArchivalLookup, ArchiveAnswer, ArchiveCall, CallId, Effect, Outcome, Retention, Run,
+    RunName, Shard, ShardMap, StartParams,
     call::{Call, ShardCall},
 };
 use everspan_storage::{MemStore, Table};
@@ -264,4 +265,86 @@ fn a_shorter_retention_counts_for_a_run_that_skipped_time() {
 /// Start parameters of a run.
 fn starting(new_run: RunId) -> StartParams {
     StartParams { now: NOW, id: CallId(1), namespace: NAMESPACE, new_run, deadline: NOW }
+}
+
+/// A closed run in a namespace whose archival the test switches.
+fn archived(from: Archival) -> (Life, Run, Arc<Mutex<Archival>>) {
+    let (life, archival) = (Life::new(), Arc::new(Mutex::new(from)));
+    let state = archival.clone();
+    let lookup = ArchivalLookup::new(move |_| *state.lock().unwrap());
+    let mut life = Life { shard: life.shard.with_archival(lookup), ..life };
+    let mut run = life.start();
+    life.handle(&mut run, terminate()).unwrap();
+    (life, run, archival)
+}
+
+impl Life {
+    fn archive(&mut self, now: Time, call: &ArchiveCall) -> (ArchiveAnswer, Vec<RunId>) {
+        let step = self.shard.archive(now, call).unwrap();
+        self.write(Outcome { batch: step.batch, ..Outcome::default() }).unwrap();
+        (step.answer, step.released)
+    }
+
+    /// The numbers of pending runs and of erasures.
+    fn waiting(&mut self) -> (u64, u64) {
+        let (ArchiveAnswer::Backlogs(found), _) = self.archive(NOW, &ArchiveCall::Survey(None))
+        else {
+            panic!("no backlogs");
+        };
+        found.first().map_or((0, 0), |(_, backlog)| (backlog.runs, backlog.erasures))
+    }
+
+    fn outlives(&mut self, run: &mut Run, now: Time) -> bool {
+        let out = run.wake(&mut self.shard, now);
+        self.write(out).unwrap();
+        !run.is_deleted()
+    }
+}
+
+fn run_name() -> RunName {
+    RunName { workflow_id: "w".into(), run_id: RUN }
+}
+
+#[test]
+fn retention_waits_for_the_archive() {
+    // The second run has no mark: it closed before archival was on, or on a node that lagged.
+    for (at_close, marks) in [(Archival::On, 1), (Archival::None, 0)] {
+        let (mut life, mut run, archival) = archived(at_close);
+        assert_eq!(life.waiting(), (marks, 0));
+        *archival.lock().unwrap() = Archival::On;
+        assert!(life.outlives(&mut run, NOW + KEPT));
+        assert_eq!(run.state().info.wake_at, Some(NOW + KEPT + MINUTE));
+        *archival.lock().unwrap() = Archival::None;
+        assert!(life.outlives(&mut run, NOW + MONTH), "a new leader may not know of the archive");
+        *archival.lock().unwrap() = Archival::On;
+        assert_eq!(life.waiting(), (1, 0));
+
+        let acknowledge = ArchiveCall::Acknowledge(NAMESPACE, vec![(run_name(), NOW)]);
+        assert_eq!(life.archive(NOW + MONTH, &acknowledge).1, [RUN]);
+        life.archive(NOW + MONTH, &ArchiveCall::Mark(NAMESPACE, None));
+        assert_eq!(life.waiting(), (0, 0));
+        assert!(!life.outlives(&mut run, NOW + MONTH));
+        assert_eq!(life.rows(), 0);
+    }
+}
+
+#[test]
+fn archival_that_is_switched_off_holds_no_run() {
+    let (mut life, mut run, archival) = archived(Archival::On);
+    *archival.lock().unwrap() = Archival::Off;
+    assert!(!life.outlives(&mut run, NOW + KEPT));
+    assert_eq!(life.rows(), 0);
+}
+
+#[test]
+fn a_deleted_run_leaves_only_its_erasure() {
+    for at_close in [Archival::On, Archival::Off] {
+        let (mut life, mut run, _) = archived(at_close);
+        life.handle(&mut run, delete()).unwrap();
+        assert_eq!((life.waiting(), life.rows()), ((0, 1), 1));
+        // The writer had fetched the run before.
+        life.archive(NOW, &ArchiveCall::Acknowledge(NAMESPACE, vec![(run_name(), NOW)]));
+        life.archive(NOW, &ArchiveCall::Erased(NAMESPACE, vec![run_name()]));
+        assert_eq!(life.rows(), 0);
+    }
 }

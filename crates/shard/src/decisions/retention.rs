@@ -3,13 +3,17 @@
 use std::time::Duration;
 
 use everspan_execution::nexus::delivery::next_delivery;
-use everspan_types::Time;
+use everspan_types::{Result, Time};
 
 use crate::{outcome::Outcome, run::Run, shard::Shard};
 
 /// How often a closed run that skipped time checks whether its retention became shorter. Lists have its close
 /// by its own clock, so the shard's search for overdue runs would find it too late.
 const OWN_CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(24 * 3_600);
+/// Shortest and longest delay after which a run that waits for the archive wakes again. The writer's acknowledgement
+/// wakes it earlier.
+const ARCHIVE_CHECK_DELAYS: (Duration, Duration) =
+    (Duration::from_secs(60), Duration::from_secs(3_600));
 
 impl Run {
     /// When a closed run will be deleted, by the current retention.
@@ -21,6 +25,10 @@ impl Run {
     /// handles now.
     pub(crate) fn retention_wake(&self, shard: &Shard, woken: Option<Time>) -> Option<Time> {
         let expires = self.expires_at(shard)?;
+        if let Some(now) = woken.filter(|now| expires <= *now) {
+            let (least, most) = ARCHIVE_CHECK_DELAYS;
+            return Some(now + now.since(expires).clamp(least, most));
+        }
         if self.state.time_skipping.skipped.is_zero() {
             return Some(expires);
         }
@@ -33,17 +41,31 @@ impl Run {
         !self.is_deleted && self.expires_at(shard).is_some_and(is_late)
     }
 
+    /// Deletes the run if its retention is over, unless it waits for the archive. Returns true if it did.
+    fn purge_if_expired(
+        &mut self,
+        shard: &mut Shard,
+        now: Time,
+        out: &mut Outcome,
+    ) -> Result<bool> {
+        if self.expires_at(shard).is_none_or(|at| at > now)
+            || shard.waits_for_archive(&self.state, now, &mut out.batch)?
+        {
+            return Ok(false);
+        }
+        self.purge(shard, out).map(|()| true)
+    }
+
     /// Handles the wake-up of a closed run. Deletes the run if its retention is over. Otherwise
     /// does what is due for its callbacks and sets the next wake-up.
     pub(crate) fn wake_closed(&mut self, shard: &mut Shard, now: Time, out: &mut Outcome) {
-        match self.expires_at(shard) {
-            Some(at) if at <= now => {
-                if let Err(error) = self.purge(shard, out) {
-                    // The wake-up row stays and fires again.
-                    tracing::error!(run_id = %self.id(), %error, "a run cannot be deleted");
-                    *out = Outcome::default();
-                    shard.wake_later(self.id(), now);
-                }
+        match self.purge_if_expired(shard, now, out) {
+            Ok(true) => {}
+            Err(error) => {
+                // The wake-up row stays and fires again.
+                tracing::error!(run_id = %self.id(), %error, "a run cannot be deleted");
+                *out = Outcome::default();
+                shard.wake_later(self.id(), now);
             }
             _ if next_delivery(&self.state).is_some_and(|at| at <= now) => {
                 let woken = self.change(shard, now, out, |turn| {

@@ -1,0 +1,118 @@
+//! Shows and changes the archive of a namespace.
+
+use std::{sync::Arc, time::Duration};
+
+use everspan_admin_api::{
+    ArchiveContents, ArchiveStatus, GetArchiveRequest, SetArchiveRetentionRequest,
+    TakeOverArchiveRequest, status,
+};
+use everspan_archiver::newest_root;
+use everspan_gateway::TenantCall;
+use everspan_meta::{ArchiveChange, Namespace, NamespaceArchive};
+use everspan_shard::ArchiveBacklog;
+use everspan_types::{Error, Result};
+use tonic::{Request, Status};
+
+use super::AdminService;
+
+/// How long a status waits for the store.
+const STORE_MAX: Duration = Duration::from_secs(2);
+const DAY_SECONDS: u64 = 24 * 3_600;
+/// Longest retention of an archive, short of none.
+const RETENTION_DAYS_MAX: u32 = 36_500;
+
+impl AdminService {
+    /// What the store has. None if it does not answer in time, or has no root.
+    async fn archive_contents(&self, archive: &NamespaceArchive) -> Option<ArchiveContents> {
+        let folders = self.frontend.archive_stores().folders(archive).ok()?;
+        let root =
+            tokio::time::timeout(STORE_MAX, newest_root(&folders.tables)).await.ok()?.ok()??;
+        Some(ArchiveContents {
+            runs: root.days.iter().map(|day| day.runs).sum(),
+            bytes: root.days.iter().map(|day| day.bytes).sum(),
+            first_day: root.days.first().map(|entry| entry.day.to_string()).unwrap_or_default(),
+            last_day: root.days.last().map(|entry| entry.day.to_string()).unwrap_or_default(),
+        })
+    }
+
+    async fn archive_status(&self, namespace: &Namespace) -> ArchiveStatus {
+        let stores = self.frontend.archive_stores();
+        let none = ArchiveStatus {
+            namespace: namespace.name.clone(),
+            stores: stores.urls().map(str::to_owned).collect(),
+            ..ArchiveStatus::default()
+        };
+        let Some(archive) = self.placement.meta.snapshot().archives.get(&namespace.id).cloned()
+        else {
+            return none;
+        };
+        let survey = self.placement.shards.survey_archives(Some(namespace.id));
+        let (survey, contents) = tokio::join!(survey, self.archive_contents(&archive));
+        let mut backlog = ArchiveBacklog::default();
+        survey.backlogs.iter().for_each(|(_, _, more)| backlog.add(*more));
+        let folder = |uri: &str| format!("{}/{}", uri.trim_end_matches('/'), namespace.id);
+        let days = |retention: Duration| u32::try_from(retention.as_secs() / DAY_SECONDS).ok();
+        ArchiveStatus {
+            exists: true,
+            keeps_histories: archive.keeps_histories,
+            keeps_lists: archive.keeps_lists,
+            tables_url: folder(&archive.visibility_uri),
+            histories_url: folder(&archive.history_uri),
+            retention_days: archive.retention.and_then(days).unwrap_or(0),
+            pending_runs: backlog.runs,
+            pending_erasures: backlog.erasures,
+            has_more_pending: backlog.is_cut_off || !survey.silent.is_empty(),
+            oldest_pending_ms: backlog.oldest.map(|since| {
+                u64::try_from(everspan_clock::now().since(since).as_millis()).unwrap_or(u64::MAX)
+            }),
+            is_marking: archive.is_on() && archive.marked != archive.enablings,
+            problem: archive.problem.clone(),
+            contents,
+            ..none
+        }
+    }
+}
+
+pub(super) async fn get(
+    service: &AdminService,
+    request: &Request<GetArchiveRequest>,
+) -> Result<ArchiveStatus, Status> {
+    let (extensions, namespace) = (request.extensions(), request.get_ref().namespace.as_str());
+    let path = "/everspan.admin.v1.Admin/GetArchive";
+    let show =
+        |namespace: Arc<Namespace>| async move { Ok(service.archive_status(&namespace).await) };
+    let call = TenantCall { extensions, path, is_change: false, namespace };
+    service.frontend.serve_tenant(call, show).await
+}
+
+pub(super) async fn set_retention(
+    service: &AdminService,
+    request: &Request<SetArchiveRetentionRequest>,
+) -> Result<ArchiveStatus, Status> {
+    let (extensions, SetArchiveRetentionRequest { namespace, days }) =
+        (request.extensions(), request.get_ref());
+    let path = "/everspan.admin.v1.Admin/SetArchiveRetention";
+    let set = |namespace: Arc<Namespace>| async move {
+        service.frontend.check_admin_of(extensions, &namespace.name)?;
+        if *days > RETENTION_DAYS_MAX {
+            let what = format!("the retention of an archive is at most {RETENTION_DAYS_MAX} days");
+            return Err(Error::invalid(what));
+        }
+        let retention = (*days > 0).then(|| Duration::from_secs(u64::from(*days) * DAY_SECONDS));
+        let change = ArchiveChange::SetRetention(retention);
+        service.placement.meta.change_archive(namespace.id, change).await?;
+        Ok(service.archive_status(&namespace).await)
+    };
+    let call = TenantCall { extensions, path, is_change: true, namespace };
+    service.frontend.serve_tenant(call, set).await
+}
+
+pub(super) async fn take_over(
+    service: &AdminService,
+    request: &TakeOverArchiveRequest,
+) -> Result<ArchiveStatus, Status> {
+    let meta = &service.placement.meta;
+    let namespace = meta.snapshot().namespace(&request.namespace).map_err(status)?;
+    meta.change_archive(namespace.id, ArchiveChange::TakeOver).await.map_err(status)?;
+    Ok(service.archive_status(&namespace).await)
+}

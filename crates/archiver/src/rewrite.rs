@@ -1,0 +1,250 @@
+//! Makes the writer's files: from closed runs, and from other files. Pure.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use bytes::Bytes;
+use everspan_archive::{
+    ColumnSet, Footer, FormatError, HistoriesObject, HistoriesWriter, HistoryPlace, MicrosRange,
+    Result, Row, RowGroup, RunKey, Steps, Table, TableFile, TableWriter, decode_block,
+    history_place, set_history_place, workflow_row,
+};
+use everspan_proto::workflowservice::DescribeWorkflowExecutionResponse;
+use everspan_types::RunId;
+use everspan_visibility::Record;
+
+/// Objects of histories below this size are joined when their tables are merged.
+const SMALL_OBJECT_BYTES: u64 = 512 << 10;
+/// Most objects that are joined at a time.
+const JOINED_MAX: usize = 64;
+
+/// A closed run on its way to the archive.
+#[derive(Clone, Debug)]
+pub struct ClosedRun {
+    pub record: Record,
+    pub description: DescribeWorkflowExecutionResponse,
+    /// Consecutive encoded `History` messages.
+    pub history: Vec<Bytes>,
+}
+
+/// The objects for new runs of one day.
+#[derive(Debug, Default)]
+pub(crate) struct NewFiles {
+    pub(crate) tables: Vec<(Bytes, TableFile)>,
+    pub(crate) histories: Option<(Bytes, HistoriesObject)>,
+    /// Runs with an event that does not decode. Their histories are whole, but their steps end there.
+    pub(crate) undecoded: Vec<RunId>,
+}
+
+/// Writes runs of one day. The files are in different folders, so they share one number.
+pub(crate) fn files_of(
+    runs: BTreeMap<RunKey, Box<ClosedRun>>,
+    number: u64,
+    keeps_histories: bool,
+) -> Result<NewFiles> {
+    let (mut new, mut places) = (NewFiles::default(), Vec::new());
+    if keeps_histories {
+        let mut histories = HistoriesWriter::new(number);
+        runs.values().try_for_each(|run| histories.push(&run.history))?;
+        let body;
+        (body, places) = histories.finish()?;
+        let closes = runs.keys().map(|key| MicrosRange::at(key.close_micros));
+        let closes = closes.fold(MicrosRange::EMPTY, MicrosRange::union);
+        let (runs, bytes) = (runs.len() as u64, body.len() as u64);
+        new.histories = Some((body, HistoriesObject { number, runs, bytes, closes }));
+    }
+    let mut writers = Table::ALL.into_iter().map(TableWriter::new).collect::<Result<Vec<_>>>()?;
+    for (at, run) in runs.into_values().enumerate() {
+        let mut steps = Steps::new(&run.record);
+        if run.history.iter().try_for_each(|piece| steps.add_encoded(piece)).is_err() {
+            new.undecoded.push(run.record.run_id);
+        }
+        let mut steps = steps.finish();
+        for (table, writer) in Table::ALL.into_iter().zip(&mut writers) {
+            if table == Table::Workflows {
+                let place = places.get(at).copied();
+                writer.push(workflow_row(&run.record, Some(&run.description), place))?;
+            }
+            steps.take(table).into_iter().try_for_each(|row| writer.push(row))?;
+        }
+    }
+    let filled = writers.into_iter().filter(|writer| writer.rows() > 0);
+    new.tables = filled.map(|writer| writer.finish(number)).collect::<Result<_>>()?;
+    Ok(new)
+}
+
+fn part(whole: &Bytes, start: u64, end: u64) -> Result<Bytes> {
+    let range = usize::try_from(start).ok().zip(usize::try_from(end).ok());
+    let found = range.and_then(|(start, end)| whole.get(start..end));
+    found.map(|found| whole.slice_ref(found)).ok_or_else(|| damaged("it is too short"))
+}
+
+fn damaged(reason: &str) -> FormatError {
+    FormatError::Damaged { part: "an object", reason: reason.into() }
+}
+
+/// Reads a whole file in order. It decodes a row group only when its first row is needed.
+#[derive(Debug)]
+pub(crate) struct FileRows {
+    table: Table,
+    whole: Bytes,
+    footer: Footer,
+    next_group: usize,
+    rows: VecDeque<Row>,
+}
+
+impl FileRows {
+    pub(crate) fn new(file: &TableFile, whole: Bytes) -> Result<Self> {
+        let range = file.footer_range();
+        let footer = Footer::decode(file, part(&whole, range.start, range.end)?)?;
+        Ok(Self { table: file.table, whole, footer, next_group: 0, rows: VecDeque::new() })
+    }
+
+    fn group(&self, group: usize) -> Result<Vec<Row>> {
+        let range = self.footer.range(group, ColumnSet::ALL);
+        self.footer.decode_group(group, ColumnSet::ALL, part(&self.whole, range.start, range.end)?)
+    }
+
+    /// The wanted rows of the wanted groups.
+    pub(crate) fn find(
+        &self,
+        may_have: impl Fn(&RowGroup) -> bool,
+        is_wanted: impl Fn(&Row) -> bool,
+    ) -> Result<Vec<Row>> {
+        let mut found = Vec::new();
+        for (at, _) in self.footer.groups().iter().enumerate().filter(|(_, g)| may_have(g)) {
+            found.extend(self.group(at)?.into_iter().filter(&is_wanted));
+        }
+        Ok(found)
+    }
+
+    fn next_key(&self) -> Option<RunKey> {
+        match self.rows.front() {
+            Some(row) => self.table.key(row),
+            None => self.footer.groups().get(self.next_group).map(|group| group.first),
+        }
+    }
+
+    fn pop(&mut self) -> Result<Option<Row>> {
+        if self.rows.is_empty() {
+            self.rows = self.group(self.next_group)?.into();
+            self.next_group += 1;
+        }
+        Ok(self.rows.pop_front())
+    }
+}
+
+/// Merges files of one table. `keep` may change a row, and returns false to drop it. None if no row is left.
+pub(crate) fn merge(
+    table: Table,
+    mut files: Vec<FileRows>,
+    number: u64,
+    mut keep: impl FnMut(&mut Row) -> bool,
+) -> Result<Option<(Bytes, TableFile)>> {
+    let mut writer = TableWriter::new(table)?;
+    let mut keys: BTreeSet<(RunKey, usize)> =
+        files.iter().enumerate().filter_map(|(at, file)| Some((file.next_key()?, at))).collect();
+    while let Some((_, at)) = keys.pop_first() {
+        if let Some(mut row) = files[at].pop()?
+            && keep(&mut row)
+        {
+            writer.push(row)?;
+        }
+        keys.extend(files[at].next_key().map(|key| (key, at)));
+    }
+    (writer.rows() > 0).then(|| writer.finish(number)).transpose()
+}
+
+/// Joins small objects of histories while the file of `workflows` that names them is merged. No other file names them.
+#[derive(Debug)]
+pub(crate) struct Joining {
+    small: BTreeMap<u64, HistoriesObject>,
+    bytes_max: u64,
+    offsets: BTreeMap<u64, u64>,
+    /// The objects in the order of their bytes.
+    pub(crate) parts: Vec<HistoriesObject>,
+    pub(crate) joined: HistoriesObject,
+}
+
+impl Joining {
+    pub(crate) fn new(objects: &[HistoriesObject], number: u64, bytes_max: u64) -> Self {
+        let small = objects.iter().filter(|object| object.bytes < SMALL_OBJECT_BYTES);
+        Self {
+            small: small.map(|object| (object.number, *object)).collect(),
+            bytes_max,
+            offsets: BTreeMap::new(),
+            parts: Vec::new(),
+            joined: HistoriesObject { number, ..HistoriesObject::default() },
+        }
+    }
+
+    /// Points a row at the joined object, if its own is part of it.
+    pub(crate) fn relocate(&mut self, row: &mut Row) {
+        let Some(place) = history_place(row) else { return };
+        let joined = &mut self.joined;
+        if let Some(object) = self.small.remove(&place.object)
+            && joined.bytes + object.bytes <= self.bytes_max
+            && self.parts.len() < JOINED_MAX
+        {
+            self.offsets.insert(object.number, joined.bytes);
+            self.parts.push(object);
+            (joined.bytes, joined.runs) = (joined.bytes + object.bytes, joined.runs + object.runs);
+            joined.closes = joined.closes.union(object.closes);
+        }
+        if let Some(start) = self.offsets.get(&place.object) {
+            let moved =
+                HistoryPlace { object: joined.number, offset: start + place.offset, ..place };
+            set_history_place(row, Some(moved));
+        }
+    }
+}
+
+/// Where the other histories of an object are after some were cut out.
+#[derive(Debug, Default)]
+pub(crate) struct Relocation {
+    number: u64,
+    /// The new places of histories in rewritten blocks, by their old offsets and items.
+    rewritten: BTreeMap<(u64, u32), HistoryPlace>,
+    /// The new start of each stretch of untouched blocks, by its old start.
+    stretches: BTreeMap<u64, u64>,
+}
+
+impl Relocation {
+    pub(crate) fn of(&self, old: HistoryPlace) -> HistoryPlace {
+        if let Some(new) = self.rewritten.get(&(old.offset, old.item)) {
+            return *new;
+        }
+        let (before, after) = self.stretches.range(..=old.offset).next_back().unwrap_or((&0, &0));
+        HistoryPlace { object: self.number, offset: old.offset - before + after, ..old }
+    }
+}
+
+/// An object of histories without some of them. Only their blocks are compressed again.
+pub(crate) fn without_histories(
+    whole: &Bytes,
+    erased: &[HistoryPlace],
+    number: u64,
+) -> Result<(Bytes, Relocation)> {
+    let mut blocks = BTreeMap::<(u64, u64), BTreeSet<u32>>::new();
+    for place in erased {
+        blocks.entry((place.offset, place.length)).or_default().insert(place.item);
+    }
+    let (mut new, mut read) = (Vec::new(), 0);
+    let mut relocation = Relocation { number, ..Relocation::default() };
+    for ((offset, length), items) in blocks {
+        new.extend_from_slice(&part(whole, read, offset)?);
+        read = offset.saturating_add(length);
+        let histories = (0..).zip(decode_block(&part(whole, offset, read)?)?);
+        let kept: Vec<(u32, Bytes)> = histories.filter(|(item, _)| !items.contains(item)).collect();
+        let mut writer = HistoriesWriter::new(number);
+        kept.iter().try_for_each(|(_, history)| writer.push(&[history]))?;
+        let (block, places) = writer.finish()?;
+        for ((item, _), place) in kept.iter().zip(places) {
+            let moved = HistoryPlace { offset: new.len() as u64 + place.offset, ..place };
+            relocation.rewritten.insert((offset, *item), moved);
+        }
+        new.extend_from_slice(&block);
+        relocation.stretches.insert(read, new.len() as u64);
+    }
+    new.extend_from_slice(&part(whole, read, whole.len() as u64)?);
+    Ok((new.into(), relocation))
+}

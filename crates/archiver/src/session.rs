@@ -1,0 +1,175 @@
+//! One writer's changes to one archive.
+//!
+//! A change writes new objects, then the next root, and then deletes what it replaced. The root is created under a
+//! condition, so only one of two writers commits. A writer may stop between any two requests, and another may be at
+//! work meanwhile. What it leaves behind is *garbage*: objects that no root names. A sweep deletes those.
+//!
+//! Callers keep one order: [`ArchiveSession::refresh`], then fetch from the shards, then add or erase, then
+//! acknowledge. A run that is fetched before its deletion can then never be committed after its erasure.
+
+mod add;
+mod commit;
+mod erase;
+mod sweep;
+mod upkeep;
+
+use std::{collections::BTreeSet, sync::Arc};
+
+use everspan_archive::{Day, FormatError, Root, names};
+use everspan_objects::StoreError;
+
+use crate::folder::Folder;
+
+/// Why a change of an archive failed. It may have been committed.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum WriteError {
+    #[error(transparent)]
+    Store(#[from] StoreError),
+    #[error(transparent)]
+    Format(#[from] FormatError),
+    #[error("another node has written to the archive meanwhile")]
+    Overtaken,
+    #[error(
+        "another cluster writes this archive. If that one is gone for good, run `everspan archive take-over`"
+    )]
+    Foreign,
+    #[error(
+        "the store no longer has the archive. Bring it back, or begin a new one with `everspan archive take-over`"
+    )]
+    Lost,
+    #[error(
+        "the archive has files but no root. Bring its folder `roots` back, or move the files away"
+    )]
+    Rootless,
+}
+
+type Result<T, E = WriteError> = std::result::Result<T, E>;
+
+/// By what right a cluster writes an archive.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct WriterClaim {
+    /// The cluster's ID.
+    pub owner: String,
+    /// True if it may continue the roots of another cluster.
+    pub may_take_over: bool,
+    /// True if the store had a root before.
+    pub is_begun: bool,
+}
+
+/// What a writer knows of one archive. After an error, call [`ArchiveSession::refresh`] before anything else.
+#[derive(Debug)]
+pub struct ArchiveSession {
+    tables: Arc<dyn Folder>,
+    histories: Arc<dyn Folder>,
+    /// Largest file that a merge makes, in bytes.
+    merged_bytes_max: u64,
+    /// The newest root that this writer has seen. Its number is 0 if there is none.
+    root: Root,
+    /// The root that this writer last tried to create.
+    attempted: Option<Root>,
+    /// True from the start of a change until its end. Its objects may be in the store, and its root too.
+    is_unsettled: bool,
+    /// The low bits of the next file's number.
+    serial: u64,
+    /// True if any folder may have garbage.
+    needs_survey: bool,
+    /// The folders that may have garbage, by the last parts of their names.
+    unswept: BTreeSet<String>,
+    /// Days whose files may need a merge now, and days that may need one when they are over.
+    unmerged: BTreeSet<Day>,
+    resting: BTreeSet<Day>,
+    /// True once `unswept` has the folders that the archive's removal must empty.
+    is_removing: bool,
+}
+
+impl ArchiveSession {
+    /// Prepares to write, without a request. `random` keeps its files apart from those of other writers.
+    #[must_use]
+    pub fn new(
+        tables: Arc<dyn Folder>,
+        histories: Arc<dyn Folder>,
+        merged_bytes_max: u64,
+        random: u64,
+    ) -> Self {
+        Self {
+            tables,
+            histories,
+            merged_bytes_max,
+            root: Root::default(),
+            attempted: None,
+            is_unsettled: true,
+            serial: random,
+            needs_survey: true,
+            unswept: BTreeSet::new(),
+            unmerged: BTreeSet::new(),
+            resting: BTreeSet::new(),
+            is_removing: false,
+        }
+    }
+
+    /// Reads the newest root. If a change may be unfinished, commits another root, so that it can never finish.
+    ///
+    /// # Errors
+    /// [`WriteError::Foreign`], [`WriteError::Lost`], or a failure.
+    pub async fn refresh(&mut self, claim: &WriterClaim) -> Result<()> {
+        self.read_root().await?;
+        if self.root.number == 0 {
+            if claim.is_begun {
+                return Err(WriteError::Lost);
+            }
+            // The first root comes before any file. A sweep would take these for garbage.
+            if self.has_objects().await? {
+                return Err(WriteError::Rootless);
+            }
+        }
+        self.check_owner(claim)?;
+        if self.is_unsettled || self.root.owner != claim.owner {
+            let mut change = self.begin();
+            change.root.owner.clone_from(&claim.owner);
+            self.commit(change).await?;
+        }
+        Ok(())
+    }
+
+    fn check_owner(&self, claim: &WriterClaim) -> Result<()> {
+        let is_own = self.root.number == 0 || self.root.owner == claim.owner;
+        if is_own || claim.may_take_over { Ok(()) } else { Err(WriteError::Foreign) }
+    }
+
+    async fn read_root(&mut self) -> Result<()> {
+        let number = root_numbers(self.tables.as_ref()).await?.pop().unwrap_or(0);
+        if number == self.root.number {
+            return Ok(());
+        }
+        let root = match number {
+            0 => Root::default(),
+            _ => Root::decode(&self.tables.get(&names::root(number)).await?)?,
+        };
+        self.needs_survey |= self.attempted.as_ref() != Some(&root);
+        (self.root, self.is_unsettled) = (root, true);
+        Ok(())
+    }
+}
+
+/// The numbers of the roots in a folder, in order.
+async fn root_numbers(tables: &dyn Folder) -> Result<Vec<u64>> {
+    Ok(tables.list(names::ROOTS).await?.iter().filter_map(|n| names::root_number(n)).collect())
+}
+
+/// The newest root in a folder, if it has one.
+///
+/// # Errors
+/// If it cannot be read.
+pub async fn newest_root(tables: &dyn Folder) -> Result<Option<Root>> {
+    let Some(number) = root_numbers(tables).await?.pop() else { return Ok(None) };
+    Ok(Some(Root::decode(&tables.get(&names::root(number)).await?)?))
+}
+
+/// Runs long work off the runtime's threads. Without a runtime, as under a test's own scheduler, it runs in place.
+pub(crate) async fn offload<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T, FormatError> + Send + 'static,
+) -> Result<T> {
+    let Ok(runtime) = tokio::runtime::Handle::try_current() else { return Ok(work()?) };
+    let stopping = |_| StoreError::Unavailable("the process is stopping".into());
+    Ok(runtime.spawn_blocking(work).await.map_err(stopping)??)
+}

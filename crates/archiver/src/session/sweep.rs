@@ -1,0 +1,144 @@
+//! Deletes garbage, and whole archives. Other tools read the folders as they lie, and would count garbage twice.
+
+use std::collections::BTreeSet;
+
+use everspan_archive::{Day, DayCatalogue, Table, names};
+use futures::future::try_join_all;
+
+use super::{ArchiveSession, Result, WriterClaim};
+use crate::{folder::Folder, policy};
+
+/// The folder of the index.
+pub(super) const INDEX: &str = "index";
+/// Days that one step sweeps.
+const DAYS_AT_ONCE: usize = 16;
+/// Objects that one request deletes when an archive is removed.
+const DELETED_AT_ONCE: usize = 1_000;
+
+/// The last part of the names of a day's folders.
+pub(super) fn folder_of(day: Day) -> String {
+    format!("day={day}")
+}
+
+impl ArchiveSession {
+    /// The folders that have a folder for each day.
+    fn by_day(&self) -> impl Iterator<Item = (&dyn Folder, &'static str)> + Send {
+        let tables = Table::ALL.map(Table::name).into_iter().chain(["catalogue"]);
+        let tables = tables.map(|name| (self.tables.as_ref(), name));
+        tables.chain([(self.histories.as_ref(), "histories")])
+    }
+
+    /// Makes the next steps of upkeep sweep all folders. A request that timed out may have written its object late.
+    pub fn sweep_again(&mut self) {
+        self.needs_survey = true;
+    }
+
+    async fn survey(&mut self) -> Result<()> {
+        let listings: Vec<_> = self.by_day().map(|(store, name)| store.list(name)).collect();
+        let days = try_join_all(listings).await?.into_iter().flatten();
+        let days = days.filter_map(|name| Some(name.rsplit_once('/')?.1.to_owned()));
+        self.unswept.extend(days.filter(|name| name.starts_with("day=")).chain([INDEX.to_owned()]));
+        self.needs_survey = false;
+        Ok(())
+    }
+
+    /// True if the index or a day has an object.
+    pub(super) async fn has_objects(&mut self) -> Result<bool> {
+        self.survey().await?;
+        for folder in &self.unswept {
+            if self.objects_in(folder).await?.iter().any(|(_, names)| !names.is_empty()) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    /// The objects in the folders of a day or of the index, by store.
+    async fn objects_in(&self, folder: &str) -> Result<Vec<(&dyn Folder, Vec<String>)>> {
+        let folders: Vec<(&dyn Folder, String)> = match folder {
+            INDEX => vec![(self.tables.as_ref(), INDEX.to_owned())],
+            day => self.by_day().map(|(store, name)| (store, format!("{name}/{day}"))).collect(),
+        };
+        let listings: Vec<_> = folders.iter().map(|(store, name)| store.list(name)).collect();
+        let names = try_join_all(listings).await?;
+        Ok(folders.into_iter().map(|(store, _)| store).zip(names).collect())
+    }
+
+    /// Sweeps some folders, newest first. Returns true if more are left.
+    pub(super) async fn sweep_some(&mut self) -> Result<bool> {
+        if self.needs_survey {
+            self.survey().await?;
+        }
+        for _ in 0..DAYS_AT_ONCE {
+            let Some(folder) = self.unswept.last().cloned() else { break };
+            let named = self.named_in(&folder).await?;
+            for (store, mut names) in self.objects_in(&folder).await? {
+                names.retain(|n| policy::is_settled(n, self.root.number) && !named.contains(n));
+                if !names.is_empty() {
+                    store.delete(names).await?;
+                }
+            }
+            self.unswept.remove(&folder);
+        }
+        Ok(!self.unswept.is_empty())
+    }
+
+    /// The objects that the root names in a folder.
+    async fn named_in(&mut self, folder: &str) -> Result<BTreeSet<String>> {
+        if folder == INDEX {
+            return Ok(self.root.index.iter().map(|file| names::index(file.number)).collect());
+        }
+        let entry = self.root.days.iter().rev().find(|entry| folder_of(entry.day) == folder);
+        let Some((day, number)) = entry.map(|entry| (entry.day, entry.number)) else {
+            return Ok(BTreeSet::new());
+        };
+        let catalogue = self.catalogue(day).await?;
+        if policy::files_to_merge(&catalogue, true, self.merged_bytes_max).is_some() {
+            self.unmerged.insert(day);
+        }
+        let DayCatalogue { files, histories } = catalogue;
+        let files = files.iter().map(|file| names::table_file(file.table, day, file.number));
+        let histories = histories.iter().map(|object| names::histories(day, object.number));
+        Ok(files.chain(histories).chain([names::day_catalogue(day, number)]).collect())
+    }
+
+    /// Deletes the objects of this writer's change after another writer overtook it. It commits nothing.
+    ///
+    /// # Errors
+    /// See [`super::WriteError`].
+    pub async fn withdraw(&mut self) -> Result<()> {
+        self.read_root().await?;
+        // The other writer sweeps the rest.
+        let needs_survey = std::mem::take(&mut self.needs_survey);
+        let swept = self.sweep_some().await;
+        self.needs_survey = needs_survey;
+        swept.map(drop)
+    }
+
+    /// Deletes some objects of the archive, and its roots last. Returns true if more are left.
+    ///
+    /// # Errors
+    /// [`super::WriteError::Foreign`], or a failure.
+    pub async fn remove_some(&mut self, claim: &WriterClaim) -> Result<bool> {
+        self.read_root().await?;
+        self.check_owner(claim)?;
+        if !self.is_removing {
+            self.survey().await?;
+            self.is_removing = true;
+        }
+        for _ in 0..DAYS_AT_ONCE {
+            let Some(folder) = self.unswept.last().cloned() else { break };
+            for (store, names) in self.objects_in(&folder).await? {
+                for names in names.chunks(DELETED_AT_ONCE) {
+                    store.delete(names.to_vec()).await?;
+                }
+            }
+            self.unswept.remove(&folder);
+        }
+        if !self.unswept.is_empty() {
+            return Ok(true);
+        }
+        self.tables.delete(self.tables.list(names::ROOTS).await?).await?;
+        Ok(false)
+    }
+}

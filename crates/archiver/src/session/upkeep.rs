@@ -1,0 +1,133 @@
+//! Keeps an archive small and quick: it expires days, merges files and sweeps.
+
+use bytes::Bytes;
+use everspan_archive::{
+    Day, DayCatalogue, FormatError, IndexFile, Row, Table, TableFile, decode_index, names,
+};
+
+use super::{ArchiveSession, Result, offload, sweep};
+use crate::{
+    policy,
+    rewrite::{self, FileRows, Joining},
+};
+
+impl ArchiveSession {
+    /// True if [`Self::do_upkeep`] may have something to do. It sends no request.
+    #[must_use]
+    pub fn needs_upkeep(&self, today: Day, first_day: Day) -> bool {
+        self.is_unsettled
+            || self.needs_survey
+            || !self.unswept.is_empty()
+            || !self.unmerged.is_empty()
+            || self.resting.first().is_some_and(|day| *day < today)
+            || self.root.days.first().is_some_and(|entry| entry.day < first_day)
+            || policy::index_to_merge(&self.root.index).is_some()
+    }
+
+    /// Does one bounded step of each kind of upkeep. Days before `first_day` expire.
+    ///
+    /// # Errors
+    /// See [`super::WriteError`].
+    pub async fn do_upkeep(&mut self, today: Day, first_day: Day) -> Result<()> {
+        self.expire(first_day).await?;
+        self.sweep_some().await?;
+        if let Some((files, level)) = policy::index_to_merge(&self.root.index) {
+            self.merge_index(files, level).await?;
+        }
+        self.unmerged.extend(self.resting.iter().filter(|day| **day < today));
+        self.resting.retain(|day| *day >= today);
+        let Some(day) = self.unmerged.last().copied() else { return Ok(()) };
+        let catalogue = self.catalogue(day).await?;
+        if let Some(files) = policy::files_to_merge(&catalogue, day < today, self.merged_bytes_max)
+        {
+            return self.merge_files(day, catalogue, files).await;
+        }
+        self.unmerged.remove(&day);
+        self.resting.extend((day >= today).then_some(day));
+        Ok(())
+    }
+
+    async fn expire(&mut self, first_day: Day) -> Result<()> {
+        let expired = self.root.days.partition_point(|entry| entry.day < first_day);
+        if expired == 0 {
+            return Ok(());
+        }
+        let mut change = self.begin();
+        self.unswept.extend(change.root.days.drain(..expired).map(|e| sweep::folder_of(e.day)));
+        if change.root.days.is_empty() {
+            self.root.index.clone().iter().for_each(|file| self.drop_index(&mut change, file));
+        }
+        self.commit(change).await
+    }
+
+    async fn merge_index(&mut self, files: Vec<IndexFile>, level: u8) -> Result<()> {
+        let (mut change, mut read) = (self.begin(), Vec::new());
+        for file in files {
+            self.drop_index(&mut change, &file);
+            read.push((self.tables.get(&names::index(file.number)).await?, file));
+        }
+        let kept_from = self.root.days.first().map_or(i64::MAX, |entry| entry.day.first_micros());
+        let entries = offload(move || {
+            let mut entries = Vec::new();
+            for (whole, file) in read {
+                entries.append(&mut decode_index(&file, &whole)?);
+            }
+            entries.retain(|entry| entry.close_micros >= kept_from);
+            // This sort merges sorted stretches.
+            entries.sort();
+            Ok(entries)
+        })
+        .await?;
+        let count = entries.len().div_ceil(policy::index_file_entries(level)).max(1);
+        for part in entries.chunks(entries.len().div_ceil(count).max(1)) {
+            self.put_index(&mut change, level, part.to_vec()).await?;
+        }
+        self.commit(change).await
+    }
+
+    async fn merge_files(
+        &mut self,
+        day: Day,
+        of: DayCatalogue,
+        files: Vec<TableFile>,
+    ) -> Result<()> {
+        let Some(table) = files.first().map(|file| file.table) else { return Ok(()) };
+        let (mut change, mut read) = (self.begin(), Vec::new());
+        let mut edit = self.edit(&mut change, day, of);
+        for file in &files {
+            edit.drop_table(&mut change, file);
+            let whole = self.tables.get(&names::table_file(table, day, file.number)).await?;
+            read.push(FileRows::new(file, whole)?);
+        }
+        let number = self.next_number();
+        let mut joining = Joining::new(&edit.catalogue.histories, number, self.merged_bytes_max);
+        let (merged, joining) = offload(move || {
+            let keep = |row: &mut Row| {
+                if table == Table::Workflows {
+                    joining.relocate(row);
+                }
+                true
+            };
+            Ok((rewrite::merge(table, read, number, keep)?, joining))
+        })
+        .await?;
+        let mut joined = Vec::new();
+        for part in &joining.parts {
+            let body = self.histories.get(&names::histories(day, part.number)).await?;
+            if body.len() as u64 != part.bytes {
+                let reason = "wrong length".into();
+                return Err(FormatError::Damaged { part: "an object of histories", reason }.into());
+            }
+            joined.extend_from_slice(&body);
+            edit.drop_histories(&mut change, part.number);
+        }
+        if !joined.is_empty() {
+            self.put_histories(&mut edit, (Bytes::from(joined), joining.joined)).await?;
+        }
+        if let Some(merged) = merged {
+            self.put_table(&mut edit, merged).await?;
+        }
+        self.put_day(&mut change, edit).await?;
+        self.commit(change).await
+    }
+}

@@ -1,0 +1,85 @@
+//! The stores that the operator allows for archives, and the folders of one archive in them.
+
+use std::sync::Arc;
+
+use everspan_meta::NamespaceArchive;
+use everspan_objects::{ObjectStore, PlainFolder, StoreError, StoreLocation, StoreOptions};
+use uuid::Uuid;
+
+/// Longest folder of a URI within its store. It leaves room for the names of the objects.
+const FOLDER_BYTES_MAX: usize = 256;
+
+/// The stores of `archive.stores`. The default has none. Cloning is cheap.
+#[derive(Clone, Debug, Default)]
+pub struct ArchiveStores(Arc<[(StoreLocation, ObjectStore)]>);
+
+/// Where the objects of one namespace lie. The two may be the same folder.
+#[derive(Clone, Debug)]
+pub struct ArchiveFolders {
+    /// Roots, catalogues, the index and the tables.
+    pub tables: PlainFolder,
+    pub histories: PlainFolder,
+}
+
+impl ArchiveStores {
+    /// Opens the stores, without a request to them.
+    ///
+    /// # Errors
+    /// [`StoreError::Invalid`].
+    pub fn open<'a>(
+        urls: impl IntoIterator<Item = &'a str>,
+        options: &StoreOptions,
+    ) -> Result<Self, StoreError> {
+        let open = |url| Ok((StoreLocation::parse(url)?, ObjectStore::open(url, options)?));
+        urls.into_iter().map(open).collect::<Result<_, _>>().map(Self)
+    }
+
+    /// Their URLs. The first is the URI of a namespace that names none.
+    pub fn urls(&self) -> impl Iterator<Item = &str> {
+        self.0.iter().map(|(location, _)| location.as_str())
+    }
+
+    /// The store of a URI, and the folder in it.
+    fn find(&self, uri: &str) -> Result<(&StoreLocation, &ObjectStore, String), StoreError> {
+        let wanted = StoreLocation::parse(uri)?;
+        let mut stores = self.0.iter();
+        let found = stores.find_map(|(at, store)| Some((at, store, at.folder_of(&wanted)?)));
+        found.ok_or_else(|| {
+            StoreError::Invalid(format!(
+                "{uri:?} is not a folder in one of the stores that the setting archive.stores allows"
+            ))
+        })
+    }
+
+    /// Checks a URI that a namespace wants. For a directory, it reads the disk.
+    ///
+    /// # Errors
+    /// [`StoreError::Invalid`].
+    pub fn check(&self, uri: &str) -> Result<(), StoreError> {
+        let (location, store, folder) = self.find(uri)?;
+        let refuse = |reason: &str| Err(StoreError::Invalid(format!("{uri:?} {reason}")));
+        if folder.len() > FOLDER_BYTES_MAX {
+            return refuse("is too long");
+        }
+        if folder.split('/').any(|part| Uuid::parse_str(part).is_ok()) {
+            return refuse("may lie within the archive of another namespace");
+        }
+        if location.has_link_to(&folder) {
+            return refuse("leads through a symbolic link");
+        }
+        store.plain(&folder).map(drop)
+    }
+
+    /// The folders of an archive.
+    ///
+    /// # Errors
+    /// [`StoreError::Invalid`] if the settings no longer allow its URIs.
+    pub fn folders(&self, archive: &NamespaceArchive) -> Result<ArchiveFolders, StoreError> {
+        let folder = |uri| {
+            let (_, store, folder) = self.find(uri)?;
+            store.plain(format!("{folder}/{}", archive.namespace).trim_start_matches('/'))
+        };
+        let (tables, histories) = (folder(&archive.visibility_uri)?, folder(&archive.history_uri)?);
+        Ok(ArchiveFolders { tables, histories })
+    }
+}

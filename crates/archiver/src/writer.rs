@@ -1,0 +1,177 @@
+//! The writer of all archives. It works on the node that leads the meta group of a primary.
+//!
+//! Once an interval it surveys the shards, and gives each namespace turns until nothing is left. A deposed writer ends
+//! its turns under way: `session` makes that harmless.
+
+mod metrics;
+mod source;
+mod turn;
+
+use std::{
+    collections::{BTreeMap, VecDeque},
+    sync::Arc,
+    time::Duration,
+};
+
+use everspan_meta::MetaHandle;
+use everspan_shard::{ArchiveBacklog, Shards};
+use everspan_types::{NamespaceId, ShardId};
+use tokio::{
+    runtime::Handle,
+    task::{AbortHandle, JoinSet},
+    time::{Instant, sleep, sleep_until},
+};
+
+use self::{
+    metrics::BacklogGauges,
+    turn::{NamespaceWriter, Work},
+};
+use crate::stores::ArchiveStores;
+
+/// Turns at a time of namespaces whose last turn succeeded, and of the others. So a dead store stalls no other.
+const TURNS_MAX: [usize; 2] = [64, 16];
+/// Interval at which a node with archives checks whether it leads.
+const LEAD_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The components that the writer works with.
+#[derive(Clone, Debug)]
+pub struct WriterContext {
+    pub meta: MetaHandle,
+    /// The shards of the whole cluster.
+    pub shards: Shards,
+    pub stores: ArchiveStores,
+    /// Time between two surveys.
+    pub interval: Duration,
+}
+
+/// The writer's task on one node.
+#[derive(Debug)]
+pub struct ArchiveWriter(AbortHandle);
+
+impl ArchiveWriter {
+    /// Starts the task on a runtime.
+    #[must_use]
+    pub fn start(runtime: &Handle, context: WriterContext) -> Self {
+        Self(runtime.spawn(run(Arc::new(context))).abort_handle())
+    }
+
+    /// Ends the task at once. The next writer cleans up after it.
+    pub fn stop(&self) {
+        self.0.abort();
+    }
+}
+
+async fn run(cx: Arc<WriterContext>) {
+    loop {
+        let changed = cx.meta.changed();
+        if cx.meta.snapshot().archives.is_empty() {
+            changed.await;
+        } else if cx.meta.leads_primary() {
+            Leadership::default().run(&cx).await;
+        } else {
+            sleep(LEAD_CHECK_INTERVAL.min(cx.interval)).await;
+        }
+    }
+}
+
+/// The writer's state while its node leads.
+#[derive(Debug, Default)]
+struct Leadership {
+    /// None while the namespace waits for a turn, or takes one.
+    resting: BTreeMap<NamespaceId, Option<NamespaceWriter>>,
+    /// Namespaces that wait for a turn, and the numbers of turns under way, as in [`TURNS_MAX`].
+    waiting: [VecDeque<NamespaceWriter>; 2],
+    running: [usize; 2],
+    turns: JoinSet<(usize, NamespaceWriter, bool)>,
+    /// The last answer of each shard.
+    backlogs: Vec<(ShardId, NamespaceId, ArchiveBacklog)>,
+    /// What the last survey found, until a turn takes it.
+    work: BTreeMap<NamespaceId, Work>,
+    gauges: BacklogGauges,
+}
+
+impl Leadership {
+    async fn run(mut self, cx: &Arc<WriterContext>) {
+        let mut next_survey = Instant::now();
+        while cx.meta.leads_primary() && !cx.meta.snapshot().archives.is_empty() {
+            if Instant::now() >= next_survey {
+                self.survey(cx).await;
+                next_survey = Instant::now() + cx.interval;
+            }
+            self.begin_turns(cx);
+            tokio::select! {
+                Some(ended) = self.turns.join_next() => {
+                    // A turn ends otherwise only with its process.
+                    let Ok((lane, writer, has_more)) = ended else { break };
+                    self.running[lane] -= 1;
+                    if has_more {
+                        self.enqueue(writer);
+                    } else {
+                        self.resting.insert(writer.namespace, Some(writer));
+                    }
+                }
+                () = sleep_until(next_survey.min(Instant::now() + LEAD_CHECK_INTERVAL)) => {}
+            }
+        }
+        drop(self.gauges);
+        while self.turns.join_next().await.is_some() {}
+    }
+
+    fn enqueue(&mut self, writer: NamespaceWriter) {
+        self.waiting[usize::from(writer.failures > 0)].push_back(writer);
+    }
+
+    fn begin_turns(&mut self, cx: &Arc<WriterContext>) {
+        for (lane, most) in TURNS_MAX.into_iter().enumerate() {
+            while self.running[lane] < most
+                && let Some(mut writer) = self.waiting[lane].pop_front()
+            {
+                if let Some(work) = self.work.remove(&writer.namespace) {
+                    writer.work = work;
+                }
+                self.running[lane] += 1;
+                let cx = cx.clone();
+                self.turns.spawn(async move {
+                    let has_more = writer.take_turn(&cx).await;
+                    (lane, writer, has_more)
+                });
+            }
+        }
+    }
+
+    async fn survey(&mut self, cx: &WriterContext) {
+        let survey = cx.shards.survey_archives(None).await;
+        let snapshot = Arc::clone(&cx.meta.snapshot());
+        let empty = Work { is_complete: survey.silent.is_empty(), ..Work::default() };
+        self.work = snapshot.archives.keys().map(|id| (*id, empty.clone())).collect();
+        for (shard, namespace, backlog) in &survey.backlogs {
+            if let Some(work) = self.work.get_mut(namespace) {
+                work.runs.extend((backlog.runs > 0).then_some(shard));
+                work.erasures.extend((backlog.erasures > 0).then_some(shard));
+            }
+        }
+        // What waited in a silent shard still waits.
+        self.backlogs.retain(|(shard, ..)| survey.silent.contains(shard));
+        self.backlogs.extend(survey.backlogs);
+        let name = |id: &NamespaceId| Some(snapshot.by_id.get(id)?.name.clone());
+        let mut sums: BTreeMap<String, ArchiveBacklog> = self
+            .work
+            .keys()
+            .filter_map(|id| Some((name(id)?, ArchiveBacklog::default())))
+            .collect();
+        for (_, namespace, backlog) in &self.backlogs {
+            if let Some(sum) = name(namespace).and_then(|name| sums.get_mut(&name)) {
+                sum.add(*backlog);
+            }
+        }
+        self.gauges.set(everspan_clock::now(), sums);
+
+        self.resting.retain(|id, writer| writer.is_none() || snapshot.archives.contains_key(id));
+        for id in snapshot.archives.keys() {
+            let writer = self.resting.entry(*id).or_insert_with(|| Some(NamespaceWriter::new(*id)));
+            if let Some(writer) = writer.take() {
+                self.enqueue(writer);
+            }
+        }
+    }
+}

@@ -1,0 +1,169 @@
+//! The writer's requests to the shards. A shard that does not answer keeps its runs pending, and holds up no other.
+
+use std::collections::VecDeque;
+
+use bytes::Bytes;
+use everspan_shard::{ArchiveAnswer, ArchiveCall, PendingRun, RunName, Shards};
+use everspan_types::{NamespaceId, ShardId, Time};
+use tokio::sync::{Semaphore, SemaphorePermit};
+use tracing::{debug, error};
+
+use crate::rewrite::ClosedRun;
+
+/// Runs of one acknowledgement.
+const ACKNOWLEDGED_AT_ONCE: usize = 256;
+/// A change takes no more erasures from further shards once it has so many.
+const ERASURES_MAX: usize = 2_048;
+/// Requests for marks in one turn.
+const MARKINGS_PER_TURN: usize = 64;
+/// What a decoded run takes beside its rows, in bytes.
+const RUN_BYTES: usize = 2 << 10;
+
+/// Held by the one batch of a node whose last history exceeds the batch's size.
+static LARGE_BATCH: Semaphore = Semaphore::const_new(1);
+
+/// The shards, as the writer of one namespace sees them.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Source<'a> {
+    pub(super) shards: &'a Shards,
+    pub(super) namespace: NamespaceId,
+}
+
+/// Pending runs for one change of the archive.
+#[derive(Debug, Default)]
+pub(super) struct FetchedRuns {
+    pub(super) runs: Vec<(ShardId, PendingRun)>,
+    /// True if it ended at its size, so that more runs wait.
+    pub(super) is_full: bool,
+    pub(super) large: Option<SemaphorePermit<'static>>,
+}
+
+/// A run to acknowledge.
+pub(super) type Receipt = (ShardId, (RunName, Time));
+
+/// Decodes runs. It takes long. A damaged run stays pending.
+pub(super) fn decode(runs: Vec<(ShardId, PendingRun)>) -> Vec<(Receipt, Box<ClosedRun>)> {
+    let decode = |(shard, run): (ShardId, PendingRun)| {
+        let described = run.describe();
+        match described.and_then(|described| Ok((described, run.history.into_plain()?))) {
+            Ok(((record, description), history)) => {
+                let closed = Box::new(ClosedRun { record, description, history });
+                Some(((shard, (run.name, run.closed)), closed))
+            }
+            Err(error) => {
+                error!(run_id = %run.name.run_id, %error, "a run cannot be read for the archive");
+                None
+            }
+        }
+    };
+    runs.into_iter().filter_map(decode).collect()
+}
+
+/// The search for runs that closed before archival was switched on.
+#[derive(Debug)]
+pub(super) struct Marking {
+    pub(super) enabling: u32,
+    /// The version of the slots when it began. Runs that move may escape it.
+    pub(super) slots: u64,
+    pub(super) left: Vec<(ShardId, Option<Bytes>)>,
+}
+
+impl Source<'_> {
+    async fn request(self, shard: ShardId, call: ArchiveCall) -> Option<ArchiveAnswer> {
+        let answer = self.shards.archive(shard, call).await;
+        answer
+            .inspect_err(|error| debug!(%shard, %error, "a shard fails the archive's writer"))
+            .ok()
+    }
+
+    /// Fetches pending runs of about `bytes_max` in all. The shards take turns.
+    pub(super) async fn fetch(self, from: &[ShardId], bytes_max: usize) -> FetchedRuns {
+        let (namespace, mut fetched, mut bytes) = (self.namespace, FetchedRuns::default(), 0);
+        let mut pages: VecDeque<_> = from.iter().map(|shard| (*shard, None)).collect();
+        while let Some((shard, from)) = pages.pop_front() {
+            if bytes >= bytes_max {
+                fetched.is_full = true;
+                break;
+            }
+            let page = self.request(shard, ArchiveCall::Fetch { namespace, from }).await;
+            let Some(ArchiveAnswer::Runs { runs, next }) = page else { continue };
+            'runs: for mut run in runs {
+                let mut size = run.bytes();
+                while let Some(first_event_id) = run.history.next_event_id {
+                    if size > bytes_max && fetched.large.is_none() {
+                        fetched.large = LARGE_BATCH.acquire().await.ok();
+                    }
+                    let name = run.name.clone();
+                    let call = ArchiveCall::History { namespace, run: name, first_event_id };
+                    let Some(ArchiveAnswer::History(Some(more))) = self.request(shard, call).await
+                    else {
+                        continue 'runs;
+                    };
+                    size += more.plain_bytes();
+                    run.history.extend(more);
+                }
+                bytes += size + RUN_BYTES;
+                fetched.runs.push((shard, run));
+            }
+            pages.extend(next.map(|next| (shard, Some(next))));
+        }
+        fetched
+    }
+
+    /// Returns true if all shards took the acknowledgements.
+    pub(super) async fn acknowledge(self, mut receipts: Vec<Receipt>) -> bool {
+        receipts.sort_by_key(|(shard, _)| *shard);
+        let mut is_done = true;
+        for of_shard in receipts.chunk_by(|a, b| a.0 == b.0) {
+            for part in of_shard.chunks(ACKNOWLEDGED_AT_ONCE) {
+                let runs = part.iter().map(|(_, run)| run.clone()).collect();
+                let call = ArchiveCall::Acknowledge(self.namespace, runs);
+                if self.request(part[0].0, call).await.is_none() {
+                    is_done = false;
+                    break;
+                }
+            }
+        }
+        is_done
+    }
+
+    /// Some erasures, by shard.
+    pub(super) async fn erasures(self, from: &[ShardId]) -> Vec<(ShardId, Vec<RunName>)> {
+        let (mut found, mut count) = (Vec::new(), 0);
+        for shard in from {
+            if count < ERASURES_MAX
+                && let Some(ArchiveAnswer::Erasures(runs)) =
+                    self.request(*shard, ArchiveCall::Erasures(self.namespace)).await
+                && !runs.is_empty()
+            {
+                count += runs.len();
+                found.push((*shard, runs));
+            }
+        }
+        found
+    }
+
+    /// Returns true if all shards took the acknowledgements.
+    pub(super) async fn acknowledge_erasures(self, erased: Vec<(ShardId, Vec<RunName>)>) -> bool {
+        let mut is_done = true;
+        for (shard, runs) in erased {
+            is_done &=
+                self.request(shard, ArchiveCall::Erased(self.namespace, runs)).await.is_some();
+        }
+        is_done
+    }
+
+    /// Marks more runs. Returns the shards that it reached, or none if one did not answer.
+    pub(super) async fn mark(self, marking: &mut Marking) -> Option<Vec<ShardId>> {
+        let mut reached = Vec::new();
+        for _ in 0..MARKINGS_PER_TURN {
+            let Some((shard, from)) = marking.left.last().cloned() else { break };
+            let call = ArchiveCall::Mark(self.namespace, from);
+            let ArchiveAnswer::Marked(next) = self.request(shard, call).await? else { return None };
+            marking.left.pop();
+            marking.left.extend(next.map(|next| (shard, Some(next))));
+            reached.push(shard);
+        }
+        Some(reached)
+    }
+}

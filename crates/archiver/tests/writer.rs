@@ -1,0 +1,424 @@
+//! A model of the shards, and two writers that stop, fail and overtake each other between any two requests to a store.
+//! Whatever happens, an acknowledged run is in the archive once, and an erased one leaves nothing.
+
+#![allow(clippy::unwrap_used)]
+
+use std::{
+    cell::RefCell,
+    collections::{BTreeMap, BTreeSet},
+    ops::Range,
+    pin::Pin,
+    sync::{Arc, Mutex},
+    task::{Context, Poll, Waker},
+};
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use everspan_archive::{
+    Day, DayCatalogue, IndexEntry, Root, RunKey, Table, decode_block, decode_index, decode_table,
+    history_place, names,
+};
+use everspan_archiver::{ArchiveSession, ClosedRun, Folder, WriteError, WriterClaim};
+use everspan_objects::StoreError;
+use everspan_proto::history::{
+    History, HistoryEvent, TimerStartedEventAttributes, history_event::Attributes,
+};
+use everspan_shard::RunName;
+use everspan_types::{NamespaceId, RunId, Time};
+use everspan_visibility::Record;
+use prost::Message;
+use uuid::Uuid;
+
+/// `EVERSPAN_SEEDS` plays more.
+const SEEDS: u64 = 9;
+const STEPS: usize = 1_500;
+const NO_EXPIRY: Day = Day(i32::MIN);
+const DAY_MS: u64 = 86_400_000;
+
+/// SplitMix64.
+#[derive(Debug, Default)]
+struct Draw(u64);
+
+impl Draw {
+    fn below(&mut self, bound: u64) -> u64 {
+        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
+        let z = (self.0 ^ (self.0 >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+        let z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
+        (z ^ (z >> 31)) % bound
+    }
+}
+
+type Objects = BTreeMap<String, Bytes>;
+
+#[derive(Debug, Default)]
+struct StoreState {
+    objects: Objects,
+    draw: Draw,
+    /// One request in so many fails, before or after its effect. 0 is none.
+    fails_one_in: u64,
+}
+
+#[derive(Debug, Default)]
+struct Store(Mutex<StoreState>);
+
+/// Lets the scheduler run another writer, or drop this one.
+async fn pause() {
+    let mut has_paused = false;
+    let poll = |_: &mut Context<'_>| match std::mem::replace(&mut has_paused, true) {
+        true => Poll::Ready(()),
+        false => Poll::Pending,
+    };
+    std::future::poll_fn(poll).await;
+}
+
+impl Store {
+    async fn request<T>(
+        &self,
+        effect: impl FnOnce(&mut Objects) -> Result<T, StoreError>,
+    ) -> Result<T, StoreError> {
+        pause().await;
+        let state = &mut *self.0.lock().unwrap();
+        if state.fails_one_in == 0 || state.draw.below(state.fails_one_in) > 0 {
+            return effect(&mut state.objects);
+        }
+        if state.draw.below(2) == 0 {
+            drop(effect(&mut state.objects));
+        }
+        Err(StoreError::Unavailable("no reply".into()))
+    }
+
+    fn objects(&self) -> Objects {
+        self.0.lock().unwrap().objects.clone()
+    }
+}
+
+#[async_trait]
+impl Folder for Store {
+    async fn put(&self, name: &str, body: Bytes) -> Result<(), StoreError> {
+        let put = |objects: &mut Objects| {
+            assert!(objects.insert(name.into(), body).is_none(), "{name} is replaced");
+            Ok(())
+        };
+        self.request(put).await
+    }
+
+    async fn create(&self, name: &str, body: Bytes) -> Result<(), StoreError> {
+        let create = |objects: &mut Objects| {
+            let is_own = *objects.entry(name.into()).or_insert(body.clone()) == body;
+            if is_own { Ok(()) } else { Err(StoreError::Exists { name: name.into() }) }
+        };
+        self.request(create).await
+    }
+
+    async fn get(&self, name: &str) -> Result<Bytes, StoreError> {
+        let missing = StoreError::Missing { name: name.into() };
+        self.request(|objects| objects.get(name).cloned().ok_or(missing)).await
+    }
+
+    async fn get_range(&self, name: &str, range: Range<u64>) -> Result<Bytes, StoreError> {
+        Ok(part(&self.get(name).await?, range))
+    }
+
+    async fn list(&self, folder: &str) -> Result<Vec<String>, StoreError> {
+        let prefix = format!("{folder}/");
+        let child = |name: &String| {
+            Some(format!("{prefix}{}", name.strip_prefix(&prefix)?.split('/').next()?))
+        };
+        let children = self.request(|objects| Ok(objects.keys().filter_map(child).collect()));
+        children.await.map(|names: BTreeSet<String>| names.into_iter().collect())
+    }
+
+    async fn delete(&self, names: Vec<String>) -> Result<(), StoreError> {
+        for name in names {
+            self.request(|objects| Ok(objects.remove(&name))).await?;
+        }
+        Ok(())
+    }
+}
+
+fn part(whole: &Bytes, range: Range<u64>) -> Bytes {
+    whole.slice(usize::try_from(range.start).unwrap()..usize::try_from(range.end).unwrap())
+}
+
+fn name(number: u64) -> RunName {
+    RunName {
+        workflow_id: format!("w{}", number / 2),
+        run_id: RunId(Uuid::from_u128(number.into())),
+    }
+}
+
+/// A run's history, with one timer.
+fn history(number: u64) -> Bytes {
+    let timer =
+        TimerStartedEventAttributes { timer_id: format!("t{number}"), ..Default::default() };
+    let attributes = Some(Attributes::TimerStartedEventAttributes(timer));
+    let events = vec![HistoryEvent { event_id: 1, attributes, ..Default::default() }];
+    History { events }.encode_to_vec().into()
+}
+
+/// Runs close on two days, in no order, and many at one time.
+fn run(number: u64) -> Box<ClosedRun> {
+    let closed = Time::from_millis(number % 2 * DAY_MS + number * 7_919 % 100_003 % 64);
+    let RunName { workflow_id, run_id } = name(number);
+    let record = Record {
+        namespace: NamespaceId(Uuid::nil()),
+        workflow_id,
+        run_id,
+        first_run_id: run_id,
+        workflow_type: "Order".into(),
+        task_queue: "orders".into(),
+        status: 2,
+        start_time: Time::ZERO,
+        execution_time: Time::ZERO,
+        close_time: Some(closed),
+        history_length: 1,
+        history_size_bytes: 9,
+        state_transition_count: 1,
+        parent_workflow_id: None,
+        parent_run_id: None,
+        root_workflow_id: None,
+        root_run_id: None,
+        memo: None,
+        search_attributes: BTreeMap::new(),
+    };
+    Box::new(ClosedRun { record, description: Default::default(), history: vec![history(number)] })
+}
+
+/// The runs of the newest root, and all objects that it names. Checks that its parts agree.
+fn committed(objects: &Objects) -> (BTreeSet<u64>, BTreeSet<String>) {
+    let (mut runs, mut named, mut entries) = (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
+    let Some((_, root)) = objects.iter().rfind(|(name, _)| name.starts_with("roots/")) else {
+        return (runs, named);
+    };
+    let mut get = |name: String| {
+        let body = objects.get(&name).unwrap_or_else(|| panic!("{name} is named and gone"));
+        named.insert(name);
+        body
+    };
+    let (root, mut timers, mut histories) = (Root::decode(root).unwrap(), Vec::new(), 0);
+    for entry in &root.days {
+        let (day, mut blocks) = (entry.day, BTreeMap::new());
+        let catalogue = DayCatalogue::decode(entry, get(names::day_catalogue(day, entry.number)));
+        let DayCatalogue { files, histories: objects } = catalogue.unwrap();
+        for file in &files {
+            let whole = get(names::table_file(file.table, day, file.number));
+            for row in decode_table(file, whole).unwrap() {
+                let key: RunKey = file.table.key(&row).unwrap();
+                let number = key.run_id.0.as_u64_pair().1;
+                if file.table == Table::Timers {
+                    timers.push(number);
+                    continue;
+                }
+                assert!(runs.insert(number), "run {number} is there twice");
+                entries.insert(IndexEntry::new(&name(number).workflow_id, key));
+                let place = history_place(&row).unwrap();
+                assert!(objects.iter().any(|object| object.number == place.object));
+                let block = blocks.entry((place.object, place.offset)).or_insert_with(|| {
+                    let whole = get(names::histories(day, place.object));
+                    decode_block(&part(whole, place.offset..place.offset + place.length)).unwrap()
+                });
+                assert_eq!(block[place.item as usize], history(number));
+            }
+        }
+        histories += blocks.values().map(Vec::len).sum::<usize>();
+        let lengths = objects.iter().map(|o| get(names::histories(day, o.number)).len() as u64);
+        assert!(lengths.eq(objects.iter().map(|object| object.bytes)));
+        assert_eq!(objects.iter().map(|object| object.runs).sum::<u64>(), entry.runs);
+    }
+    timers.sort_unstable();
+    assert!(timers.iter().eq(&runs), "the timers are of other runs");
+    assert_eq!(histories, runs.len(), "a block has a history without a row");
+    let indexed = root.index.iter().map(|f| decode_index(f, get(names::index(f.number))).unwrap());
+    assert_eq!(indexed.flatten().collect::<BTreeSet<_>>(), entries);
+    (runs, named)
+}
+
+/// What the shards know.
+#[derive(Debug, Default)]
+struct Shards {
+    closed: u64,
+    pending: BTreeSet<u64>,
+    acknowledged: BTreeSet<u64>,
+    erasures: BTreeSet<u64>,
+    erased: BTreeSet<u64>,
+}
+
+impl Shards {
+    fn check(&self, store: &Store) -> BTreeSet<String> {
+        let (runs, named) = committed(&store.objects());
+        assert!(self.acknowledged.is_subset(&runs), "an acknowledged run is missing");
+        assert!(self.erased.is_disjoint(&runs), "an erased run is there");
+        named
+    }
+}
+
+fn session(store: &Arc<Store>, random: u64) -> ArchiveSession {
+    ArchiveSession::new(store.clone(), store.clone(), 1 << 20, random)
+}
+
+fn claim(owner: &str) -> WriterClaim {
+    WriterClaim { owner: owner.into(), may_take_over: false, is_begun: false }
+}
+
+/// What the server's writer does in one turn. It may stop before each request to the shards too.
+async fn turn(session: &mut ArchiveSession, shards: &RefCell<Shards>) -> Result<(), WriteError> {
+    session.refresh(&claim("east")).await?;
+    pause().await;
+    let fetched: Vec<u64> = shards.borrow().pending.iter().copied().collect();
+    if !fetched.is_empty() {
+        session.add(fetched.iter().map(|n| run(*n)).collect::<Vec<_>>(), true, NO_EXPIRY).await?;
+        pause().await;
+        let shards = &mut *shards.borrow_mut();
+        shards.acknowledged.extend(fetched.into_iter().filter(|n| shards.pending.remove(n)));
+    }
+    let erasures = shards.borrow().erasures.clone();
+    if !erasures.is_empty() {
+        session.erase(&erasures.iter().map(|n| name(*n)).collect::<Vec<_>>()).await?;
+        pause().await;
+        let shards = &mut *shards.borrow_mut();
+        shards.erasures.retain(|n| !erasures.contains(n));
+        shards.erased.extend(erasures);
+    }
+    session.do_upkeep(Day(1), NO_EXPIRY).await
+}
+
+async fn writer(mut session: ArchiveSession, shards: &RefCell<Shards>) {
+    loop {
+        if turn(&mut session, shards).await == Err(WriteError::Overtaken) {
+            let _ = session.withdraw().await;
+        }
+    }
+}
+
+fn finish<T>(work: impl Future<Output = T>) -> T {
+    let mut work = std::pin::pin!(work);
+    loop {
+        if let Poll::Ready(done) = work.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
+            return done;
+        }
+    }
+}
+
+fn settle(session: &mut ArchiveSession, today: Day, first_day: Day) {
+    while session.needs_upkeep(today, first_day) {
+        finish(session.do_upkeep(today, first_day)).unwrap();
+    }
+}
+
+fn beside_roots(store: &Store) -> BTreeSet<String> {
+    store.objects().into_keys().filter(|name| !name.starts_with("roots/")).collect()
+}
+
+/// Returns how many runs were acknowledged and erased while the faults lasted.
+fn play(seed: u64) -> (usize, usize) {
+    let (mut draw, shards) = (Draw(seed), RefCell::new(Shards::default()));
+    let fails_one_in = [0, 300, 60][usize::try_from(seed % 3).unwrap()];
+    let state = StoreState { draw: Draw(!seed), fails_one_in, ..StoreState::default() };
+    let store = Arc::new(Store(Mutex::new(state)));
+    let new = |draw: &mut Draw| -> Pin<Box<dyn Future<Output = ()>>> {
+        Box::pin(writer(session(&store, draw.below(u64::MAX)), &shards))
+    };
+    let (mut writers, mut active) = ([new(&mut draw), new(&mut draw)], 0);
+    let (switches_one_in, mut checked) = (10 << (seed % 5), None);
+    for _ in 0..STEPS {
+        if draw.below(switches_one_in) == 0 {
+            active = 1 - active;
+        }
+        if draw.below(250) == 0 {
+            writers[active] = new(&mut draw);
+        }
+        let _ = writers[active].as_mut().poll(&mut Context::from_waker(Waker::noop()));
+        let shards = &mut *shards.borrow_mut();
+        // Mostly one of the last runs, which a writer may be about to commit.
+        let back = if draw.below(2) == 0 { 3 } else { shards.closed + 1 };
+        let some = shards.closed.saturating_sub(draw.below(back));
+        match draw.below(120) {
+            0..6 => {
+                shards.closed += 1;
+                shards.pending.insert(shards.closed);
+            }
+            6 | 7 if shards.pending.remove(&some) || shards.acknowledged.remove(&some) => {
+                shards.erasures.insert(some);
+            }
+            // A restore brings a mark back.
+            8 if shards.acknowledged.contains(&some) => drop(shards.pending.insert(some)),
+            _ => continue,
+        }
+        if shards.erasures.contains(&some) {
+            shards.acknowledged.remove(&some);
+        }
+        let state = (beside_roots(&store), shards.acknowledged.len(), shards.erased.len());
+        if checked.replace(state.clone()) != Some(state) {
+            shards.check(&store);
+        }
+    }
+    drop(writers);
+    let done = (shards.borrow().acknowledged.len(), shards.borrow().erased.len());
+    store.0.lock().unwrap().fails_one_in = 0;
+    let mut last = session(&store, draw.below(u64::MAX));
+    finish(turn(&mut last, &shards)).unwrap();
+    settle(&mut last, Day(2), NO_EXPIRY);
+    let shards = shards.borrow();
+    assert_eq!(committed(&store.objects()).0, shards.acknowledged);
+    assert_eq!(shards.check(&store), beside_roots(&store), "garbage is left");
+    done
+}
+
+#[test]
+fn runs_are_archived_once_whatever_happens_to_writers() {
+    let mut sums = (0, 0);
+    for seed in 0..std::env::var("EVERSPAN_SEEDS").map_or(SEEDS, |n| n.parse().unwrap()) {
+        println!("seed {seed}");
+        let (acknowledged, erased) = play(seed);
+        sums = (sums.0 + acknowledged, sums.1 + erased);
+    }
+    assert!(sums.0 > 60 && sums.1 > 5, "the writers did too little: {sums:?}");
+}
+
+fn filled(batches: Range<u64>) -> (Arc<Store>, ArchiveSession) {
+    let store = Arc::new(Store::default());
+    let mut session = session(&store, 0);
+    finish(session.refresh(&claim("east"))).unwrap();
+    for batch in batches {
+        let runs: Vec<_> = (4 * batch..4 * batch + 4).map(run).collect();
+        assert_eq!(finish(session.add(runs, true, NO_EXPIRY)), Ok(4));
+        settle(&mut session, Day(0), NO_EXPIRY);
+    }
+    (store, session)
+}
+
+#[test]
+fn files_stay_few_and_days_expire_whole() {
+    let (store, mut session) = filled(0..40);
+    let count =
+        |folder: &str| beside_roots(&store).iter().filter(|n| n.starts_with(folder)).count();
+    assert!(count("workflows") <= 2 * 8 && count("histories") <= 2 * 8 && count("index") <= 4);
+    assert_eq!(committed(&store.objects()).0, (0..160).collect());
+    settle(&mut session, Day(2), NO_EXPIRY);
+    assert_eq!([count("workflows"), count("timers"), count("histories")], [2, 2, 2]);
+
+    settle(&mut session, Day(2), Day(1));
+    assert_eq!([count("workflows/day=1970-01-02"), count("workflows"), count("histories")], [1; 3]);
+    assert_eq!(finish(session.add(vec![run(1_000)], true, Day(1))), Ok(0), "its day has expired");
+    settle(&mut session, Day(2), Day(2));
+    assert_eq!(beside_roots(&store), BTreeSet::new());
+}
+
+#[test]
+fn a_writer_leaves_what_is_not_its_own() {
+    let (store, _) = filled(0..2);
+    let before = store.objects();
+    assert_eq!(finish(session(&store, 9).refresh(&claim("west"))), Err(WriteError::Foreign));
+    assert_eq!(finish(session(&store, 9).remove_some(&claim("west"))), Err(WriteError::Foreign));
+    assert_eq!(store.objects(), before);
+
+    store.0.lock().unwrap().objects.retain(|name, _| !name.starts_with("roots/"));
+    let begun = WriterClaim { is_begun: true, ..claim("east") };
+    assert_eq!(finish(session(&store, 9).refresh(&begun)), Err(WriteError::Lost));
+    assert_eq!(finish(session(&store, 9).refresh(&claim("east"))), Err(WriteError::Rootless));
+
+    store.0.lock().unwrap().objects = before;
+    let mut remover = session(&store, 9);
+    while finish(remover.remove_some(&begun)).unwrap() {}
+    assert_eq!(store.objects(), Objects::new());
+}

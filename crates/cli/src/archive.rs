@@ -1,0 +1,111 @@
+//! `everspan archive`: the archive of a namespace.
+
+use clap::{Args, Subcommand};
+use everspan_admin_api::{
+    ArchiveStatus, GetArchiveRequest, SetArchiveRetentionRequest, TakeOverArchiveRequest,
+};
+use everspan_client::{
+    connect::{self, NodeArgs, user_message},
+    output::{cells, say, table},
+};
+
+use crate::backup::progress::megabytes;
+
+/// What people type for no end.
+const FOR_EVER: &str = "forever";
+
+/// Flags of `everspan archive`.
+#[derive(Debug, Args)]
+pub(crate) struct ArchiveArgs {
+    /// Which node to ask.
+    #[command(flatten)]
+    node: NodeArgs,
+    /// Name of the namespace
+    #[arg(long, short, global = true, value_name = "NAME", default_value = "default")]
+    namespace: String,
+    /// Print JSON
+    #[arg(long, global = true)]
+    json: bool,
+    /// What to do.
+    #[command(subcommand)]
+    command: ArchiveCommand,
+}
+
+/// The subcommands of `everspan archive`.
+#[derive(Debug, Subcommand)]
+enum ArchiveCommand {
+    /// Show where the archive lies, what it has, and what waits for it
+    Status,
+    /// Set how long the archive keeps runs after their close. Older days are deleted at once, and for good
+    Retention {
+        /// Whole days, such as 2557d, or "forever"
+        #[arg(value_name = "DAYS", value_parser = days)]
+        days: u32,
+    },
+    /// Let this cluster write an archive that another cluster wrote, or that the store has lost. The other one stops
+    TakeOver,
+}
+
+/// Reads a retention. 0 is for ever.
+fn days(text: &str) -> Result<u32, String> {
+    if text == FOR_EVER {
+        return Ok(0);
+    }
+    let days = text.strip_suffix('d').and_then(|days| days.parse().ok()).filter(|days| *days > 0);
+    days.ok_or_else(|| format!("expected whole days such as 30d, or {FOR_EVER}"))
+}
+
+/// Runs the command.
+///
+/// # Errors
+/// The message for the user.
+pub(crate) fn run(args: &ArchiveArgs) -> Result<(), String> {
+    connect::run(command(args))
+}
+
+async fn command(args: &ArchiveArgs) -> Result<(), String> {
+    let mut client = args.node.connect(false).await.map_err(|e| e.to_string())?;
+    let namespace = args.namespace.clone();
+    let status = match args.command {
+        ArchiveCommand::Status => client.get_archive(GetArchiveRequest { namespace }).await,
+        ArchiveCommand::Retention { days } => {
+            client.set_archive_retention(SetArchiveRetentionRequest { namespace, days }).await
+        }
+        ArchiveCommand::TakeOver => {
+            client.take_over_archive(TakeOverArchiveRequest { namespace }).await
+        }
+    };
+    let status = status.map_err(user_message)?.into_inner();
+    say(&match args.json {
+        true => serde_json::to_string_pretty(&status).map_err(|e| e.to_string())? + "\n",
+        false => described(&status),
+    });
+    Ok(())
+}
+
+fn described(status: &ArchiveStatus) -> String {
+    let mut rows = vec![cells(["Namespace", &status.namespace])];
+    let mut row = |name: &str, value: &str| rows.push(cells([name, value]));
+    row("Archival", status.state());
+    if !status.exists {
+        let stores = status.stores.join(", ");
+        row("Stores", if stores.is_empty() { "none: set archive.stores" } else { &stores });
+        return table(&rows);
+    }
+    row("Tables", &status.tables_url);
+    row("Histories", &status.histories_url);
+    row("Retention", &status.retention());
+    let contents = status.contents.as_ref().map(|has| match has.runs {
+        0 => "no runs".to_owned(),
+        runs => {
+            let (size, first, last) = (megabytes(has.bytes), &has.first_day, &has.last_day);
+            format!("{runs} runs in {size}, closed from {first} to {last}")
+        }
+    });
+    row("Has", contents.as_deref().unwrap_or("unknown: the store shows no archive now"));
+    row("Pending", &status.pending());
+    if !status.problem.is_empty() {
+        row("Problem", &status.problem);
+    }
+    table(&rows)
+}

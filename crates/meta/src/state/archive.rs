@@ -1,0 +1,268 @@
+//! The archives of namespaces: whether closed runs go there, where they lie, and which cluster writes them.
+
+use std::{sync::Arc, time::Duration};
+
+use everspan_proto::{enums::ArchivalState, namespace::NamespaceConfig, workflowservice as api};
+use everspan_storage::Batch;
+use everspan_types::{Error, NamespaceId, Result, encode, wire};
+use serde::{Deserialize, Serialize};
+use uuid::Uuid;
+
+use super::{Meta, Snapshot, VERSION, namespace_row};
+use crate::namespace::NamespaceLifecycle;
+
+/// The byte after the key of the namespace's row. Since [`wire::ARCHIVES`].
+pub(crate) const ARCHIVE: u8 = b'a';
+/// Shortest retention of an archive. It expires by whole days.
+const RETENTION_MIN: Duration = Duration::from_secs(24 * 3_600);
+
+/// The archive of a namespace. It exists from the first time that archival is switched on, until the namespace is
+/// removed and the store has none of its objects.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NamespaceArchive {
+    pub namespace: NamespaceId,
+    /// The API's history archival state.
+    pub keeps_histories: bool,
+    /// The API's visibility archival state.
+    pub keeps_lists: bool,
+    pub history_uri: String,
+    pub visibility_uri: String,
+    /// How long runs stay after their close. None is for ever.
+    pub retention: Option<Duration>,
+    /// The cluster that writes the archive. A restored copy has another ID, and leaves the archive alone.
+    pub writer: Uuid,
+    /// True until that cluster has written a root. Until then, it may continue the roots of another cluster.
+    pub is_claiming: bool,
+    /// True once the store has had a root. A store without one has lost the archive then.
+    pub is_begun: bool,
+    /// How often archival was switched on.
+    pub enablings: u32,
+    /// The last of these times for which the runs that had closed before are marked as pending.
+    pub marked: u32,
+    /// Why the writer fails; empty while it does not.
+    pub problem: String,
+}
+
+impl NamespaceArchive {
+    /// True if closed runs go to the archive.
+    #[must_use]
+    pub fn is_on(&self) -> bool {
+        self.keeps_histories || self.keeps_lists
+    }
+
+    /// Writes the states and URIs into a namespace's configuration.
+    pub fn describe(&self, config: &mut NamespaceConfig) {
+        let state = |is_on| if is_on { ArchivalState::Enabled } else { ArchivalState::Disabled };
+        config.set_history_archival_state(state(self.keeps_histories));
+        config.set_visibility_archival_state(state(self.keeps_lists));
+        config.history_archival_uri.clone_from(&self.history_uri);
+        config.visibility_archival_uri.clone_from(&self.visibility_uri);
+    }
+}
+
+/// What a request says about archival. None and empty texts change nothing.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ArchivalRequest {
+    pub keeps_histories: Option<bool>,
+    pub keeps_lists: Option<bool>,
+    pub history_uri: String,
+    pub visibility_uri: String,
+    /// The URI of a new archive if the request has none.
+    pub default_uri: String,
+}
+
+impl ArchivalRequest {
+    /// Reads the states and URIs of histories and of lists.
+    ///
+    /// # Errors
+    /// `INVALID_ARGUMENT` for an unknown state.
+    pub fn new(history: (i32, &str), visibility: (i32, &str)) -> Result<Self> {
+        let is_on = |state| match ArchivalState::try_from(state) {
+            Ok(ArchivalState::Unspecified) => Ok(None),
+            Ok(state) => Ok(Some(state == ArchivalState::Enabled)),
+            Err(_) => Err(Error::invalid(format!("Unknown archival state: {state}."))),
+        };
+        Ok(Self {
+            keeps_histories: is_on(history.0)?,
+            keeps_lists: is_on(visibility.0)?,
+            history_uri: history.1.to_owned(),
+            visibility_uri: visibility.1.to_owned(),
+            default_uri: String::new(),
+        })
+    }
+
+    /// True if it enables one of the two states.
+    #[must_use]
+    pub fn switches_on(&self) -> bool {
+        self.keeps_histories == Some(true) || self.keeps_lists == Some(true)
+    }
+
+    /// The URIs that it names.
+    pub fn uris(&self) -> impl Iterator<Item = &str> {
+        [self.history_uri.as_str(), &self.visibility_uri].into_iter().filter(|uri| !uri.is_empty())
+    }
+}
+
+/// A change of an archive.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub enum ArchiveChange {
+    /// Registers a namespace with an archive, up to so many namespaces.
+    Register(
+        #[serde(with = "wire::message")] Box<api::RegisterNamespaceRequest>,
+        u64,
+        ArchivalRequest,
+    ),
+    /// Updates a namespace and its archive.
+    Update(#[serde(with = "wire::message")] Box<api::UpdateNamespaceRequest>, ArchivalRequest),
+    SetRetention(Option<Duration>),
+    /// Lets this cluster write the archive, even if another one does or the store has lost it.
+    TakeOver,
+    /// The writer has written a root.
+    Begun,
+    /// The runs that had closed before this enabling are marked.
+    Marked(u32),
+    SetProblem(String),
+    /// The namespace is removed, and the writer is done with its archive.
+    Forget,
+}
+
+fn row(namespace: NamespaceId) -> Vec<u8> {
+    let mut key = namespace_row(namespace);
+    key.push(ARCHIVE);
+    key
+}
+
+impl Snapshot {
+    /// True if a namespace is deleted for good, so that its archive must go.
+    #[must_use]
+    pub fn is_archive_removed(&self, id: NamespaceId) -> bool {
+        self.by_id.get(&id).is_none_or(|namespace| namespace.state == NamespaceLifecycle::Deleted)
+    }
+
+    /// The archive after a request. None if there is still none.
+    fn archive_after(
+        &self,
+        namespace: NamespaceId,
+        r: &ArchivalRequest,
+    ) -> Result<Option<NamespaceArchive>> {
+        let mut new = match self.archives.get(&namespace) {
+            Some(known) => (**known).clone(),
+            None if r.switches_on() => {
+                let first = r.uris().next().unwrap_or(&r.default_uri);
+                let or_first = |uri: &str| if uri.is_empty() { first } else { uri }.to_owned();
+                NamespaceArchive {
+                    namespace,
+                    keeps_histories: false,
+                    keeps_lists: false,
+                    history_uri: or_first(&r.history_uri),
+                    visibility_uri: or_first(&r.visibility_uri),
+                    retention: None,
+                    writer: self.cluster_id,
+                    is_claiming: true,
+                    is_begun: false,
+                    enablings: 0,
+                    marked: 0,
+                    problem: String::new(),
+                }
+            }
+            None if r.uris().next().is_none() => return Ok(None),
+            None => return Err(Error::invalid("An archival URI needs archival to be enabled.")),
+        };
+        let uris = [(&r.history_uri, &new.history_uri), (&r.visibility_uri, &new.visibility_uri)];
+        if uris.iter().any(|(wanted, fixed)| !wanted.is_empty() && wanted != fixed) {
+            // Code and message as in the Temporal server.
+            return Err(Error::invalid("Cannot update existing archival URI"));
+        }
+        let was_on = new.is_on();
+        new.keeps_histories = r.keeps_histories.unwrap_or(new.keeps_histories);
+        new.keeps_lists = r.keeps_lists.unwrap_or(new.keeps_lists);
+        new.enablings += u32::from(new.is_on() && !was_on);
+        Ok(Some(new))
+    }
+}
+
+impl Meta {
+    pub(crate) fn load_archive(&mut self, archive: NamespaceArchive) {
+        self.snapshot.archives.insert(archive.namespace, Arc::new(archive));
+    }
+
+    fn store_archive(&mut self, archive: NamespaceArchive, batch: &mut Batch) {
+        if self.snapshot.archives.get(&archive.namespace).is_none_or(|known| **known != archive) {
+            batch.put(row(archive.namespace), encode(VERSION, &archive));
+            self.load_archive(archive);
+        }
+    }
+
+    /// Changes the archive of a namespace.
+    ///
+    /// # Errors
+    /// Those of [`Meta::register`] and [`Meta::update`]. `INVALID_ARGUMENT` for another URI, or a retention below one
+    /// day. `FAILED_PRECONDITION` if the namespace has no archive.
+    pub fn change_archive(&mut self, id: NamespaceId, change: &ArchiveChange) -> Result<Batch> {
+        let known = |meta: &Meta| {
+            let none = || Error::FailedPrecondition("the namespace has no archive".into());
+            meta.snapshot.archives.get(&id).map(|known| (**known).clone()).ok_or_else(none)
+        };
+        let mut batch = Batch::default();
+        let new = match change {
+            ArchiveChange::Register(request, max, archival) => {
+                let new = self.snapshot.archive_after(id, archival)?;
+                batch = self.register(id, request, usize::try_from(*max).unwrap_or(usize::MAX))?;
+                new
+            }
+            ArchiveChange::Update(request, archival) => {
+                // The name may be that of a newer namespace by now.
+                let id = self.snapshot.namespace(&request.namespace)?.id;
+                let new = self.snapshot.archive_after(id, archival)?;
+                batch = self.update(request)?;
+                new
+            }
+            ArchiveChange::SetRetention(Some(retention)) if *retention < RETENTION_MIN => {
+                return Err(Error::invalid("the retention of an archive is at least one day"));
+            }
+            ArchiveChange::SetRetention(retention) => {
+                Some(NamespaceArchive { retention: *retention, ..known(self)? })
+            }
+            ArchiveChange::TakeOver => {
+                let writer = self.snapshot.cluster_id;
+                Some(NamespaceArchive {
+                    writer,
+                    is_claiming: true,
+                    is_begun: false,
+                    ..known(self)?
+                })
+            }
+            ArchiveChange::Begun => {
+                Some(NamespaceArchive { is_claiming: false, is_begun: true, ..known(self)? })
+            }
+            ArchiveChange::Marked(marked) => {
+                let known = known(self)?;
+                Some(NamespaceArchive { marked: known.marked.max(*marked), ..known })
+            }
+            ArchiveChange::SetProblem(problem) => {
+                Some(NamespaceArchive { problem: problem.clone(), ..known(self)? })
+            }
+            ArchiveChange::Forget => {
+                if !self.snapshot.by_id.contains_key(&id)
+                    && self.snapshot.archives.remove(&id).is_some()
+                {
+                    batch.delete(row(id));
+                }
+                None
+            }
+        };
+        if let Some(new) = new {
+            self.store_archive(new, &mut batch);
+        }
+        Ok(batch)
+    }
+
+    /// Makes a standby that becomes the primary the writer of the archives that its primary wrote.
+    pub(crate) fn inherit_archives(&mut self, primary: Uuid, batch: &mut Batch) {
+        let writer = self.snapshot.cluster_id;
+        for archive in self.snapshot.archives.clone().values().filter(|a| a.writer == primary) {
+            let new = NamespaceArchive { writer, is_claiming: true, ..(**archive).clone() };
+            self.store_archive(new, batch);
+        }
+    }
+}

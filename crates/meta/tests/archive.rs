@@ -1,0 +1,76 @@
+//! The archives of namespaces: their row, and which cluster writes them.
+
+#![allow(clippy::unwrap_used)]
+
+use std::time::Duration;
+
+use everspan_meta::{
+    ArchivalRequest, ArchiveChange, ClusterRole, Meta, OtherCluster, StandbyProgress,
+};
+use everspan_proto::workflowservice as api;
+use everspan_types::{
+    NamespaceId, Time,
+    golden::{RecordKind, Rows},
+};
+use uuid::Uuid;
+
+const NAMESPACE: NamespaceId = NamespaceId(Uuid::from_u128(2));
+const WRITER: Uuid = Uuid::from_u128(1);
+
+fn archived() -> Meta {
+    let mut meta = Meta::default();
+    meta.found(WRITER);
+    meta.ensure(NAMESPACE, "billing").unwrap();
+    let request = api::UpdateNamespaceRequest { namespace: "billing".into(), ..Default::default() };
+    let archival = ArchivalRequest::new((2, "s3://kept/histories"), (0, "s3://kept/tables"));
+    meta.change_archive(NAMESPACE, &ArchiveChange::Update(request.into(), archival.unwrap()))
+        .unwrap();
+    meta.change_archive(NAMESPACE, &ArchiveChange::Begun).unwrap();
+    meta
+}
+
+#[test]
+fn golden_meta_archives() {
+    let mut meta = archived();
+    meta.change_archive(NAMESPACE, &ArchiveChange::SetProblem("gone".into())).unwrap();
+    let retention = ArchiveChange::SetRetention(Some(Duration::from_secs(86_400)));
+    let ops = meta.change_archive(NAMESPACE, &retention).unwrap().ops;
+    let rows: Rows = ops.into_iter().map(|(k, v)| (k.to_vec(), v.unwrap().to_vec())).collect();
+    let sample = format!("{:?}", meta.snapshot().archives);
+    let (manifest_dir, version) = (env!("CARGO_MANIFEST_DIR"), rows[0].1[0]);
+    RecordKind { manifest_dir, name: "meta-archives", version }.check(&sample, &rows, |rows| {
+        let rows: Vec<_> = rows.iter().map(|(k, v)| (k.clone().into(), v.clone().into())).collect();
+        Meta::load(&rows).map(|meta| format!("{:?}", meta.snapshot().archives))
+    });
+}
+
+#[test]
+fn a_promoted_standby_writes_only_what_its_primary_wrote() {
+    for (cluster_id, is_inherited) in [(WRITER, true), (Uuid::from_u128(9), false)] {
+        let mut meta = archived();
+        let standby = ClusterRole::Standby {
+            timeline: None,
+            applied: 1,
+            taken_at: Time::ZERO,
+            primary: OtherCluster { cluster_id, ..OtherCluster::default() },
+            progress: StandbyProgress::default(),
+        };
+        meta.set_role(&ClusterRole::default(), standby.clone()).unwrap();
+        meta.set_role(&standby, ClusterRole::default()).unwrap();
+        let archive = &meta.snapshot().archives[&NAMESPACE];
+        assert_eq!((archive.is_claiming, archive.is_begun), (is_inherited, true));
+    }
+}
+
+#[test]
+fn an_archive_is_known_until_its_namespace_is_removed() {
+    let mut meta = archived();
+    assert!(!meta.snapshot().is_archive_removed(NAMESPACE));
+    meta.delete(NAMESPACE, Time::ZERO).unwrap();
+    assert!(meta.snapshot().is_archive_removed(NAMESPACE));
+    assert!(meta.change_archive(NAMESPACE, &ArchiveChange::Forget).unwrap().is_empty());
+    meta.purge(NAMESPACE, Time::ZERO).unwrap();
+    assert!(meta.snapshot().archives.contains_key(&NAMESPACE));
+    meta.change_archive(NAMESPACE, &ArchiveChange::Forget).unwrap();
+    assert!(meta.snapshot().archives.is_empty());
+}

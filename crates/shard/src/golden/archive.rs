@@ -1,0 +1,58 @@
+//! Samples of the rows and messages about archives.
+
+use everspan_types::{EnvelopeError, Time, golden::Rows};
+
+use super::{NAMESPACE, RUN, kind};
+use crate::{
+    ArchiveAnswer, ArchiveBacklog, ArchiveCall, HistoryRows, PendingRun, RunName, rows::archive,
+};
+
+const AT: Time = Time::from_millis(9);
+
+fn name() -> RunName {
+    RunName { workflow_id: "order".into(), run_id: RUN }
+}
+
+#[test]
+fn golden_archive_rows() {
+    let rows: Rows = vec![
+        (archive::pending(NAMESPACE, AT, RUN), archive::waiting_since(AT)),
+        (archive::receipt(RUN), Vec::new()),
+        (archive::erasure(NAMESPACE, "order", RUN), archive::waiting_since(AT)),
+    ];
+    let sample = (Some((AT, RUN)), Some(AT), Some(("order".to_owned(), RUN)));
+    kind("archive-rows", 1).check(&sample, &rows, |rows| {
+        let (pending, since) = &rows[0];
+        let (pending, since) =
+            (archive::parse_pending(pending), archive::parse_waiting_since(since));
+        Ok::<_, EnvelopeError>((pending, since, archive::parse_erasure(&rows[2].0)))
+    });
+}
+
+pub(super) fn calls() -> [ArchiveCall; 8] {
+    [
+        ArchiveCall::Survey(Some(NAMESPACE)),
+        ArchiveCall::Fetch { namespace: NAMESPACE, from: Some("a".into()) },
+        ArchiveCall::History { namespace: NAMESPACE, run: name(), first_event_id: 12 },
+        ArchiveCall::Acknowledge(NAMESPACE, vec![(name(), AT)]),
+        ArchiveCall::Mark(NAMESPACE, Some("v".into())),
+        ArchiveCall::Erase(NAMESPACE, name()),
+        ArchiveCall::Erasures(NAMESPACE),
+        ArchiveCall::Erased(NAMESPACE, vec![name()]),
+    ]
+}
+
+pub(super) fn answers() -> [ArchiveAnswer; 6] {
+    let backlog = ArchiveBacklog { runs: 2, erasures: 3, is_cut_off: true, oldest: Some(AT) };
+    let history = HistoryRows { rows: vec!["events".into()], next_event_id: Some(12) };
+    let state = vec![("k".into(), "v".into())];
+    let run = PendingRun { name: name(), closed: AT, state, history: history.clone() };
+    [
+        ArchiveAnswer::Done,
+        ArchiveAnswer::Backlogs(vec![(NAMESPACE, backlog)]),
+        ArchiveAnswer::Runs { runs: vec![run], next: Some("a".into()) },
+        ArchiveAnswer::History(Some(history)),
+        ArchiveAnswer::Marked(Some("v".into())),
+        ArchiveAnswer::Erasures(vec![name()]),
+    ]
+}

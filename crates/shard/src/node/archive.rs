@@ -1,0 +1,90 @@
+//! Sends the requests about archives to the leaders of shards.
+
+use std::time::Duration;
+
+use everspan_types::{Error, NamespaceId, Result, ShardId};
+use futures::{StreamExt, stream};
+
+use crate::{
+    node::{client::Shards, questions::ANSWER_MAX, wire::ShardQuestion},
+    replica::message::ShardRequest,
+    shard::archive::calls::{ArchiveAnswer, ArchiveBacklog, ArchiveCall, RunName},
+};
+
+/// How long a survey waits for one shard.
+const SURVEY_MAX: Duration = Duration::from_secs(3);
+/// Shards that a survey queries at a time.
+const SURVEYED_AT_ONCE: usize = 32;
+/// How often an erasure follows its slot to another shard.
+const REDIRECTIONS_MAX: usize = 8;
+
+/// What waits for archives in the whole cluster.
+#[derive(Clone, Debug, Default)]
+pub struct ArchiveSurvey {
+    /// By shard and namespace, where something waits.
+    pub backlogs: Vec<(ShardId, NamespaceId, ArchiveBacklog)>,
+    /// The shards that did not answer.
+    pub silent: Vec<ShardId>,
+}
+
+impl Shards {
+    /// All shards of the cluster, and the version of the map of their slots. It is none while slots move.
+    #[must_use]
+    pub fn layout(&self) -> (Vec<ShardId>, Option<u64>) {
+        let version = self.moves().is_empty().then(|| self.map().latest().version);
+        (self.routes().shards().collect(), version)
+    }
+
+    /// Sends a request to one shard. All nodes must speak `wire::ARCHIVES`, as they do once an archive exists.
+    ///
+    /// # Errors
+    /// `UNAVAILABLE` if the shard has no leader, or cannot write. `INTERNAL` if it cannot read its rows.
+    pub async fn archive(&self, shard: ShardId, call: ArchiveCall) -> Result<ArchiveAnswer> {
+        self.archive_within(ANSWER_MAX, shard, call).await
+    }
+
+    async fn archive_within(
+        &self,
+        wait: Duration,
+        shard: ShardId,
+        call: ArchiveCall,
+    ) -> Result<ArchiveAnswer> {
+        let question = || ShardQuestion::Archive { shard, call: call.clone() };
+        let answer = self.read(shard, wait, ShardRequest::Archive(call.clone()), question);
+        let late = |_| Err(Error::unavailable(format!("shard {shard} did not answer in time")));
+        tokio::time::timeout(wait, answer).await.unwrap_or_else(late)
+    }
+
+    /// What waits for the archive of a namespace, or of all.
+    pub async fn survey_archives(&self, namespace: Option<NamespaceId>) -> ArchiveSurvey {
+        let request = |shard| async move {
+            (shard, self.archive_within(SURVEY_MAX, shard, ArchiveCall::Survey(namespace)).await)
+        };
+        let mut answers = stream::iter(self.layout().0).map(request).buffered(SURVEYED_AT_ONCE);
+        let mut survey = ArchiveSurvey::default();
+        while let Some((shard, answer)) = answers.next().await {
+            match answer {
+                Ok(ArchiveAnswer::Backlogs(found)) => {
+                    survey.backlogs.extend(found.into_iter().map(|(of, waits)| (shard, of, waits)));
+                }
+                _ => survey.silent.push(shard),
+            }
+        }
+        survey
+    }
+
+    /// Records that the archive must lose a run that only it still has.
+    ///
+    /// # Errors
+    /// Those of [`Shards::archive`].
+    pub async fn erase_archived(&self, namespace: NamespaceId, run: RunName) -> Result<()> {
+        let mut shard = self.of(namespace, &run.workflow_id);
+        for _ in 0..REDIRECTIONS_MAX {
+            match self.archive(shard, ArchiveCall::Erase(namespace, run.clone())).await {
+                Err(Error::Elsewhere { shard: owner, .. }) => shard = owner,
+                other => return other.map(drop),
+            }
+        }
+        Err(Error::unavailable("the workflow ID is moving to another shard"))
+    }
+}

@@ -1,0 +1,42 @@
+//! Answers the archive's writer. The decisions are in [`crate::shard::archive`].
+
+use crate::{
+    outcome::Outcome,
+    replica::{
+        Replica,
+        message::{Action, Answer, Driver, ReplicaContext, RunInput},
+    },
+    shard::archive::{ArchiveStep, calls::ArchiveCall},
+};
+
+impl<D: Driver> Replica<D> {
+    pub(super) fn archive(
+        &mut self,
+        at: &ReplicaContext<'_, D>,
+        call: &ArchiveCall,
+        caller: D::Caller,
+    ) {
+        let allowed = match call.writes() {
+            true => self.refusal(at).map_or(Ok(()), Err),
+            false => self.readable(at),
+        };
+        let step = allowed.and_then(|()| self.shard.archive(at.now, call));
+        let ArchiveStep { answer, batch, released } = match step {
+            Ok(step) => step,
+            Err(error) => return self.act(Action::Answer(caller, Err(error))),
+        };
+        if matches!(call, ArchiveCall::Survey(_)) {
+            // Without the log, so that the question does not wake a sleeping shard.
+            return self.act(Action::Answer(caller, Ok(Answer::Archive(answer))));
+        }
+        if !batch.is_empty() {
+            self.submit(at, Outcome { batch, ..Outcome::default() });
+        }
+        self.answer_after_pending(at, caller, Answer::Archive(answer));
+        for run in released {
+            if let Some(run) = self.runs.find_any(run).or_else(|| self.load_due(at, run)) {
+                self.send_to_run(run, RunInput::Wake);
+            }
+        }
+    }
+}

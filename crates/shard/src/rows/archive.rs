@@ -1,0 +1,51 @@
+//! The keys of the rows by which a shard follows its runs into the archive. Since protocol 13.
+
+use everspan_types::{NamespaceId, RunId, Time, slot};
+use uuid::Uuid;
+
+/// Prefix of the closed runs that the archive may lack.
+pub(crate) const PENDING: &[u8] = b"a";
+/// Prefix of the runs that the archive has.
+const RECEIPTS: &[u8] = b"A";
+/// Prefix of the deleted runs that the archive may still have.
+pub(crate) const ERASURES: &[u8] = b"e";
+
+pub(crate) fn pending(namespace: NamespaceId, closed: Time, run: RunId) -> Vec<u8> {
+    [PENDING, namespace.0.as_bytes(), &closed.as_nanos().to_be_bytes(), run.0.as_bytes()].concat()
+}
+
+/// The close time and the run in the key of a pending run.
+pub(crate) fn parse_pending(key: &[u8]) -> Option<(Time, RunId)> {
+    let (closed, run) = key.get(17..)?.split_first_chunk()?;
+    Some((Time::from_nanos(u64::from_be_bytes(*closed)), RunId(Uuid::from_slice(run).ok()?)))
+}
+
+pub(crate) fn receipt(run: RunId) -> Vec<u8> {
+    [RECEIPTS, run.0.as_bytes()].concat()
+}
+
+/// The first key of a namespace's erasures in a slot.
+pub(crate) fn erasures_from(namespace: NamespaceId, slot: u16) -> Vec<u8> {
+    [ERASURES, namespace.0.as_bytes(), &slot.to_be_bytes()].concat()
+}
+
+/// The key of an erasure. A caller may name any run ID, so the key has the workflow ID too.
+pub(crate) fn erasure(namespace: NamespaceId, workflow_id: &str, run: RunId) -> Vec<u8> {
+    let slot = erasures_from(namespace, slot(namespace, workflow_id));
+    [&slot[..], run.0.as_bytes(), workflow_id.as_bytes()].concat()
+}
+
+/// The workflow ID and the run in the key of an erasure.
+pub(crate) fn parse_erasure(key: &[u8]) -> Option<(String, RunId)> {
+    let (run, workflow_id) = key.get(19..)?.split_first_chunk()?;
+    Some((String::from_utf8(workflow_id.to_vec()).ok()?, RunId(Uuid::from_bytes(*run))))
+}
+
+/// The value of a pending run or an erasure: since when it waits.
+pub(crate) fn waiting_since(at: Time) -> Vec<u8> {
+    at.as_nanos().to_be_bytes().to_vec()
+}
+
+pub(crate) fn parse_waiting_since(raw: &[u8]) -> Option<Time> {
+    Some(Time::from_nanos(u64::from_be_bytes(raw.try_into().ok()?)))
+}

@@ -1,0 +1,146 @@
+"""Archives through failovers, splits, restores and the faults of a bucket, and their roles."""
+
+from __future__ import annotations
+
+import json
+import pathlib
+import subprocess
+
+import pytest
+from guarded import ADMIN_KEY
+
+import harness
+import nodes
+import stores
+from archives import Clock, Namespace, becomes, histories_of, objects_in, run_ids_in, settings
+
+pytestmark = pytest.mark.everspan
+
+
+def test_pending_rows_survive_a_split_and_a_failover(tmp_path: pathlib.Path) -> None:
+    """The store is away meanwhile, so all of them have to move."""
+    clock, store = Clock(tmp_path), tmp_path / "store"
+    cluster = nodes.cluster(tmp_path, environment=clock.environment | settings(store))
+    try:
+        cluster.start()
+        shop = Namespace([node.address for node in cluster.nodes]).register()
+        erased, runs = shop.closed(16), shop.closed(8)
+        shop.await_archived(24)
+        away = store.rename(tmp_path / "away")
+        runs += shop.closed(24)
+        histories = [shop.history(run) for run in runs]
+        for run in erased:
+            shop.call("DeleteWorkflowExecution", workflow_execution=run)
+        done = cluster.command("split", "--shard", "1")
+        assert done.returncode == 0, done.stderr
+        status = shop.status()
+        assert (status["pending_runs"], status["pending_erasures"]) == (24, 16)
+        clock.jump()
+        becomes(shop.live, 24)
+
+        [writer] = (n for n in cluster.nodes if n.metric("everspan_archive_failures_total"))
+        away.rename(store)
+        writer.kill9()
+        shop.await_archived(len(runs))
+        becomes(shop.live, 0)
+        assert [shop.history(run) for run in runs] == histories
+        wanted = sorted(run.run_id for run in runs)
+        assert shop.archived() == wanted
+        becomes(lambda: run_ids_in(objects_in(store)), wanted)
+    finally:
+        cluster.stop()
+
+
+def test_a_bucket_that_loses_replies(
+    tmp_path: pathlib.Path, store_proxy: stores.StoreProxy
+) -> None:
+    """A node dies after its root is written and before it learns so. No run is there twice."""
+    bucket, node = store_proxy.bucket, harness.process(tmp_path, tmp_path / "data")
+    node.environment = bucket.environment | settings(bucket.url)
+    node.start()
+    try:
+        shop = Namespace([node.address]).register(f"{bucket.url}/teams/shop")
+        runs = [shop.echo()]
+        shop.await_archived(1)
+        for only in ["PUT .*/roots/", "PUT .*/index/"]:
+            faults = store_proxy.faults
+            store_proxy.lose_replies(only=only)
+            runs += shop.closed(3)
+            becomes(lambda before=faults: store_proxy.faults > before + 1, True)
+            node.kill9()
+            store_proxy.heal()
+            node.start()
+            shop.await_archived(len(runs))
+        shop.call("DeleteWorkflowExecution", workflow_execution=runs.pop(2))
+        shop.await_archived(len(runs))
+        wanted = sorted(run.run_id for run in runs)
+        assert shop.archived() == wanted
+        becomes(lambda: run_ids_in(histories_of(bucket)), wanted)
+    finally:
+        node.kill9()
+
+
+def test_a_restored_copy_leaves_the_archive_alone(tmp_path: pathlib.Path) -> None:
+    """Until it takes over. Then the original stops."""
+    store, backup = tmp_path / "store", str(tmp_path / "backup")
+    servers = []
+    for name in ("original", "copy"):
+        (tmp_path / name).mkdir()
+        servers.append(harness.process(tmp_path / name, tmp_path / name / "data"))
+        servers[-1].environment = settings(store)
+
+    def cluster(server: harness.Process, *arguments: str) -> None:
+        command = [harness.binary(), "cluster", "--address", server.address, *arguments]
+        subprocess.run(command, check=True, capture_output=True, timeout=nodes.PATIENCE)
+
+    try:
+        for server in servers:
+            server.start()
+        original = Namespace([servers[0].address]).register()
+        first, second = original.closed(2)
+        original.await_archived(2)
+        cluster(servers[0], "backup", "--to", backup)
+        cluster(servers[1], "restore", "--from", backup)
+        copy, before = Namespace([servers[1].address], original.name), objects_in(store)
+        copy.call("DeleteWorkflowExecution", workflow_execution=first)
+        [third] = copy.closed(1)
+        becomes(lambda: "another cluster" in copy.status()["problem"], True)
+        assert objects_in(store) == before
+
+        assert copy.command("take-over").returncode == 0
+        copy.await_archived(2)
+        original.closed(1)
+        becomes(lambda: "another cluster" in original.status()["problem"], True)
+        assert copy.archived() == sorted([second.run_id, third.run_id])
+    finally:
+        for server in servers:
+            if server.running:
+                server.kill9()
+
+
+def test_commands_need_roles(tmp_path: pathlib.Path) -> None:
+    """A shorter retention deletes years, so it needs the namespace's administrator."""
+    (tmp_path / "admin.key").write_text(ADMIN_KEY)
+    node = harness.process(tmp_path, arguments=["--namespace", "other"])
+    node.environment = settings(tmp_path / "store")
+    node.environment["EVERSPAN_AUTH_ADMIN_KEY_FILE"] = str(tmp_path / "admin.key")
+
+    def run(key: str, *words: str) -> subprocess.CompletedProcess[str]:
+        flags = ["--address", node.address, "--tls=false", "--api-key", key, "--json"]
+        command = [harness.binary(), *words, *flags]
+        return subprocess.run(command, capture_output=True, text=True, timeout=nodes.PATIENCE)
+
+    def passed(role: str, namespace: str) -> list[bool]:
+        made = run(ADMIN_KEY, "keys", "create", "--role", role, "--namespace", namespace)
+        key = json.loads(made.stdout)["key"]
+        commands = [["status"], ["retention", "7d"], ["take-over"]]
+        done = [run(key, "archive", *words) for words in commands]
+        return [d.returncode == 0 or "has no archive" in d.stderr for d in done]
+
+    node.start()
+    try:
+        assert passed("write", "default") == [True, False, False]
+        assert passed("admin", "default") == [True, True, False]
+        assert passed("admin", "other") == [False, False, False]
+    finally:
+        node.stop()

@@ -1,0 +1,296 @@
+"""One node writes archives to a directory: settings, retention, erasure, expiry, a lost store."""
+
+from __future__ import annotations
+
+import dataclasses
+import os
+import pathlib
+import re
+import shutil
+import uuid
+import zlib
+from collections.abc import Iterator
+
+import grpc
+import pytest
+import requests
+from temporalio.api.common.v1 import Payload
+from temporalio.api.operatorservice.v1 import DeleteNamespaceRequest
+from temporalio.api.operatorservice.v1.service_pb2_grpc import OperatorServiceStub
+
+import harness
+from archives import (
+    HOUR,
+    OFF,
+    ON,
+    Clock,
+    Namespace,
+    becomes,
+    histories_in,
+    objects_in,
+    run_ids_in,
+    settings,
+)
+from nodes import PATIENCE
+
+pytestmark = pytest.mark.everspan
+
+
+@dataclasses.dataclass
+class Site:
+    """A node, its clock, and its two stores."""
+
+    node: harness.Process
+    clock: Clock
+    store: pathlib.Path
+    second: pathlib.Path
+
+    def namespace(self) -> Namespace:
+        """One that is not registered yet."""
+        return Namespace([self.node.address])
+
+    def objects(self, namespace: Namespace) -> dict[str, bytes]:
+        """Its objects in the default store."""
+        return objects_in(self.store / namespace.id)
+
+    def pass_days(self, days: int) -> None:
+        """In steps that the node sees: it distrusts a leap of a whole day."""
+        for _ in range(2 * days):
+            self.clock.jump(12 * HOUR)
+            Namespace([self.node.address], "default").live()
+
+    def gauge(self, name: str, namespace: Namespace) -> float:
+        """A namespace's series of a metric."""
+        page = requests.get(f"http://{self.node.http}/metrics", timeout=PATIENCE).text
+        found = re.search(rf'^{name}{{namespace="{namespace.name}"}} (\S+)$', page, re.MULTILINE)
+        return float(found[1]) if found else -1
+
+
+@pytest.fixture(scope="module")
+def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
+    """One for all tests."""
+    directory = tmp_path_factory.mktemp("archive")
+    clock, node = Clock(directory), harness.process(directory, directory / "data")
+    site = Site(node, clock, directory / "store", directory / "second")
+    site.store.mkdir()
+    node.environment = clock.environment | settings(site.store, site.second, interval_ms=50)
+    node.start()
+    yield site
+    node.stop()
+
+
+def ids(runs: list) -> list[str]:
+    """Their run IDs, in order."""
+    return sorted(run.run_id for run in runs)
+
+
+def test_states_and_uris(site: Site) -> None:
+    """They are set as in Temporal, and only below the operator's stores."""
+    shop = site.namespace().register(None)
+    assert not shop.status()["exists"]
+    assert "has no archive" in shop.command("retention", "7d").stderr
+    (site.store / "link").symlink_to(site.store.parent)
+    for uri in [
+        f"{site.store}-other",
+        f"{site.store}/../elsewhere",
+        f"file://{site.store}/%2e%2e/elsewhere",
+        f"{site.store}/link/elsewhere",
+        f"{site.store}/.staging",
+        f"{site.store}/{uuid.uuid4()}/workflows",
+        f"{site.store}/{'x' * 300}",
+        "s3://other/bucket",
+        "relative",
+    ]:
+        config = {"history_archival_state": ON, "history_archival_uri": uri}
+        code, text = shop.refusal("UpdateNamespace", config=config)
+        assert (code, text[:21]) == ("INVALID_ARGUMENT", "Invalid archival URI:"), uri
+    (site.store / "link").unlink()
+    uri = f"file://{site.store}/teams/shop"
+    for config in [{"history_archival_uri": uri}, {"history_archival_state": 9}]:
+        assert shop.refusal("UpdateNamespace", config=config)[0] == "INVALID_ARGUMENT"
+    assert not shop.status()["exists"]
+
+    config = {"visibility_archival_state": ON, "visibility_archival_uri": uri}
+    config = shop.call("UpdateNamespace", config=config).config
+    assert config == shop.call("DescribeNamespace").config
+    assert (config.history_archival_state, config.visibility_archival_state) == (OFF, ON)
+    assert (config.history_archival_uri, config.visibility_archival_uri) == (uri, uri)
+    shop.call("UpdateNamespace", config=config)
+    moved = shop.refusal("UpdateNamespace", config={"history_archival_uri": str(site.store)})
+    assert moved == ("INVALID_ARGUMENT", "Cannot update existing archival URI")
+
+    shop.echo()
+    shop.await_archived(1)
+    folders = {name.split("/")[0] for name in objects_in(site.store / "teams" / "shop" / shop.id)}
+    assert folders == {"roots", "catalogue", "index", "workflows", "activities"}
+
+
+def test_a_server_without_stores_says_so(server: harness.Server) -> None:
+    """It does not pretend to archive."""
+    shop = Namespace([server.address])
+    retention = {"workflow_execution_retention_period": {"seconds": HOUR}}
+    code, text = shop.refusal("RegisterNamespace", history_archival_state=ON, **retention)
+    assert code == "FAILED_PRECONDITION" and "archive.stores" in text
+    shop.call("RegisterNamespace", history_archival_state=OFF, **retention)
+
+
+def test_runs_outlive_their_retention(site: Site) -> None:
+    """Also those that closed before archival was on, and one whose history needs many pages."""
+    shop = site.namespace().register(None)
+    runs = shop.closed(5)
+    shop.switch(ON)
+    large = shop.start()
+    for _ in range(4):
+        signal = {"signal_name": "more", "input": {"payloads": [Payload(data=os.urandom(400_000))]}}
+        shop.call("SignalWorkflowExecution", workflow_execution=large, **signal)
+    runs += [shop.echo(b"paid"), shop.close(large)]
+    shop.start()
+    histories = [shop.history(run) for run in runs]
+    shop.await_archived(len(runs))
+    site.clock.jump()
+    becomes(shop.live, 1)
+    assert [shop.history(run) for run in runs] == histories
+    assert shop.archived() == ids(runs)
+    becomes(lambda: run_ids_in(site.objects(shop)), ids(runs))
+
+    shop.switch(OFF)
+    shop.closed(1)
+    site.clock.jump()
+    becomes(shop.live, 1)
+    assert shop.archived() == ids(runs)
+
+
+def test_small_files_are_merged(site: Site) -> None:
+    """A day that is over has one file of each kind."""
+    shop, runs = site.namespace().register(), []
+    for _ in range(3):
+        runs += [shop.echo(), shop.echo()]
+        shop.await_archived(len(runs))
+    histories = [shop.history(run) for run in runs]
+    site.pass_days(1)
+    becomes(shop.live, 0)
+
+    def crowded() -> list[str]:
+        folders = [name.rpartition("/")[0] for name in site.objects(shop) if "/day=" in name]
+        return [folder for folder in folders if folders.count(folder) > 1]
+
+    becomes(crowded, [])
+    assert [shop.history(run) for run in runs] == histories
+
+
+def test_a_store_that_is_gone(site: Site) -> None:
+    """Runs stay beyond their retention until it is back. Other namespaces go on meanwhile."""
+    shop, other = site.namespace().register(str(site.second)), site.namespace().register()
+    runs = shop.closed(2)
+    shop.await_archived(2)
+    away = site.second.rename(site.second.with_name("away"))
+    runs += shop.closed(3)
+    other.closed(2)
+    site.pass_days(1)
+    becomes(other.live, 0)
+    becomes(shop.live, 3)
+    assert "does not exist" in shop.status()["problem"]
+    becomes(lambda: site.gauge("everspan_archive_oldest_pending_seconds", shop) > 24 * HOUR, True)
+    assert site.gauge("everspan_archive_pending_runs", shop) == 3
+
+    # A restarted node finds an empty directory where the store was mounted.
+    site.node.restart()
+    becomes(lambda: "no longer has the archive" in shop.status()["problem"], True)
+    assert shop.live() == 3 and objects_in(site.second) == {}
+    shutil.copytree(away, site.second.with_name("back"))
+    site.second.with_name("back").rename(site.second)
+    shop.await_archived(5)
+    becomes(shop.live, 0)
+    assert shop.archived() == ids(runs)
+    becomes(lambda: site.gauge("everspan_archive_oldest_pending_seconds", shop), 0)
+
+
+def readable(objects: dict[str, bytes]) -> bytes:
+    """The bytes of all objects, and of all that is compressed within them."""
+    parts = list(objects.values())
+    for name, body in objects.items():
+        if name.endswith(".zst"):
+            parts += [e.SerializeToString() for events in histories_in(body) for e in events]
+        for page in re.finditer(b"\x1f\x8b\x08", body if name.endswith(".parquet") else b""):
+            try:
+                parts.append(zlib.decompressobj(31).decompress(body[page.start() :]))
+            except zlib.error:
+                continue
+    return b"".join(parts)
+
+
+def test_erasure_leaves_no_byte(site: Site) -> None:
+    """Of a run that only the archive has, one that is in both places, and one that is open."""
+    shop = site.namespace().register()
+    secrets = [uuid.uuid4().hex.encode() for _ in range(5)]
+    runs = [shop.echo(secret) for secret in secrets[:3]]
+    shop.await_archived(3)
+    site.clock.jump()
+    becomes(shop.live, 0)
+    runs += [shop.echo(secrets[3]), shop.start(data=secrets[4])]
+    shop.await_archived(4)
+    traces = [
+        (s, r.workflow_id.encode(), r.run_id.encode()) for s, r in zip(secrets, runs, strict=True)
+    ]
+
+    def found() -> list[int]:
+        everything = readable(site.objects(shop))
+        return [sum(trace in everything for trace in of_run) for of_run in traces]
+
+    becomes(found, [3, 3, 3, 3, 0])
+    histories = [shop.history(run) for run in (runs[0], runs[2])]
+    shop.call("DeleteWorkflowExecution", workflow_execution={"workflow_id": runs[1].workflow_id})
+    for run in runs[3:]:
+        shop.call("DeleteWorkflowExecution", workflow_execution=run)
+    shop.await_archived(2)
+    assert found() == [3, 0, 3, 0, 0]
+    assert [shop.history(run) for run in (runs[0], runs[2])] == histories
+    for method, field in [("Describe", "execution"), ("Delete", "workflow_execution")]:
+        assert shop.refusal(f"{method}WorkflowExecution", **{field: runs[1]})[0] == "NOT_FOUND"
+
+    other = site.namespace().register()
+    assert other.refusal("DeleteWorkflowExecution", workflow_execution=runs[0])[0] == "NOT_FOUND"
+    folder = site.store / shop.id
+    with grpc.insecure_channel(site.node.address) as channel:
+        OperatorServiceStub(channel).DeleteNamespace(DeleteNamespaceRequest(namespace=shop.name))
+    becomes(folder.exists, False)
+
+
+def test_days_expire(site: Site) -> None:
+    """By the archive's own retention, which the command sets."""
+    shop = site.namespace().register()
+    shop.closed(2)
+    shop.await_archived(2)
+    site.pass_days(3)
+    kept = shop.closed(1)
+    shop.await_archived(3)
+    for wrong in ["0d", "36h", "7", "99999d"]:
+        assert shop.command("retention", wrong).returncode != 0
+    assert re.search("Retention +1 day", shop.command("retention", "1d").stdout)
+    shop.await_archived(1)
+    becomes(lambda: run_ids_in(site.objects(shop)), ids(kept))
+    assert shop.archived() == ids(kept)
+    assert re.search("Retention +for ever", shop.command("retention", "forever").stdout)
+
+
+def test_the_page_switches_it_on(site: Site) -> None:
+    """And shows its state."""
+    shop, session = site.namespace().register(None), requests.Session()
+    page = f"http://{site.node.http}/ui/{shop.name}/settings"
+    assert "Switch it on" in session.get(page, timeout=PATIENCE).text
+    form = session.get(f"{page}/archive", timeout=PATIENCE).text
+    token = re.search(r'name="form-token" value="([^"]*)"', form)[1]
+
+    def send(**fields: str) -> str:
+        fields |= {"form-token": token, "on": "on", "histories": "on"}
+        return session.post(f"{page}/archive", data=fields, timeout=PATIENCE).text
+
+    assert "no whole number" in send(days="soon")
+    refused = send(uri="/<b>elsewhere")
+    assert "archive.stores" in refused and "<b>elsewhere" not in refused
+    assert not shop.status()["exists"]
+    assert "On, with histories" in send(days="2,557")
+    shop.closed(2)
+    shop.await_archived(2)
+    shown = session.get(page, timeout=PATIENCE).text
+    assert "2 runs" in shown and "2557 days" in shown
