@@ -1,8 +1,6 @@
 //! Splits text into tokens. The Temporal server parses a filter as the WHERE clause of a statement. So
 //! positions count from the start of that statement, as in its error messages.
 
-use std::ops::Range;
-
 use crate::keyword::{Class, classify};
 
 #[derive(Clone, Debug, PartialEq)]
@@ -31,8 +29,6 @@ pub(crate) struct Token {
     pub(crate) text: String,
     /// The original text of keywords that serve as names.
     pub(crate) raw: String,
-    /// The token in the text, with the spaces before it.
-    pub(crate) bytes: Range<usize>,
 }
 
 pub(crate) struct Lexer<'a> {
@@ -41,11 +37,14 @@ pub(crate) struct Lexer<'a> {
     /// Length of the statement before the filter, in bytes.
     offset: usize,
     arguments: usize,
+    /// Where the last token begins, with the spaces before it, and where the one before it ends.
+    pub(crate) token_start: usize,
+    pub(crate) previous_end: usize,
 }
 
 impl<'a> Lexer<'a> {
     pub(crate) fn new(text: &'a str, offset: usize) -> Self {
-        Self { text: text.as_bytes(), at: 0, offset, arguments: 0 }
+        Self { text: text.as_bytes(), at: 0, offset, arguments: 0, token_start: 0, previous_end: 0 }
     }
 
     /// The position that errors report for the last token: one past its end.
@@ -73,16 +72,16 @@ impl<'a> Lexer<'a> {
 
     /// The next token. Skips comments.
     pub(crate) fn next(&mut self) -> Token {
+        self.previous_end = self.at;
         loop {
-            let start = self.at;
+            self.token_start = self.at;
             if let Some((kind, text)) = self.scan() {
-                let bytes = start..self.at;
                 let text = String::from_utf8_lossy(&text).into_owned();
                 return match kind {
                     TokenKind::Keyword(..) => {
-                        Token { kind, text: text.to_ascii_lowercase(), raw: text, bytes }
+                        Token { kind, text: text.to_ascii_lowercase(), raw: text }
                     }
-                    kind => Token { kind, raw: text.clone(), text, bytes },
+                    kind => Token { kind, raw: text.clone(), text },
                 };
             }
         }

@@ -28,15 +28,13 @@ pub(crate) fn parse(text: &str) -> Result<Statement, String> {
     let offset = SELECT + if has_filter { WHERE } else { 0 };
     let mut lexer = Lexer::new(text, offset);
     let token = lexer.next();
-    Parser { lexer, token, consumed: 0, nesting: 0 }.statement(has_filter)
+    Parser { lexer, token, nesting: 0 }.statement(has_filter)
 }
 
 struct Parser<'a> {
     lexer: Lexer<'a>,
     /// The next token, which is not consumed yet.
     token: Token,
-    /// The end of the last consumed token, in bytes.
-    consumed: usize,
     nesting: usize,
 }
 
@@ -240,25 +238,29 @@ impl Parser<'_> {
             if priority < level {
                 return Ok(left);
             }
-            let operator = self.advance().kind;
-            if let (AstNode::Now(time), TokenKind::Symbol(sign @ ("+" | "-"))) =
-                (&mut left.node, operator)
-            {
-                self.offset(time, if sign == "-" { -1 } else { 1 }, priority)?;
-                left = checked(left.node, left.height + 1)?;
-                continue;
-            }
-            let (name, right) = if priority == COLLATE {
-                if !matches!(self.token.kind, TokenKind::Name | TokenKind::Text) {
-                    return Err(self.syntax());
-                }
-                self.advance();
-                ("*sqlparser.CollateExpr", 0)
-            } else {
-                ("*sqlparser.BinaryExpr", self.value(priority + 1)?.height)
-            };
-            left = checked(AstNode::Other(name), left.height.max(right) + 1)?;
+            left = self.operation(left, priority)?;
         }
+    }
+
+    /// Parses an operator and its right operand. As a part of [`Self::value`], it would take stack in each parenthesis.
+    fn operation(&mut self, mut left: Ast, priority: u8) -> ParseResult {
+        let operator = self.advance().kind;
+        if let (AstNode::Now(time), TokenKind::Symbol(sign @ ("+" | "-"))) =
+            (&mut left.node, operator)
+        {
+            self.offset(time, if sign == "-" { -1 } else { 1 }, priority)?;
+            return checked(left.node, left.height + 1);
+        }
+        let (name, right) = if priority == COLLATE {
+            if !matches!(self.token.kind, TokenKind::Name | TokenKind::Text) {
+                return Err(self.syntax());
+            }
+            self.advance();
+            ("*sqlparser.CollateExpr", 0)
+        } else {
+            ("*sqlparser.BinaryExpr", self.value(priority + 1)?.height)
+        };
+        checked(AstNode::Other(name), left.height.max(right) + 1)
     }
 
     /// Parses the operand after `NOW() +` or `NOW() -`.
@@ -268,7 +270,7 @@ impl Parser<'_> {
             _ => None,
         };
         time.offsets.push((sign, duration));
-        time.bytes.end = self.consumed;
+        time.bytes.end = self.lexer.previous_end;
         Ok(())
     }
 
@@ -330,7 +332,7 @@ impl Parser<'_> {
 
     /// Parses a column name or a function call.
     fn column(&mut self) -> ParseResult {
-        let start = self.token.bytes.start;
+        let start = self.lexer.token_start;
         let mut parts = vec![self.advance().raw];
         while parts.len() < 3 && self.take_symbol(".") {
             match self.token.kind {
@@ -347,7 +349,8 @@ impl Parser<'_> {
                 && matches!(&parts[..], [name] if name.eq_ignore_ascii_case("now"));
             self.skip_to_close()?;
             if is_now {
-                let time = RelativeTime { offsets: Vec::new(), bytes: start..self.consumed };
+                let time =
+                    RelativeTime { offsets: Vec::new(), bytes: start..self.lexer.previous_end };
                 return Ok(leaf(AstNode::Now(Box::new(time))));
             }
             return Ok(leaf(AstNode::Function));
@@ -478,7 +481,6 @@ impl Parser<'_> {
 
     fn advance(&mut self) -> Token {
         let next = self.lexer.next();
-        self.consumed = self.token.bytes.end;
         std::mem::replace(&mut self.token, next)
     }
 
