@@ -18,6 +18,7 @@ use everspan_types::{EnvelopeError, NamespaceId, RunId, Time, decode, encode};
 use serde::{Deserialize, Serialize};
 
 use crate::{
+    gate::{GateCall, GateId, PermitId},
     proto_serde,
     state::{Parent, Root, versioning::InheritedVersion},
 };
@@ -200,9 +201,73 @@ pub enum Body {
         /// First run of the workflow.
         first_run_id: RunId,
     },
+    /// For a gate, not for a run. Sent since protocol 13, like the next two: see
+    /// [`everspan_types::wire::CONCURRENCY_LIMITS`].
+    ToGate { gate: GateId, call: GateCall },
+    /// A permit of the receiver holds a place now. A receiver without that permit releases it.
+    Grant {
+        gate: GateId,
+        /// Number of the permit in the receiver.
+        number: u64,
+    },
+    /// The namespace has a new concurrency limit: claim or request the places that are missing.
+    ReviewPermits,
+    /// The sender, a parent, or its ancestors now hold places at these gates. The child runs within them. Sent since
+    /// protocol 13.
+    SharePlaces {
+        gates: Vec<GateId>,
+        /// First run of the child; empty if the parent has not learned it yet.
+        first_run_id: String,
+    },
+}
+
+/// The sender of a message that needs no event.
+fn plain_sender(namespace: NamespaceId, workflow_id: String, run_id: RunId) -> Parent {
+    Parent { namespace, namespace_name: String::new(), workflow_id, run_id, initiated_event_id: 0 }
 }
 
 impl Message {
+    /// Builds a message from a run of this workflow ID to a gate.
+    #[must_use]
+    pub fn to_gate(namespace: NamespaceId, workflow_id: &str, gate: GateId, call: GateCall) -> Self {
+        let run_id = match &call {
+            GateCall::Request(request) => request.owner.permit.run_id,
+            GateCall::Claim { owner, .. } => owner.permit.run_id,
+            GateCall::Release(permit) => permit.run_id,
+        };
+        Self {
+            namespace,
+            workflow_id: gate.address(),
+            run_id: None,
+            sender: plain_sender(namespace, workflow_id.to_owned(), run_id),
+            body: Body::ToGate { gate, call },
+        }
+    }
+
+    /// Builds a gate's grant to a run of this workflow ID.
+    #[must_use]
+    pub fn grant(namespace: NamespaceId, workflow_id: &str, gate: GateId, permit: PermitId) -> Self {
+        Self {
+            namespace,
+            workflow_id: workflow_id.to_owned(),
+            run_id: Some(permit.run_id),
+            sender: plain_sender(namespace, gate.address(), permit.run_id),
+            body: Body::Grant { gate, number: permit.number },
+        }
+    }
+
+    /// Builds a shard's message that has one of its runs review its permits.
+    #[must_use]
+    pub fn review_permits(namespace: NamespaceId, workflow_id: &str, run_id: RunId) -> Self {
+        Self {
+            namespace,
+            workflow_id: workflow_id.to_owned(),
+            run_id: Some(run_id),
+            sender: plain_sender(namespace, workflow_id.to_owned(), run_id),
+            body: Body::ReviewPermits,
+        }
+    }
+
     /// Encodes the message for storage.
     #[must_use]
     pub fn to_bytes(&self) -> Vec<u8> {
@@ -237,6 +302,10 @@ impl Message {
             Body::StartVersionedChild { .. } => "StartVersionedChild",
             Body::StartChildAhead { .. } => "StartChildAhead",
             Body::WatchScheduled { .. } => "WatchScheduled",
+            Body::ToGate { .. } => "ToGate",
+            Body::Grant { .. } => "Grant",
+            Body::ReviewPermits => "ReviewPermits",
+            Body::SharePlaces { .. } => "SharePlaces",
         }
     }
 
@@ -343,6 +412,10 @@ impl Message {
             })),
             Body::Complete(ref done) => Some(self.completion_answer(done, false)),
             Body::WatchScheduled { .. } => Some(self.not_started()),
+            Body::Grant { ref gate, number } => {
+                let release = GateCall::Release(PermitId { run_id: self.run_id?, number });
+                Some(Self::to_gate(self.namespace, &self.workflow_id, gate.clone(), release))
+            }
             _ => None,
         }
     }

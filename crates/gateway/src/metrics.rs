@@ -225,6 +225,12 @@ pub(crate) fn stuck(series: Vec<(&str, &str, u64)>) -> Option<MetricFamily> {
     gauge(("everspan_stuck_executions", help), ["namespace", "cause"], by_namespace(series))
 }
 
+/// Holders and waiters by namespace.
+pub(crate) fn permits(series: Vec<(&str, &str, u64)>) -> Option<MetricFamily> {
+    let help = "Holders of places and waiters for them, at the concurrency limits on this node's shards";
+    gauge(("everspan_concurrency_permits", help), ["namespace", "state"], by_namespace(series))
+}
+
 /// For each list, the namespaces of which a bound cut something off.
 pub(crate) fn cut_off(lists: &[(&str, Vec<&str>)]) -> Option<MetricFamily> {
     let help = "1 if a bound cuts off some of a namespace's queues, stuck executions or workers";

@@ -2,7 +2,8 @@
 //!
 //! What lives here:
 //! - batch operations, which apply one operation to many executions;
-//! - the removal of deleted namespaces;
+//! - the removal of deleted namespaces, and the restore of soft-deleted ones;
+//! - the activation of new concurrency limits;
 //! - the check which worker versions still have runs of their own;
 //! - the server's own Nexus worker: it sends callbacks and operations to addresses outside the cluster, and answers
 //!   the operations of the system endpoint.
@@ -18,10 +19,12 @@
 //! task queues have no name that an RPC takes. The jobs reach those by their IDs.
 
 mod batch;
+mod concurrency;
 mod drainage;
 mod metrics;
 mod nexus;
 mod reclaim;
+mod restores;
 #[cfg(test)]
 mod testing;
 
@@ -41,6 +44,7 @@ use self::{
     drainage::Drainage,
     nexus::{NexusWorker, Outbound},
     reclaim::NamespaceCleaner,
+    restores::RestoreRunner,
 };
 
 /// The components that the jobs work with.
@@ -84,6 +88,11 @@ impl Jobs {
         tokio::spawn(stopping.clone().run_until_cancelled_owned(batches.run()));
         tokio::spawn(stopping.clone().run_until_cancelled_owned(drainage.run()));
         tokio::spawn(stopping.clone().run_until_cancelled_owned(cleaner.run()));
+        let restores = RestoreRunner { meta: meta.clone(), shards: shards.clone() };
+        tokio::spawn(stopping.clone().run_until_cancelled_owned(restores.run()));
+        let activation = concurrency::activate_limits(meta.clone(), shards.clone());
+        tokio::spawn(stopping.clone().run_until_cancelled_owned(activation));
+        tokio::spawn(concurrency::notify_shards(meta.clone(), shards.clone()));
         let worker = NexusWorker {
             rpcs,
             meta,

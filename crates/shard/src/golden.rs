@@ -1,5 +1,7 @@
 //! Rows of a shard and page tokens of histories, as every release wrote them.
 
+mod archive;
+
 use everspan_broker::{
     BacklogCounts, BacklogPage, BacklogPosition, BacklogRequest, Lane, StartError,
 };
@@ -320,7 +322,7 @@ fn golden_shard_questions() {
         workflow_id: "order".into(),
         call: Call::TerminateWorkflowExecution(Box::default()),
         deadline: now + std::time::Duration::from_secs(1),
-        attempt: None,
+        attempt: None, principal: None,
     };
     let attempt = CallAttempt { call: id, lost: 2, timeout: std::time::Duration::from_secs(3) };
     let kinds = |name: &str| (name == "Color").then_some(visibility::AttributeType::Keyword);
@@ -427,6 +429,30 @@ fn golden_shard_questions() {
             ]
             .map(|step| ShardQuestion::Follow { shard, follower: 5, step }),
         )
+        .and({
+            let principal = Some(everspan_types::Principal::new("jwt", "alice").into());
+            let poller = Poller { principal: principal.clone(), ..Poller::default() };
+            [
+                ShardQuestion::call(shard, &Request { principal, ..request.clone() }, Some(attempt), now),
+                ShardQuestion::start(offers().remove(0), poller),
+            ]
+        })
+        .and([
+            ShardQuestion::Gate {
+                shard,
+                query: crate::GateQuery {
+                    gate: everspan_types::concurrency::GateName { namespace, limit: 4, key: "a".into() },
+                    rows: 20,
+                    position_of: Some((RUN, Some("charge".into()))),
+                },
+            },
+            ShardQuestion::BusiestGates {
+                shard,
+                query: crate::BusiestQuery { namespace, limit: 4, rows: 20 },
+            },
+            ShardQuestion::CountedLimits { shard, namespace },
+        ])
+        .and(archive::calls().map(|call| ShardQuestion::Archive { shard, call }))
         .check(env!("CARGO_MANIFEST_DIR"), "shard-questions");
 }
 
@@ -571,5 +597,32 @@ fn golden_shard_answers() {
             index: 9,
             is_wiping: true,
         })])
+        .and([Ok::<_, Error>(Some(crate::GateReport {
+            holder_count: 1,
+            waiter_count: 2,
+            holders: vec![crate::GateMember {
+                owner: everspan_execution::gate::PermitOwner {
+                    permit: everspan_execution::gate::PermitId { run_id: RUN, number: 6 },
+                    workflow_id: "order".into(),
+                    activity_id: Some("charge".into()),
+                },
+                since,
+                priority: 3,
+            }],
+            waiters: Vec::new(),
+            position: Some(2),
+        }))])
+        .and([Ok::<_, Error>((
+            Slots::ALL,
+            crate::BusiestGates {
+                holder_count: 1,
+                waiter_count: 2,
+                gate_count: 3,
+                gates: vec![crate::GateLoad { key: "a".into(), holder_count: 4, waiter_count: 5 }],
+                is_cut_off: true,
+            },
+        ))])
+        .and([Ok::<_, Error>((Slots::ALL, 4u64))])
+        .and(archive::answers().map(Ok::<_, Error>))
         .check(env!("CARGO_MANIFEST_DIR"), "shard-answers");
 }

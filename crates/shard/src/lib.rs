@@ -71,7 +71,9 @@ pub use call::{
     named_run::reset_base,
 };
 pub use decisions::start::StartParams;
+pub use metrics::{PermitCounts, permit_counts};
 pub use node::{
+    archive::ArchiveSurvey,
     client::Shards,
     cuts::CutPosition,
     members::ReplicaStatus,
@@ -90,20 +92,28 @@ pub use replica::{
     verify::RowSum,
 };
 pub use routes::{Routes, leader_search, slot_search::SlotSearch};
-pub use rows::{history::decompressed, letter::Letter};
+pub use rows::{gate::GateMember, history::{Token as HistoryToken, decompressed}, letter::Letter};
 pub use run::Run;
 pub use run_key::RunKey;
 pub use shard::{
     Shard,
+    archive::{
+        Archival, ArchivalLookup, ArchiveStep,
+        calls::{ArchiveAnswer, ArchiveBacklog, ArchiveCall, HistoryRows, PendingRun, RunName},
+    },
     compression::CompressionPermit,
     derived::ListEras,
     freezing::{FreezeOrder, KnownRole},
+    gates::{
+        GateStep,
+        reports::{BusiestGates, BusiestQuery, GateLoad, GateQuery, GateReport},
+    },
     outbox::{Delivery, Outbox, Receipt},
     overlaps::{FactIndex, RunOverlap, RunOverlaps},
     queue_sums::{BacklogSurvey, QueueBacklog, TASKS_READ, WaitingRuns},
     retention::Retention,
     route::CallRoute,
-    rules::WorkflowRules,
+    rules::WorkflowRules, suspensions::{RESUME_INTERVAL, Suspensions},
     stuck::{FailingRuns, ObstaclesCall, StuckFacts, StuckReport, StuckSurvey, WorkerRuns},
     transfer::TransferStep,
     usage::CountingStep,

@@ -1,7 +1,9 @@
 //! Metrics of the shards on a node.
 
-use std::{sync::LazyLock, time::Duration};
+use std::{collections::BTreeMap, sync::LazyLock, time::Duration};
 
+use everspan_types::NamespaceId;
+use parking_lot::Mutex;
 use prometheus::{
     Histogram, IntCounter, IntCounterVec, IntGauge, register_histogram, register_int_counter,
     register_int_counter_vec, register_int_gauge,
@@ -34,6 +36,45 @@ pub(crate) fn waited_for_turn(wait: Duration) {
     if let Some(histogram) = TURN_WAIT_SECONDS.as_ref() {
         histogram.observe(wait.as_secs_f64());
     }
+}
+
+static PLACE_WAIT_SECONDS: LazyLock<Option<Histogram>> = LazyLock::new(|| {
+    let help = "Time from the request for a place of a concurrency limit to its grant";
+    let buckets = vec![0.01, 0.05, 0.25, 1.0, 5.0, 30.0, 120.0, 600.0, 3_600.0, 21_600.0, 86_400.0];
+    register_histogram!("everspan_concurrency_wait_seconds", help, buckets).ok()
+});
+
+/// Records a grant.
+pub(crate) fn waited_for_place(wait: Duration) {
+    if let Some(histogram) = PLACE_WAIT_SECONDS.as_ref() {
+        histogram.observe(wait.as_secs_f64());
+    }
+}
+
+/// The permits at some gates.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct PermitCounts {
+    pub holders: u64,
+    pub waiters: u64,
+}
+
+static PERMITS: Mutex<BTreeMap<NamespaceId, PermitCounts>> = Mutex::new(BTreeMap::new());
+
+/// Replaces a part of a namespace's counts.
+pub(crate) fn replace_permits(namespace: NamespaceId, old: PermitCounts, new: PermitCounts) {
+    let mut all = PERMITS.lock();
+    let sum = all.entry(namespace).or_default();
+    sum.holders = (sum.holders + new.holders).saturating_sub(old.holders);
+    sum.waiters = (sum.waiters + new.waiters).saturating_sub(old.waiters);
+    if *sum == PermitCounts::default() {
+        all.remove(&namespace);
+    }
+}
+
+/// The permits at the gates of the shards that this process leads, for each namespace that has any.
+#[must_use]
+pub fn permit_counts() -> BTreeMap<NamespaceId, PermitCounts> {
+    PERMITS.lock().clone()
 }
 
 static DAMAGED_ROWS: LazyLock<Option<IntCounter>> = LazyLock::new(|| {

@@ -1,6 +1,7 @@
 //! Finds the leader of a shard, on this node or another one, and sends it requests.
 
 mod answers;
+pub(crate) mod archive;
 mod backups;
 pub(crate) mod checkpoints;
 pub(crate) mod client;
@@ -8,6 +9,7 @@ mod clock_jumps;
 pub(crate) mod comparison;
 pub(crate) mod cuts;
 mod entries;
+mod gates;
 mod import;
 mod lists;
 mod load;

@@ -4,6 +4,7 @@
 //! Each loaded run has its own mailbox, so a busy run does not block the others. The driver keeps
 //! the run's [`Execution`] there and passes it to [`Replica::turn`] with each input.
 
+mod archive;
 pub(crate) mod attempts;
 mod backlogs;
 mod backups;
@@ -16,6 +17,7 @@ mod damage;
 mod delivery;
 pub(crate) mod execution;
 mod frozen;
+mod gates;
 pub(crate) mod hold;
 mod import;
 mod leadership;
@@ -134,6 +136,8 @@ pub struct Replica<D: Driver> {
     has_checkpoint_failed: bool,
     /// True if the next step of counting namespace usage is scheduled.
     is_counting: bool,
+    /// True if the next step of the gates is scheduled.
+    has_gate_step: bool,
     stopping: Option<D::Caller>,
     closing: Option<D::Caller>,
     /// Actions of the current input.
@@ -177,6 +181,7 @@ impl<D: Driver> Replica<D> {
             is_writing: false,
             has_checkpoint_failed: false,
             is_counting: false,
+            has_gate_step: false,
             stopping: None,
             closing: None,
             actions: Vec::new(),
@@ -200,6 +205,7 @@ impl<D: Driver> Replica<D> {
             }
             Input::Give { slots, to } => self.order_giving(at, slots, to),
             Input::NodesChanged => self.offer_soft(),
+            Input::ConcurrencyChanged => self.on_concurrency_changed(at),
             Input::Delivered { to, term, taken } => self.delivered(at, to, term, taken),
             Input::Fetched { number, page, others } => self.take_rows(number, page, &others),
             Input::CheckpointDone { outcome, took } => self.end_checkpoint(at, outcome, took),
@@ -259,6 +265,19 @@ impl<D: Driver> Replica<D> {
             ShardRequest::Backlogs(namespace) => {
                 return self.list_backlogs(at, namespace, at.now, caller);
             }
+            ShardRequest::Gate(query) => {
+                return self.report_gates(at, caller, |s| s.gate_report(&query).map(Answer::Gate));
+            }
+            ShardRequest::BusiestGates(query) => {
+                return self.report_gates(at, caller, |s| {
+                    Ok(Answer::BusiestGates((s.slot_record().slots, s.busiest_gates(query)?)))
+                });
+            }
+            ShardRequest::CountedLimits(of) => {
+                return self.report_gates(at, caller, |s| {
+                    Ok(Answer::CountedLimits((s.slot_record().slots, s.counted_limits(of))))
+                });
+            }
             ShardRequest::Rows { index, from } => self.rows(index, &from).map(Answer::Rows),
             ShardRequest::Mark { from } => return self.mark(at, from, caller),
             ShardRequest::Sum { index } => self.sums.at(index).map(Answer::Sum),
@@ -279,6 +298,7 @@ impl<D: Driver> Replica<D> {
             ShardRequest::Follow { follower, step } => {
                 return self.follow_step(at, (follower, &step), caller);
             }
+            ShardRequest::Archive(call) => return self.archive(at, &call, caller),
             ShardRequest::HandOver { to } => return self.hand_over(to, caller),
         };
         self.act(Action::Answer(caller, answer));
@@ -315,6 +335,7 @@ impl<D: Driver> Replica<D> {
             SelfMessage::Fetch => self.fetch(at),
             SelfMessage::Checkpoint => self.checkpoint_if_due(at),
             SelfMessage::CountUsage => self.count_usage(at),
+            SelfMessage::StepGates => self.step_gates(at),
         }
     }
 

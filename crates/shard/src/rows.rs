@@ -1,7 +1,9 @@
 //! What a shard stores: the keys of its rows, and the records in them.
 
+pub(crate) mod archive;
 pub(crate) mod bookmark;
 pub(crate) mod extent;
+pub(crate) mod gate;
 pub(crate) mod history;
 pub(crate) mod keys;
 pub(crate) mod letter;

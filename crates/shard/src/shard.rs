@@ -1,11 +1,13 @@
 //! The pure shard: its rows, and what its leader keeps in memory of them.
 
+pub(crate) mod archive;
 pub(crate) mod backlog;
 pub(crate) mod compression;
 pub(crate) mod derived;
 mod events;
 pub(crate) mod filling;
 pub(crate) mod freezing;
+pub(crate) mod gates;
 mod list_sums;
 mod lists;
 pub(crate) mod outbox;
@@ -23,6 +25,7 @@ pub(crate) mod runs;
 pub(crate) mod slots;
 mod sources;
 pub(crate) mod stuck;
+pub(crate) mod suspensions;
 pub(crate) mod transfer;
 pub(crate) mod usage;
 mod wakes;
@@ -32,17 +35,19 @@ use std::sync::Arc;
 use bytes::Bytes;
 use everspan_execution::nexus::Endpoints;
 use everspan_storage::{ScanPart, Table};
-use everspan_types::{Limits, Result, Routing, ShardId};
+use everspan_types::{Principal, concurrency::ConcurrencyLookup, Limits, Result, Routing, ShardId};
 
 use crate::{
     rows::{keys, unreadable},
     run::completion_pages::Budget,
     shard::{
+        archive::ArchivalLookup,
         backlog::Counts,
         compression::CompressionPermit,
         derived::{DerivedRows, ListEras},
         filling::FillProgress,
         freezing::{Freezing, KnownRole},
+        gates::Gates,
         outbox::Mail,
         protocol::SpokenProtocol,
         queue_sums::QueueSums,
@@ -51,6 +56,7 @@ use crate::{
         runs::OpenRuns,
         slots::OwnSlots,
         stuck::StuckRuns,
+        suspensions::Suspensions,
         usage::Ledger,
         wakes::Wakes,
     },
@@ -69,11 +75,19 @@ pub struct Shard {
     pub map: ShardMap,
     /// How long closed runs are kept.
     pub(crate) retention: Retention,
+    archival: ArchivalLookup,
     pub(crate) endpoints: Endpoints,
     /// Which worker versions get which tasks.
     pub(crate) routing: Routing,
     /// Workflow rules that may pause activities before they start.
     pub(crate) rules: WorkflowRules,
+    /// The concurrency limits, as far as this node knows them.
+    pub(crate) concurrency: ConcurrencyLookup,
+    pub(crate) gates: Gates,
+    /// The namespaces whose runs stand still.
+    pub(crate) suspensions: Suspensions,
+    /// The caller of the current decision: see [`Shard::on_behalf_of`].
+    pub(crate) principal: Option<Arc<Principal>>,
     /// Number of the last cut.
     pub(crate) cut: u64,
     /// The backup that the shard is being filled with.
@@ -117,9 +131,14 @@ impl Shard {
             limits,
             map,
             retention: Retention::default(),
+            archival: ArchivalLookup::default(),
             endpoints: Endpoints::default(),
             routing: Routing::default(),
             rules: WorkflowRules::default(),
+            concurrency: ConcurrencyLookup::default(),
+            gates: Gates::default(),
+            suspensions: Suspensions::default(),
+            principal: None,
             cut: 0,
             filling: None,
             freezing: Freezing::default(),
@@ -160,6 +179,12 @@ impl Shard {
         Self { rules, ..self }
     }
 
+    /// Sets the lookup of concurrency limits. By default, there are none.
+    #[must_use]
+    pub fn with_concurrency(self, concurrency: ConcurrencyLookup) -> Self {
+        Self { concurrency, ..self }
+    }
+
     /// Sets the lookup of worker versions for tasks. By default, tasks have no version.
     #[must_use]
     pub fn with_routing(self, routing: Routing) -> Self {
@@ -176,6 +201,18 @@ impl Shard {
     #[must_use]
     pub fn with_protocol(self, protocol: impl Fn() -> u8 + Send + Sync + 'static) -> Self {
         Self { protocol: SpokenProtocol::new(protocol), ..self }
+    }
+
+    /// Decides for an authenticated caller, whom the new events then name.
+    pub(crate) fn on_behalf_of<T>(
+        &mut self,
+        principal: Option<Arc<Principal>>,
+        decide: impl FnOnce(&mut Self) -> T,
+    ) -> T {
+        let outer = std::mem::replace(&mut self.principal, principal);
+        let value = decide(self);
+        self.principal = outer;
+        value
     }
 
     pub(crate) fn get(&self, key: &[u8]) -> Result<Option<Bytes>> {
@@ -207,6 +244,7 @@ impl Shard {
     pub fn forget_proposed(&mut self) {
         self.table.discard_staged();
         self.wakes = Wakes::default();
+        self.gates = Gates::default();
         self.lists = DerivedRows::default();
     }
 }

@@ -6,6 +6,7 @@ mod deletion;
 mod eager;
 mod echo;
 mod frozen;
+mod gates;
 mod giving;
 mod growth;
 mod leader;

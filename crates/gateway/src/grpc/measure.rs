@@ -121,19 +121,29 @@ impl Frontend {
         // The next leader may already report.
         let leads = self.meta().leads();
         if let Some(backlog) = measured.backlog.as_ref().filter(|_| leads) {
-            let exists = |id| id == OWN_NAMESPACE || name(&id).is_some();
+            // No worker could take the tasks of a soft-deleted namespace.
+            let exists =
+                |id| id == OWN_NAMESPACE || (name(&id).is_some() && !snapshot.is_suspended(id));
             let series = backlog.series.iter().filter(|(queue, _)| exists(queue.namespace));
             families.extend(metrics::backlog(series));
             cut.push(("backlog", names(&backlog.cut)));
             rounds.push(("backlog", backlog.silent_shards, backlog.asked));
         }
         if let Some(stuck) = measured.stuck.as_ref().filter(|_| leads) {
-            let series = stuck.series.iter();
+            let series = stuck.series.iter().filter(|((id, _), _)| !snapshot.is_suspended(*id));
             let series = series.filter_map(|((id, cause), n)| Some((name(id)?, cause.name(), *n)));
             families.extend(metrics::stuck(series.collect()));
             cut.push(("stuck", names(&stuck.cut)));
             rounds.push(("stuck", stuck.silent_shards, stuck.asked));
         }
+        let counts = everspan_shard::permit_counts();
+        let limited = snapshot.concurrency.values().filter(|limits| !limits.limits.is_empty());
+        let series = limited.filter_map(|limits| {
+            let (name, counts) = (name(&limits.namespace)?, counts.get(&limits.namespace));
+            let counts = counts.copied().unwrap_or_default();
+            Some([(name, "holding", counts.holders), (name, "waiting", counts.waiters)])
+        });
+        families.extend(metrics::permits(series.flatten().collect()));
         families.extend(metrics::cut_off(&cut));
         families.extend(metrics::rounds(&rounds));
         families

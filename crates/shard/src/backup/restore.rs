@@ -9,7 +9,7 @@ use uuid::Uuid;
 
 use crate::{
     outcome::{Effect, Outcome},
-    rows::keys,
+    rows::{gate, keys},
     shard::{Shard, filling::FillProgress},
 };
 
@@ -171,7 +171,9 @@ fn rows_of(raw: &Bytes) -> Result<Batch> {
 pub fn is_local_row(key: &[u8]) -> bool {
     // Rows derived from lists belong to an era of the old cluster, and may be outdated: the shard derives them again.
     let own = [keys::CUT, keys::MARK, keys::FILLING, keys::FREEZING, keys::SUMMED];
-    own.contains(&key) || key.starts_with(keys::LIST_SUMS) || keys::is_extra_index(key)
+    // So do the marks of concurrency limits, which are about the old cluster's meta group.
+    let is_of_limits = key.starts_with(gate::MARKS);
+    own.contains(&key) || key.starts_with(keys::LIST_SUMS) || keys::is_extra_index(key) || is_of_limits
 }
 
 #[cfg(test)]

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use everspan_broker::BacklogRequest;
 use everspan_execution::import::ImportedRun;
-use everspan_types::{
+use everspan_types::{Principal, 
     Error, NamespaceId, Offer, Poller, QueueKey, Result, Sdk, ShardId, Time, wire,
 };
 use everspan_visibility as visibility;
@@ -26,7 +26,9 @@ use crate::{
         message::{Answer, ShardRequest},
     },
     rows::letter::Letter,
+    shard::archive::calls::ArchiveCall,
     shard::{freezing::FreezeOrder, outbox::Delivery, stuck::ObstaclesCall},
+    shard::gates::reports::{BusiestQuery, GateQuery},
     usage::sums::SumsPosition,
 };
 
@@ -230,12 +232,59 @@ pub(crate) enum ShardQuestion {
         follower: u64,
         step: FollowStep,
     },
+    /// An `ArchiveAnswer`. Since [`wire::ARCHIVES`].
+    Archive {
+        shard: ShardId,
+        call: ArchiveCall,
+    },
+    /// An `Option<GateReport>`. Since [`wire::CONCURRENCY_LIMITS`], like the next two.
+    Gate {
+        shard: ShardId,
+        query: GateQuery,
+    },
+    /// `BusiestGates`, with the shard's slots.
+    BusiestGates {
+        shard: ShardId,
+        query: BusiestQuery,
+    },
+    /// The number of the last limit for which the shard has counted its runs, with its slots.
+    CountedLimits {
+        shard: ShardId,
+        namespace: NamespaceId,
+    },
+    /// Like `Call` or `Attempt`, with the authenticated caller. Since [`wire::PRINCIPALS`].
+    CallAs(SentCall, Option<CallAttempt>, Principal),
+    /// Like `StartBy`, with the authenticated worker. Since [`wire::PRINCIPALS`].
+    StartAs {
+        offer: Offer,
+        poller: Poller,
+        sdk: Sdk,
+        principal: Box<Principal>,
+    },
 }
 
 impl ShardQuestion {
+    /// Sends one attempt of a call.
+    pub(crate) fn call(
+        shard: ShardId,
+        request: &Request,
+        attempt: Option<CallAttempt>,
+        now: Time,
+    ) -> Self {
+        let call = SentCall::new(shard, request, now);
+        match (request.principal.as_deref(), attempt) {
+            (Some(principal), _) => Self::CallAs(call, attempt, principal.clone()),
+            (None, Some(attempt)) => Self::Attempt(call, attempt),
+            (None, None) => Self::Call(call),
+        }
+    }
+
     /// Starts a task for a poll.
     pub(crate) fn start(offer: Offer, poller: Poller) -> Self {
         let sdk = poller.sdk.clone();
+        if let Some(principal) = poller.principal.as_deref().cloned().map(Box::new) {
+            return Self::StartAs { offer, poller, sdk, principal };
+        }
         if sdk == Sdk::default() {
             return Self::Start { offer, poller };
         }
@@ -253,6 +302,14 @@ impl ShardQuestion {
                 sent.shard,
                 ShardRequest::Call(Request { attempt: Some(attempt), ..sent.request(now)? }),
             ),
+            ShardQuestion::CallAs(sent, attempt, principal) => {
+                let (shard, principal) = (sent.shard, Some(Arc::new(principal)));
+                (shard, ShardRequest::Call(Request { attempt, principal, ..sent.request(now)? }))
+            }
+            ShardQuestion::StartAs { offer, poller, sdk, principal } => {
+                let poller = Poller { sdk, principal: Some(principal.into()), ..poller };
+                (offer.shard, ShardRequest::Start { offer, poller })
+            }
             ShardQuestion::Start { offer, poller } => {
                 (offer.shard, ShardRequest::Start { offer, poller })
             }
@@ -287,12 +344,18 @@ impl ShardQuestion {
             | ShardQuestion::StuckFacts { shard, namespace } => {
                 (shard, ShardRequest::Stuck(namespace))
             }
+            ShardQuestion::Archive { shard, call } => (shard, ShardRequest::Archive(call)),
             ShardQuestion::Obstacles { shard, call } => (shard, ShardRequest::Obstacles(call)),
             ShardQuestion::Backlogs { shard, namespace } => {
                 (shard, ShardRequest::Backlogs(Some(namespace)))
             }
             ShardQuestion::SurveyBacklogs { shard, namespace } => {
                 (shard, ShardRequest::Backlogs(namespace))
+            }
+            ShardQuestion::Gate { shard, query } => (shard, ShardRequest::Gate(query)),
+            ShardQuestion::BusiestGates { shard, query } => (shard, ShardRequest::BusiestGates(query)),
+            ShardQuestion::CountedLimits { shard, namespace } => {
+                (shard, ShardRequest::CountedLimits(namespace))
             }
             ShardQuestion::Mark { shard, from } => (shard, ShardRequest::Mark { from }),
             ShardQuestion::Sum { shard, index } => (shard, ShardRequest::Sum { index }),
@@ -347,12 +410,16 @@ pub(crate) fn answer_bytes(answer: Result<Answer>) -> Bytes {
         Ok(Answer::Stuck(report)) => bytes(report),
         Ok(Answer::Obstacles(found)) => bytes(found),
         Ok(Answer::Backlogs(backlogs)) => bytes(backlogs),
+        Ok(Answer::Gate(report)) => bytes(report),
+        Ok(Answer::BusiestGates(gates)) => bytes(gates),
+        Ok(Answer::CountedLimits(counted)) => bytes(counted),
         Ok(Answer::Rows(page)) => bytes(page),
         Ok(Answer::Sum(sum)) => bytes(sum),
         Ok(Answer::Slots(slots)) => bytes(slots),
         Ok(Answer::Changes(changes)) => bytes(changes),
         Ok(Answer::Held(held)) => bytes(held),
         Ok(Answer::Followed(progress)) => bytes(progress),
+        Ok(Answer::Archive(answer)) => bytes(answer),
         Ok(Answer::Done(())) => bytes(()),
         Err(error) => wire::to_bytes(&Err::<(), Error>(error)),
     }
@@ -363,11 +430,7 @@ pub(crate) fn answer_bytes(answer: Result<Answer>) -> Bytes {
 pub fn request_len(shard: ShardId, request: &ShardRequest) -> Option<usize> {
     let question = match request {
         ShardRequest::Call(request) => {
-            let call = SentCall::new(shard, request, Time::ZERO);
-            match request.attempt {
-                Some(attempt) => ShardQuestion::Attempt(call, attempt),
-                None => ShardQuestion::Call(call),
-            }
+            ShardQuestion::call(shard, request, request.attempt, Time::ZERO)
         }
         ShardRequest::Start { offer, poller } => {
             ShardQuestion::start(offer.clone(), poller.clone())
@@ -416,7 +479,7 @@ impl SentCall {
         let Self { namespace, workflow_id, name, body, wait, .. } = self;
         let call = Call::from_bytes(&name, body)?;
         let deadline = Time::from_nanos(now.as_nanos().saturating_add(wait));
-        Ok(Request { namespace, workflow_id, call, deadline, attempt: None })
+        Ok(Request { namespace, workflow_id, call, deadline, attempt: None, principal: None })
     }
 }
 

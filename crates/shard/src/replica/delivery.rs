@@ -3,7 +3,7 @@
 
 use std::{collections::VecDeque, time::Duration};
 
-use everspan_execution::message::Message;
+use everspan_execution::message::{Body, Message};
 use everspan_types::{Error, Result, RunId, ShardId};
 use tracing::{error, warn};
 
@@ -11,6 +11,7 @@ use crate::{
     outcome::Outcome,
     replica::{
         Replica,
+        gates::without_gates,
         message::{
             Action, Answer, Driver, ReceiveOutcome, ReplicaBug, ReplicaContext, RunInput,
             SelfMessage,
@@ -129,6 +130,7 @@ impl<D: Driver> Replica<D> {
         let Some(first) = self.inbox.waiting.front() else { return };
         let Some((sequence, letter)) = first.messages.front() else { return };
         let (from, sequence, letter) = (first.from, *sequence, letter.clone());
+        let letter = if at.driver.has(ReplicaBug::ForgetGates) { without_gates(letter) } else { letter };
         // The same delivery may arrive twice, and both copies wait.
         let is_taken = self.shard.is_taken(from, sequence);
         if let Ok(true) = is_taken {
@@ -155,6 +157,15 @@ impl<D: Driver> Replica<D> {
         sequence: u64,
         message: Message,
     ) {
+        if let Body::ToGate { gate, call } = &message.body {
+            return match self.receive_at_gate(at, message.namespace, gate, call) {
+                Ok(outcome) => self.taken(at, from, sequence, Some(outcome)),
+                Err(error) => {
+                    at.driver.suspect(&error);
+                    self.not_now(from, error);
+                }
+            };
+        }
         let taken = match self.shard.route_message(&message) {
             Ok(Some(CallRoute::Run(run_id))) => {
                 let (namespace, workflow_id) = (message.namespace, &message.workflow_id);
@@ -201,6 +212,7 @@ impl<D: Driver> Replica<D> {
         if let Some(mut outcome) = outcome {
             Shard::take(from, sequence, &mut outcome.batch);
             self.submit(at, outcome);
+            self.go_on_with_gates();
         }
         if let Some(first) = self.inbox.waiting.front_mut()
             && first.from == from

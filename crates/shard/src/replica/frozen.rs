@@ -132,6 +132,9 @@ impl<D: Driver> Replica<D> {
         if let Err(error) = self.shard.load_slots() {
             error!(shard = %self.shard.id, %error, "the slots of a frozen shard cannot be read");
         }
+        if let Err(error) = self.shard.load_gates() {
+            error!(shard = %self.shard.id, %error, "the gates of a frozen shard cannot be read");
+        }
         self.shard.forget_waiting();
     }
 

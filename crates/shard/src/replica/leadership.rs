@@ -115,6 +115,7 @@ impl<D: Driver> Replica<D> {
         }
         // Continue what the last leader began.
         self.go_on_giving(at);
+        self.go_on_with_gates();
         if !std::mem::replace(&mut self.has_led, true) {
             self.act(Action::Leads(Ok(())));
         }
@@ -122,6 +123,7 @@ impl<D: Driver> Replica<D> {
 
     fn load_to_lead(&mut self, at: &ReplicaContext<'_, D>) -> Result<()> {
         self.shard.load_slots()?;
+        self.shard.load_gates()?;
         self.shard.load_wakes(at.now)?;
         self.load_outbox(at)
     }

@@ -36,7 +36,9 @@ use crate::{
         verify::RowSum,
     },
     shard::{
+        archive::calls::{ArchiveAnswer, ArchiveCall},
         freezing::FreezeOrder,
+        gates::reports::{BusiestGates, BusiestQuery, GateQuery, GateReport},
         outbox::{Delivery, Receipt},
         queue_sums::BacklogSurvey,
         stuck::{ObstaclesCall, StuckFacts},
@@ -143,6 +145,14 @@ pub enum ReplicaBug {
     ReleaseWithoutLease,
     /// A hold counts although it ended early.
     TrustBrokenHolds,
+    /// A leader does not notice that concurrency limits have changed.
+    IgnoreChangedLimits,
+    /// The rows of gates are lost when their slots move.
+    ForgetGates,
+    /// A gate ignores the claims of what ran before its limit.
+    IgnoreClaims,
+    /// A gate ignores releases.
+    IgnoreReleases,
 }
 
 /// A replica's view of its node when it takes an input.
@@ -197,6 +207,12 @@ pub enum ShardRequest {
     Obstacles(ObstaclesCall),
     /// The waiting tasks of a namespace by queue, or of all: [`Answer::Backlogs`].
     Backlogs(Option<NamespaceId>),
+    /// The holders and waiters of a gate: [`Answer::Gate`].
+    Gate(GateQuery),
+    /// The sums and the busiest gates of a concurrency limit: [`Answer::BusiestGates`].
+    BusiestGates(BusiestQuery),
+    /// How far the shard has counted its runs for a namespace's concurrency limits: [`Answer::CountedLimits`].
+    CountedLimits(NamespaceId),
     /// Rows for another replica, as of this log index or a later one: [`Answer::Rows`].
     Rows {
         index: u64,
@@ -241,6 +257,8 @@ pub enum ShardRequest {
     /// Hand the leadership to another node. Answered without a value once this node no longer
     /// leads.
     HandOver { to: u64 },
+    /// A request about archives: [`Answer::Archive`].
+    Archive(ArchiveCall),
 }
 
 /// A shard's answer.
@@ -272,6 +290,12 @@ pub enum Answer {
     Obstacles(Option<RunObstacles>),
     /// Queues with waiting tasks.
     Backlogs(BacklogSurvey),
+    /// A gate, if the shard owns its slot.
+    Gate(Option<GateReport>),
+    /// The gates of a limit, and the shard's slots.
+    BusiestGates((Slots, BusiestGates)),
+    /// The number of the last limit for which the runs are counted, and the shard's slots.
+    CountedLimits((Slots, u64)),
     /// A page of rows.
     Rows(Page),
     /// Checksum of some rows.
@@ -283,6 +307,7 @@ pub enum Answer {
     Held(HeldAt),
     /// How far a frozen shard has followed.
     Followed(ShardProgress),
+    Archive(ArchiveAnswer),
     /// Success without a value.
     Done(()),
 }
@@ -323,12 +348,16 @@ from_answer! {
     Stuck: StuckFacts;
     Obstacles: Option<RunObstacles>;
     Backlogs: BacklogSurvey;
+    Gate: Option<GateReport>;
+    BusiestGates: (Slots, BusiestGates);
+    CountedLimits: (Slots, u64);
     Rows: Page;
     Sum: RowSum;
     Slots: Slots;
     Changes: Changes;
     Held: HeldAt;
     Followed: ShardProgress;
+    Archive: ArchiveAnswer;
     Done: ();
 }
 
@@ -344,6 +373,8 @@ pub enum Input<C> {
     /// Task-queue brokers came or went with their nodes, or task queues changed their worker
     /// versions.
     NodesChanged,
+    /// The node's copy of the concurrency limits has changed.
+    ConcurrencyChanged,
     /// An [`Action::Deliver`] ended.
     Delivered {
         /// The receiving shard.
@@ -418,6 +449,8 @@ pub enum SelfMessage<C> {
     Checkpoint,
     /// Do the next step of counting namespace usage.
     CountUsage,
+    /// Do the next step of what changed concurrency limits need.
+    StepGates,
 }
 
 impl<C> SelfMessage<C> {

@@ -17,11 +17,16 @@
 //! | `i` | sending shard | sequence of the last message taken from it |
 //! | `M` | | the slot map by which messages are posted, unless it is the founding one |
 //! | `m` | | the last mark at which replicas compared their rows |
+//! | `g` | see [`super::gate`] | the gates of concurrency limits; like the next, since protocol 13 |
+//! | `G` | namespace | which of its concurrency limits the shard has seen, and has counted its runs for |
 //! | `n` | nothing | number of open runs, 64 bits |
 //! | `u` | namespace | its open executions and bytes of history; since protocol 7 |
 //! | `U` | | which runs these sums include |
 //! | `s` | | the shard's slots, unless they are the founding ones |
 //! | `d` | slot | when a run of the slot was last deleted before its retention ended, in nanoseconds |
+//! | `a` | namespace, close time, run | since when the run waits for the archive; like the next two, since protocol 13 |
+//! | `A` | run | nothing: the archive has the run |
+//! | `e` | namespace, slot, run, workflow ID | since when the archive must lose the deleted run |
 //! | `b` | | number of the last cut for a backup, 64 bits |
 //! | `f` | | progress of filling the shard with a backup |
 //! | `F` | | whether the shard is frozen, and how far it has followed; since protocol 12 |

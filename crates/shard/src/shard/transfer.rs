@@ -27,7 +27,7 @@ use crate::{
     outcome::{Effect, Outcome},
     rows::{keys, letter::Letter},
     run::Run,
-    shard::{Shard, derived::records_in},
+    shard::{Shard, derived::records_in, gates::moves::MovingGates},
     slots::{Ownership, SlotTransfer},
     usage,
 };
@@ -324,7 +324,9 @@ impl Shard {
                 giving.runs.pop();
             }
         }
-        let records = records_in(&rows)?;
+        let has_erasures = !self.take_erasures(giving.slots, &mut rows)?;
+        let has_gates = !self.take_gate_rows(giving.slots, &mut rows, (size, LETTER_BYTES))?;
+        let (records, gates) = (records_in(&rows)?, MovingGates::of(&rows)?);
         // Nothing fails from here on.
         for (key, _) in &rows.ops {
             out.batch.set(key.clone(), None);
@@ -339,12 +341,13 @@ impl Shard {
         self.count_task_rows(&rows, false);
         self.stuck.clear();
         records.iter().for_each(|record| self.lists.record_change(Some(record), None));
+        self.record_gates_given(&gates, &mut rows, &mut out.batch);
         if !rows.is_empty() {
             let letter = Letter::Rows { rows: rows.encode(), open_runs };
             let sequence = self.send_letter(to, &letter, &mut out);
             self.slots.letters.push_back(sequence);
         }
-        if giving.runs.is_empty() {
+        if !has_erasures && !has_gates && giving.runs.is_empty() {
             giving.last = Some(self.send_letter(to, &Letter::Slots(giving.slots), &mut out));
         }
         self.slots.slot_record.giving = Some(giving);
@@ -407,6 +410,7 @@ impl Shard {
         let tasks = execution::waiting_tasks(&run.state);
         let waiting = tasks.iter().map(|t| keys::backlog(info.run_id, t).into());
         found.extend(waiting);
+        found.extend(Self::archive_keys(&run.state));
         Ok(found)
     }
 
@@ -437,14 +441,15 @@ impl Shard {
 
     /// Takes over rows of runs whose slots are moving here.
     fn take_rows_of(&mut self, rows: &Bytes, open_runs: i64) -> Result<Outcome> {
-        let batch = Batch::decode(rows).map_err(|e| Error::internal(format!("rows: {e}")))?;
+        let mut batch = Batch::decode(rows).map_err(|e| Error::internal(format!("rows: {e}")))?;
         self.check_run_ids(&batch)?;
-        let records = records_in(&batch)?;
+        let (records, gates) = (records_in(&batch)?, MovingGates::of(&batch)?);
         self.record_usage_of_rows(&batch)?;
         self.open_runs.delta += open_runs;
         self.count_task_rows(&batch, true);
         self.stuck.clear();
         records.iter().for_each(|record| self.lists.record_change(None, Some(record)));
+        self.record_gates_taken(&gates, &mut batch);
         // The index lacks these runs.
         self.slots.index = None;
         Ok(Outcome { batch, ..Outcome::default() })
@@ -477,6 +482,7 @@ impl Shard {
         self.slots.index = None;
         let mut out = Outcome::default();
         self.put_slot_record(&mut out);
+        self.sweep_arrived_gates(&mut out.batch);
         out.effects.push(Effect::Adopt);
         self.read_wakes_again();
         Ok(out)

@@ -1,0 +1,69 @@
+//! What runs and gates send each other. A gate has the holders and the waiters of one concurrency limit for one key.
+//! It is on the shard whose slot its name hashes to.
+//!
+//! The messages of one workflow ID reach a gate in order. A gate's grants may reach runs in any order.
+
+use everspan_types::{Priority, RunId, Time};
+use serde::{Deserialize, Serialize};
+
+/// Identifies a gate within its namespace.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct GateId {
+    /// Number of the concurrency limit.
+    pub limit: u64,
+    /// The fairness key or the attribute's value. Empty for the limit of a whole queue or type.
+    pub key: String,
+}
+
+impl GateId {
+    /// Takes the place of the workflow ID in messages, and so determines the gate's slot. Stored: never changes.
+    #[must_use]
+    pub fn address(&self) -> String {
+        format!("{}/{}", self.limit, self.key)
+    }
+}
+
+/// Identifies a permit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct PermitId {
+    pub run_id: RunId,
+    /// A run never uses a number twice at one gate, so it recognises a grant for a permit that it has released.
+    pub number: u64,
+}
+
+/// The workflow or activity that holds a place, or waits for one.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PermitOwner {
+    pub permit: PermitId,
+    /// The run's ID as its shard knows it. That of a standalone activity has its prefix.
+    pub workflow_id: String,
+    /// None for a workflow.
+    pub activity_id: Option<String>,
+}
+
+/// A request for a place.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PlaceRequest {
+    pub owner: PermitOwner,
+    pub priority: Priority,
+    /// Waiters of one priority get their places in the order of this time. It is the server's, without skipped time.
+    pub time: Time,
+    /// True if fairness keys take weighted turns within a priority, as at the gate of a whole task queue.
+    pub takes_turns: bool,
+}
+
+/// A run's message to a gate.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum GateCall {
+    /// Wait for a place. The gate answers with a grant. It ignores a permit that it has already.
+    Request(PlaceRequest),
+    /// Hold a place at once, even beyond the limit. The gate does not answer.
+    Claim {
+        /// It may be a waiter.
+        owner: PermitOwner,
+        /// A permit of the same workflow ID that passes its place on, and ends.
+        replaces: Option<PermitId>,
+    },
+    /// Free the place, or stop waiting. The gate ignores a permit that it does not have.
+    Release(PermitId),
+}

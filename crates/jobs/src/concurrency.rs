@@ -1,0 +1,82 @@
+//! Follows changes of concurrency limits. Each node notifies its shards of them. The node that leads the meta group
+//! activates a new limit once all shards have counted their runs for it.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use everspan_meta::MetaHandle;
+use everspan_shard::Shards;
+use everspan_types::{
+    NamespaceId, Result,
+    concurrency::{ConcurrencyLimits, ConcurrencyState},
+};
+use futures::future::join_all;
+use tokio::time::sleep;
+use tracing::{debug, info};
+
+/// The first interval between two questions to the shards. It doubles while no limit changes.
+const INTERVAL_MIN: Duration = Duration::from_millis(20);
+const INTERVAL_MAX: Duration = Duration::from_secs(1);
+
+/// Notifies the node's shards of each change. Never returns.
+pub(crate) async fn notify_shards(meta: MetaHandle, shards: Shards) {
+    let mut before = BTreeMap::new();
+    loop {
+        // Subscribe before reading, so that no change is missed.
+        let changed = meta.changed();
+        let now = revisions(&meta);
+        if now != before {
+            shards.on_concurrency_changed();
+            before = now;
+        }
+        changed.await;
+    }
+}
+
+fn revisions(meta: &MetaHandle) -> BTreeMap<NamespaceId, u64> {
+    meta.snapshot().concurrency.values().map(|limits| (limits.namespace, limits.revision)).collect()
+}
+
+/// Activates new limits while this node leads the meta group. Never returns.
+pub(crate) async fn activate_limits(meta: MetaHandle, shards: Shards) {
+    let mut interval = INTERVAL_MIN;
+    loop {
+        let changed = meta.changed();
+        let mut all: Vec<_> = meta.snapshot().concurrency.values().cloned().collect();
+        all.retain(|limits| counting(limits).next().is_some());
+        if all.is_empty() {
+            interval = INTERVAL_MIN;
+            changed.await;
+            continue;
+        }
+        if meta.leads_primary() {
+            let rounds = all.iter().map(|limits| activate_counted(&meta, &shards, limits));
+            for error in join_all(rounds).await.into_iter().filter_map(Result::err) {
+                debug!(%error, "a new concurrency limit cannot be activated now");
+            }
+        }
+        interval = tokio::select! {
+            () = changed => INTERVAL_MIN,
+            () = sleep(interval) => (interval * 2).min(INTERVAL_MAX),
+        };
+    }
+}
+
+/// The numbers of the limits that are not active yet.
+fn counting(limits: &ConcurrencyLimits) -> impl Iterator<Item = u64> {
+    let counting = limits.limits.values().filter(|limit| limit.state == ConcurrencyState::Counting);
+    counting.map(|limit| limit.number)
+}
+
+async fn activate_counted(
+    meta: &MetaHandle,
+    shards: &Shards,
+    limits: &ConcurrencyLimits,
+) -> Result<()> {
+    let namespace = limits.namespace;
+    let counted = shards.counted_limits(namespace).await?;
+    for number in counting(limits).filter(|number| *number <= counted).collect::<Vec<_>>() {
+        meta.activate_concurrency_limit(namespace, number).await?;
+        info!(%namespace, number, "a new concurrency limit is active");
+    }
+    Ok(())
+}

@@ -1,0 +1,100 @@
+//! Sends questions about the gates of concurrency limits to the shards that have them.
+
+use everspan_types::{Error, NamespaceId, Result, wire::CONCURRENCY_LIMITS};
+use futures::future::try_join_all;
+use tokio::time::{Instant, sleep};
+
+use crate::{
+    node::{client::Shards, questions::ANSWER_MAX, wire::ShardQuestion},
+    replica::message::{Input, ShardRequest},
+    routes::slot_search::SLOTS_MOVE,
+    shard::gates::reports::{BusiestGates, BusiestQuery, GateQuery, GateReport},
+};
+
+impl Shards {
+    /// The holders and waiters of a gate.
+    ///
+    /// # Errors
+    /// `UNAVAILABLE` if its shard has no leader, or its slot is between two shards for long.
+    pub async fn gate(&self, query: GateQuery) -> Result<GateReport> {
+        self.check_gates_known()?;
+        let send = |shard| {
+            let query = &query;
+            let question = move || ShardQuestion::Gate { shard, query: query.clone() };
+            self.read::<Option<GateReport>>(
+                shard,
+                ANSWER_MAX,
+                ShardRequest::Gate(query.clone()),
+                question,
+            )
+        };
+        let (keys, until) = (query.keys(), Instant::now() + ANSWER_MAX);
+        if let Some(report) = send(self.of(keys.namespace, &keys.gate.address())).await? {
+            return Ok(report);
+        }
+        // The slot is moving, and the map does not show that yet.
+        loop {
+            let requests: Vec<_> = self.routes().shards().map(&send).collect();
+            if let Some(report) = try_join_all(requests).await?.into_iter().flatten().next() {
+                return Ok(report);
+            }
+            if Instant::now() >= until {
+                return Err(Error::unavailable("slots are moving between shards"));
+            }
+            sleep(SLOTS_MOVE).await;
+        }
+    }
+
+    /// The sums of the limit with this number, and at most `rows` of its gates.
+    ///
+    /// # Errors
+    /// If any shard cannot answer.
+    pub async fn busiest_gates(
+        &self,
+        namespace: NamespaceId,
+        limit: u64,
+        rows: u32,
+    ) -> Result<BusiestGates> {
+        self.check_gates_known()?;
+        let query = BusiestQuery { namespace, limit, rows };
+        let send = |shard| {
+            let question = move || ShardQuestion::BusiestGates { shard, query };
+            self.read::<(_, BusiestGates)>(
+                shard,
+                ANSWER_MAX,
+                ShardRequest::BusiestGates(query),
+                question,
+            )
+        };
+        Ok(BusiestGates::merge(self.request_from_all_slots(send).await?.1, rows))
+    }
+
+    /// The gates count all runs of a namespace for its limits up to this number.
+    ///
+    /// # Errors
+    /// If any shard cannot answer.
+    pub async fn counted_limits(&self, namespace: NamespaceId) -> Result<u64> {
+        self.check_gates_known()?;
+        let send = |shard| {
+            let question = move || ShardQuestion::CountedLimits { shard, namespace };
+            self.read::<(_, u64)>(
+                shard,
+                ANSWER_MAX,
+                ShardRequest::CountedLimits(namespace),
+                question,
+            )
+        };
+        Ok(self.request_from_all_slots(send).await?.1.into_iter().min().unwrap_or(0))
+    }
+
+    /// Call this when the node's copy of the concurrency limits has changed.
+    pub fn on_concurrency_changed(&self) {
+        for (_, addr) in self.addrs() {
+            addr.do_send(Input::ConcurrencyChanged);
+        }
+    }
+
+    fn check_gates_known(&self) -> Result<()> {
+        self.check_protocol(CONCURRENCY_LIMITS, "has no concurrency limits")
+    }
+}

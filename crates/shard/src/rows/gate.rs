@@ -1,0 +1,251 @@
+//! The rows of gates. Their keys begin with `g` and one of these kinds:
+//!
+//! | kind | rest of the key | value |
+//! |---|---|---|
+//! | 0 | namespace, limit | [`LimitSums`] of the shard's gates |
+//! | 1 | gate | [`GateHead`] |
+//! | 2 | gate, permit | a holder: [`GateMember`] |
+//! | 3 | gate, [`LinePosition`] | [`GateWaiter`], in the order of service |
+//! | 4 | gate, permit | the waiter's [`LinePosition`] |
+//! | 5 | gate, priority, fairness key | [`KeyTurns`], while the key has waiters |
+//!
+//! A gate is its namespace, limit, slot, and its key after the key's length. So a limit's rows of one kind are a
+//! range, and so are those of some slots within it. A gate without holders and waiters has no rows.
+
+use everspan_execution::gate::{GateId, PermitId, PermitOwner};
+use everspan_types::{Error, NamespaceId, Result, Time, slot};
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use uuid::Uuid;
+
+const VERSION: u8 = 1;
+
+/// First byte of the keys of gates.
+const GATES: u8 = b'g';
+/// Prefix of the sums of limits.
+pub(crate) const SUMS: &[u8] = &[GATES, 0];
+/// Prefix of the [`LimitMarks`] of namespaces.
+pub(crate) const MARKS: &[u8] = b"G";
+/// Length of the part of a key that ends with the limit.
+const LIMIT_END: usize = 26;
+
+/// A concurrency limit's namespace and number.
+pub(crate) type LimitId = (NamespaceId, u64);
+
+/// A kind of row of one gate.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum GateRow {
+    Head = 1,
+    Holder = 2,
+    Waiter = 3,
+    Position = 4,
+    Turns = 5,
+}
+
+impl GateRow {
+    /// Prefix of these rows of a limit.
+    pub(crate) fn of_limit(self, limit: LimitId) -> Vec<u8> {
+        limit_key(self as u8, limit)
+    }
+
+    /// The first possible key of these rows of a limit in a slot.
+    pub(crate) fn of_slot(self, limit: LimitId, slot: u16) -> Vec<u8> {
+        [&self.of_limit(limit)[..], &slot.to_be_bytes()].concat()
+    }
+}
+
+fn limit_key(kind: u8, (namespace, limit): LimitId) -> Vec<u8> {
+    [&[GATES, kind][..], namespace.0.as_bytes(), &limit.to_be_bytes()].concat()
+}
+
+pub(crate) fn sums_key(limit: LimitId) -> Vec<u8> {
+    limit_key(0, limit)
+}
+
+pub(crate) fn marks_key(namespace: NamespaceId) -> Vec<u8> {
+    [MARKS, namespace.0.as_bytes()].concat()
+}
+
+/// True for the rows of gates and their sums.
+pub(crate) fn is_of_gate(key: &[u8]) -> bool {
+    key.first() == Some(&GATES)
+}
+
+pub(crate) fn is_head(key: &[u8]) -> bool {
+    key.starts_with(&[GATES, GateRow::Head as u8])
+}
+
+fn damaged_key() -> Error {
+    Error::internal("the key of a gate's row is damaged")
+}
+
+/// The limit in the key of a sum or of a gate's row.
+pub(crate) fn parse_limit(key: &[u8]) -> Result<LimitId> {
+    let parse = || {
+        let namespace = NamespaceId(Uuid::from_slice(key.get(2..18)?).ok()?);
+        Some((namespace, u64::from_be_bytes(key.get(18..LIMIT_END)?.try_into().ok()?)))
+    };
+    parse().ok_or_else(damaged_key)
+}
+
+/// The keys of one gate's rows.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct GateKeys {
+    pub(crate) namespace: NamespaceId,
+    pub(crate) gate: GateId,
+    pub(crate) slot: u16,
+}
+
+impl GateKeys {
+    pub(crate) fn new(namespace: NamespaceId, gate: GateId) -> Self {
+        Self { namespace, slot: slot(namespace, &gate.address()), gate }
+    }
+
+    /// The gate in the key of a head.
+    pub(crate) fn of_head(key: &[u8]) -> Result<Self> {
+        let (namespace, limit) = parse_limit(key)?;
+        let name = key.get(LIMIT_END + 6..).and_then(|name| std::str::from_utf8(name).ok());
+        Ok(Self::new(namespace, GateId { limit, key: name.ok_or_else(damaged_key)?.to_owned() }))
+    }
+
+    pub(crate) fn limit(&self) -> LimitId {
+        (self.namespace, self.gate.limit)
+    }
+
+    /// Prefix of the gate's rows of a kind. For the head, it is the whole key.
+    pub(crate) fn prefix(&self, kind: GateRow) -> Vec<u8> {
+        let name = self.gate.key.as_bytes();
+        let length = u32::try_from(name.len()).unwrap_or(u32::MAX).to_be_bytes();
+        [&kind.of_slot(self.limit(), self.slot)[..], &length, name].concat()
+    }
+
+    /// The key of a holder, or of a waiter's position.
+    pub(crate) fn of_permit(&self, kind: GateRow, permit: PermitId) -> Vec<u8> {
+        let mut key = self.prefix(kind);
+        add_permit(&mut key, permit);
+        key
+    }
+
+    /// Prefix of the waiters of a priority.
+    pub(crate) fn line(&self, priority: u8) -> Vec<u8> {
+        let mut key = self.prefix(GateRow::Waiter);
+        key.push(priority);
+        key
+    }
+
+    pub(crate) fn waiter(&self, position: &LinePosition) -> Vec<u8> {
+        let mut key = self.line(position.priority);
+        key.extend(position.turn.to_be_bytes());
+        key.extend(position.time.as_nanos().to_be_bytes());
+        add_permit(&mut key, position.permit);
+        key
+    }
+
+    pub(crate) fn turns(&self, priority: u8, fairness_key: &str) -> Vec<u8> {
+        [&self.prefix(GateRow::Turns)[..], &[priority], fairness_key.as_bytes()].concat()
+    }
+}
+
+fn add_permit(key: &mut Vec<u8>, permit: PermitId) {
+    key.extend(permit.run_id.0.as_bytes());
+    key.extend(permit.number.to_be_bytes());
+}
+
+/// What a shard has done about the concurrency limits of a namespace.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct LimitMarks {
+    /// The newest revision that a leader has seen. A leader whose node has an older one knows nothing.
+    pub(crate) revision: u64,
+    /// The gates count all of the shard's runs for the limits up to this number.
+    pub(crate) counted: u64,
+}
+
+/// The sums of a limit's gates on one shard.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct LimitSums {
+    pub(crate) gates: u64,
+    pub(crate) holders: u64,
+    pub(crate) waiters: u64,
+    /// All of the gates have granted what this revision of the limit admits.
+    pub(crate) swept: Option<u64>,
+}
+
+/// The counts of a gate.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct GateHead {
+    pub(crate) holders: u64,
+    /// One for each priority with waiters, in the order of service.
+    pub(crate) lines: Vec<WaiterLine>,
+}
+
+impl GateHead {
+    pub(crate) fn waiters(&self) -> u64 {
+        self.lines.iter().map(|line| line.waiters).sum()
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.holders == 0 && self.lines.is_empty()
+    }
+}
+
+/// The waiters of one priority.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct WaiterLine {
+    pub(crate) waiters: u64,
+    /// No waiter is before this. A search from here passes none of the deleted rows that are still in memory.
+    pub(crate) front: LinePosition,
+    /// The turn of the last grant.
+    pub(crate) turn: u64,
+}
+
+/// Waiters get their places in ascending order of this.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) struct LinePosition {
+    pub(crate) priority: u8,
+    /// 0 unless fairness keys take turns.
+    pub(crate) turn: u64,
+    pub(crate) time: Time,
+    pub(crate) permit: PermitId,
+}
+
+/// A holder or a waiter.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct GateMember {
+    pub owner: PermitOwner,
+    /// When a holder got its place, or a waiter requested one.
+    pub since: Time,
+    /// 1 (first) to 5 (last). 0 for a holder that claimed its place.
+    pub priority: u8,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct GateWaiter {
+    pub(crate) member: GateMember,
+    pub(crate) turn: u64,
+    /// The fairness key, if keys take turns.
+    pub(crate) fairness_key: Option<String>,
+}
+
+impl GateWaiter {
+    pub(crate) fn position(&self) -> LinePosition {
+        let GateMember { owner, since, priority } = &self.member;
+        LinePosition { priority: *priority, turn: self.turn, time: *since, permit: owner.permit }
+    }
+}
+
+/// The waiters of one fairness key within a priority.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct KeyTurns {
+    pub(crate) waiters: u64,
+    /// The turn of the latest one.
+    pub(crate) last: u64,
+}
+
+/// Encodes any record of this module.
+pub(crate) fn encode(record: &impl Serialize) -> Vec<u8> {
+    everspan_types::encode(VERSION, record)
+}
+
+/// Decodes any record of this module.
+pub(crate) fn decode<T: DeserializeOwned>(raw: &[u8]) -> Result<T> {
+    everspan_types::decode(VERSION, raw).map_err(|e| Error::internal(format!("a gate's row: {e}")))
+}

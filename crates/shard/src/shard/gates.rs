@@ -1,0 +1,269 @@
+//! The gates of concurrency limits. A gate is only rows: see [`crate::rows::gate`]. The leader keeps in memory a few
+//! numbers for each limit, and nothing for a gate.
+
+mod change;
+mod marks;
+pub(crate) mod moves;
+pub(crate) mod reports;
+mod review;
+mod sweep;
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use everspan_execution::{
+    gate::{GateCall, GateId},
+    message::Message,
+};
+use everspan_storage::Batch;
+use everspan_types::{
+    Error, NamespaceId, Result, Time,
+    concurrency::{ConcurrencyLimit, KnownLimits, LimitStatus, Places},
+};
+
+use self::{
+    change::{GateChange, GateResult},
+    review::RunReview,
+    sweep::GateSweep,
+};
+use crate::{
+    metrics::{self, PermitCounts},
+    outcome::Outcome,
+    rows::{
+        gate::{self, GateHead, GateKeys, LimitId, LimitMarks, LimitSums},
+        keys,
+    },
+    shard::Shard,
+};
+
+/// Most places that one change grants. A sweep grants the rest.
+const GRANTS_MAX: usize = 64;
+
+/// What the leader keeps in memory. It includes proposed changes.
+#[derive(Debug, Default)]
+pub(crate) struct Gates {
+    sums: BTreeMap<LimitId, LimitSums>,
+    marks: BTreeMap<NamespaceId, LimitMarks>,
+    sweeps: BTreeMap<LimitId, GateSweep>,
+    reviews: BTreeMap<NamespaceId, RunReview>,
+    /// Sweeps take turns, and so do reviews.
+    steps: usize,
+    /// Steps since the last one that advanced.
+    idle_steps: usize,
+    /// True if a sweep or a review may be due.
+    pub(crate) has_work: bool,
+}
+
+impl Gates {
+    /// Replaces the sums of a limit in memory.
+    fn set_sums(&mut self, limit: LimitId, sums: LimitSums) {
+        let old = match sums.gates {
+            0 => self.sums.remove(&limit),
+            _ => self.sums.insert(limit, sums),
+        };
+        metrics::replace_permits(limit.0, old.unwrap_or_default().permits(), sums.permits());
+    }
+
+    /// Changes the sums of a limit, and writes them.
+    fn change_sums(
+        &mut self,
+        limit: LimitId,
+        batch: &mut Batch,
+        change: impl FnOnce(&mut LimitSums),
+    ) {
+        let old = self.sums.get(&limit).copied().unwrap_or_default();
+        let mut sums = old;
+        change(&mut sums);
+        if sums != old && (sums.gates > 0 || old.gates > 0) {
+            batch.set(gate::sums_key(limit), (sums.gates > 0).then(|| gate::encode(&sums).into()));
+            self.set_sums(limit, sums);
+        }
+    }
+
+    /// Has all gates of a limit swept once more, from the first.
+    fn sweep_again(&mut self, limit: LimitId, batch: &mut Batch) {
+        self.change_sums(limit, batch, |sums| sums.swept = None);
+        if let Some(sweep) = self.sweeps.get_mut(&limit) {
+            sweep.revision = None;
+        }
+        self.has_work = true;
+    }
+}
+
+impl Drop for Gates {
+    fn drop(&mut self) {
+        for ((namespace, _), sums) in &self.sums {
+            metrics::replace_permits(*namespace, sums.permits(), PermitCounts::default());
+        }
+    }
+}
+
+impl LimitSums {
+    fn permits(&self) -> PermitCounts {
+        PermitCounts { holders: self.holders, waiters: self.waiters }
+    }
+
+    /// Counts a gate by its new head instead of its old one.
+    fn replace(&mut self, old: &GateHead, new: &GateHead) {
+        let counts = |head: &GateHead| [u64::from(!head.is_empty()), head.holders, head.waiters()];
+        let sums = [&mut self.gates, &mut self.holders, &mut self.waiters];
+        for (sum, (old, new)) in sums.into_iter().zip(counts(old).into_iter().zip(counts(new))) {
+            *sum = (*sum + new).saturating_sub(old);
+        }
+    }
+}
+
+/// The limit of a gate, as far as the shard knows it.
+#[derive(Debug)]
+enum GateLimit {
+    Exists(Arc<ConcurrencyLimit>),
+    Removed,
+    Unknown,
+}
+
+impl GateLimit {
+    /// The places that the gate with this key may grant now.
+    fn places(&self, key: &str) -> Places {
+        match self {
+            Self::Exists(limit) if limit.admits(key, 0) => limit.places_of(key),
+            Self::Exists(_) | Self::Unknown => Places::AtMost(0),
+            Self::Removed => Places::Unlimited,
+        }
+    }
+
+    fn revision(&self) -> Option<u64> {
+        match self {
+            Self::Exists(limit) => Some(limit.revision),
+            Self::Removed | Self::Unknown => None,
+        }
+    }
+}
+
+/// The result of a step of the sweeps and the reviews.
+#[derive(Debug)]
+pub struct GateStep {
+    pub outcome: Outcome,
+    /// False if the step only found that messages or slots are still on their way.
+    pub has_advanced: bool,
+}
+
+impl Shard {
+    /// Loads the sums of limits and the marks of namespaces.
+    ///
+    /// # Errors
+    /// If rows cannot be read.
+    pub fn load_gates(&mut self) -> Result<()> {
+        let mut gates = Gates::default();
+        for (key, raw) in self.scan(gate::SUMS, &keys::past(gate::SUMS), usize::MAX)? {
+            gates.set_sums(gate::parse_limit(&key)?, gate::decode(&raw)?);
+        }
+        for (key, raw) in self.scan(gate::MARKS, &keys::past(gate::MARKS), usize::MAX)? {
+            gates.marks.insert(marks::namespace_of(&key)?, gate::decode(&raw)?);
+        }
+        self.gates = gates;
+        self.on_concurrency_changed();
+        Ok(())
+    }
+
+    /// Call this when the node's copy of the concurrency limits has changed.
+    pub(crate) fn on_concurrency_changed(&mut self) {
+        self.gates.has_work = !self.gates.sums.is_empty()
+            || !self.gates.marks.is_empty()
+            || !self.concurrency.all().is_empty();
+    }
+
+    /// True until the shard has done what the last change of concurrency limits needs.
+    #[must_use]
+    pub fn has_gate_work(&self) -> bool {
+        self.gates.has_work
+    }
+
+    fn gate_limit(&self, (namespace, number): LimitId) -> GateLimit {
+        let KnownLimits::Some(limits) = self.concurrency_limits(namespace) else {
+            return GateLimit::Unknown;
+        };
+        match (limits.limits.get(&number), limits.status(number)) {
+            (Some(limit), _) => GateLimit::Exists(limit.clone()),
+            (None, LimitStatus::Removed) => GateLimit::Removed,
+            (None, _) => GateLimit::Unknown,
+        }
+    }
+
+    /// Handles a run's message to a gate, and grants the places that are free then.
+    ///
+    /// # Errors
+    /// If rows cannot be read. Nothing changes then.
+    pub fn receive_at_gate(
+        &mut self,
+        now: Time,
+        namespace: NamespaceId,
+        gate: &GateId,
+        call: &GateCall,
+    ) -> Result<Outcome> {
+        let keys = GateKeys::new(namespace, gate.clone());
+        let (id, limit) = (keys.limit(), self.gate_limit(keys.limit()));
+        let mut change = GateChange::open(self, keys, limit.places(&gate.key), now)?;
+        change.apply(call)?;
+        let has_more = change.grant_free_places(GRANTS_MAX)?;
+        let result = change.finish();
+
+        let mut out = Outcome::default();
+        let swept = self.gates.sums.get(&id).map_or(limit.revision(), |sums| sums.swept);
+        // An earlier leader may have swept for a revision that this one has not seen yet.
+        let swept = swept.filter(|swept| limit.revision() == Some(*swept));
+        self.record_gate_result(now, result, swept, &mut out);
+        if has_more || limit.revision().is_none() {
+            self.gates.sweep_again(id, &mut out.batch);
+        }
+        Ok(out)
+    }
+
+    /// Adds the rows and the grants of a gate's change to `out`.
+    fn record_gate_result(
+        &mut self,
+        now: Time,
+        result: GateResult,
+        swept: Option<u64>,
+        out: &mut Outcome,
+    ) {
+        let GateResult { keys, old, new, batch, granted } = result;
+        out.batch.merge(batch);
+        self.gates.change_sums(keys.limit(), &mut out.batch, |sums| {
+            sums.replace(&old, &new);
+            sums.swept = swept;
+        });
+        for waiter in granted {
+            metrics::waited_for_place(now.since(waiter.since));
+            let (owner, gate) = (&waiter.owner, keys.gate.clone());
+            self.post(&Message::grant(keys.namespace, &owner.workflow_id, gate, owner.permit), out);
+        }
+    }
+
+    /// Does the next step of what changed limits need. Returns none if nothing is left.
+    ///
+    /// # Errors
+    /// If rows cannot be read.
+    pub fn continue_gates(&mut self, now: Time) -> Result<Option<GateStep>> {
+        let mut outcome = Outcome::default();
+        self.update_marks(&mut outcome.batch);
+        if !outcome.batch.is_empty() {
+            return Ok(Some(GateStep { outcome, has_advanced: true }));
+        }
+        let (sweeps, reviews) = (self.due_sweeps(), self.due_reviews());
+        let count = sweeps.len() + reviews.len();
+        self.gates.has_work = count > 0;
+        if count == 0 {
+            return Ok(None);
+        }
+        self.gates.steps = self.gates.steps.wrapping_add(1);
+        let turn = self.gates.steps % count;
+        let mut step = match (sweeps.get(turn), reviews.get(turn.wrapping_sub(sweeps.len()))) {
+            (Some(limit), _) => self.continue_sweep(now, *limit)?,
+            (None, Some(limits)) => self.continue_review(now, limits)?,
+            (None, None) => return Err(Error::internal("no step of the gates is due")),
+        };
+        // One that waits must not slow the others.
+        self.gates.idle_steps = if step.has_advanced { 0 } else { self.gates.idle_steps + 1 };
+        step.has_advanced = self.gates.idle_steps < count;
+        Ok(Some(step))
+    }
+}

@@ -1,0 +1,75 @@
+//! Keeps a shard from going back to older concurrency limits. Its next leader may be on a node whose copy of the meta
+//! group's state lags. That leader would start tasks beyond a limit for which the shard has already counted its runs.
+
+use everspan_storage::Batch;
+use everspan_types::{
+    Error, NamespaceId, Result,
+    concurrency::{ConcurrencyLimits, KnownLimits},
+};
+
+use super::Gates;
+use crate::{
+    rows::{
+        gate::{self, LimitMarks},
+        keys,
+    },
+    shard::Shard,
+};
+
+/// The namespace in the key of its marks.
+pub(super) fn namespace_of(key: &[u8]) -> Result<NamespaceId> {
+    keys::parse_namespace(key)
+        .ok_or_else(|| Error::internal("the key of a limit's mark is damaged"))
+}
+
+impl Gates {
+    pub(super) fn marks_of(&self, namespace: NamespaceId) -> LimitMarks {
+        self.marks.get(&namespace).copied().unwrap_or_default()
+    }
+
+    pub(super) fn set_marks(
+        &mut self,
+        namespace: NamespaceId,
+        marks: LimitMarks,
+        batch: &mut Batch,
+    ) {
+        if marks != self.marks_of(namespace) {
+            self.marks.insert(namespace, marks);
+            batch.put(gate::marks_key(namespace), gate::encode(&marks));
+        }
+    }
+}
+
+impl Shard {
+    /// The concurrency limits of a namespace. They are unknown if the shard has seen newer ones than the node has.
+    #[must_use]
+    pub fn concurrency_limits(&self, namespace: NamespaceId) -> KnownLimits {
+        let known = self.concurrency.of(namespace);
+        let revision = match &known {
+            KnownLimits::Some(limits) => limits.revision,
+            KnownLimits::None | KnownLimits::Unknown => 0,
+        };
+        if revision < self.gates.marks_of(namespace).revision {
+            KnownLimits::Unknown
+        } else {
+            known
+        }
+    }
+
+    /// Records the revisions that the node has, and removes the marks of namespaces that are gone.
+    pub(super) fn update_marks(&mut self, batch: &mut Batch) {
+        for limits in self.concurrency.all() {
+            let old = self.gates.marks_of(limits.namespace);
+            let marks = LimitMarks { revision: old.revision.max(limits.revision), ..old };
+            self.gates.set_marks(limits.namespace, marks, batch);
+        }
+        self.gates.marks.retain(|namespace, _| {
+            let is_gone = matches!(self.concurrency.of(*namespace),
+                KnownLimits::Some(limits) if *limits == ConcurrencyLimits::purged(*namespace));
+            if is_gone {
+                batch.delete(gate::marks_key(*namespace));
+            }
+            !is_gone
+        });
+    }
+}

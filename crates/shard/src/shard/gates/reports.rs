@@ -1,0 +1,194 @@
+//! What a shard reports about its gates. Each report reads a bounded number of rows.
+
+use std::cmp::Reverse;
+
+use everspan_execution::gate::GateId;
+use everspan_types::{NamespaceId, Result, RunId, concurrency::GateName};
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    rows::{
+        gate::{self, GateHead, GateKeys, GateMember, GateRow, GateWaiter},
+        keys,
+    },
+    shard::Shard,
+};
+
+/// Most holders, waiters or gates in a report.
+const ROWS_MAX: u32 = 1_000;
+/// Last position that a report finds.
+const POSITION_MAX: u64 = 10_000;
+/// Most gates of a limit that one shard compares.
+const COMPARED_MAX: usize = 4_096;
+/// Waiters read at a time.
+const PAGE: usize = 256;
+
+/// A question about one gate.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct GateQuery {
+    pub gate: GateName,
+    /// Most holders, and most waiters, in the report. At most 1,000 count.
+    pub rows: u32,
+    /// A waiter whose position is wanted: its run, and its activity ID unless it is the workflow.
+    pub position_of: Option<(RunId, Option<String>)>,
+}
+
+impl GateQuery {
+    pub(crate) fn keys(&self) -> GateKeys {
+        let GateName { namespace, limit, key } = self.gate.clone();
+        GateKeys::new(namespace, GateId { limit, key })
+    }
+}
+
+/// The holders and waiters of a gate.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct GateReport {
+    pub holder_count: u64,
+    pub waiter_count: u64,
+    /// In the order of their run IDs.
+    pub holders: Vec<GateMember>,
+    /// In the order of service.
+    pub waiters: Vec<GateMember>,
+    /// From 1. None if that waiter is not among the first 10,000.
+    pub position: Option<u64>,
+}
+
+/// A question about the gates of a limit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BusiestQuery {
+    pub namespace: NamespaceId,
+    /// The limit's number.
+    pub limit: u64,
+    /// Most gates in the report. At most 1,000 count. With 0, no gate is read.
+    pub rows: u32,
+}
+
+/// The counts of one gate.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct GateLoad {
+    pub key: String,
+    pub holder_count: u64,
+    pub waiter_count: u64,
+}
+
+/// The exact sums of a limit, and its busiest gates.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BusiestGates {
+    pub holder_count: u64,
+    pub waiter_count: u64,
+    /// The gates that have a holder or a waiter.
+    pub gate_count: u64,
+    /// Those with the most waiters first, then those with the most holders.
+    pub gates: Vec<GateLoad>,
+    /// True if a shard had too many gates to compare them all. Busier ones may be missing then.
+    pub is_cut_off: bool,
+}
+
+impl BusiestGates {
+    /// Merges the reports of shards.
+    pub(crate) fn merge(parts: impl IntoIterator<Item = Self>, rows: u32) -> Self {
+        let mut all = Self::default();
+        for part in parts {
+            all.holder_count += part.holder_count;
+            all.waiter_count += part.waiter_count;
+            all.gate_count += part.gate_count;
+            all.is_cut_off |= part.is_cut_off;
+            all.gates.extend(part.gates);
+        }
+        let load = |gate: &GateLoad| Reverse((gate.waiter_count, gate.holder_count));
+        all.gates.sort_unstable_by(|a, b| (load(a), &a.key).cmp(&(load(b), &b.key)));
+        all.gates.truncate(rows.min(ROWS_MAX) as usize);
+        all
+    }
+}
+
+impl Shard {
+    /// The holders and waiters of a gate. None if the shard does not own its slot.
+    ///
+    /// # Errors
+    /// If rows cannot be read.
+    pub fn gate_report(&self, query: &GateQuery) -> Result<Option<GateReport>> {
+        let keys = query.keys();
+        if !self.slots.slot_record.slots.has(keys.slot) {
+            return Ok(None);
+        }
+        let (head, rows) = (self.gate_head(&keys)?, query.rows.min(ROWS_MAX) as usize);
+        let prefix = keys.prefix(GateRow::Holder);
+        let holders = self.scan(&prefix, &keys::past(&prefix), rows)?;
+        let mut report = GateReport {
+            holder_count: head.holders,
+            waiter_count: head.waiters(),
+            holders: holders.iter().map(|(_, raw)| gate::decode(raw)).collect::<Result<_>>()?,
+            ..GateReport::default()
+        };
+        let (mut wanted, mut position) = (query.position_of.as_ref(), 0);
+        self.visit_waiters(&keys, &head, |waiter| {
+            position += 1;
+            let owner = &waiter.owner;
+            if wanted
+                .is_some_and(|(run, id)| *run == owner.permit.run_id && *id == owner.activity_id)
+            {
+                (report.position, wanted) = (Some(position), None);
+            }
+            if report.waiters.len() < rows {
+                report.waiters.push(waiter);
+            }
+            report.waiters.len() < rows || (wanted.is_some() && position < POSITION_MAX)
+        })?;
+        Ok(Some(report))
+    }
+
+    /// Passes a gate's waiters to `visit` in the order of service, until it returns false.
+    fn visit_waiters(
+        &self,
+        keys: &GateKeys,
+        head: &GateHead,
+        mut visit: impl FnMut(GateMember) -> bool,
+    ) -> Result<()> {
+        for line in &head.lines {
+            let end = keys::past(&keys.line(line.front.priority));
+            let mut next = Some(bytes::Bytes::from(keys.waiter(&line.front)));
+            while let Some(start) = next {
+                let part = self.scan_part(&start, &end, PAGE)?;
+                for (_, raw) in &part.rows {
+                    if !visit(gate::decode::<GateWaiter>(raw)?.member) {
+                        return Ok(());
+                    }
+                }
+                next = part.next;
+            }
+        }
+        Ok(())
+    }
+
+    /// The sums and the busiest gates of a limit on this shard.
+    ///
+    /// # Errors
+    /// If rows cannot be read.
+    pub fn busiest_gates(&self, query: BusiestQuery) -> Result<BusiestGates> {
+        let limit = (query.namespace, query.limit);
+        let sums = self.gates.sums.get(&limit).copied().unwrap_or_default();
+        let (heads, compared) =
+            (GateRow::Head.of_limit(limit), if query.rows == 0 { 0 } else { COMPARED_MAX });
+        let mut gates = Vec::new();
+        for (key, raw) in self.scan(&heads, &keys::past(&heads), compared)? {
+            let (key, head): (_, GateHead) =
+                (GateKeys::of_head(&key)?.gate.key, gate::decode(&raw)?);
+            gates.push(GateLoad { key, holder_count: head.holders, waiter_count: head.waiters() });
+        }
+        let own = BusiestGates {
+            holder_count: sums.holders,
+            waiter_count: sums.waiters,
+            gate_count: sums.gates,
+            is_cut_off: query.rows > 0 && sums.gates > gates.len() as u64,
+            gates,
+        };
+        Ok(BusiestGates::merge([own], query.rows))
+    }
+
+    /// The gates count all of the shard's runs for a namespace's limits up to this number.
+    #[must_use]
+    pub fn counted_limits(&self, namespace: NamespaceId) -> u64 {
+        self.gates.marks_of(namespace).counted
+    }
+}

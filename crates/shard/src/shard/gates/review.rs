@@ -1,0 +1,115 @@
+//! Counts what ran before a new limit: has the open runs of its namespace claim or request their places. The shard
+//! records the limit as counted once the gates have their messages. A new leader starts an unfinished review again.
+
+use std::sync::Arc;
+
+use everspan_execution::message::Message;
+use everspan_types::{Error, NamespaceId, Result, Time, concurrency::ConcurrencyLimits};
+use everspan_visibility::{Cursor, Query};
+use tracing::error;
+
+use super::GateStep;
+use crate::{outcome::Outcome, rows::gate::LimitMarks, shard::Shard};
+
+/// Runs read in one step. Calls wait meanwhile.
+const RUNS_AT_ONCE: usize = 64;
+
+/// A review in progress.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct RunReview {
+    /// It is for the limits up to this number.
+    pub(super) number: u64,
+    stage: ReviewStage,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum ReviewStage {
+    /// The runs after this one are next.
+    Reading(Option<Cursor>),
+    /// The messages up to this sequence must reach the runs.
+    ReachingRuns(u64),
+    /// The messages up to this sequence must reach the gates.
+    ReachingGates(u64),
+}
+
+impl Shard {
+    /// The limits of the namespaces whose runs need a review. Forgets the reviews of others.
+    pub(super) fn due_reviews(&mut self) -> Vec<Arc<ConcurrencyLimits>> {
+        let mut due = self.concurrency.all();
+        due.retain(|limits| {
+            let marks = self.gates.marks_of(limits.namespace);
+            let newest = limits.limits.keys().next_back();
+            limits.revision >= marks.revision
+                && newest.is_some_and(|number| *number > marks.counted)
+        });
+        self.gates.reviews.retain(|id, _| due.iter().any(|limits| limits.namespace == *id));
+        due
+    }
+
+    /// Does the next step of a namespace's review.
+    pub(super) fn continue_review(
+        &mut self,
+        now: Time,
+        limits: &ConcurrencyLimits,
+    ) -> Result<GateStep> {
+        let (namespace, mut outcome) = (limits.namespace, Outcome::default());
+        let begin = RunReview { number: limits.last_number, stage: ReviewStage::Reading(None) };
+        let review = self.gates.reviews.get(&namespace).copied().unwrap_or(begin);
+        let stage = match review.stage {
+            ReviewStage::Reading(after) => self.review_runs(now, namespace, after, &mut outcome)?,
+            ReviewStage::ReachingRuns(sent) | ReviewStage::ReachingGates(sent)
+                if self.has_letters_up_to(sent)? =>
+            {
+                return Ok(GateStep { outcome, has_advanced: false });
+            }
+            ReviewStage::ReachingRuns(_) => ReviewStage::ReachingGates(self.sent()),
+            ReviewStage::ReachingGates(_) => {
+                self.gates.reviews.remove(&namespace);
+                let marks = LimitMarks { counted: review.number, ..self.gates.marks_of(namespace) };
+                self.gates.set_marks(namespace, marks, &mut outcome.batch);
+                return Ok(GateStep { outcome, has_advanced: true });
+            }
+        };
+        self.gates.reviews.insert(namespace, RunReview { stage, ..review });
+        Ok(GateStep { outcome, has_advanced: true })
+    }
+
+    /// Posts a message to those of the next open runs that lack a permit. A message reaches a run exactly once, even if
+    /// the run is loaded or its slot moves.
+    fn review_runs(
+        &mut self,
+        now: Time,
+        namespace: NamespaceId,
+        after: Option<Cursor>,
+        out: &mut Outcome,
+    ) -> Result<ReviewStage> {
+        let page = self.list(namespace, &Query::everything(), after.as_ref(), RUNS_AT_ONCE)?;
+        // Lists have the open runs first.
+        let open = page.records.iter().take_while(|record| record.close_time.is_none());
+        let (limits, mut due) = (self.concurrency_limits(namespace), Vec::new());
+        for record in open.clone() {
+            match self.load_any(record.run_id) {
+                Ok(run)
+                    if run.as_ref().is_some_and(|run| run.state.lacks_permits(&limits, now)) =>
+                {
+                    due.push(Message::review_permits(
+                        namespace,
+                        &record.workflow_id,
+                        record.run_id,
+                    ));
+                }
+                Ok(_) => {}
+                // Such a run starts no task either. It must not keep the whole limit from granting.
+                Err(error @ Error::Internal(_)) => {
+                    error!(run_id = %record.run_id, %error, "a run cannot be counted for a new concurrency limit");
+                }
+                Err(error) => return Err(error),
+            }
+        }
+        due.iter().for_each(|message| self.post(message, out));
+        Ok(match page.next.filter(|_| open.count() == page.records.len()) {
+            Some(next) => ReviewStage::Reading(Some(next)),
+            None => ReviewStage::ReachingRuns(self.sent()),
+        })
+    }
+}
