@@ -238,6 +238,13 @@ fn activity(d: &mut CommandDraft<'_>) -> Option<Command> {
     )
 }
 
+/// More activities for a run that has few, so that some wait for the places of concurrency limits.
+pub(crate) fn crowd(rng: &mut Rng, view: &RunView, name: &str) -> Vec<Command> {
+    let count = if view.activities.len() < 3 { rng.below(4) } else { 0 };
+    let draft = |n| activity(&mut CommandDraft { rng, view, name: format!("{name}.{n}.crowd") });
+    (0..count).filter_map(draft).collect()
+}
+
 fn activity_cancel(d: &mut CommandDraft<'_>) -> Option<Command> {
     let open: Vec<i64> = d.view.activities.iter().copied().collect();
     let scheduled_event_id = *d.rng.pick(&open)?;

@@ -115,7 +115,8 @@ fn main() -> ExitCode {
     let seconds = began.elapsed().as_secs_f64();
     println!(
         "{done} seeds in {seconds:.1} s, {:.1} a second: {} workflow runs, {} calls ({} \
-         acknowledged), {} activity attempts, {} crashes, {} cuts, {} restores; {failed} seeds failed",
+         acknowledged), {} activity attempts, {} crashes, {} cuts, {} restores, \
+         {} starts at a full limit; {failed} seeds failed",
         done as f64 / seconds,
         counts.runs,
         counts.calls,
@@ -123,7 +124,8 @@ fn main() -> ExitCode {
         counts.activities,
         counts.crashes,
         counts.cuts,
-        counts.restores
+        counts.restores,
+        counts.last_places
     );
     if failed == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }

@@ -217,6 +217,7 @@ pub(crate) struct NodeProcess {
     pub(crate) leaving: DepartingReplicas,
     /// Which worker versions get which tasks, as far as the node knows.
     pub(crate) routing: Routing,
+    pub(crate) concurrency: everspan_types::concurrency::ConcurrencyLookup,
     log_retries: bool,
     log_failed: bool,
     /// True if the last checkpoint could not be written.
@@ -327,6 +328,7 @@ impl Machine {
             post,
             leaving: DepartingReplicas::new(),
             routing: self.versions.routing(),
+            concurrency: self.versions.concurrency(),
             log_retries: false,
             log_failed: false,
             rows_fail: false,
@@ -448,6 +450,11 @@ impl NodeProcess {
                 }
             }
             NodeEvent::Meta(own) => self.meta.own(&mut self.post, cx, own),
+            NodeEvent::ConcurrencyChanged => {
+                for shard in self.shards.values_mut() {
+                    shard.handle(&mut self.post, cx, Input::ConcurrencyChanged);
+                }
+            }
             NodeEvent::Rerouted(queues) => self.reroute(cx, &queues),
             NodeEvent::LogRetry => {
                 self.log_retries = false;

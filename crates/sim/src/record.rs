@@ -5,6 +5,7 @@ mod backups;
 pub(crate) mod calls;
 mod changes;
 pub(crate) mod entries;
+pub(crate) mod places;
 pub(crate) mod tasks;
 
 use std::{
@@ -34,6 +35,7 @@ use self::{
     calls::CallKind,
     changes::Changes,
     entries::Ledger,
+    places::PlaceLedger,
     tasks::{DeliveredTask, LongPoll, MATCHED_AFTER},
 };
 use crate::{
@@ -166,6 +168,7 @@ pub(crate) struct Observations {
     pub(crate) cuts: BackupCuts,
     /// Kept only in seeds with a continuous backup.
     pub(crate) ledger: Ledger,
+    pub(crate) places: PlaceLedger,
     /// True time of the latest answer.
     now: Time,
     /// Attempts of activities that workers received.

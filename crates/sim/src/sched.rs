@@ -59,6 +59,8 @@ pub(crate) enum NodeEvent {
     Meta(everspan_meta::replica::MetaSelfMessage),
     /// Tasks of these queues now go to other worker versions.
     Rerouted(Vec<QueueKey>),
+    /// The node notifies its shards that concurrency limits have changed.
+    ConcurrencyChanged,
     LogRetry,
     Purge,
 }

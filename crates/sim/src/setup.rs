@@ -12,6 +12,10 @@ use crate::rng::Rng;
 pub(crate) const NAMESPACE: NamespaceId = NamespaceId(Uuid::from_u128(1));
 /// The task queue of all workflows and activities.
 pub(crate) const QUEUE: &str = "work";
+/// The type of all workflows that no schedule starts.
+pub(crate) const WORKFLOW_TYPE: &str = "simulated";
+/// The fairness keys of the clients' workflows.
+pub(crate) const FAIRNESS_KEYS: [&str; 2] = ["even", "odd"];
 /// Time after the faults in which everything finishes that needs no caller.
 pub(crate) const SETTLED: Duration = Duration::from_secs(60);
 
@@ -96,10 +100,18 @@ pub enum Mutation {
     EarlyBases,
     /// A segment lacks the first entry of its range.
     SkipEntries,
+    /// A shard's leader does not notice that concurrency limits have changed.
+    IgnoreChangedLimits,
+    /// Gates lose their holders and waiters when their slots move.
+    ForgetGates,
+    /// A new concurrency limit does not count what runs already.
+    IgnoreClaims,
+    /// Gates lose some releases.
+    IgnoreReleases,
 }
 
 /// All planted bugs.
-pub const MUTATIONS: [Mutation; 39] = [
+pub const MUTATIONS: [Mutation; 43] = [
     Mutation::EffectsBeforeCommit,
     Mutation::ReadsBeforeCommit,
     Mutation::ForgetDedupe,
@@ -139,6 +151,10 @@ pub const MUTATIONS: [Mutation; 39] = [
     Mutation::TrustBrokenHolds,
     Mutation::EarlyBases,
     Mutation::SkipEntries,
+    Mutation::IgnoreChangedLimits,
+    Mutation::ForgetGates,
+    Mutation::IgnoreClaims,
+    Mutation::IgnoreReleases,
 ];
 
 /// The parameters of one seed.
@@ -216,6 +232,8 @@ pub(crate) struct Setup {
     pub(crate) kept_bytes_max: usize,
     /// Longest pause between two of its cuts, in milliseconds.
     pub(crate) cut_every_ms: u64,
+    /// Whether an operator sets and changes concurrency limits.
+    pub(crate) has_concurrency_limits: bool,
 }
 
 impl Setup {
@@ -283,6 +301,18 @@ impl Setup {
                 (setup.shards, setup.workflow_ids, setup.hiccup_every) = (2, 5, 0);
                 setup.think_ms = setup.think_ms.min(300);
                 setup.fault_every_ms = if needs_peers { 2_000 } else { 20_000 };
+            }
+            Some(
+                mutation @ (Mutation::IgnoreChangedLimits
+                | Mutation::ForgetGates
+                | Mutation::IgnoreClaims
+                | Mutation::IgnoreReleases),
+            ) => {
+                (setup.nodes, setup.skew, setup.has_concurrency_limits) = (1, Duration::ZERO, true);
+                (setup.shards, setup.workflow_ids, setup.hiccup_every) = (2, 5, 0);
+                setup.think_ms = setup.think_ms.min(300);
+                setup.moves_slots = mutation == Mutation::ForgetGates;
+                setup.fault_every_ms = if setup.moves_slots { 4_000 } else { 60_000 };
             }
             Some(Mutation::LeaveEarly | Mutation::CountAllMoves) => {
                 setup.nodes = 5;
@@ -388,6 +418,7 @@ impl Setup {
             queue_rate: if rng.chance(10) { Some(1.0 + rng.below(3) as f32) } else { None },
             kept_bytes_max: [0, 0, 0, 16 << 10, usize::MAX, usize::MAX][rng.below(6)],
             cut_every_ms: [300, 2_000, 5_000][rng.below(3)],
+            has_concurrency_limits: false,
         }
     }
 }

@@ -261,6 +261,7 @@ impl Workers {
         }
         let is_scheduled = task.workflow_type.as_ref().is_some_and(|t| t.name == schedules::TYPE);
         let ends_soon = is_scheduled && cx.sched.rng.chance(60);
+        let has_limits = cx.setup.has_concurrency_limits;
         let version = versions::of_worker(cx.setup, worker);
         let behavior = versions::behavior(&execution.workflow_id);
         let mut rng = cx.sched.rng.clone();
@@ -269,7 +270,8 @@ impl Workers {
         cx.respond(by, &calls::COMPLETE_TASK, &execution.workflow_id, wait, |name| {
             let mut commands = updates.commands;
             let more: Vec<Command> = if !calm && !ends_soon {
-                commands::draw(&mut rng, decided, name)
+                let crowd = if has_limits { commands::crowd(&mut rng, decided, name) } else { Vec::new() };
+                [crowd, commands::draw(&mut rng, decided, name)].concat()
             } else if (decided.is_quiet() && updates.open == 0) || is_paged {
                 // If the history has several pages, the worker only knows the first.
                 let draft =

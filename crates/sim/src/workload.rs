@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use everspan_execution::convert::proto_duration;
 use everspan_proto::{
-    common::{RetryPolicy, WorkflowExecution, WorkflowType},
+    common::{Priority, RetryPolicy, WorkflowExecution, WorkflowType},
     enums::{
         HistoryEventFilterType, WorkflowIdConflictPolicy as Conflict,
         WorkflowIdReusePolicy as Reuse,
@@ -28,7 +28,7 @@ use crate::{
     payload,
     record::calls::{AcknowledgedCall, CallDraft, CallKind, CheckResult, nothing},
     rng::Rng,
-    setup::QUEUE,
+    setup::{FAIRNESS_KEYS, QUEUE},
 };
 
 /// Calls of clients in every seed.
@@ -150,8 +150,15 @@ pub(crate) fn start_request(d: &mut CallDraft<'_>) -> api::StartWorkflowExecutio
         workflow_start_delay: seconds(d.rng, &[0, 0, 0, 0, 0, 5]),
         workflow_id_conflict_policy: d.rng.pick(&CONFLICTS).map_or(0, |p| *p as i32),
         workflow_id_reuse_policy: d.rng.pick(&REUSES).map_or(0, |p| *p as i32),
+        priority: priority(d.workflow_id),
         ..Default::default()
     }
+}
+
+/// Gives a workflow ID one of two fairness keys.
+fn priority(workflow_id: &str) -> Option<Priority> {
+    let key = FAIRNESS_KEYS[usize::from(workflow_id.bytes().last()?) % FAIRNESS_KEYS.len()];
+    Some(Priority { fairness_key: key.into(), ..Default::default() })
 }
 
 fn signal(d: &mut CallDraft<'_>) -> Call {

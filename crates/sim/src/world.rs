@@ -2,6 +2,7 @@
 
 mod calls;
 mod changes;
+mod concurrency;
 mod cuts;
 mod deployments;
 mod driver;
@@ -89,6 +90,8 @@ pub struct Counts {
     pub cuts: u64,
     /// Moments that were restored, and compared with the shards' rows.
     pub restores: u64,
+    /// Starts that took the last place of a concurrency limit.
+    pub last_places: u64,
 }
 
 impl Counts {
@@ -101,6 +104,7 @@ impl Counts {
         self.activities += other.activities;
         self.cuts += other.cuts;
         self.restores += other.restores;
+        self.last_places += other.last_places;
     }
 }
 
@@ -138,7 +142,8 @@ pub fn run(seed: u64, mutation: Option<Mutation>, keeps_lines: bool) -> Report {
 fn simulate(seed: u64, mutation: Option<Mutation>, keeps_lines: bool) -> Report {
     let mut sched = Scheduler::new(seed, keeps_lines);
     let mut rng = Rng::new(seed ^ 0x5EED);
-    let setup = Setup::draw(&mut rng, mutation);
+    let mut setup = Setup::draw(&mut rng, mutation);
+    setup.has_concurrency_limits |= mutation.is_none() && seed % 4 == 3;
     sched.log(|| format!("{setup:?}"));
     let mut world = match Simulation::new(seed, sched, setup) {
         Ok(world) => world,
@@ -301,7 +306,10 @@ impl Simulation {
             }
             SimEvent::Wire { from, to, wire } => self.receive(from, to, *wire),
             SimEvent::Probe(node) => self.update_view(node),
-            SimEvent::Place => self.place(),
+            SimEvent::Place => {
+                self.activate_limits();
+                self.place();
+            }
             SimEvent::List => self.list(),
             SimEvent::Compare => self.compare(),
             SimEvent::Backup(event) => self.back_up(event),
@@ -510,6 +518,7 @@ impl Simulation {
             activities: self.record.attempts.len() as u64,
             cuts: self.backup.cuts,
             restores: self.backup.timeline.restores,
+            last_places: self.record.places.last_places,
         };
         let digest = self.sched.trace.digest();
         let lines = self.sched.trace.take_lines();

@@ -133,5 +133,9 @@ fn bugs_that_were_put_in_are_found() {
         (Mutation::TrustBrokenHolds, 1_000),
         (Mutation::EarlyBases, 1_000),
         (Mutation::SkipEntries, 1_000),
+        (Mutation::IgnoreChangedLimits, 200),
+        (Mutation::ForgetGates, 2_000),
+        (Mutation::IgnoreClaims, 2_000),
+        (Mutation::IgnoreReleases, 200),
     ]);
 }

@@ -101,9 +101,14 @@ impl Driver for SimReplicaDriver {
             ReplicaBug::ReplyWhileHeld => Mutation::ReplyWhileHeld,
             ReplicaBug::ReleaseWithoutLease => Mutation::ReleaseWithoutLease,
             ReplicaBug::TrustBrokenHolds => Mutation::TrustBrokenHolds,
+            ReplicaBug::IgnoreChangedLimits => Mutation::IgnoreChangedLimits,
+            ReplicaBug::ForgetGates => Mutation::ForgetGates,
+            ReplicaBug::IgnoreClaims => Mutation::IgnoreClaims,
+            ReplicaBug::IgnoreReleases => Mutation::IgnoreReleases,
         };
-        // One start in five is enough for the checker to notice.
-        let is_now = bug != ReplicaBug::ForgetStart || self.dice.borrow_mut().chance(20);
+        // One start or release in five is enough for the checker to notice.
+        let is_rare = matches!(bug, ReplicaBug::ForgetStart | ReplicaBug::IgnoreReleases);
+        let is_now = !is_rare || self.dice.borrow_mut().chance(20);
         self.mutation == Some(mutation) && is_now
     }
 }
@@ -212,6 +217,12 @@ impl ShardShell {
         if let Input::LogEvents(events) = &input {
             for batch in events.iter().filter_map(change_of) {
                 cx.record.cuts.record_sent(self.replica.shard.id, MessageProgress::sent_in(&batch));
+            }
+            for event in events.iter().filter(|_| cx.setup.has_concurrency_limits) {
+                if let (LogEvent::Committed { index, .. }, Some(batch)) = (event, change_of(event)) {
+                    let faults = cx.record.places.record_commit(cx.sched.now, self.id, *index, &batch);
+                    faults.into_iter().for_each(|fault| cx.record.fail(fault));
+                }
             }
             for event in events.iter().filter(|_| cx.setup.has_backup()) {
                 if let LogEvent::Committed { index, term, data, .. } = event {

@@ -60,6 +60,7 @@ impl Simulation {
             return;
         }
         let node = self.pick_node();
+        self.limits_change(node);
         if !self.register_versions(node) {
             let id = self.sched.rng.next();
             let name = format!("namespace-{id:x}");

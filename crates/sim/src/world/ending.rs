@@ -49,6 +49,12 @@ impl Simulation {
         let is_done = is_done && !self.shells().any(|(_, shell)| shell.replica.is_damaged());
         let is_done = is_done && self.driver.is_quiet && self.has_counted_all();
         let is_done = is_done && self.meta_rests() && !self.has_moving_replicas();
+        if self.setup.has_concurrency_limits
+            && let Some(open) = open.as_ref().filter(|_| !self.has_proposals() && !self.has_messages())
+        {
+            self.check_permits(open);
+        }
+        let is_done = self.settle_limits(settled_for) && is_done;
         let rests = step > 0 && is_done && !self.has_proposals() && !self.has_messages();
         if self.end_schedules(settled_for, rests) && rests {
             self.is_over = true;
@@ -282,6 +288,10 @@ impl Simulation {
                         .fail(format!("shard {shard} has a task of a closed run left: {row:?}")),
                     Some(b'r' | b'h') if !self.has_run(shard, &key) => {
                         self.record.fail(format!("shard {shard} has rows of a run that left it"));
+                    }
+                    Some(b'g') => {
+                        let key = key.escape_ascii();
+                        self.record.fail(format!("shard {shard} has a row of a gate left: {key}"));
                     }
                     Some(b'o') => {
                         self.record.fail(format!("shard {shard} has a message left to deliver"));

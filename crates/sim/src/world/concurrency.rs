@@ -1,0 +1,165 @@
+//! An operator who changes concurrency limits, the job that activates them, and the check that gates and runs agree.
+
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
+
+use everspan_execution::gate::PermitId;
+use everspan_meta::{Change, ConcurrencyAction, ConcurrencyChange};
+use everspan_shard::{BusiestQuery, GateQuery, Shard};
+use everspan_types::{
+    Result, RunId, Slots,
+    concurrency::{ConcurrencyLimits, ConcurrencyScope, ConcurrencyState, GateName, Places},
+};
+
+use super::Simulation;
+use crate::setup::{FAIRNESS_KEYS, NAMESPACE, QUEUE, SETTLED, WORKFLOW_TYPE};
+
+/// Time after a change of the limits in which all shards learn of it.
+const NOTICED_AFTER: Duration = Duration::from_secs(10);
+/// More gates, holders and waiters than a seed has.
+const ALL_ROWS: u32 = 1_000;
+
+/// A permit: its limit and key, its ID, and whether it holds its place.
+type PermitFact = (u64, String, PermitId, bool);
+
+impl Simulation {
+    fn concurrency_limits(&self) -> Option<Arc<ConcurrencyLimits>> {
+        self.decided().concurrency.get(&NAMESPACE).cloned()
+    }
+
+    fn change_limit(&mut self, node: u64, scope: ConcurrencyScope, action: ConcurrencyAction) {
+        let change = ConcurrencyChange::new(self.sched.now, scope, action);
+        self.request_change(node, None, Change::ChangeConcurrency(NAMESPACE, Box::new(change)));
+    }
+
+    /// Creates, changes or removes a limit.
+    pub(crate) fn limits_change(&mut self, node: u64) {
+        if !self.setup.has_concurrency_limits {
+            return;
+        }
+        if !self.decided().by_id.contains_key(&NAMESPACE) {
+            self.request_change(node, None, Change::Ensure(NAMESPACE, "simulated".into()));
+            return;
+        }
+        let rng = &mut self.sched.rng;
+        let (task_queue, workflow_type) = (QUEUE.to_owned(), WORKFLOW_TYPE.to_owned());
+        let scope = match rng.below(8) {
+            0..=2 => ConcurrencyScope::Activities { task_queue },
+            3..=5 => ConcurrencyScope::ActivitiesByFairnessKey { task_queue },
+            6 => ConcurrencyScope::Workflows { workflow_type },
+            _ => ConcurrencyScope::WorkflowsByFairnessKey { workflow_type: Some(workflow_type) },
+        };
+        let places = Places::AtMost([0, 1, 1, 1, 1, 2, 2, 3][rng.below(8)]);
+        let action = if rng.chance(20) {
+            ConcurrencyAction::Remove
+        } else if scope.is_by_key() && rng.chance(30) {
+            let key = FAIRNESS_KEYS[rng.below(FAIRNESS_KEYS.len())].to_owned();
+            let places = [None, Some(Places::Unlimited), Some(places), Some(places)][rng.below(4)];
+            ConcurrencyAction::Set { places: None, overrides: vec![(key, places)] }
+        } else {
+            ConcurrencyAction::set(places)
+        };
+        self.change_limit(node, scope, action);
+    }
+
+    /// Activates the limits for which all shards have counted their runs, as the server's job does.
+    pub(crate) fn activate_limits(&mut self) {
+        let Some(limits) = self.concurrency_limits() else { return };
+        let counting =
+            limits.limits.values().find(|limit| limit.state == ConcurrencyState::Counting);
+        let (Some(limit), Some(node), Some(leaders)) =
+            (counting, self.meta_leader(), self.leaders())
+        else {
+            return;
+        };
+        let is_counted = leaders.iter().all(|shell| {
+            shell.replica.is_settled()
+                && shell.replica.shard.counted_limits(NAMESPACE) >= limit.number
+        });
+        if is_counted && Slots::are_all(leaders.iter().map(|s| s.replica.shard.slot_record().slots))
+        {
+            self.request_change(
+                node,
+                None,
+                Change::ActivateConcurrencyLimit(NAMESPACE, limit.number),
+            );
+        }
+    }
+
+    /// Opens the gates that admit nothing. Limits of workflows end later: a holder may wait for a Nexus operation
+    /// whose workflow needs its place. Returns true if limits and gates need no more changes.
+    pub(crate) fn settle_limits(&mut self, settled_for: Duration) -> bool {
+        let Some(limits) = self.concurrency_limits() else { return true };
+        let mut rests = self.sched.now.since(self.record.places.changed_at()) > NOTICED_AFTER;
+        for limit in limits.limits.values() {
+            let closed = Places::AtMost(0);
+            let action = if limit.scope.task_queue().is_none() && settled_for > SETTLED / 2 {
+                ConcurrencyAction::Remove
+            } else if limit.places == closed
+                || limit.overrides.values().any(|places| *places == closed)
+            {
+                let overrides = limit.overrides.keys().map(|key| (key.clone(), None)).collect();
+                ConcurrencyAction::Set { places: Some(Places::AtMost(2)), overrides }
+            } else {
+                rests &= limit.state == ConcurrencyState::Active;
+                continue;
+            };
+            let node = self.pick_node();
+            self.change_limit(node, limit.scope.clone(), action);
+            rests = false;
+        }
+        rests
+            && self
+                .leaders()
+                .is_some_and(|all| all.iter().all(|s| !s.replica.shard.has_gate_work()))
+    }
+
+    /// Checks that the gates have exactly the permits of the open runs. No change or message may be on its way.
+    pub(crate) fn check_permits(&mut self, open: &[(u32, RunId)]) {
+        let (Some(limits), Some(leaders)) = (self.concurrency_limits(), self.leaders()) else {
+            return;
+        };
+        let mut at_gates = BTreeSet::new();
+        for (shell, limit) in
+            leaders.iter().flat_map(|s| limits.limits.keys().map(move |n| (s, *n)))
+        {
+            let Ok(permits) = permits_at_gates(&shell.replica.shard, limit) else { return };
+            at_gates.extend(permits);
+        }
+        let mut of_runs = BTreeSet::new();
+        for (shard, run_id) in open.iter().copied() {
+            let Some(state) = self.state_of(shard, run_id) else { return };
+            let permits = state.permits.values().flat_map(|own| &own.permits);
+            of_runs.extend(permits.filter(|p| limits.limits.contains_key(&p.gate.limit)).map(
+                |p| {
+                    (
+                        p.gate.limit,
+                        p.gate.key.clone(),
+                        PermitId { run_id, number: p.number },
+                        p.is_held(),
+                    )
+                },
+            ));
+        }
+        if let Some(leaked) = at_gates.difference(&of_runs).next() {
+            self.record.fail(format!("a gate has a permit that no run has: {leaked:?}"));
+        } else if let Some(lost) = of_runs.difference(&at_gates).next() {
+            self.record.fail(format!("a run has a permit that its gate lacks: {lost:?}"));
+        }
+    }
+}
+
+fn permits_at_gates(shard: &Shard, limit: u64) -> Result<Vec<PermitFact>> {
+    let mut found = Vec::new();
+    for load in
+        shard.busiest_gates(BusiestQuery { namespace: NAMESPACE, limit, rows: ALL_ROWS })?.gates
+    {
+        let gate = GateName { namespace: NAMESPACE, limit, key: load.key.clone() };
+        let report = shard.gate_report(&GateQuery { gate, rows: ALL_ROWS, position_of: None })?;
+        let report = report.unwrap_or_default();
+        for (members, is_held) in [(report.holders, true), (report.waiters, false)] {
+            found
+                .extend(members.iter().map(|m| (limit, load.key.clone(), m.owner.permit, is_held)));
+        }
+    }
+    Ok(found)
+}
