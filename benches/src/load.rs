@@ -331,7 +331,7 @@ impl Shared {
         }
     }
 
-    fn complete(&self) -> Command {
+    pub(crate) fn complete(&self) -> Command {
         let attributes =
             CompleteWorkflowExecutionCommandAttributes { result: Some(self.payload.clone()) };
         command(

@@ -19,21 +19,28 @@
 //!   ├─▶ split: calls while shards split and merge
 //!   ├─▶ idle: idle shards, asleep and awake
 //!   ├─▶ waiting: the cost of each caller that waits for a result
+//!   ├─▶ concurrency: a freed place until the next start; very many waiting keys
 //!   ├─▶ memory: the peak memory of a node with a budget
 //!   ├─▶ lists: lists, counts and the web page over many executions; the cost of indexes
 //!   ├─▶ list_shards: the first page of a list, with few shards and with many
 //!   ├─▶ neighbour: starts of a quiet namespace beside floods of another
+//!   ├─▶ sql: `everspan sql` over many runs
 //!   ├─▶ moving: workflows that `everspan import` moves
 //!   ├─▶ backup: echo with a continuous backup and without, in turn
 //!   ├─▶ restore: a restore of many workflows, and a standby's first fill
+//!   ├─▶ archiving: echo with an archive and without, in turn
+//!   ├─▶ archive: lookups and lists in a large archive; no server
 //!   ├─▶ churn: echo for minutes, disk and memory over time
 //!   ├─▶ instructions: instructions of the server, for CI
 //!   ├─▶ steady: echo on a server that a test breaks, and its answers (tests/chaos)
 //!   └─▶ storage: checkpoints to the database, writes of the log; no server
 //! ```
 
+mod archive;
+mod archiving;
 mod backup;
 mod churn;
+mod concurrency;
 mod connection;
 mod failover;
 mod grow;
@@ -54,6 +61,7 @@ mod restore;
 mod scale;
 mod server;
 mod split;
+mod sql;
 mod steady;
 mod storage;
 mod updates;
@@ -116,10 +124,14 @@ enum Command {
     Grow(grow::Grow),
     /// Calls while all shards of three nodes split and merge again
     Split(split::Split),
+    /// A run by its ID, and the first page of a day, in a large archive
+    Archive(archive::Archive),
     /// The cost of idle shards on three nodes
     Idle(idle::Idle),
     /// The cost of callers that wait for results
     Waiting(waiting::Waiting),
+    /// The time from a freed place of a concurrency limit to the next start, and the memory of waiting keys
+    Concurrency(concurrency::Concurrency),
     /// The peak memory of a node with a budget, under loads that ask for more; fails above the budget
     Memory(memory::Memory),
     /// Lists, counts and the web page over many executions, and starts with indexed attributes
@@ -128,10 +140,14 @@ enum Command {
     ListShards(list_shards::ListShards),
     /// Starts of a quiet namespace, while another floods the server with starts, lists or counts
     Neighbour(neighbour::Neighbour),
+    /// `everspan sql` over many runs, live and archived
+    Sql(sql::Sql),
     /// Time and memory of `everspan import`
     Moving(moving::Moving),
     /// Echo with a continuous backup and without in turn: processor time, p99, and what the store gets
     Backup(backup::Backup),
+    /// Echo with an archive and without in turn: processor time or instructions, and what the store gets
+    Archiving(archiving::Archiving),
     /// Time and memory of a restore from a continuous backup, and of a standby's first fill
     Restore(restore::Restore),
     /// Echo for some minutes, with the server's disk and memory over time
@@ -158,6 +174,7 @@ impl Command {
                 | Ratios(_)
                 | Nodes(_)
                 | Backup(_)
+                | Command::Archiving(_)
                 | Scale(_)
                 | Hot(_)
         )
@@ -271,13 +288,17 @@ async fn run(command: Command) -> Result {
         Command::Grow(grow) => grow.run().await,
         Command::Split(split) => split.run().await,
         Command::Idle(idle) => idle.run().await,
+        Command::Archive(archive) => archive.run().await,
         Command::Waiting(waiting) => waiting.run().await,
+        Command::Concurrency(concurrency) => concurrency.run().await,
         Command::Memory(memory) => memory.run().await,
         Command::Lists(lists) => lists.run().await,
         Command::ListShards(lists) => lists.run().await,
         Command::Neighbour(neighbour) => neighbour.run().await,
+        Command::Sql(sql) => sql.run().await,
         Command::Moving(moving) => moving.run().await,
         Command::Backup(backup) => backup.print().await,
+        Command::Archiving(archiving) => archiving.print().await,
         Command::Restore(restore) => restore.run().await,
         Command::Churn(churn) => churn.run().await,
         Command::Instructions(instructions) => instructions.run().await,
