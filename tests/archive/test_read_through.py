@@ -24,8 +24,9 @@ from temporalio.client import Client, WorkflowFailureError, WorkflowHistory
 from temporalio.worker import Replayer, UnsandboxedWorkflowRunner
 
 import harness
+import stores
 from archived_work import LISTED_ONLY, ArchivedShop, Purchase, Shipment, archive_shop
-from archives import Namespace, histories_in
+from archives import Clock, Namespace, becomes, histories_in, settings
 from nodes import PATIENCE
 from programs_in_go import installed
 
@@ -205,6 +206,33 @@ def test_a_store_that_is_gone_is_not_an_unknown_run(old: ArchivedShop) -> None:
     assert old.shop.history(run) == old.histories[run.run_id]
 
 
+def test_a_bucket_is_read_through_its_faults(
+    tmp_path: pathlib.Path, store_proxy: stores.StoreProxy
+) -> None:
+    bucket, clock, node = store_proxy.bucket, Clock(tmp_path), harness.process(tmp_path)
+    node.environment = bucket.environment | clock.environment | settings(bucket.url)
+    node.start()
+    try:
+        shop = Namespace([node.address]).register()
+        # The second history is in a block of its own.
+        runs = [shop.echo(), shop.echo(os.urandom(100_000))]
+        histories = [shop.history(run) for run in runs]
+        shop.await_archived(2)
+        clock.jump()
+        becomes(shop.live, 0)
+        # The store refuses signatures from another time.
+        clock.jump(-clock.ahead)
+        # As if the writer had merged the object away after the reader saw the root.
+        store_proxy.fail(404, "NoSuchKey", times=1, only="GET .*/histories/")
+        assert shop.refusal(FORWARD, execution=runs[1]) is None and store_proxy.faults == 1
+        assert [shop.history(run) for run in runs] == histories
+        store_proxy.hang()
+        assert shop.refusal(FORWARD, execution=runs[0])[0] == "UNAVAILABLE"
+    finally:
+        store_proxy.heal()
+        node.kill9()
+
+
 def test_the_commands_read_it(old: ArchivedShop, tmp_path: pathlib.Path) -> None:
     temporal = os.environ.get("EVERSPAN_CLI") or installed(
         "temporal-cli", "github.com/temporalio/cli/cmd/temporal", "v1.5.1"
@@ -266,7 +294,7 @@ def test_the_page_opens_and_lists_archived_runs(old: ArchivedShop) -> None:
         tab.get_by_role("searchbox").fill("order-3")
         tab.keyboard.press("Enter")
         expect(rows).to_have_count(1)
-        rows.get_by_role("link").click()
+        rows.get_by_role("link").first.click()
         expect(tab.locator("#archived")).to_contain_text("Archived.")
         expect(tab.locator("#head")).to_contain_text("no credit")
         expect(tab.locator("#head")).not_to_contain_text(re.compile("Retry|Reset|Query"))
@@ -282,7 +310,7 @@ def test_the_page_opens_and_lists_archived_runs(old: ArchivedShop) -> None:
             tab.goto(f"/ui/default/archived?{query}")
             expect(tab.locator("main")).to_contain_text(message)
         tab.goto("/ui/other/archived")
-        rows.get_by_role("link").click()
+        rows.get_by_role("link").first.click()
         expect(tab.locator("h1")).to_contain_text(LISTED_ONLY)
         expect(tab.locator("#archived")).to_contain_text("Its history was not kept")
         browser.close()

@@ -283,7 +283,7 @@ def test_texts_of_users_stay_texts(shop: Shop, tab: Page) -> None:
     tab.goto(LIST)
     row = tab.get_by_role("row").filter(has_text=order)
     expect(row).to_contain_text(f"{link}{HOSTILE}", timeout=30_000)
-    row.get_by_role("link").click()
+    row.get_by_role("link").first.click()
     expect(tab.locator("h1")).to_contain_text(order)
     expect(tab.locator("#timeline")).to_contain_text(HOSTILE, timeout=30_000)
     tab.locator("#events").get_by_role("link", name=HOSTILE).first.click()
