@@ -6,15 +6,9 @@ import re
 from dataclasses import dataclass
 
 from google.protobuf.descriptor import MethodDescriptor
-from temporalio.api.operatorservice.v1 import service_pb2 as operator
-from temporalio.api.workflowservice.v1 import service_pb2 as workflow
 
 from harness import ROOT
-
-SERVICES = {
-    "workflowservice": workflow.DESCRIPTOR.services_by_name["WorkflowService"],
-    "operatorservice": operator.DESCRIPTOR.services_by_name["OperatorService"],
-}
+from newer_api import all_rpcs
 
 
 @dataclass(frozen=True)
@@ -42,17 +36,18 @@ class Row:
 def _rows() -> list[Row]:
     table = (ROOT / "crates/types/src/rpc/table.rs").read_text()
     found = re.findall(r"^ +(\w+): +(\w+service), +(\w+), +(\w+)(.*);$", table, re.MULTILINE)
-    assert len(found) == sum(len(service.methods) for service in SERVICES.values())
+    methods = {method.name: method for method in all_rpcs()}
+    assert len(found) == len(methods)
     return [
         Row(
-            method=SERVICES[service].methods_by_name[name],
+            method=methods[name],
             works=state != "NotYet",
             subject=subject,
             token="".join(re.findall(r"task_token as (\w+)", rest)),
             is_in_namespace=rest.endswith(")"),
             reads=" Reads," in rest,
         )
-        for name, service, state, subject, rest in found
+        for name, _, state, subject, rest in found
     ]
 
 

@@ -51,6 +51,8 @@ DROPPED = {
     "longPollToken",
     # A hint that follows the load of the moment.
     "pollerScalingDecision",
+    # Newer than the recorded server: sdk/test_newest_api.py tests it.
+    "propagatedNexusSerializationContext",
 }
 
 # Opaque to every client.

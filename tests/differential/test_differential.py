@@ -21,6 +21,10 @@ from record import EXPECTED, OWN, pretty, run
 PROGRAMS = load()
 # The API's comments, or what users rightly expect, come before what the real server does.
 DIFFERENT = {
+    **dict.fromkeys(
+        ("alone_paused_started", "alone_reset", "alone_reset_paused", "alone_retried"),
+        "an activity that waits for an attempt has no start time, as the newer API says",
+    ),
     "alone_refused": "activities may have callbacks, to the addresses that a setting allows",
     "call_cancelled": "the description says when the cancellation was requested",
     "call_completed": "an attempt that succeeded is complete",
@@ -34,6 +38,7 @@ DIFFERENT = {
     "newer_reset": "options that leave the retry policy alone leave the wait and the last failure",
     "options_started": "a worker is told the timeouts as they are, and ends its attempt by them",
     "options_waiting": "likewise; and the whole activity ends by the timeout as it was changed",
+    "search_attributes": "Temporal 1.33 added the keys of the priority",
     "search_attributes_that_are_set": "a Keyword takes a list, as on Elasticsearch",
     "signal_with_start_again": "a request that comes again changes nothing, also after the close",
     "versioning_override": "a run that continues as new is told of the last failure in its chain",

@@ -176,8 +176,14 @@ MORE: dict[str, Callable[[Ids], Fields]] = {
 # Other forms of a request. Each is a case of its own.
 FORMS: dict[str, dict[str, Callable[[Ids], Fields]]] = {
     "DescribeNamespace": {"by ID": lambda ids: {"namespace": "", "id": ids["namespace_id"]}},
-    "DeleteNamespace": {
-        "by ID": lambda ids: {"namespace": "", "namespace_id": ids["namespace_id"]}
+    **{
+        rpc: {"by ID": lambda ids: {"namespace": "", "namespace_id": ids["namespace_id"]}}
+        for rpc in (
+            "DeleteNamespace",
+            "SoftDeleteNamespace",
+            "RestoreNamespace",
+            "DescribeNamespaceRestore",
+        )
     },
     "ListNexusEndpoints": {
         "by name": lambda ids: {"next_page_token": None, "name": ids["endpoint"]}
@@ -293,6 +299,8 @@ REMOVED = {"UNIMPLEMENTED", "501"}
 REFUSED: dict[str, set[str]] = {
     "RegisterNamespace": EXISTS,
     "StartBatchOperation": EXISTS,
+    # The tenants' namespaces were never restored.
+    "DescribeNamespaceRestore": {"NOT_FOUND"},
     # There is no archive, and no version has a compute configuration.
     "ListArchivedWorkflowExecutions": {"INVALID_ARGUMENT", "400"},
     "ValidateWorkerDeploymentVersionComputeConfig": {"INVALID_ARGUMENT", "400"},
@@ -377,7 +385,7 @@ def case_of(rpc: Rpc, name: str, form: Callable[[Ids], Fields], thing: Any = Non
         elif "page_token" in kinds and has_pages:
             things.page_token(rpc.name)
 
-    ends_namespace = rpc.name in ("DeleteNamespace", "DeprecateNamespace")
+    ends_namespace = rpc.name in ("DeleteNamespace", "DeprecateNamespace", "SoftDeleteNamespace")
     return Case(name, kinds, make, ways_of(rpc, build), rpc.changes, own_codes, ends_namespace)
 
 

@@ -11,9 +11,9 @@ import grpc
 from google.protobuf import descriptor_pool, message_factory
 from google.protobuf.descriptor import MethodDescriptor
 from guarded import file_of
-from test_http_routes import rpcs as described_rpcs
 
 from harness import ROOT
+from newer_api import all_rpcs
 
 ADMIN_SERVICE = "everspan.admin.v1.Admin"
 ROW = re.compile(
@@ -47,7 +47,7 @@ class Rpc:
 
 def table() -> dict[str, Rpc]:
     """The rows by name. An RPC that only the table or only the SDK has is an error."""
-    methods = {method.name: method for method in described_rpcs()}
+    methods = {method.name: method for method in all_rpcs()}
     rows = list(ROW.finditer((ROOT / "crates/types/src/rpc/table.rs").read_text()))
     assert {row["name"] for row in rows} == methods.keys()
     return {

@@ -243,6 +243,11 @@ impl<N: Nodes> Owners<N> {
                 let question = BrokerQuestion::Poll { partition, poller, wait, is_forwarded };
                 return self.receive(now, question);
             }
+            BrokerQuestion::PollAs { partition, poller, principal, sdk, is_sticky, wait, is_forwarded } => {
+                let poller = Poller { sdk, is_sticky, principal: Some(principal.into()), ..poller };
+                let question = BrokerQuestion::Poll { partition, poller, wait, is_forwarded };
+                return self.receive(now, question);
+            }
             BrokerQuestion::Describe { partition } => return IncomingQuestion::Describe(partition),
             BrokerQuestion::Polled { namespace } => return IncomingQuestion::Polled(namespace),
             BrokerQuestion::Offers { offers, is_forwarded } => {

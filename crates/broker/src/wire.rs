@@ -1,6 +1,6 @@
 //! Questions between nodes about task queues. Each variant documents its answer.
 
-use everspan_types::{NamespaceId, Offer, Poller, QueueKey, Sdk, ShardId, StartedTask};
+use everspan_types::{NamespaceId, Offer, Poller, Principal, QueueKey, Sdk, ShardId, StartedTask};
 use serde::{Deserialize, Serialize};
 
 use crate::{
@@ -88,6 +88,19 @@ pub enum BrokerQuestion {
     /// Like `Plan`, with the shards and the node of each partition. Since
     /// [`everspan_types::wire::PARTITION_LAYOUTS`].
     PlanWith { queue: QueueKey, layout: PartitionLayout, version: u64 },
+    /// Like `Poll`, with all that the poller's encoding leaves out. Since [`everspan_types::wire::PRINCIPALS`].
+    PollAs {
+        /// The partition that the poll waits in.
+        partition: PartitionKey,
+        poller: Poller,
+        principal: Box<Principal>,
+        sdk: Sdk,
+        is_sticky: bool,
+        /// Longest wait, in nanoseconds.
+        wait: u64,
+        /// True if another node forwarded the poll.
+        is_forwarded: bool,
+    },
 }
 
 impl BrokerQuestion {
@@ -100,10 +113,22 @@ impl BrokerQuestion {
         }
     }
 
-    /// The question for a poll: `PollSticky`, `PollBy` if the SDK is known, or else `Poll`. Polls of sticky queues are for
-    /// workflow tasks, whose SDK is not recorded.
+    /// The question for a poll: `PollAs` if it has a principal, `PollSticky`, `PollBy` if the SDK is known, or else
+    /// `Poll`. Polls of sticky queues are for workflow tasks, whose SDK is not recorded.
     #[must_use]
     pub fn poll(partition: PartitionKey, poller: Poller, wait: u64, is_forwarded: bool) -> Self {
+        if let Some(principal) = poller.principal.as_deref().cloned().map(Box::new) {
+            let (sdk, is_sticky) = (poller.sdk.clone(), poller.is_sticky);
+            return Self::PollAs {
+                partition,
+                poller,
+                principal,
+                sdk,
+                is_sticky,
+                wait,
+                is_forwarded,
+            };
+        }
         if poller.is_sticky {
             return Self::PollSticky { partition, poller, wait, is_forwarded };
         }

@@ -142,7 +142,7 @@ pub fn describe(state: &State, now: Time) -> DescribeWorkflowExecutionResponse {
                 reason: pause.reason.clone(),
             }),
             time_skipping_info: state.time_skipping_info(now),
-            propagated_nexus_serialization_context: None,
+            propagated_nexus_serialization_context: state.nexus_context(),
         }),
     }
 }

@@ -25,6 +25,7 @@ use crate::{
     execution_options::OptionsUpdate,
     fold,
     message::request_id,
+    permits::PassedPlaces,
     requests::RequestKind,
     state::{
         State, WorkflowTask,
@@ -55,6 +56,7 @@ pub struct ResetState {
     base_run_id: RunId,
     /// The events of pending signals and cancel requests, each with the request ID that it was sent with.
     requests: Vec<(HistoryEvent, String)>,
+    places: PassedPlaces,
 }
 
 /// The event types that the request excludes from being applied again, in either of its two fields.
@@ -195,7 +197,14 @@ impl ResetState {
             is_for_update: false,
         };
         let requests = pending_requests(&state, events);
-        Ok(Self { state, task, started, base_run_id: of_base.run_id, requests })
+        let places = PassedPlaces::default();
+        Ok(Self { state, task, started, base_run_id: of_base.run_id, requests, places })
+    }
+
+    /// Gives the new run the places of the run that it replaces.
+    #[must_use]
+    pub fn with_places(self, places: PassedPlaces) -> Self {
+        Self { places, ..self }
     }
 
     /// Starts the new run. `after` are the events since the reset point. `operations` are the caller's
@@ -208,7 +217,7 @@ impl ResetState {
         after: impl IntoIterator<Item = &'a HistoryEvent>,
         operations: &[OptionsUpdate],
     ) -> (State, Transition) {
-        let Self { mut state, task, started, base_run_id, requests } = self;
+        let Self { mut state, task, started, base_run_id, requests, places } = self;
         state.info.reset_request_id.clone_from(&request.request_id);
         let run_id = state.info.run_id;
         let is_started = task.started_event_id > 0;
@@ -216,6 +225,7 @@ impl ResetState {
         let mut started_event_id = task.started_event_id;
         state.info.workflow_task = Some(task);
         let mut turn = Turn::new(&mut state, ctx);
+        turn.take_passed_places(places, true);
         if !is_started {
             turn.begin_workflow_task(SERVER_IDENTITY, EMPTY_REQUEST_ID, None, false);
             started_event_id = turn.state.info.next_event_id - 1;
@@ -245,7 +255,7 @@ impl ResetState {
                 nexus: takes(Exclude::Nexus),
             };
             for event in after {
-                turn.reapply(event, takes);
+                turn.without_principal(|turn| turn.reapply(event, takes));
             }
         }
         // Use the priority after the repeated events. Operations offer the activities again if they change
@@ -420,6 +430,7 @@ impl Turn<'_> {
             event_time: Some(self.ctx.now.to_proto()),
             event_type: event.event_type,
             links: event.links.clone(),
+            principal: event.principal.clone(),
             worker_may_ignore: event.worker_may_ignore,
             attributes: Some(attributes),
             ..HistoryEvent::default()

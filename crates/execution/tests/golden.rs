@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use everspan_execution::{
     State,
+    gate::GateId,
     message::{Body, Message},
     nexus::Endpoint,
     retry::RetryPolicy,
@@ -18,6 +19,7 @@ use everspan_execution::{
         callback::{CompletionCallback, Delivery},
         import::{Import, ImportStage},
         nexus::{Cancel, HandlerRequest, Operation, Phase},
+        permits::{PendingRequest, Permit, Permits},
         standalone::{
             EndRequest, EndRequests, PendingReset, StandaloneActivity, StandaloneOperation,
         },
@@ -319,7 +321,7 @@ fn golden_time_skipping_row() {
         skipped: Duration::from_secs(300),
         config: Some(TimeSkippingConfig {
             enabled: true,
-            fast_forward_config: Some(FastForwardConfig { id: "hour".into(), duration }),
+            fast_forward_config: Some(FastForwardConfig { id: "hour".into(), duration, ..Default::default() }),
             disable_propagation: true,
             max_session_skip_count: 20,
         }),
@@ -381,6 +383,72 @@ fn golden_worker_sdk_row() {
     let rows = sample.take_changed_rows().into_iter().filter_map(|(k, v)| Some((k, v?)));
     let rows: Rows = rows.collect();
     let (manifest_dir, name) = (env!("CARGO_MANIFEST_DIR"), "worker-sdk-row");
+    RecordKind { manifest_dir, name, version: VERSION }.check(&sample, &rows, |rows| {
+        State::from_rows(rows.iter().map(|(k, v)| (k.as_slice(), v.as_slice())))
+    });
+}
+
+/// The rows of a run under concurrency limits.
+#[test]
+fn golden_permit_rows() {
+    let gate = |limit, key: &str| GateId { limit, key: key.into() };
+    let priority = everspan_types::Priority::default();
+    let request = Some(PendingRequest { priority, time: at(4) });
+    let workflow = Permits {
+        permits: vec![Permit { gate: gate(1, "customer"), number: 1 << 32, request: None }],
+        attempt: 0,
+        admitted_time: at(3),
+        inherited: vec![gate(2, "")],
+        shared: vec![gate(1, "customer"), gate(2, "")],
+        is_successor: true,
+        is_reset: true,
+    };
+    let permits = vec![Permit { gate: gate(3, ""), number: 2 << 32 | 7, request }];
+    let mut sample = State::default();
+    sample.permits.insert(0, workflow);
+    sample.permits.insert(7, Permits { permits, attempt: 2, ..Permits::default() });
+    let rows: Rows = sample.take_changed_rows().into_iter().map(|(k, v)| (k, v.unwrap())).collect();
+    let (manifest_dir, name) = (env!("CARGO_MANIFEST_DIR"), "permit-rows");
+    RecordKind { manifest_dir, name, version: VERSION }.check(&sample, &rows, |rows| {
+        State::from_rows(rows.iter().map(|(k, v)| (k.as_slice(), v.as_slice())))
+    });
+}
+
+/// A parent's message about the places that its child runs within.
+#[test]
+fn golden_shared_places() {
+    let gates = vec![GateId { limit: 1, key: "customer".into() }];
+    let sample = Message {
+        namespace: NamespaceId(Uuid::from_u128(1)),
+        workflow_id: "order".into(),
+        run_id: None,
+        sender: parent(),
+        body: Body::SharePlaces { gates, first_run_id: "first".into() },
+    };
+    let rows = vec![(Vec::new(), sample.to_bytes())];
+    let (manifest_dir, version) = (env!("CARGO_MANIFEST_DIR"), rows[0].1[0]);
+    RecordKind { manifest_dir, name: "shared-places", version }
+        .check(&sample, &rows, |rows| Message::from_bytes(&rows[0].1));
+}
+
+/// The rows about callers: of Nexus, and of a standalone activity.
+#[test]
+fn golden_caller_rows() {
+    use everspan_execution::state::{nexus_context::NexusContext, standalone::ActivityWorkers};
+    let mut sample = State::default();
+    let last = Some(everspan_types::Principal::new("jwt", "alice"));
+    *sample.activity_workers = ActivityWorkers { is_first_eager: true, last };
+    let context = everspan_proto::nexus_api::PropagatedSerializationContext {
+        endpoint: "shop".into(),
+        service: "orders".into(),
+        operation: "pay".into(),
+    };
+    for key in ["", "update"] {
+        sample.nexus_contexts.insert(key.into(), NexusContext(context.clone()));
+    }
+    let rows = sample.take_changed_rows().into_iter().filter_map(|(k, v)| Some((k, v?)));
+    let rows: Rows = rows.collect();
+    let (manifest_dir, name) = (env!("CARGO_MANIFEST_DIR"), "caller-rows");
     RecordKind { manifest_dir, name, version: VERSION }.check(&sample, &rows, |rows| {
         State::from_rows(rows.iter().map(|(k, v)| (k.as_slice(), v.as_slice())))
     });

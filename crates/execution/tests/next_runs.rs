@@ -139,6 +139,10 @@ const STATE: &[(Fates, &[&str])] = &[
     ([Own; 4], &["callbacks", "deliveries"]),
     // See `tests/versions` and `time_skipping.rs`.
     ([Own; 4], &["versioning", "time_skipping"]),
+    // See `tests/sdk/test_newest_api.py` in the repository's root.
+    ([Own; 4], &["nexus_contexts"]),
+    // See `tests/sdk/test_permits.py` there.
+    ([Own; 4], &["permits"]),
     // Parts that workflows do not have, and counters of each run.
     (
         [Own; 4],
@@ -150,6 +154,7 @@ const STATE: &[(Fates, &[&str])] = &[
             "schedule",
             "standalone_activity",
             "worker_sdk",
+            "activity_workers",
             "standalone_operation",
             "external_payloads",
             "import",
@@ -186,6 +191,9 @@ const FIRST_EVENT: &[(Fates, &[&str])] = &[
     ([Own; 4], &["continued_failure", "last_completion_result"]),
     // In the state.
     ([Own; 4], &["attempt", "memo", "search_attributes", "priority", "completion_callbacks"]),
+    ([Own; 4], &["propagated_nexus_serialization_context"]),
+    // The server has no sessions.
+    ([Own; 4], &["inherited_session_info"]),
     (
         [Own; 4],
         &[
@@ -261,8 +269,8 @@ fn state(first: &State, last: &State, next: &State) -> Vec<Part> {
     parts!(State {
         info, activities, timers, signal_requests, attached_requests, buffered, children, external_signals,
         external_cancels, nexus, callbacks, deliveries, updates, schedule, standalone_activity,
-        worker_sdk, standalone_operation, versioning, external_payloads, time_skipping, import,
-        registry, streaks,
+        worker_sdk, activity_workers, nexus_contexts, standalone_operation, versioning, external_payloads, time_skipping, import,
+        registry, streaks, permits,
     }: first, last, next)
 }
 
@@ -281,6 +289,7 @@ fn first_event(before: &HistoryEvent, next: &HistoryEvent) -> Vec<Part> {
         inherited_build_id, versioning_override, parent_pinned_worker_deployment_version, priority,
         inherited_pinned_version, inherited_auto_upgrade_info, declined_target_version_upgrade,
         eager_execution_accepted, time_skipping_config, time_skipping_state_propagation,
+        propagated_nexus_serialization_context, inherited_session_info,
     }: before, before, next)
 }
 

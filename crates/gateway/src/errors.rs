@@ -50,6 +50,14 @@ pub(crate) fn status(error: &Error) -> Status {
             };
             with(Code::FailedPrecondition, text, &detail)
         }
+        Error::NamespaceSoftDeleted(namespace) => {
+            let detail = details::NamespaceInvalidStateFailure {
+                namespace: namespace.clone(),
+                state: NamespaceState::SoftDeleted as i32,
+                allowed_states: vec![NamespaceState::Registered as i32],
+            };
+            with(Code::FailedPrecondition, text, &detail)
+        }
         Error::NamespaceAlreadyExists(_) => {
             with(Code::AlreadyExists, text, &details::NamespaceAlreadyExistsFailure {})
         }

@@ -29,6 +29,8 @@ pub enum NamespaceLifecycle {
     Deprecated,
     /// Gone for callers. The server deletes its data in the background.
     Deleted,
+    /// Takes no calls, and its executions stand still. All data stays. Since [`everspan_types::wire::SOFT_DELETIONS`].
+    SoftDeleted,
 }
 
 /// A namespace.
@@ -61,6 +63,9 @@ impl Namespace {
             NamespaceLifecycle::Registered => true,
             NamespaceLifecycle::Deprecated => !begins_work,
             NamespaceLifecycle::Deleted => false,
+            NamespaceLifecycle::SoftDeleted => {
+                return Err(Error::NamespaceSoftDeleted(self.name.clone()));
+            }
         };
         if can_lead {
             return Ok(());
@@ -138,6 +143,7 @@ impl Namespace {
             new.data.extend(info.data.clone());
             match NamespaceState::try_from(info.state) {
                 Ok(NamespaceState::Unspecified) => {}
+                _ if self.state == NamespaceLifecycle::SoftDeleted => self.check(false)?,
                 Ok(NamespaceState::Registered) if self.state == NamespaceLifecycle::Registered => {}
                 Ok(NamespaceState::Deprecated) => new.state = NamespaceLifecycle::Deprecated,
                 _ => return Err(Error::invalid("Invalid namespace state update.")),
@@ -158,6 +164,7 @@ impl Namespace {
                 NamespaceLifecycle::Registered => NamespaceState::Registered as i32,
                 NamespaceLifecycle::Deprecated => NamespaceState::Deprecated as i32,
                 NamespaceLifecycle::Deleted => NamespaceState::Deleted as i32,
+                NamespaceLifecycle::SoftDeleted => NamespaceState::SoftDeleted as i32,
             },
             description: self.description.clone(),
             owner_email: self.owner_email.clone(),

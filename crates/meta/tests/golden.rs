@@ -276,3 +276,27 @@ fn golden_meta_deployments() {
         Meta::load(&rows).map(|meta| format!("{:?}", meta.snapshot()))
     });
 }
+
+/// A namespace that is soft-deleted again after a restore, and a batch operation with its creator.
+#[test]
+fn golden_meta_soft_deletion() {
+    let (mut meta, id) = (Meta::default(), NamespaceId(Uuid::from_u128(2)));
+    let (uuid, at) = (Uuid::from_u128(5), Time::from_millis(1_700_000_000_000));
+    let mut ops = meta.ensure(id, "billing").unwrap().ops;
+    let name = BatchName { namespace: id, job_id: "close the month".into() };
+    let order = BatchOrder { id: uuid, start_time: at, request: Box::default() };
+    let creator = everspan_types::Principal::new("jwt", "alice");
+    ops.extend(meta.start_batch_as(name, order, 5, creator).unwrap().ops);
+    ops.extend(meta.soft_delete(id, at).unwrap().ops);
+    ops.extend(meta.restore_namespace(id, uuid, at).unwrap().ops);
+    ops.extend(meta.complete_restore(id, uuid, at, 7).ops);
+    ops.extend(meta.soft_delete(id, at).unwrap().ops);
+    let rows: BTreeMap<_, _> = ops.into_iter().collect();
+    let rows: Rows = rows.into_iter().filter_map(|(k, v)| Some((k.to_vec(), v?.to_vec()))).collect();
+    let sample = format!("{:?}", meta.snapshot());
+    let (manifest_dir, name) = (env!("CARGO_MANIFEST_DIR"), "meta-soft-deletion");
+    RecordKind { manifest_dir, name, version: rows[0].1[0] }.check(&sample, &rows, |rows| {
+        let rows: Vec<_> = rows.iter().map(|(k, v)| (k.clone().into(), v.clone().into())).collect();
+        Meta::load(&rows).map(|meta| format!("{:?}", meta.snapshot()))
+    });
+}

@@ -15,6 +15,7 @@
 mod abandoned;
 mod cluster;
 mod compression;
+mod concurrency;
 pub mod data_dir;
 mod logs;
 pub mod memory;
@@ -25,6 +26,7 @@ pub mod privacy;
 mod recover;
 mod rest;
 mod rules;
+mod suspensions;
 mod serve;
 pub mod signals;
 mod time_skipping;

@@ -1,9 +1,12 @@
 //! Calls of the API's RPCs from within the process, as a client would make them.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use everspan_types::rpc::{Needs, Request};
+use everspan_types::{
+    Principal,
+    rpc::{Needs, Request},
+};
 use prost::Message;
 use tonic::Status;
 
@@ -44,6 +47,8 @@ pub enum CallOrigin {
     Client(CallerIdentity),
     /// The server's own. None of that applies.
     Server,
+    /// The server's own, in a job that this caller has started. Histories name the caller.
+    Job(Arc<Principal>),
 }
 
 /// The sender of a call: on whose behalf it is made, and its gRPC metadata.
@@ -62,6 +67,15 @@ impl Sender {
         Self { origin: CallOrigin::Server, metadata: vec![(TIMEOUT.to_owned(), timeout)] }
     }
 
+    /// Like [`Sender::server`], in a job that `creator` has started.
+    #[must_use]
+    pub fn job(timeout: Duration, creator: Option<Arc<Principal>>) -> Self {
+        Self {
+            origin: creator.map_or(CallOrigin::Server, CallOrigin::Job),
+            ..Self::server(timeout)
+        }
+    }
+
     /// A client, with the gRPC metadata that it sent.
     #[must_use]
     pub fn client(who: CallerIdentity, metadata: Vec<(String, String)>) -> Self {
@@ -73,7 +87,7 @@ impl Sender {
     pub fn identity(&self) -> &CallerIdentity {
         match &self.origin {
             CallOrigin::Client(who) => who,
-            CallOrigin::Server => &CallerIdentity::Anyone,
+            CallOrigin::Server | CallOrigin::Job(_) => &CallerIdentity::Anyone,
         }
     }
 

@@ -9,9 +9,11 @@ pub(crate) mod named_run;
 pub(crate) mod standalone;
 pub(crate) mod start;
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use everspan_proto::enums::WorkflowIdConflictPolicy;
-use everspan_types::{
+use everspan_types::{Principal, 
     Error, NamespaceId, Result, RunId, Time,
     rpc::{ExecutionRequest, Request as _, RequestId, Rpc, RpcEffect, RpcSubject},
 };
@@ -222,6 +224,8 @@ pub struct Request {
     pub deadline: Time,
     /// Set by [`Request::identify`].
     pub attempt: Option<CallAttempt>,
+    /// The authenticated caller, for the events that the call causes. None unless all nodes can record it.
+    pub principal: Option<Arc<Principal>>,
 }
 
 #[cfg(test)]

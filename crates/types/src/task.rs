@@ -1,9 +1,11 @@
 //! What shards and task-queue brokers exchange. Shards own pending tasks, and brokers match them to polls.
 
+use std::sync::Arc;
+
 use everspan_proto::workflowservice::{PollActivityTaskQueueResponse, PollNexusTaskQueueResponse};
 use serde::{Deserialize, Serialize};
 
-use crate::{NamespaceId, PolledWorkflowTask, Priority, RunId, ShardId, wire};
+use crate::{NamespaceId, PolledWorkflowTask, Principal, Priority, RunId, ShardId, wire};
 
 /// Prefix of the server's own queue names.
 pub const RESERVED_QUEUE: &str = "/_sys/";
@@ -125,6 +127,9 @@ pub struct Poller {
     /// True if the poll is for a sticky queue, which belongs to one worker. Nodes send it separately, too.
     #[serde(skip)]
     pub is_sticky: bool,
+    /// The authenticated worker, if it is to be recorded. Nodes send it separately, too.
+    #[serde(skip)]
+    pub principal: Option<Arc<Principal>>,
 }
 
 /// A task recorded as started, as the worker receives it.

@@ -64,6 +64,7 @@ fn golden_errors() {
             },
             Error::PagesLost(what()),
         ])
+        .and([Error::NamespaceSoftDeleted(what())])
         .check(env!("CARGO_MANIFEST_DIR"), "errors");
 }
 

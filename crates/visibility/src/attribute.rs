@@ -102,6 +102,8 @@ const PREDEFINED: &[(&str, AttributeType, bool)] = &[
     (DIVISION, AttributeType::Keyword, true),
     ("TemporalPauseInfo", AttributeType::KeywordList, true),
     ("TemporalReportedProblems", AttributeType::KeywordList, true),
+    ("TemporalPriorityKey", AttributeType::Int, true),
+    ("TemporalFairnessKey", AttributeType::Keyword, true),
     ("TemporalWorkerDeploymentVersion", AttributeType::Keyword, false),
     ("TemporalWorkflowVersioningBehavior", AttributeType::Keyword, false),
     ("TemporalWorkerDeployment", AttributeType::Keyword, false),
@@ -113,10 +115,11 @@ const PREDEFINED: &[(&str, AttributeType, bool)] = &[
 /// Names the task queue in which a run waits for a worker. No record has it: see [`crate::Query::with_waiting_runs`].
 pub(crate) const WAITS_IN_QUEUE: &str = "EverspanWaitsInQueue";
 
-/// Attributes that the Temporal server lacks. Filters know them, but neither lists nor descriptions show them.
+/// Attributes that the Temporal server lacks. Filters know them, but lists do not show them.
 const OWN: &[(&str, AttributeType)] = &[
     ("EverspanReportedProblems", AttributeType::KeywordList),
     (WAITS_IN_QUEUE, AttributeType::Keyword),
+    ("EverspanWaitsFor", AttributeType::KeywordList),
 ];
 
 const PREFIX: &str = "Temporal";

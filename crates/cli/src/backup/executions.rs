@@ -31,6 +31,8 @@ const ATTEMPTS_MAX: u32 = 5;
 #[derive(Debug, Default, Serialize)]
 pub(super) struct ExecutionCounts {
     pub(super) namespaces: u64,
+    /// Other namespaces, whose executions the API does not show.
+    pub(super) soft_deleted_namespaces: u64,
     pub(super) workflows: u64,
     pub(super) open_workflows: u64,
     pub(super) events: u64,
@@ -388,6 +390,10 @@ pub(super) async fn read_all(
             page.map_err(|e| format!("cannot list the namespaces: {}", connect::message_of(&e)))?;
         for info in page.namespaces.into_iter().filter_map(|namespace| namespace.namespace_info) {
             if info.state() == NamespaceState::Deleted {
+                continue;
+            }
+            if info.state() == NamespaceState::SoftDeleted {
+                counts.soft_deleted_namespaces += 1;
                 continue;
             }
             counts.namespaces += 1;

@@ -84,6 +84,7 @@ impl Turn<'_> {
         let task = TaskRef::Activity { scheduled_event_id, stamp };
         if !self.state.is_running()
             || !activity.is_offered()
+            || self.state.awaited_permit(scheduled_event_id).is_some()
             || activity.stamp != stamp
             || self.state.versioning.transition.is_some()
             || !self.state.may_take(self.ctx.routing, &task, poller)
@@ -111,6 +112,7 @@ impl Turn<'_> {
         activity.last_worker_identity.clone_from(&poller.identity);
         self.record_attempt();
         self.record_sdk(&poller.sdk);
+        self.record_worker();
     }
 
     /// Finds the activity of a worker's report. `must_be_started` is false only for a completion by ID, which
@@ -175,6 +177,7 @@ impl Turn<'_> {
             return Err(StandaloneStatus::of(self.state).refuse("invalid transition from"));
         }
         let id = self.reported(which, !by_id)?.scheduled_event_id;
+        self.record_worker();
         self.withdraw_activity(id);
         let now = self.ctx.now;
         if let Some(activity) = self.state.activities.get_mut(&id)
@@ -219,6 +222,7 @@ impl Turn<'_> {
         worker_version: Option<WorkerVersionStamp>,
     ) -> Result<()> {
         let id = self.reported(which, true)?.scheduled_event_id;
+        self.record_worker();
         let now = self.ctx.now;
         if let Some(activity) = self.state.activities.get_mut(&id) {
             let has_details = last_heartbeat_details.is_some();
@@ -275,6 +279,7 @@ impl Turn<'_> {
             ));
         }
         let id = activity.scheduled_event_id;
+        self.record_worker();
         self.close_canceled_activity(id, details, identity);
         self.ensure_workflow_task();
         Ok(())
@@ -332,6 +337,7 @@ impl Turn<'_> {
             reset: activity.reset,
         };
         self.count_heartbeat();
+        self.record_worker();
         Ok(heartbeat)
     }
 
@@ -479,7 +485,8 @@ impl Turn<'_> {
             )),
             ..HistoryEvent::default()
         };
-        self.hold_event(event);
+        // Another caller may have started the attempt.
+        self.without_principal(|turn| turn.hold_event(event));
     }
 }
 

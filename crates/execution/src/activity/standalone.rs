@@ -45,6 +45,16 @@ impl Turn<'_> {
         }
     }
 
+    /// Records the caller as the last worker.
+    pub(super) fn record_worker(&mut self) {
+        let principal = self.ctx.principal;
+        if self.state.standalone_activity().is_some()
+            && self.state.activity_workers.last.as_ref() != principal
+        {
+            self.state.activity_workers.last = principal.cloned();
+        }
+    }
+
     /// Records that the last attempt timed out. The outcome may not show it, since it first reports that no
     /// time was left for another attempt.
     pub(super) fn record_timeout(&mut self, kind: TimeoutType) {

@@ -34,6 +34,9 @@ pub(super) fn apply(
         return Err(bad("taskQueue length exceeds limit".into()));
     }
     check_internal_queue(queue, &turn.state.info.task_queue).map_err(bad)?;
+    if a.session_options.as_ref().is_some_and(|options| options.placement.is_some()) {
+        return Err(bad("sessions are experimental, and not implemented by Everspan".into()));
+    }
     if a.activity_id.is_empty() {
         return Err(bad("activityId is not set".into()));
     }
@@ -104,10 +107,11 @@ pub(super) fn apply(
         ),
         summary,
     );
-    // A worker can only start activities of its own queue and version eagerly.
+    // A worker can only start activities of its own queue and version eagerly, and none that needs a place.
     let is_eager = a.request_eager_execution
         && *queue == turn.state.info.task_queue
-        && turn.state.is_settled();
+        && turn.state.is_settled()
+        && turn.needs_no_place(id);
     let is_paused = turn.state.is_paused();
     if is_eager && !is_paused {
         done.eager.push(id);

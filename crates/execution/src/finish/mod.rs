@@ -25,6 +25,9 @@ impl Turn<'_> {
                 ..Transition::default()
             };
         }
+        // The server causes the rest, such as a termination for the size of the history.
+        self.ctx.principal = None;
+        self.state.index_priority();
         if self.state.is_standalone() {
             // The event that closes the activity also closes the execution. It belongs into the history.
             self.flush_buffer();
@@ -35,6 +38,7 @@ impl Turn<'_> {
             if self.state.started_workflow_task().is_none() {
                 self.flush_buffer();
             }
+            self.cancel_waiter();
             self.limit_history();
             self.skip_time();
         }
@@ -52,6 +56,7 @@ impl Turn<'_> {
                 self.notify_of_close();
             }
         }
+        self.settle_permits();
         let long = self.ctx.limits.unpolled_task_wait_max;
         let long_attempt_at = self.state.report_problems(self.ctx.now, long);
         let long_attempt_at = long_attempt_at.filter(|_| self.state.is_running());

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use everspan_proto::common::Callback;
 
 use crate::state::{
-    Child, ExternalRequest, State, UserTimer, failing, pause, problems, update::UpdateRecord,
+    Child, ExternalRequest, State, UserTimer, failing, pause, priority, problems, update::UpdateRecord,
 };
 
 /// The part of a state that the history determines. It leaves out what workers do between events (attempts,
@@ -35,6 +35,7 @@ pub fn durable(state: &State) -> Durable {
             .filter(|(k, _)| {
                 !["BuildIds", failing::ATTRIBUTE, pause::ATTRIBUTE, problems::ATTRIBUTE]
                     .contains(&k.as_str())
+                    && !priority::ATTRIBUTES.contains(&k.as_str())
             })
             .map(|(k, v)| format!("{k}={v:?}"))
             .collect::<std::collections::BTreeSet<_>>()

@@ -18,7 +18,8 @@ pub(super) fn admitted(
     time: Time,
 ) {
     let request = a.request.clone().unwrap_or_default();
-    let id = request.meta.unwrap_or_default().update_id;
+    let id = request.meta.clone().unwrap_or_default().update_id;
+    state.set_nexus_context_of_update(&id, &request);
     state.add_callbacks(&request.completion_callbacks, time, &request.request_id, &id);
     if !request.request_id.is_empty() {
         // The Temporal server gives no event ID here, neither before nor after acceptance.
@@ -45,6 +46,7 @@ pub(super) fn accepted(
     let id = &a.protocol_instance_id;
     state.registry.take(id);
     let request = a.accepted_request.clone().unwrap_or_default();
+    state.set_nexus_context_of_update(id, &request);
     state.add_callbacks(&request.completion_callbacks, time, &request.request_id, id);
     let record = UpdateRecord {
         accepted_event_id: event_id,

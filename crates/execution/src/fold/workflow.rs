@@ -53,6 +53,7 @@ pub(super) fn started(
     info.search_attributes = a.search_attributes.clone().unwrap_or_default();
     info.priority = a.priority.clone();
     info.user_metadata = event.user_metadata.clone();
+    state.set_nexus_context(a.propagated_nexus_serialization_context.as_ref());
     versioning::started(state, a);
     time_skipping::started(state, a, time);
     state.add_callbacks(&a.completion_callbacks, time, "", "");

@@ -54,7 +54,16 @@ pub fn obstacle_to_begin(event: &HistoryEvent) -> Option<&'static str> {
 /// Returns the feature of the event that this server lacks, if any.
 fn unsupported(attributes: &Attributes) -> Option<&'static str> {
     const OLD: &str = "it uses worker versioning by build ID, which this server does not have";
+    const SESSIONS: &str = "it uses sessions of workers, which this server does not have";
     match attributes {
+        Attributes::WorkflowExecutionStartedEventAttributes(a)
+            if a.inherited_session_info.is_some() =>
+        {
+            Some(SESSIONS)
+        }
+        Attributes::WorkflowTaskStartedEventAttributes(a) if a.session_info.is_some() => {
+            Some(SESSIONS)
+        }
         #[allow(deprecated)]
         Attributes::WorkflowExecutionStartedEventAttributes(a)
             if !a.inherited_build_id.is_empty()

@@ -12,7 +12,9 @@ use everspan_proto::{
     workflow::{ResetPoints, versioning_override::Override},
     workflowservice::StartWorkflowExecutionRequest,
 };
-use everspan_types::{NamespaceId, QueueKey, Result, RunId, TaskKind, Version};
+use everspan_types::{
+    NamespaceId, Priority, QueueKey, Result, RunId, TaskKind, Version, concurrency::KnownLimits,
+};
 
 pub use self::next::may_repeat;
 pub(crate) use self::next::next_run_id;
@@ -23,6 +25,7 @@ use crate::{
         proto_duration,
     },
     cron,
+    permits::PassedPlaces,
     retry::RetryPolicy,
     signal::Signal,
     state::{Parent, Root, State, time_skipping, versioning::InheritedVersion},
@@ -80,6 +83,15 @@ pub struct Chain {
 /// # Errors
 /// `INVALID_ARGUMENT` for an invalid retry policy or cron schedule.
 pub fn start(ctx: Ctx<'_>, start: Start<'_>) -> Result<(State, Transition)> {
+    start_with_places(ctx, start, PassedPlaces::default())
+}
+
+/// Like [`start`], for a run that gets places from the previous one.
+fn start_with_places(
+    ctx: Ctx<'_>,
+    start: Start<'_>,
+    places: PassedPlaces,
+) -> Result<(State, Transition)> {
     let request = start.request;
     let retry_policy = request.retry_policy.as_ref().map(RetryPolicy::from_proto).transpose()?;
     let mut state = State::default();
@@ -96,7 +108,8 @@ pub fn start(ctx: Ctx<'_>, start: Start<'_>) -> Result<(State, Transition)> {
     state.info.run_id = start.run_id;
     state.info.first_run_id = first_run_id;
     state.info.start_request_id = request.request_id.clone();
-    let may_be_eager = request.request_eager_execution && may_be_eager(ctx, &start);
+    let may_be_eager =
+        request.request_eager_execution && may_be_eager(ctx, &start) && is_unlimited(ctx, request);
     let (parent, root) = start.parent.unzip();
     state.info.last_task_id = start.chain.as_ref().map_or(0, |c| c.last_task_id);
     // The event has the parent's run only as text. These are its IDs.
@@ -128,6 +141,7 @@ pub fn start(ctx: Ctx<'_>, start: Start<'_>) -> Result<(State, Transition)> {
     };
 
     let mut turn = Turn::new(&mut state, wall_clock);
+    turn.take_passed_places(places, false);
     let mut attributes = WorkflowExecutionStartedEventAttributes {
         workflow_type: request.workflow_type.clone(),
         parent_workflow_namespace: parent
@@ -184,6 +198,9 @@ pub fn start(ctx: Ctx<'_>, start: Start<'_>) -> Result<(State, Transition)> {
         eager_execution_accepted: is_eager,
         time_skipping_config: request.time_skipping_config.clone(),
         time_skipping_state_propagation: start.time_skipping,
+        propagated_nexus_serialization_context: request
+            .propagated_nexus_serialization_context
+            .clone(),
         ..WorkflowExecutionStartedEventAttributes::default()
     };
     start.inherited.fill(&mut attributes);
@@ -211,6 +228,17 @@ pub fn start(ctx: Ctx<'_>, start: Start<'_>) -> Result<(State, Transition)> {
     }
     let transition = turn.finish();
     Ok((state, transition))
+}
+
+/// True if no concurrency limit applies to a start.
+fn is_unlimited(ctx: Ctx<'_>, request: &StartWorkflowExecutionRequest) -> bool {
+    let KnownLimits::Some(limits) = ctx.concurrency else {
+        return matches!(ctx.concurrency, KnownLimits::None);
+    };
+    let workflow_type = request.workflow_type.as_ref().map_or("", |kind| kind.name.as_str());
+    let key = Priority::of(None, request.priority.as_ref()).fairness_key;
+    let attribute = |name: &str| request.search_attributes.as_ref()?.indexed_fields.get(name);
+    limits.workflow_gates(workflow_type, &key, attribute).is_empty()
 }
 
 /// True if versions allow the starting worker to get the first task.

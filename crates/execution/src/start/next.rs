@@ -15,7 +15,7 @@ use everspan_proto::{
 use everspan_types::{Result, RunId, Time};
 use uuid::Uuid;
 
-use super::{Chain, Start, start};
+use super::{Chain, Start, start_with_places};
 use crate::{
     convert::{normal_queue, proto_duration},
     cron,
@@ -215,6 +215,8 @@ impl Turn<'_> {
         request.user_metadata.clone_from(&info.user_metadata);
         request.links = self.started.as_ref().map(|e| e.links.clone()).unwrap_or_default();
         request.completion_callbacks = self.state.waiting_callbacks();
+        // The last run gives the Nexus caller its result.
+        request.propagated_nexus_serialization_context = self.state.nexus_context();
         // This must be secret, like the first one: see `nexus/schedule.rs`.
         let before = info.start_request_id.as_bytes();
         request.request_id = Uuid::new_v5(&info.run_id.0, before).to_string();
@@ -252,7 +254,14 @@ impl Turn<'_> {
             time_skipping,
         };
         let ctx = Ctx { now: self.wall_clock(), ..self.ctx };
-        let (mut state, transition) = start(ctx, begin)?;
+        // A retry, a cron run and a delayed run queue again.
+        let keeps_places = next.initiator == Initiator::Workflow && next.backoff.is_zero();
+        let places = self.state.ancestors_places();
+        let places = if keeps_places { self.state.with_own_places(places) } else { places };
+        let (mut state, transition) = start_with_places(ctx, begin, places)?;
+        if keeps_places {
+            self.forget_passed_places();
+        }
         state.info.scheduled_by.clone_from(&self.state.info.scheduled_by);
         self.next = Some(Box::new(NextRun { state, transition }));
         Ok(())

@@ -84,7 +84,10 @@ impl State {
     /// Since when an activity keeps failing, if it does and is not paused.
     pub(crate) fn failing_since(&self, activity: &Activity) -> Option<Time> {
         let (since, failures) = self.activity_streak(activity)?;
-        let lost = activity.attempt_scheduled_time.since(since);
+        // The time between a waiter's failures may have passed in line.
+        let is_waiter = self.awaited_permit(activity.scheduled_event_id).is_some();
+        let lost =
+            if is_waiter { Duration::ZERO } else { activity.attempt_scheduled_time.since(since) };
         let is_failing = is_lasting(failures, lost) && !has_recovered(activity, failures, lost);
         (activity.paused.is_none() && is_failing).then_some(since)
     }
@@ -184,7 +187,11 @@ impl State {
     /// The search attributes that descriptions show.
     pub(crate) fn shown_attributes(&self) -> SearchAttributes {
         let mut shown = self.info.search_attributes.clone();
-        shown.indexed_fields.remove(ATTRIBUTE);
+        // A description has the priority itself.
+        for name in super::priority::ATTRIBUTES.into_iter().chain([ATTRIBUTE]) {
+            shown.indexed_fields.remove(name);
+        }
+        self.show_waiters(&mut shown);
         shown
     }
 }

@@ -13,7 +13,10 @@ pub mod failing;
 pub mod import;
 mod info;
 pub mod nexus;
+pub mod nexus_context;
 pub mod pause;
+pub mod permits;
+pub mod priority;
 pub mod problems;
 pub mod registry;
 mod rows;
@@ -45,9 +48,11 @@ use self::{
     callback::{CompletionCallback, Delivery},
     import::Import,
     nexus::Operation,
+    nexus_context::NexusContext,
+    permits::Permits,
     registry::Registry,
     schedule::Schedule,
-    standalone::{StandaloneActivity, StandaloneOperation},
+    standalone::{ActivityWorkers, StandaloneActivity, StandaloneOperation},
     time_skipping::TimeSkipping,
     tracked::{Tracked, TrackedValue},
     update::UpdateRecord,
@@ -89,12 +94,18 @@ pub struct State {
     /// Failures in a row: of activities by `scheduled_event_id`, and of workflow tasks under 0. A schedule has its
     /// skipped starts here, by the number of the action that runs.
     pub streaks: Tracked<i64, Streak>,
+    /// Places under concurrency limits: of activities by `scheduled_event_id`, and of the workflow under 0.
+    pub permits: Tracked<i64, Permits>,
     /// Set if the execution is a schedule.
     pub schedule: Option<Box<Schedule>>,
     /// Set if the execution is a standalone activity: one entry, or none.
     pub standalone_activity: Tracked<u8, StandaloneActivity>,
     /// SDK of the worker that last took an attempt of the standalone activity.
     pub worker_sdk: TrackedValue<Sdk>,
+    /// Who has worked on the standalone activity.
+    pub activity_workers: TrackedValue<ActivityWorkers>,
+    /// The Nexus callers that started the execution, under an empty key, and its updates, by update ID.
+    pub nexus_contexts: Tracked<String, NexusContext>,
     /// Set if the execution is a standalone Nexus operation.
     pub standalone_operation: TrackedValue<Option<StandaloneOperation>>,
     /// The worker version that the run uses.

@@ -3,7 +3,7 @@
 use everspan_proto::history::HistoryEvent;
 use everspan_types::{
     EnvelopeError, decode, encode,
-    wire::{ATTACHED_REQUESTS, PROTOCOL, VERDICTS},
+    wire::{PRINCIPALS, ATTACHED_REQUESTS, PROTOCOL, VERDICTS},
 };
 
 use super::{
@@ -47,6 +47,12 @@ const IMPORT: u8 = 21;
 const ATTACHED_REQUEST: u8 = 22;
 /// Since protocol 11: see [`VERDICTS`]. Until then, streaks are only in memory.
 const STREAK: u8 = 23;
+/// Since protocol 13: see [`everspan_types::wire::CONCURRENCY_LIMITS`]. No limit exists before.
+const PERMITS: u8 = 24;
+/// Since protocol 13: see [`PRINCIPALS`].
+const NEXUS_CONTEXT: u8 = 30;
+/// Since protocol 13: see [`PRINCIPALS`].
+const ACTIVITY_WORKERS: u8 = 31;
 
 /// A row of a run: its key within the run, and its new value, or none to delete it.
 pub type Row = (Vec<u8>, Option<Vec<u8>>);
@@ -92,6 +98,11 @@ impl State {
         self.updates.take_changed(UPDATE, |k| k.as_bytes().to_vec(), &mut rows);
         if protocol >= VERDICTS {
             self.streaks.take_changed(STREAK, event, &mut rows);
+        }
+        self.permits.take_changed(PERMITS, event, &mut rows);
+        if protocol >= PRINCIPALS {
+            self.nexus_contexts.take_changed(NEXUS_CONTEXT, |k| k.as_bytes().to_vec(), &mut rows);
+            self.activity_workers.take_changed(ACTIVITY_WORKERS, &mut rows);
         }
         if let Some(schedule) = &mut self.schedule {
             schedule.take_changed(SCHEDULE, &mut rows);
@@ -240,7 +251,10 @@ impl State {
                 EXTERNAL_PAYLOADS => state.external_payloads.load(decode(VERSION, value)?),
                 TIME_SKIPPING => state.time_skipping.load(decode(VERSION, value)?),
                 WORKER_SDK => state.worker_sdk.load(decode(VERSION, value)?),
+                NEXUS_CONTEXT => state.nexus_contexts.load(text()?, decode(VERSION, value)?),
+                ACTIVITY_WORKERS => state.activity_workers.load(decode(VERSION, value)?),
                 STREAK => state.streaks.load(event()?, decode(VERSION, value)?),
+                PERMITS => state.permits.load(event()?, decode(VERSION, value)?),
                 IMPORT => state.import.load(decode(VERSION, value)?),
                 _ => return Err(bad()),
             }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use everspan_proto::activity::ActivityOptions;
-use everspan_types::{Error, Time};
+use everspan_types::{Principal, Error, Time};
 use serde::{Deserialize, Serialize};
 
 use super::{Activity, State, nexus::Operation};
@@ -32,6 +32,15 @@ pub struct StandaloneActivity {
     pub endings: EndRequests,
     /// A reset that waits until the current attempt ends.
     pub reset: Option<PendingReset>,
+}
+
+/// Who has worked on a standalone activity. Since [`everspan_types::wire::PRINCIPALS`].
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ActivityWorkers {
+    /// True if the caller of the start got the first attempt.
+    pub is_first_eager: bool,
+    /// The authenticated worker that last took an attempt, or reported on one.
+    pub last: Option<Principal>,
 }
 
 /// The effect of a reset after the current attempt.

@@ -10,7 +10,7 @@ use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use everspan_proto::{failure::Failure, history::HistoryEvent};
-use everspan_types::{Error, Limits, Routing, Time};
+use everspan_types::{Principal, Error, Limits, Routing, Time, concurrency::KnownLimits};
 
 pub use self::{
     nexus::{callback_id, callback_of, waiting_deliveries},
@@ -41,6 +41,10 @@ pub struct Ctx<'a> {
     pub endpoints: &'a Endpoints,
     /// The worker version that gets the tasks of each queue.
     pub routing: &'a Routing,
+    /// The concurrency limits of the namespace.
+    pub concurrency: &'a KnownLimits,
+    /// The authenticated caller that causes the change. Its events record it.
+    pub principal: Option<&'a Principal>,
 }
 
 /// The result of one change to a run.
@@ -90,6 +94,8 @@ pub struct Turn<'a> {
     /// See [`Transition::had_speculative_task`].
     pub(crate) had_speculative_task: bool,
     pub(crate) was_running: bool,
+    /// See [`Turn::review_permits`].
+    pub(crate) is_permit_review: bool,
 }
 
 /// Identity in events that the server causes.
@@ -117,6 +123,7 @@ impl<'a> Turn<'a> {
             speculative_stamp,
             had_speculative_task: speculative_stamp.is_some(),
             was_running,
+            is_permit_review: false,
         }
     }
 
@@ -132,6 +139,14 @@ impl<'a> Turn<'a> {
     #[must_use]
     pub fn state(&self) -> &State {
         self.state
+    }
+
+    /// Makes changes that the caller did not cause, so that their events do not name it.
+    pub(crate) fn without_principal<T>(&mut self, change: impl FnOnce(&mut Self) -> T) -> T {
+        let principal = self.ctx.principal.take();
+        let value = change(self);
+        self.ctx.principal = principal;
+        value
     }
 
     /// The current time by the node's clock.

@@ -59,9 +59,17 @@ impl Turn<'_> {
     }
 
     pub(crate) fn write_event(&mut self, mut event: HistoryEvent) -> i64 {
+        self.attribute(&mut event);
         event.event_id = self.state.info.next_event_id;
         fold::apply(self.state, &event);
         self.number(event)
+    }
+
+    /// Records the caller in a new event.
+    fn attribute(&self, event: &mut HistoryEvent) {
+        if let Some(principal) = self.ctx.principal {
+            event.principal = Some(principal.to_proto());
+        }
     }
 
     /// Appends an event that the state already reflects.
@@ -89,7 +97,8 @@ impl Turn<'_> {
         self.hold_event(event);
     }
 
-    pub(crate) fn hold_event(&mut self, event: HistoryEvent) {
+    pub(crate) fn hold_event(&mut self, mut event: HistoryEvent) {
+        self.attribute(&mut event);
         fold::apply(self.state, &event);
         self.state.info.buffered_bytes += event.encoded_len();
         let n = self.state.buffered.last_key().map_or(0, |n| n + 1);

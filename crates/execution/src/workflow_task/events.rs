@@ -98,12 +98,13 @@ pub(super) fn started_attributes(
 impl Turn<'_> {
     /// Writes the missing scheduled event of a task, with its original time.
     pub(crate) fn write_scheduled(&mut self, task: &WorkflowTask) -> i64 {
-        self.write_event(HistoryEvent {
+        let event = HistoryEvent {
             event_time: Some(task.scheduled_time.to_proto()),
             event_type: EventType::WorkflowTaskScheduled as i32,
             attributes: Some(scheduled_attributes(self.state, task)),
             ..HistoryEvent::default()
-        })
+        };
+        self.without_principal(|turn| turn.write_event(event))
     }
 
     /// Writes the missing started event of a task, with its original time.
@@ -113,11 +114,12 @@ impl Turn<'_> {
         scheduled_event_id: i64,
         identity: &str,
     ) -> i64 {
-        self.write_event(HistoryEvent {
+        let event = HistoryEvent {
             event_time: task.started_time.map(Time::to_proto),
             event_type: EventType::WorkflowTaskStarted as i32,
             attributes: Some(started_attributes(self.state, task, scheduled_event_id, identity)),
             ..HistoryEvent::default()
-        })
+        };
+        self.without_principal(|turn| turn.write_event(event))
     }
 }

@@ -26,7 +26,8 @@ fn endpoint(wanted: EndpointQuery<'_>) -> Option<Endpoint> {
 pub(crate) fn ctx(now: Time, limits: &Limits) -> Ctx<'_> {
     static ENDPOINTS: LazyLock<Endpoints> = LazyLock::new(|| Endpoints::new(endpoint));
     static ROUTING: LazyLock<Routing> = LazyLock::new(Routing::default);
-    Ctx { now, limits, retention: Duration::ZERO, endpoints: &ENDPOINTS, routing: &ROUTING }
+    let concurrency = &everspan_types::concurrency::KnownLimits::None;
+    Ctx { now, limits, retention: Duration::ZERO, principal: None, concurrency, endpoints: &ENDPOINTS, routing: &ROUTING }
 }
 
 /// The token of the started workflow task of workflow "w".

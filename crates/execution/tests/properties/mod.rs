@@ -7,6 +7,7 @@ mod commands;
 mod moves;
 mod nexus;
 mod operations;
+mod permits;
 mod steps;
 
 use std::{
@@ -34,14 +35,25 @@ use everspan_proto::{
 };
 use everspan_types::{
     Limits, NamespaceId, Poller, Result, Routing, RunId, TaskKind, TaskRef, TaskToken, Time,
+    concurrency::KnownLimits,
 };
+use permits::Gates;
 use proptest::prelude::*;
 use steps::{CommandDraft, Step, step};
 
 fn ctx(now: Time, limits: &Limits) -> Ctx<'_> {
     static ROUTING: LazyLock<Routing> = LazyLock::new(Routing::default);
     let endpoints = nexus::endpoints(now);
-    Ctx { now, limits, retention: Duration::ZERO, endpoints, routing: &ROUTING }
+    let concurrency = &KnownLimits::None;
+    Ctx {
+        now,
+        limits,
+        retention: Duration::ZERO,
+        principal: None,
+        concurrency,
+        endpoints,
+        routing: &ROUTING,
+    }
 }
 
 /// A run with all data that a store would have.
@@ -56,10 +68,15 @@ struct Model {
     activity_tokens: BTreeMap<i64, TaskToken>,
     /// Messages without an answer yet.
     messages: Vec<Message>,
+    gates: Gates,
 }
 
 impl Model {
     fn new() -> Self {
+        Self::with_limits(KnownLimits::None)
+    }
+
+    fn with_limits(concurrency: KnownLimits) -> Self {
         let limits = Limits {
             buffered_events_max: 5,
             updates_in_flight_max: 4,
@@ -74,6 +91,12 @@ impl Model {
             workflow_run_timeout: Some(proto_duration(Duration::from_secs(300))),
             retry_policy: Some(RetryPolicy { maximum_attempts: 2, ..RetryPolicy::default() }),
             workflow_type: Some(WorkflowType { name: "w".into() }),
+            priority: (concurrency != KnownLimits::None).then(|| {
+                everspan_proto::common::Priority {
+                    fairness_key: "key".into(),
+                    ..Default::default()
+                }
+            }),
             ..Default::default()
         };
         let begin = Start {
@@ -95,7 +118,8 @@ impl Model {
             inherited: InheritedVersion::default(),
             time_skipping: None,
         };
-        let (state, t) = start(ctx(now, &limits), begin).unwrap();
+        let (state, t) =
+            start(Ctx { concurrency: &concurrency, ..ctx(now, &limits) }, begin).unwrap();
         let mut model = Self {
             now,
             limits,
@@ -106,6 +130,7 @@ impl Model {
             token: None,
             activity_tokens: BTreeMap::new(),
             messages: Vec::new(),
+            gates: Gates::new(concurrency),
         };
         model.keep(t);
         model
@@ -115,7 +140,9 @@ impl Model {
         let before = self.state.clone();
         let limits = self.limits.clone();
         let started = self.history.first().cloned().map(Arc::new);
-        let mut turn = Turn::new(&mut self.state, ctx(self.now, &limits)).with_first_event(started);
+        let concurrency = &self.gates.limits.clone();
+        let ctx = Ctx { concurrency, ..ctx(self.now, &limits) };
+        let mut turn = Turn::new(&mut self.state, ctx).with_first_event(started);
         match decide(&mut turn) {
             Ok(value) => {
                 let t = turn.finish();
@@ -136,6 +163,7 @@ impl Model {
             let is_reported = t.messages.iter().any(|m| matches!(m.body, Body::ChildClosed { .. }));
             assert_eq!(is_reported, next.is_none(), "the parent hears of the last run's close");
         }
+        self.gates.take(&mut t.messages);
         self.messages.append(&mut t.messages);
         for event in &t.events {
             let expected = self.history.last().map_or(1, |e| e.event_id + 1);
@@ -181,6 +209,7 @@ impl Model {
                 token: None,
                 activity_tokens: BTreeMap::new(),
                 messages: Vec::new(),
+                gates: self.gates.clone(),
             };
             self.keep(next.transition);
         }
@@ -214,22 +243,21 @@ impl Model {
         assert!(self.state.registry.len() + accepted <= self.limits.updates_in_flight_max);
         let mut expected = Vec::new();
         if self.state.is_running() {
-            if let Some(t) = self.state.info.workflow_task.as_ref().filter(|t| !t.is_started()) {
+            if let Some(t) = self.state.info.workflow_task.as_ref().filter(|t| !t.is_started())
+                && let Some(since) = self.offered_since(0, t.scheduled_time)
+            {
                 let (scheduled_event_id, stamp) = (t.scheduled_event_id, t.stamp);
                 let task = TaskRef::Workflow { scheduled_event_id, stamp };
-                let place =
-                    format!("{}/{}", t.queue, self.state.wall_clock(t.scheduled_time).as_nanos());
-                expected.push((TaskKind::Workflow, task, place));
+                expected.push((TaskKind::Workflow, task, format!("{}/{since}", t.queue)));
             }
             for a in self.state.activities.values().filter(|a| a.is_offered()) {
                 let (scheduled_event_id, stamp) = (a.scheduled_event_id, a.stamp);
                 let task = TaskRef::Activity { scheduled_event_id, stamp };
-                let place = format!(
-                    "{}/{}",
-                    a.task_queue,
-                    self.state.wall_clock(a.attempt_scheduled_time).as_nanos()
-                );
-                expected.push((TaskKind::Activity, task, place));
+                if let Some(since) =
+                    self.offered_since(scheduled_event_id, a.attempt_scheduled_time)
+                {
+                    expected.push((TaskKind::Activity, task, format!("{}/{since}", a.task_queue)));
+                }
             }
             for o in self.state.nexus.values() {
                 let Some(Phase::Offered { since, endpoint, .. }) = o.request().map(|r| &r.phase)
@@ -308,15 +336,12 @@ impl Model {
                 // Offers that were only in memory are stale.
                 self.offers.retain(|(kind, ..)| *kind != TaskKind::Workflow);
                 let waiting = self.state.info.workflow_task.as_ref().filter(|t| !t.is_started());
-                if let Some(t) = waiting.filter(|_| self.state.is_running()) {
+                if let Some(t) = waiting.filter(|_| self.state.is_running())
+                    && let Some(since) = self.offered_since(0, t.scheduled_time)
+                {
                     let (scheduled_event_id, stamp) = (t.scheduled_event_id, t.stamp);
                     let task = TaskRef::Workflow { scheduled_event_id, stamp };
-                    let place = format!(
-                        "{}/{}",
-                        t.queue,
-                        self.state.wall_clock(t.scheduled_time).as_nanos()
-                    );
-                    self.offers.push((TaskKind::Workflow, task, place));
+                    self.offers.push((TaskKind::Workflow, task, format!("{}/{since}", t.queue)));
                 }
                 self.check();
             }
@@ -324,9 +349,9 @@ impl Model {
                 self.turn(|t| t.request_cancel(&Default::default()));
             }
             Step::StartTask => {
-                let Some(stamp) = self.state.info.workflow_task.as_ref().map(|t| t.stamp) else {
-                    return;
-                };
+                let Some(task) = &self.state.info.workflow_task else { return };
+                let (scheduled_event_id, stamp) = (task.scheduled_event_id, task.stamp);
+                self.require_permits(&TaskRef::Workflow { scheduled_event_id, stamp });
                 let poller = Poller { identity: "worker".into(), ..Poller::default() };
                 if self.turn(|t| t.start_workflow_task(stamp, &poller)).is_some() {
                     self.token = self.current_token();
@@ -376,6 +401,7 @@ impl Model {
             Step::StartActivity(n) => {
                 let Some(id) = self.nth_activity(n) else { return };
                 let Some(stamp) = self.state.activities.get(&id).map(|a| a.stamp) else { return };
+                self.require_permits(&TaskRef::Activity { scheduled_event_id: id, stamp });
                 let poller = Poller { identity: "worker".into(), ..Poller::default() };
                 if self.turn(|t| t.start_activity(id, stamp, &poller)).is_some() {
                     self.keep_activity_token(id);

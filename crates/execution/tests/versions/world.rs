@@ -95,7 +95,8 @@ impl World {
 
     pub(crate) fn ctx(&self) -> Ctx<'_> {
         let (limits, endpoints, routing) = (&self.limits, &self.endpoints, &self.routing);
-        Ctx { now: self.now, limits, retention: Duration::ZERO, endpoints, routing }
+        let concurrency = &everspan_types::concurrency::KnownLimits::None;
+        Ctx { now: self.now, limits, retention: Duration::ZERO, principal: None, concurrency, endpoints, routing }
     }
 
     pub(crate) fn begin(&self, workflow_id: &str, given: Option<VersioningOverride>) -> State {

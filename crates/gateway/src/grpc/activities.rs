@@ -14,7 +14,7 @@ use everspan_proto::{
     workflowservice::{self as api, count_activity_executions_response::AggregationGroup},
 };
 use everspan_shard::call::ShardCall;
-use everspan_types::{Error, Limits, Result, rpc::Request};
+use everspan_types::{QueueKey, TaskKind, Error, Limits, Result, rpc::Request};
 use everspan_visibility::{Division, Query};
 use uuid::Uuid;
 
@@ -22,7 +22,7 @@ use super::{
     CallContext, Frontend,
     standalone::{check_length, check_run, custom_attributes, duration, query_within},
 };
-use crate::validate;
+use crate::{call_tracking, validate};
 
 /// Error for an invalid run ID.
 const BAD_RUN: &str = "invalid run id: must be a valid UUID";
@@ -57,7 +57,17 @@ impl Frontend {
         self.check_activity_start(&mut r, &namespace)?;
         let activity_id = r.activity_id.clone();
         let workflow_id = StandaloneKind::Activity.workflow_id(&activity_id);
+        if r.request_eager_execution {
+            let name = r.task_queue.as_ref().map(|queue| queue.name.clone()).unwrap_or_default();
+            let queue = QueueKey { namespace: namespace.id, kind: TaskKind::Activity, name };
+            r.request_eager_execution = self.records_callers() && self.may_skip_queue(&queue);
+        }
         let mut response = self.send_request(&cx, &namespace, &workflow_id, r).await?;
+        if let Some(task) = &mut response.eager_activity_task {
+            everspan_broker::count_eager(TaskKind::Activity, 1);
+            task.workflow_namespace.clone_from(&namespace.name);
+            call_tracking::record_given(&task.task_token);
+        }
         let (namespace, run_id) = (namespace.name.clone(), response.run_id.clone());
         let activity = link::Activity { namespace, activity_id, run_id };
         response.link = Some(Link { variant: Some(link::Variant::Activity(activity)) });
@@ -75,6 +85,7 @@ impl Frontend {
         }
         validate::task_queue(r.task_queue.as_ref(), true, limits)?;
         activity::prepare(r, limits)?;
+        self.check_nexus_context(&mut r.propagated_nexus_serialization_context)?;
         for (text, name) in [(&r.request_id, "request ID"), (&r.identity, "identity")] {
             check_length(name, text, limits.id_length_max)?;
         }

@@ -144,7 +144,8 @@ impl Frontend {
         validate::blob(Some(&r), self.limits())?;
         let name = BatchName { namespace: namespace.id, job_id: r.job_id.clone() };
         let order = BatchOrder { id: Uuid::new_v4(), start_time: cx.now, request: Box::new(r) };
-        self.meta().start_batch(name, order, self.limits().batches_max).await?;
+        let creator = self.principal(&cx).as_deref().cloned();
+        self.meta().start_batch(name, order, self.limits().batches_max, creator).await?;
         Ok(api::StartBatchOperationResponse {})
     }
 

@@ -23,6 +23,7 @@ pub(super) fn lead_on(history: Option<&mut History>) {
         event_type: EventType::WorkflowExecutionContinuedAsNew as i32,
         version: last.version,
         task_id: last.task_id,
+        principal: last.principal.take(),
         attributes: Some(Attributes::WorkflowExecutionContinuedAsNewEventAttributes(Box::new(
             attributes,
         ))),

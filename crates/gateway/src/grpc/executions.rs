@@ -20,6 +20,7 @@ impl Frontend {
         let namespace = self.namespace_for_start(&r.namespace)?;
         self.callback_rules().check_start(&mut r.completion_callbacks)?;
         self.check_time_skipping(r.time_skipping_config.as_mut())?;
+        self.check_nexus_context(&mut r.propagated_nexus_serialization_context)?;
         validate::start(&mut r, cx.now, self.limits(), &namespace, self.has_version(&namespace))?;
         let workflow_id = r.workflow_id.clone();
         let is_attached = r.on_conflict_options.is_some_and(|o| o.attach_request_id);
@@ -169,7 +170,13 @@ impl Frontend {
         let is_page = !wants_close && (!waits || r.next_page_token.is_empty());
         let read = || self.send_request(&cx, &namespace, workflow_id.clone(), r.clone());
         let answer = cx.memory.read((namespace.id, is_page), read);
-        let mut response = if waits { self.unless_stopping(answer).await? } else { answer.await? };
+        let response = if waits { self.unless_stopping(answer).await } else { answer.await };
+        let mut response = match response {
+            Err(missing @ Error::NotFound(_)) => {
+                Box::pin(self.archived_history(&cx, &namespace, &r, missing)).await?
+            }
+            response => response?,
+        };
         if wants_close && !cx.client.has(FOLLOWS_NEXT_RUN) {
             close_event::lead_on(response.history.as_mut());
         }

@@ -1,7 +1,10 @@
 //! The gRPC services.
 
 mod activities;
+mod archival;
+mod archive;
 mod batches;
+mod callers;
 mod close_event;
 mod compute;
 mod deployments;
@@ -28,11 +31,14 @@ mod scaling_groups;
 mod schedules;
 mod serve;
 mod service;
+mod soft_deletion;
 mod standalone;
 mod stuck;
 mod system;
+mod tables;
 mod task_queues;
 mod tasks;
+mod tenant_calls;
 mod time_skipping;
 mod updates;
 mod visibility;
@@ -68,7 +74,9 @@ pub(crate) use message::MessageBody;
 pub(crate) use methods::{Method, find as find_method};
 pub(crate) use serve::CallContext;
 pub use service::Services;
+pub use tables::{TableRequest, TableRows};
 pub use task_queues::MetaQueueConfigs;
+pub use tenant_calls::TenantCall;
 
 use self::eager::StatedLimits;
 use crate::{
@@ -90,6 +98,8 @@ pub(crate) struct FrontendState {
     pub(crate) peers: Peers,
     pub(crate) limits: Arc<Limits>,
     pub(crate) shard_count: u32,
+    archive_stores: everspan_archiver::ArchiveStores,
+    archive_reader: everspan_archiver::ArchiveReader,
     /// True once the server is stopping and long polls must end.
     stopping: watch::Sender<bool>,
     /// Changes when the polls that wait must go to another cluster.
@@ -107,6 +117,7 @@ pub(crate) struct FrontendState {
     pub(crate) workers: Mutex<WorkerRegistry>,
     measured: Mutex<measure::Measured>,
     stuck: stuck::StuckMemory,
+    table_turns: tables::TableTurns,
     /// Rate limits that workers set for task queues.
     stated_limits: StatedLimits,
     /// Address of the gRPC port.
@@ -136,6 +147,8 @@ pub struct Backend {
     pub limits: Arc<Limits>,
     /// Number of shards that the cluster was founded with.
     pub shard_count: u32,
+    /// The stores in which namespaces may have their archives.
+    pub archive_stores: everspan_archiver::ArchiveStores,
     /// External addresses that the server may call.
     pub policy: Policy,
     /// Nexus calls from outside the cluster that wait for a worker.
@@ -167,9 +180,13 @@ impl Frontend {
             spans,
             observer,
             faults,
+            archive_stores,
         } = backend;
         let (stopping, _) = watch::channel(false);
+        let archive_reader =
+            everspan_archiver::ArchiveReader::new(meta.clone(), archive_stores.clone());
         let inner = FrontendState {
+            archive_reader,
             shards,
             brokers,
             meta,
@@ -177,6 +194,7 @@ impl Frontend {
             limits,
             shard_count,
             stopping,
+            archive_stores,
             polls_ended: watch::Sender::default(),
             quotas: Quotas::default(),
             policy,
@@ -186,6 +204,7 @@ impl Frontend {
             workers: Mutex::default(),
             measured: Mutex::default(),
             stuck: stuck::StuckMemory::default(),
+            table_turns: tables::TableTurns::default(),
             stated_limits: StatedLimits::default(),
             address: OnceLock::new(),
             faults: faults.map(FaultInjector::new),
@@ -330,6 +349,7 @@ impl Frontend {
             call: call.into_call(),
             deadline: cx.deadline,
             attempt: None,
+            principal: (C::RPC.effect != RpcEffect::Reads).then(|| self.principal(cx)).flatten(),
         };
         let reply = self.inner.shards.call(request);
         async { C::from_reply(reply.await?) }

@@ -26,7 +26,7 @@ impl Frontend {
         _: CallContext,
         r: api::RegisterNamespaceRequest,
     ) -> Result<api::RegisterNamespaceResponse> {
-        self.inner.meta.register(&r, self.limits().namespaces_max).await?;
+        self.register_with_archive(r).await?;
         Ok(api::RegisterNamespaceResponse::default())
     }
 
@@ -53,6 +53,7 @@ impl Frontend {
     /// Describes a namespace with its effective limits.
     fn described(&self, namespace: &Namespace) -> api::DescribeNamespaceResponse {
         let mut response = namespace.describe();
+        self.add_archival(namespace.id, response.config.as_mut());
         self.add_limits(response.namespace_info.as_mut());
         response
     }
@@ -108,7 +109,7 @@ impl Frontend {
         _: CallContext,
         r: api::UpdateNamespaceRequest,
     ) -> Result<api::UpdateNamespaceResponse> {
-        let mut response = self.inner.meta.update(&r).await?.updated_response();
+        let mut response = self.update_with_archive(&r).await?;
         self.add_limits(response.namespace_info.as_mut());
         Ok(response)
     }
@@ -178,26 +179,28 @@ impl Frontend {
         })
     }
 
+    /// The namespace, in any state, that a request names by either its name or its ID.
+    pub(super) fn namespace_id(&self, name: &str, id: &str) -> Result<NamespaceId> {
+        let snapshot = self.inner.meta.snapshot();
+        match (name, id) {
+            ("", "") => Err(Error::invalid("Namespace not set on request.")),
+            ("", id) => {
+                let missing = || Error::NamespaceNotFound(id.to_owned());
+                let id = NamespaceId(Uuid::parse_str(id).map_err(|_| missing())?);
+                Ok(snapshot.by_id.get(&id).ok_or_else(missing)?.id)
+            }
+            (name, "") => Ok(snapshot.namespace(name)?.id),
+            _ => Err(Error::invalid("Only one of namespace name or Id should be set on request.")),
+        }
+    }
+
     /// Deletes a namespace. Its executions are deleted in the background; see [`crate::reclaim`].
     pub(crate) async fn delete_namespace(
         &self,
         cx: CallContext,
         r: operator::DeleteNamespaceRequest,
     ) -> Result<operator::DeleteNamespaceResponse> {
-        let id = match (r.namespace.as_str(), r.namespace_id.as_str()) {
-            ("", "") => return Err(Error::invalid("Namespace not set on request.")),
-            ("", id) => {
-                let missing = || Error::NamespaceNotFound(id.to_owned());
-                let id = NamespaceId(Uuid::parse_str(id).map_err(|_| missing())?);
-                self.inner.meta.snapshot().by_id.get(&id).ok_or_else(missing)?.id
-            }
-            (name, "") => self.inner.meta.snapshot().namespace(name)?.id,
-            _ => {
-                return Err(Error::invalid(
-                    "Only one of namespace name or Id should be set on request.",
-                ));
-            }
-        };
+        let id = self.namespace_id(&r.namespace, &r.namespace_id)?;
         let delay = checked_duration(r.namespace_delete_delay.as_ref())
             .map_err(|e| Error::invalid(format!("invalid NamespaceDeleteDelay: {e}")))?;
         if delay > DELETE_DELAY_MAX {

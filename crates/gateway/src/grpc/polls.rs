@@ -34,6 +34,12 @@ pub(super) fn poll_wait(cx: &CallContext, longest: Duration) -> Result<Duration>
     Ok(timeout.saturating_sub(POLL_MARGIN + cx.memory_wait).min(longest))
 }
 
+/// Refuses a worker with sessions. Its tasks would go to other workers.
+fn refuse_sessions<T>(options: Option<&T>) -> Result<()> {
+    let what = "sessions of workers are experimental, and not implemented by Everspan";
+    options.map_or(Ok(()), |_| Err(Error::Unimplemented(what.into())))
+}
+
 fn stamp(c: Option<&WorkerVersionCapabilities>) -> Option<WorkerVersionStamp> {
     c.map(|c| WorkerVersionStamp { build_id: c.build_id.clone(), use_versioning: c.use_versioning })
 }
@@ -77,7 +83,8 @@ impl Frontend {
         let open = self.begin_poll((!is_sticky).then_some(&key), &poller);
         let peers = &self.inner.peers;
         let is_sticky = is_sticky && (peers.is_alone() || peers.protocol() >= QUEUE_LISTS);
-        let poller = Poller { request_id, queue: key.name.clone(), is_sticky, ..poller };
+        let principal = self.principal(cx);
+        let poller = Poller { request_id, queue: key.name.clone(), is_sticky, principal, ..poller };
         let task = self.while_primary(pin!(self.inner.brokers.poll(key, poller, wait))).await;
         open.end(matches!(task, Ok(Some(_))));
         task
@@ -89,6 +96,7 @@ impl Frontend {
         r: api::PollWorkflowTaskQueueRequest,
     ) -> Result<PolledWorkflowTask> {
         let namespace = self.namespace(&r.namespace)?;
+        refuse_sessions(r.session_options.as_ref())?;
         #[allow(deprecated)]
         let worker_version = stamp(r.worker_version_capabilities.as_ref());
         let poller = Poller {
@@ -111,6 +119,7 @@ impl Frontend {
         r: api::PollActivityTaskQueueRequest,
     ) -> Result<api::PollActivityTaskQueueResponse> {
         let namespace = self.namespace(&r.namespace)?;
+        refuse_sessions(r.session_options.as_ref())?;
         #[allow(deprecated)]
         let worker_version = stamp(r.worker_version_capabilities.as_ref());
         let peers = &self.inner.peers;

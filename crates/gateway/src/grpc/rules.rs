@@ -83,7 +83,7 @@ impl Frontend {
         let name = BatchName { namespace: namespace.id, job_id: job_id.clone() };
         let request = Box::new(request);
         let order = BatchOrder { id: Uuid::new_v4(), start_time: cx.now, request };
-        match self.meta().start_batch(name, order, self.limits().batches_max).await {
+        match self.meta().start_batch(name, order, self.limits().batches_max, None).await {
             Ok(()) | Err(Error::AlreadyStarted { .. }) => Ok(job_id),
             Err(error) => Err(error),
         }

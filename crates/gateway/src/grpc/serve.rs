@@ -9,7 +9,7 @@ use ::http::{HeaderMap, HeaderValue};
 use bytes::Bytes;
 use everspan_clock::now;
 use everspan_rpcs::{CallerIdentity, TIMEOUT, parse_timeout};
-use everspan_types::{Error, Result, Sdk, Time};
+use everspan_types::{Principal, Error, Result, Sdk, Time};
 use futures::{FutureExt, future::Either};
 use tokio::time::error::Elapsed;
 use tonic::{Code, Status};
@@ -45,6 +45,8 @@ pub(crate) struct CallContext {
     /// The same on a clock that never skips time.
     arrived: Instant,
     pub(crate) who: CallerIdentity,
+    /// For a call of the server's own: the caller that started its job.
+    pub(crate) job_creator: Option<Arc<Principal>>,
     /// The client's name, version and features.
     pub(crate) client: ClientInfo,
     pub(crate) memory: Arc<CallMemory>,
@@ -123,6 +125,7 @@ impl CallContext {
             now,
             arrived,
             who,
+            job_creator: None,
             client: ClientInfo::of(metadata),
             memory,
             memory_wait: Duration::ZERO,

@@ -100,7 +100,10 @@ impl Rpcs for Services {
         }
         let frontend = &self.frontend;
         let CallOrigin::Client(who) = &sender.origin else {
-            let cx = CallContext::new(&headers, CallerIdentity::Anyone);
+            let mut cx = CallContext::new(&headers, CallerIdentity::Anyone);
+            if let CallOrigin::Job(creator) = &sender.origin {
+                cx.job_creator = Some(creator.clone());
+            }
             return serve_own(frontend, method, cx, message).await.map(FramedMessage::into_message);
         };
         check_length("decoded", &message, self.message_bytes_max)?;

@@ -9,7 +9,7 @@ use everspan_types::Result;
 use super::{CallContext, Frontend};
 
 /// The Temporal server version that this release behaves like. SDKs compare it.
-const SERVER_VERSION: &str = "1.32.0";
+const SERVER_VERSION: &str = "1.33.0";
 
 impl Frontend {
     pub(crate) async fn get_system_info(

@@ -85,6 +85,10 @@ fn complete(config: &mut TimeSkippingConfig, skips_default: i32) -> Result<()> {
         config.max_session_skip_count = skips_default;
     }
     let Some(fast_forward) = &config.fast_forward_config else { return Ok(()) };
+    if fast_forward.enable_fast_forward_propagation {
+        let what = "enable_fast_forward_propagation is experimental, and not implemented by Everspan";
+        return Err(Error::Unimplemented(what.into()));
+    }
     if !checked_duration(fast_forward.duration.as_ref()).is_ok_and(|length| !length.is_zero()) {
         return invalid("fast_forward duration must be positive");
     }
@@ -108,7 +112,7 @@ mod tests {
     fn a_config_is_completed_or_refused() {
         let fast_forward = |id: &str, seconds| {
             let duration = Some(prost_types::Duration { seconds, nanos: 0 });
-            Some(FastForwardConfig { id: id.into(), duration })
+            Some(FastForwardConfig { id: id.into(), duration, ..Default::default() })
         };
         let config = |enabled, fast_forward_config, max_session_skip_count| TimeSkippingConfig {
             enabled,

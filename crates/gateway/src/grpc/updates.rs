@@ -108,6 +108,7 @@ impl Frontend {
         let cron = std::mem::take(&mut start.cron_schedule);
         self.callback_rules().check_start(&mut start.completion_callbacks)?;
         self.check_time_skipping(start.time_skipping_config.as_mut())?;
+        self.check_nexus_context(&mut start.propagated_nexus_serialization_context)?;
         validate::start(start, cx.now, self.limits(), namespace, self.has_version(namespace))?;
         if !cron.is_empty() {
             return Err(Error::invalid("CronSchedule is not allowed."));
@@ -147,6 +148,7 @@ impl Frontend {
         }) else {
             return Err(Error::invalid("Update meta is not set on request."));
         };
+        self.check_nexus_context(&mut request.propagated_nexus_serialization_context)?;
         let meta = request.meta.insert(meta);
         if meta.update_id.len() > self.limits().id_length_max {
             return Err(Error::invalid("UpdateId length exceeds limit."));

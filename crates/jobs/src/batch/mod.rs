@@ -125,7 +125,7 @@ impl<R: Rpcs + Clone> BatchRunner<R> {
 
     /// Runs a job until it ends or moves to another node.
     async fn run_job(self, name: BatchName, known: BatchJob) -> BatchName {
-        let BatchJob { order, progress } = known;
+        let BatchJob { order, progress, creator } = known;
         let most = self.limits.batch_executions_per_second_max as f64;
         let requested = f64::from(order.request.max_operations_per_second);
         let per_second = if requested > 0.0 { requested.min(most) } else { most };
@@ -172,8 +172,13 @@ impl<R: Rpcs + Clone> BatchRunner<R> {
                 }
                 JobStep::Do(id, target) => {
                     let (rpcs, order) = (self.rpcs.clone(), order.clone());
+                    let (meta, namespace, creator) = (self.meta.clone(), name.namespace, creator.clone());
                     calls.spawn(async move {
-                        let answer = operate(&rpcs, &order, &target).await;
+                        let answer = operate(&rpcs, &order, creator, &target).await;
+                        if meta.snapshot().is_suspended(namespace) {
+                            // The call may have been refused for that. It is repeated after a restore.
+                            return (id, AttemptOutcome::Later);
+                        }
                         if let Err(error) = &answer {
                             let (workflow_id, job_id) =
                                 (&target.workflow_id, &order.request.job_id);

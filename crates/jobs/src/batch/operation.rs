@@ -1,6 +1,6 @@
 //! Applies a batch operation to one execution, with the calls that a client would make.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use everspan_meta::{BatchOrder, BatchTarget};
 use everspan_proto::{
@@ -14,6 +14,7 @@ use everspan_proto::{
     },
 };
 use everspan_rpcs::{Rpcs, Sender};
+use everspan_types::Principal;
 use tokio::time::timeout;
 use tonic::{Code, Status};
 
@@ -52,19 +53,20 @@ pub(super) fn request_id(order: &BatchOrder, target: &BatchTarget) -> String {
 pub(super) async fn operate<R: Rpcs>(
     rpcs: &R,
     order: &BatchOrder,
+    creator: Option<Arc<Principal>>,
     target: &BatchTarget,
 ) -> Result<(), Status> {
-    let attempt = attempt(rpcs, order, target);
+    let attempt = attempt(rpcs, Sender::job(ATTEMPT_MAX, creator), order, target);
     let late = |_| Err(Status::deadline_exceeded("context deadline exceeded"));
     timeout(ATTEMPT_MAX, attempt).await.unwrap_or_else(late)
 }
 
 async fn attempt<R: Rpcs>(
     rpcs: &R,
+    server: Sender,
     order: &BatchOrder,
     target: &BatchTarget,
 ) -> Result<(), Status> {
-    let server = Sender::server(ATTEMPT_MAX);
     let request = &order.request;
     let namespace = request.namespace.clone();
     let execution = Some(WorkflowExecution {

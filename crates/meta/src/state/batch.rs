@@ -12,7 +12,7 @@ use everspan_proto::{
     workflowservice as api,
 };
 use everspan_storage::Batch;
-use everspan_types::{EnvelopeError, Error, NamespaceId, Result, Time, decode, encode, wire};
+use everspan_types::{Principal, EnvelopeError, Error, NamespaceId, Result, Time, decode, encode, wire};
 use prost::Message;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
@@ -104,6 +104,8 @@ pub struct BatchProgress {
 pub struct BatchJob {
     pub order: Arc<BatchOrder>,
     pub progress: Arc<BatchProgress>,
+    /// The authenticated caller that started the job. It has a row of its own.
+    pub creator: Option<Arc<Principal>>,
 }
 
 impl BatchJob {
@@ -121,6 +123,12 @@ impl BatchJob {
 /// First byte of the keys of orders, and of progress.
 pub(crate) const ORDER: u8 = b'o';
 pub(crate) const PROGRESS: u8 = b't';
+/// First bytes of the keys of creators. Since [`wire::PRINCIPALS`].
+pub(crate) const CREATOR: &[u8] = b"zb";
+
+fn creator_row(name: &BatchName) -> Vec<u8> {
+    [CREATOR, &name.namespace.0.as_bytes()[..], name.job_id.as_bytes()].concat()
+}
 
 fn row(kind: u8, name: &BatchName) -> Vec<u8> {
     [&[kind], &name.namespace.0.as_bytes()[..], name.job_id.as_bytes()].concat()
@@ -130,7 +138,7 @@ impl Meta {
     /// Loads the row of an order.
     pub(crate) fn load_batch_order(&mut self, value: &[u8]) -> Result<(), EnvelopeError> {
         let (name, order): (BatchName, BatchOrder) = decode(VERSION, value)?;
-        let job = BatchJob { order: Arc::new(order), progress: Arc::default() };
+        let job = BatchJob { order: Arc::new(order), progress: Arc::default(), creator: None };
         self.snapshot.batches.insert(name, job);
         Ok(())
     }
@@ -142,6 +150,19 @@ impl Meta {
             job.progress = Arc::new(progress);
         }
         Ok(())
+    }
+
+    /// Loads the row of a job's creator. The row of its order comes first.
+    pub(crate) fn load_batch_creator(&mut self, value: &[u8]) -> Result<(), EnvelopeError> {
+        let (name, creator): (BatchName, Principal) = decode(VERSION, value)?;
+        self.set_batch_creator(&name, creator);
+        Ok(())
+    }
+
+    fn set_batch_creator(&mut self, name: &BatchName, creator: Principal) {
+        if let Some(job) = self.snapshot.batches.get_mut(name) {
+            job.creator = Some(Arc::new(creator));
+        }
     }
 
     fn put_batch_progress(&mut self, name: &BatchName, new: BatchProgress, batch: &mut Batch) {
@@ -198,8 +219,25 @@ impl Meta {
         }
         let mut batch = Batch::default();
         batch.put(row(ORDER, &name), encode(VERSION, &(&name, &order)));
-        let job = BatchJob { order: Arc::new(order), progress: Arc::default() };
+        let job = BatchJob { order: Arc::new(order), progress: Arc::default(), creator: None };
         self.snapshot.batches.insert(name, job);
+        Ok(batch)
+    }
+
+    /// Starts a job on behalf of an authenticated caller.
+    ///
+    /// # Errors
+    /// Like [`Meta::start_batch`].
+    pub fn start_batch_as(
+        &mut self,
+        name: BatchName,
+        order: BatchOrder,
+        running_max: usize,
+        creator: Principal,
+    ) -> Result<Batch> {
+        let mut batch = self.start_batch(name.clone(), order, running_max)?;
+        batch.put(creator_row(&name), encode(VERSION, &(&name, &creator)));
+        self.set_batch_creator(&name, creator);
         Ok(batch)
     }
 
@@ -268,7 +306,9 @@ impl Meta {
     }
 
     fn forget_batch(&mut self, name: &BatchName, batch: &mut Batch) {
-        self.snapshot.batches.remove(name);
+        if self.snapshot.batches.remove(name).is_some_and(|job| job.creator.is_some()) {
+            batch.delete(creator_row(name));
+        }
         batch.delete(row(ORDER, name));
         batch.delete(row(PROGRESS, name));
     }
@@ -308,7 +348,9 @@ impl crate::Snapshot {
         let is_old = |(name, job): &(&BatchName, &BatchJob)| {
             let namespace = self.by_id.get(&name.namespace);
             namespace.is_none_or(|namespace| {
-                !job.is_running() && now.since(job.close_time()) > namespace.retention
+                !job.is_running()
+                    && now.since(job.close_time()) > namespace.retention
+                    && !self.is_suspended(namespace.id)
             })
         };
         self.batches.iter().filter(is_old).map(|(name, _)| name.clone()).collect()

@@ -6,11 +6,12 @@ use everspan_proto::{
     workflowservice as api,
 };
 use everspan_storage::Batch;
-use everspan_types::{Error, Result, Time};
+use everspan_types::{Error, Result, TaskRef, Time};
 
 use crate::{
     call::{Call, Reply, standalone::StandaloneStart},
     decisions::calls::{CallCx, CallResult},
+    outcome::Outcome,
     run::Run,
     shard::Shard,
 };
@@ -21,7 +22,52 @@ impl Run {
         cx: CallCx<'_>,
         r: api::StartActivityExecutionRequest,
     ) -> CallResult {
-        self.answer_repeated_standalone_start(cx, &StandaloneStart::of_activity(&r))
+        let (shard, out) = (&mut *cx.shard, &mut *cx.out);
+        let start = StandaloneStart::of_activity(&r);
+        let mut reply =
+            self.answer_repeated_standalone_start(CallCx { shard, out, ..cx }, &start)?;
+        if let Some(Reply::StartActivityExecution(response)) = &mut reply {
+            // The first reply may be lost, and no poll gets this attempt.
+            response.eager_activity_task = self.eager_task(cx.shard, &r)?;
+        }
+        Ok(reply)
+    }
+
+    /// Hands the first attempt of a new activity to the caller of its start, unless something would delay it.
+    pub(crate) fn start_eagerly(
+        &mut self,
+        shard: &mut Shard,
+        now: Time,
+        r: &api::StartActivityExecutionRequest,
+        out: &mut Outcome,
+    ) -> Option<api::PollActivityTaskQueueResponse> {
+        let activity = self.state.the_activity()?;
+        let task =
+            TaskRef::Activity { scheduled_event_id: SCHEDULED_EVENT_ID, stamp: activity.stamp };
+        // An activity that waits for its start delay or for a place has no task.
+        self.state.waiting_task(&task)?;
+        if shard.rules.pause(&self.state, activity, now).is_some() {
+            return None;
+        }
+        let event = shard.event_with(&out.batch, self.id(), SCHEDULED_EVENT_ID).ok()?;
+        self.change(shard, now, out, |turn| turn.start_the_activity_eagerly(r)).ok()?;
+        self.activity_task(event, self.state.the_activity()?.clone()).ok()
+    }
+
+    /// The first attempt, while the caller of this request has it.
+    fn eager_task(
+        &self,
+        shard: &Shard,
+        r: &api::StartActivityExecutionRequest,
+    ) -> Result<Option<api::PollActivityTaskQueueResponse>> {
+        let activity = self.state.the_activity().filter(|activity| {
+            let is_own = activity.started.as_ref().is_some_and(|s| s.request_id == r.request_id);
+            is_own && self.state.is_running() && self.state.activity_workers.is_first_eager
+        });
+        let Some(activity) = activity.filter(|_| r.request_eager_execution) else {
+            return Ok(None);
+        };
+        self.activity_task(self.event(shard, SCHEDULED_EVENT_ID)?, activity.clone()).map(Some)
     }
 
     pub(crate) fn describe_activity_execution(
@@ -146,7 +192,7 @@ impl Run {
         Ok(Some(Reply::PollActivityExecution(Box::new(api::PollActivityExecutionResponse {
             run_id: self.id().to_string(),
             outcome: activity::outcome(&self.state, &last),
-            propagated_nexus_serialization_context: None,
+            propagated_nexus_serialization_context: self.state.nexus_context(),
         }))))
     }
 }

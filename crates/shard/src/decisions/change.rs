@@ -43,7 +43,9 @@ impl Run {
         let (limits, endpoints) = (shard.limits.clone(), shard.endpoints.clone());
         let retention = shard.retention.of(self.state.info.namespace).unwrap_or_default();
         let routing = shard.routing.clone();
-        let ctx = Ctx { now, limits: &limits, retention, endpoints: &endpoints, routing: &routing };
+        let concurrency = &shard.concurrency_limits(self.state.info.namespace);
+        let principal = shard.principal.clone();
+        let ctx = Ctx { now, principal: principal.as_deref(), limits: &limits, retention, concurrency, endpoints: &endpoints, routing: &routing };
         let mut turn = Turn::new(&mut self.state, ctx).with_first_event(started);
         let value = decide(&mut turn)?;
         let mut transition = turn.finish();
@@ -100,13 +102,20 @@ impl Run {
             shard.post(message, out);
         }
         self.record_wake(shard, t.next_worker_check, &mut out.batch);
+        let has_other_waits = self.state.permits.touched().next().is_some()
+            && self.record.as_ref().is_some_and(|r| list_record::has_other_waits(r, &self.state));
         self.record_rows(shard, out);
-        self.record_visibility(shard, t, &mut out.batch);
+        if has_other_waits {
+            self.write_list_record(shard, &mut out.batch);
+        } else {
+            self.record_visibility(shard, t, &mut out.batch);
+        }
         shard.stuck.record(&self.state);
         warnings::check(shard, &self.state.info, t);
         if t.closed {
             self.recent_events.forget_earlier();
             shard.record_close(&self.state, &mut out.batch);
+            shard.mark_pending(&self.state, &mut out.batch);
         }
     }
 

@@ -4,7 +4,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use everspan_execution::{self as execution, Transition};
-use everspan_proto::{enums::HistoryEventFilterType, history::History, workflowservice as api};
+use everspan_proto::{
+    enums::HistoryEventFilterType,
+    history::{History, HistoryEvent},
+    workflowservice as api,
+};
 use everspan_storage::Batch;
 use everspan_types::{Error, Result, Time, rpc::Request};
 
@@ -105,7 +109,7 @@ impl Run {
         } else {
             vec![self.event(shard, self.state.info.next_event_id - 1)?]
         };
-        Ok(reply(events, Bytes::new()))
+        Ok(self.history_reply(events, Bytes::new()))
     }
 
     fn page(&self, shard: &Shard, token: Token, limit: usize, wait: bool) -> Result<Reply> {
@@ -117,7 +121,7 @@ impl Run {
         }
         let continues = has_more || (wait && token.is_running);
         let next = if continues { Token { from, ..token }.to_bytes() } else { Bytes::new() };
-        Ok(reply(events, self.bookmark(shard, &Batch::default(), next)?))
+        Ok(self.history_reply(events, self.bookmark(shard, &Batch::default(), next)?))
     }
 
     pub(crate) fn get_history_reverse(
@@ -173,7 +177,7 @@ impl Run {
         self.waiters = rest;
         for mut waiter in ready {
             let reply = if waiter.close_only {
-                Ok(reply(t.events.last().cloned().into_iter().collect(), Bytes::new()))
+                Ok(self.history_reply(t.events.last().cloned().into_iter().collect(), Bytes::new()))
             } else {
                 waiter.token.to = end;
                 waiter.token.is_running = is_running;
@@ -183,7 +187,7 @@ impl Run {
                     let continues = from < end || is_running;
                     let next = Token { from, ..waiter.token };
                     let next = if continues { next.to_bytes() } else { Bytes::new() };
-                    Ok(reply(events, self.bookmark(shard, &out.batch, next)?))
+                    Ok(self.history_reply(events, self.bookmark(shard, &out.batch, next)?))
                 })
             };
             out.effects.push(Effect::Reply(waiter.call, reply));
@@ -199,9 +203,20 @@ impl Run {
         self.waiters = rest;
         for waiter in due {
             let next = if waiter.continues { waiter.token.to_bytes() } else { Bytes::new() };
-            let answer = self.bookmark(shard, &out.batch, next).map(|next| reply(Vec::new(), next));
+            let answer = self
+                .bookmark(shard, &out.batch, next)
+                .map(|next| self.history_reply(Vec::new(), next));
             out.effects.push(Effect::Reply(waiter.call, answer));
         }
+    }
+
+    fn history_reply(&self, events: Vec<HistoryEvent>, next_page_token: Bytes) -> Reply {
+        Reply::GetWorkflowExecutionHistory(Box::new(api::GetWorkflowExecutionHistoryResponse {
+            history: Some(History { events }),
+            next_page_token,
+            propagated_nexus_serialization_context: self.state.nexus_context(),
+            ..Default::default()
+        }))
     }
 }
 
@@ -211,12 +226,4 @@ fn page_limit(requested: i32, shard: &Shard) -> usize {
         Ok(n) if n > 0 => n.min(default),
         _ => default,
     }
-}
-
-fn reply(events: Vec<everspan_proto::history::HistoryEvent>, next_page_token: Bytes) -> Reply {
-    Reply::GetWorkflowExecutionHistory(Box::new(api::GetWorkflowExecutionHistoryResponse {
-        history: Some(History { events }),
-        next_page_token,
-        ..Default::default()
-    }))
 }

@@ -195,6 +195,10 @@ impl Run {
             heartbeat_timeout: Some(convert::proto_duration(activity.heartbeat)),
             retry_policy: Some(activity.retry.to_proto()),
             priority: merge_priority(info.priority.as_ref(), activity.priority.as_ref()),
+            scheduled_event_id: if is_standalone { 0 } else { activity.scheduled_event_id },
+            propagated_nexus_serialization_context: is_standalone
+                .then(|| self.state.nexus_context())
+                .flatten(),
             ..Default::default()
         })
     }

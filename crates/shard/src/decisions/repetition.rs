@@ -171,10 +171,10 @@ impl Run {
         id: CallId,
         request: Request,
     ) -> Outcome {
-        let Request { call, deadline, attempt, .. } = request;
+        let Request { call, deadline, attempt, principal, .. } = request;
         let terminates =
             self.state.is_running() && matches!(call, Call::TerminateWorkflowExecution(_));
-        let mut out = self.handle(shard, now, id, call, deadline);
+        let mut out = shard.on_behalf_of(principal, |shard| self.handle(shard, now, id, call, deadline));
         if let Some(attempt) = attempt
             && terminates
             && !self.state.is_running()
@@ -206,7 +206,8 @@ impl Run {
             return Outcome::reply(id, Ok(reply));
         }
         let started = self.is_created_by(&request.call);
-        let mut out = self.handle(shard, now, id, request.call, request.deadline);
+        let Request { call, deadline, principal, .. } = request;
+        let mut out = shard.on_behalf_of(principal, |shard| self.handle(shard, now, id, call, deadline));
         for effect in &mut out.effects {
             if let Effect::Reply(call, Ok(reply)) = effect
                 && *call == id

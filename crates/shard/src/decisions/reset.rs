@@ -2,7 +2,7 @@
 //! or in that of an earlier run, all in one change.
 
 use everspan_execution::{
-    Ctx,
+    Ctx, PassedPlaces,
     reset::{ResetState, excluded, excludes_all, operations_after},
     state::ResetTo,
 };
@@ -11,12 +11,13 @@ use everspan_proto::{
     history::{History, HistoryEvent, history_event::Attributes},
     workflowservice as api,
 };
-use everspan_types::{Error, Result, RunId, Time, reset_guard};
+use everspan_types::{Error, Result, RunId, Time, concurrency::KnownLimits, reset_guard};
 use prost::Message;
 use uuid::Uuid;
 
 use crate::{
     call::{Reply, named_run::base_of},
+    decisions::permits::limits_unknown,
     outcome::Outcome,
     rows::{history, keys},
     run::Run,
@@ -92,7 +93,12 @@ impl Run {
         let (limits, endpoints) = (shard.limits.clone(), shard.endpoints.clone());
         let retention = shard.retention.of(info.namespace).unwrap_or_default();
         let routing = shard.routing.clone();
-        let ctx = Ctx { now, limits: &limits, retention, endpoints: &endpoints, routing: &routing };
+        let concurrency = &shard.concurrency_limits(info.namespace);
+        let principal = shard.principal.clone();
+        let ctx = Ctx { now, principal: principal.as_deref(), limits: &limits, retention, concurrency, endpoints: &endpoints, routing: &routing };
+        if matches!(concurrency, KnownLimits::Unknown) {
+            return Err(limits_unknown());
+        }
         let (rows, events, bytes) = shard.history_before(base_id, from)?;
         let begun = ResetState::new(ctx, base, new_run, &events, bytes)?;
         let operations = operations_after(r)?;
@@ -107,6 +113,9 @@ impl Run {
         };
 
         let is_of_other_chain = base.info.first_run_id != self.state.info.first_run_id;
+        let places =
+            if is_of_other_chain { PassedPlaces::default() } else { self.state.ancestors_places() };
+        let begun = begun.with_places(self.state.with_own_places(places));
 
         // Nothing fails from here on.
         let to = ResetTo { run_id: new_run, from_event_id: from };
@@ -114,6 +123,7 @@ impl Run {
         if self.state.is_running() {
             self.change(shard, now, out, |turn| {
                 turn.terminate_for_reset(&r.reason, own_to);
+                turn.forget_passed_places();
                 if is_of_other_chain {
                     turn.abandon_starters();
                 }

@@ -50,7 +50,9 @@ impl Shard {
         let (limits, endpoints) = (self.limits.clone(), self.endpoints.clone());
         let retention = self.retention.of(namespace).unwrap_or_default();
         let routing = self.routing.clone();
-        let ctx = Ctx { now, limits: &limits, retention, endpoints: &endpoints, routing: &routing };
+        let concurrency = &self.concurrency_limits(namespace);
+        let principal = self.principal.clone();
+        let ctx = Ctx { now, principal: principal.as_deref(), limits: &limits, retention, concurrency, endpoints: &endpoints, routing: &routing };
         let (state, transition) = begin(ctx);
         let mut run = Run::new(state);
         self.record_start(&run.state, &mut out.batch);

@@ -70,9 +70,18 @@ impl Shard {
             Call::ExecuteMultiOperation(r) => self.start_multi(starting, r),
             Call::CreateSchedule(r) => self.create_schedule(now, id, namespace, new_run, r),
             Call::StartActivityExecution(r) => {
-                Ok(self.start_standalone(now, id, namespace, StandaloneKind::Activity, |ctx| {
-                    activity::start(ctx, namespace, new_run, r)
-                }))
+                let begin = |ctx: Ctx<'_>| activity::start(ctx, namespace, new_run, r);
+                let (mut run, mut out) =
+                    self.start_standalone(now, id, namespace, StandaloneKind::Activity, begin);
+                if r.request_eager_execution {
+                    let mut task = run.start_eagerly(self, now, r, &mut out);
+                    for effect in &mut out.effects {
+                        if let Effect::Reply(_, Ok(Reply::StartActivityExecution(reply))) = effect {
+                            reply.eager_activity_task = task.take();
+                        }
+                    }
+                }
+                Ok((run, out))
             }
             Call::StartNexusOperationExecution(r) => {
                 Ok(self.start_standalone(now, id, namespace, StandaloneKind::Operation, |ctx| {
@@ -98,7 +107,9 @@ impl Shard {
         let (limits, endpoints) = (self.limits.clone(), self.endpoints.clone());
         let retention = self.retention.of(start.namespace).unwrap_or_default();
         let routing = self.routing.clone();
-        let ctx = Ctx { now, limits: &limits, retention, endpoints: &endpoints, routing: &routing };
+        let concurrency = &self.concurrency_limits(start.namespace);
+        let principal = self.principal.clone();
+        let ctx = Ctx { now, principal: principal.as_deref(), limits: &limits, retention, concurrency, endpoints: &endpoints, routing: &routing };
         let (mut state, transition) = execution::start(ctx, start)?;
         state.info.scheduled_by = schedule;
         let mut run = Run::new(state);
@@ -263,8 +274,7 @@ impl Run {
             Ok(())
         })?;
         // The new run's rows come last, which makes it the latest run of its ID.
-        out.batch.ops.extend(started.batch.ops);
-        out.effects.extend(started.effects);
+        out.append_earlier(started);
         Ok((run, out))
     }
 }

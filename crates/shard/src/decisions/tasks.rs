@@ -28,8 +28,24 @@ impl Run {
         task: &TaskRef,
         poller: &Poller,
     ) -> Outcome {
+        let start = |shard: &mut Shard| self.hand_out(shard, now, id, task, poller);
+        shard.on_behalf_of(poller.principal.clone(), start)
+    }
+
+    fn hand_out(
+        &mut self,
+        shard: &mut Shard,
+        now: Time,
+        id: CallId,
+        task: &TaskRef,
+        poller: &Poller,
+    ) -> Outcome {
         let mut out = Outcome::default();
         let mut taking = TaskCx { shard, now, poller, out: &mut out };
+        if let Err(error) = self.require_permits(&mut taking, task) {
+            out.effects.push(Effect::Task(id, Err(error)));
+            return out;
+        }
         let started = match task {
             TaskRef::Workflow { stamp, .. } => {
                 let started = self.start_workflow_task(&mut taking, *stamp);

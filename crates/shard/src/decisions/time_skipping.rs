@@ -43,6 +43,7 @@ impl Run {
             Some(known) if known.has_completed => {
                 return Some(self.fast_forward_reply(Result::FastForwardCompleted, ""));
             }
+            // Not the API's newer result INCOMPLETE: released SDKs would poll again for ever.
             Some(_) if !self.state.is_running() => ENDED,
             Some(_) if !skipping.is_enabled() => DISABLED,
             Some(_) => return None,
@@ -89,7 +90,7 @@ impl Run {
                 workflow_id: info.workflow_id.clone(),
                 call: Call::PollWorkflowExecutionTimeSkipping(Box::new(request)),
                 deadline,
-                attempt: None,
+                attempt: None, principal: None,
             }
         })
     }

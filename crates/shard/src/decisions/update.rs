@@ -65,8 +65,20 @@ impl Run {
         }
         let update_id = request.meta.unwrap_or_default().update_id;
         let until = now + WAIT_MAX;
-        let mut waiter =
-            UpdateWaiter { call: id, until, update_id, stage: wanted, update_call, deadline };
+        let mut waiter = UpdateWaiter {
+            call: id,
+            until,
+            nexus_context: earlier
+                .as_ref()
+                .unwrap_or(self)
+                .state
+                .nexus_context_of_update(&update_id),
+            update_id,
+            stage: wanted,
+            update_call,
+            principal: shard.principal.clone(),
+            deadline,
+        };
         let Some(earlier) = earlier else { return self.wait_for_update(shard, waiter, out) };
         if let UpdateCall::Multi(multi) = &mut waiter.update_call {
             multi.start.run_id = earlier.id().to_string();
@@ -87,6 +99,8 @@ impl Run {
         let waiter = UpdateWaiter {
             call: id,
             until: now + WAIT_MAX,
+            principal: None,
+            nexus_context: self.state.nexus_context_of_update(&update_id),
             update_id,
             stage: stage(r.wait_policy.as_ref()),
             update_call: UpdateCall::Poll,
@@ -152,10 +166,13 @@ impl Run {
         waiter: &UpdateWaiter,
         reached: Result<UpdateProgress>,
     ) -> Result<Reply> {
+        let response = |reached| api::UpdateWorkflowExecutionResponse {
+            propagated_nexus_serialization_context: waiter.nexus_context.clone(),
+            ..self.update_response(&waiter.update_id, reached)
+        };
         match &waiter.update_call {
             UpdateCall::Update(_) => {
-                let response = self.update_response(&waiter.update_id, reached?);
-                Ok(Reply::UpdateWorkflowExecution(Box::new(response)))
+                Ok(Reply::UpdateWorkflowExecution(Box::new(response(reached?))))
             }
             UpdateCall::Poll => {
                 let (stage, outcome) = reached?;
@@ -163,14 +180,13 @@ impl Run {
                     outcome,
                     stage: stage as i32,
                     update_ref: Some(self.update_ref(&waiter.update_id)),
-                    propagated_nexus_serialization_context: None,
+                    propagated_nexus_serialization_context: waiter.nexus_context.clone(),
                 };
                 Ok(Reply::PollWorkflowExecutionUpdate(Box::new(response)))
             }
             UpdateCall::Multi(multi) => {
                 let reached = reached.map_err(|e| multi.update_failed(e))?;
-                let response = self.update_response(&waiter.update_id, reached);
-                Ok(multi_operation::reply(multi.start.clone(), response))
+                Ok(multi_operation::reply(multi.start.clone(), response(reached)))
             }
         }
     }
@@ -186,7 +202,7 @@ impl Run {
             outcome,
             stage: stage as i32,
             link: (stage >= Stage::Accepted).then(Link::default),
-            propagated_nexus_serialization_context: None,
+            propagated_nexus_serialization_context: self.state.nexus_context_of_update(update_id),
         }
     }
 
@@ -245,6 +261,7 @@ impl Run {
             call: Call::ExecuteMultiOperation(multi.request.clone()),
             deadline: waiter.deadline,
             attempt: None,
+            principal: waiter.principal.clone(),
         })
     }
 

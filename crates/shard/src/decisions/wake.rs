@@ -15,7 +15,9 @@ impl Run {
         let mut out = Outcome::default();
         let is_due = |at: Option<Time>| at.is_some_and(|at| at <= now);
         let is_woken = is_due(self.state.info.wake_at);
-        if self.state.schedule.is_some() {
+        if shard.postpones(self.state.info.namespace, now) {
+            // The wake-up row stays.
+        } else if self.state.schedule.is_some() {
             if is_woken {
                 self.wake_schedule(shard, now, &mut out);
             }
@@ -52,6 +54,7 @@ impl Run {
         self.expire_waiters(shard, now, out);
         self.expire_update_waiters(shard, now, out);
         self.expire_sticky_queries(shard, now, out);
+        self.refuse_queries_of_waiter(shard, now, out);
     }
 
     /// Answers all callers that wait for events, updates or changes, as if their time were over.

@@ -35,6 +35,10 @@ impl Shards {
             ShardQuestion::StartBy { offer, poller, sdk } => {
                 self.start_for(offer, Poller { sdk, ..poller }).await
             }
+            ShardQuestion::StartAs { offer, poller, sdk, principal } => {
+                let principal = Some(principal.into());
+                self.start_for(offer, Poller { sdk, principal, ..poller }).await
+            }
             ShardQuestion::Taken { poll } => {
                 wire::to_bytes(&Ok::<_, Error>(self.locally_started_task(&poll)))
             }

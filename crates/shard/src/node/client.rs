@@ -33,7 +33,7 @@ use crate::{
         opening::ReplicaServices,
         started_tasks::StartedTasks,
         turns::call_in_turn,
-        wire::{SentCall, ShardQuestion},
+        wire::ShardQuestion,
     },
     replica::message::{Answer, FromAnswer, Input, ShardRequest},
     routes::{Routes, slot_search::SlotSearch},
@@ -350,11 +350,7 @@ impl Shards {
                 return answer.unwrap_or_else(|_| Err(late()));
             }
             let now = now();
-            let call = SentCall::new(shard, request, now);
-            let question = match attempt {
-                Some(attempt) => ShardQuestion::Attempt(call, attempt),
-                None => ShardQuestion::Call(call),
-            };
+            let question = ShardQuestion::call(shard, request, attempt, now);
             let wait = request.deadline.since(now);
             let reply = routes.request(node, shard, &question, wait);
             let body: Bytes = reply.instrument(remote_span(node)).await?;

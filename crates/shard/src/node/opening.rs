@@ -7,7 +7,7 @@ use everspan_broker::Brokers;
 use everspan_execution::nexus::Endpoints;
 use everspan_replication::{Handle, RowsAt, Trace};
 use everspan_storage::{Store, Table, remove_rows};
-use everspan_types::{Error, Limits, Result, Routing, ShardId};
+use everspan_types::{concurrency::ConcurrencyLookup, Error, Limits, Result, Routing, ShardId};
 use tokio::sync::oneshot;
 use tracing::info;
 
@@ -55,8 +55,12 @@ pub struct ShardOptions {
     pub endpoints: Endpoints,
     /// Which worker versions get which tasks.
     pub routing: Routing,
+    pub archival: crate::shard::archive::ArchivalLookup,
     /// Workflow rules that may pause activities before they start.
     pub rules: WorkflowRules,
+    pub concurrency: ConcurrencyLookup,
+    /// The namespaces whose runs stand still.
+    pub suspensions: crate::shard::suspensions::Suspensions,
     /// Decides whether clients may start executions.
     pub admission: Admission,
     pub tally: Tally,
@@ -169,6 +173,9 @@ impl Shards {
             .with_endpoints(options.endpoints.clone())
             .with_routing(options.routing.clone())
             .with_rules(options.rules.clone())
+            .with_archival(options.archival.clone())
+            .with_concurrency(options.concurrency.clone())
+            .with_suspensions(options.suspensions.clone())
             .with_role(options.role.clone())
             .with_admission(options.admission.clone())
             .with_list_eras(options.list_eras)

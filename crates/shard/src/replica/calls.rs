@@ -18,7 +18,7 @@ use crate::{
         message::{Action, Answer, Driver, ReplicaBug, ReplicaContext, RunInput},
     },
     run_key::RunKey,
-    shard::route::CallRoute,
+    shard::{Shard, route::CallRoute},
     slots::Ownership,
     usage::admission::StartEffect,
 };
@@ -103,7 +103,8 @@ impl<D: Driver> Replica<D> {
 
     fn start(&mut self, at: &ReplicaContext<'_, D>, id: CallId, request: &Request) -> Result<()> {
         self.shard.admission.check(at.now, request.namespace, StartEffect::Another)?;
-        let (run, outcome) = self.shard.start(starting(at, id, request), &request.call)?;
+        let start = |shard: &mut Shard| shard.start(starting(at, id, request), &request.call);
+        let (run, outcome) = self.shard.on_behalf_of(request.principal.clone(), start)?;
         self.submit(at, outcome);
         self.load_run(run);
         Ok(())
@@ -162,6 +163,15 @@ impl<D: Driver> Replica<D> {
             }
             Ownership::Elsewhere(_, shard) => return Err(StartError::Elsewhere(shard)),
         }
+        // The queue of a Nexus task may be of another namespace.
+        let of_queue = offer.queue.namespace;
+        if self.shard.postpones(namespace, at.now)
+            || (of_queue != namespace && self.shard.postpones(of_queue, at.now))
+        {
+            self.rearm(at);
+            // Retries would hold up the tasks of other namespaces in the same queue.
+            return Err(StartError::Stale);
+        }
         let key = RunKey { namespace, workflow_id, run_id: offer.run_id };
         if matches!(offer.task, TaskRef::Query { .. }) && self.runs.find(key).is_none() {
             // The task was only in memory and is gone.
@@ -206,7 +216,6 @@ mod tests {
             message::{Input, ShardRequest},
         },
         rows::keys,
-        shard::Shard,
         slots::{ShardMap, SlotRecord},
     };
 
@@ -260,7 +269,7 @@ mod tests {
             workflow_id: "w".into(),
             call: SignalWorkflowExecutionRequest::default().into_call(),
             deadline: Time::from_millis(9_000),
-            attempt: None,
+            attempt: None, principal: None,
         };
         let actions = replica.handle(&at, Input::Request(ShardRequest::Call(request), ()));
         let answers = actions.into_iter().filter_map(|action| match action {

@@ -20,7 +20,7 @@ use crate::{
         },
     },
     run::Run,
-    shard::Shard,
+    shard::{Shard, suspensions::RESUME_INTERVAL},
     usage::admission::StartEffect,
 };
 
@@ -146,7 +146,15 @@ impl<D: Driver> Replica<D> {
                     execution.bytes = bytes;
                     self.runs.resize(execution.run.id(), execution.number, bytes);
                 }
-                let timer = execution.arm(at.now);
+                let timer = match execution.arm(at.now) {
+                    // The deadline of a speculative task stays in the past while its run stands still.
+                    RunTimer::Set(Duration::ZERO)
+                        if self.shard.suspensions.has(execution.run.state.info.namespace) =>
+                    {
+                        RunTimer::Set(RESUME_INTERVAL)
+                    }
+                    timer => timer,
+                };
                 let is_over = self.leaves_deleted(execution);
                 return self.end_turn(timer, is_over);
             }
@@ -301,8 +309,10 @@ impl<D: Driver> Replica<D> {
     ) -> Option<Outcome> {
         let admitted =
             self.shard.admission.check(at.now, request.namespace, StartEffect::Replacement);
-        let replaced = admitted
-            .and_then(|()| run.replace(&mut self.shard, starting(at, id, request), &request.call));
+        let replace =
+            |shard: &mut Shard| run.replace(shard, starting(at, id, request), &request.call);
+        let replaced =
+            admitted.and_then(|()| self.shard.on_behalf_of(request.principal.clone(), replace));
         match replaced {
             Ok((new, mut outcome)) => {
                 run.release_queries(&self.shard, at.now, &mut outcome);

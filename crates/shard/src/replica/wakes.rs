@@ -29,6 +29,10 @@ impl<D: Driver> Replica<D> {
         if !self.wakes_runs() {
             return;
         }
+        if self.shard.resume_namespaces(at.now) {
+            self.act(Action::Refresh { is_adopted: false });
+            self.offer_soft();
+        }
         let at_once = if at.driver.is_shared() { WAKES_AT_ONCE_SHARED } else { WAKES_AT_ONCE };
         let mut due = match self.shard.take_due(at.now, at_once) {
             Ok(due) => due,
@@ -47,7 +51,7 @@ impl<D: Driver> Replica<D> {
     }
 
     /// Loads a run whose wake-up is due, if it can be woken now.
-    fn load_due(&mut self, at: &ReplicaContext<'_, D>, run: RunId) -> Option<RunHandle> {
+    pub(super) fn load_due(&mut self, at: &ReplicaContext<'_, D>, run: RunId) -> Option<RunHandle> {
         let loaded = match self.shard.load_any(run) {
             Ok(loaded) => loaded?,
             Err(error) => {
@@ -59,6 +63,9 @@ impl<D: Driver> Replica<D> {
         let info = &loaded.state().info;
         if self.shard.ownership(info.namespace, &info.workflow_id) != Ownership::Owned {
             // The run is woken once its slot has moved or stays.
+            return None;
+        }
+        if self.shard.postpones(info.namespace, at.now) {
             return None;
         }
         self.load_run(loaded)

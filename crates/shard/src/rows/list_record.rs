@@ -4,7 +4,7 @@ use bytes::Bytes;
 use everspan_execution::{
     State, schedule,
     standalone::operation,
-    state::{Info, failing, import, pause, problems, versioning},
+    state::{Info, failing, import, pause, priority, permits, problems, versioning},
 };
 use everspan_proto::enums::EventType;
 use everspan_visibility::{Record, Value};
@@ -34,6 +34,29 @@ pub(crate) fn is_outdated(record: &Record, state: &State) -> bool {
         || (state.is_standalone() && is_other_activity(record, &state.info))
         || [failing::ATTRIBUTE, pause::ATTRIBUTE, problems::ATTRIBUTE].into_iter().any(differs)
         || versioning::ATTRIBUTES.into_iter().any(differs)
+        || has_other_priority(record, state)
+}
+
+/// True if the run or its activities wait at other gates than the record shows.
+pub(crate) fn has_other_waits(record: &Record, state: &State) -> bool {
+    record.search_attributes.get(permits::ATTRIBUTE) != waits(state).as_ref()
+}
+
+fn waits(state: &State) -> Option<Value> {
+    let gates = (!state.permits.is_empty()).then(|| state.awaited_gates())?;
+    (!gates.is_empty()).then_some(Value::KeywordList(gates))
+}
+
+fn has_other_priority(record: &Record, state: &State) -> bool {
+    let priority_key = match record.search_attributes.get(priority::PRIORITY_KEY) {
+        Some(Value::Int(key)) => i32::try_from(*key).ok(),
+        _ => None,
+    };
+    let fairness_key = match record.search_attributes.get(priority::FAIRNESS_KEY) {
+        Some(Value::Keyword(key)) => Some(key.as_str()),
+        _ => None,
+    };
+    (priority_key, fairness_key) != state.priority_keys()
 }
 
 /// True if options of a standalone activity changed that lists show.
@@ -66,6 +89,9 @@ pub(crate) fn record(state: &State) -> Record {
     }
     for (name, value) in operation::attributes(state) {
         search_attributes.insert(name.to_owned(), Value::Keyword(value.to_owned()));
+    }
+    if let Some(gates) = waits(state) {
+        search_attributes.insert(permits::ATTRIBUTE.to_owned(), gates);
     }
     // Like the history length, exact once the run is closed.
     let external = &state.external_payloads;

@@ -1,9 +1,9 @@
 //! Calls that wait in memory for something to happen to their run.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use everspan_proto::workflowservice as api;
-use everspan_types::Time;
+use everspan_types::{Principal, Time};
 
 use crate::{
     call::{Call, CallId, multi_operation::MultiOperation},
@@ -38,6 +38,10 @@ pub(crate) struct UpdateWaiter {
     /// An `UpdateWorkflowExecutionLifecycleStage`.
     pub(crate) stage: i32,
     pub(crate) update_call: UpdateCall,
+    /// The caller, in case the call is routed again.
+    pub(crate) principal: Option<Arc<Principal>>,
+    /// The update's Nexus caller. The run forgets it if the workflow rejects the update.
+    pub(crate) nexus_context: Option<everspan_proto::nexus_api::PropagatedSerializationContext>,
     /// When the caller stops waiting.
     pub(crate) deadline: Time,
 }

@@ -9,7 +9,7 @@ use everspan_types::{NamespaceId, Result, RunId, Time};
 
 use crate::{
     rows::keys,
-    shard::{Shard, overdue::OverdueSearch},
+    shard::{Shard, overdue::OverdueSearch, suspensions::SkippedWork},
 };
 
 /// Later wake-ups stay in the store until they are this close.
@@ -29,6 +29,7 @@ pub(crate) struct Wakes {
     /// After a read error: when to read the wake-ups past the horizon again.
     refill_from: Time,
     pub(super) overdue: OverdueSearch,
+    pub(super) skipped: SkippedWork,
 }
 
 impl Shard {
@@ -118,7 +119,8 @@ impl Shard {
     pub fn next_wake(&self) -> Time {
         let refill = (self.wakes.horizon - HORIZON / 2).max(self.wakes.refill_from);
         let first = self.wakes.near.first().map(|(at, _)| *at);
-        first.into_iter().chain(self.wakes.overdue.next_step()).fold(refill, Time::min)
+        let first = first.into_iter().chain(self.wakes.skipped.next_check());
+        first.chain(self.wakes.overdue.next_step()).fold(refill, Time::min)
     }
 
     /// Records that a closed run of a namespace gets its wake-up by the current retention.
@@ -128,7 +130,8 @@ impl Shard {
 
     /// Reads the wake-ups again, for runs that arrived or were skipped.
     pub(crate) fn read_wakes_again(&mut self) {
-        self.wakes = Wakes::default();
+        let skipped = std::mem::take(&mut self.wakes.skipped);
+        self.wakes = Wakes { skipped, ..Wakes::default() };
     }
 }
 

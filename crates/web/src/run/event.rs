@@ -67,8 +67,25 @@ impl<'e> EventText<'e> {
     }
 }
 
+const BY: &str = "by ";
+
 fn by(identity: &str) -> String {
-    if identity.is_empty() { String::new() } else { format!("by {identity}") }
+    if identity.is_empty() { String::new() } else { format!("{BY}{identity}") }
+}
+
+/// An authenticated caller in words: "alice (token)".
+pub(crate) fn principal(kind: &str, name: &str) -> String {
+    match kind {
+        // Their names say what they are.
+        "api-key" | "admin-key" | "" => name.to_owned(),
+        "jwt" => format!("{name} (token)"),
+        _ => format!("{name} ({kind})"),
+    }
+}
+
+/// The authenticated caller that caused an event, in words.
+pub(crate) fn principal_of(event: &HistoryEvent) -> Option<String> {
+    event.principal.as_ref().map(|caller| principal(&caller.r#type, &caller.name))
 }
 
 fn limit(duration: Option<&prost_types::Duration>, words: &str) -> Option<String> {
@@ -120,12 +137,38 @@ pub(crate) fn event_text<'e>(event: &'e HistoryEvent, lanes: &Lanes) -> EventTex
     let Some(attributes) = &event.attributes else {
         return EventText::new("Unknown event", "").extra("of a later release");
     };
-    own_of_run(attributes)
+    let text = own_of_run(attributes)
         .or_else(|| of_activity(event, attributes, lanes))
         .or_else(|| of_child(attributes, lanes))
         .or_else(|| of_operation(attributes, lanes))
         .or_else(|| of_others(attributes))
-        .unwrap_or_else(|| EventText::new("Changed", event.event_type().as_str_name()))
+        .unwrap_or_else(|| EventText::new("Changed", event.event_type().as_str_name()));
+    let Some(caller) = &event.principal else { return text };
+    let caller = principal(&caller.r#type, &caller.name);
+    // The identity is what the caller says about itself, so the principal comes first.
+    match text.extra.strip_prefix(BY).map(|identity| format!("as {identity}")) {
+        Some(identity) => text.extra(by(&caller)).facts([Some(identity)]),
+        None if text.extra.is_empty() && is_by_client(attributes) => text.extra(by(&caller)),
+        None => text.facts([Some(format!("written by a call of {caller}"))]),
+    }
+}
+
+/// True for the events that a client's call is meant to write.
+fn is_by_client(attributes: &Attributes) -> bool {
+    use Attributes as A;
+    match attributes {
+        A::WorkflowTaskFailedEventAttributes(a) => {
+            a.cause() == WorkflowTaskFailedCause::ResetWorkflow
+        }
+        A::WorkflowExecutionStartedEventAttributes(_)
+        | A::WorkflowExecutionSignaledEventAttributes(_)
+        | A::WorkflowExecutionCancelRequestedEventAttributes(_)
+        | A::WorkflowExecutionTerminatedEventAttributes(_)
+        | A::WorkflowExecutionPausedEventAttributes(_)
+        | A::WorkflowExecutionUnpausedEventAttributes(_)
+        | A::WorkflowExecutionOptionsUpdatedEventAttributes(_) => true,
+        _ => false,
+    }
 }
 
 /// What begins, ends or stops the run itself, and its workflow tasks.

@@ -4,13 +4,13 @@ use everspan_proto::{
     activity::{
         ActivityExecutionInfo, ActivityExecutionOutcome, activity_execution_outcome::Value,
     },
-    common::ActivityType,
+    common::{self, ActivityType, ResolvedPrincipal},
     enums::{ActivityExecutionStatus, TimeoutType, WorkflowExecutionStatus as Status},
     failure::{Failure, failure::FailureInfo},
     history::{HistoryEvent, history_event::Attributes},
     workflowservice::{DescribeActivityExecutionRequest, DescribeActivityExecutionResponse},
 };
-use everspan_types::Time;
+use everspan_types::{Principal, Time};
 
 use crate::{
     activity::StandaloneStatus,
@@ -73,6 +73,9 @@ pub fn describe(
     info.header = scheduled.and_then(|a| a.header.clone());
     info.user_metadata = events.first().and_then(|event| event.user_metadata.clone());
     info.links = link::of_history(events);
+    let principal = |event: Option<&HistoryEvent>| event?.principal.clone().map(resolved);
+    info.started_by_principal = principal(events.first());
+    info.closed_by_principal = principal(events.last().filter(|_| !state.is_running()));
     if let Some(activity) = state.the_activity() {
         if request.include_heartbeat_details {
             info.heartbeat_details.clone_from(&activity.heartbeat_details);
@@ -97,6 +100,10 @@ pub fn describe(
     }
 }
 
+fn resolved(principal: common::Principal) -> ResolvedPrincipal {
+    ResolvedPrincipal { r#type: principal.r#type, name_at_write_time: principal.name }
+}
+
 /// The part of the description that does not need the history.
 fn describe_info(state: &State, now: Time) -> ActivityExecutionInfo {
     let i = &state.info;
@@ -107,6 +114,8 @@ fn describe_info(state: &State, now: Time) -> ActivityExecutionInfo {
     let waits = standing == StandaloneStatus::Scheduled;
     let next = Some(a.attempt_scheduled_time).filter(|at| waits && *at > now);
     let ended = a.last_attempt_complete_time.filter(|_| a.attempt > 1);
+    let has_no_attempt = state.is_running() && a.started.is_none();
+    let last_worker = state.activity_workers.last.as_ref().map(Principal::to_proto);
     let completed = (i.status == Status::Completed as i32).then_some(i.close_time).flatten();
     ActivityExecutionInfo {
         activity_id: id_of(&i.workflow_id).to_owned(),
@@ -121,7 +130,7 @@ fn describe_info(state: &State, now: Time) -> ActivityExecutionInfo {
         heartbeat_timeout: Some(proto_duration(a.heartbeat)),
         retry_policy: Some(a.retry.to_proto()),
         last_heartbeat_time: a.last_heartbeat_time.map(Time::to_proto),
-        last_started_time: standalone.last_started.map(Time::to_proto),
+        last_started_time: standalone.last_started.filter(|_| !has_no_attempt).map(Time::to_proto),
         attempt: a.attempt,
         execution_duration: i.close_time.map(|closed| proto_duration(closed.since(i.start_time))),
         schedule_time: Some(i.start_time.to_proto()),
@@ -141,6 +150,9 @@ fn describe_info(state: &State, now: Time) -> ActivityExecutionInfo {
         execution_time: Some(i.execution_time.to_proto()),
         sdk_name: state.worker_sdk.name.clone(),
         sdk_version: state.worker_sdk.version.clone(),
+        propagated_nexus_serialization_context: state.nexus_context(),
+        eager_execution_accepted: state.activity_workers.is_first_eager,
+        last_worker_principal: last_worker.map(resolved),
         ..ActivityExecutionInfo::default()
     }
 }

@@ -68,6 +68,7 @@ pub fn start(
             ..StandaloneActivity::default()
         },
     );
+    state.set_nexus_context(request.propagated_nexus_serialization_context.as_ref());
     let mut turn = Turn::new(&mut state, ctx);
     turn.write_event(HistoryEvent {
         event_time: Some(ctx.now.to_proto()),

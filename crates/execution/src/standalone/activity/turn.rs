@@ -1,10 +1,10 @@
-//! Cancellation and termination of standalone activities by clients.
+//! Eager starts, cancellation and termination of standalone activities by clients.
 
 use everspan_proto::{
     common::{Payload, Payloads},
-    workflowservice::{RequestCancelActivityExecutionRequest, TerminateActivityExecutionRequest},
+    workflowservice::{RequestCancelActivityExecutionRequest, StartActivityExecutionRequest, TerminateActivityExecutionRequest},
 };
-use everspan_types::Result;
+use everspan_types::{Poller, Result};
 
 use crate::{
     activity::StandaloneStatus, standalone_id::SCHEDULED_EVENT_ID, state::standalone::EndRequest,
@@ -12,6 +12,23 @@ use crate::{
 };
 
 impl Turn<'_> {
+    /// Hands the first attempt of a new activity to the caller of its start.
+    ///
+    /// # Errors
+    /// `NOT_FOUND` if a poll could not take it now either.
+    pub fn start_the_activity_eagerly(&mut self, r: &StartActivityExecutionRequest) -> Result<()> {
+        let stamp = self.state.the_activity().ok_or_else(|| self.state.missing())?.stamp;
+        let poller = Poller {
+            identity: r.identity.clone(),
+            request_id: r.request_id.clone(),
+            queue: self.state.info.task_queue.clone(),
+            ..Poller::default()
+        };
+        self.start_activity(SCHEDULED_EVENT_ID, stamp, &poller)?;
+        self.state.activity_workers.is_first_eager = true;
+        Ok(())
+    }
+
     /// Requests cancellation of the activity. It is cancelled at once if no worker has it. The call is
     /// idempotent.
     ///

@@ -63,7 +63,13 @@ pub fn poll(state: &State, last: &HistoryEvent) -> PollNexusOperationExecutionRe
             OperationOutcome::Result(result) => Polled::Result(result),
             OperationOutcome::Failure(failure) => Polled::Failure(*failure),
         }),
-        propagated_nexus_serialization_context: None,
+        propagated_nexus_serialization_context: state.the_operation().map(|o| {
+            everspan_proto::nexus_api::PropagatedSerializationContext {
+                endpoint: o.endpoint.clone(),
+                service: o.service.clone(),
+                operation: o.operation.clone(),
+            }
+        }),
     }
 }
 

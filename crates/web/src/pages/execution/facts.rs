@@ -7,10 +7,11 @@ use maud::{Markup, html};
 
 use super::{Seen, Shown, next_run};
 use crate::{
+    fetch::reader::HistorySource,
     pages::history,
     paths,
     pieces::{payload, text, time},
-    run::{event::event_text, lane::Lanes},
+    run::{event::event_text, lane::Lanes, places},
     visit::Visit,
 };
 
@@ -24,30 +25,32 @@ impl Shown<'_> {
         let last_id = last.map_or(0, |event| event.event_id);
         html! {
             section.facts #facts {
-                div {
-                    header {
-                        h2 { "Input" }
-                        @if let Some(input) = input.filter(|input| !input.is_empty()) {
-                            (text::copy(&payload::whole(input), "input"))
+                @if seen.source != HistorySource::Missing {
+                    div {
+                        header {
+                            h2 { "Input" }
+                            @if let Some(input) = input.filter(|input| !input.is_empty()) {
+                                (text::copy(&payload::whole(input), "input"))
+                            }
+                        }
+                        @match input {
+                            Some(input) if !input.is_empty() => (payload::block(input, Some(&whole(1)))),
+                            _ => pre."data soft" { "None" },
                         }
                     }
-                    @match input {
-                        Some(input) if !input.is_empty() => (payload::block(input, Some(&whole(1)))),
-                        _ => pre."data soft" { "None" },
-                    }
-                }
-                div {
-                    header {
-                        h2 { "Result" }
-                        @if let Some(end) = end.as_ref().filter(|end| !end.data.is_empty()) {
-                            (text::copy(&payload::whole(end.data), "result"))
+                    div {
+                        header {
+                            h2 { "Result" }
+                            @if let Some(end) = end.as_ref().filter(|end| !end.data.is_empty()) {
+                                (text::copy(&payload::whole(end.data), "result"))
+                            }
                         }
-                    }
-                    @match &end {
-                        None => pre."data soft" { "None yet" },
-                        Some(end) if end.failure.is_some() => pre."data" { (end.whole()) },
-                        Some(end) if !end.data.is_empty() => (payload::block(end.data, Some(&whole(last_id)))),
-                        Some(_) => pre."data soft" { "None" },
+                        @match &end {
+                            None => pre."data soft" { "None yet" },
+                            Some(end) if end.failure.is_some() => pre."data" { (end.whole()) },
+                            Some(end) if !end.data.is_empty() => (payload::block(end.data, Some(&whole(last_id)))),
+                            Some(_) => pre."data soft" { "None" },
+                        }
                     }
                 }
                 div {
@@ -73,6 +76,8 @@ impl Shown<'_> {
         };
         if let Some(start) = time::read(info.start_time.as_ref()) {
             let by = started.map(|a| a.identity.as_str()).filter(|by| !by.is_empty());
+            let caller = seen.first.as_ref().and_then(crate::run::event::principal_of);
+            let by = caller.as_deref().or(by);
             add(
                 "Started",
                 html! {
@@ -141,5 +146,5 @@ impl Shown<'_> {
 
 /// True for search attributes that the server and SDKs set for their own use.
 fn is_own(name: &str) -> bool {
-    name.starts_with("Temporal") || matches!(name, "BuildIds" | "BinaryChecksums")
+    name.starts_with("Temporal") || places::is_attribute(name) || matches!(name, "BuildIds" | "BinaryChecksums")
 }

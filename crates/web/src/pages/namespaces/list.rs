@@ -102,6 +102,7 @@ pub(super) struct KnownNamespace {
     pub(super) name: String,
     pub(super) description: String,
     pub(super) is_deprecated: bool,
+    pub(super) is_soft_deleted: bool,
     pub(super) kept: std::time::Duration,
     pub(super) limits: Option<NamespaceLimits>,
 }
@@ -115,6 +116,7 @@ impl KnownNamespace {
         let kept = found.config?.workflow_execution_retention_ttl?;
         Some(Self {
             is_deprecated: info.state() == NamespaceState::Deprecated,
+            is_soft_deleted: info.state() == NamespaceState::SoftDeleted,
             name: info.name,
             description: info.description,
             kept: std::time::Duration::from_secs(u64::try_from(kept.seconds).unwrap_or(0)),
@@ -139,6 +141,9 @@ impl KnownNamespace {
     /// How the namespace is, in one sentence.
     pub(super) fn state(&self) -> (Mark, Tone, &str) {
         match self.reached() {
+            _ if self.is_soft_deleted => {
+                (Mark::Paused, Tone::Wait, "Soft-deleted: nothing runs until it is restored")
+            }
             Some(reached) => (Mark::Stuck, Tone::Wait, reached),
             None if self.is_deprecated => {
                 (Mark::Ended, Tone::Soft, "Deprecated: takes no new executions")

@@ -2,7 +2,7 @@
 
 use actix_web::{HttpResponse, web};
 use everspan_proto::{
-    namespace::NamespaceInfo, operatorservice as operator, workflowservice as api,
+    enums::NamespaceRestoreState, namespace::NamespaceInfo, operatorservice as operator, workflowservice as api,
 };
 use everspan_types::rpc::Needs;
 use maud::{Markup, html};
@@ -31,7 +31,7 @@ pub(super) fn mount(config: &mut web::ServiceConfig) {
         live::show(visit, NamespaceSettings { namespace })
     };
     config.route(&format!("{ROOT}/{{namespace}}/{SETTINGS}"), web::get().to(page));
-    for ending in [NamespaceEnd::Deprecate, NamespaceEnd::Delete] {
+    for ending in NamespaceEnd::ALL {
         let show_form = move |Segments([namespace]): Segments<1>, visit: Visit| async move {
             question(&visit, &namespace, ending, &FieldErrors::default(), "").await
         };
@@ -62,14 +62,19 @@ impl View for NamespaceSettings {
 
     async fn render(&mut self, visit: &Visit) -> Result<Screen, Problem> {
         let name = &self.namespace;
-        let (found, mut limits) = futures::join!(describe(visit, name), limits_of(visit, name));
+        let request =
+            operator::DescribeNamespaceRestoreRequest { namespace: name.clone(), ..Default::default() };
+        let (found, mut limits, restore) =
+            futures::join!(describe(visit, name), limits_of(visit, name), visit.call(&request));
         let (found, limits) = (found?, limits.pop());
         let info = found.namespace_info.clone().unwrap_or_default();
         let known = KnownNamespace::new(found, limits).unwrap_or_default();
+        let archive = super::archive::status_of(visit, name).await.ok();
         let mut parts = Parts::default();
         let main = html! {
             (parts.keep("head", self.head(visit, &known)))
-            (parts.keep("about", about(&info, &known)))
+            (parts.keep("about", about(&info, &known, restore.ok().map(|r| restored(&r, visit)))))
+            @if let Some(archive) = &archive { (parts.keep("archive", super::archive::section(visit, archive))) }
             @if let Some(limits) = &known.limits {
                 section {
                     header {
@@ -98,12 +103,18 @@ impl NamespaceSettings {
                     p class=(tone.class()) { (state) }
                 }
                 @if visit.may(Needs::Admin, Some(name)) {
+                    @if known.is_soft_deleted {
+                        a."button main" href=(settings_of(name, "restore")) { "Restore…" }
+                    }
                     a.button href=(settings_of(name, "change")) { "Change" }
                     details.menu {
                         summary { "More" }
                         ul {
-                            @if !known.is_deprecated {
+                            @if !known.is_deprecated && !known.is_soft_deleted {
                                 li { a href=(settings_of(name, "deprecate")) { "Deprecate…" } }
+                            }
+                            @if !known.is_soft_deleted {
+                                li { a href=(settings_of(name, "soft-delete")) { "Soft-delete…" } }
                             }
                             li { a.fail href=(settings_of(name, "delete")) { "Delete…" } }
                         }
@@ -114,7 +125,22 @@ impl NamespaceSettings {
     }
 }
 
-fn about(info: &NamespaceInfo, known: &KnownNamespace) -> Markup {
+/// The most recent restore in words.
+fn restored(restore: &operator::DescribeNamespaceRestoreResponse, visit: &Visit) -> Markup {
+    let executions = usize::try_from(restore.total_execution_count).unwrap_or(0);
+    html! {
+        @if let Some(at) = time::read(restore.start_time.as_ref()) { (time::moment(at, visit.now)) " " }
+        span.soft {
+            @match restore.state() {
+                NamespaceRestoreState::Completed => { "with " (text::many(executions, "execution")) }
+                NamespaceRestoreState::Failed => { "but soft-deleted again before all shards went on" }
+                _ => { "and waits for all shards to go on" }
+            }
+        }
+    }
+}
+
+fn about(info: &NamespaceInfo, known: &KnownNamespace, restored: Option<Markup>) -> Markup {
     let mut data: Vec<_> = info.data.iter().collect();
     data.sort_unstable();
     html! {
@@ -122,23 +148,39 @@ fn about(info: &NamespaceInfo, known: &KnownNamespace) -> Markup {
             dt { "Closed" } dd { "Executions are kept for " (time::exactly(known.kept)) }
             @if !info.description.is_empty() { dt { "For" } dd { (info.description) } }
             @if !info.owner_email.is_empty() { dt { "Owner" } dd { (info.owner_email) } }
+            @if let Some(restored) = restored { dt { "Restored" } dd { (restored) } }
             dt { "ID" } dd.id { (text::id(&info.id)) (text::copy(&info.id, "ID")) }
             @for (name, value) in data { dt title=(name) { (name) } dd { (value) } }
         }
     }
 }
 
-/// A way to end a namespace.
+/// A way to end a namespace, or to undo that.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum NamespaceEnd {
     Deprecate,
+    SoftDelete,
+    Restore,
     Delete,
 }
 
 impl NamespaceEnd {
+    const ALL: [Self; 4] = [Self::Deprecate, Self::SoftDelete, Self::Restore, Self::Delete];
+
+    fn verb(self) -> &'static str {
+        match self {
+            Self::Deprecate => "Deprecate",
+            Self::SoftDelete => "Soft-delete",
+            Self::Restore => "Restore",
+            Self::Delete => "Delete",
+        }
+    }
+
     fn segment(self) -> &'static str {
         match self {
             Self::Deprecate => "deprecate",
+            Self::SoftDelete => "soft-delete",
+            Self::Restore => "restore",
             Self::Delete => "delete",
         }
     }
@@ -153,30 +195,47 @@ async fn question(
 ) -> HttpResponse {
     let load = async {
         visit.check(Needs::Admin, Some(namespace))?;
-        describe(visit, namespace).await?;
+        let known = KnownNamespace::new(describe(visit, namespace).await?, None).unwrap_or_default();
+        if known.is_soft_deleted {
+            return Ok((known, None));
+        }
         // The question names numbers, so they must be right: executions are counted now.
-        lists::count(visit, ExecutionKind::Workflow, namespace, "").await
+        let counts = lists::count(visit, ExecutionKind::Workflow, namespace, "").await?;
+        Ok::<_, Status>((known, Some(counts)))
     };
-    let counts = match load.await {
-        Ok(counts) => counts,
+    let (known, counts) = match load.await {
+        Ok((known, counts)) => (known, counts.unwrap_or_default()),
         Err(status) => return answer::problem(visit, namespace, status).await,
     };
     let all = usize::try_from(counts.values().sum::<u64>()).unwrap_or(usize::MAX);
     let open = counts.get("Running").copied().unwrap_or(0);
     let settings = settings_of(namespace, "");
     let is_delete = ending == NamespaceEnd::Delete;
-    let title = format!("{} {namespace}?", if is_delete { "Delete" } else { "Deprecate" });
+    let title = format!("{} {namespace}?", ending.verb());
     let question = ChangeQuestion {
         back: html! { p { a.link href=(settings) { (namespace) } } },
         title: &title,
         text: html! {
             @if is_delete {
                 p {
-                    @if all == 0 { "It has no workflows. " } @else {
+                    @if known.is_soft_deleted { "All its workflows are deleted at once, with their histories. " }
+                    @else if all == 0 { "It has no workflows. " } @else {
                         b { (text::many(all, "workflow")) } " with all histories, of which " (text::number(open))
                         " still run, are deleted at once. "
                     }
-                    "Its schedules, batch jobs and API keys go with it. This cannot be undone."
+                    "Its schedules, batch jobs, API keys and archive go with it. This cannot be undone."
+                }
+            } @else if ending == NamespaceEnd::SoftDelete {
+                p {
+                    "It refuses clients and workers. Its workflows, schedules and batch jobs stand still"
+                    @if open > 0 { ", also the " b { (text::many(usize::try_from(open).unwrap_or(usize::MAX), "workflow")) } " under way" }
+                    ". Nothing is deleted, and you can restore it at any time."
+                }
+            } @else if ending == NamespaceEnd::Restore {
+                p {
+                    "It takes calls again, and its executions go on. Timers and timeouts that became due meanwhile \
+                     fire at once. Executions that closed more than " (time::exactly(known.kept)) " ago are deleted: "
+                    a href=(settings_of(namespace, "change")) { "keep them longer" } " first, if you need them."
                 }
             } @else {
                 p {
@@ -193,7 +252,7 @@ async fn question(
             }
         },
         leave: ("Leave it", &settings),
-        button: if is_delete { "Delete" } else { "Deprecate" },
+        button: ending.verb(),
         weight: if is_delete { Weight::Danger } else { Weight::Usual },
     };
     question.answer(visit, namespace, Place::Namespaces).await
@@ -216,6 +275,16 @@ async fn end(
                 namespace: namespace.clone(),
                 ..Default::default()
             };
+            visit.call(&request).await.map(drop)
+        }
+        NamespaceEnd::SoftDelete => {
+            let namespace = namespace.clone();
+            let request = operator::SoftDeleteNamespaceRequest { namespace, ..Default::default() };
+            visit.call(&request).await.map(drop)
+        }
+        NamespaceEnd::Restore => {
+            let namespace = namespace.clone();
+            let request = operator::RestoreNamespaceRequest { namespace, ..Default::default() };
             visit.call(&request).await.map(drop)
         }
         NamespaceEnd::Delete => {

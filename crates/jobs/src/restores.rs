@@ -1,0 +1,65 @@
+//! Completes the restores of soft-deleted namespaces.
+//!
+//! Each shard resumes its executions by itself, soon after its node sees the restore. So this job changes no execution.
+//! It waits until the shards have had time for that, and until each of them has a leader that counts its executions.
+
+use std::{sync::Arc, time::Duration};
+
+use everspan_clock::now;
+use everspan_meta::{MetaHandle, NamespaceRestore};
+use everspan_shard::{RESUME_INTERVAL, Shards};
+use everspan_types::{NamespaceId, Result};
+use everspan_visibility::{Query, count_response};
+use tokio::time::sleep;
+use tracing::info;
+
+/// Interval of the checks for a new leader of the meta group, which may come without a change.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Completes the restores of namespaces.
+#[derive(Debug)]
+pub(crate) struct RestoreRunner {
+    pub(crate) meta: MetaHandle,
+    pub(crate) shards: Shards,
+}
+
+impl RestoreRunner {
+    /// Runs while the server lives. Works only while this node leads the meta group.
+    pub(crate) async fn run(self) {
+        loop {
+            let changed = self.meta.changed();
+            let running = self.running();
+            if running.is_empty() {
+                tokio::select! {
+                    () = changed => {}
+                    () = sleep(POLL_INTERVAL) => {}
+                }
+                continue;
+            }
+            sleep(RESUME_INTERVAL).await;
+            for (namespace, restore) in running {
+                if let Err(error) = self.complete(namespace, restore).await {
+                    info!(%namespace, %error, "the restore of a namespace cannot be completed now");
+                }
+            }
+        }
+    }
+
+    fn running(&self) -> Vec<(NamespaceId, NamespaceRestore)> {
+        if !self.meta.leads_primary() {
+            return Vec::new();
+        }
+        let snapshot = self.meta.snapshot();
+        let all =
+            snapshot.soft_deletions.iter().filter_map(|(id, known)| Some((*id, known.restore?)));
+        all.filter(|(_, restore)| restore.close_time.is_none()).collect()
+    }
+
+    async fn complete(&self, namespace: NamespaceId, restore: NamespaceRestore) -> Result<()> {
+        let counts = self.shards.count(namespace, Arc::new(Query::everything())).await?;
+        let executions = count_response(counts).count.unsigned_abs();
+        self.meta.complete_restore(namespace, restore.id, now(), executions).await?;
+        info!(%namespace, executions, "a namespace was restored");
+        Ok(())
+    }
+}

@@ -1,0 +1,134 @@
+//! Deletes a namespace so that it can be restored, and restores it.
+
+use everspan_storage::Batch;
+use everspan_types::{Error, NamespaceId, Result, Time, encode};
+use serde::{Deserialize, Serialize};
+use uuid::Uuid;
+
+use super::{Meta, Snapshot, VERSION};
+use crate::namespace::{Namespace, NamespaceLifecycle};
+
+/// First bytes of the rows' keys.
+pub(crate) const SOFT_DELETION: &[u8] = b"zs";
+
+/// The record of a namespace that is or was soft-deleted.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SoftDeletion {
+    /// True from the soft deletion to the restore. A final deletion does not end it.
+    pub is_suspended: bool,
+    /// The most recent restore.
+    pub restore: Option<NamespaceRestore>,
+}
+
+/// A restore of a soft-deleted namespace.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NamespaceRestore {
+    pub id: Uuid,
+    pub start_time: Time,
+    /// None while it runs.
+    pub close_time: Option<Time>,
+    /// The executions that all shards have reported. None while it runs, and if it failed.
+    pub executions: Option<u64>,
+}
+
+fn row(namespace: NamespaceId) -> Vec<u8> {
+    [SOFT_DELETION, namespace.0.as_bytes()].concat()
+}
+
+impl Snapshot {
+    /// True if the executions of a namespace stand still.
+    #[must_use]
+    pub fn is_suspended(&self, namespace: NamespaceId) -> bool {
+        self.soft_deletions.get(&namespace).is_some_and(|known| known.is_suspended)
+    }
+}
+
+impl Meta {
+    pub(crate) fn load_soft_deletion(&mut self, (namespace, record): (NamespaceId, SoftDeletion)) {
+        self.snapshot.soft_deletions.insert(namespace, record);
+    }
+
+    fn put_soft_deletion(
+        &mut self,
+        namespace: NamespaceId,
+        record: SoftDeletion,
+        batch: &mut Batch,
+    ) {
+        batch.put(row(namespace), encode(VERSION, &(namespace, &record)));
+        self.load_soft_deletion((namespace, record));
+    }
+
+    fn with_id(&self, id: NamespaceId) -> Result<Namespace> {
+        let known = self.snapshot.by_id.get(&id).map(|known| (**known).clone());
+        known.ok_or_else(|| Error::NamespaceNotFound(id.to_string()))
+    }
+
+    /// Soft-deletes a namespace. A running restore fails. The call is idempotent.
+    ///
+    /// # Errors
+    /// `NOT_FOUND`, `FAILED_PRECONDITION` for a deleted one.
+    pub fn soft_delete(&mut self, id: NamespaceId, now: Time) -> Result<Batch> {
+        let (namespace, mut batch) = (self.with_id(id)?, Batch::default());
+        if namespace.state == NamespaceLifecycle::SoftDeleted {
+            return Ok(batch);
+        }
+        namespace.check(false)?;
+        let mut restore = self.snapshot.soft_deletions.get(&id).and_then(|known| known.restore);
+        if let Some(restore) = &mut restore {
+            restore.close_time.get_or_insert(now.max(restore.start_time));
+        }
+        self.put_soft_deletion(id, SoftDeletion { is_suspended: true, restore }, &mut batch);
+        self.store(Namespace { state: NamespaceLifecycle::SoftDeleted, ..namespace }, &mut batch);
+        Ok(batch)
+    }
+
+    /// Registers a soft-deleted namespace again, and begins the restore `restore_id`. The call is idempotent.
+    ///
+    /// # Errors
+    /// `NOT_FOUND`, `FAILED_PRECONDITION` for a deprecated or deleted one.
+    pub fn restore_namespace(
+        &mut self,
+        id: NamespaceId,
+        restore_id: Uuid,
+        now: Time,
+    ) -> Result<Batch> {
+        let (namespace, mut batch) = (self.with_id(id)?, Batch::default());
+        if namespace.state != NamespaceLifecycle::SoftDeleted {
+            return namespace.check(true).map(|()| batch);
+        }
+        let restore = Some(NamespaceRestore {
+            id: restore_id,
+            start_time: now,
+            close_time: None,
+            executions: None,
+        });
+        self.put_soft_deletion(id, SoftDeletion { is_suspended: false, restore }, &mut batch);
+        self.store(Namespace { state: NamespaceLifecycle::Registered, ..namespace }, &mut batch);
+        Ok(batch)
+    }
+
+    /// Completes a restore. Does nothing if it has ended, or if another one has begun.
+    pub fn complete_restore(
+        &mut self,
+        id: NamespaceId,
+        restore_id: Uuid,
+        now: Time,
+        executions: u64,
+    ) -> Batch {
+        let mut batch = Batch::default();
+        let known = self.snapshot.soft_deletions.get(&id).and_then(|known| known.restore);
+        if let Some(known) = known.filter(|r| r.id == restore_id && r.close_time.is_none()) {
+            let (close_time, executions) = (Some(now.max(known.start_time)), Some(executions));
+            let restore = Some(NamespaceRestore { close_time, executions, ..known });
+            self.put_soft_deletion(id, SoftDeletion { is_suspended: false, restore }, &mut batch);
+        }
+        batch
+    }
+
+    /// Removes the record of a namespace.
+    pub(crate) fn forget_soft_deletion(&mut self, namespace: NamespaceId, batch: &mut Batch) {
+        if self.snapshot.soft_deletions.remove(&namespace).is_some() {
+            batch.delete(row(namespace));
+        }
+    }
+}

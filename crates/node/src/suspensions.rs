@@ -1,0 +1,39 @@
+//! Soft-deleted namespaces, for the shards of this node.
+
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
+
+use everspan_meta::MetaHandle;
+use everspan_peers::Peers;
+use everspan_shard::Suspensions;
+
+/// Longest time for which a node that has just started holds all work back. Shards also work without the meta group.
+const CATCH_UP_MAX: Duration = Duration::from_secs(10);
+/// Delay between two attempts to catch up.
+const AGAIN: Duration = Duration::from_millis(50);
+
+/// Looks up soft-deleted namespaces in the cluster's state. A node of a cluster starts with an older copy of that
+/// state, which may lack a soft deletion. So all namespaces stand still until it has caught up.
+pub(crate) fn suspensions(meta: MetaHandle, peers: &Peers) -> Suspensions {
+    let is_current = Arc::new(AtomicBool::new(peers.is_alone()));
+    if !peers.is_alone() {
+        let (meta, is_current) = (meta.clone(), is_current.clone());
+        tokio::spawn(async move {
+            let catch_up = async {
+                while meta.catch_up().await.is_err() {
+                    tokio::time::sleep(AGAIN).await;
+                }
+            };
+            let _ = tokio::time::timeout(CATCH_UP_MAX, catch_up).await;
+            is_current.store(true, Ordering::Release);
+        });
+    }
+    Suspensions::new(move |namespace| {
+        !is_current.load(Ordering::Acquire) || meta.snapshot().is_suspended(namespace)
+    })
+}
