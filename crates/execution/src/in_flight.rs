@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use everspan_types::Time;
 
-use crate::state::{State, nexus::Phase};
+use crate::state::{State, nexus::Phase, permits::WORKFLOW};
 
 /// How long a task counts as about to start. If it waits longer, it has no worker, and a test expects its
 /// timeouts soon. A workflow task that failed before also counts this long, since SDKs keep such tasks until
@@ -38,10 +38,12 @@ impl InFlightTasks {
             return Self { until: callbacks, ..Self::default() };
         }
         let soon = |since: Time| state.wall_clock(since) + TAKEN_WITHIN;
+        // A waiter's place may be on its way, so its task counts from when it is due.
+        let due = |owner, at| state.admitted_time(owner, at).unwrap_or(state.wall_clock(at));
         let task = state.info.workflow_task.as_ref().and_then(|task| match task.started_time {
             Some(_) if task.attempt == 1 => Some(Time::MAX),
             Some(since) => Some(soon(since)),
-            None => (!state.is_paused()).then(|| soon(task.scheduled_time)),
+            None => (!state.is_paused()).then(|| due(WORKFLOW, task.scheduled_time) + TAKEN_WITHIN),
         });
         let requests =
             state.nexus.values().filter_map(|operation| match operation.request()?.phase {
@@ -56,7 +58,7 @@ impl InFlightTasks {
             if let Some(started) = &activity.started {
                 all.started.insert((*event, started.stamp), queue.clone());
             } else if activity.is_offered() {
-                let since = state.wall_clock(activity.attempt_scheduled_time);
+                let since = due(*event, activity.attempt_scheduled_time);
                 let last = all.offered.entry(queue.clone()).or_default();
                 *last = since.max(*last);
             }

@@ -20,7 +20,7 @@
 //! endings    finish: the last step of a change, and the close of a run
 //! timers     timers: what a run waits for, a file for each kind
 //! features   activity    update    execution_options    nexus    signal    child    pause
-//!            workflow_task    versioning    time_skipping
+//!            workflow_task    versioning    time_skipping    permits
 //! writing    turn: events, tasks for workers, messages to other executions
 //! effects    fold: what events change, a file for each family of events
 //! data       state: what is stored    message: what executions send each other
@@ -49,12 +49,14 @@ mod external;
 mod field_mask;
 mod finish;
 pub mod fold;
+pub mod gate;
 pub mod import;
 mod in_flight;
 pub mod message;
 pub mod nexus;
 mod outcome;
 mod pause;
+mod permits;
 mod proto_serde;
 pub mod requests;
 pub mod reset;
@@ -82,6 +84,7 @@ pub use activity::{
 pub use cron::validate as validate_cron;
 pub use describe::{describe, visibility_status};
 pub use in_flight::{InFlightTasks, TAKEN_WITHIN};
+pub use permits::PassedPlaces;
 pub use responses::WorkflowTaskCompletion;
 pub use start::{Chain, Start, may_repeat, start};
 pub use state::State;

@@ -12,6 +12,7 @@ mod multi_operation;
 mod nexus_operation;
 mod nexus_task;
 mod offers;
+mod permits;
 mod operations;
 mod query;
 mod receive;

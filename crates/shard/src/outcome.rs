@@ -6,6 +6,7 @@ use everspan_types::{Error, Offer, Result, ShardId, StartedTask};
 
 use crate::{
     call::{CallId, Reply, Request, import::ImportProgress},
+    rows::keys,
     run::Run,
 };
 
@@ -48,6 +49,18 @@ impl Outcome {
     #[must_use]
     pub fn reply(call: CallId, reply: Result<Reply>) -> Self {
         Self { effects: vec![Effect::Reply(call, reply)], ..Self::default() }
+    }
+
+    /// Appends the rows and effects of a decision that was made before this one. Both may have posted messages, so
+    /// this one's rows about the shard's mail are the newer.
+    pub(crate) fn append_earlier(&mut self, mut earlier: Outcome) {
+        for key in [keys::SENT, keys::POSTING] {
+            if self.batch.ops.iter().any(|(own, _)| own.as_ref() == key) {
+                earlier.batch.ops.retain(|(other, _)| other.as_ref() != key);
+            }
+        }
+        self.batch.ops.extend(earlier.batch.ops);
+        self.effects.extend(earlier.effects);
     }
 
     /// Refuses a call and changes nothing.

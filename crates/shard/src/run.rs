@@ -110,7 +110,8 @@ impl Run {
             + timers.len()
             + children.len()
             + signal_requests.len()
-            + updates.len();
+            + updates.len()
+            + self.state.permits.len();
         let events = self.recent_events.bytes() + self.largest_events_bytes;
         RUN_BYTES + entries * ENTRY_BYTES + events + self.pages.as_ref().map_or(0, Pages::bytes)
     }
@@ -136,6 +137,7 @@ impl Run {
             .chain(self.describers.iter().map(|d| d.until))
             .chain(self.watchers.iter().map(|w| w.deadline))
             .chain(self.queries.next_deadline())
+            .chain(self.queries_refused_at())
             .chain(self.update_deadline())
             .chain(execution::speculative_deadline(&self.state))
             .min()

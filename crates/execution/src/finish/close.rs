@@ -4,8 +4,9 @@ use everspan_proto::{
     common::{Link, Payloads},
     enums::{EventType, RetryState, WorkflowTaskFailedCause},
     history::{
-        HistoryEvent, WorkflowExecutionTerminatedEventAttributes,
-        WorkflowExecutionTimedOutEventAttributes, history_event::Attributes,
+        HistoryEvent, WorkflowExecutionCanceledEventAttributes,
+        WorkflowExecutionTerminatedEventAttributes, WorkflowExecutionTimedOutEventAttributes,
+        history_event::Attributes,
     },
     workflowservice::TerminateWorkflowExecutionRequest,
 };
@@ -116,6 +117,24 @@ impl Turn<'_> {
                 },
             ),
         );
+    }
+
+    /// Closes a run as canceled if it would have to wait for a place to handle its cancel request. No task of it has
+    /// completed, so it has nothing to clean up.
+    pub(super) fn cancel_waiter(&mut self) {
+        let info = &self.state.info;
+        if info.cancel_requested
+            && info.previous_started_event_id == 0
+            && self.state.is_running()
+            && self.will_wait_for_place()
+        {
+            self.withdraw_all();
+            let attributes = WorkflowExecutionCanceledEventAttributes::default();
+            self.write(
+                EventType::WorkflowExecutionCanceled,
+                Attributes::WorkflowExecutionCanceledEventAttributes(attributes),
+            );
+        }
     }
 
     /// Fails a started workflow task, so that the run can write buffered events and the close.

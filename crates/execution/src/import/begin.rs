@@ -69,6 +69,7 @@ impl Turn<'_> {
             self.repeat_request(event);
         }
         self.offer_imported();
+        self.review_permits();
         if self.state.info.workflow_task.is_none() && needs_workflow_task {
             let is_first = self.state.info.workflow_task_stamp == 0;
             let starts_at = self.state.info.execution_time;

@@ -6,6 +6,7 @@ use super::{
     Activity, AttachedRequest, BufferedEvent, Child, ExternalRequest, Streak, UserTimer,
     callback::{CompletionCallback, Delivery},
     nexus::{Operation, Phase},
+    permits::Permits,
     standalone::StandaloneActivity,
     tracked::Entry,
     update::UpdateRecord,
@@ -23,6 +24,12 @@ impl Entry for Streak {}
 impl Entry for UpdateRecord {
     fn is_unfinished(&self) -> bool {
         !self.is_accepted() || self.is_open()
+    }
+}
+
+impl Entry for Permits {
+    fn is_unfinished(&self) -> bool {
+        self.waiting().is_some()
     }
 }
 

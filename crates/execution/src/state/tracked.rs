@@ -239,6 +239,11 @@ impl<K: Ord + Clone, V: Entry> Tracked<K, V> {
         self.index.iter().flat_map(|index| index.touched.keys()).filter_map(|key| self.get(key))
     }
 
+    /// The keys of the entries that changed or were removed since the last write.
+    pub fn touched(&self) -> impl Iterator<Item = &K> {
+        self.index.iter().flat_map(|index| index.touched.keys())
+    }
+
     /// The unfinished entries, in no particular order. It does not visit the others.
     pub fn unfinished(&self) -> impl Iterator<Item = &V> {
         let candidates = self.index.iter().flat_map(|index| {

@@ -3,7 +3,7 @@
 use everspan_types::{NamespaceId, Poller, Priority, TaskKind, TaskRef};
 
 use super::{Turn, callback_of, nexus::waiting_delivery, nexus_task, waiting_deliveries};
-use crate::state::{Activity, State, WorkflowTask};
+use crate::state::{Activity, State, WorkflowTask, permits::WORKFLOW};
 
 /// A task that waits for a worker. It is one row in the run's shard.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -54,6 +54,11 @@ impl Turn<'_> {
         }
     }
 
+    /// An activity's task, if it waits for a worker.
+    pub(crate) fn waiting_activity(&self, scheduled_event_id: i64) -> Option<PendingTask> {
+        pending_activity(self.state, scheduled_event_id)
+    }
+
     /// Offers an activity to workers.
     pub(crate) fn offer_activity(&mut self, scheduled_event_id: i64) {
         if let Some(task) = pending_activity(self.state, scheduled_event_id) {
@@ -72,21 +77,21 @@ impl Turn<'_> {
 fn pending_activity(state: &State, scheduled_event_id: i64) -> Option<PendingTask> {
     let activity = state.activities.get(&scheduled_event_id)?;
     let waits = activity.is_offered() && state.versioning.transition.is_none();
-    waits.then(|| activity_task(state, activity))
+    waits.then(|| activity_task(state, activity))?
 }
 
 fn pending_workflow_task(state: &State) -> Option<PendingTask> {
     // A closed run keeps its pending tasks so that descriptions can show them, but it offers none.
     let task =
         state.info.workflow_task.as_ref().filter(|t| !t.is_started() && state.is_running())?;
-    Some(workflow_task(state, task))
+    workflow_task(state, task)
 }
 
 /// The run's workflow task, if it waits for a worker and has no row.
 #[must_use]
 pub fn soft_task(state: &State) -> Option<PendingTask> {
     let task = state.info.workflow_task.as_ref()?;
-    (task.is_speculative && !task.is_started()).then(|| workflow_task(state, task))
+    (task.is_speculative && !task.is_started()).then(|| workflow_task(state, task))?
 }
 
 impl State {
@@ -115,37 +120,41 @@ pub fn waiting_tasks(state: &State) -> Vec<PendingTask> {
     let is_settled = state.versioning.transition.is_none();
     let activities =
         state.activities.values().filter(|activity| is_settled && activity.is_offered());
-    let activities = activities.map(|activity| activity_task(state, activity));
+    let activities = activities.filter_map(|activity| activity_task(state, activity));
     let nexus = state.nexus.values().filter_map(|operation| nexus_task(state, operation));
     let own = pending_workflow_task(state).into_iter().chain(activities).chain(nexus);
     own.chain(waiting_deliveries(state)).collect()
 }
 
-fn workflow_task(state: &State, task: &WorkflowTask) -> PendingTask {
-    PendingTask {
+/// None while the workflow waits for a place.
+fn workflow_task(state: &State, task: &WorkflowTask) -> Option<PendingTask> {
+    let since = state.admitted_time(WORKFLOW, task.scheduled_time)?;
+    Some(PendingTask {
         namespace: state.info.namespace,
         kind: TaskKind::Workflow,
         queue: if task.is_sticky { task.queue.clone() } else { state.queue_of(&task.queue, false) },
-        sequence: state.wall_clock(task.scheduled_time).as_nanos(),
+        sequence: since.as_nanos(),
         task: TaskRef::Workflow { scheduled_event_id: task.scheduled_event_id, stamp: task.stamp },
         priority: Priority::of(None, state.info.priority.as_ref()),
         sticky: task.is_sticky,
-    }
+    })
 }
 
-fn activity_task(state: &State, activity: &Activity) -> PendingTask {
-    PendingTask {
+/// None while the activity waits for a place.
+fn activity_task(state: &State, activity: &Activity) -> Option<PendingTask> {
+    let since = state.admitted_time(activity.scheduled_event_id, activity.attempt_scheduled_time)?;
+    Some(PendingTask {
         namespace: state.info.namespace,
         kind: TaskKind::Activity,
         queue: state.queue_of(&activity.task_queue, true),
-        sequence: state.wall_clock(activity.attempt_scheduled_time).as_nanos(),
+        sequence: since.as_nanos(),
         task: TaskRef::Activity {
             scheduled_event_id: activity.scheduled_event_id,
             stamp: activity.stamp,
         },
         priority: Priority::of(activity.priority.as_ref(), state.info.priority.as_ref()),
         sticky: false,
-    }
+    })
 }
 
 /// True if this poll took the task.

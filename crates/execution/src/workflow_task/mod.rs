@@ -20,7 +20,7 @@ pub use self::{
 use self::events::{scheduled_attributes, started_attributes};
 use crate::{
     errors::closed,
-    state::WorkflowTask,
+    state::{WorkflowTask, permits::WORKFLOW},
     turn::{Turn, is_same_poll, start_stamp, took_offer},
     versioning::Upgrade,
 };
@@ -126,6 +126,7 @@ impl Turn<'_> {
         if !self.state.is_running()
             || task.is_started()
             || task.stamp != stamp
+            || self.state.awaited_permit(WORKFLOW).is_some()
             || !self.state.may_take(self.ctx.routing, &task_ref, poller)
         {
             return Err(stale());

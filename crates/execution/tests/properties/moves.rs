@@ -2,11 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use everspan_execution::{State, Turn, describe, import::ImportedRun, state::import::ImportStage};
+use everspan_execution::{
+    Ctx, State, Turn, describe, import::ImportedRun, message::Body, state::import::ImportStage,
+};
 use everspan_proto::{enums::EventType, history::History};
 use prost::Message as _;
 
-use super::{Model, ctx};
+use super::{Gates, Model, ctx};
 
 /// Events that arrive together.
 const PART: usize = 5;
@@ -61,22 +63,31 @@ impl Model {
             token: None,
             activity_tokens: BTreeMap::new(),
             messages: Vec::new(),
+            gates: Gates::new(self.gates.limits.clone()),
         };
-        let mut turn = Turn::new(&mut self.state, ctx(now, &limits));
+        let concurrency = &self.gates.limits.clone();
+        let mut turn = Turn::new(&mut self.state, Ctx { concurrency, ..ctx(now, &limits) });
         turn.begin_import(&unanswered).unwrap();
         let transition = turn.finish();
-        assert!(self.state.is_untouched());
+        assert!(self.state.is_untouched() || transition.closed);
         assert!(matches!(
             self.state.import.as_ref().map(|import| import.stage),
             Some(ImportStage::Begun { .. })
         ));
         self.keep(transition);
 
+        if !self.state.is_running() {
+            // It was canceled before it got a place.
+            return;
+        }
+
         // It may as well go back, and nobody learns of an end.
         let mut returned = self.state.clone();
         let mut turn = Turn::new(&mut returned, ctx(now, &limits));
         turn.return_import().unwrap();
-        let back = turn.finish();
+        let mut back = turn.finish();
+        self.gates.clone().take(&mut back.messages);
+        back.messages.retain(|m| !matches!(m.body, Body::SharePlaces { .. }));
         assert!(!back.closed && back.messages.is_empty() && back.events.is_empty());
         assert!(returned.stands_still());
     }

@@ -98,7 +98,7 @@ impl Model {
                 let config = TimeSkippingConfig {
                     enabled: n > 0,
                     fast_forward_config: (n > 6)
-                        .then(|| FastForwardConfig { id: "f".into(), duration }),
+                        .then(|| FastForwardConfig { id: "f".into(), duration, ..Default::default() }),
                     max_session_skip_count: i32::from(n),
                     ..Default::default()
                 };

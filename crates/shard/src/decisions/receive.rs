@@ -83,6 +83,9 @@ impl Run {
     /// # Errors
     /// If rows cannot be read. Nothing changes then.
     pub fn receive(&mut self, shard: &mut Shard, now: Time, message: &Message) -> Result<Outcome> {
+        if let Some(outcome) = self.receive_about_permits(shard, now, message) {
+            return outcome;
+        }
         if self.state.schedule.is_some() {
             return Ok(self.receive_as_schedule(shard, now, message));
         }
@@ -166,7 +169,11 @@ impl Run {
             | Body::Complete(_)
             | Body::Terminate { .. }
             | Body::EndScheduled { .. }
-            | Body::WatchScheduled { .. } => {}
+            | Body::WatchScheduled { .. }
+            | Body::ToGate { .. }
+            | Body::Grant { .. }
+            | Body::SharePlaces { .. }
+            | Body::ReviewPermits => {}
         }
         if self.received_earlier(shard, now, message)?
             && let Some(answer) = message.done()
@@ -217,8 +224,7 @@ impl Run {
         })?;
         // The new run's rows come last, which makes it the latest run of its ID. The reply comes
         // after them, since messages are numbered in batch order.
-        out.batch.ops.extend(begun.batch.ops);
-        out.effects.extend(begun.effects);
+        out.append_earlier(begun);
         out.runs.push(child);
         shard.post(&message.started(new_run), &mut out);
         Ok(out)

@@ -1,0 +1,132 @@
+//! Places among related runs. A run passes its places on to its successor, and shares them with its descendants. So a
+//! workflow never waits for a place that it holds itself.
+
+use everspan_types::concurrency::KnownLimits;
+
+use crate::{
+    gate::{GateCall, GateId, PermitId, PermitOwner},
+    message::Body,
+    state::{
+        Parent, State,
+        permits::{Permit, Permits, WORKFLOW},
+    },
+    turn::Turn,
+};
+
+/// What a new run gets from the previous run of its workflow ID.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct PassedPlaces {
+    held: Vec<(GateId, PermitId)>,
+    inherited: Vec<GateId>,
+}
+
+impl State {
+    /// The places of the ancestors, for a later run of the same chain.
+    #[must_use]
+    pub fn ancestors_places(&self) -> PassedPlaces {
+        let inherited = self.permits.get(&WORKFLOW).map(|own| own.inherited.clone());
+        PassedPlaces { held: Vec::new(), inherited: inherited.unwrap_or_default() }
+    }
+
+    /// `passed` with the workflow's own places. Call [`Turn::forget_passed_places`] once a successor has them.
+    #[must_use]
+    pub fn with_own_places(&self, passed: PassedPlaces) -> PassedPlaces {
+        let run_id = self.info.run_id;
+        let held =
+            self.held_permits().map(|p| (p.gate.clone(), PermitId { run_id, number: p.number }));
+        PassedPlaces { held: held.collect(), ..passed }
+    }
+
+    /// True if `sender` started this run's chain. `first_run_id` is empty if the sender does not know it yet.
+    #[must_use]
+    pub fn is_child_of(&self, sender: &Parent, first_run_id: &str) -> bool {
+        let is_its_run = |parent: &Parent| match first_run_id {
+            "" => {
+                (parent.run_id, parent.initiated_event_id)
+                    == (sender.run_id, sender.initiated_event_id)
+            }
+            // After a reset, another run is the parent.
+            id => id == self.info.first_run_id.to_string(),
+        };
+        let parent = self.info.parent.as_ref();
+        parent.is_some_and(|parent| parent.workflow_id == sender.workflow_id && is_its_run(parent))
+    }
+
+    /// Only records the ancestors' gates. For an imported run that has not begun: others use [`Turn::inherit_places`].
+    pub fn set_inherited_places(&mut self, gates: &[GateId]) {
+        let own = self.permits.remove(&WORKFLOW).unwrap_or_default();
+        self.permits.insert(WORKFLOW, Permits { inherited: gates.to_vec(), ..own });
+    }
+
+    fn held_permits(&self) -> impl Iterator<Item = &Permit> {
+        let own = self.permits.get(&WORKFLOW).into_iter();
+        own.flat_map(|own| &own.permits).filter(|permit| permit.is_held())
+    }
+}
+
+impl Turn<'_> {
+    /// Drops the workflow's places without a release, because its successor has them. The run closes in this change.
+    pub fn forget_passed_places(&mut self) {
+        if let Some(own) = self.state.permits.get_mut(&WORKFLOW) {
+            own.permits.retain(|permit| !permit.is_held());
+        }
+    }
+
+    /// Takes over places in the first change of a run. Its end releases those that the run does not need.
+    pub(crate) fn take_passed_places(&mut self, passed: PassedPlaces, is_reset: bool) {
+        let PassedPlaces { held, inherited } = passed;
+        let is_reset = is_reset && matches!(self.ctx.concurrency, KnownLimits::Some(_));
+        let is_successor = !held.is_empty();
+        let mut own = Permits { inherited, is_successor, is_reset, ..Permits::default() };
+        let number = Permit::number(self.state.info.transitions, WORKFLOW);
+        // The same change may request a place at one of these gates, with the next number.
+        self.state.info.transitions += i64::from(is_successor);
+        for (gate, before) in held {
+            let info = &self.state.info;
+            let owner = PermitOwner {
+                permit: PermitId { run_id: info.run_id, number },
+                workflow_id: info.workflow_id.clone(),
+                activity_id: None,
+            };
+            own.permits.push(Permit { gate: gate.clone(), number, request: None });
+            self.call_gate(gate, GateCall::Claim { owner, replaces: Some(before) });
+        }
+        if !own.is_empty() {
+            self.state.permits.insert(WORKFLOW, own);
+        }
+    }
+
+    /// Records the gates at which the ancestors now hold places. The workflow gives up its own places there. If it
+    /// loses one, it claims or requests its own.
+    pub fn inherit_places(&mut self, gates: &[GateId]) {
+        self.state.set_inherited_places(gates);
+        self.review_permits();
+    }
+
+    /// Sends children the gates at which this workflow or its ancestors hold places: to all if those changed, and
+    /// otherwise to the new ones. Such a message follows the child's start.
+    pub(super) fn share_places(&mut self) {
+        let state = &*self.state;
+        let Some(own) = state.permits.get(&WORKFLOW).filter(|_| !state.children.is_empty()) else {
+            return;
+        };
+        let held = state.held_permits().map(|permit| &permit.gate);
+        let gates = held.chain(&own.inherited).filter(|_| state.is_running());
+        let gates: Vec<GateId> = gates.cloned().collect();
+        let is_changed = gates != own.shared;
+        if !is_changed && gates.is_empty() {
+            return;
+        }
+        let first = if is_changed { 0 } else { self.first_event_id };
+        let messages = state.children.iter_from(&first).map(|(id, child)| {
+            let body =
+                Body::SharePlaces { gates: gates.clone(), first_run_id: child.run_id.clone() };
+            self.message(&child.workflow_id, *id, body)
+        });
+        let messages: Vec<_> = messages.collect();
+        self.messages.extend(messages);
+        if is_changed && let Some(own) = self.state.permits.get_mut(&WORKFLOW) {
+            own.shared = gates;
+        }
+    }
+}

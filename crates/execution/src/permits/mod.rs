@@ -1,0 +1,188 @@
+//! Permits: the places that a run requests, holds and releases under concurrency limits.
+//!
+//! No feature releases a place itself. The last step of each change, [`Turn::settle_permits`], derives the permits
+//! from the state and sends the difference to the gates. So no way to end can leak a place. A task that waits for a
+//! place has no offer and no row in the backlog.
+
+mod family;
+mod plan;
+
+use std::collections::{BTreeSet, HashSet};
+
+use everspan_types::{TaskRef, Time, concurrency::KnownLimits};
+
+pub use self::family::PassedPlaces;
+
+use self::plan::Plan;
+use crate::{
+    gate::{GateCall, GateId},
+    message::Message,
+    state::{
+        State,
+        permits::{Permit, WORKFLOW},
+    },
+    turn::{PendingTask, TaskChange, Turn},
+};
+
+impl State {
+    /// True if [`Turn::review_permits`] would change something. `now` is by the node's clock.
+    #[must_use]
+    pub fn lacks_permits(&self, limits: &KnownLimits, now: Time) -> bool {
+        self.all_owners().any(|owner| Plan::of(self, limits, owner, now, true).is_some())
+    }
+
+    /// False if the permits of a waiting task may be outdated, so that it must not start before a review.
+    #[must_use]
+    pub fn is_permitted(&self, limits: &KnownLimits, task: &TaskRef, now: Time) -> bool {
+        let owner = match task {
+            TaskRef::Workflow { .. } => WORKFLOW,
+            TaskRef::Activity { scheduled_event_id, .. } => *scheduled_event_id,
+            TaskRef::Query { .. } | TaskRef::Nexus { .. } => return true,
+        };
+        let is_speculative = owner == WORKFLOW
+            && self.info.workflow_task.as_ref().is_some_and(|task| task.is_speculative);
+        match limits {
+            KnownLimits::None => true,
+            _ if plan::has_started(self, owner) => true,
+            KnownLimits::Unknown => false,
+            KnownLimits::Some(all) if is_speculative => plan::gates(self, all, owner).is_empty(),
+            KnownLimits::Some(_) => Plan::of(self, limits, owner, now, false).is_none(),
+        }
+    }
+
+    fn all_owners(&self) -> impl Iterator<Item = i64> {
+        let activities = self.activities.iter().map(|(id, _)| *id);
+        [WORKFLOW].into_iter().chain(activities)
+    }
+}
+
+impl Turn<'_> {
+    /// Checks all permits at the end of this change, not only those of what it touches. What runs already claims the
+    /// places that it lacks.
+    pub fn review_permits(&mut self) {
+        self.is_permit_review = true;
+    }
+
+    /// Records a gate's grant. Does nothing unless that permit waits.
+    pub fn take_grant(&mut self, gate: &GateId, number: u64) {
+        let (owner, now) = (Permit::owner(number), self.wall_clock());
+        let is_granted = |permit: &Permit| permit.number == number && permit.gate == *gate;
+        if !self.state.awaited_permit(owner).is_some_and(is_granted) {
+            return;
+        }
+        self.settle_speculative_workflow_task();
+        if let Some(own) = self.state.permits.get_mut(&owner) {
+            own.permits.iter_mut().for_each(|permit| permit.request = None);
+            own.admitted_time = now;
+        }
+        self.offer_task_of(owner);
+    }
+
+    /// True if no concurrency limit applies to the activity of a scheduled event. Only then may it start eagerly.
+    pub(crate) fn needs_no_place(&self, owner: i64) -> bool {
+        match self.ctx.concurrency {
+            KnownLimits::None => true,
+            KnownLimits::Unknown => false,
+            KnownLimits::Some(limits) => plan::gates(self.state, limits, owner).is_empty(),
+        }
+    }
+
+    /// True if the workflow waits for a place after this change.
+    pub(crate) fn will_wait_for_place(&self) -> bool {
+        match Plan::of(self.state, self.ctx.concurrency, WORKFLOW, self.wall_clock(), false) {
+            Some(plan) => plan.next.waiting().is_some(),
+            None => self.state.awaited_permit(WORKFLOW).is_some(),
+        }
+    }
+
+    /// Requests, claims and releases places, so that the permits fit the state.
+    pub(crate) fn settle_permits(&mut self) {
+        if self.state.permits.is_empty() && !matches!(self.ctx.concurrency, KnownLimits::Some(_)) {
+            return;
+        }
+        let is_running = self.state.is_running();
+        if !is_running {
+            self.share_places();
+        }
+        let (mut outdated, mut moved) = (Vec::new(), Vec::new());
+        for owner in self.changed_owners() {
+            let (limits, now) = (self.ctx.concurrency, self.wall_clock());
+            let Some(Plan { next, calls, .. }) =
+                Plan::of(self.state, limits, owner, now, self.is_permit_review)
+            else {
+                continue;
+            };
+            let before = self.offerable_task(owner);
+            if next.is_empty() {
+                self.state.permits.remove(&owner);
+            } else {
+                self.state.permits.insert(owner, next);
+            }
+            calls.into_iter().for_each(|(gate, call)| self.call_gate(gate, call));
+            // A run that closed has withdrawn its offers.
+            if is_running && self.offerable_task(owner) != before {
+                outdated.extend(before.map(|task| (owner, task)));
+                moved.push(owner);
+            }
+        }
+        self.take_back(outdated);
+        moved.into_iter().for_each(|owner| self.offer_task_of(owner));
+        if is_running {
+            self.share_places();
+        }
+    }
+
+    /// The workflow, and the activities whose permits this change may have outdated.
+    fn changed_owners(&self) -> BTreeSet<i64> {
+        let state = &*self.state;
+        let touched = state.activities.touched().chain(state.permits.touched());
+        let mut owners: BTreeSet<i64> = touched.copied().chain([WORKFLOW]).collect();
+        if self.is_permit_review || !state.is_running() {
+            owners.extend(state.permits.iter().map(|(owner, _)| *owner).chain(state.all_owners()));
+        }
+        owners
+    }
+
+    /// Withdraws offers. Those of this very change leave no trace.
+    fn take_back(&mut self, offers: Vec<(i64, PendingTask)>) {
+        if offers.is_empty() {
+            return;
+        }
+        let mut stored: HashSet<&PendingTask> = offers.iter().map(|(_, task)| task).collect();
+        self.tasks.reverse();
+        self.tasks.retain(|change| match change {
+            TaskChange::Add(task) | TaskChange::Keep(task) => !stored.remove(task),
+            TaskChange::Remove(_) => true,
+        });
+        self.tasks.reverse();
+        for (owner, task) in &offers {
+            if stored.contains(task) {
+                self.tasks.push(TaskChange::Remove(task.clone()));
+            }
+            // A broker may still have the offer, and must not take the next one for a copy of it.
+            let info = &mut self.state.info;
+            if let Some(activity) = self.state.activities.get_mut(owner) {
+                activity.stamp += 1;
+            } else if let Some(task) = &mut info.workflow_task {
+                info.workflow_task_stamp = info.workflow_task_stamp.wrapping_add(1);
+                task.stamp = info.workflow_task_stamp;
+            }
+        }
+    }
+
+    fn offerable_task(&self, owner: i64) -> Option<PendingTask> {
+        match owner {
+            WORKFLOW => self.waiting_workflow_task(),
+            id => self.waiting_activity(id),
+        }
+    }
+
+    fn offer_task_of(&mut self, owner: i64) {
+        self.tasks.extend(self.offerable_task(owner).map(TaskChange::Add));
+    }
+
+    fn call_gate(&mut self, gate: GateId, call: GateCall) {
+        let info = &self.state.info;
+        self.messages.push(Message::to_gate(info.namespace, &info.workflow_id, gate, call));
+    }
+}

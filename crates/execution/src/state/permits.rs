@@ -1,0 +1,150 @@
+//! The places that a run has requested or holds under concurrency limits, and the search attributes that show its
+//! waiters. No event records them.
+
+use std::collections::BTreeSet;
+
+use everspan_proto::common::SearchAttributes;
+use everspan_types::{Priority, Time};
+use serde::{Deserialize, Serialize};
+
+use super::State;
+use crate::{
+    convert::{json_string, keyword_list},
+    gate::GateId,
+};
+
+/// Name of the search attribute with the limits and the gates at which a run or its activities wait.
+pub const ATTRIBUTE: &str = "EverspanWaitsFor";
+/// Name of the attribute in descriptions that has a JSON object for each waiter.
+pub const WAITERS: &str = "EverspanWaiters";
+/// The key of the workflow's own permits in [`State::permits`].
+pub const WORKFLOW: i64 = 0;
+/// Most gates in [`ATTRIBUTE`].
+const GATES_MAX: usize = 50;
+/// Most waiters in [`WAITERS`].
+const WAITERS_MAX: usize = 100;
+/// The low bits of a permit's number are its key in [`State::permits`].
+const OWNER_BITS: u32 = 32;
+
+/// A run's record that it has requested or holds a place.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Permit {
+    pub gate: GateId,
+    /// See [`crate::gate::PermitId::number`].
+    pub number: u64,
+    /// None once it holds the place.
+    pub request: Option<PendingRequest>,
+}
+
+/// A request that its gate has not granted yet.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PendingRequest {
+    pub priority: Priority,
+    /// When the run sent it, by the node's clock.
+    pub time: Time,
+}
+
+/// The permits of a workflow, or of an attempt of an activity.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Permits {
+    /// At most one of them waits.
+    pub permits: Vec<Permit>,
+    /// The attempt of the activity; 0 for a workflow.
+    pub attempt: i32,
+    /// When the last wait ended, by the node's clock. The task waits for a worker only since then.
+    pub admitted_time: Time,
+    /// The gates at which an ancestor holds a place. The workflow runs within those places.
+    pub inherited: Vec<GateId>,
+    /// The gates that the workflow last sent to its children.
+    pub shared: Vec<GateId>,
+    /// True if the previous run passed its places on. They stay during the delay of the first task.
+    pub is_successor: bool,
+    /// True from a reset until a worker starts a task. The run has a history, but waits like a new one.
+    pub is_reset: bool,
+}
+
+impl Permit {
+    /// The number of a permit that the run's change number `transitions` creates for `owner`.
+    pub(crate) fn number(transitions: i64, owner: i64) -> u64 {
+        transitions.unsigned_abs() << OWNER_BITS | owner.unsigned_abs()
+    }
+
+    /// The key in [`State::permits`] of the permit with this number.
+    pub(crate) fn owner(number: u64) -> i64 {
+        i64::from(number as u32)
+    }
+
+    /// True if it holds its place.
+    #[must_use]
+    pub fn is_held(&self) -> bool {
+        self.request.is_none()
+    }
+}
+
+impl Permits {
+    /// The permit that waits, if any.
+    #[must_use]
+    pub fn waiting(&self) -> Option<&Permit> {
+        self.permits.iter().find(|permit| !permit.is_held())
+    }
+
+    /// True if it needs no row.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.permits.is_empty()
+            && self.inherited.is_empty()
+            && self.shared.is_empty()
+            && !self.is_reset
+    }
+}
+
+impl State {
+    /// The permit for which the workflow ([`WORKFLOW`]) or the activity of a scheduled event waits.
+    #[must_use]
+    pub fn awaited_permit(&self, owner: i64) -> Option<&Permit> {
+        self.permits.get(&owner)?.waiting()
+    }
+
+    /// True if the run has this permit, whether it waits or holds its place.
+    #[must_use]
+    pub fn has_permit(&self, gate: &GateId, number: u64) -> bool {
+        let all = self.permits.get(&Permit::owner(number)).map(|own| own.permits.as_slice());
+        all.unwrap_or_default().iter().any(|permit| permit.number == number && permit.gate == *gate)
+    }
+
+    /// Since when a task that is due at `due` waits for a worker, by the node's clock. None while it waits for a place.
+    pub(crate) fn admitted_time(&self, owner: i64, due: Time) -> Option<Time> {
+        let due = self.wall_clock(due);
+        match self.permits.get(&owner) {
+            None => Some(due),
+            Some(own) => own.waiting().is_none().then(|| due.max(own.admitted_time)),
+        }
+    }
+
+    /// The values of [`ATTRIBUTE`]: the number of each limit, and the address of each gate.
+    #[must_use]
+    pub fn awaited_gates(&self) -> Vec<String> {
+        let waiting = self.permits.unfinished().filter_map(Permits::waiting);
+        let gates: BTreeSet<&GateId> = waiting.map(|permit| &permit.gate).collect();
+        let limits: BTreeSet<u64> = gates.iter().map(|gate| gate.limit).collect();
+        let addresses = gates.into_iter().take(GATES_MAX).map(GateId::address);
+        limits.iter().map(u64::to_string).chain(addresses).collect()
+    }
+
+    /// Adds [`ATTRIBUTE`] and [`WAITERS`] to the attributes of a description, if something waits.
+    pub(crate) fn show_waiters(&self, shown: &mut SearchAttributes) {
+        let waiters = self.permits.iter().filter_map(|(owner, own)| {
+            let gate = &own.waiting()?.gate;
+            let activity = self.activities.get(owner);
+            let activity =
+                activity.map(|a| format!(",\"activity\":{}", json_string(&a.activity_id)));
+            let (limit, key, activity) =
+                (gate.limit, json_string(&gate.key), activity.unwrap_or_default());
+            Some(format!("{{\"limit\":{limit},\"key\":{key}{activity}}}"))
+        });
+        let waiters: Vec<String> = waiters.take(WAITERS_MAX).collect();
+        if !waiters.is_empty() {
+            shown.indexed_fields.insert(ATTRIBUTE.to_owned(), keyword_list(&self.awaited_gates()));
+            shown.indexed_fields.insert(WAITERS.to_owned(), keyword_list(&waiters));
+        }
+    }
+}

@@ -1,0 +1,166 @@
+//! Gates for the run. They grant late, also for permits that the run has released meanwhile.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use everspan_execution::{
+    gate::{GateCall, GateId, PermitId},
+    message::{Body, Message},
+    state::permits::WORKFLOW,
+};
+use everspan_types::{
+    NamespaceId, TaskRef, Time,
+    concurrency::{ConcurrencyLimit, ConcurrencyLimits, ConcurrencyScope, KnownLimits, Places},
+};
+use proptest::prelude::*;
+
+use super::{Model, steps::step};
+
+/// The namespace's limits, and what the gates know of the run.
+#[derive(Clone, Debug)]
+pub(crate) struct Gates {
+    pub(crate) limits: KnownLimits,
+    /// True for holders.
+    members: BTreeMap<(GateId, PermitId), bool>,
+    /// Requests whose grants have not arrived, in order.
+    requests: Vec<(GateId, PermitId)>,
+}
+
+impl Gates {
+    pub(crate) fn new(limits: KnownLimits) -> Self {
+        Self { limits, members: BTreeMap::new(), requests: Vec::new() }
+    }
+
+    /// Handles the messages for gates, and leaves the others.
+    pub(crate) fn take(&mut self, messages: &mut Vec<Message>) {
+        for message in messages.extract_if(.., |m| matches!(m.body, Body::ToGate { .. })) {
+            let Body::ToGate { gate, call } = message.body else { continue };
+            match call {
+                GateCall::Request(request) => {
+                    let member = (gate, request.owner.permit);
+                    assert!(!self.requests.contains(&member), "a number is used once");
+                    assert_eq!(self.members.insert(member.clone(), false), None);
+                    self.requests.push(member);
+                }
+                GateCall::Claim { owner, replaces } => {
+                    if let Some(before) = replaces {
+                        assert_eq!(self.members.remove(&(gate.clone(), before)), Some(true));
+                    }
+                    assert_eq!(self.members.insert((gate, owner.permit), true), None);
+                }
+                GateCall::Release(permit) => {
+                    assert!(self.members.remove(&(gate, permit)).is_some(), "released once");
+                }
+            }
+        }
+    }
+}
+
+/// The first `count` of some limits that all apply to the run.
+fn limits(count: usize) -> KnownLimits {
+    let scopes = [
+        ConcurrencyScope::Activities { task_queue: "q".into() },
+        ConcurrencyScope::Workflows { workflow_type: "w".into() },
+        ConcurrencyScope::ActivitiesByFairnessKey { task_queue: "q".into() },
+        ConcurrencyScope::WorkflowsByFairnessKey { workflow_type: None },
+    ];
+    let mut all = ConcurrencyLimits::new(NamespaceId(uuid::Uuid::nil()));
+    for (number, scope) in (1..).zip(scopes).take(count) {
+        all.limits
+            .insert(number, Arc::new(ConcurrencyLimit::new(number, scope, Places::AtMost(1))));
+        all.last_number = number;
+    }
+    KnownLimits::Some(Arc::new(all))
+}
+
+impl Model {
+    /// Since when a task that is due at `due` is offered. None while it waits for a place.
+    pub(crate) fn offered_since(&self, owner: i64, due: Time) -> Option<u64> {
+        let admitted = self.state.permits.get(&owner).map_or(Time::ZERO, |own| own.admitted_time);
+        let since = self.state.wall_clock(due).max(admitted).as_nanos();
+        self.state.awaited_permit(owner).is_none().then_some(since)
+    }
+
+    /// What a shard does before it starts a task.
+    pub(crate) fn require_permits(&mut self, task: &TaskRef) {
+        let is_permitted = |model: &Self| {
+            model.state.is_permitted(&model.gates.limits, task, model.now)
+                || model.state.waiting_task(task).is_none()
+        };
+        if !is_permitted(self) {
+            self.review_permits();
+            assert!(is_permitted(self), "a review settles it");
+        }
+    }
+
+    fn review_permits(&mut self) {
+        self.turn(|turn| {
+            turn.review_permits();
+            Ok(())
+        });
+        assert!(!self.state.lacks_permits(&self.gates.limits, self.now));
+    }
+
+    fn grant(&mut self) {
+        if self.gates.requests.is_empty() {
+            return;
+        }
+        let (gate, permit) = self.gates.requests.remove(0);
+        if let Some(is_held) = self.gates.members.get_mut(&(gate.clone(), permit)) {
+            *is_held = true;
+        }
+        if permit.run_id == self.state.info.run_id {
+            self.turn(|turn| {
+                turn.take_grant(&gate, permit.number);
+                Ok(())
+            });
+        }
+    }
+
+    fn check_permits(&self) {
+        let (state, mut permits) = (&self.state, BTreeMap::new());
+        for (owner, own) in state.permits.iter() {
+            let is_under_way = |id| {
+                state.activities.get(id).is_some_and(|a| a.started.is_some() || a.is_offered())
+            };
+            assert!(state.is_running() && (*owner == WORKFLOW || is_under_way(owner)), "no leak");
+            for permit in &own.permits {
+                let id = PermitId { run_id: state.info.run_id, number: permit.number };
+                permits.insert((permit.gate.clone(), id), permit.is_held());
+            }
+        }
+        assert_eq!(permits, self.gates.members, "permits == what the gates know");
+        let started = state.activities.iter().filter(|(_, a)| a.started.is_some());
+        let started =
+            started.map(|(id, _)| *id).chain(state.started_workflow_task().map(|_| WORKFLOW));
+        for owner in started {
+            assert!(state.awaited_permit(owner).is_none(), "nothing starts while it waits");
+        }
+    }
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { cases: 1_000, failure_persistence: None, ..ProptestConfig::default() })]
+
+    #[test]
+    fn every_life_of_a_run_keeps_permits_and_gates_equal(
+        mut count in 0..=4_usize,
+        steps in prop::collection::vec((step(), 0..40_u8), 1..60),
+    ) {
+        let mut model = Model::with_limits(limits(count));
+        for (step, gates) in steps {
+            match gates {
+                0..=1 => {
+                    count += 1;
+                    model.gates.limits = limits(count);
+                }
+                2 => model.review_permits(),
+                3..=25 => (0..gates % 3 + 1).for_each(|_| model.grant()),
+                _ => {}
+            }
+            model.apply(step);
+            model.check_permits();
+        }
+        model.apply(super::Step::Terminate);
+        prop_assert!(model.gates.members.is_empty());
+    }
+}

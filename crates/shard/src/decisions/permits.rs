@@ -1,0 +1,147 @@
+//! Keeps tasks without a place from workers, and handles the messages about a run's permits.
+
+use std::time::Duration;
+
+use everspan_execution::{
+    Turn,
+    message::{Body, Message},
+    state::permits::WORKFLOW,
+};
+use everspan_types::{
+    Error, Result, TaskRef, Time,
+    concurrency::{KnownLimits, LimitStatus},
+};
+
+use crate::{
+    decisions::tasks::TaskCx,
+    outcome::{Effect, Outcome},
+    run::Run,
+    shard::Shard,
+};
+
+/// How long after a workflow's request for a place its queries wait. A free place comes sooner.
+const QUERY_WAIT: Duration = Duration::from_secs(2);
+
+/// The error while a node's copy of the meta group's state is too old to decide about places.
+pub(crate) fn limits_unknown() -> Error {
+    Error::unavailable("this node has yet to receive the namespace's concurrency limits")
+}
+
+impl Run {
+    /// True if a review of the run's permits would change something.
+    pub(crate) fn lacks_permits(&self, shard: &Shard, now: Time) -> bool {
+        self.state.lacks_permits(&shard.concurrency_limits(self.state.info.namespace), now)
+    }
+
+    /// Refuses to start a task that lacks a place, because the limit is newer than the task. The task then leaves the
+    /// backlog, and requests the place.
+    pub(crate) fn require_permits(
+        &mut self,
+        taking: &mut TaskCx<'_>,
+        task: &TaskRef,
+    ) -> Result<()> {
+        let TaskCx { shard, now, out, .. } = taking;
+        let limits = shard.concurrency_limits(self.state.info.namespace);
+        if self.state.is_permitted(&limits, task, *now) || self.state.waiting_task(task).is_none() {
+            return Ok(());
+        }
+        if matches!(limits, KnownLimits::Unknown) {
+            return Err(limits_unknown());
+        }
+        self.change(shard, *now, out, |turn| {
+            turn.review_permits();
+            Ok(())
+        })?;
+        // The limits may have become unknown since the first lookup.
+        match self.state.waiting_task(task) {
+            Some(_) if !self.state.is_permitted(&limits, task, *now) => Err(limits_unknown()),
+            _ => Ok(()),
+        }
+    }
+
+    /// Handles a message about the run's permits. None for other messages.
+    pub(crate) fn receive_about_permits(
+        &mut self,
+        shard: &mut Shard,
+        now: Time,
+        message: &Message,
+    ) -> Option<Result<Outcome>> {
+        let is_unknown = |shard: &Shard| {
+            matches!(shard.concurrency_limits(message.namespace), KnownLimits::Unknown)
+        };
+        Some(match &message.body {
+            Body::Grant { gate, number } if self.state.has_permit(gate, *number) => {
+                self.change_permits(shard, now, |turn| turn.take_grant(gate, *number))
+            }
+            Body::Grant { .. } => Ok(shard.receive_without_run(message)),
+            // An imported parent may begin before its child.
+            Body::SharePlaces { gates, first_run_id }
+                if self.state.stands_still()
+                    && self.state.info.close_time.is_none()
+                    && self.state.is_child_of(&message.sender, first_run_id) =>
+            {
+                let mut out = Outcome::default();
+                self.state.set_inherited_places(gates);
+                self.record_rows(shard, &mut out);
+                Ok(out)
+            }
+            Body::ReviewPermits | Body::SharePlaces { .. } if !self.state.is_running() => {
+                Ok(Outcome::default())
+            }
+            Body::ReviewPermits | Body::SharePlaces { .. } if is_unknown(shard) => {
+                Err(limits_unknown())
+            }
+            Body::ReviewPermits if self.lacks_permits(shard, now) => {
+                self.change_permits(shard, now, |turn| turn.review_permits())
+            }
+            Body::SharePlaces { gates, first_run_id }
+                if self.state.is_child_of(&message.sender, first_run_id) =>
+            {
+                self.change_permits(shard, now, |turn| turn.inherit_places(gates))
+            }
+            Body::ReviewPermits | Body::SharePlaces { .. } => Ok(Outcome::default()),
+            _ => return None,
+        })
+    }
+
+    fn change_permits(
+        &mut self,
+        shard: &mut Shard,
+        now: Time,
+        change: impl FnOnce(&mut Turn<'_>),
+    ) -> Result<Outcome> {
+        let mut out = Outcome::default();
+        self.change(shard, now, &mut out, |turn| {
+            change(turn);
+            Ok(())
+        })?;
+        Ok(out)
+    }
+
+    /// When the open queries are refused, if the workflow still waits for a place then.
+    pub(crate) fn queries_refused_at(&self) -> Option<Time> {
+        if self.queries.open.is_empty() {
+            return None;
+        }
+        Some(self.state.awaited_permit(WORKFLOW)?.request.as_ref()?.time + QUERY_WAIT)
+    }
+
+    /// Refuses the queries of a workflow that waits for a place. No worker could answer them.
+    pub(crate) fn refuse_queries_of_waiter(&mut self, shard: &Shard, now: Time, out: &mut Outcome) {
+        let is_due = self.queries_refused_at().is_some_and(|at| at <= now);
+        let Some(permit) = self.state.awaited_permit(WORKFLOW).filter(|_| is_due) else { return };
+        let mut text = "Workflow has not begun: it waits for a place".to_owned();
+        if !permit.gate.key.is_empty() {
+            text += &format!(" of {:?}", permit.gate.key);
+        }
+        if let KnownLimits::Some(limits) = shard.concurrency_limits(self.state.info.namespace)
+            && let LimitStatus::Exists(limit) = limits.status(permit.gate.limit)
+        {
+            text += &format!(" under the concurrency limit on {}", limit.scope);
+        }
+        let error = Error::WorkflowNotReady(text + ".");
+        for query in std::mem::take(&mut self.queries.open).into_values() {
+            out.effects.push(Effect::Reply(query.call, Err(error.clone())));
+        }
+    }
+}
