@@ -562,7 +562,7 @@ mod tests {
         let again = meta.renew(now, 4, shard, &[1, 2, 3], &[5]);
         assert!(matches!(again, Err(Error::FailedPrecondition(_))), "another was faster");
         assert_eq!(meta.snapshot.renewed[&shard].nodes, [4]);
-        assert_eq!(meta.snapshot.placements[&shard].before, []);
+        assert!(meta.snapshot.placements[&shard].before.is_empty());
         meta.renew(now, 4, shard, &[4], &[5]).unwrap();
         assert!(meta.snapshot.renewed[&shard].at > now);
     }

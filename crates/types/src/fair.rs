@@ -61,7 +61,7 @@ mod tests {
             let FairShare { kept, cut } = FairShare::of(items.collect(), limit, namespace);
             let count = |of| kept.iter().filter(|item| item.0 == of).count();
             let case = format!("{sizes:?} within {limit}: {kept:?}");
-            assert_eq!(kept.len() + cut.len(), sizes.iter().sum(), "{case}");
+            assert_eq!(kept.len() + cut.len(), sizes.iter().sum::<usize>(), "{case}");
             assert!(kept.len() <= limit || (0..3).all(|of| count(of) <= 1), "{case}");
             assert!(cut.is_empty() || kept.len() + 3 > limit, "{case}");
             for (of, n) in &cut {
