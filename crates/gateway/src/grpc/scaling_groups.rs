@@ -82,6 +82,7 @@ mod tests {
         let scaler = ComputeScaler { r#type: scaler.into(), ..ComputeScaler::default() };
         Group {
             task_queue_types: kinds.iter().map(|kind| *kind as i32).collect(),
+            region_ids: Vec::new(),
             provider: Some(ComputeProvider {
                 r#type: provider.into(),
                 ..ComputeProvider::default()

@@ -423,7 +423,7 @@ impl StartContext<'_> {
             endpoints: Endpoints::new(move |wanted| endpoint(&endpoints, &others, wanted)),
             routing: versions::routing(meta.clone(), peers.clone()),
             rules: rules::rules(meta.clone()),
-            suspensions: crate::suspensions::suspensions(meta.clone(), &peers),
+            suspensions: crate::suspensions::suspensions(meta.clone(), peers),
             archival: archive::lookup(meta.clone()),
             concurrency: meta.concurrency_lookup(),
             role: everspan_placement::known_role(meta.clone()),
