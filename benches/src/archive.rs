@@ -31,11 +31,12 @@ const FIRST_DAY: u64 = 20_454;
 const DAY_NANOS: u64 = 86_400_000_000_000;
 /// Runs of a Parquet file, and of its object of histories.
 const FILE_RUNS: u64 = 50_000;
-/// Entries of a file of the index.
-const INDEX_ENTRIES: usize = 250_000;
+/// Entries of a file of the index, as the server writes it.
+const INDEX_ENTRIES: usize = 32 << 10;
 /// Each level of the index has this many times the entries of the one above.
 const LEVEL_RATIO: usize = 8;
-const LEVELS: u8 = 4;
+/// The server has four levels at ten million runs, and up to three files that it has not merged yet.
+const LEVELS: u8 = 6;
 /// Events of each history, as in an echo.
 const EVENTS: i64 = 11;
 const SAMPLES: u64 = 50;

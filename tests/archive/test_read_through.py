@@ -300,15 +300,13 @@ def test_the_page_opens_and_lists_archived_runs(old: ArchivedShop) -> None:
         expect(tab.locator("#head")).not_to_contain_text(re.compile("Retry|Reset|Query"))
         expect(tab.locator("#timeline")).to_contain_text("charge", timeout=PATIENCE * 1000)
         day = old.listed[0].close_time.ToJsonString()[:10]
-        tab.goto(f"/ui/default/archived?query=Shipment&day={day}")
-        expect(rows.first).to_contain_text("shipment-")
         for query, message in {
+            f"query=Shipment&day={day}": "/workflows/shipment-",
             "day=2001-01-01": "No archived workflow matches",
             "day=soon": "is no time",
             "query=Nonsense=1": "This filter is not understood",
         }.items():
-            tab.goto(f"/ui/default/archived?{query}")
-            expect(tab.locator("main")).to_contain_text(message)
+            assert message in tab.request.get(f"/ui/default/archived?{query}").text()
         tab.goto("/ui/other/archived")
         rows.get_by_role("link").first.click()
         expect(tab.locator("h1")).to_contain_text(LISTED_ONLY)

@@ -55,7 +55,7 @@ pub(crate) fn record(n: u64) -> Record {
 
 pub(crate) fn failure(kind: &str, message: &str) -> Failure {
     let info = ApplicationFailureInfo { r#type: kind.into(), ..Default::default() };
-    let failure_info = Some(FailureInfo::ApplicationFailureInfo(info.into()));
+    let failure_info = Some(FailureInfo::ApplicationFailureInfo(info));
     Failure { message: message.into(), failure_info, ..Default::default() }
 }
 
