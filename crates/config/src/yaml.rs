@@ -17,13 +17,13 @@ type Parsed<T = Value> = Result<T, YamlError>;
 
 /// A line that is not empty, without its comment.
 #[derive(Clone, Copy)]
-struct Line<'a> {
+struct YamlLine<'a> {
     number: usize,
     indent: usize,
     text: &'a str,
 }
 
-impl Line<'_> {
+impl YamlLine<'_> {
     fn error(self) -> YamlError {
         YamlError { line: self.number }
     }
@@ -38,7 +38,7 @@ pub(crate) fn entries(text: &str) -> Parsed<Vec<(String, Parsed)>> {
     let lines = text.lines().zip(1..).filter_map(|(line, number)| {
         let text = without_comment(line).trim();
         let indent = line.len() - line.trim_start().len();
-        (!matches!(text, "" | "---" | "...")).then_some(Line { number, indent, text })
+        (!matches!(text, "" | "---" | "...")).then_some(YamlLine { number, indent, text })
     });
     let lines: Vec<_> = lines.collect();
     match lines.first() {
@@ -64,12 +64,12 @@ fn without_comment(line: &str) -> &str {
     line
 }
 
-fn block(lines: &[Line<'_>], depth: usize) -> Parsed {
+fn block(lines: &[YamlLine<'_>], depth: usize) -> Parsed {
     let Some(&first) = lines.first() else { return Ok(Value::Null) };
     if depth > DEPTH_MAX {
         Err(first.error())
     } else if first.is_item() {
-        let item = |lines: &[Line<'_>]| {
+        let item = |lines: &[YamlLine<'_>]| {
             let is_aligned = lines[0].is_item() && lines[0].indent == first.indent;
             let rest = lines[0].text.get(1..).filter(|_| is_aligned).ok_or(lines[0].error())?;
             block(&continued(lines, rest), depth + 1)
@@ -82,9 +82,9 @@ fn block(lines: &[Line<'_>], depth: usize) -> Parsed {
     }
 }
 
-fn map_entries(lines: &[Line<'_>], depth: usize) -> Parsed<Vec<(String, Parsed)>> {
+fn map_entries(lines: &[YamlLine<'_>], depth: usize) -> Parsed<Vec<(String, Parsed)>> {
     let indent = lines.first().map_or(0, |first| first.indent);
-    let entry = |lines: &[Line<'_>]| {
+    let entry = |lines: &[YamlLine<'_>]| {
         let is_aligned = lines[0].indent == indent && !lines[0].is_item();
         let (key, rest) =
             split_key(lines[0].text).filter(|_| is_aligned).ok_or(lines[0].error())?;
@@ -95,7 +95,7 @@ fn map_entries(lines: &[Line<'_>], depth: usize) -> Parsed<Vec<(String, Parsed)>
         Ok((key.to_owned(), value))
     };
     // A list, and the end of one in brackets, may be as far left as its key.
-    let is_within = |line: &Line<'_>| {
+    let is_within = |line: &YamlLine<'_>| {
         let is_tail = line.is_item() || line.text.starts_with([']', '}']);
         line.indent > indent || line.indent == indent && is_tail
     };
@@ -103,9 +103,9 @@ fn map_entries(lines: &[Line<'_>], depth: usize) -> Parsed<Vec<(String, Parsed)>
 }
 
 /// The lines, with only the end `rest` of the first.
-fn continued<'a>(lines: &[Line<'a>], rest: &'a str) -> Vec<Line<'a>> {
+fn continued<'a>(lines: &[YamlLine<'a>], rest: &'a str) -> Vec<YamlLine<'a>> {
     let (first, text) = (lines[0], rest.trim_start());
-    let first = Line { indent: first.indent + first.text.len() - text.len(), text, ..first };
+    let first = YamlLine { indent: first.indent + first.text.len() - text.len(), text, ..first };
     [first].iter().filter(|line| !line.text.is_empty()).chain(&lines[1..]).copied().collect()
 }
 
@@ -126,7 +126,7 @@ fn split_key(text: &str) -> Option<(&str, &str)> {
 }
 
 /// Reads a scalar, or a value in brackets. It may have several lines, but has at least one.
-fn inline(lines: &[Line<'_>]) -> Parsed {
+fn inline(lines: &[YamlLine<'_>]) -> Parsed {
     let text = lines.iter().map(|line| line.text).collect::<Vec<_>>().join(" ");
     let mut reader = InlineReader(&text);
     let value = reader.value(0).filter(|_| reader.0.trim().is_empty());
