@@ -263,7 +263,7 @@ async def test_workflows_come_back_after_a_wrong_batch(site: Site) -> None:
         await handle("update").signal(Listener.hear, "tea")
         assert await handle("update").get_update_handle("tea").result() == "heard tea"
         await handle("timer").result()
-    for history in (await histories(restored)).values():
+    for history in map(str, (await histories(restored)).values()):
         assert '"orders"' not in history and "NON_DETERMINISTIC" not in history
     assert (await histories(orders), await histories(other)) == before
 
