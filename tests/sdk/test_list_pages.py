@@ -202,7 +202,8 @@ CASES = {
     "GetWorkflowExecutionHistory": HISTORY,
     "GetWorkflowExecutionHistoryReverse": HISTORY,
 }
-# These never have a second page: the server is one cluster, and refuses the others.
+# The server is one cluster, and refuses the old list of deployments. archive/test_read_through.py
+# pages the archive.
 WITHOUT_PAGES = {"ListClusters", "ListArchivedWorkflowExecutions", "ListDeployments"}
 
 

@@ -86,11 +86,16 @@ where
     }
     call_tracking::record_call(R::RPC, request.task_token());
     let refusal = RefusalContext::of(&request, frontend.meta());
+    let live_run = frontend.live_run_name(&request);
     let answer = answer(request).map(|response| match response {
         Ok(response) => Ok(FramedMessage::encode(&response)),
         Err(error) => Err(refusal.explain(error, frontend.meta())),
     });
-    Ok(DecodedCall { waits, about, answer: Box::pin(answer) })
+    let answer = match live_run {
+        Some(run) => frontend.explain_archived(run, Box::pin(answer)),
+        None => Box::pin(answer),
+    };
+    Ok(DecodedCall { waits, about, answer })
 }
 
 /// The answer of a cluster whose role does not let it serve an RPC.

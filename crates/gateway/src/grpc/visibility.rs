@@ -22,7 +22,7 @@ fn custom_type(namespace: &Namespace, name: &str) -> Option<AttributeType> {
 }
 
 /// A run in the API's form. Its search attributes have their registered types, whichever its clients gave.
-fn info(mut record: Record, namespace: &Namespace) -> WorkflowExecutionInfo {
+pub(super) fn info(mut record: Record, namespace: &Namespace) -> WorkflowExecutionInfo {
     for (name, value) in &mut record.search_attributes {
         let other = custom_type(namespace, name).filter(|kind| *kind != value.kind());
         if let Some(registered) = other.and_then(|kind| value.as_kind(kind)) {
@@ -123,16 +123,6 @@ impl Frontend {
         let (executions, next_page_token) =
             self.page(&cx, &namespace, query, r.page_size, &r.next_page_token).await?;
         Ok(api::ScanWorkflowExecutionsResponse { executions, next_page_token })
-    }
-
-    /// There is no archive. Replies like a Temporal server without one.
-    pub(crate) async fn list_archived_workflow_executions(
-        &self,
-        _: CallContext,
-        r: api::ListArchivedWorkflowExecutionsRequest,
-    ) -> Result<api::ListArchivedWorkflowExecutionsResponse> {
-        self.namespace(&r.namespace)?;
-        Err(Error::invalid("Cluster is not configured for visibility archival."))
     }
 
     pub(crate) async fn list_open_workflow_executions(

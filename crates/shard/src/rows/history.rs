@@ -31,26 +31,28 @@ pub(crate) const PAGE_BYTES: usize = 3 << 20;
 
 /// A reader's position in a history.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Token {
-    pub(crate) run_id: RunId,
+pub struct Token {
+    pub run_id: RunId,
     /// The next event to read.
-    pub(crate) from: i64,
+    pub from: i64,
     /// End of the history when reading began. Later events are new.
-    pub(crate) to: i64,
+    pub to: i64,
     /// True if the run was open then.
-    pub(crate) is_running: bool,
+    pub is_running: bool,
 }
 
 impl Token {
-    pub(crate) fn to_bytes(&self) -> Bytes {
+    /// The position as a page token.
+    #[must_use]
+    pub fn to_bytes(&self) -> Bytes {
         encode(1, self).into()
     }
 
-    /// Reads a position, alone or in a [`Bookmark`].
+    /// Reads a position, alone or in a bookmark.
     ///
     /// # Errors
     /// `INVALID_ARGUMENT` if the bytes are not a valid token.
-    pub(crate) fn from_bytes(raw: &[u8]) -> Result<Self> {
+    pub fn from_bytes(raw: &[u8]) -> Result<Self> {
         decode(1, &Bookmark::from_bytes(raw).position)
             .map_err(|_| Error::invalid("Invalid NextPageToken."))
     }
