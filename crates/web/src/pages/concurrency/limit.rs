@@ -163,7 +163,8 @@ impl LimitPage {
                     }
                     p.pages {
                         span {
-                            "Keys in use: " (text::number(usage.key_count)) ". Holders: " (text::number(usage.holder_count))
+                            "Keys in use: " (text::number(usage.key_count))
+                            ". Holders: " (text::number(usage.holder_count))
                             ". Waiters: " (text::number(usage.waiter_count))
                             @if found.is_cut_off { ". The server compared only some keys, so busier ones may exist" }
                         }

@@ -128,7 +128,7 @@ impl LimitList {
                 @if limits.is_empty() {
                     div.note {
                         p { b { "No limit yet" } }
-                        p.soft { "A limit lets only some activities or workflows run at a time, for example three for each customer" }
+                        p.soft { "A limit lets only some activities or workflows run at a time, such as three a customer" }
                     }
                 } @else {
                     table.list {
