@@ -148,15 +148,17 @@ impl Turn<'_> {
         if offers.is_empty() {
             return;
         }
-        let mut stored: HashSet<&PendingTask> = offers.iter().map(|(_, task)| task).collect();
+        let mut earlier: HashSet<&PendingTask> = offers.iter().map(|(_, task)| task).collect();
         self.tasks.reverse();
         self.tasks.retain(|change| match change {
-            TaskChange::Add(task) | TaskChange::Keep(task) => !stored.remove(task),
+            TaskChange::Add(task) => !earlier.remove(task),
+            // An earlier change offered it without a row.
+            TaskChange::Keep(task) => !earlier.contains(task),
             TaskChange::Remove(_) => true,
         });
         self.tasks.reverse();
         for (owner, task) in &offers {
-            if stored.contains(task) {
+            if earlier.contains(task) {
                 self.tasks.push(TaskChange::Remove(task.clone()));
             }
             // A broker may still have the offer, and must not take the next one for a copy of it.
