@@ -185,13 +185,16 @@ fn work_of(state: &State, seen: Time) -> Vec<(WorkId, Work)> {
         };
         ((*id, activity.attempt), work)
     });
+    // No entry has the start of a speculative task, only its completion.
+    let (has_run, is_reset) =
+        (info.previous_started_event_id > 0, info.original_start_time.is_some());
     // A child may run within its parent's place.
     let workflow = (info.parent.is_none() && info.workflow_type == WORKFLOW_TYPE).then(|| Work {
         task_queue: None,
         fairness_key: Priority::of(None, info.priority.as_ref()).fairness_key,
         seen,
-        is_running: state.started_workflow_task().is_some(),
-        needs_grant: info.first_run_id == info.run_id && info.original_start_time.is_none(),
+        is_running: state.started_workflow_task().is_some() || (has_run && !is_reset),
+        needs_grant: info.first_run_id == info.run_id && !is_reset && !has_run,
     });
     activities.chain(workflow.map(|work| ((0, 0), work))).collect()
 }

@@ -3,8 +3,11 @@
 
 use std::sync::Arc;
 
-use everspan_execution::message::Message;
-use everspan_types::{Error, NamespaceId, Result, Time, concurrency::ConcurrencyLimits};
+use everspan_execution::{State, message::Message};
+use everspan_types::{
+    Error, NamespaceId, Result, Time,
+    concurrency::{ConcurrencyLimits, KnownLimits},
+};
 use everspan_visibility::{Cursor, Query};
 use tracing::error;
 
@@ -30,6 +33,14 @@ enum ReviewStage {
     ReachingRuns(u64),
     /// The messages up to this sequence must reach the gates.
     ReachingGates(u64),
+}
+
+/// True if a review may change a run's permits. `stored` lacks a speculative task, by which an update may just be
+/// beginning a workflow ahead of its delay.
+fn needs_review(stored: &State, limits: &KnownLimits, now: Time) -> bool {
+    let may_be_beginning =
+        stored.info.first_task_at.is_some() && stored.info.previous_started_event_id == 0;
+    may_be_beginning || stored.lacks_permits(limits, now)
 }
 
 impl Shard {
@@ -90,7 +101,7 @@ impl Shard {
         for record in open.clone() {
             match self.load_any(record.run_id) {
                 Ok(run)
-                    if run.as_ref().is_some_and(|run| run.state.lacks_permits(&limits, now)) =>
+                    if run.as_ref().is_some_and(|run| needs_review(&run.state, &limits, now)) =>
                 {
                     due.push(Message::review_permits(
                         namespace,
