@@ -14,7 +14,9 @@ use everspan_client::{
     connect::{ConnectError, NodeArgs},
     terminal::{escape, is_unsafe},
 };
-use everspan_sql::{CsvWriter, Database, JsonWriter, Plan, RowWriter, SqlError, TableRead, Value};
+use everspan_sql::{
+    CsvWriter, Database, JsonWriter, ResultValue, RowWriter, SqlError, StatementPlan, TableRead,
+};
 
 use table::TableWriter;
 
@@ -145,7 +147,11 @@ fn remark(text: &str) {
     let _ = writeln!(io::stderr(), "{text}");
 }
 
-fn explain(args: &SqlArgs, plan: &Plan, writer: &mut dyn RowWriter) -> Result<(), SqlError> {
+fn explain(
+    args: &SqlArgs,
+    plan: &StatementPlan,
+    writer: &mut dyn RowWriter,
+) -> Result<(), SqlError> {
     let row = |read: &TableRead| {
         let columns: Vec<&str> = read.columns.iter().map(|column| column.name).collect();
         [read.table.name().to_owned(), columns.join(", "), args.filter(read).replace("\n)", ")")]
@@ -161,7 +167,7 @@ fn write_texts<const N: usize>(
 ) -> Result<(), SqlError> {
     writer.begin(&columns.map(str::to_owned))?;
     for row in rows {
-        writer.row(&row.each_ref().map(|text| Value::Text(text.as_ref().into())))?;
+        writer.row(&row.each_ref().map(|text| ResultValue::Text(text.as_ref().into())))?;
     }
     Ok(writer.end()?)
 }

@@ -11,7 +11,7 @@ use rusqlite::Connection;
 use crate::{
     selects::TableUse,
     time,
-    tokens::{Token, TokenKind, enclosed, outermost, split, split_at},
+    tokens::{SqlToken, TokenKind, enclosed, outermost, split, split_at},
 };
 
 /// Deepest nesting of conditions that is looked at.
@@ -97,7 +97,7 @@ fn all(filters: impl IntoIterator<Item = Option<String>>) -> Option<String> {
 }
 
 /// The operands of the outermost OR or AND. `None` if they are not certain.
-fn operands<'t>(tokens: &'t [Token], operator: &str) -> Option<Vec<&'t [Token]>> {
+fn operands<'t>(tokens: &'t [SqlToken], operator: &str) -> Option<Vec<&'t [SqlToken]>> {
     let (mut positions, mut open_cases, mut open_betweens) = (Vec::new(), 0usize, 0);
     for (at, token) in outermost(tokens) {
         if token.is("case") {
@@ -136,7 +136,7 @@ impl FilterBuilder<'_> {
         self.condition(self.used.condition, false, 0)
     }
 
-    fn condition(&mut self, tokens: &[Token], is_negated: bool, depth: usize) -> Option<String> {
+    fn condition(&mut self, tokens: &[SqlToken], is_negated: bool, depth: usize) -> Option<String> {
         if depth > DEPTH_MAX || tokens.first()?.is_any(&["select", "with", "values"]) {
             return None;
         }
@@ -154,7 +154,7 @@ impl FilterBuilder<'_> {
         }
     }
 
-    fn predicate(&mut self, tokens: &[Token], is_negated: bool) -> Option<String> {
+    fn predicate(&mut self, tokens: &[SqlToken], is_negated: bool) -> Option<String> {
         const OPERATORS: [&str; 13] =
             ["=", "==", "!=", "<>", "<", "<=", ">", ">=", "not", "in", "between", "is", "glob"];
         let (at, operator) = outermost(tokens).find(|(_, token)| token.is_any(&OPERATORS))?;
@@ -189,7 +189,7 @@ impl FilterBuilder<'_> {
 
     fn comparison(
         &mut self,
-        (left, operator, right): (&[Token], &str, &[Token]),
+        (left, operator, right): (&[SqlToken], &str, &[SqlToken]),
         is_negated: bool,
     ) -> Option<String> {
         let row = |operator: &str| COMPARISONS.into_iter().find(|row| row.0 == operator);
@@ -200,7 +200,7 @@ impl FilterBuilder<'_> {
         }
     }
 
-    fn among(&mut self, left: &[Token], list: &[Token], is_negated: bool) -> Option<String> {
+    fn among(&mut self, left: &[SqlToken], list: &[SqlToken], is_negated: bool) -> Option<String> {
         let (field, list) = (self.field(left)?, split(enclosed(list)?, &[","]));
         let values: Vec<String> =
             list.iter().map(|one| self.constant(one)).collect::<Option<_>>()?;
@@ -209,7 +209,7 @@ impl FilterBuilder<'_> {
         Some(format!("{name} {}IN ({})", if is_negated { "NOT " } else { "" }, values.join(", ")))
     }
 
-    fn is_null(&self, left: &[Token], is_negated: bool) -> Option<String> {
+    fn is_null(&self, left: &[SqlToken], is_negated: bool) -> Option<String> {
         let FilterField::Time(name @ "CloseTime") = self.field(left)? else { return None };
         match is_negated {
             true => Some(format!("{name} IS NOT NULL")),
@@ -218,7 +218,7 @@ impl FilterBuilder<'_> {
     }
 
     /// The field, if the tokens are a column of this use of the table, or its day.
-    fn field(&self, tokens: &[Token]) -> Option<FilterField> {
+    fn field(&self, tokens: &[SqlToken]) -> Option<FilterField> {
         let column = match tokens {
             [column] => column,
             [table, dot, column] if dot.is(".") && table.name() == Some(self.used.alias) => column,
@@ -233,8 +233,8 @@ impl FilterBuilder<'_> {
     }
 
     /// The value, if the tokens are an expression without columns that gives a text.
-    fn constant(&mut self, tokens: &[Token]) -> Option<String> {
-        let is_constant = |(at, token): (usize, &Token)| {
+    fn constant(&mut self, tokens: &[SqlToken]) -> Option<String> {
+        let is_constant = |(at, token): (usize, &SqlToken)| {
             matches!(token.kind, TokenKind::Text | TokenKind::Number)
                 || token.is_any(&IN_CONSTANTS)
                 || (token.is_any(&FUNCTIONS) && tokens.get(at + 1).is_some_and(|next| next.is("(")))

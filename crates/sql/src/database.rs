@@ -11,8 +11,8 @@ use rusqlite::{
 };
 
 use crate::{
-    Plan, RowWriter, SqlError, TableRead, Value, percentile, plan::ReportedColumns, schema, time,
-    tokens::tokens,
+    ResultValue, RowWriter, SqlError, StatementPlan, TableRead, percentile, plan::ReportedColumns,
+    schema, time, tokens::tokens,
 };
 
 /// SQLite keeps 64 MiB in memory. Nothing needs to survive a crash. The last statement makes SQLite declare its
@@ -80,7 +80,7 @@ impl Database {
     ///
     /// # Errors
     /// If it is not one valid SELECT.
-    pub fn plan(&mut self, statement: &str) -> Result<Plan, SqlError> {
+    pub fn plan(&mut self, statement: &str) -> Result<StatementPlan, SqlError> {
         let tokens = tokens(statement);
         if statement.contains('\0') {
             return Err(SqlError::Statement("the statement has a NUL character".into()));
@@ -92,7 +92,7 @@ impl Database {
             let prepared = prepare(connection, statement)?;
             Ok(prepared.column_names().map(str::to_owned).collect())
         })?;
-        Ok(Plan::new(&self.connection, (statement, &tokens), columns, &reported))
+        Ok(StatementPlan::new(&self.connection, (statement, &tokens), columns, &reported))
     }
 
     /// Adds these rows of a page that has the columns of `read`.
@@ -139,7 +139,11 @@ impl Database {
     ///
     /// # Errors
     /// If the statement or the writer fails. The writer may have rows by then.
-    pub fn run(&mut self, plan: &Plan, writer: &mut dyn RowWriter) -> Result<(), SqlError> {
+    pub fn run(
+        &mut self,
+        plan: &StatementPlan,
+        writer: &mut dyn RowWriter,
+    ) -> Result<(), SqlError> {
         self.read_only(|connection| {
             let mut prepared = prepare(connection, &plan.statement)?;
             let mut rows = prepared.raw_query();
@@ -147,7 +151,8 @@ impl Database {
             let mut next = rows.next().map_err(SqlError::of_statement)?;
             writer.begin(&plan.columns)?;
             while let Some(row) = next {
-                let values = (0..plan.columns.len()).map(|at| row.get_ref(at).map(Value::from));
+                let values =
+                    (0..plan.columns.len()).map(|at| row.get_ref(at).map(ResultValue::from));
                 writer.row(&values.collect::<Result<Vec<_>, _>>()?)?;
                 next = rows.next().map_err(SqlError::of_statement)?;
             }

@@ -4,9 +4,8 @@
 //! as CSV or JSON. What may not: connections and terminals.
 //!
 //! ```text
-//! statement ─ Database::plan ─▶ Plan: tables, columns, list filters ─▶ (the caller requests the pages)
-//!                                                                              │
-//! rows ◀─ Database::run ◀─ temporary database ◀─ Database::insert ◀────────────┘
+//! statement ─ Database::plan ─▶ StatementPlan: tables, columns, list filters
+//! pages that the caller requests ─ Database::insert ─▶ temporary database ─ Database::run ─▶ RowWriter
 //! ```
 //!
 //! Architecture invariant: a list filter only leaves out rows that cannot change the result. SQLite checks every
@@ -25,6 +24,6 @@ mod tokens;
 
 pub use database::Database;
 pub use error::SqlError;
-pub use output::{CsvWriter, JsonWriter, RowWriter, Value, display};
-pub use plan::{Plan, TableRead};
+pub use output::{CsvWriter, JsonWriter, ResultValue, RowWriter, display};
+pub use plan::{StatementPlan, TableRead};
 pub use schema::schema;

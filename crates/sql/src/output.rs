@@ -12,14 +12,14 @@ const FORMULA_STARTS: [char; 8] = ['=', '+', '-', '@', '＝', '＋', '－', '＠
 
 /// A value of a result. Bytes come as text, in hexadecimal.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Value<'v> {
+pub enum ResultValue<'v> {
     Null,
     Integer(i64),
     Real(f64),
     Text(Cow<'v, str>),
 }
 
-impl<'v> From<ValueRef<'v>> for Value<'v> {
+impl<'v> From<ValueRef<'v>> for ResultValue<'v> {
     fn from(value: ValueRef<'v>) -> Self {
         match value {
             ValueRef::Null => Self::Null,
@@ -38,7 +38,7 @@ pub trait RowWriter {
     /// Takes the names of the columns.
     fn begin(&mut self, columns: &[String]) -> io::Result<()>;
     /// Takes a row.
-    fn row(&mut self, values: &[Value<'_>]) -> io::Result<()>;
+    fn row(&mut self, values: &[ResultValue<'_>]) -> io::Result<()>;
     /// Ends the result.
     fn end(&mut self) -> io::Result<()>;
 }
@@ -50,17 +50,17 @@ fn real(number: f64) -> String {
 
 /// A value for people. Numbers have six decimal places at most.
 #[must_use]
-pub fn display(value: &Value<'_>) -> String {
+pub fn display(value: &ResultValue<'_>) -> String {
     match value {
-        Value::Null => "NULL".into(),
-        Value::Integer(number) => number.to_string(),
-        Value::Real(number) if (1e-6..1e9).contains(&number.abs()) => {
+        ResultValue::Null => "NULL".into(),
+        ResultValue::Integer(number) => number.to_string(),
+        ResultValue::Real(number) if (1e-6..1e9).contains(&number.abs()) => {
             let text = format!("{number:.6}");
             let text = text.trim_end_matches('0');
             format!("{text}{}", if text.ends_with('.') { "0" } else { "" })
         }
-        Value::Real(number) => real(*number),
-        Value::Text(text) => text.as_ref().into(),
+        ResultValue::Real(number) => real(*number),
+        ResultValue::Text(text) => text.as_ref().into(),
     }
 }
 
@@ -82,19 +82,19 @@ impl CsvWriter<'_> {
 
 impl RowWriter for CsvWriter<'_> {
     fn begin(&mut self, columns: &[String]) -> io::Result<()> {
-        self.row(&columns.iter().map(|name| Value::Text(name.into())).collect::<Vec<_>>())
+        self.row(&columns.iter().map(|name| ResultValue::Text(name.into())).collect::<Vec<_>>())
     }
 
-    fn row(&mut self, values: &[Value<'_>]) -> io::Result<()> {
+    fn row(&mut self, values: &[ResultValue<'_>]) -> io::Result<()> {
         for (at, value) in values.iter().enumerate() {
             self.out.write_all(if at == 0 { b"" } else { b"," })?;
             match value {
                 // Readers skip an empty line.
-                Value::Null if values.len() == 1 => self.text(""),
-                Value::Null => Ok(()),
-                Value::Integer(number) => write!(self.out, "{number}"),
-                Value::Real(number) => self.out.write_all(real(*number).as_bytes()),
-                Value::Text(text) => self.text(text),
+                ResultValue::Null if values.len() == 1 => self.text(""),
+                ResultValue::Null => Ok(()),
+                ResultValue::Integer(number) => write!(self.out, "{number}"),
+                ResultValue::Real(number) => self.out.write_all(real(*number).as_bytes()),
+                ResultValue::Text(text) => self.text(text),
             }?;
         }
         self.out.write_all(b"\n")
@@ -155,15 +155,15 @@ impl RowWriter for JsonWriter<'_> {
         self.out.write_all(b"[")
     }
 
-    fn row(&mut self, values: &[Value<'_>]) -> io::Result<()> {
+    fn row(&mut self, values: &[ResultValue<'_>]) -> io::Result<()> {
         self.out.write_all(if self.has_rows { b",\n  {" } else { b"\n  {" })?;
         self.has_rows = true;
         for (at, (key, value)) in self.keys.iter().zip(values).enumerate() {
             let value = match value {
-                Value::Null => "null".into(),
-                Value::Integer(number) => number.to_string(),
-                Value::Real(number) => real(*number),
-                Value::Text(text) => self.quoted(text),
+                ResultValue::Null => "null".into(),
+                ResultValue::Integer(number) => number.to_string(),
+                ResultValue::Real(number) => real(*number),
+                ResultValue::Text(text) => self.quoted(text),
             };
             write!(self.out, "{}{key}: {value}", if at == 0 { "" } else { ", " })?;
         }

@@ -8,7 +8,7 @@ use rusqlite::Connection;
 use crate::{
     conditions::{self, FilterBuilder},
     schema, selects, time,
-    tokens::{Token, TokenKind},
+    tokens::{SqlToken, TokenKind},
 };
 
 /// Longest list filter that is sent, in bytes.
@@ -30,7 +30,7 @@ pub struct TableRead {
 
 /// A statement that is checked, and what it needs.
 #[derive(Clone, Debug)]
-pub struct Plan {
+pub struct StatementPlan {
     /// The statement, with values in the place of the constants that its filters use.
     pub statement: String,
     /// The names of the result's columns.
@@ -43,7 +43,7 @@ pub struct Plan {
 
 /// The columns that a statement needs of a table. `None` if it does not read the table.
 fn needed(
-    tokens: &[Token],
+    tokens: &[SqlToken],
     reported: &ReportedColumns,
     table: Table,
 ) -> Option<Vec<&'static Column>> {
@@ -60,9 +60,10 @@ fn needed(
     is_read.then(|| schema::columns(table).filter(is_needed).collect())
 }
 
-fn compares_with_letter_t(tokens: &[Token]) -> bool {
-    let compares = |token: &Token| token.is_any(&["=", "<", "<=", ">", ">=", "between", "and"]);
-    let is_time = |token: &Token| token.kind == TokenKind::Text && time::has_letter_t(&token.text);
+fn compares_with_letter_t(tokens: &[SqlToken]) -> bool {
+    let compares = |token: &SqlToken| token.is_any(&["=", "<", "<=", ">", ">=", "between", "and"]);
+    let is_time =
+        |token: &SqlToken| token.kind == TokenKind::Text && time::has_letter_t(&token.text);
     tokens.windows(2).any(|pair| compares(&pair[0]) && is_time(&pair[1]))
 }
 
@@ -75,11 +76,11 @@ fn with_values(statement: &str, mut constants: Vec<(Range<usize>, String)>) -> S
     statement
 }
 
-impl Plan {
+impl StatementPlan {
     /// Plans a statement that SQLite has accepted.
     pub(crate) fn new(
         connection: &Connection,
-        (statement, tokens): (&str, &[Token]),
+        (statement, tokens): (&str, &[SqlToken]),
         columns: Vec<String>,
         reported: &ReportedColumns,
     ) -> Self {

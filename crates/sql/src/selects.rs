@@ -1,6 +1,6 @@
 //! Finds where a statement reads a table, and the WHERE clause that applies there.
 
-use crate::tokens::{Token, outermost, split};
+use crate::tokens::{SqlToken, outermost, split};
 
 /// Keywords that end a FROM or a WHERE clause. WINDOW is missing, because it may be a name too.
 const CLAUSE_ENDS: [&str; 7] =
@@ -14,9 +14,9 @@ const AFTER_TABLE: [&str; 10] =
 pub(crate) struct TableUse<'t> {
     /// The name that qualifies its columns.
     pub(crate) alias: &'t str,
-    from: &'t [Token],
+    from: &'t [SqlToken],
     /// Empty if there is no WHERE clause.
-    pub(crate) condition: &'t [Token],
+    pub(crate) condition: &'t [SqlToken],
 }
 
 impl TableUse<'_> {
@@ -35,13 +35,13 @@ impl TableUse<'_> {
 }
 
 /// The FROM and WHERE clauses of the SELECT at the start of the tokens.
-fn clauses(tokens: &[Token]) -> Option<(&[Token], &[Token])> {
+fn clauses(tokens: &[SqlToken]) -> Option<(&[SqlToken], &[SqlToken])> {
     let depth = tokens.first()?.depth;
-    let is_end = |t: &Token| t.depth < depth || (t.depth == depth && t.is_any(&CLAUSE_ENDS));
+    let is_end = |t: &SqlToken| t.depth < depth || (t.depth == depth && t.is_any(&CLAUSE_ENDS));
     let select = &tokens[..tokens.iter().position(is_end).unwrap_or(tokens.len())];
     // IS DISTINCT FROM begins no clause.
     let is_from =
-        |(at, token): &(usize, &Token)| token.is("from") && !select[at - 1].is("distinct");
+        |(at, token): &(usize, &SqlToken)| token.is("from") && !select[at - 1].is("distinct");
     let (from, _) = outermost(select).find(is_from)?;
     match split(&select[from + 1..], &["where"])[..] {
         [from] => Some((from, &[])),
@@ -51,7 +51,7 @@ fn clauses(tokens: &[Token]) -> Option<(&[Token], &[Token])> {
 }
 
 /// The name by which an item of a FROM clause goes, if the item is this table.
-fn alias<'t>(item: &'t [Token], table: &str) -> Option<&'t str> {
+fn alias<'t>(item: &'t [SqlToken], table: &str) -> Option<&'t str> {
     let (first, rest) = item.split_first()?;
     let name = first.name().filter(|name| *name == table)?;
     match rest {
@@ -63,7 +63,7 @@ fn alias<'t>(item: &'t [Token], table: &str) -> Option<&'t str> {
 }
 
 /// How often the statement has a name, other than as an alias or before a column.
-pub(crate) fn mentions(tokens: &[Token], table: &str) -> usize {
+pub(crate) fn mentions(tokens: &[SqlToken], table: &str) -> usize {
     let is_mention = |at: &usize| {
         tokens[*at].name() == Some(table)
             && !tokens.get(at + 1).is_some_and(|next| next.is("."))
@@ -73,7 +73,7 @@ pub(crate) fn mentions(tokens: &[Token], table: &str) -> usize {
 }
 
 /// Every use of a table. `None` if its name also stands elsewhere, as in `x IN workflows` or `WITH workflows AS`.
-pub(crate) fn uses<'t>(tokens: &'t [Token], table: &str) -> Option<Vec<TableUse<'t>>> {
+pub(crate) fn uses<'t>(tokens: &'t [SqlToken], table: &str) -> Option<Vec<TableUse<'t>>> {
     let selects = (0..tokens.len()).filter(|at| tokens[*at].is("select"));
     let mut uses = Vec::new();
     for (from, condition) in selects.filter_map(|at| clauses(&tokens[at..])) {
@@ -85,7 +85,7 @@ pub(crate) fn uses<'t>(tokens: &'t [Token], table: &str) -> Option<Vec<TableUse<
 }
 
 /// The number in `SELECT columns FROM table LIMIT number`, for which any rows will do.
-pub(crate) fn plain_limit(tokens: &[Token]) -> Option<usize> {
+pub(crate) fn plain_limit(tokens: &[SqlToken]) -> Option<usize> {
     let [select, columns @ .., from, _, limit, number] = tokens else { return None };
     let is_plain = !columns.iter().any(|t| t.is_any(&["(", "distinct", "select", "from", "in"]));
     let fits = select.is("select") && from.is("from") && limit.is("limit") && is_plain;

@@ -17,7 +17,7 @@ pub(crate) enum TokenKind {
 }
 
 #[derive(Clone, Debug)]
-pub(crate) struct Token {
+pub(crate) struct SqlToken {
     pub(crate) kind: TokenKind,
     /// Without its quotes, and in lower case.
     pub(crate) text: String,
@@ -27,7 +27,7 @@ pub(crate) struct Token {
     pub(crate) depth: usize,
 }
 
-impl Token {
+impl SqlToken {
     /// True for this keyword or symbol.
     pub(crate) fn is(&self, text: &str) -> bool {
         matches!(self.kind, TokenKind::Word | TokenKind::Symbol) && self.text == text
@@ -71,7 +71,7 @@ fn gap(text: &str) -> Option<usize> {
 }
 
 /// The tokens of a statement, without semicolons.
-pub(crate) fn tokens(statement: &str) -> Vec<Token> {
+pub(crate) fn tokens(statement: &str) -> Vec<SqlToken> {
     let (mut tokens, mut at, mut depth) = (Vec::new(), 0, 0usize);
     while let Some(first) = statement[at..].chars().next() {
         let rest = &statement[at..];
@@ -93,7 +93,12 @@ pub(crate) fn tokens(statement: &str) -> Vec<Token> {
             }
         };
         depth = depth.saturating_sub(usize::from(first == ')'));
-        tokens.push(Token { kind, text: text.to_ascii_lowercase(), span: at..at + length, depth });
+        tokens.push(SqlToken {
+            kind,
+            text: text.to_ascii_lowercase(),
+            span: at..at + length,
+            depth,
+        });
         depth += usize::from(first == '(');
         at += length;
     }
@@ -101,16 +106,16 @@ pub(crate) fn tokens(statement: &str) -> Vec<Token> {
 }
 
 /// The tokens outside all parentheses of a part of a statement, with their positions.
-pub(crate) fn outermost(tokens: &[Token]) -> impl Iterator<Item = (usize, &Token)> + Clone {
+pub(crate) fn outermost(tokens: &[SqlToken]) -> impl Iterator<Item = (usize, &SqlToken)> + Clone {
     let depth = tokens.first().map_or(0, |first| first.depth);
     tokens.iter().enumerate().filter(move |(_, token)| token.depth == depth)
 }
 
 /// The parts between the tokens at these ascending positions.
 pub(crate) fn split_at(
-    tokens: &[Token],
+    tokens: &[SqlToken],
     positions: impl IntoIterator<Item = usize>,
-) -> Vec<&[Token]> {
+) -> Vec<&[SqlToken]> {
     let (mut parts, mut start) = (Vec::new(), 0);
     for at in positions {
         parts.push(&tokens[start..at]);
@@ -121,13 +126,13 @@ pub(crate) fn split_at(
 }
 
 /// The parts between the outermost of these keywords or symbols.
-pub(crate) fn split<'t>(tokens: &'t [Token], separators: &[&str]) -> Vec<&'t [Token]> {
+pub(crate) fn split<'t>(tokens: &'t [SqlToken], separators: &[&str]) -> Vec<&'t [SqlToken]> {
     let found = outermost(tokens).filter(|(_, token)| token.is_any(separators));
     split_at(tokens, found.map(|(at, _)| at))
 }
 
 /// What is inside, if one pair of parentheses encloses all tokens.
-pub(crate) fn enclosed(tokens: &[Token]) -> Option<&[Token]> {
+pub(crate) fn enclosed(tokens: &[SqlToken]) -> Option<&[SqlToken]> {
     let [open, inside @ .., close] = tokens else { return None };
     let is_one = inside.iter().all(|token| token.depth > open.depth);
     (open.is("(") && close.is(")") && is_one).then_some(inside)

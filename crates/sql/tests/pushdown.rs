@@ -4,7 +4,7 @@ use std::{io, sync::LazyLock};
 
 use everspan_admin_api::{TableColumn, TablePage};
 use everspan_archive::{Cell, Row, Table, workflow_row};
-use everspan_sql::{Database, RowWriter, TableRead, Value};
+use everspan_sql::{Database, ResultValue, RowWriter, TableRead};
 use everspan_types::{RunId, Time};
 use everspan_visibility::{Query, Record};
 use proptest::{prelude::*, sample::select};
@@ -80,7 +80,7 @@ impl RowWriter for SortedRows {
         Ok(())
     }
 
-    fn row(&mut self, values: &[Value<'_>]) -> io::Result<()> {
+    fn row(&mut self, values: &[ResultValue<'_>]) -> io::Result<()> {
         self.0.push(format!("{values:?}"));
         Ok(())
     }
@@ -109,7 +109,7 @@ fn result(statement: &str, pushes: bool) -> Vec<String> {
 }
 
 /// A test of one column. `@` stands before each column.
-fn predicate(table: Table) -> impl Strategy<Value = String> {
+fn predicate(table: Table) -> impl Strategy<ResultValue = String> {
     let (texts, times): (&[&str], &[&str]) = match table {
         Table::Workflows => (
             &["@type", "@STATUS", "@\"task_queue\"", "@workflow_id", "@[parent_workflow_id]"],
@@ -181,7 +181,9 @@ fn predicate(table: Table) -> impl Strategy<Value = String> {
     prop_oneof![tests(texts, words), tests(times, moments)]
 }
 
-fn condition(leaf: impl Strategy<Value = String> + 'static) -> impl Strategy<Value = String> {
+fn condition(
+    leaf: impl Strategy<ResultValue = String> + 'static,
+) -> impl Strategy<ResultValue = String> {
     leaf.prop_recursive(3, 8, 2, |inner| {
         (inner.clone(), inner, 0..12).prop_map(|(a, b, form)| match form {
             0 | 1 => format!("{a} or {b}"),
@@ -196,11 +198,11 @@ fn condition(leaf: impl Strategy<Value = String> + 'static) -> impl Strategy<Val
     })
 }
 
-fn of(table: Table, alias: &'static str) -> impl Strategy<Value = String> {
+fn of(table: Table, alias: &'static str) -> impl Strategy<ResultValue = String> {
     predicate(table).prop_map(move |text| text.replace('@', alias))
 }
 
-fn statement() -> impl Strategy<Value = String> {
+fn statement() -> impl Strategy<ResultValue = String> {
     use Table::{Activities, Workflows};
     let plain = || condition(of(Workflows, ""));
     let join = || select(&["join", "left join", "right join", "full join"][..]);

@@ -8,7 +8,7 @@ use std::{
 
 use everspan_admin_api::{AdminClient, PART_BYTES_MAX, ReadTableRequest, SeenRuns, TablePage};
 use everspan_client::connect::{self, Client, KeyUse, user_message};
-use everspan_sql::{Database, Plan, TableRead};
+use everspan_sql::{Database, StatementPlan, TableRead};
 use tonic::{Code, Status};
 
 use super::{SqlArgs, SqlCommandError, progress::LoadProgress};
@@ -37,7 +37,7 @@ struct ReceivedPage<'p> {
 /// Loads all tables of a plan. A second thread requests the next page while this one inserts the last.
 pub(super) fn tables(
     args: &SqlArgs,
-    plan: &Plan,
+    plan: &StatementPlan,
     database: &mut Database,
 ) -> Result<LoadedTables, SqlCommandError> {
     let Some(first) = plan.reads.first() else { return Ok(LoadedTables::default()) };
@@ -66,7 +66,7 @@ pub(super) fn tables(
 
 async fn request_all<'p>(
     args: &SqlArgs,
-    plan: &'p Plan,
+    plan: &'p StatementPlan,
     pages: SyncSender<ReceivedPage<'p>>,
 ) -> Result<(), SqlCommandError> {
     let connection = args.node.connection(true, KeyUse::TlsOnly).await?;

@@ -3,7 +3,7 @@
 use std::io::{self, Write};
 
 use everspan_client::terminal::Table;
-use everspan_sql::{RowWriter, Value, display};
+use everspan_sql::{ResultValue, RowWriter, display};
 
 /// Rows that are aligned at a time. Later ones may widen columns.
 const ROWS_AT_ONCE: usize = 1_000;
@@ -31,7 +31,7 @@ impl RowWriter for TableWriter<'_> {
         Ok(())
     }
 
-    fn row(&mut self, values: &[Value<'_>]) -> io::Result<()> {
+    fn row(&mut self, values: &[ResultValue<'_>]) -> io::Result<()> {
         self.rows.push(values.iter().map(display).collect());
         if self.rows.len() < ROWS_AT_ONCE { Ok(()) } else { self.flush() }
     }
