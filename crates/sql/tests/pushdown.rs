@@ -109,7 +109,7 @@ fn result(statement: &str, pushes: bool) -> Vec<String> {
 }
 
 /// A test of one column. `@` stands before each column.
-fn predicate(table: Table) -> impl Strategy<ResultValue = String> {
+fn predicate(table: Table) -> impl Strategy<Value = String> {
     let (texts, times): (&[&str], &[&str]) = match table {
         Table::Workflows => (
             &["@type", "@STATUS", "@\"task_queue\"", "@workflow_id", "@[parent_workflow_id]"],
@@ -181,9 +181,7 @@ fn predicate(table: Table) -> impl Strategy<ResultValue = String> {
     prop_oneof![tests(texts, words), tests(times, moments)]
 }
 
-fn condition(
-    leaf: impl Strategy<ResultValue = String> + 'static,
-) -> impl Strategy<ResultValue = String> {
+fn condition(leaf: impl Strategy<Value = String> + 'static) -> impl Strategy<Value = String> {
     leaf.prop_recursive(3, 8, 2, |inner| {
         (inner.clone(), inner, 0..12).prop_map(|(a, b, form)| match form {
             0 | 1 => format!("{a} or {b}"),
@@ -198,11 +196,11 @@ fn condition(
     })
 }
 
-fn of(table: Table, alias: &'static str) -> impl Strategy<ResultValue = String> {
+fn of(table: Table, alias: &'static str) -> impl Strategy<Value = String> {
     predicate(table).prop_map(move |text| text.replace('@', alias))
 }
 
-fn statement() -> impl Strategy<ResultValue = String> {
+fn statement() -> impl Strategy<Value = String> {
     use Table::{Activities, Workflows};
     let plain = || condition(of(Workflows, ""));
     let join = || select(&["join", "left join", "right join", "full join"][..]);
