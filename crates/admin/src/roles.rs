@@ -16,8 +16,9 @@ const ROLES: [(Needs, &str); 7] = [
 ];
 
 /// The admin methods that need `write` in their request's namespace. The others there need `read`.
-const CHANGES_IN_NAMESPACE: &[&str] =
-    &["RemoveConcurrencyLimit", "SetArchiveRetention", "SetConcurrencyLimit"];
+const CHANGES_IN_NAMESPACE: &[&str] = &["RemoveConcurrencyLimit", "SetConcurrencyLimit"];
+/// Those that need `admin` there.
+const ADMINISTERS_NAMESPACE: &[&str] = &["SetArchiveRetention"];
 
 /// The table: a row for each role, with the RPCs that need it in one namespace and in all of them.
 #[must_use]
@@ -30,6 +31,7 @@ pub fn table() -> String {
         let is_in_namespace = *needs == Needs::Credentials;
         let needs = match needs {
             Needs::Credentials if CHANGES_IN_NAMESPACE.contains(&name) => Needs::Write,
+            Needs::Credentials if ADMINISTERS_NAMESPACE.contains(&name) => Needs::Admin,
             Needs::Credentials => Needs::Read,
             other => *other,
         };

@@ -1,6 +1,7 @@
 //! One node. It starts the store, the log, the shards and the gateway in this order, and stops them in
 //! reverse.
 
+mod archive;
 mod backup;
 mod standby;
 mod start;
@@ -48,6 +49,7 @@ pub struct Node {
     jobs: Jobs,
     drills: DrillMember,
     backup: ContinuousBackup,
+    archive: everspan_archiver::ArchiveWriter,
     peers: Peers,
     /// Listener for other nodes; `None` without a cluster.
     listening: Option<PeerListener>,
@@ -165,6 +167,7 @@ impl Node {
         let Self {
             gateway, jobs, drills, peers, listening, brokers, placement, log, threads, ..
         } = self;
+        self.archive.stop();
         let shards = placement.shards;
         let (shutdown_timeout, backup) = (self.shutdown_timeout, self.backup);
         let (leaving, groups) = (shards.clone(), log.handle());

@@ -33,6 +33,7 @@ impl Run {
                 Ok(())
             })?;
         }
+        shard.record_erasure(&self.state, now, &mut out.batch)?;
         self.purge(shard, out)?;
         record_deletion(now, &self.state.info, &mut out.batch);
         Ok(Some(Reply::DeleteWorkflowExecution(Box::default())))
@@ -50,6 +51,7 @@ impl Run {
                 next = part.next;
             }
         }
+        shard.forget_archive_rows(&self.state, &mut out.batch)?;
         // This also drops undelivered callbacks.
         let waiting: Vec<TaskChange> =
             waiting_deliveries(&self.state).map(TaskChange::Remove).collect();

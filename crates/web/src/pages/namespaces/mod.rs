@@ -1,5 +1,6 @@
 //! Namespaces: their list, and the settings of each.
 
+mod archive;
 mod limits;
 mod list;
 mod register;
@@ -19,6 +20,7 @@ pub(super) fn mount(config: &mut web::ServiceConfig) {
     register::mount(config);
     list::mount(config);
     limits::mount(config);
+    archive::mount(config);
     settings::mount(config);
 }
 
