@@ -137,7 +137,16 @@ impl Server {
 
     /// Starts a single node with one shard under valgrind, which counts its instructions.
     pub(crate) fn start_counted(options: &Options, place: Place) -> Result<Self> {
-        Self::launch(options, place, 1, 1, &[], |binary, data| {
+        Self::start_counted_with(options, place, &[])
+    }
+
+    /// Like [`Server::start_counted`], with additional environment variables.
+    pub(crate) fn start_counted_with(
+        options: &Options,
+        place: Place,
+        settings: &[(&str, &str)],
+    ) -> Result<Self> {
+        Self::launch(options, place, 1, 1, settings, |binary, data| {
             let mut valgrind = Command::new("valgrind");
             valgrind
                 .args(["--tool=cachegrind", "--cache-sim=no", "--cachegrind-out-file=/dev/null"])

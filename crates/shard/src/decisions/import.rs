@@ -185,7 +185,9 @@ impl Run {
         };
         let events = ids.into_iter().map(|id| self.event(shard, id));
         let events: Vec<HistoryEvent> = events.collect::<Result<_>>()?;
-        self.change(shard, now, out, |turn| turn.begin_import(&events))
+        self.change(shard, now, out, |turn| turn.begin_import(&events))?;
+        shard.mark_pending(&self.state, &mut out.batch);
+        Ok(())
     }
 
     /// Begins the run if it waits for its relatives: one of them has begun, and sent it a message. Returns false if the
