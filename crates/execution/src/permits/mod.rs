@@ -13,7 +13,7 @@ use everspan_types::{TaskRef, Time, concurrency::KnownLimits};
 
 pub use self::family::PassedPlaces;
 
-use self::plan::Plan;
+use self::plan::PermitPlan;
 use crate::{
     gate::{GateCall, GateId},
     message::Message,
@@ -28,7 +28,7 @@ impl State {
     /// True if [`Turn::review_permits`] would change something. `now` is by the node's clock.
     #[must_use]
     pub fn lacks_permits(&self, limits: &KnownLimits, now: Time) -> bool {
-        self.all_owners().any(|owner| Plan::of(self, limits, owner, now, true).is_some())
+        self.all_owners().any(|owner| PermitPlan::of(self, limits, owner, now, true).is_some())
     }
 
     /// False if the permits of a waiting task may be outdated, so that it must not start before a review.
@@ -46,7 +46,7 @@ impl State {
             _ if plan::has_started(self, owner) => true,
             KnownLimits::Unknown => false,
             KnownLimits::Some(all) if is_speculative => plan::gates(self, all, owner).is_empty(),
-            KnownLimits::Some(_) => Plan::of(self, limits, owner, now, false).is_none(),
+            KnownLimits::Some(_) => PermitPlan::of(self, limits, owner, now, false).is_none(),
         }
     }
 
@@ -89,7 +89,7 @@ impl Turn<'_> {
 
     /// True if the workflow waits for a place after this change.
     pub(crate) fn will_wait_for_place(&self) -> bool {
-        match Plan::of(self.state, self.ctx.concurrency, WORKFLOW, self.wall_clock(), false) {
+        match PermitPlan::of(self.state, self.ctx.concurrency, WORKFLOW, self.wall_clock(), false) {
             Some(plan) => plan.next.waiting().is_some(),
             None => self.state.awaited_permit(WORKFLOW).is_some(),
         }
@@ -107,8 +107,8 @@ impl Turn<'_> {
         let (mut outdated, mut moved) = (Vec::new(), Vec::new());
         for owner in self.changed_owners() {
             let (limits, now) = (self.ctx.concurrency, self.wall_clock());
-            let Some(Plan { next, calls, .. }) =
-                Plan::of(self.state, limits, owner, now, self.is_permit_review)
+            let Some(PermitPlan { next, calls, .. }) =
+                PermitPlan::of(self.state, limits, owner, now, self.is_permit_review)
             else {
                 continue;
             };

@@ -26,7 +26,7 @@ enum Stage {
 
 /// The next permits of a workflow or an activity, and the messages that lead to them.
 #[derive(Debug)]
-pub(super) struct Plan<'a> {
+pub(super) struct PermitPlan<'a> {
     state: &'a State,
     owner: i64,
     /// By the node's clock.
@@ -35,7 +35,7 @@ pub(super) struct Plan<'a> {
     pub(super) calls: Vec<(GateId, GateCall)>,
 }
 
-impl<'a> Plan<'a> {
+impl<'a> PermitPlan<'a> {
     /// None if the permits of `owner` are right. What runs already claims missing places only in a review: its gates
     /// stay the same when its options or search attributes change.
     pub(super) fn of(
