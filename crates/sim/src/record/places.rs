@@ -19,7 +19,7 @@ type WorkId = (i64, i32);
 
 /// A workflow without a parent, or an attempt of an activity.
 #[derive(Clone, Debug)]
-struct Work {
+struct LimitedWork {
     /// None for a workflow.
     task_queue: Option<String>,
     /// Empty once it has changed after the start.
@@ -31,7 +31,7 @@ struct Work {
     needs_grant: bool,
 }
 
-impl Work {
+impl LimitedWork {
     /// The key of the gate at which a limit counts it, if it does.
     fn key(&self, limit: &ConcurrencyLimit) -> Option<&str> {
         let key = if limit.scope.is_by_key() { self.fairness_key.as_str() } else { "" };
@@ -46,7 +46,7 @@ pub(crate) struct PlaceLedger {
     applied: BTreeMap<u32, u64>,
     rows: BTreeMap<(u32, RunId), BTreeMap<Bytes, Bytes>>,
     /// A run stays here while its slot moves, and after its deletion. It only counts while it has rows.
-    work: BTreeMap<RunId, BTreeMap<WorkId, Work>>,
+    work: BTreeMap<RunId, BTreeMap<WorkId, LimitedWork>>,
     shown: BTreeMap<u64, Arc<ConcurrencyLimits>>,
     /// What nodes showed earlier, and until when.
     replaced: Vec<(Time, Arc<ConcurrencyLimits>)>,
@@ -105,7 +105,7 @@ impl PlaceLedger {
     }
 
     /// Updates the work of a run, and returns what has started.
-    fn follow(&mut self, now: Time, shard: u32, run: RunId) -> Vec<(RunId, WorkId, Work)> {
+    fn follow(&mut self, now: Time, shard: u32, run: RunId) -> Vec<(RunId, WorkId, LimitedWork)> {
         let rows =
             self.rows.get(&(shard, run)).map(|rows| rows.iter().map(|(k, v)| (&k[..], &v[..])));
         let Some(Ok(state)) = rows.map(State::from_rows) else { return Vec::new() };
@@ -132,7 +132,7 @@ impl PlaceLedger {
         started
     }
 
-    fn check_start(&mut self, run: RunId, id: WorkId, work: &Work) -> Vec<String> {
+    fn check_start(&mut self, run: RunId, id: WorkId, work: &LimitedWork) -> Vec<String> {
         let latest = self.shown.values().max_by_key(|limits| limits.revision).cloned();
         let limits = latest.iter().flat_map(|latest| latest.limits.values());
         let mut faults = Vec::new();
@@ -169,13 +169,13 @@ impl PlaceLedger {
 }
 
 /// The workflow and the attempts of an open run. A workflow begins to run when a worker has its task.
-fn work_of(state: &State, seen: Time) -> Vec<(WorkId, Work)> {
+fn work_of(state: &State, seen: Time) -> Vec<(WorkId, LimitedWork)> {
     let info = &state.info;
     if !state.is_running() {
         return Vec::new();
     }
     let activities = state.activities.iter().map(|(id, activity)| {
-        let work = Work {
+        let work = LimitedWork {
             task_queue: Some(activity.task_queue.clone()),
             fairness_key: Priority::of(activity.priority.as_ref(), info.priority.as_ref())
                 .fairness_key,
@@ -189,12 +189,13 @@ fn work_of(state: &State, seen: Time) -> Vec<(WorkId, Work)> {
     let (has_run, is_reset) =
         (info.previous_started_event_id > 0, info.original_start_time.is_some());
     // A child may run within its parent's place.
-    let workflow = (info.parent.is_none() && info.workflow_type == WORKFLOW_TYPE).then(|| Work {
-        task_queue: None,
-        fairness_key: Priority::of(None, info.priority.as_ref()).fairness_key,
-        seen,
-        is_running: state.started_workflow_task().is_some() || (has_run && !is_reset),
-        needs_grant: info.first_run_id == info.run_id && !is_reset && !has_run,
-    });
+    let workflow =
+        (info.parent.is_none() && info.workflow_type == WORKFLOW_TYPE).then(|| LimitedWork {
+            task_queue: None,
+            fairness_key: Priority::of(None, info.priority.as_ref()).fairness_key,
+            seen,
+            is_running: state.started_workflow_task().is_some() || (has_run && !is_reset),
+            needs_grant: info.first_run_id == info.run_id && !is_reset && !has_run,
+        });
     activities.chain(workflow.map(|work| ((0, 0), work))).collect()
 }
