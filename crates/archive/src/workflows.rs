@@ -2,9 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use bytes::Bytes;
 use everspan_proto::{
-    common::Payload, workflow::WorkflowExecutionInfo,
+    workflow::WorkflowExecutionInfo,
     workflowservice::DescribeWorkflowExecutionResponse as Description,
 };
 use everspan_types::{NamespaceId, RunId, Time};
@@ -154,6 +153,7 @@ fn rebuild(namespace: NamespaceId, row: &[Cell]) -> Option<Record> {
     })
 }
 
+/// Omits a value that it cannot read: a failure would end each list that reaches the row's group.
 fn attributes(values: &str, types: &str) -> Option<BTreeMap<String, Value>> {
     let values: BTreeMap<String, &RawValue> = serde_json::from_str(values).ok()?;
     let types: BTreeMap<String, AttributeType> = serde_json::from_str(types).ok()?;
@@ -161,7 +161,7 @@ fn attributes(values: &str, types: &str) -> Option<BTreeMap<String, Value>> {
         let value = attribute(*types.get(&name)?, json.get())?;
         Some((name, value))
     };
-    values.into_iter().map(read).collect()
+    Some(values.into_iter().filter_map(read).collect())
 }
 
 fn attribute(kind: AttributeType, json: &str) -> Option<Value> {
@@ -173,12 +173,7 @@ fn attribute(kind: AttributeType, json: &str) -> Option<Value> {
         // The JSON library may round the last digit differently.
         AttributeType::Double => Value::Double(json.parse().ok()?),
         AttributeType::Bool => Value::Bool(json.parse().ok()?),
-        AttributeType::Datetime => {
-            let metadata = [("type".to_owned(), Bytes::from_static(kind.name().as_bytes()))];
-            let data = Bytes::copy_from_slice(json.as_bytes());
-            let metadata = metadata.into_iter().collect();
-            Value::from_payload("", &Payload { metadata, data, ..Payload::default() })?
-        }
+        AttributeType::Datetime => Value::from_shown_datetime(serde_json::from_str(json).ok()?)?,
     })
 }
 

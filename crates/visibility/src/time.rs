@@ -8,6 +8,16 @@ const SECOND: i128 = 1_000_000_000;
 pub(crate) fn datetime(text: &str) -> Option<i128> {
     let mut s = Scanner(text.as_bytes());
     let year = s.digits(4)?;
+    after_year(year, s)
+}
+
+/// Parses what [`show`] writes. An offset can move a time of RFC 3339 into the years -1 and 10000.
+pub(crate) fn shown_datetime(text: &str) -> Option<i128> {
+    let (year, rest) = text.split_at(1 + text.get(1..)?.find('-')?);
+    after_year(year.parse::<i32>().ok()?.into(), Scanner(rest.as_bytes()))
+}
+
+fn after_year(year: i128, mut s: Scanner<'_>) -> Option<i128> {
     s.byte(b'-')?;
     let month = s.digits(2)?;
     s.byte(b'-')?;
@@ -177,6 +187,19 @@ mod tests {
             ["1970-01-01T00:00:00Z", "2024-12-31T23:59:59.000001Z", "0001-03-01T00:00:00.1Z"]
         {
             assert_eq!(datetime(text).map(show).as_deref(), Some(text));
+        }
+    }
+
+    #[test]
+    fn each_time_that_is_shown_parses() {
+        for text in
+            ["9999-12-31T23:59:59-05:00", "0000-01-01T00:00:00+01:00", "2024-02-29T12:00:00.5Z"]
+        {
+            let nanos = datetime(text).expect("a time");
+            assert_eq!(shown_datetime(&show(nanos)), Some(nanos), "{text}");
+        }
+        for text in ["", "-", "日-01-01T00:00:00Z", "99999999999-01-01T00:00:00Z"] {
+            assert_eq!(shown_datetime(text), None, "{text}");
         }
     }
 

@@ -88,6 +88,12 @@ impl Value {
         }
     }
 
+    /// Reads the text that [`Value::to_payload`] writes for a Datetime. Unlike in requests, it may have any year.
+    #[must_use]
+    pub fn from_shown_datetime(text: &str) -> Option<Value> {
+        time::shown_datetime(text).map(Value::Datetime)
+    }
+
     /// Reads a value from the API's form. The type comes from the system attribute `name`, else from the
     /// metadata, else from the JSON. None for null, for an empty list, and for values of another type.
     #[must_use]
