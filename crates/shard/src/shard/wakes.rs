@@ -1,5 +1,8 @@
 //! Wake-ups of runs. Each run has at most one wake-up row, for its earliest timer. The wake-ups of
 //! the near future are also in memory.
+//!
+//! Rows that were long overdue when the shard began to read have a cursor of their own, and only a share of each step.
+//! Those of a soft-deleted namespace stay, so each leader meets them again. They must not delay other namespaces.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -19,12 +22,24 @@ const READ_AGAIN: Duration = Duration::from_secs(1);
 /// Most wake-ups read from the store at a time. Those at the last instant are always read
 /// completely.
 const PAGE: usize = 10_000;
+/// Old rows get at least one in this many wake-ups of a step, and all that the others leave.
+const OLD_SHARE: usize = 4;
+
+/// The unread rows that were more than [`HORIZON`] overdue at the first read.
+#[derive(Debug)]
+struct OldWakes {
+    start: Vec<u8>,
+    end: Time,
+    /// When to read the next ones. Later than now only after an error.
+    read_at: Time,
+}
 
 /// The wake-ups in memory.
 #[derive(Debug, Default)]
 pub(crate) struct Wakes {
-    /// All wake-ups before `horizon`.
+    /// All wake-ups before `horizon`, except those in `old`.
     near: BTreeSet<(Time, RunId)>,
+    old: Option<OldWakes>,
     horizon: Time,
     /// After a read error: when to read the wake-ups past the horizon again.
     refill_from: Time,
@@ -66,6 +81,13 @@ impl Shard {
         if until <= self.wakes.horizon {
             return Ok(());
         }
+        if self.wakes.horizon == Time::ZERO {
+            let (start, end) = (keys::timers_from(Time::ZERO).to_vec(), now - HORIZON);
+            if end > Time::ZERO && !self.scan(&start, &keys::timers_from(end), 1)?.is_empty() {
+                self.wakes.old = Some(OldWakes { start, end, read_at: Time::ZERO });
+                self.wakes.horizon = end;
+            }
+        }
         let start = keys::timers_from(self.wakes.horizon);
         let mut rows = self.scan(&start, &keys::timers_from(until), page)?;
         let mut horizon = until;
@@ -98,15 +120,40 @@ impl Shard {
                 return Err(error);
             }
         }
+        let has_old = self.wakes.old.as_ref().is_some_and(|old| old.read_at <= now);
+        let reserved = if has_old { limit / OLD_SHARE } else { 0 };
         let mut due = Vec::new();
-        while due.len() < limit {
+        while due.len() < limit - reserved {
             match self.wakes.near.first() {
                 Some((at, _)) if *at <= now => {}
                 _ => break,
             }
             due.extend(self.wakes.near.pop_first().map(|(_, run)| run));
         }
+        if has_old && due.len() < limit {
+            match self.take_old(now, limit - due.len()) {
+                Ok(old) => due.extend(old),
+                Err(error) if due.is_empty() => return Err(error),
+                // The next attempt reports it.
+                Err(_) => {}
+            }
+        }
         Ok(due)
+    }
+
+    fn take_old(&mut self, now: Time, limit: usize) -> Result<Vec<RunId>> {
+        let Some(old) = self.wakes.old.take() else { return Ok(Vec::new()) };
+        let rows = match self.scan(&old.start, &keys::timers_from(old.end), limit) {
+            Ok(rows) => rows,
+            Err(error) => {
+                self.wakes.old = Some(OldWakes { read_at: now + READ_AGAIN, ..old });
+                return Err(error);
+            }
+        };
+        if let Some((last, _)) = rows.last().filter(|_| rows.len() >= limit) {
+            self.wakes.old = Some(OldWakes { start: [last.as_ref(), &[0]].concat(), ..old });
+        }
+        Ok(rows.iter().filter_map(|(key, _)| Some(keys::parse_timer(key)?.1)).collect())
     }
 
     /// Wakes a run again after it could not be read. Its row is still there, so nothing is written.
@@ -120,6 +167,7 @@ impl Shard {
         let refill = (self.wakes.horizon - HORIZON / 2).max(self.wakes.refill_from);
         let first = self.wakes.near.first().map(|(at, _)| *at);
         let first = first.into_iter().chain(self.wakes.skipped.next_check());
+        let first = first.chain(self.wakes.old.as_ref().map(|old| old.read_at));
         first.chain(self.wakes.overdue.next_step()).fold(refill, Time::min)
     }
 
@@ -146,12 +194,37 @@ mod tests {
     use super::*;
     use crate::slots::ShardMap;
 
+    fn empty_shard() -> Shard {
+        let table = Table::open(ShardId(1), Arc::<MemStore>::default()).expect("a table");
+        Shard::new(ShardId(1), table, Arc::new(Limits::default()), ShardMap::founded(1))
+    }
+
+    #[test]
+    fn old_rows_get_a_share_of_each_step() {
+        let mut shard = empty_shard();
+        let now = Time::ZERO + 10 * HORIZON;
+        let runs = |ids: &[u128]| ids.iter().map(|id| RunId(Uuid::from_u128(*id))).collect();
+        let (old, new): (Vec<_>, Vec<_>) = (runs(&[1, 2, 3, 4, 5]), runs(&[6, 7, 8, 9]));
+        let mut batch = Batch::default();
+        for (runs, at) in [(old, Time::ZERO + HORIZON), (new, now)] {
+            runs.into_iter().for_each(|run| shard.set_wake(run, None, Some(at), &mut batch));
+        }
+        shard.table.stage(1, batch);
+
+        // The rows stay, as those of a soft-deleted namespace do.
+        for _ in 0..2 {
+            for step in [&[6, 7, 8, 1][..], &[9, 2, 3, 4], &[5]] {
+                assert!(shard.next_wake() <= now);
+                assert_eq!(shard.take_due(now, 4), Ok(runs(step)));
+            }
+            assert!(shard.next_wake() > now, "no spinning");
+            shard.read_wakes_again();
+        }
+    }
+
     #[test]
     fn a_crowd_of_one_instant_is_woken_to_the_last() {
-        let store = Arc::<MemStore>::default();
-        let table = Table::open(ShardId(1), store).expect("a table");
-        let mut shard =
-            Shard::new(ShardId(1), table, Arc::new(Limits::default()), ShardMap::founded(1));
+        let mut shard = empty_shard();
         let at = Time::ZERO + Duration::from_secs(5);
         let later = at + Duration::from_secs(1);
         let mut batch = Batch::default();
