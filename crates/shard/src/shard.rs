@@ -197,6 +197,11 @@ impl Shard {
         Self { admission, ..self }
     }
 
+    /// True if every node knows the search attributes of priorities.
+    pub(crate) fn indexes_priority(&self) -> bool {
+        self.protocol.get() >= everspan_types::wire::PRINCIPALS
+    }
+
     /// Sets the lookup of the protocol that all nodes speak. By default, it is the newest.
     #[must_use]
     pub fn with_protocol(self, protocol: impl Fn() -> u8 + Send + Sync + 'static) -> Self {

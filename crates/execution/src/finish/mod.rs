@@ -27,7 +27,9 @@ impl Turn<'_> {
         }
         // The server causes the rest, such as a termination for the size of the history.
         self.ctx.principal = None;
-        self.state.index_priority();
+        if self.ctx.indexes_priority {
+            self.state.index_priority();
+        }
         if self.state.is_standalone() {
             // The event that closes the activity also closes the execution. It belongs into the history.
             self.flush_buffer();

@@ -45,6 +45,8 @@ pub struct Ctx<'a> {
     pub concurrency: &'a KnownLimits,
     /// The authenticated caller that causes the change. Its events record it.
     pub principal: Option<&'a Principal>,
+    /// True if every node knows the search attributes of priorities. Older nodes would show them in descriptions.
+    pub indexes_priority: bool,
 }
 
 /// The result of one change to a run.

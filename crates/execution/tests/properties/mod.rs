@@ -49,7 +49,7 @@ fn ctx(now: Time, limits: &Limits) -> Ctx<'_> {
         now,
         limits,
         retention: Duration::ZERO,
-        principal: None,
+        principal: None, indexes_priority: true,
         concurrency,
         endpoints,
         routing: &ROUTING,

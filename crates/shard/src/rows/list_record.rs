@@ -34,7 +34,8 @@ pub(crate) fn is_outdated(record: &Record, state: &State) -> bool {
         || (state.is_standalone() && is_other_activity(record, &state.info))
         || [failing::ATTRIBUTE, pause::ATTRIBUTE, problems::ATTRIBUTE].into_iter().any(differs)
         || versioning::ATTRIBUTES.into_iter().any(differs)
-        || has_other_priority(record, state)
+        // Beside older nodes the attributes do not follow the priority.
+        || (has_other_priority(record, state) && priority::ATTRIBUTES.into_iter().any(differs))
 }
 
 /// True if the run or its activities wait at other gates than the record shows.
