@@ -27,6 +27,7 @@ import harness
 import stores
 from archived_work import LISTED_ONLY, ArchivedShop, Purchase, Shipment, archive_shop
 from archives import Clock, Namespace, becomes, histories_in, settings
+from newer_api import Api
 from nodes import PATIENCE
 from programs_in_go import installed
 
@@ -347,6 +348,43 @@ def test_standard_tools_read_the_histories(old: ArchivedShop) -> None:
     found = [history for path in objects for history in histories_in(path.read_bytes())]
     assert len(found) == len(old.histories) and all(h in found for h in old.histories.values())
     assert {h[0].event_type for h in found} == {EventType.EVENT_TYPE_WORKFLOW_EXECUTION_STARTED}
+
+
+def test_extreme_times_and_a_soft_deletion(tmp_path: pathlib.Path) -> None:
+    """An offset moves these times out of the years that RFC 3339 has."""
+    node, clock = harness.process(tmp_path, tmp_path / "data"), Clock(tmp_path)
+    (tmp_path / "store").mkdir()
+    node.environment = clock.environment | settings(tmp_path / "store", interval_ms=50)
+    node.start()
+    try:
+        shop = Namespace([node.address]).register()
+        own = Api(node.address, shop.name)
+        own.call("AddSearchAttributes", search_attributes={"Due": "INDEXED_VALUE_TYPE_DATETIME"})
+        for text in ("9999-12-31T23:59:59-05:00", "0000-01-01T00:00:00+01:00"):
+            due = {"metadata": {"encoding": b"json/plain"}, "data": json.dumps(text).encode()}
+            own.start(text, search_attributes={"indexed_fields": {"Due": due}})
+            shop.close({"workflow_id": text})
+        listed = list(shop.call("ListWorkflowExecutions").executions)
+        shop.await_archived(2)
+
+        own.call("SoftDeleteNamespace")
+        assert shop.command("retention", "40d").returncode == 0
+        assert shop.status()["retention_days"] == 40
+        # The next leader finds the wake-ups of both runs long overdue.
+        node.stop()
+        clock.jump(2 * 3_600)
+        node.start()
+        Api(node.address, shop.name).call("RestoreNamespace")
+        becomes(shop.live, 0)
+
+        def dues(infos: Any) -> list[bytes]:
+            return sorted(info.search_attributes.indexed_fields["Due"].data for info in infos)
+
+        assert dues(shop.call(ARCHIVED).executions) == dues(listed)
+        assert len(shop.call(ARCHIVED, query="Due > '9999-12-31T23:59:59Z'").executions) == 1
+        assert all(len(shop.history(info.execution)) == 3 for info in listed)
+    finally:
+        node.stop()
 
 
 def test_roles_hold_in_the_archive(old: ArchivedShop, tmp_path: pathlib.Path) -> None:

@@ -89,6 +89,33 @@ async def test_the_states(server) -> None:
     )
 
 
+def test_nexus_across_a_soft_deletion(server) -> None:
+    caller, handler = (Api(server.address, f"{side}-{time.time_ns()}") for side in ("a", "b"))
+    register(caller)
+    register(handler)
+    target = {"worker": {"namespace": handler.namespace, "task_queue": "handlers"}}
+    spec = {"name": handler.namespace, "target": target}
+    endpoint = handler.call("CreateNexusEndpoint", spec=spec).endpoint
+    try:
+        operation = {"endpoint": handler.namespace, "service": "s", "operation": "o"}
+        caller.call("StartNexusOperationExecution", operation_id="out", **operation)
+        token = handler.poll("Nexus", "handlers").task_token
+        caller.call("SoftDeleteNamespace")
+        done = {"start_operation": {"sync_success": {"payload": {"data": b"paid"}}}}
+        handler.call("RespondNexusTaskCompleted", task_token=token, response=done)
+        caller.call("RestoreNamespace")
+        assert caller.call("PollNexusOperationExecution", operation_id="out").result.data == b"paid"
+
+        handler.call("SoftDeleteNamespace")
+        by_queue = f"namespaces/{handler.namespace}/task-queues/handlers/nexus-services"
+        for path in (f"nexus/endpoints/{endpoint.id}/services", by_queue):
+            url, patience = f"http://{server.http}/{path}/s/o", {"request-timeout": "2s"}
+            reply = requests.post(url, headers=patience, timeout=20)
+            assert reply.status_code == 503 and handler.namespace in reply.text, reply.text
+    finally:
+        handler.call("DeleteNexusEndpoint", id=endpoint.id, version=endpoint.version)
+
+
 async def test_the_page_and_a_restart(tmp_path: pathlib.Path) -> None:
     server = process(tmp_path, tmp_path / "data")
     server.start()
@@ -224,6 +251,14 @@ async def test_beside_an_older_node(tmp_path: pathlib.Path, environment: dict[st
             assert not any(event.HasField("principal") for event in events)
             started = events[0].workflow_execution_started_event_attributes
             assert not started.HasField("propagated_nexus_serialization_context")
+        # An older node would show the attributes of a priority in descriptions.
+        api.start("urgent", priority={"priority_key": 1, "fairness_key": "gold"})
+        by_id = "WorkflowId = 'urgent'"
+        [listed] = await eventually(
+            lambda: api.call("ListWorkflowExecutions", query=by_id).executions, "the list"
+        )
+        names = set(listed.search_attributes.indexed_fields)
+        assert not names & {"TemporalPriorityKey", "TemporalFairnessKey"}
         eager = api.start_activity("eager", request_eager_execution=True)
         assert not eager.HasField("eager_activity_task")
     finally:

@@ -105,6 +105,31 @@ def test_an_activity_without_a_workflow(guarded: Guarded) -> None:
     assert names() == ["alice", "two", "bob"]
 
 
+def test_a_handler_of_another_namespace_stays_unnamed(guarded: Guarded) -> None:
+    admin = Api(guarded.server.address, "handlers", ADMIN_KEY)
+    admin.call("RegisterNamespace", workflow_execution_retention_period={"seconds": 3_600})
+    roles = ("payments:write", "payments:worker", "handlers:write")
+    caller = Api(guarded.server.address, "payments", guarded.provider.token(*roles, sub="caller"))
+    token = guarded.provider.token("payments:worker", "handlers:worker", sub="handler")
+    done = {"start_operation": {"sync_success": {}}}
+    for namespace, wanted in (("handlers", ""), ("payments", "handler")):
+        name, handler = f"of-{namespace}", Api(guarded.server.address, namespace, token)
+        target = {"worker": {"namespace": namespace, "task_queue": name}}
+        endpoint = admin.call("CreateNexusEndpoint", spec={"name": name, "target": target}).endpoint
+        caller.start(name)
+        operation = {"endpoint": name, "service": "s", "operation": "o"}
+        caller.respond(caller.poll("Workflow", name), schedule_nexus_operation=operation)
+        task = handler.poll("Nexus", name)
+        handler.call("RespondNexusTaskCompleted", task_token=task.task_token, response=done)
+        assert callers(caller.events(name))[4:] == [
+            ("nexus_operation_scheduled", "caller"),
+            ("nexus_operation_completed", wanted),
+            ("workflow_task_scheduled", wanted),
+        ]
+        admin.call("DeleteNexusEndpoint", id=endpoint.id, version=endpoint.version)
+    admin.call("DeleteNamespace")
+
+
 def test_the_page_acts_for_its_reader(guarded: Guarded) -> None:
     alice, browser = user(guarded, "alice"), requests.Session()
     run = alice.start("paged").run_id

@@ -10,14 +10,17 @@ use tracing::{info, warn};
 /// Delay between two attempts while a node does not support concurrency limits.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 
-/// Creates the limits that the configuration's namespaces lack. While a node does not support them, the attempts go on
-/// in the background.
+/// Creates the configuration's limits that these namespaces lack. While a node does not support them, the attempts go
+/// on in the background.
 ///
 /// # Errors
 /// If the meta group refuses a limit.
-pub(crate) async fn create_declared(meta: &MetaHandle, config: &Config) -> Result<()> {
-    let names = config.namespaces.create.iter().map(|name| name.as_str().to_owned());
-    let (names, limits): (Vec<_>, _) = (names.collect(), config.concurrency_limits.create.clone());
+pub(crate) async fn create_declared(
+    meta: &MetaHandle,
+    config: &Config,
+    names: Vec<String>,
+) -> Result<()> {
+    let limits = config.concurrency_limits.create.clone();
     match meta.retry_until_answered(async || create(meta, &names, &limits).await).await {
         Err(Error::Unimplemented(reason)) => {
             info!(reason, "the concurrency limits of the configuration wait for the other nodes");

@@ -1,4 +1,4 @@
-//! Soft-deleted namespaces, for the shards of this node.
+//! Soft-deleted namespaces, for the start and the shards of this node.
 
 use std::{
     sync::{
@@ -11,11 +11,21 @@ use std::{
 use everspan_meta::MetaHandle;
 use everspan_peers::Peers;
 use everspan_shard::Suspensions;
+use everspan_types::{Error, Result};
+use tracing::warn;
 
 /// Longest time for which a node that has just started holds all work back. Shards also work without the meta group.
 const CATCH_UP_MAX: Duration = Duration::from_secs(10);
 /// Delay between two attempts to catch up.
 const AGAIN: Duration = Duration::from_millis(50);
+
+/// True, with a warning, if a soft deletion refused a part of the configuration. The node must start all the same:
+/// only a running node can restore the namespace.
+pub(crate) fn skips_declared<T>(outcome: &Result<T>) -> bool {
+    let Err(Error::NamespaceSoftDeleted(namespace)) = outcome else { return false };
+    warn!(namespace, "the configuration is not applied to a soft-deleted namespace");
+    true
+}
 
 /// Looks up soft-deleted namespaces in the cluster's state. A node of a cluster starts with an older copy of that
 /// state, which may lack a soft deletion. So all namespaces stand still until it has caught up.

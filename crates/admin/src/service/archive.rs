@@ -82,7 +82,7 @@ pub(super) async fn get(
     let show =
         |namespace: Arc<Namespace>| async move { Ok(service.archive_status(&namespace).await) };
     let call = TenantCall { extensions, path, is_change: false, namespace };
-    service.frontend.serve_tenant(call, show).await
+    service.frontend.serve_tenant_even_if_soft_deleted(call, show).await
 }
 
 pub(super) async fn set_retention(
@@ -104,7 +104,7 @@ pub(super) async fn set_retention(
         Ok(service.archive_status(&namespace).await)
     };
     let call = TenantCall { extensions, path, is_change: true, namespace };
-    service.frontend.serve_tenant(call, set).await
+    service.frontend.serve_tenant_even_if_soft_deleted(call, set).await
 }
 
 pub(super) async fn take_over(

@@ -232,6 +232,14 @@ impl Frontend {
         Ok(namespace)
     }
 
+    /// Like [`Self::namespace`], but a soft-deleted namespace passes.
+    fn namespace_even_if_soft_deleted(&self, name: &str) -> Result<Arc<Namespace>> {
+        let namespace = self.inner.meta.snapshot().namespace(name)?;
+        check_not_deleted(&namespace)?;
+        self.charge(&namespace)?;
+        Ok(namespace)
+    }
+
     /// Charges the current call to a namespace, once.
     pub(crate) fn charge(&self, namespace: &Namespace) -> Result<()> {
         let snapshot = self.inner.meta.snapshot();
@@ -343,13 +351,26 @@ impl Frontend {
         workflow_id: impl Into<String>,
         call: C,
     ) -> impl Future<Output = Result<C::Response>> + Send {
+        let principal = (C::RPC.effect != RpcEffect::Reads).then(|| self.principal(cx)).flatten();
+        self.send_request_as(principal, cx, namespace, workflow_id, call)
+    }
+
+    /// Like [`Self::send_request`], with the principal that the events record.
+    fn send_request_as<C: ShardCall>(
+        &self,
+        principal: Option<Arc<everspan_types::Principal>>,
+        cx: &CallContext,
+        namespace: &Namespace,
+        workflow_id: impl Into<String>,
+        call: C,
+    ) -> impl Future<Output = Result<C::Response>> + Send {
         let request = Request {
             namespace: namespace.id,
             workflow_id: workflow_id.into(),
             call: call.into_call(),
             deadline: cx.deadline,
             attempt: None,
-            principal: (C::RPC.effect != RpcEffect::Reads).then(|| self.principal(cx)).flatten(),
+            principal,
         };
         let reply = self.inner.shards.call(request);
         async { C::from_reply(reply.await?) }
@@ -377,5 +398,13 @@ impl Frontend {
             return cx.memory.read((namespace.id, is_page), read).await;
         }
         self.send_request(&cx, &namespace, workflow_id, call).await
+    }
+}
+
+/// Fails if a namespace is deleted for good.
+fn check_not_deleted(namespace: &Namespace) -> Result<()> {
+    match namespace.check(false) {
+        Err(Error::NamespaceSoftDeleted(_)) => Ok(()),
+        other => other,
     }
 }

@@ -297,13 +297,17 @@ impl Frontend {
         if token.namespace == own.id {
             return self.send_request(cx, &own, token.workflow_id, call).await;
         }
-        let namespace = self.token_namespace("", token.namespace).map_err(|_| task_not_found())?;
-        self.send_request(cx, &namespace, token.workflow_id, call).await.map_err(
-            |error| match error {
+        // The handler has done its work, so a soft-deleted caller records the reply too.
+        let namespace = self.meta().snapshot().by_id.get(&token.namespace).cloned();
+        let namespace = namespace.filter(|namespace| super::check_not_deleted(namespace).is_ok());
+        let namespace = namespace.ok_or_else(task_not_found)?;
+        // The caller's history must not name a principal of another tenant.
+        self.send_request_as(None, cx, &namespace, token.workflow_id, call).await.map_err(|error| {
+            match error {
                 Error::NotFound(_) | Error::FailedPrecondition(_) => task_not_found(),
                 error => error,
-            },
-        )
+            }
+        })
     }
 
     /// The token of a call from outside the cluster, which belongs to no execution. The worker's namespace must

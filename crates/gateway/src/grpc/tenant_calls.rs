@@ -40,6 +40,27 @@ impl Frontend {
         call: TenantCall<'_>,
         serve: impl FnOnce(Arc<Namespace>) -> F,
     ) -> Result<T, Status> {
+        self.serve_tenant_with(Self::namespace, call, serve).await
+    }
+
+    /// Like [`Self::serve_tenant`], for settings that an operator must be able to change before a restore.
+    ///
+    /// # Errors
+    /// The same, except that a soft-deleted namespace passes.
+    pub async fn serve_tenant_even_if_soft_deleted<T, F: Future<Output = Result<T>>>(
+        &self,
+        call: TenantCall<'_>,
+        serve: impl FnOnce(Arc<Namespace>) -> F,
+    ) -> Result<T, Status> {
+        self.serve_tenant_with(Self::namespace_even_if_soft_deleted, call, serve).await
+    }
+
+    async fn serve_tenant_with<T, F: Future<Output = Result<T>>>(
+        &self,
+        look_up: fn(&Self, &str) -> Result<Arc<Namespace>>,
+        call: TenantCall<'_>,
+        serve: impl FnOnce(Arc<Namespace>) -> F,
+    ) -> Result<T, Status> {
         let TenantCall { extensions, path, is_change, namespace } = call;
         let like = if is_change {
             UpdateTaskQueueConfigRequest::RPC
@@ -52,7 +73,7 @@ impl Frontend {
         let record = self.audit().begin_rpc(who, &Rpc { name: path, ..*like }, about);
         let admitted = who.check(like.needs, Some(namespace)).and_then(|()| {
             let metered = MeteredCall::new(like, false, everspan_clock::now());
-            CALL.sync_scope(metered, || self.namespace(namespace))
+            CALL.sync_scope(metered, || look_up(self, namespace))
         });
         let outcome = match admitted {
             Ok(namespace) => self.unless_stopping(serve(namespace)).await,

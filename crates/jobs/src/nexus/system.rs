@@ -30,6 +30,7 @@ pub(super) async fn start<R: Rpcs>(
     namespace: &str,
     start: StartOperationRequest,
     time: Duration,
+    is_suspended: impl Fn() -> bool,
 ) -> Result<Response, Failure> {
     let mut request = read(&start.payload.unwrap_or_default()).map_err(bad)?;
     if request.namespace.is_empty() {
@@ -53,8 +54,14 @@ pub(super) async fn start<R: Rpcs>(
     request.request_id = start.request_id;
     request.links = start.links.iter().filter_map(link::from_nexus).collect();
     // A workflow may do this in its own namespace, just as it may start children there.
-    let done =
-        rpcs.call(&request, &Sender::server(time)).await.map_err(|error| failure_of(&error))?;
+    let was_suspended = is_suspended();
+    let done = rpcs.call(&request, &Sender::server(time)).await.map_err(|error| {
+        if was_suspended || is_suspended() {
+            // The call may have been refused for that. The shard retries it after a restore.
+            return handler_error("UNAVAILABLE", error.message());
+        }
+        failure_of(&error)
+    })?;
     let links = done.signal_link.iter().filter_map(link::to_nexus).collect();
     let success = Sync { payload: Some(write(&done)), links };
     let started = StartOperationResponse { variant: Some(Variant::SyncSuccess(success)) };
@@ -149,14 +156,14 @@ mod tests {
     }
 
     /// Starts an operation with this answer of the API. Returns the type of the handler's error.
-    fn refusal(namespace: &str, answer: Status) -> String {
+    fn refusal(namespace: &str, answer: Status, is_suspended: bool) -> String {
         let request = Request { namespace: namespace.into(), ..Request::default() };
         let start = StartOperationRequest {
             payload: Some(payload("binary/protobuf", KIND, request.encode_to_vec())),
             ..Default::default()
         };
         let rpcs = ScriptedRpcs::new([("SignalWithStartWorkflowExecution", Err(answer))]);
-        let done = super::start(&rpcs, "own", start, Duration::from_secs(1));
+        let done = super::start(&rpcs, "own", start, Duration::from_secs(1), || is_suspended);
         match done.now_or_never().unwrap().unwrap_err().failure_info {
             Some(FailureInfo::NexusHandlerFailureInfo(info)) => info.r#type,
             other => panic!("{other:?}"),
@@ -165,8 +172,14 @@ mod tests {
 
     #[test]
     fn what_cannot_be_helped_is_not_tried_again() {
-        assert_eq!(refusal("", Status::already_exists("started")), "BAD_REQUEST");
-        assert_eq!(refusal("own", Status::unavailable("later")), "UNAVAILABLE");
-        assert_eq!(refusal("another", Status::unavailable("never called")), "BAD_REQUEST");
+        assert_eq!(refusal("", Status::already_exists("started"), false), "BAD_REQUEST");
+        assert_eq!(refusal("own", Status::unavailable("later"), false), "UNAVAILABLE");
+        assert_eq!(refusal("another", Status::unavailable("never called"), false), "BAD_REQUEST");
+    }
+
+    #[test]
+    fn a_refusal_during_a_soft_deletion_is_retried() {
+        assert_eq!(refusal("own", Status::failed_precondition("no"), true), "UNAVAILABLE");
+        assert_eq!(refusal("own", Status::failed_precondition("no"), false), "BAD_REQUEST");
     }
 }

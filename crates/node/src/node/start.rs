@@ -373,13 +373,20 @@ impl StartContext<'_> {
             namespace
                 .is_ok_and(|n| attributes.iter().all(|(a, kind)| n.attributes.get(a) == Some(kind)))
         };
-        for name in &namespaces.create {
-            if !attributes.is_empty() && !has_all(name.as_str()) {
-                let add = async || meta.add_attributes(name.as_str(), &attributes).await;
-                meta.retry_until_answered(add).await.map_err(state)?;
+        let mut complete = Vec::new();
+        for name in namespaces.create.iter().map(|name| name.as_str()) {
+            if !attributes.is_empty() && !has_all(name) {
+                let add = async || meta.add_attributes(name, &attributes).await;
+                // The node's own copy of the state may be too old to show the soft deletion.
+                let added = meta.retry_until_answered(add).await;
+                if crate::suspensions::skips_declared(&added) {
+                    continue;
+                }
+                added.map_err(state)?;
             }
+            complete.push(name.to_owned());
         }
-        crate::concurrency::create_declared(meta, self.config).await.map_err(state)
+        crate::concurrency::create_declared(meta, self.config, complete).await.map_err(state)
     }
 
     /// Opens the brokers and this node's replicas of the shards.

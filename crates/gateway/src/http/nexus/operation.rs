@@ -178,14 +178,20 @@ fn called(
             namespace.ok_or_else(|| handler_error("NOT_FOUND", "invalid endpoint target"))?;
         entry.set_about(CallSubject { namespace: namespace.name.clone(), ..path.about() });
         who.check(Needs::Write, Some(&namespace.name)).map_err(|e| failure_of(&e))?;
-        (namespace.id, endpoint.spec.queue.clone(), endpoint.spec.name.clone())
+        (namespace.clone(), endpoint.spec.queue.clone(), endpoint.spec.name.clone())
     } else {
         who.check(Needs::Write, Some(&path.namespace)).map_err(|e| failure_of(&e))?;
         let namespace = snapshot.namespace(&path.namespace).map_err(|e| failure_of(&e))?;
-        namespace.check(false).map_err(|e| failure_of(&e))?;
-        (namespace.id, path.task_queue.clone(), String::new())
+        (namespace, path.task_queue.clone(), String::new())
     };
-    let queue = QueueKey { namespace, kind: TaskKind::Nexus, name };
+    namespace.check(false).map_err(|error| match error {
+        // The caller retries this until the restore.
+        everspan_types::Error::NamespaceSoftDeleted(_) => {
+            handler_error("UNAVAILABLE", &error.to_string())
+        }
+        error => failure_of(&error),
+    })?;
+    let queue = QueueKey { namespace: namespace.id, kind: TaskKind::Nexus, name };
     let (service, operation) = (path.service.clone(), path.operation.clone());
     Ok(CallTarget { queue, endpoint, service, operation, is_cancel: path.is_cancel })
 }
