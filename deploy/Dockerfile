@@ -22,8 +22,8 @@ USER 65532:65532
 VOLUME /var/lib/everspan
 EXPOSE 7233 7243 7253
 STOPSIGNAL SIGTERM
-# The check needs no credentials. With TLS, it needs TEMPORAL_TLS and its variables (deploy/README.md).
+# The check takes the port and TLS from the server's settings, and needs no credentials.
 HEALTHCHECK --interval=5s --timeout=5s --start-period=60s --retries=6 \
-    CMD ["/usr/local/bin/everspan", "operator", "cluster", "health", "--command-timeout", "4s"]
+    CMD ["/usr/local/bin/everspan", "server", "--config", "/etc/everspan/everspan.toml", "--check-health"]
 ENTRYPOINT ["/usr/local/bin/everspan"]
 CMD ["server", "--config", "/etc/everspan/everspan.toml", "--auto-setup", "/etc/temporal"]

@@ -9,6 +9,7 @@ import re
 import subprocess
 from dataclasses import dataclass
 
+import grpc
 import pytest
 from temporalio.api.operatorservice.v1 import ListSearchAttributesRequest
 from temporalio.api.workflowservice.v1 import ListNamespacesRequest
@@ -16,6 +17,8 @@ from temporalio.client import Client
 from temporalio.service import RPCError
 
 import harness
+from certificates import Authority
+from newer_api import Api
 
 pytestmark = pytest.mark.everspan
 
@@ -60,17 +63,20 @@ def instruction(pattern: str) -> list[str]:
 class Container(harness.Process):
     """What the image runs, with a directory in the place of /etc/temporal."""
 
-    def command(self) -> list[str]:
-        paths = {
-            "/etc/everspan/everspan.toml": DEPLOY / "container.toml",
-            "/etc/temporal": self.log.parent,
-        }
-        return [str(harness.binary()), *(str(paths.get(word, word)) for word in instruction("^"))]
+    config: pathlib.Path = DEPLOY / "container.toml"
 
-    def is_healthy(self) -> bool:
-        check = [harness.binary(), *instruction("^ +")[1:]]
-        environment = self.environment | {"TEMPORAL_ADDRESS": self.address}
-        return subprocess.run(check, env=environment, capture_output=True).returncode == 0
+    def words(self, pattern: str) -> list[str]:
+        paths = {"/etc/everspan/everspan.toml": self.config, "/etc/temporal": self.log.parent}
+        return [str(paths.get(word, word)) for word in instruction(pattern)]
+
+    def command(self) -> list[str]:
+        return [str(harness.binary()), *self.words("^")]
+
+    def is_healthy(self, without: str | None = None) -> bool:
+        """Runs the health check, which lacks the variables that begin with `without`."""
+        check = [harness.binary(), *self.words("^ +")[1:]]
+        own = {k: v for k, v in self.environment.items() if not (without and k.startswith(without))}
+        return subprocess.run(check, env=own, capture_output=True, timeout=60).returncode == 0
 
 
 def container(directory: pathlib.Path, dynamic: str = "", **variables: str) -> Container:
@@ -152,10 +158,56 @@ async def test_the_variables_of_auto_setup_apply_or_are_named(tmp_path: pathlib.
         own.stop()
 
 
+def test_the_health_check_with_tls(tmp_path: pathlib.Path) -> None:
+    authority = Authority(tmp_path / "authority")
+    (certificate, key), shown = authority.issue("server"), authority.issue("tests")
+    own = container(
+        tmp_path,
+        EVERSPAN_TLS_CERTIFICATE=str(certificate),
+        EVERSPAN_TLS_KEY=str(key),
+        EVERSPAN_TLS_CLIENT_AUTHORITY=str(authority.certificate),
+    )
+    own.tls = grpc.ssl_channel_credentials(
+        authority.certificate.read_bytes(), shown[1].read_bytes(), shown[0].read_bytes()
+    )
+    own.start()
+    try:
+        assert own.is_healthy() and own.is_healthy(without="EVERSPAN_TLS_")
+    finally:
+        own.stop()
+    assert not own.is_healthy()
+
+
+def test_left_overs_and_a_soft_deletion_do_not_end_the_start(tmp_path: pathlib.Path) -> None:
+    own = container(tmp_path, DEFAULT_NAMESPACE="left-over", DYNAMIC_CONFIG_FILE_PATH="gone.yaml")
+    own.config = tmp_path / "own.toml"
+    own.config.write_text('[namespaces]\ncreate = ["paused", "shop"]\n')
+    paused, shop = "paused", "shop"
+    own.start()
+    try:
+        api = Api(own.address, paused)
+        listed = api.call("ListNamespaces").namespaces
+        assert {one.namespace_info.name for one in listed} == {paused, shop}
+        assert "gone.yaml does not exist" in own.log.read_text()
+        api.call("SoftDeleteNamespace")
+        own.environment["EVERSPAN_SEARCH_ATTRIBUTES_CREATE"] = "Customer=Keyword"
+        limit = "workflow-type=Order by-attribute=Customer places=1"
+        own.environment["EVERSPAN_CONCURRENCY_LIMITS_CREATE"] = limit
+        own.restart()
+        assert "is not applied to a soft-deleted namespace" in own.log.read_text()
+        api = Api(own.address, paused)
+        assert "Customer" in api.call("ListSearchAttributes", namespace=shop).custom_attributes
+        api.call("RestoreNamespace")
+        own.restart()
+        assert "Customer" in Api(own.address, paused).call("ListSearchAttributes").custom_attributes
+    finally:
+        own.stop()
+
+
 @pytest.mark.parametrize(
     ("dynamic", "variables", "words"),
     [
-        ("", {"DYNAMIC_CONFIG_FILE_PATH": "gone.yaml"}, "DYNAMIC_CONFIG_FILE_PATH: cannot read"),
+        ("", {"DYNAMIC_CONFIG_FILE_PATH": "config"}, "DYNAMIC_CONFIG_FILE_PATH: cannot read"),
         ("a: 1\nnonsense", {}, "line 2 is not plain YAML"),
         ("limit.blobSize.error:\n- value: 5", {}, "limit.blobSize.error: 5 is not between"),
         ("", {"DEFAULT_NAMESPACE_RETENTION": "soon"}, "DEFAULT_NAMESPACE_RETENTION: "),

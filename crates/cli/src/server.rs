@@ -25,6 +25,9 @@ pub(crate) struct ServerArgs {
     /// Also read the variables of Temporal's image auto-setup. A relative DYNAMIC_CONFIG_FILE_PATH begins at DIR
     #[arg(long, value_name = "DIR")]
     pub(crate) auto_setup: Option<PathBuf>,
+    /// Start nothing; succeed if the node that runs with this configuration is ready
+    #[arg(long)]
+    pub(crate) check_health: bool,
     /// Stop when standard input ends
     #[arg(long, hide = true)]
     pub(crate) stop_at_eof: bool,
@@ -59,6 +62,9 @@ pub(crate) struct RecoverArgs {
 
 pub(crate) fn run(args: &ServerArgs) -> Result<(), CommandError> {
     let file = args.config.as_deref();
+    if args.check_health {
+        return check_health(&Config::load(file, environment())?);
+    }
     let AutoSetup { config, ignored } = match &args.auto_setup {
         Some(home) => AutoSetup::load(file, environment(), home)?,
         None => AutoSetup { config: Config::load(file, environment())?, ignored: Vec::new() },
@@ -86,6 +92,23 @@ pub(crate) fn run(args: &ServerArgs) -> Result<(), CommandError> {
         }
     })?;
     Ok(())
+}
+
+/// Uses the HTTP port, whose health checks need neither credentials nor a client's certificate.
+fn check_health(config: &Config) -> Result<(), CommandError> {
+    let address = &config.http.address;
+    let probe = |has_tls| everspan_listen::probe(address, "/readyz", has_tls);
+    let has_tls = config.tls.certificate.path().is_some();
+    // A container may run its node with another file than its health check.
+    let problem = match probe(has_tls).or_else(|error| probe(!has_tls).map_err(|_| error)) {
+        Ok(200) => {
+            println("ready");
+            return Ok(());
+        }
+        Ok(status) => format!("the node at {address} is not ready: HTTP status {status}"),
+        Err(error) => format!("no health check at {address}: {error}"),
+    };
+    Err(CommandError::Message(problem))
 }
 
 pub(crate) fn recover(args: &RecoverArgs) -> Result<(), CommandError> {

@@ -1,6 +1,6 @@
 //! Reads the environment of Temporal's image `auto-setup`, so that a compose file can keep it.
 //!
-//! Its variables override the configuration file, and `EVERSPAN_…` overrides them.
+//! Its variables override the configuration file, except for a list of namespaces there. `EVERSPAN_…` overrides them.
 
 use std::{collections::BTreeMap, path::Path};
 
@@ -91,7 +91,7 @@ impl AutoSetup {
         let environment = environment.into_iter().collect();
         let mut all = Translation { environment, origins: BTreeMap::new(), ignored: Vec::new() };
         all.ignore_variables();
-        all.read_namespace();
+        all.read_namespace(file.is_some_and(names_namespaces));
         all.read_dynamic_file(home)?;
         let mut config = Config::load(file, all.environment.clone()).map_err(|e| all.explain(e))?;
         all.check_protection(&config)?;
@@ -108,6 +108,13 @@ impl AutoSetup {
         }
         Ok(Self { config, ignored: all.ignored })
     }
+}
+
+/// True if a configuration file sets `namespaces.create`. [`Config::load`] reports an unreadable one.
+fn names_namespaces(file: &Path) -> bool {
+    let text = std::fs::read(file).ok().and_then(|raw| everspan_types::text::read(&raw).ok());
+    let document = text.and_then(|text| toml_edit::Document::parse(text).ok());
+    document.is_some_and(|all| all.get("namespaces").and_then(|own| own.get("create")).is_some())
 }
 
 /// Raises the default limits of requests, which would refuse a large blob first.
@@ -157,12 +164,19 @@ impl Translation {
         }
     }
 
-    fn read_namespace(&mut self) {
-        let create = "EVERSPAN_NAMESPACES_CREATE";
-        if self.get(SKIP_NAMESPACE).as_deref() == Some("true") {
-            self.set(SKIP_NAMESPACE, create, String::new());
-        } else if let Some(name) = self.get(NAMESPACE) {
-            self.set(NAMESPACE, create, name);
+    fn read_namespace(&mut self, is_in_file: bool) {
+        let wanted = if self.get(SKIP_NAMESPACE).as_deref() == Some("true") {
+            Some((SKIP_NAMESPACE, String::new()))
+        } else {
+            self.get(NAMESPACE).map(|name| (NAMESPACE, name))
+        };
+        match wanted {
+            // The file's search attributes and limits are meant for its own namespaces.
+            Some((origin, _)) if is_in_file => {
+                self.ignore(origin, "the configuration file sets namespaces.create", false);
+            }
+            Some((origin, names)) => self.set(origin, "EVERSPAN_NAMESPACES_CREATE", names),
+            None => {}
         }
         if let Some(text) = self.get(RETENTION) {
             // Older images take a number of days.
@@ -181,7 +195,14 @@ impl Translation {
             variable: DYNAMIC_FILE.into(),
             message: format!("cannot read {}: {reason}", path.display()),
         };
-        let raw = std::fs::read(&path).map_err(|e| unreadable(e.to_string()))?;
+        let raw = match std::fs::read(&path) {
+            // The variable may be left over in an environment that was Temporal's.
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
+                self.ignore(DYNAMIC_FILE, &format!("{} does not exist", path.display()), true);
+                return Ok(());
+            }
+            read => read.map_err(|e| unreadable(e.to_string()))?,
+        };
         let text = everspan_types::text::read(&raw).map_err(|e| unreadable(e.to_string()))?;
         let mut given = Vec::new();
         for (key, values) in yaml::entries(&text).map_err(|e| unreadable(e.to_string()))? {

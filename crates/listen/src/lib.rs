@@ -31,5 +31,5 @@ pub use handshakes::Handshakes;
 pub use stream::Stream;
 pub use tls::{
     ClientTls, ClientTlsFiles, HANDSHAKE_MAX, Tls, TlsError, TlsFailure, TlsFailureKind, TlsFiles,
-    TlsSide,
+    TlsSide, probe,
 };

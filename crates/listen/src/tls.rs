@@ -3,6 +3,7 @@
 mod client;
 mod failure;
 mod files;
+mod probe;
 mod trust;
 mod validity;
 
@@ -41,6 +42,7 @@ pub use client::{ClientTls, ClientTlsFiles};
 pub use failure::{TlsFailure, TlsFailureKind};
 pub use files::TlsFiles;
 use files::{FileWatch, TlsCredentials};
+pub use probe::probe;
 use trust::{ClientVerifier, ServerVerifier};
 use validity::{ValidityState, ValidityWatch};
 
