@@ -3,14 +3,17 @@
 from __future__ import annotations
 
 import asyncio
+import itertools
 import pathlib
 import shutil
 import subprocess
 
 import pytest
 from temporalio.client import Client
+from temporalio.common import Priority
 
 import harness
+from concurrency_limits import Limits
 from nodes import Node, until
 from nodes import cluster as make
 from starts import Load
@@ -18,6 +21,7 @@ from starts import Load
 pytestmark = pytest.mark.everspan
 
 ENVIRONMENT = {"EVERSPAN_CLUSTER_REPLACE_AFTER_MS": "1000"}
+KEYS = [f"customer-{n}" for n in range(16)]
 
 
 def recover(node: Node, *arguments: str) -> subprocess.CompletedProcess:
@@ -91,6 +95,16 @@ async def test_a_shard_without_any_replica_begins_anew(tmp_path: pathlib.Path) -
         load = Load([await Client.connect(node.address) for node in cluster.nodes])
         async with load.running():
             await asyncio.to_thread(until, lambda: len(load.started) > 100, lambda: "no load")
+        # Each key has one holder and one waiter. The lost shard has some, and some gates.
+        scope = {"workflow_type": "Limited", "by_fairness_key": True}
+        limits = Limits(left.http)
+        numbers = [await asyncio.to_thread(limits.set, 1, **scope)]
+        client = await Client.connect(left.address)
+        for key, name in itertools.product(KEYS, "ab"):
+            priority = Priority(fairness_key=key)
+            await client.start_workflow("Limited", id=key + name, task_queue="q", priority=priority)
+        for key in KEYS:
+            await asyncio.to_thread(limits.await_gate, 1, 1, key, **scope)
         # Where a node was slow to start, shards have moved since: which one is lost is to be seen.
         await asyncio.to_thread(cluster.await_settled, {1: 3, 2: 3, 3: 3, 4: 3})
         shards = cluster.look()["shards"]
@@ -113,6 +127,9 @@ async def test_a_shard_without_any_replica_begins_anew(tmp_path: pathlib.Path) -
 
         led = {str(shard["id"]): shard["leader"] for shard in cluster.look()["shards"]}
         assert led == {shard: 0 if shard == gone_shard else 4 for shard in "1234"}
+        marker = left.data / "recovered"
+        await asyncio.to_thread(until, lambda: not marker.exists(), lambda: "nothing counts again")
+        numbers += [int(limits.call("ListConcurrencyLimits")["limits"][0]["number"])]
         lost_nodes = ("--lost", "1,2,3")
         assert "--accept-loss" in refused(gone_shard, *lost_nodes)
         has_one = refused(other_shard, *lost_nodes, "--accept-loss")
@@ -127,6 +144,13 @@ async def test_a_shard_without_any_replica_begins_anew(tmp_path: pathlib.Path) -
         client = await Client.connect(left.address)
         old = (await client.count_workflows(f"TaskQueue = '{load.queue}'")).count
         assert 0 < old < len(load.started)
+        numbers += [await asyncio.to_thread(limits.set, 1, **scope)]
+        assert numbers == [1, 1002, 1003]
+        kept = [run.id[:-1] async for run in client.list_workflows("WorkflowType = 'Limited'")]
+        for key in KEYS:
+            holders = min(kept.count(key), 1)
+            waiters = kept.count(key) - holders
+            await asyncio.to_thread(limits.await_gate, holders, waiters, key, **scope)
         new = Load([client])
         async with new.running():
             await asyncio.to_thread(until, lambda: len(new.started) > 50, lambda: "no load")

@@ -137,6 +137,8 @@ pub enum Change {
     CompleteRestore(NamespaceId, Uuid, Time, u64),
     /// See [`Meta::start_batch_as`].
     StartBatchAs(BatchName, BatchOrder, u64, Principal),
+    /// See [`Meta::recount_concurrency`].
+    RecountConcurrency(Option<Time>),
 }
 
 impl Change {
@@ -250,6 +252,7 @@ impl Change {
             Change::ActivateConcurrencyLimit(id, number) => {
                 Ok(meta.activate_concurrency_limit(id, number))
             }
+            Change::RecountConcurrency(recovered_at) => Ok(meta.recount_concurrency(recovered_at)),
             Change::SetCopysets(before, after) => meta.set_copysets(&before, after),
             Change::Archive(namespace, change) => meta.change_archive(namespace, &change),
             Change::Resize(resize) => meta.resize(*resize),

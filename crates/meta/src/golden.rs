@@ -19,7 +19,7 @@ use crate::{
     wire::MetaQuestion,
 };
 
-fn concurrency_changes(id: NamespaceId, now: Time) -> [Change; 3] {
+fn concurrency_changes(id: NamespaceId, now: Time) -> [Change; 4] {
     use everspan_types::concurrency::{ConcurrencyScope, Places};
 
     use crate::{ConcurrencyAction, ConcurrencyChange};
@@ -32,6 +32,7 @@ fn concurrency_changes(id: NamespaceId, now: Time) -> [Change; 3] {
         change(ConcurrencyAction::Set { places: Some(Places::AtMost(3)), overrides }),
         change(ConcurrencyAction::Remove),
         Change::ActivateConcurrencyLimit(id, 7),
+        Change::RecountConcurrency(Some(now)),
     ]
 }
 
@@ -213,6 +214,7 @@ fn golden_meta_questions() {
                 ArchiveChange::Marked(2),
                 ArchiveChange::SetProblem("gone".into()),
                 ArchiveChange::Forget,
+                ArchiveChange::Emptied,
             ]
             .map(|change| MetaQuestion::Change(Change::Archive(id, change)))
         })

@@ -448,6 +448,10 @@ impl Meta {
         let key = [&b"w"[..], &shard.0.to_be_bytes()].concat();
         batch.put(key, encode(VERSION, &renewal));
         self.snapshot.renewed.insert(shard, renewal);
+        // A standby gets the gates from its primary again.
+        if self.snapshot.role.takes_changes() {
+            batch.merge(self.recount_concurrency(None));
+        }
         if let Some(role) = role {
             self.snapshot.role = role;
             self.put_role(&mut batch, |_| {});

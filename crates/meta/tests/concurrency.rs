@@ -12,7 +12,7 @@ use everspan_meta::{
 use everspan_proto::{common::Payload, enums::IndexedValueType, workflowservice as api};
 use everspan_storage::Batch;
 use everspan_types::{
-    Error, NamespaceId, Result, Time,
+    Error, NamespaceId, Result, ShardId, Time,
     concurrency::{
         ConcurrencyLimits, ConcurrencyScope as Scope, ConcurrencyState, GATE_KEY_MAX, KnownLimits,
         LimitStatus, Places, gate_key,
@@ -115,6 +115,31 @@ fn by_customer() -> Scope {
 fn overriding(keys: impl IntoIterator<Item = String>, places: Places) -> ConcurrencyAction {
     let overrides = keys.into_iter().map(|key| (key, Some(places))).collect();
     ConcurrencyAction::Set { places: None, overrides }
+}
+
+#[test]
+fn limits_count_again_under_new_numbers_after_a_loss() {
+    let mut stored = Stored::new();
+    stored.set(queue("mail"), 3).unwrap();
+    let overrides = vec![("a".into(), Some(Places::AtMost(9)))];
+    stored.change(by_key(), ConcurrencyAction::Set { places: None, overrides }).unwrap();
+    stored.activate(2);
+    stored.apply(|meta| meta.renew(NOW, 4, ShardId(1), &[1, 2, 3], &[4])).unwrap();
+    let all = stored.limits();
+    assert_eq!((all.status(2), all.limits[&3].places), (LimitStatus::Removed, Places::AtMost(3)));
+    let limit = &all.limits[&4];
+    assert_eq!(
+        (limit.state, limit.places_of("a")),
+        (ConcurrencyState::Counting, Places::AtMost(9))
+    );
+
+    // Shards may know limits that the meta group has lost.
+    let mut stored = Stored::new();
+    stored.apply(|meta| Ok(meta.recount_concurrency(None))).unwrap();
+    assert_eq!(stored.meta.snapshot().known_limits(NAMESPACE), KnownLimits::None);
+    stored.apply(|meta| Ok(meta.recount_concurrency(Some(NOW)))).unwrap();
+    assert_eq!(stored.limits().status(7), LimitStatus::Removed);
+    assert!(stored.limits().revision > 1_000_000);
 }
 
 #[test]

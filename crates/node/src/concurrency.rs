@@ -1,11 +1,13 @@
-//! Creates the concurrency limits of the configuration.
+//! Creates the concurrency limits of the configuration, and has all limits count again after a recovery.
 
 use std::time::Duration;
 
 use everspan_config::{Config, DeclaredLimit};
 use everspan_meta::{ConcurrencyAction, ConcurrencyChange, MetaHandle};
 use everspan_types::{Error, Result, concurrency::Places};
-use tracing::{info, warn};
+use tracing::{debug, info, warn};
+
+use crate::DataDir;
 
 /// Delay between two attempts while a node does not support concurrency limits.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
@@ -62,4 +64,21 @@ async fn create(meta: &MetaHandle, namespaces: &[String], limits: &[DeclaredLimi
         }
     }
     Ok(())
+}
+
+/// After `everspan recover`, gates and runs may disagree. This has all limits count again, in the background.
+pub(crate) fn recount_after_recovery(meta: &MetaHandle, data: &DataDir) {
+    let Some(recovery) = data.pending_recovery() else { return };
+    let meta = meta.clone();
+    tokio::spawn(async move {
+        let recovered_at = || recovery.has_meta_group.then(everspan_clock::now);
+        while let Err(error) = meta.recount_concurrency(recovered_at()).await {
+            debug!(%error, "the concurrency limits cannot count again yet");
+            tokio::time::sleep(RETRY_AFTER).await;
+        }
+        info!("the concurrency limits count again after the recovery");
+        if let Err(error) = recovery.remove() {
+            info!(%error, "the next start repeats that");
+        }
+    });
 }

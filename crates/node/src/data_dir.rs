@@ -41,6 +41,24 @@ use crate::{abandoned, privacy};
 /// Directory in the root of a new file system.
 const LOST_AND_FOUND: &str = "lost+found";
 
+/// File that exists from a recovery until the cluster has counted for its concurrency limits again.
+const RECOVERED: &str = "recovered";
+/// Content of that file if the meta group was recovered too.
+const WITH_META_GROUP: &[u8] = b"meta\n";
+
+/// A recovery of which the meta group has yet to learn.
+#[derive(Debug)]
+pub(crate) struct PendingRecovery {
+    file: PathBuf,
+    pub(crate) has_meta_group: bool,
+}
+
+impl PendingRecovery {
+    pub(crate) fn remove(&self) -> io::Result<()> {
+        fs::remove_file(&self.file)
+    }
+}
+
 /// Raises a directory's format to [`FORMAT_NEWEST`].
 #[derive(Debug)]
 pub(crate) struct FormatUpgrade {
@@ -183,6 +201,19 @@ impl DataDir {
     pub fn join(&self, cluster_id: &str) -> Result<(), Error> {
         replace(&self.path, JOINED, cluster_id.as_bytes())
             .map_err(|e| self.cannot("write to it", &e))
+    }
+
+    /// Records that groups of this node may lose changes.
+    pub(crate) fn record_recovery(&self, has_meta_group: bool) -> Result<(), Error> {
+        let had_meta_group = self.pending_recovery().is_some_and(|earlier| earlier.has_meta_group);
+        let content = if has_meta_group || had_meta_group { WITH_META_GROUP } else { b"" };
+        replace(&self.path, RECOVERED, content).map_err(|e| self.cannot("write to it", &e))
+    }
+
+    pub(crate) fn pending_recovery(&self) -> Option<PendingRecovery> {
+        let file = self.path.join(RECOVERED);
+        let has_meta_group = fs::read(&file).ok()? == WITH_META_GROUP;
+        Some(PendingRecovery { file, has_meta_group })
     }
 
     /// Path of the directory.

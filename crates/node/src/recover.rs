@@ -71,6 +71,7 @@ pub fn recover(config: &Config, left: &[u64], accept_loss: bool) -> Result<Strin
         return Err(RecoverError::UnknownNode(*unknown));
     }
     if accept_loss {
+        data.record_recovery(found.iter().any(|orphaned| orphaned.group == META_GROUP))?;
         log.recover(&left, META_GROUP, true)?;
     }
     let list =

@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use arc_swap::ArcSwap;
 use everspan_types::{
-    Error, NamespaceId, Result,
+    Error, NamespaceId, Result, Time,
     concurrency::{
         ConcurrencyLimit, ConcurrencyLimits, ConcurrencyLookup, ConcurrencyScope,
         ConcurrencySource, ConcurrencyState, KnownLimits,
@@ -65,6 +65,15 @@ impl MetaHandle {
     /// `UNAVAILABLE` if the meta group takes no changes now.
     pub async fn activate_concurrency_limit(&self, id: NamespaceId, number: u64) -> Result<()> {
         self.change(Change::ActivateConcurrencyLimit(id, number)).await
+    }
+
+    /// See [`crate::Meta::recount_concurrency`].
+    ///
+    /// # Errors
+    /// `UNAVAILABLE` if the meta group takes no changes now; `UNIMPLEMENTED` while a node does not support limits.
+    pub async fn recount_concurrency(&self, recovered_at: Option<Time>) -> Result<()> {
+        self.check_concurrency_limits()?;
+        self.change(Change::RecountConcurrency(recovered_at)).await
     }
 
     /// Returns the limit of a scope once it no longer counts, or after `wait`. None if there is no such limit.

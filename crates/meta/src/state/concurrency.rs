@@ -33,6 +33,8 @@ pub const CONCURRENCY_OVERRIDES_MAX: usize = 2_000;
 const PLACES_MAX: u32 = i32::MAX.unsigned_abs();
 /// Longest reason, identity, and name of a task queue or a workflow type, in bytes.
 const TEXT_MAX: usize = 1_000;
+/// More numbers than a namespace can have used in the changes that a recovery of the meta group loses.
+const LOST_NUMBERS_MAX: u64 = 1_000;
 /// Start of the keys of rows with a namespace's counters.
 pub(crate) const COUNTERS: &[u8] = b"zc";
 /// Start of the keys of rows with a limit.
@@ -313,6 +315,39 @@ impl Meta {
         };
         let active = ConcurrencyLimit { state: ConcurrencyState::Active, ..(**limit).clone() };
         self.put_concurrency_limit(namespace, number, Some(active))
+    }
+
+    /// Gives each limit a new number after shards have lost changes. So all runs claim or request their places again,
+    /// at new gates. `recovered_at` is set if the meta group has lost changes too: shards may then know later numbers
+    /// and revisions, in any namespace.
+    pub fn recount_concurrency(&mut self, recovered_at: Option<Time>) -> Batch {
+        let mut batch = Batch::default();
+        let namespaces: Vec<NamespaceId> = match recovered_at {
+            Some(_) => self.snapshot.by_id.values().map(|namespace| namespace.id).collect(),
+            None => self.snapshot.concurrency.values().map(|all| all.namespace).collect(),
+        };
+        for id in namespaces {
+            let mut last = 0;
+            self.update_concurrency(id, |all| {
+                if let Some(now) = recovered_at {
+                    all.last_number += LOST_NUMBERS_MAX;
+                    all.revision = all.revision.max(now.as_nanos() / 1_000);
+                }
+                last = all.last_number;
+            });
+            let limits: Vec<_> = self.snapshot.concurrency_limits_of(id).cloned().collect();
+            if limits.is_empty() {
+                // A new number makes the shards review their runs, which frees the waiters of removed limits.
+                batch.merge(self.put_concurrency_limit(id, last + 1, None));
+            }
+            for (number, old) in (last + 1..).zip(limits) {
+                let state = ConcurrencyState::Counting;
+                let new = ConcurrencyLimit { number, state, ..(*old).clone() };
+                batch.merge(self.put_concurrency_limit(id, old.number, None));
+                batch.merge(self.put_concurrency_limit(id, number, Some(new)));
+            }
+        }
+        batch
     }
 
     /// Removes the concurrency limits of a removed namespace.

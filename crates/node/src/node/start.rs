@@ -165,6 +165,7 @@ impl Node {
         {
             return Err(error);
         }
+        crate::concurrency::recount_after_recovery(&meta, data);
         let joined = JoinedCluster { network, log, database, meta, nodes_up };
 
         let limits = Arc::new(config.limits());
