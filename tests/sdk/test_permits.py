@@ -332,10 +332,9 @@ async def test_a_child_that_outlives_its_parent_claims_a_place(customer: Custome
     abandon = {"parent_close_policy": ParentClosePolicy.ABANDON}
     child = await customer.child(parent, "child", customer.key, **abandon)
     await begins(child)
-    await order(parent, "complete")
-    await parent.result()
-    await customer.has("child")
     await customer.start("waiter")
+    await customer.has("parent", "waiter")
+    await order(parent, "complete")
     await customer.has("child", "waiter")
     await order(child, "complete")
     await customer.has("waiter")

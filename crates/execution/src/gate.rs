@@ -52,6 +52,20 @@ pub struct PlaceRequest {
     pub takes_turns: bool,
 }
 
+/// A part of a closed workflow's place. The parts travel through its descendants, behind the message on which those
+/// claim places of their own. The place is free once the gate has all parts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PlacePart {
+    pub permit: PermitId,
+    /// The sizes of all parts add up to [`Self::WHOLE`].
+    pub size: u64,
+}
+
+impl PlacePart {
+    /// The size of an undivided place.
+    pub const WHOLE: u64 = u64::MAX;
+}
+
 /// A run's message to a gate.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum GateCall {
@@ -66,4 +80,6 @@ pub enum GateCall {
     },
     /// Free the place, or stop waiting. The gate ignores a permit that it does not have.
     Release(PermitId),
+    /// Free the place if this is its last part. The gate ignores a permit that holds no place.
+    ReleasePart(PlacePart),
 }

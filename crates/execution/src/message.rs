@@ -18,7 +18,7 @@ use everspan_types::{EnvelopeError, NamespaceId, RunId, Time, decode, encode};
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    gate::{GateCall, GateId, PermitId},
+    gate::{GateCall, GateId, PermitId, PlacePart},
     proto_serde,
     state::{Parent, Root, versioning::InheritedVersion},
 };
@@ -219,6 +219,14 @@ pub enum Body {
         /// First run of the child; empty if the parent has not learned it yet.
         first_run_id: String,
     },
+    /// A part of a closed ancestor's place. The receiver divides it among its children, or else releases it. Sent since
+    /// protocol 13.
+    PassPlace {
+        gate: GateId,
+        part: PlacePart,
+        /// First run of the child; empty if the parent has not learned it yet.
+        first_run_id: String,
+    },
 }
 
 /// The sender of a message that needs no event.
@@ -229,11 +237,18 @@ fn plain_sender(namespace: NamespaceId, workflow_id: String, run_id: RunId) -> P
 impl Message {
     /// Builds a message from a run of this workflow ID to a gate.
     #[must_use]
-    pub fn to_gate(namespace: NamespaceId, workflow_id: &str, gate: GateId, call: GateCall) -> Self {
+    pub fn to_gate(
+        namespace: NamespaceId,
+        workflow_id: &str,
+        gate: GateId,
+        call: GateCall,
+    ) -> Self {
         let run_id = match &call {
             GateCall::Request(request) => request.owner.permit.run_id,
             GateCall::Claim { owner, .. } => owner.permit.run_id,
-            GateCall::Release(permit) => permit.run_id,
+            GateCall::Release(permit) | GateCall::ReleasePart(PlacePart { permit, .. }) => {
+                permit.run_id
+            }
         };
         Self {
             namespace,
@@ -246,7 +261,12 @@ impl Message {
 
     /// Builds a gate's grant to a run of this workflow ID.
     #[must_use]
-    pub fn grant(namespace: NamespaceId, workflow_id: &str, gate: GateId, permit: PermitId) -> Self {
+    pub fn grant(
+        namespace: NamespaceId,
+        workflow_id: &str,
+        gate: GateId,
+        permit: PermitId,
+    ) -> Self {
         Self {
             namespace,
             workflow_id: workflow_id.to_owned(),
@@ -306,6 +326,7 @@ impl Message {
             Body::Grant { .. } => "Grant",
             Body::ReviewPermits => "ReviewPermits",
             Body::SharePlaces { .. } => "SharePlaces",
+            Body::PassPlace { .. } => "PassPlace",
         }
     }
 
@@ -414,6 +435,10 @@ impl Message {
             Body::WatchScheduled { .. } => Some(self.not_started()),
             Body::Grant { ref gate, number } => {
                 let release = GateCall::Release(PermitId { run_id: self.run_id?, number });
+                Some(Self::to_gate(self.namespace, &self.workflow_id, gate.clone(), release))
+            }
+            Body::PassPlace { ref gate, part, .. } => {
+                let release = GateCall::ReleasePart(part);
                 Some(Self::to_gate(self.namespace, &self.workflow_id, gate.clone(), release))
             }
             _ => None,

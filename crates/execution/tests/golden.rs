@@ -399,6 +399,7 @@ fn golden_permit_rows() {
         attempt: 0,
         admitted_time: at(3),
         inherited: vec![gate(2, "")],
+        lost: vec![gate(4, "")],
         shared: vec![gate(1, "customer"), gate(2, "")],
         is_successor: true,
         is_reset: true,

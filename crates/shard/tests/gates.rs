@@ -5,7 +5,7 @@
 use std::sync::Arc;
 
 use everspan_execution::{
-    gate::{GateCall, GateId, PermitId, PermitOwner, PlaceRequest},
+    gate::{GateCall, GateId, PermitId, PermitOwner, PlacePart, PlaceRequest},
     message::{Body, Message},
 };
 use everspan_shard::{
@@ -295,6 +295,43 @@ fn a_changed_limit_reaches_every_gate_in_bounded_steps() {
 }
 
 #[test]
+fn a_sweep_waits_for_the_delivery_of_its_grants() {
+    let mut gated = Gated::with_places(0);
+    (0..2_000).for_each(|number| gated.request("a", request(number)));
+    gated.learn(2, None);
+    for _ in 0..100 {
+        let step = gated.shard.continue_gates(NOW).unwrap().unwrap();
+        gated.changes += 1;
+        gated.shard.table.stage(gated.changes, step.outcome.batch);
+        gated.shard.table.commit(gated.changes, gated.changes);
+    }
+    let letters = gated.rows(b'o');
+    assert_eq!(letters.len(), 512);
+    let mut delivered = Outcome::default();
+    letters.into_iter().for_each(|(key, _)| delivered.batch.delete(key));
+    gated.commit(delivered);
+    while gated.step() {}
+    assert_eq!((gated.grants.len(), gated.rows(b'g')), (2_000 - 512, vec![]));
+}
+
+#[test]
+fn a_divided_place_is_free_with_its_last_part_also_after_a_move() {
+    let part = |size| GateCall::ReleasePart(PlacePart { permit: permit(1), size });
+    let mut one = Gated::with_places(1);
+    let mut two = Gated::new(2, &ShardMap::founded(1));
+    (1..=2).for_each(|number| one.request("a", request(number)));
+    one.call("a", &part(7));
+    one.give(&mut two, Slots::ALL);
+    two.set(1, Some(1));
+    two.call("a", &part(PlacePart::WHOLE - 8));
+    assert!(two.grants.is_empty());
+    two.call("a", &part(1));
+    assert_eq!(two.grants, [2]);
+    two.release("a", 2);
+    assert_eq!((one.rows(b'g'), two.rows(b'g')), (vec![], vec![]));
+}
+
+#[test]
 fn a_leader_on_a_lagging_node_grants_nothing_until_it_has_caught_up() {
     let mut gated = Gated::with_places(5);
     gated.set(2, Some(1));
@@ -371,6 +408,8 @@ fn golden_gates() {
     let kind = |name| RecordKind { manifest_dir: env!("CARGO_MANIFEST_DIR"), name, version: 1 };
     let mut gated = Gated::with_places(1);
     (1..=3).for_each(|number| gated.request("a", in_turns(number, "tenant", 2)));
+    let part = PlacePart { permit: permit(1), size: 5 };
+    gated.call("a", &GateCall::ReleasePart(part));
     let rows = [gated.rows(b'G'), gated.rows(b'g')].concat();
     // A release reads each kind of row.
     let read = |rows: &Rows| {
@@ -393,11 +432,15 @@ fn golden_gates() {
         GateCall::Request(in_turns(1, "tenant", 2)),
         GateCall::Claim { owner: owner(2), replaces: Some(permit(1)) },
         GateCall::Release(permit(2)),
+        GateCall::ReleasePart(part),
     ];
     let mut messages =
         calls.map(|call| Message::to_gate(NAMESPACE, "order", gate("a"), call)).to_vec();
     messages.push(Message::grant(NAMESPACE, "order", gate("a"), permit(1)));
     messages.push(Message::review_permits(NAMESPACE, "order", permit(1).run_id));
+    let body = Body::PassPlace { gate: gate("a"), part, first_run_id: "first".into() };
+    messages
+        .push(Message { body, ..Message::review_permits(NAMESPACE, "order", permit(1).run_id) });
     let rows: Rows = messages.iter().map(|message| (Vec::new(), message.to_bytes())).collect();
     kind("gate-messages").check(&messages, &rows, |rows| {
         rows.iter().map(|(_, raw)| Message::from_bytes(raw)).collect::<Result<Vec<_>, _>>()

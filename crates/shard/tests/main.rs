@@ -12,6 +12,7 @@ mod growth;
 mod leader;
 mod open_runs;
 mod overload;
+mod permits;
 mod queries;
 mod query_moments;
 mod repetitions;

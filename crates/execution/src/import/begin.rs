@@ -9,6 +9,7 @@ use crate::{
         Activity, State,
         import::ImportStage,
         nexus::{Operation, Phase},
+        permits::PermitCheck,
         registry::Registry,
     },
     turn::{TaskChange, Turn, waiting_tasks},
@@ -69,7 +70,7 @@ impl Turn<'_> {
             self.repeat_request(event);
         }
         self.offer_imported();
-        self.review_permits();
+        self.permit_check = PermitCheck::Imported;
         if self.state.info.workflow_task.is_none() && needs_workflow_task {
             let is_first = self.state.info.workflow_task_stamp == 0;
             let starts_at = self.state.info.execution_time;

@@ -1,11 +1,11 @@
 //! Places among related runs. A run passes its places on to its successor, and shares them with its descendants. So a
 //! workflow never waits for a place that it holds itself.
 
-use everspan_types::concurrency::KnownLimits;
+use everspan_types::{RunId, concurrency::KnownLimits};
 
 use crate::{
-    gate::{GateCall, GateId, PermitId, PermitOwner},
-    message::Body,
+    gate::{GateCall, GateId, PermitId, PermitOwner, PlacePart},
+    message::{Body, Message},
     state::{
         Parent, State,
         permits::{Permit, Permits, WORKFLOW},
@@ -54,8 +54,40 @@ impl State {
 
     /// Only records the ancestors' gates. For an imported run that has not begun: others use [`Turn::inherit_places`].
     pub fn set_inherited_places(&mut self, gates: &[GateId]) {
-        let own = self.permits.remove(&WORKFLOW).unwrap_or_default();
+        let mut own = self.permits.remove(&WORKFLOW).unwrap_or_default();
+        own.lost.append(&mut own.inherited);
+        own.lost.retain(|gate| !gates.contains(gate));
         self.permits.insert(WORKFLOW, Permits { inherited: gates.to_vec(), ..own });
+    }
+
+    /// The messages that divide a part of a place among the run's children. If it has none, or the part is too small,
+    /// one message releases the part.
+    #[must_use]
+    pub fn divide_place(&self, gate: &GateId, part: PlacePart) -> Vec<Message> {
+        let (info, count) = (&self.info, self.children.iter().count() as u64);
+        let Some(size) = part.size.checked_div(count).filter(|size| *size > 0) else {
+            let call = GateCall::ReleasePart(part);
+            return vec![Message::to_gate(info.namespace, &info.workflow_id, gate.clone(), call)];
+        };
+        let mut rest = part.size % count;
+        let messages = self.children.iter().map(|(id, child)| Message {
+            namespace: info.namespace,
+            workflow_id: child.workflow_id.clone(),
+            run_id: None,
+            sender: Parent {
+                namespace: info.namespace,
+                namespace_name: String::new(),
+                workflow_id: info.workflow_id.clone(),
+                run_id: info.run_id,
+                initiated_event_id: *id,
+            },
+            body: Body::PassPlace {
+                gate: gate.clone(),
+                part: PlacePart { size: size + std::mem::take(&mut rest), ..part },
+                first_run_id: child.run_id.clone(),
+            },
+        });
+        messages.collect()
     }
 
     fn held_permits(&self) -> impl Iterator<Item = &Permit> {
@@ -101,6 +133,32 @@ impl Turn<'_> {
     pub fn inherit_places(&mut self, gates: &[GateId]) {
         self.state.set_inherited_places(gates);
         self.review_permits();
+    }
+
+    /// Releases the places of a run that closes by way of its children. So no waiter gets one of those places before the
+    /// descendants that go on have claimed theirs.
+    pub(super) fn release_through_children(&mut self) {
+        if self.state.children.is_empty() || self.state.held_permits().next().is_none() {
+            return;
+        }
+        let state = &*self.state;
+        let messages = state.held_permits().flat_map(|Permit { gate, number, .. }| {
+            let permit = PermitId { run_id: state.info.run_id, number: *number };
+            state.divide_place(gate, PlacePart { permit, size: PlacePart::WHOLE })
+        });
+        self.messages.extend(messages);
+        self.forget_passed_places();
+    }
+
+    /// Shares the places again with a child whose start a reset run learns. The child has ignored this run so far, since
+    /// an earlier run started it.
+    pub(crate) fn share_places_after_reset(&mut self, event_id: i64, child: &str, run_id: RunId) {
+        let own = self.state.permits.get(&WORKFLOW).filter(|own| !own.shared.is_empty());
+        if let Some(own) = own.filter(|_| self.state.info.original_start_time.is_some()) {
+            let body =
+                Body::SharePlaces { gates: own.shared.clone(), first_run_id: run_id.to_string() };
+            self.messages.push(self.message(child, event_id, body));
+        }
     }
 
     /// Sends children the gates at which this workflow or its ancestors hold places: to all if those changed, and

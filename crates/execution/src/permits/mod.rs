@@ -19,7 +19,7 @@ use crate::{
     message::Message,
     state::{
         State,
-        permits::{Permit, WORKFLOW},
+        permits::{Permit, PermitCheck, WORKFLOW},
     },
     turn::{PendingTask, TaskChange, Turn},
 };
@@ -28,7 +28,8 @@ impl State {
     /// True if [`Turn::review_permits`] would change something. `now` is by the node's clock.
     #[must_use]
     pub fn lacks_permits(&self, limits: &KnownLimits, now: Time) -> bool {
-        self.all_owners().any(|owner| PermitPlan::of(self, limits, owner, now, true).is_some())
+        self.all_owners()
+            .any(|owner| PermitPlan::of(self, limits, owner, now, PermitCheck::All).is_some())
     }
 
     /// False if the permits of a waiting task may be outdated, so that it must not start before a review.
@@ -46,7 +47,9 @@ impl State {
             _ if plan::has_started(self, owner) => true,
             KnownLimits::Unknown => false,
             KnownLimits::Some(all) if is_speculative => plan::gates(self, all, owner).is_empty(),
-            KnownLimits::Some(_) => PermitPlan::of(self, limits, owner, now, false).is_none(),
+            KnownLimits::Some(_) => {
+                PermitPlan::of(self, limits, owner, now, PermitCheck::Touched).is_none()
+            }
         }
     }
 
@@ -57,10 +60,10 @@ impl State {
 }
 
 impl Turn<'_> {
-    /// Checks all permits at the end of this change, not only those of what it touches. What runs already claims the
-    /// places that it lacks.
+    /// Checks all permits at the end of this change, not only those of what it touches. What runs already claims its
+    /// places under the limits that still count.
     pub fn review_permits(&mut self) {
-        self.is_permit_review = true;
+        self.permit_check = self.permit_check.max(PermitCheck::All);
     }
 
     /// Records a gate's grant. Does nothing unless that permit waits.
@@ -89,7 +92,13 @@ impl Turn<'_> {
 
     /// True if the workflow waits for a place after this change.
     pub(crate) fn will_wait_for_place(&self) -> bool {
-        match PermitPlan::of(self.state, self.ctx.concurrency, WORKFLOW, self.wall_clock(), false) {
+        match PermitPlan::of(
+            self.state,
+            self.ctx.concurrency,
+            WORKFLOW,
+            self.wall_clock(),
+            PermitCheck::Touched,
+        ) {
             Some(plan) => plan.next.waiting().is_some(),
             None => self.state.awaited_permit(WORKFLOW).is_some(),
         }
@@ -103,12 +112,13 @@ impl Turn<'_> {
         let is_running = self.state.is_running();
         if !is_running {
             self.share_places();
+            self.release_through_children();
         }
         let (mut outdated, mut moved) = (Vec::new(), Vec::new());
         for owner in self.changed_owners() {
             let (limits, now) = (self.ctx.concurrency, self.wall_clock());
             let Some(PermitPlan { next, calls, .. }) =
-                PermitPlan::of(self.state, limits, owner, now, self.is_permit_review)
+                PermitPlan::of(self.state, limits, owner, now, self.permit_check)
             else {
                 continue;
             };
@@ -137,7 +147,7 @@ impl Turn<'_> {
         let state = &*self.state;
         let touched = state.activities.touched().chain(state.permits.touched());
         let mut owners: BTreeSet<i64> = touched.copied().chain([WORKFLOW]).collect();
-        if self.is_permit_review || !state.is_running() {
+        if self.permit_check != PermitCheck::Touched || !state.is_running() {
             owners.extend(state.permits.iter().map(|(owner, _)| *owner).chain(state.all_owners()));
         }
         owners

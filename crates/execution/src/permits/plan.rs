@@ -2,14 +2,14 @@
 
 use everspan_types::{
     Priority, Time,
-    concurrency::{ConcurrencyLimits, GateName, KnownLimits, LimitStatus},
+    concurrency::{ConcurrencyLimits, ConcurrencyState, GateName, KnownLimits, LimitStatus},
 };
 
 use crate::{
     gate::{GateCall, GateId, PermitId, PermitOwner, PlaceRequest},
     state::{
         State,
-        permits::{PendingRequest, Permit, Permits, WORKFLOW},
+        permits::{PendingRequest, Permit, PermitCheck, Permits, WORKFLOW},
     },
 };
 
@@ -43,7 +43,7 @@ impl<'a> PermitPlan<'a> {
         limits: &KnownLimits,
         owner: i64,
         now: Time,
-        is_review: bool,
+        check: PermitCheck,
     ) -> Option<Self> {
         let own = state.permits.get(&owner);
         let stage = stage(state, owner);
@@ -51,7 +51,9 @@ impl<'a> PermitPlan<'a> {
             Stage::Idle => own.is_none(),
             Stage::Due { .. } => false,
             Stage::Running { .. } => {
-                !is_review && own.is_none_or(|own| !own.is_reset && own.waiting().is_none())
+                let is_plain =
+                    |own: &Permits| !own.is_reset && own.waiting().is_none() && own.lost.is_empty();
+                check == PermitCheck::Touched && own.is_none_or(is_plain)
             }
         };
         if is_settled {
@@ -63,18 +65,19 @@ impl<'a> PermitPlan<'a> {
             KnownLimits::Some(limits) => Some(&**limits),
             KnownLimits::None | KnownLimits::Unknown => None,
         };
-        plan.follow(stage, limits);
+        plan.follow(stage, limits, check);
         let is_same = own.map_or(plan.next.is_empty(), |own| *own == plan.next && !own.is_empty());
         (!is_same).then_some(plan)
     }
 
-    fn follow(&mut self, stage: Stage, limits: Option<&ConcurrencyLimits>) {
+    fn follow(&mut self, stage: Stage, limits: Option<&ConcurrencyLimits>, check: PermitCheck) {
         let was_waiting = self.next.waiting().is_some();
         let inherited = self.next.inherited.clone();
         self.release(|permit| inherited.contains(&permit.gate));
         let needed = limits.map(|limits| gates(self.state, limits, self.owner)).unwrap_or_default();
         let needed = needed.into_iter().map(|GateName { limit, key, .. }| GateId { limit, key });
         let needed: Vec<GateId> = needed.filter(|gate| !inherited.contains(gate)).collect();
+        let lost = if limits.is_some() { std::mem::take(&mut self.next.lost) } else { Vec::new() };
         match stage {
             Stage::Idle => {
                 self.release(|_| true);
@@ -97,7 +100,13 @@ impl<'a> PermitPlan<'a> {
             Stage::Running { attempt } => {
                 (self.next.attempt, self.next.is_reset) = (attempt, false);
                 self.release(|permit| !permit.is_held());
-                self.claim(needed);
+                // An active limit has counted the run already, by the key that it had then.
+                let is_uncounted = |gate: &GateId| {
+                    let limit = limits.and_then(|all| all.limits.get(&gate.limit));
+                    let counts = limit.is_some_and(|l| l.state == ConcurrencyState::Counting);
+                    counts || was_waiting || check == PermitCheck::Imported || lost.contains(gate)
+                };
+                self.claim(needed.into_iter().filter(is_uncounted));
             }
         }
         if was_waiting && self.next.waiting().is_none() {
@@ -129,7 +138,7 @@ impl<'a> PermitPlan<'a> {
         self.calls.push((gate.clone(), GateCall::Request(request)));
     }
 
-    fn claim(&mut self, needed: Vec<GateId>) {
+    fn claim(&mut self, needed: impl Iterator<Item = GateId>) {
         for gate in needed {
             if self.next.permits.iter().all(|permit| permit.gate.limit != gate.limit) {
                 let owner = self.add(gate.clone(), None);

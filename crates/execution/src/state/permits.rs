@@ -55,12 +55,25 @@ pub struct Permits {
     pub admitted_time: Time,
     /// The gates at which an ancestor holds a place. The workflow runs within those places.
     pub inherited: Vec<GateId>,
+    /// The gates at which the ancestors gave up their places, until a change knows whether the workflow needs them.
+    pub lost: Vec<GateId>,
     /// The gates that the workflow last sent to its children.
     pub shared: Vec<GateId>,
     /// True if the previous run passed its places on. They stay during the delay of the first task.
     pub is_successor: bool,
     /// True from a reset until a worker starts a task. The run has a history, but waits like a new one.
     pub is_reset: bool,
+}
+
+/// Which permits a change checks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum PermitCheck {
+    /// Those of what it touches.
+    Touched,
+    /// All. What runs already claims places under the limits that still count.
+    All,
+    /// All. No limit has counted the run, so what runs already claims places under each.
+    Imported,
 }
 
 impl Permit {
@@ -92,6 +105,7 @@ impl Permits {
     pub(crate) fn is_empty(&self) -> bool {
         self.permits.is_empty()
             && self.inherited.is_empty()
+            && self.lost.is_empty()
             && self.shared.is_empty()
             && !self.is_reset
     }

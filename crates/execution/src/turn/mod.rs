@@ -26,7 +26,7 @@ pub(crate) use self::{
 use crate::{
     endpoints::Endpoints,
     message::{Body, Message},
-    state::{Parent, State},
+    state::{Parent, State, permits::PermitCheck},
 };
 
 /// What a change may read besides the state.
@@ -97,7 +97,7 @@ pub struct Turn<'a> {
     pub(crate) had_speculative_task: bool,
     pub(crate) was_running: bool,
     /// See [`Turn::review_permits`].
-    pub(crate) is_permit_review: bool,
+    pub(crate) permit_check: PermitCheck,
 }
 
 /// Identity in events that the server causes.
@@ -125,7 +125,7 @@ impl<'a> Turn<'a> {
             speculative_stamp,
             had_speculative_task: speculative_stamp.is_some(),
             was_running,
-            is_permit_review: false,
+            permit_check: PermitCheck::Touched,
         }
     }
 

@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use everspan_execution::{
-    gate::{GateCall, GateId, PermitId},
+    gate::{GateCall, GateId, PermitId, PlacePart},
     message::{Body, Message},
     state::permits::WORKFLOW,
 };
@@ -32,7 +32,12 @@ impl Gates {
 
     /// Handles the messages for gates, and leaves the others.
     pub(crate) fn take(&mut self, messages: &mut Vec<Message>) {
-        for message in messages.extract_if(.., |m| matches!(m.body, Body::ToGate { .. })) {
+        let mut parts = BTreeMap::new();
+        let is_for_gate =
+            |m: &mut Message| matches!(m.body, Body::ToGate { .. } | Body::PassPlace { .. });
+        for message in messages.extract_if(.., is_for_gate) {
+            // A child that does not exist releases its part.
+            let message = message.not_found().unwrap_or(message);
             let Body::ToGate { gate, call } = message.body else { continue };
             match call {
                 GateCall::Request(request) => {
@@ -50,7 +55,13 @@ impl Gates {
                 GateCall::Release(permit) => {
                     assert!(self.members.remove(&(gate, permit)).is_some(), "released once");
                 }
+                GateCall::ReleasePart(part) => {
+                    *parts.entry((gate, part.permit)).or_insert(0) += part.size;
+                }
             }
+        }
+        for (member, size) in parts {
+            assert_eq!((self.members.remove(&member), size), (Some(true), PlacePart::WHOLE));
         }
     }
 }

@@ -46,7 +46,10 @@ impl Run {
             TaskRef::Activity { scheduled_event_id: SCHEDULED_EVENT_ID, stamp: activity.stamp };
         // An activity that waits for its start delay or for a place has no task.
         self.state.waiting_task(&task)?;
-        if shard.rules.pause(&self.state, activity, now).is_some() {
+        let limits = shard.concurrency_limits(self.state.info.namespace);
+        if !self.state.is_permitted(&limits, &task, now)
+            || shard.rules.pause(&self.state, activity, now).is_some()
+        {
             return None;
         }
         let event = shard.event_with(&out.batch, self.id(), SCHEDULED_EVENT_ID).ok()?;

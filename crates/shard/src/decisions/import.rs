@@ -10,7 +10,7 @@ use everspan_proto::{
     history::{History, HistoryEvent},
     workflowservice::DescribeWorkflowExecutionResponse,
 };
-use everspan_types::{Error, Result, Time, rpc::RpcEffect};
+use everspan_types::{Error, Result, Time, concurrency::KnownLimits, rpc::RpcEffect};
 use prost::Message;
 
 use crate::{
@@ -18,6 +18,7 @@ use crate::{
         Call, CallId,
         import::{ImportCall, ImportProgress, ImportStep},
     },
+    decisions::permits::limits_unknown,
     outcome::{Effect, Outcome},
     rows::{
         history,
@@ -137,13 +138,17 @@ impl Run {
                     .map_err(|e| Error::invalid(format!("the description does not decode: {e}")))?;
                 self.state.complete_import(&description, *parent_run_id)?;
             }
-            ImportStep::Keep => self.state.keep_import(now)?,
+            ImportStep::Keep => {
+                self.state.keep_import(now)?;
+                shard.mark_pending(&self.state, &mut out.batch);
+            }
             ImportStep::Begin => self.begin_import(shard, now, out)?,
             ImportStep::Return => self.change(shard, now, out, |turn| turn.return_import())?,
             ImportStep::Discard => {
                 if !self.state.stands_still() && !self.state.only_shows_file() {
                     return Err(Error::FailedPrecondition("the run has begun here".into()));
                 }
+                shard.record_erasure(&self.state, now, &mut out.batch)?;
                 return self.purge(shard, out);
             }
         }
@@ -179,6 +184,12 @@ impl Run {
 
     /// Lets the run begin.
     fn begin_import(&mut self, shard: &mut Shard, now: Time, out: &mut Outcome) -> Result<()> {
+        // Only this change has the run claim places under the active limits.
+        if self.state.stands_still()
+            && shard.concurrency_limits(self.state.info.namespace) == KnownLimits::Unknown
+        {
+            return Err(limits_unknown());
+        }
         let ids = match self.state.info.close_time {
             Some(_) => vec![self.state.info.next_event_id - 1],
             None => self.state.unanswered_requests(),

@@ -88,8 +88,11 @@ impl Run {
             Body::ReviewPermits | Body::SharePlaces { .. } if !self.state.is_running() => {
                 Ok(Outcome::default())
             }
-            Body::ReviewPermits | Body::SharePlaces { .. } if is_unknown(shard) => {
-                Err(limits_unknown())
+            // A refusal would hold up the sender's messages of all namespaces.
+            Body::ReviewPermits if is_unknown(shard) => {
+                let mut out = Outcome::default();
+                shard.review_again(message.namespace, &mut out.batch);
+                Ok(out)
             }
             Body::ReviewPermits if self.lacks_permits(shard, now) => {
                 self.change_permits(shard, now, |turn| turn.review_permits())
@@ -97,8 +100,24 @@ impl Run {
             Body::SharePlaces { gates, first_run_id }
                 if self.state.is_child_of(&message.sender, first_run_id) =>
             {
-                self.change_permits(shard, now, |turn| turn.inherit_places(gates))
+                let changed = self.change_permits(shard, now, |turn| turn.inherit_places(gates));
+                changed.map(|mut out| {
+                    if self.state.permits.get(&WORKFLOW).is_some_and(|own| !own.lost.is_empty()) {
+                        shard.review_again(message.namespace, &mut out.batch);
+                    }
+                    out
+                })
             }
+            Body::PassPlace { gate, part, first_run_id }
+                if self.state.is_child_of(&message.sender, first_run_id) =>
+            {
+                let mut out = Outcome::default();
+                for message in self.state.divide_place(gate, *part) {
+                    shard.post(&message, &mut out);
+                }
+                Ok(out)
+            }
+            Body::PassPlace { .. } => Ok(shard.receive_without_run(message)),
             Body::ReviewPermits | Body::SharePlaces { .. } => Ok(Outcome::default()),
             _ => return None,
         })

@@ -173,6 +173,7 @@ impl Run {
             | Body::ToGate { .. }
             | Body::Grant { .. }
             | Body::SharePlaces { .. }
+            | Body::PassPlace { .. }
             | Body::ReviewPermits => {}
         }
         if self.received_earlier(shard, now, message)?

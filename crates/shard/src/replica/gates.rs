@@ -44,7 +44,9 @@ impl<D: Driver> Replica<D> {
         let is_ignored = match call {
             GateCall::Request(_) => false,
             GateCall::Claim { .. } => at.driver.has(ReplicaBug::IgnoreClaims),
-            GateCall::Release(_) => at.driver.has(ReplicaBug::IgnoreReleases),
+            GateCall::Release(_) | GateCall::ReleasePart(_) => {
+                at.driver.has(ReplicaBug::IgnoreReleases)
+            }
         };
         if is_ignored {
             return Ok(Outcome::default());

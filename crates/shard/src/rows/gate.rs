@@ -8,6 +8,7 @@
 //! | 3 | gate, [`LinePosition`] | [`GateWaiter`], in the order of service |
 //! | 4 | gate, permit | the waiter's [`LinePosition`] |
 //! | 5 | gate, priority, fairness key | [`KeyTurns`], while the key has waiters |
+//! | 6 | gate, permit | the sum of the released parts of a holder's place |
 //!
 //! A gate is its namespace, limit, slot, and its key after the key's length. So a limit's rows of one kind are a
 //! range, and so are those of some slots within it. A gate without holders and waiters has no rows.
@@ -39,6 +40,7 @@ pub(crate) enum GateRow {
     Waiter = 3,
     Position = 4,
     Turns = 5,
+    Released = 6,
 }
 
 impl GateRow {
@@ -63,6 +65,11 @@ pub(crate) fn sums_key(limit: LimitId) -> Vec<u8> {
 
 pub(crate) fn marks_key(namespace: NamespaceId) -> Vec<u8> {
     [MARKS, namespace.0.as_bytes()].concat()
+}
+
+/// The key of the released parts of the holder with this key.
+pub(crate) fn released_key(holder: &[u8]) -> Vec<u8> {
+    [&[GATES, GateRow::Released as u8], holder.get(2..).unwrap_or_default()].concat()
 }
 
 /// True for the rows of gates and their sums.

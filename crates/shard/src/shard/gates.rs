@@ -16,7 +16,7 @@ use everspan_execution::{
 };
 use everspan_storage::Batch;
 use everspan_types::{
-    Error, NamespaceId, Result, Time,
+    Error, NamespaceId, Result, ShardId, Time,
     concurrency::{ConcurrencyLimit, KnownLimits, LimitStatus, Places},
 };
 
@@ -27,7 +27,7 @@ use self::{
 };
 use crate::{
     metrics::{self, PermitCounts},
-    outcome::Outcome,
+    outcome::{Effect, Outcome},
     rows::{
         gate::{self, GateHead, GateKeys, LimitId, LimitMarks, LimitSums},
         keys,
@@ -37,6 +37,8 @@ use crate::{
 
 /// Most places that one change grants. A sweep grants the rest.
 const GRANTS_MAX: usize = 64;
+/// Sweeps and reviews wait while so many of their messages are undelivered. All namespaces share the lanes.
+const UNDELIVERED_MAX: usize = 512;
 
 /// What the leader keeps in memory. It includes proposed changes.
 #[derive(Debug, Default)]
@@ -45,6 +47,8 @@ pub(crate) struct Gates {
     marks: BTreeMap<NamespaceId, LimitMarks>,
     sweeps: BTreeMap<LimitId, GateSweep>,
     reviews: BTreeMap<NamespaceId, RunReview>,
+    /// The sequences of the messages of sweeps and reviews that may be undelivered, by receiver.
+    posted: BTreeMap<ShardId, Vec<u64>>,
     /// Sweeps take turns, and so do reviews.
     steps: usize,
     /// Steps since the last one that advanced.
@@ -254,6 +258,9 @@ impl Shard {
         if count == 0 {
             return Ok(None);
         }
+        if self.has_many_undelivered()? {
+            return Ok(Some(GateStep { outcome, has_advanced: false }));
+        }
         self.gates.steps = self.gates.steps.wrapping_add(1);
         let turn = self.gates.steps % count;
         let mut step = match (sweeps.get(turn), reviews.get(turn.wrapping_sub(sweeps.len()))) {
@@ -261,9 +268,31 @@ impl Shard {
             (None, Some(limits)) => self.continue_review(now, limits)?,
             (None, None) => return Err(Error::internal("no step of the gates is due")),
         };
+        for effect in &step.outcome.effects {
+            if let Effect::Deliver(to, sequence) = effect {
+                self.gates.posted.entry(*to).or_default().push(*sequence);
+            }
+        }
         // One that waits must not slow the others.
         self.gates.idle_steps = if step.has_advanced { 0 } else { self.gates.idle_steps + 1 };
         step.has_advanced = self.gates.idle_steps < count;
         Ok(Some(step))
+    }
+
+    /// True if sweeps and reviews must wait for the delivery of their messages.
+    fn has_many_undelivered(&mut self) -> Result<bool> {
+        let is_many =
+            |gates: &Gates| gates.posted.values().map(Vec::len).sum::<usize>() >= UNDELIVERED_MAX;
+        if !is_many(&self.gates) {
+            return Ok(false);
+        }
+        for to in self.gates.posted.keys().copied().collect::<Vec<_>>() {
+            let lane = keys::outbox(to);
+            let first = self.scan(&lane, &keys::past(&lane), 1)?.pop();
+            let first = first.and_then(|(key, _)| keys::parse_outbox(&key));
+            let is_undelivered = |sequence: &u64| first.is_some_and(|(_, n)| n <= *sequence);
+            self.gates.posted.entry(to).or_default().retain(is_undelivered);
+        }
+        Ok(is_many(&self.gates))
     }
 }

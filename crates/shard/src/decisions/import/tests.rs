@@ -120,6 +120,29 @@ impl Importing {
 }
 
 #[test]
+fn a_run_does_not_begin_while_the_limits_are_unknown() {
+    use everspan_types::concurrency::{ConcurrencyLimits, ConcurrencyLookup, ConcurrencySource};
+    struct Lagging;
+    impl ConcurrencySource for Lagging {
+        fn of(&self, _: NamespaceId) -> KnownLimits {
+            KnownLimits::Unknown
+        }
+        fn all(&self) -> Vec<Arc<ConcurrencyLimits>> {
+            Vec::new()
+        }
+    }
+    let mut importing = Importing::new();
+    importing.begin(7, part(1, &events(false), false)).unwrap();
+    importing
+        .step(ImportStep::Complete { description: Bytes::new(), parent_run_id: None })
+        .unwrap();
+    importing.shard = importing.shard.with_concurrency(ConcurrencyLookup::new(Arc::new(Lagging)));
+    assert_eq!(importing.step(ImportStep::Begin), Err(limits_unknown()));
+    importing.shard = importing.shard.with_concurrency(ConcurrencyLookup::default());
+    assert!(importing.step(ImportStep::Begin).is_ok());
+}
+
+#[test]
 fn a_run_stands_still_until_it_begins() {
     let mut importing = Importing::new();
     let events = events(false);

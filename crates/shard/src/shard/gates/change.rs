@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use everspan_execution::gate::{GateCall, PermitId, PermitOwner, PlaceRequest};
+use everspan_execution::gate::{GateCall, PermitId, PermitOwner, PlacePart, PlaceRequest};
 use everspan_storage::Batch;
 use everspan_types::{Error, Result, Time, concurrency::Places};
 use serde::{Serialize, de::DeserializeOwned};
@@ -69,6 +69,7 @@ impl<'a> GateChange<'a> {
             GateCall::Request(request) => self.request(request),
             GateCall::Claim { owner, replaces } => self.claim(owner, *replaces),
             GateCall::Release(permit) => self.release(*permit),
+            GateCall::ReleasePart(part) => self.release_part(*part),
         }
     }
 
@@ -121,10 +122,22 @@ impl<'a> GateChange<'a> {
 
     fn release(&mut self, permit: PermitId) -> Result<()> {
         if self.holds(permit)? {
-            self.remove_holder(self.keys.of_permit(GateRow::Holder, permit));
+            self.remove_holder(self.keys.of_permit(GateRow::Holder, permit))?;
         } else if let Some(position) = self.position(permit)? {
             let waiter = self.read(&self.keys.waiter(&position))?.ok_or_else(lost_waiter)?;
             self.remove_waiter(&waiter)?;
+        }
+        Ok(())
+    }
+
+    fn release_part(&mut self, PlacePart { permit, size }: PlacePart) -> Result<()> {
+        if !self.holds(permit)? {
+            return Ok(());
+        }
+        let key = self.keys.of_permit(GateRow::Released, permit);
+        match self.read::<u64>(&key)?.unwrap_or(0).saturating_add(size) {
+            PlacePart::WHOLE => self.release(permit)?,
+            sum => self.write(key, &sum),
         }
         Ok(())
     }
@@ -156,7 +169,7 @@ impl<'a> GateChange<'a> {
         for _ in 0..most {
             let Some((key, _)) = self.first(start, &end)? else { return Ok(false) };
             start = [&key[..], &[0]].concat();
-            self.remove_holder(key);
+            self.remove_holder(key)?;
         }
         Ok(self.head.holders > 0)
     }
@@ -182,9 +195,14 @@ impl<'a> GateChange<'a> {
         self.head.holders += 1;
     }
 
-    fn remove_holder(&mut self, key: Vec<u8>) {
+    fn remove_holder(&mut self, key: Vec<u8>) -> Result<()> {
+        let released = gate::released_key(&key);
+        if self.get(&released)?.is_some() {
+            self.written.insert(released, None);
+        }
         self.written.insert(key, None);
         self.head.holders = self.head.holders.saturating_sub(1);
+        Ok(())
     }
 
     fn remove_waiter(&mut self, waiter: &GateWaiter) -> Result<()> {

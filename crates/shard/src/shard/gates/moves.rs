@@ -15,8 +15,14 @@ use crate::{
 /// Rows read at a time.
 const PAGE: usize = 64;
 /// Heads go last: a limit's sums, by which its other rows are found, end with its last head.
-const ORDER: [GateRow; 5] =
-    [GateRow::Holder, GateRow::Waiter, GateRow::Position, GateRow::Turns, GateRow::Head];
+const ORDER: [GateRow; 6] = [
+    GateRow::Holder,
+    GateRow::Waiter,
+    GateRow::Position,
+    GateRow::Turns,
+    GateRow::Released,
+    GateRow::Head,
+];
 
 /// What a letter's rows say about gates.
 #[derive(Debug, Default)]

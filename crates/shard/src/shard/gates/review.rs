@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use everspan_execution::{State, message::Message};
+use everspan_storage::Batch;
 use everspan_types::{
     Error, NamespaceId, Result, Time,
     concurrency::{ConcurrencyLimits, KnownLimits},
@@ -49,12 +50,19 @@ impl Shard {
         let mut due = self.concurrency.all();
         due.retain(|limits| {
             let marks = self.gates.marks_of(limits.namespace);
-            let newest = limits.limits.keys().next_back();
-            limits.revision >= marks.revision
-                && newest.is_some_and(|number| *number > marks.counted)
+            // Also for a removed limit: the gates of its waiters may be lost.
+            limits.revision >= marks.revision && limits.last_number > marks.counted
         });
         self.gates.reviews.retain(|id, _| due.iter().any(|limits| limits.namespace == *id));
         due
+    }
+
+    /// Has all runs of a namespace reviewed once more, as soon as the node knows its limits.
+    pub(crate) fn review_again(&mut self, namespace: NamespaceId, batch: &mut Batch) {
+        let marks = LimitMarks { counted: 0, ..self.gates.marks_of(namespace) };
+        self.gates.set_marks(namespace, marks, batch);
+        self.gates.reviews.remove(&namespace);
+        self.gates.has_work = true;
     }
 
     /// Does the next step of a namespace's review.

@@ -1,0 +1,301 @@
+//! Runs and their gates on one shard. Messages arrive in the order of their sending.
+
+#![allow(clippy::unwrap_used)]
+
+use std::{collections::VecDeque, sync::Arc};
+
+use everspan_execution::message::{Body, Message};
+use everspan_proto::{
+    command::{
+        Command, CompleteWorkflowExecutionCommandAttributes,
+        StartChildWorkflowExecutionCommandAttributes, command::Attributes,
+    },
+    common::{ActivityType, WorkflowType},
+    enums::{CommandType, ParentClosePolicy},
+    workflowservice as api,
+};
+use everspan_shard::{
+    CallId, Effect, GateQuery, Letter, Outcome, Run, Shard, ShardMap, StartParams, call::ShardCall,
+};
+use everspan_storage::{MemStore, Table};
+use everspan_types::{
+    Limits, NamespaceId, Poller, RunId, ShardId, StartedTask, TaskRef, Time,
+    concurrency::{
+        ConcurrencyLimit, ConcurrencyLimits, ConcurrencyLookup, ConcurrencyScope,
+        ConcurrencySource, ConcurrencyState, GateName, KnownLimits, Places,
+    },
+};
+use parking_lot::Mutex;
+use uuid::Uuid;
+
+use crate::common::{NAMESPACE, command, queue, seconds};
+
+const NOW: Time = Time::from_millis(1_700_000_000_000);
+const CALL: CallId = CallId(1);
+/// The workflow type that has one place.
+const LIMITED: &str = "Limited";
+
+struct NodeLimits(Mutex<KnownLimits>);
+
+impl ConcurrencySource for NodeLimits {
+    fn of(&self, _: NamespaceId) -> KnownLimits {
+        self.0.lock().clone()
+    }
+
+    fn all(&self) -> Vec<Arc<ConcurrencyLimits>> {
+        match self.of(NAMESPACE) {
+            KnownLimits::Some(limits) => vec![limits],
+            KnownLimits::None | KnownLimits::Unknown => Vec::new(),
+        }
+    }
+}
+
+fn one_place(state: ConcurrencyState) -> KnownLimits {
+    let scope = ConcurrencyScope::Workflows { workflow_type: LIMITED.into() };
+    let limit = ConcurrencyLimit::new(1, scope, Places::AtMost(1));
+    let limits = [(1, Arc::new(ConcurrencyLimit { state, revision: 1, ..limit }))].into();
+    let all = ConcurrencyLimits { namespace: NAMESPACE, last_number: 1, revision: 1, limits };
+    KnownLimits::Some(Arc::new(all))
+}
+
+fn child(id: &str, workflow_type: &str) -> Command {
+    let attributes = StartChildWorkflowExecutionCommandAttributes {
+        workflow_id: id.into(),
+        workflow_type: Some(WorkflowType { name: workflow_type.into() }),
+        parent_close_policy: ParentClosePolicy::Abandon as i32,
+        ..Default::default()
+    };
+    let attributes = Attributes::StartChildWorkflowExecutionCommandAttributes(attributes);
+    command(CommandType::StartChildWorkflowExecution, attributes)
+}
+
+fn completion() -> Command {
+    let attributes = CompleteWorkflowExecutionCommandAttributes::default();
+    let attributes = Attributes::CompleteWorkflowExecutionCommandAttributes(attributes);
+    command(CommandType::CompleteWorkflowExecution, attributes)
+}
+
+struct Family {
+    shard: Shard,
+    limits: Arc<NodeLimits>,
+    runs: Vec<Run>,
+    messages: VecDeque<Message>,
+    changes: u64,
+}
+
+impl Family {
+    fn new(limits: KnownLimits) -> Self {
+        let (id, limits) = (ShardId(1), Arc::new(NodeLimits(Mutex::new(limits))));
+        let table = Table::open(id, Arc::new(MemStore::default())).unwrap();
+        let mut shard = Shard::new(id, table, Arc::new(Limits::default()), ShardMap::founded(1))
+            .with_concurrency(ConcurrencyLookup::new(limits.clone()));
+        shard.load_slots().unwrap();
+        let mut family =
+            Self { shard, limits, runs: Vec::new(), messages: VecDeque::new(), changes: 0 };
+        family.settle();
+        family
+    }
+
+    /// Commits a change, and takes its messages out of it.
+    fn commit(&mut self, mut out: Outcome) -> Vec<Effect> {
+        for (_, raw) in out.batch.ops.extract_if(.., |(key, _)| key.starts_with(b"o")) {
+            if let Letter::Message(message) = Letter::from_bytes(&raw.unwrap()).unwrap() {
+                self.messages.push_back(message);
+            }
+        }
+        self.changes += 1;
+        self.shard.table.stage(self.changes, out.batch);
+        self.shard.table.commit(self.changes, self.changes);
+        self.runs.extend(out.runs);
+        out.effects
+    }
+
+    fn new_run(&self) -> RunId {
+        RunId(Uuid::from_u128(self.changes.into()))
+    }
+
+    fn latest(&self, id: &str) -> usize {
+        self.runs.iter().rposition(|run| run.workflow_id() == id).unwrap()
+    }
+
+    fn deliver(&mut self) {
+        while let Some(message) = self.messages.pop_front() {
+            let out = match &message.body {
+                Body::ToGate { gate, call } => {
+                    self.shard.receive_at_gate(NOW, NAMESPACE, gate, call)
+                }
+                _ => {
+                    let new_run = self.new_run();
+                    let is_receiver = |run: &&mut Run| {
+                        run.workflow_id() == message.workflow_id
+                            && message.run_id.is_none_or(|id| id == run.id())
+                    };
+                    match self.runs.iter_mut().rfind(is_receiver) {
+                        Some(run) => run.receive(&mut self.shard, NOW, &message),
+                        None => self.shard.start_child(NOW, new_run, &message),
+                    }
+                }
+            };
+            self.commit(out.unwrap());
+        }
+    }
+
+    /// Delivers all messages, and ends all sweeps and reviews.
+    fn settle(&mut self) {
+        self.deliver();
+        while let Some(step) = self.shard.continue_gates(NOW).unwrap() {
+            self.commit(step.outcome);
+            self.deliver();
+        }
+    }
+
+    fn begin(&mut self, call: impl ShardCall) -> Vec<Effect> {
+        let (namespace, new_run) = (NAMESPACE, self.new_run());
+        let starting = StartParams { now: NOW, id: CALL, namespace, new_run, deadline: NOW };
+        let (run, out) = self.shard.start(starting, &call.into_call()).unwrap();
+        self.runs.push(run);
+        self.commit(out)
+    }
+
+    fn start(&mut self, id: &str) {
+        self.begin(api::StartWorkflowExecutionRequest {
+            workflow_id: id.into(),
+            workflow_type: Some(WorkflowType { name: LIMITED.into() }),
+            task_queue: queue("q"),
+            ..Default::default()
+        });
+        self.deliver();
+    }
+
+    fn call(&mut self, id: &str, call: impl ShardCall) {
+        let at = self.latest(id);
+        let out = self.runs[at].handle(&mut self.shard, NOW, CALL, call.into_call(), NOW);
+        for effect in self.commit(out) {
+            assert!(!matches!(effect, Effect::Reply(_, Err(_))), "{effect:?}");
+        }
+    }
+
+    /// Starts a workflow task, for which a signal provides, and returns its token.
+    fn take_task(&mut self, id: &str) -> bytes::Bytes {
+        let signal_name = "go".into();
+        self.call(id, api::SignalWorkflowExecutionRequest { signal_name, ..Default::default() });
+        let at = self.latest(id);
+        let task = self.runs[at].state().info.workflow_task.as_ref().unwrap();
+        let task =
+            TaskRef::Workflow { scheduled_event_id: task.scheduled_event_id, stamp: task.stamp };
+        let out = self.runs[at].start_task(&mut self.shard, NOW, CALL, &task, &Poller::default());
+        let token = self.commit(out).into_iter().find_map(|effect| match effect {
+            Effect::Task(_, Ok(StartedTask::Workflow(task))) => {
+                Some(task.decode_events().unwrap().task_token)
+            }
+            _ => None,
+        });
+        token.unwrap()
+    }
+
+    /// Completes a workflow task. Its messages wait.
+    fn work(&mut self, id: &str, commands: Vec<Command>) {
+        let task_token = self.take_task(id);
+        let request =
+            api::RespondWorkflowTaskCompletedRequest { task_token, commands, ..Default::default() };
+        self.call(id, request);
+    }
+
+    /// The holders, sorted, and the waiters.
+    fn gate(&self) -> [String; 2] {
+        let gate = GateName { namespace: NAMESPACE, limit: 1, key: String::new() };
+        let report = self.shard.gate_report(&GateQuery { gate, rows: 9, position_of: None });
+        let report = report.unwrap().unwrap();
+        [report.holders, report.waiters].map(|members| {
+            let mut ids: Vec<String> = members.into_iter().map(|m| m.owner.workflow_id).collect();
+            ids.sort();
+            ids.join(" ")
+        })
+    }
+}
+
+#[test]
+fn no_waiter_passes_the_descendants_that_outlive_a_holder() {
+    let mut family = Family::new(one_place(ConcurrencyState::Active));
+    family.start("parent");
+    family.start("waiter");
+    family.work("parent", vec![child("between", "Other"), child("idle", "Other")]);
+    family.deliver();
+    family.work("between", vec![child("grandchild", LIMITED)]);
+    family.deliver();
+    family.work("grandchild", Vec::new());
+    assert_eq!(family.gate(), ["parent", "waiter"]);
+    family.work("parent", vec![completion()]);
+    family.deliver();
+    assert_eq!(family.gate(), ["grandchild", "waiter"]);
+    family.work("grandchild", vec![completion()]);
+    family.deliver();
+    assert_eq!(family.gate(), ["waiter", ""]);
+}
+
+#[test]
+fn a_child_on_a_lagging_node_takes_messages_and_claims_later() {
+    let mut family = Family::new(one_place(ConcurrencyState::Active));
+    family.start("parent");
+    family.work("parent", vec![child("child", LIMITED)]);
+    family.deliver();
+    family.work("child", Vec::new());
+    family.work("parent", vec![completion()]);
+    let run_id = family.runs[family.latest("child")].id();
+    family.messages.push_back(Message::review_permits(NAMESPACE, "child", run_id));
+    *family.limits.0.lock() = KnownLimits::Unknown;
+    family.settle();
+    assert_eq!(family.gate(), ["", ""]);
+    *family.limits.0.lock() = one_place(ConcurrencyState::Active);
+    family.settle();
+    assert_eq!(family.gate(), ["child", ""]);
+}
+
+#[test]
+fn a_review_claims_only_under_a_limit_that_counts() {
+    // A run without a permit of an active limit is one that got its key after its first task.
+    for (state, holders) in [(ConcurrencyState::Active, ""), (ConcurrencyState::Counting, "early")]
+    {
+        let mut family = Family::new(KnownLimits::None);
+        family.start("early");
+        family.work("early", Vec::new());
+        *family.limits.0.lock() = one_place(state);
+        family.settle();
+        assert_eq!(family.gate(), [holders, ""]);
+    }
+}
+
+#[test]
+fn a_child_that_starts_during_a_reset_runs_within_the_place_of_the_new_run() {
+    let mut family = Family::new(one_place(ConcurrencyState::Active));
+    family.start("parent");
+    family.work("parent", vec![child("child", LIMITED)]);
+    family.work("parent", Vec::new());
+    let completed = family.runs[0].state().info.next_event_id - 1;
+    let reset = api::ResetWorkflowExecutionRequest {
+        workflow_task_finish_event_id: completed,
+        request_id: "reset".into(),
+        ..Default::default()
+    };
+    family.call("parent", reset);
+    family.deliver();
+    assert_eq!((family.runs.len(), family.gate()), (3, ["parent".into(), String::new()]));
+}
+
+#[test]
+fn a_standalone_activity_is_not_eager_while_the_limits_are_unknown() {
+    for (limits, is_eager) in [(KnownLimits::None, true), (KnownLimits::Unknown, false)] {
+        let mut family = Family::new(limits);
+        family.begin(api::StartActivityExecutionRequest {
+            activity_id: "mail".into(),
+            activity_type: Some(ActivityType { name: "send".into() }),
+            task_queue: queue("q"),
+            start_to_close_timeout: seconds(60),
+            request_id: "start".into(),
+            request_eager_execution: true,
+            ..Default::default()
+        });
+        let activity = family.runs[0].state().the_activity().unwrap();
+        assert_eq!(activity.started.is_some(), is_eager);
+    }
+}
