@@ -7,6 +7,7 @@ import os
 import pathlib
 import re
 import shutil
+import subprocess
 import uuid
 import zlib
 from collections.abc import Iterator
@@ -74,6 +75,8 @@ def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
     site = Site(node, clock, directory / "store", directory / "second")
     site.store.mkdir()
     node.environment = clock.environment | settings(site.store, site.second, interval_ms=50)
+    # A batch then has 3 MiB.
+    node.environment["EVERSPAN_NODE_MEMORY_BYTES"] = str(384 << 20)
     node.start()
     yield site
     node.stop()
@@ -271,6 +274,104 @@ def test_days_expire(site: Site) -> None:
     becomes(lambda: run_ids_in(site.objects(shop)), ids(kept))
     assert shop.archived() == ids(kept)
     assert re.search("Retention +for ever", shop.command("retention", "forever").stdout)
+
+
+def test_histories_follow_when_they_are_switched_on(site: Site) -> None:
+    """The archive had only the rows of runs that are still on their shards."""
+    shop = site.namespace().register(None)
+    shop.call("UpdateNamespace", config={"visibility_archival_state": ON})
+    runs = shop.closed(3)
+    histories = [shop.history(run) for run in runs]
+    shop.await_archived(3)
+    shop.switch(ON)
+    site.clock.jump()
+    becomes(shop.live, 0)
+    assert [shop.history(run) for run in runs] == histories
+    assert shop.archived() == ids(runs)
+
+
+def test_a_new_archive_gets_what_the_shards_have(site: Site) -> None:
+    """The lost archive had acknowledged these runs."""
+    shop = site.namespace().register()
+    runs = shop.closed(2)
+    shop.await_archived(2)
+    (site.store / shop.id).rename(site.store / f"lost-{shop.name}")
+    runs += shop.closed(1)
+    becomes(lambda: "no longer has the archive" in shop.status()["problem"], True)
+    assert shop.command("take-over").returncode == 0
+    shop.await_archived(3)
+    assert shop.archived() == ids(runs)
+
+
+def test_a_deleted_run_is_imported_again(site: Site, tmp_path: pathlib.Path) -> None:
+    """While its erasure waits for the store."""
+    shop, file = site.namespace().register(), tmp_path / "run.json"
+    source = site.namespace().register(None)
+    workflow_id = source.echo().workflow_id
+
+    def everspan(namespace: Namespace, *words: object) -> str:
+        command = [harness.binary(), *words, "-n", namespace.name]
+        return subprocess.check_output(command, text=True, timeout=PATIENCE)
+
+    everspan(source, "export", file, "-w", workflow_id, "--address", site.node.address)
+    run_id = everspan(shop, "import", file, "--to", site.node.address).split()[1]
+    shop.await_archived(1)
+    away = (site.store / shop.id).rename(site.store / f"away-{shop.name}")
+    run = {"workflow_id": workflow_id, "run_id": run_id}
+    shop.call("DeleteWorkflowExecution", workflow_execution=run)
+    assert run_id in everspan(shop, "import", file, "--to", site.node.address)
+    assert [shop.status()[f"pending_{kind}"] for kind in ("runs", "erasures")] == [1, 1]
+    away.rename(site.store / shop.id)
+    shop.await_archived(1)
+    assert shop.archived() == [run_id]
+
+
+def test_the_removal_waits_for_the_store(site: Site) -> None:
+    """Here only the store of the histories is gone."""
+    shop, uri = site.namespace().register(None), site.store / "histories-apart"
+    uris = {"history_archival_uri": str(uri), "visibility_archival_uri": str(site.store)}
+    shop.call("UpdateNamespace", config={"history_archival_state": ON, **uris})
+    shop.closed(1)
+    shop.await_archived(1)
+    folders, away = [site.store / shop.id, uri / shop.id], uri.rename(site.store / "unmounted")
+    shop.closed(1)
+    becomes(lambda: "no longer has the archive" in shop.status()["problem"], True)
+    with grpc.insecure_channel(site.node.address) as channel:
+        OperatorServiceStub(channel).DeleteNamespace(DeleteNamespaceRequest(namespace=shop.name))
+    # The writer takes some turns meanwhile.
+    other = site.namespace().register()
+    for count in (1, 2):
+        other.closed(1)
+        other.await_archived(count)
+    assert objects_in(folders[0]) and not uri.exists()
+    away.rename(uri)
+    becomes(lambda: [folder.exists() for folder in folders], [False, False])
+
+
+def test_damage_holds_up_only_its_day(site: Site) -> None:
+    """The runs that it refuses fill more than a batch. The status names it until it is repaired."""
+    shop = site.namespace().register()
+    runs = [shop.close(shop.start("order"))]
+    shop.await_archived(1)
+    [catalogue] = (site.store / shop.id / "catalogue").glob("*/*")
+    whole = catalogue.read_bytes()
+    catalogue.write_bytes(b"rubbish")
+    shop.call("DeleteWorkflowExecution", workflow_execution=runs.pop())
+    runs += [shop.close(shop.start("order", os.urandom(1_500_000))) for _ in range(3)]
+    site.pass_days(1)
+    erased, kept = (shop.close(shop.start("order")) for _ in range(2))
+
+    def seen() -> tuple[int, int, int, bool]:
+        now = shop.status()
+        is_named = catalogue.parent.name in now["problem"]
+        return now["contents"]["runs"], now["pending_runs"], now["pending_erasures"], is_named
+
+    becomes(seen, (3, 3, 1, True))
+    shop.call("DeleteWorkflowExecution", workflow_execution=erased)
+    becomes(seen, (2, 3, 1, True))
+    catalogue.write_bytes(whole)
+    shop.await_archived(4)
+    assert shop.archived() == ids([*runs, kept])
 
 
 def test_the_page_switches_it_on(site: Site) -> None:

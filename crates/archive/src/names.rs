@@ -5,6 +5,9 @@ use crate::{order::Day, table::Table};
 /// The folder of roots. The root with the highest number is the current one.
 pub const ROOTS: &str = "roots";
 
+/// An object that shows that the store of histories is there. Only an archive with two different URIs has it.
+pub const HISTORIES_MARKER: &str = "histories/marker";
+
 /// The name of a root.
 #[must_use]
 pub fn root(number: u64) -> String {

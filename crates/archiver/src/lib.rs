@@ -23,6 +23,6 @@ pub use reader::{
     ArchiveReader, ArchivedEvents, ArchivedRun, EventRange, NamespaceReader, ScanPage, ScanRequest,
 };
 pub use rewrite::ClosedRun;
-pub use session::{ArchiveSession, WriteError, WriterClaim, newest_root};
+pub use session::{AddedRuns, ArchiveSession, ErasedRuns, WriteError, WriterClaim, newest_root};
 pub use stores::{ArchiveFolders, ArchiveStores};
 pub use writer::{ArchiveWriter, WriterContext};

@@ -35,6 +35,20 @@ pub(crate) struct NewFiles {
     pub(crate) undecoded: Vec<RunId>,
 }
 
+/// Writes the histories of runs. Returns the object, and the place of each run in it.
+pub(crate) fn histories_of(
+    runs: &BTreeMap<RunKey, Box<ClosedRun>>,
+    number: u64,
+) -> Result<((Bytes, HistoriesObject), Vec<HistoryPlace>)> {
+    let mut histories = HistoriesWriter::new(number);
+    runs.values().try_for_each(|run| histories.push(&run.history))?;
+    let (body, places) = histories.finish()?;
+    let closes = runs.keys().map(|key| MicrosRange::at(key.close_micros));
+    let closes = closes.fold(MicrosRange::EMPTY, MicrosRange::union);
+    let (runs, bytes) = (runs.len() as u64, body.len() as u64);
+    Ok(((body, HistoriesObject { number, runs, bytes, closes }), places))
+}
+
 /// Writes runs of one day. The files are in different folders, so they share one number.
 pub(crate) fn files_of(
     runs: BTreeMap<RunKey, Box<ClosedRun>>,
@@ -43,14 +57,9 @@ pub(crate) fn files_of(
 ) -> Result<NewFiles> {
     let (mut new, mut places) = (NewFiles::default(), Vec::new());
     if keeps_histories {
-        let mut histories = HistoriesWriter::new(number);
-        runs.values().try_for_each(|run| histories.push(&run.history))?;
-        let body;
-        (body, places) = histories.finish()?;
-        let closes = runs.keys().map(|key| MicrosRange::at(key.close_micros));
-        let closes = closes.fold(MicrosRange::EMPTY, MicrosRange::union);
-        let (runs, bytes) = (runs.len() as u64, body.len() as u64);
-        new.histories = Some((body, HistoriesObject { number, runs, bytes, closes }));
+        let histories;
+        (histories, places) = histories_of(&runs, number)?;
+        new.histories = Some(histories);
     }
     let mut writers = Table::ALL.into_iter().map(TableWriter::new).collect::<Result<Vec<_>>>()?;
     for (at, run) in runs.into_values().enumerate() {

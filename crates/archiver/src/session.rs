@@ -9,6 +9,7 @@
 
 mod add;
 mod commit;
+mod damage;
 mod erase;
 mod sweep;
 mod upkeep;
@@ -18,6 +19,7 @@ use std::{collections::BTreeSet, sync::Arc};
 use everspan_archive::{Day, FormatError, Root, names};
 use everspan_objects::StoreError;
 
+pub use self::{add::AddedRuns, erase::ErasedRuns};
 use crate::folder::Folder;
 
 /// Why a change of an archive failed. It may have been committed.
@@ -80,10 +82,12 @@ pub struct ArchiveSession {
     resting: BTreeSet<Day>,
     /// True once `unswept` has the folders that the archive's removal must empty.
     is_removing: bool,
+    damage: damage::KnownDamage,
 }
 
 impl ArchiveSession {
-    /// Prepares to write, without a request. `random` keeps its files apart from those of other writers.
+    /// Prepares to write, without a request. `random` keeps its files apart from those of other writers. If the two
+    /// folders are one, pass clones of one `Arc`.
     #[must_use]
     pub fn new(
         tables: Arc<dyn Folder>,
@@ -104,6 +108,7 @@ impl ArchiveSession {
             unmerged: BTreeSet::new(),
             resting: BTreeSet::new(),
             is_removing: false,
+            damage: damage::KnownDamage::default(),
         }
     }
 
@@ -123,12 +128,33 @@ impl ArchiveSession {
             }
         }
         self.check_owner(claim)?;
+        if !claim.is_begun && !self.has_histories_store().await? {
+            let text = "Everspan writes histories here only while this object exists.\n";
+            self.histories.put(names::HISTORIES_MARKER, text.into()).await?;
+        }
+        self.check_histories_store().await?;
         if self.is_unsettled || self.root.owner != claim.owner {
             let mut change = self.begin();
             change.root.owner.clone_from(&claim.owner);
             self.commit(change).await?;
         }
         Ok(())
+    }
+
+    /// False if the histories have a folder of their own, and it is not there: an empty mount point takes writes too.
+    async fn has_histories_store(&self) -> Result<bool> {
+        if Arc::ptr_eq(&self.tables, &self.histories) {
+            return Ok(true);
+        }
+        match self.histories.get(names::HISTORIES_MARKER).await {
+            Ok(_) => Ok(true),
+            Err(StoreError::Missing { .. }) => Ok(false),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    async fn check_histories_store(&self) -> Result<()> {
+        if self.has_histories_store().await? { Ok(()) } else { Err(WriteError::Lost) }
     }
 
     fn check_owner(&self, claim: &WriterClaim) -> Result<()> {

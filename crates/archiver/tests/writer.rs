@@ -18,7 +18,7 @@ use everspan_archive::{
     Day, DayCatalogue, IndexEntry, Root, RunKey, Table, decode_block, decode_index, decode_table,
     history_place, names,
 };
-use everspan_archiver::{ArchiveSession, ClosedRun, Folder, WriteError, WriterClaim};
+use everspan_archiver::{AddedRuns, ArchiveSession, ClosedRun, Folder, WriteError, WriterClaim};
 use everspan_objects::StoreError;
 use everspan_proto::history::{
     History, HistoryEvent, TimerStartedEventAttributes, history_event::Attributes,
@@ -266,20 +266,24 @@ async fn turn(session: &mut ArchiveSession, shards: &RefCell<Shards>) -> Result<
     pause().await;
     let fetched: Vec<u64> = shards.borrow().pending.iter().copied().collect();
     if !fetched.is_empty() {
-        session.add(fetched.iter().map(|n| run(*n)).collect::<Vec<_>>(), true, NO_EXPIRY).await?;
+        let runs: Vec<_> = fetched.iter().map(|n| run(*n)).collect();
+        assert!(session.add(runs, true, NO_EXPIRY).await?.refused.is_empty());
         pause().await;
         let shards = &mut *shards.borrow_mut();
         shards.acknowledged.extend(fetched.into_iter().filter(|n| shards.pending.remove(n)));
     }
-    let erasures = shards.borrow().erasures.clone();
+    let mut erasures = shards.borrow().erasures.clone();
     if !erasures.is_empty() {
-        session.erase(&erasures.iter().map(|n| name(*n)).collect::<Vec<_>>()).await?;
+        let erased = session.erase(&erasures.iter().map(|n| name(*n)).collect::<Vec<_>>()).await?;
+        erasures.retain(|n| erased.done.contains(&name(*n)));
         pause().await;
         let shards = &mut *shards.borrow_mut();
         shards.erasures.retain(|n| !erasures.contains(n));
         shards.erased.extend(erasures);
     }
-    session.do_upkeep(Day(1), NO_EXPIRY).await
+    session.do_upkeep(Day(1), NO_EXPIRY).await?;
+    assert_eq!(session.damage(), None);
+    Ok(())
 }
 
 async fn writer(mut session: ArchiveSession, shards: &RefCell<Shards>) {
@@ -357,6 +361,9 @@ fn play(seed: u64) -> (usize, usize) {
     store.0.lock().unwrap().fails_one_in = 0;
     let mut last = session(&store, draw.below(u64::MAX));
     finish(turn(&mut last, &shards)).unwrap();
+    while !shards.borrow().erasures.is_empty() {
+        finish(turn(&mut last, &shards)).unwrap();
+    }
     settle(&mut last, Day(2), NO_EXPIRY);
     let shards = shards.borrow();
     assert_eq!(committed(&store.objects()).0, shards.acknowledged);
@@ -381,7 +388,7 @@ fn filled(batches: Range<u64>) -> (Arc<Store>, ArchiveSession) {
     finish(session.refresh(&claim("east"))).unwrap();
     for batch in batches {
         let runs: Vec<_> = (4 * batch..4 * batch + 4).map(run).collect();
-        assert_eq!(finish(session.add(runs, true, NO_EXPIRY)), Ok(4));
+        assert_eq!(finish(session.add(runs, true, NO_EXPIRY)).unwrap().count, 4);
         settle(&mut session, Day(0), NO_EXPIRY);
     }
     (store, session)
@@ -399,7 +406,11 @@ fn files_stay_few_and_days_expire_whole() {
 
     settle(&mut session, Day(2), Day(1));
     assert_eq!([count("workflows/day=1970-01-02"), count("workflows"), count("histories")], [1; 3]);
-    assert_eq!(finish(session.add(vec![run(1_000)], true, Day(1))), Ok(0), "its day has expired");
+    assert_eq!(
+        finish(session.add(vec![run(1_000)], true, Day(1))),
+        Ok(AddedRuns::default()),
+        "its day has expired"
+    );
     settle(&mut session, Day(2), Day(2));
     assert_eq!(beside_roots(&store), BTreeSet::new());
 }
@@ -415,10 +426,135 @@ fn a_writer_leaves_what_is_not_its_own() {
     store.0.lock().unwrap().objects.retain(|name, _| !name.starts_with("roots/"));
     let begun = WriterClaim { is_begun: true, ..claim("east") };
     assert_eq!(finish(session(&store, 9).refresh(&begun)), Err(WriteError::Lost));
+    assert_eq!(finish(session(&store, 9).remove_some(&begun)), Err(WriteError::Lost));
     assert_eq!(finish(session(&store, 9).refresh(&claim("east"))), Err(WriteError::Rootless));
 
     store.0.lock().unwrap().objects = before;
     let mut remover = session(&store, 9);
     while finish(remover.remove_some(&begun)).unwrap() {}
+    assert!(beside_roots(&store).is_empty() && !store.objects().is_empty());
+    assert_eq!(finish(remover.remove_some(&claim("east"))), Ok(false));
+    assert_eq!(store.objects(), Objects::new());
+}
+
+/// Erases as far as the writer gets. Returns the runs that are done, and the number of changes.
+fn erase(session: &mut ArchiveSession, numbers: &[u64]) -> (Vec<u64>, usize) {
+    let (mut left, mut done) = (numbers.to_vec(), Vec::new());
+    for changes in 1..100 {
+        let names: Vec<_> = left.iter().map(|n| name(*n)).collect();
+        let erased = finish(session.erase(&names)).unwrap();
+        done.extend(left.extract_if(.., |n| erased.done.contains(&name(*n))));
+        if !erased.has_more {
+            done.sort_unstable();
+            return (done, changes);
+        }
+    }
+    panic!("the erasure does not end");
+}
+
+fn count(store: &Store, prefix: &str) -> usize {
+    store.objects().keys().filter(|name| name.starts_with(prefix)).count()
+}
+
+#[test]
+fn runs_get_their_histories_later() {
+    let (store, mut session) = filled(0..1);
+    for (numbers, keeps_histories, new) in [(4..8, false, 4), (8..12, false, 4), (0..14, true, 2)] {
+        let runs: Vec<_> = numbers.map(run).collect();
+        assert_eq!(finish(session.add(runs, keeps_histories, NO_EXPIRY)).unwrap().count, new);
+    }
+    assert_eq!(committed(&store.objects()), ((0..14).collect(), beside_roots(&store)));
+    assert_eq!(erase(&mut session, &[5]).0, [5]);
+    settle(&mut session, Day(2), NO_EXPIRY);
+    assert_eq!(committed(&store.objects()).0, (0..14).filter(|n| *n != 5).collect());
+}
+
+#[test]
+fn a_damaged_day_holds_up_no_other() {
+    for folder in ["catalogue", "workflows", "timers", "histories"] {
+        for is_missing in [true, false] {
+            let (store, _) = filled(0..3);
+            let mut bad = store.objects();
+            bad.retain(|name, _| name.starts_with(&format!("{folder}/day=1970-01-02")));
+            for name in bad.keys() {
+                let objects = &mut store.0.lock().unwrap().objects;
+                objects.insert(name.clone(), "rubbish".into());
+                objects.retain(|other, _| !is_missing || other != name);
+            }
+            // Odd runs closed on the damaged day.
+            let mut session = session(&store, 99);
+            finish(session.refresh(&claim("east"))).unwrap();
+            settle(&mut session, Day(2), NO_EXPIRY);
+            assert!(session.damage().unwrap().contains("day=1970-01-02"), "{folder}");
+            assert_eq!(count(&store, "workflows/day=1970-01-01"), 1, "{folder}");
+            assert_eq!(erase(&mut session, &[1, 2, 4]).0, [2, 4], "{folder}");
+            let added = finish(session.add(vec![run(3), run(20)], true, NO_EXPIRY)).unwrap();
+            let is_refused = matches!(folder, "catalogue" | "workflows");
+            assert_eq!((added.count, added.refused.len()), (1, usize::from(is_refused)));
+
+            store.0.lock().unwrap().objects.extend(bad);
+            session.retry_damaged();
+            assert_eq!(erase(&mut session, &[1]).0, [1], "{folder}");
+            settle(&mut session, Day(2), NO_EXPIRY);
+            let kept = [0, 3, 5, 6, 7, 8, 9, 10, 11, 20].into();
+            assert_eq!(committed(&store.objects()), (kept, beside_roots(&store)));
+            assert_eq!((session.damage(), count(&store, "workflows")), (None, 2));
+        }
+    }
+}
+
+#[test]
+fn the_index_is_merged_around_a_damaged_file() {
+    let (store, mut session) = filled(0..1);
+    let (bad, whole) = store.objects().into_iter().find(|(n, _)| n.starts_with("index")).unwrap();
+    store.0.lock().unwrap().objects.remove(&bad);
+    for number in 4..16 {
+        finish(session.add(vec![run(number)], true, NO_EXPIRY)).unwrap();
+        settle(&mut session, Day(0), NO_EXPIRY);
+    }
+    assert!(count(&store, "index") <= 4 && session.damage().unwrap().contains(&bad));
+    assert_eq!(erase(&mut session, &[1]).0, [0_u64; 0], "only the lost file knows its day");
+    store.0.lock().unwrap().objects.insert(bad, whole);
+    session.retry_damaged();
+    assert_eq!(erase(&mut session, &[1]).0, [1]);
+    assert_eq!(committed(&store.objects()).0.len(), 15);
+}
+
+#[test]
+fn a_large_erasure_takes_several_changes() {
+    let (store, _) = filled(0..6);
+    let mut session = ArchiveSession::new(store.clone(), store.clone(), 1 << 10, 99);
+    finish(session.refresh(&claim("east"))).unwrap();
+    let numbers: Vec<u64> = (2..24).collect();
+    let (done, changes) = erase(&mut session, &numbers);
+    assert!(done == numbers && changes > 2, "{done:?} in {changes} changes");
+    assert_eq!(committed(&store.objects()), ([0, 1].into(), beside_roots(&store)));
+}
+
+#[test]
+fn a_store_of_histories_that_is_gone_is_noticed() {
+    let (tables, histories) = (Arc::new(Store::default()), Arc::new(Store::default()));
+    let mut session = ArchiveSession::new(tables.clone(), histories.clone(), 1 << 20, 0);
+    let begun = WriterClaim { is_begun: true, ..claim("east") };
+    finish(session.refresh(&claim("east"))).unwrap();
+    finish(session.add(vec![run(0)], true, NO_EXPIRY)).unwrap();
+
+    let away = std::mem::take(&mut histories.0.lock().unwrap().objects);
+    assert_eq!(finish(session.add(vec![run(1)], true, NO_EXPIRY)), Err(WriteError::Lost));
+    assert_eq!(finish(session.refresh(&begun)), Err(WriteError::Lost));
+    assert_eq!(finish(session.remove_some(&begun)), Err(WriteError::Lost));
+
+    histories.0.lock().unwrap().objects = away;
+    finish(session.refresh(&begun)).unwrap();
+    while finish(session.remove_some(&claim("east"))).unwrap() {}
+    assert!(tables.objects().is_empty() && histories.objects().is_empty());
+}
+
+#[test]
+fn a_deposed_writer_brings_no_removed_archive_back() {
+    let (store, mut deposed) = filled(0..0);
+    let mut remover = session(&store, 9);
+    while finish(remover.remove_some(&claim("east"))).unwrap() {}
+    assert_eq!(finish(deposed.add(vec![run(0)], true, NO_EXPIRY)), Err(WriteError::Overtaken));
     assert_eq!(store.objects(), Objects::new());
 }

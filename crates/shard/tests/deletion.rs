@@ -31,6 +31,7 @@ const NOW: Time = Time::from_millis(1_000);
 const KEPT: Duration = Duration::from_secs(3_600);
 const MINUTE: Duration = Duration::from_secs(60);
 const MONTH: Duration = Duration::from_secs(30 * 86_400);
+const ON: Archival = Archival::On(1);
 
 struct Life {
     shard: Shard,
@@ -308,20 +309,20 @@ fn run_name() -> RunName {
 #[test]
 fn retention_waits_for_the_archive() {
     // The second run has no mark: it closed before archival was on, or on a node that lagged.
-    for (at_close, marks) in [(Archival::On, 1), (Archival::None, 0)] {
+    for (at_close, marks) in [(ON, 1), (Archival::None, 0)] {
         let (mut life, mut run, archival) = archived(at_close);
         assert_eq!(life.waiting(), (marks, 0));
-        *archival.lock().unwrap() = Archival::On;
+        *archival.lock().unwrap() = ON;
         assert!(life.outlives(&mut run, NOW + KEPT));
         assert_eq!(run.state().info.wake_at, Some(NOW + KEPT + MINUTE));
         *archival.lock().unwrap() = Archival::None;
         assert!(life.outlives(&mut run, NOW + MONTH), "a new leader may not know of the archive");
-        *archival.lock().unwrap() = Archival::On;
+        *archival.lock().unwrap() = ON;
         assert_eq!(life.waiting(), (1, 0));
 
-        let acknowledge = ArchiveCall::Acknowledge(NAMESPACE, vec![(run_name(), NOW)]);
+        let acknowledge = ArchiveCall::Acknowledge(NAMESPACE, 1, vec![(run_name(), NOW)]);
         assert_eq!(life.archive(NOW + MONTH, &acknowledge).1, [RUN]);
-        life.archive(NOW + MONTH, &ArchiveCall::Mark(NAMESPACE, None));
+        life.archive(NOW + MONTH, &ArchiveCall::Mark(NAMESPACE, 1, None));
         assert_eq!(life.waiting(), (0, 0));
         assert!(!life.outlives(&mut run, NOW + MONTH));
         assert_eq!(life.rows(), 0);
@@ -330,7 +331,7 @@ fn retention_waits_for_the_archive() {
 
 #[test]
 fn archival_that_is_switched_off_holds_no_run() {
-    let (mut life, mut run, archival) = archived(Archival::On);
+    let (mut life, mut run, archival) = archived(ON);
     *archival.lock().unwrap() = Archival::Off;
     assert!(!life.outlives(&mut run, NOW + KEPT));
     assert_eq!(life.rows(), 0);
@@ -338,13 +339,55 @@ fn archival_that_is_switched_off_holds_no_run() {
 
 #[test]
 fn a_deleted_run_leaves_only_its_erasure() {
-    for at_close in [Archival::On, Archival::Off] {
+    for at_close in [ON, Archival::Off] {
         let (mut life, mut run, _) = archived(at_close);
         life.handle(&mut run, delete()).unwrap();
         assert_eq!((life.waiting(), life.rows()), ((0, 1), 1));
         // The writer had fetched the run before.
-        life.archive(NOW, &ArchiveCall::Acknowledge(NAMESPACE, vec![(run_name(), NOW)]));
+        life.archive(NOW, &ArchiveCall::Acknowledge(NAMESPACE, 1, vec![(run_name(), NOW)]));
         life.archive(NOW, &ArchiveCall::Erased(NAMESPACE, vec![run_name()]));
         assert_eq!(life.rows(), 0);
     }
+}
+
+#[test]
+fn a_receipt_of_an_earlier_generation_is_none() {
+    let (mut life, mut run, archival) = archived(ON);
+    let acknowledge = |of| ArchiveCall::Acknowledge(NAMESPACE, of, vec![(run_name(), NOW)]);
+    life.archive(NOW, &acknowledge(1));
+    let mark = ArchiveCall::Mark(NAMESPACE, 2, None);
+    assert!(life.shard.archive(NOW, &mark).is_err(), "the shard's node lags");
+    *archival.lock().unwrap() = Archival::On(2);
+    life.archive(NOW, &mark);
+    life.archive(NOW, &acknowledge(1));
+    assert_eq!(life.waiting(), (1, 0));
+    life.archive(NOW, &acknowledge(2));
+    assert_eq!(life.waiting(), (0, 0));
+
+    *archival.lock().unwrap() = Archival::On(3);
+    assert!(life.outlives(&mut run, NOW + KEPT));
+    life.archive(NOW, &acknowledge(3));
+    assert!(!life.outlives(&mut run, NOW + MONTH));
+}
+
+#[test]
+fn a_run_that_comes_back_waits_for_its_erasure() {
+    let (mut life, mut run, _) = archived(ON);
+    life.handle(&mut run, delete()).unwrap();
+    let mut again = life.start();
+    life.handle(&mut again, terminate()).unwrap();
+    let fetched = |life: &mut Life| match life
+        .archive(NOW, &ArchiveCall::Fetch { namespace: NAMESPACE, from: None })
+        .0
+    {
+        ArchiveAnswer::Runs { runs, .. } => runs.len(),
+        other => panic!("{other:?}"),
+    };
+    assert_eq!((life.waiting(), fetched(&mut life)), ((1, 1), 0));
+    for (after, page) in [(None, vec![run_name()]), (Some(run_name()), Vec::new())] {
+        let (answer, _) = life.archive(NOW, &ArchiveCall::Erasures(NAMESPACE, after));
+        assert_eq!(answer, ArchiveAnswer::Erasures(page));
+    }
+    life.archive(NOW, &ArchiveCall::Erased(NAMESPACE, vec![run_name()]));
+    assert_eq!(fetched(&mut life), 1);
 }

@@ -65,7 +65,7 @@ impl AdminService {
             oldest_pending_ms: backlog.oldest.map(|since| {
                 u64::try_from(everspan_clock::now().since(since).as_millis()).unwrap_or(u64::MAX)
             }),
-            is_marking: archive.is_on() && archive.marked != archive.enablings,
+            is_marking: archive.is_on() && archive.marked != archive.generation,
             problem: archive.problem.clone(),
             contents,
             ..none

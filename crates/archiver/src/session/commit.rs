@@ -15,7 +15,7 @@ use crate::policy;
 const ROOTS_KEPT: usize = 3;
 
 /// A change that is not committed yet.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct RootChange {
     pub(super) root: Root,
     /// What to delete after the commit, in the two folders.
@@ -80,7 +80,7 @@ impl ArchiveSession {
     ) -> Result<()> {
         self.histories.put(&names::histories(edit.day, object.number), body).await?;
         edit.catalogue.histories.push(object);
-        Ok(())
+        self.check_histories_store().await
     }
 
     /// Writes the day's new catalogue, or drops a day without files.
@@ -134,6 +134,12 @@ impl ArchiveSession {
         // Old roots are deleted, so a writer that is far behind can create one of them again.
         let numbers = root_numbers(self.tables.as_ref()).await?;
         if numbers.last() != Some(&root.number) {
+            return Err(WriteError::Overtaken);
+        }
+        if self.root.number > 0 && !numbers.contains(&self.root.number) {
+            // The archive was removed, or its store has gone. No other writer will sweep here.
+            self.tables.delete(vec![names::root(root.number)]).await?;
+            self.delete_objects_of(root.number).await?;
             return Err(WriteError::Overtaken);
         }
         self.root = root;

@@ -6,17 +6,58 @@ use std::{
 };
 
 use everspan_archive::{
-    Day, HistoriesObject, HistoryPlace, IndexEntry, MicrosRange, Row, Table, TableFile,
-    decode_index, history_place, names, set_history_place,
+    Day, DayCatalogue, HistoriesObject, HistoryPlace, IndexEntry, IndexFile, MicrosRange, Row,
+    Table, TableFile, history_place, names, set_history_place,
 };
 use everspan_shard::RunName;
 
 use super::{
     ArchiveSession, Result,
     commit::{DayEdit, RootChange},
-    offload,
+    offload, sweep,
 };
 use crate::rewrite::{self, FileRows, Relocation};
+
+/// One change rewrites about so many times the bytes of the largest merged file.
+const REWRITTEN_FILES: u64 = 4;
+/// What an object counts for beside its size, in bytes: its requests take time too.
+const OBJECT_BYTES: u64 = 64 << 10;
+
+/// The result of [`ArchiveSession::erase`].
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct ErasedRuns {
+    /// How many runs the archive has lost.
+    pub count: usize,
+    /// The runs of which no object has a byte. The caller may acknowledge them.
+    pub done: BTreeSet<RunName>,
+    /// True if another call gets further. Otherwise the other runs may be in damaged objects.
+    pub has_more: bool,
+}
+
+/// What the index has about some deleted runs.
+#[derive(Debug, Default)]
+struct IndexFindings {
+    /// The files that were read. A damaged one has no entries.
+    files: Vec<(IndexFile, Option<Vec<IndexEntry>>)>,
+    /// The close times of each run that was looked up.
+    closes: BTreeMap<RunName, Vec<i64>>,
+    /// Those of the runs that a damaged file may have.
+    doubtful: BTreeSet<RunName>,
+}
+
+fn hashes_of(run: &RunName) -> (u64, u32) {
+    (IndexEntry::hash_of_workflow(&run.workflow_id), IndexEntry::hash_of_run(run.run_id))
+}
+
+/// What one change has done so far.
+#[derive(Debug, Default)]
+struct ErasureProgress {
+    /// The close times that the tables have lost, and those that lie in damaged objects.
+    erased: BTreeSet<i64>,
+    stuck: BTreeSet<i64>,
+    count: usize,
+    bytes: u64,
+}
 
 /// The runs to erase, and when they closed.
 #[derive(Debug)]
@@ -41,62 +82,159 @@ impl Erased {
 }
 
 impl ArchiveSession {
-    /// Erases runs, and returns how many of them the archive had. Afterwards no object has any of their bytes.
+    /// Erases as many of the runs as one bounded change can. None is done while [`Self::is_sweeping`] afterwards.
     ///
     /// # Errors
     /// See [`super::WriteError`].
-    pub async fn erase(&mut self, runs: &[RunName]) -> Result<usize> {
-        let mut change = self.begin();
-        let closes = self.erase_from_index(&mut change, runs).await?;
-        let days: BTreeSet<Day> = closes.iter().map(|close| Day::of_micros(*close)).collect();
-        let erased = Arc::new(Erased { runs: runs.iter().cloned().collect(), closes });
-        let mut count = 0;
-        for day in days {
-            let catalogue = self.catalogue(day).await?;
-            let mut files = catalogue.files.clone();
-            files.retain(|file| erased.may_be_within(file.closes));
-            let mut edit = self.edit(&mut change, day, catalogue);
-            for file in files {
-                let rows = self.erase_from_file(&mut change, &mut edit, file, &erased).await?;
-                count += if file.table == Table::Workflows { rows } else { 0 };
+    pub async fn erase(&mut self, runs: &[RunName]) -> Result<ErasedRuns> {
+        let mut wanted = runs.to_vec();
+        wanted.retain(|run| !self.damage.stuck.contains(run));
+        if wanted.is_empty() {
+            return Ok(ErasedRuns::default());
+        }
+        let IndexFindings { files, closes, doubtful } = self.find_in_index(wanted).await?;
+        let mut days = BTreeMap::<Day, BTreeSet<i64>>::new();
+        for close in closes.values().flatten() {
+            days.entry(Day::of_micros(*close)).or_default().insert(*close);
+        }
+        let (mut change, mut progress) = (self.begin(), ErasureProgress::default());
+        let found: BTreeSet<RunName> = closes.keys().cloned().collect();
+        for (day, closes) in days {
+            if progress.bytes < self.rewritten_bytes_max() {
+                let erased = Erased { runs: found.clone(), closes };
+                self.erase_from_day(&mut change, day, erased, &mut progress).await?;
             }
-            self.put_day(&mut change, edit).await?;
+        }
+        let hashes: BTreeSet<(u64, u32)> = found.iter().map(hashes_of).collect();
+        for (file, entries) in files {
+            let mut entries = entries.unwrap_or_default();
+            let before = entries.len();
+            entries.retain(|e| {
+                !(hashes.contains(&(e.workflow_hash, e.run_hash))
+                    && progress.erased.contains(&e.close_micros))
+            });
+            if entries.len() < before {
+                self.drop_index(&mut change, &file);
+                self.put_index(&mut change, file.level, entries).await?;
+            }
         }
         // Also without a change: another writer may have fetched one of the runs, and must not commit it.
         self.commit(change).await?;
-        while self.sweep_some().await? {}
-        Ok(count)
-    }
-
-    /// Returns the close times that the index had for the runs.
-    async fn erase_from_index(
-        &mut self,
-        change: &mut RootChange,
-        runs: &[RunName],
-    ) -> Result<BTreeSet<i64>> {
-        let hash = |run: &RunName| {
-            (IndexEntry::hash_of_workflow(&run.workflow_id), IndexEntry::hash_of_run(run.run_id))
-        };
-        let hashes: Arc<BTreeSet<(u64, u32)>> = Arc::new(runs.iter().map(hash).collect());
-        let mut closes = BTreeSet::new();
-        for file in self.root.index.clone() {
-            if hashes.iter().all(|(workflow, _)| file.pages_of(*workflow).is_empty()) {
-                continue;
-            }
-            let whole = self.tables.get(&names::index(file.number)).await?;
-            let (read, hashes) = (file.clone(), hashes.clone());
-            let (gone, kept): (Vec<_>, Vec<_>) = offload(move || {
-                let is_erased = |e: &IndexEntry| hashes.contains(&(e.workflow_hash, e.run_hash));
-                Ok(decode_index(&read, &whole)?.into_iter().partition(is_erased))
-            })
-            .await?;
-            if !gone.is_empty() {
-                closes.extend(gone.iter().map(|entry| entry.close_micros));
-                self.drop_index(change, &file);
-                self.put_index(change, file.level, kept).await?;
+        let (is_swept, mut done) = (!self.sweep_some().await?, BTreeSet::new());
+        for (run, mut left) in closes {
+            left.retain(|close| !progress.erased.contains(close));
+            if left.is_empty() && !doubtful.contains(&run) {
+                done.extend(is_swept.then_some(run));
+            } else if left.iter().all(|close| progress.stuck.contains(close)) {
+                self.damage.stuck.insert(run);
             }
         }
-        Ok(closes)
+        let has_more = runs.iter().any(|r| !done.contains(r) && !self.damage.stuck.contains(r));
+        Ok(ErasedRuns { count: progress.count, done, has_more })
+    }
+
+    fn rewritten_bytes_max(&self) -> u64 {
+        self.merged_bytes_max.saturating_mul(REWRITTEN_FILES)
+    }
+
+    /// Looks up runs until the files that it holds are as large as a merged file.
+    async fn find_in_index(&mut self, mut runs: Vec<RunName>) -> Result<IndexFindings> {
+        // Neighbours share their files.
+        runs.sort_by_cached_key(hashes_of);
+        let (mut found, mut bytes) = (IndexFindings::default(), 0);
+        for run in runs {
+            let (workflow, run_hash) = hashes_of(&run);
+            let may_have = |file: &IndexFile| !file.pages_of(workflow).is_empty();
+            let is_read = |file: &IndexFile| found.files.iter().any(|f| f.0.number == file.number);
+            let unread = self.root.index.iter().filter(|file| may_have(file) && !is_read(file));
+            let unread: Vec<IndexFile> = unread.cloned().collect();
+            if bytes >= self.merged_bytes_max && !unread.is_empty() {
+                break;
+            }
+            for file in unread {
+                bytes += file.entries * size_of::<IndexEntry>() as u64;
+                let entries = self.read_index(&file).await?;
+                found.files.push((file, entries));
+            }
+            let mut closes = Vec::new();
+            for (file, entries) in &found.files {
+                let Some(entries) = entries else {
+                    found.doubtful.extend(may_have(file).then(|| run.clone()));
+                    continue;
+                };
+                let first = entries.partition_point(|entry| entry.workflow_hash < workflow);
+                let same = entries[first..].iter().take_while(|e| e.workflow_hash == workflow);
+                closes.extend(same.filter(|e| e.run_hash == run_hash).map(|e| e.close_micros));
+            }
+            found.closes.insert(run, closes);
+        }
+        Ok(found)
+    }
+
+    /// Erases some of a day's close times. If it meets new damage, it leaves the day as it was.
+    async fn erase_from_day(
+        &mut self,
+        change: &mut RootChange,
+        day: Day,
+        mut erased: Erased,
+        progress: &mut ErasureProgress,
+    ) -> Result<()> {
+        let catalogue = match self.catalogue(day).await {
+            Ok(catalogue) => catalogue,
+            Err(error) => {
+                progress.stuck.extend(erased.closes);
+                return self.set_aside(sweep::folder_of(day), error).await;
+            }
+        };
+        erased.closes = self.choose_closes(day, &catalogue, &erased.closes, progress);
+        if erased.closes.is_empty() {
+            return Ok(());
+        }
+        let mut files = catalogue.files.clone();
+        files.retain(|file| erased.may_be_within(file.closes));
+        let (erased, mut tried, mut count) = (Arc::new(erased), change.clone(), 0);
+        let mut edit = self.edit(&mut tried, day, catalogue);
+        for file in files {
+            match self.erase_from_file(&mut tried, &mut edit, file, &erased).await {
+                Ok(rows) => count += if file.table == Table::Workflows { rows } else { 0 },
+                Err(error) => {
+                    let name = names::table_file(file.table, day, file.number);
+                    return self.set_aside(name, error).await;
+                }
+            }
+        }
+        self.put_day(&mut tried, edit).await?;
+        *change = tried;
+        progress.count += count;
+        progress.erased.extend(&erased.closes);
+        Ok(())
+    }
+
+    /// The close times whose objects are whole, and fit into the change.
+    fn choose_closes(
+        &self,
+        day: Day,
+        catalogue: &DayCatalogue,
+        closes: &BTreeSet<i64>,
+        progress: &mut ErasureProgress,
+    ) -> BTreeSet<i64> {
+        let (mut chosen, mut counted) = (BTreeSet::new(), BTreeSet::new());
+        for close in closes {
+            let files = catalogue.files.iter().filter(|file| file.closes.contains(*close));
+            let files = files.map(|f| (names::table_file(f.table, day, f.number), f.bytes));
+            let histories = catalogue.histories.iter().filter(|o| o.closes.contains(*close));
+            let histories = histories.map(|o| (names::histories(day, o.number), o.bytes));
+            let mut new: Vec<(String, u64)> = files.chain(histories).collect();
+            new.retain(|(name, _)| !counted.contains(name));
+            if new.iter().any(|(name, _)| self.damage.has(name)) {
+                progress.stuck.insert(*close);
+            } else if new.is_empty() || progress.bytes < self.rewritten_bytes_max() {
+                progress.bytes += new.iter().map(|(_, bytes)| bytes + OBJECT_BYTES).sum::<u64>();
+                counted.extend(new.into_iter().map(|(name, _)| name));
+                chosen.insert(*close);
+            }
+        }
+        chosen
     }
 
     /// Returns the number of rows that the file loses.

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use everspan_archive::{Day, DayCatalogue, Table, names};
 use futures::future::try_join_all;
 
-use super::{ArchiveSession, Result, WriterClaim};
+use super::{ArchiveSession, Result, WriteError, WriterClaim};
 use crate::{folder::Folder, policy};
 
 /// The folder of the index.
@@ -31,6 +31,12 @@ impl ArchiveSession {
     /// Makes the next steps of upkeep sweep all folders. A request that timed out may have written its object late.
     pub fn sweep_again(&mut self) {
         self.needs_survey = true;
+    }
+
+    /// True while a folder may have garbage.
+    #[must_use]
+    pub fn is_sweeping(&self) -> bool {
+        self.needs_survey || !self.unswept.is_empty()
     }
 
     async fn survey(&mut self) -> Result<()> {
@@ -71,7 +77,14 @@ impl ArchiveSession {
         }
         for _ in 0..DAYS_AT_ONCE {
             let Some(folder) = self.unswept.last().cloned() else { break };
-            let named = self.named_in(&folder).await?;
+            let named = match self.named_in(&folder).await {
+                Ok(named) => named,
+                Err(error) => {
+                    self.set_aside(folder.clone(), error).await?;
+                    self.unswept.remove(&folder);
+                    continue;
+                }
+            };
             for (store, mut names) in self.objects_in(&folder).await? {
                 names.retain(|n| policy::is_settled(n, self.root.number) && !named.contains(n));
                 if !names.is_empty() {
@@ -81,6 +94,19 @@ impl ArchiveSession {
             self.unswept.remove(&folder);
         }
         Ok(!self.unswept.is_empty())
+    }
+
+    /// Deletes the objects that were written for one root.
+    pub(super) async fn delete_objects_of(&self, root: u64) -> Result<()> {
+        for folder in &self.unswept {
+            for (store, mut names) in self.objects_in(folder).await? {
+                names.retain(|n| policy::is_settled(n, root) && !policy::is_settled(n, root - 1));
+                if !names.is_empty() {
+                    store.delete(names).await?;
+                }
+            }
+        }
+        Ok(())
     }
 
     /// The objects that the root names in a folder.
@@ -105,7 +131,7 @@ impl ArchiveSession {
     /// Deletes the objects of this writer's change after another writer overtook it. It commits nothing.
     ///
     /// # Errors
-    /// See [`super::WriteError`].
+    /// See [`WriteError`].
     pub async fn withdraw(&mut self) -> Result<()> {
         self.read_root().await?;
         // The other writer sweeps the rest.
@@ -115,13 +141,19 @@ impl ArchiveSession {
         swept.map(drop)
     }
 
-    /// Deletes some objects of the archive, and its roots last. Returns true if more are left.
+    /// Deletes some objects of the archive. Returns true if more are left.
+    ///
+    /// The roots go last, and only once the claim no longer `is_begun`. So an empty folder is never taken for a removed
+    /// archive.
     ///
     /// # Errors
-    /// [`super::WriteError::Foreign`], or a failure.
+    /// [`WriteError::Foreign`], [`WriteError::Lost`], or a failure.
     pub async fn remove_some(&mut self, claim: &WriterClaim) -> Result<bool> {
         self.read_root().await?;
         self.check_owner(claim)?;
+        if claim.is_begun && (self.root.number == 0 || !self.has_histories_store().await?) {
+            return Err(WriteError::Lost);
+        }
         if !self.is_removing {
             self.survey().await?;
             self.is_removing = true;
@@ -138,7 +170,10 @@ impl ArchiveSession {
         if !self.unswept.is_empty() {
             return Ok(true);
         }
-        self.tables.delete(self.tables.list(names::ROOTS).await?).await?;
+        if !claim.is_begun {
+            self.histories.delete(vec![names::HISTORIES_MARKER.to_owned()]).await?;
+            self.tables.delete(self.tables.list(names::ROOTS).await?).await?;
+        }
         Ok(false)
     }
 }

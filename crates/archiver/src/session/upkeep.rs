@@ -2,7 +2,8 @@
 
 use bytes::Bytes;
 use everspan_archive::{
-    Day, DayCatalogue, FormatError, IndexFile, Row, Table, TableFile, decode_index, names,
+    Day, DayCatalogue, FormatError, IndexEntry, IndexFile, Row, Table, TableFile, decode_index,
+    names,
 };
 
 use super::{ArchiveSession, Result, offload, sweep};
@@ -16,12 +17,11 @@ impl ArchiveSession {
     #[must_use]
     pub fn needs_upkeep(&self, today: Day, first_day: Day) -> bool {
         self.is_unsettled
-            || self.needs_survey
-            || !self.unswept.is_empty()
+            || self.is_sweeping()
             || !self.unmerged.is_empty()
             || self.resting.first().is_some_and(|day| *day < today)
             || self.root.days.first().is_some_and(|entry| entry.day < first_day)
-            || policy::index_to_merge(&self.root.index).is_some()
+            || self.index_to_merge().is_some()
     }
 
     /// Does one bounded step of each kind of upkeep. Days before `first_day` expire.
@@ -31,12 +31,26 @@ impl ArchiveSession {
     pub async fn do_upkeep(&mut self, today: Day, first_day: Day) -> Result<()> {
         self.expire(first_day).await?;
         self.sweep_some().await?;
-        if let Some((files, level)) = policy::index_to_merge(&self.root.index) {
+        if let Some((files, level)) = self.index_to_merge() {
             self.merge_index(files, level).await?;
         }
         self.unmerged.extend(self.resting.iter().filter(|day| **day < today));
         self.resting.retain(|day| *day >= today);
         let Some(day) = self.unmerged.last().copied() else { return Ok(()) };
+        let folder = sweep::folder_of(day);
+        if self.damage.has(&folder) {
+            self.unmerged.remove(&day);
+        } else if let Err(error) = self.merge_day(day, today).await {
+            self.set_aside(folder, error).await?;
+            self.unmerged.remove(&day);
+            // What the merge has written becomes garbage.
+            let change = self.begin();
+            self.commit(change).await?;
+        }
+        Ok(())
+    }
+
+    async fn merge_day(&mut self, day: Day, today: Day) -> Result<()> {
         let catalogue = self.catalogue(day).await?;
         if let Some(files) = policy::files_to_merge(&catalogue, day < today, self.merged_bytes_max)
         {
@@ -45,6 +59,28 @@ impl ArchiveSession {
         self.unmerged.remove(&day);
         self.resting.extend((day >= today).then_some(day));
         Ok(())
+    }
+
+    fn index_to_merge(&self) -> Option<(Vec<IndexFile>, u8)> {
+        let mut files = self.root.index.clone();
+        files.retain(|file| !self.damage.has(&names::index(file.number)));
+        policy::index_to_merge(&files)
+    }
+
+    /// The entries of a file of the index. None if it is damaged.
+    pub(super) async fn read_index(&mut self, file: &IndexFile) -> Result<Option<Vec<IndexEntry>>> {
+        let (name, file) = (names::index(file.number), file.clone());
+        if self.damage.has(&name) {
+            return Ok(None);
+        }
+        let read = match self.tables.get(&name).await {
+            Ok(whole) => offload(move || decode_index(&file, &whole)).await,
+            Err(error) => Err(error.into()),
+        };
+        match read {
+            Ok(entries) => Ok(Some(entries)),
+            Err(error) => self.set_aside(name, error).await.map(|()| None),
+        }
     }
 
     async fn expire(&mut self, first_day: Day) -> Result<()> {
@@ -61,17 +97,17 @@ impl ArchiveSession {
     }
 
     async fn merge_index(&mut self, files: Vec<IndexFile>, level: u8) -> Result<()> {
-        let (mut change, mut read) = (self.begin(), Vec::new());
-        for file in files {
-            self.drop_index(&mut change, &file);
-            read.push((self.tables.get(&names::index(file.number)).await?, file));
+        let mut entries = Vec::new();
+        for file in &files {
+            let Some(mut more) = self.read_index(file).await? else { return Ok(()) };
+            entries.append(&mut more);
+        }
+        let mut change = self.begin();
+        for file in &files {
+            self.drop_index(&mut change, file);
         }
         let kept_from = self.root.days.first().map_or(i64::MAX, |entry| entry.day.first_micros());
         let entries = offload(move || {
-            let mut entries = Vec::new();
-            for (whole, file) in read {
-                entries.append(&mut decode_index(&file, &whole)?);
-            }
             entries.retain(|entry| entry.close_micros >= kept_from);
             // This sort merges sorted stretches.
             entries.sort();

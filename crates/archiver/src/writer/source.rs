@@ -1,10 +1,10 @@
 //! The writer's requests to the shards. A shard that does not answer keeps its runs pending, and holds up no other.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
 use everspan_shard::{ArchiveAnswer, ArchiveCall, PendingRun, RunName, Shards};
-use everspan_types::{NamespaceId, ShardId, Time};
+use everspan_types::{NamespaceId, RunId, ShardId, Time};
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tracing::{debug, error};
 
@@ -33,16 +33,19 @@ pub(super) struct Source<'a> {
 #[derive(Debug, Default)]
 pub(super) struct FetchedRuns {
     pub(super) runs: Vec<(ShardId, PendingRun)>,
-    /// True if it ended at its size, so that more runs wait.
-    pub(super) is_full: bool,
+    /// The shards that have more runs, and where those begin.
+    pub(super) left: BTreeMap<ShardId, Option<Bytes>>,
     pub(super) large: Option<SemaphorePermit<'static>>,
 }
 
 /// A run to acknowledge.
 pub(super) type Receipt = (ShardId, (RunName, Time));
 
-/// Decodes runs. It takes long. A damaged run stays pending.
-pub(super) fn decode(runs: Vec<(ShardId, PendingRun)>) -> Vec<(Receipt, Box<ClosedRun>)> {
+/// Decodes runs. It takes long. A damaged run stays pending: the last such run is returned too.
+pub(super) fn decode(
+    runs: Vec<(ShardId, PendingRun)>,
+) -> (Vec<(Receipt, Box<ClosedRun>)>, Option<RunId>) {
+    let mut damaged = None;
     let decode = |(shard, run): (ShardId, PendingRun)| {
         let described = run.describe();
         match described.and_then(|described| Ok((described, run.history.into_plain()?))) {
@@ -52,17 +55,19 @@ pub(super) fn decode(runs: Vec<(ShardId, PendingRun)>) -> Vec<(Receipt, Box<Clos
             }
             Err(error) => {
                 error!(run_id = %run.name.run_id, %error, "a run cannot be read for the archive");
+                damaged = Some(run.name.run_id);
                 None
             }
         }
     };
-    runs.into_iter().filter_map(decode).collect()
+    let decoded = runs.into_iter().filter_map(decode).collect();
+    (decoded, damaged)
 }
 
-/// The search for runs that closed before archival was switched on.
+/// The search for runs that closed before a generation of the archive began.
 #[derive(Debug)]
 pub(super) struct Marking {
-    pub(super) enabling: u32,
+    pub(super) generation: u32,
     /// The version of the slots when it began. Runs that move may escape it.
     pub(super) slots: u64,
     pub(super) left: Vec<(ShardId, Option<Bytes>)>,
@@ -77,14 +82,15 @@ impl Source<'_> {
     }
 
     /// Fetches pending runs of about `bytes_max` in all. The shards take turns.
-    pub(super) async fn fetch(self, from: &[ShardId], bytes_max: usize) -> FetchedRuns {
+    pub(super) async fn fetch(
+        self,
+        mut pages: VecDeque<(ShardId, Option<Bytes>)>,
+        bytes_max: usize,
+    ) -> FetchedRuns {
         let (namespace, mut fetched, mut bytes) = (self.namespace, FetchedRuns::default(), 0);
-        let mut pages: VecDeque<_> = from.iter().map(|shard| (*shard, None)).collect();
-        while let Some((shard, from)) = pages.pop_front() {
-            if bytes >= bytes_max {
-                fetched.is_full = true;
-                break;
-            }
+        while bytes < bytes_max
+            && let Some((shard, from)) = pages.pop_front()
+        {
             let page = self.request(shard, ArchiveCall::Fetch { namespace, from }).await;
             let Some(ArchiveAnswer::Runs { runs, next }) = page else { continue };
             'runs: for mut run in runs {
@@ -107,17 +113,17 @@ impl Source<'_> {
             }
             pages.extend(next.map(|next| (shard, Some(next))));
         }
-        fetched
+        FetchedRuns { left: pages.into_iter().collect(), ..fetched }
     }
 
     /// Returns true if all shards took the acknowledgements.
-    pub(super) async fn acknowledge(self, mut receipts: Vec<Receipt>) -> bool {
+    pub(super) async fn acknowledge(self, generation: u32, mut receipts: Vec<Receipt>) -> bool {
         receipts.sort_by_key(|(shard, _)| *shard);
         let mut is_done = true;
         for of_shard in receipts.chunk_by(|a, b| a.0 == b.0) {
             for part in of_shard.chunks(ACKNOWLEDGED_AT_ONCE) {
                 let runs = part.iter().map(|(_, run)| run.clone()).collect();
-                let call = ArchiveCall::Acknowledge(self.namespace, runs);
+                let call = ArchiveCall::Acknowledge(self.namespace, generation, runs);
                 if self.request(part[0].0, call).await.is_none() {
                     is_done = false;
                     break;
@@ -127,26 +133,36 @@ impl Source<'_> {
         is_done
     }
 
-    /// Some erasures, by shard.
-    pub(super) async fn erasures(self, from: &[ShardId]) -> Vec<(ShardId, Vec<RunName>)> {
+    /// Some erasures, by shard. Shards that have no more leave `from` and `after`.
+    pub(super) async fn erasures(
+        self,
+        from: &mut BTreeSet<ShardId>,
+        after: &mut BTreeMap<ShardId, RunName>,
+    ) -> Vec<(ShardId, Vec<RunName>)> {
         let (mut found, mut count) = (Vec::new(), 0);
-        for shard in from {
-            if count < ERASURES_MAX
-                && let Some(ArchiveAnswer::Erasures(runs)) =
-                    self.request(*shard, ArchiveCall::Erasures(self.namespace)).await
-                && !runs.is_empty()
-            {
-                count += runs.len();
-                found.push((*shard, runs));
+        for shard in from.clone() {
+            if count >= ERASURES_MAX {
+                break;
+            }
+            let call = ArchiveCall::Erasures(self.namespace, after.get(&shard).cloned());
+            match self.request(shard, call).await {
+                Some(ArchiveAnswer::Erasures(runs)) if !runs.is_empty() => {
+                    count += runs.len();
+                    found.push((shard, runs));
+                }
+                _ => {
+                    from.remove(&shard);
+                }
             }
         }
+        after.retain(|shard, _| from.contains(shard));
         found
     }
 
     /// Returns true if all shards took the acknowledgements.
     pub(super) async fn acknowledge_erasures(self, erased: Vec<(ShardId, Vec<RunName>)>) -> bool {
         let mut is_done = true;
-        for (shard, runs) in erased {
+        for (shard, runs) in erased.into_iter().filter(|(_, runs)| !runs.is_empty()) {
             is_done &=
                 self.request(shard, ArchiveCall::Erased(self.namespace, runs)).await.is_some();
         }
@@ -158,7 +174,7 @@ impl Source<'_> {
         let mut reached = Vec::new();
         for _ in 0..MARKINGS_PER_TURN {
             let Some((shard, from)) = marking.left.last().cloned() else { break };
-            let call = ArchiveCall::Mark(self.namespace, from);
+            let call = ArchiveCall::Mark(self.namespace, marking.generation, from);
             let ArchiveAnswer::Marked(next) = self.request(shard, call).await? else { return None };
             marking.left.pop();
             marking.left.extend(next.map(|next| (shard, Some(next))));

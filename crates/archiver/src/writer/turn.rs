@@ -1,11 +1,18 @@
 //! One namespace's turn: a batch of runs, a batch of erasures, and some upkeep.
 
-use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet, VecDeque},
+    sync::Arc,
+    time::Duration,
+};
 
+use bytes::Bytes;
+use everspan_archive::Day;
 use everspan_clock::now;
 use everspan_memory::{Pressure, budget};
 use everspan_meta::{ArchiveChange, NamespaceArchive};
-use everspan_types::{NamespaceId, ShardId};
+use everspan_shard::RunName;
+use everspan_types::{NamespaceId, RunId, ShardId};
 use tokio::{sync::Semaphore, time::Instant};
 use tracing::{debug, info, warn};
 use uuid::Uuid;
@@ -29,6 +36,8 @@ const UPKEEP_STEPS: usize = 3;
 const SWEEP_DELAY: Duration = Duration::from_secs(300);
 /// Time between two sweeps otherwise.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(24 * 3_600);
+/// Intervals after which the writer reads damaged objects again.
+const DAMAGE_INTERVALS: u32 = 10;
 /// Least time between two reports of a lasting problem.
 const REPORT_INTERVAL: Duration = Duration::from_secs(60);
 
@@ -58,10 +67,87 @@ pub(super) struct NamespaceWriter {
     pub(super) failures: u32,
     session: Option<ArchiveSession>,
     marking: Option<Marking>,
-    batches: usize,
+    places: SourcePlaces,
     next_sweep: Instant,
+    /// When it first had no work left after it last read damaged objects again.
+    rested_at: Option<Instant>,
+    /// What it passes over, as the status shows it.
+    damage: String,
     reported_at: Option<Instant>,
+    /// When it first found nothing left of a deleted namespace's archive.
+    removed_at: Option<Instant>,
+    /// True once it has found that again, after the requests of other writers had ended.
     is_removed: bool,
+}
+
+/// How far the writer has read what waits in each shard. So what it cannot take holds up nothing behind it.
+#[derive(Debug, Default)]
+struct SourcePlaces {
+    runs: BTreeMap<ShardId, Option<Bytes>>,
+    erasures: BTreeMap<ShardId, RunName>,
+    batches: usize,
+    /// A run that it could not read since it last rested.
+    unreadable: Option<RunId>,
+}
+
+impl SourcePlaces {
+    /// Archives a batch of runs. Shards that have no more leave `from`.
+    async fn add(
+        &mut self,
+        source: Source<'_>,
+        from: &mut BTreeSet<ShardId>,
+        session: &mut ArchiveSession,
+        (archive, first_day): (&NamespaceArchive, Day),
+    ) -> Result<(), WriteError> {
+        let page = |shard: &ShardId| (*shard, self.runs.get(shard).cloned().flatten());
+        let mut pages: VecDeque<_> = from.iter().map(page).collect();
+        // A batch may be full before every shard had its turn.
+        self.batches += 1;
+        pages.rotate_left(self.batches.checked_rem(pages.len()).unwrap_or(0));
+        let is_short = budget().pressure() >= Pressure::Throttle;
+        let mut fetched = source.fetch(pages, batch_bytes() / if is_short { 4 } else { 1 }).await;
+        let pending = std::mem::take(&mut fetched.runs);
+        let (decoded, unreadable) = match pending.is_empty() {
+            true => (Vec::new(), None),
+            false => offload(move || Ok(source::decode(pending))).await?,
+        };
+        self.unreadable = unreadable.or(self.unreadable);
+        if !decoded.is_empty() {
+            let (mut receipts, runs): (Vec<_>, Vec<_>) = decoded.into_iter().unzip();
+            let added = session.add(runs, archive.keeps_histories, first_day).await?;
+            metrics::count_added(added.count);
+            receipts.retain(|(_, (run, _))| !added.refused.contains(&run.run_id));
+            if !source.acknowledge(archive.generation, receipts).await {
+                fetched.left.clear();
+            }
+        }
+        // Runs that close meanwhile wait for the next interval, so that they share their files.
+        from.retain(|shard| fetched.left.contains_key(shard));
+        self.runs = fetched.left;
+        Ok(())
+    }
+
+    /// Erases some runs. Shards that have no more erasures leave `from`.
+    async fn erase(
+        &mut self,
+        source: Source<'_>,
+        from: &mut BTreeSet<ShardId>,
+        session: &mut ArchiveSession,
+    ) -> Result<(), WriteError> {
+        let mut erasures = source.erasures(from, &mut self.erasures).await;
+        let runs: Vec<_> = erasures.iter().flat_map(|(_, runs)| runs.clone()).collect();
+        let erased = session.erase(&runs).await?;
+        metrics::count_erased(erased.count);
+        for (shard, runs) in &mut erasures {
+            let last = runs.last().filter(|_| !erased.has_more);
+            self.erasures.extend(last.map(|run| (*shard, run.clone())));
+            runs.retain(|run| erased.done.contains(run));
+        }
+        if !source.acknowledge_erasures(erasures).await {
+            from.clear();
+        }
+        Ok(())
+    }
 }
 
 impl NamespaceWriter {
@@ -72,9 +158,12 @@ impl NamespaceWriter {
             failures: 0,
             session: None,
             marking: None,
-            batches: 0,
+            places: SourcePlaces::default(),
             next_sweep: Instant::now() + SWEEP_DELAY,
+            rested_at: None,
+            damage: String::new(),
             reported_at: None,
+            removed_at: None,
             is_removed: false,
         }
     }
@@ -91,10 +180,7 @@ impl NamespaceWriter {
         let error = match outcome {
             Ok(has_more) => {
                 (self.failures, self.reported_at) = (0, None);
-                if !archive.problem.is_empty() {
-                    info!(namespace = %self.namespace, "the archive takes changes again");
-                    self.change(cx, ArchiveChange::SetProblem(String::new())).await;
-                }
+                self.report_damage(cx, &archive, has_more).await;
                 return has_more;
             }
             Err(error) => error,
@@ -112,6 +198,34 @@ impl NamespaceWriter {
         false
     }
 
+    /// Sets the archive's problem after a turn that succeeded. Damage counts as gone only when no work is left.
+    async fn report_damage(
+        &mut self,
+        cx: &WriterContext,
+        archive: &NamespaceArchive,
+        has_more: bool,
+    ) {
+        let run = self.places.unreadable.map(|id| format!("run {id} cannot be read on its shard"));
+        let found = self.session.as_ref().and_then(ArchiveSession::damage).or(run);
+        if !has_more {
+            self.places.unreadable = None;
+            self.rested_at.get_or_insert_with(Instant::now);
+        }
+        if !has_more || self.damage.is_empty() {
+            self.damage = found.unwrap_or_default();
+        }
+        if archive.problem == self.damage {
+            return;
+        }
+        let (namespace, error) = (self.namespace, &self.damage);
+        if error.is_empty() {
+            info!(%namespace, "the archive takes changes again");
+        } else {
+            warn!(%namespace, %error, "the archive's writer passes over damage");
+        }
+        self.change(cx, ArchiveChange::SetProblem(self.damage.clone())).await;
+    }
+
     /// A later turn repeats a change that fails.
     async fn change(&self, cx: &WriterContext, change: ArchiveChange) {
         if let Err(error) = cx.meta.change_archive(self.namespace, change).await {
@@ -119,26 +233,29 @@ impl NamespaceWriter {
         }
     }
 
-    fn session(
-        &mut self,
+    /// The session in `slot`, or a new one.
+    fn session<'a>(
+        slot: &'a mut Option<ArchiveSession>,
         cx: &WriterContext,
         archive: &NamespaceArchive,
-    ) -> Result<(&mut ArchiveSession, WriterClaim), WriteError> {
+    ) -> Result<(&'a mut ArchiveSession, WriterClaim), WriteError> {
         if archive.writer != cx.meta.snapshot().cluster_id {
             return Err(WriteError::Foreign);
         }
         let (owner, is_begun) = (archive.writer.to_string(), archive.is_begun);
         let claim = WriterClaim { owner, may_take_over: archive.is_claiming, is_begun };
-        let session = match self.session.take() {
+        let session = match slot.take() {
             Some(session) => session,
             None => {
                 let folders = cx.stores.folders(archive)?;
-                let (tables, histories) = (Arc::new(folders.tables), Arc::new(folders.histories));
+                let tables = Arc::new(folders.tables);
+                let is_one = archive.history_uri == archive.visibility_uri;
+                let histories = if is_one { tables.clone() } else { Arc::new(folders.histories) };
                 let random = Uuid::new_v4().as_u64_pair().1;
                 ArchiveSession::new(tables, histories, batch_bytes() as u64, random)
             }
         };
-        Ok((self.session.insert(session), claim))
+        Ok((slot.insert(session), claim))
     }
 
     async fn write(
@@ -147,25 +264,25 @@ impl NamespaceWriter {
         archive: &NamespaceArchive,
     ) -> Result<bool, WriteError> {
         let source = Source { shards: &cx.shards, namespace: self.namespace };
-        let mut has_more = self.mark(cx, archive, source).await;
+        let has_more = self.mark(cx, archive, source).await;
         let is_suspended = cx.meta.snapshot().is_suspended(self.namespace);
         let retention = archive.retention.filter(|_| !is_suspended);
         let (today, first_day) = (day_of(now()), first_kept_day(now(), retention));
-        let mut from: Vec<_> = self.work.runs.iter().copied().filter(|_| archive.is_on()).collect();
-        // A batch may be full before every shard had its turn.
-        self.batches += 1;
-        let first = self.batches.checked_rem(from.len()).unwrap_or(0);
-        from.rotate_left(first);
-        let erasing: Vec<_> = self.work.erasures.iter().copied().collect();
-        let is_sweep_due = Instant::now() >= self.next_sweep;
-        if is_sweep_due {
-            self.next_sweep = Instant::now() + SWEEP_INTERVAL;
-        }
+        self.work.runs.retain(|_| archive.is_on());
         let has_failed = self.failures > 0;
-        let has_work = !from.is_empty() || !erasing.is_empty() || has_failed;
-        let (session, claim) = self.session(cx, archive)?;
-        if is_sweep_due {
+        let has_work = !self.work.runs.is_empty() || !self.work.erasures.is_empty() || has_failed;
+        let (session, claim) = Self::session(&mut self.session, cx, archive)?;
+        // Erasures wait for the end of a sweep, so none begins within another.
+        if Instant::now() >= self.next_sweep && !session.is_sweeping() {
+            self.next_sweep = Instant::now() + SWEEP_INTERVAL;
             session.sweep_again();
+        }
+        if self
+            .rested_at
+            .take_if(|at| at.elapsed() >= cx.interval.saturating_mul(DAMAGE_INTERVALS))
+            .is_some()
+        {
+            session.retry_damaged();
         }
         if !has_work && !archive.is_claiming && !session.needs_upkeep(today, first_day) {
             return Ok(has_more);
@@ -179,58 +296,41 @@ impl NamespaceWriter {
         }
 
         let _place = BATCHES[usize::from(has_failed)].acquire().await;
-        let is_short = budget().pressure() >= Pressure::Throttle;
-        let fetched = source.fetch(&from, batch_bytes() / if is_short { 4 } else { 1 }).await;
-        let mut has_runs = false;
-        if !fetched.runs.is_empty() {
-            let decoded = offload(move || Ok(source::decode(fetched.runs))).await?;
-            let (receipts, runs): (Vec<_>, Vec<_>) = decoded.into_iter().unzip();
-            metrics::count_added(session.add(runs, archive.keeps_histories, first_day).await?);
-            has_runs =
-                !receipts.is_empty() && source.acknowledge(receipts).await && fetched.is_full;
+        self.places.add(source, &mut self.work.runs, session, (archive, first_day)).await?;
+        // Garbage may have a deleted run too.
+        if !session.is_sweeping() {
+            self.places.erase(source, &mut self.work.erasures, session).await?;
         }
-        drop(fetched.large);
-
-        let erasures = source.erasures(&erasing).await;
-        let mut has_erasures = false;
-        if !erasures.is_empty() {
-            let runs: Vec<_> = erasures.iter().flat_map(|(_, runs)| runs.clone()).collect();
-            metrics::count_erased(session.erase(&runs).await?);
-            has_erasures = source.acknowledge_erasures(erasures).await;
-        }
-
         for _ in 0..UPKEEP_STEPS {
             if session.needs_upkeep(today, first_day) {
                 session.do_upkeep(today, first_day).await?;
             }
         }
-        has_more |= has_runs || has_erasures || session.needs_upkeep(today, first_day);
-        // Runs that close meanwhile wait for the next interval, so that they share their files.
-        self.work.runs.retain(|_| has_runs);
-        self.work.erasures.retain(|_| has_erasures);
-        Ok(has_more)
+        let has_work = !self.work.runs.is_empty() || !self.work.erasures.is_empty();
+        Ok(has_more || has_work || session.needs_upkeep(today, first_day))
     }
 
-    /// Marks some of the runs that closed before archival was switched on. Returns true if more can be marked now.
+    /// Marks some of the runs that closed before the archive's generation began. Returns true if more can be marked now.
     async fn mark(
         &mut self,
         cx: &WriterContext,
         archive: &NamespaceArchive,
         source: Source<'_>,
     ) -> bool {
-        if !archive.is_on() || archive.marked == archive.enablings {
+        if !archive.is_on() || archive.marked == archive.generation {
             self.marking = None;
             return false;
         }
         let (shards, Some(slots)) = cx.shards.layout() else { return false };
-        let enabling = archive.enablings;
-        self.marking.take_if(|marking| (marking.enabling, marking.slots) != (enabling, slots));
+        let generation = archive.generation;
+        self.marking.take_if(|marking| (marking.generation, marking.slots) != (generation, slots));
         let left = || shards.into_iter().map(|shard| (shard, None)).collect();
-        let marking = self.marking.get_or_insert_with(|| Marking { enabling, slots, left: left() });
+        let marking =
+            self.marking.get_or_insert_with(|| Marking { generation, slots, left: left() });
         let Some(reached) = source.mark(marking).await else { return false };
         self.work.runs.extend(reached);
         if marking.left.is_empty() && cx.shards.layout().1 == Some(slots) {
-            self.change(cx, ArchiveChange::Marked(enabling)).await;
+            self.change(cx, ArchiveChange::Marked(generation)).await;
             return false;
         }
         true
@@ -243,29 +343,39 @@ impl NamespaceWriter {
         archive: &NamespaceArchive,
     ) -> Result<bool, WriteError> {
         let namespace = self.namespace;
-        if !self.is_removed {
-            let removal = match self.session(cx, archive) {
+        let is_due = self.removed_at.is_none_or(|at| at.elapsed() >= SWEEP_DELAY);
+        if !self.is_removed && is_due {
+            let removal = match Self::session(&mut self.session, cx, archive) {
                 Ok((session, claim)) => session.remove_some(&claim).await,
                 Err(error) => Err(error),
             };
             match removal {
                 Ok(true) => return Ok(true),
-                Ok(false) => info!(%namespace, "the archive of a deleted namespace was removed"),
+                Ok(false) if archive.is_begun => {
+                    self.change(cx, ArchiveChange::Emptied).await;
+                    return Ok(false);
+                }
+                Ok(false) if self.removed_at.is_none() => {
+                    info!(%namespace, "the archive of a deleted namespace was removed");
+                    (self.removed_at, self.session) = (Some(Instant::now()), None);
+                }
+                Ok(false) => self.is_removed = true,
                 Err(WriteError::Foreign) => {
-                    info!(%namespace, "the archive of a deleted namespace stays: another cluster writes it");
+                    let (tables, histories) = (&archive.visibility_uri, &archive.history_uri);
+                    warn!(%namespace, %tables, %histories, "the archive of a deleted namespace stays");
+                    self.is_removed = true;
                 }
                 Err(error) => return Err(error),
             }
-            self.is_removed = true;
         }
         let source = Source { shards: &cx.shards, namespace };
-        let erasing: Vec<_> = self.work.erasures.iter().copied().collect();
-        let erasures = source.erasures(&erasing).await;
+        let (mut erasing, mut after) = (self.work.erasures.clone(), BTreeMap::new());
+        let erasures = source.erasures(&mut erasing, &mut after).await;
         if !erasures.is_empty() {
             return Ok(source.acknowledge_erasures(erasures).await);
         }
         let is_purged = !cx.meta.snapshot().by_id.contains_key(&namespace);
-        if is_purged && erasing.is_empty() && self.work.is_complete {
+        if self.is_removed && is_purged && self.work.erasures.is_empty() && self.work.is_complete {
             self.change(cx, ArchiveChange::Forget).await;
         }
         Ok(false)

@@ -35,9 +35,10 @@ pub struct NamespaceArchive {
     pub is_claiming: bool,
     /// True once the store has had a root. A store without one has lost the archive then.
     pub is_begun: bool,
-    /// How often archival was switched on.
-    pub enablings: u32,
-    /// The last of these times for which the runs that had closed before are marked as pending.
+    /// Rises whenever the archive may lack what the shards have: when archival or history archival is switched on, and
+    /// at a take-over. The shards' receipts of earlier generations count as none.
+    pub generation: u32,
+    /// The last generation for which the runs that had closed before are marked as pending.
     pub marked: u32,
     /// Why the writer fails; empty while it does not.
     pub problem: String,
@@ -119,11 +120,13 @@ pub enum ArchiveChange {
     TakeOver,
     /// The writer has written a root.
     Begun,
-    /// The runs that had closed before this enabling are marked.
+    /// The runs that had closed before this generation are marked.
     Marked(u32),
     SetProblem(String),
     /// The namespace is removed, and the writer is done with its archive.
     Forget,
+    /// The archive of a deleted namespace has only its roots left. A store without them has lost nothing.
+    Emptied,
 }
 
 fn row(namespace: NamespaceId) -> Vec<u8> {
@@ -160,7 +163,7 @@ impl Snapshot {
                     writer: self.cluster_id,
                     is_claiming: true,
                     is_begun: false,
-                    enablings: 0,
+                    generation: 0,
                     marked: 0,
                     problem: String::new(),
                 }
@@ -173,10 +176,11 @@ impl Snapshot {
             // Code and message as in the Temporal server.
             return Err(Error::invalid("Cannot update existing archival URI"));
         }
-        let was_on = new.is_on();
+        let (was_on, kept_histories) = (new.is_on(), new.keeps_histories);
         new.keeps_histories = r.keeps_histories.unwrap_or(new.keeps_histories);
         new.keeps_lists = r.keeps_lists.unwrap_or(new.keeps_lists);
-        new.enablings += u32::from(new.is_on() && !was_on);
+        let takes_more = (new.is_on() && !was_on) || (new.keeps_histories && !kept_histories);
+        new.generation += u32::from(takes_more);
         Ok(Some(new))
     }
 }
@@ -224,14 +228,16 @@ impl Meta {
                 Some(NamespaceArchive { retention: *retention, ..known(self)? })
             }
             ArchiveChange::TakeOver => {
-                let writer = self.snapshot.cluster_id;
+                let known = known(self)?;
                 Some(NamespaceArchive {
-                    writer,
+                    writer: self.snapshot.cluster_id,
                     is_claiming: true,
                     is_begun: false,
-                    ..known(self)?
+                    generation: known.generation + 1,
+                    ..known
                 })
             }
+            ArchiveChange::Emptied => Some(NamespaceArchive { is_begun: false, ..known(self)? }),
             ArchiveChange::Begun => {
                 Some(NamespaceArchive { is_claiming: false, is_begun: true, ..known(self)? })
             }

@@ -24,7 +24,7 @@ pub(super) fn lookup(meta: MetaHandle) -> ArchivalLookup {
         match snapshot.archives.get(&namespace) {
             None => Archival::None,
             Some(_) if snapshot.is_archive_removed(namespace) => Archival::Removed,
-            Some(archive) if archive.is_on() => Archival::On,
+            Some(archive) if archive.is_on() => Archival::On(archive.generation),
             Some(_) => Archival::Off,
         }
     })

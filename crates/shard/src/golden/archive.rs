@@ -17,15 +17,16 @@ fn name() -> RunName {
 fn golden_archive_rows() {
     let rows: Rows = vec![
         (archive::pending(NAMESPACE, AT, RUN), archive::waiting_since(AT)),
-        (archive::receipt(RUN), Vec::new()),
+        (archive::receipt(RUN), archive::generation(3)),
         (archive::erasure(NAMESPACE, "order", RUN), archive::waiting_since(AT)),
     ];
-    let sample = (Some((AT, RUN)), Some(AT), Some(("order".to_owned(), RUN)));
+    let sample = (Some((AT, RUN)), Some(AT), Some(3), Some(("order".to_owned(), RUN)));
     kind("archive-rows", 1).check(&sample, &rows, |rows| {
         let (pending, since) = &rows[0];
         let (pending, since) =
             (archive::parse_pending(pending), archive::parse_waiting_since(since));
-        Ok::<_, EnvelopeError>((pending, since, archive::parse_erasure(&rows[2].0)))
+        let generation = archive::parse_generation(&rows[1].1);
+        Ok::<_, EnvelopeError>((pending, since, generation, archive::parse_erasure(&rows[2].0)))
     });
 }
 
@@ -34,10 +35,10 @@ pub(super) fn calls() -> [ArchiveCall; 8] {
         ArchiveCall::Survey(Some(NAMESPACE)),
         ArchiveCall::Fetch { namespace: NAMESPACE, from: Some("a".into()) },
         ArchiveCall::History { namespace: NAMESPACE, run: name(), first_event_id: 12 },
-        ArchiveCall::Acknowledge(NAMESPACE, vec![(name(), AT)]),
-        ArchiveCall::Mark(NAMESPACE, Some("v".into())),
+        ArchiveCall::Acknowledge(NAMESPACE, 3, vec![(name(), AT)]),
+        ArchiveCall::Mark(NAMESPACE, 3, Some("v".into())),
         ArchiveCall::Erase(NAMESPACE, name()),
-        ArchiveCall::Erasures(NAMESPACE),
+        ArchiveCall::Erasures(NAMESPACE, Some(name())),
         ArchiveCall::Erased(NAMESPACE, vec![name()]),
     ]
 }

@@ -24,6 +24,15 @@ pub(crate) fn receipt(run: RunId) -> Vec<u8> {
     [RECEIPTS, run.0.as_bytes()].concat()
 }
 
+/// The value of a receipt: the generation of the archive that took the run.
+pub(crate) fn generation(generation: u32) -> Vec<u8> {
+    generation.to_be_bytes().to_vec()
+}
+
+pub(crate) fn parse_generation(raw: &[u8]) -> Option<u32> {
+    Some(u32::from_be_bytes(raw.try_into().ok()?))
+}
+
 /// The first key of a namespace's erasures in a slot.
 pub(crate) fn erasures_from(namespace: NamespaceId, slot: u16) -> Vec<u8> {
     [ERASURES, namespace.0.as_bytes(), &slot.to_be_bytes()].concat()

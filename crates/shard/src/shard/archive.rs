@@ -3,6 +3,8 @@
 //! The change that closes a run marks it as *pending*. The writer fetches pending runs, and acknowledges those that the
 //! archive has. The mark then becomes a *receipt*. While archival is on, retention deletes no run without a receipt.
 //! So a missing mark only delays a run: it is marked when its retention ends, at the latest.
+//!
+//! A receipt names the archive's *generation*. A later generation may lack the run or its history, and takes it again.
 
 pub(crate) mod calls;
 mod reads;
@@ -35,7 +37,8 @@ pub enum Archival {
     None,
     /// The archive takes no more runs. Deletions still reach it.
     Off,
-    On,
+    /// With the archive's generation.
+    On(u32),
     /// The namespace is deleted, and its whole archive goes.
     Removed,
 }
@@ -43,7 +46,7 @@ pub enum Archival {
 impl Archival {
     /// True if marks count. They do on a node that has not yet learned of the archive.
     fn holds_runs(self) -> bool {
-        matches!(self, Self::None | Self::On)
+        matches!(self, Self::None | Self::On(_))
     }
 }
 
@@ -103,7 +106,7 @@ impl Shard {
 
     /// Marks a run that has just closed, if its namespace has archival on.
     pub(crate) fn mark_pending(&self, state: &State, batch: &mut Batch) {
-        if self.archival.of(state.info.namespace) == Archival::On
+        if let Archival::On(_) = self.archival.of(state.info.namespace)
             && let (Some(mark), Some(since)) = (mark_of(state), state.retained_since())
         {
             batch.put(mark, archive::waiting_since(since));
@@ -124,11 +127,17 @@ impl Shard {
         if self.get(&mark)?.is_some() {
             return Ok(true);
         }
-        if archival == Archival::None || self.get(&archive::receipt(state.info.run_id))?.is_some() {
+        let Archival::On(generation) = archival else { return Ok(false) };
+        if self.has_receipt(state.info.run_id, generation)? {
             return Ok(false);
         }
         batch.put(mark, archive::waiting_since(now));
         Ok(true)
+    }
+
+    fn has_receipt(&self, run: RunId, generation: u32) -> Result<bool> {
+        let receipt = self.get(&archive::receipt(run))?;
+        Ok(receipt.and_then(|row| archive::parse_generation(&row)) >= Some(generation))
     }
 
     /// The keys that a run may have for the archive.
@@ -156,7 +165,7 @@ impl Shard {
         let had_row = self.forget_archive_rows(state, batch)?;
         let may_be_archived = match self.archival.of(*namespace) {
             Archival::None => had_row,
-            Archival::Off | Archival::On => mark_of(state).is_some(),
+            Archival::Off | Archival::On(_) => mark_of(state).is_some(),
             Archival::Removed => false,
         };
         if may_be_archived {
@@ -214,17 +223,14 @@ impl Shard {
             ArchiveCall::History { namespace, run, first_event_id } => {
                 self.more_history(*namespace, run, *first_event_id)?
             }
-            ArchiveCall::Erasures(namespace) => self.erasures(*namespace)?,
-            ArchiveCall::Acknowledge(namespace, runs) => {
-                released = self.acknowledge(now, *namespace, runs, &mut batch)?;
+            ArchiveCall::Erasures(namespace, after) => self.erasures(*namespace, after.as_ref())?,
+            ArchiveCall::Acknowledge(namespace, generation, runs) => {
+                released = self.acknowledge(now, *namespace, *generation, runs, &mut batch)?;
                 ArchiveAnswer::Done
             }
-            ArchiveCall::Mark(namespace, from) => ArchiveAnswer::Marked(self.mark_some(
-                now,
-                *namespace,
-                from.as_deref(),
-                &mut batch,
-            )?),
+            ArchiveCall::Mark(namespace, generation, from) => ArchiveAnswer::Marked(
+                self.mark_some(now, *namespace, *generation, from.as_deref(), &mut batch)?,
+            ),
             ArchiveCall::Erase(namespace, run) => {
                 self.erase(now, *namespace, run, &mut batch)?;
                 ArchiveAnswer::Done
@@ -243,9 +249,13 @@ impl Shard {
         &self,
         now: Time,
         namespace: NamespaceId,
+        generation: u32,
         runs: &[(RunName, Time)],
         batch: &mut Batch,
     ) -> Result<Vec<RunId>> {
+        if matches!(self.archival.of(namespace), Archival::On(known) if known > generation) {
+            return Ok(Vec::new());
+        }
         let (retention, mut released) = (self.retention.of(namespace), Vec::new());
         for (RunName { workflow_id, run_id }, closed) in runs {
             let mark = archive::pending(namespace, *closed, *run_id);
@@ -253,7 +263,7 @@ impl Shard {
                 continue;
             }
             batch.delete(mark);
-            batch.put(archive::receipt(*run_id), Bytes::new());
+            batch.put(archive::receipt(*run_id), archive::generation(generation));
             if retention.is_some_and(|retention| *closed + retention <= now) {
                 released.push(*run_id);
             }
@@ -265,10 +275,11 @@ impl Shard {
         &self,
         now: Time,
         namespace: NamespaceId,
+        generation: u32,
         from: Option<&[u8]>,
         batch: &mut Batch,
     ) -> Result<Option<Bytes>> {
-        if self.archival.of(namespace) != Archival::On {
+        if self.archival.of(namespace) != Archival::On(generation) {
             // It would not mark the runs that close next.
             return Err(Error::unavailable("the shard's node does not know of the archive yet"));
         }
@@ -277,7 +288,7 @@ impl Shard {
         let part = self.scan_part(start, &closed.end, MARKS_AT_ONCE)?;
         for (_, run) in part.rows.iter().filter_map(|(key, _)| visibility::closed_run(key)) {
             // The end of its retention reports a run that cannot be read.
-            if self.get(&archive::receipt(run))?.is_none()
+            if !self.has_receipt(run, generation)?
                 && let Ok(Some(run)) = self.load_any(run)
                 && self.owns(namespace, run.workflow_id())
             {

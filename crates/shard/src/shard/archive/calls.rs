@@ -22,14 +22,14 @@ pub enum ArchiveCall {
     },
     /// More rows of a closed run's history: [`ArchiveAnswer::History`].
     History { namespace: NamespaceId, run: RunName, first_event_id: i64 },
-    /// The archive has these runs, which closed at these times.
-    Acknowledge(NamespaceId, Vec<(RunName, Time)>),
-    /// Marks some closed runs that the archive lacks, from a `next` on: [`ArchiveAnswer::Marked`].
-    Mark(NamespaceId, Option<Bytes>),
+    /// This generation of the archive has these runs, which closed at these times.
+    Acknowledge(NamespaceId, u32, Vec<(RunName, Time)>),
+    /// Marks some closed runs that this generation may lack, from a `next` on: [`ArchiveAnswer::Marked`].
+    Mark(NamespaceId, u32, Option<Bytes>),
     /// Records that the archive must lose a run that is no longer here.
     Erase(NamespaceId, RunName),
-    /// Some runs that the archive must lose: [`ArchiveAnswer::Erasures`].
-    Erasures(NamespaceId),
+    /// Some runs that the archive must lose, after the last of a page: [`ArchiveAnswer::Erasures`].
+    Erasures(NamespaceId, Option<RunName>),
     /// The archive no longer has these runs.
     Erased(NamespaceId, Vec<RunName>),
 }

@@ -102,6 +102,10 @@ impl Shard {
         if head.namespace != namespace || !self.owns(namespace, &head.workflow_id) {
             return Ok(None);
         }
+        // The run was deleted, and imported again. The erasure that waits would take it out of the archive.
+        if self.get(&archive::erasure(namespace, &head.workflow_id, run_id))?.is_some() {
+            return Ok(None);
+        }
         let history = self.history_rows(run_id, 0)?;
         let name = RunName { workflow_id: head.workflow_id, run_id };
         Ok(Some(PendingRun { name, closed, state, history }))
@@ -137,10 +141,17 @@ impl Shard {
         Ok(HistoryRows { rows, next_event_id: None })
     }
 
-    pub(super) fn erasures(&self, namespace: NamespaceId) -> Result<ArchiveAnswer> {
-        let start = keys::of_namespace(archive::ERASURES, namespace);
+    pub(super) fn erasures(
+        &self,
+        namespace: NamespaceId,
+        after: Option<&RunName>,
+    ) -> Result<ArchiveAnswer> {
+        let prefix = keys::of_namespace(archive::ERASURES, namespace);
+        let start = after.map_or(prefix.to_vec(), |run| {
+            [archive::erasure(namespace, &run.workflow_id, run.run_id), vec![0]].concat()
+        });
         let mut runs = Vec::new();
-        for (key, _) in self.scan(&start, &keys::past(&start), PAGE_ERASURES)? {
+        for (key, _) in self.scan(&start, &keys::past(&prefix), PAGE_ERASURES)? {
             let (workflow_id, run_id) = archive::parse_erasure(&key).ok_or_else(bad_key)?;
             if self.owns(namespace, &workflow_id) {
                 runs.push(RunName { workflow_id, run_id });

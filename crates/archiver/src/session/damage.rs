@@ -1,0 +1,58 @@
+//! Sets damaged and missing objects aside, so that they hold up only the work that needs them.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use everspan_archive::FormatError;
+use everspan_objects::StoreError;
+use everspan_shard::RunName;
+
+use super::{ArchiveSession, Result, WriteError, root_numbers};
+
+/// What a writer passes over until it tries again.
+#[derive(Debug, Default)]
+pub(super) struct KnownDamage {
+    /// The error of each part: an object, or a day's folder whose files cannot be merged or swept.
+    parts: BTreeMap<String, WriteError>,
+    /// Deleted runs that may be in one of the parts.
+    pub(super) stuck: BTreeSet<RunName>,
+}
+
+impl KnownDamage {
+    pub(super) fn has(&self, part: &str) -> bool {
+        self.parts.contains_key(part)
+    }
+}
+
+impl ArchiveSession {
+    /// Records that a part is damaged. Returns any other error.
+    pub(super) async fn set_aside(&mut self, part: String, error: WriteError) -> Result<()> {
+        let (WriteError::Format(FormatError::Damaged { .. })
+        | WriteError::Store(StoreError::Missing { .. } | StoreError::Damaged { .. })) = error
+        else {
+            return Err(error);
+        };
+        // Another writer deletes what it replaces.
+        if root_numbers(self.tables.as_ref()).await?.last() != Some(&self.root.number) {
+            return Err(WriteError::Overtaken);
+        }
+        self.damage.parts.insert(part, error);
+        Ok(())
+    }
+
+    /// Describes the damage that this writer passes over, if there is any.
+    #[must_use]
+    pub fn damage(&self) -> Option<String> {
+        let (part, error) = self.damage.parts.first_key_value()?;
+        let others = match self.damage.parts.len() - 1 {
+            0 => String::new(),
+            count => format!(" and {count} more"),
+        };
+        Some(format!("the writer passes over {part}{others}: {error}"))
+    }
+
+    /// Makes the next steps read the damaged parts again. They may have been repaired, or have expired.
+    pub fn retry_damaged(&mut self) {
+        let parts = std::mem::take(&mut self.damage).parts.into_keys();
+        self.unswept.extend(parts.filter(|part| part.starts_with("day=")));
+    }
+}
