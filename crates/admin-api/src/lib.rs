@@ -10,9 +10,9 @@
 //! Any node answers for the whole cluster. A single node without a cluster has only backup, restore, API keys, the
 //! limits of namespaces and the report of stuck executions. The protobuf source lists the errors.
 
+mod archive;
 pub mod backup_file;
 pub mod backup_frame;
-mod archive;
 mod concurrency;
 mod derived;
 mod table_rows;

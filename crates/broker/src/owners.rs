@@ -243,7 +243,15 @@ impl<N: Nodes> Owners<N> {
                 let question = BrokerQuestion::Poll { partition, poller, wait, is_forwarded };
                 return self.receive(now, question);
             }
-            BrokerQuestion::PollAs { partition, poller, principal, sdk, is_sticky, wait, is_forwarded } => {
+            BrokerQuestion::PollAs {
+                partition,
+                poller,
+                principal,
+                sdk,
+                is_sticky,
+                wait,
+                is_forwarded,
+            } => {
                 let poller = Poller { sdk, is_sticky, principal: Some(principal.into()), ..poller };
                 let question = BrokerQuestion::Poll { partition, poller, wait, is_forwarded };
                 return self.receive(now, question);

@@ -177,6 +177,8 @@ strings! {
     SecretText, "a string", |text| Ok(SecretText(text.to_owned())), |secret| secret.0.clone();
     QueryParameter, "NAME=VALUE", QueryParameter::parse, |pair| format!("{}={}", pair.name, pair.value);
     ClusterNode, "NODE_ID=HOST:PORT", ClusterNode::parse, ToString::to_string;
+    crate::concurrency::DeclaredLimit, "a concurrency limit", crate::concurrency::DeclaredLimit::parse,
+        ToString::to_string;
     SearchAttribute, "NAME=TYPE", |text| with_message(SearchAttribute::parse(text)), ToString::to_string;
 }
 

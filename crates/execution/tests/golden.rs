@@ -321,7 +321,11 @@ fn golden_time_skipping_row() {
         skipped: Duration::from_secs(300),
         config: Some(TimeSkippingConfig {
             enabled: true,
-            fast_forward_config: Some(FastForwardConfig { id: "hour".into(), duration, ..Default::default() }),
+            fast_forward_config: Some(FastForwardConfig {
+                id: "hour".into(),
+                duration,
+                ..Default::default()
+            }),
             disable_propagation: true,
             max_session_skip_count: 20,
         }),

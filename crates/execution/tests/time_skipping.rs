@@ -45,7 +45,11 @@ fn skipping() -> Option<TimeSkippingConfig> {
 }
 
 fn fast_forward(length: Duration) -> Option<TimeSkippingConfig> {
-    let given = FastForwardConfig { id: "f".into(), duration: Some(proto_duration(length)), ..Default::default() };
+    let given = FastForwardConfig {
+        id: "f".into(),
+        duration: Some(proto_duration(length)),
+        ..Default::default()
+    };
     skipping().map(|config| TimeSkippingConfig { fast_forward_config: Some(given), ..config })
 }
 

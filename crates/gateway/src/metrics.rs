@@ -227,7 +227,8 @@ pub(crate) fn stuck(series: Vec<(&str, &str, u64)>) -> Option<MetricFamily> {
 
 /// Holders and waiters by namespace.
 pub(crate) fn permits(series: Vec<(&str, &str, u64)>) -> Option<MetricFamily> {
-    let help = "Holders of places and waiters for them, at the concurrency limits on this node's shards";
+    let help =
+        "Holders of places and waiters for them, at the concurrency limits on this node's shards";
     gauge(("everspan_concurrency_permits", help), ["namespace", "state"], by_namespace(series))
 }
 

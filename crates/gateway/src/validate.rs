@@ -220,7 +220,8 @@ pub(crate) fn start(
     has_version: impl Fn(&str, &Version) -> bool,
 ) -> Result<()> {
     if r.time_skipping_state_propagation.is_some() {
-        let what = "time_skipping_state_propagation is experimental, and only the server may set it";
+        let what =
+            "time_skipping_state_propagation is experimental, and only the server may set it";
         return Err(Error::Unimplemented(what.into()));
     }
     policies(&mut r.workflow_id_reuse_policy, &mut r.workflow_id_conflict_policy, false)?;

@@ -3,9 +3,10 @@
 use std::time::Duration;
 
 use everspan_admin_api::{
-    ConcurrencyLimit, ConcurrencyLimitList, ListConcurrencyLimitsRequest, SetConcurrencyLimitRequest,
-    AdminClient, AllNamespaceLimits, ImportRunRequest, ImportScheduleRequest, ImportedRun,
-    ImportedSchedule, ListNamespaceLimitsRequest, NamespaceLimits, SetNamespaceLimitsRequest,
+    AdminClient, AllNamespaceLimits, ConcurrencyLimit, ConcurrencyLimitList, ImportRunRequest,
+    ImportScheduleRequest, ImportedRun, ImportedSchedule, ListConcurrencyLimitsRequest,
+    ListNamespaceLimitsRequest, NamespaceLimits, SetConcurrencyLimitRequest,
+    SetNamespaceLimitsRequest,
 };
 use everspan_proto::{
     common::WorkflowExecution,

@@ -165,7 +165,8 @@ impl NamespaceCleaner {
             workflow_id: run.workflow_id.clone(),
             call: call.into_call(),
             deadline: now() + DELETE_MAX,
-            attempt: None, principal: None,
+            attempt: None,
+            principal: None,
         };
         match self.shards.call(request).await {
             Ok(_) | Err(Error::NotFound(_)) => Ok(()),

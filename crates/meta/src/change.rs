@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use everspan_proto::workflowservice as api;
 use everspan_storage::Batch;
-use everspan_types::{Principal, NamespaceId, Result, ShardId, SlotMove, Time, wire};
+use everspan_types::{NamespaceId, Principal, Result, ShardId, SlotMove, Time, wire};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 

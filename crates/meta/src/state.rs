@@ -501,8 +501,7 @@ impl Meta {
 mod tests {
     use bytes::Bytes;
     use everspan_proto::{
-        enums::TaskQueueType,
-        workflowservice::update_task_queue_config_request::RateLimitUpdate,
+        enums::TaskQueueType, workflowservice::update_task_queue_config_request::RateLimitUpdate,
     };
 
     use super::*;

@@ -292,7 +292,8 @@ fn golden_meta_soft_deletion() {
     ops.extend(meta.complete_restore(id, uuid, at, 7).ops);
     ops.extend(meta.soft_delete(id, at).unwrap().ops);
     let rows: BTreeMap<_, _> = ops.into_iter().collect();
-    let rows: Rows = rows.into_iter().filter_map(|(k, v)| Some((k.to_vec(), v?.to_vec()))).collect();
+    let rows: Rows =
+        rows.into_iter().filter_map(|(k, v)| Some((k.to_vec(), v?.to_vec()))).collect();
     let sample = format!("{:?}", meta.snapshot());
     let (manifest_dir, name) = (env!("CARGO_MANIFEST_DIR"), "meta-soft-deletion");
     RecordKind { manifest_dir, name, version: rows[0].1[0] }.check(&sample, &rows, |rows| {

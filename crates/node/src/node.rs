@@ -3,6 +3,8 @@
 
 mod archive;
 mod backup;
+mod database;
+mod ports;
 mod standby;
 mod start;
 mod threads;
@@ -24,7 +26,7 @@ use tracing::warn;
 use crate::{DataDir, cluster};
 use everspan_admin::drills::DrillMember;
 use everspan_config::Config;
-use start::ClientPorts;
+use ports::ClientPorts;
 pub use threads::machine_cores;
 use threads::{NodeThreads, run_on};
 

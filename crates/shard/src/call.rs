@@ -13,8 +13,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use everspan_proto::enums::WorkflowIdConflictPolicy;
-use everspan_types::{Principal, 
-    Error, NamespaceId, Result, RunId, Time,
+use everspan_types::{
+    Error, NamespaceId, Principal, Result, RunId, Time,
     rpc::{ExecutionRequest, Request as _, RequestId, Rpc, RpcEffect, RpcSubject},
 };
 use prost::Message;

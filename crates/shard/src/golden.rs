@@ -322,7 +322,8 @@ fn golden_shard_questions() {
         workflow_id: "order".into(),
         call: Call::TerminateWorkflowExecution(Box::default()),
         deadline: now + std::time::Duration::from_secs(1),
-        attempt: None, principal: None,
+        attempt: None,
+        principal: None,
     };
     let attempt = CallAttempt { call: id, lost: 2, timeout: std::time::Duration::from_secs(3) };
     let kinds = |name: &str| (name == "Color").then_some(visibility::AttributeType::Keyword);
@@ -433,7 +434,12 @@ fn golden_shard_questions() {
             let principal = Some(everspan_types::Principal::new("jwt", "alice").into());
             let poller = Poller { principal: principal.clone(), ..Poller::default() };
             [
-                ShardQuestion::call(shard, &Request { principal, ..request.clone() }, Some(attempt), now),
+                ShardQuestion::call(
+                    shard,
+                    &Request { principal, ..request.clone() },
+                    Some(attempt),
+                    now,
+                ),
                 ShardQuestion::start(offers().remove(0), poller),
             ]
         })
@@ -441,7 +447,11 @@ fn golden_shard_questions() {
             ShardQuestion::Gate {
                 shard,
                 query: crate::GateQuery {
-                    gate: everspan_types::concurrency::GateName { namespace, limit: 4, key: "a".into() },
+                    gate: everspan_types::concurrency::GateName {
+                        namespace,
+                        limit: 4,
+                        key: "a".into(),
+                    },
                     rows: 20,
                     position_of: Some((RUN, Some("charge".into()))),
                 },

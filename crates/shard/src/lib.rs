@@ -92,7 +92,11 @@ pub use replica::{
     verify::RowSum,
 };
 pub use routes::{Routes, leader_search, slot_search::SlotSearch};
-pub use rows::{gate::GateMember, history::{Token as HistoryToken, decompressed}, letter::Letter};
+pub use rows::{
+    gate::GateMember,
+    history::{Token as HistoryToken, decompressed},
+    letter::Letter,
+};
 pub use run::Run;
 pub use run_key::RunKey;
 pub use shard::{
@@ -113,8 +117,9 @@ pub use shard::{
     queue_sums::{BacklogSurvey, QueueBacklog, TASKS_READ, WaitingRuns},
     retention::Retention,
     route::CallRoute,
-    rules::WorkflowRules, suspensions::{RESUME_INTERVAL, Suspensions},
+    rules::WorkflowRules,
     stuck::{FailingRuns, ObstaclesCall, StuckFacts, StuckReport, StuckSurvey, WorkerRuns},
+    suspensions::{RESUME_INTERVAL, Suspensions},
     transfer::TransferStep,
     usage::CountingStep,
 };

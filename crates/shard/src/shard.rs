@@ -35,7 +35,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use everspan_execution::nexus::Endpoints;
 use everspan_storage::{ScanPart, Table};
-use everspan_types::{Principal, concurrency::ConcurrencyLookup, Limits, Result, Routing, ShardId};
+use everspan_types::{Limits, Principal, Result, Routing, ShardId, concurrency::ConcurrencyLookup};
 
 use crate::{
     rows::{keys, unreadable},

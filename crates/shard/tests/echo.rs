@@ -205,7 +205,14 @@ impl Leader {
         self.now = self.now + Duration::from_millis(1);
         let call: Call = call.into_call();
         let (workflow_id, deadline) = (workflow_id.to_owned(), self.now + Duration::from_secs(10));
-        let request = Request { namespace: NAMESPACE, workflow_id, call, deadline, attempt: None, principal: None };
+        let request = Request {
+            namespace: NAMESPACE,
+            workflow_id,
+            call,
+            deadline,
+            attempt: None,
+            principal: None,
+        };
         self.take(Input::Request(ShardRequest::Call(request), ()));
         match self.answers.pop() {
             Some(Answer::Reply(reply)) => C::from_reply(reply).unwrap(),

@@ -118,7 +118,8 @@ impl SlowLeader {
         }
         .into_call();
         let (namespace, deadline) = (NamespaceId(Uuid::nil()), Time::from_millis(9_000));
-        let request = Request { namespace, workflow_id, call, deadline, attempt: None, principal: None };
+        let request =
+            Request { namespace, workflow_id, call, deadline, attempt: None, principal: None };
         self.handle(Input::Request(ShardRequest::Call(request), ()))
     }
 

@@ -270,7 +270,8 @@ impl Workers {
         cx.respond(by, &calls::COMPLETE_TASK, &execution.workflow_id, wait, |name| {
             let mut commands = updates.commands;
             let more: Vec<Command> = if !calm && !ends_soon {
-                let crowd = if has_limits { commands::crowd(&mut rng, decided, name) } else { Vec::new() };
+                let crowd =
+                    if has_limits { commands::crowd(&mut rng, decided, name) } else { Vec::new() };
                 [crowd, commands::draw(&mut rng, decided, name)].concat()
             } else if (decided.is_quiet() && updates.open == 0) || is_paged {
                 // If the history has several pages, the worker only knows the first.

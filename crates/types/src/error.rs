@@ -142,7 +142,9 @@ pub enum Error {
     #[error("{0}")]
     PagesLost(String),
     /// FAILED_PRECONDITION with `NamespaceInvalidStateFailure`; holds the name. Since [`wire::SOFT_DELETIONS`].
-    #[error("Namespace {0} has invalid state: SoftDeleted. Must be Registered. RestoreNamespace restores it.")]
+    #[error(
+        "Namespace {0} has invalid state: SoftDeleted. Must be Registered. RestoreNamespace restores it."
+    )]
     NamespaceSoftDeleted(String),
 }
 

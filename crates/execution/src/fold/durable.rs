@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 use everspan_proto::common::Callback;
 
 use crate::state::{
-    Child, ExternalRequest, State, UserTimer, failing, pause, priority, problems, update::UpdateRecord,
+    Child, ExternalRequest, State, UserTimer, failing, pause, priority, problems,
+    update::UpdateRecord,
 };
 
 /// The part of a state that the history determines. It leaves out what workers do between events (attempts,

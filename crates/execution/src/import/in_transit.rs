@@ -44,7 +44,16 @@ impl State {
         let (limits, endpoints, routing) = (Limits::default(), <_>::default(), <_>::default());
         let (limits, endpoints, routing) = (&limits, &endpoints, &routing);
         let concurrency = &everspan_types::concurrency::KnownLimits::None;
-        let ctx = Ctx { now, limits, retention: Duration::ZERO, principal: None, indexes_priority: false, concurrency, endpoints, routing };
+        let ctx = Ctx {
+            now,
+            limits,
+            retention: Duration::ZERO,
+            principal: None,
+            indexes_priority: false,
+            concurrency,
+            endpoints,
+            routing,
+        };
         let mut turn = Turn::new(&mut self, ctx);
         if let Some(task) = turn.state.info.workflow_task.take_if(|task| task.started_event_id > 0)
         {

@@ -3,7 +3,7 @@
 use everspan_proto::history::HistoryEvent;
 use everspan_types::{
     EnvelopeError, decode, encode,
-    wire::{PRINCIPALS, ATTACHED_REQUESTS, PROTOCOL, VERDICTS},
+    wire::{ATTACHED_REQUESTS, PRINCIPALS, PROTOCOL, VERDICTS},
 };
 
 use super::{

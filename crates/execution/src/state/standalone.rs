@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use everspan_proto::activity::ActivityOptions;
-use everspan_types::{Principal, Error, Time};
+use everspan_types::{Error, Principal, Time};
 use serde::{Deserialize, Serialize};
 
 use super::{Activity, State, nexus::Operation};

@@ -10,7 +10,7 @@ use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use everspan_proto::{failure::Failure, history::HistoryEvent};
-use everspan_types::{Principal, Error, Limits, Routing, Time, concurrency::KnownLimits};
+use everspan_types::{Error, Limits, Principal, Routing, Time, concurrency::KnownLimits};
 
 pub use self::{
     nexus::{callback_id, callback_of, waiting_deliveries},

@@ -142,7 +142,8 @@ fn workflow_task(state: &State, task: &WorkflowTask) -> Option<PendingTask> {
 
 /// None while the activity waits for a place.
 fn activity_task(state: &State, activity: &Activity) -> Option<PendingTask> {
-    let since = state.admitted_time(activity.scheduled_event_id, activity.attempt_scheduled_time)?;
+    let since =
+        state.admitted_time(activity.scheduled_event_id, activity.attempt_scheduled_time)?;
     Some(PendingTask {
         namespace: state.info.namespace,
         kind: TaskKind::Activity,

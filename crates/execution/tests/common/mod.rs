@@ -27,7 +27,16 @@ pub(crate) fn ctx(now: Time, limits: &Limits) -> Ctx<'_> {
     static ENDPOINTS: LazyLock<Endpoints> = LazyLock::new(|| Endpoints::new(endpoint));
     static ROUTING: LazyLock<Routing> = LazyLock::new(Routing::default);
     let concurrency = &everspan_types::concurrency::KnownLimits::None;
-    Ctx { now, limits, retention: Duration::ZERO, principal: None, indexes_priority: true, concurrency, endpoints: &ENDPOINTS, routing: &ROUTING }
+    Ctx {
+        now,
+        limits,
+        retention: Duration::ZERO,
+        principal: None,
+        indexes_priority: true,
+        concurrency,
+        endpoints: &ENDPOINTS,
+        routing: &ROUTING,
+    }
 }
 
 /// The token of the started workflow task of workflow "w".

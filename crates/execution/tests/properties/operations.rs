@@ -97,8 +97,11 @@ impl Model {
                 let duration = Some(proto_duration(Duration::from_secs(n.into())));
                 let config = TimeSkippingConfig {
                     enabled: n > 0,
-                    fast_forward_config: (n > 6)
-                        .then(|| FastForwardConfig { id: "f".into(), duration, ..Default::default() }),
+                    fast_forward_config: (n > 6).then(|| FastForwardConfig {
+                        id: "f".into(),
+                        duration,
+                        ..Default::default()
+                    }),
                     max_session_skip_count: i32::from(n),
                     ..Default::default()
                 };

@@ -96,7 +96,16 @@ impl World {
     pub(crate) fn ctx(&self) -> Ctx<'_> {
         let (limits, endpoints, routing) = (&self.limits, &self.endpoints, &self.routing);
         let concurrency = &everspan_types::concurrency::KnownLimits::None;
-        Ctx { now: self.now, limits, retention: Duration::ZERO, principal: None, indexes_priority: true, concurrency, endpoints, routing }
+        Ctx {
+            now: self.now,
+            limits,
+            retention: Duration::ZERO,
+            principal: None,
+            indexes_priority: true,
+            concurrency,
+            endpoints,
+            routing,
+        }
     }
 
     pub(crate) fn begin(&self, workflow_id: &str, given: Option<VersioningOverride>) -> State {

@@ -14,7 +14,7 @@ use everspan_proto::{
     workflowservice::{self as api, count_activity_executions_response::AggregationGroup},
 };
 use everspan_shard::call::ShardCall;
-use everspan_types::{QueueKey, TaskKind, Error, Limits, Result, rpc::Request};
+use everspan_types::{Error, Limits, QueueKey, Result, TaskKind, rpc::Request};
 use everspan_visibility::{Division, Query};
 use uuid::Uuid;
 

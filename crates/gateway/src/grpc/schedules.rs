@@ -160,7 +160,8 @@ impl Frontend {
 
     fn check_patch(&self, patch: &SchedulePatch) -> Result<()> {
         if patch.time_skipping_config.as_ref().is_some_and(|config| config.enabled) {
-            let what = "time skipping of schedules is experimental, and not implemented by Everspan";
+            let what =
+                "time skipping of schedules is experimental, and not implemented by Everspan";
             return Err(Error::Unimplemented(what.into()));
         }
         if patch.pause.len() > NOTES_MAX || patch.unpause.len() > NOTES_MAX {

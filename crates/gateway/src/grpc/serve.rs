@@ -9,7 +9,7 @@ use ::http::{HeaderMap, HeaderValue};
 use bytes::Bytes;
 use everspan_clock::now;
 use everspan_rpcs::{CallerIdentity, TIMEOUT, parse_timeout};
-use everspan_types::{Principal, Error, Result, Sdk, Time};
+use everspan_types::{Error, Principal, Result, Sdk, Time};
 use futures::{FutureExt, future::Either};
 use tokio::time::error::Elapsed;
 use tonic::{Code, Status};

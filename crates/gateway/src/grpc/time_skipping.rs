@@ -86,7 +86,8 @@ fn complete(config: &mut TimeSkippingConfig, skips_default: i32) -> Result<()> {
     }
     let Some(fast_forward) = &config.fast_forward_config else { return Ok(()) };
     if fast_forward.enable_fast_forward_propagation {
-        let what = "enable_fast_forward_propagation is experimental, and not implemented by Everspan";
+        let what =
+            "enable_fast_forward_propagation is experimental, and not implemented by Everspan";
         return Err(Error::Unimplemented(what.into()));
     }
     if !checked_duration(fast_forward.duration.as_ref()).is_ok_and(|length| !length.is_zero()) {

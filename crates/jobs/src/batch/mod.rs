@@ -172,7 +172,8 @@ impl<R: Rpcs + Clone> BatchRunner<R> {
                 }
                 JobStep::Do(id, target) => {
                     let (rpcs, order) = (self.rpcs.clone(), order.clone());
-                    let (meta, namespace, creator) = (self.meta.clone(), name.namespace, creator.clone());
+                    let (meta, namespace, creator) =
+                        (self.meta.clone(), name.namespace, creator.clone());
                     calls.spawn(async move {
                         let answer = operate(&rpcs, &order, creator, &target).await;
                         if meta.snapshot().is_suspended(namespace) {

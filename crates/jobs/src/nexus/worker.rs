@@ -177,7 +177,14 @@ impl<R: Rpcs + Clone> NexusWorker<R> {
         let (workflow_id, deadline) = (token.workflow_id, now() + ANSWER_MAX);
         match self
             .shards
-            .call(Request { namespace, workflow_id, call, deadline, attempt: None, principal: None })
+            .call(Request {
+                namespace,
+                workflow_id,
+                call,
+                deadline,
+                attempt: None,
+                principal: None,
+            })
             .await
         {
             // The execution has closed or was deleted.

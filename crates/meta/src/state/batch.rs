@@ -12,7 +12,9 @@ use everspan_proto::{
     workflowservice as api,
 };
 use everspan_storage::Batch;
-use everspan_types::{Principal, EnvelopeError, Error, NamespaceId, Result, Time, decode, encode, wire};
+use everspan_types::{
+    EnvelopeError, Error, NamespaceId, Principal, Result, Time, decode, encode, wire,
+};
 use prost::Message;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;

@@ -8,8 +8,8 @@ use everspan_types::{EnvelopeError, NamespaceId, ShardId, decode, wire::PROTOCOL
 use uuid::Uuid;
 
 use super::{
-    Meta, VERSION, api_keys::API_KEY, concurrency, copysets::COPYSETS, limits::LIMITS, role::ROLE, rules::RULE,
-    sizing::SIZING,
+    Meta, VERSION, api_keys::API_KEY, concurrency, copysets::COPYSETS, limits::LIMITS, role::ROLE,
+    rules::RULE, sizing::SIZING,
 };
 
 impl Meta {

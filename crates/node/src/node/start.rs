@@ -14,27 +14,27 @@ use everspan_execution::nexus::{
     system::{SYSTEM_ENDPOINT, system_endpoint},
 };
 use everspan_gateway::{
-    Access, Backend, Calls, ExtraServices, Frontend, Gateway, GatewayTaskSource, MetaQueueConfigs,
-    StartingPort,
+    Backend, Calls, ExtraServices, Frontend, Gateway, GatewayTaskSource, MetaQueueConfigs,
 };
 use everspan_jobs::{JobContext, Jobs};
-use everspan_listen::{Tls, TlsSide};
 use everspan_meta::{AttributeTypes, GROUP as META_GROUP, MemberState, MetaHandle};
-use everspan_openid::IdentityProvider;
 use everspan_outbound::{HttpClient, Policy};
 use everspan_peers::{LineRuntimes, PeerListener, Peers};
 use everspan_placement::{Placement, SplitPolicy, update_routes, update_slots};
 use everspan_replication::{Config as LogConfig, RaftNode as Log, Runner, TICK};
 use everspan_rpcs::HttpRoutes;
 use everspan_shard::{ListEras, ReplicaServices, Retention, Routes, ShardTasks, Shards, Tally};
-use everspan_storage::{self as storage, Store, SwitchedStore};
+use everspan_storage::{Store, SwitchedStore};
 use everspan_types::{Limits, wire};
 use everspan_web::{PageNodes, PageOptions};
 use everspan_worker_faults::FaultPlan;
-use tracing::{error, warn};
+use tracing::warn;
 
 use super::{
-    Error, Node, archive, backup, standby, state,
+    Error, Node, archive, backup,
+    database::open_database,
+    ports::ClientPorts,
+    standby, state,
     threads::{NodeThreads, ThreadCounts, machine_cores, run_on},
 };
 use crate::{
@@ -52,38 +52,6 @@ use everspan_storage::dirs;
 
 /// Limit for waiting until the node's shards have leaders. After that, the node accepts calls anyway.
 const LEADERS_MAX: Duration = Duration::from_secs(3);
-
-/// What a node needs for its clients, checked and opened before its data. The HTTP port answers health checks from
-/// then on.
-pub(super) struct ClientPorts {
-    /// The certificate for clients, if TLS is configured.
-    tls: Option<Tls>,
-    /// How clients authenticate, if they have to.
-    access: Option<Access>,
-    /// Where people sign in to the page, if not with keys alone.
-    provider: Option<IdentityProvider>,
-    http: StartingPort,
-}
-
-impl ClientPorts {
-    /// # Errors
-    /// If the configuration names something that is not there, or a port is taken.
-    pub(super) fn open(config: &Config) -> Result<Self, Error> {
-        check_addresses(config)?;
-        let tls = config.tls.files().map(|files| Tls::read(files, TlsSide::Clients)).transpose();
-        let tls = tls.map_err(|reason| Error::Listen(format!("TLS for clients: {reason}")))?;
-        let access =
-            config.auth.access(&config.openid).map_err(|e| Error::Listen(e.to_string()))?;
-        let provider = config.openid.provider().map_err(|e| Error::Listen(e.to_string()))?;
-        let address = &config.http.address;
-        let http = StartingPort::open(address, tls.as_ref())
-            .map_err(|e| Error::Listen(format!("cannot listen on {address} for HTTP: {e}")))?;
-        if let Some(tls) = &tls {
-            tokio::spawn(tls.clone().follow());
-        }
-        Ok(Self { tls, access, provider, http })
-    }
-}
 
 /// Shared context of all phases.
 struct StartContext<'a> {
@@ -204,50 +172,6 @@ impl Node {
 /// Converts a time to ticks of the Raft clock.
 fn ticks(time: Duration) -> usize {
     usize::try_from(time.as_millis().div_ceil(TICK.as_millis())).unwrap_or(usize::MAX)
-}
-
-/// Checks that the node can listen on all its addresses.
-fn check_addresses(config: &Config) -> Result<(), Error> {
-    let mut addresses = vec![("gRPC", &config.grpc.address), ("HTTP", &config.http.address)];
-    if config.cluster.is_set() {
-        addresses.push(("peers", &config.cluster.address));
-    }
-    for (what, address) in addresses {
-        everspan_listen::bind(address)
-            .map_err(|e| Error::Listen(format!("cannot listen on {address} for {what}: {e}")))?;
-    }
-    Ok(())
-}
-
-/// Opens the database. If it does not open and the node belongs to a cluster, creates an empty one, and
-/// replicas copy their rows from other nodes.
-fn open_database(
-    config: &Config,
-    data: &DataDir,
-    cache_bytes: u64,
-) -> Result<Arc<dyn Store>, Error> {
-    let path = data.store_path();
-    let knows_others = config.cluster.node_ids().len() > 1 || !config.cluster.seeds.is_empty();
-    // The database may be missing although the node took part in its cluster. But the log continues where the
-    // database ended.
-    let is_gone = data.cluster_id().is_some() && !storage::database_exists(&path);
-    let opened = if is_gone && knows_others {
-        Err(storage::Error::Corrupt("it is missing".into()))
-    } else {
-        storage::open_store(&path, config.storage.engine.0, cache_bytes)
-    };
-    match opened {
-        Err(storage::Error::Corrupt(reason)) if config.cluster.is_set() && knows_others => {
-            error!(
-                reason,
-                path = %path.display(),
-                "the database does not open: renaming it to store.damaged, and copying its rows from \
-                 other nodes"
-            );
-            storage::set_aside(&path, cache_bytes).map_err(state)
-        }
-        opened => opened.map_err(state),
-    }
 }
 
 impl StartContext<'_> {

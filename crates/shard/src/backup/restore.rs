@@ -173,7 +173,10 @@ pub fn is_local_row(key: &[u8]) -> bool {
     let own = [keys::CUT, keys::MARK, keys::FILLING, keys::FREEZING, keys::SUMMED];
     // So do the marks of concurrency limits, which are about the old cluster's meta group.
     let is_of_limits = key.starts_with(gate::MARKS);
-    own.contains(&key) || key.starts_with(keys::LIST_SUMS) || keys::is_extra_index(key) || is_of_limits
+    own.contains(&key)
+        || key.starts_with(keys::LIST_SUMS)
+        || keys::is_extra_index(key)
+        || is_of_limits
 }
 
 #[cfg(test)]

@@ -45,7 +45,16 @@ impl Run {
         let routing = shard.routing.clone();
         let concurrency = &shard.concurrency_limits(self.state.info.namespace);
         let principal = shard.principal.clone();
-        let ctx = Ctx { now, indexes_priority: shard.indexes_priority(), principal: principal.as_deref(), limits: &limits, retention, concurrency, endpoints: &endpoints, routing: &routing };
+        let ctx = Ctx {
+            now,
+            indexes_priority: shard.indexes_priority(),
+            principal: principal.as_deref(),
+            limits: &limits,
+            retention,
+            concurrency,
+            endpoints: &endpoints,
+            routing: &routing,
+        };
         let mut turn = Turn::new(&mut self.state, ctx).with_first_event(started);
         let value = decide(&mut turn)?;
         let mut transition = turn.finish();

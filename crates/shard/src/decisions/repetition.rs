@@ -174,7 +174,8 @@ impl Run {
         let Request { call, deadline, attempt, principal, .. } = request;
         let terminates =
             self.state.is_running() && matches!(call, Call::TerminateWorkflowExecution(_));
-        let mut out = shard.on_behalf_of(principal, |shard| self.handle(shard, now, id, call, deadline));
+        let mut out =
+            shard.on_behalf_of(principal, |shard| self.handle(shard, now, id, call, deadline));
         if let Some(attempt) = attempt
             && terminates
             && !self.state.is_running()
@@ -207,7 +208,8 @@ impl Run {
         }
         let started = self.is_created_by(&request.call);
         let Request { call, deadline, principal, .. } = request;
-        let mut out = shard.on_behalf_of(principal, |shard| self.handle(shard, now, id, call, deadline));
+        let mut out =
+            shard.on_behalf_of(principal, |shard| self.handle(shard, now, id, call, deadline));
         for effect in &mut out.effects {
             if let Effect::Reply(call, Ok(reply)) = effect
                 && *call == id

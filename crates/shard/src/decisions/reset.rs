@@ -95,7 +95,16 @@ impl Run {
         let routing = shard.routing.clone();
         let concurrency = &shard.concurrency_limits(info.namespace);
         let principal = shard.principal.clone();
-        let ctx = Ctx { now, indexes_priority: shard.indexes_priority(), principal: principal.as_deref(), limits: &limits, retention, concurrency, endpoints: &endpoints, routing: &routing };
+        let ctx = Ctx {
+            now,
+            indexes_priority: shard.indexes_priority(),
+            principal: principal.as_deref(),
+            limits: &limits,
+            retention,
+            concurrency,
+            endpoints: &endpoints,
+            routing: &routing,
+        };
         if matches!(concurrency, KnownLimits::Unknown) {
             return Err(limits_unknown());
         }

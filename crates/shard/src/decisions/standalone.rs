@@ -52,7 +52,16 @@ impl Shard {
         let routing = self.routing.clone();
         let concurrency = &self.concurrency_limits(namespace);
         let principal = self.principal.clone();
-        let ctx = Ctx { now, indexes_priority: self.indexes_priority(), principal: principal.as_deref(), limits: &limits, retention, concurrency, endpoints: &endpoints, routing: &routing };
+        let ctx = Ctx {
+            now,
+            indexes_priority: self.indexes_priority(),
+            principal: principal.as_deref(),
+            limits: &limits,
+            retention,
+            concurrency,
+            endpoints: &endpoints,
+            routing: &routing,
+        };
         let (state, transition) = begin(ctx);
         let mut run = Run::new(state);
         self.record_start(&run.state, &mut out.batch);

@@ -109,7 +109,16 @@ impl Shard {
         let routing = self.routing.clone();
         let concurrency = &self.concurrency_limits(start.namespace);
         let principal = self.principal.clone();
-        let ctx = Ctx { now, indexes_priority: self.indexes_priority(), principal: principal.as_deref(), limits: &limits, retention, concurrency, endpoints: &endpoints, routing: &routing };
+        let ctx = Ctx {
+            now,
+            indexes_priority: self.indexes_priority(),
+            principal: principal.as_deref(),
+            limits: &limits,
+            retention,
+            concurrency,
+            endpoints: &endpoints,
+            routing: &routing,
+        };
         let (mut state, transition) = execution::start(ctx, start)?;
         state.info.scheduled_by = schedule;
         let mut run = Run::new(state);

@@ -90,7 +90,8 @@ impl Run {
                 workflow_id: info.workflow_id.clone(),
                 call: Call::PollWorkflowExecutionTimeSkipping(Box::new(request)),
                 deadline,
-                attempt: None, principal: None,
+                attempt: None,
+                principal: None,
             }
         })
     }

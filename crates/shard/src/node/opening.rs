@@ -7,7 +7,7 @@ use everspan_broker::Brokers;
 use everspan_execution::nexus::Endpoints;
 use everspan_replication::{Handle, RowsAt, Trace};
 use everspan_storage::{Store, Table, remove_rows};
-use everspan_types::{concurrency::ConcurrencyLookup, Error, Limits, Result, Routing, ShardId};
+use everspan_types::{Error, Limits, Result, Routing, ShardId, concurrency::ConcurrencyLookup};
 use tokio::sync::oneshot;
 use tracing::info;
 

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use everspan_broker::BacklogRequest;
 use everspan_execution::import::ImportedRun;
-use everspan_types::{Principal, 
-    Error, NamespaceId, Offer, Poller, QueueKey, Result, Sdk, ShardId, Time, wire,
+use everspan_types::{
+    Error, NamespaceId, Offer, Poller, Principal, QueueKey, Result, Sdk, ShardId, Time, wire,
 };
 use everspan_visibility as visibility;
 use serde::{Deserialize, Serialize};
@@ -27,8 +27,8 @@ use crate::{
     },
     rows::letter::Letter,
     shard::archive::calls::ArchiveCall,
-    shard::{freezing::FreezeOrder, outbox::Delivery, stuck::ObstaclesCall},
     shard::gates::reports::{BusiestQuery, GateQuery},
+    shard::{freezing::FreezeOrder, outbox::Delivery, stuck::ObstaclesCall},
     usage::sums::SumsPosition,
 };
 
@@ -353,7 +353,9 @@ impl ShardQuestion {
                 (shard, ShardRequest::Backlogs(namespace))
             }
             ShardQuestion::Gate { shard, query } => (shard, ShardRequest::Gate(query)),
-            ShardQuestion::BusiestGates { shard, query } => (shard, ShardRequest::BusiestGates(query)),
+            ShardQuestion::BusiestGates { shard, query } => {
+                (shard, ShardRequest::BusiestGates(query))
+            }
             ShardQuestion::CountedLimits { shard, namespace } => {
                 (shard, ShardRequest::CountedLimits(namespace))
             }

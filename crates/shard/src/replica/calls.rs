@@ -269,7 +269,8 @@ mod tests {
             workflow_id: "w".into(),
             call: SignalWorkflowExecutionRequest::default().into_call(),
             deadline: Time::from_millis(9_000),
-            attempt: None, principal: None,
+            attempt: None,
+            principal: None,
         };
         let actions = replica.handle(&at, Input::Request(ShardRequest::Call(request), ()));
         let answers = actions.into_iter().filter_map(|action| match action {

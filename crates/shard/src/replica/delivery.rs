@@ -130,7 +130,8 @@ impl<D: Driver> Replica<D> {
         let Some(first) = self.inbox.waiting.front() else { return };
         let Some((sequence, letter)) = first.messages.front() else { return };
         let (from, sequence, letter) = (first.from, *sequence, letter.clone());
-        let letter = if at.driver.has(ReplicaBug::ForgetGates) { without_gates(letter) } else { letter };
+        let letter =
+            if at.driver.has(ReplicaBug::ForgetGates) { without_gates(letter) } else { letter };
         // The same delivery may arrive twice, and both copies wait.
         let is_taken = self.shard.is_taken(from, sequence);
         if let Ok(true) = is_taken {

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use everspan_execution::{
     State, schedule,
     standalone::operation,
-    state::{Info, failing, import, pause, priority, permits, problems, versioning},
+    state::{Info, failing, import, pause, permits, priority, problems, versioning},
 };
 use everspan_proto::enums::EventType;
 use everspan_visibility::{Record, Value};

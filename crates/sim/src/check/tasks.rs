@@ -24,7 +24,9 @@ const FOUND_AFTER: Duration = Duration::from_secs(20);
 /// Adds all violations to `wrong`.
 pub(crate) fn check(record: &Observations, histories: &Histories, wrong: &mut Vec<String>) {
     // A history does not show how long a task waited for a place.
-    let Some(calm_since) = record.calm_since.filter(|_| !record.places.has_limits()) else { return };
+    let Some(calm_since) = record.calm_since.filter(|_| !record.places.has_limits()) else {
+        return;
+    };
     let calm = calm_since + FOUND_AFTER;
     for run in histories.runs.values() {
         // Tasks of a paused run wait until a client unpauses it.

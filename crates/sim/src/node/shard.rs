@@ -219,8 +219,10 @@ impl ShardShell {
                 cx.record.cuts.record_sent(self.replica.shard.id, MessageProgress::sent_in(&batch));
             }
             for event in events.iter().filter(|_| cx.setup.has_concurrency_limits) {
-                if let (LogEvent::Committed { index, .. }, Some(batch)) = (event, change_of(event)) {
-                    let faults = cx.record.places.record_commit(cx.sched.now, self.id, *index, &batch);
+                if let (LogEvent::Committed { index, .. }, Some(batch)) = (event, change_of(event))
+                {
+                    let faults =
+                        cx.record.places.record_commit(cx.sched.now, self.id, *index, &batch);
                     faults.into_iter().for_each(|fault| cx.record.fail(fault));
                 }
             }

@@ -71,7 +71,8 @@ pub(crate) fn new_op(
         workflow_id: workflow_id.to_owned(),
         call: make(&name),
         deadline: Time::MAX,
-        attempt: None, principal: None,
+        attempt: None,
+        principal: None,
     };
     record.ops.push(CallRecord {
         kind,

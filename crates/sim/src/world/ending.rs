@@ -50,7 +50,8 @@ impl Simulation {
         let is_done = is_done && self.driver.is_quiet && self.has_counted_all();
         let is_done = is_done && self.meta_rests() && !self.has_moving_replicas();
         if self.setup.has_concurrency_limits
-            && let Some(open) = open.as_ref().filter(|_| !self.has_proposals() && !self.has_messages())
+            && let Some(open) =
+                open.as_ref().filter(|_| !self.has_proposals() && !self.has_messages())
         {
             self.check_permits(open);
         }

@@ -20,7 +20,11 @@ use super::{
     progress, reset,
 };
 use crate::{
-    fetch::{details::CurrentDetails, places::{self, WaitDetail}, reader, watch},
+    fetch::{
+        details::CurrentDetails,
+        places::{self, WaitDetail},
+        reader, watch,
+    },
     frame::{Parts, Place, Screen},
     live::{self, View},
     paths::{self, Address, ROOT},

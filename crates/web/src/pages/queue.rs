@@ -321,7 +321,12 @@ impl QueuePage {
         }
     }
 
-    fn limits(&self, visit: &Visit, kinds: &[KindOfTasks], concurrency: &[ConcurrencyLimit]) -> Markup {
+    fn limits(
+        &self,
+        visit: &Visit,
+        kinds: &[KindOfTasks],
+        concurrency: &[ConcurrencyLimit],
+    ) -> Markup {
         let mut rows: Vec<(TaskKind, Markup)> = kinds
             .iter()
             .flat_map(|kind| {

@@ -102,7 +102,10 @@ impl Trouble {
 /// The heading above troubles of which none makes the run stuck.
 pub(crate) fn calm_heading(troubles: &[Trouble]) -> &'static str {
     let waits = |trouble: &Trouble| {
-        matches!(trouble.obstacle, Obstacle::Workers(_) | Obstacle::Polls(_) | Obstacle::Child(..) | Obstacle::Place(_))
+        matches!(
+            trouble.obstacle,
+            Obstacle::Workers(_) | Obstacle::Polls(_) | Obstacle::Child(..) | Obstacle::Place(_)
+        )
     };
     if troubles.iter().all(waits) { "What it waits for" } else { "Failed so far" }
 }

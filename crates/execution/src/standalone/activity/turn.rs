@@ -2,7 +2,10 @@
 
 use everspan_proto::{
     common::{Payload, Payloads},
-    workflowservice::{RequestCancelActivityExecutionRequest, StartActivityExecutionRequest, TerminateActivityExecutionRequest},
+    workflowservice::{
+        RequestCancelActivityExecutionRequest, StartActivityExecutionRequest,
+        TerminateActivityExecutionRequest,
+    },
 };
 use everspan_types::{Poller, Result};
 

@@ -141,7 +141,8 @@ async fn complete(
         workflow_id: token.workflow_id,
         call: call.into_call(),
         deadline: now() + TIME_MAX,
-        attempt: None, principal: None,
+        attempt: None,
+        principal: None,
     };
     frontend.shards().call(request).await.map(drop).map_err(|error| match error {
         Error::NotFound(_) => not_found(),

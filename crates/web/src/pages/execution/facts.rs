@@ -146,5 +146,7 @@ impl Shown<'_> {
 
 /// True for search attributes that the server and SDKs set for their own use.
 fn is_own(name: &str) -> bool {
-    name.starts_with("Temporal") || places::is_attribute(name) || matches!(name, "BuildIds" | "BinaryChecksums")
+    name.starts_with("Temporal")
+        || places::is_attribute(name)
+        || matches!(name, "BuildIds" | "BinaryChecksums")
 }

@@ -2,7 +2,8 @@
 
 use actix_web::{HttpResponse, web};
 use everspan_proto::{
-    enums::NamespaceRestoreState, namespace::NamespaceInfo, operatorservice as operator, workflowservice as api,
+    enums::NamespaceRestoreState, namespace::NamespaceInfo, operatorservice as operator,
+    workflowservice as api,
 };
 use everspan_types::rpc::Needs;
 use maud::{Markup, html};
@@ -62,8 +63,10 @@ impl View for NamespaceSettings {
 
     async fn render(&mut self, visit: &Visit) -> Result<Screen, Problem> {
         let name = &self.namespace;
-        let request =
-            operator::DescribeNamespaceRestoreRequest { namespace: name.clone(), ..Default::default() };
+        let request = operator::DescribeNamespaceRestoreRequest {
+            namespace: name.clone(),
+            ..Default::default()
+        };
         let (found, mut limits, restore) =
             futures::join!(describe(visit, name), limits_of(visit, name), visit.call(&request));
         let (found, limits) = (found?, limits.pop());
@@ -195,7 +198,8 @@ async fn question(
 ) -> HttpResponse {
     let load = async {
         visit.check(Needs::Admin, Some(namespace))?;
-        let known = KnownNamespace::new(describe(visit, namespace).await?, None).unwrap_or_default();
+        let known =
+            KnownNamespace::new(describe(visit, namespace).await?, None).unwrap_or_default();
         if known.is_soft_deleted {
             return Ok((known, None));
         }

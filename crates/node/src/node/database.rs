@@ -1,0 +1,41 @@
+//! Opens a node's database.
+
+use std::sync::Arc;
+
+use everspan_config::Config;
+use everspan_storage::{self as storage, Store};
+use tracing::error;
+
+use super::{Error, state};
+use crate::DataDir;
+
+/// Opens the database. If it does not open and the node belongs to a cluster, creates an empty one, and
+/// replicas copy their rows from other nodes.
+pub(super) fn open_database(
+    config: &Config,
+    data: &DataDir,
+    cache_bytes: u64,
+) -> Result<Arc<dyn Store>, Error> {
+    let path = data.store_path();
+    let knows_others = config.cluster.node_ids().len() > 1 || !config.cluster.seeds.is_empty();
+    // The database may be missing although the node took part in its cluster. But the log continues where the
+    // database ended.
+    let is_gone = data.cluster_id().is_some() && !storage::database_exists(&path);
+    let opened = if is_gone && knows_others {
+        Err(storage::Error::Corrupt("it is missing".into()))
+    } else {
+        storage::open_store(&path, config.storage.engine.0, cache_bytes)
+    };
+    match opened {
+        Err(storage::Error::Corrupt(reason)) if config.cluster.is_set() && knows_others => {
+            error!(
+                reason,
+                path = %path.display(),
+                "the database does not open: renaming it to store.damaged, and copying its rows from \
+                 other nodes"
+            );
+            storage::set_aside(&path, cache_bytes).map_err(state)
+        }
+        opened => opened.map_err(state),
+    }
+}
