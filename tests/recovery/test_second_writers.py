@@ -51,6 +51,13 @@ async def test_a_copy_of_the_data_directory_is_blocked(sites: Sites) -> None:
     await await_listed(west, {"first", "original", "later"})
     assert "copying new bases" not in east.members[0].log.read_text()
 
+    # A store of its own in between changes nothing.
+    for store in (sites.directory / "own", sites.store):
+        copy.members[0].stop()
+        copy.members[0].environment["EVERSPAN_BACKUP_TO"] = str(store)
+        copy.start()
+        await_state(copy, "blocked" if store == sites.store else "working")
+
     copy.does("backup", "take-over")
     await_state(east, "blocked")
     await await_listed(west, await listed(copy) or set())

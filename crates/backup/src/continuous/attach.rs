@@ -44,10 +44,12 @@ pub(super) async fn attach(
     };
     let ours = writes.filter(|writes| writes.timeline == newest.timeline);
     let is_own = newest.writer.cluster_id == writer.cluster_id;
-    if ours.is_some_and(|ours| ours.epoch < newest.epoch) {
+    // The role names a timeline from its second manifest on. So this cluster has written elsewhere since, or never here.
+    let has_left = is_own && writes.is_some() && ours.is_none() && newest.number > 1;
+    if has_left || ours.is_some_and(|ours| ours.epoch < newest.epoch) {
         let reason = format!(
-            "the store has changes that this cluster lacks, written at {:?}: this cluster's data is a copy, or \
-             went back in time",
+            "the store may have changes that this cluster lacks, written at {:?}: this cluster's data is a copy, \
+             or went back in time, or its backup was in another store meanwhile",
             newest.writer.address
         );
         return Ok(match is_own {
