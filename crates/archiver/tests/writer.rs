@@ -116,7 +116,13 @@ impl Folder for Store {
     }
 
     async fn get_range(&self, name: &str, range: Range<u64>) -> Result<Bytes, StoreError> {
-        Ok(part(&self.get(name).await?, range))
+        let whole = self.get(name).await?;
+        match range.end <= whole.len() as u64 {
+            true => Ok(part(&whole, range)),
+            false => {
+                Err(StoreError::Damaged { name: name.into(), reason: "it is too short".into() })
+            }
+        }
     }
 
     async fn list(&self, folder: &str) -> Result<Vec<String>, StoreError> {

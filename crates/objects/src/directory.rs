@@ -38,11 +38,11 @@ const ATTEMPTS_MAX: usize = 10;
 
 /// The files below one directory.
 pub(crate) struct Directory {
-    root: Arc<Root>,
+    root: Arc<RootFolder>,
     threads: Arc<Semaphore>,
 }
 
-struct Root {
+struct RootFolder {
     path: PathBuf,
     /// True until the directory was there once. One that vanishes later, as by an unmount, is not made again.
     may_create: AtomicBool,
@@ -51,13 +51,13 @@ struct Root {
 
 impl Directory {
     pub(crate) fn new(path: PathBuf, may_create: bool) -> Self {
-        let root = Root { path, may_create: may_create.into(), writes: 0.into() };
+        let root = RootFolder { path, may_create: may_create.into(), writes: 0.into() };
         Self { root: Arc::new(root), threads: Arc::new(Semaphore::new(THREADS_MAX)) }
     }
 
     async fn run<T: Send + 'static>(
         &self,
-        work: impl FnOnce(&Root) -> Result<T, BackendError> + Send + 'static,
+        work: impl FnOnce(&RootFolder) -> Result<T, BackendError> + Send + 'static,
     ) -> Result<T, BackendError> {
         let done = async {
             let (root, thread) = (self.root.clone(), self.threads.clone().acquire_owned().await);
@@ -120,7 +120,7 @@ fn sync_parent(path: &Path) -> io::Result<()> {
     File::open(parent.unwrap_or(Path::new(".")))?.sync_all()
 }
 
-impl Root {
+impl RootFolder {
     fn check(&self) -> Result<(), BackendError> {
         if self.may_create.load(Ordering::Relaxed) && !self.path.exists() {
             DirBuilder::new().recursive(true).mode(0o700).create(&self.path)?;
