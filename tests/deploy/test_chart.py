@@ -155,6 +155,18 @@ def test_controllers_in_other_namespaces_find_temporals_service(chart: Chart) ->
     assert "aliases" in chart.refused({"service": {"aliases": ["Temporal.Frontend"]}})
 
 
+def test_a_policy_without_clients_and_aliases_that_are_taken(chart: Chart) -> None:
+    for clients in ([], None):
+        found = chart.render({"networkPolicy": {"clients": clients, "namespaces": ["keda"]}})
+        _, jobs, others = found["NetworkPolicy/everspan"]["spec"]["ingress"]
+        assert [list(one) for one in jobs["from"] + others["from"]] == [
+            ["podSelector"],
+            ["namespaceSelector"],
+        ]
+    assert chart.render({"service": {"aliases": ["everspan"]}}) == chart.render()
+    assert "nodes' own service" in chart.refused({"service": {"aliases": ["everspan-peers"]}})
+
+
 def test_a_pod_gets_the_number_of_its_node(chart: Chart) -> None:
     """Founders find each other, later nodes find them, and a node that replaces a lost one has
     another number in the same pod."""

@@ -17,7 +17,11 @@ spec:
   ports:
     - {name: grpc, port: 7233, targetPort: grpc}
     - {name: http, port: 7243, targetPort: http}
-{{- range (.Values.service).aliases }}
+{{- /* A release may have the name of its alias. */}}
+{{- range without ((.Values.service).aliases | default list) $name }}
+{{- if eq . (printf "%s-peers" $name) }}
+{{- fail (printf "service.aliases: %s is the name of the nodes' own service" .) }}
+{{- end }}
 ---
 # Another name for clients within Kubernetes.
 apiVersion: v1
@@ -86,7 +90,9 @@ spec:
             matchLabels:
               app.kubernetes.io/name: everspan
               app.kubernetes.io/instance: {{ .Release.Name }}
-        {{- toYaml .Values.networkPolicy.clients | nindent 8 }}
+        {{- with .Values.networkPolicy.clients }}
+        {{- toYaml . | nindent 8 }}
+        {{- end }}
     {{- with (.Values.networkPolicy).namespaces }}
     - ports: [{port: grpc}]
       from:
