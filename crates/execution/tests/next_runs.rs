@@ -251,6 +251,14 @@ macro_rules! parts {
 }
 
 fn info(first: &Info, last: &Info, next: &Info) -> Vec<Part> {
+    // The attribute with the priority key has the fate of the priority.
+    let [first, last, next] = &[first, last, next].map(|info| {
+        let mut info = info.clone();
+        let shown = info.search_attributes.indexed_fields.remove("TemporalPriorityKey");
+        let key = info.priority.as_ref().map(|priority| priority.priority_key.to_string());
+        assert_eq!(shown.map(|payload| payload.data.to_vec()), key.map(String::into_bytes));
+        info
+    });
     parts!(Info {
         namespace, namespace_name, workflow_id, run_id, first_run_id, continued_run_id, new_run_id,
         parent, scheduled_by, root, cron_schedule, workflow_type, task_queue, execution_timeout,
