@@ -5,8 +5,8 @@ use std::time::Duration;
 use everspan_admin_api::{
     AdminClient, AllNamespaceLimits, ConcurrencyLimit, ConcurrencyLimitList, ImportRunRequest,
     ImportScheduleRequest, ImportedRun, ImportedSchedule, ListConcurrencyLimitsRequest,
-    ListNamespaceLimitsRequest, NamespaceLimits, SetConcurrencyLimitRequest,
-    SetNamespaceLimitsRequest,
+    ListNamespaceLimitsRequest, NamespaceLimits, RemoveConcurrencyLimitRequest,
+    SetConcurrencyLimitRequest, SetNamespaceLimitsRequest,
 };
 use everspan_proto::{
     common::WorkflowExecution,
@@ -282,6 +282,7 @@ impl Remote {
         admin.set_namespace_limits(SetNamespaceLimitsRequest) -> NamespaceLimits;
         admin.list_concurrency_limits(ListConcurrencyLimitsRequest) -> ConcurrencyLimitList;
         admin.set_concurrency_limit(SetConcurrencyLimitRequest) -> ConcurrencyLimit;
+        admin.remove_concurrency_limit(RemoveConcurrencyLimitRequest) -> ConcurrencyLimit;
         admin.import_run(ImportRunRequest) -> ImportedRun;
         admin.import_schedule(ImportScheduleRequest) -> ImportedSchedule;
     }

@@ -4,12 +4,13 @@
 //! claim      register the new namespace, with a record of this restore in its data
 //! copy       the latest run of each workflow ID, then the earlier ones; open runs stand still
 //! begin      only once all open runs are ready; from here on, no run is copied again
-//! finish     messages of closed senders, schedules, limits; the record says "done"
+//! finish     places of concurrency limits, messages of closed senders, schedules, limits; the record says "done"
 //! ```
 //!
 //! Every step is idempotent, and all IDs derive from the new namespace's ID. So a repeated command resumes.
 
 mod claim;
+mod concurrency;
 mod messages;
 mod rename;
 mod report;
@@ -153,6 +154,7 @@ impl NamespaceRestore {
             claim::advance(&self.to, order, RestoreStage::Beginning, 0).await?;
             copying.record(|report| report.stage = RestoreStage::Beginning);
             copying.begin_runs(&selected).await?;
+            copying.copy_places().await?;
             copying.send_messages(&selected).await?;
             copying.copy_schedules(&selected).await?;
             copying.name_the_rest(&selected).await?;

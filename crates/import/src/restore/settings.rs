@@ -1,10 +1,7 @@
 //! Copies the settings of the namespace, and names what a restore cannot copy.
 
 use bytes::Bytes;
-use everspan_admin_api::{
-    ListConcurrencyLimitsRequest, ListNamespaceLimitsRequest, SetConcurrencyLimitRequest,
-    SetNamespaceLimitsRequest,
-};
+use everspan_admin_api::{ListNamespaceLimitsRequest, SetNamespaceLimitsRequest};
 use everspan_proto::{
     namespace::NamespaceConfig, nexus_api::endpoint_target::Variant, operatorservice as operator,
     workflowservice as api,
@@ -52,26 +49,7 @@ impl Copying<'_> {
             };
             to.remote.update_namespace(request).await?;
         }
-        self.copy_concurrency_limits().await
-    }
-
-    async fn copy_concurrency_limits(&self) -> Result<()> {
-        let namespace = self.from.namespace.into();
-        let request = ListConcurrencyLimitsRequest { namespace, include_usage: false };
-        for limit in self.from.remote.list_concurrency_limits(request).await?.limits {
-            let request = SetConcurrencyLimitRequest {
-                namespace: self.to.namespace.into(),
-                scope: limit.scope,
-                places: limit.places,
-                unlimited: limit.places.is_none(),
-                overrides: limit.overrides,
-                reason: limit.reason,
-                identity: limit.identity,
-                ..Default::default()
-            };
-            self.to.remote.set_concurrency_limit(request).await?;
-        }
-        Ok(())
+        self.copy_limits_without_places().await
     }
 
     /// Copies the namespace's own limits. They come last, because they would also hold the restore back.
