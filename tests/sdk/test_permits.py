@@ -311,6 +311,47 @@ async def test_the_key_is_fixed_by_the_request(customer: Customer) -> None:
     await customer.has("waiter")
 
 
+async def test_a_reset_keeps_the_key_of_the_first_task(customer: Customer) -> None:
+    holder = await customer.running("holder")
+    await order(holder, "become", "another customer")
+    await await_event(holder, "UPSERT_WORKFLOW_SEARCH_ATTRIBUTES")
+    tasks = (await kinds(holder)).count("WORKFLOW_TASK_COMPLETED")
+    await order(holder, "nothing")
+    await await_event(holder, "WORKFLOW_TASK_COMPLETED", tasks + 1)
+    waiter = await customer.start("waiter")
+    await customer.has("holder", "waiter")
+    request = api.ResetWorkflowExecutionRequest(
+        namespace="default",
+        workflow_execution={"workflow_id": holder.id},
+        workflow_task_finish_event_id=(await events(holder))[-1].event_id,
+        request_id=customer.key,
+    )
+    reply = await customer.client.workflow_service.reset_workflow_execution(request)
+    assert await holder.query(Holder.pending) == 0
+    gate = Gate(customer.limits, customer.key, BY_CUSTOMER)
+
+    async def has_passed_on() -> bool:
+        return [one["runId"] for one in (await gate.read())["holders"]] == [reply.run_id]
+
+    await eventually(has_passed_on, "the new run holds the place")
+    assert not await has_begun(waiter)
+    await order(holder, "complete")
+    await customer.has("waiter")
+
+
+async def test_a_cancel_during_the_delay_reaches_the_code(customer: Customer) -> None:
+    free = await customer.start("free", start_delay=timedelta(hours=1))
+    await free.cancel()
+    await begins(free)
+    holder = await customer.running("holder")
+    late = await customer.start("late", start_delay=timedelta(hours=1))
+    await late.cancel()
+    await order(late, "nothing")
+    await customer.has("holder", "late")
+    await order(holder, "complete")
+    await begins(late)
+
+
 async def test_descendants_run_within_the_place_of_their_ancestor(customer: Customer) -> None:
     parent = await customer.running("parent")
     waiter = await customer.start("waiter")
@@ -441,6 +482,14 @@ async def test_a_new_limit_counts_attempts_and_empties_the_backlog(idle: Custome
     async with working(idle.client, idle.key, [], [hold]):
         await idle.client.get_async_activity_handle(task_token=token).complete()
         await attempt(idle.id("queued"))
+
+
+async def test_a_new_limit_on_a_queue_keeps_the_order_of_its_backlog(idle: Customer) -> None:
+    names, options = [f"a{n}" for n in range(12)], activity_options("", {})
+    for name in names:
+        await idle.client.start_activity(hold, id=idle.id(name), task_queue=idle.key, **options)
+    await asyncio.to_thread(idle.limits.set, 1, task_queue=idle.key)
+    await idle.has(names[0], " ".join(names[1:]), task_queue=idle.key)
 
 
 async def test_imported_runs_claim_or_wait_and_a_crash_keeps_their_places(

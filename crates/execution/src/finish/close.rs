@@ -14,7 +14,7 @@ use everspan_types::Result;
 
 use crate::{
     errors::closed,
-    state::ResetTo,
+    state::{ResetTo, permits::WORKFLOW},
     turn::{SERVER_IDENTITY, Turn},
 };
 
@@ -119,13 +119,18 @@ impl Turn<'_> {
         );
     }
 
-    /// Closes a run as canceled if it would have to wait for a place to handle its cancel request. No task of it has
-    /// completed, so it has nothing to clean up.
+    /// Closes a run as canceled if a cancel request finds it in line for a place. No task of it has completed, so it has
+    /// nothing to clean up. A run that joins the line only by the request may get a free place, and goes on.
     pub(super) fn cancel_waiter(&mut self) {
         let info = &self.state.info;
         if info.cancel_requested
             && info.previous_started_event_id == 0
             && self.state.is_running()
+            && self.state.awaited_permit(WORKFLOW).is_some()
+            && self
+                .events
+                .iter()
+                .any(|e| e.event_type() == EventType::WorkflowExecutionCancelRequested)
             && self.will_wait_for_place()
         {
             self.withdraw_all();

@@ -3,6 +3,7 @@
 
 use everspan_types::{RunId, concurrency::KnownLimits};
 
+use super::plan::has_started;
 use crate::{
     gate::{GateCall, GateId, PermitId, PermitOwner, PlacePart},
     message::{Body, Message},
@@ -18,6 +19,8 @@ use crate::{
 pub struct PassedPlaces {
     held: Vec<(GateId, PermitId)>,
     inherited: Vec<GateId>,
+    /// True if the new run goes on with the work of a run that has begun. Its keys are then fixed already.
+    has_begun: bool,
 }
 
 impl State {
@@ -25,7 +28,7 @@ impl State {
     #[must_use]
     pub fn ancestors_places(&self) -> PassedPlaces {
         let inherited = self.permits.get(&WORKFLOW).map(|own| own.inherited.clone());
-        PassedPlaces { held: Vec::new(), inherited: inherited.unwrap_or_default() }
+        PassedPlaces { inherited: inherited.unwrap_or_default(), ..PassedPlaces::default() }
     }
 
     /// `passed` with the workflow's own places. Call [`Turn::forget_passed_places`] once a successor has them.
@@ -35,6 +38,13 @@ impl State {
         let held =
             self.held_permits().map(|p| (p.gate.clone(), PermitId { run_id, number: p.number }));
         PassedPlaces { held: held.collect(), ..passed }
+    }
+
+    /// Like [`Self::with_own_places`], for a reset to a point in this very run.
+    #[must_use]
+    pub fn places_for_own_reset(&self) -> PassedPlaces {
+        let has_begun = has_started(self, WORKFLOW);
+        PassedPlaces { has_begun, ..self.with_own_places(self.ancestors_places()) }
     }
 
     /// True if `sender` started this run's chain. `first_run_id` is empty if the sender does not know it yet.
@@ -106,8 +116,13 @@ impl Turn<'_> {
 
     /// Takes over places in the first change of a run. Its end releases those that the run does not need.
     pub(crate) fn take_passed_places(&mut self, passed: PassedPlaces, is_reset: bool) {
-        let PassedPlaces { held, inherited } = passed;
-        let is_reset = is_reset && matches!(self.ctx.concurrency, KnownLimits::Some(_));
+        let PassedPlaces { held, inherited, has_begun } = passed;
+        if has_begun {
+            // The review for a new limit may be on its way to the previous run.
+            self.review_permits();
+        }
+        let is_reset =
+            is_reset && !has_begun && matches!(self.ctx.concurrency, KnownLimits::Some(_));
         let is_successor = !held.is_empty();
         let mut own = Permits { inherited, is_successor, is_reset, ..Permits::default() };
         let number = Permit::number(self.state.info.transitions, WORKFLOW);

@@ -61,7 +61,8 @@ pub struct Permits {
     pub shared: Vec<GateId>,
     /// True if the previous run passed its places on. They stay during the delay of the first task.
     pub is_successor: bool,
-    /// True from a reset until a worker starts a task. The run has a history, but waits like a new one.
+    /// True from a reset until a worker starts a task. The run has a history, but waits like a new one. A reset within
+    /// an open run that has begun does not set it.
     pub is_reset: bool,
 }
 

@@ -122,9 +122,13 @@ impl Run {
         };
 
         let is_of_other_chain = base.info.first_run_id != self.state.info.first_run_id;
-        let places =
-            if is_of_other_chain { PassedPlaces::default() } else { self.state.ancestors_places() };
-        let begun = begun.with_places(self.state.with_own_places(places));
+        let begun = begun.with_places(if base_id == self.id() {
+            self.state.places_for_own_reset()
+        } else if is_of_other_chain {
+            self.state.with_own_places(PassedPlaces::default())
+        } else {
+            self.state.with_own_places(self.state.ancestors_places())
+        });
 
         // Nothing fails from here on.
         let to = ResetTo { run_id: new_run, from_event_id: from };

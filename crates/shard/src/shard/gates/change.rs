@@ -3,6 +3,9 @@
 //! Where fairness keys take turns, each waiter gets a turn: that of its key's previous waiter or of the last grant,
 //! whichever is later, plus the inverse of its weight (self-clocked fair queuing). So a key earns nothing while it
 //! has no waiters, and keys with one waiter at a time cannot starve the others.
+//!
+//! A new limit and a restore send their requests in any order, while the gate has no places. Waiters without a fairness
+//! key then share one turn as long as no other key waits, so that their times decide.
 
 use std::collections::BTreeMap;
 
@@ -90,7 +93,11 @@ impl<'a> GateChange<'a> {
             let turns: KeyTurns = self.read(&key)?.unwrap_or_default();
             let served = at.map_or(0, |at| self.head.lines[at].turn);
             let distance = TURN_MAX / u64::from(priority.fairness_weight.max(1));
-            waiter.turn = turns.last.max(served).saturating_add(distance);
+            let shares_turn = !self.places.admits(0)
+                && priority.fairness_key.is_empty()
+                && at.is_ok_and(|at| self.head.lines[at].waiters == turns.waiters);
+            let next = turns.last.max(served).saturating_add(distance);
+            waiter.turn = if shares_turn { turns.last } else { next };
             waiter.fairness_key = Some(priority.fairness_key.clone());
             self.write(key, &KeyTurns { waiters: turns.waiters + 1, last: waiter.turn });
         }
