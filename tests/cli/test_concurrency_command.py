@@ -2,16 +2,19 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 import pathlib
 import subprocess
 import uuid
+from types import SimpleNamespace
 from typing import Any, Iterator
 
 import pytest
 import requests
 from guarded import ADMIN_KEY
 from temporalio.api.operatorservice.v1 import RemoveSearchAttributesRequest
+from temporalio.api.workflowservice.v1 import PollWorkflowTaskQueueRequest
 from temporalio.client import Client
 from temporalio.common import Priority
 from temporalio.service import RPCError
@@ -30,6 +33,7 @@ def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Process]:
     directory = tmp_path_factory.mktemp("concurrency")
     (directory / "admin.key").write_text(ADMIN_KEY)
     flags = ["--namespace=other", "--search-attribute=Customer=Keyword"]
+    flags.append("--search-attribute=Account=Int")
     own = process(directory, directory / "data", [*flags, "--search-attribute=Note=Text"])
     own.environment = {
         "EVERSPAN_AUTH_ADMIN_KEY_FILE": str(directory / "admin.key"),
@@ -82,7 +86,11 @@ async def test_a_limit_from_its_creation_to_its_removal(node: Process) -> None:
     shown = limits(node, "show", *flags, "--key", HOSTILE, "--rows", "1")
     holders, waiters = shown.split("WAITS FOR")
     assert "first" in holders and "second" in waiters and "and 1 more" in waiters
-    assert "\x1b" not in busiest + shown
+    described = run(node, "workflow", "describe", "-w", "second").stdout
+    assert f"under concurrency limit {made['number']}" in described
+    assert "EverspanWaiters" not in described and "EverspanWaitsFor" not in described
+    assert "Waits for" not in run(node, "workflow", "describe", "-w", "first").stdout
+    assert "\x1b" not in busiest + shown + described
 
     limits(node, "override", *number, "--key", HOSTILE, "--key", "gold", "--places", "2")
     gate = own.await_gate(2, 1, HOSTILE, **scope)
@@ -97,6 +105,47 @@ async def test_a_limit_from_its_creation_to_its_removal(node: Process) -> None:
         "there is no concurrency limit"
         in run(node, "limits", "concurrency", "show", *number).stderr
     )
+
+
+async def test_a_counted_holder_shows_no_priority(node: Process) -> None:
+    client = await Client.connect(node.address, api_key=ADMIN_KEY, tls=False)
+    await client.start_workflow("Counted", id="counted", task_queue="counted")
+    poll = PollWorkflowTaskQueueRequest(namespace="default", task_queue={"name": "counted"})
+    await client.workflow_service.poll_workflow_task_queue(poll)
+    limits(node, "set", "--workflow-type=Counted", "--places=1")
+    row = limits(node, "show", "--workflow-type=Counted").splitlines()[-1]
+    assert row.split()[-4:-1] == ["counted", "-", "-"]
+    limits(node, "remove", "--workflow-type=Counted")
+
+
+def test_an_override_takes_a_number_of_an_int_attribute(node: Process) -> None:
+    assert "-7" in limits(node, "override", "--by-attribute=Account", "--key=-7", "--places=2")
+    limits(node, "remove", "--by-attribute=Account")
+
+
+async def test_a_change_is_sent_again_after_its_connection_broke(node: Process) -> None:
+    host, port = node.address.rsplit(":", 1)
+    broken = []
+
+    async def copy(source: asyncio.StreamReader, sink: asyncio.StreamWriter) -> None:
+        while data := await source.read(65_536):
+            if b"switching" in data and not broken:
+                broken.append(data)
+                break
+            sink.write(data)
+        sink.close()
+
+    async def forward(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        replies, requests = await asyncio.open_connection(host, int(port))
+        await asyncio.gather(copy(reader, requests), copy(replies, writer), return_exceptions=True)
+
+    async with await asyncio.start_server(forward, "127.0.0.1", 0) as balancer:
+        front = SimpleNamespace(address=f"127.0.0.1:{balancer.sockets[0].getsockname()[1]}")
+        shown = await asyncio.to_thread(
+            limits, front, "set", "--task-queue=switching", "--places=1"
+        )
+    assert broken and "at most 1 activities of task queue switching" in shown
+    limits(node, "remove", "--task-queue=switching")
 
 
 @pytest.mark.parametrize(
@@ -118,6 +167,8 @@ async def test_a_limit_from_its_creation_to_its_removal(node: Process) -> None:
         (f"override --by-fairness-key --key {'k' * 65} --places 1", "at most 64 bytes"),
         ("override --by-fairness-key --key a --key a --places 1", "twice"),
         ("override --by-fairness-key --key a --places default", "no concurrency limit"),
+        ("override --by-attribute Account --key 007 --places 1", "a whole number such as 7"),
+        ("override --by-attribute Account --key abc --places 1", "a whole number such as 7"),
         ("remove --task-queue q", "no concurrency limit on activities of task queue q"),
     ],
 )

@@ -6,6 +6,7 @@ from datetime import timedelta
 from typing import Iterator
 
 import pytest
+import requests
 from playwright.sync_api import Page, expect
 from temporalio.common import Priority
 from test_page import HOSTILE
@@ -95,8 +96,28 @@ def test_activities_that_wait(shown: Process, shop: Shop, tab: Page) -> None:
     tab.goto(f"{WORKFLOWS}/held")
     expect(tab.locator("#work")).to_contain_text(f"check_fraud waits {line}")
     tab.goto(f"/ui/default/queues/{QUEUE}")
+    expect(tab.locator("#limits")).to_contain_text("Waiting for a place: 2")
     tab.locator("#limits").get_by_role("link", name="None may start").click()
     tab.locator("#gate").get_by_role("link", name="alone").click()
     expect(tab.locator(".head")).to_contain_text(f"Waits {line}")
     limits.remove(task_queue=QUEUE)
     expect(tab.locator(".head")).to_contain_text("Completed", timeout=30_000)
+
+
+def test_a_form_keeps_places_that_changed_meanwhile(shown: Process, tab: Page) -> None:
+    """Unless the reader edits them."""
+    limits = Limits(shown.http)
+    number = limits.set(1, task_queue="stopped")
+    tab.goto(f"{LIMITS}/{number}/change")
+    limits.set(0, task_queue="stopped")
+    field(tab, "Reason").fill("only the reason")
+    press(tab, "Save")
+    expect(tab.locator("main")).to_contain_text("only the reason")
+    expect(tab.locator("#head")).to_contain_text("None may start")
+    tab.goto(f"{LIMITS}/{number}/change")
+    field(tab, "Places").fill("4")
+    press(tab, "Save")
+    expect(tab.locator("#head")).to_contain_text("At most 4")
+    limits.remove(task_queue="stopped")
+    gone = requests.get(f"http://{shown.http}{LIMITS}/{number}", timeout=30).text
+    assert f"There is no concurrency limit {number}." in gone and "retention" not in gone

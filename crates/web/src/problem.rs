@@ -79,6 +79,11 @@ impl From<Status> for Problem {
         let words = words(&status).to_owned();
         let server_message = Some(format!("{:?}: {words}", status.code()));
         match status.code() {
+            Code::NotFound
+                if words.starts_with("there is no ") && words.contains(" concurrency limit") =>
+            {
+                Self::new(StatusCode::NOT_FOUND, "This is not here", text::capital(&words) + ".")
+            }
             Code::NotFound => Self::new(
                 StatusCode::NOT_FOUND,
                 "This is not here",

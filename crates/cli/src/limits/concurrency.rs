@@ -9,16 +9,20 @@ use everspan_admin_api::{
     RemoveConcurrencyLimitRequest, SetConcurrencyLimitRequest,
 };
 use everspan_client::{
-    connect::{Client, user_message},
+    connect::{Client, connection_failure, user_message},
     output::{cells, say, table},
     terminal::escape,
 };
 use everspan_types::{concurrency::Places, stuck::rough};
 use tokio::time::Instant;
+use tonic::Status;
 
 /// How long a command waits until a new limit has counted what runs.
 const COUNTING_MAX: Duration = Duration::from_secs(600);
 const COUNTING_POLL: Duration = Duration::from_secs(1);
+/// How often a change is sent again after its connection broke, as in a switch-over.
+const RETRIES_MAX: u32 = 3;
+const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
 /// Flags of `everspan limits concurrency`.
 #[derive(Debug, Args)]
@@ -213,7 +217,7 @@ pub(super) async fn run(
             SetConcurrencyLimitRequest { overrides, ..change(limit, reason)? }
         }
     };
-    let mut limit = client.set_concurrency_limit(request).await.map_err(user_message)?.into_inner();
+    let mut limit = set(&mut client, request).await.map_err(user_message)?;
     let (number, until) = (limit.number, Instant::now() + COUNTING_MAX);
     if limit.is_counting {
         eprintln!(
@@ -234,6 +238,23 @@ pub(super) async fn run(
         limit = found.ok_or_else(|| format!("limit {number} was removed meanwhile"))?;
     }
     print(is_json, &limit, || summary(&limit) + &overrides(&limit))
+}
+
+/// Sends a change. Repeating it changes no limit.
+async fn set(
+    client: &mut Client,
+    request: SetConcurrencyLimitRequest,
+) -> Result<ConcurrencyLimit, Status> {
+    let mut retries = 0;
+    loop {
+        match client.set_concurrency_limit(request.clone()).await {
+            Err(status) if retries < RETRIES_MAX && connection_failure(&status).is_some() => {
+                retries += 1;
+                tokio::time::sleep(RETRY_PAUSE * retries).await;
+            }
+            reply => return Ok(reply?.into_inner()),
+        }
+    }
 }
 
 fn print(
@@ -349,7 +370,9 @@ fn members(head: &str, members: &[GateMember], count: u64) -> String {
         let [workflow, activity] = [&member.workflow_id, &member.activity_id]
             .map(|id| if id.is_empty() { "-" } else { id.as_str() });
         let age = rough(Duration::from_secs(member.seconds));
-        cells([&age, workflow, activity, &member.priority.to_string(), &member.run_id])
+        // A holder that claimed its place never stood in line.
+        let priority = if member.priority == 0 { "-".into() } else { member.priority.to_string() };
+        cells([&age, workflow, activity, &priority, &member.run_id])
     }));
     format!("\n{}{}", table(&rows), rest(count, members.len()))
 }

@@ -36,7 +36,7 @@ pub(super) struct DescribeFlags {
 pub(super) async fn describe(session: &Session<'_>, flags: &DescribeFlags) -> Result<()> {
     let out = &session.out;
     let reply = session.describe(&flags.run.execution()).await?;
-    let info = reply.workflow_execution_info.clone().unwrap_or_default();
+    let mut info = reply.workflow_execution_info.clone().unwrap_or_default();
     if flags.reset_points {
         return print_reset_points(out, &info.auto_reset_points.unwrap_or_default().points);
     }
@@ -54,11 +54,42 @@ pub(super) async fn describe(session: &Session<'_>, flags: &DescribeFlags) -> Re
         let json = object.finish();
         return if out.is_json() { out.json(&json) } else { print_all(out, "Workflow", &json) };
     }
+    let waiters = Waiters::take(&mut info);
     print_workflow(session, &reply, info)?;
     let is_retried = reply.pending_workflow_task.as_ref().is_some_and(|task| task.attempt > 1);
     let failure = if is_retried { task_failure(session, &run).await? } else { String::new() };
-    print_pending(out, &reply, failure)?;
+    print_pending(out, &reply, failure, &waiters)?;
     close.map_or(Ok(()), |close| out.line("").and_then(|()| outcome::print_card(out, &close)))
+}
+
+/// What of a run waits for a place of a concurrency limit.
+struct Waiters(Vec<serde_json::Value>);
+
+impl Waiters {
+    /// Removes the server's attributes about waiters from a description.
+    fn take(info: &mut WorkflowExecutionInfo) -> Self {
+        let payload = info.search_attributes.as_mut().and_then(|all| {
+            all.indexed_fields.remove("EverspanWaitsFor");
+            all.indexed_fields.remove("EverspanWaiters")
+        });
+        let texts: Vec<String> =
+            payload.and_then(|p| serde_json::from_slice(&p.data).ok()).unwrap_or_default();
+        Self(texts.iter().filter_map(|text| serde_json::from_str(text).ok()).collect())
+    }
+
+    /// The place for which an activity waits, or else the workflow. Empty if it waits for none.
+    fn place_of(&self, activity_id: Option<&str>) -> String {
+        let found = self.0.iter().find(|waiter| waiter["activity"].as_str() == activity_id);
+        let Some(waiter) = found else { return String::new() };
+        let of = match waiter["key"].as_str().unwrap_or_default() {
+            "" => String::new(),
+            key => format!(" of {key:?}"),
+        };
+        format!(
+            "a place{of} under concurrency limit {}\n`everspan limits concurrency show` names the holders",
+            waiter["limit"]
+        )
+    }
 }
 
 /// The failure of the last workflow task that ended in the history; empty if it completed. Retries leave no events.
@@ -154,10 +185,12 @@ fn print_pending(
     out: &Printer,
     reply: &DescribeWorkflowExecutionResponse,
     task_failure: String,
+    waiters: &Waiters,
 ) -> Result<()> {
     if let Some(task) = &reply.pending_workflow_task {
         let fields = [
             ("State", text::enum_name(task.state().as_str_name(), "PENDING_WORKFLOW_TASK_STATE_")),
+            ("Waits for", waiters.place_of(None)),
             ("Attempt", task.attempt.to_string()),
             ("Scheduled", out.time(task.scheduled_time)),
             ("Started", out.time(task.started_time)),
@@ -165,7 +198,10 @@ fn print_pending(
         ];
         out.next_card("Pending workflow task", &fields)?;
     }
-    reply.pending_activities.iter().try_for_each(|activity| print_activity(out, activity))?;
+    reply
+        .pending_activities
+        .iter()
+        .try_for_each(|activity| print_activity(out, activity, waiters))?;
     for child in &reply.pending_children {
         let fields = [
             ("Workflow ID", child.workflow_id.clone()),
@@ -185,7 +221,7 @@ fn print_pending(
     Ok(())
 }
 
-fn print_activity(out: &Printer, activity: &PendingActivityInfo) -> Result<()> {
+fn print_activity(out: &Printer, activity: &PendingActivityInfo, waiters: &Waiters) -> Result<()> {
     let attempt = match activity.maximum_attempts {
         0 => activity.attempt.to_string(),
         most => format!("{} of {most}", activity.attempt),
@@ -194,6 +230,7 @@ fn print_activity(out: &Printer, activity: &PendingActivityInfo) -> Result<()> {
         ("Activity ID", activity.activity_id.clone()),
         ("Type", activity.activity_type.clone().unwrap_or_default().name),
         ("State", text::enum_name(activity.state().as_str_name(), "PENDING_ACTIVITY_STATE_")),
+        ("Waits for", waiters.place_of(Some(&activity.activity_id))),
         ("Attempt", attempt),
         ("Scheduled", out.time(activity.scheduled_time)),
         ("Last started", out.time(activity.last_started_time)),

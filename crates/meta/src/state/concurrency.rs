@@ -258,6 +258,7 @@ impl Meta {
             None => self.new_concurrency_limit(namespace, &change.scope)?,
         };
         new.places = places.map_or(Ok(new.places), checked)?;
+        check_int_keys(namespace, &new.scope, overrides)?;
         set_overrides(&mut new, overrides)?;
         if !new.scope.is_by_key() && new.places == Places::Unlimited {
             return Err(Error::invalid(format!(
@@ -357,6 +358,24 @@ impl Meta {
         for number in all.limits.keys() {
             batch.delete(limit_row(namespace, *number));
         }
+    }
+}
+
+/// Refuses the overrides that no value of an Int attribute can match.
+fn check_int_keys(
+    namespace: &Namespace,
+    scope: &ConcurrencyScope,
+    changes: &[(String, Option<Places>)],
+) -> Result<()> {
+    let is_int =
+        |name: &&str| namespace.attributes.get(*name) == Some(&(IndexedValueType::Int as i32));
+    let Some(name) = scope.attribute().filter(is_int) else { return Ok(()) };
+    let is_number = |key: &str| key.parse::<i64>().is_ok_and(|number| number.to_string() == key);
+    match changes.iter().find(|(key, places)| places.is_some() && !is_number(key)) {
+        Some((key, _)) => Err(Error::invalid(format!(
+            "search attribute {name} has the type Int, so a key is a whole number such as 7 or -7, not \"{key:.300}\""
+        ))),
+        None => Ok(()),
     }
 }
 

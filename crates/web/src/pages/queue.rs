@@ -150,7 +150,7 @@ impl View for QueuePage {
         let beats: Vec<WorkerHeartbeat> = beats.collect();
         let polls = kinds.iter().flat_map(|kind| &kind.described.pollers);
         let workers = workers_of(&beats, polls);
-        let limits = super::concurrency::all(visit, &self.namespace, false).await;
+        let limits = super::concurrency::of_queue(visit, &self.namespace, &self.name).await;
         Ok(self.draw(visit, &whole, &kinds, &workers, &limits.unwrap_or_default()))
     }
 }
@@ -334,11 +334,13 @@ impl QueuePage {
             })
             .collect();
         for limit in concurrency {
-            if limit.scope.as_ref().is_some_and(|scope| scope.task_queue == self.name) {
-                let to = crate::run::places::address(&self.namespace, limit.number, "");
-                let rule = html! { a.link href=(to) { (super::concurrency::rule(limit)) } };
-                rows.push((TaskKind::Activity, rule));
-            }
+            let to = crate::run::places::address(&self.namespace, limit.number, "");
+            let waiters = limit.usage.map(|usage| usage.waiter_count).filter(|count| *count > 0);
+            let rule = html! {
+                a.link href=(to) { (super::concurrency::rule(limit)) }
+                @if let Some(count) = waiters { ". Waiting for a place: " (crate::pieces::text::number(count)) }
+            };
+            rows.push((TaskKind::Activity, rule));
         }
         html! {
             section #limits {

@@ -182,6 +182,7 @@ impl EntryForm for ChangeLimit {
         let omitted = limit.overrides.len() - lines.len();
         let value = |name, present: String| if *is_submitted { sent.lines(name) } else { present };
         let places = value("places", typed_places(limit.places));
+        let places_before = value("places_before", typed_places(limit.places));
         let (overrides, before) =
             (value("overrides", lines.join("\n")), value("before", lines.join("\n")));
         let reason = value("reason", limit.reason.clone());
@@ -193,6 +194,7 @@ impl EntryForm for ChangeLimit {
             to: Address::within(namespace, &[LIST, id, "change"]).get(),
             fields: html! {
                 (Field::new("places", label).value(&places).wrong(wrong.of("places")).required())
+                input type="hidden" name="places_before" value=(places_before);
                 @if is_by_key {
                     (form::lines("overrides", "Overrides", &overrides, wrong.of("overrides")))
                     input type="hidden" name="before" value=(before);
@@ -216,7 +218,9 @@ impl EntryForm for ChangeLimit {
         if !wrong.is_empty() {
             return Ok(FormOutcome::Invalid(wrong));
         }
-        // Only the reader's edits are sent, so that overrides which others set meanwhile stay.
+        // Only the reader's edits are sent, so that places and overrides which others set meanwhile stay.
+        let is_edited = read_places(sent.word("places_before")) != Ok(places);
+        let places = if is_edited { places } else { named(request, false).await?.places };
         let before = read_overrides(sent.get("before")).unwrap_or_default();
         let edited = after.iter().filter(|(key, places)| before.get(*key) != Some(places));
         let edited =

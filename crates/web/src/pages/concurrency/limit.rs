@@ -238,7 +238,7 @@ impl LimitPage {
                                     @else if member.workflow_id.is_empty() { "Activity without a workflow" }
                                     @else { "Its activity " (member.activity_id) }
                                 }
-                                td."n soft" { (member.priority) }
+                                td."n soft" { @if member.priority > 0 { (member.priority) } }
                                 td."n up soft" { (time::took(Duration::from_secs(member.seconds))) }
                             }
                         }

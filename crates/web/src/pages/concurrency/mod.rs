@@ -51,6 +51,20 @@ pub(super) async fn all(
     Ok(visit.admin().list_concurrency_limits(request).await?.into_inner().limits)
 }
 
+/// The limits on the activities of a queue, with their usage. For a queue without any, no shard is read.
+pub(super) async fn of_queue(
+    visit: &Visit,
+    namespace: &str,
+    queue: &str,
+) -> Result<Vec<ConcurrencyLimit>, Status> {
+    let is_own =
+        |limit: &ConcurrencyLimit| limit.scope.as_ref().is_some_and(|s| s.task_queue == queue);
+    if !all(visit, namespace, false).await?.iter().any(is_own) {
+        return Ok(Vec::new());
+    }
+    Ok(all(visit, namespace, true).await?.into_iter().filter(is_own).collect())
+}
+
 /// The number in a path's segment.
 fn number_in(segment: &str) -> Result<u64, Status> {
     let number = segment.parse().ok().filter(|number| *number > 0);
