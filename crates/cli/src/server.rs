@@ -72,7 +72,7 @@ pub(crate) fn run(args: &ServerArgs) -> Result<(), CommandError> {
     init_process(&config)?;
     for IgnoredSetting { name, reason, matters } in ignored {
         if matters {
-            warn!(name, reason, "a key of Temporal's dynamic configuration has no effect");
+            warn!(name, reason, "a value of Temporal's dynamic configuration has no effect");
         } else {
             info!(name, reason, "a setting of Temporal is ignored");
         }

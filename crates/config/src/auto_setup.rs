@@ -6,7 +6,12 @@ use std::{collections::BTreeMap, path::Path};
 
 use serde_json::Value;
 
-use crate::{Config, Error, SearchAttribute, TranslatedSettings, dynamic::INTERNAL_KEY, yaml};
+use crate::{
+    Config, Error, SearchAttribute, TranslatedSettings,
+    conflicts::{RETENTION_MIN, SHORT_RETENTION},
+    dynamic::{INTERNAL_KEY, has_setting},
+    yaml,
+};
 
 const NAMESPACE: &str = "DEFAULT_NAMESPACE";
 const RETENTION: &str = "DEFAULT_NAMESPACE_RETENTION";
@@ -91,7 +96,7 @@ impl AutoSetup {
         let environment = environment.into_iter().collect();
         let mut all = Translation { environment, origins: BTreeMap::new(), ignored: Vec::new() };
         all.ignore_variables();
-        all.read_namespace(file.is_some_and(names_namespaces));
+        all.read_namespace(file.is_some_and(names_namespaces))?;
         all.read_dynamic_file(home)?;
         let mut config = Config::load(file, all.environment.clone()).map_err(|e| all.explain(e))?;
         all.check_protection(&config)?;
@@ -164,7 +169,12 @@ impl Translation {
         }
     }
 
-    fn read_namespace(&mut self, is_in_file: bool) {
+    fn read_namespace(&mut self, is_in_file: bool) -> Result<(), Error> {
+        const NAMES: &str = "EVERSPAN_NAMESPACES_CREATE";
+        const OWN_RETENTION: &str = "EVERSPAN_NAMESPACES_RETENTION";
+        let refuse = |variable: &str, message: String| {
+            Err(Error::InEnvironment { variable: variable.into(), message })
+        };
         let wanted = if self.get(SKIP_NAMESPACE).as_deref() == Some("true") {
             Some((SKIP_NAMESPACE, String::new()))
         } else {
@@ -175,14 +185,27 @@ impl Translation {
             Some((origin, _)) if is_in_file => {
                 self.ignore(origin, "the configuration file sets namespaces.create", false);
             }
-            Some((origin, names)) => self.set(origin, "EVERSPAN_NAMESPACES_CREATE", names),
+            Some((origin, name)) if name.contains(',') && !self.environment.contains_key(NAMES) => {
+                return refuse(
+                    origin,
+                    format!("it takes one name without a comma; {NAMES} takes several"),
+                );
+            }
+            Some((origin, name)) => self.set(origin, NAMES, name),
             None => {}
         }
         if let Some(text) = self.get(RETENTION) {
             // Older images take a number of days.
             let unit = if text.bytes().all(|c| c.is_ascii_digit()) { "d" } else { "" };
-            self.set(RETENTION, "EVERSPAN_NAMESPACES_RETENTION", text + unit);
+            let text = text + unit;
+            let is_short =
+                everspan_types::duration::parse(&text).is_ok_and(|time| time < RETENTION_MIN);
+            if is_short && !self.environment.contains_key(OWN_RETENTION) {
+                return refuse(RETENTION, SHORT_RETENTION.into());
+            }
+            self.set(RETENTION, OWN_RETENTION, text);
         }
+        Ok(())
     }
 
     fn read_dynamic_file(&mut self, home: &Path) -> Result<(), Error> {
@@ -208,6 +231,10 @@ impl Translation {
         for (key, values) in yaml::entries(&text).map_err(|e| unreadable(e.to_string()))? {
             match values {
                 Ok(values) => given.extend(self.general_value(&key, &values).map(|v| (key, v))),
+                // The server would run with another limit than the operator has set.
+                Err(error) if has_setting(&key) => {
+                    return Err(unreadable(format!("{key}: {error}")));
+                }
                 Err(error) => self.ignore(&key, &error.to_string(), true),
             }
         }
@@ -238,7 +265,11 @@ impl Translation {
             other => other.is_null(),
         };
         if !values.iter().all(|one| is_general(&one)) {
-            self.ignore(key, "its values with constraints apply nowhere", true);
+            self.ignore(
+                key,
+                "it has constraints; only the key's value without constraints counts",
+                true,
+            );
         }
         values.iter().find(is_general).map(|one| one["value"].clone())
     }

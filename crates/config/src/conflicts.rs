@@ -8,7 +8,8 @@ use super::{Cluster, Config};
 pub const MEMORY_BYTES_MIN: usize = 128 << 20;
 
 /// Shortest retention that a namespace may have.
-const RETENTION_MIN: std::time::Duration = std::time::Duration::from_secs(3600);
+pub(crate) const RETENTION_MIN: std::time::Duration = std::time::Duration::from_secs(3600);
+pub(crate) const SHORT_RETENTION: &str = "the shortest retention is 1h";
 
 impl Cluster {
     fn conflict(&self) -> Option<(&'static str, String)> {
@@ -92,7 +93,7 @@ impl Config {
         })
         .or_else(|| {
             (self.namespaces.retention.get() < RETENTION_MIN)
-                .then(|| ("namespaces.retention", "the shortest retention is 1h".into()))
+                .then(|| ("namespaces.retention", SHORT_RETENTION.into()))
         })
         .or_else(|| self.security_conflict())
         .or_else(|| self.store_conflict())

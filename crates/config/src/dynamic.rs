@@ -217,6 +217,13 @@ const REPLACED: &str = "worker deployments replace this form of versioning";
 /// Why a key in [`INTERNAL`] has no effect.
 pub(crate) const INTERNAL_KEY: &str = "it concerns internals of the Temporal server";
 
+/// True if a key becomes a setting of this server.
+pub(crate) fn has_setting(key: &str) -> bool {
+    let named = NUMBERS.iter().chain(TIMES).map(|(name, _)| *name);
+    let mut all = named.chain(ALLOWED_ADDRESSES).chain(CALLBACK_URL).chain([MAX_UPDATES_SHARE]);
+    all.any(|name| name.eq_ignore_ascii_case(key))
+}
+
 /// A dynamic setting that would matter on the Temporal server, and has no effect here.
 #[derive(Debug)]
 pub struct UnusedKey {
