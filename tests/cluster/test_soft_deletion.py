@@ -244,7 +244,10 @@ async def test_beside_an_older_node(tmp_path: pathlib.Path, environment: dict[st
         assert not capabilities.standalone_nexus_operation_batch_operations
         job = {"job_id": "j", "reason": "r", "visibility_query": "Service = 's'"}
         refusal = api.refusal("StartBatchOperation", delete_nexus_operations_operation={}, **job)
-        assert "not supported" in refusal
+        assert "not supported" in refusal and "until all nodes" in refusal
+        job["visibility_query"] = "TemporalFairnessKey IS NULL"
+        refusal = api.refusal("StartBatchOperation", termination_operation={}, **job)
+        assert "TemporalFairnessKey" in refusal and "until all nodes" in refusal
         for name in IDS:
             api.start(name, propagated_nexus_serialization_context={"service": "s"})
             events = api.poll("Workflow", name).history.events

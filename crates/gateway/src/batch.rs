@@ -55,7 +55,7 @@ fn type_name(kind: ExecutionType) -> &'static str {
 pub(crate) fn check(r: &StartBatchOperationRequest, is_supported: bool) -> Result<()> {
     if let Some(operation) = r.operation.as_ref().filter(|_| !is_supported) {
         return invalid(format!(
-            "The operation type {} is not supported for this namespace",
+            "The operation type {} is not supported for this namespace until all nodes run this release",
             name(operation)
         ));
     }

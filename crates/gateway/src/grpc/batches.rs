@@ -2,7 +2,7 @@
 
 use std::cmp::Reverse;
 
-use everspan_execution::standalone::StandaloneKind;
+use everspan_execution::{standalone::StandaloneKind, state::priority};
 use everspan_meta::{BatchJob, BatchName, BatchOrder, BatchState, Namespace};
 use everspan_proto::{
     batch::BatchOperationInfo,
@@ -10,7 +10,10 @@ use everspan_proto::{
     workflowservice::{self as api, start_batch_operation_request::Operation},
 };
 use everspan_rpcs::batch;
-use everspan_types::{Error, Result, Time, wire::OPERATION_BATCHES};
+use everspan_types::{
+    Error, Result, Time,
+    wire::{OPERATION_BATCHES, PRINCIPALS},
+};
 use everspan_visibility::Query;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
@@ -134,6 +137,15 @@ impl Frontend {
             // Parse the client's filter first, so that error positions are right. Then parse the filter that is
             // used.
             let query = check_batch_query(self, &namespace, &r.visibility_query, kind)?;
+            // An older node would fail the job.
+            let is_known = self.peers().is_alone() || self.peers().protocol() >= PRINCIPALS;
+            let is_unknown = |name: &&str| !is_known && priority::ATTRIBUTES.contains(name);
+            if let Some(name) = query.names().into_iter().find(is_unknown) {
+                return Err(Error::invalid(format!(
+                    "invalid visibility query: {name} is not supported in batch operations until all nodes run \
+                     this release"
+                )));
+            }
             // The job may run much later, and on a node that does not know NOW().
             if let Some(absolute) = query.absolute_text(&r.visibility_query) {
                 r.visibility_query = absolute;
