@@ -86,7 +86,7 @@ async def test_now_is_the_servers_time_of_the_first_page(own: harness.Process, n
         namespace="default",
         job_id=name,
         reason="too old",
-        visibility_query=f"TaskQueue = '{name}' AND StartTime < NOW() - '1h'",
+        visibility_query=f"TaskQueue = '{name}' AND StartTime < ((NOW()) - '1h')",
         termination_operation=BatchOperationTermination(),
     )
     await client.workflow_service.start_batch_operation(batch)
@@ -106,6 +106,8 @@ async def test_now_is_the_servers_time_of_the_first_page(own: harness.Process, n
     assert (await client.count_workflows(recent)).count == 0
     with pytest.raises(RPCError, match="quoted duration with a unit"):
         await client.count_workflows("StartTime < NOW() - 3600")
+    with pytest.raises(RPCError, match="at most 292 years"):
+        await client.count_workflows("StartTime < NOW() - '999999d'")
 
 
 async def test_schedules_and_activities_have_now(own: harness.Process, name: str) -> None:

@@ -154,7 +154,7 @@ def test_a_call_is_traced_through_shard_and_log(
     assert any("a call was refused" in line for line in refused), own.tail()
 
 
-NAMED = {"OTEL_RESOURCE_ATTRIBUTES": "service.name=shop, team=a%2Cb%20%C3%BC"}
+NAMED = {"OTEL_RESOURCE_ATTRIBUTES": "service.name=shop, team=a%2Cb%20%C3%BC,service.version=9"}
 
 
 @pytest.mark.parametrize(
@@ -180,6 +180,7 @@ def test_the_standard_variables_apply(
     own.stop()
     assert (received.resource.get("service.name"), received.resource.get("team")) == (service, team)
     assert bool(received.spans) == bool(service)
+    assert (received.resource.get("service.version") == "9") == bool(team)
 
 
 def test_some_of_the_other_calls_are_traced(

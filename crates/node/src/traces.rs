@@ -78,12 +78,10 @@ pub(crate) fn start(config: &Config) -> Result<Option<SdkTracer>, String> {
     // Later values replace earlier ones.
     let resource = Resource::builder()
         .with_service_name(SERVICE)
+        .with_attribute(KeyValue::new("service.version", env!("CARGO_PKG_VERSION")))
         .with_attributes(attributes(&variable("OTEL_RESOURCE_ATTRIBUTES").unwrap_or_default()))
         .with_attributes(variable("OTEL_SERVICE_NAME").map(|n| KeyValue::new("service.name", n)))
-        .with_attributes([
-            KeyValue::new("service.version", env!("CARGO_PKG_VERSION")),
-            KeyValue::new("everspan.node", node),
-        ]);
+        .with_attribute(KeyValue::new("everspan.node", node));
     let provider = SdkTracerProvider::builder()
         .with_batch_exporter(exporter)
         .with_resource(resource.build())

@@ -31,7 +31,7 @@ impl ResolvedTimes {
             let text = text.as_deref().filter(|text| text.parse::<i64>().is_err());
             let Some(offset) = text.and_then(time::duration) else {
                 return Err("NOW() takes a quoted duration with a unit, as in NOW() - '1h30m' \
-                            or NOW() - '7d'"
+                            or NOW() - '7d', of at most 292 years"
                     .into());
             };
             nanos += i128::from(*sign) * i128::from(offset);

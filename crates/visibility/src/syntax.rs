@@ -274,6 +274,26 @@ impl Parser<'_> {
         Ok(())
     }
 
+    fn parentheses_or_tuple(&mut self) -> ParseResult {
+        let start = self.lexer.token_start;
+        let mut ast = self.parenthesised(|mut all| {
+            let height = all.iter().map(|a| a.height).max().unwrap_or(0);
+            match (all.pop(), all.is_empty()) {
+                (Some(one), true) if matches!(one.node, AstNode::Now(_)) => Ok(one),
+                (Some(one), true) => checked(AstNode::Paren(Box::new(one)), height + 1),
+                (last, _) => {
+                    all.extend(last);
+                    checked(AstNode::Tuple(all), height + 2)
+                }
+            }
+        })?;
+        // The time replaces the parentheses too, because a plain value may have none.
+        if let AstNode::Now(time) = &mut ast.node {
+            time.bytes = start..self.lexer.previous_end;
+        }
+        Ok(ast)
+    }
+
     fn primary(&mut self) -> ParseResult {
         let literal = match self.token.kind {
             TokenKind::Text => Some(Literal::Text),
@@ -289,16 +309,7 @@ impl Parser<'_> {
             return Ok(leaf(AstNode::Value(literal, self.advance().text)));
         }
         match self.token.kind {
-            TokenKind::Symbol("(") => self.parenthesised(|mut all| {
-                let height = all.iter().map(|a| a.height).max().unwrap_or(0);
-                match (all.pop(), all.is_empty()) {
-                    (Some(one), true) => checked(AstNode::Paren(Box::new(one)), height + 1),
-                    (last, _) => {
-                        all.extend(last);
-                        checked(AstNode::Tuple(all), height + 2)
-                    }
-                }
-            }),
+            TokenKind::Symbol("(") => self.parentheses_or_tuple(),
             TokenKind::Symbol("+") => self.unary("+"),
             TokenKind::Symbol("-") => self.unary("-"),
             TokenKind::Symbol("~") => self.unary("~"),
