@@ -17,6 +17,7 @@ from typing import Any
 
 import pytest
 from google.protobuf.duration_pb2 import Duration
+from guarded import ADMIN_KEY
 from restorable import QUEUE, WORKFLOWS, Caller, Chatter, Listener, Order, Sleeper, stalls
 from temporalio.api import batch, common, enums, nexus, operatorservice, taskqueue, workflowservice
 from temporalio.client import (
@@ -28,17 +29,23 @@ from temporalio.client import (
     WorkflowExecutionStatus,
     WorkflowUpdateStage,
 )
-from temporalio.common import SearchAttributeKey, SearchAttributePair, TypedSearchAttributes
+from temporalio.common import (
+    Priority,
+    SearchAttributeKey,
+    SearchAttributePair,
+    TypedSearchAttributes,
+)
 from temporalio.service import RPCError
 from temporalio.worker import UnsandboxedWorkflowRunner, Worker
 
 from concurrency_limits import Limits
 from harness import Process, binary, process
+from newer_api import Api
 
 pytestmark = pytest.mark.everspan
 
 api = workflowservice.v1
-KEY = "the-key-of-the-administrator-of-these-tests"
+KEY = ADMIN_KEY
 SHOP = SearchAttributeKey.for_keyword("Shop")
 RUNNING = "ExecutionStatus = 'Running'"
 
@@ -399,6 +406,32 @@ async def test_concurrency_limits_come_back_with_their_lines(site: Site) -> None
     assert config.queue_rate_limit.rate_limit.requests_per_second == 7
 
 
+async def test_holders_come_back_before_their_waiters(site: Site) -> None:
+    client = await site.namespace("mutex")
+    original, restored = (Limits(site.server.http, n, KEY) for n in ("mutex", "mutex-restored"))
+    original.set(1, by_fairness_key=True)
+    keys, names = "abc", ["holder", "first", "second", "third"]
+
+    async def start(key: str, name: str) -> Any:
+        options = {"task_queue": QUEUE, "priority": Priority(fairness_key=key)}
+        return await client.start_workflow(Listener.run, [], id=f"{key}-{name}", **options)
+
+    async with worker(client):
+        for key in keys:
+            await (await start(key, names[0])).query("__stack_trace")
+    for key in keys:
+        for name in names[1:]:
+            await start(key, name)
+
+    await site.restore(await site.backup(), "mutex")
+
+    for key in keys:
+        gate = restored.await_gate(1, 3, key, by_fairness_key=True)
+        line = [member["workflowId"] for member in gate["holders"] + gate["waiters"]]
+        assert line == [f"{key}-{name}" for name in names]
+    assert [(one["places"], one.get("reason", "")) for one in restored.all()] == [(1, "")]
+
+
 async def test_what_stays_behind_is_named(site: Site) -> None:
     client = await site.namespace("linked")
     target = nexus.v1.EndpointTarget.Worker(namespace="linked", task_queue="nobody")
@@ -530,3 +563,29 @@ async def test_a_closed_run_remembers_the_request_that_started_it(site: Site) ->
     await client.workflow_service.start_workflow_execution(request)
     copy = await site.client(request.namespace)
     assert (await count(copy), await count(copy, RUNNING)) == (1, 0)
+
+
+async def test_a_soft_deleted_namespace_comes_back_with_its_priorities(site: Site) -> None:
+    await site.namespace("regretted")
+    old = Api(site.server.address, "regretted", KEY)
+    for _ in range(2):
+        old.start("closed", priority={"priority_key": 2, "fairness_key": "gold"})
+        old.respond(old.poll("Workflow", "closed"), complete_workflow_execution={})
+    old.start("open", priority={"fairness_key": "gold"})
+
+    def transitions(of: Api) -> list[int]:
+        runs = of.call("ListWorkflowExecutions", query="TemporalPriorityKey = 2").executions
+        return [run.state_transition_count for run in runs]
+
+    before = transitions(old)
+    assert len(before) == 2 and all(before)
+    old.call("SoftDeleteNamespace")
+    assert "SoftDeleted" in old.refusal("ListWorkflowExecutions")
+    backup = await site.backup()
+    old.call("DeleteNamespace")
+    report = await site.restore(backup, "regretted")
+    assert (report["open_workflows"], report["closed_runs"]) == (1, 2)
+    new = Api(site.server.address, "regretted-restored", KEY)
+    assert new.call("CountWorkflowExecutions", query="TemporalFairnessKey = 'gold'").count == 3
+    assert transitions(new) == before
+    assert new.poll("Workflow", "open").task_token

@@ -26,7 +26,7 @@ impl State {
     }
 
     /// Makes the attributes match the priority.
-    pub(crate) fn index_priority(&mut self) {
+    pub fn index_priority(&mut self) {
         let (priority_key, fairness_key) = self.priority_keys();
         let values = [
             (PRIORITY_KEY, "Int", priority_key.map(|key| key.to_string())),

@@ -226,8 +226,14 @@ impl Frontend {
     }
 
     fn open_namespace(&self, name: &str, begins_work: bool) -> Result<Arc<Namespace>> {
-        let namespace = self.inner.meta.snapshot().namespace(name)?;
-        namespace.check(begins_work)?;
+        let snapshot = self.inner.meta.snapshot();
+        let namespace = snapshot.namespace(name)?;
+        match namespace.check(begins_work) {
+            // A frozen restore exists to be read, and takes no `RestoreNamespace`.
+            Err(Error::NamespaceSoftDeleted(_))
+                if !begins_work && snapshot.role == everspan_meta::ClusterRole::Frozen => {}
+            checked => checked?,
+        }
         self.charge(&namespace)?;
         Ok(namespace)
     }

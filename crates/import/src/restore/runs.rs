@@ -98,7 +98,8 @@ impl Copying<'_> {
         Ok((on_target, !on_target.is_here || on_target.stage() == ImportStage::Arriving))
     }
 
-    /// The latest run of a workflow ID comes with its description: only that has the ID of the request that started it.
+    /// Only a run's description has its number of transitions, and the ID of the request that started it. The caller
+    /// passes it if it has it.
     async fn copy_closed(
         &self,
         run: &WorkflowExecution,
@@ -112,11 +113,13 @@ impl Copying<'_> {
                 self.to.order(&copy, ImportOrder::Discard).await?;
             }
             copied?;
-            if let Some(description) = description {
-                let description = description.encode_to_vec().into();
-                let step = ImportDescription { description, parent_run_id: String::new() };
-                self.to.import(&copy, ImportStep::Description(step)).await?;
-            }
+            let description = match description {
+                Some(description) => description,
+                None => self.from.describe(&run.workflow_id, &run.run_id).await?,
+            };
+            let description = description.encode_to_vec().into();
+            let step = ImportDescription { description, parent_run_id: String::new() };
+            self.to.import(&copy, ImportStep::Description(step)).await?;
             self.to.order(&copy, ImportOrder::Keep).await?;
         }
         self.record(|report| report.closed_runs += 1);

@@ -140,6 +140,10 @@ impl Run {
             }
             ImportStep::Keep => {
                 self.state.keep_import(now)?;
+                // No change follows that would do it.
+                if shard.indexes_priority() {
+                    self.state.index_priority();
+                }
                 shard.mark_pending(&self.state, &mut out.batch);
             }
             ImportStep::Begin => self.begin_import(shard, now, out)?,
