@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import json
 import shutil
 import signal
 
@@ -153,3 +154,24 @@ async def test_a_removed_key_brings_new_bases(sites: Sites) -> None:
 
     nodes.until(lambda: not verify(), verify)
     await_state(east, "working")
+
+    # The list begins with the first moment that restores.
+    source = ("--from", sites.store, "--key-file", keys)
+    done = run_everspan("backup", "list", "--json", *source)
+    assert done.returncode == 0, done.stderr
+    listing = json.loads(done.stdout)
+    [refused], first = listing["refused"], listing["ranges"][0]["first"]
+    assert refused["first"] == 1 and before < refused["last"] < first
+    assert f"encrypted with key {old.split()[-1]}" in refused["reason"]
+    for moment, code in ((refused["last"], 1), (first, 0)):
+        done = run_everspan("cluster", "restore", "--check", "--at", str(moment), *source)
+        assert done.returncode == code, done.stderr
+    text = run_everspan("backup", "list", *source).stdout
+    assert f"moments 1-{refused['last']} do not restore" in text
+    keys.with_name("old").write_text(old)
+    done = run_everspan("backup", "list", *source[:-1], keys.with_name("old"))
+    assert done.returncode == 1 and "the newest moments do not restore" in done.stderr
+
+    # Without the key of the newest manifest, the status names the ways on.
+    keys.write_text(run_everspan("backup", "new-key").stdout)
+    east.await_status(lambda status: "set a new prefix" in json.dumps(status))

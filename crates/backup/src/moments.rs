@@ -14,5 +14,5 @@ mod whole;
 pub use error::{Fault, MomentError};
 pub use rows::ShardRows;
 pub use search::FoundManifest;
-pub use survey::{GAP_MIN, Stretch, TimelineSurvey};
+pub use survey::{GAP_MIN, RefusedRange, Stretch, TimelineSurvey};
 pub use timeline::Timeline;

@@ -65,13 +65,25 @@ pub(super) enum RoundError {
 
 impl From<StoreError> for RoundError {
     fn from(error: StoreError) -> Self {
-        Self::Store(error.to_string())
+        Self::Store(match error {
+            // Another cluster may have written that manifest, so this one cannot go on after it.
+            StoreError::Invalid(reason) if reason.contains(everspan_timeline::names::MANIFESTS) => {
+                format!(
+                    "{reason}. The backup goes on once its newest manifest is readable. If a key is lost, \
+                     set a new prefix in backup.to"
+                )
+            }
+            other => other.to_string(),
+        })
     }
 }
 
 impl From<MomentError> for RoundError {
     fn from(error: MomentError) -> Self {
-        Self::Store(error.to_string())
+        match error {
+            MomentError::Store(error) => error.into(),
+            other => Self::Store(other.to_string()),
+        }
     }
 }
 

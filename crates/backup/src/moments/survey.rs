@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use everspan_objects::StoreError;
 use everspan_timeline::{Manifest, Writer, names};
 use everspan_types::Time;
 use futures::{StreamExt, TryStreamExt, stream};
@@ -27,13 +28,80 @@ pub struct Stretch {
     pub are_moments: bool,
 }
 
+/// Manifests that the reader refuses for one reason, mostly that it lacks their key.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RefusedRange {
+    pub first: u64,
+    pub last: u64,
+    /// The last manifest that needs one of these for a restore. It is `last` if no later one does.
+    pub needed_until: u64,
+    /// The error of the first.
+    pub reason: String,
+}
+
+impl RefusedRange {
+    /// The reason without the name of its object.
+    fn cause(&self) -> String {
+        self.reason.replace(&names::manifest(self.first), "")
+    }
+}
+
+/// What a read of a manifest has found.
+enum Sample {
+    Read(Box<Manifest>),
+    Refused(RefusedRange),
+}
+
+impl Sample {
+    fn number(&self) -> u64 {
+        match self {
+            Self::Read(manifest) => manifest.number,
+            Self::Refused(range) => range.first,
+        }
+    }
+
+    /// True if the manifests between the two need not be read.
+    fn is_like(&self, later: &Self) -> bool {
+        match (self, later) {
+            (Self::Read(first), Self::Read(last)) => is_uniform(first, last),
+            (Self::Refused(first), Self::Refused(last)) => first.cause() == last.cause(),
+            _ => false,
+        }
+    }
+}
+
 /// What a timeline holds.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct TimelineSurvey {
-    /// Oldest first.
+    /// Oldest first. They leave out the manifests that need a refused one.
     pub stretches: Vec<Stretch>,
     /// All missing manifests, and the damaged ones among those that the survey read.
     pub unreadable: Vec<Fault>,
+    /// Oldest first.
+    pub refused: Vec<RefusedRange>,
+}
+
+impl TimelineSurvey {
+    /// True if a refused range begins after the number `after` and before `before`.
+    #[must_use]
+    pub fn has_refused_between(&self, after: u64, before: u64) -> bool {
+        self.refused.iter().any(|range| after < range.first && range.first < before)
+    }
+
+    fn add_stretch(&mut self, next: Stretch) {
+        let end = self.stretches.last().map_or(0, |last| last.last);
+        let is_interrupted = self.has_refused_between(end, next.first);
+        match self.stretches.last_mut() {
+            Some(last)
+                if !is_interrupted
+                    && (last.epoch, last.are_moments) == (next.epoch, next.are_moments)
+                    && next.from.since(last.to) <= GAP_MIN =>
+            {
+                (last.last, last.to, last.writer) = (next.last, next.to, next.writer);
+            }
+            _ => self.stretches.push(next),
+        }
+    }
 }
 
 /// What the survey keeps of a manifest.
@@ -69,46 +137,96 @@ impl Timeline {
     /// Surveys the manifests that expiry keeps. It reads no segments or bases.
     ///
     /// # Errors
-    /// [`MomentError::Empty`], [`MomentError::Store`].
+    /// [`MomentError::Empty`]; [`MomentError::Store`], also if the reader refuses manifests and reads none.
     pub async fn survey(&self) -> Result<TimelineSurvey, MomentError> {
         let (oldest, newest) = self.kept_range().await?;
         let groups = (oldest / names::GROUP..=newest / names::GROUP).map(|at| at * names::GROUP);
         let group =
             |at: u64| self.survey_group(at.max(oldest), (at + names::GROUP - 1).min(newest));
         let mut groups = stream::iter(groups).map(group).buffered(REQUESTS_MAX);
-        let mut survey = TimelineSurvey { stretches: Vec::new(), unreadable: Vec::new() };
+        let mut survey = TimelineSurvey::default();
         while let Some(group) = groups.try_next().await? {
             survey.unreadable.extend(group.unreadable);
-            for next in group.stretches {
-                join(&mut survey.stretches, next);
+            survey.refused.extend(group.refused);
+            group.stretches.into_iter().for_each(|next| survey.add_stretch(next));
+        }
+        let TimelineSurvey { stretches, refused, .. } = &mut survey;
+        refused.dedup_by(|next, range| {
+            let is_between = |s: &Stretch| (range.last..next.first).contains(&s.first);
+            let is_same = range.cause() == next.cause() && !stretches.iter().any(is_between);
+            if is_same {
+                (range.last, range.needed_until) = (next.last, next.last);
             }
+            is_same
+        });
+        if let Some(range) = refused.last().filter(|_| stretches.is_empty()) {
+            return Err(MomentError::Store(StoreError::Invalid(range.reason.clone())));
+        }
+        let mut high = newest;
+        for range in refused.iter_mut().rev() {
+            self.remove_dependents(range, high, stretches).await?;
+            high = range.first.saturating_sub(1);
         }
         Ok(survey)
+    }
+
+    /// Removes the manifests up to `high` that are readable, but whose bases began within `range` or before it.
+    async fn remove_dependents(
+        &self,
+        range: &mut RefusedRange,
+        high: u64,
+        stretches: &mut Vec<Stretch>,
+    ) -> Result<(), MomentError> {
+        let end = range.last;
+        // A refused manifest that the survey has skipped must not fail it.
+        let found = match self.last_where(end + 1, high, |m| m.first_needed() <= end).await {
+            Err(MomentError::Store(StoreError::Invalid(_))) => None,
+            other => other?.0,
+        };
+        let Some(Manifest { number, .. }) = found else { return Ok(()) };
+        range.needed_until = number;
+        stretches.retain(|stretch| stretch.first <= end || stretch.last > number);
+        let cut = stretches.iter_mut().find(|s| (end + 1..=number).contains(&s.first));
+        let Some(cut) = cut else { return Ok(()) };
+        // The manifests that wait for the new bases are no moments, and the samples may have missed them.
+        let mut low = number + 1;
+        if cut.are_moments {
+            let (waiting, _) = self.last_where(low, cut.last, |m| !m.is_moment()).await?;
+            low = waiting.map_or(low, |waiting| waiting.number + 1);
+        }
+        if let Some(next) = self.first_readable(low, cut.last, &mut Vec::new()).await? {
+            (cut.first, cut.from) = (next.number, next.taken_at);
+        }
+        Ok(())
     }
 
     async fn survey_group(&self, low: u64, high: u64) -> Result<TimelineSurvey, MomentError> {
         let mut numbers = self.numbers(&names::group(names::MANIFESTS, low)).await?;
         numbers.retain(|number| (low..=high).contains(number));
-        let (mut stretches, mut unreadable) = (Vec::new(), Vec::new());
+        let mut survey = TimelineSurvey::default();
         let mut expected = low;
         for number in numbers.iter().copied().chain([high + 1]) {
             if number > expected {
                 let missing = Fault::missing(names::manifest(number - 1));
-                unreadable.push(Fault { more: number - expected - 1, ..missing });
+                survey.unreadable.push(Fault { more: number - expected - 1, ..missing });
             }
             expected = number + 1;
         }
-        // `done` is the last manifest in `stretches`. `ahead` holds later ones, the next at its end.
-        let (mut done, mut ahead): (Option<Manifest>, Vec<Manifest>) = (None, Vec::new());
+        // `done` is the last manifest in `survey`. `ahead` holds later ones, the next at its end.
+        let (mut done, mut ahead): (Option<Sample>, Vec<Sample>) = (None, Vec::new());
         loop {
             let from =
-                done.as_ref().map_or(0, |done| numbers.partition_point(|n| *n <= done.number));
-            let to =
-                ahead.last().map_or(numbers.len(), |m| numbers.partition_point(|n| *n < m.number));
-            let is_known = done.as_ref().zip(ahead.last()).is_some_and(|(a, b)| is_uniform(a, b));
+                done.as_ref().map_or(0, |done| numbers.partition_point(|n| *n <= done.number()));
+            let to = ahead
+                .last()
+                .map_or(numbers.len(), |m| numbers.partition_point(|n| *n < m.number()));
+            let is_known = done.as_ref().zip(ahead.last()).is_some_and(|(a, b)| a.is_like(b));
             if from == to || is_known {
                 let Some(next) = ahead.pop() else { break };
-                join(&mut stretches, stretch_of(&next));
+                match &next {
+                    Sample::Read(manifest) => survey.add_stretch(stretch_of(manifest)),
+                    Sample::Refused(range) => survey.refused.push(range.clone()),
+                }
                 done = Some(next);
                 continue;
             }
@@ -118,27 +236,20 @@ impl Timeline {
                 _ => usize::midpoint(from, to),
             };
             match self.manifest(numbers[at]).await {
-                Ok(manifest) => ahead.push(manifest),
+                Ok(manifest) => ahead.push(Sample::Read(Box::new(manifest))),
+                Err(MomentError::Store(StoreError::Invalid(reason))) => {
+                    let first = numbers[at];
+                    let range = RefusedRange { first, last: first, needed_until: first, reason };
+                    ahead.push(Sample::Refused(range));
+                }
                 Err(MomentError::Fault(fault)) => {
-                    unreadable.push(fault);
+                    survey.unreadable.push(fault);
                     numbers.remove(at);
                 }
                 Err(error) => return Err(error),
             }
         }
-        unreadable.sort_by_key(Fault::number);
-        Ok(TimelineSurvey { stretches, unreadable })
-    }
-}
-
-fn join(stretches: &mut Vec<Stretch>, next: Stretch) {
-    match stretches.last_mut() {
-        Some(last)
-            if (last.epoch, last.are_moments) == (next.epoch, next.are_moments)
-                && next.from.since(last.to) <= GAP_MIN =>
-        {
-            (last.last, last.to, last.writer) = (next.last, next.to, next.writer);
-        }
-        _ => stretches.push(next),
+        survey.unreadable.sort_by_key(Fault::number);
+        Ok(survey)
     }
 }

@@ -106,15 +106,15 @@ impl Timeline {
         decode_batch(&manifest.meta, &self.get(&manifest.meta).await?)
     }
 
-    /// The lowest number that expiry keeps whole; 0 if nothing has expired. A damaged record counts as none, because
-    /// each restore checks its objects anyway.
+    /// The lowest number that expiry keeps whole; 0 if nothing has expired. A record that is damaged, or whose key is
+    /// gone, counts as none, because each restore checks its objects anyway.
     ///
     /// # Errors
     /// [`MomentError::Store`].
     pub async fn kept_from(&self) -> Result<u64, MomentError> {
         match self.get(names::OLDEST).await {
             Ok(text) => Ok(String::from_utf8_lossy(&text).trim().parse().unwrap_or(0)),
-            Err(MomentError::Fault(_)) => Ok(0),
+            Err(MomentError::Fault(_) | MomentError::Store(StoreError::Invalid(_))) => Ok(0),
             Err(error) => Err(error),
         }
     }

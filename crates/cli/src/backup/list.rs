@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use everspan_backup::moments::{GAP_MIN, Stretch};
+use everspan_backup::moments::{GAP_MIN, RefusedRange, Stretch};
 use everspan_client::{
     output::{cells, table},
     terminal::escape,
@@ -37,6 +37,26 @@ struct BackupListing {
     ranges: Vec<ListedRange>,
     gaps: Vec<ListedGap>,
     unreadable: Vec<String>,
+    refused: Vec<ListedRefusal>,
+}
+
+/// Moments that do not restore with these keys and flags.
+#[derive(Serialize)]
+struct ListedRefusal {
+    first: u64,
+    last: u64,
+    reason: String,
+}
+
+impl ListedRefusal {
+    fn of(range: &RefusedRange) -> Self {
+        Self { first: range.first, last: range.needed_until, reason: range.reason.clone() }
+    }
+
+    fn warning(&self) -> String {
+        let Self { first, last, reason } = self;
+        format!("warning: moments {first}-{last} do not restore: {}\n", escape(reason))
+    }
 }
 
 /// Moments of one writer without a gap.
@@ -126,22 +146,25 @@ pub(super) async fn run(args: &ListArgs, is_json: bool) -> Result<(), String> {
         ranges: Vec::new(),
         gaps: Vec::new(),
         unreadable: survey.unreadable.iter().map(ToString::to_string).collect(),
+        refused: survey.refused.iter().map(ListedRefusal::of).collect(),
     };
     let mut rows = vec![cells(["MOMENTS", "FROM", "TO", "EPOCH", "WRITER"])];
-    let (mut last, mut has_manifests) = (None, false);
+    let (mut last, mut has_manifests): (Option<&Stretch>, _) = (None, false);
+    // The times of refused manifests are unknown, so they are no gap.
+    let is_known = |last: &Stretch, next: u64| !survey.has_refused_between(last.last, next);
     for stretch in &survey.stretches {
         if !stretch.are_moments {
             has_manifests = true;
             continue;
         }
-        if let Some(last) = last {
-            listing.add_gap(&mut rows, last, Some(stretch.from), has_manifests);
+        if let Some(last) = last.filter(|last| is_known(last, stretch.first)) {
+            listing.add_gap(&mut rows, last.to, Some(stretch.from), has_manifests);
         }
         listing.add_range(&mut rows, stretch);
-        (last, has_manifests) = (Some(stretch.to), false);
+        (last, has_manifests) = (Some(stretch), false);
     }
-    if let Some(last) = last {
-        listing.add_gap(&mut rows, last, None, has_manifests);
+    if let Some(last) = last.filter(|last| is_known(last, u64::MAX)) {
+        listing.add_gap(&mut rows, last.to, None, has_manifests);
     }
     super::show(is_json, &listing, || {
         let how = match encrypted {
@@ -159,12 +182,18 @@ pub(super) async fn run(args: &ListArgs, is_json: bool) -> Result<(), String> {
                     rough(age)
                 )
             }
-            None => "It has no moment yet.\n".into(),
+            None if listing.refused.is_empty() => "It has no moment yet.\n".into(),
+            None => "It has no moment that restores.\n".into(),
         };
         let faults: String =
             listing.unreadable.iter().map(|f| format!("warning: {}\n", escape(f))).collect();
-        format!("{}: {how}\n{body}{faults}", listing.from)
+        let refusals: String = listing.refused.iter().map(ListedRefusal::warning).collect();
+        format!("{}: {how}\n{body}{refusals}{faults}", listing.from)
     });
+    // Earlier moments never expire without their key, so they must not fail the command for ever.
+    if survey.has_refused_between(newest.map_or(0, |newest| newest.last), u64::MAX) {
+        return Err("the newest moments do not restore".into());
+    }
     match listing.unreadable.is_empty() {
         true => Ok(()),
         false => Err("the list is incomplete: some manifests cannot be read".into()),
