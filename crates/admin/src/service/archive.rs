@@ -93,7 +93,6 @@ pub(super) async fn set_retention(
         (request.extensions(), request.get_ref());
     let path = "/everspan.admin.v1.Admin/SetArchiveRetention";
     let set = |namespace: Arc<Namespace>| async move {
-        service.frontend.check_admin_of(extensions, &namespace.name)?;
         if *days > RETENTION_DAYS_MAX {
             let what = format!("the retention of an archive is at most {RETENTION_DAYS_MAX} days");
             return Err(Error::invalid(what));

@@ -5,9 +5,8 @@ use everspan_meta::{ArchivalRequest, ArchiveChange};
 use everspan_proto::{
     common::WorkflowExecution, namespace::NamespaceConfig, workflowservice as api,
 };
-use everspan_rpcs::CallerIdentity;
 use everspan_shard::RunName;
-use everspan_types::{Error, NamespaceId, Result, RunId, rpc::Needs};
+use everspan_types::{Error, NamespaceId, Result, RunId};
 use uuid::Uuid;
 
 use super::{CallContext, Frontend};
@@ -17,15 +16,6 @@ impl Frontend {
     #[must_use]
     pub fn archive_stores(&self) -> &ArchiveStores {
         &self.inner.archive_stores
-    }
-
-    /// Checks that the caller of an admin method may change a namespace's settings.
-    ///
-    /// # Errors
-    /// `PERMISSION_DENIED`.
-    pub fn check_admin_of(&self, extensions: &tonic::Extensions, namespace: &str) -> Result<()> {
-        let unknown = || Error::PermissionDenied("the caller is not known".into());
-        extensions.get::<CallerIdentity>().ok_or_else(unknown)?.check(Needs::Admin, Some(namespace))
     }
 
     /// Deletes a run. Its shard then has the archive erase it, also if only the archive still has it.

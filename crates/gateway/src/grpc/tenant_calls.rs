@@ -3,7 +3,9 @@
 use std::sync::Arc;
 
 use everspan_meta::Namespace;
-use everspan_proto::workflowservice::{DescribeTaskQueueRequest, UpdateTaskQueueConfigRequest};
+use everspan_proto::workflowservice::{
+    DescribeTaskQueueRequest, UpdateNamespaceRequest, UpdateTaskQueueConfigRequest,
+};
 use everspan_rpcs::CallerIdentity;
 use everspan_types::{
     Result,
@@ -40,10 +42,12 @@ impl Frontend {
         call: TenantCall<'_>,
         serve: impl FnOnce(Arc<Namespace>) -> F,
     ) -> Result<T, Status> {
-        self.serve_tenant_with(Self::namespace, call, serve).await
+        self.serve_tenant_with(Self::namespace, UpdateTaskQueueConfigRequest::RPC, call, serve)
+            .await
     }
 
-    /// Like [`Self::serve_tenant`], for settings that an operator must be able to change before a restore.
+    /// Like [`Self::serve_tenant`], for settings that an operator must be able to change before a restore. A change
+    /// needs the role `admin`.
     ///
     /// # Errors
     /// The same, except that a soft-deleted namespace passes.
@@ -52,21 +56,19 @@ impl Frontend {
         call: TenantCall<'_>,
         serve: impl FnOnce(Arc<Namespace>) -> F,
     ) -> Result<T, Status> {
-        self.serve_tenant_with(Self::namespace_even_if_soft_deleted, call, serve).await
+        let change = UpdateNamespaceRequest::RPC;
+        self.serve_tenant_with(Self::namespace_even_if_soft_deleted, change, call, serve).await
     }
 
     async fn serve_tenant_with<T, F: Future<Output = Result<T>>>(
         &self,
         look_up: fn(&Self, &str) -> Result<Arc<Namespace>>,
+        change: &'static Rpc,
         call: TenantCall<'_>,
         serve: impl FnOnce(Arc<Namespace>) -> F,
     ) -> Result<T, Status> {
         let TenantCall { extensions, path, is_change, namespace } = call;
-        let like = if is_change {
-            UpdateTaskQueueConfigRequest::RPC
-        } else {
-            DescribeTaskQueueRequest::RPC
-        };
+        let like = if is_change { change } else { DescribeTaskQueueRequest::RPC };
         let who = extensions.get::<CallerIdentity>();
         let who = who.ok_or_else(|| Status::permission_denied("the caller is not known"))?;
         let about = CallSubject { namespace: namespace.into(), ..CallSubject::default() };
