@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import re
+
 from playwright.sync_api import Locator, Page
 
 
@@ -18,4 +20,6 @@ def press(tab: Page, button: str) -> None:
 def choose(tab: Page, item: str) -> None:
     """Chooses in the menu at the head of the page."""
     tab.locator(".head .menu summary").last.click()
-    tab.locator(".head .menu").get_by_role("link", name=item).click()
+    # "Delete…" must not find "Soft-delete…".
+    name = re.compile(re.escape(item))
+    tab.locator(".head .menu").get_by_role("link", name=name).click()

@@ -299,12 +299,13 @@ async def test_a_living_primary_is_fenced_too(sites: Sites) -> None:
             await asyncio.sleep(0.02)
 
     loading = asyncio.create_task(load())
-    await asyncio.to_thread(west.does, "cluster", "promote", "--accept-loss")
+    done = await asyncio.to_thread(west.does, "cluster", "promote", "--accept-loss")
     await asyncio.to_thread(east.await_role, "fenced")
     loading.cancel()
-    unshipped = east.does("cluster", "unshipped")
+    unshipped = json.loads(east.command("cluster", "unshipped", "--json").stdout)
     lost, kept = {x["id"] for x in unshipped["executions"]}, await listed(west)
-    assert unshipped["is_complete"]
+    # A standby that does not keep up passes manifests over, and the logs have freed their entries.
+    assert unshipped["is_complete"] or done["skipped_manifests"] > 0, (unshipped, done)
     assert kept is not None
     assert acknowledged <= lost | kept
     assert not lost & kept

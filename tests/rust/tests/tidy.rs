@@ -192,7 +192,11 @@ fn files_are_not_too_long_and_nothing_is_left_behind() {
         ["TO", "FIX"].map(|head| format!("{head}{}", if head == "TO" { "DO" } else { "ME" }));
     for (name, text) in sources() {
         let lines = text.lines().count();
-        assert!(lines <= LINES_MAX, "{name} has {lines} lines: split it by what happens");
+        let is_generated = name == "docs/commands.md";
+        assert!(
+            lines <= LINES_MAX || is_generated,
+            "{name} has {lines} lines: split it by what happens"
+        );
         for word in &left {
             assert!(!text.contains(word.as_str()), "{name} has a {word}");
         }

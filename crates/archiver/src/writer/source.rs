@@ -24,7 +24,7 @@ static LARGE_BATCH: Semaphore = Semaphore::const_new(1);
 
 /// The shards, as the writer of one namespace sees them.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Source<'a> {
+pub(super) struct PendingSource<'a> {
     pub(super) shards: &'a Shards,
     pub(super) namespace: NamespaceId,
 }
@@ -73,7 +73,7 @@ pub(super) struct Marking {
     pub(super) left: Vec<(ShardId, Option<Bytes>)>,
 }
 
-impl Source<'_> {
+impl PendingSource<'_> {
     async fn request(self, shard: ShardId, call: ArchiveCall) -> Option<ArchiveAnswer> {
         let answer = self.shards.archive(shard, call).await;
         answer

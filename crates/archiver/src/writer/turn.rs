@@ -19,7 +19,7 @@ use uuid::Uuid;
 
 use super::{
     WriterContext, metrics,
-    source::{self, Marking, Source},
+    source::{self, Marking, PendingSource},
 };
 use crate::{
     policy::{day_of, first_kept_day},
@@ -94,7 +94,7 @@ impl SourcePlaces {
     /// Archives a batch of runs. Shards that have no more leave `from`.
     async fn add(
         &mut self,
-        source: Source<'_>,
+        source: PendingSource<'_>,
         from: &mut BTreeSet<ShardId>,
         session: &mut ArchiveSession,
         (archive, first_day): (&NamespaceArchive, Day),
@@ -130,7 +130,7 @@ impl SourcePlaces {
     /// Erases some runs. Shards that have no more erasures leave `from`.
     async fn erase(
         &mut self,
-        source: Source<'_>,
+        source: PendingSource<'_>,
         from: &mut BTreeSet<ShardId>,
         session: &mut ArchiveSession,
     ) -> Result<(), WriteError> {
@@ -263,7 +263,7 @@ impl NamespaceWriter {
         cx: &WriterContext,
         archive: &NamespaceArchive,
     ) -> Result<bool, WriteError> {
-        let source = Source { shards: &cx.shards, namespace: self.namespace };
+        let source = PendingSource { shards: &cx.shards, namespace: self.namespace };
         let has_more = self.mark(cx, archive, source).await;
         let is_suspended = cx.meta.snapshot().is_suspended(self.namespace);
         let retention = archive.retention.filter(|_| !is_suspended);
@@ -315,7 +315,7 @@ impl NamespaceWriter {
         &mut self,
         cx: &WriterContext,
         archive: &NamespaceArchive,
-        source: Source<'_>,
+        source: PendingSource<'_>,
     ) -> bool {
         if !archive.is_on() || archive.marked == archive.generation {
             self.marking = None;
@@ -368,7 +368,7 @@ impl NamespaceWriter {
                 Err(error) => return Err(error),
             }
         }
-        let source = Source { shards: &cx.shards, namespace };
+        let source = PendingSource { shards: &cx.shards, namespace };
         let (mut erasing, mut after) = (self.work.erasures.clone(), BTreeMap::new());
         let erasures = source.erasures(&mut erasing, &mut after).await;
         if !erasures.is_empty() {
