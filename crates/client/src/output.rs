@@ -2,7 +2,7 @@
 
 use std::io::Write;
 
-use crate::terminal::Table;
+use crate::terminal::TextTable;
 
 /// Prints to standard output at once.
 pub fn say(text: &str) {
@@ -13,7 +13,7 @@ pub fn say(text: &str) {
 
 /// Formats a table. Each column is as wide as its longest cell. Control characters are escaped.
 pub fn table(rows: &[Vec<String>]) -> String {
-    Table::new(&[], None).format(rows)
+    TextTable::new(&[], None).format(rows)
 }
 
 /// A row of a [`table`].

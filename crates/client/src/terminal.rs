@@ -63,14 +63,14 @@ pub enum Overflow {
 
 /// A table that is printed page by page. Later pages may widen columns.
 #[derive(Debug)]
-pub struct Table<'c> {
+pub struct TextTable<'c> {
     columns: &'c [Overflow],
     width_max: Option<usize>,
     /// The widest cell of each column so far.
     widest: Vec<usize>,
 }
 
-impl<'c> Table<'c> {
+impl<'c> TextTable<'c> {
     /// A table whose lines are at most `width_max` wide. Without it, nothing is cut.
     pub fn new(columns: &'c [Overflow], width_max: Option<usize>) -> Self {
         Self { columns, width_max, widest: Vec::new() }
@@ -150,7 +150,7 @@ mod tests {
     fn a_table_fits_every_width() {
         let rows = [cells(["Running", &"注文".repeat(30), "a\u{1b}[2Jb"]), cells(["x", "", "y"])];
         for width in 4..150 {
-            let text = Table::new(&COLUMNS, Some(width)).format(&rows);
+            let text = TextTable::new(&COLUMNS, Some(width)).format(&rows);
             assert!(text.lines().all(|line| measure_text_width(line) <= width), "{width}: {text}");
             assert!(!text.contains('\u{1b}'));
         }
@@ -159,7 +159,7 @@ mod tests {
     #[test]
     fn an_id_keeps_both_ends() {
         let rows = [cells(["Running", "order-of-a-customer-17", "a long explanation"])];
-        let text = Table::new(&COLUMNS, Some(33)).format(&rows);
+        let text = TextTable::new(&COLUMNS, Some(33)).format(&rows);
         assert_eq!(text, "Running  order…er-17  a long exp…\n");
     }
 

@@ -2,7 +2,7 @@
 
 use std::io::{self, Write};
 
-use everspan_client::terminal::Table;
+use everspan_client::terminal::TextTable;
 use everspan_sql::{ResultValue, RowWriter, display};
 
 /// Rows that are aligned at a time. Later ones may widen columns.
@@ -10,13 +10,13 @@ const ROWS_AT_ONCE: usize = 1_000;
 
 pub(super) struct TableWriter<'w> {
     out: &'w mut dyn Write,
-    table: Table<'static>,
+    table: TextTable<'static>,
     rows: Vec<Vec<String>>,
 }
 
 impl<'w> TableWriter<'w> {
     pub(super) fn new(out: &'w mut dyn Write) -> Self {
-        Self { out, table: Table::new(&[], None), rows: Vec::new() }
+        Self { out, table: TextTable::new(&[], None), rows: Vec::new() }
     }
 
     fn flush(&mut self) -> io::Result<()> {

@@ -3,7 +3,7 @@
 use std::io::{ErrorKind, IsTerminal, Write};
 
 use everspan_api_json::output::message_to_json;
-use everspan_client::terminal::{self, Overflow, Table, escape, escape_lines};
+use everspan_client::terminal::{self, Overflow, TextTable, escape, escape_lines};
 use everspan_proto::common::Payloads;
 use prost::{Message, Name};
 use prost_types::Timestamp;
@@ -70,7 +70,7 @@ impl Printer {
 
     pub(super) fn table<'p>(&'p self, head: &[&str], columns: &'p [Overflow]) -> TablePrinter<'p> {
         let head = Some(head.iter().map(|name| (*name).to_owned()).collect());
-        TablePrinter { out: self, table: Table::new(columns, terminal::width()), head }
+        TablePrinter { out: self, table: TextTable::new(columns, terminal::width()), head }
     }
 
     pub(super) fn time(&self, time: Option<Timestamp>) -> String {
@@ -118,7 +118,7 @@ impl Printer {
 /// Prints a table page by page, with its head before the first row.
 pub(super) struct TablePrinter<'p> {
     out: &'p Printer,
-    table: Table<'p>,
+    table: TextTable<'p>,
     head: Option<Vec<String>>,
 }
 
