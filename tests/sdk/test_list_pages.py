@@ -23,6 +23,7 @@ from temporalio.service import RPCError, RPCStatusCode
 
 import harness
 from helpers import eventually
+from newer_api import all_rpcs
 
 pytestmark = pytest.mark.everspan
 
@@ -42,7 +43,8 @@ def request_of(method: str) -> Any:
 
 def paged() -> list[str]:
     """The RPCs that take a page token."""
-    return [m for m in SERVICES if "next_page_token" in request_of(m).DESCRIPTOR.fields_by_name]
+    with_token = {m.name for m in all_rpcs() if "next_page_token" in m.input_type.fields_by_name}
+    return [method for method in SERVICES if method in with_token]
 
 
 @pytest.fixture(scope="module")
