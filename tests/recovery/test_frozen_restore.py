@@ -212,7 +212,7 @@ async def test_nothing_moves_until_the_thaw(tmp_path: pathlib.Path) -> None:
                 return (
                     now["actions"] > restored["actions"]
                     and now["batch"].complete_operation_count == SIGNALLED
-                    and "TIMER_STARTED" in now["histories"]["not-begun"]
+                    and "TIMER_STARTED" in str(now["histories"]["not-begun"])
                 )
 
             await eventually(goes_on)
