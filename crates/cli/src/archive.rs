@@ -34,7 +34,7 @@ pub(crate) struct ArchiveArgs {
 /// The subcommands of `everspan archive`.
 #[derive(Debug, Subcommand)]
 enum ArchiveCommand {
-    /// Show where the archive lies, what it has, and what waits for it
+    /// Show the archive's location, its contents, and the pending runs
     Status,
     /// Set how long the archive keeps runs after their close. Older days are deleted at once, and for good
     Retention {

@@ -1,7 +1,7 @@
 //! Reads archives, on any node.
 //!
 //! Each read lists the roots first, so it sees every run that a shard has deleted and none that is erased. All other
-//! objects never change, and the node caches what it has decoded of them. If the writer removes an object during a
+//! objects never change, and the node caches their decoded parts. If the writer removes an object during a
 //! read, the read begins again from the newer root.
 
 mod cache;

@@ -43,7 +43,7 @@ pub(crate) const LIMIT: &[u8] = b"zl";
 /// What a user does to the concurrency limit of a scope. Repeating it changes no limit.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ConcurrencyAction {
-    /// Creates or changes the limit. Whatever it does not name stays.
+    /// Creates or changes the limit. Absent fields keep their values.
     Set {
         /// The places of each gate without an override. A new limit by key that lacks them is unlimited.
         places: Option<Places>,

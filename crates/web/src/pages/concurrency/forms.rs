@@ -111,7 +111,7 @@ impl EntryForm for CreateLimit {
         };
         Ok(FormContent {
             title: "Create a limit".into(),
-            text: html! { p { "What runs already counts, and goes on. Whatever finds no free place waits for one." } },
+            text: html! { p { "Running executions count, and go on. A new one waits until a place is free." } },
             to: Address::within(namespace, &[LIST, "new"]).get(),
             fields: html! {
                 (form::choice("kind", "It counts", &KINDS, sent.get("kind")))
