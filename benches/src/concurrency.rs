@@ -1,4 +1,5 @@
-//! Measures concurrency limits: how soon a freed place is taken, and what very many waiting keys cost.
+//! Measures concurrency limits: how soon a freed place is taken, what very many waiting keys cost, and how much
+//! a change of their limit delays another namespace.
 
 use std::{
     process::{Command, Stdio},
@@ -12,7 +13,9 @@ use tokio::{task::JoinSet, time::sleep};
 
 use crate::{
     Result,
+    connection::Connection,
     load::{Client, Load, NAMESPACE, Scenario, Shared, connect, polling},
+    neighbour::{QUIET, fill, quiet_starts},
     report::{Latencies, mib},
     server::{self, Place, Server, binary},
 };
@@ -25,6 +28,8 @@ const SETTLED: Duration = Duration::from_secs(1_800);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How long a holder works, so that the next poll waits by then.
 const WORK: Duration = Duration::from_millis(2);
+/// How long another namespace's starts are measured on the idle server.
+const IDLE: Duration = Duration::from_secs(5);
 const WAITING: &str = "everspan_concurrency_permits{namespace=\"default\",state=\"waiting\"}";
 const LOADED: &str = "everspan_execution_actors";
 
@@ -61,10 +66,14 @@ impl Concurrency {
 
     /// Limits the workflows of each fairness key.
     fn set_places(&self, server: &Server, places: u32) -> Result {
+        self.change_limit(server, &["set", "--places", &places.to_string()])
+    }
+
+    fn change_limit(&self, server: &Server, words: &[&str]) -> Result {
         let mut command = Command::new(binary(&self.server)?);
-        command.args(["limits", "--address", &server.grpc[0].to_string(), "concurrency", "set"]);
-        command.args(["--by-fairness-key", "--places", &places.to_string()]).stdout(Stdio::null());
-        command.status()?.success().then_some(()).ok_or_else(|| "the limit was not set".into())
+        command.args(["limits", "--address", &server.grpc[0].to_string(), "concurrency"]);
+        command.args(words).arg("--by-fairness-key").stdout(Stdio::null());
+        command.status()?.success().then_some(()).ok_or_else(|| "the limit was not changed".into())
     }
 
     /// Measures from the call that completes a holder until a worker has the first task of the next.
@@ -125,14 +134,41 @@ impl Concurrency {
             mib(usage.rss),
             mib(usage.disk),
         );
-        if is_limited {
-            let began = Instant::now();
-            self.set_places(&server, 1)?;
-            reach(&server, WAITING, 0).await?;
-            println!("a raised limit has granted all in {:.1} s", began.elapsed().as_secs_f64());
-        }
-        Ok(())
+        if is_limited { self.change_beside_neighbour(&server).await } else { Ok(()) }
     }
+
+    /// Changes the limit of all the waiting keys, while another namespace starts workflows.
+    async fn change_beside_neighbour(&self, server: &Server) -> Result {
+        fill(&Connection::open(server.grpc[0]).await?, QUIET, 0, 0).await?;
+        let idle = async {
+            sleep(IDLE).await;
+            Ok(())
+        };
+        measure(server, "nothing happens", idle).await?;
+        let raise = async {
+            self.set_places(server, 1)?;
+            reach(server, WAITING, 0).await
+        };
+        measure(server, "a raised limit grants all", raise).await?;
+        let replace = async {
+            self.change_limit(server, &["remove"])?;
+            self.set_places(server, 0)?;
+            reach(server, WAITING, self.n).await
+        };
+        measure(server, "the limit is removed, and a new one lines all up", replace).await
+    }
+}
+
+/// Prints how long `change` takes, and how long another namespace's starts take meanwhile.
+async fn measure(server: &Server, name: &str, change: impl Future<Output = Result>) -> Result {
+    let began = Instant::now();
+    let starts = quiet_starts(server, change).await?;
+    let [p50, p99, most] = [0.5, 0.99, 1.0].map(|p| starts.quantile_ms(p));
+    println!(
+        "{name}: {:.1} s; another namespace's starts: p50 {p50:.1} ms, p99 {p99:.1} ms, longest {most:.1} ms",
+        began.elapsed().as_secs_f64()
+    );
+    Ok(())
 }
 
 /// Starts `count` workflows with these fairness keys.

@@ -30,7 +30,8 @@ use crate::{
     server::{self, Place, Server},
 };
 
-const QUIET: &str = "quiet";
+/// The namespace whose starts are measured.
+pub(crate) const QUIET: &str = "quiet";
 const NOISY: &str = "noisy";
 /// A Text attribute, and a filter that no index serves and no execution matches.
 const ATTRIBUTE: &str = "Note";
@@ -121,6 +122,31 @@ pub(crate) async fn fill(
     tasks.join_all().await.into_iter().collect()
 }
 
+/// Starts executions of the namespace [`QUIET`] during `meanwhile`, one at a time, and returns their durations. The
+/// client has its own thread and connection, so that it waits for the server only.
+pub(crate) async fn quiet_starts(
+    server: &Server,
+    meanwhile: impl Future<Output = Result>,
+) -> Result<Latencies> {
+    let (address, is_over) = (server.grpc[0], Arc::new(AtomicBool::new(false)));
+    let has_ended = is_over.clone();
+    let probe = async move {
+        let (connection, mut times) = (Connection::open(address).await?, Latencies::default());
+        while !has_ended.load(Ordering::Relaxed) {
+            let began = Instant::now();
+            start(&connection, QUIET).await?;
+            times.add(began.elapsed());
+            sleep(PAUSE).await;
+        }
+        Ok(times.sorted())
+    };
+    let mut runtime = tokio::runtime::Builder::new_current_thread();
+    let times = tokio::task::spawn_blocking(move || runtime.enable_all().build()?.block_on(probe));
+    let result = meanwhile.await;
+    is_over.store(true, Ordering::Relaxed);
+    result.and(times.await?)
+}
+
 impl Flood {
     async fn call(self, connection: &Connection) -> Result<(), Status> {
         let (namespace, query) = (NOISY.to_owned(), FILTER.to_owned());
@@ -175,25 +201,14 @@ impl Flood {
 }
 
 impl Neighbour {
-    /// Starts executions of the quiet namespace, one at a time. Its client has its own thread and connection, so
-    /// that it waits for the server only.
+    /// The quiet namespace's starts during one measurement.
     async fn probe(&self, server: &Server) -> Result<Latencies> {
-        let (address, from) = (server.grpc[0], Instant::now() + SETTLE);
-        let until = from + Duration::from_secs(self.seconds);
-        let probe = async move {
-            let (connection, mut times) = (Connection::open(address).await?, Latencies::default());
-            while Instant::now() < until {
-                let began = Instant::now();
-                start(&connection, QUIET).await?;
-                if began >= from {
-                    times.add(began.elapsed());
-                }
-                sleep(PAUSE).await;
-            }
-            Ok(times.sorted())
+        sleep(SETTLE).await;
+        let wait = async {
+            sleep(Duration::from_secs(self.seconds)).await;
+            Ok(())
         };
-        let mut runtime = tokio::runtime::Builder::new_current_thread();
-        tokio::task::spawn_blocking(move || runtime.enable_all().build()?.block_on(probe)).await?
+        quiet_starts(server, wait).await
     }
 
     /// Runs a flood during `meanwhile`. Returns the result of that, and a description of the flood's calls.
