@@ -33,9 +33,12 @@ mod wakes;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use everspan_execution::nexus::Endpoints;
+use everspan_execution::{Ctx, nexus::Endpoints};
 use everspan_storage::{ScanPart, Table};
-use everspan_types::{Limits, Principal, Result, Routing, ShardId, concurrency::ConcurrencyLookup};
+use everspan_types::{
+    Limits, NamespaceId, Principal, Result, Routing, ShardId, Time,
+    concurrency::{ConcurrencyLookup, KnownLimits},
+};
 
 use crate::{
     rows::{keys, unreadable},
@@ -195,6 +198,25 @@ impl Shard {
     #[must_use]
     pub fn with_admission(self, admission: Admission) -> Self {
         Self { admission, ..self }
+    }
+
+    /// The context of a change in a namespace. `concurrency` comes from [`Shard::concurrency_limits`].
+    pub(crate) fn ctx<'a>(
+        &'a self,
+        now: Time,
+        namespace: NamespaceId,
+        concurrency: &'a KnownLimits,
+    ) -> Ctx<'a> {
+        Ctx {
+            now,
+            limits: &self.limits,
+            retention: self.retention.of(namespace).unwrap_or_default(),
+            endpoints: &self.endpoints,
+            routing: &self.routing,
+            concurrency,
+            principal: self.principal.as_deref(),
+            indexes_priority: self.indexes_priority(),
+        }
     }
 
     /// True if every node knows the search attributes of priorities.

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use everspan_execution::{self as execution, Ctx, TaskChange, Transition, Turn};
+use everspan_execution::{self as execution, TaskChange, Transition, Turn};
 use everspan_proto::history::HistoryEvent;
 use everspan_storage::Batch;
 use everspan_types::{Offer, Result, Time, Usage};
@@ -40,21 +40,9 @@ impl Run {
         started: Option<Arc<HistoryEvent>>,
         decide: impl FnOnce(&mut Turn<'_>) -> Result<T>,
     ) -> Result<T> {
-        let (limits, endpoints) = (shard.limits.clone(), shard.endpoints.clone());
-        let retention = shard.retention.of(self.state.info.namespace).unwrap_or_default();
-        let routing = shard.routing.clone();
-        let concurrency = &shard.concurrency_limits(self.state.info.namespace);
-        let principal = shard.principal.clone();
-        let ctx = Ctx {
-            now,
-            indexes_priority: shard.indexes_priority(),
-            principal: principal.as_deref(),
-            limits: &limits,
-            retention,
-            concurrency,
-            endpoints: &endpoints,
-            routing: &routing,
-        };
+        let namespace = self.state.info.namespace;
+        let concurrency = shard.concurrency_limits(namespace);
+        let ctx = shard.ctx(now, namespace, &concurrency);
         let mut turn = Turn::new(&mut self.state, ctx).with_first_event(started);
         let value = decide(&mut turn)?;
         let mut transition = turn.finish();

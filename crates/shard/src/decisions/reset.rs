@@ -2,7 +2,7 @@
 //! or in that of an earlier run, all in one change.
 
 use everspan_execution::{
-    Ctx, PassedPlaces,
+    PassedPlaces,
     reset::{ResetState, excluded, excludes_all, operations_after},
     state::ResetTo,
 };
@@ -90,30 +90,18 @@ impl Run {
             )));
         }
         let new_run = RunId::derived(now, info.run_id, 2);
-        let (limits, endpoints) = (shard.limits.clone(), shard.endpoints.clone());
-        let retention = shard.retention.of(info.namespace).unwrap_or_default();
-        let routing = shard.routing.clone();
-        let concurrency = &shard.concurrency_limits(info.namespace);
-        let principal = shard.principal.clone();
-        let ctx = Ctx {
-            now,
-            indexes_priority: shard.indexes_priority(),
-            principal: principal.as_deref(),
-            limits: &limits,
-            retention,
-            concurrency,
-            endpoints: &endpoints,
-            routing: &routing,
-        };
+        let namespace = info.namespace;
+        let concurrency = shard.concurrency_limits(namespace);
         if matches!(concurrency, KnownLimits::Unknown) {
             return Err(limits_unknown());
         }
         let (rows, events, bytes) = shard.history_before(base_id, from)?;
+        let ctx = shard.ctx(now, namespace, &concurrency);
         let begun = ResetState::new(ctx, base, new_run, &events, bytes)?;
         let operations = operations_after(r)?;
         for operation in &operations {
             let queue = self.state.workflow_queue();
-            operation.check(&queue.name, |version| routing.has(&queue, version))?;
+            operation.check(&queue.name, |version| shard.routing.has(&queue, version))?;
         }
         let (mut after, last) = if excludes_all(&excluded(r)) {
             (Vec::new(), None)
@@ -156,6 +144,7 @@ impl Run {
         for (first_event_id, raw) in rows {
             out.batch.put(keys::history(new_run, first_event_id), raw);
         }
+        let ctx = shard.ctx(now, namespace, &concurrency);
         let (state, transition) = begun.begin(ctx, r, &after, &operations);
         let mut run = Run::new(state);
         shard.record_start(&run.state, &mut out.batch);

@@ -47,22 +47,8 @@ impl Shard {
         begin: impl FnOnce(Ctx<'_>) -> (State, Transition),
     ) -> (Run, Outcome) {
         let mut out = Outcome::default();
-        let (limits, endpoints) = (self.limits.clone(), self.endpoints.clone());
-        let retention = self.retention.of(namespace).unwrap_or_default();
-        let routing = self.routing.clone();
-        let concurrency = &self.concurrency_limits(namespace);
-        let principal = self.principal.clone();
-        let ctx = Ctx {
-            now,
-            indexes_priority: self.indexes_priority(),
-            principal: principal.as_deref(),
-            limits: &limits,
-            retention,
-            concurrency,
-            endpoints: &endpoints,
-            routing: &routing,
-        };
-        let (state, transition) = begin(ctx);
+        let concurrency = self.concurrency_limits(namespace);
+        let (state, transition) = begin(self.ctx(now, namespace, &concurrency));
         let mut run = Run::new(state);
         self.record_start(&run.state, &mut out.batch);
         run.record(self, &transition, &mut out);

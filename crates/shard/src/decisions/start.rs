@@ -104,21 +104,8 @@ impl Shard {
         schedule: Option<Parent>,
         out: &mut Outcome,
     ) -> Result<Run> {
-        let (limits, endpoints) = (self.limits.clone(), self.endpoints.clone());
-        let retention = self.retention.of(start.namespace).unwrap_or_default();
-        let routing = self.routing.clone();
-        let concurrency = &self.concurrency_limits(start.namespace);
-        let principal = self.principal.clone();
-        let ctx = Ctx {
-            now,
-            indexes_priority: self.indexes_priority(),
-            principal: principal.as_deref(),
-            limits: &limits,
-            retention,
-            concurrency,
-            endpoints: &endpoints,
-            routing: &routing,
-        };
+        let concurrency = self.concurrency_limits(start.namespace);
+        let ctx = self.ctx(now, start.namespace, &concurrency);
         let (mut state, transition) = execution::start(ctx, start)?;
         state.info.scheduled_by = schedule;
         let mut run = Run::new(state);
