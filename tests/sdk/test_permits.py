@@ -285,6 +285,21 @@ async def test_a_delayed_workflow_requests_when_it_is_due(customer: Customer) ->
     await customer.has("delayed")
 
 
+async def test_a_signal_with_start_lines_up_a_delayed_workflow(customer: Customer) -> None:
+    delayed = await customer.start("delayed", start_delay=timedelta(hours=1))
+    holder = await customer.running("holder")
+    await customer.start("early")
+    signal = {"start_signal": "order", "start_signal_args": [["nothing"]]}
+    await customer.start("delayed", **signal)
+    await customer.start("late")
+    await customer.start("late", **signal)
+    await customer.has("holder", "early delayed late")
+    assert not await has_begun(delayed)
+    await order(customer.handle("early"), "complete")
+    await order(holder, "complete")
+    await begins(delayed)
+
+
 async def test_a_pause_keeps_a_place_and_a_position(customer: Customer) -> None:
     service = customer.client.workflow_service
     holder = await customer.running("holder")

@@ -254,6 +254,33 @@ async def test_start_delay(client: Client, name: str) -> None:
     assert gap >= 1000
 
 
+async def test_signal_with_start_ends_a_start_delay(client: Client, name: str) -> None:
+    """Neither the call that starts the run nor a plain signal does, but the next such call."""
+    options = {"id": name, "task_queue": name, "start_delay": timedelta(hours=1)}
+    handle = await client.start_workflow(Waits.run, start_signal="finish", **options)
+    await handle.signal(Waits.finish)
+    assert "WORKFLOW_TASK_SCHEDULED" not in await kinds(handle)
+    await client.start_workflow(Waits.run, start_signal="finish", **options)
+    assert (await kinds(handle))[-1] == "WORKFLOW_TASK_SCHEDULED"
+    async with working(client, name, ALL):
+        assert await handle.result() == "finished"
+
+
+async def test_signal_with_start_begins_a_cron_run_early(client: Client, name: str) -> None:
+    """The next run takes the time that the early one had."""
+    options = {"id": name, "task_queue": name, "cron_schedule": "@every 10h"}
+    handle = await client.start_workflow(Waits.run, **options)
+    due = (await handle.describe()).execution_time
+    await client.start_workflow(Waits.run, start_signal="finish", **options)
+    assert (await kinds(handle))[-1] == "WORKFLOW_TASK_SCHEDULED"
+    first = client.get_workflow_handle(name, run_id=handle.result_run_id)
+    async with working(client, name, ALL):
+        assert await first.result(follow_runs=False) == "finished"
+    assert await kinds(handle) == ["WORKFLOW_EXECUTION_STARTED"]
+    assert abs((await handle.describe()).execution_time - due) < timedelta(seconds=2)
+    await handle.terminate()
+
+
 async def test_id_conflict_has_details(client: Client, name: str) -> None:
     """WorkflowExecutionAlreadyStarted tells the open run."""
     handle = await client.start_workflow(Waits.run, id=name, task_queue=name)

@@ -104,12 +104,33 @@ impl Turn<'_> {
     /// `NOT_FOUND` on a closed run; `INVALID_ARGUMENT` over the limit of signals; `RESOURCE_EXHAUSTED` for a
     /// caller while the workflow tries to close.
     pub fn signal(&mut self, signal: Signal) -> Result<()> {
+        if self.accept_signal(signal)? {
+            self.ensure_workflow_task();
+        }
+        Ok(())
+    }
+
+    /// Accepts the signal of a signal-with-start that finds this run open. Unlike a plain signal, it ends the wait
+    /// for the first task. As in the Temporal server, that is a start delay or any back-off, also that of a cron run.
+    ///
+    /// # Errors
+    /// As for [`Turn::signal`].
+    pub fn signal_with_start(&mut self, signal: Signal) -> Result<()> {
+        if self.accept_signal(signal)? {
+            self.state.info.first_task_at = None;
+            self.ensure_workflow_task();
+        }
+        Ok(())
+    }
+
+    /// Records a signal. False if the run has it already.
+    fn accept_signal(&mut self, signal: Signal) -> Result<bool> {
         // Check this first: the signal may have ended the workflow, and the answer may have been lost.
         if !signal.request_id.is_empty() && self.state.signal_requests.contains(&signal.request_id)
         {
             // Write nothing, not even a task for a waiting update.
             self.is_soft = true;
-            return Ok(());
+            return Ok(false);
         }
         if !self.state.is_running() {
             return Err(closed());
@@ -126,8 +147,7 @@ impl Turn<'_> {
             return Err(workflow_closing());
         }
         self.take_signal(signal);
-        self.ensure_workflow_task();
-        Ok(())
+        Ok(true)
     }
 
     pub(crate) fn take_signal(&mut self, signal: Signal) {
@@ -178,7 +198,7 @@ impl Turn<'_> {
             self.is_soft = true;
             return Ok(());
         }
-        // A cancel request ends the start delay; a signal does not.
+        // A cancel request ends the start delay; a plain signal does not.
         self.state.info.first_task_at = None;
         self.state.info.cancel_request_id.clone_from(&request.request_id);
         if sender.is_none() {

@@ -324,6 +324,51 @@ fn a_pause_ends_no_start_delay() {
     assert_eq!(life.offers(), 1);
 }
 
+fn signal_with_start(life: &mut Life, request_id: &str) {
+    let request = api::SignalWithStartWorkflowExecutionRequest {
+        request_id: request_id.into(),
+        ..Default::default()
+    };
+    life.turn(|t| t.signal_with_start((&request).into())).unwrap();
+}
+
+#[test]
+fn only_a_new_signal_with_start_ends_the_wait_for_the_first_task() {
+    let delayed = api::StartWorkflowExecutionRequest {
+        workflow_start_delay: Some(proto_duration(Duration::from_secs(36_000))),
+        ..Default::default()
+    };
+    let cron = api::StartWorkflowExecutionRequest {
+        cron_schedule: "@every 10h".into(),
+        ..Default::default()
+    };
+    for request in [delayed, cron] {
+        let mut life = Life::new(request);
+        let due = life.state.info.first_task_at.unwrap();
+        let plain =
+            api::SignalWorkflowExecutionRequest { request_id: "a".into(), ..Default::default() };
+        life.turn(|t| t.signal((&plain).into())).unwrap();
+        signal_with_start(&mut life, "a");
+        assert_eq!((life.offers(), next_deadline(&life.state)), (0, Some(due)));
+        signal_with_start(&mut life, "b");
+        assert_eq!((life.offers(), next_deadline(&life.state)), (1, None));
+        assert_eq!(life.state.info.execution_time, due, "the next cron run counts from it");
+    }
+}
+
+#[test]
+fn a_signal_with_start_ends_the_start_delay_but_not_the_pause() {
+    let mut life = Life::new(api::StartWorkflowExecutionRequest {
+        workflow_start_delay: Some(proto_duration(Duration::from_secs(36_000))),
+        ..Default::default()
+    });
+    life.turn(|t| t.pause(&Default::default())).unwrap();
+    signal_with_start(&mut life, "a");
+    assert!(life.state.info.workflow_task.is_none());
+    life.turn(|t| t.unpause(&Default::default())).unwrap();
+    assert_eq!(life.offers(), 1);
+}
+
 #[test]
 fn an_operation_that_comes_again_changes_nothing() {
     let mut life = Life::new(Default::default());

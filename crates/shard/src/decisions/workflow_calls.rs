@@ -35,7 +35,7 @@ impl Run {
         cx: CallCx<'_>,
         r: api::SignalWithStartWorkflowExecutionRequest,
     ) -> CallResult {
-        self.change(cx.shard, cx.now, cx.out, |t| t.signal((&r).into()))?;
+        self.change(cx.shard, cx.now, cx.out, |t| t.signal_with_start((&r).into()))?;
         Ok(Some(Reply::SignalWithStartWorkflowExecution(Box::new(
             api::SignalWithStartWorkflowExecutionResponse {
                 run_id: self.id().to_string(),
