@@ -80,8 +80,12 @@ impl Jobs {
     pub fn start<R: Rpcs + Clone>(context: JobContext<R>) -> Self {
         let JobContext { rpcs, meta, shards, brokers, limits, .. } = context;
         let stopping = CancellationToken::new();
-        let batches =
-            BatchRunner { rpcs: rpcs.clone(), meta: meta.clone(), limits: limits.clone() };
+        let batches = BatchRunner {
+            rpcs: rpcs.clone(),
+            meta: meta.clone(),
+            shards: shards.clone(),
+            limits: limits.clone(),
+        };
         let interval = context.drainage_interval;
         let drainage = Drainage { rpcs: rpcs.clone(), meta: meta.clone(), interval };
         let cleaner = NamespaceCleaner { meta: meta.clone(), shards: shards.clone() };

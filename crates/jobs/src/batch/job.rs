@@ -8,7 +8,7 @@ use everspan_types::Time;
 /// Interval at which progress is stored in the meta group.
 const SAVE_INTERVAL: Duration = Duration::from_secs(2);
 /// Most attempts for one execution, as in the Temporal server.
-const ATTEMPTS_MAX: u32 = 50;
+pub(super) const ATTEMPTS_MAX: u32 = 50;
 /// Delay before the second attempt. It doubles for each further one.
 const BACKOFF: Duration = Duration::from_millis(100);
 /// Longest delay between attempts.
@@ -18,13 +18,15 @@ const CATCH_UP: Duration = Duration::from_millis(100);
 /// Longest time between two executions, however low the rate.
 const GAP_MAX: Duration = Duration::from_secs(3_600);
 
-/// Rate and concurrency of a job.
+/// Rate, concurrency and retries of a job.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Pace {
     /// Executions per second.
     pub(super) per_second: f64,
     /// Most executions in progress.
     pub(super) at_once: usize,
+    /// Most attempts for one execution.
+    pub(super) attempts_max: u32,
 }
 
 /// The outcome of an attempt.
@@ -67,6 +69,7 @@ struct PendingExecution {
 pub(super) struct Job {
     gap: Duration,
     at_once: usize,
+    attempts_max: u32,
     /// Progress as last stored, without the pending executions.
     progress: BatchProgress,
     /// Pending executions in the order in which they were listed.
@@ -90,6 +93,7 @@ impl Job {
         let mut this = Self {
             gap: gap.min(GAP_MAX),
             at_once: pace.at_once.max(1),
+            attempts_max: pace.attempts_max,
             progress,
             tasks: BTreeMap::new(),
             count: 0,
@@ -191,10 +195,11 @@ impl Job {
         total: Option<u64>,
     ) {
         self.progress.next = next;
-        self.progress.total = total.unwrap_or(self.progress.total);
         // The operation may remove executions from the list, so store them first.
         self.must_save = !targets.is_empty();
         self.take(now, targets);
+        let seen = self.progress.done + self.progress.failed + self.tasks.len() as u64;
+        self.progress.total = total.unwrap_or(self.progress.total).max(seen);
     }
 
     /// Reports that the executions could not be listed.
@@ -215,7 +220,8 @@ impl Job {
     /// Records the outcome of an attempt. Returns true if there will be no retry.
     pub(super) fn answered(&mut self, now: Time, id: u64, outcome: AttemptOutcome) -> bool {
         let Some(task) = self.tasks.get_mut(&id) else { return false };
-        if outcome == AttemptOutcome::Later && task.attempt < ATTEMPTS_MAX && !self.is_stopped {
+        if outcome == AttemptOutcome::Later && task.attempt < self.attempts_max && !self.is_stopped
+        {
             let backoff = BACKOFF * 2_u32.saturating_pow(task.attempt.min(16) - 1);
             task.at = now + backoff.min(BACKOFF_MAX);
             task.attempt += 1;
@@ -237,7 +243,7 @@ mod tests {
     use super::*;
 
     const T0: Time = Time::from_millis(1_700_000_000_000);
-    const PACE: Pace = Pace { per_second: 10.0, at_once: 3 };
+    const PACE: Pace = Pace { per_second: 10.0, at_once: 3, attempts_max: ATTEMPTS_MAX };
 
     fn targets(from: u64, count: u64) -> Vec<BatchTarget> {
         let target = |n: u64| BatchTarget { workflow_id: n.to_string(), run_id: String::new() };
@@ -330,7 +336,7 @@ mod tests {
     #[test]
     fn slow_answers_hold_it_up() {
         let mut play = JobSimulation::new(9, Duration::from_secs(1));
-        let mut job = Job::new(T0, Pace { per_second: 1e9, at_once: 3 }, BatchProgress::default());
+        let mut job = Job::new(T0, Pace { per_second: 1e9, ..PACE }, BatchProgress::default());
         play.run(&mut job, usize::MAX);
         let took = play.now.since(T0);
         assert!(took >= Duration::from_secs(3) && took <= Duration::from_secs(4), "{took:?}");
@@ -394,7 +400,8 @@ mod tests {
     #[test]
     fn no_rate_is_too_low() {
         for per_second in [f64::MIN_POSITIVE, 1e-30, 0.5, 1e300] {
-            let mut job = Job::new(T0, Pace { per_second, at_once: 1 }, BatchProgress::default());
+            let mut job =
+                Job::new(T0, Pace { per_second, at_once: 1, ..PACE }, BatchProgress::default());
             job.found(T0, targets(0, 1), BatchCursor::End, None);
             job.saved(T0);
             assert!(matches!(job.next(T0), JobStep::Do(..)), "{per_second}");

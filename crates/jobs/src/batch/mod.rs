@@ -11,6 +11,7 @@
 //! Describe, List ◀─ snapshot └────────── progress ──────────────┴─── Save
 //! ```
 
+mod archived;
 mod job;
 mod operation;
 mod reset;
@@ -19,18 +20,20 @@ mod targets;
 
 use std::{collections::BTreeSet, pin::pin, sync::Arc, time::Duration};
 
+use bytes::Bytes;
 use everspan_clock::now;
 use everspan_meta::{BatchCursor, BatchJob, BatchName, BatchOrder, MetaHandle};
 use everspan_rpcs::Rpcs;
+use everspan_shard::Shards;
 use everspan_types::{Error, Limits};
 use tokio::task::{JoinError, JoinSet};
 use tonic::{Code, Status};
 use tracing::{debug, info, warn};
 
 use self::{
-    job::{AttemptOutcome, Job, JobStep, Pace},
+    job::{ATTEMPTS_MAX, AttemptOutcome, Job, JobStep, Pace},
     operation::{operate, outcome},
-    targets::{TargetPage, find},
+    targets::TargetPage,
 };
 use crate::metrics;
 
@@ -52,6 +55,7 @@ enum JobState {
 pub(crate) struct BatchRunner<R> {
     pub(crate) rpcs: R,
     pub(crate) meta: MetaHandle,
+    pub(crate) shards: Shards,
     pub(crate) limits: Arc<Limits>,
 }
 
@@ -105,6 +109,33 @@ impl<R: Rpcs + Clone> BatchRunner<R> {
         }
     }
 
+    /// True if the job deletes runs that an archive may have.
+    fn erases(&self, name: &BatchName, order: &BatchOrder) -> bool {
+        archived::is_deletion(order) && self.meta.snapshot().archives.contains_key(&name.namespace)
+    }
+
+    /// The next page of a job's executions. A deletion by filter goes on in the archive.
+    async fn find(
+        &self,
+        name: &BatchName,
+        order: &BatchOrder,
+        place: &BatchCursor,
+    ) -> Result<TargetPage, Status> {
+        if let BatchCursor::Archived(token) = place {
+            let is_pending = |run| async move {
+                let is_pending = self.shards.is_erasure_pending(name.namespace, run).await;
+                is_pending.map_err(|error| Status::unavailable(error.to_string()))
+            };
+            return archived::find(&self.rpcs, order, token, is_pending).await;
+        }
+        let mut page = targets::find(&self.rpcs, order, place).await?;
+        let has_filter = !order.request.visibility_query.is_empty();
+        if page.next == BatchCursor::End && has_filter && self.erases(name, order) {
+            page.next = BatchCursor::Archived(Bytes::new());
+        }
+        Ok(page)
+    }
+
     /// Waits for a page of a job's executions. None if the job is no longer wanted before it comes.
     async fn find_while_wanted(
         &self,
@@ -112,7 +143,7 @@ impl<R: Rpcs + Clone> BatchRunner<R> {
         order: &BatchOrder,
         place: &BatchCursor,
     ) -> Option<Result<TargetPage, Status>> {
-        let mut found = pin!(find(&self.rpcs, order, place));
+        let mut found = pin!(self.find(name, order, place));
         loop {
             if let Ok(found) = tokio::time::timeout(POLL_INTERVAL, &mut found).await {
                 return Some(found);
@@ -129,7 +160,10 @@ impl<R: Rpcs + Clone> BatchRunner<R> {
         let most = self.limits.batch_executions_per_second_max as f64;
         let requested = f64::from(order.request.max_operations_per_second);
         let per_second = if requested > 0.0 { requested.min(most) } else { most };
-        let pace = Pace { per_second, at_once: self.limits.batch_executions_at_once_max };
+        let at_once = self.limits.batch_executions_at_once_max;
+        // A store may be gone for a day. The job must not complete while the archive keeps its runs.
+        let attempts_max = if self.erases(&name, &order) { u32::MAX } else { ATTEMPTS_MAX };
+        let pace = Pace { per_second, at_once, attempts_max };
         let mut job = Job::new(now(), pace, (*progress).clone());
         let mut calls: JoinSet<(u64, AttemptOutcome)> = JoinSet::new();
         let job_id = name.job_id.as_str();

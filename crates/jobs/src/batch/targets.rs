@@ -22,9 +22,9 @@ use uuid::Uuid;
 use super::{job::AttemptOutcome, operation::outcome};
 
 /// Number of executions on a page.
-const PAGE: usize = 100;
-/// Timeout for a count or a description.
-const LOOKUP_MAX: Duration = Duration::from_secs(60);
+pub(super) const PAGE: usize = 100;
+/// Timeout for a count, a description, or a page of the archive.
+pub(super) const LOOKUP_MAX: Duration = Duration::from_secs(60);
 /// Timeout for a page. Its search may read all executions of the namespace, and would begin again after a timeout.
 const SEARCH_MAX: Duration = Duration::from_secs(24 * 3_600);
 

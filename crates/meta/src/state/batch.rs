@@ -71,6 +71,8 @@ pub enum BatchCursor {
     Given(u64),
     /// There are no further executions.
     End,
+    /// Continue the list of archived runs at this page token. Since [`wire::ARCHIVES`].
+    Archived(Bytes),
 }
 
 /// An execution that the job applies to.

@@ -30,7 +30,7 @@ fn golden_archive_rows() {
     });
 }
 
-pub(super) fn calls() -> [ArchiveCall; 8] {
+pub(super) fn calls() -> [ArchiveCall; 9] {
     [
         ArchiveCall::Survey(Some(NAMESPACE)),
         ArchiveCall::Fetch { namespace: NAMESPACE, from: Some("a".into()) },
@@ -40,6 +40,7 @@ pub(super) fn calls() -> [ArchiveCall; 8] {
         ArchiveCall::Erase(NAMESPACE, name()),
         ArchiveCall::Erasures(NAMESPACE, Some(name())),
         ArchiveCall::Erased(NAMESPACE, vec![name()]),
+        ArchiveCall::FindErasure(NAMESPACE, name()),
     ]
 }
 

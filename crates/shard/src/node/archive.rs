@@ -78,11 +78,29 @@ impl Shards {
     /// # Errors
     /// Those of [`Shards::archive`].
     pub async fn erase_archived(&self, namespace: NamespaceId, run: RunName) -> Result<()> {
-        let mut shard = self.of(namespace, &run.workflow_id);
+        let shard = self.of(namespace, &run.workflow_id);
+        self.archive_at_owner(shard, ArchiveCall::Erase(namespace, run)).await.map(drop)
+    }
+
+    /// True if a run was deleted, and the archive's writer has not acknowledged its erasure yet.
+    ///
+    /// # Errors
+    /// Those of [`Shards::archive`].
+    pub async fn is_erasure_pending(&self, namespace: NamespaceId, run: RunName) -> Result<bool> {
+        let shard = self.of(namespace, &run.workflow_id);
+        let answer = self.archive_at_owner(shard, ArchiveCall::FindErasure(namespace, run)).await?;
+        Ok(matches!(answer, ArchiveAnswer::Erasures(runs) if !runs.is_empty()))
+    }
+
+    async fn archive_at_owner(
+        &self,
+        mut shard: ShardId,
+        call: ArchiveCall,
+    ) -> Result<ArchiveAnswer> {
         for _ in 0..REDIRECTIONS_MAX {
-            match self.archive(shard, ArchiveCall::Erase(namespace, run.clone())).await {
+            match self.archive(shard, call.clone()).await {
                 Err(Error::Elsewhere { shard: owner, .. }) => shard = owner,
-                other => return other.map(drop),
+                other => return other,
             }
         }
         Err(Error::unavailable("the workflow ID is moving to another shard"))

@@ -208,11 +208,21 @@ impl Shard {
         self.ownership(namespace, workflow_id) == Ownership::Owned
     }
 
+    fn check_owns(&self, namespace: NamespaceId, workflow_id: &str) -> Result<()> {
+        match self.ownership(namespace, workflow_id) {
+            Ownership::Owned => Ok(()),
+            Ownership::Leaving => {
+                Err(Error::unavailable("the workflow ID is moving to another shard"))
+            }
+            Ownership::Elsewhere(slots, shard) => Err(Error::Elsewhere { slots, shard }),
+        }
+    }
+
     /// Handles a request about archives. It passes over runs whose slots are moving: their rows move too, and the
     /// writer finds them there.
     ///
     /// # Errors
-    /// If rows cannot be read. For a new erasure, `UNAVAILABLE` or a redirection if its slot is not here.
+    /// If rows cannot be read. For a single erasure, `UNAVAILABLE` or a redirection if its slot is not here.
     pub fn archive(&self, now: Time, call: &ArchiveCall) -> Result<ArchiveStep> {
         let (mut batch, mut released) = (Batch::default(), Vec::new());
         let answer = match call {
@@ -240,6 +250,11 @@ impl Shard {
                     batch.delete(archive::erasure(*namespace, &run.workflow_id, run.run_id));
                 }
                 ArchiveAnswer::Done
+            }
+            ArchiveCall::FindErasure(namespace, run) => {
+                self.check_owns(*namespace, &run.workflow_id)?;
+                let row = self.get(&archive::erasure(*namespace, &run.workflow_id, run.run_id))?;
+                ArchiveAnswer::Erasures(row.map(|_| run.clone()).into_iter().collect())
             }
         };
         Ok(ArchiveStep { answer, batch, released })
@@ -305,13 +320,7 @@ impl Shard {
         RunName { workflow_id, run_id }: &RunName,
         batch: &mut Batch,
     ) -> Result<()> {
-        match self.ownership(namespace, workflow_id) {
-            Ownership::Owned => {}
-            Ownership::Leaving => {
-                return Err(Error::unavailable("the workflow ID is moving to another shard"));
-            }
-            Ownership::Elsewhere(slots, shard) => return Err(Error::Elsewhere { slots, shard }),
-        }
+        self.check_owns(namespace, workflow_id)?;
         if self.head(RunKey { namespace, workflow_id, run_id: *run_id })?.is_some() {
             return Err(Error::unavailable("the run has come back meanwhile"));
         }

@@ -32,6 +32,8 @@ pub enum ArchiveCall {
     Erasures(NamespaceId, Option<RunName>),
     /// The archive no longer has these runs.
     Erased(NamespaceId, Vec<RunName>),
+    /// This run if its erasure waits, or none: [`ArchiveAnswer::Erasures`].
+    FindErasure(NamespaceId, RunName),
 }
 
 impl ArchiveCall {
