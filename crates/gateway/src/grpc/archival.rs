@@ -24,14 +24,25 @@ impl Frontend {
         cx: CallContext,
         r: api::DeleteWorkflowExecutionRequest,
     ) -> Result<api::DeleteWorkflowExecutionResponse> {
-        let missing = match self.forward(cx, r.clone()).await {
+        let missing = match self.forward(cx.clone(), r.clone()).await {
             Err(missing @ Error::NotFound(_)) => missing,
             response => return response,
         };
         let namespace = self.inner.meta.snapshot().namespace(&r.namespace)?;
         let WorkflowExecution { workflow_id, run_id } = r.workflow_execution.unwrap_or_default();
-        let found = self.find_archived(&namespace, &workflow_id, run_id.parse().ok().map(RunId));
-        let run_id = found.await?.ok_or(missing)?.key.run_id;
+        let named = run_id.parse().ok().map(RunId);
+        let found = self.find_archived(&namespace, &workflow_id, named).await?;
+        let run_id = found.ok_or(missing)?.key.run_id;
+        if named.is_none() {
+            // The shard has no current run after its deletion, but may still have this earlier one.
+            let run =
+                WorkflowExecution { workflow_id: workflow_id.clone(), run_id: run_id.to_string() };
+            let r = api::DeleteWorkflowExecutionRequest { workflow_execution: Some(run), ..r };
+            match Box::pin(self.forward(cx, r)).await {
+                Err(Error::NotFound(_)) => {}
+                response => return response,
+            }
+        }
         self.inner.shards.erase_archived(namespace.id, RunName { workflow_id, run_id }).await?;
         Ok(api::DeleteWorkflowExecutionResponse::default())
     }
