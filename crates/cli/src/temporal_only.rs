@@ -11,8 +11,8 @@ worker deployments need the `temporal` command (https://docs.temporal.io/cli). I
 
 /// Ends the help of `everspan workflow`.
 pub(crate) const WORKFLOW_HELP: &str = "\
-These commands take the flags of `temporal workflow`. Updates, signal-with-start, delete, pause, trace, codecs and
-profiles need the `temporal` command itself (https://docs.temporal.io/cli). It works with this server.";
+These commands take the flags of `temporal workflow`. Updates, signal-with-start, pause, trace, codecs and profiles
+need the `temporal` command itself (https://docs.temporal.io/cli). It works with this server.";
 
 /// A command of both programs, and the subcommands that only `temporal` has.
 const COMMANDS: &[(&str, &str)] = &[
@@ -28,7 +28,7 @@ const COMMANDS: &[(&str, &str)] = &[
     ),
     (
         "workflow",
-        "delete execute-update-with-start fix-history-json metadata pause signal-with-start \
+        "execute-update-with-start fix-history-json metadata pause signal-with-start \
          start-update-with-start trace unpause update update-options",
     ),
     ("workflow reset", "with-workflow-update-options"),

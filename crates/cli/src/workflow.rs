@@ -2,6 +2,7 @@
 
 mod batch;
 mod changes;
+mod delete;
 mod describe;
 mod error;
 mod flags;
@@ -65,6 +66,8 @@ enum WorkflowCommand {
     Terminate(flags::TargetFlags),
     /// Run a workflow again from an earlier point, or all that match a filter
     Reset(reset::ResetFlags),
+    /// Delete a run for good, or all that match a filter. The archive loses them too
+    Delete(delete::DeleteFlags),
 }
 
 /// Runs the command.
@@ -109,5 +112,6 @@ async fn dispatch(session: &Session<'_>, command: &WorkflowCommand) -> Result<()
         WorkflowCommand::Cancel(flags) => changes::cancel(session, flags).await,
         WorkflowCommand::Terminate(flags) => changes::terminate(session, flags).await,
         WorkflowCommand::Reset(flags) => reset::reset(session, flags).await,
+        WorkflowCommand::Delete(flags) => delete::delete(session, flags).await,
     }
 }

@@ -1,5 +1,7 @@
 //! Starts a batch job for the workflows that match `--query`.
 
+use std::time::{Duration, Instant};
+
 use everspan_proto::workflowservice::{self as api, start_batch_operation_request::Operation};
 use tonic::Code;
 use uuid::Uuid;
@@ -14,6 +16,10 @@ use super::{
 
 const MISSES_NEXT_RUNS: &str = "the job may miss a workflow that continues as new or is retried meanwhile, and still \
                                 counts it as done";
+/// Longest time for which archived runs are counted before the question.
+const COUNT_TIME_MAX: Duration = Duration::from_secs(10);
+/// Archived runs that one call lists.
+const PAGE_SIZE: i32 = 1_000;
 
 pub(super) async fn start(
     session: &Session<'_>,
@@ -61,6 +67,7 @@ async fn confirm(session: &Session<'_>, job: &api::StartBatchOperationRequest) -
         Some(Operation::SignalOperation(_)) => ("Signal", "open workflow"),
         Some(Operation::CancellationOperation(_)) => ("Cancel", "open workflow"),
         Some(Operation::TerminationOperation(_)) => ("Terminate", "open workflow"),
+        Some(Operation::DeletionOperation(_)) => ("Delete", "run"),
         _ => ("Reset", "run"),
     };
     let count = async |query: String| {
@@ -71,12 +78,51 @@ async fn confirm(session: &Session<'_>, job: &api::StartBatchOperationRequest) -
     count(job.visibility_query.clone()).await?;
     let count = count(everspan_rpcs::batch::filter(job)).await?;
     let (plural, namespace) = (if count == 1 { "" } else { "s" }, &job.namespace);
+    let archived = match job.operation {
+        Some(Operation::DeletionOperation(_)) => count_archived(session, job).await?,
+        _ => None,
+    };
+    let archived = archived.map(|count| format!(", and erase {count} from its archive for good"));
     if printer::confirm(&format!(
-        "{verb} about {count} {kind}{plural} in the namespace {namespace}?"
+        "{verb} about {count} {kind}{plural} in the namespace {namespace}{}?",
+        archived.unwrap_or_default()
     )) {
         return Ok(());
     }
     Err(WorkflowError::Input(
         "not confirmed, so nothing was changed; --yes skips the question".into(),
     ))
+}
+
+/// The number of archived runs that match, in words. None if the namespace has no archive.
+async fn count_archived(
+    session: &Session<'_>,
+    job: &api::StartBatchOperationRequest,
+) -> Result<Option<String>> {
+    let mut request = api::ListArchivedWorkflowExecutionsRequest {
+        namespace: session.namespace(),
+        page_size: PAGE_SIZE,
+        query: job.visibility_query.clone(),
+        ..Default::default()
+    };
+    let (began, mut count) = (Instant::now(), 0);
+    loop {
+        let page = match session.call(&request).await {
+            Err(WorkflowError::Call(status))
+                if status.code() == Code::InvalidArgument
+                    && status.message().contains("not configured for visibility archival") =>
+            {
+                return Ok(None);
+            }
+            page => page?,
+        };
+        count += page.executions.len();
+        if page.next_page_token.is_empty() {
+            return Ok(Some(count.to_string()));
+        }
+        if began.elapsed() >= COUNT_TIME_MAX {
+            return Ok(Some(format!("at least {count} (the count was cut off)")));
+        }
+        request.next_page_token = page.next_page_token;
+    }
 }

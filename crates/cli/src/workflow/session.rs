@@ -58,6 +58,7 @@ macro_rules! requests {
 
 requests! {
     CountWorkflowExecutionsRequest => CountWorkflowExecutionsResponse,
+    DeleteWorkflowExecutionRequest => DeleteWorkflowExecutionResponse,
     DescribeBatchOperationRequest => DescribeBatchOperationResponse,
     DescribeWorkflowExecutionRequest => DescribeWorkflowExecutionResponse,
     GetWorkflowExecutionHistoryRequest => GetWorkflowExecutionHistoryResponse,

@@ -1,0 +1,42 @@
+//! `everspan workflow delete`.
+
+use clap::Args;
+use everspan_proto::{
+    batch::BatchOperationDeletion,
+    workflowservice::{self as api, start_batch_operation_request::Operation},
+};
+use tonic::Code;
+
+use super::{
+    batch,
+    error::{Result, WorkflowError},
+    flags::TargetFlags,
+    session::Session,
+};
+
+#[derive(Debug, Args)]
+// A single deletion has no place for a reason.
+#[command(mut_arg("reason", |reason| reason.conflicts_with("workflow_id")))]
+pub(super) struct DeleteFlags {
+    #[command(flatten)]
+    target: TargetFlags,
+}
+
+pub(super) async fn delete(session: &Session<'_>, flags: &DeleteFlags) -> Result<()> {
+    let Some(execution) = flags.target.execution() else {
+        let operation = BatchOperationDeletion { identity: session.identity() };
+        return batch::start(session, &flags.target, Operation::DeletionOperation(operation)).await;
+    };
+    // Naming the run keeps a retry from deleting another one.
+    let run = session.info(&execution).await?.execution.unwrap_or(execution);
+    let request = api::DeleteWorkflowExecutionRequest {
+        namespace: session.namespace(),
+        workflow_execution: Some(run.clone()),
+    };
+    let is_done = async || match session.info(&run).await {
+        Err(WorkflowError::Call(status)) if status.code() == Code::NotFound => Ok(true),
+        info => info.map(|_| false),
+    };
+    session.call_unless_done(&request, is_done).await?;
+    session.out.line(&format!("Deleted the run {} of {}", run.run_id, run.workflow_id))
+}
