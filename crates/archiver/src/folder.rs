@@ -6,6 +6,8 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use everspan_objects::{PlainFolder, StoreError};
 
+use crate::memory::counted;
+
 /// A folder of objects, with the methods of [`PlainFolder`]. Tests have one that fails and stops between requests.
 #[async_trait]
 #[allow(missing_docs, clippy::missing_errors_doc, reason = "as in `PlainFolder`")]
@@ -29,11 +31,11 @@ impl Folder for PlainFolder {
     }
 
     async fn get(&self, name: &str) -> Result<Bytes, StoreError> {
-        self.get(name).await
+        self.get(name).await.map(counted)
     }
 
     async fn get_range(&self, name: &str, range: Range<u64>) -> Result<Bytes, StoreError> {
-        self.get_range(name, range).await
+        self.get_range(name, range).await.map(counted)
     }
 
     async fn list(&self, folder: &str) -> Result<Vec<String>, StoreError> {

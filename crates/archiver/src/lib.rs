@@ -11,6 +11,7 @@
 //! Architecture invariant: a run is acknowledged only after a root names it, and no root names it twice.
 
 mod folder;
+mod memory;
 mod policy;
 mod reader;
 mod rewrite;

@@ -19,6 +19,8 @@ pub enum Pool {
     Tables,
     /// Entries of the log that a checkpoint or another replica still needs.
     Log,
+    /// What the archive's writer works on, and the cache of its readers.
+    Archive,
 }
 
 /// How close a node is to its budget.
@@ -48,7 +50,7 @@ pub enum Fill {
 
 impl Pool {
     /// All pools, in the order of their numbers.
-    pub const ALL: [Pool; 8] = [
+    pub const ALL: [Pool; 9] = [
         Pool::Calls,
         Pool::Requests,
         Pool::Reads,
@@ -57,6 +59,7 @@ impl Pool {
         Pool::Queues,
         Pool::Tables,
         Pool::Log,
+        Pool::Archive,
     ];
 
     /// The pool's label in metrics.
@@ -71,6 +74,7 @@ impl Pool {
             Pool::Queues => "queues",
             Pool::Tables => "tables",
             Pool::Log => "log",
+            Pool::Archive => "archive",
         }
     }
 
@@ -83,6 +87,7 @@ impl Pool {
             Pool::Requests | Pool::Responses => (8, 4, Pressure::Throttle),
             Pool::Reads => (4, 2, Pressure::Throttle),
             Pool::Tables | Pool::Log => (6, 3, Pressure::Throttle),
+            Pool::Archive => (8, 3, Pressure::Throttle),
             Pool::Calls => (50, 5, Pressure::Refuse),
         };
         budget / 100 * if pressure >= from { scarce } else { ample }

@@ -6,8 +6,10 @@ use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
-use everspan_memory::budget;
+use everspan_memory::{Reservation, budget};
 use everspan_types::NamespaceId;
+
+use crate::memory;
 
 /// Least and most bytes of the cache.
 const BYTES: (usize, usize) = (4 << 20, 64 << 20);
@@ -33,7 +35,7 @@ struct CachedParts {
 #[derive(Debug)]
 struct CachedPart {
     value: Arc<dyn Any + Send + Sync>,
-    bytes: usize,
+    memory: Reservation,
     last_use: u64,
 }
 
@@ -71,7 +73,8 @@ impl PartCache {
         if bytes > capacity() / 2 {
             return value;
         }
-        while parts.bytes + bytes > capacity()
+        let room = capacity() / if memory::is_short() { 2 } else { 1 };
+        while parts.bytes + bytes > room
             && let Some((_, oldest)) = parts.by_use.pop_first()
         {
             parts.remove(&oldest);
@@ -79,7 +82,8 @@ impl PartCache {
         parts.uses += 1;
         parts.bytes += bytes;
         parts.by_use.insert(parts.uses, key.clone());
-        parts.entries.insert(key, CachedPart { value: value.clone(), bytes, last_use: parts.uses });
+        let (memory, last_use) = (memory::count(bytes), parts.uses);
+        parts.entries.insert(key, CachedPart { value: value.clone(), memory, last_use });
         value
     }
 
@@ -95,7 +99,7 @@ impl CachedParts {
     fn remove(&mut self, key: &CacheKey) {
         if let Some(entry) = self.entries.remove(key) {
             self.by_use.remove(&entry.last_use);
-            self.bytes -= entry.bytes;
+            self.bytes -= entry.memory.bytes();
         }
     }
 }

@@ -8,6 +8,7 @@ mod cache;
 mod descent;
 mod find;
 mod history;
+mod metrics;
 mod scan;
 mod source;
 
@@ -25,11 +26,14 @@ use everspan_types::{Error, NamespaceId, Result, RunId};
 use futures::{FutureExt, future::BoxFuture};
 use tokio::{sync::Semaphore, time::timeout};
 
-use self::source::{NodeResources, PartSource, ReadError, ReadResult, unavailable};
 pub use self::{
     find::ArchivedRun,
     history::{ArchivedEvents, EventRange},
     scan::{ScanPage, ScanRequest},
+};
+use self::{
+    metrics::measure,
+    source::{NodeResources, PartSource, ReadError, ReadResult, unavailable},
 };
 use crate::{ArchiveFolders, ArchiveStores};
 
@@ -166,7 +170,7 @@ impl NamespaceReader {
     ) -> BoxFuture<'a, Result<Option<ArchivedRun>>> {
         let read =
             move |root: Arc<Root>| async move { self.source.find(&root, workflow_id, run).await };
-        self.read(&self.share.lookups, read).boxed()
+        measure("run", Option::is_some, self.read(&self.share.lookups, read)).boxed()
     }
 
     /// True if the archive had such a run a few seconds ago. It saves the list of roots, for callers that can do
@@ -206,13 +210,13 @@ impl NamespaceReader {
             let events = self.source.events(&run, place, range).await?;
             Ok(Some((run, Some(events))))
         };
-        self.read(&self.share.lookups, read).boxed()
+        measure("history", Option::is_some, self.read(&self.share.lookups, read)).boxed()
     }
 
     /// Reads rows for about half a second, latest close first.
     pub fn scan<'a>(&'a self, request: &'a ScanRequest) -> BoxFuture<'a, Result<ScanPage>> {
         let read = move |root: Arc<Root>| async move { self.source.scan(&root, request).await };
-        self.read(&self.share.scans, read).boxed()
+        measure("scan", |_| true, self.read(&self.share.scans, read)).boxed()
     }
 
     /// Waits for a turn, and reads from the newest root.

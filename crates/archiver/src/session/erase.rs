@@ -16,7 +16,10 @@ use super::{
     commit::{DayEdit, RootChange},
     offload, sweep,
 };
-use crate::rewrite::{self, FileRows, Relocation};
+use crate::{
+    memory,
+    rewrite::{self, FileRows, Relocation},
+};
 
 /// One change rewrites about so many times the bytes of the largest merged file.
 const REWRITTEN_FILES: u64 = 4;
@@ -93,6 +96,8 @@ impl ArchiveSession {
             return Ok(ErasedRuns::default());
         }
         let IndexFindings { files, closes, doubtful } = self.find_in_index(wanted).await?;
+        let entries = files.iter().filter_map(|(_, entries)| entries.as_deref());
+        let _memory = memory::count(entries.map(size_of_val).sum());
         let mut days = BTreeMap::<Day, BTreeSet<i64>>::new();
         for close in closes.values().flatten() {
             days.entry(Day::of_micros(*close)).or_default().insert(*close);

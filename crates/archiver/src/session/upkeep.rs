@@ -8,7 +8,7 @@ use everspan_archive::{
 
 use super::{ArchiveSession, Result, offload, sweep};
 use crate::{
-    policy,
+    memory, policy,
     rewrite::{self, FileRows, Joining},
 };
 
@@ -97,7 +97,10 @@ impl ArchiveSession {
     }
 
     async fn merge_index(&mut self, files: Vec<IndexFile>, level: u8) -> Result<()> {
-        let mut entries = Vec::new();
+        let count = files.iter().map(|file| file.entries as usize).sum::<usize>();
+        // The sort needs a second buffer.
+        let _memory = memory::count(2 * count * size_of::<IndexEntry>());
+        let mut entries = Vec::with_capacity(count);
         for file in &files {
             let Some(mut more) = self.read_index(file).await? else { return Ok(()) };
             entries.append(&mut more);

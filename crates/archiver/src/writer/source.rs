@@ -3,12 +3,16 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
+use everspan_memory::Reservation;
 use everspan_shard::{ArchiveAnswer, ArchiveCall, PendingRun, RunName, Shards};
 use everspan_types::{NamespaceId, RunId, ShardId, Time};
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tracing::{debug, error};
 
-use crate::rewrite::ClosedRun;
+use crate::{
+    memory::{self, COPIES},
+    rewrite::ClosedRun,
+};
 
 /// Runs of one acknowledgement.
 const ACKNOWLEDGED_AT_ONCE: usize = 256;
@@ -30,12 +34,14 @@ pub(super) struct PendingSource<'a> {
 }
 
 /// Pending runs for one change of the archive.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct FetchedRuns {
     pub(super) runs: Vec<(ShardId, PendingRun)>,
     /// The shards that have more runs, and where those begin.
     pub(super) left: BTreeMap<ShardId, Option<Bytes>>,
-    pub(super) large: Option<SemaphorePermit<'static>>,
+    large: Option<SemaphorePermit<'static>>,
+    /// The runs, and the files that they become.
+    memory: Reservation,
 }
 
 /// A run to acknowledge.
@@ -87,7 +93,11 @@ impl PendingSource<'_> {
         mut pages: VecDeque<(ShardId, Option<Bytes>)>,
         bytes_max: usize,
     ) -> FetchedRuns {
-        let (namespace, mut fetched, mut bytes) = (self.namespace, FetchedRuns::default(), 0);
+        let (namespace, mut bytes) = (self.namespace, 0);
+        let (runs, left, memory) = (Vec::new(), BTreeMap::new(), memory::count(0));
+        let mut fetched = FetchedRuns { runs, left, large: None, memory };
+        // Only few events of a large history become rows.
+        let with_copies = |bytes: usize| (COPIES - 1) * bytes + bytes.min(bytes_max);
         while bytes < bytes_max
             && let Some((shard, from)) = pages.pop_front()
         {
@@ -107,10 +117,12 @@ impl PendingSource<'_> {
                     };
                     size += more.plain_bytes();
                     run.history.extend(more);
+                    fetched.memory.resize(with_copies(bytes + size));
                 }
                 bytes += size + RUN_BYTES;
                 fetched.runs.push((shard, run));
             }
+            fetched.memory.resize(with_copies(bytes));
             pages.extend(next.map(|next| (shard, Some(next))));
         }
         FetchedRuns { left: pages.into_iter().collect(), ..fetched }

@@ -2,6 +2,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
+    fmt::Display,
     sync::Arc,
     time::Duration,
 };
@@ -9,7 +10,7 @@ use std::{
 use bytes::Bytes;
 use everspan_archive::Day;
 use everspan_clock::now;
-use everspan_memory::{Pressure, budget};
+use everspan_memory::budget;
 use everspan_meta::{ArchiveChange, NamespaceArchive};
 use everspan_shard::RunName;
 use everspan_types::{NamespaceId, RunId, ShardId};
@@ -22,6 +23,7 @@ use super::{
     source::{self, Marking, PendingSource},
 };
 use crate::{
+    memory,
     policy::{day_of, first_kept_day},
     session::{ArchiveSession, WriteError, WriterClaim, offload},
 };
@@ -47,6 +49,12 @@ static BATCHES: [Semaphore; 2] = [Semaphore::const_new(3), Semaphore::const_new(
 
 fn batch_bytes() -> usize {
     (budget().limit() / BUDGET_PARTS).clamp(BATCH_BYTES.0, BATCH_BYTES.1)
+}
+
+fn warn_of_removal(namespace: NamespaceId, error: &dyn Display) {
+    let advice =
+        format!("if its store is gone for good, run `everspan archive abandon {namespace}`");
+    warn!(%namespace, %error, advice, "the archive of a deleted namespace cannot be removed");
 }
 
 /// The shards in which something waits for an archive.
@@ -104,8 +112,8 @@ impl SourcePlaces {
         // A batch may be full before every shard had its turn.
         self.batches += 1;
         pages.rotate_left(self.batches.checked_rem(pages.len()).unwrap_or(0));
-        let is_short = budget().pressure() >= Pressure::Throttle;
-        let mut fetched = source.fetch(pages, batch_bytes() / if is_short { 4 } else { 1 }).await;
+        let bytes_max = batch_bytes() / if memory::is_short() { 4 } else { 1 };
+        let mut fetched = source.fetch(pages, bytes_max).await;
         let pending = std::mem::take(&mut fetched.runs);
         let (decoded, unreadable) = match pending.is_empty() {
             true => (Vec::new(), None),
@@ -192,7 +200,15 @@ impl NamespaceWriter {
             let _ = session.withdraw().await;
         } else if self.reported_at.is_none_or(|at| at.elapsed() >= REPORT_INTERVAL) {
             self.reported_at = Some(Instant::now());
-            warn!(namespace = %self.namespace, %error, "the archive cannot be written");
+            let namespace = self.namespace;
+            match (is_removed, &error) {
+                (false, _) => warn!(%namespace, %error, "the archive cannot be written"),
+                // The error's own advice is for a namespace that exists.
+                (true, WriteError::Lost) => {
+                    warn_of_removal(namespace, &"the store does not show it")
+                }
+                (true, _) => warn_of_removal(namespace, &error),
+            }
             self.change(cx, ArchiveChange::SetProblem(error.to_string())).await;
         }
         false
