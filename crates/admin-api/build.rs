@@ -42,7 +42,8 @@ const SHOWN: [&str; 31] = [
 ];
 
 /// The role that each method needs, in all namespaces.
-const NEEDS: [(&str, &str); 40] = [
+const NEEDS: [(&str, &str); 41] = [
+    ("AbandonArchive", "Admin"),
     ("Backup", "Admin"),
     ("CreateApiKey", "Admin"),
     ("DrainNode", "Admin"),

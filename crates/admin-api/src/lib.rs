@@ -72,6 +72,10 @@ mod v1 {
 }
 
 pub use v1::{
+    AbandonArchiveRequest, ArchiveContents, ArchiveStatus, GetArchiveRequest,
+    SetArchiveRetentionRequest, TakeOverArchiveRequest,
+};
+pub use v1::{
     AllNamespaceLimits, ApiKey, ApiKeys, AutomaticSplits, BackupInfo, BackupPart, BackupRequest,
     Cluster, CreateApiKeyRequest, CreatedApiKey, Done, DrainNodeRequest, DrillAction,
     DrillProgress, EndDrillRequest, EndFaultRequest, GetClusterRequest, GetNewNodeRequest,
@@ -85,10 +89,6 @@ pub use v1::{
     admin_client::AdminClient,
     admin_server::{Admin, AdminServer},
     import_run_request::Step as ImportStep,
-};
-pub use v1::{
-    ArchiveContents, ArchiveStatus, GetArchiveRequest, SetArchiveRetentionRequest,
-    TakeOverArchiveRequest,
 };
 pub use v1::{BackupStatus, GetBackupStatusRequest, TakeOverBackupRequest};
 pub use v1::{

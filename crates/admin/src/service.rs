@@ -460,6 +460,14 @@ impl Admin for AdminService {
         archive::take_over(self, request.get_ref()).await.map(Response::new)
     }
 
+    async fn abandon_archive(
+        &self,
+        request: Request<everspan_admin_api::AbandonArchiveRequest>,
+    ) -> Result<Response<everspan_admin_api::ArchiveStatus>, Status> {
+        let abandoned = archive::abandon(self, request.get_ref()).await;
+        abandoned.map(Response::new).map_err(everspan_admin_api::status)
+    }
+
     async fn list_faults(
         &self,
         request: Request<everspan_admin_api::ListFaultsRequest>,

@@ -2,7 +2,8 @@
 
 use clap::{Args, Subcommand};
 use everspan_admin_api::{
-    ArchiveStatus, GetArchiveRequest, SetArchiveRetentionRequest, TakeOverArchiveRequest,
+    AbandonArchiveRequest, ArchiveStatus, GetArchiveRequest, SetArchiveRetentionRequest,
+    TakeOverArchiveRequest,
 };
 use everspan_client::{
     connect::{self, NodeArgs, user_message},
@@ -44,6 +45,12 @@ enum ArchiveCommand {
     },
     /// Let this cluster write an archive that another cluster wrote, or that the store has lost. The other one stops
     TakeOver,
+    /// Stop trying to remove the archive of a deleted namespace. What its store still has stays there
+    Abandon {
+        /// ID of the deleted namespace, as the log shows it
+        #[arg(value_name = "NAMESPACE_ID")]
+        namespace_id: String,
+    },
 }
 
 /// Reads a retention. 0 is for ever.
@@ -74,13 +81,26 @@ async fn command(args: &ArchiveArgs) -> Result<(), String> {
         ArchiveCommand::TakeOver => {
             client.take_over_archive(TakeOverArchiveRequest { namespace }).await
         }
+        ArchiveCommand::Abandon { ref namespace_id } => {
+            let namespace_id = namespace_id.clone();
+            client.abandon_archive(AbandonArchiveRequest { namespace_id }).await
+        }
     };
     let status = status.map_err(user_message)?.into_inner();
     say(&match args.json {
         true => serde_json::to_string_pretty(&status).map_err(|e| e.to_string())? + "\n",
+        false if matches!(args.command, ArchiveCommand::Abandon { .. }) => abandoned(&status),
         false => described(&status),
     });
     Ok(())
+}
+
+fn abandoned(status: &ArchiveStatus) -> String {
+    let rows = [cells(["Tables", &status.tables_url]), cells(["Histories", &status.histories_url])];
+    format!(
+        "The archive is abandoned. If its store still has these folders, delete them:\n{}",
+        table(&rows)
+    )
 }
 
 fn described(status: &ArchiveStatus) -> String {

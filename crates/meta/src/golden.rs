@@ -215,6 +215,7 @@ fn golden_meta_questions() {
                 ArchiveChange::SetProblem("gone".into()),
                 ArchiveChange::Forget,
                 ArchiveChange::Emptied,
+                ArchiveChange::Abandon,
             ]
             .map(|change| MetaQuestion::Change(Change::Archive(id, change)))
         })

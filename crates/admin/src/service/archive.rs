@@ -3,14 +3,14 @@
 use std::{sync::Arc, time::Duration};
 
 use everspan_admin_api::{
-    ArchiveContents, ArchiveStatus, GetArchiveRequest, SetArchiveRetentionRequest,
-    TakeOverArchiveRequest, status,
+    AbandonArchiveRequest, ArchiveContents, ArchiveStatus, GetArchiveRequest,
+    SetArchiveRetentionRequest, TakeOverArchiveRequest, status,
 };
 use everspan_archiver::newest_root;
 use everspan_gateway::TenantCall;
 use everspan_meta::{ArchiveChange, Namespace, NamespaceArchive};
 use everspan_shard::ArchiveBacklog;
-use everspan_types::{Error, Result};
+use everspan_types::{Error, NamespaceId, Result};
 use tonic::{Request, Status};
 
 use super::AdminService;
@@ -20,6 +20,12 @@ const STORE_MAX: Duration = Duration::from_secs(2);
 const DAY_SECONDS: u64 = 24 * 3_600;
 /// Longest retention of an archive, short of none.
 const RETENTION_DAYS_MAX: u32 = 36_500;
+/// Most namespaces that an error names.
+const NAMED_MAX: usize = 20;
+
+fn folder(uri: &str, namespace: NamespaceId) -> String {
+    format!("{}/{namespace}", uri.trim_end_matches('/'))
+}
 
 impl AdminService {
     /// What the store has. None if it does not answer in time, or has no root.
@@ -50,14 +56,13 @@ impl AdminService {
         let (survey, contents) = tokio::join!(survey, self.archive_contents(&archive));
         let mut backlog = ArchiveBacklog::default();
         survey.backlogs.iter().for_each(|(_, _, more)| backlog.add(*more));
-        let folder = |uri: &str| format!("{}/{}", uri.trim_end_matches('/'), namespace.id);
         let days = |retention: Duration| u32::try_from(retention.as_secs() / DAY_SECONDS).ok();
         ArchiveStatus {
             exists: true,
             keeps_histories: archive.keeps_histories,
             keeps_lists: archive.keeps_lists,
-            tables_url: folder(&archive.visibility_uri),
-            histories_url: folder(&archive.history_uri),
+            tables_url: folder(&archive.visibility_uri, namespace.id),
+            histories_url: folder(&archive.history_uri, namespace.id),
             retention_days: archive.retention.and_then(days).unwrap_or(0),
             pending_runs: backlog.runs,
             pending_erasures: backlog.erasures,
@@ -114,4 +119,31 @@ pub(super) async fn take_over(
     let namespace = meta.snapshot().namespace(&request.namespace).map_err(status)?;
     meta.change_archive(namespace.id, ArchiveChange::TakeOver).await.map_err(status)?;
     Ok(service.archive_status(&namespace).await)
+}
+
+pub(super) async fn abandon(
+    service: &AdminService,
+    request: &AbandonArchiveRequest,
+) -> Result<ArchiveStatus> {
+    let meta = &service.placement.meta;
+    let snapshot = Arc::clone(&meta.snapshot());
+    let is_waiting =
+        |a: &&Arc<NamespaceArchive>| snapshot.is_archive_removed(a.namespace) && !a.writer.is_nil();
+    let waiting: Vec<_> = snapshot.archives.values().filter(is_waiting).collect();
+    let Some(archive) = waiting.iter().find(|a| a.namespace.to_string() == request.namespace_id)
+    else {
+        let failing = waiting.iter().filter(|archive| !archive.problem.is_empty());
+        let ids: Vec<String> = failing.take(NAMED_MAX).map(|a| a.namespace.to_string()).collect();
+        let ids = if ids.is_empty() { "none".to_owned() } else { ids.join(", ") };
+        return Err(Error::not_found(format!(
+            "no deleted namespace with this ID has an archive. Deleted namespaces whose archives cannot be \
+             removed: {ids}"
+        )));
+    };
+    meta.change_archive(archive.namespace, ArchiveChange::Abandon).await?;
+    Ok(ArchiveStatus {
+        tables_url: folder(&archive.visibility_uri, archive.namespace),
+        histories_url: folder(&archive.history_uri, archive.namespace),
+        ..ArchiveStatus::default()
+    })
 }

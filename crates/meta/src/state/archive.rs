@@ -29,7 +29,8 @@ pub struct NamespaceArchive {
     pub visibility_uri: String,
     /// How long runs stay after their close. None is for ever.
     pub retention: Option<Duration>,
-    /// The cluster that writes the archive. A restored copy has another ID, and leaves the archive alone.
+    /// The cluster that writes the archive. A restored copy has another ID, and leaves the archive alone. Nil
+    /// if the archive is abandoned.
     pub writer: Uuid,
     /// True until that cluster has written a root. Until then, it may continue the roots of another cluster.
     pub is_claiming: bool,
@@ -127,6 +128,8 @@ pub enum ArchiveChange {
     Forget,
     /// The archive of a deleted namespace has only its roots left. A store without them has lost nothing.
     Emptied,
+    /// Leaves the archive of a deleted namespace in its store, or what is left of it.
+    Abandon,
 }
 
 fn row(namespace: NamespaceId) -> Vec<u8> {
@@ -201,7 +204,7 @@ impl Meta {
     ///
     /// # Errors
     /// Those of [`Meta::register`] and [`Meta::update`]. `INVALID_ARGUMENT` for another URI, or a retention below one
-    /// day. `FAILED_PRECONDITION` if the namespace has no archive.
+    /// day. `FAILED_PRECONDITION` if the namespace has no archive, or must be deleted and is not.
     pub fn change_archive(&mut self, id: NamespaceId, change: &ArchiveChange) -> Result<Batch> {
         let known = |meta: &Meta| {
             let none = || Error::FailedPrecondition("the namespace has no archive".into());
@@ -236,6 +239,12 @@ impl Meta {
                     generation: known.generation + 1,
                     ..known
                 })
+            }
+            ArchiveChange::Abandon if !self.snapshot.is_archive_removed(id) => {
+                return Err(Error::FailedPrecondition("the namespace is not deleted".into()));
+            }
+            ArchiveChange::Abandon => {
+                Some(NamespaceArchive { writer: Uuid::nil(), ..known(self)? })
             }
             ArchiveChange::Emptied => Some(NamespaceArchive { is_begun: false, ..known(self)? }),
             ArchiveChange::Begun => {
