@@ -179,3 +179,9 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, job: east}
             exp_annotations: {summary: A restore of east would lose the last 10m 0s}
+      - {eval_time: 29m, alertname: EverspanArchiveBehind}
+      - eval_time: 32m
+        alertname: EverspanArchiveBehind
+        exp_alerts:
+          - exp_labels: {severity: warning, job: east, namespace: shop}
+            exp_annotations: {summary: Runs of shop have waited 32m 0s for the archive}
