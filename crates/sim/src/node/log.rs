@@ -1,0 +1,131 @@
+//! Drives a node's log, as the log's thread does in the server.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use everspan_replication::{Error as LogError, LogAction, LogEvent, Message as LogTalk};
+
+use super::{LogMessage, MailboxMessage, Mailboxes, NodeContext, NodeProcess, meta::META};
+use crate::{
+    message::PeerMessage,
+    sched::{Addr, NodeEvent, SimEvent},
+};
+
+/// Pause before a failed log write is retried, as in the log's thread.
+const LOG_RETRY: Duration = Duration::from_millis(500);
+
+impl NodeProcess {
+    pub(super) fn log_turn(&mut self, cx: &mut NodeContext<'_>) -> bool {
+        let most = 1 + cx.sched.rng.below(64);
+        for message in self.post.take_all(Addr::Log, most, cx) {
+            match message {
+                MailboxMessage::Log(LogMessage::Of(shard, action)) => {
+                    self.log_action(cx, shard, action)
+                }
+                MailboxMessage::Log(LogMessage::Received(messages)) => {
+                    for (group, message) in messages {
+                        // Other errors are harmless: the group is not open yet, or the answer is late.
+                        if let Err(error @ LogError::Corrupt(_)) = self.log.receive(group, message)
+                        {
+                            cx.record.fail(format!("a replica is broken: {error}"));
+                        }
+                    }
+                }
+                MailboxMessage::Log(LogMessage::Compactable(group, index)) => {
+                    self.log.receive_shared_index(group, index)
+                }
+                MailboxMessage::Log(LogMessage::Fetching(group, node)) => {
+                    self.log.receive_fetching(group, node);
+                }
+                _ => {}
+            }
+        }
+        self.log_retries || self.write_log(cx)
+    }
+
+    /// Carries out a replica's request to the log.
+    fn log_action(&mut self, cx: &mut NodeContext<'_>, shard: u32, action: LogAction) {
+        let group = u64::from(shard);
+        let mut refuse = |post: &mut Mailboxes, seq, reason: String| {
+            post.report(cx, shard, vec![LogEvent::Refused { seq, reason }]);
+        };
+        match action {
+            LogAction::Propose { term, seq, data } => {
+                let taken = if std::mem::take(&mut self.drops_proposal) {
+                    self.log.fence(group);
+                    Err(LogError::Refused("too much waits for the log".into()))
+                } else if self.takes_any_term {
+                    self.log.propose(group, seq, data)
+                } else {
+                    self.log.propose_in(group, term, seq, data)
+                };
+                match taken {
+                    Ok(()) | Err(LogError::Stale(_)) => {}
+                    Err(error) => refuse(&mut self.post, seq, error.to_string()),
+                }
+            }
+            LogAction::Confirm { term, token } => {
+                if self.log.leads_in(group, term) {
+                    self.log.confirm(group, token);
+                }
+            }
+            // The real server, too, only logs a warning if this is refused.
+            LogAction::Compact(index) => drop(self.log.compact(group, index)),
+            LogAction::Transfer(to) => self.log.transfer(group, to),
+            LogAction::Resign => self.log.resign(group),
+            LogAction::GiveUp => {
+                self.log.fence(group);
+                refuse(&mut self.post, 0, "given up".into());
+            }
+            LogAction::Restored(index) => self.log.restored(group, index),
+            LogAction::SetDamaged(is_damaged) => self.log.set_damaged(group, is_damaged),
+            LogAction::SetMembers(wanted) => self.log.set_members(group, wanted),
+            // This goes over the network; see `ShardShell`.
+            LogAction::Fetching(_) => {}
+        }
+    }
+
+    pub(super) fn write_log(&mut self, cx: &mut NodeContext<'_>) -> bool {
+        // Some messages and events leave before this node has written to its disk, and so even if the write
+        // fails.
+        let (mut outgoing, mut reported) = (Vec::new(), Vec::new());
+        let later = self.log.poll_sending(&mut |messages, events| {
+            outgoing.append(messages);
+            reported.append(events);
+        });
+        reported.extend(later.unwrap_or_default());
+        outgoing.append(&mut self.log.take_messages());
+        let mut by_node: BTreeMap<u64, Vec<(u64, LogTalk)>> = BTreeMap::new();
+        for (group, message) in outgoing {
+            by_node.entry(message.to).or_default().push((group, message));
+        }
+        for (node, messages) in by_node {
+            cx.send(node, PeerMessage::Log(messages));
+        }
+        for (node, group, index) in self.log.take_shared_indexes() {
+            cx.send(node, PeerMessage::Compactable(group, index));
+        }
+        let mut by_shard: BTreeMap<u32, Vec<LogEvent>> = BTreeMap::new();
+        for (group, event) in reported {
+            by_shard.entry(group as u32).or_default().push(event);
+        }
+        for (shard, events) in by_shard {
+            self.post.report(cx, shard, events);
+        }
+        let error = self.log.stalled().cloned();
+        self.post.stalled = error.as_ref().map(ToString::to_string);
+        if error.is_some() && !self.log_retries {
+            self.log_retries = true;
+            cx.after(LOG_RETRY, NodeEvent::LogRetry);
+        }
+        if matches!(error, Some(LogError::Unsynced(_))) && !self.log_failed {
+            self.log_failed = true;
+            // An operator notices and restarts the node.
+            let (at, wait) = (cx.at, cx.sched.rng.millis(100, 5_000));
+            cx.sched.after(wait, SimEvent::PowerOff(at));
+            for id in self.shards.keys().copied().chain([META]) {
+                self.post.report(cx, id, vec![LogEvent::Lost]);
+            }
+        }
+        error.is_none()
+    }
+}

@@ -1,0 +1,147 @@
+//! A machine, with its disk and clock. It starts the server process, and may lose its power.
+
+use std::{collections::BTreeMap, path::Path, sync::Arc, time::Duration};
+
+use everspan_peers::Nodes;
+use everspan_replication::{Config, RaftNode as Log, faulty::FaultyFs};
+use everspan_types::Time;
+
+use super::{
+    LOG_TICK, LogMessage, MailboxMessage, Mailboxes, NodeContext, NodeProcess, PURGE_EVERY,
+    broker::BrokerShell,
+    members::{DepartingReplicas, Placements},
+    meta::MetaShell,
+    snapshot::SharedSnapshot,
+};
+use crate::{
+    message::Incarnation,
+    sched::{Addr, NodeEvent, Scheduler},
+    setup::{Mutation, Setup},
+    store::SimStore,
+};
+
+/// A machine, which outlives the processes on it.
+#[derive(Debug)]
+pub(crate) struct Machine {
+    /// Its number, from 1.
+    pub(crate) id: u64,
+    dir: tempfile::TempDir,
+    pub(crate) fs: Arc<FaultyFs>,
+    pub(crate) store: Arc<SimStore>,
+    pub(crate) clock_ahead: Duration,
+    pub(crate) versions: SharedSnapshot,
+    /// Number of crashes so far. It identifies the current process.
+    pub(crate) life: u64,
+    pub(crate) up: Option<NodeProcess>,
+    /// Nothing happens on the machine until then.
+    pub(crate) paused_until: Time,
+    /// The power fails at the first disk error.
+    pub(crate) dies_on_error: bool,
+    /// Disk errors are expected now. A power cycle repairs the disk.
+    pub(crate) is_broken: bool,
+}
+
+/// Directory for the files of simulated machines, which are empty.
+fn base() -> std::path::PathBuf {
+    let memory = Path::new("/dev/shm");
+    if memory.is_dir() { memory.to_owned() } else { std::env::temp_dir() }
+}
+
+impl Machine {
+    pub(crate) fn new(id: u64, setup: &Setup) -> Result<Self, String> {
+        let made = tempfile::Builder::new().prefix("everspan-sim-").tempdir_in(base());
+        let made = made.or_else(|_| tempfile::tempdir());
+        Ok(Self {
+            id,
+            dir: made.map_err(|e| format!("no directory for a simulated log: {e}"))?,
+            fs: Arc::default(),
+            store: Arc::default(),
+            clock_ahead: setup.skew * (id as u32 - 1) / setup.nodes,
+            versions: SharedSnapshot::default(),
+            life: 0,
+            up: None,
+            paused_until: Time::ZERO,
+            dies_on_error: false,
+            is_broken: false,
+        })
+    }
+
+    pub(crate) fn at(&self) -> Incarnation {
+        Incarnation { node: self.id, life: self.life }
+    }
+
+    /// Directory of the machine's files.
+    pub(crate) fn directory(&self) -> String {
+        self.dir.path().display().to_string()
+    }
+
+    /// Starts the server with the data on disk.
+    pub(crate) fn start(
+        &mut self,
+        cx: &mut NodeContext<'_>,
+        placing: Placements,
+    ) -> Result<(), String> {
+        let setup = cx.setup;
+        if cx.mutated(Mutation::SkipFsync) {
+            self.fs.skip_sync(true);
+        }
+        if cx.mutated(Mutation::SkipFlush) {
+            self.store.skip_flushes();
+        }
+        if cx.mutated(Mutation::SkipChecksums) {
+            self.store.skip_checksums();
+        }
+        let config = Config {
+            file_bytes: setup.file_bytes,
+            purge_bytes: setup.file_bytes * 2,
+            node_id: self.id,
+            lag_bytes_max: setup.lag_bytes_max,
+            kept_bytes_max: setup.kept_bytes_max,
+            ..Config::new(self.dir.path().join("log"))
+        };
+        let log = Log::open_with(&config, self.fs.clone());
+        let mut log = log.map_err(|e| format!("the log does not open after a crash: {e}"))?;
+        log.set_waiting_bytes_max(setup.waiting_bytes_max);
+        let mut post = Mailboxes::new(self.id, setup);
+        post.routes.set_placed(placing);
+        if !post.nodes.is_alone() {
+            cx.after(LOG_TICK, NodeEvent::LogTick);
+        }
+        post.send(cx, Addr::Log, MailboxMessage::Log(LogMessage::Poll));
+        cx.after(PURGE_EVERY, NodeEvent::Purge);
+        let broker = BrokerShell::new(cx);
+        let mut meta = MetaShell::open(&post, cx, &self.store, &mut log, self.versions.clone())?;
+        meta.begin(&mut post, cx);
+        let mut up = NodeProcess {
+            shards: BTreeMap::new(),
+            meta,
+            broker,
+            log,
+            post,
+            leaving: DepartingReplicas::new(),
+            routing: self.versions.routing(),
+            concurrency: self.versions.concurrency(),
+            log_retries: false,
+            log_failed: false,
+            rows_fail: false,
+            drops_proposal: false,
+            takes_any_term: cx.mutated(Mutation::AnyTerm),
+        };
+        up.open_replicas(cx, &self.store)?;
+        self.up = Some(up);
+        Ok(())
+    }
+
+    /// Cuts the power. Data that was not synced is lost or torn.
+    pub(crate) fn power_off(&mut self, sched: &mut Scheduler) {
+        self.up = None;
+        self.paused_until = Time::ZERO;
+        (self.dies_on_error, self.is_broken) = (false, false);
+        self.life += 1;
+        self.fs.crash(sched.rng.next());
+        let kept = sched.rng.below(self.store.unflushed() + 1);
+        self.store.crash_keeping(kept);
+        let Incarnation { node, life } = self.at();
+        sched.log(|| format!("node {node} is down; life {life} is to come"));
+    }
+}

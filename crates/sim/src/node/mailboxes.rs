@@ -1,0 +1,150 @@
+//! The mailboxes between the parts of a node.
+
+use std::{
+    collections::{BTreeMap, BTreeSet, VecDeque},
+    time::Duration,
+};
+
+use everspan_broker::{Owners, broker::message::Input as BrokerInput};
+use everspan_meta::replica::Input as MetaInput;
+use everspan_replication::{LogAction, LogEvent, Message as LogTalk};
+use everspan_shard::{
+    Routes, ShardMap,
+    message::{Input, RunInput},
+};
+use everspan_storage::Checkpoint;
+
+use super::{
+    NodeContext,
+    meta::{META, MetaMessage, MetaStatus},
+    nodes::SimNodes,
+    questions::Questions,
+};
+use crate::{
+    message::{QuestionId, ShardCaller},
+    sched::{Addr, NodeEvent},
+    setup::Setup,
+};
+
+/// A message to a part of the node.
+#[derive(Debug)]
+pub(crate) enum MailboxMessage {
+    Shard(Input<ShardCaller>),
+    Run(RunInput),
+    Broker(BrokerInput<QuestionId>),
+    Log(LogMessage),
+    Checkpoint(u32, Checkpoint),
+    Meta(MetaMessage),
+}
+
+#[derive(Debug)]
+pub(crate) enum LogMessage {
+    /// A replica's request to the log of its group.
+    Of(u32, LogAction),
+    /// Makes the log write, and has no other effect.
+    Poll,
+    /// Messages from the logs of other nodes; see `everspan_replication`.
+    Received(Vec<(u64, LogTalk)>),
+    Compactable(u64, u64),
+    Fetching(u64, u64),
+}
+
+/// The mailboxes of a node, and its connections to other nodes. Each mailbox is first in, first out, and
+/// its owner takes messages at its own pace.
+#[derive(Debug)]
+pub(crate) struct Mailboxes {
+    boxes: BTreeMap<Addr, VecDeque<MailboxMessage>>,
+    pub(crate) questions: Questions,
+    pub(crate) nodes: SimNodes,
+    pub(crate) routes: Routes<SimNodes>,
+    pub(crate) owners: Owners<SimNodes>,
+    /// Shards with a replica on this node.
+    pub(crate) local_shards: BTreeSet<u32>,
+    /// Which shard owns which slots, as far as the node knows.
+    pub(crate) map: ShardMap,
+    /// Why the log cannot be written now. All parts of the node see it.
+    pub(crate) stalled: Option<String>,
+    /// The state of the meta group, as the node knows it.
+    pub(crate) meta: MetaStatus,
+}
+
+impl Mailboxes {
+    pub(super) fn new(me: u64, setup: &Setup) -> Self {
+        let nodes = SimNodes::new(me, setup);
+        Self {
+            boxes: BTreeMap::new(),
+            questions: Questions::default(),
+            routes: Routes::new(nodes.clone(), setup.nodes(), setup.all_shards()),
+            owners: Owners::new(nodes.clone()),
+            nodes,
+            local_shards: BTreeSet::new(),
+            map: ShardMap::founded(setup.shards),
+            stalled: None,
+            meta: MetaStatus::default(),
+        }
+    }
+
+    pub(crate) fn send(&mut self, cx: &mut NodeContext<'_>, to: Addr, message: MailboxMessage) {
+        let mailbox = self.boxes.entry(to).or_default();
+        mailbox.push_back(message);
+        if mailbox.len() == 1 {
+            Self::arm(cx, to);
+        }
+    }
+
+    fn arm(cx: &mut NodeContext<'_>, to: Addr) {
+        let wait = match to {
+            Addr::Log => cx.sched.rng.micros(50, cx.setup.log_delay_us),
+            Addr::Checkpoint => cx.sched.rng.millis(1, 200),
+            _ => cx.sched.rng.micros(1, cx.setup.turn_delay_us),
+        };
+        // Sometimes a step takes long, as on a slow disk or a busy core.
+        let hiccup = match cx.setup.hiccup_every {
+            0 => Duration::ZERO,
+            n if cx.sched.rng.below(n) > 0 => Duration::ZERO,
+            _ => cx.sched.rng.millis(50, 3_000),
+        };
+        cx.after(wait + hiccup, NodeEvent::Turn(to));
+    }
+
+    pub(super) fn take(&mut self, cx: &mut NodeContext<'_>, from: Addr) -> Option<MailboxMessage> {
+        let mailbox = self.boxes.get_mut(&from)?;
+        let message = mailbox.pop_front();
+        if mailbox.is_empty() {
+            self.boxes.remove(&from);
+        } else {
+            Self::arm(cx, from);
+        }
+        message
+    }
+
+    pub(super) fn take_all(
+        &mut self,
+        from: Addr,
+        most: usize,
+        cx: &mut NodeContext<'_>,
+    ) -> Vec<MailboxMessage> {
+        let Some(mailbox) = self.boxes.get_mut(&from) else { return Vec::new() };
+        let count = mailbox.len().min(most);
+        let taken = mailbox.drain(..count).collect();
+        if mailbox.is_empty() {
+            self.boxes.remove(&from);
+        } else {
+            Self::arm(cx, from);
+        }
+        taken
+    }
+
+    /// Sends events of the log to a group's replica.
+    pub(super) fn report(&mut self, cx: &mut NodeContext<'_>, group: u32, events: Vec<LogEvent>) {
+        if group == META {
+            return self.send_to_meta(cx, MetaInput::LogEvents(events));
+        }
+        self.send(cx, Addr::Shard(group), MailboxMessage::Shard(Input::LogEvents(events)));
+    }
+
+    /// Number of messages in a mailbox.
+    pub(crate) fn pending(&self, to: Addr) -> usize {
+        self.boxes.get(&to).map_or(0, VecDeque::len)
+    }
+}
