@@ -167,10 +167,6 @@ fn waiting(
     now: Time,
 ) -> Sentence {
     let info = run.workflow_execution_info.as_ref();
-    let begins = info.and_then(|info| time::read(info.execution_time.as_ref()));
-    if let Some(begins) = begins.filter(|begins| *begins > now) {
-        return Sentence::new(format!("Starts {}", time::seen(begins, now)));
-    }
     if run.pending_workflow_task.is_some() {
         let queue = info.map(|info| info.task_queue.as_str()).unwrap_or_default();
         return Sentence::new("Waits for a worker of queue ").strong(queue);
@@ -193,6 +189,11 @@ fn waiting(
         [] => {}
         [child] => return Sentence::new("Child ").strong(&child.workflow_id).plain(" runs"),
         all => return Sentence::new(format!("{} children run", all.len())),
+    }
+    // A signal-with-start, an update or a cancel request may have begun the run early.
+    let begins = info.and_then(|info| time::read(info.execution_time.as_ref()));
+    if let Some(begins) = begins.filter(|begins| *begins > now && lanes.task_events == 0) {
+        return Sentence::new(format!("Starts {}", time::seen(begins, now)));
     }
     match lanes.next_timer() {
         Some(lane) => {
@@ -239,6 +240,19 @@ mod tests {
         activity.set_state(PendingActivityState::Started);
         run.pending_activities.push(activity);
         assert_eq!(text(&run, &timers), (Mark::Works, "Runs CheckFraud".into()));
+    }
+
+    #[test]
+    fn a_run_that_began_early_is_not_about_to_start() {
+        let execution_time = Some(at(3_600_000).to_proto());
+        let info = WorkflowExecutionInfo { execution_time, ..Default::default() };
+        let run = DescribeWorkflowExecutionResponse {
+            workflow_execution_info: Some(info),
+            ..Default::default()
+        };
+        assert!(text(&run, &Lanes::default()).1.starts_with("Starts "));
+        let task = Attributes::WorkflowTaskCompletedEventAttributes(Default::default());
+        assert!(text(&run, &folded(&[event(5, 0, task)])).1.starts_with("Nothing is due"));
     }
 
     #[test]
