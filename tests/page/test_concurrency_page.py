@@ -95,6 +95,8 @@ def test_activities_that_wait(shown: Process, shop: Shop, tab: Page) -> None:
     line = "for a place of queue orders, which has none"
     tab.goto(f"{WORKFLOWS}/held")
     expect(tab.locator("#work")).to_contain_text(f"check_fraud waits {line}")
+    tab.goto("/ui/default/queues")
+    expect(tab.get_by_role("row", name=QUEUE)).to_contain_text("Activities may wait for places")
     tab.goto(f"/ui/default/queues/{QUEUE}")
     expect(tab.locator("#limits")).to_contain_text("Waiting for a place: 2")
     tab.locator("#limits").get_by_role("link", name="None may start").click()

@@ -32,7 +32,14 @@ impl Frontend {
         let backlogs: Vec<QueueBacklog> =
             surveys.into_iter().flat_map(|survey| survey.queues).collect();
         let verdicts = self.judge_with(round.facts, &nodes, Some(&polled));
-        Ok(QueueListing { queues: listed(&backlogs, &polled, &verdicts), silent_shards, is_cut })
+        let mut queues = listed(&backlogs, &polled, &verdicts);
+        let snapshot = self.meta().snapshot();
+        let limited: BTreeSet<&str> =
+            snapshot.concurrency_limits_of(id).filter_map(|l| l.scope.task_queue()).collect();
+        for queue in &mut queues {
+            queue.has_concurrency_limit = limited.contains(queue.name.as_str());
+        }
+        Ok(QueueListing { queues, silent_shards, is_cut })
     }
 }
 

@@ -178,6 +178,7 @@ fn of_kind(
         added: stats.tasks_add_rate.into(),
         taken: stats.tasks_dispatch_rate.into(),
         held_to: limit.filter(|_| stats.rate_limiting_active),
+        has_concurrency_limit: whole.has_concurrency_limit && kind == TaskKind::Activity,
     }
 }
 

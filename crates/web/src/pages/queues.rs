@@ -121,8 +121,15 @@ pub(super) fn state(queue: &ListedQueue, now: Time) -> QueueState {
     let lag = queue.added - queue.taken;
     let is_behind = queue.oldest.is_some_and(|oldest| now.since(oldest) >= BEHIND);
     let fine = |tone, line| is(QueueNeed::Nothing, Mark::Completed, tone, line);
+    let keeps_up = || {
+        if queue.has_concurrency_limit {
+            fine(Tone::Plain, "Activities may wait for places".into())
+        } else {
+            fine(Tone::Soft, "Keeps up".into())
+        }
+    };
     if queue.tasks == 0 {
-        fine(Tone::Soft, "Keeps up".into())
+        keeps_up()
     } else if let Some(limit) = queue.held_to {
         fine(Tone::Plain, format!("Held to {}", pace(limit)))
     } else if queue.workers == 0 {
@@ -130,7 +137,7 @@ pub(super) fn state(queue: &ListedQueue, now: Time) -> QueueState {
     } else if let Some(line) = busy.filter(|_| lag.abs() < LAG_MIN || !is_behind) {
         is(QueueNeed::Nothing, Mark::Waits, Tone::Plain, line)
     } else if !is_behind {
-        fine(Tone::Soft, "Keeps up".into())
+        keeps_up()
     } else if lag >= LAG_MIN {
         let line = format!("Falls behind by {}", pace(lag));
         is(QueueNeed::MoreWorkers, Mark::Stuck, Tone::Wait, line)
@@ -372,6 +379,14 @@ mod tests {
         }
         let held = ListedQueue { held_to: Some(50.0), ..queue(6, 118, 60, (80.0, 50.0)) };
         assert_eq!(state(&held, NOW).line, "Held to 50 tasks a second");
+        for (queue, line) in [
+            (queue(12, 0, 0, (1.0, 1.0)), "Activities may wait for places"),
+            (queue(4, 3, 1, (1.0, 1.0)), "Activities may wait for places"),
+            (queue(0, 3, 1, (0.1, 0.0)), "Waits for a worker"),
+        ] {
+            let limited = ListedQueue { has_concurrency_limit: true, ..queue };
+            assert_eq!(state(&limited, NOW).line, line);
+        }
         let kind = everspan_types::TaskKind::Activity;
         let (cause, none) = (StuckCause::WorkersBusy, StuckGroup::default);
         for (verdict, line) in [
