@@ -201,6 +201,20 @@ async fn a_workflow_with_more_runs_than_a_page_takes_from_the_index_is_listed_wh
 }
 
 #[tokio::test]
+async fn a_slow_filter_does_not_test_a_whole_row_group_for_each_row() {
+    let run =
+        |n: u64| Record { close_time: Some(Time::from_millis(DAY_MILLIS - 1 - n)), ..record(n) };
+    let (mut archive, runs) = (TestArchive::new(), Vec::from_iter((0..2000).map(run)));
+    archive.write(&runs, 1, history);
+    let filter = "RunId = 'x' OR ".repeat(15_000) + "HistoryLength >= 0";
+    let page = archive.reader.scan(&request(Table::Workflows, &filter, 9000)).await.unwrap();
+    assert!(page.rows.len() > 1);
+    let rest = ScanRequest { before: page.next, ..request(Table::Workflows, "", 9000) };
+    let rest = if page.next.is_some() { archive.scan_all(rest).await } else { Vec::new() };
+    assert!(keys(&[page.rows, rest].concat()).into_iter().eq(runs.iter().map(RunKey::of)));
+}
+
+#[tokio::test]
 async fn the_steps_of_a_run_stay_together_across_row_groups() {
     let runs = [1, 3, 5].map(|n| Record { history_length: 3000, ..record(n) });
     let mut runs = runs.map(|run| Record { close_time: Some(Time::from_millis(5)), ..run });

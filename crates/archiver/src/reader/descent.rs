@@ -1,6 +1,9 @@
 //! Reads one table of one day, latest close first. It fetches a row group only when its rows are next.
 
-use std::sync::Arc;
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 use everspan_archive::{
     ColumnSet, Day, DayCatalogue, Footer, FormatError, MicrosRange, Row, RunKey, Table, TableFile,
@@ -8,6 +11,9 @@ use everspan_archive::{
 };
 
 use super::source::{PartSource, ReadResult};
+
+/// Time after which a test leaves the rest of a row group for later. All namespaces share the threads that decode.
+const TEST_TIME: Duration = Duration::from_millis(50);
 
 /// Decides on a thread that may block whether a row is wanted, and may trim it.
 pub(super) type RowTest = Arc<dyn Fn(&mut Row) -> Result<bool, FormatError> + Send + Sync>;
@@ -35,6 +41,8 @@ impl WantedTimes {
     }
 }
 
+/// A row group, or its rows up to `last`.
+#[derive(Clone)]
 struct UnreadGroup {
     file: TableFile,
     footer: Arc<Footer>,
@@ -141,30 +149,41 @@ impl<'a> Descent<'a> {
     }
 
     async fn fetch(&mut self, unread: UnreadGroup) -> ReadResult<()> {
-        let UnreadGroup { file, footer, group, first, .. } = unread;
-        let (columns, test, ceiling) = (self.columns, self.test.clone(), self.ceiling);
-        if ceiling.is_some_and(|ceiling| first > ceiling) {
+        let UnreadGroup { file, footer, group, first, last } = unread.clone();
+        let (columns, test) = (self.columns, self.test.clone());
+        let ceiling = self.ceiling.map_or(last, |ceiling| ceiling.min(last));
+        if first > ceiling {
             return Ok(());
         }
         let name = names::table_file(file.table, self.day, file.number);
         let bytes = self.source.part(&name, file.bytes, footer.range(group, columns)).await?;
         let memory = footer.groups()[group].memory;
-        let rows = self.source.decode(move || {
-            let mut rows = Vec::new();
-            for mut row in footer.decode_group(group, columns, bytes)? {
+        let tested = self.source.decode(move || {
+            let decoded = footer.decode_group(group, columns, bytes)?;
+            let (mut rows, until) = (Vec::<(RunKey, _)>::new(), Instant::now() + TEST_TIME);
+            for mut row in decoded.into_iter().rev() {
                 let lacks_key =
                     || FormatError::Damaged { part: "a row", reason: "it has no key".into() };
                 let key = file.table.key(&row).ok_or_else(lacks_key)?;
-                if ceiling.is_some_and(|ceiling| key > ceiling) {
-                    break;
+                if key > ceiling {
+                    continue;
+                }
+                let has_advanced = rows.last().is_some_and(|(above, _)| key < *above);
+                if test.is_some() && has_advanced && Instant::now() >= until {
+                    return Ok((rows, Some(key)));
                 }
                 let is_wanted = test.as_ref().map_or(Ok(true), |test| test(&mut row))?;
                 rows.push((key, is_wanted.then_some(row)));
             }
-            Ok(rows)
+            Ok((rows, None))
         });
-        let rows = rows.await?;
+        let (mut rows, untested) = tested.await?;
+        if let Some(last) = untested {
+            self.unread.push(UnreadGroup { last, ..unread });
+            self.unread.sort_by_key(|unread| (unread.last, unread.group));
+        }
         if !rows.is_empty() {
+            rows.reverse();
             self.read.push(ReadGroup { rows, memory });
         }
         Ok(())
