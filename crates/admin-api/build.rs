@@ -123,6 +123,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         format!("{PACKAGE}.BackupPart.rows"),
         format!("{PACKAGE}.ImportDescription.description"),
         format!("{PACKAGE}.ImportEvents.history"),
+        format!("{PACKAGE}.TablePage.columns"),
     ]);
     for name in SHOWN {
         config.type_attribute(format!("{PACKAGE}.{name}"), "#[derive(serde::Serialize)]");

@@ -125,6 +125,13 @@ def test_live_and_archived_runs_give_the_same_figures(
         assert tab.locator(".totals dd").first.inner_text() == "4" and time.monotonic() < until
     check_figures(tab)
 
+    config.history_archival_state = ArchivalState.ARCHIVAL_STATE_DISABLED
+    config.visibility_archival_state = ArchivalState.ARCHIVAL_STATE_DISABLED
+    request = UpdateNamespaceRequest(namespace="default", config=config)
+    shop.do(shop.client.workflow_service.update_namespace(request))
+    tab.goto(PAGE)
+    expect(tab.locator(".sources")).to_contain_text("Archival is off")
+
     # A file takes the place of the store.
     store = pathlib.Path(shown.environment["EVERSPAN_ARCHIVE_STORES"])
     store.rename(store.with_name("away"))

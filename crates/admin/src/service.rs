@@ -9,7 +9,6 @@ mod keys;
 mod limits;
 mod splits;
 mod stuck;
-mod tables;
 mod worker_faults;
 
 use std::{
@@ -479,7 +478,7 @@ impl Admin for AdminService {
         &self,
         request: Request<everspan_admin_api::ReadTableRequest>,
     ) -> Result<Response<everspan_admin_api::TablePage>, Status> {
-        tables::read(&self.frontend, request).await
+        self.frontend.read_table(request).await
     }
 
     async fn start_fault(

@@ -134,11 +134,8 @@ fn command(args: &SqlArgs, writer: &mut dyn RowWriter) -> Result<(), SqlCommandE
     }
     let loaded = load::tables(args, &plan, &mut database)?;
     database.run(&plan, writer)?;
-    if loaded.lacks_archive && !args.skip_archive {
-        let namespace = escape(&args.namespace);
-        remark(&format!(
-            "note: the namespace {namespace} has no archive, so runs past its retention are missing"
-        ));
+    if !loaded.missing_runs.is_empty() && !args.skip_archive {
+        remark(&format!("note: {}", escape(&loaded.missing_runs)));
     }
     Ok(())
 }

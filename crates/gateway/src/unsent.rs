@@ -9,7 +9,7 @@ use tonic::body::Body;
 
 /// The reservations of a page. A handler puts it into the extensions of its response.
 #[derive(Clone, Debug)]
-pub struct UnsentPage {
+pub(crate) struct UnsentPage {
     _held: Arc<dyn Debug + Send + Sync>,
 }
 

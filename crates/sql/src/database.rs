@@ -106,11 +106,8 @@ impl Database {
         rows: &[usize],
     ) -> Result<(), SqlError> {
         let table = read.table.name();
-        let is_whole = page.columns.len() == read.columns.len()
-            && page.columns.iter().all(|column| column.is_null.len() == page.rows());
-        if !is_whole {
-            return Err(SqlError::Page(table));
-        }
+        let columns = page.decode_columns().filter(|all| all.len() == read.columns.len());
+        let columns = columns.ok_or(SqlError::Page(table))?;
         let names: Vec<&str> = read.columns.iter().map(|column| column.name).collect();
         let values = match names.len() {
             0 => "DEFAULT VALUES".to_owned(),
@@ -119,7 +116,7 @@ impl Database {
         let transaction = self.connection.transaction()?;
         let mut insert = transaction.prepare(&format!("INSERT INTO {table} {values}"))?;
         for &row in rows {
-            for ((column, values), at) in read.columns.iter().zip(&page.columns).zip(1usize..) {
+            for ((column, values), at) in read.columns.iter().zip(&columns).zip(1usize..) {
                 match column.kind {
                     ColumnKind::Int => insert.raw_bind_parameter(at, values.integer(row)),
                     ColumnKind::Double => insert.raw_bind_parameter(at, values.double(row)),

@@ -55,13 +55,13 @@ fn rows(table: Table, run: &Record) -> Vec<Row> {
 /// The page that a server would send.
 fn page(read: &TableRead) -> TablePage {
     let query = Query::parse(&read.filter, &|_| None).expect(&read.filter);
-    let columns = vec![TableColumn::default(); read.columns.len()];
-    let mut page = TablePage { columns, ..TablePage::default() };
+    let mut columns = vec![TableColumn::default(); read.columns.len()];
+    let mut page = TablePage::default();
     let runs = RUNS.iter().filter(|run| query.matches(run));
     let all = runs.flat_map(|run| rows(read.table, run).into_iter().map(move |row| (run, row)));
     for (run, row) in all.take(read.rows_max.unwrap_or(usize::MAX)) {
         page.run_ids.extend(run.run_id.0.as_bytes());
-        for (column, values) in read.columns.iter().zip(&mut page.columns) {
+        for (column, values) in read.columns.iter().zip(&mut columns) {
             let cell = &row[read.table.position(column.name).expect("a column")];
             values.is_null.push(*cell == Cell::Null);
             values.texts.push(cell.as_text().unwrap_or_default().into());
@@ -69,6 +69,7 @@ fn page(read: &TableRead) -> TablePage {
             values.doubles.push(cell.as_double().unwrap_or_default());
         }
     }
+    page.encode_columns(&columns);
     page
 }
 
@@ -270,6 +271,11 @@ fn rare_forms_keep_their_results() {
         "select count(*) from workflows limit 1",
         "select distinct status from workflows limit 9",
         "select 1 from workflows limit 3",
+        "select count(*) from (select 1 from workflows union all select 1 from activities)",
+        "select count(*) from workflows where exists (select 1 from activities)",
+        "select exists (select 1 from activities)",
+        "with w as materialized (select 1 from workflows) select count(*) from w",
+        "with activities as (select * from workflows) select count(*) from activities where status = 'Failed'",
     ] {
         let whole = result(statement, false);
         assert!(!whole.is_empty(), "{statement}");

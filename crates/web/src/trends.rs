@@ -10,6 +10,8 @@ const DAY: u64 = 24 * HOUR;
 pub(crate) const FAILED: [&str; 2] = ["Failed", "TimedOut"];
 /// Statuses whose durations count.
 pub(crate) const COMPLETED: [&str; 2] = ["Completed", "ContinuedAsNew"];
+/// Most types of activities that a ranking compares.
+const ACTIVITY_TYPES_MAX: usize = 1_000;
 
 /// A range of time that readers can choose.
 #[derive(Clone, Copy, Debug)]
@@ -168,6 +170,16 @@ pub(crate) struct ActivityRanking {
 }
 
 impl ActivityRanking {
+    /// The figures of a type. `None` if the ranking has no room for it, and so becomes a sample.
+    pub(crate) fn figures_of(&mut self, name: &str) -> Option<&mut ActivityFigures> {
+        if self.types.len() < ACTIVITY_TYPES_MAX {
+            return Some(self.types.entry(name.to_owned()).or_default());
+        }
+        let figures = self.types.get_mut(name);
+        self.is_sample |= figures.is_none();
+        figures
+    }
+
     /// The types with completed activities, the highest 95th percentile first.
     pub(crate) fn slowest(&self) -> Vec<(&str, &ActivityFigures, Percentiles)> {
         let timed = self.types.iter().filter_map(|(name, figures)| {
@@ -201,6 +213,14 @@ mod tests {
         let (earlier, last) = (&trend.runs[22], &trend.runs[23]);
         assert_eq!((earlier.started, earlier.failed, last.started, last.failed), (1, 0, 0, 1));
         assert_eq!((trend.sum(|runs| runs.started), trend.runs[0].seconds.len()), (1, 1));
+    }
+
+    #[test]
+    fn a_ranking_of_too_many_types_is_a_sample() {
+        let mut ranking = ActivityRanking::default();
+        assert!((0..ACTIVITY_TYPES_MAX).all(|n| ranking.figures_of(&n.to_string()).is_some()));
+        assert!(ranking.figures_of("7").is_some() && !ranking.is_sample);
+        assert!(ranking.figures_of("another").is_none() && ranking.is_sample);
     }
 
     #[test]

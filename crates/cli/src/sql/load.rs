@@ -6,9 +6,9 @@ use std::{
     time::{Duration, Instant},
 };
 
-use everspan_admin_api::{AdminClient, PART_BYTES_MAX, ReadTableRequest, SeenRuns, TablePage};
+use everspan_admin_api::{AdminClient, PART_BYTES_MAX, ReadTableRequest, TablePage};
 use everspan_client::connect::{self, Client, KeyUse, user_message};
-use everspan_sql::{Database, StatementPlan, TableRead};
+use everspan_sql::{Database, ReceivedRows, StatementPlan, TableRead};
 use tonic::{Code, Status};
 
 use super::{SqlArgs, SqlCommandError, progress::LoadProgress};
@@ -24,7 +24,8 @@ const TICK: Duration = Duration::from_millis(250);
 /// What the pages said about the namespace.
 #[derive(Debug, Default)]
 pub(super) struct LoadedTables {
-    pub(super) lacks_archive: bool,
+    /// Which runs it no longer has, in words. May be empty.
+    pub(super) missing_runs: String,
 }
 
 /// A page, with the numbers of its new rows.
@@ -50,7 +51,7 @@ pub(super) fn tables(
             match pages.recv_timeout(TICK) {
                 Ok(ReceivedPage { read, page, rows }) => {
                     database.insert(read, &page, &rows)?;
-                    loaded.lacks_archive |= !page.has_archive;
+                    loaded.missing_runs = page.missing_runs;
                     count = rows.len() + if read.table == table { count } else { 0 };
                     (table, is_archived) = (read.table, page.is_archived);
                 }
@@ -80,17 +81,16 @@ async fn request_all<'p>(
             skip_archive: args.skip_archive,
             page_token: Vec::new(),
         };
-        let (mut seen, mut left) = (SeenRuns::default(), read.rows_max.unwrap_or(usize::MAX));
+        let mut received = ReceivedRows::new(read);
         loop {
             let mut page = request_page(&mut client, &request).await?;
-            let rows = seen.new_rows(&page);
-            left = left.saturating_sub(rows.len());
+            let rows = received.add(&page);
             request.page_token = std::mem::take(&mut page.next_page_token);
             // The receiver leaves only with an error of its own.
             if pages.send(ReceivedPage { read, page, rows }).is_err() {
                 return Ok(());
             }
-            if request.page_token.is_empty() || left == 0 {
+            if request.page_token.is_empty() || received.are_enough() {
                 break;
             }
         }

@@ -74,7 +74,6 @@ pub(crate) use message::MessageBody;
 pub(crate) use methods::{Method, find as find_method};
 pub(crate) use serve::CallContext;
 pub use service::Services;
-pub use tables::{TableRequest, TableRows};
 pub use task_queues::MetaQueueConfigs;
 pub use tenant_calls::TenantCall;
 

@@ -2,24 +2,29 @@
 //!
 //! Live runs come first, then the archive. A run leaves its shard only after the archive has it, so none is missed.
 
+mod columns;
 mod live;
+mod token;
 mod turns;
 
 use std::{sync::Arc, time::Duration};
 
-use bytes::Bytes;
-use everspan_archive::{Cell, ColumnSet, MicrosRange, Row, RunKey, Table};
+use everspan_admin_api::{ReadTableRequest, TablePage};
+use everspan_archive::{ColumnSet, MicrosRange, RunKey, Table};
 use everspan_archiver::{ArchiveReader, ScanRequest};
-use everspan_meta::Namespace;
-use everspan_types::{Error, Result, RunId, Time, decode, encode};
-use everspan_visibility::{Cursor, Query};
-use serde::{Deserialize, Serialize};
-use tonic::Status;
+use everspan_meta::{Namespace, NamespaceArchive};
+use everspan_types::{Error, Result};
+use everspan_visibility::Query;
+use futures::{FutureExt, future::BoxFuture};
+use tonic::{Request, Response, Status};
 
 pub(super) use turns::TableTurns;
 
+use self::{
+    columns::PageColumns,
+    token::{TablePosition, TableToken},
+};
 use super::{Frontend, tenant_calls::TenantCall};
-use crate::unsent::UnsentPage;
 
 /// The method, as the audit log names it.
 const PATH: &str = "/everspan.admin.v1.Admin/ReadTable";
@@ -29,52 +34,7 @@ const PAGE_ROWS: usize = 4_000;
 const PAGE_BYTES: usize = 2 << 20;
 /// Longest call, with its wait for a turn.
 const CALL_MAX: Duration = Duration::from_secs(30);
-const TOKEN_VERSION: u8 = 1;
-
-/// A request for a page of a table.
-#[derive(Clone, Copy, Debug)]
-pub struct TableRequest<'r> {
-    pub namespace: &'r str,
-    pub table: &'r str,
-    pub columns: &'r [String],
-    /// A list filter on the rows' runs.
-    pub query: &'r str,
-    pub skips_archive: bool,
-    pub page_token: &'r [u8],
-}
-
-/// A page of a table.
-#[derive(Debug)]
-pub struct TableRows {
-    pub table: Table,
-    /// The positions of the requested columns in the table.
-    pub columns: Vec<usize>,
-    /// The requested cells of each row, with its run.
-    pub rows: Vec<(RunId, Vec<Cell>)>,
-    pub is_archived: bool,
-    pub has_archive: bool,
-    /// Empty at the end.
-    pub next_page_token: Bytes,
-    /// Belongs into the extensions of the response.
-    pub unsent: UnsentPage,
-}
-
-/// Where a page begins.
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-enum TablePosition {
-    Live(Option<Cursor>),
-    Archive(Option<RunKey>),
-}
-
-#[derive(Debug, Serialize, Deserialize)]
-struct TableToken {
-    table: Table,
-    /// Checksum of the filter.
-    query: u32,
-    /// The time of `NOW()` in the filter, for all pages.
-    now: Time,
-    position: TablePosition,
-}
+const DAY_SECONDS: u64 = 86_400;
 
 /// Fills one page.
 struct PageReader<'f> {
@@ -83,23 +43,13 @@ struct PageReader<'f> {
     /// `None` if the namespace has none, or the caller skips it.
     archive: Option<&'f ArchiveReader>,
     table: Table,
-    columns: &'f [usize],
     query: Query,
-    rows: Vec<(RunId, Vec<Cell>)>,
-    bytes: usize,
+    columns: PageColumns,
 }
 
 impl PageReader<'_> {
-    fn add(&mut self, run: RunId, mut row: Row) {
-        let take = |at: &usize| row.get_mut(*at).map(|cell| std::mem::replace(cell, Cell::Null));
-        let cells: Vec<Cell> = self.columns.iter().filter_map(take).collect();
-        let text = |cell: &Cell| if let Cell::Text(text) = cell { text.len() } else { 0 };
-        self.bytes += size_of::<RunId>() + cells.iter().map(|cell| 10 + text(cell)).sum::<usize>();
-        self.rows.push((run, cells));
-    }
-
     fn is_full(&self) -> bool {
-        self.rows.len() >= PAGE_ROWS || self.bytes >= PAGE_BYTES
+        self.columns.rows() >= PAGE_ROWS || self.columns.bytes() >= PAGE_BYTES
     }
 
     /// Returns where the next page begins.
@@ -117,11 +67,10 @@ impl PageReader<'_> {
 
     async fn read_archive(&mut self, before: Option<RunKey>) -> Result<Option<RunKey>> {
         let (table, Some(archive)) = (self.table, self.archive) else { return Ok(None) };
-        let names = self.columns.iter().map(|at| table.columns()[*at].name);
         let request = ScanRequest {
             table,
             query: self.query.clone(),
-            columns: ColumnSet::of(table, names).unwrap_or(ColumnSet::ALL),
+            columns: ColumnSet::of(table, self.columns.names()).unwrap_or(ColumnSet::ALL),
             before,
             closes: MicrosRange::ALL,
             rows_max: PAGE_ROWS,
@@ -134,68 +83,65 @@ impl PageReader<'_> {
                 return Ok(last);
             }
             last = Some(key);
-            self.add(key.run_id, row);
+            self.columns.add(key.run_id, row);
         }
         Ok(page.next)
     }
 }
 
-/// The positions of columns in their table.
-fn positions(table: Table, names: &[String]) -> Result<Vec<usize>> {
-    let mut positions = Vec::new();
-    for name in names {
-        let found = table.position(name).filter(|at| !table.columns()[*at].is_internal);
-        let missing = || Error::invalid(format!("{} has no column {name:.100}", table.name()));
-        let at = found.ok_or_else(missing)?;
-        if positions.contains(&at) {
-            return Err(Error::invalid(format!("the request has the column {name} twice")));
-        }
-        positions.push(at);
+/// The text of [`TablePage::missing_runs`].
+fn missing_runs(archive: Option<&NamespaceArchive>) -> String {
+    let Some(archive) = archive else {
+        return "The namespace has no archive, so runs past its retention are missing.".into();
+    };
+    let mut sentences = Vec::new();
+    if !archive.is_on() {
+        sentences.push("Archival is off, so the archive lacks the runs that closed since.".into());
     }
-    Ok(positions)
-}
-
-/// `None` for the first page.
-fn read_token(token: &[u8]) -> Result<Option<TableToken>> {
-    let token = (!token.is_empty()).then(|| decode(TOKEN_VERSION, token)).transpose();
-    token.map_err(|_| Error::invalid("unable to deserialize page token"))
+    if let Some(retention) = archive.retention {
+        let days = retention.as_secs() / DAY_SECONDS;
+        let unit = if days == 1 { "day" } else { "days" };
+        sentences.push(format!("The archive drops runs {days} {unit} after their end."));
+    }
+    sentences.join(" ")
 }
 
 impl Frontend {
-    /// Reads a page of a table. `extensions` are those of a request to a service beside the API's, and identify the
-    /// caller.
+    /// Serves `Admin.ReadTable`. The future is boxed, so that this crate compiles it: its caller is not optimised.
     ///
     /// # Errors
     /// `PERMISSION_DENIED` if the caller may not read the namespace; `INVALID_ARGUMENT` for an unknown table or column,
     /// or a wrong filter or token; `UNAVAILABLE` if a shard or the archive's store does not answer in time.
-    pub async fn read_table(
+    pub fn read_table(
         &self,
-        extensions: &tonic::Extensions,
-        request: TableRequest<'_>,
-    ) -> Result<TableRows, Status> {
-        let call =
-            TenantCall { extensions, path: PATH, is_change: false, namespace: request.namespace };
-        let serve = |namespace| async move {
-            let page =
-                tokio::time::timeout(CALL_MAX, Box::pin(self.table_page(namespace, request)));
-            page.await
-                .map_err(|_| Error::unavailable("the node found no time to read the table"))?
-        };
-        self.serve_tenant(call, serve).await
+        request: Request<ReadTableRequest>,
+    ) -> BoxFuture<'_, Result<Response<TablePage>, Status>> {
+        async move {
+            let (extensions, r) = (request.extensions(), request.get_ref());
+            let call =
+                TenantCall { extensions, path: PATH, is_change: false, namespace: &r.namespace };
+            let serve = |namespace| async move {
+                let page =
+                    tokio::time::timeout(CALL_MAX, Box::pin(self.table_page(namespace, r))).await;
+                page.map_err(|_| Error::unavailable("the node found no time to read the table"))?
+            };
+            self.serve_tenant(call, serve).await
+        }
+        .boxed()
     }
 
     async fn table_page(
         &self,
         namespace: Arc<Namespace>,
-        r: TableRequest<'_>,
-    ) -> Result<TableRows> {
-        let table = Table::from_name(r.table)
+        r: &ReadTableRequest,
+    ) -> Result<Response<TablePage>> {
+        let table = Table::from_name(&r.table)
             .ok_or_else(|| Error::invalid(format!("there is no table {:.100}", r.table)))?;
-        let columns = positions(table, r.columns)?;
+        let columns = PageColumns::new(table, &r.columns)?;
         let turn = self.inner.table_turns.take(namespace.id).await?;
-        let token = read_token(r.page_token)?;
+        let token = TableToken::from_bytes(&r.page_token)?;
         let now = token.as_ref().map_or_else(everspan_clock::now, |token| token.now);
-        let query = self.parse_at(&namespace, r.query, now)?;
+        let query = self.parse_at(&namespace, &r.query, now)?;
         let checksum = query.checksum();
         let position = match token {
             None => TablePosition::Live(None),
@@ -206,24 +152,24 @@ impl Frontend {
         let mut reader = PageReader {
             frontend: self,
             namespace: &namespace,
-            archive: archive.filter(|_| !r.skips_archive),
+            archive: archive.filter(|_| !r.skip_archive),
             table,
-            columns: &columns,
             query,
-            rows: Vec::new(),
-            bytes: 0,
+            columns,
         };
         let next = reader.read(position).await?;
         let next = next.map(|position| TableToken { table, query: checksum, now, position });
-        let PageReader { rows, bytes, .. } = reader;
-        Ok(TableRows {
-            table,
-            columns,
-            rows,
+        let bytes = reader.columns.bytes();
+        let mut response = Response::new(TablePage {
             is_archived: matches!(position, TablePosition::Archive(_)),
             has_archive: archive.is_some(),
-            next_page_token: next.map(|t| encode(TOKEN_VERSION, &t).into()).unwrap_or_default(),
-            unsent: turn.end(bytes).await,
-        })
+            next_page_token: next.map(|token| token.to_bytes()).unwrap_or_default(),
+            missing_runs: missing_runs(
+                self.meta().snapshot().archives.get(&namespace.id).map(Arc::as_ref),
+            ),
+            ..reader.columns.into_page()
+        });
+        response.extensions_mut().insert(turn.end(bytes).await);
+        Ok(response)
     }
 }

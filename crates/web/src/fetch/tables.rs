@@ -40,6 +40,14 @@ pub(crate) struct TypeRuns<'t> {
     pub(crate) skips_archive: bool,
 }
 
+/// Where a namespace keeps its runs.
+#[derive(Debug, Default)]
+pub(crate) struct RunSources {
+    pub(crate) has_archive: bool,
+    /// Which runs it no longer has, in words. May be empty.
+    pub(crate) missing_runs: String,
+}
+
 /// Reads of one table that share a bound. Each run comes once.
 #[derive(Debug)]
 pub(crate) struct TableScan<'t, const N: usize> {
@@ -51,8 +59,7 @@ pub(crate) struct TableScan<'t, const N: usize> {
     /// The scan requests no further page once it has this many rows.
     rows_max: usize,
     rows: usize,
-    /// True if the namespace has an archive.
-    pub(crate) has_archive: bool,
+    pub(crate) sources: RunSources,
 }
 
 impl<'t, const N: usize> TableScan<'t, N> {
@@ -62,7 +69,16 @@ impl<'t, const N: usize> TableScan<'t, N> {
         rows_max: usize,
     ) -> Self {
         let (seen, until) = (SeenRuns::default(), Instant::now() + SCAN_TIME);
-        Self { runs, table, columns, seen, until, rows_max, rows: 0, has_archive: false }
+        Self {
+            runs,
+            table,
+            columns,
+            seen,
+            until,
+            rows_max,
+            rows: 0,
+            sources: RunSources::default(),
+        }
     }
 
     /// Reads the rows of the runs that match. Returns false if the bound ended that early.
@@ -85,13 +101,14 @@ impl<'t, const N: usize> TableScan<'t, N> {
             let page = timeout_at(self.until + LAST_PAGE_WAIT, client.read_table(request.clone()));
             let late = |_| Status::unavailable("the runs were not read in time");
             let page = page.await.map_err(late)??.into_inner();
-            let columns = <&[TableColumn; N]>::try_from(&page.columns[..]);
-            let columns = columns.map_err(|_| Status::internal("a page lacks columns"))?;
+            let columns = page.decode_columns().and_then(|all| <[_; N]>::try_from(all).ok());
+            let columns = columns.ok_or_else(|| Status::internal("a page lacks columns"))?;
             for row in self.seen.new_rows(&page) {
                 self.rows += 1;
-                add(columns, row);
+                add(&columns, row);
             }
-            self.has_archive = page.has_archive;
+            self.sources =
+                RunSources { has_archive: page.has_archive, missing_runs: page.missing_runs };
             if page.next_page_token.is_empty() {
                 return Ok(true);
             }

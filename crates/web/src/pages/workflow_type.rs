@@ -12,7 +12,7 @@ use tonic::{Code, Status};
 
 use crate::{
     extract::Segments,
-    fetch::tables::{TableScan, TypeRuns, time_in, within},
+    fetch::tables::{RunSources, TableScan, TypeRuns, time_in, within},
     frame::Screen,
     live::{self, View},
     paths::ROOT,
@@ -65,9 +65,10 @@ fn warning(text: &str) -> Markup {
     html! { p.strip role="status" { (Mark::Stuck.silent()) span { (text) } } }
 }
 
-fn archive_warning(failure: Option<&Status>) -> Markup {
+/// Without an archive, the failure was a shard's, and the second read has all runs.
+fn archive_warning(failure: Option<&Status>, sources: &RunSources) -> Markup {
     let text = |why| format!("Archived runs are missing: {}", problem::words(why));
-    failure.map(|why| warning(&text(why))).unwrap_or_default()
+    failure.filter(|_| sources.has_archive).map(|why| warning(&text(why))).unwrap_or_default()
 }
 
 struct TypePage {
@@ -80,7 +81,7 @@ struct TypePage {
 struct TypeFigures {
     trend: Trend,
     activities: ActivityRanking,
-    has_archive: bool,
+    sources: RunSources,
 }
 
 impl View for TypePage {
@@ -91,9 +92,9 @@ impl View for TypePage {
     async fn render(&mut self, visit: &Visit) -> Result<Screen, Problem> {
         let intervals = self.range.intervals(visit.now);
         let read = async |runs| {
-            let ((trend, has_archive), activities) =
+            let ((trend, sources), activities) =
                 futures::try_join!(read_trend(runs, intervals), read_activities(runs, intervals))?;
-            Ok(TypeFigures { trend, activities, has_archive })
+            Ok(TypeFigures { trend, activities, sources })
         };
         let (figures, failure) =
             with_or_without_archive((visit, &self.namespace, &self.name), read).await?;
@@ -101,8 +102,10 @@ impl View for TypePage {
     }
 }
 
-/// Also returns whether the namespace has an archive.
-async fn read_trend(runs: TypeRuns<'_>, intervals: Intervals) -> Result<(Trend, bool), Status> {
+async fn read_trend(
+    runs: TypeRuns<'_>,
+    intervals: Intervals,
+) -> Result<(Trend, RunSources), Status> {
     let columns = ["status", "start_time", "close_time", "duration"];
     let mut scan = TableScan::new(runs, ("workflows", columns), RUNS_MAX);
     let (mut trend, mut oldest_open) = (Trend::new(intervals), None::<Time>);
@@ -119,7 +122,7 @@ async fn read_trend(runs: TypeRuns<'_>, intervals: Intervals) -> Result<(Trend, 
     let reached = oldest_open.and_then(|start| intervals.number_of(start));
     let lacks_open = if has_all_open { 0 } else { reached.map_or(intervals.count, |n| n + 1) };
     let lacks_starts = lacks_open.max(lacks_closes);
-    Ok((Trend { lacks_closes, lacks_starts, ..trend }, scan.has_archive))
+    Ok((Trend { lacks_closes, lacks_starts, ..trend }, scan.sources))
 }
 
 async fn read_activities(
@@ -132,7 +135,7 @@ async fn read_activities(
     let mut add = |[name, status, attempts, duration, message]: &[TableColumn; 5], row: usize| {
         let [name, status, message] =
             [name, status, message].map(|c| c.text(row).unwrap_or_default());
-        let figures = ranking.types.entry(name.to_owned()).or_default();
+        let Some(figures) = ranking.figures_of(name) else { return };
         figures.count += 1;
         figures.failed += usize::from(FAILED.contains(&status));
         figures.failed_attempts += failed_attempts(status, attempts.integer(row));
@@ -141,6 +144,22 @@ async fn read_activities(
             message.clone_into(&mut figures.message);
         }
     };
-    let is_sample = scan.read_closed(&intervals, &mut add).await? > 0;
-    Ok(ActivityRanking { is_sample, ..ranking })
+    let is_cut = scan.read_closed(&intervals, &mut add).await? > 0;
+    ranking.is_sample |= is_cut;
+    Ok(ranking)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_namespace_with_an_archive_can_lack_archived_runs() {
+        let failure = Status::unavailable("a shard has no leader");
+        let warns = |has_archive| {
+            let sources = RunSources { has_archive, ..RunSources::default() };
+            !archive_warning(Some(&failure), &sources).0.is_empty()
+        };
+        assert!(warns(true) && !warns(false));
+    }
 }

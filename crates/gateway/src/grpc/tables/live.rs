@@ -19,7 +19,7 @@ use crate::grpc::CallContext;
 
 /// Longest search for matching runs. The next call continues it.
 const SEARCH_MAX: Duration = Duration::from_secs(5);
-/// Most runs of a page that needs their histories.
+/// Most runs of a page that needs the histories of all.
 const HISTORIES_MAX: usize = 1_000;
 /// Histories that a call reads at a time.
 const HISTORIES_AT_ONCE: usize = 4;
@@ -32,7 +32,7 @@ impl PageReader<'_> {
     /// Returns where the next page of live runs begins.
     pub(super) async fn read_live(&mut self, after: Option<Cursor>) -> Result<Option<Cursor>> {
         let is_workflows = self.table == Table::Workflows;
-        let limit = if is_workflows { PAGE_ROWS } else { HISTORIES_MAX };
+        let limit = if is_workflows || self.archive.is_some() { PAGE_ROWS } else { HISTORIES_MAX };
         let ListPage { records, next } = self.list(after, limit).await?;
         let done = match is_workflows {
             true => self.add_workflows(&records),
@@ -58,7 +58,7 @@ impl PageReader<'_> {
             if self.is_full() {
                 return done;
             }
-            self.add(record.run_id, workflow_row(record, None, None));
+            self.columns.add(record.run_id, workflow_row(record, None, None));
         }
         records.len()
     }
@@ -78,7 +78,7 @@ impl PageReader<'_> {
                 if self.is_full() {
                     return Ok(*done);
                 }
-                rows.into_iter().for_each(|row| self.add(record.run_id, row));
+                rows.into_iter().for_each(|row| self.columns.add(record.run_id, row));
             }
         }
         Ok(records.len())

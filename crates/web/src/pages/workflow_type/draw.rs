@@ -45,7 +45,7 @@ fn more(types: usize) -> Markup {
 
 impl TypePage {
     pub(super) fn draw(&self, figures: &TypeFigures, failure: Option<&Status>) -> Screen {
-        let TypeFigures { trend, activities, has_archive } = figures;
+        let TypeFigures { trend, activities, sources } = figures;
         let list = Address::within(&self.namespace, &["workflows"]);
         let of_type = list.clone().with("query", &format!("WorkflowType = {}", quoted(&self.name)));
         let main = html! {
@@ -65,7 +65,7 @@ impl TypePage {
                         }
                     }
                 }
-                (archive_warning(failure))
+                (archive_warning(failure, sources))
                 @if trend.lacks_starts > 0 {
                     (warning(&format!(
                         "The figures are cut off after {}. The shaded intervals lack runs, and so do the totals. \
@@ -81,12 +81,12 @@ impl TypePage {
                     section { div.note { p { b { "No run of this type started or closed in this range" } } } }
                 }
                 p."soft small sources" {
-                    @match (has_archive, failure) {
-                        (true, None) => "From live and archived runs.",
-                        (true, Some(_)) => "From live runs.",
-                        (false, _) => "The namespace has no archive, so runs past its retention are missing.",
+                    @match (sources.has_archive, failure) {
+                        (true, None) => "From live and archived runs. ",
+                        (true, Some(_)) => "From live runs. ",
+                        (false, _) => "",
                     }
-                    " Times are in UTC."
+                    (sources.missing_runs) " Times are in UTC."
                 }
             }
         };

@@ -11,7 +11,7 @@ use tonic::Status;
 use super::{archive_warning, chart::took, warning, with_or_without_archive};
 use crate::{
     extract::Segments,
-    fetch::tables::{TableScan, TypeRuns, time_in, within},
+    fetch::tables::{RunSources, TableScan, TypeRuns, time_in, within},
     filter::quoted,
     frame::{Place, Screen},
     live::{self, View},
@@ -112,6 +112,7 @@ struct TopRows {
     rows: Vec<RunRow>,
     count: usize,
     is_cut: bool,
+    sources: RunSources,
 }
 
 impl TopRows {
@@ -187,7 +188,7 @@ impl RunsPage {
         } else {
             !scan.read(&which.filter(times), &mut add).await?
         };
-        Ok(TopRows { is_cut, ..top })
+        Ok(TopRows { is_cut, sources: scan.sources, ..top })
     }
 
     fn draw(
@@ -227,7 +228,7 @@ impl RunsPage {
                     a.button href=(list.with("query", &filter).get()) { "Filter the live ones" }
                 }
             }
-            (archive_warning(failure))
+            (archive_warning(failure, &top.sources))
             @if top.is_cut { (warning("The search was cut off. The list has only some of the latest runs.")) }
             @if top.rows.is_empty() {
                 section { div.note { p { b { "No run matches" } } } }
