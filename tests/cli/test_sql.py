@@ -54,6 +54,7 @@ ALL_ROWS = [{"w": 8 + len(HOSTILE), "a": 4, "c": 4, "t": 4}]
 CUSTOMER = SearchAttributeKey.for_keyword("CustomerId")
 TIMERS = 800
 ENABLED = ArchivalState.ARCHIVAL_STATE_ENABLED
+DISABLED = ArchivalState.ARCHIVAL_STATE_DISABLED
 ARCHIVES = {"history_archival_state": ENABLED, "visibility_archival_state": ENABLED}
 EXPIRES = {"workflow_execution_retention_ttl": timedelta(hours=1)}
 ENDLESS = "with recursive n(i) as (select 1 union all select i + 1 from n) select {} from n"
@@ -203,6 +204,10 @@ def test_texts_stay_texts(cluster: Cluster) -> None:
     cells = list(csv.reader(io.StringIO(cluster.sql(statement, "-o", "csv").stdout)))
     guarded = [f"'{text}" for text in HOSTILE[:3]] + HOSTILE[3:]
     assert cells == [["'=id", "n"], *([text, "-2"] for text in guarded)]
+    # A spreadsheet that splits at semicolons sees no quotes after the first column.
+    inner = """select 1 n, 'a;=1;"+2' || char(10) || ' @b' || char(9) || '-c;d' t"""
+    shown = cluster.sql(inner, "-o", "csv").stdout
+    assert shown == '"n","t"\n1,"a;\'=1;\'""+2\n\' @b\t\'-c;d"\n'
     for output in ("table", "json", "csv"):
         main, terminal = pty.openpty()
         command = cluster.words("sql", statement, "-o", output)
@@ -326,3 +331,12 @@ async def test_each_run_counts_once_on_its_way_to_the_archive(cluster: Cluster) 
     assert everything() == live
     done = cluster.sql("select workflow_id from workflows where status = 'Failed'", "-n", "kept")
     assert (done.stdout, done.stderr) == ("workflow_id\no0\n", "")
+
+    # The command names the runs that neither the shards nor the archive keep.
+    await configure(client, **dict.fromkeys(ARCHIVES, DISABLED))
+    assert "Archival is off" in cluster.sql(COUNTS, "-n", "kept").stderr
+    await configure(client, **ARCHIVES)
+    retention = cluster.words("archive", "retention", "30d", "-n", "kept")
+    subprocess.run(retention, capture_output=True, timeout=60, check=True)
+    note = "note: The archive drops runs 30 days after their end.\n"
+    assert cluster.sql(COUNTS, "-n", "kept").stderr == note

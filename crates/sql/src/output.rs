@@ -9,6 +9,9 @@ use rusqlite::types::ValueRef;
 
 /// A spreadsheet runs a cell that begins with one of these.
 const FORMULA_STARTS: [char; 8] = ['=', '+', '-', '@', '＝', '＋', '－', '＠'];
+/// A spreadsheet that splits at semicolons or tabs sees no quotes after the first column. It then begins a cell after
+/// each of these.
+const CELL_ENDS: [char; 4] = [';', '\t', '\r', '\n'];
 
 /// A value of a result. Bytes come as text, in hexadecimal.
 #[derive(Clone, Debug, PartialEq)]
@@ -71,12 +74,20 @@ pub struct CsvWriter<'w> {
     pub escape: Option<fn(&str) -> Cow<'_, str>>,
 }
 
+fn is_formula(cell: &str) -> bool {
+    let is_skipped = |c: char| c.is_whitespace() || c.is_control() || c == '"';
+    cell.trim_start_matches(is_skipped).starts_with(FORMULA_STARTS)
+}
+
 impl CsvWriter<'_> {
     fn text(&mut self, text: &str) -> io::Result<()> {
-        let first = text.trim_start_matches(|c: char| c.is_whitespace() || c.is_control());
-        let is_formula = first.starts_with(FORMULA_STARTS) || text.starts_with(['\t', '\r']);
         let text = self.escape.map_or(text.into(), |escape| escape(text));
-        write!(self.out, "\"{}{}\"", if is_formula { "'" } else { "" }, text.replace('"', "\"\""))
+        self.out.write_all(if text.starts_with(['\t', '\r']) { b"\"'" } else { b"\"" })?;
+        for cell in text.split_inclusive(CELL_ENDS) {
+            let guard = if is_formula(cell) { "'" } else { "" };
+            write!(self.out, "{guard}{}", cell.replace('"', "\"\""))?;
+        }
+        self.out.write_all(b"\"")
     }
 }
 
