@@ -1,7 +1,10 @@
 //! Measures the cost of writing an archive: the same echoes with archival and without. The runs alternate, because the
 //! load of a shared machine changes over time.
 
-use std::time::{Duration, Instant};
+use std::{
+    num::NonZeroU16,
+    time::{Duration, Instant},
+};
 
 use clap::Args;
 use everspan_proto::{enums::ArchivalState, namespace::NamespaceConfig, workflowservice as api};
@@ -82,8 +85,9 @@ impl Archiving {
             let request = api::UpdateNamespaceRequest { namespace, config, ..Default::default() };
             connect(server.grpc[0]).await?.update_namespace(request).await?;
         }
-        let load =
-            Load { n: self.n, starters: 64, pollers: 32, size: 100, ..Load::of(Scenario::Echo) };
+        // Without a bound, the starts would all come first, and the runs close in a burst at the end.
+        let (unfinished_max, echo) = (NonZeroU16::new(256), Load::of(Scenario::Echo));
+        let load = Load { n: self.n, starters: 64, pollers: 32, size: 100, unfinished_max, ..echo };
         let mut report = load.run(&server).await?;
         if report.done < self.n {
             return Err(format!("not all echoes ended: {report}").into());
