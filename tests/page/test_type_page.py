@@ -81,6 +81,7 @@ def check_figures(tab: Page) -> None:
     assert sorted(runs_behind(tab, "#durations a")) == ["quick", "slow"]
     assert sorted(runs_behind(tab, "#slowest a")) == sorted(RUNS)
     assert runs_behind(tab, "#failed a") == runs_behind(tab, "#failing a") == ["refused"]
+    expect(tab.locator("td.sub")).to_have_text("Failed after 1 attempt")
     tab.get_by_role("link", name="refused").click()
     expect(tab.locator("h1")).to_have_text("refused")
 

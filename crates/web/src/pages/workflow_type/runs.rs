@@ -269,7 +269,8 @@ impl RunsPage {
                 td.sub.fail[mark == Mark::Failed] {
                     (status)
                     @if self.params.which.is_of_activities() && row.failed_attempts > 0 {
-                        " after " (text::many(row.failed_attempts, "failed attempt"))
+                        @let noun = if mark == Mark::Failed { "attempt" } else { "failed attempt" };
+                        " after " (text::many(row.failed_attempts, noun))
                     }
                 }
                 td."n up soft" { @if let Some(start) = row.start { (time::moment(start, now)) } }
