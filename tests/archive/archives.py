@@ -12,8 +12,9 @@ from collections.abc import Callable
 from typing import Any
 
 import grpc
+import requests
 from temporalio.api.common.v1 import Payload, WorkflowExecution
-from temporalio.api.enums.v1 import ArchivalState, CommandType, EventType
+from temporalio.api.enums.v1 import ArchivalState, BatchOperationState, CommandType, EventType
 from temporalio.api.export.v1 import WorkflowExecutions
 from temporalio.api.history.v1 import HistoryEvent
 from temporalio.api.workflowservice.v1 import request_response_pb2 as api
@@ -44,6 +45,12 @@ def settings(*stores: object, interval_ms: int = 100) -> dict[str, str]:
 def becomes(look: Callable[[], Any], wanted: Any) -> None:
     """Waits until something is as it should be."""
     until(lambda: look() == wanted, lambda: f"{look()!r:.2000} instead of {wanted!r:.2000}")
+
+
+def series(node: harness.Process, name: str) -> float:
+    """A series of a node's metrics, with its labels. 0 if it is absent."""
+    lines = requests.get(f"http://{node.http}/metrics", timeout=PATIENCE).text.splitlines()
+    return next((float(line.split()[1]) for line in lines if line.startswith(f"{name} ")), 0)
 
 
 class Clock:
@@ -174,6 +181,23 @@ class Namespace:
             )
 
         becomes(seen, (runs, False, ""))
+
+    def delete_all(self, query: str, per_second: float = 0) -> str:
+        """Starts a batch deletion, and returns its ID."""
+        job = {"job_id": str(uuid.uuid4()), "reason": "erasure", "deletion_operation": {}}
+        pace = {"max_operations_per_second": per_second}
+        self.call("StartBatchOperation", visibility_query=query, **job, **pace)
+        return job["job_id"]
+
+    def progress(self, job_id: str) -> tuple[bool, int, int, int]:
+        """Whether a batch job has completed, and its total, done and failed runs."""
+        job = self.call("DescribeBatchOperation", job_id=job_id)
+        return (
+            job.state == BatchOperationState.BATCH_OPERATION_STATE_COMPLETED,
+            job.total_operation_count,
+            job.complete_operation_count,
+            job.failure_operation_count,
+        )
 
     def live(self) -> int:
         """The number of runs that the shards have."""

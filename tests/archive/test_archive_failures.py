@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import json
+import os
 import pathlib
+import re
 import subprocess
 
 import pytest
@@ -12,7 +14,17 @@ from guarded import ADMIN_KEY
 import harness
 import nodes
 import stores
-from archives import Clock, Namespace, becomes, histories_of, objects_in, run_ids_in, settings
+from archives import (
+    Clock,
+    Namespace,
+    becomes,
+    histories_of,
+    objects_in,
+    run_ids_in,
+    series,
+    settings,
+)
+from sites import Sites
 
 pytestmark = pytest.mark.everspan
 
@@ -49,6 +61,103 @@ def test_pending_rows_survive_a_split_and_a_failover(tmp_path: pathlib.Path) -> 
         becomes(lambda: run_ids_in(objects_in(store)), wanted)
     finally:
         cluster.stop()
+
+
+def test_each_node_reads_and_a_deletion_survives_a_failover(tmp_path: pathlib.Path) -> None:
+    """The writer runs the job too. It dies while the job is in the archive."""
+    clock, store = Clock(tmp_path), tmp_path / "store"
+    cluster = nodes.cluster(tmp_path, environment=clock.environment | settings(store))
+    try:
+        cluster.start()
+        shop = Namespace([node.address for node in cluster.nodes]).register()
+        [kept] = shop.closed(1)
+        history = shop.history(kept)
+        for number in range(12):
+            shop.close(shop.start(f"ann-{number}"))
+        shop.await_archived(13)
+        clock.jump()
+        becomes(shop.live, 0)
+        for node in cluster.nodes:
+            through = Namespace([node.address], shop.name)
+            assert through.history(kept) == history and len(through.archived()) == 13
+            assert series(node, 'everspan_archive_reads_total{kind="history",outcome="ok"}') >= 1
+            assert series(node, 'everspan_archive_read_seconds_count{kind="scan"}') >= 1
+
+        shop.close(shop.start("ann-new"))
+        shop.await_archived(14)
+        job = shop.delete_all("WorkflowId STARTS_WITH 'ann'", per_second=6)
+        done = 'everspan_batch_executions_total{outcome="done"}'
+        becomes(lambda: any(series(node, done) >= 3 for node in cluster.nodes), True)
+        max(cluster.nodes, key=lambda node: series(node, done)).kill9()
+        becomes(lambda: shop.progress(job), (True, 13, 13, 0))
+        shop.await_archived(1)
+        assert shop.archived() == [kept.run_id]
+    finally:
+        cluster.stop()
+
+
+def test_a_promoted_standby_continues_the_archive(tmp_path: pathlib.Path) -> None:
+    """It gets a pending run and a pending erasure from its primary."""
+    sites, store = Sites(tmp_path), tmp_path / "archive"
+    east = sites.site("east", 2, EVERSPAN_BACKUP_TO=str(sites.store), **settings(store))
+    west = sites.site("west", 1, EVERSPAN_STANDBY_OF=str(sites.store), **settings(store))
+    try:
+        east.start()
+        west.start()
+        shop = Namespace([east.address]).register()
+        erased, *runs = shop.closed(3)
+        shop.await_archived(3)
+        away = store.rename(tmp_path / "away")
+        shop.call("DeleteWorkflowExecution", workflow_execution=erased)
+        runs += shop.closed(2)
+        shop = Namespace([west.address], shop.name)
+        becomes(lambda: shop.refusal("CountWorkflowExecutions"), None)
+
+        def closed() -> set[str]:
+            listed = shop.call("ListWorkflowExecutions", query="ExecutionStatus = 'Terminated'")
+            return {info.execution.run_id for info in listed.executions}
+
+        becomes(closed, {run.run_id for run in runs})
+        east.kill()
+        away.rename(store)
+        west.does("cluster", "promote", "--accept-loss")
+        runs += shop.closed(1)
+        shop.await_archived(5)
+        wanted = sorted(run.run_id for run in runs)
+        assert shop.archived() == wanted
+        becomes(lambda: run_ids_in(objects_in(store)), wanted)
+    finally:
+        sites.end()
+
+
+def test_a_history_of_50_mb(tmp_path: pathlib.Path, store_proxy: stores.StoreProxy) -> None:
+    """It is far larger than a batch and than the cache. The budget counts both."""
+    bucket, node = store_proxy.bucket, harness.process(tmp_path, tmp_path / "data")
+    clock, pool = Clock(tmp_path), 'everspan_memory_bytes{pool="archive"}'
+    node.environment = bucket.environment | clock.environment | settings(bucket.url)
+    node.environment["EVERSPAN_NODE_MEMORY_BYTES"] = str(1 << 30)
+    node.start()
+    try:
+        shop = Namespace([node.address]).register()
+        run = shop.start()
+        for _ in range(50):
+            signal = {"signal_name": "more", "input": {"payloads": [{"data": os.urandom(10**6)}]}}
+            shop.call("SignalWorkflowExecution", workflow_execution=run, **signal)
+        store_proxy.hang(only="PUT .*/histories/")
+        history = shop.history(shop.close(run))
+        becomes(lambda: series(node, pool) > 100e6, True)
+        store_proxy.heal()
+        shop.await_archived(1)
+        becomes(lambda: series(node, pool), 0)
+        clock.jump()
+        becomes(shop.live, 0)
+        # The store refuses signatures from another time.
+        clock.jump(-clock.ahead)
+        assert shop.history(run) == history
+        assert 10**6 < series(node, pool) <= (1 << 30) / 32
+    finally:
+        store_proxy.heal()
+        node.kill9()
 
 
 def test_a_bucket_that_loses_replies(
@@ -133,14 +242,17 @@ def test_commands_need_roles(tmp_path: pathlib.Path) -> None:
     def passed(role: str, namespace: str) -> list[bool]:
         made = run(ADMIN_KEY, "keys", "create", "--role", role, "--namespace", namespace)
         key = json.loads(made.stdout)["key"]
-        commands = [["status"], ["retention", "7d"], ["take-over"]]
+        commands = [["status"], ["retention", "7d"], ["take-over"], ["abandon", "it"]]
         done = [run(key, "archive", *words) for words in commands]
-        return [d.returncode == 0 or "has no archive" in d.stderr for d in done]
+        return [
+            d.returncode == 0 or re.search("has (no|an) archive", d.stderr) is not None
+            for d in done
+        ]
 
     node.start()
     try:
-        assert passed("write", "default") == [True, False, False]
-        assert passed("admin", "default") == [True, True, False]
-        assert passed("admin", "other") == [False, False, False]
+        assert passed("write", "default") == [True, False, False, False]
+        assert passed("admin", "default") == [True, True, False, False]
+        assert passed("admin", "other") == [False] * 4
     finally:
         node.stop()

@@ -30,6 +30,7 @@ from archives import (
     histories_in,
     objects_in,
     run_ids_in,
+    series,
     settings,
 )
 from nodes import PATIENCE
@@ -259,6 +260,58 @@ def test_erasure_leaves_no_byte(site: Site) -> None:
     becomes(folder.exists, False)
 
 
+def test_a_deletion_by_filter_reaches_the_archive(site: Site) -> None:
+    """The command names both numbers. The job waits for the store, and counts each run once."""
+    shop, other = site.namespace().register(), site.namespace().register()
+    old = [shop.close(shop.start(f"ann-{n % 2}")) for n in range(3)]
+    kept, foreign = shop.closed(1), [other.close(other.start("ann-0"))]
+    shop.await_archived(4)
+    site.clock.jump()
+    becomes(shop.live, 0)
+    shop.close(shop.start("ann-both"))
+    shop.await_archived(5)
+    shop.start("ann-open")
+    query = "WorkflowId STARTS_WITH 'ann'"
+
+    def delete(namespace: Namespace, *words: str) -> subprocess.CompletedProcess[str]:
+        flags = ["--address", site.node.address, "-n", namespace.name]
+        command = [harness.binary(), "workflow", "delete", *flags, *words]
+        return subprocess.run(command, input="n", capture_output=True, text=True, timeout=PATIENCE)
+
+    asked = delete(shop, "-q", query)
+    assert asked.returncode == 1 and "Delete about 2 runs" in asked.stderr
+    assert "erase 4 from its archive" in asked.stderr
+    plain = site.namespace().register(None)
+    assert f"0 runs in the namespace {plain.name}?" in delete(plain, "-q", query).stderr
+    assert old[2].run_id in delete(shop, "-w", "ann-0").stdout
+    shop.await_archived(4)
+
+    failed = 'everspan_archive_reads_total{kind="scan",outcome="unavailable"}'
+    before, folder = series(site.node, failed), site.store / shop.id
+    away = folder.rename(site.store / f"away-{shop.name}")
+    job = delete(shop, "-q", query, "--yes").stdout.split()[3]
+    becomes(lambda: series(site.node, failed) > before, True)
+    assert shop.live() == 0 and not shop.progress(job)[0]
+    away.rename(folder)
+    becomes(lambda: shop.progress(job), (True, 4, 4, 0))
+    shop.await_archived(1)
+    assert (shop.archived(), other.archived()) == (ids(kept), ids(foreign))
+
+
+def test_a_deletion_without_a_run_id_goes_on_to_the_earlier_run(site: Site) -> None:
+    """That one is on its shard and in the archive."""
+    shop, workflow = site.namespace().register(), {"workflow_id": "twice"}
+    for _ in range(2):
+        shop.close(shop.start("twice"))
+    shop.await_archived(2)
+    wrong = shop.refusal("DeleteWorkflowExecution", workflow_execution=workflow | {"run_id": "x"})
+    assert wrong[0] == "INVALID_ARGUMENT"
+    for left in (1, 0):
+        assert shop.refusal("DeleteWorkflowExecution", workflow_execution=workflow) is None
+        shop.await_archived(left)
+        assert shop.live() == left
+
+
 def test_days_expire(site: Site) -> None:
     """By the archive's own retention, which the command sets."""
     shop = site.namespace().register()
@@ -346,6 +399,23 @@ def test_the_removal_waits_for_the_store(site: Site) -> None:
     assert objects_in(folders[0]) and not uri.exists()
     away.rename(uri)
     becomes(lambda: [folder.exists() for folder in folders], [False, False])
+
+
+def test_an_operator_abandons_a_lost_archive(site: Site) -> None:
+    """The warning names the command, which is only for deleted namespaces."""
+    shop = site.namespace().register()
+    shop.closed(1)
+    shop.await_archived(1)
+    folder, namespace_id = site.store / shop.id, shop.id
+    assert "cannot be removed: none" in shop.command("abandon", namespace_id).stderr
+    shutil.rmtree(folder)
+    with grpc.insecure_channel(site.node.address) as channel:
+        OperatorServiceStub(channel).DeleteNamespace(DeleteNamespaceRequest(namespace=shop.name))
+    becomes(lambda: namespace_id in shop.command("abandon", "which").stderr, True)
+    assert f"everspan archive abandon {namespace_id}" in site.node.log.read_text()
+    assert str(folder) in shop.command("abandon", namespace_id).stdout
+    becomes(lambda: "the archive of a deleted namespace stays" in site.node.log.read_text(), True)
+    assert "cannot be removed: none" in shop.command("abandon", namespace_id).stderr
 
 
 def test_damage_holds_up_only_its_day(site: Site) -> None:
