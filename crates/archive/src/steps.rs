@@ -2,12 +2,16 @@
 
 use bytes::Bytes;
 use everspan_proto::{
+    enums::EventType,
     failure::{Failure, failure::FailureInfo},
     history::{HistoryEvent, history_event::Attributes},
 };
 use everspan_types::Time;
 use everspan_visibility::Record;
-use prost::Message;
+use prost::{
+    Message,
+    encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field},
+};
 
 use crate::{
     columns::{activities as activity, children as child, timers as timer},
@@ -19,6 +23,8 @@ use crate::{
 
 /// Longest message or type of a failure in a row, in bytes. The history has the whole text.
 const FAILURE_BYTES_MAX: usize = 1000;
+/// The number of the field `event_type` in a `HistoryEvent`.
+const EVENT_TYPE_FIELD: u32 = 3;
 
 /// The rows of one run in the tables of steps, in the order of their first events.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -71,7 +77,7 @@ impl Steps {
     /// # Errors
     /// If the bytes are no history.
     pub fn add_encoded(&mut self, history: &Bytes) -> Result<()> {
-        for event in split_events(history)? {
+        for event in split_events(history)?.into_iter().filter(|event| may_be_step(event)) {
             self.add(&HistoryEvent::decode(event).map_err(|e| damaged("a history", e))?);
         }
         Ok(())
@@ -236,6 +242,34 @@ impl Steps {
         row[timer::CLOSE_TIME] = time.clone();
         row[timer::DURATION] = seconds(&row[timer::START_TIME], time);
         Some(())
+    }
+}
+
+/// False for the most frequent events that belong to no step. It decodes only the first fields of an encoded event.
+fn may_be_step(event: &[u8]) -> bool {
+    !matches!(
+        event_type(event),
+        Some(
+            EventType::WorkflowExecutionStarted
+                | EventType::WorkflowExecutionCompleted
+                | EventType::WorkflowExecutionSignaled
+                | EventType::WorkflowTaskScheduled
+                | EventType::WorkflowTaskStarted
+                | EventType::WorkflowTaskCompleted
+                | EventType::MarkerRecorded
+        )
+    )
+}
+
+fn event_type(mut event: &[u8]) -> Option<EventType> {
+    loop {
+        match decode_key(&mut event).ok()? {
+            (EVENT_TYPE_FIELD, WireType::Varint) => {
+                let number = i32::try_from(decode_varint(&mut event).ok()?).ok()?;
+                return EventType::try_from(number).ok();
+            }
+            (field, wire) => skip_field(wire, field, &mut event, DecodeContext::default()).ok()?,
+        }
     }
 }
 
