@@ -275,7 +275,7 @@ async def test_signal_with_start_begins_a_cron_run_early(client: Client, name: s
     assert (await kinds(handle))[-1] == "WORKFLOW_TASK_SCHEDULED"
     first = client.get_workflow_handle(name, run_id=handle.result_run_id)
     async with working(client, name, ALL):
-        assert await first.result(follow_runs=False) == "finished"
+        await await_event(first, "WORKFLOW_EXECUTION_COMPLETED")
     assert await kinds(handle) == ["WORKFLOW_EXECUTION_STARTED"]
     assert abs((await handle.describe()).execution_time - due) < timedelta(seconds=2)
     await handle.terminate()
