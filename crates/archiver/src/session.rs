@@ -77,6 +77,8 @@ pub struct ArchiveSession {
     needs_survey: bool,
     /// The folders that may have garbage, by the last parts of their names.
     unswept: BTreeSet<String>,
+    /// The folders that it changed since the last [`Self::sweep_changed`], and between the last two.
+    changed: [BTreeSet<String>; 2],
     /// Days whose files may need a merge now, and days that may need one when they are over.
     unmerged: BTreeSet<Day>,
     resting: BTreeSet<Day>,
@@ -105,6 +107,7 @@ impl ArchiveSession {
             serial: random,
             needs_survey: true,
             unswept: BTreeSet::new(),
+            changed: Default::default(),
             unmerged: BTreeSet::new(),
             resting: BTreeSet::new(),
             is_removing: false,

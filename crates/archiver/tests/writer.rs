@@ -401,6 +401,24 @@ fn filled(batches: Range<u64>) -> (Arc<Store>, ArchiveSession) {
 }
 
 #[test]
+fn objects_that_arrive_again_after_an_erasure_are_swept() {
+    let (store, mut session) = filled(0..1);
+    let mut late = store.objects();
+    late.retain(|name, _| !name.starts_with("roots/"));
+    assert_eq!(finish(session.erase(&[name(1)])).unwrap().count, 1);
+    let mut has_garbage_after_sweep = || {
+        store.0.lock().unwrap().objects.extend(late.clone());
+        session.sweep_changed();
+        settle(&mut session, Day(0), NO_EXPIRY);
+        committed(&store.objects()).1 != beside_roots(&store)
+    };
+    // The first sweep may come right after the change, so a second one follows. Then the archive is idle.
+    assert!(!has_garbage_after_sweep());
+    assert!(!has_garbage_after_sweep());
+    assert!(has_garbage_after_sweep());
+}
+
+#[test]
 fn files_stay_few_and_days_expire_whole() {
     let (store, mut session) = filled(0..40);
     let count =

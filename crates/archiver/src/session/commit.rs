@@ -45,6 +45,7 @@ impl ArchiveSession {
     }
 
     fn touch(&mut self, change: &mut RootChange, folder: String) {
+        self.changed[0].insert(folder.clone());
         if self.unswept.insert(folder.clone()) {
             change.touched.insert(folder);
         }

@@ -33,6 +33,15 @@ impl ArchiveSession {
         self.needs_survey = true;
     }
 
+    /// Makes the next steps of upkeep sweep the folders that changed since the call before the last.
+    ///
+    /// The store's client repeats a write that fails, so a writer may see no failure. The first attempt can still
+    /// arrive after a merge or an erasure has deleted the object.
+    pub fn sweep_changed(&mut self) {
+        self.unswept.extend(self.changed.iter().flatten().cloned());
+        self.changed = [BTreeSet::new(), std::mem::take(&mut self.changed[0])];
+    }
+
     /// True while a folder may have garbage.
     #[must_use]
     pub fn is_sweeping(&self) -> bool {

@@ -34,7 +34,7 @@ const BATCH_BYTES: (usize, usize) = (1 << 20, 32 << 20);
 const BUDGET_PARTS: usize = 128;
 /// Steps of upkeep in one turn. A batch causes fewer, so merges keep up with any load.
 const UPKEEP_STEPS: usize = 3;
-/// Delay of the second sweep after a start or a failure. Requests of that time have ended by then.
+/// Delay of the second sweep after a start, a failure or a change. Requests of that time have ended by then.
 const SWEEP_DELAY: Duration = Duration::from_secs(300);
 /// Time between two sweeps otherwise.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(24 * 3_600);
@@ -77,6 +77,7 @@ pub(super) struct NamespaceWriter {
     marking: Option<Marking>,
     places: SourcePlaces,
     next_sweep: Instant,
+    next_sweep_of_changes: Instant,
     /// When it first had no work left after it last read damaged objects again.
     rested_at: Option<Instant>,
     /// What it passes over, as the status shows it.
@@ -168,6 +169,7 @@ impl NamespaceWriter {
             marking: None,
             places: SourcePlaces::default(),
             next_sweep: Instant::now() + SWEEP_DELAY,
+            next_sweep_of_changes: Instant::now() + SWEEP_DELAY,
             rested_at: None,
             damage: String::new(),
             reported_at: None,
@@ -292,6 +294,10 @@ impl NamespaceWriter {
         if Instant::now() >= self.next_sweep && !session.is_sweeping() {
             self.next_sweep = Instant::now() + SWEEP_INTERVAL;
             session.sweep_again();
+        }
+        if Instant::now() >= self.next_sweep_of_changes && !session.is_sweeping() {
+            self.next_sweep_of_changes = Instant::now() + SWEEP_DELAY;
+            session.sweep_changed();
         }
         if self
             .rested_at
