@@ -7,10 +7,10 @@ use std::{
     os::unix::fs::{DirBuilderExt, OpenOptionsExt},
     path::{Path, PathBuf},
     sync::{
-        Arc,
-        atomic::{AtomicBool, AtomicU64, Ordering},
+        Arc, Mutex, PoisonError,
+        atomic::{AtomicBool, Ordering},
     },
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use async_trait::async_trait;
@@ -24,10 +24,11 @@ use crate::{
 
 /// Folder of the files that are being written. No object has such a name.
 const STAGING: &str = ".staging";
-/// Age at which a staging file is taken for the leftover of a crash.
-const STAGING_AGE_MAX: Duration = Duration::from_secs(3_600);
-/// Writes between two searches for such leftovers.
-const WRITES_PER_SWEEP: u64 = 1_000;
+/// Age at which a staging file is taken for the leftover of a crash. An archive's writer lists its folders five
+/// minutes after its start, which must remove them: they may have a run that is erased by then.
+const STAGING_AGE_MAX: Duration = Duration::from_secs(240);
+/// Least time between two searches for such leftovers.
+const SWEEP_INTERVAL: Duration = Duration::from_secs(30);
 /// Most threads that a hung file system can hold.
 const THREADS_MAX: usize = 16;
 const REQUEST_TIME_MAX: Duration = Duration::from_secs(30);
@@ -46,12 +47,12 @@ struct RootFolder {
     path: PathBuf,
     /// True until the directory was there once. One that vanishes later, as by an unmount, is not made again.
     may_create: AtomicBool,
-    writes: AtomicU64,
+    swept_at: Mutex<Option<Instant>>,
 }
 
 impl Directory {
     pub(crate) fn new(path: PathBuf, may_create: bool) -> Self {
-        let root = RootFolder { path, may_create: may_create.into(), writes: 0.into() };
+        let root = RootFolder { path, may_create: may_create.into(), swept_at: Mutex::new(None) };
         Self { root: Arc::new(root), threads: Arc::new(Semaphore::new(THREADS_MAX)) }
     }
 
@@ -153,9 +154,7 @@ impl RootFolder {
     }
 
     fn write(&self, name: &Path, stored: &[u8], mode: WriteMode) -> Result<(), BackendError> {
-        if self.writes.fetch_add(1, Ordering::Relaxed).is_multiple_of(WRITES_PER_SWEEP) {
-            self.sweep();
-        }
+        self.sweep();
         let staged = Path::new(STAGING).join(uuid::Uuid::new_v4().simple().to_string());
         self.make_folders(&staged)?;
         let staged = self.path.join(staged);
@@ -192,8 +191,14 @@ impl RootFolder {
         }
     }
 
-    /// Removes old staging files. They do no harm, so a failure is no error.
+    /// Removes old staging files, if that is due. A failure is no error: a reader may lack the permission.
     fn sweep(&self) {
+        let mut swept_at = self.swept_at.lock().unwrap_or_else(PoisonError::into_inner);
+        if swept_at.is_some_and(|at| at.elapsed() < SWEEP_INTERVAL) {
+            return;
+        }
+        *swept_at = Some(Instant::now());
+        drop(swept_at);
         for entry in fs::read_dir(self.path.join(STAGING)).into_iter().flatten().flatten() {
             let age = entry.metadata().and_then(|found| found.modified()).map(|at| at.elapsed());
             if matches!(age, Ok(Ok(age)) if age > STAGING_AGE_MAX) {
@@ -220,6 +225,7 @@ impl RootFolder {
     }
 
     fn list(&self, folder: &Path) -> Result<Vec<String>, BackendError> {
+        self.sweep();
         let entries = match fs::read_dir(self.path.join(folder)) {
             Err(error) if is_absent(&error) => return self.check().map(|()| Vec::new()),
             entries => entries?,

@@ -54,6 +54,17 @@ async fn leftovers_of_a_crash_are_hidden_and_removed_when_old() {
 }
 
 #[tokio::test]
+async fn a_listing_removes_leftovers_after_five_minutes() {
+    let dir = tempfile::tempdir().unwrap();
+    let leftover = dir.path().join(".staging/old");
+    fs::create_dir(dir.path().join(".staging")).unwrap();
+    let crash = SystemTime::now() - Duration::from_secs(300);
+    fs::File::create(&leftover).unwrap().set_modified(crash).unwrap();
+    assert!(open(dir.path(), false).list("a").await.unwrap().is_empty());
+    assert!(!leftover.exists());
+}
+
+#[tokio::test]
 async fn writes_succeed_while_deletions_remove_their_folder() {
     let dir = tempfile::tempdir().unwrap();
     let store = open(dir.path(), false);
