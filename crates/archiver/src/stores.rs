@@ -67,6 +67,9 @@ impl ArchiveStores {
         if location.has_link_to(&folder) {
             return refuse("leads through a symbolic link");
         }
+        if location.has_file_on_way_to(&folder) {
+            return refuse("leads through a file");
+        }
         store.plain(&folder).map(drop)
     }
 

@@ -1,6 +1,9 @@
 //! The URLs of stores.
 
-use std::{fmt, path::PathBuf};
+use std::{
+    fmt,
+    path::{Path, PathBuf},
+};
 
 use url::Url;
 
@@ -105,11 +108,21 @@ impl StoreLocation {
     /// True if the store is a directory in which the way to a folder leads through a symbolic link. It reads the disk.
     #[must_use]
     pub fn has_link_to(&self, folder: &str) -> bool {
+        self.has_on_way_to(folder, Path::is_symlink)
+    }
+
+    /// Like [`Self::has_link_to`], for a regular file.
+    #[must_use]
+    pub fn has_file_on_way_to(&self, folder: &str) -> bool {
+        self.has_on_way_to(folder, Path::is_file)
+    }
+
+    fn has_on_way_to(&self, folder: &str, is_wanted: fn(&Path) -> bool) -> bool {
         let Medium::Directory(root) = &self.medium else { return false };
         let mut path = root.clone();
         folder.split('/').filter(|part| !part.is_empty()).any(|part| {
             path.push(part);
-            path.is_symlink()
+            is_wanted(&path)
         })
     }
 }
