@@ -378,11 +378,13 @@ impl Shown<'_> {
                         @if let Some(since) = since {
                             span.wait { "Stuck for " (time::took(visit.now.since(since))) "," }
                             " for " (text::word(count)) " " (reasons)
-                        } @else {
+                        } @else if self.is_open {
                             (trouble::calm_heading(&self.troubles))
+                        } @else {
+                            "Failed until it closed"
                         }
                     }
-                    ul.reasons { @for trouble in &self.troubles { (self.trouble(trouble, visit, may_write)) } }
+                    ul.reasons { @for trouble in &self.troubles { (self.trouble(trouble, visit, may_write && self.is_open)) } }
                 }
             }
         }

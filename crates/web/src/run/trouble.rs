@@ -154,6 +154,14 @@ fn activity(info: &PendingActivityInfo, verdicts: &[RunVerdict], now: Time) -> O
     })
 }
 
+/// An activity that failed until its run closed. It has no further try.
+fn abandoned(info: &PendingActivityInfo, now: Time) -> Option<Trouble> {
+    let trouble = activity(info, &[], now)?;
+    let Obstacle::Activity(failing) = trouble.obstacle else { return None };
+    let failing = FailingActivity { next: None, is_paused: false, is_running: false, ..failing };
+    Some(Trouble { obstacle: Obstacle::Activity(failing), since: trouble.since, is_stuck: false })
+}
+
 /// An operation that tries again, unless a verdict tells of it.
 fn operation(
     info: &PendingNexusOperationInfo,
@@ -211,6 +219,9 @@ pub(crate) fn troubles(
     verdicts: &[RunVerdict],
     now: Time,
 ) -> Vec<Trouble> {
+    if run.workflow_execution_info.as_ref().is_some_and(|info| info.close_time.is_some()) {
+        return run.pending_activities.iter().filter_map(|info| abandoned(info, now)).collect();
+    }
     let mut found: Vec<Trouble> = verdicts.iter().filter_map(|v| judged(&v.group, code)).collect();
     let attributes =
         run.workflow_execution_info.as_ref().and_then(|i| i.search_attributes.as_ref());
@@ -296,6 +307,13 @@ pub(crate) mod tests {
             of(StuckCause::WorkersBusy),
             ["false All 2 workers of queue orders are busy; 3 tasks wait"]
         );
+    }
+
+    #[test]
+    fn a_closed_run_announces_no_try() {
+        let mut run = run(vec![failing("Pay", 9, 300_000)]);
+        run.workflow_execution_info.as_mut().unwrap().close_time = Some(at(1).to_proto());
+        assert_eq!(lines(&run, &[]), ["false Pay fails: connection refused"]);
     }
 
     #[test]

@@ -14,7 +14,8 @@ use crate::{
 
 impl Shown<'_> {
     pub(super) fn trouble(&self, trouble: &Trouble, visit: &Visit, may_write: bool) -> Markup {
-        let mark = if trouble.is_stuck { Mark::Stuck } else { Mark::Waits };
+        let calm = if self.is_open { Mark::Waits } else { Mark::Failed };
+        let mark = if trouble.is_stuck { Mark::Stuck } else { calm };
         let (line, hint, trace, acts) = match &trouble.obstacle {
             Obstacle::Workers(group) => (
                 stuck::linked(&self.run.namespace, group, visit.now),
