@@ -122,7 +122,10 @@ fn described(status: &ArchiveStatus) -> String {
             format!("{runs} runs in {size}, closed from {first} to {last}")
         }
     });
-    row("Has", contents.as_deref().unwrap_or("unknown: the store shows no archive now"));
+    row(
+        "Has",
+        contents.as_deref().unwrap_or("unknown: the store does not respond, or shows no archive"),
+    );
     row("Pending", &status.pending());
     if !status.problem.is_empty() {
         row("Problem", &status.problem);

@@ -61,7 +61,7 @@ pub(super) fn section(visit: &Visit, status: &ArchiveStatus) -> Markup {
                     dt { "Has" }
                     dd {
                         @match &status.contents {
-                            None => "Unknown: the store shows no archive now",
+                            None => "Unknown: the store does not respond, or shows no archive",
                             Some(has) if has.runs == 0 => "No runs",
                             Some(has) => {
                                 (text::many(usize::try_from(has.runs).unwrap_or(usize::MAX), "run"))
