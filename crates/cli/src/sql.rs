@@ -96,10 +96,22 @@ impl SqlArgs {
     fn filter(&self, read: &TableRead) -> String {
         match self.query.as_deref().map(str::trim).filter(|query| !query.is_empty()) {
             None => read.filter.clone(),
-            Some(query) if read.filter.is_empty() => query.to_owned(),
+            Some(query) if read.filter.is_empty() || may_close_parenthesis(query) => {
+                query.to_owned()
+            }
             Some(query) => format!("({query}\n) AND {}", read.filter),
         }
     }
+}
+
+/// True if a filter may close a parenthesis that it did not open. Parentheses around it would hide that from the server.
+fn may_close_parenthesis(filter: &str) -> bool {
+    let deeper = |depth: usize, letter: char| match letter {
+        '(' => Some(depth + 1),
+        ')' => depth.checked_sub(1),
+        _ => Some(depth),
+    };
+    filter.chars().try_fold(0, deeper).is_none()
 }
 
 /// Runs the command.
