@@ -123,7 +123,8 @@ impl Trend {
         Self { intervals, runs, read: 0, lacks_closes: 0, lacks_starts: 0 }
     }
 
-    pub(crate) fn add(&mut self, status: &str, start: Time, close: Option<(Time, f64)>) {
+    /// A run that closed before its first task was due has no duration.
+    pub(crate) fn add(&mut self, status: &str, start: Time, close: Option<(Time, Option<f64>)>) {
         self.read += 1;
         if let Some(number) = self.intervals.number_of(start) {
             self.runs[number].started += 1;
@@ -133,7 +134,7 @@ impl Trend {
             let runs = &mut self.runs[number];
             runs.closed += 1;
             runs.failed += usize::from(FAILED.contains(&status));
-            runs.seconds.extend(COMPLETED.contains(&status).then_some(seconds));
+            runs.seconds.extend(seconds.filter(|_| COMPLETED.contains(&status)));
         }
     }
 
@@ -208,11 +209,19 @@ mod tests {
         let now = Time::from_millis(1_797_938_009_377);
         let mut trend = Trend::new(TrendRange::read("day").intervals(now));
         let (hour, first) = (Duration::from_secs(HOUR), trend.intervals.from);
-        trend.add("Failed", now - hour, Some((now, 3_600.0)));
-        trend.add("Completed", first - hour, Some((first, 3_600.0)));
+        trend.add("Failed", now - hour, Some((now, Some(3_600.0))));
+        trend.add("Completed", first - hour, Some((first, Some(3_600.0))));
         let (earlier, last) = (&trend.runs[22], &trend.runs[23]);
         assert_eq!((earlier.started, earlier.failed, last.started, last.failed), (1, 0, 0, 1));
         assert_eq!((trend.sum(|runs| runs.started), trend.runs[0].seconds.len()), (1, 1));
+    }
+
+    #[test]
+    fn a_run_without_a_duration_counts_as_closed() {
+        let now = Time::from_millis(1_797_938_009_377);
+        let mut trend = Trend::new(TrendRange::read("day").intervals(now));
+        trend.add("Completed", now, Some((now, None)));
+        assert_eq!((trend.sum(|runs| runs.closed), trend.sum(|runs| runs.seconds.len())), (1, 0));
     }
 
     #[test]

@@ -111,7 +111,7 @@ async fn read_trend(
     let (mut trend, mut oldest_open) = (Trend::new(intervals), None::<Time>);
     let mut add = |[status, start, close, duration]: &[TableColumn; 4], row: usize| {
         let start = time_in(start, row).unwrap_or_default();
-        let close = time_in(close, row).zip(duration.double(row));
+        let close = time_in(close, row).map(|close| (close, duration.double(row)));
         // Open runs come with the latest start first.
         oldest_open = close.is_none().then_some(start).or(oldest_open);
         trend.add(status.text(row).unwrap_or_default(), start, close);
