@@ -1,10 +1,13 @@
 //! Derives the rows of a run's activities, children and timers from its history.
 
+use std::collections::HashMap;
+
 use bytes::Bytes;
 use everspan_proto::{
     enums::EventType,
     failure::{Failure, failure::FailureInfo},
     history::{HistoryEvent, history_event::Attributes},
+    workflow::PendingActivityInfo,
 };
 use everspan_types::Time;
 use everspan_visibility::Record;
@@ -93,6 +96,29 @@ impl Steps {
         self.add_timer(event.event_id, &time, attributes);
     }
 
+    /// True if the events so far lack the end of an activity.
+    #[must_use]
+    pub fn has_open_activities(&self) -> bool {
+        self.rows.activities.iter().any(is_open)
+    }
+
+    /// Adds the attempts of activities that have not ended, from the run's description. Call it after the last event.
+    pub fn add_pending(&mut self, pending: &[PendingActivityInfo]) {
+        let by_id: HashMap<&str, &PendingActivityInfo> =
+            pending.iter().map(|info| (info.activity_id.as_str(), info)).collect();
+        // An activity that has ended may have the same ID.
+        for row in self.rows.activities.iter_mut().filter(|row| is_open(row)) {
+            let found = row[activity::ACTIVITY_ID].as_text().and_then(|id| by_id.get(id).copied());
+            let Some(info) = found else { continue };
+            let start = info.last_started_time.as_ref().map(|time| micros(Time::from_proto(time)));
+            if start.is_some() || info.attempt > 1 || info.last_failure.is_some() {
+                let start = start.map_or(Cell::Null, Cell::Time);
+                let (worker, failure) = (&info.last_worker_identity, info.last_failure.as_ref());
+                set_attempt(row, info.attempt, &start, worker, failure.map(cells));
+            }
+        }
+    }
+
     /// The rows of all steps so far.
     #[must_use]
     pub fn finish(self) -> StepRows {
@@ -131,15 +157,7 @@ impl Steps {
             }
             Attributes::ActivityTaskStartedEventAttributes(a) => {
                 let row = self.row(Table::Activities, a.scheduled_event_id)?;
-                row[activity::START_TIME] = time.clone();
-                row[activity::ATTEMPTS] = Cell::Int(a.attempt.into());
-                row[activity::WORKER] = text(&a.identity);
-                if a.attempt <= 1 {
-                    row[activity::QUEUE_WAIT] = seconds(&row[activity::SCHEDULE_TIME], time);
-                }
-                if let Some(failure) = &a.last_failure {
-                    (row[activity::FAILURE_TYPE], row[activity::FAILURE_MESSAGE]) = cells(failure);
-                }
+                set_attempt(row, a.attempt, time, &a.identity, a.last_failure.as_ref().map(cells));
                 return Some(());
             }
             Attributes::ActivityTaskCompletedEventAttributes(a) => {
@@ -273,6 +291,29 @@ fn event_type(mut event: &[u8]) -> Option<EventType> {
     }
 }
 
+fn is_open(row: &Row) -> bool {
+    row[activity::CLOSE_TIME] == Cell::Null
+}
+
+/// Records an activity's last attempt, with the failure of the one before it.
+fn set_attempt(
+    row: &mut Row,
+    attempt: i32,
+    start: &Cell,
+    worker: &str,
+    failure: Option<(Cell, Cell)>,
+) {
+    row[activity::START_TIME] = start.clone();
+    row[activity::ATTEMPTS] = Cell::Int(attempt.into());
+    row[activity::WORKER] = text(worker);
+    if attempt <= 1 {
+        row[activity::QUEUE_WAIT] = seconds(&row[activity::SCHEDULE_TIME], start);
+    }
+    if let Some(failure) = failure {
+        (row[activity::FAILURE_TYPE], row[activity::FAILURE_MESSAGE]) = failure;
+    }
+}
+
 fn text(text: &str) -> Cell {
     Cell::Text(text.to_owned())
 }
@@ -281,9 +322,10 @@ fn optional(value: Option<&String>) -> Cell {
     value.map_or(Cell::Null, |value| text(value))
 }
 
+/// Never negative, although the clocks of two leaders may differ.
 fn seconds(from: &Cell, to: &Cell) -> Cell {
     let times = from.as_time().zip(to.as_time());
-    times.map_or(Cell::Null, |(from, to)| Cell::Double((to - from) as f64 / 1e6))
+    times.map_or(Cell::Null, |(from, to)| Cell::Double((to - from).max(0) as f64 / 1e6))
 }
 
 /// The type and the message of a failure.

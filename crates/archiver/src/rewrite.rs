@@ -67,6 +67,7 @@ pub(crate) fn files_of(
         if run.history.iter().try_for_each(|piece| steps.add_encoded(piece)).is_err() {
             new.undecoded.push(run.record.run_id);
         }
+        steps.add_pending(&run.description.pending_activities);
         let mut steps = steps.finish();
         for (table, writer) in Table::ALL.into_iter().zip(&mut writers) {
             if table == Table::Workflows {

@@ -32,8 +32,10 @@ prop_compose! {
         search_attributes in collection::btree_map(".*", values(), 0..4),
     ) -> Record {
         let [workflow_id, workflow_type, task_queue] = texts;
+        // Only the column `duration` has nanoseconds, and it is null for a run that closed early.
+        let unit = if nanos[2] < nanos[1] { 1000 } else { 1 };
         let [start_time, execution_time, close] =
-            nanos.map(|nanos| Time::from_nanos(NOON_MILLIS * 1_000_000 + nanos));
+            nanos.map(|nanos| Time::from_nanos(NOON_MILLIS * 1_000_000 + nanos / unit * unit));
         let known = record(0);
         Record {
             workflow_id, workflow_type, task_queue, status, start_time, execution_time, search_attributes,

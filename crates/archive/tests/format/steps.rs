@@ -1,10 +1,12 @@
 //! The rows of activities, children and timers.
 
 use everspan_archive::{Cell, Row, Steps, Table};
+use everspan_proto::workflow::PendingActivityInfo;
+use everspan_types::Time;
 use everspan_visibility::Record;
 use prost::Message;
 
-use crate::samples::{NOON_MILLIS, history, record};
+use crate::samples::{NOON_MILLIS, failure, history, record};
 
 /// The cells after the run's, with times as seconds after noon.
 fn shown(rows: &[Row]) -> Vec<String> {
@@ -53,4 +55,37 @@ fn an_end_without_its_beginning_is_ignored() {
     let mut steps = Steps::new(&record(1));
     history().events[2..6].iter().for_each(|event| steps.add(event));
     assert_eq!(steps.finish(), Default::default());
+}
+
+#[test]
+fn an_activity_without_an_end_has_the_attempts_of_the_description() {
+    let activities = |id: &str, attempt: i32, has_started: bool| {
+        let mut steps = Steps::new(&record(1));
+        history().events.iter().for_each(|event| steps.add(event));
+        assert!(steps.has_open_activities());
+        steps.add_pending(&[PendingActivityInfo {
+            activity_id: id.into(),
+            attempt,
+            last_started_time: has_started
+                .then(|| Time::from_millis(NOON_MILLIS + 9_000).to_proto()),
+            last_worker_identity: "w3".into(),
+            last_failure: (attempt > 1).then(|| failure("Busy", "again")),
+            ..Default::default()
+        }]);
+        shown(&steps.finish().activities)
+    };
+    assert_eq!(activities("c", 1, false)[2], "7 c Charge Unfinished work @7 - - - - - - - - -");
+    assert_eq!(activities("c", 1, true)[2], "7 c Charge Unfinished work @7 @9 - - - 2s 1 w3 - -");
+    let waiting = "7 c Charge Unfinished work @7 - - - - - 5 w3 Busy again";
+    assert_eq!(activities("c", 5, false)[2], waiting);
+    let ended = "2 b Charge Completed work @2 @3 @4 1s 2s - 3 w2 Busy later";
+    assert_eq!(activities("b", 5, true)[1], ended);
+}
+
+#[test]
+fn a_clock_that_goes_back_gives_no_negative_duration() {
+    let (mut steps, mut events) = (Steps::new(&record(1)), history().events);
+    events[10].event_time = Some(Time::from_millis(NOON_MILLIS).to_proto());
+    events.iter().for_each(|event| steps.add(event));
+    assert_eq!(shown(&steps.finish().timers)[0], "10 t Fired @10 @0 0s 1.5s");
 }
