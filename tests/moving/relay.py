@@ -25,8 +25,9 @@ class Relay(grpc.GenericRpcHandler):
 
     def service(self, details: grpc.HandlerCallDetails) -> grpc.RpcMethodHandler:
         def pass_on(request: bytes, context: grpc.ServicerContext) -> bytes:
+            key = [entry for entry in details.invocation_metadata if entry[0] == "authorization"]
             try:
-                answer = self.channel.unary_unary(details.method)(request)
+                answer = self.channel.unary_unary(details.method)(request, metadata=key)
             except grpc.RpcError as error:
                 context.set_trailing_metadata(error.trailing_metadata())
                 context.abort(error.code(), error.details())

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import itertools
 import json
 import os
 import pathlib
@@ -41,6 +42,8 @@ from temporalio.worker import UnsandboxedWorkflowRunner, Worker
 from concurrency_limits import Limits
 from harness import Process, binary, process
 from newer_api import Api
+from permit_holders import CUSTOMER, Gate, Holder, begins, of_customer
+from relay import relay
 
 pytestmark = pytest.mark.everspan
 
@@ -57,10 +60,10 @@ class Site:
     server: Process
     dir: pathlib.Path
 
-    def spawn(self, *words: str, key: str = KEY) -> subprocess.Popen[str]:
+    def spawn(self, *words: str, key: str = KEY, address: str = "") -> subprocess.Popen[str]:
         # The scratch node must ignore these.
         settings = {"EVERSPAN_GRPC_ADDRESS": self.server.address, "EVERSPAN_SHARDS_COUNT": "x"}
-        target = {"TEMPORAL_ADDRESS": self.server.address, "TEMPORAL_API_KEY": key}
+        target = {"TEMPORAL_ADDRESS": address or self.server.address, "TEMPORAL_API_KEY": key}
         return subprocess.Popen(
             [binary(), *words],
             env=os.environ | target | (settings if "restore" in words else {}),
@@ -93,6 +96,19 @@ class Site:
         out, _ = await self.run(*self.words(backup, name), "--json", *more, code=code)
         assert list(self.scratch.iterdir()) == []
         return json.loads(out)
+
+    def kill_after(self, rpc: str, count: int, *words: str) -> None:
+        """Kills a command before it gets the answer to its `count`th call of `rpc`."""
+        calls = itertools.count(1)
+
+        def answered(name: str, _: bytes) -> None:
+            if name == rpc and next(calls) == count:
+                command.kill()
+
+        with relay(self.server.address, answered) as address:
+            command = self.spawn(*words, address=address)
+            printed = command.communicate(timeout=120)
+        assert command.returncode == -signal.SIGKILL, (rpc, count, printed)
 
     async def client(self, name: str) -> Client:
         return await Client.connect(self.server.address, namespace=name, api_key=KEY, tls=False)
@@ -430,6 +446,52 @@ async def test_holders_come_back_before_their_waiters(site: Site) -> None:
         line = [member["workflowId"] for member in gate["holders"] + gate["waiters"]]
         assert line == [f"{key}-{name}" for name in names]
     assert [(one["places"], one.get("reason", "")) for one in restored.all()] == [(1, "")]
+
+
+async def test_limits_hold_wherever_a_restore_is_interrupted(site: Site) -> None:
+    client = await site.namespace("again")
+    keyword = {CUSTOMER.name: enums.v1.IndexedValueType.INDEXED_VALUE_TYPE_KEYWORD}
+    await client.operator_service.add_search_attributes(
+        operatorservice.v1.AddSearchAttributesRequest(namespace="again", search_attributes=keyword)
+    )
+    original, restored = (Limits(site.server.http, n, KEY) for n in ("again", "again-restored"))
+    by_customer = {"by_attribute": CUSTOMER.name}
+    original.set(1, **by_customer)
+    original.override("gold", 2, **by_customer)
+    original.set(2, workflow_type="Holder")
+
+    async def start(name: str, key: str) -> Any:
+        options = {"task_queue": QUEUE, "search_attributes": of_customer(key)}
+        return await client.start_workflow(Holder.run, id=name, **options)
+
+    runner = UnsandboxedWorkflowRunner()
+    async with Worker(client, task_queue=QUEUE, workflows=[Holder], workflow_runner=runner):
+        await begins(holder := await start("holder", "first"))
+        await holder.signal(Holder.order, ["become", "second"])
+        await has(client, 1, f"{CUSTOMER.name} = 'second'")
+    for name, key in ("waiter", "first"), ("other", "second"):
+        await start(name, key)
+    backup = await site.backup()
+
+    # Between two limits, before the runs begin, while it counts, and between two limits again.
+    setting = "SetConcurrencyLimit"
+    for call in (setting, 1), ("UpdateNamespace", 1), (setting, 1), (setting, 2):
+        await asyncio.to_thread(site.kill_after, *call, *site.words(backup, "again"))
+
+    async def is_tidy() -> bool:
+        return list(site.scratch.iterdir()) == []
+
+    await until(is_tidy)
+    assert (await site.restore(backup, "again"))["warnings"] == []
+
+    def rules(limits: Limits) -> list[Any]:
+        fields = ("scope", "places", "overrides", "reason")
+        return [[one.get(field) for field in fields] for one in limits.all()]
+
+    assert rules(restored) == rules(original)
+    await Gate(restored, "first", by_customer).has(["holder"], ["waiter"])
+    await Gate(restored, "second", by_customer).has(["other"])
+    await Gate(restored, "", {"workflow_type": "Holder"}).has(["holder", "other"])
 
 
 async def test_what_stays_behind_is_named(site: Site) -> None:

@@ -4,6 +4,7 @@ use std::collections::{BTreeSet, HashMap};
 
 use everspan_admin_api::{ImportDescription, ImportOrder, ImportStage, ImportStep, ImportedRun};
 use everspan_proto::{enums::EventType, history::HistoryEvent};
+use everspan_types::Time;
 use prost::Message;
 use tokio::time::sleep;
 
@@ -32,9 +33,27 @@ struct MovingRun {
     on_target: ImportedRun,
     /// The requests that this command found while it copied the history. None if an earlier command made the copy.
     requests: Option<Requests>,
+    /// True if this command found a completed workflow task while it copied the history.
+    has_completed_task: bool,
 }
 
 impl MovingRun {
+    /// True if the workflow or one of its activities may request a place once the run begins.
+    fn may_request_place(&self) -> bool {
+        let activities = &self.member.description.pending_activities;
+        self.member.on_source == SourceStatus::Ended
+            && !(self.has_completed_task && activities.iter().all(obstacles::is_started))
+    }
+
+    /// Adds the run to the figures of its family.
+    fn count(&self, moved: &mut MovedFamily) {
+        if self.member.on_source == SourceStatus::Ended {
+            moved.runs += 1;
+            moved.events += u64::try_from(self.on_target.next_event_id - 1).unwrap_or(0);
+            moved.started_activities += obstacles::started_activities(&self.member.description);
+        }
+    }
+
     fn move_status(&self, has_ended: bool) -> MoveStatus {
         let on_source = self.member.on_source;
         let is_stale = self.requests.is_none() && on_source == SourceStatus::Open && !has_ended;
@@ -63,12 +82,14 @@ fn has_ended(runs: &[MovingRun]) -> bool {
 pub(crate) struct CopiedHistory {
     on_target: ImportedRun,
     requests: Requests,
+    has_completed_task: bool,
     queues: UsedQueues,
     pub(crate) unknown_fields: UnknownFields,
 }
 
 impl Migration {
-    /// Moves a family, or resumes the move of an interrupted command.
+    /// Moves a family, or resumes the move of an interrupted command. The caller begins the runs in
+    /// [`MovedFamily::ready`].
     ///
     /// # Errors
     /// With the reason why it stays on the old server, or waits here.
@@ -168,6 +189,9 @@ impl Migration {
                     has_changed = runs[at].member.on_source != SourceStatus::Ended;
                 }
                 Step::Complete(at) => self.complete(runs, at).await?,
+                Step::Begin(_) if self.must_begin_last(runs).await? => {
+                    return Ok(left_ready(runs, moved));
+                }
                 Step::Begin(at) => self.begin(&mut runs[at], &mut moved).await?,
             }
             if has_changed && !has_ended(runs) {
@@ -187,7 +211,7 @@ impl Migration {
     async fn join(&self, runs: &mut Vec<MovingRun>, members: Vec<Member>) -> Result<()> {
         for member in members {
             let on_target = self.target().order(&member.execution, ImportOrder::Look).await?;
-            runs.push(MovingRun { member, on_target, requests: None });
+            runs.push(MovingRun { member, on_target, requests: None, has_completed_task: false });
         }
         Ok(())
     }
@@ -235,6 +259,7 @@ impl Migration {
             copied => copied?,
         };
         (run.on_target, run.requests) = (copied.on_target, Some(copied.requests));
+        run.has_completed_task = copied.has_completed_task;
         if is_committed {
             return Ok(());
         }
@@ -253,8 +278,10 @@ impl Migration {
         let mut reader = HistoryReader::new(&self.from, &self.namespace, execution);
         let (mut last, mut requests, mut queues) =
             (Vec::new(), Requests::default(), UsedQueues::default());
+        let mut has_completed_task = false;
         while let Some(page) = reader.next().await? {
             for event in &page {
+                has_completed_task |= event.event_type() == EventType::WorkflowTaskCompleted;
                 requests.record(event);
                 queues.record(event);
             }
@@ -268,7 +295,8 @@ impl Migration {
             drop_end(&mut last);
         }
         on_target = self.target().send(execution, on_target, last, is_closed).await?;
-        Ok(CopiedHistory { on_target, requests, queues, unknown_fields: reader.unknown_fields })
+        let unknown_fields = reader.unknown_fields;
+        Ok(CopiedHistory { on_target, requests, has_completed_task, queues, unknown_fields })
     }
 
     async fn follow(&self, run: &mut MovingRun) -> Result<()> {
@@ -278,7 +306,7 @@ impl Migration {
         let next = run.member.sibling(&run.member.next_run.clone().unwrap_or_default());
         run.member = self.source().inspect(&next, run.member.parent).await?;
         run.on_target = self.target().order(&run.member.execution, ImportOrder::Look).await?;
-        run.requests = None;
+        (run.requests, run.has_completed_task) = (None, false);
         Ok(())
     }
 
@@ -336,15 +364,32 @@ impl Migration {
         self.join(runs, children).await
     }
 
+    /// True if a run of the family could take a place whose holder has yet to arrive.
+    async fn must_begin_last(&self, runs: &[MovingRun]) -> Result<bool> {
+        Ok(ready(runs).any(MovingRun::may_request_place)
+            && self.target().has_concurrency_limits().await?)
+    }
+
     async fn begin(&self, run: &mut MovingRun, moved: &mut MovedFamily) -> Result<()> {
-        if run.member.on_source == SourceStatus::Ended {
-            moved.runs += 1;
-            moved.events += u64::try_from(run.on_target.next_event_id - 1).unwrap_or(0);
-            moved.started_activities += obstacles::started_activities(&run.member.description);
-        }
+        run.count(moved);
         run.on_target = self.target().order(&run.member.execution, ImportOrder::Begin).await?;
         Ok(())
     }
+}
+
+fn ready(runs: &[MovingRun]) -> impl Iterator<Item = &MovingRun> {
+    runs.iter().filter(|run| run.on_target.stage() == ImportStage::Ready)
+}
+
+/// The outcome of a move that leaves the last step to the caller.
+fn left_ready(runs: &[MovingRun], mut moved: MovedFamily) -> MovedFamily {
+    for run in ready(runs) {
+        run.count(&mut moved);
+        let start_time = run.member.info().and_then(|info| info.start_time.as_ref());
+        let start_time = start_time.map_or(Time::ZERO, Time::from_proto);
+        moved.ready.push((start_time, run.member.execution.clone()));
+    }
+    moved
 }
 
 /// The parent of a member, if the migration ended it while it waited for that member.

@@ -14,8 +14,8 @@
 //! copy         read the history ────────────────────────────▶ the run arrives, and stands still
 //! confirm      describe again ─▶ obstacles
 //! end          terminate, with the new address as the reason
-//! complete     read what came in between ───────────────────▶ the run is ready
-//! begin                                                       the run begins
+//! complete     read what came in between ───────────────────▶ the run is ready, and claims its places
+//! begin                                                       the run begins; under concurrency limits, waiters last
 //! verify       list, describe, read ◀───────── compare ─────▶ read
 //! ```
 //!
@@ -23,6 +23,7 @@
 //! user can repeat an interrupted command, and a run is never active on both servers.
 
 mod admission;
+mod claims;
 mod destination;
 mod displaced;
 mod error;

@@ -8,6 +8,7 @@ use std::{
 use bytes::Bytes;
 use everspan_admin_api::{ImportOrder, ImportStage};
 use everspan_proto::common::WorkflowExecution;
+use everspan_types::Time;
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
@@ -18,7 +19,7 @@ use crate::{
     migration::{Migration, Selection},
     report::{MovedFamily, Purpose, Report},
     schedules::HeldSchedules,
-    source::is_open,
+    source::{IDENTITY, is_open},
     steps::{SourceStatus, TargetStatus},
     target::target_status,
     verify::Verification,
@@ -38,8 +39,10 @@ struct Movement {
     held: HeldSchedules,
     report: Mutex<Report>,
     /// Workflow IDs of the roots of families that are moving or were refused, so that their other members do not read
-    /// them again.
+    /// them again. It also has the IDs in `ready`: their twins wait for the next pass.
     claimed: Mutex<BTreeSet<String>>,
+    /// See [`MovedFamily::ready`]. They begin at the end of each pass.
+    ready: Mutex<Vec<(Time, WorkflowExecution)>>,
     /// The runs that a user's filter matched. It may no longer match them once they have ended.
     selected: Option<Mutex<Vec<WorkflowExecution>>>,
     ended_last: Mutex<VecDeque<WorkflowExecution>>,
@@ -58,6 +61,7 @@ impl Migration {
             held: self.hold_schedules(selection, false, &mut report).await?,
             report: Mutex::new(report),
             claimed: Mutex::default(),
+            ready: Mutex::default(),
             selected: (!selection.is_whole()).then(Mutex::default),
             ended_last: Mutex::default(),
         };
@@ -81,6 +85,7 @@ impl Migration {
             movement.claimed.lock().clear();
             lists::for_each(&self.to, &self.namespace, &lists::pending(), &move_one).await?;
             lists::for_each_open(&self.from, &self.namespace, &selection.query, &move_one).await?;
+            self.begin_ready(&movement).await?;
             if report.lock().runs == before {
                 break;
             }
@@ -102,6 +107,7 @@ impl Migration {
             let began = Instant::now();
             movement.claimed.lock().clear();
             lists::visit_all(leftovers.clone(), &move_one).await?;
+            self.begin_ready(&movement).await?;
             verification.compare(leftovers).await?;
             verification.compare_open_listed(selection, began).await?;
         }
@@ -110,6 +116,27 @@ impl Migration {
             self.copy_closed(&selection.query, report, &progress).await?;
         }
         Ok(movement.report.into_inner())
+    }
+
+    /// Begins the runs that may request places, oldest first, once the gates have counted all holders.
+    async fn begin_ready(&self, movement: &Movement) -> Result<()> {
+        let mut ready = std::mem::take(&mut *movement.ready.lock());
+        ready.sort_by_key(|(start_time, _)| *start_time);
+        let Some((_, first)) = ready.first() else { return Ok(()) };
+        if let Some(warning) = self.target().await_claims(IDENTITY).await? {
+            movement.report.lock().warn(first, warning);
+        }
+        let begin = async |run: WorkflowExecution| {
+            match self.target().order(&run, ImportOrder::Begin).await {
+                Err(error) if error.is_of_all() => return Err(error),
+                Err(error) => {
+                    movement.report.lock().refuse(&run.workflow_id, &run.run_id, error.to_string());
+                }
+                Ok(_) => {}
+            }
+            Ok(())
+        };
+        lists::visit_all(ready.into_iter().map(|(_, run)| run).collect(), &begin).await
     }
 
     /// Waits until the lists of the old server show the move, and thus all runs that started before it.
@@ -156,8 +183,13 @@ impl Migration {
             let open = family.iter().filter(|member| member.on_source == SourceStatus::Open);
             refused.extend(open.map(|member| member.execution.clone()).filter(|one| *one != run));
             let moved = self.move_family(family, &movement.held).await;
-            if moved.is_ok() || refused.len() == 1 {
-                movement.claimed.lock().remove(&id);
+            let mut claimed = movement.claimed.lock();
+            match &moved {
+                Ok(MovedFamily { ready, .. }) if !ready.is_empty() => {
+                    claimed.extend(ready.iter().map(|(_, run)| run.workflow_id.clone()));
+                }
+                Err(_) if refused.len() > 1 => {}
+                _ => drop(claimed.remove(&id)),
             }
             moved
         };
@@ -172,6 +204,7 @@ impl Migration {
             }
             Ok(moved) => {
                 report.add_family(&moved);
+                movement.ready.lock().extend(moved.ready);
                 let mut ended_last = movement.ended_last.lock();
                 ended_last.extend(moved.top.clone().filter(|_| moved.runs > 0));
                 if ended_last.len() > WITNESSES {

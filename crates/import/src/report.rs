@@ -6,6 +6,7 @@ use std::{
 };
 
 use everspan_proto::common::WorkflowExecution;
+use everspan_types::Time;
 use serde::Serialize;
 
 /// Most runs that a report names. It counts all of them.
@@ -39,8 +40,11 @@ pub struct QueueReport {
 pub(crate) struct MovedFamily {
     /// Its first member.
     pub(crate) top: Option<WorkflowExecution>,
-    /// Runs that began here.
+    /// Runs that began here, or are in `ready`.
     pub(crate) runs: u64,
+    /// The runs that the caller has to begin, with their start times. They may request places of concurrency limits,
+    /// whose holders must arrive first.
+    pub(crate) ready: Vec<(Time, WorkflowExecution)>,
     pub(crate) events: u64,
     pub(crate) started_activities: u64,
     /// Twins that were ended.

@@ -161,7 +161,10 @@ impl Migration {
                 if self.target().order(run, ImportOrder::Look).await?.stage() != ImportStage::Begun
                 {
                     let family = self.source().family(run).await?;
-                    self.move_family(family, &HeldSchedules::default()).await?;
+                    let moved = self.move_family(family, &HeldSchedules::default()).await?;
+                    for (_, run) in &moved.ready {
+                        self.target().order(run, ImportOrder::Begin).await?;
+                    }
                 }
                 Err(Error::Invalid(format!("{error}; it stays here")))
             }

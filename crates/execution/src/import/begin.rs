@@ -5,11 +5,11 @@ use everspan_types::{Error, Result, Time};
 
 use crate::{
     message::{Body, Message},
+    permits::FixedKeys,
     state::{
         Activity, State,
         import::ImportStage,
         nexus::{Operation, Phase},
-        permits::PermitCheck,
         registry::Registry,
     },
     turn::{TaskChange, Turn, waiting_tasks},
@@ -41,7 +41,7 @@ impl Turn<'_> {
     ///
     /// # Errors
     /// `FAILED_PRECONDITION` if the run is not ready.
-    pub fn begin_import(&mut self, events: &[HistoryEvent]) -> Result<()> {
+    pub fn begin_import(&mut self, events: &[HistoryEvent], keys: &FixedKeys) -> Result<()> {
         let needs_workflow_task = match self.state.import.as_ref() {
             Some(import) if import.stage == ImportStage::Ready => import.needs_workflow_task,
             Some(import) if matches!(import.stage, ImportStage::Begun { .. }) => {
@@ -55,6 +55,7 @@ impl Turn<'_> {
             self.notify_of_earlier_close(events);
             return Ok(());
         }
+        self.messages.extend(self.state.claim_imported_places(self.ctx.concurrency, keys));
         self.mark_begun();
         // From now on, others are notified when it closes.
         self.was_running = true;
@@ -70,7 +71,7 @@ impl Turn<'_> {
             self.repeat_request(event);
         }
         self.offer_imported();
-        self.permit_check = PermitCheck::Imported;
+        self.review_permits();
         if self.state.info.workflow_task.is_none() && needs_workflow_task {
             let is_first = self.state.info.workflow_task_stamp == 0;
             let starts_at = self.state.info.execution_time;

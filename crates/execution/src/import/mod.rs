@@ -11,7 +11,7 @@
 //! ```
 //!
 //! Workflows that are parent and child of each other begin only once all of them are ready. If one of them sends
-//! another a message first, that one begins with it.
+//! another a message first, that one begins with it. A run that is ready holds the places of what a worker has started.
 
 mod begin;
 mod check;
@@ -28,6 +28,7 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 pub use self::{check::obstacle_to_begin, in_transit::InTransit};
+pub use crate::permits::FixedKeys;
 
 use crate::{
     convert::duration,

@@ -5,13 +5,14 @@
 //! place has no offer and no row in the backlog.
 
 mod family;
+mod imported;
 mod plan;
 
 use std::collections::{BTreeSet, HashSet};
 
 use everspan_types::{TaskRef, Time, concurrency::KnownLimits};
 
-pub use self::family::PassedPlaces;
+pub use self::{family::PassedPlaces, imported::FixedKeys};
 
 use self::plan::PermitPlan;
 use crate::{

@@ -65,12 +65,24 @@ impl<'a> PermitPlan<'a> {
             KnownLimits::Some(limits) => Some(&**limits),
             KnownLimits::None | KnownLimits::Unknown => None,
         };
-        plan.follow(stage, limits, check);
+        plan.follow(stage, limits);
         let is_same = own.map_or(plan.next.is_empty(), |own| *own == plan.next && !own.is_empty());
         (!is_same).then_some(plan)
     }
 
-    fn follow(&mut self, stage: Stage, limits: Option<&ConcurrencyLimits>, check: PermitCheck) {
+    /// The claims at these gates that `owner` lacks, in a run that has not begun here. None unless a worker has started
+    /// it on the other server.
+    pub(super) fn of_import(state: &'a State, owner: i64, gates: Vec<GateName>) -> Option<Self> {
+        let Stage::Running { attempt } = stage_while_open(state, owner) else { return None };
+        let next = Permits { attempt, ..state.permits.get(&owner).cloned().unwrap_or_default() };
+        let inherited = next.inherited.clone();
+        let mut plan = Self { state, owner, now: Time::ZERO, next, calls: Vec::new() };
+        let gates = gates.into_iter().map(|GateName { limit, key, .. }| GateId { limit, key });
+        plan.claim(gates.filter(|gate| !inherited.contains(gate)));
+        (!plan.calls.is_empty()).then_some(plan)
+    }
+
+    fn follow(&mut self, stage: Stage, limits: Option<&ConcurrencyLimits>) {
         let was_waiting = self.next.waiting().is_some();
         let inherited = self.next.inherited.clone();
         self.release(|permit| inherited.contains(&permit.gate));
@@ -104,7 +116,7 @@ impl<'a> PermitPlan<'a> {
                 let is_uncounted = |gate: &GateId| {
                     let limit = limits.and_then(|all| all.limits.get(&gate.limit));
                     let counts = limit.is_some_and(|l| l.state == ConcurrencyState::Counting);
-                    counts || was_waiting || check == PermitCheck::Imported || lost.contains(gate)
+                    counts || was_waiting || lost.contains(gate)
                 };
                 self.claim(needed.into_iter().filter(is_uncounted));
             }
@@ -172,9 +184,10 @@ pub(super) fn has_started(state: &State, owner: i64) -> bool {
 }
 
 fn stage(state: &State, owner: i64) -> Stage {
-    if !state.is_running() {
-        return Stage::Idle;
-    }
+    if state.is_running() { stage_while_open(state, owner) } else { Stage::Idle }
+}
+
+fn stage_while_open(state: &State, owner: i64) -> Stage {
     if owner == WORKFLOW {
         return workflow_stage(state);
     }

@@ -73,8 +73,6 @@ pub(crate) enum PermitCheck {
     Touched,
     /// All. What runs already claims places under the limits that still count.
     All,
-    /// All. No limit has counted the run, so what runs already claims places under each.
-    Imported,
 }
 
 impl Permit {

@@ -52,6 +52,8 @@ impl Model {
         let unanswered = state.unanswered_requests().into_iter();
         let event = |id: i64| events[usize::try_from(id - 1).unwrap()].clone();
         let unanswered: Vec<_> = unanswered.map(event).collect();
+        let mut keys = everspan_execution::import::FixedKeys::default();
+        keys.record(&events);
         let (now, limits) = (self.now, self.limits.clone());
         *self = Self {
             now,
@@ -67,7 +69,7 @@ impl Model {
         };
         let concurrency = &self.gates.limits.clone();
         let mut turn = Turn::new(&mut self.state, Ctx { concurrency, ..ctx(now, &limits) });
-        turn.begin_import(&unanswered).unwrap();
+        turn.begin_import(&unanswered, &keys).unwrap();
         let transition = turn.finish();
         assert!(self.state.is_untouched() || transition.closed);
         assert!(matches!(

@@ -8,7 +8,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use everspan_proto::common::WorkflowExecution;
+use everspan_proto::{common::WorkflowExecution, enums::EventType, history::HistoryEvent};
 use prost::Message;
 
 use super::{
@@ -19,6 +19,7 @@ use super::{
 use crate::{
     error::{Error, Result},
     remote::Remote,
+    source::IDENTITY,
     target::Target,
 };
 
@@ -43,6 +44,8 @@ struct SurveyedFile<'p> {
     path: &'p Path,
     identity: RunIdentity,
     length: usize,
+    /// True if its workflow requests places of concurrency limits when it begins, instead of claiming them.
+    is_waiter: bool,
     history: Option<FileHistory>,
 }
 
@@ -72,8 +75,16 @@ pub async fn import(
     }
     let target = Target { remote: to, namespace, source: "" };
     let mut outage: Option<String> = None;
-    for (file, obstacle) in in_order(files) {
-        let index = file.index;
+    let mut files = in_order(files);
+    let holders = put_waiters_last(target, &mut files, open).await;
+    for (position, (file, obstacle)) in files.into_iter().enumerate() {
+        let (index, mut warning) = (file.index, None);
+        if holders == Some(position) && outage.is_none() {
+            match target.await_claims(IDENTITY).await {
+                Ok(found) => warning = found,
+                Err(error) => outage = Some(error.to_string()),
+            }
+        }
         let result = match &outage {
             Some(reason) => Err(reason.clone()),
             None => import_file(target, file, open, obstacle).await.map_err(|error| {
@@ -81,8 +92,35 @@ pub async fn import(
                 error.to_string()
             }),
         };
-        report(index, result);
+        let with_warning = |mut file: ImportedFile| {
+            file.notes.extend(warning);
+            file
+        };
+        report(index, result.map(with_warning));
     }
+}
+
+/// Returns the number of files before the waiters, if concurrency limits must count their runs first.
+async fn put_waiters_last(
+    target: Target<'_>,
+    files: &mut [(SurveyedFile<'_>, Option<String>)],
+    open: OpenRun,
+) -> Option<usize> {
+    let others = files.iter().filter(|(file, _)| !file.is_waiter).count();
+    let has_both = open == OpenRun::Begin && (1..files.len()).contains(&others);
+    // The files report an error.
+    if !has_both || matches!(target.has_concurrency_limits().await, Ok(false)) {
+        return None;
+    }
+    files.sort_by_key(|(file, _)| file.is_waiter);
+    Some(others)
+}
+
+/// True if a worker has completed a workflow task, or has one now.
+fn has_started(events: &[HistoryEvent]) -> bool {
+    let kinds = || events.iter().map(HistoryEvent::event_type);
+    kinds().any(|kind| kind == EventType::WorkflowTaskCompleted)
+        || kinds().next_back() == Some(EventType::WorkflowTaskStarted)
 }
 
 fn read(path: &Path) -> Result<(RunIdentity, FileHistory), String> {
@@ -109,7 +147,15 @@ fn survey<'p>(
     // A pipe cannot be read twice.
     let is_kept = *kept_bytes < KEPT_BYTES_MAX || !path.is_file();
     *kept_bytes += history.events.iter().map(Message::encoded_len).sum::<usize>();
-    Ok(SurveyedFile { index, path, identity, length, history: is_kept.then_some(history) })
+    let is_waiter = !identity.is_closed && !has_started(&history.events);
+    Ok(SurveyedFile {
+        index,
+        path,
+        identity,
+        length,
+        is_waiter,
+        history: is_kept.then_some(history),
+    })
 }
 
 /// Puts the longest file of each run first, so that no run begins from an earlier one. Returns for each file the reason

@@ -76,6 +76,7 @@ impl Run {
         }
         self.forget(|_| true);
         if self.state.stands_still() {
+            self.release_imported_places(shard, out);
             // It counts as open, but never closed.
             shard.open_runs.delta -= usage::of_run(&self.state.info).open;
         }

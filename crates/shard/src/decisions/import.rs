@@ -136,10 +136,13 @@ impl Run {
             ImportStep::Complete { description, parent_run_id } => {
                 let description = DescribeWorkflowExecutionResponse::decode(description.clone())
                     .map_err(|e| Error::invalid(format!("the description does not decode: {e}")))?;
+                let keys = self.fixed_keys(shard)?;
                 self.state.complete_import(&description, *parent_run_id)?;
+                self.claim_imported_places(shard, &keys, out);
             }
             ImportStep::Keep => {
                 self.state.keep_import(now)?;
+                self.release_imported_places(shard, out);
                 // No change follows that would do it.
                 if shard.indexes_priority() {
                     self.state.index_priority();
@@ -188,7 +191,7 @@ impl Run {
 
     /// Lets the run begin.
     fn begin_import(&mut self, shard: &mut Shard, now: Time, out: &mut Outcome) -> Result<()> {
-        // Only this change has the run claim places under the active limits.
+        // No later change has the run claim places under the active limits.
         if self.state.stands_still()
             && shard.concurrency_limits(self.state.info.namespace) == KnownLimits::Unknown
         {
@@ -200,7 +203,8 @@ impl Run {
         };
         let events = ids.into_iter().map(|id| self.event(shard, id));
         let events: Vec<HistoryEvent> = events.collect::<Result<_>>()?;
-        self.change(shard, now, out, |turn| turn.begin_import(&events))?;
+        let keys = self.fixed_keys(shard)?;
+        self.change(shard, now, out, |turn| turn.begin_import(&events, &keys))?;
         shard.mark_pending(&self.state, &mut out.batch);
         Ok(())
     }

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use everspan_execution::{
     Turn,
+    import::FixedKeys,
     message::{Body, Message},
     state::permits::WORKFLOW,
 };
@@ -21,6 +22,8 @@ use crate::{
 
 /// How long after a workflow's request for a place its queries wait. A free place comes sooner.
 const QUERY_WAIT: Duration = Duration::from_secs(2);
+/// Events read at a time in search of a workflow's first task.
+const EVENTS_AT_ONCE: usize = 32;
 
 /// The error while a node's copy of the meta group's state is too old to decide about places.
 pub(crate) fn limits_unknown() -> Error {
@@ -85,7 +88,17 @@ impl Run {
                 self.record_rows(shard, &mut out);
                 Ok(out)
             }
-            Body::ReviewPermits | Body::SharePlaces { .. } if !self.state.is_running() => {
+            Body::ReviewPermits if self.state.is_ready_to_begin() && !is_unknown(shard) => {
+                self.fixed_keys(shard).map(|keys| {
+                    let mut out = Outcome::default();
+                    self.claim_imported_places(shard, &keys, &mut out);
+                    self.record_rows(shard, &mut out);
+                    out
+                })
+            }
+            Body::ReviewPermits | Body::SharePlaces { .. }
+                if !self.state.is_running() && !self.state.is_ready_to_begin() =>
+            {
                 Ok(Outcome::default())
             }
             // A refusal would hold up the sender's messages of all namespaces.
@@ -121,6 +134,41 @@ impl Run {
             Body::ReviewPermits | Body::SharePlaces { .. } => Ok(Outcome::default()),
             _ => return None,
         })
+    }
+
+    /// Reads the keys of an imported workflow from its history, if a limit may count it.
+    pub(crate) fn fixed_keys(&self, shard: &Shard) -> Result<FixedKeys> {
+        let (mut keys, end) = (FixedKeys::default(), self.state.info.next_event_id);
+        let limits = shard.concurrency_limits(self.state.info.namespace);
+        let is_counted =
+            self.state.info.close_time.is_none() && matches!(limits, KnownLimits::Some(_));
+        let mut next = is_counted.then_some(1);
+        while let Some(first) = next {
+            let events = shard.events(self.id(), first..end, EVENTS_AT_ONCE)?;
+            let is_complete = keys.record(&events);
+            next = events.last().filter(|_| !is_complete).map(|last| last.event_id + 1);
+        }
+        Ok(keys)
+    }
+
+    /// See [`everspan_execution::State::claim_imported_places`]. The caller writes the run's rows.
+    pub(crate) fn claim_imported_places(
+        &mut self,
+        shard: &mut Shard,
+        keys: &FixedKeys,
+        out: &mut Outcome,
+    ) {
+        let limits = shard.concurrency_limits(self.state.info.namespace);
+        for message in self.state.claim_imported_places(&limits, keys) {
+            shard.post(&message, out);
+        }
+    }
+
+    /// See [`everspan_execution::State::release_imported_places`]. The caller writes or deletes the run's rows.
+    pub(crate) fn release_imported_places(&mut self, shard: &mut Shard, out: &mut Outcome) {
+        for message in self.state.release_imported_places() {
+            shard.post(&message, out);
+        }
     }
 
     fn change_permits(

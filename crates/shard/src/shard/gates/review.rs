@@ -41,7 +41,7 @@ enum ReviewStage {
 fn needs_review(stored: &State, limits: &KnownLimits, now: Time) -> bool {
     let may_be_beginning =
         stored.info.first_task_at.is_some() && stored.info.previous_started_event_id == 0;
-    may_be_beginning || stored.lacks_permits(limits, now)
+    may_be_beginning || stored.is_ready_to_begin() || stored.lacks_permits(limits, now)
 }
 
 impl Shard {

@@ -1,0 +1,73 @@
+//! Lets the holders of concurrency limits be counted before their waiters begin. An imported run claims its places once
+//! it is ready, and requests further ones when it begins.
+
+use std::time::Duration;
+
+use everspan_admin_api::{
+    ConcurrencyScope, ListConcurrencyLimitsRequest, RemoveConcurrencyLimitRequest,
+    SetConcurrencyLimitRequest,
+};
+use tokio::time::{Instant, sleep};
+use tonic::Code;
+
+use crate::{
+    error::{Error, Result, found},
+    target::Target,
+};
+
+/// How long a command waits for the claims.
+const CLAIMS_WAIT: Duration = Duration::from_secs(600);
+const CLAIMS_POLL: Duration = Duration::from_millis(200);
+const REASON: &str = "it limits nothing, and the command removes it once all holders are counted";
+
+impl Target<'_> {
+    /// True if the namespace has a concurrency limit.
+    pub(crate) async fn has_concurrency_limits(&self) -> Result<bool> {
+        let namespace = self.namespace.into();
+        let request = ListConcurrencyLimitsRequest { namespace, include_usage: false };
+        match self.remote.list_concurrency_limits(request).await {
+            Err(error) if error.is_unsupported() => Ok(false),
+            listed => Ok(!listed?.limits.is_empty()),
+        }
+    }
+
+    /// Waits until the gates have the claims of all runs that are ready or have begun. A new limit counts until then,
+    /// so it sets one on the type `command`, which no workflow has. Returns a warning if the namespace has no room for
+    /// another limit.
+    pub(crate) async fn await_claims(&self, command: &str) -> Result<Option<String>> {
+        let scope = Some(ConcurrencyScope { workflow_type: command.into(), ..Default::default() });
+        let remove = async || {
+            let (namespace, scope) = (self.namespace.into(), scope.clone());
+            let request = RemoveConcurrencyLimitRequest { namespace, scope, number: 0 };
+            found(self.remote.remove_concurrency_limit(request).await).map(|_| None)
+        };
+        // That of an interrupted command has finished counting too early.
+        remove().await?;
+        let request = SetConcurrencyLimitRequest {
+            namespace: self.namespace.into(),
+            scope: scope.clone(),
+            places: Some(0),
+            reason: REASON.into(),
+            identity: command.into(),
+            ..Default::default()
+        };
+        let until = Instant::now() + CLAIMS_WAIT;
+        loop {
+            match self.remote.set_concurrency_limit(request.clone()).await {
+                Ok(limit) if !limit.is_counting => return remove().await,
+                Ok(_) if Instant::now() < until => sleep(CLAIMS_POLL).await,
+                Ok(_) => {
+                    return Err(Error::Invalid(
+                        "the concurrency limits still count their holders: repeat the command once every \
+                         shard has a leader"
+                            .into(),
+                    ));
+                }
+                Err(Error::Call { code: Code::FailedPrecondition, message, .. }) => {
+                    return Ok(Some(format!("a key may exceed its places at first: {message}")));
+                }
+                Err(error) => return Err(error),
+            }
+        }
+    }
+}

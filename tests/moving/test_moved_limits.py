@@ -1,0 +1,142 @@
+"""No waiter of a concurrency limit gets the place of a holder that the same command imports."""
+
+from __future__ import annotations
+
+import pathlib
+from collections.abc import AsyncIterator
+from typing import Any
+
+import pytest
+from temporalio.api.enums.v1 import IndexedValueType
+from temporalio.api.operatorservice.v1 import AddSearchAttributesRequest
+from temporalio.api.workflowservice.v1 import request_response_pb2 as api
+from temporalio.client import Client, WorkflowHandle
+from temporalio.worker import UnsandboxedWorkflowRunner, Worker
+from test_files import bring, everspan
+from test_moved_schedules import Move, moving
+
+from concurrency_limits import Limits
+from helpers import eventually
+from pair import Pair
+from permit_holders import CUSTOMER, Gate, Holder, begins, of_customer, order
+
+QUEUE = "limited"
+BY_CUSTOMER = {"by_attribute": CUSTOMER.name}
+BY_KEY = {"task_queue": QUEUE, "by_fairness_key": True}
+
+
+async def start(client: Client, name: str, customer: str) -> WorkflowHandle:
+    attributes = of_customer(customer)
+    return await client.start_workflow(
+        Holder.run, id=name, task_queue=QUEUE, search_attributes=attributes
+    )
+
+
+async def schedule(handle: WorkflowHandle, name: str, key: str) -> None:
+    await order(handle, "activities", [name], key, {})
+
+    async def is_pending() -> bool:
+        pending = (await handle.describe()).raw_description.pending_activities
+        return any(one.activity_id == name for one in pending)
+
+    await eventually(is_pending, f"the activity {name}")
+
+
+@pytest.fixture
+async def move(pair: Pair, name: str) -> AsyncIterator[Move]:
+    """Two holders, each with a running activity and one that needs the place of the other's.
+
+    So no order of the runs is right. The holder `a` has become the customer `c` since it began.
+    """
+    async with moving(pair, name) as made:
+        old = made.old
+        keyword = {CUSTOMER.name: IndexedValueType.INDEXED_VALUE_TYPE_KEYWORD}
+        for client in old, made.new:
+            request = AddSearchAttributesRequest(namespace=name, search_attributes=keyword)
+            await client.operator_service.add_search_attributes(request)
+        runner = UnsandboxedWorkflowRunner()
+        async with Worker(old, task_queue=QUEUE, workflows=[Holder], workflow_runner=runner):
+            holders = {key: await start(old, key, key) for key in "ab"}
+            await begins(holders["a"])
+            await order(holders["a"], "become", "c")
+            for key, holder in holders.items():
+                await schedule(holder, f"runs-{key}", key)
+                poll = api.PollActivityTaskQueueRequest(namespace=name, task_queue={"name": QUEUE})
+                assert (await old.workflow_service.poll_activity_task_queue(poll)).task_token
+            await schedule(holders["a"], "waits-b", "b")
+            await schedule(holders["b"], "waits-a", "a")
+        for key in "abc":
+            await start(old, f"new-{key}", key)
+
+        async def is_listed() -> bool:
+            return (await old.count_workflows()).count == 5
+
+        await eventually(is_listed, "the workflows in the list")
+        yield made
+
+
+def limits_of(move: Move, *scopes: dict[str, Any]) -> Limits:
+    """Gives each scope one place on the new server."""
+    limits = Limits(move.pair.new.http, move.namespace)
+    for scope in scopes:
+        limits.set(1, **scope)
+    return limits
+
+
+async def check_workflows(limits: Limits) -> None:
+    for key in "ab":
+        await Gate(limits, key, BY_CUSTOMER).has([key], [f"new-{key}"])
+    await Gate(limits, "c", BY_CUSTOMER).has(["new-c"])
+
+
+@pytest.mark.parametrize(
+    "kills",
+    [
+        [],
+        [("TerminateWorkflowExecution", 1), ("ListConcurrencyLimits", 2)],
+        [("SetConcurrencyLimit", 1), ("RemoveConcurrencyLimit", 2)],
+    ],
+    ids=["at once", "killed while it copies", "killed while it counts"],
+)
+async def test_holders_keep_their_places(move: Move, kills: list[tuple[str, int]]) -> None:
+    limits = limits_of(move, BY_CUSTOMER, BY_KEY)
+    for rpc, count in kills:
+        await move.kill_after(rpc, count)
+        assert [one["places"] for one in limits.all()[:2]] == [1, 1]
+
+    report = await move.run()
+
+    assert (report["runs"], report["verified"], report["warnings"]) == (5, 5, [])
+    await check_workflows(limits)
+    for key in "ab":
+        await Gate(limits, key, BY_KEY).has([f"runs-{key}"], [f"waits-{key}"])
+    assert len(limits.all()) == 2
+
+
+async def test_a_run_that_has_not_begun_holds_places_until_it_is_deleted(move: Move) -> None:
+    limits = limits_of(move, BY_CUSTOMER)
+    await move.kill_after("RemoveConcurrencyLimit", 1)
+    limits.set(1, **BY_KEY)
+    gates = Gate(limits, "a", BY_CUSTOMER), Gate(limits, "a", BY_KEY)
+    await gates[0].has(["a"])
+    await gates[1].has(["runs-a"])
+
+    await move.new.workflow_service.delete_workflow_execution(
+        api.DeleteWorkflowExecutionRequest(
+            namespace=move.namespace, workflow_execution={"workflow_id": "a"}
+        )
+    )
+    for gate in gates:
+        await gate.has([])
+
+
+async def test_the_files_of_waiters_begin_last(move: Move, tmp_path: pathlib.Path) -> None:
+    limits = limits_of(move, BY_CUSTOMER)
+    source = ["--address", move.pair.old.address, "--namespace", move.namespace]
+    files = [tmp_path / name for name in ("new-a", "new-b", "new-c", "a", "b")]
+    for file in files:
+        everspan("export", *source, "--workflow-id", file.name, file)
+
+    bring(move.new, "--begin", *files)
+
+    await check_workflows(limits)
