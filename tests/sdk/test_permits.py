@@ -26,6 +26,7 @@ from temporalio.client import (
 from temporalio.common import Priority, RetryPolicy, WorkflowIDConflictPolicy
 from temporalio.exceptions import ApplicationError, CancelledError
 from temporalio.service import RPCError, RPCStatusCode
+from temporalio.worker import Replayer, UnsandboxedWorkflowRunner
 from temporalio.workflow import ParentClosePolicy
 
 from concurrency_limits import Limits
@@ -223,6 +224,15 @@ async def test_a_canceled_waiter_closes_without_a_worker(customer: Customer) -> 
     await child.cancel()
     await await_event(parent, "CHILD_WORKFLOW_EXECUTION_CANCELED")
     await customer.has("holder")
+
+
+async def test_a_terminated_waiter_replays(idle: Customer) -> None:
+    await idle.start("holder")
+    waiter = await idle.start("waiter")
+    await idle.has("holder", "waiter")
+    await waiter.terminate()
+    replayer = Replayer(workflows=[Holder], workflow_runner=UnsandboxedWorkflowRunner())
+    await replayer.replay_workflow(await waiter.fetch_history())
 
 
 async def test_continue_as_new_and_a_reset_keep_the_place(customer: Customer) -> None:
@@ -507,6 +517,21 @@ async def test_a_new_limit_on_a_queue_keeps_the_order_of_its_backlog(idle: Custo
     await idle.has(names[0], " ".join(names[1:]), task_queue=idle.key)
 
 
+async def test_a_limit_on_a_queue_uses_the_weights_of_the_queue(idle: Customer) -> None:
+    config = api.UpdateTaskQueueConfigRequest(
+        namespace="default",
+        task_queue=idle.key,
+        task_queue_type=TaskQueueType.TASK_QUEUE_TYPE_ACTIVITY,
+        set_fairness_weight_overrides={"heavy": 10},
+    )
+    await idle.client.workflow_service.update_task_queue_config(config)
+    await asyncio.to_thread(idle.limits.set, 0, task_queue=idle.key)
+    for key in "light", "heavy":
+        options = activity_options(key, {})
+        await idle.client.start_activity(hold, id=idle.id(key), task_queue=idle.key, **options)
+    await idle.has("", "heavy light", task_queue=idle.key)
+
+
 async def test_imported_runs_claim_or_wait_and_a_crash_keeps_their_places(
     customer: Customer, server: Process, durable_server: Process, tmp_path: pathlib.Path
 ) -> None:
@@ -521,11 +546,10 @@ async def test_imported_runs_claim_or_wait_and_a_crash_keeps_their_places(
     await asyncio.to_thread(subprocess.run, command, check=True)
     client = await Client.connect(durable_server.address)
     there = Customer(client, Limits(durable_server.http, "default"), customer.key)
-    there.limits.set(0, **BY_CUSTOMER)
+    there.limits.set(1, **BY_CUSTOMER)
     command = [binary(), "import", "--begin", files, "--to", durable_server.address]
     await asyncio.to_thread(subprocess.run, command, check=True)
     await there.has("holder", "waiter")
-    there.limits.set(1, **BY_CUSTOMER)
     durable_server.kill9()
     durable_server.start()
     await there.has("holder", "waiter")

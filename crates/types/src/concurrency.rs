@@ -380,6 +380,10 @@ pub trait ConcurrencySource: Send + Sync {
     fn of(&self, namespace: NamespaceId) -> KnownLimits;
     /// The limits of all namespaces that have or had some, except purged ones.
     fn all(&self) -> Vec<Arc<ConcurrencyLimits>>;
+    /// The weight in thousandths that a queue of activities gives a fairness key, if it overrides that of the tasks.
+    fn fairness_weight(&self, _: NamespaceId, _task_queue: &str, _key: &str) -> Option<u32> {
+        None
+    }
 }
 
 /// How a shard looks up concurrency limits. By default, there are none.
@@ -403,6 +407,17 @@ impl ConcurrencyLookup {
     #[must_use]
     pub fn all(&self) -> Vec<Arc<ConcurrencyLimits>> {
         self.0.as_ref().map(|source| source.all()).unwrap_or_default()
+    }
+
+    /// See [`ConcurrencySource::fairness_weight`].
+    #[must_use]
+    pub fn fairness_weight(
+        &self,
+        namespace: NamespaceId,
+        task_queue: &str,
+        key: &str,
+    ) -> Option<u32> {
+        self.0.as_ref()?.fairness_weight(namespace, task_queue, key)
     }
 }
 

@@ -3,19 +3,21 @@
 use std::{sync::Arc, time::Duration};
 
 use arc_swap::ArcSwap;
+use everspan_proto::enums::TaskQueueType;
 use everspan_types::{
     Error, NamespaceId, Result, Time,
     concurrency::{
         ConcurrencyLimit, ConcurrencyLimits, ConcurrencyLookup, ConcurrencyScope,
         ConcurrencySource, ConcurrencyState, KnownLimits,
     },
-    wire,
+    weight_thousandths, wire,
 };
 use tokio::time::{Instant, timeout_at};
 
 use super::MetaHandle;
 use crate::{
     change::Change,
+    queue_config::QueueName,
     state::{Snapshot, concurrency::ConcurrencyChange},
 };
 
@@ -28,6 +30,12 @@ impl ConcurrencySource for LatestSnapshot {
 
     fn all(&self) -> Vec<Arc<ConcurrencyLimits>> {
         self.0.load().concurrency.values().cloned().collect()
+    }
+
+    fn fairness_weight(&self, namespace: NamespaceId, task_queue: &str, key: &str) -> Option<u32> {
+        let kind = TaskQueueType::Activity as i32;
+        let queue = QueueName { namespace, kind, name: task_queue.to_owned() };
+        self.0.load().queue_configs.get(&queue)?.weights.get(key).copied().map(weight_thousandths)
     }
 }
 

@@ -206,7 +206,7 @@ impl Shard {
         let keys = GateKeys::new(namespace, gate.clone());
         let (id, limit) = (keys.limit(), self.gate_limit(keys.limit()));
         let mut change = GateChange::open(self, keys, limit.places(&gate.key), now)?;
-        change.apply(call)?;
+        change.apply(self.with_queue_weight(namespace, &limit, call).as_ref().unwrap_or(call))?;
         let has_more = change.grant_free_places(GRANTS_MAX)?;
         let result = change.finish();
 
@@ -219,6 +219,24 @@ impl Shard {
             self.gates.sweep_again(id, &mut out.batch);
         }
         Ok(out)
+    }
+
+    /// A request with the weight that its task queue gives its fairness key. None if the call stays as it is.
+    fn with_queue_weight(
+        &self,
+        namespace: NamespaceId,
+        limit: &GateLimit,
+        call: &GateCall,
+    ) -> Option<GateCall> {
+        let (GateLimit::Exists(limit), GateCall::Request(request)) = (limit, call) else {
+            return None;
+        };
+        let queue = limit.scope.task_queue().filter(|_| request.takes_turns)?;
+        let weight =
+            self.concurrency.fairness_weight(namespace, queue, &request.priority.fairness_key)?;
+        let mut request = request.clone();
+        request.priority.fairness_weight = weight;
+        Some(GateCall::Request(request))
     }
 
     /// Adds the rows and the grants of a gate's change to `out`.
