@@ -15,6 +15,7 @@
 mod catalogue;
 mod columns;
 mod error;
+mod filter;
 mod footer;
 mod histories;
 mod index;
@@ -28,6 +29,7 @@ mod workflows;
 pub use catalogue::{DayCatalogue, DayEntry, HistoriesObject, Root, TableFile, VERSION};
 pub use columns::{Column, ColumnKind};
 pub use error::{FormatError, Result};
+pub use filter::RowFilter;
 pub use footer::{Footer, RowGroup, decode_table};
 pub use histories::{HistoriesWriter, HistoryPlace, block_size, decode_block, split_events};
 pub use index::{IndexEntry, IndexFile, decode_index, encode_index};
@@ -35,4 +37,6 @@ pub use order::{Day, MicrosRange, RunKey};
 pub use steps::{StepRows, Steps};
 pub use table::{Cell, ColumnSet, Row, Table, row_bytes};
 pub use table_writer::TableWriter;
-pub use workflows::{description_of, history_place, record_of, set_history_place, workflow_row};
+pub use workflows::{
+    description_of, history_place, record_of, set_history_place, workflow_cell, workflow_row,
+};

@@ -1,6 +1,6 @@
 //! Converts a run to its row of the table `workflows`, and back.
 
-use std::collections::BTreeMap;
+use std::{borrow::Cow, collections::BTreeMap};
 
 use everspan_proto::{
     workflow::WorkflowExecutionInfo,
@@ -30,46 +30,59 @@ pub fn workflow_row(
     description: Option<&Description>,
     history: Option<HistoryPlace>,
 ) -> Row {
-    let text = |text: &str| Cell::Text(text.to_owned());
-    let optional = |value: &Option<String>| value.as_deref().map_or(Cell::Null, text);
-    let run_id = record.run_id.to_string();
-    let mut row = Table::Workflows.empty_row();
-    row[at::WORKFLOW_ID] = text(&record.workflow_id);
-    row[at::RUN_ID] = text(&run_id);
-    row[at::TYPE] = text(&record.workflow_type);
-    row[at::STATUS] = text(status_name(record.status));
-    row[at::TASK_QUEUE] = text(&record.task_queue);
-    row[at::START_TIME] = Cell::Time(micros(record.start_time));
-    row[at::EXECUTION_TIME] = Cell::Time(micros(record.execution_time));
-    if let Some(close) = record.close_time {
-        let nanos = i128::from(close.as_nanos()) - i128::from(record.execution_time.as_nanos());
-        row[at::CLOSE_TIME] = Cell::Time(micros(close));
-        row[at::DURATION] = Cell::Double(nanos as f64 / 1e9);
-        row[at::HISTORY_LENGTH] = Cell::Int(record.history_length);
-        row[at::HISTORY_SIZE] = Cell::Int(record.history_size_bytes);
-        row[at::TRANSITIONS] = Cell::Int(record.state_transition_count);
-    }
-    row[at::FIRST_RUN_ID] = Cell::Text(record.first_run_id.to_string());
-    row[at::PARENT_WORKFLOW_ID] = optional(&record.parent_workflow_id);
-    row[at::PARENT_RUN_ID] = optional(&record.parent_run_id);
-    row[at::ROOT_WORKFLOW_ID] =
-        text(record.root_workflow_id.as_ref().unwrap_or(&record.workflow_id));
-    row[at::ROOT_RUN_ID] = text(record.root_run_id.as_ref().unwrap_or(&run_id));
-    let attributes = &record.search_attributes;
-    row[at::ATTRIBUTES] = json_object(attributes, |value| {
-        String::from_utf8_lossy(&value.to_payload().data).into_owned()
-    });
-    row[at::ATTRIBUTE_TYPES] =
-        json_object(attributes, |value| format!("\"{}\"", value.kind().name()));
-    row[at::MEMO] = record.memo.clone().map_or(Cell::Null, Cell::Bytes);
-    if let Some(mut description) = description.cloned() {
-        if let Some(info) = &mut description.workflow_execution_info {
+    let positions = 0..Table::Workflows.columns().len();
+    let mut row: Row = positions.map(|position| workflow_cell(record, position)).collect();
+    if let Some(mut description) = description.map(Cow::Borrowed) {
+        if description.workflow_execution_info.as_ref().is_some_and(|info| info.memo.is_some())
+            && let Some(info) = &mut description.to_mut().workflow_execution_info
+        {
             info.memo = None;
         }
         row[at::DESCRIPTION] = Cell::Bytes(description.encode_to_vec().into());
     }
     set_history_place(&mut row, history);
     row
+}
+
+/// One cell of [`workflow_row`], without a description and a history.
+#[must_use]
+pub fn workflow_cell(record: &Record, position: usize) -> Cell {
+    let text = |text: &str| Cell::Text(text.to_owned());
+    let optional = |value: &Option<String>| value.as_deref().map_or(Cell::Null, text);
+    let run_id = || record.run_id.to_string();
+    let attributes = &record.search_attributes;
+    match (position, record.close_time) {
+        (at::WORKFLOW_ID, _) => text(&record.workflow_id),
+        (at::RUN_ID, _) => Cell::Text(run_id()),
+        (at::TYPE, _) => text(&record.workflow_type),
+        (at::STATUS, _) => text(status_name(record.status)),
+        (at::TASK_QUEUE, _) => text(&record.task_queue),
+        (at::START_TIME, _) => Cell::Time(micros(record.start_time)),
+        (at::EXECUTION_TIME, _) => Cell::Time(micros(record.execution_time)),
+        (at::CLOSE_TIME, Some(close)) => Cell::Time(micros(close)),
+        (at::DURATION, Some(close)) => {
+            let nanos = close.as_nanos().checked_sub(record.execution_time.as_nanos());
+            nanos.map_or(Cell::Null, |nanos| Cell::Double(nanos as f64 / 1e9))
+        }
+        (at::HISTORY_LENGTH, Some(_)) => Cell::Int(record.history_length),
+        (at::HISTORY_SIZE, Some(_)) => Cell::Int(record.history_size_bytes),
+        (at::TRANSITIONS, Some(_)) => Cell::Int(record.state_transition_count),
+        (at::FIRST_RUN_ID, _) => Cell::Text(record.first_run_id.to_string()),
+        (at::PARENT_WORKFLOW_ID, _) => optional(&record.parent_workflow_id),
+        (at::PARENT_RUN_ID, _) => optional(&record.parent_run_id),
+        (at::ROOT_WORKFLOW_ID, _) => {
+            text(record.root_workflow_id.as_ref().unwrap_or(&record.workflow_id))
+        }
+        (at::ROOT_RUN_ID, _) => Cell::Text(record.root_run_id.clone().unwrap_or_else(run_id)),
+        (at::ATTRIBUTES, _) => json_object(attributes, |value| {
+            String::from_utf8_lossy(&value.to_payload().data).into_owned()
+        }),
+        (at::ATTRIBUTE_TYPES, _) => {
+            json_object(attributes, |value| format!("\"{}\"", value.kind().name()))
+        }
+        (at::MEMO, _) => record.memo.clone().map_or(Cell::Null, Cell::Bytes),
+        _ => Cell::Null,
+    }
 }
 
 fn json_object(attributes: &BTreeMap<String, Value>, json: impl Fn(&Value) -> String) -> Cell {
@@ -112,6 +125,10 @@ pub fn record_of(namespace: NamespaceId, row: &[Cell]) -> Result<Record> {
     rebuild(namespace, row).ok_or_else(|| damaged(PART, "it does not describe a run"))
 }
 
+pub(crate) fn status_number(name: &str) -> Option<i32> {
+    (0..STATUSES_MAX).find(|number| status_name(*number) == name)
+}
+
 fn rebuild(namespace: NamespaceId, row: &[Cell]) -> Option<Record> {
     let text = |position: usize| row.get(position)?.as_text();
     let owned = |position| text(position).map(str::to_owned);
@@ -137,7 +154,7 @@ fn rebuild(namespace: NamespaceId, row: &[Cell]) -> Option<Record> {
         first_run_id: run_id(at::FIRST_RUN_ID)?,
         workflow_type: owned(at::TYPE)?,
         task_queue: owned(at::TASK_QUEUE)?,
-        status: (0..STATUSES_MAX).find(|n| status_name(*n) == status)?,
+        status: status_number(status)?,
         start_time: Time::from_nanos(nanos(at::START_TIME)?),
         execution_time: Time::from_nanos(execution),
         close_time: close.map(Time::from_nanos),

@@ -15,7 +15,7 @@ use everspan_proto::{
     },
 };
 use everspan_types::{Error, NamespaceId, RunId, Time, splitmix::mix};
-use everspan_visibility::{Query, Record};
+use everspan_visibility::{DIVISION, Query, Record, Value};
 use prost::Message;
 use uuid::Uuid;
 
@@ -198,6 +198,32 @@ async fn a_workflow_with_more_runs_than_a_page_takes_from_the_index_is_listed_wh
     assert!(keys(&found).into_iter().eq(runs.iter().map(RunKey::of)));
     assert_eq!(archive.find("cron", None).await, Some(runs[0].run_id));
     assert_eq!(archive.find("cron", Some(runs[4999].run_id)).await, Some(runs[4999].run_id));
+}
+
+#[tokio::test]
+async fn a_filter_gets_its_columns_although_the_scan_wants_none() {
+    let mut runs = latest_first(90);
+    for (n, run) in runs.iter_mut().enumerate() {
+        (run.status, run.task_queue) = ([2, 3][n % 2], format!("q{}", n % 7));
+        let (name, value) = [(DIVISION, "hidden"), ("Note", DIVISION), ("Note", "shown")][n % 3];
+        run.search_attributes.insert(name.into(), Value::Keyword(value.into()));
+    }
+    let mut archive = TestArchive::new();
+    archive.write(&runs, 1, history);
+    for filter in [
+        "",
+        "WorkflowId STARTS_WITH 'order' AND WorkflowType != 'Type1'",
+        "TaskQueue = 'q3' OR ExecutionStatus = 'Failed'",
+        "StartTime > '1970-01-03T00:00:00Z' OR CloseTime < '1970-01-02T00:00:00Z'",
+        "TemporalNamespaceDivision = 'hidden' AND HistoryLength > 0",
+    ] {
+        let columns = ColumnSet::of(Table::Workflows, []).unwrap();
+        let request = ScanRequest { columns, ..request(Table::Workflows, filter, 100) };
+        let wanted = runs.iter().filter(|run| request.query.matches(run)).map(RunKey::of);
+        let wanted: Vec<_> = wanted.collect();
+        assert!((1..runs.len()).contains(&wanted.len()), "{filter}");
+        assert_eq!(keys(&archive.scan_all(request).await), wanted, "{filter}");
+    }
 }
 
 #[tokio::test]

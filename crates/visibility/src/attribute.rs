@@ -86,7 +86,7 @@ const FIELDS: &[(&str, Field)] = &[
 ];
 
 /// Marks runs that belong to the server's own features. Lists hide them unless the filter names this attribute.
-pub(crate) const DIVISION: &str = "TemporalNamespaceDivision";
+pub const DIVISION: &str = "TemporalNamespaceDivision";
 
 /// System attributes that are stored like custom ones. The flag is true if clients may set them, at a start or
 /// in a workflow.

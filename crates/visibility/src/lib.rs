@@ -52,7 +52,8 @@ mod waiting;
 mod workers;
 
 pub use attribute::{
-    AttributeType, is_system_attribute, settable_system_attribute, status_name, system_attributes,
+    AttributeType, DIVISION, is_system_attribute, settable_system_attribute, status_name,
+    system_attributes,
 };
 pub use count::{CountCursor, count, count_part, count_response, merge_counts};
 pub use division::Division;

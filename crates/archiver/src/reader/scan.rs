@@ -7,7 +7,7 @@ use std::{
 };
 
 use everspan_archive::{
-    Cell, ColumnSet, DayEntry, MicrosRange, Root, Row, RunKey, Table, record_of, row_bytes,
+    Cell, ColumnSet, DayEntry, MicrosRange, Root, Row, RowFilter, RunKey, Table, row_bytes,
 };
 use everspan_memory::Reservation;
 use everspan_types::RunId;
@@ -61,6 +61,8 @@ struct PageScan<'a> {
     request: &'a ScanRequest,
     times: WantedTimes,
     test: RowTest,
+    /// The columns of `workflows` that the test needs.
+    tested: ColumnSet,
     until: Instant,
     rows: Vec<Row>,
     /// The size of the texts and bytes in `rows`, and all their memory.
@@ -94,11 +96,13 @@ impl PartSource {
             None => None,
         };
         let cut_at = instants.as_ref().and_then(|all| all.get(INDEXED_RUNS_MAX - 1)).copied();
+        let filter = RowFilter::new(self.namespace, query.clone());
         let mut scan = PageScan {
             source: self,
             request,
             times: WantedTimes { closes, starts: range_of(query.start_times()), instants },
-            test: self.test_of(request),
+            tested: filter.columns(),
+            test: test_of(filter, request.columns),
             memory: self.reserve(SCAN_BYTES).await,
             until: Instant::now() + PAGE_TIME,
             rows: Vec::new(),
@@ -111,18 +115,17 @@ impl PartSource {
         let next = scan.read_days(root).await?.or(cut_at.map(before_instant));
         Ok(ScanPage { rows: scan.rows, next })
     }
+}
 
-    /// Tests a row of `workflows`, and clears the columns that only the test needs.
-    fn test_of(&self, request: &ScanRequest) -> RowTest {
-        let (namespace, query) = (self.namespace, request.query.clone());
-        let kept = request.columns.with_key(Table::Workflows);
-        Arc::new(move |row: &mut Row| {
-            let matches = query.matches(&record_of(namespace, row)?);
-            let unwanted = row.iter_mut().enumerate().filter(|(at, _)| !kept.has(*at));
-            unwanted.for_each(|(_, cell)| *cell = Cell::Null);
-            Ok(matches)
-        })
-    }
+/// Tests a row of `workflows`, and clears the columns that only the test needs.
+fn test_of(filter: RowFilter, wanted: ColumnSet) -> RowTest {
+    let kept = wanted.with_key(Table::Workflows);
+    Arc::new(move |row: &mut Row| {
+        let matches = filter.matches(row)?;
+        let unwanted = row.iter_mut().enumerate().filter(|(at, _)| !kept.has(*at));
+        unwanted.for_each(|(_, cell)| *cell = Cell::Null);
+        Ok(matches)
+    })
 }
 
 impl PageScan<'_> {
@@ -164,7 +167,7 @@ impl PageScan<'_> {
         let catalogue = source.catalogue(entry).await?;
         let day = (entry.day, &*catalogue);
         let has_steps = table != Table::Workflows;
-        let of_runs = if has_steps { ColumnSet::FILTER } else { ColumnSet::FILTER.union(columns) };
+        let of_runs = if has_steps { self.tested } else { self.tested.union(columns) };
         let test = Some(self.test.clone());
         let mut runs = Descent::new(source, day, (Table::Workflows, of_runs), &times, test);
         let mut steps =

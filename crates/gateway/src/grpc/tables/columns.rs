@@ -50,10 +50,15 @@ impl PageColumns {
     }
 
     pub(super) fn add(&mut self, run: RunId, mut row: Row) {
+        self.add_cells(run, |at| row.get_mut(at).map(std::mem::take).unwrap_or_default());
+    }
+
+    /// Adds a row. `cell_at` returns the cell at a position of the table.
+    pub(super) fn add_cells(&mut self, run: RunId, mut cell_at: impl FnMut(usize) -> Cell) {
         self.run_ids.extend_from_slice(run.0.as_bytes());
         self.bytes += size_of::<RunId>();
         for (at, column) in self.positions.iter().zip(&mut self.values) {
-            let cell = row.get_mut(*at).map(std::mem::take).unwrap_or_default();
+            let cell = cell_at(*at);
             self.bytes += CELL_BYTES + cell.as_text().map_or(0, str::len);
             column.is_null.push(matches!(cell, Cell::Null | Cell::Bytes(_)));
             match (cell, self.table.columns()[*at].kind) {

@@ -3,10 +3,11 @@
 use std::{collections::HashSet, sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use everspan_archive::{ColumnSet, MicrosRange, Row, RunKey, Steps, Table, workflow_row};
+use everspan_archive::{ColumnSet, MicrosRange, Row, RunKey, Steps, Table, workflow_cell};
 use everspan_archiver::ScanRequest;
 use everspan_proto::{
-    common::WorkflowExecution, workflowservice::GetWorkflowExecutionHistoryRequest,
+    common::WorkflowExecution,
+    workflowservice::{DescribeWorkflowExecutionRequest, GetWorkflowExecutionHistoryRequest},
 };
 use everspan_rpcs::CallerIdentity;
 use everspan_types::{Error, Result, RunId};
@@ -58,7 +59,7 @@ impl PageReader<'_> {
             if self.is_full() {
                 return done;
             }
-            self.columns.add(record.run_id, workflow_row(record, None, None));
+            self.columns.add_cells(record.run_id, |at| workflow_cell(record, at));
         }
         records.len()
     }
@@ -108,20 +109,21 @@ impl PageReader<'_> {
     /// The rows that a run's history gives. None if the run is gone: then it is deleted, or in the archive.
     async fn steps(&self, record: &Record) -> Result<Vec<Row>> {
         let (mut steps, mut token) = (Steps::new(record), Bytes::new());
+        let execution = Some(WorkflowExecution {
+            workflow_id: record.workflow_id.clone(),
+            run_id: record.run_id.to_string(),
+        });
+        let cx = || CallContext::new(&http::HeaderMap::new(), CallerIdentity::Anyone);
         loop {
             let request = GetWorkflowExecutionHistoryRequest {
                 namespace: self.namespace.name.clone(),
-                execution: Some(WorkflowExecution {
-                    workflow_id: record.workflow_id.clone(),
-                    run_id: record.run_id.to_string(),
-                }),
+                execution: execution.clone(),
                 maximum_page_size: EVENTS,
                 next_page_token: token,
                 skip_archival: true,
                 ..Default::default()
             };
-            let cx = CallContext::new(&http::HeaderMap::new(), CallerIdentity::Anyone);
-            let page = match self.frontend.get_workflow_execution_history(cx, request).await {
+            let page = match self.frontend.get_workflow_execution_history(cx(), request).await {
                 Err(Error::NotFound(_)) => return Ok(Vec::new()),
                 page => page?,
             };
@@ -129,9 +131,19 @@ impl PageReader<'_> {
                 steps.add(event);
             }
             if page.next_page_token.is_empty() {
-                return Ok(steps.finish().take(self.table));
+                break;
             }
             token = page.next_page_token;
         }
+        if self.table == Table::Activities && steps.has_open_activities() {
+            let namespace = self.namespace.name.clone();
+            let request = DescribeWorkflowExecutionRequest { namespace, execution };
+            let description = match self.frontend.forward(cx(), request).await {
+                Err(Error::NotFound(_)) => return Ok(Vec::new()),
+                description => description?,
+            };
+            steps.add_pending(&description.pending_activities);
+        }
+        Ok(steps.finish().take(self.table))
     }
 }
