@@ -1,6 +1,7 @@
 //! Measures `everspan sql` over many runs, live and archived.
 
 use std::{
+    num::NonZeroU16,
     process::Command,
     time::{Duration, Instant},
 };
@@ -20,6 +21,8 @@ use crate::{
 /// Longest wait for the archive, and the interval of its checks.
 const ARCHIVED_MAX: Duration = Duration::from_secs(3_600);
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// Most open workflows. Starts would otherwise outrun the workers.
+const UNFINISHED_MAX: u16 = 1_000;
 
 /// Options of `sql`.
 #[derive(Debug, Args)]
@@ -44,8 +47,19 @@ impl Sql {
         ];
         let server =
             Server::start_nodes_with(&self.server, Place::Disk, self.server.shards, 1, &settings)?;
-        let load = Load { n: self.n, starters: 64, pollers: 16, ..Load::of(Scenario::Echo) };
-        println!("{}", load.run(&server).await?);
+        let load = Load {
+            n: self.n,
+            starters: 64,
+            pollers: 64,
+            unfinished_max: NonZeroU16::new(UNFINISHED_MAX),
+            insists: true,
+            ..Load::of(Scenario::Echo)
+        };
+        let report = load.run(&server).await?;
+        println!("{report}");
+        if report.lost > 0 {
+            return Err("some workflows did not end, so the archive would never have all".into());
+        }
         self.measure(&server, "workflows", "live")?;
         if self.histories {
             self.measure(&server, "activities", "live")?;
