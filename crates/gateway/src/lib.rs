@@ -47,6 +47,7 @@ mod pages;
 mod paging;
 mod questions;
 mod quotas;
+mod reflection;
 mod spans;
 mod stop;
 mod stuck;

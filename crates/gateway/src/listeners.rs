@@ -25,6 +25,7 @@ use crate::{
     http2::{ConnectionLimits, Http2},
     options::Options,
     pages::LocalServices,
+    reflection,
     stop::StopSignal,
     testing::TimeSkippingService,
 };
@@ -108,18 +109,8 @@ impl Gateway {
         let services = Services { frontend: frontend.clone(), message_bytes_max };
         let is_for_tests = everspan_clock::skipping::can_skip();
         let of_tests = if is_for_tests { DESCRIPTORS_OF_TESTS } else { &[] };
-        let reflect = || {
-            tonic_reflection::server::Builder::configure()
-                .register_encoded_file_descriptor_set(DESCRIPTORS)
-                .register_encoded_file_descriptor_set(of_tests)
-                .register_encoded_file_descriptor_set(others.descriptors)
-                .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
-        };
-        let reflection = |e: &dyn std::fmt::Display| Error::internal(format!("reflection: {e}"));
-        let v1 = reflect().build_v1().map_err(|e| reflection(&e))?;
-        let v1 = v1.accept_compressed(CompressionEncoding::Gzip);
-        let v1alpha = reflect().build_v1alpha().map_err(|e| reflection(&e))?;
-        let v1alpha = v1alpha.accept_compressed(CompressionEncoding::Gzip);
+        let descriptors =
+            [DESCRIPTORS, of_tests, others.descriptors, tonic_health::pb::FILE_DESCRIPTOR_SET];
 
         let gate = |routes: Routes| Gate {
             guard: guard.clone(),
@@ -135,7 +126,7 @@ impl Gateway {
         } else {
             others.routes
         };
-        let routes = routes.add_service(health_service).add_service(v1).add_service(v1alpha);
+        let routes = reflection::add(routes.add_service(health_service), descriptors);
         let calls = Arc::new(Dispatcher {
             services: services.clone(),
             others: gate(routes),
