@@ -28,6 +28,13 @@ impl State {
     /// Makes the attributes match the priority.
     pub fn index_priority(&mut self) {
         let (priority_key, fairness_key) = self.priority_keys();
+        let has_attribute = |name: &String| ATTRIBUTES.contains(&name.as_str());
+        // Most executions have no priority and few attributes. This check hashes no name.
+        if (priority_key, fairness_key) == (None, None)
+            && !self.info.search_attributes.indexed_fields.keys().any(has_attribute)
+        {
+            return;
+        }
         let values = [
             (PRIORITY_KEY, "Int", priority_key.map(|key| key.to_string())),
             (FAIRNESS_KEY, "Keyword", fairness_key.map(json_string)),
@@ -37,7 +44,6 @@ impl State {
             match json {
                 Some(json) if fields.get(name).is_some_and(|known| known.data == json) => {}
                 Some(json) => drop(fields.insert(name.to_owned(), payload(kind, json))),
-                None if fields.is_empty() => {}
                 None => drop(fields.remove(name)),
             }
         }
