@@ -1,0 +1,146 @@
+"""What the tables say about awkward runs, live and in the archive's files."""
+
+from __future__ import annotations
+
+import dataclasses
+import json
+import pathlib
+import subprocess
+import uuid
+from collections.abc import Iterator
+from typing import Any
+
+import duckdb
+import pytest
+from temporalio.api.common.v1 import WorkflowExecution
+
+import harness
+from archives import ON, Namespace, settings
+from nodes import PATIENCE
+
+pytestmark = pytest.mark.everspan
+
+ATTEMPTS = """select activity_id, status, start_time is not null as has_started, attempts, worker,
+    failure_type, failure_message from activities order by event_id"""
+
+
+@dataclasses.dataclass
+class Site:
+    """A node and its store."""
+
+    address: str
+    store: pathlib.Path
+
+    def namespace(self) -> Namespace:
+        """A new namespace with an archive."""
+        return Namespace([self.address]).register()
+
+    def sql(self, shop: Namespace, *words: str) -> subprocess.CompletedProcess[str]:
+        """Runs `everspan sql`."""
+        node = ["--address", self.address, "--namespace", shop.name, "--output", "json"]
+        command = [str(harness.binary()), "sql", *node, *words]
+        return subprocess.run(command, capture_output=True, text=True, timeout=PATIENCE)
+
+    def rows(self, shop: Namespace, *words: str) -> list[tuple[Any, ...]]:
+        """The result of a statement."""
+        done = self.sql(shop, *words)
+        assert done.returncode == 0, done.stderr
+        return [tuple(row.values()) for row in json.loads(done.stdout)]
+
+    def check_closed(self, shop: Namespace, table: str, statement: str, wanted: Any) -> None:
+        """The shard, the archive and its files give the same rows for the namespace's only run."""
+        assert self.rows(shop, "--skip-archive", statement) == wanted
+        shop.await_archived(1)
+        assert self.rows(shop, statement) == wanted
+        files = f"read_parquet('{self.store / shop.id / table}/*/*.parquet')"
+        assert duckdb.sql(f"with {table} as (from {files}) {statement}").fetchall() == wanted
+
+
+@pytest.fixture(scope="module")
+def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
+    """One node for all tests."""
+    directory = tmp_path_factory.mktemp("archived-rows")
+    node, store = harness.process(directory, directory / "data"), directory / "store"
+    store.mkdir()
+    node.environment = settings(store, interval_ms=50)
+    try:
+        node.start()
+        yield Site(node.address, store)
+    finally:
+        node.stop()
+
+
+def schedule(run: WorkflowExecution, name: str, backoff: dict[str, int]) -> dict[str, Any]:
+    """The command for an activity with a task queue of its own."""
+    return {
+        "command_type": "COMMAND_TYPE_SCHEDULE_ACTIVITY_TASK",
+        "schedule_activity_task_command_attributes": {
+            "activity_id": name,
+            "activity_type": {"name": "Pay"},
+            "task_queue": {"name": f"{run.workflow_id}-{name}"},
+            "start_to_close_timeout": {"seconds": 3_600},
+            "retry_policy": {"initial_interval": backoff},
+        },
+    }
+
+
+def test_an_activity_without_an_end_keeps_its_attempts(site: Site) -> None:
+    shop = site.namespace()
+    run, hour = shop.start(), {"seconds": 3_600}
+    backoffs = {"running": {"nanos": 1_000_000}, "waiting": hour, "untouched": hour}
+    task = shop.call("PollWorkflowTaskQueue", task_queue={"name": run.workflow_id})
+    commands = [schedule(run, name, backoff) for name, backoff in backoffs.items()]
+    shop.call("RespondWorkflowTaskCompleted", task_token=task.task_token, commands=commands)
+
+    def take(name: str, worker: str) -> bytes:
+        queue = {"name": f"{run.workflow_id}-{name}"}
+        return shop.call("PollActivityTaskQueue", task_queue=queue, identity=worker).task_token
+
+    for name, worker in [("running", "w1"), ("running", "w2"), ("waiting", "w3")]:
+        failure = {"message": f"at {worker}", "application_failure_info": {"type": "Busy"}}
+        shop.call("RespondActivityTaskFailed", task_token=take(name, worker), failure=failure)
+    assert take("running", "w4")
+
+    def wanted(status: str) -> list[tuple[Any, ...]]:
+        return [
+            ("running", status, True, 3, "w4", "Busy", "at w2"),
+            ("waiting", status, False, 2, "w3", "Busy", "at w3"),
+            ("untouched", status, False, None, None, None, None),
+        ]
+
+    assert site.rows(shop, ATTEMPTS) == wanted("Pending")
+    shop.close(run)
+    site.check_closed(shop, "activities", ATTEMPTS, wanted("Unfinished"))
+
+
+def test_a_run_that_closes_before_its_first_task_has_no_duration(site: Site) -> None:
+    shop = site.namespace()
+    started = shop.call(
+        "StartWorkflowExecution",
+        workflow_id="delayed",
+        request_id=str(uuid.uuid4()),
+        workflow_type={"name": "Order"},
+        task_queue={"name": "orders"},
+        workflow_start_delay={"seconds": 3_600},
+    )
+    shop.close(WorkflowExecution(workflow_id="delayed", run_id=started.run_id))
+    statement = "select status, close_time < execution_time as is_early, duration from workflows"
+    site.check_closed(shop, "workflows", statement, [("Terminated", True, None)])
+    assert shop.archived() == [started.run_id]
+
+
+def test_a_malformed_filter_is_refused_beside_a_condition(site: Site) -> None:
+    shop, statement = site.namespace(), "select workflow_id from workflows where type = 'Order'"
+    shop.start("a)")
+    shop.start("b")
+    assert site.rows(shop, "--query", "WorkflowId = 'a)'", statement) == [("a)",)]
+    done = site.sql(shop, "--query", "WorkflowId = 'a') OR (WorkflowId = 'b'", statement)
+    assert done.returncode == 1 and "invalid query" in done.stderr, done.stderr
+
+
+def test_a_uri_cannot_lead_through_a_file(site: Site) -> None:
+    shop = Namespace([site.address]).register(None)
+    (site.store / "file").write_text("")
+    config = {"history_archival_state": ON, "history_archival_uri": f"{site.store}/file/x"}
+    code, message = shop.refusal("UpdateNamespace", config=config) or ("OK", "")
+    assert code == "INVALID_ARGUMENT" and "leads through a file" in message
