@@ -232,7 +232,8 @@ async fn a_slow_filter_does_not_test_a_whole_row_group_for_each_row() {
         |n: u64| Record { close_time: Some(Time::from_millis(DAY_MILLIS - 1 - n)), ..record(n) };
     let (mut archive, runs) = (TestArchive::new(), Vec::from_iter((0..2000).map(run)));
     archive.write(&runs, 1, history);
-    let filter = "RunId = 'x' OR ".repeat(15_000) + "HistoryLength >= 0";
+    let any = |condition: &str| format!("({})", [condition; 25].join(" OR "));
+    let filter = any(&any(&any("RunId = 'x'"))) + " OR HistoryLength >= 0";
     let page = archive.reader.scan(&request(Table::Workflows, &filter, 9000)).await.unwrap();
     assert!(page.rows.len() > 1);
     let rest = ScanRequest { before: page.next, ..request(Table::Workflows, "", 9000) };
