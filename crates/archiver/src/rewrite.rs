@@ -62,7 +62,11 @@ pub(crate) fn files_of(
         new.histories = Some(histories);
     }
     let mut writers = Table::ALL.into_iter().map(TableWriter::new).collect::<Result<Vec<_>>>()?;
-    for (at, run) in runs.into_values().enumerate() {
+    for (at, mut run) in runs.into_values().enumerate() {
+        if let Some(info) = &mut run.description.workflow_execution_info {
+            // The row has it in a column of its own, and would copy the description to drop it.
+            info.memo = None;
+        }
         let mut steps = Steps::new(&run.record);
         if run.history.iter().try_for_each(|piece| steps.add_encoded(piece)).is_err() {
             new.undecoded.push(run.record.run_id);

@@ -272,9 +272,17 @@ impl Shard {
             return Ok(Vec::new());
         }
         let (retention, mut released) = (self.retention.of(namespace), Vec::new());
-        for (RunName { workflow_id, run_id }, closed) in runs {
-            let mark = archive::pending(namespace, *closed, *run_id);
-            if !self.owns(namespace, workflow_id) || self.get(&mark)?.is_none() {
+        let mark =
+            |(run, closed): &(RunName, Time)| archive::pending(namespace, *closed, run.run_id);
+        let marks: Vec<Vec<u8>> = runs.iter().map(mark).collect();
+        // The writer takes runs in the order of their marks, so one scan finds nearly all.
+        let (Some(first), Some(last)) = (marks.iter().min(), marks.iter().max()) else {
+            return Ok(released);
+        };
+        let near = self.scan(first, &keys::past(last), 2 * marks.len())?;
+        for ((RunName { workflow_id, run_id }, closed), mark) in runs.iter().zip(marks) {
+            let is_near = near.binary_search_by(|(key, _)| key[..].cmp(&mark[..])).is_ok();
+            if !self.owns(namespace, workflow_id) || (!is_near && self.get(&mark)?.is_none()) {
                 continue;
             }
             batch.delete(mark);

@@ -69,13 +69,15 @@ impl Shard {
         let prefix = keys::of_namespace(archive::PENDING, namespace);
         let start = from.unwrap_or_default().max(&prefix[..]);
         let marks = self.scan_part(start, &keys::past(&prefix), PAGE_RUNS)?;
+        let erasures = keys::of_namespace(archive::ERASURES, namespace);
+        let has_erasures = !self.scan(&erasures, &keys::past(&erasures), 1)?.is_empty();
         let (mut runs, mut bytes) = (Vec::with_capacity(marks.rows.len()), 0);
         for (key, _) in marks.rows {
             if bytes >= PAGE_BYTES {
                 return Ok(ArchiveAnswer::Runs { runs, next: Some(key) });
             }
             let (closed, run) = archive::parse_pending(&key).ok_or_else(bad_key)?;
-            match self.pending_run(namespace, closed, run) {
+            match self.pending_run(namespace, closed, run, has_erasures) {
                 Ok(Some(run)) => {
                     bytes += run.bytes();
                     runs.push(run);
@@ -93,6 +95,7 @@ impl Shard {
         namespace: NamespaceId,
         closed: Time,
         run_id: RunId,
+        has_erasures: bool,
     ) -> Result<Option<PendingRun>> {
         let prefix = keys::run(run_id);
         let rows = self.scan(&prefix, &keys::past(&prefix), usize::MAX)?.into_iter();
@@ -103,7 +106,9 @@ impl Shard {
             return Ok(None);
         }
         // The run was deleted, and imported again. The erasure that waits would take it out of the archive.
-        if self.get(&archive::erasure(namespace, &head.workflow_id, run_id))?.is_some() {
+        if has_erasures
+            && self.get(&archive::erasure(namespace, &head.workflow_id, run_id))?.is_some()
+        {
             return Ok(None);
         }
         let history = self.history_rows(run_id, 0)?;
