@@ -5,6 +5,7 @@ from __future__ import annotations
 import dataclasses
 import json
 import pathlib
+import shutil
 import subprocess
 import uuid
 from collections.abc import Iterator
@@ -15,7 +16,7 @@ import pytest
 from temporalio.api.common.v1 import WorkflowExecution
 
 import harness
-from archives import ON, Namespace, settings
+from archives import ON, Namespace, becomes, objects_in, settings
 from nodes import PATIENCE
 
 pytestmark = pytest.mark.everspan
@@ -144,3 +145,20 @@ def test_a_uri_cannot_lead_through_a_file(site: Site) -> None:
     config = {"history_archival_state": ON, "history_archival_uri": f"{site.store}/file/x"}
     code, message = shop.refusal("UpdateNamespace", config=config) or ("OK", "")
     assert code == "INVALID_ARGUMENT" and "leads through a file" in message
+
+
+def test_a_take_over_completes_an_older_copy(site: Site, tmp_path: pathlib.Path) -> None:
+    shop = site.namespace()
+    folder, runs = site.store / shop.id, shop.closed(1)
+    shop.await_archived(1)
+    for name, body in objects_in(folder).items():
+        (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
+        (tmp_path / name).write_bytes(body)
+    runs += shop.closed(1)
+    shop.await_archived(2)
+    folder.rename(site.store / "newer")
+    shutil.move(tmp_path, folder)
+    assert shop.status()["contents"]["runs"] == 1
+    assert shop.command("take-over").returncode == 0
+    shop.await_archived(2)
+    becomes(shop.archived, sorted(run.run_id for run in runs))
