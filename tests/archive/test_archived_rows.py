@@ -16,7 +16,7 @@ import pytest
 from temporalio.api.common.v1 import WorkflowExecution
 
 import harness
-from archives import ON, Namespace, becomes, objects_in, settings
+from archives import ON, Namespace, becomes, objects_in, run_ids_in, settings
 from nodes import PATIENCE
 
 pytestmark = pytest.mark.everspan
@@ -162,3 +162,21 @@ def test_a_take_over_completes_an_older_copy(site: Site, tmp_path: pathlib.Path)
     assert shop.command("take-over").returncode == 0
     shop.await_archived(2)
     becomes(shop.archived, sorted(run.run_id for run in runs))
+
+
+def test_a_merge_copies_no_damaged_history(site: Site) -> None:
+    shop = site.namespace()
+    [first] = shop.closed(1)
+    shop.await_archived(1)
+    [path] = (site.store / shop.id).glob("histories/*/*.zst")
+    whole = path.read_bytes()
+    path.write_bytes(whole[:-1] + bytes([whole[-1] ^ 1]))
+    runs = 1
+    while path.exists() and not shop.status()["problem"]:
+        runs += len(shop.closed(1))
+        becomes(lambda: len(shop.archived()), runs)
+    assert path.exists()
+    path.write_bytes(whole)
+    becomes(path.exists, False)
+    shop.await_archived(runs)
+    assert first.run_id in run_ids_in(objects_in(site.store / shop.id))

@@ -147,6 +147,14 @@ pub fn decode_block(block: &[u8]) -> Result<Vec<Bytes>> {
         .ok_or_else(|| damaged(PART, "it holds no histories"))
 }
 
+/// Verifies the checksums of all blocks of an object.
+///
+/// # Errors
+/// If a block is damaged.
+pub fn verify_blocks(object: &[u8]) -> Result<()> {
+    zstd::stream::copy_decode(object, std::io::sink()).map_err(|e| damaged(PART, e))
+}
+
 /// The encoded events of an encoded `History`. They share its buffer.
 ///
 /// # Errors

@@ -31,7 +31,9 @@ pub use columns::{Column, ColumnKind};
 pub use error::{FormatError, Result};
 pub use filter::RowFilter;
 pub use footer::{Footer, RowGroup, decode_table};
-pub use histories::{HistoriesWriter, HistoryPlace, block_size, decode_block, split_events};
+pub use histories::{
+    HistoriesWriter, HistoryPlace, block_size, decode_block, split_events, verify_blocks,
+};
 pub use index::{IndexEntry, IndexFile, decode_index, encode_index};
 pub use order::{Day, MicrosRange, RunKey};
 pub use steps::{StepRows, Steps};

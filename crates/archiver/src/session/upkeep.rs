@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use everspan_archive::{
     Day, DayCatalogue, FormatError, IndexEntry, IndexFile, Row, Table, TableFile, decode_index,
-    names,
+    names, verify_blocks,
 };
 
 use super::{ArchiveSession, Result, offload, sweep};
@@ -157,6 +157,8 @@ impl ArchiveSession {
                 let reason = "wrong length".into();
                 return Err(FormatError::Damaged { part: "an object of histories", reason }.into());
             }
+            // No copy of the joined object would exist from which to repair it.
+            let body = offload(move || verify_blocks(&body).map(|()| body)).await?;
             joined.extend_from_slice(&body);
             edit.drop_histories(&mut change, part.number);
         }
