@@ -147,7 +147,7 @@ def test_a_uri_cannot_lead_through_a_file(site: Site) -> None:
     assert code == "INVALID_ARGUMENT" and "leads through a file" in message
 
 
-def test_a_take_over_completes_an_older_copy(site: Site, tmp_path: pathlib.Path) -> None:
+def test_an_older_copy_stops_until_a_take_over(site: Site, tmp_path: pathlib.Path) -> None:
     shop = site.namespace()
     folder, runs = site.store / shop.id, shop.closed(1)
     shop.await_archived(1)
@@ -158,9 +158,13 @@ def test_a_take_over_completes_an_older_copy(site: Site, tmp_path: pathlib.Path)
     shop.await_archived(2)
     folder.rename(site.store / "newer")
     shutil.move(tmp_path, folder)
+    code, text = shop.refusal("ListArchivedWorkflowExecutions")
+    assert (code, "older state" in text) == ("UNAVAILABLE", True), text
+    runs += shop.closed(1)
+    becomes(lambda: "older state: it lacks roots/" in shop.status()["problem"], True)
     assert shop.status()["contents"]["runs"] == 1
     assert shop.command("take-over").returncode == 0
-    shop.await_archived(2)
+    shop.await_archived(3)
     becomes(shop.archived, sorted(run.run_id for run in runs))
 
 

@@ -43,6 +43,11 @@ pub enum WriteError {
         "the archive has files but no root. Bring its folder `roots` back, or move the files away"
     )]
     Rootless,
+    #[error(
+        "the store has gone back to an older state: it lacks {0}. Bring the newer objects back, or go on without \
+         their runs with `everspan archive take-over`"
+    )]
+    Outdated(String),
 }
 
 type Result<T, E = WriteError> = std::result::Result<T, E>;
@@ -56,6 +61,8 @@ pub struct WriterClaim {
     pub may_take_over: bool,
     /// True if the store had a root before.
     pub is_begun: bool,
+    /// The store had this root, and so must have it or a newer one.
+    pub promised_root: u64,
 }
 
 /// What a writer knows of one archive. After an error, call [`ArchiveSession::refresh`] before anything else.
@@ -118,7 +125,7 @@ impl ArchiveSession {
     /// Reads the newest root. If a change may be unfinished, commits another root, so that it can never finish.
     ///
     /// # Errors
-    /// [`WriteError::Foreign`], [`WriteError::Lost`], or a failure.
+    /// [`WriteError::Foreign`], [`WriteError::Lost`], [`WriteError::Outdated`], or a failure.
     pub async fn refresh(&mut self, claim: &WriterClaim) -> Result<()> {
         self.read_root().await?;
         if self.root.number == 0 {
@@ -129,6 +136,9 @@ impl ArchiveSession {
             if self.has_objects().await? {
                 return Err(WriteError::Rootless);
             }
+        }
+        if self.root.number < claim.promised_root {
+            return Err(WriteError::Outdated(names::root(claim.promised_root)));
         }
         self.check_owner(claim)?;
         if !claim.is_begun && !self.has_histories_store().await? {
@@ -142,6 +152,12 @@ impl ArchiveSession {
             self.commit(change).await?;
         }
         Ok(())
+    }
+
+    /// The number of the newest root that this writer has seen.
+    #[must_use]
+    pub fn root_number(&self) -> u64 {
+        self.root.number
     }
 
     /// False if the histories have a folder of their own, and it is not there: an empty mount point takes writes too.

@@ -263,7 +263,7 @@ fn session(store: &Arc<Store>, random: u64) -> ArchiveSession {
 }
 
 fn claim(owner: &str) -> WriterClaim {
-    WriterClaim { owner: owner.into(), may_take_over: false, is_begun: false }
+    WriterClaim { owner: owner.into(), may_take_over: false, is_begun: false, promised_root: 0 }
 }
 
 /// What the server's writer does in one turn. It may stop before each request to the shards too.

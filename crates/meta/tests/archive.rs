@@ -45,6 +45,20 @@ fn golden_meta_archives() {
 }
 
 #[test]
+fn the_promised_root_only_rises_until_a_take_over() {
+    let mut meta = archived();
+    let mut after = |change| {
+        meta.change_archive(NAMESPACE, &change).unwrap();
+        meta.snapshot().archives[&NAMESPACE].promised_root
+    };
+    assert_eq!(after(ArchiveChange::Committed { generation: 1, root: 7 }), 7);
+    assert_eq!(after(ArchiveChange::Committed { generation: 1, root: 6 }), 7);
+    assert_eq!(after(ArchiveChange::TakeOver), 0);
+    assert_eq!(after(ArchiveChange::Committed { generation: 1, root: 8 }), 0);
+    assert_eq!(after(ArchiveChange::Committed { generation: 2, root: 3 }), 3);
+}
+
+#[test]
 fn a_promoted_standby_writes_only_what_its_primary_wrote() {
     for (cluster_id, is_inherited) in [(WRITER, true), (Uuid::from_u128(9), false)] {
         let mut meta = archived();

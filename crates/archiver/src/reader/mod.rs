@@ -108,8 +108,9 @@ impl ArchiveReader {
             share
         });
         let (holder, node) = (share.holder.clone(), self.0.node.clone());
-        let is_begun = archive.is_begun;
-        let source = PartSource { namespace: namespace.id, folders, is_begun, holder, node };
+        let (is_begun, promised_root) = (archive.is_begun, archive.promised_root);
+        let source =
+            PartSource { namespace: namespace.id, folders, is_begun, promised_root, holder, node };
         Ok(Some(NamespaceReader { source, share }))
     }
 
@@ -153,7 +154,9 @@ impl NamespaceReader {
     pub fn new(namespace: NamespaceId, folders: ArchiveFolders) -> Self {
         let share = Arc::<NamespaceShare>::default();
         let (holder, node) = (share.holder.clone(), Arc::default());
-        Self { source: PartSource { namespace, folders, is_begun: true, holder, node }, share }
+        let source =
+            PartSource { namespace, folders, is_begun: true, promised_root: 0, holder, node };
+        Self { source, share }
     }
 
     /// The requests to stores so far, of all readers that share this one's cache.

@@ -85,6 +85,8 @@ pub(super) struct PartSource {
     pub(super) folders: ArchiveFolders,
     /// True if the store has had a root.
     pub(super) is_begun: bool,
+    /// The store had this root before the read began.
+    pub(super) promised_root: u64,
     pub(super) holder: Arc<Holder>,
     pub(super) node: Arc<NodeResources>,
 }
@@ -178,6 +180,11 @@ impl PartSource {
             }
             return Ok(Arc::default());
         };
+        if number < self.promised_root {
+            let lost = names::root(self.promised_root);
+            let reason = format!("its store has gone back to an older state, and lacks {lost}");
+            return Err(ReadError::Other(unavailable(reason)));
+        }
         if let Some(root) = self.recent_root().filter(|root| root.number == number) {
             return Ok(root);
         }

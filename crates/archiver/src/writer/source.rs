@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
 use everspan_memory::Reservation;
+use everspan_meta::{MetaHandle, NamespaceArchive};
 use everspan_shard::{ArchiveAnswer, ArchiveCall, PendingRun, RunName, Shards};
 use everspan_types::{NamespaceId, RunId, ShardId, Time};
 use tokio::sync::{Semaphore, SemaphorePermit};
@@ -30,6 +31,7 @@ static LARGE_BATCH: Semaphore = Semaphore::const_new(1);
 #[derive(Clone, Copy, Debug)]
 pub(super) struct PendingSource<'a> {
     pub(super) shards: &'a Shards,
+    pub(super) meta: &'a MetaHandle,
     pub(super) namespace: NamespaceId,
 }
 
@@ -169,6 +171,16 @@ impl PendingSource<'_> {
         }
         after.retain(|shard, _| from.contains(shard));
         found
+    }
+
+    /// Records a root before the shards learn of its changes, so that its loss is noticed. Returns false if that fails.
+    pub(super) async fn promise(self, archive: &NamespaceArchive, root: u64) -> bool {
+        let promise = self.meta.promise_archive_root(self.namespace, archive.generation, root);
+        root <= archive.promised_root
+            || promise
+                .await
+                .inspect_err(|error| debug!(%error, "a root cannot be recorded"))
+                .is_ok()
     }
 
     /// Returns true if all shards took the acknowledgements.

@@ -126,7 +126,8 @@ impl SourcePlaces {
             let added = session.add(runs, archive.keeps_histories, first_day).await?;
             metrics::count_added(added.count);
             receipts.retain(|(_, (run, _))| !added.refused.contains(&run.run_id));
-            if !source.acknowledge(archive.generation, receipts).await {
+            let is_promised = source.promise(archive, session.root_number()).await;
+            if !is_promised || !source.acknowledge(archive.generation, receipts).await {
                 fetched.left.clear();
             }
         }
@@ -142,6 +143,7 @@ impl SourcePlaces {
         source: PendingSource<'_>,
         from: &mut BTreeSet<ShardId>,
         session: &mut ArchiveSession,
+        archive: &NamespaceArchive,
     ) -> Result<(), WriteError> {
         let mut erasures = source.erasures(from, &mut self.erasures).await;
         let runs: Vec<_> = erasures.iter().flat_map(|(_, runs)| runs.clone()).collect();
@@ -152,7 +154,9 @@ impl SourcePlaces {
             self.erasures.extend(last.map(|run| (*shard, run.clone())));
             runs.retain(|run| erased.done.contains(run));
         }
-        if !source.acknowledge_erasures(erasures).await {
+        let is_promised =
+            erased.done.is_empty() || source.promise(archive, session.root_number()).await;
+        if !is_promised || !source.acknowledge_erasures(erasures).await {
             from.clear();
         }
         Ok(())
@@ -260,8 +264,12 @@ impl NamespaceWriter {
         if archive.writer != cx.meta.snapshot().cluster_id {
             return Err(WriteError::Foreign);
         }
-        let (owner, is_begun) = (archive.writer.to_string(), archive.is_begun);
-        let claim = WriterClaim { owner, may_take_over: archive.is_claiming, is_begun };
+        let claim = WriterClaim {
+            owner: archive.writer.to_string(),
+            may_take_over: archive.is_claiming,
+            is_begun: archive.is_begun,
+            promised_root: archive.promised_root,
+        };
         let session = match slot.take() {
             Some(session) => session,
             None => {
@@ -281,7 +289,8 @@ impl NamespaceWriter {
         cx: &WriterContext,
         archive: &NamespaceArchive,
     ) -> Result<bool, WriteError> {
-        let source = PendingSource { shards: &cx.shards, namespace: self.namespace };
+        let source =
+            PendingSource { shards: &cx.shards, meta: &cx.meta, namespace: self.namespace };
         let has_more = self.mark(cx, archive, source).await;
         let is_suspended = cx.meta.snapshot().is_suspended(self.namespace);
         let retention = archive.retention.filter(|_| !is_suspended);
@@ -321,7 +330,7 @@ impl NamespaceWriter {
         self.places.add(source, &mut self.work.runs, session, (archive, first_day)).await?;
         // Garbage may have a deleted run too.
         if !session.is_sweeping() {
-            self.places.erase(source, &mut self.work.erasures, session).await?;
+            self.places.erase(source, &mut self.work.erasures, session, archive).await?;
         }
         for _ in 0..UPKEEP_STEPS {
             if session.needs_upkeep(today, first_day) {
@@ -390,7 +399,7 @@ impl NamespaceWriter {
                 Err(error) => return Err(error),
             }
         }
-        let source = PendingSource { shards: &cx.shards, namespace };
+        let source = PendingSource { shards: &cx.shards, meta: &cx.meta, namespace };
         let (mut erasing, mut after) = (self.work.erasures.clone(), BTreeMap::new());
         let erasures = source.erasures(&mut erasing, &mut after).await;
         if !erasures.is_empty() {

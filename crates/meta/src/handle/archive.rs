@@ -18,4 +18,18 @@ impl MetaHandle {
         }
         self.change(Change::Archive(id, change)).await
     }
+
+    /// Records a root that the writer has committed. It does not wait for other nodes to see that.
+    ///
+    /// # Errors
+    /// `UNAVAILABLE` without a quorum.
+    pub async fn promise_archive_root(
+        &self,
+        id: NamespaceId,
+        generation: u32,
+        root: u64,
+    ) -> Result<()> {
+        let change = ArchiveChange::Committed { generation, root };
+        self.decide(Change::Archive(id, change)).await.map(drop)
+    }
 }

@@ -43,6 +43,9 @@ pub struct NamespaceArchive {
     pub marked: u32,
     /// Why the writer fails; empty while it does not.
     pub problem: String,
+    /// The newest root whose runs or erasures the shards may count as done. A store whose roots are older has lost
+    /// some of those.
+    pub promised_root: u64,
 }
 
 impl NamespaceArchive {
@@ -130,6 +133,11 @@ pub enum ArchiveChange {
     Emptied,
     /// Leaves the archive of a deleted namespace in its store, or what is left of it.
     Abandon,
+    /// The writer has committed this root, and will acknowledge its changes. A later generation ignores it.
+    Committed {
+        generation: u32,
+        root: u64,
+    },
 }
 
 fn row(namespace: NamespaceId) -> Vec<u8> {
@@ -169,6 +177,7 @@ impl Snapshot {
                     generation: 0,
                     marked: 0,
                     problem: String::new(),
+                    promised_root: 0,
                 }
             }
             None if r.uris().next().is_none() => return Ok(None),
@@ -237,6 +246,7 @@ impl Meta {
                     is_claiming: true,
                     is_begun: false,
                     generation: known.generation + 1,
+                    promised_root: 0,
                     ..known
                 })
             }
@@ -249,6 +259,12 @@ impl Meta {
             ArchiveChange::Emptied => Some(NamespaceArchive { is_begun: false, ..known(self)? }),
             ArchiveChange::Begun => {
                 Some(NamespaceArchive { is_claiming: false, is_begun: true, ..known(self)? })
+            }
+            ArchiveChange::Committed { generation, root } => {
+                let known = known(self)?;
+                let promised_root = known.promised_root.max(*root);
+                (known.generation == *generation)
+                    .then_some(NamespaceArchive { promised_root, ..known })
             }
             ArchiveChange::Marked(marked) => {
                 let known = known(self)?;
