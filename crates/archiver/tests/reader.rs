@@ -328,7 +328,9 @@ async fn a_broken_archive_is_an_error_and_reads_again_once_it_is_repaired() {
         let path = archive.object(folder);
         let whole = fs::read(&path).unwrap();
         fs::write(&path, vec![7; whole.len()]).unwrap();
-        assert!(matches!(read().await, Err(Error::Internal(why)) if why.contains("damaged")));
+        let Err(Error::Internal(why)) = read().await else { panic!("{folder} was read") };
+        let name = path.file_name().unwrap().to_string_lossy();
+        assert!(why.contains("damaged") && why.contains(&*name), "{why}");
         fs::remove_file(&path).unwrap();
         assert!(matches!(read().await, Err(Error::Unavailable(why)) if why.contains("missing")));
         fs::write(&path, whole).unwrap();

@@ -158,7 +158,7 @@ impl<'a> Descent<'a> {
         let name = names::table_file(file.table, self.day, file.number);
         let bytes = self.source.part(&name, file.bytes, footer.range(group, columns)).await?;
         let memory = footer.groups()[group].memory;
-        let tested = self.source.decode(move || {
+        let tested = self.source.decode(&name, move || {
             let decoded = footer.decode_group(group, columns, bytes)?;
             let (mut rows, until) = (Vec::<(RunKey, _)>::new(), Instant::now() + TEST_TIME);
             for mut row in decoded.into_iter().rev() {

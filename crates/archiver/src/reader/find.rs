@@ -11,7 +11,7 @@ use futures::{StreamExt, TryStreamExt, stream};
 
 use super::{
     descent::{Descent, WantedTimes},
-    source::{PartSource, ReadResult},
+    source::{PartSource, ReadResult, unreadable},
 };
 
 /// Most pages of the index in one request. Only a workflow ID with thousands of runs has more than two.
@@ -75,7 +75,7 @@ impl PartSource {
         for first in all.clone().step_by(PAGES_AT_ONCE) {
             let pages = first..all.end.min(first + PAGES_AT_ONCE);
             let bytes = self.part(&name, file.bytes(), file.range(pages.clone())).await?;
-            let entries = file.decode_pages(pages, &bytes)?;
+            let entries = file.decode_pages(pages, &bytes).map_err(|e| unreadable(&name, &e))?;
             times.extend(entries.iter().filter(is_wanted).map(|entry| entry.close_micros));
             times.dedup();
             if times.len() >= lookup.most {

@@ -15,7 +15,7 @@ use prost::Message;
 use super::{
     cache,
     find::ArchivedRun,
-    source::{PartSource, ReadResult},
+    source::{PartSource, ReadResult, unreadable},
 };
 
 /// Largest page of more than one event, in bytes. It fits into a message.
@@ -108,7 +108,7 @@ impl PartSource {
                 (self.keep(&name, layout, 0), window)
             }
         };
-        self.decode(move || page(&layout, &window, range)).await
+        self.decode(&object, move || page(&layout, &window, range)).await
     }
 
     async fn fetch_window(
@@ -124,8 +124,8 @@ impl PartSource {
         let mut memory = self.reserve(bytes(size)).await;
         let block = place.offset..place.offset.saturating_add(place.length);
         let block = self.get_range(&self.folders.histories, object, block).await?;
-        memory.resize(bytes(block_size(&block)?));
-        self.decode(move || {
+        memory.resize(bytes(block_size(&block).map_err(|e| unreadable(object, &e))?));
+        self.decode(object, move || {
             let _memory = memory;
             let histories = decode_block(&block)?;
             let history = histories.get(place.item as usize).ok_or(FormatError::Damaged {

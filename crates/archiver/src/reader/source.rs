@@ -53,10 +53,9 @@ impl From<StoreError> for ReadError {
     }
 }
 
-impl From<FormatError> for ReadError {
-    fn from(error: FormatError) -> Self {
-        ReadError::Other(Error::internal(error.to_string()))
-    }
+/// The error for an object that does not decode. An operator needs its name to put it back.
+pub(super) fn unreadable(object: &str, error: &FormatError) -> ReadError {
+    ReadError::Other(Error::internal(format!("{object}: {error}")))
 }
 
 pub(super) fn unavailable(reason: impl std::fmt::Display) -> Error {
@@ -111,9 +110,10 @@ impl PartSource {
         budget().reserve(Claim { namespace, ..Claim::new(Pool::Reads, bytes) }).await
     }
 
-    /// Does work for the processor on a thread that may block.
+    /// Decodes a part of an object, on a thread that may block.
     pub(super) async fn decode<T: Send + 'static>(
         &self,
+        object: &str,
         work: impl FnOnce() -> Result<T, FormatError> + Send + 'static,
     ) -> ReadResult<T> {
         let turn = self.node.decoders.clone().acquire_owned().await;
@@ -121,7 +121,9 @@ impl PartSource {
             let _turn = turn;
             work()
         });
-        Ok(done.await.map_err(|e| ReadError::Other(unavailable(e)))??)
+        done.await
+            .map_err(|e| ReadError::Other(unavailable(e)))?
+            .map_err(|e| unreadable(object, &e))
     }
 
     async fn request<T>(
@@ -188,9 +190,10 @@ impl PartSource {
         if let Some(root) = self.recent_root().filter(|root| root.number == number) {
             return Ok(root);
         }
-        let bytes = self.request(GET_TIME_MAX, tables.get(&names::root(number))).await?;
+        let name = names::root(number);
+        let bytes = self.request(GET_TIME_MAX, tables.get(&name)).await?;
         let size = bytes.len();
-        let root = Arc::new(self.decode(move || Root::decode(&bytes)).await?);
+        let root = Arc::new(self.decode(&name, move || Root::decode(&bytes)).await?);
         self.keep(names::ROOTS, FetchedRoot { root: root.clone(), fetched: Instant::now() }, size);
         Ok(root)
     }
@@ -202,7 +205,7 @@ impl PartSource {
         }
         let bytes = self.request(GET_TIME_MAX, self.folders.tables.get(&name)).await?;
         let (size, entry) = (bytes.len(), *entry);
-        let catalogue = self.decode(move || DayCatalogue::decode(&entry, &bytes)).await?;
+        let catalogue = self.decode(&name, move || DayCatalogue::decode(&entry, &bytes)).await?;
         Ok(self.keep(&name, catalogue, size))
     }
 
@@ -214,7 +217,7 @@ impl PartSource {
         }
         let bytes = self.part(&name, file.bytes, file.footer_range()).await?;
         let (size, file) = (bytes.len(), *file);
-        let footer = self.decode(move || Footer::decode(&file, bytes)).await?;
+        let footer = self.decode(&name, move || Footer::decode(&file, bytes)).await?;
         Ok(self.keep(&key, footer, 2 * size))
     }
 }
