@@ -159,7 +159,7 @@ class Namespace:
         """Runs `everspan archive`."""
         node = ["--address", self.addresses[self._node], "--namespace", self.name]
         command = [str(harness.binary()), "archive", *node, *arguments]
-        return subprocess.run(command, capture_output=True, text=True, timeout=PATIENCE)
+        return subprocess.run(command, input="", capture_output=True, text=True, timeout=PATIENCE)
 
     def status(self) -> dict[str, Any]:
         """What `everspan archive status` prints."""

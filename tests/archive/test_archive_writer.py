@@ -321,8 +321,11 @@ def test_days_expire(site: Site) -> None:
     kept = shop.closed(1)
     shop.await_archived(3)
     for wrong in ["0d", "36h", "7", "99999d"]:
-        assert shop.command("retention", wrong).returncode != 0
-    assert re.search("Retention +1 day", shop.command("retention", "1d").stdout)
+        assert shop.command("retention", wrong, "-y").returncode != 0
+    asked = shop.command("retention", "1d")
+    assert asked.returncode != 0 and "3 runs" in asked.stderr, asked.stderr
+    assert shop.status()["retention_days"] == 0
+    assert re.search("Retention +1 day", shop.command("retention", "1d", "-y").stdout)
     shop.await_archived(1)
     becomes(lambda: run_ids_in(site.objects(shop)), ids(kept))
     assert shop.archived() == ids(kept)

@@ -368,7 +368,7 @@ def test_extreme_times_and_a_soft_deletion(tmp_path: pathlib.Path) -> None:
         shop.await_archived(2)
 
         own.call("SoftDeleteNamespace")
-        assert shop.command("retention", "40d").returncode == 0
+        assert shop.command("retention", "40d", "-y").returncode == 0
         assert shop.status()["retention_days"] == 40
         # The next leader finds the wake-ups of both runs long overdue.
         node.stop()

@@ -336,7 +336,7 @@ async def test_each_run_counts_once_on_its_way_to_the_archive(cluster: Cluster) 
     await configure(client, **dict.fromkeys(ARCHIVES, DISABLED))
     assert "Archival is off" in cluster.sql(COUNTS, "-n", "kept").stderr
     await configure(client, **ARCHIVES)
-    retention = cluster.words("archive", "retention", "30d", "-n", "kept")
+    retention = cluster.words("archive", "retention", "30d", "-y", "-n", "kept")
     subprocess.run(retention, capture_output=True, timeout=60, check=True)
     note = "note: The archive drops runs 30 days after their end.\n"
     assert cluster.sql(COUNTS, "-n", "kept").stderr == note

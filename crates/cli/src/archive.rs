@@ -10,7 +10,7 @@ use everspan_client::{
     output::{cells, say, table},
 };
 
-use crate::backup::progress::megabytes;
+use crate::{backup::progress::megabytes, confirm::confirm};
 
 /// What people type for no end.
 const FOR_EVER: &str = "forever";
@@ -42,6 +42,9 @@ enum ArchiveCommand {
         /// Whole days, such as 2557d, or "forever"
         #[arg(value_name = "DAYS", value_parser = days)]
         days: u32,
+        /// Shorten the retention without confirmation
+        #[arg(long, short = 'y')]
+        yes: bool,
     },
     /// Let this cluster write an archive that another cluster wrote, or that the store has lost. The other one stops
     TakeOver,
@@ -75,7 +78,12 @@ async fn command(args: &ArchiveArgs) -> Result<(), String> {
     let namespace = args.namespace.clone();
     let status = match args.command {
         ArchiveCommand::Status => client.get_archive(GetArchiveRequest { namespace }).await,
-        ArchiveCommand::Retention { days } => {
+        ArchiveCommand::Retention { days, yes } => {
+            if !yes {
+                let request = GetArchiveRequest { namespace: namespace.clone() };
+                let status = client.get_archive(request).await.map_err(user_message)?;
+                confirm_retention(status.get_ref(), days)?;
+            }
             client.set_archive_retention(SetArchiveRetentionRequest { namespace, days }).await
         }
         ArchiveCommand::TakeOver => {
@@ -93,6 +101,32 @@ async fn command(args: &ArchiveArgs) -> Result<(), String> {
         false => described(&status),
     });
     Ok(())
+}
+
+/// Asks before a shorter retention, unless the archive is empty.
+fn confirm_retention(status: &ArchiveStatus, days: u32) -> Result<(), String> {
+    let is_shorter = days > 0 && (status.retention_days == 0 || days < status.retention_days);
+    let is_empty = !status.exists || status.contents.as_ref().is_some_and(|has| has.runs == 0);
+    if !is_shorter || is_empty {
+        return Ok(());
+    }
+    let (has, plural) = (contents(status), if days == 1 { "" } else { "s" });
+    let question =
+        format!("In the archive: {has}. Delete those older than {days} day{plural} for good?");
+    confirm(&question)
+        .then_some(())
+        .ok_or_else(|| "the retention stays as it is: confirm, or add --yes".into())
+}
+
+fn contents(status: &ArchiveStatus) -> String {
+    match &status.contents {
+        None => "unknown: the store does not respond, or shows no archive".into(),
+        Some(has) if has.runs == 0 => "no runs".into(),
+        Some(has) => {
+            let (size, first, last) = (megabytes(has.bytes), &has.first_day, &has.last_day);
+            format!("{} runs in {size}, closed from {first} to {last}", has.runs)
+        }
+    }
 }
 
 fn abandoned(status: &ArchiveStatus) -> String {
@@ -115,17 +149,7 @@ fn described(status: &ArchiveStatus) -> String {
     row("Tables", &status.tables_url);
     row("Histories", &status.histories_url);
     row("Retention", &status.retention());
-    let contents = status.contents.as_ref().map(|has| match has.runs {
-        0 => "no runs".to_owned(),
-        runs => {
-            let (size, first, last) = (megabytes(has.bytes), &has.first_day, &has.last_day);
-            format!("{runs} runs in {size}, closed from {first} to {last}")
-        }
-    });
-    row(
-        "Has",
-        contents.as_deref().unwrap_or("unknown: the store does not respond, or shows no archive"),
-    );
+    row("Has", &contents(status));
     row("Pending", &status.pending());
     if !status.problem.is_empty() {
         row("Problem", &status.problem);

@@ -9,6 +9,7 @@ mod archive;
 mod backup;
 mod cluster;
 mod command_line;
+mod confirm;
 mod error;
 mod import;
 mod keys;

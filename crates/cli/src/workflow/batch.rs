@@ -83,7 +83,7 @@ async fn confirm(session: &Session<'_>, job: &api::StartBatchOperationRequest) -
         _ => None,
     };
     let archived = archived.map(|count| format!(", and erase {count} from its archive for good"));
-    if printer::confirm(&format!(
+    if crate::confirm::confirm(&format!(
         "{verb} about {count} {kind}{plural} in the namespace {namespace}{}?",
         archived.unwrap_or_default()
     )) {

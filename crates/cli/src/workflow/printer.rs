@@ -1,6 +1,6 @@
 //! All output of the workflow commands. Users' text passes through here, and is escaped.
 
-use std::io::{ErrorKind, IsTerminal, Write};
+use std::io::{ErrorKind, Write};
 
 use everspan_api_json::output::message_to_json;
 use everspan_client::terminal::{self, Overflow, TextTable, escape, escape_lines};
@@ -168,16 +168,4 @@ fn write(text: &str) -> Result<()> {
 /// Prints a line to standard error.
 pub(super) fn warn(text: &str) {
     let _ = writeln!(std::io::stderr(), "everspan: {}", escape(text));
-}
-
-/// Prints a question to standard error. True if the user agrees.
-pub(super) fn confirm(question: &str) -> bool {
-    let _ = write!(std::io::stderr(), "{} y/N ", escape(question));
-    let mut answer = String::new();
-    let _ = std::io::stdin().read_line(&mut answer);
-    // Only a terminal echoes the end of the line.
-    if !std::io::stdin().is_terminal() || !answer.ends_with('\n') {
-        let _ = writeln!(std::io::stderr());
-    }
-    ["y", "yes"].contains(&answer.trim().to_ascii_lowercase().as_str())
 }

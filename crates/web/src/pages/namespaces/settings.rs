@@ -223,7 +223,7 @@ async fn question(
             @if is_delete {
                 p {
                     @if known.is_soft_deleted { "All its workflows are deleted at once, with their histories. " }
-                    @else if all == 0 { "It has no workflows. " } @else {
+                    @else if all == 0 { "It has no workflows, unless some are archived. " } @else {
                         b { (text::many(all, "workflow")) } " with all histories, of which " (text::number(open))
                         " still run, are deleted at once. "
                     }
