@@ -113,6 +113,16 @@ async def test_holders_keep_their_places(move: Move, kills: list[tuple[str, int]
     assert len(limits.all()) == 2
 
 
+async def test_an_undo_removes_the_limit_of_a_killed_move(move: Move) -> None:
+    limits = limits_of(move, BY_CUSTOMER)
+    await move.kill_after("SetConcurrencyLimit", 1)
+    assert len(limits.all()) == 2
+
+    await move.run("--undo", fails=True)
+
+    assert len(limits.all()) == 1
+
+
 async def test_a_run_that_has_not_begun_holds_places_until_it_is_deleted(move: Move) -> None:
     limits = limits_of(move, BY_CUSTOMER)
     await move.kill_after("RemoveConcurrencyLimit", 1)

@@ -20,6 +20,10 @@ const CLAIMS_WAIT: Duration = Duration::from_secs(600);
 const CLAIMS_POLL: Duration = Duration::from_millis(200);
 const REASON: &str = "it limits nothing, and the command removes it once all holders are counted";
 
+fn scope_of(command: &str) -> ConcurrencyScope {
+    ConcurrencyScope { workflow_type: command.into(), ..Default::default() }
+}
+
 impl Target<'_> {
     /// True if the namespace has a concurrency limit.
     pub(crate) async fn has_concurrency_limits(&self) -> Result<bool> {
@@ -31,21 +35,22 @@ impl Target<'_> {
         }
     }
 
+    /// Removes the limit of [`Self::await_claims`], if it is there.
+    pub(crate) async fn remove_limit_of(&self, command: &str) -> Result<()> {
+        let (namespace, scope) = (self.namespace.into(), Some(scope_of(command)));
+        let request = RemoveConcurrencyLimitRequest { namespace, scope, number: 0 };
+        found(self.remote.remove_concurrency_limit(request).await).map(drop)
+    }
+
     /// Waits until the gates have the claims of all runs that are ready or have begun. A new limit counts until then,
     /// so it sets one on the type `command`, which no workflow has. Returns a warning if the namespace has no room for
     /// another limit.
     pub(crate) async fn await_claims(&self, command: &str) -> Result<Option<String>> {
-        let scope = Some(ConcurrencyScope { workflow_type: command.into(), ..Default::default() });
-        let remove = async || {
-            let (namespace, scope) = (self.namespace.into(), scope.clone());
-            let request = RemoveConcurrencyLimitRequest { namespace, scope, number: 0 };
-            found(self.remote.remove_concurrency_limit(request).await).map(|_| None)
-        };
         // That of an interrupted command has finished counting too early.
-        remove().await?;
+        self.remove_limit_of(command).await?;
         let request = SetConcurrencyLimitRequest {
             namespace: self.namespace.into(),
-            scope: scope.clone(),
+            scope: Some(scope_of(command)),
             places: Some(0),
             reason: REASON.into(),
             identity: command.into(),
@@ -54,7 +59,9 @@ impl Target<'_> {
         let until = Instant::now() + CLAIMS_WAIT;
         loop {
             match self.remote.set_concurrency_limit(request.clone()).await {
-                Ok(limit) if !limit.is_counting => return remove().await,
+                Ok(limit) if !limit.is_counting => {
+                    return self.remove_limit_of(command).await.map(|()| None);
+                }
                 Ok(_) if Instant::now() < until => sleep(CLAIMS_POLL).await,
                 Ok(_) => {
                     return Err(Error::Invalid(

@@ -96,6 +96,10 @@ impl Migration {
                 _ => Ok(()),
             };
         lists::for_each(from, namespace, &ended, &mend).await?;
+        // An interrupted move may have left its limit. The namespace may not exist here.
+        if found(self.target().has_concurrency_limits().await)? == Some(true) {
+            self.target().remove_limit_of(IDENTITY).await?;
+        }
         self.audit(selection, &report, &progress).await?;
         let request = api::CountWorkflowExecutionsRequest {
             namespace: namespace.clone(),
