@@ -124,7 +124,11 @@ class Namespace:
             try:
                 return getattr(self._stubs[self._node], method)(request, timeout=timeout)
             except grpc.RpcError as error:
-                if not retry or error.code() not in TRANSIENT or time.monotonic() > deadline:
+                # A poll that waited for its connection has too little time left.
+                is_transient = (
+                    error.code() in TRANSIENT or "timeout is too short" in error.details()
+                )
+                if not retry or not is_transient or time.monotonic() > deadline:
                     raise
                 self._node = (self._node + 1) % len(self._stubs)
                 time.sleep(0.05)

@@ -160,12 +160,34 @@ def test_an_older_copy_stops_until_a_take_over(site: Site, tmp_path: pathlib.Pat
     shutil.move(tmp_path, folder)
     code, text = shop.refusal("ListArchivedWorkflowExecutions")
     assert (code, "older state" in text) == ("UNAVAILABLE", True), text
+    assert "older state: it lacks roots/" in shop.status()["problem"]
     runs += shop.closed(1)
-    becomes(lambda: "older state: it lacks roots/" in shop.status()["problem"], True)
     assert shop.status()["contents"]["runs"] == 1
     assert shop.command("take-over").returncode == 0
     shop.await_archived(3)
-    becomes(shop.archived, sorted(run.run_id for run in runs))
+    assert shop.archived() == sorted(run.run_id for run in runs)
+
+    shutil.copytree(site.store / "newer" / "roots", folder / "roots", dirs_exist_ok=True)
+    assert shop.archived() == sorted(run.run_id for run in runs)
+
+
+def test_no_take_over_builds_on_a_root_whose_objects_are_gone(site: Site) -> None:
+    shop = site.namespace()
+    roots, runs = site.store / shop.id / "roots", shop.closed(1)
+    shop.await_archived(1)
+    older = max(roots.iterdir())
+    body = older.read_bytes()
+    runs += shop.closed(1)
+    shop.await_archived(2)
+    aside = roots.rename(site.store / "newer-roots")
+    roots.mkdir(exist_ok=True)
+    older.write_bytes(body)
+
+    assert shop.command("take-over").returncode == 0
+    becomes(lambda: "Bring the newer roots back" in shop.status()["problem"], True)
+    shutil.copytree(aside, roots, dirs_exist_ok=True)
+    shop.await_archived(2)
+    assert shop.archived() == sorted(run.run_id for run in runs)
 
 
 def test_a_merge_copies_no_damaged_history(site: Site) -> None:

@@ -20,7 +20,10 @@ use everspan_archive::{Day, FormatError, Root, names};
 use everspan_objects::StoreError;
 
 pub use self::{add::AddedRuns, erase::ErasedRuns};
-use crate::folder::Folder;
+use crate::{folder::Folder, policy};
+
+/// Numbers that a take-over leaves out after the roots that the store has lost. If those return, none is the newest.
+const ROOTS_SKIPPED: u64 = 1_000;
 
 /// Why a change of an archive failed. It may have been committed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -48,6 +51,19 @@ pub enum WriteError {
          their runs with `everspan archive take-over`"
     )]
     Outdated(String),
+    #[error(
+        "the store's newest root is outdated, and names {0}, which is gone. Bring the newer roots back, or move the \
+         folder away to begin an empty archive"
+    )]
+    Incomplete(String),
+}
+
+impl WriteError {
+    /// The error of a store that lacks the root with this number, and all later ones.
+    #[must_use]
+    pub fn outdated(promised_root: u64) -> Self {
+        Self::Outdated(names::root(promised_root))
+    }
 }
 
 type Result<T, E = WriteError> = std::result::Result<T, E>;
@@ -61,7 +77,7 @@ pub struct WriterClaim {
     pub may_take_over: bool,
     /// True if the store had a root before.
     pub is_begun: bool,
-    /// The store had this root, and so must have it or a newer one.
+    /// The store had this root. While `is_begun`, it must have it or a newer one.
     pub promised_root: u64,
 }
 
@@ -125,7 +141,8 @@ impl ArchiveSession {
     /// Reads the newest root. If a change may be unfinished, commits another root, so that it can never finish.
     ///
     /// # Errors
-    /// [`WriteError::Foreign`], [`WriteError::Lost`], [`WriteError::Outdated`], or a failure.
+    /// [`WriteError::Foreign`], [`WriteError::Lost`], [`WriteError::Outdated`], [`WriteError::Incomplete`], or a
+    /// failure.
     pub async fn refresh(&mut self, claim: &WriterClaim) -> Result<()> {
         self.read_root().await?;
         if self.root.number == 0 {
@@ -137,10 +154,14 @@ impl ArchiveSession {
                 return Err(WriteError::Rootless);
             }
         }
-        if self.root.number < claim.promised_root {
-            return Err(WriteError::Outdated(names::root(claim.promised_root)));
+        let has_gone_back = self.root.number < claim.promised_root;
+        if has_gone_back && claim.is_begun {
+            return Err(WriteError::outdated(claim.promised_root));
         }
         self.check_owner(claim)?;
+        if has_gone_back {
+            self.check_complete().await?;
+        }
         if !claim.is_begun && !self.has_histories_store().await? {
             let text = "Everspan writes histories here only while this object exists.\n";
             self.histories.put(names::HISTORIES_MARKER, text.into()).await?;
@@ -150,6 +171,25 @@ impl ArchiveSession {
             let mut change = self.begin();
             change.root.owner.clone_from(&claim.owner);
             self.commit(change).await?;
+        }
+        if has_gone_back {
+            let mut change = self.begin();
+            change.root.number = claim.promised_root + ROOTS_SKIPPED;
+            change.root.next_file = policy::file_number(change.root.number + 1, 0);
+            self.commit(change).await?;
+        }
+        Ok(())
+    }
+
+    /// Checks that no later change has deleted what the root names. Each change replaces the catalogues of its days.
+    async fn check_complete(&self) -> Result<()> {
+        let catalogues = self.root.days.iter().map(|day| names::day_catalogue(day.day, day.number));
+        let index = self.root.index.iter().map(|file| names::index(file.number));
+        for name in catalogues.chain(index).collect::<Vec<_>>() {
+            match self.tables.get(&name).await {
+                Err(StoreError::Missing { .. }) => return Err(WriteError::Incomplete(name)),
+                found => drop(found?),
+            }
         }
         Ok(())
     }

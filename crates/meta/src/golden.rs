@@ -216,7 +216,7 @@ fn golden_meta_questions() {
                 ArchiveChange::Forget,
                 ArchiveChange::Emptied,
                 ArchiveChange::Abandon,
-                ArchiveChange::Committed { generation: 2, root: 7 },
+                ArchiveChange::Committed(7),
             ]
             .map(|change| MetaQuestion::Change(Change::Archive(id, change)))
         })

@@ -45,17 +45,15 @@ fn golden_meta_archives() {
 }
 
 #[test]
-fn the_promised_root_only_rises_until_a_take_over() {
+fn the_promised_root_only_rises() {
     let mut meta = archived();
     let mut after = |change| {
         meta.change_archive(NAMESPACE, &change).unwrap();
         meta.snapshot().archives[&NAMESPACE].promised_root
     };
-    assert_eq!(after(ArchiveChange::Committed { generation: 1, root: 7 }), 7);
-    assert_eq!(after(ArchiveChange::Committed { generation: 1, root: 6 }), 7);
-    assert_eq!(after(ArchiveChange::TakeOver), 0);
-    assert_eq!(after(ArchiveChange::Committed { generation: 1, root: 8 }), 0);
-    assert_eq!(after(ArchiveChange::Committed { generation: 2, root: 3 }), 3);
+    assert_eq!(after(ArchiveChange::Committed(7)), 7);
+    assert_eq!(after(ArchiveChange::Committed(6)), 7);
+    assert_eq!(after(ArchiveChange::TakeOver), 7);
 }
 
 #[test]

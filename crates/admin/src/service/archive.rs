@@ -6,7 +6,7 @@ use everspan_admin_api::{
     AbandonArchiveRequest, ArchiveContents, ArchiveStatus, GetArchiveRequest,
     SetArchiveRetentionRequest, TakeOverArchiveRequest, status,
 };
-use everspan_archiver::newest_root;
+use everspan_archiver::{WriteError, newest_root};
 use everspan_gateway::TenantCall;
 use everspan_meta::{ArchiveChange, Namespace, NamespaceArchive};
 use everspan_shard::ArchiveBacklog;
@@ -28,17 +28,18 @@ fn folder(uri: &str, namespace: NamespaceId) -> String {
 }
 
 impl AdminService {
-    /// What the store has. None if it does not answer in time, or has no root.
-    async fn archive_contents(&self, archive: &NamespaceArchive) -> Option<ArchiveContents> {
+    /// What the store has, and the number of its newest root. None if it does not answer in time, or has no root.
+    async fn archive_contents(&self, archive: &NamespaceArchive) -> Option<(ArchiveContents, u64)> {
         let folders = self.frontend.archive_stores().folders(archive).ok()?;
         let root =
             tokio::time::timeout(STORE_MAX, newest_root(&folders.tables)).await.ok()?.ok()??;
-        Some(ArchiveContents {
+        let contents = ArchiveContents {
             runs: root.days.iter().map(|day| day.runs).sum(),
             bytes: root.days.iter().map(|day| day.bytes).sum(),
             first_day: root.days.first().map(|entry| entry.day.to_string()).unwrap_or_default(),
             last_day: root.days.last().map(|entry| entry.day.to_string()).unwrap_or_default(),
-        })
+        };
+        Some((contents, root.number))
     }
 
     async fn archive_status(&self, namespace: &Namespace) -> ArchiveStatus {
@@ -54,6 +55,13 @@ impl AdminService {
         };
         let survey = self.placement.shards.survey_archives(Some(namespace.id));
         let (survey, contents) = tokio::join!(survey, self.archive_contents(&archive));
+        let (contents, root) = contents.unzip();
+        // An idle writer has not noticed yet.
+        let problem =
+            match archive.is_begun && root.is_some_and(|root| root < archive.promised_root) {
+                true => WriteError::outdated(archive.promised_root).to_string(),
+                false => archive.problem.clone(),
+            };
         let mut backlog = ArchiveBacklog::default();
         survey.backlogs.iter().for_each(|(_, _, more)| backlog.add(*more));
         let days = |retention: Duration| u32::try_from(retention.as_secs() / DAY_SECONDS).ok();
@@ -71,7 +79,7 @@ impl AdminService {
                 u64::try_from(everspan_clock::now().since(since).as_millis()).unwrap_or(u64::MAX)
             }),
             is_marking: archive.is_on() && archive.marked != archive.generation,
-            problem: archive.problem.clone(),
+            problem,
             contents,
             ..none
         }

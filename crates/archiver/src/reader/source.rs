@@ -182,7 +182,7 @@ impl PartSource {
             }
             return Ok(Arc::default());
         };
-        if number < self.promised_root {
+        if self.is_begun && number < self.promised_root {
             let lost = names::root(self.promised_root);
             let reason = format!("its store has gone back to an older state, and lacks {lost}");
             return Err(ReadError::Other(unavailable(reason)));

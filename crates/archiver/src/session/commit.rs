@@ -137,8 +137,8 @@ impl ArchiveSession {
         if numbers.last() != Some(&root.number) {
             return Err(WriteError::Overtaken);
         }
-        if self.root.number > 0 && !numbers.contains(&self.root.number) {
-            // The archive was removed, or its store has gone. No other writer will sweep here.
+        if self.root.number > 0 && numbers.iter().nth_back(1) != Some(&self.root.number) {
+            // The archive was removed, its store has gone, or this root has skipped another writer's.
             self.tables.delete(vec![names::root(root.number)]).await?;
             self.delete_objects_of(root.number).await?;
             return Err(WriteError::Overtaken);

@@ -173,9 +173,9 @@ impl PendingSource<'_> {
         found
     }
 
-    /// Records a root before the shards learn of its changes, so that its loss is noticed. Returns false if that fails.
+    /// Records a root, so that its loss is noticed. The shards learn of its changes afterwards. Returns false if that fails.
     pub(super) async fn promise(self, archive: &NamespaceArchive, root: u64) -> bool {
-        let promise = self.meta.promise_archive_root(self.namespace, archive.generation, root);
+        let promise = self.meta.promise_archive_root(self.namespace, root);
         root <= archive.promised_root
             || promise
                 .await

@@ -147,6 +147,7 @@ impl SourcePlaces {
     ) -> Result<(), WriteError> {
         let mut erasures = source.erasures(from, &mut self.erasures).await;
         let runs: Vec<_> = erasures.iter().flat_map(|(_, runs)| runs.clone()).collect();
+        let before = session.root_number();
         let erased = session.erase(&runs).await?;
         metrics::count_erased(erased.count);
         for (shard, runs) in &mut erasures {
@@ -154,8 +155,8 @@ impl SourcePlaces {
             self.erasures.extend(last.map(|run| (*shard, run.clone())));
             runs.retain(|run| erased.done.contains(run));
         }
-        let is_promised =
-            erased.done.is_empty() || source.promise(archive, session.root_number()).await;
+        let is_same = erased.done.is_empty() && session.root_number() == before;
+        let is_promised = is_same || source.promise(archive, session.root_number()).await;
         if !is_promised || !source.acknowledge_erasures(erasures).await {
             from.clear();
         }
@@ -334,7 +335,12 @@ impl NamespaceWriter {
         }
         for _ in 0..UPKEEP_STEPS {
             if session.needs_upkeep(today, first_day) {
+                let before = session.root_number();
                 session.do_upkeep(today, first_day).await?;
+                // The previous root names objects that a merge has deleted.
+                if session.root_number() != before {
+                    source.promise(archive, session.root_number()).await;
+                }
             }
         }
         let has_work = !self.work.runs.is_empty() || !self.work.erasures.is_empty();

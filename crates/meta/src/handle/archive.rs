@@ -23,13 +23,8 @@ impl MetaHandle {
     ///
     /// # Errors
     /// `UNAVAILABLE` without a quorum.
-    pub async fn promise_archive_root(
-        &self,
-        id: NamespaceId,
-        generation: u32,
-        root: u64,
-    ) -> Result<()> {
-        let change = ArchiveChange::Committed { generation, root };
+    pub async fn promise_archive_root(&self, id: NamespaceId, root: u64) -> Result<()> {
+        let change = ArchiveChange::Committed(root);
         self.decide(Change::Archive(id, change)).await.map(drop)
     }
 }

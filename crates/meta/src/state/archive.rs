@@ -43,8 +43,8 @@ pub struct NamespaceArchive {
     pub marked: u32,
     /// Why the writer fails; empty while it does not.
     pub problem: String,
-    /// The newest root whose runs or erasures the shards may count as done. A store whose roots are older has lost
-    /// some of those.
+    /// The newest root that the writer has recorded. A store whose roots are older has lost changes. After a
+    /// take-over, the roots continue above it.
     pub promised_root: u64,
 }
 
@@ -133,11 +133,8 @@ pub enum ArchiveChange {
     Emptied,
     /// Leaves the archive of a deleted namespace in its store, or what is left of it.
     Abandon,
-    /// The writer has committed this root, and will acknowledge its changes. A later generation ignores it.
-    Committed {
-        generation: u32,
-        root: u64,
-    },
+    /// The writer has committed the root with this number.
+    Committed(u64),
 }
 
 fn row(namespace: NamespaceId) -> Vec<u8> {
@@ -246,7 +243,6 @@ impl Meta {
                     is_claiming: true,
                     is_begun: false,
                     generation: known.generation + 1,
-                    promised_root: 0,
                     ..known
                 })
             }
@@ -260,11 +256,9 @@ impl Meta {
             ArchiveChange::Begun => {
                 Some(NamespaceArchive { is_claiming: false, is_begun: true, ..known(self)? })
             }
-            ArchiveChange::Committed { generation, root } => {
+            ArchiveChange::Committed(root) => {
                 let known = known(self)?;
-                let promised_root = known.promised_root.max(*root);
-                (known.generation == *generation)
-                    .then_some(NamespaceArchive { promised_root, ..known })
+                Some(NamespaceArchive { promised_root: known.promised_root.max(*root), ..known })
             }
             ArchiveChange::Marked(marked) => {
                 let known = known(self)?;
