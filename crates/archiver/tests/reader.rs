@@ -266,6 +266,20 @@ async fn a_scan_goes_on_after_a_merge() {
 }
 
 #[tokio::test]
+async fn neighbours_are_found_without_another_read_of_their_row_group() {
+    let (mut archive, runs) = (TestArchive::new(), latest_first(15_000));
+    archive.write(&runs, 1, |_| History::default());
+    let finds = async |run: &Record| {
+        assert_eq!(archive.find(&run.workflow_id, Some(run.run_id)).await, Some(run.run_id));
+    };
+    finds(&runs[0]).await;
+    // A smaller file would be in the cache as a whole.
+    assert!(fs::metadata(archive.object("workflows")).unwrap().len() > 96 << 10);
+    fs::remove_dir_all(archive.dir.path().join("workflows")).unwrap();
+    finds(&runs[1]).await;
+}
+
+#[tokio::test]
 async fn a_run_is_found_with_few_requests_until_it_is_erased() {
     let (mut archive, runs) = (TestArchive::new(), latest_first(600));
     archive.write(&runs, 1, history);

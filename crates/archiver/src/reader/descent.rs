@@ -10,7 +10,7 @@ use everspan_archive::{
     names,
 };
 
-use super::source::{PartSource, ReadResult};
+use super::source::{PartSource, ReadResult, unreadable};
 
 /// Time after which a test leaves the rest of a row group for later. All namespaces share the threads that decode.
 const TEST_TIME: Duration = Duration::from_millis(50);
@@ -57,6 +57,12 @@ struct ReadGroup {
     memory: usize,
 }
 
+fn key_of(table: Table, row: &Row) -> Result<RunKey, FormatError> {
+    table
+        .key(row)
+        .ok_or_else(|| FormatError::Damaged { part: "a row", reason: "it has no key".into() })
+}
+
 /// A position in a table.
 pub(super) struct Descent<'a> {
     source: &'a PartSource,
@@ -71,6 +77,7 @@ pub(super) struct Descent<'a> {
     read: Vec<ReadGroup>,
     /// Rows with higher keys are skipped.
     ceiling: Option<RunKey>,
+    caches_groups: bool,
 }
 
 impl<'a> Descent<'a> {
@@ -85,7 +92,23 @@ impl<'a> Descent<'a> {
         let mut files: Vec<_> = catalogue.files_of(table).filter(is_wanted).copied().collect();
         files.sort_by_key(|file| file.closes.last);
         let (unread, read) = (Vec::new(), Vec::new());
-        Self { source, day, times, columns, test, files, unread, read, ceiling: None }
+        Self {
+            source,
+            day,
+            times,
+            columns,
+            test,
+            files,
+            unread,
+            read,
+            ceiling: None,
+            caches_groups: false,
+        }
+    }
+
+    /// Keeps the decoded row groups in the node's cache. It is for reads of single runs, whose neighbours often follow.
+    pub(super) fn with_cache(self) -> Self {
+        Self { caches_groups: true, ..self }
     }
 
     /// The memory of the row groups that it holds, in bytes.
@@ -121,7 +144,10 @@ impl<'a> Descent<'a> {
             if let Some(file) = self.files.pop_if(may_be_next) {
                 self.open(file).await?;
             } else if let Some(group) = self.unread.pop_if(|group| Some(group.last) >= bar) {
-                self.fetch(group).await?;
+                match self.caches_groups {
+                    true => self.fetch_cached(group).await?,
+                    false => self.fetch(group).await?,
+                }
             } else {
                 let Some((_, std::cmp::Reverse(at))) = top else { return Ok(None) };
                 let row = self.read[at].rows.pop();
@@ -148,6 +174,42 @@ impl<'a> Descent<'a> {
         Ok(())
     }
 
+    async fn fetch_cached(&mut self, unread: UnreadGroup) -> ReadResult<()> {
+        let UnreadGroup { file, footer, group, first, last } = unread;
+        let (columns, ceiling) = (self.columns, self.ceiling.unwrap_or(last));
+        if first > ceiling {
+            return Ok(());
+        }
+        let name = names::table_file(file.table, self.day, file.number);
+        let (entry, memory) =
+            (format!("{name} {group} {columns:?}"), footer.groups()[group].memory);
+        let all = match self.source.cached::<Vec<(RunKey, Row)>>(&entry) {
+            Some(all) => all,
+            None => {
+                let bytes =
+                    self.source.part(&name, file.bytes, footer.range(group, columns)).await?;
+                let decoded = self.source.decode(&name, move || {
+                    let rows = footer.decode_group(group, columns, bytes)?.into_iter();
+                    rows.map(|row| Ok((key_of(file.table, &row)?, row)))
+                        .collect::<Result<Vec<_>, FormatError>>()
+                });
+                self.source.keep(&entry, decoded.await?, memory)
+            }
+        };
+        let mut rows = Vec::new();
+        for (key, row) in all.iter() {
+            if *key <= ceiling && self.times.closes.contains(key.close_micros) {
+                let mut row = row.clone();
+                let is_wanted = self.test.as_ref().map_or(Ok(true), |test| test(&mut row));
+                rows.push((*key, is_wanted.map_err(|e| unreadable(&name, &e))?.then_some(row)));
+            }
+        }
+        if !rows.is_empty() {
+            self.read.push(ReadGroup { rows, memory });
+        }
+        Ok(())
+    }
+
     async fn fetch(&mut self, unread: UnreadGroup) -> ReadResult<()> {
         let UnreadGroup { file, footer, group, first, last } = unread.clone();
         let (columns, test) = (self.columns, self.test.clone());
@@ -162,9 +224,7 @@ impl<'a> Descent<'a> {
             let decoded = footer.decode_group(group, columns, bytes)?;
             let (mut rows, until) = (Vec::<(RunKey, _)>::new(), Instant::now() + TEST_TIME);
             for mut row in decoded.into_iter().rev() {
-                let lacks_key =
-                    || FormatError::Damaged { part: "a row", reason: "it has no key".into() };
-                let key = file.table.key(&row).ok_or_else(lacks_key)?;
+                let key = key_of(file.table, &row)?;
                 if key > ceiling {
                     continue;
                 }

@@ -146,7 +146,7 @@ impl PartSource {
             instants: None,
         };
         let (day, columns) = ((entry.day, &*catalogue), (table, ColumnSet::ALL));
-        let mut rows = Descent::new(self, day, columns, &times, Some(test));
+        let mut rows = Descent::new(self, day, columns, &times, Some(test)).with_cache();
         let floor = RunKey { close_micros: close, run_id: run.unwrap_or(RunId::FIRST) };
         rows.skip_to(RunKey { run_id: run.unwrap_or(RunId(uuid::Uuid::max())), ..floor });
         let mut found = Vec::new();
