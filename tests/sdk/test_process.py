@@ -431,7 +431,14 @@ def test_too_many_connections(tmp_path: pathlib.Path) -> None:
             # Those that are there go on.
             stub.DescribeNamespace(DescribeNamespaceRequest(namespace="default"), timeout=TIMEOUT)
         connections.pop(0).close()
-        assert harness.health(own.address, timeout=TIMEOUT) == 1
+
+        def is_served() -> bool:
+            """The server refuses a connection that comes before it has noticed the close."""
+            with contextlib.suppress(grpc.RpcError):
+                return harness.health(own.address) == 1
+            return False
+
+        until(is_served, lambda: "no place is free")
     finally:
         for connection in connections:
             connection.close()
