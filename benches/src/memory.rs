@@ -186,14 +186,17 @@ async fn slow_link(node: SocketAddr, time: Duration) -> Result<SocketAddr> {
 
 impl Client {
     async fn call<R: Request + Clone>(&self, request: R) -> Result<R::Response> {
-        for _ in 0..ATTEMPTS.0 {
+        // A call that finishes work may wait until its deadline, but the node must never refuse it.
+        let finishes_work = R::RPC.finishes_work();
+        for attempt in 0..ATTEMPTS.0 {
             match self.connection.call_as(request.clone(), Some(CALL)).await {
-                Err(status) if R::RPC.finishes_work() => return Err(status.into()),
+                // The attempt before has taken effect. The load's last count would show if not.
+                Err(status) if finishes_work && attempt > 0 && status.code() == Code::NotFound => {
+                    return Ok(R::Response::default());
+                }
                 Err(status)
-                    if matches!(
-                        status.code(),
-                        Code::ResourceExhausted | Code::DeadlineExceeded
-                    ) =>
+                    if status.code() == Code::DeadlineExceeded
+                        || (status.code() == Code::ResourceExhausted && !finishes_work) =>
                 {
                     self.refusals.fetch_add(1, Ordering::Relaxed);
                     sleep(ATTEMPTS.1).await;
