@@ -245,7 +245,7 @@ class Namespace:
 
     def close(self, run: WorkflowExecution) -> WorkflowExecution:
         """Terminates a run, unless an attempt whose answer was lost has done so."""
-        self._unless_gone("TerminateWorkflowExecution", workflow_execution=run)
+        self.call_unless_gone("TerminateWorkflowExecution", workflow_execution=run)
         return run
 
     def closed(self, count: int) -> list[WorkflowExecution]:
@@ -283,17 +283,17 @@ class Namespace:
             while True:
                 token = self.call(f"Poll{kind}TaskQueue", timeout=5, task_queue=queue).task_token
                 respond = f"Respond{kind}TaskCompleted"
-                if token and self._unless_gone(respond, task_token=token, **response):
+                if token and self.call_unless_gone(respond, task_token=token, **response):
                     break
                 if any(event.event_type == result for event in self.history(run)):
                     break
         return run
 
-    def _unless_gone(self, method: str, **fields: Any) -> bool:
+    def call_unless_gone(self, method: str, **fields: Any) -> Any:
+        """The response, or None if the run or the task is no longer there."""
         try:
-            self.call(method, **fields)
+            return self.call(method, **fields)
         except grpc.RpcError as error:
             if error.code() != grpc.StatusCode.NOT_FOUND:
                 raise
-            return False
-        return True
+            return None

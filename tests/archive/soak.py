@@ -11,7 +11,6 @@ from __future__ import annotations
 
 import argparse
 import contextlib
-import hashlib
 import pathlib
 import random
 import signal
@@ -29,6 +28,7 @@ sys.path[1:1] = [str(TESTS), str(TESTS / "cluster")]
 import harness  # noqa: E402
 import stores  # noqa: E402
 from archives import Clock, Namespace, histories_of, objects_in, run_ids_in, settings  # noqa: E402
+from orders import Orders, digest  # noqa: E402
 
 PATIENCE = 600
 # A store's environment, its URL, a function that breaks it and returns the repair, and its objects.
@@ -80,14 +80,9 @@ def seaweedfs(place: pathlib.Path) -> Iterator[Store]:
         yield bucket.environment, bucket.url, fail, lambda: histories_of(bucket)
 
 
-def digest(events: list) -> bytes:
-    """Equal for histories that are equal event by event."""
-    encoded = (event.SerializeToString(deterministic=True) for event in events)
-    return hashlib.sha256(b"".join(len(e).to_bytes(4, "big") + e for e in encoded)).digest()
-
-
 def wait(what: str, look: Callable[[], object], wanted: object) -> None:
     """Waits until something is as it should be."""
+    print(f"checking {what}", flush=True)
     deadline = time.monotonic() + PATIENCE
     while (seen := look()) != wanted:
         assert time.monotonic() < deadline, f"{what}: {seen!r:.300} instead of {wanted!r:.300}"
@@ -117,26 +112,21 @@ def soak(options: argparse.Namespace, place: pathlib.Path, store: Store) -> None
                 mend()
             return outages
 
-        def work(number: int) -> tuple[object, bytes | None]:
-            run = shop.echo(f"order {number}".encode())
-            page = shop.call("GetWorkflowExecutionHistory", execution=run)
-            if (number + 1) % max(options.n // 10, 1) == 0:
-                print(f"{number + 1} closed after {time.monotonic() - began:.0f} s", flush=True)
-            return run, None if page.archived else digest(page.history.events)
-
-        began = time.monotonic()
-        with ThreadPoolExecutor(options.callers + 1) as threads:
+        orders = Orders(shop, options.callers)
+        with ThreadPoolExecutor(1) as threads:
             outages = threads.submit(disturb)
             try:
-                runs = list(threads.map(work, range(options.n)))
+                orders.run(options.n)
             finally:
                 is_over.set()
+        runs = list(orders.closed.values())
         clock.jump()
         wait("runs on the shards", shop.live, 0)
         wanted = sorted(run.run_id for run, _ in runs)
         assert shop.archived() == wanted, "the list of the archive differs"
         wait("the objects as they lie", lambda: run_ids_in(objects()) == wanted, True)
         witnessed = [(run, was) for run, was in runs if was is not None]
+        print("checking each history by its ID", flush=True)
         with ThreadPoolExecutor(8) as threads:
             same = threads.map(lambda pair: digest(shop.history(pair[0])) == pair[1], witnessed)
             different = [run for (run, _), ok in zip(witnessed, same, strict=True) if not ok]
