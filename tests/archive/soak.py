@@ -137,7 +137,8 @@ def soak(options: argparse.Namespace, place: pathlib.Path, store: Store) -> None
         )
     finally:
         server.send(signal.SIGINT)
-        server.ends(PATIENCE)
+        # It reads the histories of its last 50,000 workflows first.
+        server.ends(6 * PATIENCE)
         print(server.tail(25))
 
 
