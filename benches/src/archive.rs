@@ -9,7 +9,8 @@ use bytes::Bytes;
 use clap::Args;
 use everspan_archive::{
     ColumnSet, Day, DayCatalogue, DayEntry, HistoriesObject, HistoriesWriter, IndexEntry,
-    MicrosRange, Root, RunKey, Table, TableWriter, encode_index, names, workflow_row,
+    MicrosRange, Root, RunKey, Table, TableWriter, encode_description, encode_index, names,
+    workflow_row,
 };
 use everspan_archiver::{ArchiveFolders, EventRange, NamespaceReader, ScanRequest};
 use everspan_objects::{ObjectStore, StoreOptions};
@@ -216,7 +217,11 @@ impl Archive {
                     workflow_execution_info: Some(record.to_info()),
                     ..Default::default()
                 };
-                table.push(workflow_row(record, Some(&described), Some(place)))?;
+                table.push(workflow_row(
+                    record,
+                    Some(encode_description(described)),
+                    Some(place),
+                ))?;
                 entries.extend(
                     RunKey::of(record).map(|key| IndexEntry::new(&record.workflow_id, key)),
                 );

@@ -8,7 +8,7 @@ use std::{ops::Range, sync::Arc};
 
 use bytes::Bytes;
 use parquet::{
-    basic::{Compression, GzipLevel, LogicalType, Repetition, TimeUnit, Type as Physical},
+    basic::{Compression, LogicalType, Repetition, TimeUnit, Type as Physical, ZstdLevel},
     column::reader::ColumnReaderImpl,
     data_type::{ByteArray, ByteArrayType, DataType, DoubleType, Int64Type},
     errors::{ParquetError, Result as ParquetResult},
@@ -189,7 +189,7 @@ fn fill<T: DataType>(
     let descriptor =
         Arc::new(ColumnDescriptor::new(parquet_type(column)?, 1, 0, column.name.into()));
     let metadata = ColumnChunkMetaData::builder(descriptor.clone())
-        .set_compression(Compression::GZIP(GzipLevel::default()))
+        .set_compression(Compression::ZSTD(ZstdLevel::default()))
         .set_data_page_offset(0)
         .set_total_compressed_size(i64::try_from(chunk.len())?)
         .build()?;

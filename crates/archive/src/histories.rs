@@ -6,7 +6,7 @@
 
 use std::io::Write;
 
-use bytes::{Buf, Bytes};
+use bytes::Bytes;
 use prost::encoding::{decode_varint, encode_varint, encoded_len_varint};
 
 use crate::error::{Result, damaged, unwritable};
@@ -163,15 +163,18 @@ pub fn split_events(history: &Bytes) -> Result<Vec<Bytes>> {
     first_fields(history).ok_or_else(|| damaged("a history", "it holds no events"))
 }
 
-/// The values of a message that has only its first field.
+/// The values of a message that has only its first field. They share its buffer.
 fn first_fields(message: &Bytes) -> Option<Vec<Bytes>> {
-    let (mut rest, mut values) = (message.clone(), Vec::new());
-    while let Ok(tag) = rest.try_get_u8() {
-        let length = usize::try_from(decode_varint(&mut rest).ok()?).ok()?;
-        if tag != FIRST_FIELD || length > rest.len() {
-            return None;
-        }
-        values.push(rest.split_to(length));
-    }
-    Some(values)
+    first_field_slices(message).map(|value| Some(message.slice_ref(value?))).collect()
+}
+
+/// Like [`first_fields`], but borrowed. The last item is `None` if the message is damaged.
+pub(crate) fn first_field_slices(mut rest: &[u8]) -> impl Iterator<Item = Option<&[u8]>> {
+    std::iter::from_fn(move || {
+        let (tag, mut after) = std::mem::take(&mut rest).split_first()?;
+        let length = decode_varint(&mut after).ok().filter(|_| *tag == FIRST_FIELD);
+        let parts = length.and_then(|length| after.split_at_checked(length.try_into().ok()?));
+        rest = parts.map_or(&[], |(_, others)| others);
+        Some(parts.map(|(value, _)| value))
+    })
 }

@@ -13,6 +13,7 @@
 //! parses the part: the Parquet library may panic on damaged input.
 
 mod catalogue;
+mod column_buffer;
 mod columns;
 mod error;
 mod filter;
@@ -40,5 +41,6 @@ pub use steps::{StepRows, Steps};
 pub use table::{Cell, ColumnSet, Row, Table, row_bytes};
 pub use table_writer::TableWriter;
 pub use workflows::{
-    description_of, history_place, record_of, set_history_place, workflow_cell, workflow_row,
+    description_of, encode_description, history_place, record_of, set_history_place, workflow_cell,
+    workflow_row,
 };

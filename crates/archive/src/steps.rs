@@ -19,7 +19,7 @@ use prost::{
 use crate::{
     columns::{activities as activity, children as child, timers as timer},
     error::{Result, damaged},
-    histories::split_events,
+    histories::first_field_slices,
     order::micros,
     table::{Cell, Row, Table},
 };
@@ -80,8 +80,12 @@ impl Steps {
     /// # Errors
     /// If the bytes are no history.
     pub fn add_encoded(&mut self, history: &Bytes) -> Result<()> {
-        for event in split_events(history)?.into_iter().filter(|event| may_be_step(event)) {
-            self.add(&HistoryEvent::decode(event).map_err(|e| damaged("a history", e))?);
+        for event in first_field_slices(history) {
+            let event = event.ok_or_else(|| damaged("a history", "it holds no events"))?;
+            if may_be_step(event) {
+                let event = HistoryEvent::decode(history.slice_ref(event));
+                self.add(&event.map_err(|e| damaged("a history", e))?);
+            }
         }
         Ok(())
     }

@@ -4,19 +4,19 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use parquet::{
-    basic::{Compression, GzipLevel},
-    data_type::{ByteArray, ByteArrayType, DataType, DoubleType, Int64Type},
+    basic::{Compression, ZstdLevel},
     errors::Result as ParquetResult,
     file::{
         metadata::KeyValue,
         properties::{EnabledStatistics, WriterProperties},
-        writer::{SerializedColumnWriter, SerializedFileWriter},
+        writer::SerializedFileWriter,
     },
     schema::types::Type,
 };
 
 use crate::{
     catalogue::{TableFile, to_json},
+    column_buffer::ColumnBuffer,
     columns::{ColumnKind, workflows},
     error::{Result, unwritable},
     footer::{ColumnChunk, Footer, GROUP_ROWS_MAX, RowGroup, parquet_type},
@@ -28,14 +28,14 @@ use crate::{
 const GROUP_BYTES: usize = 4 << 20;
 /// The key of the [`Footer`] in the file's metadata.
 const FOOTER_KEY: &str = "everspan.footer";
-const COMPRESSION_LEVEL: u32 = 2;
+const COMPRESSION_LEVEL: i32 = 1;
 
 /// Builds one Parquet file in memory.
 pub struct TableWriter {
     file: SerializedFileWriter<Vec<u8>>,
     footer: Footer,
-    /// The rows of the open group, and what is known about it.
-    rows: Vec<Row>,
+    /// The cells of the open group, and what is known about it.
+    columns: Vec<ColumnBuffer>,
     group: Option<RowGroup>,
 }
 
@@ -55,7 +55,7 @@ impl TableWriter {
         Ok(TableWriter {
             file: begin_file(table).map_err(unwritable)?,
             footer: Footer { table, columns, groups: Vec::new() },
-            rows: Vec::new(),
+            columns: table.columns().iter().map(|_| ColumnBuffer::default()).collect(),
             group: None,
         })
     }
@@ -82,7 +82,7 @@ impl TableWriter {
             group.starts = group.starts.union(MicrosRange::at(start));
         }
         let is_full = group.rows == GROUP_ROWS_MAX || group.memory >= GROUP_BYTES;
-        self.rows.push(row);
+        self.columns.iter_mut().zip(&row).for_each(|(column, cell)| column.push(cell));
         if is_full { self.end_group().map_err(unwritable) } else { Ok(()) }
     }
 
@@ -133,12 +133,10 @@ impl TableWriter {
 
     fn end_group(&mut self) -> ParquetResult<()> {
         let Some(mut group) = self.group.take() else { return Ok(()) };
-        let mut rows = std::mem::take(&mut self.rows);
         let mut writer = self.file.next_row_group()?;
-        for (position, column) in self.footer.table.columns().iter().enumerate() {
+        for (column, cells) in self.footer.table.columns().iter().zip(&mut self.columns) {
             let Some(mut chunk) = writer.next_column()? else { break };
-            let cells = rows.iter_mut().map(|row| std::mem::take(&mut row[position]));
-            write_column(&mut chunk, column.kind, cells.collect())?;
+            std::mem::take(cells).write(&mut chunk, column.kind)?;
             chunk.close()?;
         }
         let metadata = writer.close()?;
@@ -164,7 +162,7 @@ fn begin_file(table: Table) -> ParquetResult<SerializedFileWriter<Vec<u8>>> {
     let schema = Type::group_type_builder(table.name()).with_fields(fields).build()?;
     let mut properties = WriterProperties::builder()
         .set_created_by("everspan".into())
-        .set_compression(Compression::GZIP(GzipLevel::try_new(COMPRESSION_LEVEL)?))
+        .set_compression(Compression::ZSTD(ZstdLevel::try_new(COMPRESSION_LEVEL)?))
         .set_dictionary_enabled(false)
         .set_offset_index_disabled(true)
         .set_statistics_enabled(EnabledStatistics::None);
@@ -186,33 +184,4 @@ fn has_kind(cell: &Cell, kind: ColumnKind) -> bool {
             | (Cell::Time(_), ColumnKind::Time)
             | (Cell::Bytes(_), ColumnKind::Bytes)
     )
-}
-
-fn write_column(
-    chunk: &mut SerializedColumnWriter<'_>,
-    kind: ColumnKind,
-    cells: Vec<Cell>,
-) -> ParquetResult<()> {
-    match kind {
-        ColumnKind::Int => write::<Int64Type>(chunk, cells, |cell| cell.as_int()),
-        ColumnKind::Time => write::<Int64Type>(chunk, cells, |cell| cell.as_time()),
-        ColumnKind::Double => write::<DoubleType>(chunk, cells, |cell| cell.as_double()),
-        ColumnKind::Text | ColumnKind::Json | ColumnKind::Bytes => {
-            write::<ByteArrayType>(chunk, cells, |cell| match cell {
-                Cell::Text(text) => Some(ByteArray::from(text.into_bytes())),
-                Cell::Bytes(bytes) => Some(ByteArray::from(bytes)),
-                _ => None,
-            })
-        }
-    }
-}
-
-fn write<T: DataType>(
-    chunk: &mut SerializedColumnWriter<'_>,
-    cells: Vec<Cell>,
-    value: fn(Cell) -> Option<T::T>,
-) -> ParquetResult<()> {
-    let levels: Vec<i16> = cells.iter().map(|cell| (!matches!(cell, Cell::Null)).into()).collect();
-    let values: Vec<T::T> = cells.into_iter().filter_map(value).collect();
-    chunk.typed::<T>().write_batch(&values, Some(&levels), None).map(drop)
 }

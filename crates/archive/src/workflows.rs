@@ -1,7 +1,8 @@
 //! Converts a run to its row of the table `workflows`, and back.
 
-use std::{borrow::Cow, collections::BTreeMap};
+use std::collections::BTreeMap;
 
+use bytes::Bytes;
 use everspan_proto::{
     workflow::WorkflowExecutionInfo,
     workflowservice::DescribeWorkflowExecutionResponse as Description,
@@ -23,23 +24,25 @@ const PART: &str = "a row";
 /// More than the API has statuses.
 const STATUSES_MAX: i32 = 32;
 
-/// The row of a run, open or closed.
+/// A description as a row stores it: without the memo, which has a column of its own.
+#[must_use]
+pub fn encode_description(mut description: Description) -> Bytes {
+    if let Some(info) = &mut description.workflow_execution_info {
+        info.memo = None;
+    }
+    description.encode_to_vec().into()
+}
+
+/// The row of a run, open or closed. The description comes from [`encode_description`].
 #[must_use]
 pub fn workflow_row(
     record: &Record,
-    description: Option<&Description>,
+    description: Option<Bytes>,
     history: Option<HistoryPlace>,
 ) -> Row {
     let positions = 0..Table::Workflows.columns().len();
     let mut row: Row = positions.map(|position| workflow_cell(record, position)).collect();
-    if let Some(mut description) = description.map(Cow::Borrowed) {
-        if description.workflow_execution_info.as_ref().is_some_and(|info| info.memo.is_some())
-            && let Some(info) = &mut description.to_mut().workflow_execution_info
-        {
-            info.memo = None;
-        }
-        row[at::DESCRIPTION] = Cell::Bytes(description.encode_to_vec().into());
-    }
+    row[at::DESCRIPTION] = description.map_or(Cell::Null, Cell::Bytes);
     set_history_place(&mut row, history);
     row
 }

@@ -6,9 +6,11 @@ use bytes::Bytes;
 use everspan_archive::{
     ColumnSet, Footer, FormatError, HistoriesObject, HistoriesWriter, HistoryPlace, MicrosRange,
     Result, Row, RowGroup, RunKey, Steps, Table, TableFile, TableWriter, decode_block,
-    history_place, set_history_place, workflow_row,
+    encode_description, history_place, set_history_place, workflow_row,
 };
-use everspan_proto::workflowservice::DescribeWorkflowExecutionResponse;
+use everspan_proto::{
+    workflow::PendingActivityInfo, workflowservice::DescribeWorkflowExecutionResponse,
+};
 use everspan_types::RunId;
 use everspan_visibility::Record;
 
@@ -21,9 +23,24 @@ const JOINED_MAX: usize = 64;
 #[derive(Clone, Debug)]
 pub struct ClosedRun {
     pub record: Record,
-    pub description: DescribeWorkflowExecutionResponse,
+    /// Encoded: a batch holds thousands of runs, and a decoded description takes kilobytes.
+    description: Bytes,
+    pending_activities: Vec<PendingActivityInfo>,
     /// Consecutive encoded `History` messages.
     pub history: Vec<Bytes>,
+}
+
+impl ClosedRun {
+    /// A run with what lists show, what a description shows, and its history.
+    #[must_use]
+    pub fn new(
+        record: Record,
+        description: DescribeWorkflowExecutionResponse,
+        history: Vec<Bytes>,
+    ) -> Self {
+        let pending_activities = description.pending_activities.clone();
+        Self { record, description: encode_description(description), pending_activities, history }
+    }
 }
 
 /// The objects for new runs of one day.
@@ -62,21 +79,17 @@ pub(crate) fn files_of(
         new.histories = Some(histories);
     }
     let mut writers = Table::ALL.into_iter().map(TableWriter::new).collect::<Result<Vec<_>>>()?;
-    for (at, mut run) in runs.into_values().enumerate() {
-        if let Some(info) = &mut run.description.workflow_execution_info {
-            // The row has it in a column of its own, and would copy the description to drop it.
-            info.memo = None;
-        }
+    for (at, run) in runs.into_values().enumerate() {
         let mut steps = Steps::new(&run.record);
         if run.history.iter().try_for_each(|piece| steps.add_encoded(piece)).is_err() {
             new.undecoded.push(run.record.run_id);
         }
-        steps.add_pending(&run.description.pending_activities);
+        steps.add_pending(&run.pending_activities);
         let mut steps = steps.finish();
         for (table, writer) in Table::ALL.into_iter().zip(&mut writers) {
             if table == Table::Workflows {
                 let place = places.get(at).copied();
-                writer.push(workflow_row(&run.record, Some(&run.description), place))?;
+                writer.push(workflow_row(&run.record, Some(run.description.clone()), place))?;
             }
             steps.take(table).into_iter().try_for_each(|row| writer.push(row))?;
         }

@@ -187,7 +187,7 @@ fn run(number: u64) -> Box<ClosedRun> {
         memo: None,
         search_attributes: BTreeMap::new(),
     };
-    Box::new(ClosedRun { record, description: Default::default(), history: vec![history(number)] })
+    Box::new(ClosedRun::new(record, Default::default(), vec![history(number)]))
 }
 
 /// The runs of the newest root, and all objects that it names. Checks that its parts agree.

@@ -58,7 +58,7 @@ pub(super) fn decode(
         let described = run.describe();
         match described.and_then(|described| Ok((described, run.history.into_plain()?))) {
             Ok(((record, description), history)) => {
-                let closed = Box::new(ClosedRun { record, description, history });
+                let closed = Box::new(ClosedRun::new(record, description, history));
                 Some(((shard, (run.name, run.closed)), closed))
             }
             Err(error) => {
