@@ -185,9 +185,25 @@ def test_no_take_over_builds_on_a_root_whose_objects_are_gone(site: Site) -> Non
 
     assert shop.command("take-over").returncode == 0
     becomes(lambda: "Bring the newer roots back" in shop.status()["problem"], True)
+    assert shop.refusal("ListArchivedWorkflowExecutions")[0] == "UNAVAILABLE"
     shutil.copytree(aside, roots, dirs_exist_ok=True)
     shop.await_archived(2)
     assert shop.archived() == sorted(run.run_id for run in runs)
+
+
+def test_an_archive_without_roots_is_not_empty(site: Site) -> None:
+    """Also after a take-over, which the writer refuses."""
+    shop = site.namespace()
+    roots, [run] = site.store / shop.id / "roots", shop.closed(1)
+    shop.await_archived(1)
+    aside = roots.rename(site.store / "all-roots")
+    assert "no longer has the archive" in shop.status()["problem"]
+    assert "has yet to take over" in shop.command("take-over").stdout
+    becomes(lambda: "files but no root" in shop.status()["problem"], True)
+    assert shop.refusal("ListArchivedWorkflowExecutions")[0] == "UNAVAILABLE"
+    aside.rename(roots)
+    shop.await_archived(1)
+    assert shop.archived() == [run.run_id]
 
 
 def test_a_merge_copies_no_damaged_history(site: Site) -> None:

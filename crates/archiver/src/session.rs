@@ -145,6 +145,10 @@ impl ArchiveSession {
     /// failure.
     pub async fn refresh(&mut self, claim: &WriterClaim) -> Result<()> {
         self.read_root().await?;
+        if self.is_unsettled && self.is_root_unfounded(claim).await? {
+            self.tables.delete(vec![names::root(self.root.number)]).await?;
+            self.read_root().await?;
+        }
         if self.root.number == 0 {
             if claim.is_begun {
                 return Err(WriteError::Lost);
@@ -167,18 +171,34 @@ impl ArchiveSession {
             self.histories.put(names::HISTORIES_MARKER, text.into()).await?;
         }
         self.check_histories_store().await?;
-        if self.is_unsettled || self.root.owner != claim.owner {
+        if self.is_unsettled || has_gone_back || self.root.owner != claim.owner {
             let mut change = self.begin();
             change.root.owner.clone_from(&claim.owner);
-            self.commit(change).await?;
-        }
-        if has_gone_back {
-            let mut change = self.begin();
-            change.root.number = claim.promised_root + ROOTS_SKIPPED;
-            change.root.next_file = policy::file_number(change.root.number + 1, 0);
+            if has_gone_back {
+                change.root.number = claim.promised_root + ROOTS_SKIPPED;
+                change.root.next_file = policy::file_number(change.root.number + 1, 0);
+            }
             self.commit(change).await?;
         }
         Ok(())
+    }
+
+    /// True if the newest root was written into a store that had just gone back to an older state. A commit deletes
+    /// such a root itself, unless it fails first.
+    async fn is_root_unfounded(&self, claim: &WriterClaim) -> Result<bool> {
+        let (promised, number) = (claim.promised_root, self.root.number);
+        let follows = promised > 0 && (promised + 1..promised + ROOTS_SKIPPED).contains(&number);
+        if !follows || self.root.owner != claim.owner {
+            return Ok(false);
+        }
+        let numbers = root_numbers(self.tables.as_ref()).await?;
+        if !matches!(numbers[..], [.., before, last] if before < promised && last == number) {
+            return Ok(false);
+        }
+        match self.check_complete().await {
+            Err(WriteError::Incomplete(_)) => Ok(true),
+            checked => checked.map(|()| false),
+        }
     }
 
     /// Checks that no later change has deleted what the root names. Each change replaces the catalogues of its days.

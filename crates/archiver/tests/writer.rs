@@ -582,3 +582,50 @@ fn a_deposed_writer_brings_no_removed_archive_back() {
     assert_eq!(finish(deposed.add(vec![run(0)], true, NO_EXPIRY)), Err(WriteError::Overtaken));
     assert_eq!(store.objects(), Objects::new());
 }
+
+#[test]
+fn lost_histories_are_written_again() {
+    let (store, mut session) = filled(0..2);
+    store.0.lock().unwrap().objects.retain(|name, _| !name.starts_with("histories/"));
+    for numbers in [0..3, 0..8] {
+        let runs: Vec<_> = numbers.map(run).collect();
+        assert_eq!(finish(session.add(runs, true, NO_EXPIRY)), Ok(AddedRuns::default()));
+    }
+    assert_eq!(committed(&store.objects()), ((0..8).collect(), beside_roots(&store)));
+    assert_eq!(erase(&mut session, &[2, 5]).0, [2, 5]);
+}
+
+/// The store goes back, and may get the root of a commit in progress. The first take-over stops at any request.
+#[test]
+fn a_take_over_continues_from_the_older_state() {
+    for (has_unfounded_root, steps) in
+        [false, true].into_iter().flat_map(|b| (0..20).map(move |n| (b, n)))
+    {
+        let (store, mut first) = filled(0..1);
+        let older = store.objects();
+        finish(first.add(vec![run(4)], true, NO_EXPIRY)).unwrap();
+        let promised_root = first.root_number();
+        finish(first.add(vec![run(5)], true, NO_EXPIRY)).unwrap();
+        let newer = std::mem::replace(&mut store.0.lock().unwrap().objects, older);
+        let late = newer.get_key_value(&names::root(promised_root + 1)).unwrap();
+        let late = has_unfounded_root.then(|| (late.0.clone(), late.1.clone()));
+        store.0.lock().unwrap().objects.extend(late);
+
+        let begun = WriterClaim { is_begun: true, promised_root, ..claim("east") };
+        let refused = finish(session(&store, 8).refresh(&begun));
+        assert_eq!(refused, Err(WriteError::outdated(promised_root)));
+
+        let taking = WriterClaim { may_take_over: true, is_begun: false, ..begun };
+        let mut stopping = session(&store, 9);
+        let mut refresh = Box::pin(stopping.refresh(&taking));
+        let cx = &mut Context::from_waker(Waker::noop());
+        let _ = (0..steps).find(|_| refresh.as_mut().poll(cx).is_ready());
+        drop(refresh);
+        let mut last = session(&store, 10);
+        finish(last.refresh(&taking)).unwrap();
+        // Lost roots that return are not the newest, and replace none.
+        assert!(last.root_number() > promised_root + 1, "after {steps} requests");
+        assert!(!store.objects().contains_key(&names::root(promised_root)));
+        assert_eq!(committed(&store.objects()).0, (0..4).collect());
+    }
+}

@@ -28,18 +28,22 @@ fn folder(uri: &str, namespace: NamespaceId) -> String {
 }
 
 impl AdminService {
-    /// What the store has, and the number of its newest root. None if it does not answer in time, or has no root.
-    async fn archive_contents(&self, archive: &NamespaceArchive) -> Option<(ArchiveContents, u64)> {
+    /// What the store has, and the number of its newest root, or 0. None if it does not answer in time.
+    async fn archive_contents(
+        &self,
+        archive: &NamespaceArchive,
+    ) -> Option<(Option<ArchiveContents>, u64)> {
         let folders = self.frontend.archive_stores().folders(archive).ok()?;
         let root =
-            tokio::time::timeout(STORE_MAX, newest_root(&folders.tables)).await.ok()?.ok()??;
+            tokio::time::timeout(STORE_MAX, newest_root(&folders.tables)).await.ok()?.ok()?;
+        let Some(root) = root else { return Some((None, 0)) };
         let contents = ArchiveContents {
             runs: root.days.iter().map(|day| day.runs).sum(),
             bytes: root.days.iter().map(|day| day.bytes).sum(),
             first_day: root.days.first().map(|entry| entry.day.to_string()).unwrap_or_default(),
             last_day: root.days.last().map(|entry| entry.day.to_string()).unwrap_or_default(),
         };
-        Some((contents, root.number))
+        Some((Some(contents), root.number))
     }
 
     async fn archive_status(&self, namespace: &Namespace) -> ArchiveStatus {
@@ -57,11 +61,11 @@ impl AdminService {
         let (survey, contents) = tokio::join!(survey, self.archive_contents(&archive));
         let (contents, root) = contents.unzip();
         // An idle writer has not noticed yet.
-        let problem =
-            match archive.is_begun && root.is_some_and(|root| root < archive.promised_root) {
-                true => WriteError::outdated(archive.promised_root).to_string(),
-                false => archive.problem.clone(),
-            };
+        let problem = match root.filter(|root| archive.is_begun && *root < archive.promised_root) {
+            Some(0) => WriteError::Lost.to_string(),
+            Some(_) => WriteError::outdated(archive.promised_root).to_string(),
+            None => archive.problem.clone(),
+        };
         let mut backlog = ArchiveBacklog::default();
         survey.backlogs.iter().for_each(|(_, _, more)| backlog.add(*more));
         let days = |retention: Duration| u32::try_from(retention.as_secs() / DAY_SECONDS).ok();
@@ -80,7 +84,7 @@ impl AdminService {
             }),
             is_marking: archive.is_on() && archive.marked != archive.generation,
             problem,
-            contents,
+            contents: contents.flatten(),
             ..none
         }
     }
@@ -126,7 +130,10 @@ pub(super) async fn take_over(
     let meta = &service.placement.meta;
     let namespace = meta.snapshot().namespace(&request.namespace).map_err(status)?;
     meta.change_archive(namespace.id, ArchiveChange::TakeOver).await.map_err(status)?;
-    Ok(service.archive_status(&namespace).await)
+    // The recorded problem is that of the time before.
+    let problem =
+        "the writer has yet to take over. `everspan archive status` shows whether it could";
+    Ok(ArchiveStatus { problem: problem.into(), ..service.archive_status(&namespace).await })
 }
 
 pub(super) async fn abandon(

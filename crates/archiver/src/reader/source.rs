@@ -84,7 +84,7 @@ pub(super) struct PartSource {
     pub(super) folders: ArchiveFolders,
     /// True if the store has had a root.
     pub(super) is_begun: bool,
-    /// The store had this root before the read began.
+    /// The store had this root before the read began. A take-over that succeeds writes a later one.
     pub(super) promised_root: u64,
     pub(super) holder: Arc<Holder>,
     pub(super) node: Arc<NodeResources>,
@@ -177,12 +177,12 @@ impl PartSource {
         let tables = &self.folders.tables;
         let listed = self.request(LIST_TIME_MAX, tables.list(names::ROOTS)).await?;
         let Some(number) = listed.iter().filter_map(|name| names::root_number(name)).max() else {
-            if self.is_begun {
+            if self.is_begun || self.promised_root > 0 {
                 return Err(ReadError::Other(unavailable("its store has lost it")));
             }
             return Ok(Arc::default());
         };
-        if self.is_begun && number < self.promised_root {
+        if number < self.promised_root {
             let lost = names::root(self.promised_root);
             let reason = format!("its store has gone back to an older state, and lacks {lost}");
             return Err(ReadError::Other(unavailable(reason)));

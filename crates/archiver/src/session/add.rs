@@ -24,6 +24,14 @@ type Runs = BTreeMap<RunKey, Box<ClosedRun>>;
 const PLACE: [&str; 4] =
     ["history_object", "history_offset", "history_block_bytes", "history_item"];
 
+/// A run whose row the archive has already.
+struct KnownRun {
+    key: RunKey,
+    run: Box<ClosedRun>,
+    /// The object that the row names.
+    histories_object: Option<u64>,
+}
+
 /// The result of [`ArchiveSession::add`].
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct AddedRuns {
@@ -80,10 +88,20 @@ impl ArchiveSession {
         keeps_histories: bool,
     ) -> Result<Vec<IndexEntry>> {
         let (catalogue, mut incomplete) = (self.catalogue(day).await?, Vec::new());
+        let mut known = Vec::new();
         for file in catalogue.files_of(Table::Workflows) {
-            let without_history = self.take_known(day, file, &mut runs).await?;
-            if keeps_histories && !without_history.is_empty() {
-                incomplete.push((*file, without_history));
+            known.push((*file, self.take_known(day, file, &mut runs).await?));
+        }
+        known.retain(|(_, runs)| keeps_histories && !runs.is_empty());
+        if !known.is_empty() {
+            // A shard may have the last copy of a history that the store has lost.
+            let folder = format!("histories/{}", sweep::folder_of(day));
+            let stored: BTreeSet<_> = self.histories.list(&folder).await?.into_iter().collect();
+            let is_stored = |object| stored.contains(&names::histories(day, object));
+            for (file, mut runs) in known {
+                runs.retain(|run| !run.histories_object.is_some_and(is_stored));
+                let runs: Runs = runs.into_iter().map(|known| (known.key, known.run)).collect();
+                incomplete.extend((!runs.is_empty()).then_some((file, runs)));
             }
         }
         if runs.is_empty() && incomplete.is_empty() {
@@ -113,16 +131,20 @@ impl ArchiveSession {
         Ok(entries)
     }
 
-    /// Takes out the runs that a file has already: an acknowledgement was lost, or a new generation has begun. Returns
-    /// those of them whose rows name no history.
-    async fn take_known(&self, day: Day, file: &TableFile, runs: &mut Runs) -> Result<Runs> {
+    /// Takes out the runs that a file has already: an acknowledgement was lost, or a new generation has begun.
+    async fn take_known(
+        &self,
+        day: Day,
+        file: &TableFile,
+        runs: &mut Runs,
+    ) -> Result<Vec<KnownRun>> {
         let columns = ColumnSet::of(Table::Workflows, PLACE).unwrap_or(ColumnSet::ALL);
         let has_close = |runs: &Runs, closes: MicrosRange| {
             runs.keys().any(|key| closes.contains(key.close_micros))
         };
-        let mut without_history = Runs::new();
+        let mut known = Vec::new();
         if !has_close(runs, file.closes) {
-            return Ok(without_history);
+            return Ok(known);
         }
         let name = names::table_file(file.table, day, file.number);
         let footer = self.tables.get_range(&name, file.footer_range()).await?;
@@ -134,14 +156,15 @@ impl ArchiveSession {
             let bytes = self.tables.get_range(&name, footer.range(at, columns)).await?;
             let footer = footer.clone();
             for row in offload(move || footer.decode_group(at, columns, bytes)).await? {
-                let known = Table::Workflows.key(&row).and_then(|key| runs.remove_entry(&key));
-                without_history.extend(known.filter(|_| history_place(&row).is_none()));
+                let found = Table::Workflows.key(&row).and_then(|key| runs.remove_entry(&key));
+                let histories_object = history_place(&row).map(|place| place.object);
+                known.extend(found.map(|(key, run)| KnownRun { key, run, histories_object }));
             }
         }
-        Ok(without_history)
+        Ok(known)
     }
 
-    /// Writes the histories of runs that a file has without them, and rewrites the file.
+    /// Writes the histories of runs that a file has without them or whose objects are lost, and rewrites the file.
     async fn add_histories(
         &mut self,
         change: &mut RootChange,
@@ -151,19 +174,23 @@ impl ArchiveSession {
     ) -> Result<()> {
         let whole = self.tables.get(&names::table_file(file.table, edit.day, file.number)).await?;
         let number = self.next_number();
-        let (histories, table) = offload(move || {
+        let (histories, table, lost) = offload(move || {
             let (histories, places) = rewrite::histories_of(&runs, number)?;
             let places: BTreeMap<_, _> = runs.into_keys().zip(places).collect();
+            let mut lost = Vec::new();
             let keep = |row: &mut Row| {
                 if let Some(place) = file.table.key(row).and_then(|key| places.get(&key)) {
+                    lost.extend(history_place(row).map(|old| old.object));
                     set_history_place(row, Some(*place));
                 }
                 true
             };
             let rows = vec![FileRows::new(&file, whole)?];
-            Ok((histories, rewrite::merge(file.table, rows, number, keep)?))
+            let table = rewrite::merge(file.table, rows, number, keep)?;
+            Ok((histories, table, lost))
         })
         .await?;
+        lost.into_iter().for_each(|object| edit.release_history(change, object));
         self.put_histories(edit, histories).await?;
         if let Some(table) = table {
             self.put_table(edit, table).await?;

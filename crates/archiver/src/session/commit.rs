@@ -169,6 +169,16 @@ impl DayEdit {
         change.replaced.push(names::table_file(file.table, self.day, file.number));
     }
 
+    /// Records that one row fewer names an object of histories. The last row drops it.
+    pub(super) fn release_history(&mut self, change: &mut RootChange, number: u64) {
+        let mut objects = self.catalogue.histories.iter_mut();
+        let Some(object) = objects.find(|object| object.number == number) else { return };
+        object.runs = object.runs.saturating_sub(1);
+        if object.runs == 0 {
+            self.drop_histories(change, number);
+        }
+    }
+
     pub(super) fn drop_histories(&mut self, change: &mut RootChange, number: u64) {
         self.catalogue.histories.retain(|object| object.number != number);
         change.replaced_histories.push(names::histories(self.day, number));
