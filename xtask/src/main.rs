@@ -20,7 +20,7 @@ const HELP: &str = "\
 cargo xtask COMMAND
 
   test [--no-rust] [--no-sdk] [-- PYTEST…]
-            run all tests: first the crates', then the whole server's with the Python SDK;
+            run all tests: first the whole server's with the Python SDK, then the crates';
             with arguments after --, build only the server, and run what pytest selects
   ci        check formatting, lints and dependencies, then run `test`; every change must pass
   config    write config/everspan.toml
@@ -135,22 +135,41 @@ fn test(flags: &[&str]) -> Result {
     let tools = ["--bin", "everspan-benches", "--bin", "damage"];
     let tools = if is_selection { &[][..] } else { &tools };
     run(cargo().args(["build", "--workspace", "--bin", "everspan"]).args(tools))?;
-    if rust && !is_selection {
-        run(cargo().args(["test", "--workspace"]))?;
-    }
+    let rust = rust && !is_selection;
     if sdk {
         let python = python()?;
-        // Most tests spend their time waiting. Tests in one file share a server.
-        let at_once = thread::available_parallelism().map_or(1, usize::from) * 3 / 2;
-        run(without_package_variables(Command::new(python))
-            // A selected test builds the other programs that it needs.
-            .envs(is_selection.then(|| ("EVERSPAN_CARGO", cargo().get_program().to_owned())))
-            .args(["-m", "pytest", "--dist", "loadfile", "-n", &at_once.to_string()])
-            .args(pytest)
-            .current_dir(root().join("tests"))
-            .env("EVERSPAN_BIN", binaries()?.join("everspan")))?;
+        thread::scope(|scope| {
+            let build = rust.then(|| scope.spawn(build_tests_when_idle));
+            run_pytest(&python, pytest)?;
+            build.map_or(Ok(()), |build| build.join().map_err(|_| "the build has panicked")?)
+        })?;
+    }
+    if rust {
+        run(cargo().args(["test", "--workspace"]))?;
     }
     Ok(())
+}
+
+/// Builds the crates' tests with the lowest priority. The Python tests leave a fifth of the processor's time unused.
+fn build_tests_when_idle() -> Result {
+    let mut nice = without_package_variables(Command::new("nice"));
+    nice.args(["-n", "19"]).arg(cargo().get_program()).current_dir(root());
+    run(nice.args(["test", "--workspace", "--no-run", "--quiet"]))
+}
+
+/// Runs the tests of the whole server, or those that `selection` names.
+fn run_pytest(python: &Path, selection: &[&str]) -> Result {
+    // Most tests spend their time waiting. Tests in one file share a server.
+    let at_once = thread::available_parallelism().map_or(1, usize::from) * 3 / 2;
+    // A selected test builds the other programs that it needs.
+    let builder = selection.first().map(|_| ("EVERSPAN_CARGO", cargo().get_program().to_owned()));
+    run(without_package_variables(Command::new(python))
+        .envs(builder)
+        .args(["-m", "pytest", "--dist", "loadfile", "--no-loadscope-reorder"])
+        .args(["-n", &at_once.to_string()])
+        .args(selection)
+        .current_dir(root().join("tests"))
+        .env("EVERSPAN_BIN", binaries()?.join("everspan")))
 }
 
 /// Path of a Python interpreter with the packages that the tests need. The virtual environment is in the
