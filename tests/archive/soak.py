@@ -28,7 +28,7 @@ sys.path[1:1] = [str(TESTS), str(TESTS / "cluster")]
 import harness  # noqa: E402
 import stores  # noqa: E402
 from archives import Clock, Namespace, histories_of, objects_in, run_ids_in, settings  # noqa: E402
-from orders import Orders, digest  # noqa: E402
+from soak_load import Orders, digest  # noqa: E402
 
 PATIENCE = 600
 # A store's environment, its URL, a function that breaks it and returns the repair, and its objects.
