@@ -440,16 +440,23 @@ def test_each_case_is_of_an_alert() -> None:
 
 
 def test_counting_wakes_no_shard(filled: Site) -> None:
-    """Shards sleep on while tasks wait in them."""
+    """Shards sleep from one count to the next while tasks wait in them. An earlier test or a late
+    beat may wake them too, so one such period is enough: counts that woke them would allow none."""
     nodes, shards = filled.nodes, filled.cluster.shards
+    counts: set[float] = set()
+    proposals: list[tuple[Any, ...]] = []
 
-    def asleep() -> bool:
-        return all(node.metric("everspan_replicas_asleep") >= shards for node in nodes)
+    def has_slept_a_period() -> bool:
+        before, proposals[:] = proposals[:], series(nodes, "everspan_proposals_total")
+        is_awake = any(node.metric("everspan_replicas_asleep") < shards for node in nodes)
+        if is_awake or proposals != before:
+            counts.clear()
+        times = series(nodes, "everspan_count_timestamp_seconds", "list")
+        counts.update(at for name, at in times if name == "backlog")
+        # The first count was before the sleep.
+        return len(counts) > 2
 
-    becomes(asleep, True)
-    proposals = series(nodes, "everspan_proposals_total")
-    filled.await_count("backlog")
-    assert asleep() and series(nodes, "everspan_proposals_total") == proposals
+    until(has_slept_a_period, lambda: "the shards never sleep from one count to the next")
 
 
 def test_gauges_follow_the_store_and_the_roles(tmp_path: pathlib.Path) -> None:
