@@ -3,241 +3,30 @@
 
 #![allow(clippy::unwrap_used)]
 
+mod runs;
+mod store;
+
 use std::{
     cell::RefCell,
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeSet,
     ops::Range,
     pin::Pin,
     sync::{Arc, Mutex},
     task::{Context, Poll, Waker},
 };
 
-use async_trait::async_trait;
-use bytes::Bytes;
-use everspan_archive::{
-    Day, DayCatalogue, IndexEntry, Root, RunKey, Table, decode_block, decode_index, decode_table,
-    history_place, names,
+use everspan_archive::{Day, names};
+use everspan_archiver::{AddedRuns, ArchiveSession, WriteError, WriterClaim};
+
+use crate::{
+    runs::{committed, name, run},
+    store::{Draw, Objects, Store, StoreState, pause},
 };
-use everspan_archiver::{AddedRuns, ArchiveSession, ClosedRun, Folder, WriteError, WriterClaim};
-use everspan_objects::StoreError;
-use everspan_proto::history::{
-    History, HistoryEvent, TimerStartedEventAttributes, history_event::Attributes,
-};
-use everspan_shard::RunName;
-use everspan_types::{NamespaceId, RunId, Time};
-use everspan_visibility::Record;
-use prost::Message;
-use uuid::Uuid;
 
 /// `EVERSPAN_SEEDS` plays more.
 const SEEDS: u64 = 9;
 const STEPS: usize = 1_500;
 const NO_EXPIRY: Day = Day(i32::MIN);
-const DAY_MS: u64 = 86_400_000;
-
-/// SplitMix64.
-#[derive(Debug, Default)]
-struct Draw(u64);
-
-impl Draw {
-    fn below(&mut self, bound: u64) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let z = (self.0 ^ (self.0 >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        let z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        (z ^ (z >> 31)) % bound
-    }
-}
-
-type Objects = BTreeMap<String, Bytes>;
-
-#[derive(Debug, Default)]
-struct StoreState {
-    objects: Objects,
-    draw: Draw,
-    /// One request in so many fails, before or after its effect. 0 is none.
-    fails_one_in: u64,
-}
-
-#[derive(Debug, Default)]
-struct Store(Mutex<StoreState>);
-
-/// Lets the scheduler run another writer, or drop this one.
-async fn pause() {
-    let mut has_paused = false;
-    let poll = |_: &mut Context<'_>| match std::mem::replace(&mut has_paused, true) {
-        true => Poll::Ready(()),
-        false => Poll::Pending,
-    };
-    std::future::poll_fn(poll).await;
-}
-
-impl Store {
-    async fn request<T>(
-        &self,
-        effect: impl FnOnce(&mut Objects) -> Result<T, StoreError>,
-    ) -> Result<T, StoreError> {
-        pause().await;
-        let state = &mut *self.0.lock().unwrap();
-        if state.fails_one_in == 0 || state.draw.below(state.fails_one_in) > 0 {
-            return effect(&mut state.objects);
-        }
-        if state.draw.below(2) == 0 {
-            drop(effect(&mut state.objects));
-        }
-        Err(StoreError::Unavailable("no reply".into()))
-    }
-
-    fn objects(&self) -> Objects {
-        self.0.lock().unwrap().objects.clone()
-    }
-}
-
-#[async_trait]
-impl Folder for Store {
-    async fn put(&self, name: &str, body: Bytes) -> Result<(), StoreError> {
-        let put = |objects: &mut Objects| {
-            assert!(objects.insert(name.into(), body).is_none(), "{name} is replaced");
-            Ok(())
-        };
-        self.request(put).await
-    }
-
-    async fn create(&self, name: &str, body: Bytes) -> Result<(), StoreError> {
-        let create = |objects: &mut Objects| {
-            let is_own = *objects.entry(name.into()).or_insert(body.clone()) == body;
-            if is_own { Ok(()) } else { Err(StoreError::Exists { name: name.into() }) }
-        };
-        self.request(create).await
-    }
-
-    async fn get(&self, name: &str) -> Result<Bytes, StoreError> {
-        let missing = StoreError::Missing { name: name.into() };
-        self.request(|objects| objects.get(name).cloned().ok_or(missing)).await
-    }
-
-    async fn get_range(&self, name: &str, range: Range<u64>) -> Result<Bytes, StoreError> {
-        let whole = self.get(name).await?;
-        match range.end <= whole.len() as u64 {
-            true => Ok(part(&whole, range)),
-            false => {
-                Err(StoreError::Damaged { name: name.into(), reason: "it is too short".into() })
-            }
-        }
-    }
-
-    async fn list(&self, folder: &str) -> Result<Vec<String>, StoreError> {
-        let prefix = format!("{folder}/");
-        let child = |name: &String| {
-            Some(format!("{prefix}{}", name.strip_prefix(&prefix)?.split('/').next()?))
-        };
-        let children = self.request(|objects| Ok(objects.keys().filter_map(child).collect()));
-        children.await.map(|names: BTreeSet<String>| names.into_iter().collect())
-    }
-
-    async fn delete(&self, names: Vec<String>) -> Result<(), StoreError> {
-        for name in names {
-            self.request(|objects| Ok(objects.remove(&name))).await?;
-        }
-        Ok(())
-    }
-}
-
-fn part(whole: &Bytes, range: Range<u64>) -> Bytes {
-    whole.slice(usize::try_from(range.start).unwrap()..usize::try_from(range.end).unwrap())
-}
-
-fn name(number: u64) -> RunName {
-    RunName {
-        workflow_id: format!("w{}", number / 2),
-        run_id: RunId(Uuid::from_u128(number.into())),
-    }
-}
-
-/// A run's history, with one timer.
-fn history(number: u64) -> Bytes {
-    let timer =
-        TimerStartedEventAttributes { timer_id: format!("t{number}"), ..Default::default() };
-    let attributes = Some(Attributes::TimerStartedEventAttributes(timer));
-    let events = vec![HistoryEvent { event_id: 1, attributes, ..Default::default() }];
-    History { events }.encode_to_vec().into()
-}
-
-/// Runs close on two days, in no order, and many at one time.
-fn run(number: u64) -> Box<ClosedRun> {
-    let closed = Time::from_millis(number % 2 * DAY_MS + number * 7_919 % 100_003 % 64);
-    let RunName { workflow_id, run_id } = name(number);
-    let record = Record {
-        namespace: NamespaceId(Uuid::nil()),
-        workflow_id,
-        run_id,
-        first_run_id: run_id,
-        workflow_type: "Order".into(),
-        task_queue: "orders".into(),
-        status: 2,
-        start_time: Time::ZERO,
-        execution_time: Time::ZERO,
-        close_time: Some(closed),
-        history_length: 1,
-        history_size_bytes: 9,
-        state_transition_count: 1,
-        parent_workflow_id: None,
-        parent_run_id: None,
-        root_workflow_id: None,
-        root_run_id: None,
-        memo: None,
-        search_attributes: BTreeMap::new(),
-    };
-    Box::new(ClosedRun::new(record, Default::default(), vec![history(number)]))
-}
-
-/// The runs of the newest root, and all objects that it names. Checks that its parts agree.
-fn committed(objects: &Objects) -> (BTreeSet<u64>, BTreeSet<String>) {
-    let (mut runs, mut named, mut entries) = (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
-    let Some((_, root)) = objects.iter().rfind(|(name, _)| name.starts_with("roots/")) else {
-        return (runs, named);
-    };
-    let mut get = |name: String| {
-        let body = objects.get(&name).unwrap_or_else(|| panic!("{name} is named and gone"));
-        named.insert(name);
-        body
-    };
-    let (root, mut timers, mut histories) = (Root::decode(root).unwrap(), Vec::new(), 0);
-    for entry in &root.days {
-        let (day, mut blocks) = (entry.day, BTreeMap::new());
-        let catalogue = DayCatalogue::decode(entry, get(names::day_catalogue(day, entry.number)));
-        let DayCatalogue { files, histories: objects } = catalogue.unwrap();
-        for file in &files {
-            let whole = get(names::table_file(file.table, day, file.number));
-            for row in decode_table(file, whole).unwrap() {
-                let key: RunKey = file.table.key(&row).unwrap();
-                let number = key.run_id.0.as_u64_pair().1;
-                if file.table == Table::Timers {
-                    timers.push(number);
-                    continue;
-                }
-                assert!(runs.insert(number), "run {number} is there twice");
-                entries.insert(IndexEntry::new(&name(number).workflow_id, key));
-                let place = history_place(&row).unwrap();
-                assert!(objects.iter().any(|object| object.number == place.object));
-                let block = blocks.entry((place.object, place.offset)).or_insert_with(|| {
-                    let whole = get(names::histories(day, place.object));
-                    decode_block(&part(whole, place.offset..place.offset + place.length)).unwrap()
-                });
-                assert_eq!(block[place.item as usize], history(number));
-            }
-        }
-        histories += blocks.values().map(Vec::len).sum::<usize>();
-        let lengths = objects.iter().map(|o| get(names::histories(day, o.number)).len() as u64);
-        assert!(lengths.eq(objects.iter().map(|object| object.bytes)));
-        assert_eq!(objects.iter().map(|object| object.runs).sum::<u64>(), entry.runs);
-    }
-    timers.sort_unstable();
-    assert!(timers.iter().eq(&runs), "the timers are of other runs");
-    assert_eq!(histories, runs.len(), "a block has a history without a row");
-    let indexed = root.index.iter().map(|f| decode_index(f, get(names::index(f.number))).unwrap());
-    assert_eq!(indexed.flatten().collect::<BTreeSet<_>>(), entries);
-    (runs, named)
-}
 
 /// What the shards know.
 #[derive(Debug, Default)]
