@@ -183,8 +183,9 @@ def test_no_take_over_builds_on_a_root_whose_objects_are_gone(site: Site) -> Non
     roots.mkdir(exist_ok=True)
     older.write_bytes(body)
 
-    assert shop.command("take-over").returncode == 0
-    becomes(lambda: "Bring the newer roots back" in shop.status()["problem"], True)
+    refused = shop.command("take-over")
+    assert (refused.returncode, "Bring the newer roots back" in refused.stderr) == (1, True)
+    assert "Bring the newer roots back" in shop.status()["problem"]
     assert shop.refusal("ListArchivedWorkflowExecutions")[0] == "UNAVAILABLE"
     shutil.copytree(aside, roots, dirs_exist_ok=True)
     shop.await_archived(2)
@@ -198,8 +199,7 @@ def test_an_archive_without_roots_is_not_empty(site: Site) -> None:
     shop.await_archived(1)
     aside = roots.rename(site.store / "all-roots")
     assert "no longer has the archive" in shop.status()["problem"]
-    assert "has yet to take over" in shop.command("take-over").stdout
-    becomes(lambda: "files but no root" in shop.status()["problem"], True)
+    assert "files but no root" in shop.command("take-over").stderr
     assert shop.refusal("ListArchivedWorkflowExecutions")[0] == "UNAVAILABLE"
     aside.rename(roots)
     shop.await_archived(1)

@@ -30,8 +30,8 @@ use crate::stores::ArchiveStores;
 
 /// Turns at a time of namespaces whose last turn succeeded, and of the others. So a dead store stalls no other.
 const TURNS_MAX: [usize; 2] = [64, 16];
-/// Interval at which a node with archives checks whether it leads.
-const LEAD_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// Interval at which a node with archives checks whether it leads, and the writer looks for take-overs.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The components that the writer works with.
 #[derive(Clone, Debug)]
@@ -69,7 +69,7 @@ async fn run(cx: Arc<WriterContext>) {
         } else if cx.meta.leads_primary() {
             Leadership::default().run(&cx).await;
         } else {
-            sleep(LEAD_CHECK_INTERVAL.min(cx.interval)).await;
+            sleep(CHECK_INTERVAL.min(cx.interval)).await;
         }
     }
 }
@@ -92,11 +92,15 @@ struct Leadership {
 
 impl Leadership {
     async fn run(mut self, cx: &Arc<WriterContext>) {
-        let mut next_survey = Instant::now();
+        let (mut next_survey, mut next_check) = (Instant::now(), Instant::now());
         while cx.meta.leads_primary() && !cx.meta.snapshot().archives.is_empty() {
             if Instant::now() >= next_survey {
                 self.survey(cx).await;
                 next_survey = Instant::now() + cx.interval;
+            }
+            if Instant::now() >= next_check {
+                self.enqueue_new_claims(cx);
+                next_check = Instant::now() + CHECK_INTERVAL;
             }
             self.begin_turns(cx);
             tokio::select! {
@@ -110,7 +114,7 @@ impl Leadership {
                         self.resting.insert(writer.namespace, Some(writer));
                     }
                 }
-                () = sleep_until(next_survey.min(Instant::now() + LEAD_CHECK_INTERVAL)) => {}
+                () = sleep_until(next_survey.min(next_check)) => {}
             }
         }
         drop(self.gauges);
@@ -119,6 +123,17 @@ impl Leadership {
 
     fn enqueue(&mut self, writer: NamespaceWriter) {
         self.waiting[usize::from(writer.failures > 0)].push_back(writer);
+    }
+
+    /// A take-over does not wait for the next survey: a person waits for its result.
+    fn enqueue_new_claims(&mut self, cx: &WriterContext) {
+        let snapshot = Arc::clone(&cx.meta.snapshot());
+        for (id, archive) in &snapshot.archives {
+            let resting = self.resting.get_mut(id);
+            if let Some(writer) = resting.and_then(|w| w.take_if(|w| w.has_new_claim(archive))) {
+                self.enqueue(writer);
+            }
+        }
     }
 
     fn begin_turns(&mut self, cx: &Arc<WriterContext>) {

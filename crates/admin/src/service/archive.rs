@@ -8,7 +8,7 @@ use everspan_admin_api::{
 };
 use everspan_archiver::{WriteError, newest_root};
 use everspan_gateway::TenantCall;
-use everspan_meta::{ArchiveChange, Namespace, NamespaceArchive};
+use everspan_meta::{ArchiveChange, MetaHandle, Namespace, NamespaceArchive};
 use everspan_shard::ArchiveBacklog;
 use everspan_types::{Error, NamespaceId, Result};
 use tonic::{Request, Status};
@@ -17,6 +17,8 @@ use super::AdminService;
 
 /// How long a status waits for the store.
 const STORE_MAX: Duration = Duration::from_secs(2);
+/// How long a take-over waits for the writer. With the status after it, this is less than the command's timeout.
+const TAKE_OVER_MAX: Duration = Duration::from_secs(10);
 const DAY_SECONDS: u64 = 24 * 3_600;
 /// Longest retention of an archive, short of none.
 const RETENTION_DAYS_MAX: u32 = 36_500;
@@ -129,11 +131,35 @@ pub(super) async fn take_over(
 ) -> Result<ArchiveStatus, Status> {
     let meta = &service.placement.meta;
     let namespace = meta.snapshot().namespace(&request.namespace).map_err(status)?;
+    let before = meta.snapshot().archives.get(&namespace.id).map_or(0, |known| known.generation);
     meta.change_archive(namespace.id, ArchiveChange::TakeOver).await.map_err(status)?;
-    // The recorded problem is that of the time before.
-    let problem =
-        "the writer has yet to take over. `everspan archive status` shows whether it could";
-    Ok(ArchiveStatus { problem: problem.into(), ..service.archive_status(&namespace).await })
+    let late = || {
+        let what =
+            "the writer has not taken over yet, and keeps trying. See `everspan archive status`";
+        Err(Error::FailedPrecondition(what.into()))
+    };
+    let claim = tokio::time::timeout(TAKE_OVER_MAX, await_claim(meta, namespace.id, before));
+    claim.await.unwrap_or_else(|_| late()).map_err(status)?;
+    Ok(service.archive_status(&namespace).await)
+}
+
+/// Waits until the writer has written the first root of a generation after `before`, or has failed to.
+async fn await_claim(meta: &MetaHandle, namespace: NamespaceId, before: u32) -> Result<()> {
+    loop {
+        let changed = meta.changed();
+        let archive = meta.snapshot().archives.get(&namespace).cloned();
+        let archive = archive.ok_or_else(|| Error::not_found("the archive is removed"))?;
+        let is_applied = archive.generation > before;
+        if is_applied && !archive.is_claiming {
+            return Ok(());
+        }
+        if is_applied && !archive.problem.is_empty() {
+            let what =
+                format!("the writer cannot take over, and keeps trying: {}", archive.problem);
+            return Err(Error::FailedPrecondition(what));
+        }
+        changed.await;
+    }
 }
 
 pub(super) async fn abandon(

@@ -73,6 +73,8 @@ pub(super) struct NamespaceWriter {
     pub(super) work: Work,
     /// Failed turns in a row.
     pub(super) failures: u32,
+    /// The archive's generation in the last turn.
+    generation: u32,
     session: Option<ArchiveSession>,
     marking: Option<Marking>,
     places: SourcePlaces,
@@ -170,6 +172,7 @@ impl NamespaceWriter {
             namespace,
             work: Work::default(),
             failures: 0,
+            generation: 0,
             session: None,
             marking: None,
             places: SourcePlaces::default(),
@@ -183,10 +186,19 @@ impl NamespaceWriter {
         }
     }
 
+    /// True if a take-over waits for its first turn.
+    pub(super) fn has_new_claim(&self, archive: &NamespaceArchive) -> bool {
+        archive.is_claiming && archive.generation != self.generation
+    }
+
     /// Takes a turn. Returns true if more is left to do at once.
     pub(super) async fn take_turn(&mut self, cx: &WriterContext) -> bool {
         let archive = cx.meta.snapshot().archives.get(&self.namespace).cloned();
         let Some(archive) = archive.filter(|_| cx.meta.leads_primary()) else { return false };
+        if self.has_new_claim(&archive) {
+            self.reported_at = None;
+        }
+        self.generation = archive.generation;
         let is_removed = cx.meta.snapshot().is_archive_removed(self.namespace);
         let outcome = match is_removed {
             true => self.remove(cx, &archive).await,
@@ -216,7 +228,7 @@ impl NamespaceWriter {
                 }
                 (true, _) => warn_of_removal(namespace, &error),
             }
-            self.change(cx, ArchiveChange::SetProblem(error.to_string())).await;
+            self.set_problem(cx, error.to_string()).await;
         }
         false
     }
@@ -246,7 +258,15 @@ impl NamespaceWriter {
         } else {
             warn!(%namespace, %error, "the archive's writer passes over damage");
         }
-        self.change(cx, ArchiveChange::SetProblem(self.damage.clone())).await;
+        self.set_problem(cx, self.damage.clone()).await;
+    }
+
+    /// Records the problem of this turn, unless a take-over has come meanwhile: it would count as its result.
+    async fn set_problem(&self, cx: &WriterContext, problem: String) {
+        let archive = cx.meta.snapshot().archives.get(&self.namespace).cloned();
+        if archive.is_some_and(|now| now.problem != problem && !self.has_new_claim(&now)) {
+            self.change(cx, ArchiveChange::SetProblem(problem)).await;
+        }
     }
 
     /// A later turn repeats a change that fails.

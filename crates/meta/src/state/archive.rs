@@ -243,6 +243,7 @@ impl Meta {
                     is_claiming: true,
                     is_begun: false,
                     generation: known.generation + 1,
+                    problem: String::new(),
                     ..known
                 })
             }
