@@ -1,7 +1,7 @@
 //! Commands of `temporal` that test environments of SDKs run with the program that they also start as the
 //! server. Names, flags, output and exit codes are those of `temporal`.
 
-use std::{ffi::OsString, time::Duration};
+use std::{ffi::OsString, io::BufRead, time::Duration};
 
 use clap::{ArgAction, Args, Subcommand, ValueEnum};
 use everspan_proto::workflowservice::{
@@ -18,8 +18,6 @@ use tonic_health::pb::{
 use everspan_client::IgnoredGlobalFlags;
 use everspan_client::connect::{self, Connection, KeyUse, NodeArgs};
 use everspan_client::output::say;
-
-use crate::confirm::confirm;
 
 /// The service whose health is checked.
 const SERVICE: &str = "temporal.api.workflowservice.v1.WorkflowService";
@@ -357,7 +355,10 @@ async fn set_current_version(
         let routing = found.worker_deployment_info.unwrap_or_default().routing_config;
         let current = routing.unwrap_or_default().current_deployment_version;
         let current = current.map_or("none".into(), |version| version.build_id);
-        if !confirm(&format!("The current version of {deployment_name} is {current}. Change it?")) {
+        say(&format!("The current version of {deployment_name} is {current}. Change it? y/N "));
+        let mut answer = String::new();
+        std::io::stdin().lock().read_line(&mut answer).map_err(|e| e.to_string())?;
+        if !["y", "yes"].contains(&answer.trim().to_ascii_lowercase().as_str()) {
             return Err("the current version stays as it is".into());
         }
     }
