@@ -21,7 +21,7 @@ use super::{
     bases::BaseCopies,
     context::{Context, CoordinatorView, RoundError},
     cut::Cutter,
-    divergence::{DIVERGED_EPOCH, diverged_shard},
+    divergence::{DIVERGED_EPOCH, Divergence, diverged_shard},
     metrics::{self, FailedWork, ObjectKind},
     shipping::Shipper,
     upkeep::{Loss, Upkeep},
@@ -363,9 +363,15 @@ impl Coordinator {
         let cut = cut.map_err(RoundError::Void)?;
         let snapshot = context.placement.meta.snapshot().clone();
         if let Some(last) = &last
-            && let Some(shard) = diverged_shard(last, &cut, &snapshot)
+            && let Some((shard, divergence)) = diverged_shard(last, &cut, &snapshot)
         {
-            return self.record_divergence(last.timeline, shard).await;
+            return match divergence {
+                Divergence::Certain => self.record_divergence(last.timeline, shard).await,
+                Divergence::Undecided => {
+                    let what = format!("the log of shard {shard} was behind the newest manifest");
+                    Err(RoundError::Void(Error::unavailable(what)))
+                }
+            };
         }
         self.bases.finish(progress, &cut.survey);
         let stored = self.meta.clone().filter(|(_, rows)| *rows == cut.meta).map(|(name, _)| name);

@@ -2,6 +2,7 @@
 //! began with a copy of the other's data directories.
 
 use everspan_meta::Snapshot;
+use everspan_shard::SurveyedShard;
 use everspan_timeline::{LogPosition, Manifest, ShardPosition};
 use everspan_types::ShardId;
 
@@ -10,21 +11,57 @@ use super::cut::ClusterCut;
 /// The epoch in the role of a cluster that has diverged. Every manifest has a later one.
 pub(super) const DIVERGED_EPOCH: u64 = 0;
 
-/// A shard whose log never had the entry that `last` names. A log that has only freed that entry does not count.
+/// Why a shard's log may not continue the newest manifest.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Divergence {
+    /// The log never had the entry that the manifest names. A log that has only freed that entry does not count.
+    Certain,
+    /// The log reached that entry's index after the survey. The next survey has its fingerprint.
+    Undecided,
+}
+
+/// The first shard whose log may not continue `last`.
 pub(super) fn diverged_shard(
     last: &Manifest,
     cut: &ClusterCut,
     meta: &Snapshot,
-) -> Option<ShardId> {
-    let has_diverged = |(at, stored): &(usize, &ShardPosition)| {
-        let ShardPosition { shard, index, fingerprint, .. } = **stored;
-        let (Some(reached), Some(log)) = (cut.shards.get(*at), cut.survey.shards.get(*at)) else {
-            return true;
+) -> Option<(ShardId, Divergence)> {
+    last.shards.iter().enumerate().find_map(|(at, stored)| {
+        let ShardPosition { shard, index, fingerprint, .. } = *stored;
+        let (Some(reached), Some(log)) = (cut.shards.get(at), cut.survey.shards.get(at)) else {
+            return Some((shard, Divergence::Certain));
         };
-        let own = LogPosition { index, fingerprint: log.kept_fingerprint };
         let is_renewed = meta.renewed.get(&shard).is_some_and(|renewal| renewal.log().0 >= index);
-        !is_renewed
-            && (reached.index < index || !own.is_same_entry(LogPosition { index, fingerprint }))
-    };
-    last.shards.iter().enumerate().find(has_diverged).map(|(_, stored)| stored.shard)
+        let found = divergence(LogPosition { index, fingerprint }, log, reached.index);
+        Some((shard, found.filter(|_| !is_renewed)?))
+    })
+}
+
+/// Compares a manifest's entry with a log as of the survey, and the index that the cut reached afterwards.
+fn divergence(stored: LogPosition, log: &SurveyedShard, reached: u64) -> Option<Divergence> {
+    let own = LogPosition { index: stored.index, fingerprint: log.kept_fingerprint };
+    if reached < stored.index || !own.is_same_entry(stored) {
+        return Some(Divergence::Certain);
+    }
+    (log.index < stored.index).then_some(Divergence::Undecided)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_log_continues_only_an_entry_that_the_survey_has_reached() {
+        let of = |index, kept_fingerprint, reached| {
+            let (shard, leader) = (ShardId(1), 1);
+            let log =
+                SurveyedShard { shard, leader, index, changed_at: 0, first: 0, kept_fingerprint };
+            divergence(LogPosition { index: 4, fingerprint: 7 }, &log, reached)
+        };
+        assert_eq!(of(4, 7, 9), None);
+        assert_eq!(of(9, 0, 9), None, "the log has freed the entry");
+        assert_eq!(of(4, 8, 4), Some(Divergence::Certain));
+        assert_eq!(of(3, 0, 3), Some(Divergence::Certain));
+        assert_eq!(of(3, 0, 4), Some(Divergence::Undecided));
+    }
 }
