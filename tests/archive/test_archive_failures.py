@@ -228,18 +228,19 @@ def test_a_restored_copy_leaves_the_archive_alone(tmp_path: pathlib.Path) -> Non
 
 
 def test_a_take_over_has_its_result_before_the_next_interval(tmp_path: pathlib.Path) -> None:
-    """Each take-over gets the result of its own try."""
+    """So has a new archive. Each take-over gets the result of its own try."""
     node, store = harness.process(tmp_path), tmp_path / "store"
     node.environment = settings(store, interval_ms=3_600_000)
     node.start()
     try:
-        shop = Namespace([node.address]).register()
-        becomes(lambda: shop.status()["contents"] is not None, True)
+        for _ in range(2):
+            shop = Namespace([node.address]).register()
+            becomes(lambda: shop.status()["contents"] is not None, True)
         away = store.rename(tmp_path / "away")
         store.touch()
         for _ in range(2):
             refused = shop.command("take-over")
-            assert (refused.returncode, "cannot take over" in refused.stderr) == (1, True), refused
+            assert (refused.returncode, "take-over failed" in refused.stderr) == (1, True), refused
         store.unlink()
         away.rename(store)
         done = shop.command("take-over", "--json")

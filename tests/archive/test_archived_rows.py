@@ -185,7 +185,6 @@ def test_no_take_over_builds_on_a_root_whose_objects_are_gone(site: Site) -> Non
 
     refused = shop.command("take-over")
     assert (refused.returncode, "Bring the newer roots back" in refused.stderr) == (1, True)
-    assert "Bring the newer roots back" in shop.status()["problem"]
     assert shop.refusal("ListArchivedWorkflowExecutions")[0] == "UNAVAILABLE"
     shutil.copytree(aside, roots, dirs_exist_ok=True)
     shop.await_archived(2)
@@ -204,6 +203,26 @@ def test_an_archive_without_roots_is_not_empty(site: Site) -> None:
     aside.rename(roots)
     shop.await_archived(1)
     assert shop.archived() == [run.run_id]
+
+
+def test_a_refused_take_over_does_not_happen_later(site: Site) -> None:
+    """It would begin an empty archive while the operator puts a whole copy in place."""
+    shop, other = site.namespace(), site.namespace()
+    folder, runs = site.store / shop.id, shop.closed(1)
+    shop.await_archived(1)
+    roots = (folder / "roots").rename(site.store / "roots-of-the-copy")
+    assert shop.command("take-over").returncode == 1
+    copy = folder.rename(site.store / "copy")
+    roots.rename(copy / "roots")
+    # The writer takes some turns meanwhile.
+    for count in (1, 2):
+        other.closed(1)
+        other.await_archived(count)
+    assert objects_in(folder) == {}
+    shutil.copytree(copy, folder, dirs_exist_ok=True)
+    runs += shop.closed(1)
+    shop.await_archived(2)
+    assert shop.archived() == sorted(run.run_id for run in runs)
 
 
 def test_a_merge_copies_no_damaged_history(site: Site) -> None:

@@ -21,7 +21,7 @@ pub const VERSION: u32 = 1;
 pub struct Root {
     /// Rises with each commit.
     pub number: u64,
-    /// The cluster that writes the archive.
+    /// The cluster that writes the archive. Empty between two owners.
     pub owner: String,
     /// No committed file has this number or a higher one.
     pub next_file: u64,

@@ -12,6 +12,7 @@ mod commit;
 mod damage;
 mod erase;
 mod sweep;
+mod take_over;
 mod upkeep;
 
 use std::{collections::BTreeSet, sync::Arc};
@@ -20,10 +21,7 @@ use everspan_archive::{Day, FormatError, Root, names};
 use everspan_objects::StoreError;
 
 pub use self::{add::AddedRuns, erase::ErasedRuns};
-use crate::{folder::Folder, policy};
-
-/// Numbers that a take-over leaves out after the roots that the store has lost. If those return, none is the newest.
-const ROOTS_SKIPPED: u64 = 1_000;
+use crate::folder::Folder;
 
 /// Why a change of an archive failed. It may have been committed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -43,9 +41,14 @@ pub enum WriteError {
     )]
     Lost,
     #[error(
-        "the archive has files but no root. Bring its folder `roots` back, or move the files away"
+        "the store of histories no longer has the archive. Bring it back, or go on without those histories with \
+         `everspan archive take-over`"
     )]
-    Rootless,
+    HistoriesLost,
+    #[error(
+        "the archive has files but no root. Bring its folder `roots` back, or move away {0} and all other files"
+    )]
+    Rootless(String),
     #[error(
         "the store has gone back to an older state: it lacks {0}. Bring the newer objects back, or go on without \
          their runs with `everspan archive take-over`"
@@ -56,6 +59,11 @@ pub enum WriteError {
          folder away to begin an empty archive"
     )]
     Incomplete(String),
+    #[error(
+        "the stores of tables and histories are of different moments: {missing} is gone, and no table names \
+         {unnamed}. Bring back the newer objects, or move away those that no table names"
+    )]
+    Mismatched { missing: String, unnamed: String },
 }
 
 impl WriteError {
@@ -73,11 +81,11 @@ type Result<T, E = WriteError> = std::result::Result<T, E>;
 pub struct WriterClaim {
     /// The cluster's ID.
     pub owner: String,
-    /// True if it may continue the roots of another cluster.
-    pub may_take_over: bool,
+    /// True if it inherits the roots of another cluster, as a promoted standby does.
+    pub is_inheriting: bool,
     /// True if the store had a root before.
     pub is_begun: bool,
-    /// The store had this root. While `is_begun`, it must have it or a newer one.
+    /// The store had this root, and must have it or a newer one.
     pub promised_root: u64,
 }
 
@@ -141,77 +149,41 @@ impl ArchiveSession {
     /// Reads the newest root. If a change may be unfinished, commits another root, so that it can never finish.
     ///
     /// # Errors
-    /// [`WriteError::Foreign`], [`WriteError::Lost`], [`WriteError::Outdated`], [`WriteError::Incomplete`], or a
-    /// failure.
+    /// [`WriteError::Foreign`], [`WriteError::Lost`], [`WriteError::Outdated`], or a failure.
     pub async fn refresh(&mut self, claim: &WriterClaim) -> Result<()> {
-        self.read_root().await?;
-        if self.is_unsettled && self.is_root_unfounded(claim).await? {
-            self.tables.delete(vec![names::root(self.root.number)]).await?;
-            self.read_root().await?;
-        }
+        self.read_founded_root(claim).await?;
         if self.root.number == 0 {
             if claim.is_begun {
                 return Err(WriteError::Lost);
             }
-            // The first root comes before any file. A sweep would take these for garbage.
-            if self.has_objects().await? {
-                return Err(WriteError::Rootless);
-            }
+            self.check_empty().await?;
         }
-        let has_gone_back = self.root.number < claim.promised_root;
-        if has_gone_back && claim.is_begun {
+        if self.root.number < claim.promised_root {
             return Err(WriteError::outdated(claim.promised_root));
         }
         self.check_owner(claim)?;
-        if has_gone_back {
-            self.check_complete().await?;
-        }
-        if !claim.is_begun && !self.has_histories_store().await? {
-            let text = "Everspan writes histories here only while this object exists.\n";
-            self.histories.put(names::HISTORIES_MARKER, text.into()).await?;
+        if !claim.is_begun {
+            self.mark_histories_store().await?;
         }
         self.check_histories_store().await?;
-        if self.is_unsettled || has_gone_back || self.root.owner != claim.owner {
-            let mut change = self.begin();
-            change.root.owner.clone_from(&claim.owner);
-            if has_gone_back {
-                change.root.number = claim.promised_root + ROOTS_SKIPPED;
-                change.root.next_file = policy::file_number(change.root.number + 1, 0);
-            }
-            self.commit(change).await?;
+        if self.root.number > 0 && self.root.owner != claim.owner {
+            self.replace_owner(claim).await?;
+        } else if self.is_unsettled {
+            self.commit_owner(&claim.owner).await?;
         }
         Ok(())
     }
 
-    /// True if the newest root was written into a store that had just gone back to an older state. A commit deletes
-    /// such a root itself, unless it fails first.
-    async fn is_root_unfounded(&self, claim: &WriterClaim) -> Result<bool> {
-        let (promised, number) = (claim.promised_root, self.root.number);
-        let follows = promised > 0 && (promised + 1..promised + ROOTS_SKIPPED).contains(&number);
-        if !follows || self.root.owner != claim.owner {
-            return Ok(false);
-        }
-        let numbers = root_numbers(self.tables.as_ref()).await?;
-        if !matches!(numbers[..], [.., before, last] if before < promised && last == number) {
-            return Ok(false);
-        }
-        match self.check_complete().await {
-            Err(WriteError::Incomplete(_)) => Ok(true),
-            checked => checked.map(|()| false),
-        }
+    /// The first root comes before any file. A sweep would take those for garbage.
+    async fn check_empty(&mut self) -> Result<()> {
+        self.any_object().await?.map_or(Ok(()), |name| Err(WriteError::Rootless(name)))
     }
 
-    /// Checks that no later change has deleted what the root names. Each change replaces the catalogues of its days.
-    async fn check_complete(&self) -> Result<()> {
-        let catalogues = self.root.days.iter().map(|day| names::day_catalogue(day.day, day.number));
-        let index = self.root.index.iter().map(|file| names::index(file.number));
-        for name in catalogues.chain(index).collect::<Vec<_>>() {
-            match self.tables.get(&name).await {
-                Err(StoreError::Missing { .. }) => return Err(WriteError::Incomplete(name)),
-                found => drop(found?),
-            }
-        }
-        Ok(())
+    /// Commits a root that changes nothing but the owner.
+    async fn commit_owner(&mut self, owner: &str) -> Result<()> {
+        let mut change = self.begin();
+        owner.clone_into(&mut change.root.owner);
+        self.commit(change).await
     }
 
     /// The number of the newest root that this writer has seen.
@@ -232,13 +204,21 @@ impl ArchiveSession {
         }
     }
 
+    async fn mark_histories_store(&self) -> Result<()> {
+        if !self.has_histories_store().await? {
+            let text = "Everspan writes histories here only while this object exists.\n";
+            self.histories.put(names::HISTORIES_MARKER, text.into()).await?;
+        }
+        Ok(())
+    }
+
     async fn check_histories_store(&self) -> Result<()> {
-        if self.has_histories_store().await? { Ok(()) } else { Err(WriteError::Lost) }
+        if self.has_histories_store().await? { Ok(()) } else { Err(WriteError::HistoriesLost) }
     }
 
     fn check_owner(&self, claim: &WriterClaim) -> Result<()> {
         let is_own = self.root.number == 0 || self.root.owner == claim.owner;
-        if is_own || claim.may_take_over { Ok(()) } else { Err(WriteError::Foreign) }
+        if is_own || claim.is_inheriting { Ok(()) } else { Err(WriteError::Foreign) }
     }
 
     async fn read_root(&mut self) -> Result<()> {

@@ -8,7 +8,7 @@ mod source;
 mod turn;
 
 use std::{
-    collections::{BTreeMap, VecDeque},
+    collections::{BTreeMap, VecDeque, btree_map::Entry},
     sync::Arc,
     time::Duration,
 };
@@ -30,7 +30,7 @@ use crate::stores::ArchiveStores;
 
 /// Turns at a time of namespaces whose last turn succeeded, and of the others. So a dead store stalls no other.
 const TURNS_MAX: [usize; 2] = [64, 16];
-/// Interval at which a node with archives checks whether it leads, and the writer looks for take-overs.
+/// Interval at which a node with archives checks whether it leads, and the writer looks for new archives and take-overs.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The components that the writer works with.
@@ -99,7 +99,7 @@ impl Leadership {
                 next_survey = Instant::now() + cx.interval;
             }
             if Instant::now() >= next_check {
-                self.enqueue_new_claims(cx);
+                self.enqueue_urgent(cx);
                 next_check = Instant::now() + CHECK_INTERVAL;
             }
             self.begin_turns(cx);
@@ -125,12 +125,20 @@ impl Leadership {
         self.waiting[usize::from(writer.failures > 0)].push_back(writer);
     }
 
-    /// A take-over does not wait for the next survey: a person waits for its result.
-    fn enqueue_new_claims(&mut self, cx: &WriterContext) {
+    /// A new archive and a take-over do not wait for the next survey: a person waits for their result.
+    fn enqueue_urgent(&mut self, cx: &WriterContext) {
         let snapshot = Arc::clone(&cx.meta.snapshot());
         for (id, archive) in &snapshot.archives {
-            let resting = self.resting.get_mut(id);
-            if let Some(writer) = resting.and_then(|w| w.take_if(|w| w.has_new_claim(archive))) {
+            let writer = match self.resting.entry(*id) {
+                Entry::Vacant(entry) => {
+                    entry.insert(None);
+                    Some(NamespaceWriter::new(*id))
+                }
+                Entry::Occupied(entry) => {
+                    entry.into_mut().take_if(|_| archive.awaits_take_over(snapshot.cluster_id))
+                }
+            };
+            if let Some(writer) = writer {
                 self.enqueue(writer);
             }
         }

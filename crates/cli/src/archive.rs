@@ -74,7 +74,8 @@ pub(crate) fn run(args: &ArchiveArgs) -> Result<(), String> {
 }
 
 async fn command(args: &ArchiveArgs) -> Result<(), String> {
-    let mut client = args.node.connect(false).await.map_err(|e| e.to_string())?;
+    let is_long = matches!(args.command, ArchiveCommand::TakeOver);
+    let mut client = args.node.connect(is_long).await.map_err(|e| e.to_string())?;
     let namespace = args.namespace.clone();
     let status = match args.command {
         ArchiveCommand::Status => client.get_archive(GetArchiveRequest { namespace }).await,

@@ -217,6 +217,8 @@ fn golden_meta_questions() {
                 ArchiveChange::Emptied,
                 ArchiveChange::Abandon,
                 ArchiveChange::Committed(7),
+                ArchiveChange::TakeOverEnded(2, Ok(8)),
+                ArchiveChange::TakeOverEnded(2, Err("gone".into())),
             ]
             .map(|change| MetaQuestion::Change(Change::Archive(id, change)))
         })

@@ -39,7 +39,7 @@ pub use state::role::{Applying, Promotion, StandbyProgress, TakeOverClaim};
 pub use state::{
     Meta, Snapshot,
     api_keys::ApiKey,
-    archive::{ArchivalRequest, ArchiveChange, NamespaceArchive},
+    archive::{ArchivalRequest, ArchiveChange, ArchiveTakeOver, NamespaceArchive},
     backup::{Restore, rows_as_of_a_cut},
     batch::{BatchCursor, BatchJob, BatchName, BatchOrder, BatchProgress, BatchState, BatchTarget},
     concurrency::{

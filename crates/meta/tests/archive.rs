@@ -5,7 +5,8 @@
 use std::time::Duration;
 
 use everspan_meta::{
-    ArchivalRequest, ArchiveChange, ClusterRole, Meta, OtherCluster, StandbyProgress,
+    ArchivalRequest, ArchiveChange, ArchiveTakeOver, ClusterRole, Meta, OtherCluster,
+    StandbyProgress,
 };
 use everspan_proto::workflowservice as api;
 use everspan_types::{
@@ -33,6 +34,7 @@ fn archived() -> Meta {
 fn golden_meta_archives() {
     let mut meta = archived();
     meta.change_archive(NAMESPACE, &ArchiveChange::SetProblem("gone".into())).unwrap();
+    meta.change_archive(NAMESPACE, &ArchiveChange::TakeOver).unwrap();
     let retention = ArchiveChange::SetRetention(Some(Duration::from_secs(86_400)));
     let ops = meta.change_archive(NAMESPACE, &retention).unwrap().ops;
     let rows: Rows = ops.into_iter().map(|(k, v)| (k.to_vec(), v.unwrap().to_vec())).collect();
@@ -57,6 +59,25 @@ fn the_promised_root_only_rises() {
 }
 
 #[test]
+fn a_take_over_gets_the_result_of_its_own_try() {
+    let mut meta = archived();
+    let mut after = |change| {
+        meta.change_archive(NAMESPACE, &change).unwrap();
+        let archive = &meta.snapshot().archives[&NAMESPACE];
+        assert!(archive.is_begun);
+        (archive.take_over.clone(), archive.promised_root)
+    };
+    let (requested, refused) = (ArchiveTakeOver::Requested(WRITER), || Err("no".to_owned()));
+    assert_eq!(after(ArchiveChange::TakeOver), (Some(requested.clone()), 0));
+    let failed = Some(ArchiveTakeOver::Failed("no".into()));
+    assert_eq!(after(ArchiveChange::TakeOverEnded(2, refused())), (failed, 0));
+    after(ArchiveChange::TakeOver);
+    assert_eq!(after(ArchiveChange::TakeOverEnded(2, refused())), (Some(requested), 0));
+    assert_eq!(after(ArchiveChange::TakeOverEnded(3, Ok(9))), (None, 9));
+    assert_eq!(after(ArchiveChange::TakeOverEnded(3, refused())), (None, 9));
+}
+
+#[test]
 fn a_promoted_standby_writes_only_what_its_primary_wrote() {
     for (cluster_id, is_inherited) in [(WRITER, true), (Uuid::from_u128(9), false)] {
         let mut meta = archived();
@@ -70,7 +91,7 @@ fn a_promoted_standby_writes_only_what_its_primary_wrote() {
         meta.set_role(&ClusterRole::default(), standby.clone()).unwrap();
         meta.set_role(&standby, ClusterRole::default()).unwrap();
         let archive = &meta.snapshot().archives[&NAMESPACE];
-        assert_eq!((archive.is_claiming, archive.is_begun), (is_inherited, true));
+        assert_eq!((archive.is_inheriting, archive.is_begun), (is_inherited, true));
     }
 }
 

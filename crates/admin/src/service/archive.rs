@@ -8,7 +8,7 @@ use everspan_admin_api::{
 };
 use everspan_archiver::{WriteError, newest_root};
 use everspan_gateway::TenantCall;
-use everspan_meta::{ArchiveChange, MetaHandle, Namespace, NamespaceArchive};
+use everspan_meta::{ArchiveChange, ArchiveTakeOver, MetaHandle, Namespace, NamespaceArchive};
 use everspan_shard::ArchiveBacklog;
 use everspan_types::{Error, NamespaceId, Result};
 use tonic::{Request, Status};
@@ -17,8 +17,8 @@ use super::AdminService;
 
 /// How long a status waits for the store.
 const STORE_MAX: Duration = Duration::from_secs(2);
-/// How long a take-over waits for the writer. With the status after it, this is less than the command's timeout.
-const TAKE_OVER_MAX: Duration = Duration::from_secs(10);
+/// How long a take-over waits for the writer, which may read a catalogue for each day.
+const TAKE_OVER_MAX: Duration = Duration::from_secs(600);
 const DAY_SECONDS: u64 = 24 * 3_600;
 /// Longest retention of an archive, short of none.
 const RETENTION_DAYS_MAX: u32 = 36_500;
@@ -133,30 +133,28 @@ pub(super) async fn take_over(
     let namespace = meta.snapshot().namespace(&request.namespace).map_err(status)?;
     let before = meta.snapshot().archives.get(&namespace.id).map_or(0, |known| known.generation);
     meta.change_archive(namespace.id, ArchiveChange::TakeOver).await.map_err(status)?;
-    let late = || {
-        let what =
-            "the writer has not taken over yet, and keeps trying. See `everspan archive status`";
-        Err(Error::FailedPrecondition(what.into()))
+    let late = |_| {
+        let what = "the writer has no result yet, and goes on. See `everspan archive status`";
+        Err(Error::DeadlineExceeded(what.into()))
     };
-    let claim = tokio::time::timeout(TAKE_OVER_MAX, await_claim(meta, namespace.id, before));
-    claim.await.unwrap_or_else(|_| late()).map_err(status)?;
+    let ended = tokio::time::timeout(TAKE_OVER_MAX, await_take_over(meta, namespace.id, before));
+    ended.await.unwrap_or_else(late).map_err(status)?;
     Ok(service.archive_status(&namespace).await)
 }
 
-/// Waits until the writer has written the first root of a generation after `before`, or has failed to.
-async fn await_claim(meta: &MetaHandle, namespace: NamespaceId, before: u32) -> Result<()> {
+/// Waits for the result of a take-over whose generation is after `before`.
+async fn await_take_over(meta: &MetaHandle, namespace: NamespaceId, before: u32) -> Result<()> {
     loop {
         let changed = meta.changed();
         let archive = meta.snapshot().archives.get(&namespace).cloned();
         let archive = archive.ok_or_else(|| Error::not_found("the archive is removed"))?;
-        let is_applied = archive.generation > before;
-        if is_applied && !archive.is_claiming {
-            return Ok(());
-        }
-        if is_applied && !archive.problem.is_empty() {
-            let what =
-                format!("the writer cannot take over, and keeps trying: {}", archive.problem);
-            return Err(Error::FailedPrecondition(what));
+        match &archive.take_over {
+            _ if archive.generation <= before => {}
+            Some(ArchiveTakeOver::Requested(_)) => {}
+            Some(ArchiveTakeOver::Failed(reason)) => {
+                return Err(Error::FailedPrecondition(format!("the take-over failed: {reason}")));
+            }
+            None => return Ok(()),
         }
         changed.await;
     }

@@ -57,15 +57,16 @@ impl ArchiveSession {
         Ok(())
     }
 
-    /// True if the index or a day has an object.
-    pub(super) async fn has_objects(&mut self) -> Result<bool> {
+    /// The name of an object of the index or of a day, if there is one.
+    pub(super) async fn any_object(&mut self) -> Result<Option<String>> {
         self.survey().await?;
         for folder in &self.unswept {
-            if self.objects_in(folder).await?.iter().any(|(_, names)| !names.is_empty()) {
-                return Ok(true);
+            let objects = self.objects_in(folder).await?;
+            if let Some(name) = objects.into_iter().find_map(|(_, mut names)| names.pop()) {
+                return Ok(Some(name));
             }
         }
-        Ok(false)
+        Ok(None)
     }
 
     /// The objects in the folders of a day or of the index, by store.

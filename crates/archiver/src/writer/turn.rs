@@ -51,6 +51,26 @@ fn batch_bytes() -> usize {
     (budget().limit() / BUDGET_PARTS).clamp(BATCH_BYTES.0, BATCH_BYTES.1)
 }
 
+fn new_session(
+    cx: &WriterContext,
+    archive: &NamespaceArchive,
+) -> Result<ArchiveSession, WriteError> {
+    let folders = cx.stores.folders(archive)?;
+    let tables = Arc::new(folders.tables);
+    let is_one = archive.history_uri == archive.visibility_uri;
+    let histories = if is_one { tables.clone() } else { Arc::new(folders.histories) };
+    Ok(ArchiveSession::new(tables, histories, batch_bytes() as u64, Uuid::new_v4().as_u64_pair().1))
+}
+
+fn claim(cx: &WriterContext, archive: &NamespaceArchive) -> WriterClaim {
+    WriterClaim {
+        owner: cx.meta.snapshot().cluster_id.to_string(),
+        is_inheriting: archive.is_inheriting,
+        is_begun: archive.is_begun,
+        promised_root: archive.promised_root,
+    }
+}
+
 fn warn_of_removal(namespace: NamespaceId, error: &dyn Display) {
     let advice =
         format!("if its store is gone for good, run `everspan archive abandon {namespace}`");
@@ -73,8 +93,6 @@ pub(super) struct NamespaceWriter {
     pub(super) work: Work,
     /// Failed turns in a row.
     pub(super) failures: u32,
-    /// The archive's generation in the last turn.
-    generation: u32,
     session: Option<ArchiveSession>,
     marking: Option<Marking>,
     places: SourcePlaces,
@@ -172,7 +190,6 @@ impl NamespaceWriter {
             namespace,
             work: Work::default(),
             failures: 0,
-            generation: 0,
             session: None,
             marking: None,
             places: SourcePlaces::default(),
@@ -186,19 +203,13 @@ impl NamespaceWriter {
         }
     }
 
-    /// True if a take-over waits for its first turn.
-    pub(super) fn has_new_claim(&self, archive: &NamespaceArchive) -> bool {
-        archive.is_claiming && archive.generation != self.generation
-    }
-
     /// Takes a turn. Returns true if more is left to do at once.
     pub(super) async fn take_turn(&mut self, cx: &WriterContext) -> bool {
         let archive = cx.meta.snapshot().archives.get(&self.namespace).cloned();
         let Some(archive) = archive.filter(|_| cx.meta.leads_primary()) else { return false };
-        if self.has_new_claim(&archive) {
-            self.reported_at = None;
+        if archive.awaits_take_over(cx.meta.snapshot().cluster_id) {
+            return self.take_over(cx, &archive).await;
         }
-        self.generation = archive.generation;
         let is_removed = cx.meta.snapshot().is_archive_removed(self.namespace);
         let outcome = match is_removed {
             true => self.remove(cx, &archive).await,
@@ -228,7 +239,7 @@ impl NamespaceWriter {
                 }
                 (true, _) => warn_of_removal(namespace, &error),
             }
-            self.set_problem(cx, error.to_string()).await;
+            self.change(cx, ArchiveChange::SetProblem(error.to_string())).await;
         }
         false
     }
@@ -258,22 +269,35 @@ impl NamespaceWriter {
         } else {
             warn!(%namespace, %error, "the archive's writer passes over damage");
         }
-        self.set_problem(cx, self.damage.clone()).await;
+        self.change(cx, ArchiveChange::SetProblem(self.damage.clone())).await;
     }
 
-    /// Records the problem of this turn, unless a take-over has come meanwhile: it would count as its result.
-    async fn set_problem(&self, cx: &WriterContext, problem: String) {
-        let archive = cx.meta.snapshot().archives.get(&self.namespace).cloned();
-        if archive.is_some_and(|now| now.problem != problem && !self.has_new_claim(&now)) {
-            self.change(cx, ArchiveChange::SetProblem(problem)).await;
-        }
+    /// Tries a take-over, and records the result. Returns true if the writer can go on at once.
+    async fn take_over(&mut self, cx: &WriterContext, archive: &NamespaceArchive) -> bool {
+        // What an earlier session knows of the store may be of another state.
+        (self.session, self.reported_at) = (None, None);
+        let outcome = async {
+            let session = self.session.insert(new_session(cx, archive)?);
+            session.take_over(&claim(cx, archive)).await.map(|()| session.root_number())
+        };
+        let outcome = match outcome.await {
+            Err(WriteError::Overtaken) => return false,
+            outcome => outcome.map_err(|error| error.to_string()),
+        };
+        let has_succeeded = outcome.is_ok();
+        let ended = ArchiveChange::TakeOverEnded(archive.generation, outcome);
+        self.change(cx, ended).await && has_succeeded
     }
 
-    /// A later turn repeats a change that fails.
-    async fn change(&self, cx: &WriterContext, change: ArchiveChange) {
-        if let Err(error) = cx.meta.change_archive(self.namespace, change).await {
-            debug!(namespace = %self.namespace, %error, "the state of an archive cannot be recorded");
-        }
+    /// Returns false if the change fails. A later turn repeats it.
+    async fn change(&self, cx: &WriterContext, change: ArchiveChange) -> bool {
+        let namespace = self.namespace;
+        let changed = cx.meta.change_archive(namespace, change).await;
+        changed
+            .inspect_err(
+                |error| debug!(%namespace, %error, "the state of an archive cannot be recorded"),
+            )
+            .is_ok()
     }
 
     /// The session in `slot`, or a new one.
@@ -285,24 +309,8 @@ impl NamespaceWriter {
         if archive.writer != cx.meta.snapshot().cluster_id {
             return Err(WriteError::Foreign);
         }
-        let claim = WriterClaim {
-            owner: archive.writer.to_string(),
-            may_take_over: archive.is_claiming,
-            is_begun: archive.is_begun,
-            promised_root: archive.promised_root,
-        };
-        let session = match slot.take() {
-            Some(session) => session,
-            None => {
-                let folders = cx.stores.folders(archive)?;
-                let tables = Arc::new(folders.tables);
-                let is_one = archive.history_uri == archive.visibility_uri;
-                let histories = if is_one { tables.clone() } else { Arc::new(folders.histories) };
-                let random = Uuid::new_v4().as_u64_pair().1;
-                ArchiveSession::new(tables, histories, batch_bytes() as u64, random)
-            }
-        };
-        Ok((slot.insert(session), claim))
+        let session = slot.take().map_or_else(|| new_session(cx, archive), Ok)?;
+        Ok((slot.insert(session), claim(cx, archive)))
     }
 
     async fn write(
@@ -336,13 +344,16 @@ impl NamespaceWriter {
         {
             session.retry_damaged();
         }
-        if !has_work && !archive.is_claiming && !session.needs_upkeep(today, first_day) {
+        let is_first = !archive.is_begun || archive.is_inheriting;
+        if !has_work && !is_first && !session.needs_upkeep(today, first_day) {
             return Ok(has_more);
         }
         session.refresh(&claim).await?;
-        if archive.is_claiming {
+        if is_first {
             // No run is acknowledged before a lost store would be noticed.
-            if cx.meta.change_archive(archive.namespace, ArchiveChange::Begun).await.is_err() {
+            if !source.promise(archive, session.root_number()).await
+                || cx.meta.change_archive(archive.namespace, ArchiveChange::Begun).await.is_err()
+            {
                 return Ok(false);
             }
         }

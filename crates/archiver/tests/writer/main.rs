@@ -5,6 +5,7 @@
 
 mod runs;
 mod store;
+mod take_over;
 
 use std::{
     cell::RefCell,
@@ -15,7 +16,7 @@ use std::{
     task::{Context, Poll, Waker},
 };
 
-use everspan_archive::{Day, names};
+use everspan_archive::Day;
 use everspan_archiver::{AddedRuns, ArchiveSession, WriteError, WriterClaim};
 
 use crate::{
@@ -52,7 +53,7 @@ fn session(store: &Arc<Store>, random: u64) -> ArchiveSession {
 }
 
 fn claim(owner: &str) -> WriterClaim {
-    WriterClaim { owner: owner.into(), may_take_over: false, is_begun: false, promised_root: 0 }
+    WriterClaim { owner: owner.into(), is_inheriting: false, is_begun: false, promised_root: 0 }
 }
 
 /// What the server's writer does in one turn. It may stop before each request to the shards too.
@@ -240,7 +241,9 @@ fn a_writer_leaves_what_is_not_its_own() {
     let begun = WriterClaim { is_begun: true, ..claim("east") };
     assert_eq!(finish(session(&store, 9).refresh(&begun)), Err(WriteError::Lost));
     assert_eq!(finish(session(&store, 9).remove_some(&begun)), Err(WriteError::Lost));
-    assert_eq!(finish(session(&store, 9).refresh(&claim("east"))), Err(WriteError::Rootless));
+    let refused = finish(session(&store, 9).refresh(&claim("east")));
+    assert!(matches!(refused, Err(WriteError::Rootless(_))));
+    assert_eq!(finish(session(&store, 9).take_over(&begun)), refused);
 
     store.0.lock().unwrap().objects = before;
     let mut remover = session(&store, 9);
@@ -353,8 +356,8 @@ fn a_store_of_histories_that_is_gone_is_noticed() {
     finish(session.add(vec![run(0)], true, NO_EXPIRY)).unwrap();
 
     let away = std::mem::take(&mut histories.0.lock().unwrap().objects);
-    assert_eq!(finish(session.add(vec![run(1)], true, NO_EXPIRY)), Err(WriteError::Lost));
-    assert_eq!(finish(session.refresh(&begun)), Err(WriteError::Lost));
+    assert_eq!(finish(session.add(vec![run(1)], true, NO_EXPIRY)), Err(WriteError::HistoriesLost));
+    assert_eq!(finish(session.refresh(&begun)), Err(WriteError::HistoriesLost));
     assert_eq!(finish(session.remove_some(&begun)), Err(WriteError::Lost));
 
     histories.0.lock().unwrap().objects = away;
@@ -382,39 +385,4 @@ fn lost_histories_are_written_again() {
     }
     assert_eq!(committed(&store.objects()), ((0..8).collect(), beside_roots(&store)));
     assert_eq!(erase(&mut session, &[2, 5]).0, [2, 5]);
-}
-
-/// The store goes back, and may get the root of a commit in progress. The first take-over stops at any request.
-#[test]
-fn a_take_over_continues_from_the_older_state() {
-    for (has_unfounded_root, steps) in
-        [false, true].into_iter().flat_map(|b| (0..20).map(move |n| (b, n)))
-    {
-        let (store, mut first) = filled(0..1);
-        let older = store.objects();
-        finish(first.add(vec![run(4)], true, NO_EXPIRY)).unwrap();
-        let promised_root = first.root_number();
-        finish(first.add(vec![run(5)], true, NO_EXPIRY)).unwrap();
-        let newer = std::mem::replace(&mut store.0.lock().unwrap().objects, older);
-        let late = newer.get_key_value(&names::root(promised_root + 1)).unwrap();
-        let late = has_unfounded_root.then(|| (late.0.clone(), late.1.clone()));
-        store.0.lock().unwrap().objects.extend(late);
-
-        let begun = WriterClaim { is_begun: true, promised_root, ..claim("east") };
-        let refused = finish(session(&store, 8).refresh(&begun));
-        assert_eq!(refused, Err(WriteError::outdated(promised_root)));
-
-        let taking = WriterClaim { may_take_over: true, is_begun: false, ..begun };
-        let mut stopping = session(&store, 9);
-        let mut refresh = Box::pin(stopping.refresh(&taking));
-        let cx = &mut Context::from_waker(Waker::noop());
-        let _ = (0..steps).find(|_| refresh.as_mut().poll(cx).is_ready());
-        drop(refresh);
-        let mut last = session(&store, 10);
-        finish(last.refresh(&taking)).unwrap();
-        // Lost roots that return are not the newest, and replace none.
-        assert!(last.root_number() > promised_root + 1, "after {steps} requests");
-        assert!(!store.objects().contains_key(&names::root(promised_root)));
-        assert_eq!(committed(&store.objects()).0, (0..4).collect());
-    }
 }

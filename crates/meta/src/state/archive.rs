@@ -32,8 +32,8 @@ pub struct NamespaceArchive {
     /// The cluster that writes the archive. A restored copy has another ID, and leaves the archive alone. Nil
     /// if the archive is abandoned.
     pub writer: Uuid,
-    /// True until that cluster has written a root. Until then, it may continue the roots of another cluster.
-    pub is_claiming: bool,
+    /// True from a standby's promotion until it has written a root. Until then, it may continue its primary's roots.
+    pub is_inheriting: bool,
     /// True once the store has had a root. A store without one has lost the archive then.
     pub is_begun: bool,
     /// Rises whenever the archive may lack what the shards have: when archival or history archival is switched on, and
@@ -46,6 +46,16 @@ pub struct NamespaceArchive {
     /// The newest root that the writer has recorded. A store whose roots are older has lost changes. After a
     /// take-over, the roots continue above it.
     pub promised_root: u64,
+    /// The last take-over, unless it succeeded.
+    pub take_over: Option<ArchiveTakeOver>,
+}
+
+/// A take-over of an archive. The writer tries it once: after a refusal, the operator may change the store.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ArchiveTakeOver {
+    /// This cluster's writer has yet to try. A restored copy of the cluster does not.
+    Requested(Uuid),
+    Failed(String),
 }
 
 impl NamespaceArchive {
@@ -53,6 +63,32 @@ impl NamespaceArchive {
     #[must_use]
     pub fn is_on(&self) -> bool {
         self.keeps_histories || self.keeps_lists
+    }
+
+    /// True if this cluster's writer must try a take-over.
+    #[must_use]
+    pub fn awaits_take_over(&self, cluster_id: Uuid) -> bool {
+        self.take_over == Some(ArchiveTakeOver::Requested(cluster_id))
+    }
+
+    /// The archive after the writer has tried the take-over of a generation. A later request needs a try of its own.
+    fn after_take_over(self, generation: u32, outcome: &Result<u64, String>) -> Self {
+        let Some(ArchiveTakeOver::Requested(writer)) = self.take_over else { return self };
+        match outcome {
+            _ if generation != self.generation => self,
+            Ok(root) => Self {
+                writer,
+                is_inheriting: false,
+                is_begun: true,
+                problem: String::new(),
+                promised_root: self.promised_root.max(*root),
+                take_over: None,
+                ..self
+            },
+            Err(reason) => {
+                Self { take_over: Some(ArchiveTakeOver::Failed(reason.clone())), ..self }
+            }
+        }
     }
 
     /// Writes the states and URIs into a namespace's configuration.
@@ -120,7 +156,7 @@ pub enum ArchiveChange {
     /// Updates a namespace and its archive.
     Update(#[serde(with = "wire::message")] Box<api::UpdateNamespaceRequest>, ArchivalRequest),
     SetRetention(Option<Duration>),
-    /// Lets this cluster write the archive, even if another one does or the store has lost it.
+    /// Asks this cluster's writer to continue the archive, even if another cluster writes it or the store has lost it.
     TakeOver,
     /// The writer has written a root.
     Begun,
@@ -135,6 +171,8 @@ pub enum ArchiveChange {
     Abandon,
     /// The writer has committed the root with this number.
     Committed(u64),
+    /// The writer has tried the take-over of a generation: its first root, or why it failed.
+    TakeOverEnded(u32, Result<u64, String>),
 }
 
 fn row(namespace: NamespaceId) -> Vec<u8> {
@@ -169,12 +207,13 @@ impl Snapshot {
                     visibility_uri: or_first(&r.visibility_uri),
                     retention: None,
                     writer: self.cluster_id,
-                    is_claiming: true,
+                    is_inheriting: false,
                     is_begun: false,
                     generation: 0,
                     marked: 0,
                     problem: String::new(),
                     promised_root: 0,
+                    take_over: None,
                 }
             }
             None if r.uris().next().is_none() => return Ok(None),
@@ -238,24 +277,21 @@ impl Meta {
             }
             ArchiveChange::TakeOver => {
                 let known = known(self)?;
-                Some(NamespaceArchive {
-                    writer: self.snapshot.cluster_id,
-                    is_claiming: true,
-                    is_begun: false,
-                    generation: known.generation + 1,
-                    problem: String::new(),
-                    ..known
-                })
+                let take_over = Some(ArchiveTakeOver::Requested(self.snapshot.cluster_id));
+                Some(NamespaceArchive { take_over, generation: known.generation + 1, ..known })
+            }
+            ArchiveChange::TakeOverEnded(generation, outcome) => {
+                Some(known(self)?.after_take_over(*generation, outcome))
             }
             ArchiveChange::Abandon if !self.snapshot.is_archive_removed(id) => {
                 return Err(Error::FailedPrecondition("the namespace is not deleted".into()));
             }
             ArchiveChange::Abandon => {
-                Some(NamespaceArchive { writer: Uuid::nil(), ..known(self)? })
+                Some(NamespaceArchive { writer: Uuid::nil(), take_over: None, ..known(self)? })
             }
             ArchiveChange::Emptied => Some(NamespaceArchive { is_begun: false, ..known(self)? }),
             ArchiveChange::Begun => {
-                Some(NamespaceArchive { is_claiming: false, is_begun: true, ..known(self)? })
+                Some(NamespaceArchive { is_inheriting: false, is_begun: true, ..known(self)? })
             }
             ArchiveChange::Committed(root) => {
                 let known = known(self)?;
@@ -287,7 +323,7 @@ impl Meta {
     pub(crate) fn inherit_archives(&mut self, primary: Uuid, batch: &mut Batch) {
         let writer = self.snapshot.cluster_id;
         for archive in self.snapshot.archives.clone().values().filter(|a| a.writer == primary) {
-            let new = NamespaceArchive { writer, is_claiming: true, ..(**archive).clone() };
+            let new = NamespaceArchive { writer, is_inheriting: true, ..(**archive).clone() };
             self.store_archive(new, batch);
         }
     }

@@ -1,0 +1,125 @@
+//! Take-overs of archives that another cluster writes, or whose store has gone back.
+
+use std::{
+    pin::Pin,
+    sync::Arc,
+    task::{Context, Poll, Waker},
+};
+
+use everspan_archive::{Day, names};
+use everspan_archiver::{ArchiveSession, WriteError, WriterClaim};
+
+use crate::{
+    NO_EXPIRY, beside_roots, claim, erase, filled, finish,
+    runs::{committed, run},
+    session, settle,
+    store::Store,
+};
+
+/// Lets some work make so many requests. Returns its result if it ends.
+fn advance<T>(work: &mut Pin<Box<impl Future<Output = T>>>, requests: usize) -> Option<T> {
+    let cx = &mut Context::from_waker(Waker::noop());
+    (0..requests).find_map(|_| match work.as_mut().poll(cx) {
+        Poll::Ready(result) => Some(result),
+        Poll::Pending => None,
+    })
+}
+
+/// The store goes back, and may get the root of a commit in progress. The first take-over stops at any request.
+#[test]
+fn a_take_over_continues_from_the_older_state() {
+    for (has_unfounded_root, steps) in
+        [false, true].into_iter().flat_map(|b| (0..20).map(move |n| (b, n)))
+    {
+        let (store, mut first) = filled(0..1);
+        let older = store.objects();
+        finish(first.add(vec![run(4)], true, NO_EXPIRY)).unwrap();
+        let promised_root = first.root_number();
+        finish(first.add(vec![run(5)], true, NO_EXPIRY)).unwrap();
+        let newer = std::mem::replace(&mut store.0.lock().unwrap().objects, older);
+        let late = newer.get_key_value(&names::root(promised_root + 1)).unwrap();
+        let late = has_unfounded_root.then(|| (late.0.clone(), late.1.clone()));
+        store.0.lock().unwrap().objects.extend(late);
+
+        let begun = WriterClaim { is_begun: true, promised_root, ..claim("east") };
+        let refused = finish(session(&store, 8).refresh(&begun));
+        assert_eq!(refused, Err(WriteError::outdated(promised_root)));
+
+        advance(&mut Box::pin(session(&store, 9).take_over(&begun)), steps);
+        let mut last = session(&store, 10);
+        finish(last.take_over(&begun)).unwrap();
+        // Lost roots that return are not the newest, and replace none.
+        assert!(last.root_number() > promised_root + 1, "after {steps} requests");
+        assert!(!store.objects().contains_key(&names::root(promised_root)));
+        assert_eq!(committed(&store.objects()).0, (0..4).collect());
+    }
+}
+
+/// The new owner knows nothing of the newer roots: its backup is as old as the store.
+#[test]
+fn roots_of_the_former_owner_that_return_replace_none() {
+    for (is_inheriting, is_lost) in [(false, false), (false, true), (true, false)] {
+        let (store, mut east) = filled(0..1);
+        let older = if is_lost { Default::default() } else { store.objects() };
+        for number in 4..12 {
+            finish(east.add(vec![run(number)], true, NO_EXPIRY)).unwrap();
+        }
+        let newer = std::mem::replace(&mut store.0.lock().unwrap().objects, older);
+        let (mut west, claim) =
+            (session(&store, 9), WriterClaim { is_inheriting, ..claim("west") });
+        match is_inheriting {
+            true => finish(west.refresh(&claim)).unwrap(),
+            false => finish(west.take_over(&claim)).unwrap(),
+        }
+        finish(west.add(vec![run(20)], true, NO_EXPIRY)).unwrap();
+        let before = committed(&store.objects());
+
+        store.0.lock().unwrap().objects.extend(newer);
+        let mut west = session(&store, 10);
+        finish(west.refresh(&claim)).unwrap();
+        settle(&mut west, Day(0), NO_EXPIRY);
+        assert_eq!(committed(&store.objects()), (before.0, beside_roots(&store)));
+    }
+}
+
+/// The owner adds a run between any two requests of a take-over, which then stops at any later one.
+#[test]
+fn a_take_over_loses_nothing_of_an_owner_at_work() {
+    for (before, after) in (0..12).flat_map(|before| (0..12).map(move |after| (before, after))) {
+        let (store, mut east) = filled(0..1);
+        let (mut west, claim_of_west) = (session(&store, 9), claim("west"));
+        let mut take_over = Box::pin(west.take_over(&claim_of_west));
+        let has_ended = advance(&mut take_over, before).is_some();
+        let add = async {
+            east.refresh(&claim("east")).await?;
+            east.add(vec![run(4)], true, NO_EXPIRY).await
+        };
+        let count = 4 + u64::from(finish(add).is_ok());
+        if !has_ended {
+            advance(&mut take_over, after);
+        }
+        assert_eq!(committed(&store.objects()).0, (0..count).collect(), "{before} and {after}");
+        finish(session(&store, 10).take_over(&claim_of_west)).unwrap();
+        assert_eq!(finish(east.refresh(&claim("east"))), Err(WriteError::Foreign));
+    }
+}
+
+/// An erasure has moved the other histories to a new object, which the older tables do not name.
+#[test]
+fn a_take_over_deletes_no_histories_that_older_tables_need() {
+    let (tables, histories) = (Arc::new(Store::default()), Arc::new(Store::default()));
+    let mut session = ArchiveSession::new(tables.clone(), histories.clone(), 1 << 20, 0);
+    finish(session.refresh(&claim("east"))).unwrap();
+    finish(session.add(Vec::from([0, 2, 4].map(run)), true, NO_EXPIRY)).unwrap();
+    let older = tables.objects();
+    erase(&mut session, &[2]);
+    let begun =
+        WriterClaim { is_begun: true, promised_root: session.root_number(), ..claim("east") };
+    tables.0.lock().unwrap().objects = older.clone();
+
+    let refused = finish(session.take_over(&begun));
+    let Err(WriteError::Mismatched { unnamed, .. }) = refused else { panic!("{refused:?}") };
+    assert_eq!(tables.objects(), older);
+    histories.0.lock().unwrap().objects.remove(&unnamed).unwrap();
+    finish(session.take_over(&begun)).unwrap();
+}
