@@ -24,6 +24,21 @@ const FIRST_LEVEL_ENTRIES: u64 = 64 << 10;
 /// Most files of the next level that one merge of the index reads.
 const OVERLAPS_MAX: usize = 16;
 
+/// Least numbers that a new owner leaves out.
+pub(crate) const ROOTS_SKIPPED_MIN: u64 = 1_000;
+/// How fast the first root of a new owner rises from the start of 2026 on. No writer commits so many.
+const ROOTS_PER_SECOND: u64 = 16;
+const START_OF_2026_SECONDS: u64 = 1_767_225_600;
+
+/// The first root of a new owner, after all that it knows of. It follows the clock, so it is also after those of
+/// take-overs that it knows nothing of.
+pub(crate) fn root_after_skip(known: u64, now: Time) -> u64 {
+    let seconds = (now.as_nanos() / 1_000_000_000).saturating_sub(START_OF_2026_SECONDS);
+    // A wrong clock leaves half of the numbers.
+    let by_clock = (seconds * ROOTS_PER_SECOND).min(u64::MAX >> (SERIAL_BITS + 1));
+    by_clock.max(known + ROOTS_SKIPPED_MIN)
+}
+
 /// The number of a file that root `root` is to commit. Writers begin their serials at random.
 pub(crate) fn file_number(root: u64, serial: u64) -> u64 {
     root << SERIAL_BITS | serial & ((1 << SERIAL_BITS) - 1)

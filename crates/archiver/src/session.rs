@@ -19,6 +19,7 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use everspan_archive::{Day, FormatError, Root, names};
 use everspan_objects::StoreError;
+use everspan_types::Time;
 
 pub use self::{add::AddedRuns, erase::ErasedRuns};
 use crate::folder::Folder;
@@ -60,7 +61,7 @@ pub enum WriteError {
     )]
     Incomplete(String),
     #[error(
-        "the stores of tables and histories are of different moments: {missing} is gone, and no table names \
+        "the tables and the histories are of different moments: {missing} is gone, and no table names \
          {unnamed}. Bring back the newer objects, or move away those that no table names"
     )]
     Mismatched { missing: String, unnamed: String },
@@ -81,12 +82,14 @@ type Result<T, E = WriteError> = std::result::Result<T, E>;
 pub struct WriterClaim {
     /// The cluster's ID.
     pub owner: String,
-    /// True if it inherits the roots of another cluster, as a promoted standby does.
-    pub is_inheriting: bool,
+    /// The clusters whose roots it may continue, as a promoted standby does.
+    pub predecessors: Vec<String>,
     /// True if the store had a root before.
     pub is_begun: bool,
     /// The store had this root, and must have it or a newer one.
     pub promised_root: u64,
+    /// Orders new owners that know nothing of each other.
+    pub now: Time,
 }
 
 /// What a writer knows of one archive. After an error, call [`ArchiveSession::refresh`] before anything else.
@@ -218,7 +221,10 @@ impl ArchiveSession {
 
     fn check_owner(&self, claim: &WriterClaim) -> Result<()> {
         let is_own = self.root.number == 0 || self.root.owner == claim.owner;
-        if is_own || claim.is_inheriting { Ok(()) } else { Err(WriteError::Foreign) }
+        // An heir may have stopped between its two roots.
+        let is_inherited =
+            claim.predecessors.iter().any(|id| [id.as_str(), ""].contains(&&*self.root.owner));
+        if is_own || is_inherited { Ok(()) } else { Err(WriteError::Foreign) }
     }
 
     async fn read_root(&mut self) -> Result<()> {

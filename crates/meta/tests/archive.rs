@@ -91,7 +91,7 @@ fn a_promoted_standby_writes_only_what_its_primary_wrote() {
         meta.set_role(&ClusterRole::default(), standby.clone()).unwrap();
         meta.set_role(&standby, ClusterRole::default()).unwrap();
         let archive = &meta.snapshot().archives[&NAMESPACE];
-        assert_eq!((archive.is_inheriting, archive.is_begun), (is_inherited, true));
+        assert_eq!((archive.predecessors == [WRITER], archive.is_begun), (is_inherited, true));
     }
 }
 

@@ -6,7 +6,7 @@ use everspan_archive::FormatError;
 use everspan_objects::StoreError;
 use everspan_shard::RunName;
 
-use super::{ArchiveSession, Result, WriteError, root_numbers};
+use super::{ArchiveSession, Result, WriteError, root_numbers, sweep};
 
 /// What a writer passes over until it tries again.
 #[derive(Debug, Default)]
@@ -27,6 +27,7 @@ impl ArchiveSession {
     /// Records that a part is damaged. Returns any other error.
     pub(super) async fn set_aside(&mut self, part: String, error: WriteError) -> Result<()> {
         let (WriteError::Format(FormatError::Damaged { .. })
+        | WriteError::Mismatched { .. }
         | WriteError::Store(StoreError::Missing { .. } | StoreError::Damaged { .. })) = error
         else {
             return Err(error);
@@ -53,6 +54,7 @@ impl ArchiveSession {
     /// Makes the next steps read the damaged parts again. They may have been repaired, or have expired.
     pub fn retry_damaged(&mut self) {
         let parts = std::mem::take(&mut self.damage).parts.into_keys();
-        self.unswept.extend(parts.filter(|part| part.starts_with("day=")));
+        let folders = parts.map(|part| part.trim_start_matches(sweep::HISTORIES).to_owned());
+        self.unswept.extend(folders.filter(|part| part.starts_with("day=") && !part.contains('/')));
     }
 }

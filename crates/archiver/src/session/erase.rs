@@ -184,6 +184,11 @@ impl ArchiveSession {
         mut erased: Erased,
         progress: &mut ErasureProgress,
     ) -> Result<()> {
+        // Objects that the sweep had to leave may have these histories.
+        if self.damage.has(&sweep::histories_of(&sweep::folder_of(day))) {
+            progress.stuck.extend(erased.closes);
+            return Ok(());
+        }
         let catalogue = match self.catalogue(day).await {
             Ok(catalogue) => catalogue,
             Err(error) => {

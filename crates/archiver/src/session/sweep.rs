@@ -20,6 +20,14 @@ pub(super) fn folder_of(day: Day) -> String {
     format!("day={day}")
 }
 
+/// What the names of all objects of histories begin with.
+pub(super) const HISTORIES: &str = "histories/";
+
+/// The folder with the histories of a day, by the last part of its name.
+pub(super) fn histories_of(folder: &str) -> String {
+    format!("{HISTORIES}{folder}")
+}
+
 impl ArchiveSession {
     /// The folders that have a folder for each day.
     fn by_day(&self) -> impl Iterator<Item = (&dyn Folder, &'static str)> + Send {
@@ -95,15 +103,40 @@ impl ArchiveSession {
                     continue;
                 }
             };
-            for (store, mut names) in self.objects_in(&folder).await? {
-                names.retain(|n| policy::is_settled(n, self.root.number) && !named.contains(n));
-                if !names.is_empty() {
-                    store.delete(names).await?;
-                }
+            if let Some(mismatch) = self.delete_garbage(&folder, &named).await? {
+                self.set_aside(histories_of(&folder), mismatch).await?;
             }
             self.unswept.remove(&folder);
         }
         Ok(!self.unswept.is_empty())
+    }
+
+    /// Deletes what the root does not name in a folder. If the histories do not match, they stay.
+    async fn delete_garbage(
+        &self,
+        folder: &str,
+        named: &BTreeSet<String>,
+    ) -> Result<Option<WriteError>> {
+        let objects = self.objects_in(folder).await?;
+        let stored: Vec<String> = objects.iter().flat_map(|(_, names)| names).cloned().collect();
+        let mismatch = Self::mismatch(named, &stored);
+        for (store, mut names) in objects {
+            names.retain(|n| policy::is_settled(n, self.root.number) && !named.contains(n));
+            names.retain(|n| mismatch.is_none() || !n.starts_with(HISTORIES));
+            if !names.is_empty() {
+                store.delete(names).await?;
+            }
+        }
+        Ok(mismatch)
+    }
+
+    /// Finds an object of histories that is missing in a day with one that no table names. That one may be an earlier
+    /// or a later form of it, and the only copy of its histories.
+    pub(super) fn mismatch(named: &BTreeSet<String>, stored: &[String]) -> Option<WriteError> {
+        let is_histories = |name: &&String| name.starts_with(HISTORIES);
+        let unnamed = stored.iter().filter(is_histories).find(|name| !named.contains(*name))?;
+        let missing = named.iter().filter(is_histories).find(|name| !stored.contains(name))?;
+        Some(WriteError::Mismatched { missing: missing.clone(), unnamed: unnamed.clone() })
     }
 
     /// Deletes the objects that were written for one root.

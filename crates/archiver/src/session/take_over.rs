@@ -9,11 +9,8 @@ use std::sync::Arc;
 use everspan_archive::{DayCatalogue, DayEntry, names};
 use everspan_objects::StoreError;
 
-use super::{ArchiveSession, Result, WriteError, WriterClaim, root_numbers};
-use crate::policy;
-
-/// Numbers that a take-over leaves out. A busy writer needs about a year for so many roots.
-const ROOTS_SKIPPED: u64 = 1_000_000;
+use super::{ArchiveSession, Result, WriteError, WriterClaim, root_numbers, sweep};
+use crate::policy::{self, ROOTS_SKIPPED_MIN};
 
 impl ArchiveSession {
     /// Commits a root of the claim's owner, on top of what the store has. A refusal changes nothing that is committed.
@@ -51,7 +48,8 @@ impl ArchiveSession {
     async fn commit_skipping(&mut self, claim: &WriterClaim) -> Result<()> {
         let mut change = self.begin();
         change.root.owner.clone_from(&claim.owner);
-        change.root.number = claim.promised_root.max(self.root.number) + ROOTS_SKIPPED;
+        change.root.number =
+            policy::root_after_skip(claim.promised_root.max(self.root.number), claim.now);
         change.root.next_file = policy::file_number(change.root.number + 1, 0);
         self.commit(change).await
     }
@@ -70,7 +68,8 @@ impl ArchiveSession {
     /// such a root itself, unless it fails first.
     async fn is_root_unfounded(&self, claim: &WriterClaim) -> Result<bool> {
         let (promised, number) = (claim.promised_root, self.root.number);
-        let follows = promised > 0 && (promised + 1..promised + ROOTS_SKIPPED).contains(&number);
+        let follows =
+            promised > 0 && (promised + 1..promised + ROOTS_SKIPPED_MIN).contains(&number);
         if !follows || self.root.owner != claim.owner {
             return Ok(false);
         }
@@ -97,8 +96,8 @@ impl ArchiveSession {
         Ok(())
     }
 
-    /// Checks that a store of histories has not replaced an object that the tables name. A sweep would delete the
-    /// replacement, which may have the only copy of those histories.
+    /// Checks that a store of histories has not replaced an object that the tables name. Newer tables may still
+    /// name the replacement, and could not return after a take-over.
     async fn check_histories_match(&self) -> Result<()> {
         if Arc::ptr_eq(&self.tables, &self.histories) {
             return Ok(());
@@ -120,13 +119,9 @@ impl ArchiveSession {
             found => found?,
         };
         let Ok(catalogue) = DayCatalogue::decode(entry, &body) else { return Ok(None) };
-        let named: Vec<String> =
-            catalogue.histories.iter().map(|o| names::histories(entry.day, o.number)).collect();
-        let stored = self.histories.list(&format!("histories/day={}", entry.day)).await?;
-        let missing = named.iter().find(|name| !stored.contains(name)).cloned();
-        let unnamed = stored.iter().find(|name| !named.contains(name)).cloned();
-        Ok(missing
-            .zip(unnamed)
-            .map(|(missing, unnamed)| WriteError::Mismatched { missing, unnamed }))
+        let named = catalogue.histories.iter().map(|o| names::histories(entry.day, o.number));
+        let stored =
+            self.histories.list(&sweep::histories_of(&sweep::folder_of(entry.day))).await?;
+        Ok(Self::mismatch(&named.collect(), &stored))
     }
 }

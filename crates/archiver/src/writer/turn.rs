@@ -65,9 +65,10 @@ fn new_session(
 fn claim(cx: &WriterContext, archive: &NamespaceArchive) -> WriterClaim {
     WriterClaim {
         owner: cx.meta.snapshot().cluster_id.to_string(),
-        is_inheriting: archive.is_inheriting,
+        predecessors: archive.predecessors.iter().map(Uuid::to_string).collect(),
         is_begun: archive.is_begun,
         promised_root: archive.promised_root,
+        now: now(),
     }
 }
 
@@ -282,6 +283,9 @@ impl NamespaceWriter {
         };
         let outcome = match outcome.await {
             Err(WriteError::Overtaken) => return false,
+            Err(WriteError::Store(error)) => Err(format!(
+                "{error}. It may have taken effect all the same: repeat it when the store works"
+            )),
             outcome => outcome.map_err(|error| error.to_string()),
         };
         let has_succeeded = outcome.is_ok();
@@ -344,7 +348,7 @@ impl NamespaceWriter {
         {
             session.retry_damaged();
         }
-        let is_first = !archive.is_begun || archive.is_inheriting;
+        let is_first = !archive.is_begun || !archive.predecessors.is_empty();
         if !has_work && !is_first && !session.needs_upkeep(today, first_day) {
             return Ok(has_more);
         }

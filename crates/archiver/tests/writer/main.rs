@@ -18,6 +18,7 @@ use std::{
 
 use everspan_archive::Day;
 use everspan_archiver::{AddedRuns, ArchiveSession, WriteError, WriterClaim};
+use everspan_types::Time;
 
 use crate::{
     runs::{committed, name, run},
@@ -53,7 +54,13 @@ fn session(store: &Arc<Store>, random: u64) -> ArchiveSession {
 }
 
 fn claim(owner: &str) -> WriterClaim {
-    WriterClaim { owner: owner.into(), is_inheriting: false, is_begun: false, promised_root: 0 }
+    WriterClaim {
+        owner: owner.into(),
+        predecessors: Vec::new(),
+        now: Time::ZERO,
+        is_begun: false,
+        promised_root: 0,
+    }
 }
 
 /// What the server's writer does in one turn. It may stop before each request to the shards too.
@@ -364,6 +371,33 @@ fn a_store_of_histories_that_is_gone_is_noticed() {
     finish(session.refresh(&begun)).unwrap();
     while finish(session.remove_some(&claim("east"))).unwrap() {}
     assert!(tables.objects().is_empty() && histories.objects().is_empty());
+}
+
+/// The older object has the only copy of some histories, and also that of an erased run.
+#[test]
+fn histories_that_have_gone_back_are_not_swept() {
+    let (store, mut first) = filled(0..1);
+    let histories = |store: &Store| {
+        Objects::from_iter(store.objects().into_iter().filter(|(n, _)| n.starts_with("histories/")))
+    };
+    let older = histories(&store);
+    erase(&mut first, &[2]);
+    let newer = histories(&store);
+    store.0.lock().unwrap().objects.retain(|name, _| !newer.contains_key(name));
+    store.0.lock().unwrap().objects.extend(older.clone());
+
+    let mut session = session(&store, 9);
+    finish(session.refresh(&claim("east"))).unwrap();
+    settle(&mut session, Day(0), NO_EXPIRY);
+    assert!(session.damage().unwrap().contains("different moments"));
+    assert!(erase(&mut session, &[0]).0.is_empty());
+    assert_eq!(histories(&store), older);
+
+    store.0.lock().unwrap().objects.extend(newer.clone());
+    session.retry_damaged();
+    settle(&mut session, Day(0), NO_EXPIRY);
+    assert_eq!((session.damage(), histories(&store)), (None, newer));
+    assert_eq!(erase(&mut session, &[0]).0, [0]);
 }
 
 #[test]

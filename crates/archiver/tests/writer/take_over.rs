@@ -8,6 +8,7 @@ use std::{
 
 use everspan_archive::{Day, names};
 use everspan_archiver::{ArchiveSession, WriteError, WriterClaim};
+use everspan_types::Time;
 
 use crate::{
     NO_EXPIRY, beside_roots, claim, erase, filled, finish,
@@ -58,15 +59,20 @@ fn a_take_over_continues_from_the_older_state() {
 /// The new owner knows nothing of the newer roots: its backup is as old as the store.
 #[test]
 fn roots_of_the_former_owner_that_return_replace_none() {
+    let at = |minute: u64| Time::from_millis(1_800_000_000_000 + minute * 60_000);
     for (is_inheriting, is_lost) in [(false, false), (false, true), (true, false)] {
-        let (store, mut east) = filled(0..1);
+        let (store, _) = filled(0..1);
         let older = if is_lost { Default::default() } else { store.objects() };
+        // Those roots have skipped numbers too.
+        let mut north = session(&store, 8);
+        finish(north.take_over(&WriterClaim { now: at(0), ..claim("north") })).unwrap();
         for number in 4..12 {
-            finish(east.add(vec![run(number)], true, NO_EXPIRY)).unwrap();
+            finish(north.add(vec![run(number)], true, NO_EXPIRY)).unwrap();
         }
         let newer = std::mem::replace(&mut store.0.lock().unwrap().objects, older);
+        let predecessors = Vec::from_iter(is_inheriting.then(|| "east".to_owned()));
         let (mut west, claim) =
-            (session(&store, 9), WriterClaim { is_inheriting, ..claim("west") });
+            (session(&store, 9), WriterClaim { predecessors, now: at(1), ..claim("west") });
         match is_inheriting {
             true => finish(west.refresh(&claim)).unwrap(),
             false => finish(west.take_over(&claim)).unwrap(),
@@ -80,6 +86,17 @@ fn roots_of_the_former_owner_that_return_replace_none() {
         settle(&mut west, Day(0), NO_EXPIRY);
         assert_eq!(committed(&store.objects()), (before.0, beside_roots(&store)));
     }
+}
+
+#[test]
+fn a_promoted_standby_leaves_what_its_primary_has_lost_to_another_cluster() {
+    let (store, _) = filled(0..1);
+    finish(session(&store, 8).take_over(&claim("north"))).unwrap();
+    let (heir, before) =
+        (WriterClaim { predecessors: vec!["east".into()], ..claim("west") }, store.objects());
+    assert_eq!(finish(session(&store, 9).refresh(&heir)), Err(WriteError::Foreign));
+    assert_eq!(finish(session(&store, 9).remove_some(&heir)), Err(WriteError::Foreign));
+    assert_eq!(store.objects(), before);
 }
 
 /// The owner adds a run between any two requests of a take-over, which then stops at any later one.

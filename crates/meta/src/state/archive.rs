@@ -32,8 +32,8 @@ pub struct NamespaceArchive {
     /// The cluster that writes the archive. A restored copy has another ID, and leaves the archive alone. Nil
     /// if the archive is abandoned.
     pub writer: Uuid,
-    /// True from a standby's promotion until it has written a root. Until then, it may continue its primary's roots.
-    pub is_inheriting: bool,
+    /// The former primaries whose roots a promoted standby may continue, until it has written one.
+    pub predecessors: Vec<Uuid>,
     /// True once the store has had a root. A store without one has lost the archive then.
     pub is_begun: bool,
     /// Rises whenever the archive may lack what the shards have: when archival or history archival is switched on, and
@@ -78,7 +78,7 @@ impl NamespaceArchive {
             _ if generation != self.generation => self,
             Ok(root) => Self {
                 writer,
-                is_inheriting: false,
+                predecessors: Vec::new(),
                 is_begun: true,
                 problem: String::new(),
                 promised_root: self.promised_root.max(*root),
@@ -207,7 +207,7 @@ impl Snapshot {
                     visibility_uri: or_first(&r.visibility_uri),
                     retention: None,
                     writer: self.cluster_id,
-                    is_inheriting: false,
+                    predecessors: Vec::new(),
                     is_begun: false,
                     generation: 0,
                     marked: 0,
@@ -291,7 +291,7 @@ impl Meta {
             }
             ArchiveChange::Emptied => Some(NamespaceArchive { is_begun: false, ..known(self)? }),
             ArchiveChange::Begun => {
-                Some(NamespaceArchive { is_inheriting: false, is_begun: true, ..known(self)? })
+                Some(NamespaceArchive { predecessors: Vec::new(), is_begun: true, ..known(self)? })
             }
             ArchiveChange::Committed(root) => {
                 let known = known(self)?;
@@ -323,7 +323,10 @@ impl Meta {
     pub(crate) fn inherit_archives(&mut self, primary: Uuid, batch: &mut Batch) {
         let writer = self.snapshot.cluster_id;
         for archive in self.snapshot.archives.clone().values().filter(|a| a.writer == primary) {
-            let new = NamespaceArchive { writer, is_inheriting: true, ..(**archive).clone() };
+            let mut new = NamespaceArchive { writer, ..(**archive).clone() };
+            if !new.predecessors.contains(&primary) {
+                new.predecessors.push(primary);
+            }
             self.store_archive(new, batch);
         }
     }
