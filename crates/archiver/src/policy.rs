@@ -24,17 +24,17 @@ const FIRST_LEVEL_ENTRIES: u64 = 64 << 10;
 /// Most files of the next level that one merge of the index reads.
 const OVERLAPS_MAX: usize = 16;
 
-/// Least numbers that a new owner leaves out.
+/// A new owner skips at least this many numbers of roots.
 pub(crate) const ROOTS_SKIPPED_MIN: u64 = 1_000;
-/// How fast the first root of a new owner rises from the start of 2026 on. No writer commits so many.
+/// Numbers of roots for each second since the start of 2026. It is more than a writer commits over time.
 const ROOTS_PER_SECOND: u64 = 16;
 const START_OF_2026_SECONDS: u64 = 1_767_225_600;
 
-/// The first root of a new owner, after all that it knows of. It follows the clock, so it is also after those of
-/// take-overs that it knows nothing of.
+/// The number of a new owner's first root. It is above `known`, and rises with the clock. So it is also above the roots
+/// of an earlier take-over that the store lacks.
 pub(crate) fn root_after_skip(known: u64, now: Time) -> u64 {
     let seconds = (now.as_nanos() / 1_000_000_000).saturating_sub(START_OF_2026_SECONDS);
-    // A wrong clock leaves half of the numbers.
+    // A clock that is far ahead must not use up all numbers.
     let by_clock = (seconds * ROOTS_PER_SECOND).min(u64::MAX >> (SERIAL_BITS + 1));
     by_clock.max(known + ROOTS_SKIPPED_MIN)
 }

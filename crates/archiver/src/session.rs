@@ -221,7 +221,7 @@ impl ArchiveSession {
 
     fn check_owner(&self, claim: &WriterClaim) -> Result<()> {
         let is_own = self.root.number == 0 || self.root.owner == claim.owner;
-        // An heir may have stopped between its two roots.
+        // A promoted standby may have crashed after its root without an owner.
         let is_inherited =
             claim.predecessors.iter().any(|id| [id.as_str(), ""].contains(&&*self.root.owner));
         if is_own || is_inherited { Ok(()) } else { Err(WriteError::Foreign) }
