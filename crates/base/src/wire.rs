@@ -20,6 +20,8 @@
 //! | 10 | schedules come over from other servers with their state, [`SCHEDULE_IMPORTS`] |
 //! | 11 | runs have rows for failures in a row, shards report long attempts and what holds up a single run, and nodes report the polls of workers, [`VERDICTS`] |
 //! | 12 | rows of histories may be compressed, [`COMPRESSED_HISTORIES`]; a node merges the lists of its shards, [`MERGED_LISTS`]; nodes report the sizes of their shards, [`SHARD_SIZES`]; shards report the runs with several obstacles, [`STUCK_OVERLAPS`]; idle nodes send heartbeats and usage to few others, [`RESTING_PEERS`]; shards hold their replies for a cut, and nodes ship their logs, [`CONTINUOUS_BACKUPS`]; a cluster may be frozen or a standby, [`CLUSTER_ROLES`] |
+//! | 13 | concurrency limits; archives, [`ARCHIVES`]; soft deletions of namespaces; principals |
+//! | 14 | owners of stores, [`STORE_OWNERS`]; grace periods and erasures, [`ERASURES`]; workers drop stale runs, [`CACHE_EVICTIONS`] |
 
 use bytes::Bytes;
 use serde::{Serialize, de::DeserializeOwned};
@@ -27,7 +29,7 @@ use serde::{Serialize, de::DeserializeOwned};
 use crate::{EnvelopeError, decode, encode};
 
 /// The newest protocol that this release speaks.
-pub const PROTOCOL: u8 = 13;
+pub const PROTOCOL: u8 = 14;
 /// The oldest protocol that it speaks, so that nodes can be upgraded from earlier releases one by one.
 pub const PROTOCOL_OLDEST: u8 = 2;
 /// First protocol in which a shard can start again empty: see `everspan_types::Renewal`.
@@ -125,6 +127,12 @@ pub const PRINCIPALS: u8 = 13;
 pub const OPERATION_BATCHES: u8 = 13;
 /// First protocol in which filters may have `NOW()`, and counts may group by any keyword.
 pub const GROUPED_COUNTS: u8 = 13;
+/// First protocol in which the meta group records whether the cluster owns its stores.
+pub const STORE_OWNERS: u8 = 14;
+/// First protocol in which a deletion from an archive has a grace period, and differs from an erasure.
+pub const ERASURES: u8 = 14;
+/// First protocol in which workers are made to drop runs that they cached before the cluster went back in time.
+pub const CACHE_EVICTIONS: u8 = 14;
 /// Format version of the envelope, in every protocol.
 const FORM: u8 = 2;
 
