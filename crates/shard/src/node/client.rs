@@ -286,7 +286,13 @@ impl Shards {
     }
 
     pub(crate) async fn answer_of(&self, shard: ShardId, what: ShardRequest) -> Result<Answer> {
-        let addr = self.addr(shard).ok_or_else(|| self.inner.routes.elsewhere(shard))?;
+        let mut addr = self.addr(shard);
+        if addr.is_none() && self.inner.routes.leads(shard) {
+            // A new replica may lead before it has its address. After a refusal, the node would forget that it leads.
+            drop(Box::pin(self.inner.opening.lock()).await);
+            addr = self.addr(shard);
+        }
+        let addr = addr.ok_or_else(|| self.inner.routes.elsewhere(shard))?;
         let answer = match what {
             ShardRequest::Call(call) if self.turns().record_request(counted(), call.namespace) => {
                 // Boxed, so that the future of every other call stays small.
