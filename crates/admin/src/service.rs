@@ -7,6 +7,7 @@ mod drill;
 mod import;
 mod keys;
 mod limits;
+mod promotion;
 mod splits;
 mod stuck;
 mod worker_faults;
@@ -206,8 +207,8 @@ impl AdminService {
             answering_node: peers.me(),
             drill: self.drills.known(),
             automatic_splits: splits::message(&self.placement, &sizes, is_settled),
-            role: self.placement.meta.snapshot().role.name().to_owned(),
-            role_detail: self.placement.meta.snapshot().role.reason().unwrap_or_default(),
+            role: self.frontend.mode().name().to_owned(),
+            role_detail: self.frontend.mode_reason().unwrap_or_default(),
         }
     }
 
@@ -456,6 +457,7 @@ impl Admin for AdminService {
         &self,
         request: Request<everspan_admin_api::TakeOverArchiveRequest>,
     ) -> Result<Response<everspan_admin_api::ArchiveStatus>, Status> {
+        promotion::check_archive_of(self, &request.get_ref().namespace).await.map_err(status)?;
         archive::take_over(self, request.get_ref()).await.map(Response::new)
     }
 
@@ -514,7 +516,7 @@ impl Admin for AdminService {
         &self,
         request: Request<everspan_admin_api::PromoteRequest>,
     ) -> Result<Response<everspan_admin_api::Promoted>, Status> {
-        self.standby.promote(request.into_inner()).await.map(Response::new).map_err(status)
+        promotion::promote(self, request.into_inner()).await.map(Response::new).map_err(status)
     }
 
     async fn switch_over(
@@ -544,7 +546,7 @@ impl Admin for AdminService {
         &self,
         _: Request<everspan_admin_api::TakeOverBackupRequest>,
     ) -> Result<Response<everspan_admin_api::BackupStatus>, Status> {
-        self.backup.take_over().await.map_err(status)?;
+        promotion::take_over_backup(self).await.map_err(status)?;
         self.backup_status().await.map(Response::new)
     }
 
@@ -578,7 +580,7 @@ impl Admin for AdminService {
     }
 
     async fn thaw(&self, _: Request<ThawRequest>) -> Result<Response<Thawed>, Status> {
-        let was_frozen = backup::thaw(&self.placement).await.map_err(status)?;
+        let was_frozen = promotion::thaw(self).await.map_err(status)?;
         Ok(Response::new(Thawed { was_frozen }))
     }
 }

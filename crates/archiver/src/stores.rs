@@ -39,6 +39,24 @@ impl ArchiveStores {
         self.0.iter().map(|(location, _)| location.as_str())
     }
 
+    /// All stores.
+    #[must_use]
+    pub fn all(&self) -> Vec<ObjectStore> {
+        self.0.iter().map(|(_, store)| store.clone()).collect()
+    }
+
+    /// The store with an archive's roots, and the name of the cluster's claim to it.
+    ///
+    /// # Errors
+    /// [`StoreError::Invalid`] if the settings no longer allow its URI.
+    pub fn claimed_by(
+        &self,
+        archive: &NamespaceArchive,
+    ) -> Result<(everspan_meta::StoreName, &ObjectStore), StoreError> {
+        let (_, store, _) = self.find(&archive.visibility_uri)?;
+        Ok((everspan_meta::StoreName::Archives(store.url().to_owned()), store))
+    }
+
     /// The store of a URI, and the folder in it.
     fn find(&self, uri: &str) -> Result<(&StoreLocation, &ObjectStore, String), StoreError> {
         let wanted = StoreLocation::parse(uri)?;

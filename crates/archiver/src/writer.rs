@@ -44,6 +44,23 @@ pub struct WriterContext {
     pub interval: Duration,
 }
 
+impl WriterContext {
+    /// Checks that this cluster is no copy of the archive's writer.
+    async fn check_claim(
+        &self,
+        archive: &everspan_meta::NamespaceArchive,
+    ) -> Result<(), crate::WriteError> {
+        match self.stores.claimed_by(archive) {
+            Ok((store, _)) if archive.writer == self.meta.snapshot().cluster_id => {
+                let checked = self.meta.check_claim(&store).await;
+                checked.map_err(|reason| everspan_objects::StoreError::Unavailable(reason).into())
+            }
+            // The turn writes nothing then.
+            _ => Ok(()),
+        }
+    }
+}
+
 /// The writer's task on one node.
 #[derive(Debug)]
 pub struct ArchiveWriter(AbortHandle);

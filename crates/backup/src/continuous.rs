@@ -17,10 +17,14 @@ mod coordinator;
 mod cut;
 mod divergence;
 mod early_cuts;
+mod heartbeats;
 mod metrics;
+mod options;
 mod questions;
+mod retention;
 mod shipping;
 mod status;
+mod take_over;
 mod upkeep;
 mod uploads;
 
@@ -42,18 +46,21 @@ use tokio::{
 use tracing::warn;
 use uuid::Uuid;
 
-pub use context::ContinuousOptions;
+pub(crate) use attach::{EMPTY_STORE, StoreWriter, store_writer};
 use context::{Context, NO_STORE};
 use coordinator::{Command, Coordinator};
+pub use options::ContinuousOptions;
 pub use questions::message_samples;
 use questions::{BackupQuestion, EncodedStatus};
+pub use retention::StoredRetention;
+pub use take_over::BackupTakeOver;
 
 /// Most commands that wait for the coordinator.
 const COMMANDS_MAX: usize = 16;
-/// Limit for the last manifest of a single node that stops.
+/// Limit for the last manifest of a node that stops.
 const LAST_MANIFEST_MAX: Duration = Duration::from_secs(2);
-/// Limit for an operator's take-over.
-const TAKE_OVER_MAX: Duration = Duration::from_secs(25);
+/// Delay between two checks for that manifest.
+const AGAIN: Duration = Duration::from_millis(20);
 /// Limit for the coordinator's status.
 const STATUS_MAX: Duration = Duration::from_secs(5);
 
@@ -66,7 +73,7 @@ pub struct ContinuousBackup {
 }
 
 impl ContinuousBackup {
-    /// Starts the node's tasks on the current runtime, if it has a store. Waits for nothing.
+    /// Starts the node's tasks on the current runtime. Waits for nothing.
     #[must_use]
     pub fn start(placement: Placement, options: ContinuousOptions) -> Self {
         let context = Arc::new(Context::new(placement, options));
@@ -78,6 +85,7 @@ impl ContinuousBackup {
             tasks.spawn(status::announce(context.clone()));
             tasks.spawn(early_cuts::request(context.clone()));
         }
+        heartbeats::spawn(&context, &mut tasks);
         Self { context, commands, tasks: Arc::new(Mutex::new(tasks)) }
     }
 
@@ -134,23 +142,9 @@ impl ContinuousBackup {
         Ok(status)
     }
 
-    /// Ends the state `blocked`: begins a new epoch with new bases, which fences the store's other writer.
-    ///
-    /// # Errors
-    /// `FAILED_PRECONDITION` unless the backup is blocked; `UNAVAILABLE` if the store does not answer.
-    pub async fn take_over(&self) -> Result<()> {
-        let Placement { meta, shards, .. } = &self.context.placement;
-        if !shards.can_hold() || meta.leads() {
-            return self.take_over_here().await;
-        }
-        let wait = TAKE_OVER_MAX + STATUS_MAX;
-        self.context.request(meta.leader(), &BackupQuestion::TakeOver, wait).await?
-    }
-
-    async fn take_over_here(&self) -> Result<()> {
-        let late = "the store did not answer in time; see `everspan backup status` for the result";
-        let done = timeout(TAKE_OVER_MAX, self.command(|done| Command::TakeOver { done })).await;
-        done.unwrap_or_else(|_| Err(Error::unavailable(late)))
+    /// Records whether a standby follows. `None` while this node does not watch that.
+    pub(crate) fn record_standby(&self, exists: Option<bool>) {
+        *self.context.has_standby.lock() = exists;
     }
 
     async fn command<T>(
@@ -185,6 +179,36 @@ impl ContinuousBackup {
                 wire::to_bytes(&())
             }
         })
+    }
+
+    /// Waits up to two seconds for a moment with all that the cluster has acknowledged. A node of a cluster calls it
+    /// before it leaves, since the majority may go with it.
+    pub async fn flush(&self) {
+        let (context, since) = (&self.context, everspan_clock::now());
+        let Placement { meta, peers, shards, .. } = &context.placement;
+        let whole_at = || context.merge_freshness(None).and_then(|known| known.whole_at);
+        let is_led = || meta.leads() || peers.is_reachable(meta.leader());
+        let writes = shards.can_hold() && meta.snapshot().mode().takes_changes();
+        if peers.is_alone() || !writes || whole_at().is_none() {
+            return;
+        }
+        let flushed = async {
+            match meta.leads() {
+                true => context.log_fills.notify_one(),
+                false => drop(
+                    context
+                        .request::<()>(meta.leader(), &BackupQuestion::EarlyCut, LAST_MANIFEST_MAX)
+                        .await,
+                ),
+            }
+            // Without a leader, the node that left before has done this.
+            while whole_at() < Some(since) && is_led() {
+                tokio::time::sleep(AGAIN).await;
+            }
+        };
+        if timeout(LAST_MANIFEST_MAX, flushed).await.is_err() {
+            warn!("the backup has no moment since this node began to stop");
+        }
     }
 
     /// Ends the node's tasks. A single node first writes a last manifest, if the store answers within two seconds.

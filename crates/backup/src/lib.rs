@@ -24,6 +24,7 @@ mod files;
 mod follower;
 mod layout;
 pub mod moments;
+pub mod ownership;
 mod restore;
 mod source;
 pub mod standby;

@@ -5,6 +5,7 @@
 
 mod error;
 mod fetch;
+mod pin;
 mod rows;
 mod search;
 mod survey;
@@ -12,6 +13,7 @@ mod timeline;
 mod whole;
 
 pub use error::{Fault, MomentError};
+pub use pin::MomentPin;
 pub use rows::ShardRows;
 pub use search::FoundManifest;
 pub use survey::{GAP_MIN, RefusedRange, Stretch, TimelineSurvey};

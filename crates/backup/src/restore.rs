@@ -121,7 +121,7 @@ pub async fn thaw(placement: &Placement) -> Result<bool> {
 async fn freeze(meta: &MetaHandle) -> Result<()> {
     loop {
         let role = meta.snapshot().role.clone();
-        if !role.takes_changes() {
+        if !role.is_primary() {
             return Ok(());
         }
         let Err(error) = meta.set_role(role.clone(), ClusterRole::Frozen).await else {

@@ -23,12 +23,15 @@ mod service;
 mod start;
 mod unshipped;
 
+pub(crate) use decide::cluster_of;
 pub use decide::{
     NextStep, Observation, StoreHead, Succession, after_applying, before_applying, decide,
     take_over, withdrawal,
 };
+pub(crate) use head::list_head;
 pub use orders::{PromoteOrder, SwitchOverOrder};
 pub use record::StandbyRecord;
 pub use service::StandbyService;
+pub(crate) use start::{STORE_WAIT_MAX, has_workflows};
 pub use start::{become_standby, check_take_over};
 pub use unshipped::UnshippedStream;

@@ -209,7 +209,7 @@ impl Model {
                     }
                 }
                 // The standbys catch up once the primary is idle.
-                if round < 500 || !self.clusters[cluster].role.takes_changes() {
+                if round < 500 || !self.clusters[cluster].role.is_primary() {
                     self.advance(cluster, 0, false)?;
                 }
                 self.check()?;
@@ -250,13 +250,13 @@ impl Model {
                 _ => {}
             }
         }
-        let primaries = self.clusters.iter().filter(|cluster| cluster.role.takes_changes()).count();
+        let primaries = self.clusters.iter().filter(|cluster| cluster.role.is_primary()).count();
         ensure(self.has_promotions || primaries <= 1, "two clusters take changes")
     }
 
     fn call(&mut self, cluster: usize, call: u64) {
         let shard = self.below(2);
-        if self.clusters[cluster].role.takes_changes() {
+        if self.clusters[cluster].role.is_primary() {
             self.clusters[cluster].rows[shard].insert(call);
             self.acknowledged[shard].insert(call);
         }
@@ -286,7 +286,7 @@ impl Model {
     }
 
     fn promote(&mut self, cluster: usize) -> Result<(), &'static str> {
-        let order = PromoteOrder { now: self.now, interval: INTERVAL, accepts_loss: true };
+        let order = PromoteOrder { now: self.now, accepts_loss: true };
         match order.begin(&self.clusters[cluster].role, &self.head()) {
             Ok(role) => self.set_role(cluster, role),
             Err(_) => Ok(()),
@@ -354,8 +354,7 @@ impl Model {
                 return Ok(is_standby);
             }
             Request::Fence(shard) | Request::Wipe(shard) | Request::Add(shard, _) => {
-                if cluster.role.takes_changes() || (follower < cluster.fences[shard] && !takes_any)
-                {
+                if cluster.role.is_primary() || (follower < cluster.fences[shard] && !takes_any) {
                     return Ok(false);
                 }
                 cluster.fences[shard] = follower;
@@ -538,14 +537,28 @@ fn a_standby_stays_behind_a_newer_protocol_until_it_is_upgraded() {
     assert_eq!(step(&behind, 13), NextStep::Follow);
 
     let now = model.now + Duration::from_secs(60);
-    let promote =
-        |accepts_loss| PromoteOrder { now, interval: INTERVAL, accepts_loss }.begin(&behind, &head);
+    let promote = |accepts_loss| PromoteOrder { now, accepts_loss }.begin(&behind, &head);
     assert!(promote(false).unwrap_err().to_string().contains("upgrade the standby first"));
     let NextStep::SetRole(refused) = step(&promote(true).unwrap(), 12) else { panic!() };
     let NextStep::SetRole(claimed) = step(&refused, 12) else { panic!() };
     assert!(
         matches!(step(&claimed, 12), NextStep::TakeOver(claim) if claim.number == head.number + 1)
     );
+}
+
+#[test]
+fn a_claim_to_an_offer_lapses_with_the_offer() {
+    let mut model = Model::new(0, false, Bug::None);
+    model.settle().unwrap();
+    let (mut head, until) = (model.head(), model.now + INTERVAL);
+    head.newest.kind = ManifestKind::HandOver { to: id(1), until };
+    let step = |role: &ClusterRole, now| {
+        let (head, moment, succession) = (Some(&head), Some(&head.newest), &Succession::default());
+        decide(&Observation { now, me: id(1), protocol: 12, role, head, moment, succession })
+    };
+    let NextStep::SetRole(claimed) = step(&model.clusters[1].role, model.now) else { panic!() };
+    assert!(matches!(step(&claimed, model.now), NextStep::TakeOver(_)));
+    assert_eq!(step(&claimed, until), NextStep::Withdraw);
 }
 
 #[test]

@@ -33,7 +33,7 @@ pub(crate) struct BackupArgs {
 enum BackupCommand {
     /// Show the state of a cluster's continuous backup; fails if it needs attention
     Status(status::StatusArgs),
-    /// Make a blocked cluster write to its store; this fences the cluster that wrote there before, for good
+    /// Take only the backup's store from an owner that is gone; `everspan cluster promote` includes this
     TakeOver(status::StatusArgs),
     /// List the moments in a store, with their gaps and writers; this needs no server
     List(list::ListArgs),

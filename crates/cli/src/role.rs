@@ -9,9 +9,9 @@ async fn describe(client: &mut Client) -> Option<Cluster> {
     client.get_cluster(request).await.ok().map(tonic::Response::into_inner)
 }
 
-/// True if the cluster waits for `everspan cluster thaw`. None if the node does not tell the caller.
-pub(crate) async fn is_frozen(client: &mut Client) -> Option<bool> {
-    describe(client).await.map(|cluster| cluster.role == "frozen")
+/// The name of the cluster's mode. None if the node does not tell the caller.
+pub(crate) async fn mode(client: &mut Client) -> Option<String> {
+    describe(client).await.map(|cluster| cluster.role)
 }
 
 /// Why the cluster takes no changes. None for a primary, and if the node does not tell the caller.

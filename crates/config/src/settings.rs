@@ -340,10 +340,15 @@ settings! {
         /// The store: "s3://BUCKET/PREFIX", "gs://BUCKET/PREFIX", "az://CONTAINER/PREFIX", or a directory that all nodes
         /// share. Without it, there is no continuous backup.
         to: StoreUrl = StoreUrl::default();
-        /// How far back a restore can go, such as "7d" or "36h". The cluster deletes older objects.
+        /// How far back a restore can go, such as "7d" or "36h". The cluster deletes older objects. A cluster that takes
+        /// a store over keeps the longer time of its former owner, until you change this setting.
         keep: TextDuration = TextDuration::days(7);
         /// Time between two restorable moments of a busy cluster, in milliseconds.
         interval_ms: Duration = Duration::from_secs(5), in 50..=HOUR_MS;
+        /// How long a primary takes changes after its store last confirmed it, in milliseconds; 0 or at least 5000. A
+        /// promotion waits for that time, so two clusters never take changes at once. But a store that fails then stops
+        /// the primary. 0 means no limit.
+        lease_ms: Duration = Duration::ZERO, in 0..=60_000;
         /// Size of the log entries that a node keeps while the store does not take them, in bytes. They are in memory,
         /// and get a sixth of node.memory_bytes at most. Above that, the node drops entries, and the backup copies their
         /// shards again when the store is back.

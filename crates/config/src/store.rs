@@ -7,6 +7,9 @@ use everspan_types::wire::CLUSTER_ROLES;
 
 use super::{Config, environment};
 
+/// A shorter lease could end between two heartbeats.
+const LEASE_MS_MIN: u128 = 5_000;
+
 impl Config {
     /// The URL of the store that the cluster writes or follows.
     #[must_use]
@@ -50,6 +53,9 @@ impl Config {
         if to.get().is_some() && of.get().is_some() && to != of {
             let what = "backup.to names another store; a promoted standby writes to the store that it followed";
             return Some(("standby.of", what.into()));
+        }
+        if (1..LEASE_MS_MIN).contains(&self.backup.lease_ms.as_millis()) {
+            return Some(("backup.lease_ms", format!("it must be 0, or at least {LEASE_MS_MIN}")));
         }
         let is_held_back = !self.cluster.is_set() && self.cluster.speaks() < CLUSTER_ROLES;
         if is_held_back && self.store_url().is_some() {

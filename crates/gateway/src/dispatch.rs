@@ -86,10 +86,6 @@ impl Dispatcher {
         };
         let from = (who, connection.memory().clone());
         let answer = self.services.answer(method, from, headers, &mut body).await;
-        if self.services.frontend.is_fenced() {
-            // Its answers stay outdated for good, so readers should find the primary too.
-            connection.retire();
-        }
         let answer = answer.unwrap_or_else(|status| {
             connection.end_if_requested(&status);
             if status.code() == Code::Unavailable && self.services.frontend.has_other_primary() {

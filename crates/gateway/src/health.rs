@@ -22,10 +22,10 @@ pub(crate) async fn report_role(reporter: HealthReporter, meta: MetaHandle) {
     loop {
         // Subscribe before reading, so that no change is missed.
         let changed = meta.changed();
-        let role = meta.snapshot().role.clone();
-        let state = (role.name(), meta.invites_clients());
+        let mode = meta.snapshot().mode();
+        let state = (mode, meta.invites_clients());
         if reported.replace(state) != Some(state) {
-            metrics::record_role(&role);
+            metrics::record_mode(mode);
             let status = match state.1 {
                 true => tonic_health::ServingStatus::Serving,
                 false => tonic_health::ServingStatus::NotServing,

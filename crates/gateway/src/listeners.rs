@@ -144,6 +144,16 @@ impl Gateway {
             async move {
                 let info = connection.info();
                 let answer = |call| calls.clone().answer(info.clone(), call);
+                // A task of its own, since the connection's is polled for each frame.
+                let (frontend, shed) = (calls.services.frontend.clone(), info.clone());
+                let mut shedding = tokio::task::JoinSet::new();
+                shedding.spawn(async move {
+                    frontend.await_shedding().await;
+                    // An operator's command means this very cluster.
+                    if !shed.stays() {
+                        shed.retire();
+                    }
+                });
                 http2.serve(connection, &info, answer).await;
             }
         };
@@ -159,7 +169,7 @@ impl Gateway {
             health.set_service_status(service, ServingStatus::Serving).await;
         }
         let reporting = health::report_role(health.clone(), frontend.meta().clone());
-        let following = tokio::spawn(join(reporting, frontend.end_polls_by_role()));
+        let following = tokio::spawn(join(reporting, frontend.follow_mode()));
         let serving = tokio::spawn(accepting);
         let http = http_server.addr();
         http_server.set_ready(options.is_ready);

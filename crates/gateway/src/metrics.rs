@@ -8,7 +8,7 @@ use std::{
 
 use everspan_broker::kind_label;
 use everspan_memory::{Pool, budget};
-use everspan_meta::ClusterRole;
+use everspan_meta::ClusterMode;
 use everspan_types::{LimitKind, QueueKey, Time, Usage};
 
 use prometheus::{
@@ -47,11 +47,11 @@ static ROLE: LazyLock<Option<IntGaugeVec>> = LazyLock::new(|| {
     register_int_gauge_vec!("everspan_cluster_role", help, &["role"]).ok()
 });
 
-/// Sets the gauge of the cluster's role.
-pub(crate) fn record_role(role: &ClusterRole) {
+/// Sets the gauge of the cluster's mode.
+pub(crate) fn record_mode(mode: ClusterMode) {
     let Some(gauges) = ROLE.as_ref() else { return };
-    for name in ClusterRole::NAMES {
-        gauges.with_label_values(&[name]).set((name == role.name()).into());
+    for each in ClusterMode::ALL {
+        gauges.with_label_values(&[each.name()]).set((each == mode).into());
     }
 }
 

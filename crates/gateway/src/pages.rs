@@ -102,8 +102,8 @@ impl PageBackend for LocalServices {
     }
 
     fn role(&self) -> Option<PassiveRole> {
-        let role = &self.api.frontend.meta().snapshot().role;
-        Some(PassiveRole { name: role.name(), reason: role.reason()? })
+        let frontend = &self.api.frontend;
+        Some(PassiveRole { name: frontend.mode().name(), reason: frontend.mode_reason()? })
     }
 
     fn grpc_address(&self) -> Option<SocketAddr> {

@@ -17,12 +17,14 @@ use crate::{
         api_keys::ApiKey,
         archive::ArchiveChange,
         batch::{BatchName, BatchOrder, BatchProgress},
+        claim::{StoreClaim, StoreName},
         concurrency::ConcurrencyChange,
         copysets::Copysets,
         deployment::{DeploymentName, DeploymentOrder},
         endpoint::EndpointSpec,
         limits::LimitChanges,
         members::MemberState,
+        mode::{ChangeRule, ClusterMode},
         role::ClusterRole,
         rules::Rule,
         sizing::Resize,
@@ -139,18 +141,27 @@ pub enum Change {
     StartBatchAs(BatchName, BatchOrder, u64, Principal),
     /// See [`Meta::recount_concurrency`].
     RecountConcurrency(Option<Time>),
+    /// See [`Meta::set_claim`].
+    SetClaim(Box<(StoreName, Option<StoreClaim>, Option<StoreClaim>)>),
 }
 
 impl Change {
-    /// True if the change needs an entry of its own: the index of a cut's entry is its number, and a replacement
-    /// compares with committed rows.
+    /// True if the change needs an entry of its own: the index of a cut's entry is its number, a replacement
+    /// compares with committed rows, and a heartbeat's entry wakes nobody.
     pub(crate) fn is_of_its_own(&self) -> bool {
-        matches!(self, Change::Cut | Change::ReplaceRows(..))
+        matches!(self, Change::Cut | Change::ReplaceRows(..) | Change::SetClaim(_))
     }
 
-    /// True if a cluster takes the change in every role. It is about the cluster's own nodes, replicas and keys, or
+    fn is_permitted_in(&self, mode: ClusterMode) -> bool {
+        match self {
+            Change::StopBatch(..) if mode.rules().changes == ChangeRule::OnlyStops => true,
+            _ => mode.takes_changes() || self.is_for_any_mode(),
+        }
+    }
+
+    /// True if a cluster takes the change in every mode. It is about the cluster's own nodes, replicas and keys, or
     /// checks the role itself.
-    fn is_for_any_role(&self) -> bool {
+    fn is_for_any_mode(&self) -> bool {
         matches!(
             self,
             Change::Found(_)
@@ -168,6 +179,7 @@ impl Change {
                 | Change::CreateApiKey(_)
                 | Change::RevokeApiKey(_)
                 | Change::SetRole(_)
+                | Change::SetClaim(_)
                 | Change::AddShards(_)
                 | Change::ReplaceRows(..)
         )
@@ -181,11 +193,14 @@ impl Change {
         is_system: fn(&str) -> bool,
         backed_up: impl FnOnce() -> Result<Vec<(Bytes, Bytes)>>,
     ) -> Result<Batch> {
-        if let Some(error) = meta.snapshot().role.refusal().filter(|_| !self.is_for_any_role()) {
+        if !self.is_permitted_in(meta.snapshot().mode())
+            && let Some(error) = meta.snapshot().refusal()
+        {
             return Err(error);
         }
         match self {
             Change::SetRole(roles) => meta.set_role(&roles.0, roles.1),
+            Change::SetClaim(claims) => meta.set_claim(claims.0, claims.1.as_ref(), claims.2),
             Change::AddShards(added) => meta.add_shards(added),
             Change::ReplaceRows(follower, rows) => meta.replace_rows(follower, &rows, backed_up()?),
             Change::Found(id) => Ok(meta.found(id)),

@@ -222,5 +222,10 @@ fn golden_meta_questions() {
             ]
             .map(|change| MetaQuestion::Change(Change::Archive(id, change)))
         })
+        .and([MetaQuestion::Change(Change::SetClaim(Box::new((
+            crate::StoreName::Archives("s3://kept".into()),
+            None,
+            Some(crate::StoreClaim::default()),
+        ))))])
         .check(env!("CARGO_MANIFEST_DIR"), "meta-questions");
 }

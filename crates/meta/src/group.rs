@@ -37,6 +37,8 @@ pub(crate) struct MetaGroupStatus {
     pub(crate) leader: u64,
     /// The snapshot includes all committed entries up to this index.
     pub(crate) applied: u64,
+    /// The same, without the last entries if those only record heartbeats.
+    pub(crate) changed_at: u64,
     /// True if the cluster has an ID.
     pub(crate) is_founded: bool,
 }
@@ -148,8 +150,12 @@ impl MetaGroup {
             self.peers.raise_protocol(snapshot.protocol);
         }
         let is_founded = !snapshot.cluster_id.is_nil();
-        self.snapshot.store(snapshot);
+        let earlier = self.snapshot.swap(snapshot.clone());
+        let is_beat = snapshot.claims.is_a_beat_after(&earlier.claims);
         self.status.send_modify(|status| {
+            if !is_beat || applied != status.applied + 1 {
+                status.changed_at = applied;
+            }
             (status.applied, status.is_founded) = (applied, is_founded);
         });
     }

@@ -2,6 +2,7 @@
 
 mod api_keys;
 mod archive;
+mod claim;
 mod cluster;
 mod concurrency;
 mod limits;
@@ -68,6 +69,7 @@ pub struct MetaHandle {
     log: Handle,
     /// True if this node has a store for a continuous backup.
     has_store: Arc<AtomicBool>,
+    confirmations: watch::Sender<claim::Confirmations>,
 }
 
 impl MetaHandle {
@@ -88,7 +90,8 @@ impl MetaHandle {
             MetaGroup::open(peers.clone(), replicas, log.clone(), store, tx.clone(), is_system)?;
         let (snapshot, status) = (group.snapshot(), group.status());
         tokio::spawn(group.run(inputs));
-        let this = Self { snapshot, status, inputs: tx, peers, log, has_store: Arc::default() };
+        let (has_store, confirmations) = Default::default();
+        let this = Self { snapshot, status, inputs: tx, peers, log, has_store, confirmations };
         let is_open = |status: &MetaGroupStatus| {
             // A single node becomes the leader in a moment, and takes no calls before that.
             status.is_founded && (status.leader != 0 || !this.peers.is_alone())
@@ -140,12 +143,12 @@ impl MetaHandle {
         }
     }
 
-    /// Waits for the next change after this call, even if the future is awaited later.
+    /// Waits for the next change after this call, even if the future is awaited later. A heartbeat is no change.
     pub fn changed(&self) -> impl Future<Output = ()> + use<> {
         let mut status = self.status.clone();
-        let before = status.borrow_and_update().applied;
+        let before = status.borrow_and_update().changed_at;
         async move {
-            if status.wait_for(|now| now.applied != before).await.is_err() {
+            if status.wait_for(|now| now.changed_at != before).await.is_err() {
                 // The group's task has ended, so the process ends, too.
                 std::future::pending::<()>().await;
             }
@@ -272,8 +275,9 @@ impl MetaHandle {
                 Err(Error::Unavailable(reason)) if !self.peers.is_alone() => reason,
                 other => return other,
             };
-            let is_refused_by_role = self.snapshot().role.reason().is_some_and(|own| own == reason);
-            if self.log.has_failed() || is_refused_by_role {
+            let is_refused_by_mode =
+                self.snapshot().refusal() == Some(Error::Unavailable(reason.clone()));
+            if self.log.has_failed() || is_refused_by_mode {
                 return Err(Error::Unavailable(reason));
             }
             if logged_at.is_none_or(|logged_at| logged_at.elapsed() >= REMIND) {
@@ -288,11 +292,7 @@ impl MetaHandle {
     /// Makes the leader decide on a change. When this returns, every reachable node sees the change, except
     /// very slow ones.
     pub(crate) async fn change(&self, change: Change) -> Result<()> {
-        let index = self.decide(change).await?;
-        let mut status = self.status.clone();
-        let seen = status.wait_for(|now| now.applied >= index);
-        // A node that lags far behind sees the change later.
-        let _ = tokio::time::timeout(SEEN_MAX, seen).await;
+        let index = self.change_here(change).await?;
         if !self.peers.is_alone() {
             let question = wire::to_bytes(&MetaQuestion::AwaitIndex(index));
             let others = self.peers.statuses().into_keys();
@@ -302,6 +302,16 @@ impl MetaHandle {
             let _ = futures::future::join_all(seen).await;
         }
         Ok(())
+    }
+
+    /// Like [`Self::change`], but waits only for this node. Returns the index of the change.
+    async fn change_here(&self, change: Change) -> Result<u64> {
+        let index = self.decide(change).await?;
+        let mut status = self.status.clone();
+        let seen = status.wait_for(|now| now.applied >= index);
+        // A node that lags far behind sees the change later.
+        let _ = tokio::time::timeout(SEEN_MAX, seen).await;
+        Ok(index)
     }
 
     async fn decide(&self, change: Change) -> Result<u64> {

@@ -38,10 +38,11 @@ pub use shared_map::SharedMap;
 pub use state::role::{Applying, Promotion, StandbyProgress, TakeOverClaim};
 pub use state::{
     Meta, Snapshot,
-    api_keys::ApiKey,
+    api_keys::{ApiKey, without_revoked_keys},
     archive::{ArchivalRequest, ArchiveChange, ArchiveTakeOver, NamespaceArchive},
     backup::{Restore, rows_as_of_a_cut},
     batch::{BatchCursor, BatchJob, BatchName, BatchOrder, BatchProgress, BatchState, BatchTarget},
+    claim::{BeatId, BlockCause, StoreBlock, StoreClaim, StoreName},
     concurrency::{
         CONCURRENCY_LIMITS_MAX, CONCURRENCY_OVERRIDES_MAX, ConcurrencyAction, ConcurrencyChange,
     },
@@ -54,6 +55,7 @@ pub use state::{
     following::with_explicit_slots,
     limits::{LimitChanges, LimitOverrides},
     members::{Member, MemberState},
+    mode::{ChangeRule, ClusterMode, ModeRules},
     registry::type_name,
     role::{ClusterRole, OtherCluster, TimelineEpoch},
     rules::Rule,

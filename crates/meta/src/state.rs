@@ -7,6 +7,7 @@ pub(crate) mod api_keys;
 pub(crate) mod archive;
 pub(crate) mod backup;
 pub(crate) mod batch;
+pub(crate) mod claim;
 pub(crate) mod concurrency;
 pub(crate) mod copysets;
 pub(crate) mod deployment;
@@ -14,6 +15,7 @@ pub(crate) mod endpoint;
 pub(crate) mod following;
 pub(crate) mod limits;
 pub(crate) mod members;
+pub(crate) mod mode;
 pub(crate) mod registry;
 pub(crate) mod role;
 mod rows;
@@ -121,10 +123,11 @@ pub struct Snapshot {
     /// The backup that this cluster was restored from, if any.
     pub restore: Option<Restore>,
     pub role: ClusterRole,
-    /// How often the cluster has stopped or begun to take changes.
+    /// How often the cluster has stopped or begun to have the role of a primary.
     pub role_number: u64,
     /// None until a role is stored.
     pub(crate) following: Option<FollowedRows>,
+    pub(crate) claims: claim::StoreClaims,
 }
 
 impl Snapshot {
@@ -449,7 +452,7 @@ impl Meta {
         batch.put(key, encode(VERSION, &renewal));
         self.snapshot.renewed.insert(shard, renewal);
         // A standby gets the gates from its primary again.
-        if self.snapshot.role.takes_changes() {
+        if self.snapshot.role.is_primary() {
             batch.merge(self.recount_concurrency(None));
         }
         if let Some(role) = role {

@@ -1,6 +1,7 @@
 //! All tests of this folder in one program, which is linked once.
 
 mod archive;
+mod claims;
 mod concurrency;
 mod golden;
 mod registry;

@@ -48,7 +48,7 @@ pub(crate) async fn create_declared(
 
 async fn create(meta: &MetaHandle, namespaces: &[String], limits: &[DeclaredLimit]) -> Result<()> {
     // A standby has the limits of its primary.
-    if !meta.snapshot().role.takes_changes() {
+    if !meta.snapshot().mode().takes_changes() {
         return Ok(());
     }
     for name in namespaces {

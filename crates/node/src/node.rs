@@ -175,6 +175,7 @@ impl Node {
         let (leaving, groups) = (shards.clone(), log.handle());
         let stopped = run_on(&threads.grpc, async move {
             if listening.is_some() {
+                backup.flush().await;
                 // From here on, new work goes to other nodes.
                 drills.leave();
                 peers.open(false);

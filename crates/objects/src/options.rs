@@ -35,6 +35,19 @@ pub struct StoreOptions {
 }
 
 impl StoreOptions {
+    /// Identifies the server that has a URL's bucket. Empty for a cloud's own.
+    #[must_use]
+    pub fn server(&self) -> String {
+        if let Some(endpoint) = &self.endpoint {
+            return endpoint.to_string();
+        }
+        let variables = self.present_variables().unwrap_or_default().0.into_iter();
+        let names_server = |name: &str| {
+            ["ENDPOINT", "BASE_URL", "ACCOUNT_NAME"].iter().any(|word| name.contains(word))
+        };
+        variables.filter(|(name, _)| names_server(name)).map(|(_, value)| value).collect()
+    }
+
     /// The variables that count now.
     pub(crate) fn present_variables(&self) -> Result<CloudVariables, StoreError> {
         match &self.credentials_file {

@@ -55,7 +55,7 @@ pub fn update_routes(routes: &Routes, snapshot: &Snapshot) {
 /// Updates the slot map of the shards. Starts pending moves only if `is_current`: slots that moved and have moved
 /// back since must not move again.
 pub fn update_slots(shards: &Shards, snapshot: &Snapshot, is_current: bool) {
-    let is_frozen = !snapshot.role.takes_changes();
+    let is_frozen = snapshot.freezes_shards();
     shards.set_frozen(is_frozen);
     if let Some(map) = &snapshot.slots {
         let may_move = is_current && !is_frozen;
@@ -89,7 +89,7 @@ impl Placement {
             let mut is_quiet = self.follow().await;
             if self.meta.leads() {
                 let round = self.drive(&mut memory).await;
-                let takes_changes = self.meta.snapshot().role.takes_changes();
+                let takes_changes = self.meta.snapshot().mode().takes_changes();
                 match takes_changes {
                     true => self.size_shards(&mut timer, round.is_settled).await,
                     false => timer = SplitTimer::default(),

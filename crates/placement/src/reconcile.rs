@@ -109,7 +109,7 @@ impl DriverMemory {
         let is_settled = shards.values().all(|shard| shard.is_settled && shard.leader != 0)
             && !actions.iter().any(|action| matches!(action, PlacementAction::Place { .. }));
         let is_quiet = is_settled && actions.is_empty();
-        let mut updates = match cluster.snapshot.role.takes_changes() {
+        let mut updates = match cluster.snapshot.mode().takes_changes() {
             true => moved_slots(&cluster.snapshot.moves, &leaders),
             false => Vec::new(),
         };

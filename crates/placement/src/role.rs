@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use everspan_meta::{MetaHandle, Snapshot};
+use everspan_meta::{ChangeRule, MetaHandle, Snapshot};
 use everspan_shard::{FreezeOrder, KnownRole};
 use everspan_types::{Result, ShardId};
 use futures::{StreamExt, stream};
@@ -22,13 +22,15 @@ const ORDERS_MAX: usize = 256;
 const AGAIN: Duration = Duration::from_secs(1);
 
 fn order_of(snapshot: &Snapshot) -> FreezeOrder {
-    FreezeOrder { role_number: snapshot.role_number, is_frozen: !snapshot.role.takes_changes() }
+    FreezeOrder { role_number: snapshot.freeze_number(), is_frozen: snapshot.freezes_shards() }
 }
 
 /// Lets the shards of a node read the cluster's role.
 #[must_use]
 pub fn known_role(meta: MetaHandle) -> KnownRole {
-    KnownRole::new(move || order_of(&meta.snapshot()))
+    let own = meta.clone();
+    KnownRole::new(move || order_of(&own.snapshot()))
+        .with_pauses(move || meta.snapshot().mode().rules().changes == ChangeRule::OnlyStops)
 }
 
 impl Placement {
@@ -55,24 +57,26 @@ impl Placement {
             // Subscribe before reading, so that no change is missed.
             let changed = self.meta.changed();
             let snapshot = self.meta.snapshot().clone();
-            self.shards.set_frozen(!snapshot.role.takes_changes());
+            self.shards.set_frozen(snapshot.freezes_shards());
             // A shard that is added or renewed begins thawed.
             let wanted = (order_of(&snapshot), snapshot.added.len(), snapshot.renewed.clone());
-            let mut is_done = snapshot.role_number == 0 || settled.as_ref() == Some(&wanted);
+            let mut is_done = snapshot.freeze_number() == 0 || settled.as_ref() == Some(&wanted);
             if !is_done && self.meta.leads() {
                 tokio::select! {
                     result = self.settle_role() => match result {
                         Ok(()) => {
-                            info!(role = snapshot.role.name(), "all shards match the cluster's role");
+                            info!(role = snapshot.mode().name(), "all shards match the cluster's role");
                             (settled, is_done) = (Some(wanted), true);
                         }
                         Err(error) => warn!(%error, "a shard does not match the cluster's role yet"),
                     },
                     // A shard without a leader must not hold up the next role of the others.
-                    () = self.role_changed(snapshot.role_number) => continue,
+                    () = self.role_changed(snapshot.freeze_number()) => continue,
                 }
             }
-            if self.peers.is_alone() && snapshot.role.takes_changes() && !snapshot.moves.is_empty()
+            if self.peers.is_alone()
+                && snapshot.mode().takes_changes()
+                && !snapshot.moves.is_empty()
             {
                 self.continue_moves(&snapshot).await;
                 is_done = false;
@@ -87,7 +91,7 @@ impl Placement {
     async fn role_changed(&self, role_number: u64) {
         loop {
             let changed = self.meta.changed();
-            if self.meta.snapshot().role_number != role_number {
+            if self.meta.snapshot().freeze_number() != role_number {
                 return;
             }
             changed.await;

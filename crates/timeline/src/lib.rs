@@ -20,7 +20,7 @@ mod progress;
 mod segment;
 
 pub use expiry::Expiry;
-pub use manifest::{Base, Manifest, ManifestKind, ShardPosition, Writer};
+pub use manifest::{Base, Manifest, ManifestKind, NUMBER_MASK, ShardPosition, Writer};
 pub use plan::{PlanError, PlanStep, Planner, RangeCheck, RestorePlan};
 pub use progress::{BaseOrder, CopiedBase, CutSummary, LogPosition, Progress, ShippedRange};
 pub use segment::{Segment, SegmentPart};

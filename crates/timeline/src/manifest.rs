@@ -5,6 +5,8 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 const VERSION: u8 = 1;
+/// The bits of a moment's ID that hold its number. The others are those of the timeline's ID.
+pub const NUMBER_MASK: u128 = (1 << 48) - 1;
 
 /// The state of a whole cluster at one cut. Its writer creates it only if no manifest has its number, and only after
 /// all objects that it names.
@@ -94,6 +96,18 @@ impl Manifest {
     #[must_use]
     pub fn is_moment(&self) -> bool {
         self.shards.iter().all(|shard| shard.base.is_some())
+    }
+
+    /// The ID by which a restore names this moment.
+    #[must_use]
+    pub fn moment_id(&self) -> Uuid {
+        Uuid::from_u128((self.timeline.as_u128() & !NUMBER_MASK) | u128::from(self.number))
+    }
+
+    /// True if an ID names a moment of this manifest's timeline.
+    #[must_use]
+    pub fn has_moment(&self, id: Uuid) -> bool {
+        id.as_u128() ^ self.timeline.as_u128() <= NUMBER_MASK
     }
 
     /// The stored form.

@@ -15,6 +15,10 @@ pub const BASES: &str = "bases";
 /// The object with the number of the oldest manifest that can be restored, in decimal digits. Expiry writes it before
 /// it deletes. Earlier manifests stay only as long as their segments are needed.
 pub const OLDEST: &str = "oldest";
+/// The object that says how long moments stay.
+pub const RETENTION: &str = "retention";
+/// Folder of the pins with which restores keep their moments from expiry.
+pub const PINS: &str = "pins";
 /// Numbers in one folder.
 pub const GROUP: u64 = 1_000;
 

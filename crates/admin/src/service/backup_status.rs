@@ -25,6 +25,8 @@ impl AdminService {
             };
             (found.state, found.detail) = (state.into(), detail.into());
             found.is_healthy = state == "following";
+        } else if found.state == "working" && found.standbys.iter().any(|s| !s.problem.is_empty()) {
+            (found.detail, found.is_healthy) = ("but a standby does not follow".into(), false);
         }
         Ok(found)
     }

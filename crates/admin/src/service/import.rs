@@ -69,7 +69,7 @@ pub(super) async fn step(service: &AdminService, request: ImportRunRequest) -> R
             "runs can come over once all nodes of the cluster have this release".into(),
         ));
     }
-    placement.meta.snapshot().role.refusal().map_or(Ok(()), Err)?;
+    placement.meta.snapshot().refusal().map_or(Ok(()), Err)?;
     let ImportRunRequest { namespace, workflow_id, run_id: run, source, step } = request;
     if workflow_id.is_empty() {
         return Err(Error::invalid("the request has no workflow ID"));
@@ -104,7 +104,7 @@ pub(super) async fn schedule_step(
     let step = ScheduleStep::from_bytes(&step)
         .map_err(|error| Error::invalid(format!("the step cannot be read: {error}")))?;
     if !matches!(step, ScheduleStep::Describe) {
-        service.placement.meta.snapshot().role.refusal().map_or(Ok(()), Err)?;
+        service.placement.meta.snapshot().refusal().map_or(Ok(()), Err)?;
     }
     let found = service.frontend.import_schedule(&namespace, schedule_id, step).await?;
     Ok(ImportedSchedule { snapshot: found.map(|found| found.to_bytes()).unwrap_or_default() })

@@ -212,9 +212,10 @@ impl NamespaceWriter {
             return self.take_over(cx, &archive).await;
         }
         let is_removed = cx.meta.snapshot().is_archive_removed(self.namespace);
-        let outcome = match is_removed {
-            true => self.remove(cx, &archive).await,
-            false => self.write(cx, &archive).await,
+        let outcome = match cx.check_claim(&archive).await {
+            Err(error) => Err(error),
+            Ok(()) if is_removed => self.remove(cx, &archive).await,
+            Ok(()) => self.write(cx, &archive).await,
         };
         let error = match outcome {
             Ok(has_more) => {

@@ -1,6 +1,6 @@
 //! Finds out from the store whether this cluster may write there, and where it goes on.
 
-use everspan_meta::TimelineEpoch;
+use everspan_meta::{StoreClaim, TimelineEpoch};
 use everspan_objects::ObjectStore;
 use everspan_timeline::{Manifest, ManifestKind, Progress, Writer, names};
 use everspan_types::Time;
@@ -20,15 +20,53 @@ pub(super) enum Attachment {
     Blocked { newest: Manifest, reason: String },
 }
 
+/// Why a cluster begins no new backup by itself.
+pub(crate) const EMPTY_STORE: &str = "the store is empty, although this cluster has written its backup there. Check \
+    that it is mounted. If its content is lost for good, `everspan cluster promote --accept-loss` begins a new backup";
+
+/// Who wrote a store's newest manifest.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum StoreWriter {
+    This,
+    /// Another cluster, in a later epoch of the timeline that this one wrote.
+    Successor,
+    /// A cluster with the same ID, and with changes that this one lacks.
+    Twin,
+    Other,
+}
+
+/// `writes` is from the role of the cluster `me`. `number` is that of the last manifest, which may be unreadable.
+pub(crate) fn store_writer(
+    me: Uuid,
+    writes: Option<TimelineEpoch>,
+    newest: &Manifest,
+    number: u64,
+) -> StoreWriter {
+    let ours = writes.filter(|writes| writes.timeline == newest.timeline);
+    match (newest.writer.cluster_id == me, ours) {
+        (true, Some(ours)) if ours.epoch < newest.epoch => StoreWriter::Twin,
+        (false, Some(ours)) if ours.epoch < newest.epoch => StoreWriter::Successor,
+        // The role names a timeline from its second manifest on. So this cluster has written elsewhere since.
+        (true, None) if writes.is_some() && newest.number > 1 => StoreWriter::Other,
+        (true, _) => StoreWriter::This,
+        (false, Some(_)) if newest.number < number => StoreWriter::This,
+        (false, _) => StoreWriter::Other,
+    }
+}
+
 /// Lists the store. `writes` is from the cluster's role, and `known` is the last manifest that this node wrote.
 pub(super) async fn attach(
     store: &ObjectStore,
     writer: Writer,
     writes: Option<TimelineEpoch>,
     known: Option<Manifest>,
+    claim: Option<&StoreClaim>,
 ) -> Result<Attachment, RoundError> {
     let timeline = Timeline::new(store.clone());
     let Some(number) = timeline.newest_number().await? else {
+        if claim.is_some_and(|claim| claim.has_backup) {
+            return Err(RoundError::Store(EMPTY_STORE.into()));
+        }
         if writes.is_some() {
             report_loss("all manifests");
         }
@@ -42,44 +80,36 @@ pub(super) async fn attach(
         Err(MomentError::NoMoment { .. }) => unreadable(writes),
         Err(error) => return Err(error.into()),
     };
-    let ours = writes.filter(|writes| writes.timeline == newest.timeline);
-    let is_own = newest.writer.cluster_id == writer.cluster_id;
-    // The role names a timeline from its second manifest on. So this cluster has written elsewhere since, or never here.
-    let has_left = is_own && writes.is_some() && ours.is_none() && newest.number > 1;
-    if has_left || ours.is_some_and(|ours| ours.epoch < newest.epoch) {
-        let reason = format!(
-            "the store may have changes that this cluster lacks, written at {:?}: this cluster's data is a copy, \
-             or went back in time, or its backup was in another store meanwhile",
-            newest.writer.address
-        );
-        return Ok(match is_own {
-            true => Attachment::Blocked { newest: Manifest { number, ..newest }, reason },
-            false => Attachment::Succeeded,
-        });
-    }
     // Standbys may have applied a manifest that is gone now, so no other gets its number.
     let known = known.filter(|known| known.timeline == newest.timeline);
-    let number = known.map_or(number, |known| known.number.max(number));
-    match ours {
-        _ if is_own && newest.number == number => {
-            Ok(Attachment::Own(Progress::resume(newest, writer)))
+    let last = known.map_or(number, |known| known.number.max(number));
+    let Writer { name, address, cluster_id, .. } = &newest.writer;
+    let block = claim.and_then(StoreClaim::lasting_block);
+    let reason = match (store_writer(writer.cluster_id, writes, &newest, last), block) {
+        (StoreWriter::Successor, _) => return Ok(Attachment::Succeeded),
+        (_, Some(block)) => block.reason.clone(),
+        (StoreWriter::This, None) if newest.number == last => {
+            return Ok(Attachment::Own(Progress::resume(newest, writer)));
         }
-        _ if is_own || (ours.is_some() && newest.number < number) => {
-            report_loss(&names::manifest(number));
+        (StoreWriter::This, None) => {
+            report_loss(&names::manifest(last));
+            let ours = writes.filter(|writes| writes.timeline == newest.timeline);
             let epoch = ours.map_or(newest.epoch, |ours| ours.epoch);
-            Ok(Attachment::Own(Progress::restart(Manifest { number, epoch, ..newest }, writer)))
+            return Ok(Attachment::Own(Progress::restart(
+                Manifest { number: last, epoch, ..newest },
+                writer,
+            )));
         }
-        _ => {
-            let Writer { name, address, cluster_id, .. } = &newest.writer;
-            let reason = match newest.number {
-                0 => "no manifest in the store is readable".to_owned(),
-                _ => format!(
-                    "the store has the backup of another cluster: {name:?} at {address:?}, ID {cluster_id}"
-                ),
-            };
-            Ok(Attachment::Blocked { newest: Manifest { number, ..newest }, reason })
-        }
-    }
+        _ if *cluster_id == writer.cluster_id => format!(
+            "the store may have changes that this cluster lacks, written at {address:?}: this cluster's data is a \
+             copy, or went back in time, or its backup was in another store meanwhile"
+        ),
+        _ if newest.number == 0 => "no manifest in the store is readable".to_owned(),
+        _ => format!(
+            "the store has the backup of another cluster: {name:?} at {address:?}, ID {cluster_id}"
+        ),
+    };
+    Ok(Attachment::Blocked { newest: Manifest { number: last, ..newest }, reason })
 }
 
 /// Logs and counts the loss of something that the newest moment needs.

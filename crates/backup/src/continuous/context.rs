@@ -2,7 +2,7 @@
 
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
-use everspan_meta::ClusterRole;
+use everspan_meta::{ClusterMode, ClusterRole};
 use everspan_objects::{ObjectStore, StoreError};
 use everspan_peers::Topic;
 use everspan_placement::Placement;
@@ -18,6 +18,7 @@ use uuid::Uuid;
 
 use super::{
     metrics::{self, ObjectKind},
+    options::ContinuousOptions,
     questions::{BackupQuestion, Freshness, Uploaded},
 };
 use crate::moments::MomentError;
@@ -26,28 +27,6 @@ use crate::moments::MomentError;
 pub(super) const BASES_PER_NODE: usize = 2;
 /// Why a node takes no part.
 pub(super) const NO_STORE: &str = "the node has no store: set backup.to on all nodes";
-
-/// The settings of a continuous backup.
-#[derive(Clone, Debug)]
-pub struct ContinuousOptions {
-    /// `None` switches the backup off.
-    pub store: Option<ObjectStore>,
-    /// True if the cluster's first role is that of a standby.
-    pub begins_as_standby: bool,
-    pub is_encrypted: bool,
-    /// Time between two cuts.
-    pub interval: Duration,
-    /// How long moments stay restorable.
-    pub keep: Duration,
-    /// Bytes of rows at which a segment or a part of a base is full.
-    pub object_bytes: usize,
-    /// Most bytes of entries that this node's log keeps for the backup.
-    pub kept_log_bytes_max: usize,
-    /// Name of the cluster.
-    pub name: String,
-    /// Where clients reach it.
-    pub address: String,
-}
 
 /// Why a round wrote no manifest.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -98,6 +77,10 @@ impl From<RoundError> for Error {
 pub(super) struct CoordinatorView {
     /// The newest manifest, if this cluster wrote it.
     pub(super) last: Option<Arc<Manifest>>,
+    /// True once a cut has shown that the logs continue that manifest.
+    pub(super) is_continued: bool,
+    /// How long the store keeps moments.
+    pub(super) keep: Option<Duration>,
     pub(super) newest_moment: Option<Time>,
     pub(super) oldest_moment: Option<Time>,
     /// Why the store belongs to another cluster.
@@ -117,6 +100,8 @@ pub(super) struct Context {
     pub(super) view: Mutex<CoordinatorView>,
     /// `None` while the cluster's role writes no backup.
     pub(super) freshness: Arc<Mutex<Option<Freshness>>>,
+    /// `None` until this node has read the standbys' records as the leader.
+    pub(super) has_standby: Mutex<Option<bool>>,
     pub(super) round_ended: Notify,
     /// A node's log needs a cut before the interval ends.
     pub(super) log_fills: Notify,
@@ -136,6 +121,7 @@ impl Context {
             runtime: Handle::current(),
             view: Mutex::default(),
             freshness: Arc::default(),
+            has_standby: Mutex::default(),
             round_ended: Notify::new(),
             log_fills: Notify::new(),
             successor: watch::Sender::new(false),
@@ -162,19 +148,11 @@ impl Context {
 
     /// The cluster's role, if it is one that writes.
     pub(super) fn writing_role(&self) -> Option<ClusterRole> {
-        let snapshot = self.placement.meta.snapshot();
-        let writes = match snapshot.role {
-            ClusterRole::Primary { .. } => {
-                snapshot.has_stored_role() || !self.options.begins_as_standby
-            }
-            ClusterRole::HandingOver { .. } => true,
-            _ => false,
-        };
-        writes.then(|| snapshot.role.clone())
+        self.options.writing_role(&self.placement.meta.snapshot())
     }
 
     pub(super) fn is_restoring(&self) -> bool {
-        self.placement.meta.snapshot().restore.is_some_and(|restore| !restore.is_done)
+        self.placement.meta.snapshot().mode() == ClusterMode::Restoring
     }
 
     /// Adds what the coordinator or another node knows, and returns all that this node knows.

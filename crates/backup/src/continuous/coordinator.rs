@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use everspan_meta::{ClusterRole, TimelineEpoch};
+use everspan_meta::{ClusterRole, StoreClaim, StoreName, TimelineEpoch};
 use everspan_objects::{ObjectStore, StoreError};
 use everspan_shard::CutPosition;
 use everspan_timeline::{Base, CutSummary, LogPosition, Manifest, ManifestKind, Progress, names};
@@ -26,7 +26,10 @@ use super::{
     shipping::Shipper,
     upkeep::{Loss, Upkeep},
 };
-use crate::moments::{MomentError, Timeline};
+use crate::{
+    moments::{MomentError, Timeline},
+    ownership::{lease_left, reclaim},
+};
 
 /// Time between two manifests of an idle cluster.
 const IDLE_INTERVAL: Duration = Duration::from_secs(5 * 60);
@@ -78,14 +81,6 @@ pub(super) struct Coordinator {
     voids: u32,
 }
 
-fn writes(role: &ClusterRole) -> Option<TimelineEpoch> {
-    match role {
-        ClusterRole::Primary { writes } => *writes,
-        ClusterRole::HandingOver { writes, .. } => Some(*writes),
-        _ => None,
-    }
-}
-
 fn refusal(reason: &str) -> Error {
     Error::FailedPrecondition(reason.to_owned())
 }
@@ -113,9 +108,10 @@ impl Coordinator {
         let (mut next, mut seen) = (Instant::now(), None);
         loop {
             let changed = meta.changed();
-            let role = self.role();
-            if role != seen {
-                (next, seen) = (Instant::now(), role);
+            let claim = self.claim().map(|claim| (claim.block, claim.has_backup));
+            let state = self.role().map(|role| (role, claim.unwrap_or_default()));
+            if state != seen {
+                (next, seen) = (Instant::now(), state);
             }
             tokio::select! {
                 biased;
@@ -151,6 +147,10 @@ impl Coordinator {
         self.context.writing_role().filter(|_| may_write)
     }
 
+    fn claim(&self) -> Option<StoreClaim> {
+        self.context.placement.meta.snapshot().claim(&StoreName::Backup).cloned()
+    }
+
     /// Forgets the timeline, and ends the work on it.
     fn detach(&mut self) {
         let releasable = self.releasable.take();
@@ -181,7 +181,7 @@ impl Coordinator {
         }
         match result {
             Err(RoundError::Void(_) | RoundError::Overtaken) => interval.min(SOON * self.voids),
-            _ if !role.takes_changes() => interval.min(SOON),
+            _ if !role.is_primary() => interval.min(SOON),
             _ => interval,
         }
     }
@@ -224,9 +224,11 @@ impl Coordinator {
 
     async fn round(&mut self, role: &ClusterRole) -> Result<(), RoundError> {
         self.check_store(role).await?;
-        if !role.takes_changes() || self.progress.is_none() {
+        if !role.is_primary() || self.progress.is_none() {
             return Ok(());
         }
+        let meta = &self.context.placement.meta;
+        meta.check_claim(&StoreName::Backup).await.map_err(RoundError::Store)?;
         // The role is part of a cut, so it changes first.
         self.record_epoch().await?;
         self.write(ManifestKind::Cut, None).await?;
@@ -245,7 +247,9 @@ impl Coordinator {
             other => other.map(Ok),
         };
         let known = self.progress.as_ref().and_then(Progress::last).cloned();
-        if let Some(progress) = &self.progress {
+        let claim = self.claim();
+        let is_blocked = claim.as_ref().and_then(StoreClaim::lasting_block).is_some();
+        if let Some(progress) = self.progress.as_ref().filter(|_| !is_blocked) {
             let continued = progress.continued();
             let (next, last) = tokio::try_join!(read(progress.number()), async {
                 match continued {
@@ -262,7 +266,9 @@ impl Coordinator {
                 _ => {}
             }
         }
-        let attached = attach(&self.store, self.context.writer(), writes(role), known).await?;
+        let attached =
+            attach(&self.store, self.context.writer(), role.writes(), known, claim.as_ref())
+                .await?;
         let CoordinatorView { blocked, round_error, .. } = self.context.view.lock().clone();
         self.detach();
         self.context.view.lock().round_error = round_error;
@@ -373,6 +379,7 @@ impl Coordinator {
                 }
             };
         }
+        context.view.lock().is_continued = true;
         self.bases.finish(progress, &cut.survey);
         let stored = self.meta.clone().filter(|(_, rows)| *rows == cut.meta).map(|(name, _)| name);
         if let Some(last) = last.as_ref().filter(|last| stored.as_ref() == Some(&last.meta))
@@ -520,23 +527,26 @@ impl Coordinator {
             return Err(refusal("the backup is not blocked; see `everspan backup status`"));
         };
         let mut tries = 1;
-        loop {
+        let former = loop {
             let Some(newest) = self.check_store(&role).await? else {
                 return Err(refusal("the backup is not blocked; see `everspan backup status`"));
             };
             // Otherwise the new epoch could look like that of a successor.
             self.set_writes(None).await?;
             self.detach();
+            let former = newest.writer.cluster_id;
             self.progress = Some(Progress::take_over(newest, self.context.writer()));
             match self.write_despite_voids(ManifestKind::TakeOver, None).await {
-                Ok(()) => break,
+                Ok(()) => break former,
                 Err(RoundError::Overtaken) if tries < COMMAND_TRIES => tries += 1,
                 Err(error) => {
                     self.detach();
                     return Err(error.into());
                 }
             }
-        }
+        };
+        tokio::time::sleep(lease_left(&self.store, former).await?).await;
+        reclaim(&self.context.placement.meta, &StoreName::Backup, &self.store).await?;
         info!("the backup has taken its store over");
         let can_fence = self.store.honours_conditions().await.ok();
         self.context.view.lock().can_fence = can_fence;

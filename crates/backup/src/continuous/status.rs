@@ -73,7 +73,7 @@ async fn exchange(context: &Context) -> u64 {
 pub(super) async fn describe(context: &Context) -> BackupStatus {
     let Placement { meta, peers, .. } = &context.placement;
     let mut status = BackupStatus {
-        role: meta.snapshot().role.name().to_owned(),
+        role: meta.snapshot().mode().name().to_owned(),
         coordinator: peers.me(),
         ..BackupStatus::default()
     };
@@ -105,7 +105,7 @@ pub(super) async fn describe(context: &Context) -> BackupStatus {
         can_fence: view.can_fence,
         last_error: view.round_error.map(|e| e.to_string()).or(view.base_error).unwrap_or_default(),
         upkeep_error: view.upkeep_error.unwrap_or_default(),
-        keep_seconds: context.options.keep.as_secs(),
+        keep_seconds: view.keep.unwrap_or(context.options.keep).as_secs(),
         ..status
     }
 }
@@ -129,8 +129,10 @@ fn state(
         ("restoring", "the backup waits until the restore of this cluster is complete".into())
     } else if is_hand_over_overdue(&context.placement.meta.snapshot().role) {
         ("behind", "the hand-over waits for the store, and no cluster takes changes".into())
-    } else if !context.writing_role().is_some_and(|role| role.takes_changes()) {
+    } else if !context.writing_role().is_some_and(|role| role.is_primary()) {
         ("paused", format!("the cluster's role is {role}, and only a primary writes"))
+    } else if let Some(block) = context.placement.meta.snapshot().block() {
+        ("blocked", block.reason.clone())
     } else if let Some(reason) = &view.blocked {
         ("blocked", reason.clone())
     } else if let Some(RoundError::Store(error)) = &view.round_error {

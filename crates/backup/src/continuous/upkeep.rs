@@ -1,4 +1,4 @@
-//! The coordinator's slow work on the store: expiry, and checks that the newest moment's objects still exist.
+//! The coordinator's slow work on the store: expiry, and checks that the newest moment's objects are whole.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -10,8 +10,9 @@ use tracing::warn;
 use super::{
     context::Context,
     metrics::{self, FailedWork},
+    retention,
 };
-use crate::moments::{MomentError, Timeline};
+use crate::moments::{MomentError, MomentPin, Timeline};
 
 /// Time between two checks, in rounds.
 const CHECK_ROUNDS: u32 = 12;
@@ -23,6 +24,9 @@ const EXPIRY_INTERVAL_MAX: Duration = Duration::from_secs(10 * 60);
 const CHECKED_BASES: usize = 4;
 /// Manifests whose segments one check looks for. More than are written meanwhile.
 const CHECKED_MANIFESTS: usize = 32;
+
+/// Checks from the start of one reading of all bases to the next: a day by default. Reads across regions cost money.
+const READ_BACK_CHECKS: u32 = 1_440;
 
 /// Something that the newest moment needs is missing or damaged.
 #[derive(Debug)]
@@ -50,6 +54,9 @@ pub(super) struct Upkeep {
     expired_before: u64,
     /// The keys with which the oldest base was last read.
     checked_keys: Vec<String>,
+    /// The bases and the numbers of their parts that are not read back yet, and the checks until they are listed again.
+    unread: Vec<(String, u32)>,
+    read_back_pause: u32,
 }
 
 impl Upkeep {
@@ -68,6 +75,8 @@ impl Upkeep {
             next_manifest: 0,
             expired_before: 0,
             checked_keys: Vec::new(),
+            unread: Vec::new(),
+            read_back_pause: 0,
         }
     }
 
@@ -79,7 +88,9 @@ impl Upkeep {
         loop {
             let view = self.context.view.lock().clone();
             // Only a round confirms that the timeline is still this cluster's.
-            if let Some(last) = view.last.filter(|_| view.round_error.is_none()) {
+            if let Some(last) =
+                view.last.filter(|_| view.is_continued && view.round_error.is_none())
+            {
                 let mut result = self.check(&last).await;
                 if result.is_ok() && (Instant::now() >= expire_at || view.oldest_moment.is_none()) {
                     result = self.expire(&last).await;
@@ -98,7 +109,9 @@ impl Upkeep {
             let until = Instant::now() + pause;
             while Instant::now() < until {
                 tokio::time::sleep(self.context.options.interval.min(pause)).await;
-                if view.newest_moment.is_none() && self.context.view.lock().newest_moment.is_some()
+                let now = self.context.view.lock();
+                if (view.newest_moment.is_none() && now.newest_moment.is_some())
+                    || now.is_continued != view.is_continued
                 {
                     break;
                 }
@@ -124,7 +137,39 @@ impl Upkeep {
         }
         self.check_keys(last).await?;
         self.check_bases(last).await?;
+        self.read_back(last).await?;
         self.check_changes(last).await
+    }
+
+    /// False if an object is missing, damaged, or needs a key that is gone.
+    async fn is_readable(&self, name: &str) -> Result<bool, MomentError> {
+        match self.store.get(name).await {
+            Err(error @ StoreError::Unavailable(_)) => Err(error.into()),
+            read => Ok(read.is_ok()),
+        }
+    }
+
+    /// Reads one part of a base.
+    async fn read_back(&mut self, last: &Manifest) -> Result<(), MomentError> {
+        let bases: Vec<_> = last.shards.iter().filter_map(|at| at.base.as_ref()).collect();
+        self.read_back_pause = self.read_back_pause.saturating_sub(1);
+        if self.unread.is_empty() && self.read_back_pause == 0 && last.is_moment() {
+            for base in &bases {
+                self.unread.extend((0..base.parts).map(|part| (base.name.clone(), part)));
+            }
+            // In any order, so that frequent changes of the coordinator skip no part for good.
+            self.unread.sort_by_cached_key(|_| uuid::Uuid::new_v4());
+            self.read_back_pause = READ_BACK_CHECKS;
+        }
+        let current: BTreeSet<&String> = bases.iter().map(|base| &base.name).collect();
+        self.unread.retain(|(base, _)| current.contains(base));
+        if let Some((base, part)) = self.unread.last()
+            && !self.is_readable(&names::base_part(base, *part)).await?
+        {
+            self.report(Loss::Base(base.clone())).await;
+        }
+        self.unread.pop();
+        Ok(())
     }
 
     /// Reports the bases whose key has left the key file. Keys leave oldest first, so it stops at a base that it can
@@ -138,11 +183,10 @@ impl Upkeep {
         let mut bases: Vec<_> = bases.filter(|base| base.parts > 0).collect();
         bases.sort_by_key(|base| base.began_at);
         for base in bases {
-            match self.store.get(&names::base_part(&base.name, 0)).await {
-                Ok(_) => break,
-                Err(error @ StoreError::Unavailable(_)) => return Err(error.into()),
-                Err(_) => self.report(Loss::Base(base.name.clone())).await,
+            if self.is_readable(&names::base_part(&base.name, 0)).await? {
+                break;
             }
+            self.report(Loss::Base(base.name.clone())).await;
         }
         self.checked_keys = keys;
         Ok(())
@@ -177,6 +221,7 @@ impl Upkeep {
             self.next_manifest = last.number;
         }
         let (mut folder, mut segments) = (String::new(), BTreeSet::new());
+        let mut passed = Vec::new();
         for _ in 0..CHECKED_MANIFESTS {
             let number = self.next_manifest;
             if number < first.max(1) {
@@ -194,6 +239,7 @@ impl Upkeep {
                     if group != folder && !manifest.segments.is_empty() {
                         (segments, folder) = (self.list(&group).await?, group);
                     }
+                    passed.extend(manifest.segments.iter().map(|name| (number, name.clone())));
                     let lost = manifest.segments.into_iter().find(|name| !segments.contains(name));
                     (lost, manifest.previous)
                 }
@@ -202,7 +248,14 @@ impl Upkeep {
             if let Some(object) = lost {
                 self.report(Loss::Changes { number, object }).await;
                 self.next_manifest = 0;
+                return Ok(());
             }
+        }
+        // A sample is enough, since new bases replace all segments within a day.
+        if let Some((number, object)) = passed.into_iter().min_by_key(|_| uuid::Uuid::new_v4())
+            && !self.is_readable(&object).await?
+        {
+            self.report(Loss::Changes { number, object }).await;
         }
         Ok(())
     }
@@ -212,8 +265,18 @@ impl Upkeep {
     }
 
     async fn expire(&mut self, last: &Manifest) -> Result<(), MomentError> {
-        let due = everspan_clock::now() - self.context.options.keep;
-        let oldest = match self.timeline.moment_at(due).await {
+        let keep =
+            retention::settle(&self.store, last.writer.cluster_id, self.context.options.keep)
+                .await?;
+        self.context.view.lock().keep = Some(keep);
+        let mut found = self.timeline.moment_at(everspan_clock::now() - keep).await;
+        if let Ok(due) = &found
+            && let Some(pinned) =
+                MomentPin::oldest(&self.store).await?.filter(|n| *n < due.manifest.number)
+        {
+            found = self.timeline.moment_up_to(pinned).await;
+        }
+        let oldest = match found {
             Ok(found) => {
                 self.delete_before(&found.manifest, last).await?;
                 Ok(found)

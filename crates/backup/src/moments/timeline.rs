@@ -106,6 +106,15 @@ impl Timeline {
         decode_batch(&manifest.meta, &self.get(&manifest.meta).await?)
     }
 
+    /// The meta group's rows of a moment, without the API keys that the newest manifest no longer has.
+    ///
+    /// # Errors
+    /// If that manifest's rows cannot be read.
+    pub async fn without_revoked_keys(&self, rows: Batch) -> Result<Batch, MomentError> {
+        let newest = self.meta_rows(&self.newest_manifest().await?.manifest).await?;
+        Ok(everspan_meta::without_revoked_keys(rows, &newest))
+    }
+
     /// The lowest number that expiry keeps whole; 0 if nothing has expired. A record that is damaged, or whose key is
     /// gone, counts as none, because each restore checks its objects anyway.
     ///

@@ -5,7 +5,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use everspan_meta::{Applying, ClusterRole, MetaHandle};
+use everspan_meta::{Applying, ClusterRole, MetaHandle, OtherCluster};
 use everspan_objects::{ObjectStore, StoreError};
 use everspan_placement::Placement;
 use everspan_storage::Batch;
@@ -18,8 +18,8 @@ use futures::{
 use tracing::info;
 
 use super::{
-    decide::{after_applying, before_applying, is_applied, shard_count},
-    head::readable,
+    decide::{StoreHead, after_applying, before_applying, cluster_of, is_applied, shard_count},
+    head::{readable, succession},
 };
 use crate::{
     buffers::buffer_bytes,
@@ -45,6 +45,11 @@ pub(super) enum StepError {
     Timeline(#[from] MomentError),
     #[error(transparent)]
     Cluster(#[from] Error),
+    #[error(
+        "{0} has taken the store over, and may lack data that this standby has. So the standby keeps its data. To \
+         follow that cluster, start it with empty data directories"
+    )]
+    Diverged(OtherCluster),
 }
 
 impl From<StoreError> for StepError {
@@ -214,6 +219,9 @@ impl Applier {
         let from = goes_on.then_some(applied);
         let plan = Arc::new(self.timeline.plan(target, from).await?);
         let target = &plan.target;
+        if applied > 0 && !plan.refilled.is_empty() && !self.descends(target, applied).await? {
+            return Err(StepError::Diverged(cluster_of(&target.writer)));
+        }
         let layout = (target.meta.clone(), shard_count(target));
         let mut meta_rows = None;
         if self.follower.is_none() || self.meta.as_ref() != Some(&layout) {
@@ -255,6 +263,23 @@ impl Applier {
         }
         (self.follower, self.meta) = (Some(follower), Some(layout));
         Ok(())
+    }
+
+    /// True if the writer of `target` has all that the applied manifest had.
+    async fn descends(&self, target: &Manifest, applied: u64) -> Result<bool, MomentError> {
+        let Some(Manifest { mut epoch, .. }) = readable(&self.timeline, applied).await? else {
+            return Ok(matches!(&self.placement.meta.snapshot().role,
+                ClusterRole::Standby { primary, .. } if primary.cluster_id == target.writer.cluster_id));
+        };
+        let head =
+            StoreHead { number: target.number, newest: target.clone(), fault: String::new() };
+        while epoch < target.epoch {
+            match succession(&self.timeline, &head, epoch).await?.inherited() {
+                Some(take_over) if take_over.previous >= applied => epoch = take_over.epoch,
+                _ => return Ok(false),
+            }
+        }
+        Ok(true)
     }
 
     /// True if the store has lost the applied manifest, and the primary has used its number again.

@@ -10,8 +10,7 @@ use everspan_clock::now;
 use everspan_meta::{ClusterRole, OtherCluster};
 use everspan_objects::{ObjectStore, StoreError};
 use everspan_shard::VoidCut;
-use everspan_timeline::Manifest;
-use everspan_types::{Error, Result, Time};
+use everspan_types::{Error, Result, Time, stuck::rough};
 use futures::future::BoxFuture;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tracing::{info, warn};
@@ -22,9 +21,12 @@ use super::{
     head::{list_head, newest_moment, succession},
     orders::{PROMOTION_MAX, PromoteOrder, SwitchOverOrder},
     record::StandbyRecord,
-    service::{StandbyService, role_changed},
+    service::{IDLE_SILENCE_MAX, StandbyService, role_changed},
 };
-use crate::moments::{MomentError, Timeline};
+use crate::{
+    moments::{MomentError, Timeline},
+    ownership::{BackupOwner, alive_refusal},
+};
 
 /// How long the standby has to take over, unless the request says otherwise. Callers then wait less than 10 s.
 const TAKE_OVER_DEFAULT: Duration = Duration::from_secs(8);
@@ -36,8 +38,15 @@ const CATCH_UP_MAX: Duration = Duration::from_secs(10);
 const OPTIONAL_READ_MAX: Duration = Duration::from_secs(3);
 /// How long a command waits for an outcome after its deadline.
 const OUTCOME_MAX: Duration = Duration::from_secs(20);
-/// Even an idle primary writes a manifest within this time.
-const SILENCE_MAX: Duration = Duration::from_secs(7 * 60);
+/// A standby is behind if its primary has missed its heartbeats for this long.
+const SILENCE_MAX: Duration = Duration::from_secs(60);
+/// After this silence, a primary has more likely left the store than died unnoticed.
+const STALE_AFTER: Duration = Duration::from_secs(60 * 60);
+/// How long a command tries a store that fails.
+const STORE_WAIT_MAX: Duration = Duration::from_secs(10);
+/// Requests in series that a switch-over may take, with a margin.
+const HAND_OVER_REQUESTS: u32 = 50;
+const HAS_LEFT: &str = "the primary goes on with another store, or with none: start a new standby";
 /// Delay before a command checks a standby again.
 const AGAIN: Duration = Duration::from_millis(250);
 
@@ -46,16 +55,51 @@ fn unavailable(error: impl std::fmt::Display) -> Error {
 }
 
 /// Why a standby that has all of its store may still lack the primary's changes; empty if there is no sign of that.
-fn silence(newest: Option<&Manifest>, now: Time) -> String {
-    match newest.map(|newest| now.since(newest.taken_at)) {
-        None => "the store has no manifests any more".into(),
-        Some(age) if age > SILENCE_MAX => {
-            format!(
-                "the primary has written nothing to this store for {} minutes",
-                age.as_secs() / 60
-            )
+fn silence(primary: Option<&BackupOwner>, now: Time) -> String {
+    let Some(primary) = primary else { return "the store has no manifests any more".into() };
+    let limit = if primary.heartbeat.is_some() { SILENCE_MAX } else { IDLE_SILENCE_MAX };
+    match now.since(primary.last_wrote_at()) {
+        _ if primary.has_left() => HAS_LEFT.into(),
+        age if age > limit => {
+            format!("the primary has written nothing to this store for {}", rough(age))
         }
-        Some(_) => String::new(),
+        _ => String::new(),
+    }
+}
+
+/// The guard of a promotion that accepts no loss beyond the primary's last seconds.
+async fn check_primary_is_gone(
+    store: &ObjectStore,
+    head: &StoreHead,
+    interval: Duration,
+) -> Result<()> {
+    let primary = BackupOwner::of(store, head.clone(), interval).await?;
+    if primary.has_left() || now().since(primary.last_wrote_at()) > STALE_AFTER {
+        return Err(Error::FailedPrecondition(format!(
+            "{}. This standby lacks all that the primary has done since, and may be unable to fence it. If the \
+             primary is stopped and has no newer backup, add --accept-loss",
+            silence(Some(&primary), now())
+        )));
+    }
+    if primary.is_alive(store).await? {
+        let cluster = primary.cluster();
+        let instead = format!(
+            "To lose nothing, run `everspan cluster switch-over --address {}`",
+            cluster.address
+        );
+        return Err(alive_refusal(&cluster, "the backup", &instead));
+    }
+    Ok(())
+}
+
+/// Repeats a reading of the store for some seconds while it fails.
+async fn despite_failures<T, F: Future<Output = Result<T>>>(read: impl Fn() -> F) -> Result<T> {
+    let until = Instant::now() + STORE_WAIT_MAX;
+    loop {
+        match read().await {
+            Err(Error::Unavailable(_)) if Instant::now() < until => sleep(AGAIN).await,
+            other => return other,
+        }
     }
 }
 
@@ -100,7 +144,9 @@ fn with_last_resort(error: Error) -> Error {
     const ADVICE: &str =
         "To promote anyway, make sure that the primary is stopped, and add --without-fencing";
     match error {
-        Error::Unavailable(what) => Error::Unavailable(format!("{what}. {ADVICE}")),
+        Error::Unavailable(what) => Error::Unavailable(format!(
+            "{what}. If the store will be back, try again then. {ADVICE}"
+        )),
         Error::FailedPrecondition(what) => Error::FailedPrecondition(format!("{what}. {ADVICE}")),
         other => other,
     }
@@ -113,7 +159,10 @@ impl StandbyService {
     }
 
     /// Waits until this node has the present role, also while the meta group elects a leader.
-    async fn catch_up(&self) -> Result<()> {
+    ///
+    /// # Errors
+    /// `UNAVAILABLE` without a majority.
+    pub async fn catch_up(&self) -> Result<()> {
         let until = Instant::now() + CATCH_UP_MAX;
         loop {
             match self.placement.meta.catch_up().await {
@@ -130,11 +179,6 @@ impl StandbyService {
     /// or a majority; the message says whether the promotion goes on.
     pub fn promote(&self, request: PromoteRequest) -> BoxFuture<'_, Result<Promoted>> {
         Box::pin(async move {
-            self.catch_up().await?;
-            if let ClusterRole::Primary { writes } = self.role() {
-                let epoch = writes.map_or(0, |writes| writes.epoch);
-                return Ok(Promoted { was_primary: true, epoch, ..Promoted::default() });
-            }
             let reply = match request.without_fencing {
                 true => self.promote_without_fencing().await?,
                 false => match self.promote_with_fencing(request.accept_loss).await {
@@ -172,8 +216,12 @@ impl StandbyService {
         let meta = &self.placement.meta;
         PromoteOrder::check_role(&self.role())?;
         let store = self.store().map_err(with_last_resort)?;
-        let head = fencing_head(store).await.map_err(with_last_resort)?;
-        let order = PromoteOrder { now: now(), interval: self.interval, accepts_loss };
+        let head = despite_failures(|| fencing_head(store)).await.map_err(with_last_resort)?;
+        // A repeated command may find the take-over of the first.
+        if !accepts_loss && head.newest.writer.cluster_id != self.me() {
+            despite_failures(|| check_primary_is_gone(store, &head, self.interval)).await?;
+        }
+        let order = PromoteOrder { now: now(), accepts_loss };
         let mut last = update_role(meta, |role| order.begin(role, &head)).await?;
         info!("promoting this standby");
         let until = Instant::now() + PROMOTION_MAX + OUTCOME_MAX;
@@ -248,7 +296,9 @@ impl StandbyService {
             if is_busy && timeout_at(until, role_changed(meta, &role)).await.is_ok() {
                 continue;
             }
-            match meta.set_role(role.clone(), PromoteOrder::without_fencing(&role)?).await {
+            let after = PromoteOrder::without_fencing(&role, now())?;
+            self.backup.serve_unconfirmed().await?;
+            match meta.set_role(role.clone(), after).await {
                 Err(Error::FailedPrecondition(_)) if Instant::now() < until => {
                     meta.catch_up().await?
                 }
@@ -271,7 +321,7 @@ impl StandbyService {
     pub fn switch_over(&self, request: SwitchOverRequest) -> BoxFuture<'_, Result<SwitchedOver>> {
         Box::pin(async move {
             let limit = match Duration::from_secs(request.timeout_seconds.into()) {
-                Duration::ZERO => TAKE_OVER_DEFAULT,
+                Duration::ZERO => self.default_limit().await,
                 limit if limit <= TAKE_OVER_MAX => limit,
                 _ => {
                     let max = TAKE_OVER_MAX.as_secs();
@@ -289,12 +339,21 @@ impl StandbyService {
         })
     }
 
+    /// The time that a standby has to take over. A distant store needs more.
+    async fn default_limit(&self) -> Duration {
+        let began = Instant::now();
+        if let Some(store) = self.backup.store() {
+            let _ = timeout(OPTIONAL_READ_MAX / 3, Timeline::new(store.clone()).kept_from()).await;
+        }
+        TAKE_OVER_DEFAULT.max(began.elapsed() * HAND_OVER_REQUESTS)
+    }
+
     async fn begin_hand_over(&self, to: &str, limit: Duration) -> Result<(ClusterRole, Instant)> {
         let until = Instant::now() + CATCH_UP_MAX.min(self.interval * 10);
         SwitchOverOrder::check_role(&self.role())?;
         let store = self.store()?;
         loop {
-            let head = fencing_head(store).await?;
+            let head = despite_failures(|| fencing_head(store)).await?;
             let records = StandbyRecord::read_all(store, self.me()).await.map_err(unavailable)?;
             // Without a leader of each shard there is no cut, and callers would wait in vain.
             self.placement.shards.survey(&[]).await.map_err(VoidCut::into_error)?;
@@ -346,29 +405,39 @@ impl StandbyService {
         Box::pin(async move {
             let Some(store) = self.backup.store() else { return Vec::new() };
             let read = async {
-                let head = list_head(&Timeline::new(store.clone())).await?;
-                Ok::<_, MomentError>((head, StandbyRecord::read_all(store, self.me()).await?))
+                let (owner, records) = tokio::join!(
+                    BackupOwner::read(store, self.interval),
+                    StandbyRecord::read_all(store, self.me())
+                );
+                Ok::<_, Error>((owner?, records.map_err(unavailable)?))
             };
             let read = match timeout(OPTIONAL_READ_MAX, read).await {
                 Ok(read) => read.map_err(|error| error.to_string()),
                 Err(_) => Err("it does not answer".to_owned()),
             };
             let failure = read.as_ref().err().map(|why| format!("it cannot read the store: {why}"));
-            let (head, mut records) = read.unwrap_or_default();
-            let (role, newest) = (self.role(), head.map(|head| head.newest));
+            let (owner, mut records) = read.unwrap_or_default();
+            let (role, newest) =
+                (self.role(), owner.as_ref().map(|owner| owner.head.newest.clone()));
             let primary = match (&newest, &role) {
                 (Some(newest), _) => cluster_of(&newest.writer),
                 (None, ClusterRole::Standby { primary, .. }) => primary.clone(),
                 (None, _) => OtherCluster::default(),
             };
             records.retain(|record| record.cluster.cluster_id != primary.cluster_id);
+            for record in records.iter_mut().filter(|record| record.is_silent(now())) {
+                record.problem = format!(
+                    "it has stopped reporting. If it is gone for good, delete the object standbys/{} in the store",
+                    record.cluster.cluster_id
+                );
+            }
             let mut own = self.own_record(role);
             if let Some((own, failure)) = own.as_mut().zip(failure) {
                 own.problem = failure;
             }
             if let Some(own) = own.as_mut().filter(|own| own.problem.is_empty() && own.applied > 0)
             {
-                own.problem = silence(newest.as_ref(), now());
+                own.problem = silence(owner.as_ref(), now());
             }
             let status = |record: StandbyRecord| StandbyStatus {
                 is_this_cluster: record.cluster.cluster_id == self.me(),

@@ -35,7 +35,7 @@ pub struct Succession {
 
 impl Succession {
     /// The take-over, if its writer was a standby. Any other cluster begins without bases, since it has other rows.
-    fn inherited(&self) -> Option<&Manifest> {
+    pub(super) fn inherited(&self) -> Option<&Manifest> {
         self.take_over.as_ref().filter(|take_over| take_over.is_moment())
     }
 }
@@ -91,7 +91,7 @@ impl StoreHead {
     }
 }
 
-pub(super) fn cluster_of(writer: &Writer) -> OtherCluster {
+pub(crate) fn cluster_of(writer: &Writer) -> OtherCluster {
     let Writer { cluster_id, name, address, .. } = writer.clone();
     OtherCluster { cluster_id, name, address }
 }
@@ -227,7 +227,12 @@ fn follow(
     }
     if let Some(promotion @ Promotion { claim: Some(claim), .. }) = promotion {
         let Manifest { timeline, epoch, writer, .. } = &head.newest;
-        return if head.number < claim.number {
+        // The primary may serve again by now. A withdrawal also defeats a take-over that is still on its way.
+        let has_lapsed = promotion.is_offered()
+            && matches!(head.newest.kind, ManifestKind::HandOver { until, .. } if seen.now >= until);
+        return if head.number < claim.number && has_lapsed {
+            NextStep::Withdraw
+        } else if head.number < claim.number {
             NextStep::TakeOver(claim)
         } else if writer.cluster_id == seen.me && *epoch == claim.epoch {
             let writes = Some(TimelineEpoch { timeline: *timeline, epoch: *epoch });

@@ -17,7 +17,7 @@ const PAUSE_MAX: Duration = Duration::from_secs(3);
 const READS_MAX: usize = 4;
 
 /// The end of a timeline, by a listing. None if the store is empty.
-pub(super) async fn list_head(timeline: &Timeline) -> Result<Option<StoreHead>, MomentError> {
+pub(crate) async fn list_head(timeline: &Timeline) -> Result<Option<StoreHead>, MomentError> {
     let found = match timeline.newest_manifest().await {
         Err(MomentError::Empty) => return Ok(None),
         found => found?,

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use everspan_meta::{ClusterRole, OtherCluster, Promotion, StandbyProgress};
-use everspan_timeline::ManifestKind;
 use everspan_types::{Error, Result, Time};
 
 use super::{
@@ -30,7 +29,7 @@ pub(super) fn named(cluster: &OtherCluster) -> String {
 }
 
 fn frozen<T>() -> Result<T> {
-    refuse("this cluster is a frozen restore: `everspan cluster thaw` lets it go on".into())
+    refuse("this cluster is a frozen restore: `everspan cluster promote` lets it go on".into())
 }
 
 fn fenced<T>(by: &OtherCluster) -> Result<T> {
@@ -44,8 +43,6 @@ fn fenced<T>(by: &OtherCluster) -> Result<T> {
 #[derive(Clone, Copy, Debug)]
 pub struct PromoteOrder {
     pub now: Time,
-    /// `backup.interval_ms`.
-    pub interval: Duration,
     /// The operator knows that the primary may be alive, or that the standby lacks some of the store.
     pub accepts_loss: bool,
 }
@@ -88,24 +85,11 @@ impl PromoteOrder {
                     .into(),
             );
         }
-        let age = self.now.since(head.newest.taken_at);
-        let is_frozen = matches!(head.newest.kind, ManifestKind::HandOver { .. });
-        if !self.accepts_loss && progress.promotion.is_none() {
-            if age < self.interval * 2 + SLACK && !is_frozen {
-                let address = &head.newest.writer.address;
-                return refuse(format!(
-                    "the primary wrote to the store {} s ago, so it seems to be alive. To lose nothing, run \
-                     `everspan cluster switch-over --address {address}`. To promote anyway, add --accept-loss",
-                    age.as_secs()
-                ));
-            }
-            if !progress.problem.is_empty() {
-                return refuse(format!(
-                    "this standby cannot apply the newest moment: {}. To go on from an earlier one, add \
-                     --accept-loss",
-                    progress.problem
-                ));
-            }
+        if !self.accepts_loss && progress.promotion.is_none() && !progress.problem.is_empty() {
+            return refuse(format!(
+                "this standby cannot apply the newest moment: {}. To go on from an earlier one, add --accept-loss",
+                progress.problem
+            ));
         }
         let until = self.now + PROMOTION_MAX;
         let claim = progress.promotion.and_then(|promotion| promotion.claim);
@@ -133,8 +117,11 @@ impl PromoteOrder {
     ///
     /// # Errors
     /// `FAILED_PRECONDITION` if the cluster has no whole moment, or is fenced.
-    pub fn without_fencing(role: &ClusterRole) -> Result<ClusterRole> {
-        if let ClusterRole::HandingOver { writes, .. } = role {
+    pub fn without_fencing(role: &ClusterRole, now: Time) -> Result<ClusterRole> {
+        // Until then, the standby may take the offer.
+        if let ClusterRole::HandingOver { writes, until, .. } = role
+            && now >= *until
+        {
             return Ok(ClusterRole::Primary { writes: Some(*writes) });
         }
         match Self::check_role(role)?.applying {
@@ -241,7 +228,7 @@ impl SwitchOverOrder<'_> {
         };
         let silence = |record: &StandbyRecord| self.now.since(record.written_at);
         let (alive, silent): (Vec<_>, Vec<_>) =
-            records.iter().filter(is_meant).partition(|r| silence(r) < RECORD_INTERVAL_MAX * 2);
+            records.iter().filter(is_meant).partition(|r| !r.is_silent(self.now));
         match (&alive[..], silent.into_iter().min_by_key(|record| silence(record))) {
             ([only], _) => Ok(only),
             ([], Some(last)) => refuse(format!(

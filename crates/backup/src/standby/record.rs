@@ -15,6 +15,9 @@ const RECORDS_MAX: usize = 256;
 /// The most records that are read at once.
 const REQUESTS_MAX: usize = 8;
 
+/// A standby that has been silent for this long no longer counts.
+const FORGOTTEN_AFTER: std::time::Duration = std::time::Duration::from_secs(7 * 24 * 3_600);
+
 /// A standby's progress. It informs operators and primaries; no change of a role is safe or unsafe because of it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StandbyRecord {
@@ -51,6 +54,22 @@ impl StandbyRecord {
         decode(VERSION, raw)
     }
 
+    /// True if the standby has missed its reports.
+    pub(super) fn is_silent(&self, now: Time) -> bool {
+        now.since(self.written_at) >= super::orders::RECORD_INTERVAL_MAX * 2
+    }
+
+    /// True if the standby is long gone, or if a new one has its name and address.
+    fn is_obsolete(&self, now: Time, all: &[Self]) -> bool {
+        let replaces = |other: &Self| {
+            other.written_at > self.written_at
+                && (&other.cluster.name, &other.cluster.address)
+                    == (&self.cluster.name, &self.cluster.address)
+        };
+        now.since(self.written_at) >= FORGOTTEN_AFTER
+            || (self.is_silent(now) && all.iter().any(replaces))
+    }
+
     pub(super) async fn write(&self, store: &ObjectStore) -> Result<(), StoreError> {
         store.put(&name(self.cluster.cluster_id), self.to_bytes().into()).await.map(drop)
     }
@@ -60,18 +79,25 @@ impl StandbyRecord {
     }
 
     /// The records of all standbys but `me`. A damaged record is left out, since its standby replaces it within a
-    /// minute.
+    /// minute. Obsolete ones are deleted.
     pub(super) async fn read_all(store: &ObjectStore, me: Uuid) -> Result<Vec<Self>, StoreError> {
         let names = store.list(FOLDER).await?.into_iter().filter(|other| *other != name(me));
         let reads = names.take(RECORDS_MAX).map(|name| async move { store.get(&name).await });
         let reads: Vec<_> = stream::iter(reads).buffered(REQUESTS_MAX).boxed().collect().await;
-        let mut records = Vec::new();
+        let mut records: Vec<Self> = Vec::new();
         for read in reads {
             match read {
                 Ok(raw) => records.extend(Self::from_bytes(&raw).ok()),
                 Err(error @ StoreError::Unavailable(_)) => return Err(error),
                 Err(_) => {}
             }
+        }
+        let now = everspan_clock::now();
+        let (obsolete, records): (Vec<_>, Vec<_>) =
+            records.iter().cloned().partition(|record| record.is_obsolete(now, &records));
+        for record in obsolete {
+            // The next reader tries again, and a standby that returns writes a new one.
+            let _ = Self::delete(store, record.cluster.cluster_id).await;
         }
         Ok(records)
     }

@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use everspan_clock::now;
-use everspan_meta::{ClusterRole, MetaHandle, TakeOverClaim};
+use everspan_meta::{ClusterRole, MetaHandle, StoreName, TakeOverClaim};
 use everspan_objects::{ObjectStore, StoreError};
 use everspan_placement::Placement;
 use everspan_shard::VoidCut;
@@ -30,6 +30,7 @@ use super::{
 use crate::{
     continuous::ContinuousBackup,
     moments::{MomentError, Timeline},
+    ownership::{Heartbeat, lease_left},
 };
 
 /// Longest interval between two reads of the next manifest.
@@ -44,6 +45,8 @@ const FAULT_POLLS: u32 = 5;
 const RECORD_READ_INTERVALS: u32 = 6;
 /// Time that a healthy standby may take to apply a moment.
 const LAG_SLACK: Duration = Duration::from_secs(30);
+/// Even an idle primary without heartbeats writes a manifest within this time.
+pub(super) const IDLE_SILENCE_MAX: Duration = Duration::from_secs(7 * 60);
 /// Interval between log messages about the same failure.
 const REMIND: Duration = Duration::from_secs(60);
 
@@ -61,6 +64,8 @@ pub struct StandbyService {
 struct LeaderState {
     /// When the store had no later manifest than the applied one.
     caught_up_at: Time,
+    /// The primary's last heartbeat. None if it writes none.
+    primary_wrote_at: Option<Time>,
     needs_bases_from: u64,
 }
 
@@ -122,10 +127,11 @@ impl StandbyService {
                 retry_at: Instant::now(),
                 service: &self,
                 store: &store,
-                state,
+                state: state.clone(),
             };
             tokio::join!(
                 leader.run(),
+                self.watch_primary(&store, &state),
                 self.measure(&seen),
                 self.report(&store, &seen),
                 self.serve_standbys(&store)
@@ -163,6 +169,22 @@ impl StandbyService {
         self.placement.meta.leads().then(|| self.role())
     }
 
+    /// Reads the primary's heartbeats. A store without news may be one that the primary has left.
+    async fn watch_primary(&self, store: &ObjectStore, state: &watch::Sender<LeaderState>) {
+        loop {
+            let mut pause = POLL_MAX;
+            if let Some(ClusterRole::Standby { primary, .. }) = self.led_role()
+                && let Ok(beat) =
+                    Heartbeat::read(store, &StoreName::Backup, primary.cluster_id).await
+            {
+                pause = beat.as_ref().map_or(pause, |beat| beat.period / 2);
+                state
+                    .send_modify(|state| state.primary_wrote_at = beat.map(|beat| beat.written_at));
+            }
+            sleep(pause).await;
+        }
+    }
+
     /// Keeps the lag up to date, also while a request to the store hangs.
     async fn measure(&self, state: &watch::Receiver<LeaderState>) {
         let started_at = now();
@@ -170,7 +192,10 @@ impl StandbyService {
             let since = match self.led_role() {
                 Some(ClusterRole::Standby { applied: 0, .. }) => started_at,
                 Some(ClusterRole::Standby { taken_at, .. }) => {
-                    taken_at.max(state.borrow().caught_up_at)
+                    let LeaderState { caught_up_at, primary_wrote_at, .. } = *state.borrow();
+                    taken_at.max(
+                        caught_up_at.min(primary_wrote_at.unwrap_or(taken_at + IDLE_SILENCE_MAX)),
+                    )
                 }
                 _ => Time::MAX,
             };
@@ -201,7 +226,7 @@ impl StandbyService {
         loop {
             sleep(self.poll_interval()).await;
             let role = self.led_role();
-            let is_primary = role.as_ref().is_some_and(ClusterRole::takes_changes);
+            let is_primary = role.as_ref().is_some_and(ClusterRole::is_primary);
             let Some(mut record) = role.and_then(|role| self.own_record(role)) else {
                 if last.take().is_some() && is_primary {
                     // Readers pass over the record of the timeline's writer anyway.
@@ -224,21 +249,29 @@ impl StandbyService {
         }
     }
 
-    /// On a primary, orders new bases for standbys that have met a damaged object.
+    /// On a primary, watches the standbys, and orders new bases for those that have met a damaged object.
     async fn serve_standbys(&self, store: &ObjectStore) {
-        let mut ordered = BTreeMap::new();
+        let (mut ordered, mut pause) = (BTreeMap::new(), Duration::ZERO);
         loop {
-            sleep(self.interval * RECORD_READ_INTERVALS).await;
+            sleep(pause).await;
             let Some(ClusterRole::Primary { writes: Some(writes) }) = self.led_role() else {
                 ordered.clear();
+                self.backup.record_standby(None);
+                metrics::set_silence(Duration::ZERO);
+                pause = POLL_MAX;
                 continue;
             };
+            pause = (self.interval * RECORD_READ_INTERVALS).min(RECORD_INTERVAL_MAX);
             // The backup reports a store that fails.
-            for record in StandbyRecord::read_all(store, self.me()).await.unwrap_or_default() {
+            let Ok(records) = StandbyRecord::read_all(store, self.me()).await else { continue };
+            self.backup.record_standby(Some(!records.is_empty()));
+            let oldest = records.iter().map(|record| record.written_at).min();
+            metrics::set_silence(now().since(oldest.unwrap_or(Time::MAX)));
+            for record in records {
                 let from = record.needs_bases_from;
                 if from > 0
                     && record.timeline.is_none_or(|timeline| timeline == writes.timeline)
-                    && now().since(record.written_at) < RECORD_INTERVAL_MAX * 2
+                    && !record.is_silent(now())
                 {
                     if ordered.insert(record.cluster.cluster_id, from) != Some(from) {
                         let (standby, problem) = (record.cluster, record.problem);
@@ -280,6 +313,12 @@ fn is_urgent(role: &ClusterRole) -> bool {
         ClusterRole::Standby { progress, .. } => progress.promotion.is_some(),
         _ => false,
     }
+}
+
+/// The primary that an operator's promotion replaces.
+fn replaced_primary(role: &ClusterRole) -> Option<Uuid> {
+    let ClusterRole::Standby { primary, progress, .. } = role else { return None };
+    progress.promotion.filter(|promotion| !promotion.is_offered()).map(|_| primary.cluster_id)
 }
 
 impl Leader<'_> {
@@ -324,7 +363,9 @@ impl Leader<'_> {
     async fn step(&mut self, role: &ClusterRole) -> Result<bool, StepError> {
         let Placement { meta, peers, .. } = &self.service.placement;
         let (me, read_at) = (self.service.me(), now());
-        if is_urgent(role) {
+        let replaced = replaced_primary(role);
+        // A switch-over knows its numbers, and callers would wait for each listing.
+        if replaced.is_some() {
             self.reader.distrust();
         }
         let read = self.reader.refresh(&self.timeline).await;
@@ -340,7 +381,12 @@ impl Leader<'_> {
         let moment = self.reader.moment.as_ref();
         let seen = Observation { now: now(), me, protocol, role, head, moment, succession: &ended };
         match (decide(&seen), head.map(|head| head.newest.clone())) {
-            (NextStep::SetRole(next), _) => set_role(meta, role, next).await?,
+            (NextStep::SetRole(next), _) => {
+                if let Some(replaced) = replaced.filter(|_| next.is_primary()) {
+                    sleep(lease_left(self.store, replaced).await?).await;
+                }
+                set_role(meta, role, next).await?;
+            }
             (NextStep::Follow, _) => return self.follow(role, read_at).await,
             (NextStep::Offer { to, number }, _) => self.offer(role, to, number).await?,
             (NextStep::Withdraw, Some(newest)) => self.create(&withdrawal(&newest)).await?,
@@ -383,6 +429,7 @@ impl Leader<'_> {
             Err(StepError::Timeline(
                 error @ (MomentError::Fault(_) | MomentError::Store(StoreError::Invalid(_))),
             )) => error.to_string(),
+            Err(error @ StepError::Diverged(_)) => error.to_string(),
             Err(error) => return Err(error),
         };
         self.retry_at = Instant::now() + self.service.poll_interval() * FAULT_POLLS;

@@ -10,7 +10,6 @@ use everspan_shard::Fill;
 use everspan_types::{Error, Result, Time};
 use futures::future::{BoxFuture, try_join_all};
 use tokio::time::{sleep, timeout};
-use tracing::warn;
 use uuid::Uuid;
 
 use super::{
@@ -21,18 +20,22 @@ use super::{
 use crate::moments::Timeline;
 
 /// How long a starting primary waits for its store, and again for the details of a take-over.
-const STORE_WAIT_MAX: Duration = Duration::from_secs(3);
+pub(crate) const STORE_WAIT_MAX: Duration = Duration::from_secs(3);
 /// Delay before the store is asked again.
 const AGAIN: Duration = Duration::from_millis(500);
 
-/// Fences a primary if another cluster has taken over while it was away. Call it before the shards open.
+/// Fences a primary if another cluster has taken over while it was away. Call it before the shards open. Returns
+/// why the store did not answer, if so.
 ///
 /// # Errors
 /// If the role cannot be stored. A store that does not answer is no error.
-pub fn check_take_over(meta: MetaHandle, store: ObjectStore) -> BoxFuture<'static, Result<()>> {
+pub fn check_take_over(
+    meta: MetaHandle,
+    store: ObjectStore,
+) -> BoxFuture<'static, Result<Option<String>>> {
     Box::pin(async move {
         let (role, me) = (meta.snapshot().role.clone(), meta.snapshot().cluster_id);
-        let ClusterRole::Primary { writes: Some(writes) } = &role else { return Ok(()) };
+        let ClusterRole::Primary { writes: Some(writes) } = &role else { return Ok(None) };
         let (timeline, mut failure) = (Timeline::new(store), None);
         let read = async {
             loop {
@@ -44,14 +47,9 @@ pub fn check_take_over(meta: MetaHandle, store: ObjectStore) -> BoxFuture<'stati
             }
         };
         let Ok(head) = timeout(STORE_WAIT_MAX, read).await else {
-            let error = failure.unwrap_or_else(|| "no answer".into());
-            warn!(
-                error,
-                "cannot check in the store whether a standby has taken over; serving anyway"
-            );
-            return Ok(());
+            return Ok(Some(failure.unwrap_or_else(|| "no answer".into())));
         };
-        let Some(head) = head.filter(|head| head.succeeds(me, writes)) else { return Ok(()) };
+        let Some(head) = head.filter(|head| head.succeeds(me, writes)) else { return Ok(None) };
         let ended = timeout(STORE_WAIT_MAX, succession(&timeline, &head, writes.epoch)).await;
         let ended: Succession = ended.ok().and_then(std::result::Result::ok).unwrap_or_default();
         let (head, succession) = (Some(&head), &ended);
@@ -64,7 +62,7 @@ pub fn check_take_over(meta: MetaHandle, store: ObjectStore) -> BoxFuture<'stati
             moment: None,
             succession,
         };
-        let NextStep::SetRole(fenced) = decide(&seen) else { return Ok(()) };
+        let NextStep::SetRole(fenced) = decide(&seen) else { return Ok(None) };
         let fence = async || {
             match set_role(&meta, &role, fenced.clone()).await {
                 // This node had an outdated role.
@@ -75,7 +73,7 @@ pub fn check_take_over(meta: MetaHandle, store: ObjectStore) -> BoxFuture<'stati
         loop {
             match fence().await {
                 Err(Error::Unavailable(_)) => sleep(AGAIN).await,
-                other => return other,
+                other => return other.map(|()| None),
             }
         }
     })
@@ -131,10 +129,15 @@ async fn check_unused(placement: &Placement, configured: &[String]) -> Result<()
     if !snapshot.endpoints.is_empty() {
         return Err(used("Nexus endpoints"));
     }
+    if has_workflows(placement).await? { Err(used("workflows")) } else { Ok(()) }
+}
+
+/// True if any shard has been used.
+pub(crate) async fn has_workflows(placement: &Placement) -> Result<bool> {
     let check = |shard| placement.shards.fill(shard, Fill::Check { backup: Uuid::nil() });
     let checks: Vec<_> = placement.routes.shards().map(check).collect();
     match try_join_all(checks).await {
-        Err(Error::FailedPrecondition(_)) => Err(used("workflows")),
-        other => other.map(drop),
+        Err(Error::FailedPrecondition(_)) => Ok(true),
+        other => other.map(|_| false),
     }
 }

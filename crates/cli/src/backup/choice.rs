@@ -44,8 +44,8 @@ impl MomentChoice<'_> {
         format!("{} of {}", manifest.number, self.zone.show(manifest.taken_at))
     }
 
-    /// The plan of the moment that `at` names, after a check of all its objects, and their size.
-    pub(super) async fn checked(&self, at: Option<&str>) -> Result<(RestorePlan, u64), String> {
+    /// The moment that `at` names.
+    pub(super) async fn choose(&self, at: Option<&str>) -> Result<Manifest, String> {
         let now = everspan_clock::now();
         let when = at.map(|at| when::parse(at, now, self.zone)).transpose()?;
         let FoundManifest { manifest, unreadable } = self.find(when, now).await?;
@@ -59,6 +59,11 @@ impl MomentChoice<'_> {
             }
             None => self.warn_of_gap(&manifest, now).await?,
         }
+        Ok(manifest)
+    }
+
+    /// The plan of a moment, after a check of all its objects, and their size.
+    pub(super) async fn checked(&self, manifest: Manifest) -> Result<(RestorePlan, u64), String> {
         let error = match self.check(manifest.clone()).await {
             Ok(checked) => return Ok(checked),
             Err(error) => self.timeline.explain(manifest.number, error).await,

@@ -9,14 +9,14 @@ use clap::Args;
 use everspan_admin_api::{BackupInfo, BackupPart};
 use everspan_backup::{
     BackupError, BackupReader,
-    moments::{MomentError, ShardRows, Timeline},
+    moments::{MomentError, MomentPin, ShardRows, Timeline},
 };
 use everspan_client::{
     connect::{self, Client},
     terminal::escape,
 };
 use everspan_objects::ObjectStore;
-use everspan_timeline::{Manifest, RestorePlan, names};
+use everspan_timeline::{Manifest, NUMBER_MASK, RestorePlan, names};
 use everspan_types::Time;
 use futures::{StreamExt, TryStreamExt, stream};
 use serde::Serialize;
@@ -35,8 +35,6 @@ use crate::store_args::StoreArgs;
 const PARTS_MAX: usize = 4;
 /// How often a failed read of the store is repeated.
 const RETRIES: u32 = 3;
-/// The bits of a moment's ID that hold its number. The others are those of the timeline's ID.
-const NUMBER_MASK: u128 = (1 << 48) - 1;
 
 /// Flags that name a backup.
 #[derive(Clone, Debug, Default, Args)]
@@ -87,6 +85,8 @@ enum SourceRows {
 pub(crate) struct BackupSource {
     rows: SourceRows,
     summary: SourceSummary,
+    /// Lasts until the end of the restore.
+    pin: tokio::sync::Mutex<Option<MomentPin>>,
 }
 
 /// A backup, as `--json` prints it.
@@ -102,9 +102,8 @@ pub(crate) struct SourceSummary {
 }
 
 fn info_of(manifest: &Manifest) -> BackupInfo {
-    let id = (manifest.timeline.as_u128() & !NUMBER_MASK) | u128::from(manifest.number);
     BackupInfo {
-        id: Uuid::from_u128(id).to_string(),
+        id: manifest.moment_id().to_string(),
         cluster: manifest.writer.name.clone(),
         cluster_id: manifest.writer.cluster_id.to_string(),
         founded_shards: manifest.founded_shards,
@@ -113,6 +112,17 @@ fn info_of(manifest: &Manifest) -> BackupInfo {
         version: manifest.writer.version.clone(),
         protocol: manifest.protocol.into(),
     }
+}
+
+async fn place_pin(store: ObjectStore, moment: u64) -> Option<MomentPin> {
+    let pin = MomentPin::place(store, moment).await.ok();
+    if pin.is_none() {
+        inform(&format!(
+            "warning: this command cannot write to the store, so a cluster that still writes there may delete moment \
+             {moment} once it is older than backup.keep"
+        ));
+    }
+    pin
 }
 
 /// The name of a cluster in a sentence.
@@ -126,6 +136,15 @@ impl BackupSource {
     /// # Errors
     /// The message for the user. After damage it offers an earlier moment.
     pub(crate) async fn open(args: &SourceArgs, is_json: bool) -> Result<Self, String> {
+        Self::read(args, is_json, false).await
+    }
+
+    /// Like [`Self::open`], and keeps the moment from expiry until it is restored.
+    pub(crate) async fn open_pinned(args: &SourceArgs, is_json: bool) -> Result<Self, String> {
+        Self::read(args, is_json, true).await
+    }
+
+    async fn read(args: &SourceArgs, is_json: bool, pins: bool) -> Result<Self, String> {
         match Origin::of(args.from.as_deref(), &args.store)? {
             Origin::OneTime(path) => {
                 let reader = BackupReader::open(&path).map_err(|error| match error {
@@ -144,15 +163,25 @@ impl BackupSource {
                 }
                 reader.check().map_err(|e| e.to_string())?;
                 let summary = SourceSummary { info, from, moment: None, bytes };
-                Ok(Self { rows: SourceRows::OneTime(Arc::new(reader)), summary })
+                Ok(Self { rows: SourceRows::OneTime(Arc::new(reader)), summary, pin: None.into() })
             }
             Origin::Store(store) => {
-                let (timeline, zone) = (timeline(store), LocalZone::of_machine());
+                let (timeline, zone) = (timeline(store.clone()), LocalZone::of_machine());
                 let choice = MomentChoice { timeline: &timeline, zone: &zone, is_json };
-                let (plan, bytes) = choice.checked(args.at.as_deref()).await?;
+                let moment = choice.choose(args.at.as_deref()).await?;
+                let mut pin = if pins { place_pin(store, moment.number).await } else { None };
+                let checked = choice.checked(moment).await;
+                if let Some(pin) = pin.take_if(|_| checked.is_err()) {
+                    pin.release().await;
+                }
+                let (plan, bytes) = checked?;
                 let (info, moment) = (info_of(&plan.target), Some(plan.target.number));
                 let summary = SourceSummary { info, from: timeline.url().into(), moment, bytes };
-                Ok(Self { rows: SourceRows::Moment(timeline, Arc::new(plan)), summary })
+                Ok(Self {
+                    rows: SourceRows::Moment(timeline, Arc::new(plan)),
+                    summary,
+                    pin: pin.into(),
+                })
             }
         }
     }
@@ -246,6 +275,9 @@ impl BackupSource {
             },
             restored = &mut restoring => restored,
         };
+        if let Some(pin) = self.pin.lock().await.take() {
+            pin.release().await;
+        }
         restored.map(|r| r.into_inner().shards > 0).map_err(|e| self.refusal(&e, is_frozen))
     }
 
@@ -321,7 +353,17 @@ fn moment_parts(
             part(shard.0, rows)
         });
     let (reader, plan, timeline) = (timeline.clone(), plan.clone(), timeline.clone());
-    let meta = async move { Ok(part(0, reader.meta_rows(&plan.target).await?.encode())) };
+    let meta = async move {
+        let rows = reader.meta_rows(&plan.target).await?;
+        let rows = reader.without_revoked_keys(rows.clone()).await.unwrap_or_else(|error| {
+            let why = choice::failure(&reader, &error);
+            inform(&format!(
+                "warning: API keys that were revoked after the moment work again: {why}"
+            ));
+            rows
+        });
+        Ok(part(0, rows.encode()))
+    };
     let explained = move |error: MomentError| {
         let timeline = timeline.clone();
         async move { Err(choice::failure(&timeline, &timeline.explain(number, error).await)) }

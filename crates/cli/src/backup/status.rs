@@ -40,9 +40,7 @@ pub(super) async fn take_over(args: &StatusArgs, is_json: bool) -> Result<(), St
     let status = admin.take_over_backup(TakeOverBackupRequest {}).await;
     let status = status.map_err(user_message)?.into_inner();
     let other = match status.can_fence {
-        Some(true) => {
-            "is fenced, unless one is a copy of the other's data directories: then stop it"
-        }
+        Some(true) => "takes no more changes",
         _ => "may NOT be fenced, since the store has not shown conditional writes: keep it stopped",
     };
     let done = format!(

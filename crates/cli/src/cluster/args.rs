@@ -91,9 +91,9 @@ pub(crate) enum ClusterCommand {
     },
     /// Fill a new cluster, or a new single node, from a backup or a moment of a continuous one
     Restore(Box<RestoreArgs>),
-    /// Let a cluster run that was restored with --frozen
+    /// Let a frozen restore run as a copy; `promote` also takes the backup and the archives over
     Thaw,
-    /// Make this standby the primary, because the primary is gone; its last seconds are lost
+    /// Make this standby or restored cluster the primary, because the primary is gone
     Promote(super::standby::PromoteArgs),
     /// Make a standby the primary and this primary its standby, without any loss
     SwitchOver(super::standby::SwitchOverArgs),

@@ -24,7 +24,7 @@ pub(crate) struct RestoreArgs {
     /// Only describe the backup and check that it is complete; this needs no server
     #[arg(long)]
     check: bool,
-    /// Bring the cluster up readable, with timers, tasks and schedules standing still until `everspan cluster thaw`
+    /// Bring the cluster up readable, with timers, tasks and schedules standing still until `everspan cluster promote`
     #[arg(long, conflicts_with = "check")]
     frozen: bool,
     #[command(flatten)]
@@ -85,8 +85,10 @@ pub(crate) async fn backup(client: Client, to: &Path, is_json: bool) -> Result<M
 /// The user reads this after a restore. The server cannot make a worker forget a workflow.
 pub(crate) const RESTART_WORKERS: &str = "Restart every worker before it reaches this cluster: a \
     cached workflow would go on from events that the backup lacks.\n";
-const FROZEN: &str =
-    "The cluster is frozen: it answers reads, and nothing runs until `everspan cluster thaw`.\n";
+const FROZEN: &str = "The cluster is frozen: it answers reads, and nothing runs. Stop the batch operations and pause \
+    the schedules that must not go on.\nTo let it run only as a copy, use `everspan cluster thaw`.\n";
+const BLOCKED: &str = "The cluster is blocked, and nothing runs: see `everspan backup status`.\n";
+const PROMOTE: &str = "If it replaces the cluster of the backup, run `everspan cluster promote`.\n";
 
 /// The result of a restore, as `--json` prints it.
 #[derive(Serialize)]
@@ -117,15 +119,19 @@ pub(crate) async fn restore(
     }
     // The check may take long, so a wrong address is reported first.
     let mut client = node.connect(true).await.map_err(|e| e.to_string())?;
-    let source = BackupSource::open(&args.source, is_json).await?;
+    let source = BackupSource::open_pinned(&args.source, is_json).await?;
     source.announce();
     let is_new = source.restore(client.clone(), args.frozen, is_json).await?;
-    let is_frozen = role::is_frozen(&mut client).await.unwrap_or(args.frozen && is_new);
+    let state = match role::mode(&mut client).await.as_deref() {
+        Some("frozen") => FROZEN,
+        None if args.frozen && is_new => FROZEN,
+        Some("blocked") => BLOCKED,
+        _ => "",
+    };
     let result = RestoreResult { backup: source.summary(), was_restored_before: !is_new };
     show(is_json, &result, || {
         let what = if is_new { "restored" } else { "had already been restored here" };
-        let frozen = if is_frozen { FROZEN } else { "" };
-        format!("{what}: {}{frozen}{RESTART_WORKERS}", source.described())
+        format!("{what}: {}{state}{PROMOTE}{RESTART_WORKERS}", source.described())
     });
     Ok(())
 }

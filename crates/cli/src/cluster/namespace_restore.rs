@@ -83,7 +83,8 @@ pub(crate) async fn restore(
         return Err(NamespaceError::NoPrimary(reason));
     }
     let to = node.access_with(0, KeyUse::Released).await?;
-    let source = BackupSource::open(source, is_json).await.map_err(NamespaceError::Backup)?;
+    let source =
+        BackupSource::open_pinned(source, is_json).await.map_err(NamespaceError::Backup)?;
     let order = RestoreOrder {
         namespace: args.namespace.clone().unwrap_or_default(),
         new_name: args.new_name.clone().unwrap_or_default(),

@@ -18,7 +18,7 @@ use tonic::Status;
 /// Flags of `everspan cluster promote`.
 #[derive(Debug, Args)]
 pub(crate) struct PromoteArgs {
-    /// Promote although the primary seems alive, or the standby cannot apply the newest moment
+    /// Promote although the primary seems alive, or has data that this cluster lacks
     #[arg(long)]
     accept_loss: bool,
     /// Promote without the store. Nothing stops the old primary then: make sure that it never runs again
@@ -32,9 +32,10 @@ pub(crate) struct SwitchOverArgs {
     /// Cluster ID, name or address of the standby, if there are several
     #[arg(long, value_name = "STANDBY")]
     to: Option<String>,
-    /// Serve again if the standby has not taken over after this time, from 1s to 5m
-    #[arg(long, value_name = "DURATION", default_value = "8s", value_parser = whole_seconds)]
-    timeout: u32,
+    /// Serve again if the standby has not taken over after this time, from 1s to 5m [default: 8s, or more with a distant
+    /// store]
+    #[arg(long, value_name = "DURATION", value_parser = whole_seconds)]
+    timeout: Option<u32>,
 }
 
 fn whole_seconds(text: &str) -> Result<u32, String> {
@@ -67,17 +68,27 @@ pub(super) fn promoted(reply: &Promoted) -> String {
     if reply.was_primary {
         return "this cluster is the primary already\n".into();
     }
+    if !reply.former_mode.is_empty() {
+        let mut text = "this cluster is the primary now\n".to_owned();
+        if reply.took_backup {
+            text += "it has taken the backup's store over. Start each standby again with empty data directories\n";
+        }
+        if !reply.archives.is_empty() {
+            let _ =
+                writeln!(text, "it writes the archives of: {}", escape(&reply.archives.join(", ")));
+        }
+        return text;
+    }
     if reply.manifest == 0 {
         return "this cluster is the primary again. Its standby may have taken over too: keep that stopped\n".into();
     }
     let mut text = format!(
-        "this cluster is the primary now. It goes on from {} (manifest {}), {} s ago\n\
+        "this cluster is the primary now. It goes on from {} (moment {}), {} s ago\n\
          what the old primary acknowledged after that moment is lost here\n",
         reply.moment, reply.manifest, reply.moment_age_seconds
     );
     if reply.skipped_manifests > 0 {
-        let _ =
-            writeln!(text, "later manifests that it did not apply: {}", reply.skipped_manifests);
+        let _ = writeln!(text, "later moments that it did not apply: {}", reply.skipped_manifests);
     }
     if !reply.problem.is_empty() {
         let _ = writeln!(text, "it could not follow further: {}", escape(&reply.problem));
@@ -87,7 +98,7 @@ pub(super) fn promoted(reply: &Promoted) -> String {
         0 => writeln!(
             text,
             "the old primary at {old} is NOT fenced: keep it stopped. This cluster has no backup until you run \
-             `everspan backup take-over`"
+             `everspan cluster promote` again with the store"
         ),
         _ => writeln!(
             text,
@@ -103,7 +114,9 @@ pub(super) async fn switch_over(
     args: &SwitchOverArgs,
 ) -> Result<SwitchedOver, String> {
     let to = args.to.clone().unwrap_or_default();
-    let reply = client.switch_over(SwitchOverRequest { to, timeout_seconds: args.timeout }).await;
+    let reply = client
+        .switch_over(SwitchOverRequest { to, timeout_seconds: args.timeout.unwrap_or(0) })
+        .await;
     reply.map(tonic::Response::into_inner).map_err(failure)
 }
 

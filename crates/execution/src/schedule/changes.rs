@@ -15,6 +15,15 @@ use crate::{
     state::schedule::{Backfill, DueAction},
 };
 
+/// True if a request pauses a schedule, and does nothing else.
+#[must_use]
+pub fn only_pauses(request: &PatchScheduleRequest) -> bool {
+    request.patch.as_ref().is_some_and(|patch| {
+        !patch.pause.is_empty()
+            && *patch == SchedulePatch { pause: patch.pause.clone(), ..SchedulePatch::default() }
+    })
+}
+
 impl ScheduleTurn<'_> {
     /// Replaces the schedule. Actions that are due by the old one run first.
     ///
@@ -80,6 +89,16 @@ impl ScheduleTurn<'_> {
                 self.buffer_times();
             }
             self.apply(patch);
+        }
+    }
+
+    /// Applies a patch that [only pauses](only_pauses), and ends the turn. The next wake-up skips the overdue actions.
+    pub fn pause_without_acting(mut self, request: &PatchScheduleRequest) {
+        if let Some(patch) = request.patch.as_ref().filter(|_| !self.is_known(&request.request_id))
+        {
+            self.remember(&request.request_id);
+            self.apply(patch);
+            self.info.transitions += 1;
         }
     }
 

@@ -37,6 +37,7 @@ pub use self::{
     snapshot::ScheduleSnapshot,
     turn::{ScheduleEffects, ScheduleTurn},
 };
+pub use changes::only_pauses;
 
 use crate::{
     convert::{duration, proto_duration},

@@ -103,6 +103,7 @@ pub(crate) struct FrontendState {
     stopping: watch::Sender<bool>,
     /// Changes when the polls that wait must go to another cluster.
     polls_ended: watch::Sender<()>,
+    sheds_clients: watch::Sender<bool>,
     quotas: Quotas,
     /// External addresses that the server may call.
     policy: Policy,
@@ -195,6 +196,7 @@ impl Frontend {
             stopping,
             archive_stores,
             polls_ended: watch::Sender::default(),
+            sheds_clients: watch::Sender::default(),
             quotas: Quotas::default(),
             policy,
             calls,
@@ -230,7 +232,7 @@ impl Frontend {
         match namespace.check(begins_work) {
             // A frozen restore exists to be read, and takes no `RestoreNamespace`.
             Err(Error::NamespaceSoftDeleted(_))
-                if !begins_work && snapshot.role == everspan_meta::ClusterRole::Frozen => {}
+                if !begins_work && snapshot.mode() == everspan_meta::ClusterMode::Frozen => {}
             checked => checked?,
         }
         self.charge(&namespace)?;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use everspan_meta::ClusterRole;
+use everspan_meta::{ChangeRule, ClusterMode};
 use everspan_proto::workflowservice as api;
 use everspan_types::{
     Error, Result,
@@ -17,6 +17,9 @@ const POLL_GRACE: Duration = Duration::from_secs(1);
 
 /// The longest that a call waits for the end of a hand-over. SDKs retry a call for ten seconds.
 const HAND_OVER_WAIT_MAX: Duration = Duration::from_secs(8);
+
+/// Age at which a connection to a cluster that sheds its clients ends. A balancer or a name may have been outdated.
+const SHED_CONNECTION_AGE: Duration = Duration::from_secs(2);
 
 /// What happens to a call.
 pub(super) enum RoleDecision {
@@ -46,28 +49,53 @@ fn is_for_any_role(rpc: &Rpc) -> bool {
     }
 }
 
+/// True if an RPC can stop the server's own work. The handler of patches checks that it does nothing else.
+fn may_stop_work(rpc: &Rpc) -> bool {
+    [api::StopBatchOperationRequest::RPC, api::PatchScheduleRequest::RPC].contains(&rpc)
+}
+
 impl Frontend {
+    /// The cluster's mode now.
+    #[must_use]
+    pub fn mode(&self) -> ClusterMode {
+        self.meta().snapshot().mode_at(everspan_clock::now)
+    }
+
+    /// Why the cluster takes no changes now, in words.
+    #[must_use]
+    pub fn mode_reason(&self) -> Option<String> {
+        self.meta().snapshot().reason(self.mode())
+    }
+
     pub(super) fn decide_by_role(&self, rpc: &Rpc) -> RoleDecision {
-        let role = &self.meta().snapshot().role;
-        if role.takes_changes() || is_for_any_role(rpc) {
-            return RoleDecision::Serve;
+        let snapshot = self.meta().snapshot();
+        let mode = snapshot.mode_at(everspan_clock::now);
+        match mode.rules().changes {
+            ChangeRule::Serve => RoleDecision::Serve,
+            _ if is_for_any_role(rpc) => RoleDecision::Serve,
+            ChangeRule::OnlyStops if may_stop_work(rpc) => RoleDecision::Serve,
+            ChangeRule::OnlyStops if is_task_poll(rpc) => RoleDecision::WaitEmpty,
+            ChangeRule::RetryLater => RoleDecision::RefuseLater,
+            ChangeRule::OnlyStops | ChangeRule::Retry => {
+                snapshot.refusal_in(mode).map_or(RoleDecision::Serve, RoleDecision::Refuse)
+            }
         }
-        if *role == ClusterRole::Frozen && is_task_poll(rpc) {
-            return RoleDecision::WaitEmpty;
-        }
-        if matches!(role, ClusterRole::HandingOver { .. }) {
-            return RoleDecision::RefuseLater;
-        }
-        role.refusal().map_or(RoleDecision::Serve, RoleDecision::Refuse)
     }
 
-    pub(crate) fn is_fenced(&self) -> bool {
-        matches!(self.meta().snapshot().role, ClusterRole::Fenced { .. })
-    }
-
-    /// True if another cluster is the primary, or is about to be.
+    /// True if another cluster is the primary, or may be soon.
     pub(crate) fn has_other_primary(&self) -> bool {
-        !matches!(self.meta().snapshot().role, ClusterRole::Primary { .. } | ClusterRole::Frozen)
+        let rules = self.meta().snapshot().mode().rules();
+        rules.sheds_clients || rules.changes == ChangeRule::RetryLater
+    }
+
+    /// Returns when a connection that opens now should end, so that its client finds the primary.
+    pub(crate) async fn await_shedding(&self) {
+        let mut sheds = self.inner.sheds_clients.subscribe();
+        if *sheds.borrow() {
+            sleep(SHED_CONNECTION_AGE).await;
+        }
+        // The sender lives as long as `self`.
+        let _ = sheds.wait_for(|sheds| *sheds).await;
     }
 
     /// Waits as long as a poll with this timeout, or until the thaw.
@@ -77,7 +105,7 @@ impl Frontend {
         let thawed = async {
             loop {
                 let changed = self.meta().changed();
-                if self.meta().snapshot().role != ClusterRole::Frozen {
+                if self.mode() != ClusterMode::Frozen {
                     return;
                 }
                 changed.await;
@@ -97,7 +125,7 @@ impl Frontend {
         let ended = async {
             loop {
                 let changed = self.meta().changed();
-                if !matches!(self.meta().snapshot().role, ClusterRole::HandingOver { .. }) {
+                if self.mode() != ClusterMode::HandingOver {
                     return;
                 }
                 changed.await;
@@ -105,7 +133,7 @@ impl Frontend {
         };
         self.unless_stopping(async {
             let _ = tokio::time::timeout(wait.min(HAND_OVER_WAIT_MAX), ended).await;
-            let refusal = self.meta().snapshot().role.refusal();
+            let refusal = self.meta().snapshot().refusal();
             Err(refusal.unwrap_or_else(|| Error::unavailable("the cluster's role has changed")))
         })
         .await
@@ -121,14 +149,27 @@ impl Frontend {
             biased;
             answer = poll => answer,
             _ = ended.changed() => {
-                let refusal = self.meta().snapshot().role.refusal();
+                let refusal = self.meta().snapshot().refusal();
                 Err(refusal.unwrap_or_else(|| Error::unavailable("the cluster's role has changed")))
             }
         }
     }
 
-    /// Ends the waiting polls each time another cluster becomes the primary. Never returns.
-    pub(crate) async fn end_polls_by_role(self) {
+    /// Ends the waiting polls and the connections each time another cluster becomes the primary. Never returns.
+    pub(crate) async fn follow_mode(self) {
+        tokio::join!(self.end_polls(), self.shed_clients());
+    }
+
+    async fn shed_clients(&self) {
+        loop {
+            let changed = self.meta().changed();
+            let sheds = self.meta().snapshot().mode().rules().sheds_clients;
+            self.inner.sheds_clients.send_if_modified(|was| std::mem::replace(was, sheds) != sheds);
+            changed.await;
+        }
+    }
+
+    async fn end_polls(&self) {
         let mut had_other = self.has_other_primary();
         loop {
             let changed = self.meta().changed();

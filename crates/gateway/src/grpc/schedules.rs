@@ -89,6 +89,9 @@ impl Frontend {
         cx: CallContext,
         mut r: api::PatchScheduleRequest,
     ) -> Result<api::PatchScheduleResponse> {
+        if !everspan_execution::schedule::only_pauses(&r) {
+            self.meta().snapshot().refusal().map_or(Ok(()), Err)?;
+        }
         let Some(patch) = &mut r.patch else {
             return Err(Error::invalid("Patch is not set on request."));
         };

@@ -16,6 +16,7 @@ mod openapi;
 mod pages;
 pub(crate) mod request;
 mod response;
+mod shedding;
 mod starting;
 mod transcoder;
 mod unread;
@@ -123,6 +124,7 @@ pub(crate) fn start(
             .configure(|config| pages.iter().for_each(|pages| pages.add(config)))
             .default_service(web::to(api::serve))
             .wrap_fn(move |request, service| certificate::check(tls.as_ref(), request, service))
+            .wrap_fn(shedding::close_connections)
             .wrap_fn(unread::keep)
     })
     .on_connect(|connection, extensions| {

@@ -64,11 +64,11 @@ pub(super) fn add_health(app: &mut web::ServiceConfig, readiness: &Readiness) {
     let of_primary = readiness.clone();
     page(app, HealthCheck::Primary.path(), move |frontend: web::Data<Frontend>| {
         let is_ready = of_primary.0.load(Ordering::Acquire);
-        let role = &frontend.meta().snapshot().role;
-        let is_primary = frontend.meta().invites_clients();
-        let name = match role.takes_changes() && !is_primary {
+        let mode = frontend.mode();
+        let is_primary = mode.takes_changes() && frontend.meta().invites_clients();
+        let name = match mode.takes_changes() && !is_primary {
             true => "not the writer of its backup's store\n".to_owned(),
-            false => format!("{}\n", role.name()),
+            false => format!("{}\n", mode.name()),
         };
         async move {
             match (is_ready, is_primary) {
@@ -79,11 +79,13 @@ pub(super) fn add_health(app: &mut web::ServiceConfig, readiness: &Readiness) {
         }
     });
     let readiness = readiness.clone();
-    page(app, HealthCheck::Readiness.path(), move || {
+    page(app, HealthCheck::Readiness.path(), move |frontend: web::Data<Frontend>| {
+        // The check passes all the same, since a repeated restore must get through balancers.
+        let is_restoring = frontend.mode() == everspan_meta::ClusterMode::Restoring;
         let is_ready = readiness.0.load(Ordering::Acquire);
         async move {
             if is_ready {
-                HttpResponse::Ok().body("ready\n")
+                HttpResponse::Ok().body(if is_restoring { "restoring\n" } else { "ready\n" })
             } else {
                 HttpResponse::ServiceUnavailable().body(UNREADY)
             }

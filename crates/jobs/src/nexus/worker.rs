@@ -98,7 +98,7 @@ impl<R: Rpcs + Clone> NexusWorker<R> {
     async fn poll(self, queue: String, places: Arc<Semaphore>) {
         while !self.stopping.is_cancelled() {
             let changed = self.meta.changed();
-            if !self.meta.snapshot().role.takes_changes() {
+            if !self.meta.snapshot().mode().takes_changes() {
                 self.stopping.run_until_cancelled(changed).await;
                 continue;
             }

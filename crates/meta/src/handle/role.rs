@@ -6,13 +6,16 @@ use bytes::Bytes;
 use everspan_types::{Error, Result, ShardId, wire};
 
 use super::MetaHandle;
-use crate::{change::Change, state::role::ClusterRole};
+use crate::{
+    change::Change,
+    state::{claim::StoreName, role::ClusterRole},
+};
 
 impl MetaHandle {
     /// True if this node leads the group, and the cluster takes changes. It then runs the jobs of the whole cluster.
     #[must_use]
     pub fn leads_primary(&self) -> bool {
-        self.leads() && self.snapshot().role.takes_changes()
+        self.leads() && self.snapshot().mode().takes_changes()
     }
 
     /// Records that this node has a store for a continuous backup.
@@ -20,13 +23,16 @@ impl MetaHandle {
         self.has_store.store(true, Ordering::Relaxed);
     }
 
-    /// True if load balancers should send clients here. A new cluster with a store must first show that no other
-    /// cluster writes there: it may be a former primary that has lost its disks.
+    /// True if load balancers should send clients here. A new or restored cluster with a store must first own that:
+    /// it may be a former primary that has lost its disks, or a trial of a restore.
     #[must_use]
     pub fn invites_clients(&self) -> bool {
         let snapshot = self.snapshot();
-        let is_new = !snapshot.has_stored_role() && snapshot.restore.is_none();
-        snapshot.role.takes_changes() && !(is_new && self.has_store.load(Ordering::Relaxed))
+        let is_newcomer = !snapshot.has_stored_role() || snapshot.restore.is_some();
+        let is_forced = snapshot.claim(&StoreName::Backup).is_some_and(|claim| claim.is_forced);
+        let awaits_store =
+            self.has_store.load(Ordering::Relaxed) && snapshot.role.writes().is_none();
+        snapshot.mode().takes_changes() && (is_forced || !is_newcomer || !awaits_store)
     }
 
     /// Checks that all nodes know roles.

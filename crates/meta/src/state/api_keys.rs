@@ -1,10 +1,13 @@
 //! API keys that an administrator issued. The cluster stores only their hashes.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use bytes::Bytes;
 use everspan_storage::Batch;
-use everspan_types::{Error, NamespaceId, Result, Time, encode};
+use everspan_types::{Error, NamespaceId, Result, Time, decode, encode};
 use serde::{Deserialize, Serialize};
 
 use super::{Meta, Snapshot, VERSION, role::ClusterRole};
@@ -50,6 +53,23 @@ fn row(id: &str) -> Vec<u8> {
 /// The key and the value of a key's row.
 pub(super) fn stored(key: &ApiKey) -> (Bytes, Bytes) {
     (row(&key.id).into(), encode(VERSION, key).into())
+}
+
+/// A backup's rows without the API keys that were revoked before the `newest` rows. A key that went with its namespace
+/// stays.
+#[must_use]
+pub fn without_revoked_keys(mut rows: Batch, newest: &Batch) -> Batch {
+    let kept: BTreeSet<&[u8]> = newest.ops.iter().map(|(key, _)| &key[..]).collect();
+    let has_lost_namespace = |raw: &Bytes| {
+        let namespace = decode::<ApiKey>(VERSION, raw).ok().and_then(|key| key.namespace);
+        namespace.is_some_and(|id| !kept.contains(&super::namespace_row(id)[..]))
+    };
+    rows.ops.retain(|(key, value)| {
+        key.first() != Some(&API_KEY)
+            || kept.contains(&key[..])
+            || value.as_ref().is_some_and(has_lost_namespace)
+    });
+    rows
 }
 
 impl Snapshot {
@@ -106,7 +126,7 @@ impl Meta {
             self.remove_api_key(&oldest, &mut batch);
         }
         batch.put(row(&key.id), encode(VERSION, &key));
-        if !self.snapshot.role.takes_changes() {
+        if !self.snapshot.role.is_primary() {
             self.put_role(&mut batch, |following| {
                 following.own_keys.insert(key.id.clone());
             });

@@ -51,7 +51,7 @@ pub fn rows_as_of_a_cut(
 
 /// True if backups include a row.
 pub(crate) fn is_backed_up(key: &[u8]) -> bool {
-    key.first().is_some_and(|kind| !OWN.contains(kind))
+    key.first().is_some_and(|kind| !OWN.contains(kind)) && key != super::claim::CLAIMS
 }
 
 /// The state that a backup's rows describe.
@@ -64,6 +64,14 @@ pub(super) fn load_backed_up(rows: &[(Bytes, Bytes)]) -> Result<Meta> {
 }
 
 impl Snapshot {
+    /// True if a backup's rows have one of this cluster's namespaces. One cluster then descends from the other.
+    #[must_use]
+    pub fn shares_a_namespace(&self, rows: &Batch) -> bool {
+        let keys: std::collections::BTreeSet<&[u8]> =
+            rows.ops.iter().map(|(key, _)| &key[..]).collect();
+        self.by_id.keys().any(|id| keys.contains(&namespace_row(*id)[..]))
+    }
+
     /// Takes from `own` what stays out of backups.
     pub(super) fn with_own_rows_of(self, own: Snapshot) -> Snapshot {
         Snapshot {
@@ -76,6 +84,7 @@ impl Snapshot {
             role: own.role,
             role_number: own.role_number,
             following: own.following,
+            claims: own.claims,
             cuts: own.cuts,
             members: own.members,
             placements: own.placements,

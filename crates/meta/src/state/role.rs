@@ -7,7 +7,7 @@ use everspan_types::{Error, Result, Time, encode};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use super::{Meta, Snapshot, VERSION};
+use super::{Meta, Snapshot, VERSION, mode::ClusterMode};
 
 /// The key of the row. Since `wire::CLUSTER_ROLES`.
 pub(crate) const ROLE: u8 = b'j';
@@ -115,6 +115,14 @@ pub struct Promotion {
     pub epoch: u64,
 }
 
+impl Promotion {
+    /// True if the primary's offer has caused it, and no operator's command.
+    #[must_use]
+    pub fn is_offered(&self) -> bool {
+        self.until == Time::ZERO
+    }
+}
+
 /// The manifest by which a standby takes over.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TakeOverClaim {
@@ -129,26 +137,37 @@ impl Default for ClusterRole {
 }
 
 impl ClusterRole {
-    /// All values of [`ClusterRole::name`].
-    pub const NAMES: [&'static str; 5] = ["primary", "frozen", "handing-over", "standby", "fenced"];
-
-    /// True for a primary.
+    /// True for a primary. [`Snapshot::mode`] says whether it takes changes.
     #[must_use]
-    pub fn takes_changes(&self) -> bool {
+    pub fn is_primary(&self) -> bool {
         matches!(self, Self::Primary { .. })
     }
 
-    /// The name for the admin service and for metrics.
+    /// The epoch that the cluster writes.
+    #[must_use]
+    pub fn writes(&self) -> Option<TimelineEpoch> {
+        match self {
+            Self::Primary { writes } => *writes,
+            Self::HandingOver { writes, .. } => Some(*writes),
+            _ => None,
+        }
+    }
+
+    /// The mode of a cluster that is neither blocked nor being restored.
+    pub(super) fn mode(&self) -> ClusterMode {
+        match self {
+            Self::Primary { .. } => ClusterMode::Primary,
+            Self::Frozen => ClusterMode::Frozen,
+            Self::HandingOver { .. } => ClusterMode::HandingOver,
+            Self::Standby { .. } => ClusterMode::Standby,
+            Self::Fenced { .. } => ClusterMode::Fenced,
+        }
+    }
+
+    /// The name for messages.
     #[must_use]
     pub fn name(&self) -> &'static str {
-        let [primary, frozen, handing_over, standby, fenced] = Self::NAMES;
-        match self {
-            Self::Primary { .. } => primary,
-            Self::Frozen => frozen,
-            Self::HandingOver { .. } => handing_over,
-            Self::Standby { .. } => standby,
-            Self::Fenced { .. } => fenced,
-        }
+        self.mode().name()
     }
 
     /// Why the cluster takes no changes, in words. None for a primary.
@@ -157,7 +176,7 @@ impl ClusterRole {
         Some(match self {
             Self::Primary { .. } => return None,
             Self::Frozen => "this cluster is frozen after a restore, and only answers reads: \
-                             `everspan cluster thaw` lets it run"
+                             `everspan cluster promote` makes it the primary, and `everspan cluster thaw` only lets it run"
                 .into(),
             Self::HandingOver { to, .. } => {
                 format!("this cluster hands over to {to}, which is about to be the primary")
@@ -170,17 +189,6 @@ impl ClusterRole {
             Self::Fenced { by, .. } => {
                 format!("this cluster is fenced, and only answers reads: the primary is {by}")
             }
-        })
-    }
-
-    /// The error for a change. None for a primary. Clients retry it if another cluster is the primary, since their
-    /// address may lead there soon.
-    #[must_use]
-    pub fn refusal(&self) -> Option<Error> {
-        let reason = self.reason()?;
-        Some(match self {
-            Self::Frozen => Error::FailedPrecondition(reason),
-            _ => Error::Unavailable(reason),
         })
     }
 }
@@ -264,16 +272,23 @@ impl Meta {
                 restore.backup
             )));
         }
+        if let (ClusterRole::HandingOver { .. }, Some(block)) = (&after, snapshot.block()) {
+            return Err(Error::FailedPrecondition(format!(
+                "this cluster is blocked: {}",
+                block.reason
+            )));
+        }
         // The keys of a primary are in its manifests, so the next primary decides on them.
         let own_keys = match before {
-            ClusterRole::Primary { writes: None } if !after.takes_changes() => {
+            ClusterRole::Primary { writes: None } if !after.is_primary() => {
                 Some(snapshot.api_keys.values().map(|key| key.id.clone()).collect())
             }
-            _ => after.takes_changes().then(BTreeSet::new),
+            _ => after.is_primary().then(BTreeSet::new),
         };
-        snapshot.role_number += u64::from(before.takes_changes() != after.takes_changes());
-        let is_primary = after.takes_changes();
+        snapshot.role_number += u64::from(before.is_primary() != after.is_primary());
+        let is_primary = after.is_primary();
         snapshot.role = after;
+        self.adapt_claim(&mut batch);
         if is_primary && let ClusterRole::Standby { primary, .. } = before {
             self.inherit_archives(primary.cluster_id, &mut batch);
         }

@@ -102,6 +102,7 @@ impl Meta {
             Some((b'v', _)) => self.load_deployment(value)?,
             Some((b'u', _)) => self.load_deployment_version(value)?,
             Some((&ROLE, _)) => self.load_role(decode(VERSION, value)?),
+            _ if key == super::claim::CLAIMS => self.snapshot.claims = decode(VERSION, value)?,
             Some((b'k', _)) => self.snapshot.cuts = decode(VERSION, value)?,
             Some((b'r', _)) => self.snapshot.restore = Some(decode(VERSION, value)?),
             Some((b'q', _)) => {

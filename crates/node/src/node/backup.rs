@@ -1,5 +1,8 @@
 //! Connects the continuous backup to a node.
 
+use std::{fs, os::unix::fs::MetadataExt, path::Path};
+
+use everspan_archiver::ArchiveStores;
 use everspan_backup::continuous::{ContinuousBackup, ContinuousOptions};
 use everspan_config::Config;
 use everspan_placement::Placement;
@@ -14,7 +17,12 @@ const OBJECT_BYTES: (usize, usize) = (256 << 10, 8 << 20);
 const OBJECT_SHARE: usize = 128;
 
 /// Reads the settings and the keys of the store. It sends no request, so a store that is gone delays no start.
-pub(super) fn options(config: &Config, memory: &MemoryPlan) -> Result<ContinuousOptions, Error> {
+pub(super) fn options(
+    config: &Config,
+    memory: &MemoryPlan,
+    data: &Path,
+    archives: &ArchiveStores,
+) -> Result<ContinuousOptions, Error> {
     let store =
         config.open_store().map_err(|e| Error::Listen(format!("the backup's store: {e}")))?;
     Ok(ContinuousOptions {
@@ -27,7 +35,19 @@ pub(super) fn options(config: &Config, memory: &MemoryPlan) -> Result<Continuous
         kept_log_bytes_max: memory.kept_bytes_max,
         name: config.cluster.name.as_str().to_owned(),
         address: config.public_address(),
+        store_options: config.store_options(),
+        lease: config.backup.lease_ms,
+        archive_stores: archives.all(),
+        archive_interval: config.archive.interval_ms,
+        origin: origin(data).unwrap_or_else(|_| uuid::Uuid::new_v4().to_string()),
     })
+}
+
+/// Identifies a directory until the machine restarts. No copy has the same value, not even one of the whole disk.
+fn origin(directory: &Path) -> std::io::Result<String> {
+    let (boot, found) =
+        (fs::read_to_string("/proc/sys/kernel/random/boot_id")?, fs::metadata(directory)?);
+    Ok(format!("{}-{}-{}", boot.trim(), found.dev(), found.ino()))
 }
 
 /// Starts the backup's tasks on a runtime.

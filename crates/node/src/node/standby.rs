@@ -2,6 +2,7 @@
 
 use everspan_backup::{
     continuous::{ContinuousBackup, ContinuousOptions},
+    ownership::{StartFacts, check_claims},
     standby::{StandbyService, become_standby, check_take_over},
 };
 use everspan_config::Config;
@@ -11,15 +12,31 @@ use tokio::runtime::Handle;
 
 use super::{Error, state, threads::run_on};
 
-/// Fences a primary that another cluster has replaced. The shards must not be open yet.
+/// Fences a primary that another cluster has replaced. The shards must not be open yet. Returns why the store
+/// did not answer, if so.
 pub(super) async fn check_fence(
     runtime: &Handle,
     meta: &MetaHandle,
     options: &ContinuousOptions,
-) -> Result<(), Error> {
-    let Some(store) = options.store.clone() else { return Ok(()) };
+) -> Result<Option<String>, Error> {
+    let Some(store) = options.store.clone() else { return Ok(None) };
     meta.record_store();
     run_on(runtime, check_take_over(meta.clone(), store)).await?.map_err(state)
+}
+
+/// Blocks a primary that may be a second one. The shards must not be open yet.
+pub(super) async fn check_ownership(
+    runtime: &Handle,
+    meta: &MetaHandle,
+    options: &ContinuousOptions,
+    facts: StartFacts,
+) -> Result<(), Error> {
+    let check = async || {
+        let checked =
+            runtime.spawn(check_claims(meta.clone(), options.clone(), facts.clone())).await;
+        checked.map_err(|error| everspan_types::Error::internal(error.to_string()))?
+    };
+    meta.retry_until_answered(check).await.map_err(state)
 }
 
 /// Gives a new cluster with `standby.of` its first role. The node must not take calls yet.

@@ -102,8 +102,8 @@ impl Node {
         faults: Option<FaultPlan>,
     ) -> Result<Self, Error> {
         let memory = MemoryPlan::apply(config);
-        let backup = backup::options(config, &memory)?;
         let archive_stores = archive::stores(config)?;
+        let backup = backup::options(config, &memory, data.path(), &archive_stores)?;
         let mut database = open_database(config, data, memory.cache_bytes)?;
         if let Some(switches) = faults::switches() {
             database = Arc::new(SwitchedStore::new(database, switches.disk.clone()));
@@ -124,15 +124,23 @@ impl Node {
         let (log, network) = start.run_log(log).await?;
         let meta = start.open_meta_group(&network, &log, &database).await?;
         let nodes_up = start.join_cluster(&network, &meta).await?;
-        standby::check_fence(&start.threads.grpc, &meta, &backup).await?;
+        if config.cluster.speaks() >= everspan_types::wire::STORE_OWNERS {
+            meta.require_heartbeats();
+        }
+        let facts = everspan_backup::ownership::StartFacts {
+            store_failure: standby::check_fence(&start.threads.grpc, &meta, &backup).await?,
+            is_recovered: data.pending_recovery().is_some(),
+            peers: network.peers.clone(),
+        };
         // A cluster that takes no changes has the namespaces of its backup. Its role may reach this node late.
-        let takes_changes = || meta.snapshot().role.takes_changes();
+        let takes_changes = || meta.snapshot().mode().takes_changes();
         if takes_changes()
             && let Err(error) = start.create_namespaces(&meta).await
             && (meta.catch_up().await.is_err() || takes_changes())
         {
             return Err(error);
         }
+        standby::check_ownership(&start.threads.grpc, &meta, &backup, facts).await?;
         crate::concurrency::recount_after_recovery(&meta, data);
         let joined = JoinedCluster { network, log, database, meta, nodes_up };
 

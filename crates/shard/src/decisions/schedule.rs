@@ -145,6 +145,14 @@ impl Run {
         r: api::PatchScheduleRequest,
     ) -> CallResult {
         self.check_acts()?;
+        if cx.shard.is_frozen() {
+            ScheduleTurn::new(&mut self.state, cx.now)
+                .ok_or_else(missing)?
+                .pause_without_acting(&r);
+            self.record_rows(cx.shard, cx.out);
+            self.write_list_record(cx.shard, &mut cx.out.batch);
+            return Ok(Some(Reply::PatchSchedule(Box::default())));
+        }
         self.change_schedule(cx.shard, cx.now, cx.out, |turn| {
             turn.patch(&r);
             Ok(())

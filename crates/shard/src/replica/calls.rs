@@ -51,6 +51,8 @@ impl<D: Driver> Replica<D> {
             || (self.shard.is_frozen() && is_answered_frozen(&request.call))
         {
             self.readable(at).err()
+        } else if self.is_frozen_pause(&request.call) {
+            self.refusal_of_own_rows(at)
         } else {
             self.refusal_of_request(at, || request.call.encoded_len()).or_else(|| {
                 let is_short = at.driver.fill(Pool::Tables) >= Fill::Over;

@@ -196,6 +196,14 @@ impl<D: Driver> Replica<D> {
             // The shard dropped the run when it froze, or when a follower changed it.
             return;
         }
+        if let RunInput::Call(_, request) = &input
+            && self.shard.is_frozen()
+            && matches!(request.call, crate::call::Call::PatchSchedule(_))
+        {
+            // A frozen shard routes no other patch than a pause.
+            let outcome = self.decide(at, &mut execution.run, input);
+            return self.propose(at, outcome.unwrap_or_default());
+        }
         if let Some(mut outcome) = self.decide(at, &mut execution.run, input) {
             execution.run.release_queries(&self.shard, at.now, &mut outcome);
             self.submit(at, outcome);

@@ -3,6 +3,7 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
+use everspan_execution::schedule::only_pauses;
 use everspan_types::{Error, RunId, rpc::RpcEffect};
 use tracing::{error, info};
 
@@ -32,6 +33,13 @@ pub(super) fn is_answered_frozen(call: &Call) -> bool {
 }
 
 impl<D: Driver> Replica<D> {
+    /// True if the shard is frozen, and a call may pause a schedule all the same.
+    pub(super) fn is_frozen_pause(&self, call: &Call) -> bool {
+        self.shard.is_frozen()
+            && matches!(call, Call::PatchSchedule(request) if only_pauses(request))
+            && self.shard.role.permits_pauses()
+    }
+
     /// Freezes or thaws the shard. Answers once that and all earlier decisions are committed.
     pub(super) fn freeze(
         &mut self,
@@ -158,7 +166,7 @@ impl<D: Driver> Replica<D> {
 
     /// Why a frozen shard does not route a call, if so.
     pub(super) fn refusal_of_frozen_call(&self, call: &Call) -> Option<Error> {
-        match is_answered_frozen(call) {
+        match is_answered_frozen(call) || self.is_frozen_pause(call) {
             true => self.shard.refusal_while_torn(),
             false => self.shard.refusal_while_frozen(),
         }

@@ -1,5 +1,5 @@
 //! Whether a shard is frozen, and how far it has followed another cluster. A frozen shard answers reads. Its runs change
-//! only by the rows that a follower sends.
+//! only by the rows that a follower sends, and by pauses of schedules after a restore.
 
 use std::{fmt, sync::Arc};
 
@@ -20,16 +20,29 @@ pub struct FreezeOrder {
 
 /// The cluster's role, as far as the node knows it. A new leader freezes by it, before it wakes any run.
 #[derive(Clone)]
-pub struct KnownRole(Arc<dyn Fn() -> FreezeOrder + Send + Sync>);
+pub struct KnownRole {
+    order: Arc<dyn Fn() -> FreezeOrder + Send + Sync>,
+    permits_pauses: Arc<dyn Fn() -> bool + Send + Sync>,
+}
 
 impl KnownRole {
     /// Calls `order` each time.
     pub fn new(order: impl Fn() -> FreezeOrder + Send + Sync + 'static) -> Self {
-        Self(Arc::new(order))
+        Self { order: Arc::new(order), permits_pauses: Arc::new(|| false) }
+    }
+
+    /// Lets a frozen shard pause schedules while `permits` is true. No other cluster may rely on its rows then.
+    #[must_use]
+    pub fn with_pauses(self, permits: impl Fn() -> bool + Send + Sync + 'static) -> Self {
+        Self { permits_pauses: Arc::new(permits), ..self }
+    }
+
+    pub(crate) fn permits_pauses(&self) -> bool {
+        (self.permits_pauses)()
     }
 
     pub(crate) fn get(&self) -> FreezeOrder {
-        (self.0)()
+        (self.order)()
     }
 }
 

@@ -44,7 +44,15 @@ pub(crate) fn of_backup(status: &BackupStatus) -> BackupFinding {
         ("frozen", _) => finding(
             Mark::Stuck,
             cluster(" is frozen: its timers, tasks and schedules stand still"),
-            "`everspan cluster thaw` lets it run.",
+            "`everspan cluster promote` makes it the primary. `everspan cluster thaw` lets it run as a copy.",
+        ),
+        ("blocked", _) => {
+            finding(Mark::Stuck, cluster(" is blocked: another one may be the primary"), "")
+        }
+        (_, "restoring") => finding(
+            Mark::Stuck,
+            cluster(" is being restored"),
+            "If `everspan cluster restore` was interrupted, run it again.",
         ),
         // Its own report has what is wrong.
         ("standby", _) => finding(None, Sentence::new("The primary writes the backup"), ""),
@@ -68,7 +76,7 @@ pub(crate) fn of_backup(status: &BackupStatus) -> BackupFinding {
             Mark::Stuck,
             backup(" is blocked, and writes nothing"),
             "Give this cluster a `backup.to` of its own. If it replaces the cluster that wrote there, run \
-             `everspan backup take-over`, which fences that one.",
+             `everspan cluster promote`, which fences that one.",
         ),
         (_, "behind") => finding(
             Mark::Stuck,
@@ -83,7 +91,6 @@ pub(crate) fn of_backup(status: &BackupStatus) -> BackupFinding {
         (_, "waiting-for-upgrade") => {
             finding(Mark::Waits, backup(" waits for the upgrade of all nodes"), "")
         }
-        (_, "restoring") => finding(Mark::Waits, backup(" waits for the end of the restore"), ""),
         // The coordinator runs a later release.
         (_, state) => {
             let mark = (!status.is_healthy).then_some(Mark::Stuck);

@@ -130,7 +130,9 @@ pub(crate) fn headline(
     let standbys = backup.iter().flat_map(|status| &status.standbys).map(of_standby);
     let backup = backup.filter(|status| is_urgent(&of_backup(status))).map(|status| {
         match status.role.as_str() {
-            role @ ("frozen" | "fenced") => format!("the cluster is {role}"),
+            role @ ("frozen" | "fenced" | "blocked" | "restoring") => {
+                format!("the cluster is {role}")
+            }
             _ => "the backup needs attention".into(),
         }
     });

@@ -39,7 +39,7 @@ fn header_of(request: &HttpRequest) -> HeaderMap {
 
 /// Checks that the cluster takes changes. The caller may retry in every role, so a frozen restore loses no callback.
 fn check_role(frontend: &crate::Frontend) -> Result<(), Failure> {
-    let reason = frontend.meta().snapshot().role.reason();
+    let reason = frontend.mode_reason();
     reason.map_or(Ok(()), |reason| Err(handler_error("UNAVAILABLE", &reason)))
 }
 

@@ -33,7 +33,11 @@ fn details(status: &BackupStatus) -> Vec<String> {
     }
     let mut lines: Vec<String> = Vec::new();
     // In other roles, a finding has the same words.
-    let detail = if status.role == "primary" { status.detail.as_str() } else { "" };
+    let detail = if matches!(status.role.as_str(), "primary" | "blocked") {
+        status.detail.as_str()
+    } else {
+        ""
+    };
     for problem in [detail, &status.last_error, &status.upkeep_error] {
         lines.extend((!problem.is_empty()).then(|| text::capital(problem)));
     }

@@ -1,0 +1,126 @@
+//! Runs the keepers of all stores on the node that leads the meta group.
+
+use std::{sync::Arc, time::Duration};
+
+use everspan_meta::{ClusterMode, Snapshot, StoreName};
+use everspan_objects::{ObjectStore, StoreLocation};
+use tokio::{
+    task::JoinSet,
+    time::{Instant, sleep, sleep_until},
+};
+
+use super::{
+    context::{Context, RoundError},
+    divergence::DIVERGED_EPOCH,
+};
+use crate::{
+    ownership::{Keeper, KnownBackup, drop_unused_claims, watch_lease},
+    standby::has_workflows,
+};
+
+/// Delay between two checks of who leads, and before an undecided keeper reads again.
+const AGAIN: Duration = Duration::from_millis(250);
+
+pub(super) fn spawn(context: &Arc<Context>, tasks: &mut JoinSet<()>) {
+    let options = &context.options;
+    tasks.spawn(follow_settings(context.clone()));
+    if let Some(store) = options.store.clone() {
+        tasks.spawn(keep(context.clone(), StoreName::Backup, store));
+        tasks.spawn(watch_lease(context.placement.meta.clone(), options.lease));
+    }
+    for store in options.archive_stores.clone() {
+        tasks.spawn(keep(context.clone(), StoreName::Archives(store.url().to_owned()), store));
+    }
+}
+
+/// After a restart of one node after the other, the leader's settings decide.
+async fn follow_settings(context: Arc<Context>) {
+    let (meta, options) = (&context.placement.meta, &context.options);
+    loop {
+        let changed = meta.changed();
+        if meta.snapshot().claims().all(|(name, claim)| options.names(name, claim)) {
+            changed.await;
+        } else if !meta.leads() || drop_unused_claims(meta, options).await.is_err() {
+            sleep(AGAIN).await;
+        }
+    }
+}
+
+async fn keep(context: Arc<Context>, name: StoreName, store: ObjectStore) {
+    let meta = &context.placement.meta;
+    let mut keeper = Keeper::new(meta.clone(), context.options.clone(), name.clone(), store);
+    loop {
+        let (changed, began) = (meta.changed(), Instant::now());
+        if !writes_to(&context, &name) {
+            changed.await;
+            continue;
+        }
+        let is_due = meta.leads() && meta.has_heartbeats();
+        let known = match name {
+            StoreName::Backup if is_due => Some(known_backup(&context).await),
+            StoreName::Archives(_) if is_due => {
+                is_backup_checked(&context).then(KnownBackup::default)
+            }
+            _ => None,
+        };
+        match known {
+            Some(known) if Box::pin(keeper.beat(&known)).await => {
+                sleep_until(began + keeper.period()).await
+            }
+            _ => sleep(AGAIN).await,
+        }
+    }
+}
+
+fn writes_to(context: &Context, name: &StoreName) -> bool {
+    let snapshot = context.placement.meta.snapshot();
+    let is_blocked = snapshot.claim(name).is_some_and(|claim| claim.lasting_block().is_some());
+    match name {
+        _ if is_blocked => false,
+        StoreName::Backup => context.writing_role().is_some(),
+        StoreName::Archives(url) => {
+            snapshot.mode() == ClusterMode::Primary && has_archive_in(&snapshot, url)
+        }
+    }
+}
+
+fn has_archive_in(snapshot: &Snapshot, url: &str) -> bool {
+    let Ok(store) = StoreLocation::parse(url) else { return false };
+    let is_inside =
+        |uri| StoreLocation::parse(uri).is_ok_and(|uri| store.folder_of(&uri).is_some());
+    snapshot
+        .archives
+        .values()
+        .any(|a| a.writer == snapshot.cluster_id && is_inside(&a.visibility_uri))
+}
+
+/// False until the backup has compared the logs with its store, or has failed to. An original of an earlier release
+/// writes no heartbeats, so only that comparison recognises its copy.
+fn is_backup_checked(context: &Context) -> bool {
+    let (view, snapshot) = (context.view.lock().clone(), context.placement.meta.snapshot());
+    let has_diverged = snapshot.role.writes().is_some_and(|writes| writes.epoch == DIVERGED_EPOCH);
+    match &context.options.store {
+        None => true,
+        Some(_) if has_diverged => {
+            snapshot.claim(&StoreName::Backup).is_some_and(|claim| claim.is_forced)
+        }
+        Some(_) => {
+            view.is_continued
+                || view.blocked.is_some()
+                || matches!(view.round_error, Some(RoundError::Store(_)))
+        }
+    }
+}
+
+async fn known_backup(context: &Context) -> KnownBackup {
+    let (view, has_standby) = (context.view.lock().clone(), *context.has_standby.lock());
+    let is_unused = context.placement.meta.snapshot().role.writes().is_none()
+        && has_workflows(&context.placement).await == Ok(false);
+    KnownBackup {
+        last: view.last,
+        is_continued: view.is_continued,
+        has_standby,
+        is_unused,
+        is_starting: false,
+    }
+}

@@ -1,0 +1,77 @@
+//! How long a store keeps moments. The store records it, so that a new owner's settings delete nothing.
+
+use std::time::Duration;
+
+use everspan_objects::{ObjectStore, StoreError};
+use everspan_timeline::names;
+use everspan_types::{EnvelopeError, decode, encode};
+use serde::{Deserialize, Serialize};
+use uuid::Uuid;
+
+use crate::moments::{MomentError, Timeline};
+
+const VERSION: u8 = 1;
+
+/// The stored record.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StoredRetention {
+    pub keep: Duration,
+    /// The cluster that wrote the record, and its `backup.keep` then.
+    pub owner: Uuid,
+    pub setting: Duration,
+}
+
+impl StoredRetention {
+    /// The record of an owner. Only a change of its setting while it owns the store shortens the time.
+    #[must_use]
+    pub fn for_owner(self, owner: Uuid, setting: Duration) -> Self {
+        let has_changed = owner == self.owner && setting != self.setting;
+        Self { keep: if has_changed { setting } else { setting.max(self.keep) }, owner, setting }
+    }
+
+    /// The stored form.
+    #[must_use]
+    pub fn to_bytes(&self) -> Vec<u8> {
+        encode(VERSION, self)
+    }
+
+    /// Reads the stored form.
+    ///
+    /// # Errors
+    /// If it is damaged, or of a newer release.
+    pub fn from_bytes(raw: &[u8]) -> Result<Self, EnvelopeError> {
+        decode(VERSION, raw)
+    }
+}
+
+/// Brings the record up to date, and returns how long to keep moments.
+pub(super) async fn settle(
+    store: &ObjectStore,
+    owner: Uuid,
+    setting: Duration,
+) -> Result<Duration, MomentError> {
+    let stored = match store.get(names::RETENTION).await {
+        Err(error @ StoreError::Unavailable(_)) => return Err(error.into()),
+        read => read.ok().and_then(|raw| StoredRetention::from_bytes(&raw).ok()),
+    };
+    let known = match stored {
+        Some(stored) => stored,
+        None => StoredRetention { keep: inherited(store, owner).await?, owner, setting },
+    };
+    let wanted = known.for_owner(owner, setting);
+    if stored != Some(wanted) {
+        store.put(names::RETENTION, wanted.to_bytes().into()).await?;
+    }
+    Ok(wanted.keep)
+}
+
+/// How long a former owner that left no record has kept moments, at least.
+async fn inherited(store: &ObjectStore, owner: Uuid) -> Result<Duration, MomentError> {
+    match Timeline::new(store.clone()).oldest_moment().await {
+        Ok(oldest) if oldest.manifest.writer.cluster_id != owner => {
+            Ok(everspan_clock::now().since(oldest.manifest.taken_at))
+        }
+        Ok(_) | Err(MomentError::NoMoment { .. }) => Ok(Duration::ZERO),
+        Err(error) => Err(error),
+    }
+}

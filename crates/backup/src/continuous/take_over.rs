@@ -1,0 +1,156 @@
+//! Makes a cluster that was no standby the owner of its backup's store.
+
+use std::time::Duration;
+
+use everspan_meta::{BlockCause, StoreName};
+use everspan_placement::Placement;
+use everspan_types::{Error, Result};
+use tokio::time::timeout;
+
+use super::{
+    ContinuousBackup, STATUS_MAX,
+    attach::{EMPTY_STORE, StoreWriter, store_writer},
+    coordinator::Command,
+    questions::BackupQuestion,
+};
+use crate::{
+    moments::Timeline,
+    ownership::{BackupOwner, alive_refusal, force_claim, reclaim},
+};
+
+/// Limit for a take-over, which may wait for the longest lease.
+const TAKE_OVER_MAX: Duration = Duration::from_secs(90);
+
+/// A take-over that has passed the guard.
+#[derive(Debug)]
+pub struct BackupTakeOver {
+    is_store_empty: bool,
+}
+
+fn refuse<T>(what: String) -> Result<T> {
+    Err(Error::FailedPrecondition(what))
+}
+
+impl ContinuousBackup {
+    /// The owner of the store, unless that is this cluster.
+    fn other_owner(&self, owner: BackupOwner) -> Option<(BackupOwner, StoreWriter)> {
+        let snapshot = self.context.placement.meta.snapshot();
+        let head = &owner.head;
+        let writer =
+            store_writer(snapshot.cluster_id, snapshot.role.writes(), &head.newest, head.number);
+        match (writer, snapshot.block().map(|block| block.cause)) {
+            (StoreWriter::This, None | Some(BlockCause::Unconfirmed)) => None,
+            (StoreWriter::This, Some(BlockCause::Copy)) => Some((owner, StoreWriter::Twin)),
+            _ => Some((owner, writer)),
+        }
+    }
+
+    async fn check_silence(&self, owner: &BackupOwner) -> Result<()> {
+        let store = self.context.store()?;
+        if owner.is_alive(store).await? {
+            let what = format!("the backup in {}", store.url());
+            let instead = "Stop it first, or give this cluster a backup.to of its own";
+            return Err(alive_refusal(&owner.cluster(), &what, instead));
+        }
+        Ok(())
+    }
+
+    /// Checks that no other cluster is writing to this one's store. One that does not answer shows none.
+    ///
+    /// # Errors
+    /// `FAILED_PRECONDITION` with what to do instead.
+    pub async fn check_thaw(&self) -> Result<()> {
+        let Some(store) = self.store() else { return Ok(()) };
+        let read =
+            timeout(STATUS_MAX, BackupOwner::read(store, self.context.options.interval)).await;
+        match read.ok().and_then(|read| self.other_owner(read.ok()??)) {
+            Some((owner, _)) => self.check_silence(&owner).await,
+            None => Ok(()),
+        }
+    }
+
+    /// The guard of a take-over. None if the cluster has no store, or owns it.
+    ///
+    /// # Errors
+    /// `FAILED_PRECONDITION` if work would be lost, unless the operator accepts that. `UNAVAILABLE` without the store.
+    pub async fn check_take_over(&self, accepts_loss: bool) -> Result<Option<BackupTakeOver>> {
+        let Some(store) = self.store() else { return Ok(None) };
+        let (snapshot, timeline) =
+            (self.context.placement.meta.snapshot().clone(), Timeline::new(store.clone()));
+        let claim = snapshot.claim(&StoreName::Backup).cloned().unwrap_or_default();
+        let Some(owner) = BackupOwner::read(store, self.context.options.interval).await? else {
+            let newest = timeline.newest_number().await;
+            let is_store_empty = newest.map_err(|e| Error::unavailable(e.to_string()))?.is_none();
+            return match is_store_empty {
+                true if claim.has_backup && !accepts_loss => refuse(EMPTY_STORE.into()),
+                true if !claim.has_backup && claim.block.is_none() => Ok(None),
+                _ => Ok(Some(BackupTakeOver { is_store_empty })),
+            };
+        };
+        let Some((owner, writer)) = self.other_owner(owner) else { return Ok(None) };
+        let other = owner.cluster();
+        if writer == StoreWriter::Successor {
+            return refuse(format!("{other} has taken over, and this cluster is fenced for good"));
+        }
+        if !accepts_loss {
+            self.check_silence(&owner).await?;
+            let rows = timeline.meta_rows(&owner.head.newest).await;
+            let lack = match rows.map(|rows| snapshot.shares_a_namespace(&rows)) {
+                _ if writer == StoreWriter::Twin && !claim.is_forced => Some("is an older copy of"),
+                // The restore may have brought back the only namespace.
+                Ok(false)
+                    if !snapshot
+                        .restore
+                        .is_some_and(|r| owner.head.newest.has_moment(r.backup)) =>
+                {
+                    Some("has none of the data of")
+                }
+                Err(_) if snapshot.restore.is_none() && !claim.is_forced => {
+                    Some("cannot compare its data with that of")
+                }
+                _ => None,
+            };
+            if let Some(lack) = lack {
+                return refuse(format!(
+                    "this cluster {lack} {other}, whose backup the store has. Promote a standby instead, or restore \
+                     that backup into a new cluster. To go on with this one anyway, run `everspan cluster promote \
+                     --accept-loss`"
+                ));
+            }
+        }
+        Ok(Some(BackupTakeOver { is_store_empty: false }))
+    }
+
+    /// Begins a new epoch with new bases, which fences the store's other writer.
+    ///
+    /// # Errors
+    /// `FAILED_PRECONDITION` unless the backup is blocked; `UNAVAILABLE` if the store does not answer.
+    pub async fn take_over(&self, checked: BackupTakeOver) -> Result<()> {
+        let Placement { meta, shards, .. } = &self.context.placement;
+        if checked.is_store_empty {
+            return reclaim(meta, &StoreName::Backup, self.context.store()?).await;
+        }
+        if !shards.can_hold() || meta.leads() {
+            return self.take_over_here().await;
+        }
+        let wait = TAKE_OVER_MAX + STATUS_MAX;
+        self.context
+            .request::<Result<()>>(meta.leader(), &BackupQuestion::TakeOver, wait)
+            .await??;
+        meta.catch_up().await
+    }
+
+    pub(super) async fn take_over_here(&self) -> Result<()> {
+        let late = "the store did not answer in time; see `everspan backup status` for the result";
+        let done = timeout(TAKE_OVER_MAX, self.command(|done| Command::TakeOver { done })).await;
+        done.unwrap_or_else(|_| Err(Error::unavailable(late)))
+    }
+
+    /// Lets the cluster serve although the store cannot confirm it, until its backup works.
+    ///
+    /// # Errors
+    /// `UNAVAILABLE` without a majority.
+    pub async fn serve_unconfirmed(&self) -> Result<()> {
+        force_claim(&self.context.placement.meta, &self.context.options).await
+    }
+}

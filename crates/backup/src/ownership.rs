@@ -1,0 +1,25 @@
+//! Who may write a store: that of the backup, or one of archives.
+//!
+//! A store's newest manifest, or an archive's newest root, names the owner's cluster ID. Heartbeats answer the two
+//! questions that this leaves open: whether the owner is alive, and which of two clusters with one ID is the copy.
+//!
+//! ```text
+//!  meta group: claim { last, next } ──▶ keeper: read, judge, write `next` ──▶ store: heartbeats/CLUSTER_ID
+//!                     ▲                        │                                   │
+//!                     └── confirm, or block ───┘         guard of promote, thaw and take-over
+//! ```
+
+mod claims;
+mod guard;
+mod heartbeat;
+mod judge;
+mod keeper;
+mod start;
+
+pub use claims::reclaim;
+pub(crate) use claims::{drop_unused_claims, force_claim, watch_lease};
+pub(crate) use guard::{BackupOwner, lease_left};
+pub use guard::{alive_refusal, living_archive_owner};
+pub use heartbeat::Heartbeat;
+pub(crate) use keeper::{Keeper, KnownBackup};
+pub use start::{StartFacts, check_claims};

@@ -1,0 +1,194 @@
+//! Changes of claims that no heartbeat causes: by an operator, by new settings, and by the end of a lease.
+
+use std::time::Duration;
+
+use everspan_clock::now;
+use everspan_meta::{BeatId, BlockCause, MetaHandle, StoreBlock, StoreClaim, StoreName};
+use everspan_objects::{ObjectStore, StoreOptions};
+use everspan_types::{Error, Result};
+use tokio::time::sleep;
+use tracing::{error, info, warn};
+use uuid::Uuid;
+
+use super::heartbeat::Heartbeat;
+use crate::continuous::ContinuousOptions;
+
+/// The most attempts to change a claim that heartbeats change too.
+const CONFLICTS_MAX: usize = 8;
+/// Time between two checks of the lease.
+const LEASE_CHECK_INTERVAL: Duration = Duration::from_millis(200);
+/// Numbers that a new owner skips, to be ahead of a rival that still writes.
+const BEATS_SKIPPED: u64 = 1_000;
+/// How long a cluster watches a store that it leaves, in periods.
+const FAREWELL_PERIODS: u32 = 2;
+
+pub(super) fn beat_after(last: BeatId) -> BeatId {
+    BeatId { number: last.number + 1, token: Uuid::new_v4() }
+}
+
+/// The block of a cluster that cannot tell whether it is still the primary.
+pub(super) fn unconfirmed(why: &str) -> StoreBlock {
+    let reason = format!(
+        "{why}, so a standby may have taken over. The cluster serves again once the store shows that none has. If \
+         you know that, `everspan cluster promote --without-fencing` lets it serve now"
+    );
+    StoreBlock { cause: BlockCause::Unconfirmed, reason }
+}
+
+/// Replaces a claim, and logs the start and the end of a block.
+pub(super) async fn set_claim(
+    meta: &MetaHandle,
+    name: &StoreName,
+    before: Option<StoreClaim>,
+    after: Option<StoreClaim>,
+) -> Result<()> {
+    if before == after {
+        return Ok(());
+    }
+    let block = |claim: &Option<StoreClaim>| claim.as_ref()?.block.clone();
+    let (was, is) = (block(&before), block(&after));
+    meta.set_claim(name, before, after).await?;
+    match is {
+        _ if was == is || *name != StoreName::Backup => {}
+        Some(StoreBlock { reason, .. }) => {
+            error!(reason, "the cluster is blocked, and takes no changes")
+        }
+        None => info!("the cluster is no longer blocked"),
+    }
+    Ok(())
+}
+
+/// Changes a claim by a function of the present one.
+pub(super) async fn update_claim(
+    meta: &MetaHandle,
+    name: &StoreName,
+    change: impl Fn(Option<StoreClaim>) -> Option<StoreClaim>,
+) -> Result<()> {
+    let mut attempts = 0;
+    while meta.has_heartbeats() {
+        attempts += 1;
+        let before = meta.snapshot().claim(name).cloned();
+        match set_claim(meta, name, before.clone(), change(before)).await {
+            Err(Error::FailedPrecondition(_)) if attempts < CONFLICTS_MAX => {
+                meta.catch_up().await?
+            }
+            changed => return changed,
+        }
+    }
+    Ok(())
+}
+
+/// Ends the block of a store, and makes any other cluster with this ID the copy.
+///
+/// # Errors
+/// `UNAVAILABLE` without the store or a majority.
+pub async fn reclaim(meta: &MetaHandle, name: &StoreName, store: &ObjectStore) -> Result<()> {
+    let me = meta.snapshot().cluster_id;
+    let found = Heartbeat::read(store, name, me).await;
+    let found = found.map_err(|error| Error::unavailable(error.to_string()))?;
+    let found = found.map_or(0, |found| found.id.number);
+    let renew = |claim: Option<StoreClaim>| {
+        let StoreClaim { url, endpoint, beats, .. } = claim?;
+        let number = found.max(beats.map_or(0, |(_, next)| next.number)) + BEATS_SKIPPED;
+        let last = BeatId { number, token: Uuid::nil() };
+        Some(StoreClaim {
+            url,
+            endpoint,
+            beats: Some((last, beat_after(last))),
+            ..StoreClaim::default()
+        })
+    };
+    update_claim(meta, name, renew).await
+}
+
+/// Lets the cluster serve although the store cannot confirm it, or names another owner.
+pub(crate) async fn force_claim(meta: &MetaHandle, options: &ContinuousOptions) -> Result<()> {
+    let force = |claim: Option<StoreClaim>| {
+        let claim = claim.or_else(|| options.new_claim(&StoreName::Backup))?;
+        let block = claim.lasting_block().cloned();
+        Some(StoreClaim { is_forced: true, lease_end: None, block, ..claim })
+    };
+    update_claim(meta, &StoreName::Backup, force).await
+}
+
+/// The claim with this node's setting of the lease, and blocked if that is over.
+pub(super) fn with_lease(mut claim: StoreClaim, lease: Duration) -> StoreClaim {
+    let is_limited = !lease.is_zero() && !claim.is_forced;
+    claim.lease_end = is_limited.then(|| claim.lease_end.unwrap_or_else(|| now() + lease));
+    if claim.block.is_none() && claim.lease_end.is_some_and(|end| now() >= end) {
+        claim.block = Some(unconfirmed("the store has not renewed this cluster's lease"));
+    }
+    claim
+}
+
+/// Blocks the cluster when its lease ends, also while a request to the store hangs. Never returns.
+pub(crate) async fn watch_lease(meta: MetaHandle, lease: Duration) {
+    loop {
+        let changed = meta.changed();
+        let claim = meta.snapshot().claim(&StoreName::Backup).cloned();
+        if lease.is_zero() && claim.as_ref().is_none_or(|claim| claim.lease_end.is_none()) {
+            changed.await;
+            continue;
+        }
+        if meta.leads() && meta.snapshot().role.is_primary() {
+            let after = claim.clone().map(|claim| with_lease(claim, lease));
+            // The next check tries again.
+            let _ = set_claim(&meta, &StoreName::Backup, claim, after).await;
+        }
+        sleep(LEASE_CHECK_INTERVAL).await;
+    }
+}
+
+/// Drops the claims to stores that the settings no longer name.
+pub(crate) async fn drop_unused_claims(
+    meta: &MetaHandle,
+    options: &ContinuousOptions,
+) -> Result<()> {
+    let snapshot = meta.snapshot().clone();
+    let unused: Vec<_> =
+        snapshot.claims().filter(|(name, claim)| !options.names(name, claim)).collect();
+    for (name, claim) in unused {
+        set_claim(meta, name, Some(claim.clone()), None).await?;
+        if claim.has_backup && claim.lasting_block().is_none() && snapshot.role.is_primary() {
+            let (claim, options, me) = (claim.clone(), options.clone(), snapshot.cluster_id);
+            tokio::spawn(async move {
+                if let Err(error) = leave(&claim, &options, me).await
+                    && claim.has_standby
+                {
+                    warn!(
+                        store = claim.url,
+                        error, "the standbys of the backup's former store do not learn of the move"
+                    );
+                }
+            });
+        }
+    }
+    Ok(())
+}
+
+/// Tells the standbys of a former store that this cluster goes on elsewhere.
+async fn leave(claim: &StoreClaim, options: &ContinuousOptions, me: Uuid) -> Result<(), String> {
+    // With another endpoint, the URL names a stranger's bucket.
+    if claim.endpoint != options.store_options.server() {
+        return Err("the settings name another server".into());
+    }
+    let access = StoreOptions {
+        allows_unencrypted: true,
+        creates_directory: false,
+        ..options.store_options.clone()
+    };
+    let left = async {
+        let store = ObjectStore::open(&claim.url, &access)?;
+        let read = || Heartbeat::read(&store, &StoreName::Backup, me);
+        let is_own =
+            |found: &Heartbeat| claim.beats.is_some_and(|(a, b)| [a, b].contains(&found.id));
+        let Some(last) = read().await?.filter(is_own) else { return Ok(()) };
+        // This may be a fresh copy of a living cluster, or the same store by another URL.
+        sleep((last.period * FAREWELL_PERIODS).saturating_sub(now().since(last.written_at))).await;
+        if read().await?.as_ref() != Some(&last) {
+            return Ok(());
+        }
+        Heartbeat { has_left: true, ..last }.write(&store, &StoreName::Backup).await
+    };
+    left.await.map_err(|error| error.to_string())
+}

@@ -1,0 +1,162 @@
+//! The check before a cluster takes a store from its owner: the owner must be silent.
+
+use std::time::Duration;
+
+use everspan_clock::now;
+use everspan_meta::{OtherCluster, StoreName};
+use everspan_objects::{ObjectStore, StoreError};
+use everspan_types::{Error, Result, Time};
+use tokio::time::{Instant, sleep};
+use uuid::Uuid;
+
+use super::heartbeat::{Heartbeat, SLACK, silence_max};
+use crate::{
+    moments::{MomentError, Timeline},
+    standby::{StoreHead, cluster_of, list_head},
+};
+
+/// Delay between two reads of an owner's heartbeat.
+const AGAIN: Duration = Duration::from_millis(400);
+/// Longest period that is assumed of an owner without heartbeats.
+const PERIOD_MAX: Duration = Duration::from_secs(15);
+
+/// When an owner last wrote.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+struct SignOfLife {
+    at: Time,
+    period: Duration,
+}
+
+impl SignOfLife {
+    /// The time until the owner counts as gone.
+    fn time_left(self) -> Duration {
+        let silence = silence_max(self.period);
+        silence.saturating_sub(now().since(self.at))
+    }
+
+    /// Waits until the owner writes again, which returns true, or has been silent for long enough.
+    async fn is_renewed<F: Future<Output = Result<Self>>>(
+        self,
+        read: impl Fn() -> F,
+    ) -> Result<bool> {
+        let until = Instant::now() + self.time_left();
+        let mut read_at = Instant::now();
+        while read_at < until {
+            sleep(AGAIN).await;
+            read_at = Instant::now();
+            if read().await? != self {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+}
+
+fn failure(error: impl Into<MomentError>) -> Error {
+    match error.into() {
+        MomentError::Store(StoreError::Invalid(what)) => Error::invalid(what),
+        other => Error::unavailable(format!("the store does not answer: {other}")),
+    }
+}
+
+/// The refusal of every command that would take `what` from a living owner.
+#[must_use]
+pub fn alive_refusal(owner: &OtherCluster, what: &str, instead: &str) -> Error {
+    Error::FailedPrecondition(format!(
+        "{owner} writes {what}, and seems to be alive. {instead}. To replace it anyway, run `everspan cluster promote \
+         --accept-loss`"
+    ))
+}
+
+/// The cluster that wrote a backup's newest manifest.
+#[derive(Clone, Debug)]
+pub(crate) struct BackupOwner {
+    pub(crate) head: StoreHead,
+    /// None if it speaks a protocol before `wire::STORE_OWNERS`.
+    pub(crate) heartbeat: Option<Heartbeat>,
+    /// This node's `backup.interval_ms`.
+    interval: Duration,
+}
+
+impl BackupOwner {
+    /// None if the store has no readable manifest.
+    pub(crate) async fn read(store: &ObjectStore, interval: Duration) -> Result<Option<Self>> {
+        match list_head(&Timeline::new(store.clone())).await {
+            Ok(Some(head)) => Self::of(store, head, interval).await.map(Some),
+            Ok(None) | Err(MomentError::NoMoment { .. }) => Ok(None),
+            Err(error) => Err(failure(error)),
+        }
+    }
+
+    pub(crate) async fn of(
+        store: &ObjectStore,
+        head: StoreHead,
+        interval: Duration,
+    ) -> Result<Self> {
+        let read = Heartbeat::read(store, &StoreName::Backup, head.newest.writer.cluster_id).await;
+        Ok(Self { heartbeat: read.map_err(failure)?, head, interval })
+    }
+
+    pub(crate) fn cluster(&self) -> OtherCluster {
+        cluster_of(&self.head.newest.writer)
+    }
+
+    fn sign_of_life(&self) -> SignOfLife {
+        let at = self.head.newest.taken_at;
+        match &self.heartbeat {
+            Some(beat) => SignOfLife { at: at.max(beat.written_at), period: beat.period },
+            None => SignOfLife { at, period: self.interval.min(PERIOD_MAX) },
+        }
+    }
+
+    pub(crate) fn last_wrote_at(&self) -> Time {
+        self.sign_of_life().at
+    }
+
+    /// True if it goes on with another store, or with none.
+    pub(crate) fn has_left(&self) -> bool {
+        self.heartbeat.as_ref().is_some_and(|beat| beat.has_left)
+    }
+
+    /// True if it is alive, or has died in the last seconds.
+    pub(crate) fn has_written_lately(&self) -> bool {
+        !self.sign_of_life().time_left().is_zero()
+    }
+
+    /// Takes up to two of its periods and two seconds.
+    pub(crate) async fn is_alive(&self, store: &ObjectStore) -> Result<bool> {
+        let read = || async {
+            let owner = Self::read(store, self.interval).await?;
+            Ok(owner.map(|owner| owner.sign_of_life()).unwrap_or_default())
+        };
+        self.sign_of_life().is_renewed(read).await
+    }
+}
+
+/// The cluster with this ID, if it goes on writing heartbeats to a store of archives.
+///
+/// # Errors
+/// `UNAVAILABLE` if the store does not answer.
+pub async fn living_archive_owner(
+    store: &ObjectStore,
+    owner: Uuid,
+) -> Result<Option<OtherCluster>> {
+    let name = StoreName::Archives(store.url().to_owned());
+    let read = || async { Heartbeat::read(store, &name, owner).await.map_err(failure) };
+    let sign = |beat: &Heartbeat| SignOfLife { at: beat.written_at, period: beat.period };
+    let Some(first) = read().await? else { return Ok(None) };
+    let again = || async { Ok(read().await?.as_ref().map(sign).unwrap_or_default()) };
+    Ok(sign(&first).is_renewed(again).await?.then_some(first.cluster))
+}
+
+/// How long a former owner may still take changes under its lease. Call it after the take-over is in the store: an
+/// owner renews its lease only if it finds none after its heartbeat.
+pub(crate) async fn lease_left(store: &ObjectStore, owner: Uuid) -> Result<Duration> {
+    let beat = match Heartbeat::read(store, &StoreName::Backup, owner).await {
+        // Only an operator who accepts a loss gets here without the key.
+        Err(StoreError::Invalid(_)) => None,
+        read => read.map_err(failure)?,
+    };
+    let leased = beat.filter(|beat| !beat.lease.is_zero());
+    Ok(leased.map(|beat| (beat.written_at + beat.lease + SLACK).since(now())).unwrap_or_default())
+}

@@ -1,0 +1,112 @@
+//! Decides whether the heartbeat with this cluster's ID is its own.
+
+use std::time::Duration;
+
+use everspan_meta::BeatId;
+use everspan_types::Time;
+
+use super::heartbeat::{Heartbeat, silence_max};
+
+/// Who wrote a heartbeat.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Authorship {
+    Own,
+    /// This cluster before its restart, or the living original of which it is a fresh copy. The next heartbeats decide.
+    Undecided,
+    /// Another cluster with the same ID.
+    Rival,
+}
+
+/// What a process knows beside the heartbeat.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct BeatReader<'a> {
+    pub(super) now: Time,
+    pub(super) origin: &'a str,
+    /// The last and the next heartbeat of the cluster's claim.
+    pub(super) announced: Option<(BeatId, BeatId)>,
+    pub(super) uptime: Duration,
+    /// The number of the first heartbeat that it could not attribute, and the time since it read that.
+    pub(super) first_read: Option<(u64, Duration)>,
+}
+
+pub(super) fn authorship(reader: &BeatReader<'_>, found: &Heartbeat) -> Authorship {
+    let (age, silence) = (reader.now.since(found.written_at), silence_max(found.period));
+    let may_be_alive = match (reader.announced, reader.first_read) {
+        (Some((last, next)), _) => {
+            // An earlier one is a write that arrived late, or is in a store that went back.
+            if found.id.number >= last.number && found.id != last && found.id != next {
+                return Authorship::Rival;
+            }
+            // Within that uptime, a living original gets past `next`.
+            age < found.period * 3 / 2 && reader.uptime < silence + found.period
+        }
+        (None, Some((first, _))) if found.id.number > first + 1 => return Authorship::Rival,
+        // The time of the watch ends the wait for a heartbeat from the future.
+        (None, first) => age < silence && first.is_none_or(|(_, watched)| watched < silence * 2),
+    };
+    if may_be_alive && found.origin != reader.origin {
+        Authorship::Undecided
+    } else {
+        Authorship::Own
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use uuid::Uuid;
+
+    use super::*;
+
+    const PERIOD: u64 = 5;
+
+    fn id(number: u64) -> BeatId {
+        BeatId { number, token: Uuid::from_u128(number.into()) }
+    }
+
+    /// The newest heartbeat at a second.
+    fn beat_at(second: u64) -> Heartbeat {
+        Heartbeat {
+            id: id(second / PERIOD),
+            origin: "original".into(),
+            written_at: Time::from_millis(second / PERIOD * PERIOD * 1_000),
+            period: Duration::from_secs(PERIOD),
+            ..Heartbeat::default()
+        }
+    }
+
+    /// The first verdict of a process that reads each second, and the seconds until then.
+    fn verdict(origin: &str, copied: Option<u64>, started: u64, died: u64) -> (Authorship, u64) {
+        let read = |waited: u64| {
+            let uptime = Duration::from_secs(waited);
+            let reader = BeatReader {
+                now: Time::from_millis((started + waited) * 1_000),
+                origin,
+                announced: copied.map(|at| (id(at / PERIOD), id(at / PERIOD + 1))),
+                uptime,
+                first_read: (waited > 0).then_some((started.min(died) / PERIOD, uptime)),
+            };
+            (authorship(&reader, &beat_at((started + waited).min(died))), waited)
+        };
+        (0..60).map(read).find(|(found, _)| *found != Authorship::Undecided).unwrap()
+    }
+
+    #[test]
+    fn a_copy_never_wins_against_a_living_original_and_a_restart_is_no_copy() {
+        for copied in 100..110 {
+            for started in copied..copied + 20 {
+                for claim in [Some(copied), None] {
+                    assert_eq!(verdict("copy", claim, started, u64::MAX).0, Authorship::Rival);
+                    assert_eq!(verdict("moved", claim, started, copied).0, Authorship::Own);
+                    assert_eq!(verdict("original", claim, started, copied), (Authorship::Own, 0));
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn a_dead_original_counts_unless_the_store_is_behind_the_claim() {
+        assert_eq!(verdict("original", Some(100), 900, 110), (Authorship::Rival, 0));
+        assert_eq!(verdict("original", Some(100), 900, 105), (Authorship::Own, 0));
+        assert_eq!(verdict("original", Some(100), 900, 50), (Authorship::Own, 0));
+    }
+}

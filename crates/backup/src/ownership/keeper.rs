@@ -1,0 +1,286 @@
+//! Keeps the cluster's claim to one store: reads the store, and then writes a heartbeat or records a block.
+
+use std::{sync::Arc, time::Duration};
+
+use everspan_clock::now;
+use everspan_meta::{BlockCause, MetaHandle, OtherCluster, StoreBlock, StoreClaim, StoreName};
+use everspan_objects::{ObjectStore, StoreError};
+use everspan_timeline::Manifest;
+use everspan_types::{Error, Result};
+use tokio::time::Instant;
+
+use super::{
+    claims::{beat_after, set_claim},
+    guard::BackupOwner,
+    heartbeat::Heartbeat,
+    judge::{Authorship, BeatReader, authorship},
+};
+use crate::{
+    continuous::{ContinuousOptions, EMPTY_STORE, StoreWriter, store_writer},
+    moments::Timeline,
+};
+
+/// Shortest and longest time between two heartbeats. Some stores take one write a second for each name.
+const PERIODS: (Duration, Duration) = (Duration::from_millis(1_200), Duration::from_secs(5));
+/// A lease lasts at least so many periods.
+const PERIODS_PER_LEASE: u32 = 4;
+
+/// What this node knows of the backup without a request.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct KnownBackup {
+    /// The newest manifest, if this cluster wrote it.
+    pub(crate) last: Option<Arc<Manifest>>,
+    /// True if the logs continue that manifest.
+    pub(crate) is_continued: bool,
+    /// None until the standbys' records are read.
+    pub(crate) has_standby: Option<bool>,
+    /// True if the cluster has no work of its own.
+    pub(crate) is_unused: bool,
+    /// True while the node starts, and has no time to watch another owner.
+    pub(crate) is_starting: bool,
+}
+
+/// What a store shows.
+#[derive(Debug)]
+pub(super) enum StoreFinding {
+    /// This cluster may write. The store has its backup, or none.
+    Own {
+        has_backup: bool,
+    },
+    /// See [`Authorship::Undecided`].
+    Undecided,
+    /// The store has another owner, whose work this cluster does not repeat.
+    Foreign,
+    Blocked(StoreBlock),
+}
+
+#[derive(Debug)]
+pub(crate) struct Keeper {
+    meta: MetaHandle,
+    options: ContinuousOptions,
+    name: StoreName,
+    store: ObjectStore,
+    started: Instant,
+    /// The number of the first heartbeat whose author is undecided, and when it was read.
+    first_read: Option<(u64, Instant)>,
+}
+
+fn unavailable(error: impl ToString) -> Error {
+    Error::Unavailable(error.to_string())
+}
+
+impl Keeper {
+    pub(crate) fn new(
+        meta: MetaHandle,
+        options: ContinuousOptions,
+        name: StoreName,
+        store: ObjectStore,
+    ) -> Self {
+        Self { meta, options, name, store, started: Instant::now(), first_read: None }
+    }
+
+    fn lease(&self) -> Duration {
+        if self.name == StoreName::Backup { self.options.lease } else { Duration::ZERO }
+    }
+
+    pub(crate) fn period(&self) -> Duration {
+        let period = match self.name {
+            StoreName::Archives(_) => self.options.archive_interval,
+            StoreName::Backup if self.lease().is_zero() => self.options.interval,
+            StoreName::Backup => self.options.interval.min(self.lease() / PERIODS_PER_LEASE),
+        };
+        period.clamp(PERIODS.0, PERIODS.1)
+    }
+
+    /// Writes a heartbeat if the store is this cluster's. Returns false if it should soon try again.
+    pub(crate) async fn beat(&mut self, known: &KnownBackup) -> bool {
+        let outcome = match self.try_beat(known).await {
+            Ok(StoreFinding::Own { .. }) => Ok(()),
+            // A claim that changed meanwhile needs a new reading.
+            Ok(StoreFinding::Undecided) | Err(Error::FailedPrecondition(_)) => return false,
+            Ok(StoreFinding::Foreign | StoreFinding::Blocked(_)) => {
+                self.meta.record_heartbeat(&self.name, None);
+                return true;
+            }
+            Err(error) => Err(error.to_string()),
+        };
+        self.meta.record_heartbeat(&self.name, Some(outcome));
+        true
+    }
+
+    async fn replace(&self, before: &StoreClaim, after: StoreClaim) -> Result<StoreClaim> {
+        set_claim(&self.meta, &self.name, Some(before.clone()), Some(after.clone())).await?;
+        Ok(after)
+    }
+
+    /// The claim is read before the store, and changes only from that value. So an outdated leader decides nothing.
+    async fn try_beat(&mut self, known: &KnownBackup) -> Result<StoreFinding> {
+        if self.meta.snapshot().claim(&self.name).is_none() {
+            set_claim(&self.meta, &self.name, None, self.options.new_claim(&self.name)).await?;
+        }
+        let claim = self.meta.snapshot().claim(&self.name).cloned();
+        let Some(mut claim) = claim.filter(|claim| self.options.names(&self.name, claim)) else {
+            return Ok(StoreFinding::Undecided);
+        };
+        let (finding, found) = self.examine(&claim, known).await?;
+        let StoreFinding::Own { has_backup } = finding else {
+            if let StoreFinding::Blocked(block) = &finding {
+                self.replace(&claim, StoreClaim { block: Some(block.clone()), ..claim.clone() })
+                    .await?;
+            }
+            return Ok(finding);
+        };
+        let last = found.map(|found| found.id).unwrap_or_default();
+        let beats = claim.beats.unwrap_or_else(|| (last, beat_after(last)));
+        claim = self.replace(&claim, StoreClaim { beats: Some(beats), ..claim.clone() }).await?;
+
+        let ContinuousOptions { name, address, origin, .. } = self.options.clone();
+        let beat = Heartbeat {
+            cluster: OtherCluster { cluster_id: self.meta.snapshot().cluster_id, name, address },
+            id: beats.1,
+            origin,
+            written_at: now(),
+            period: self.period(),
+            lease: self.lease(),
+            has_left: false,
+        };
+        beat.write(&self.store, &self.name).await.map_err(unavailable)?;
+        let is_forced = claim.is_forced && !known.is_continued;
+        let lease_end = (!beat.lease.is_zero() && !is_forced).then(|| beat.written_at + beat.lease);
+        // A standby that has taken over by now may not have seen this heartbeat, and would not wait for its lease.
+        if lease_end.is_some()
+            && !matches!(self.examine_backup(&claim, known).await?, StoreFinding::Own { .. })
+        {
+            return Ok(StoreFinding::Undecided);
+        }
+        let confirmed = StoreClaim {
+            beats: Some((beat.id, beat_after(beat.id))),
+            has_backup,
+            has_standby: known.has_standby.unwrap_or(claim.has_standby),
+            is_forced,
+            lease_end,
+            block: claim.block.clone().filter(|_| lease_end.is_some_and(|end| now() >= end)),
+            ..claim.clone()
+        };
+        self.replace(&claim, confirmed).await?;
+        Ok(finding)
+    }
+
+    /// Reads the store, and changes nothing. Also returns the heartbeat with this cluster's ID.
+    pub(super) async fn examine(
+        &mut self,
+        claim: &StoreClaim,
+        known: &KnownBackup,
+    ) -> Result<(StoreFinding, Option<Heartbeat>)> {
+        if let Some(block) = claim.lasting_block() {
+            return Ok((StoreFinding::Blocked(block.clone()), None));
+        }
+        let me = self.meta.snapshot().cluster_id;
+        let read = Heartbeat::read(&self.store, &self.name, me);
+        let (finding, read) = tokio::join!(self.examine_backup(claim, known), read);
+        let (finding, found) = match (finding?, read) {
+            (finding @ StoreFinding::Own { .. }, Ok(Some(found))) => (finding, found),
+            (_, Err(error @ StoreError::Unavailable(_))) => return Err(unavailable(error)),
+            // The key of an old heartbeat may have left the key file.
+            (finding, _) => return Ok((finding, None)),
+        };
+        let reader = BeatReader {
+            now: now(),
+            origin: &self.options.origin,
+            announced: claim.beats,
+            uptime: self.started.elapsed(),
+            first_read: self.first_read.map(|(number, at)| (number, at.elapsed())),
+        };
+        let first_read = self.first_read.take();
+        let finding = match authorship(&reader, &found) {
+            Authorship::Own => finding,
+            Authorship::Undecided => {
+                self.first_read = first_read.or(Some((found.id.number, Instant::now())));
+                StoreFinding::Undecided
+            }
+            Authorship::Rival => self.copy_of(&found.cluster),
+        };
+        Ok((finding, Some(found)))
+    }
+
+    fn copy_of(&self, rival: &OtherCluster) -> StoreFinding {
+        let advice = match self.name {
+            StoreName::Backup => {
+                "Stop it, or give it a backup.to of its own. If it is to replace that cluster, run `everspan cluster \
+                 promote --accept-loss`"
+            }
+            StoreName::Archives(_) => "If it replaces that cluster, run `everspan cluster promote`",
+        };
+        let reason = format!(
+            "this cluster's data is a copy, or went back in time: {rival} has written to the store since. {advice}"
+        );
+        StoreFinding::Blocked(StoreBlock { cause: BlockCause::Copy, reason })
+    }
+
+    /// What the manifests show. Each archive names its owner in its own root.
+    async fn examine_backup(
+        &self,
+        claim: &StoreClaim,
+        known: &KnownBackup,
+    ) -> Result<StoreFinding> {
+        if self.name != StoreName::Backup {
+            return Ok(StoreFinding::Own { has_backup: false });
+        }
+        let (timeline, own) =
+            (Timeline::new(self.store.clone()), StoreFinding::Own { has_backup: true });
+        // Listings cost more than reads.
+        if let Some(last) = known.last.as_deref()
+            && let (Ok(Some(stored)), Ok(None)) = tokio::join!(
+                timeline.try_manifest(last.number),
+                timeline.try_manifest(last.number + 1)
+            )
+            && stored == *last
+        {
+            return Ok(own);
+        }
+        let snapshot = self.meta.snapshot().clone();
+        let Some(owner) = BackupOwner::read(&self.store, self.options.interval).await? else {
+            let has_backup = timeline.newest_number().await.map_err(unavailable)?.is_some();
+            // A store that was emptied under a running cluster gets a new backup, unless a take-over could be hidden.
+            let may_begin = known.last.is_some() && !claim.has_standby && self.lease().is_zero();
+            return match has_backup || !claim.has_backup || may_begin {
+                true => Ok(StoreFinding::Own { has_backup }),
+                false => Err(unavailable(EMPTY_STORE)),
+            };
+        };
+        let (newest, other) = (&owner.head.newest, owner.cluster());
+        let writer =
+            store_writer(snapshot.cluster_id, snapshot.role.writes(), newest, owner.head.number);
+        if self.meta.snapshot().role != snapshot.role {
+            return Ok(StoreFinding::Undecided);
+        }
+        Ok(match writer {
+            StoreWriter::This => own,
+            StoreWriter::Successor => return Err(unavailable(format!("{other} has taken over"))),
+            StoreWriter::Twin if claim.is_forced && !owner.is_alive(&self.store).await? => {
+                StoreFinding::Foreign
+            }
+            StoreWriter::Twin => self.copy_of(&other),
+            StoreWriter::Other
+                if claim.is_forced || known.is_starting || !owner.has_written_lately() =>
+            {
+                StoreFinding::Foreign
+            }
+            StoreWriter::Other => {
+                // A mistyped URL must not stop a cluster with work of its own.
+                let repeats_work = known.is_unused
+                    || snapshot.shares_a_namespace(
+                        &timeline.meta_rows(newest).await.map_err(unavailable)?,
+                    );
+                if !repeats_work || !owner.is_alive(&self.store).await? {
+                    return Ok(StoreFinding::Foreign);
+                }
+                let reason = format!(
+                    "the store has the backup of another cluster, which was running beside this one: {other}. Give \
+                     this cluster a backup.to of its own. If it replaces that one, run `everspan cluster promote`"
+                );
+                StoreFinding::Blocked(StoreBlock { cause: BlockCause::OtherOwner, reason })
+            }
+        })
+    }
+}

@@ -1,0 +1,110 @@
+//! Blocks a starting cluster that may no longer be the primary, before its shards open.
+
+use std::time::Duration;
+
+use everspan_meta::{BlockCause, MetaHandle, StoreBlock, StoreClaim, StoreName};
+use everspan_types::{Error, Result};
+use futures::future::BoxFuture;
+use tokio::time::{sleep, timeout};
+use tracing::warn;
+
+use super::{
+    claims::{drop_unused_claims, set_claim, unconfirmed, with_lease},
+    keeper::{Keeper, KnownBackup, StoreFinding},
+};
+use crate::{continuous::ContinuousOptions, standby::STORE_WAIT_MAX};
+
+/// Delay before the meta group is asked again.
+const AGAIN: Duration = Duration::from_millis(200);
+
+/// What a starting node has found out.
+#[derive(Clone, Debug)]
+pub struct StartFacts {
+    /// True after `everspan recover`, which may have lost what the claims announced.
+    pub is_recovered: bool,
+    pub peers: everspan_peers::Peers,
+    /// Why the backup's store has just failed.
+    pub store_failure: Option<String>,
+}
+
+/// Settles the cluster's claims. It waits for a majority only if one must change.
+///
+/// # Errors
+/// If a single node cannot store a claim. A store that does not answer is no error.
+pub fn check_claims(
+    meta: MetaHandle,
+    options: ContinuousOptions,
+    facts: StartFacts,
+) -> BoxFuture<'static, Result<()>> {
+    Box::pin(async move {
+        loop {
+            match check(&meta, &options, &facts).await {
+                // This node had outdated claims.
+                Err(Error::FailedPrecondition(_)) => sleep(AGAIN).await,
+                other => return other,
+            }
+        }
+    })
+}
+
+async fn check(meta: &MetaHandle, options: &ContinuousOptions, facts: &StartFacts) -> Result<()> {
+    let mut failure = facts.store_failure.clone();
+    // The cluster was not away if other nodes serve.
+    let joins_others = facts.peers.view().nodes().any(|node| node != facts.peers.me());
+    if meta.has_heartbeats() && !joins_others {
+        drop_unused_claims(meta, options).await?;
+        let snapshot = meta.snapshot().clone();
+        let recovered: Vec<_> = snapshot.claims().filter(|_| facts.is_recovered).collect();
+        for (name, claim) in recovered {
+            let after =
+                StoreClaim { beats: None, is_forced: true, lease_end: None, ..claim.clone() };
+            set_claim(meta, name, Some(claim.clone()), Some(after)).await?;
+        }
+        if options.writing_role(&snapshot).is_some_and(|role| role.is_primary()) {
+            failure = check_backup(meta, options, facts).await?;
+        }
+    }
+    if let Some(error) = failure.filter(|_| meta.snapshot().block().is_none()) {
+        warn!(error, "cannot check in the store whether a standby has taken over; serving anyway");
+    }
+    Ok(())
+}
+
+/// Returns why the store did not show its owner.
+async fn check_backup(
+    meta: &MetaHandle,
+    options: &ContinuousOptions,
+    facts: &StartFacts,
+) -> Result<Option<String>> {
+    let name = StoreName::Backup;
+    let before = meta.snapshot().claim(&name).cloned();
+    let (Some(store), Some(new)) = (options.store.clone(), options.new_claim(&name)) else {
+        return Ok(None);
+    };
+    let claim = before.clone().unwrap_or(new);
+    let mut keeper = Keeper::new(meta.clone(), options.clone(), name.clone(), store);
+    let known = KnownBackup { is_starting: true, ..KnownBackup::default() };
+    let found = match &facts.store_failure {
+        Some(failure) => Err(failure.clone()),
+        None => match timeout(STORE_WAIT_MAX, keeper.examine(&claim, &known)).await {
+            Ok(found) => found.map_err(|error| error.to_string()),
+            Err(_) => Err("no answer".to_owned()),
+        },
+    };
+    let block = match &found {
+        Ok((StoreFinding::Blocked(block), _)) => Some(block.clone()),
+        // In a cluster, the heartbeat is usually that of another node.
+        Ok((StoreFinding::Undecided, _)) if facts.peers.is_alone() => Some(StoreBlock {
+            cause: BlockCause::Unconfirmed,
+            reason: "this data directory has just been in use elsewhere. The next seconds show whether it still is".into(),
+        }),
+        Err(_) if claim.has_standby && !claim.is_forced && claim.block.is_none() => {
+            Some(unconfirmed("the store did not show this cluster's backup at its start"))
+        }
+        _ => with_lease(claim.clone(), options.lease).block,
+    };
+    if block != claim.block {
+        set_claim(meta, &name, before, Some(StoreClaim { block, ..claim })).await?;
+    }
+    Ok(found.err())
+}

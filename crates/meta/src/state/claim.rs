@@ -1,0 +1,165 @@
+//! The cluster's claims to the stores that it writes. A heartbeat is announced here before a store gets it, so a copy of
+//! the data directories finds heartbeats that it never announced.
+
+use std::collections::BTreeMap;
+
+use everspan_storage::Batch;
+use everspan_types::{Error, Result, Time, encode};
+use serde::{Deserialize, Serialize};
+use uuid::Uuid;
+
+use super::{Meta, Snapshot, VERSION, role::ClusterRole};
+
+/// The key of the row. Since `wire::STORE_OWNERS`.
+pub(crate) const CLAIMS: &[u8] = b"zo";
+
+/// One of the stores in the settings.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum StoreName {
+    Backup,
+    /// The store of archives with this URL.
+    Archives(String),
+}
+
+/// Identifies a heartbeat.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BeatId {
+    pub number: u64,
+    pub token: Uuid,
+}
+
+/// Why a cluster must not act as the owner of a store.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum BlockCause {
+    /// A standby may have taken over. This ends when the store shows that none has.
+    Unconfirmed,
+    /// A cluster with the same ID has gone on from the same data.
+    Copy,
+    /// A cluster with another ID does this one's work.
+    OtherOwner,
+}
+
+/// Keeps a cluster from writing a store. That of the backup's store also stops all changes.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StoreBlock {
+    pub cause: BlockCause,
+    /// For operators, with what to do.
+    pub reason: String,
+}
+
+/// What the cluster knows of its place in one store.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StoreClaim {
+    pub url: String,
+    /// The store's server; empty for a cloud's own, and for a directory.
+    pub endpoint: String,
+    /// The last heartbeat that the store has taken, and the next. None before the first.
+    pub beats: Option<(BeatId, BeatId)>,
+    /// True once the store has had this cluster's backup. If it is empty then, it may not be mounted.
+    pub has_backup: bool,
+    pub has_standby: bool,
+    /// True from an operator's order to serve without the store, until the backup works.
+    pub is_forced: bool,
+    /// When the cluster stops taking changes, unless the store confirms it again.
+    pub lease_end: Option<Time>,
+    pub block: Option<StoreBlock>,
+}
+
+impl StoreClaim {
+    /// The block, if only an operator can end it.
+    #[must_use]
+    pub fn lasting_block(&self) -> Option<&StoreBlock> {
+        self.block.as_ref().filter(|block| block.cause != BlockCause::Unconfirmed)
+    }
+}
+
+/// The stored row.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct StoreClaims {
+    by_store: BTreeMap<StoreName, StoreClaim>,
+    /// How often a block of the backup's store has begun or ended.
+    pub(super) block_changes: u64,
+}
+
+impl StoreClaims {
+    /// True if the two differ, and only by a heartbeat and its lease.
+    pub(crate) fn is_a_beat_after(&self, earlier: &Self) -> bool {
+        let without_beats = |all: &Self| {
+            let mut all = all.clone();
+            for claim in all.by_store.values_mut() {
+                (claim.beats, claim.lease_end) = (None, claim.lease_end.map(|_| Time::ZERO));
+            }
+            all
+        };
+        self != earlier && without_beats(self) == without_beats(earlier)
+    }
+}
+
+impl Snapshot {
+    /// The claim to a store.
+    #[must_use]
+    pub fn claim(&self, store: &StoreName) -> Option<&StoreClaim> {
+        self.claims.by_store.get(store)
+    }
+
+    /// All claims.
+    pub fn claims(&self) -> impl Iterator<Item = (&StoreName, &StoreClaim)> {
+        self.claims.by_store.iter()
+    }
+
+    /// The block of the backup's store.
+    #[must_use]
+    pub fn block(&self) -> Option<&StoreBlock> {
+        self.claim(&StoreName::Backup)?.block.as_ref()
+    }
+}
+
+impl Meta {
+    /// Replaces the claim to a store. The call is idempotent.
+    ///
+    /// # Errors
+    /// `FAILED_PRECONDITION` if the claim differs from `before`, or if it would block a cluster that is no primary.
+    pub fn set_claim(
+        &mut self,
+        store: StoreName,
+        before: Option<&StoreClaim>,
+        after: Option<StoreClaim>,
+    ) -> Result<Batch> {
+        let (mut batch, known) = (Batch::default(), self.snapshot.claim(&store));
+        if known == after.as_ref() {
+            return Ok(batch);
+        }
+        let blocks = after.as_ref().is_some_and(|after| after.block.is_some());
+        if known != before || (blocks && !self.snapshot.role.is_primary()) {
+            let what = "the cluster's role or its claim to the store has changed meanwhile";
+            return Err(Error::FailedPrecondition(what.into()));
+        }
+        self.put_claim(store, after, &mut batch);
+        Ok(batch)
+    }
+
+    fn put_claim(&mut self, store: StoreName, claim: Option<StoreClaim>, batch: &mut Batch) {
+        let was_blocked = self.snapshot.block().is_some();
+        match claim {
+            Some(claim) => self.snapshot.claims.by_store.insert(store, claim),
+            None => self.snapshot.claims.by_store.remove(&store),
+        };
+        self.snapshot.claims.block_changes +=
+            u64::from(was_blocked != self.snapshot.block().is_some());
+        batch.put(CLAIMS, encode(VERSION, &self.snapshot.claims));
+    }
+
+    /// Adapts the claim to the backup's store after a change of the role.
+    pub(super) fn adapt_claim(&mut self, batch: &mut Batch) {
+        let Some(known) = self.snapshot.claim(&StoreName::Backup) else { return };
+        let mut claim = known.clone();
+        match self.snapshot.role {
+            ClusterRole::Primary { writes } => claim.has_backup |= writes.is_some(),
+            ClusterRole::HandingOver { .. } => claim.has_standby = true,
+            _ => (claim.block, claim.lease_end, claim.is_forced) = (None, None, false),
+        }
+        if claim != *known {
+            self.put_claim(StoreName::Backup, Some(claim), batch);
+        }
+    }
+}
