@@ -155,6 +155,8 @@ tests:
       - {series: 'everspan_backup_blocked{job="copy", instance="b"}', values: 0x200}
       - {series: 'everspan_standby_lag_seconds{job="west", instance="a"}', values: 0x200}
       - {series: 'everspan_standby_lag_seconds{job="west", instance="b"}', values: 0+60x200}
+      - {series: 'everspan_standby_silence_seconds{job="east", instance="a"}', values: 0+60x200}
+      - {series: 'everspan_cluster_role{job="copy", instance="a", role="blocked"}', values: 1x200}
       - {series: 'everspan_cluster_role{job="old", instance="a", role="fenced"}', values: 1x200}
       - {series: 'everspan_cluster_role{job="restored", instance="a", role="frozen"}', values: 1x200}
       - {series: 'everspan_cluster_role{job="leaving", instance="a", role="handing-over"}', values: 1x200}
@@ -168,6 +170,8 @@ tests:
           - {labels: '{alertname="EverspanBackupKeepsLog", job="east"}', value: 1}
           - {labels: '{alertname="EverspanBackupOld", job="east"}', value: 1}
           - {labels: '{alertname="EverspanBackupUpkeepFails", job="east"}', value: 1}
+          - {labels: '{alertname="EverspanClusterBlocked", job="copy"}', value: 1}
+          - {labels: '{alertname="EverspanStandbySilent", job="east"}', value: 1}
           - {labels: '{alertname="EverspanClusterFenced", job="old"}', value: 1}
           - {labels: '{alertname="EverspanClusterFrozen", job="restored"}', value: 1}
           - {labels: '{alertname="EverspanStandbyLags", job="west"}', value: 1}

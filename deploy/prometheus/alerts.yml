@@ -57,6 +57,13 @@ groups:
         annotations:
           summary: "{{ $labels.job }} writes no backup, because its store has that of another cluster"
 
+      - alert: EverspanClusterBlocked
+        expr: min by (job) (everspan_cluster_role{role="blocked"}) == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.job }} takes no changes, because another cluster may be the primary"
+
       - alert: EverspanClusterFenced
         expr: max by (job) (everspan_cluster_role{role="fenced"}) == 1
         labels: {severity: critical}
@@ -104,12 +111,19 @@ groups:
         annotations:
           summary: "The standby {{ $labels.job }} is {{ $value | humanizeDuration }} behind"
 
+      - alert: EverspanStandbySilent
+        expr: max by (job) (everspan_standby_silence_seconds) > 150
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "A standby of {{ $labels.job }} has not reported for {{ $value | humanizeDuration }}"
+
       - alert: EverspanClusterFrozen
-        expr: min by (job) (everspan_cluster_role{role="frozen"}) == 1
+        expr: min by (job, role) (everspan_cluster_role{role=~"frozen|restoring"}) == 1
         for: 1h
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.job }} has been frozen for an hour, so nothing in it runs"
+          summary: "{{ $labels.job }} has been {{ $labels.role }} for an hour, so nothing in it runs"
 
       - alert: EverspanDamagedRows
         expr: increase(everspan_damaged_rows_total[1h]) > 0

@@ -390,6 +390,11 @@ def standby_lag_seconds(site: Site, name: str) -> None:
     becomes(lambda: series(site.nodes, name), [(0,)] * len(site.nodes))
 
 
+def standby_silence_seconds(site: Site, name: str) -> None:
+    """A primary without standbys misses none."""
+    becomes(lambda: series(site.nodes, name), [(0,)] * len(site.nodes))
+
+
 def open_fds(site: Site, name: str) -> None:
     """As the kernel counts them. The scrape itself opens a few."""
     for node in site.nodes:
@@ -419,6 +424,7 @@ CASES: dict[str, Callable[[Site, str], None]] = {
     "everspan_rpc_in_flight": rpc_in_flight,
     "everspan_shard_actors": shard_actors,
     "everspan_standby_lag_seconds": standby_lag_seconds,
+    "everspan_standby_silence_seconds": standby_silence_seconds,
     "everspan_stuck_executions": stuck_executions,
     "everspan_task_backlog": task_backlog,
     "everspan_uncounted_shards": uncounted_shards,

@@ -43,6 +43,7 @@ RARE = {
     "everspan_log_sent_bytes_total",
     "everspan_outbound_requests_total",
     "everspan_standby_lag_seconds",
+    "everspan_standby_silence_seconds",
 }
 
 
