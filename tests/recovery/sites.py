@@ -6,6 +6,8 @@ import asyncio
 import contextlib
 import json
 import pathlib
+import shutil
+import signal
 import subprocess
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable
@@ -108,8 +110,28 @@ class Site:
     def await_role(self, role: str) -> None:
         self.await_status(lambda status: status["role"] == role)
 
+    def await_state(self, state: str) -> None:
+        self.await_status(lambda status: status["state"] == state)
+
     def await_following(self) -> None:
-        self.await_status(lambda status: status["state"] == "following")
+        self.await_state("following")
+
+    def takes_changes(self) -> bool:
+        """True if a change gets as far as the search for its workflow."""
+        path = "api/v1/namespaces/default/workflows/never-started/signal/any"
+        reply = requests.post(f"http://{self.members[0].http}/{path}", json={}, timeout=30)
+        return reply.status_code == 404
+
+    def copy_disk_of(self, other: Site) -> None:
+        """Gives this single node a snapshot of another's disk."""
+        source, target = other.members[0], self.members[0].data_dir
+        assert source.data_dir and target
+        shutil.rmtree(target, ignore_errors=True)
+        with contextlib.ExitStack() as stack:
+            if source.running:
+                source.send(signal.SIGSTOP)
+                stack.callback(source.send, signal.SIGCONT)
+            shutil.copytree(source.data_dir, target)
 
 
 @dataclass
@@ -176,6 +198,29 @@ async def await_listed(site: Site, ids: set[str]) -> None:
         return await listed(site) == ids
 
     await eventually(has_them)
+
+
+async def primary_with_standbys(sites: Sites, *names: str, **settings: str) -> list[Site]:
+    """All have the workflow "first"."""
+    made = [sites.site("east", 1, EVERSPAN_BACKUP_TO=str(sites.store), **settings)]
+    made += [sites.site(x, 1, EVERSPAN_STANDBY_OF=str(sites.store), **settings) for x in names]
+    for site in made:
+        site.start()
+    await begin(made[0], "first")
+    for site in made:
+        await await_listed(site, {"first"})
+    return made
+
+
+def await_heartbeats(folder: pathlib.Path, count: int) -> None:
+    """Waits until the heartbeats in a folder have changed so often."""
+    seen: set[tuple[bytes, ...]] = set()
+
+    def has_them() -> bool:
+        seen.add(tuple(path.read_bytes() for path in sorted(folder.glob("*"))))
+        return len(seen) > count
+
+    nodes.until(has_them, lambda: f"{len(seen)} heartbeats")
 
 
 def newest(store: pathlib.Path) -> int:

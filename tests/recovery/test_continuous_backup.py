@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import json
 import pathlib
-import shutil
 import time
 
 import pytest
@@ -30,8 +29,9 @@ pytestmark = pytest.mark.everspan
 
 
 def objects(store: pathlib.Path, folder: str = "") -> list[pathlib.Path]:
-    """The objects in a directory, in order."""
-    return sorted(path for path in (store / folder).rglob("*") if path.is_file())
+    """The objects in a directory, in order. A heartbeat may be on its way."""
+    paths = (store / folder).rglob("*")
+    return sorted(path for path in paths if path.is_file() and ".staging" not in path.parts)
 
 
 async def test_a_single_node_ships_rests_and_writes_when_it_stops(tmp_path: pathlib.Path) -> None:
@@ -50,7 +50,7 @@ async def test_a_single_node_ships_rests_and_writes_when_it_stops(tmp_path: path
         text = run_everspan("backup", "status", "--address", node.address).stdout
         assert all(word in text for word in ("working", str(store), "newest moment")), text
 
-        # Idle rounds write nothing and hold nothing, and yet the backup stays fresh.
+        # Idle rounds add no object and hold nothing, and yet the backup stays fresh.
         before = objects(store), metric(node, "hold_seconds_count")
         for _ in range(4):
             await await_shipped(node)
@@ -227,7 +227,7 @@ async def test_lost_objects_are_noticed_and_replaced(tmp_path: pathlib.Path) -> 
         "segment": lambda: objects(store, "segments")[-1].unlink(),
         "base": lambda: objects(store, "bases")[-1].unlink(),
         "meta": lambda: objects(store, "meta")[-1].unlink(),
-        "all": lambda: [shutil.rmtree(folder) for folder in store.iterdir()],
+        "all": lambda: (store.rename(tmp_path / "lost"), store.mkdir()),
     }
     with single(tmp_path / "node", settings(store)) as node:
         for name, lose in losses.items():
@@ -246,18 +246,24 @@ async def test_a_second_cluster_is_blocked_until_it_takes_over(tmp_path: pathlib
     with single(tmp_path / "first", settings(store)) as first:
         await old.extend(first, 7)
         await await_shipped(first)
-        last = await await_status(first, "working", lambda s: s["can_fence"])
+        last = await await_status(first, "working", lambda s: s["can_fence"] and s["oldest_moment"])
         refused = run_everspan("backup", "take-over", "--address", first.address)
         assert refused.returncode == 1 and "not blocked" in refused.stderr
         before = objects(store)
-        with single(tmp_path / "second", settings(store)) as second:
-            await new.extend(second, 3)
+        with single(tmp_path / "second", {}) as second:
+            await new.extend(second, 2)
+            second.environment = settings(store)
+            second.restart()
             blocked = await await_status(second, "blocked")
             assert first.address.split(":")[1] in blocked["detail"] and not blocked["is_healthy"]
             assert metric(second, "blocked") == 1
             assert metric(second, "objects_total") == 0 and objects(store) == before
 
-            done = run_everspan("backup", "take-over", "--address", second.address)
+            # A mistyped URL stops no cluster with work of its own.
+            refused = run_everspan("backup", "take-over", "--address", second.address)
+            assert refused.returncode == 1 and "seems to be alive" in refused.stderr
+            await new.extend(second, 1)
+            done = run_everspan("cluster", "promote", "--accept-loss", "--address", second.address)
             assert done.returncode == 0, done.stderr
             assert (await await_shipped(second))["epoch"] == 2
             fenced = await await_status(first, "paused")
@@ -299,3 +305,32 @@ async def test_a_restored_cluster_has_a_backup_again(tmp_path: pathlib.Path, tar
         await chain.extend(new, 6)
         await await_shipped(new)
     assert await restored_links(tmp_path, tmp_path / target) == 18
+
+
+async def test_damage_inside_a_base_is_noticed(tmp_path: pathlib.Path) -> None:
+    store, chain = tmp_path / "store", Chain()
+    with single(tmp_path / "node", {"EVERSPAN_SHARDS_COUNT": "2"}) as node:
+        await chain.extend(node, 8)
+        node.environment |= settings(store)
+        node.restart()
+        await await_shipped(node)
+        node.stop()
+        objects(store, "bases")[-1].write_text("damaged")
+        node.start()
+        until(lambda: metric(node, "losses_total") > 0, node.tail)
+        await await_shipped(node)
+    assert await restored_links(tmp_path, store) == 8
+
+
+async def test_a_cluster_writes_a_last_moment_when_it_stops(tmp_path: pathlib.Path) -> None:
+    store, chain = tmp_path / "store", Chain()
+    environment = settings(store, interval_ms=600_000)
+    cluster = make(tmp_path, environment=environment | {"EVERSPAN_CLUSTER_STOP_WAIT_MS_MAX": "0"})
+    try:
+        await asyncio.to_thread(cluster.start)
+        await await_status(cluster.nodes[0], "working")
+        await chain.extend(cluster.nodes[0], 6)
+        await asyncio.gather(*(asyncio.to_thread(node.stop) for node in cluster.nodes))
+    finally:
+        cluster.stop()
+    assert await restored_links(tmp_path, store) == 6

@@ -20,6 +20,7 @@ from temporalio.api.workflowservice.v1 import (
     PollWorkflowTaskQueueRequest,
     RegisterNamespaceRequest,
     StartBatchOperationRequest,
+    StopBatchOperationRequest,
 )
 from temporalio.client import (
     Client,
@@ -37,6 +38,7 @@ import harness
 from cluster_commands import everspan, works
 from nodes import PATIENCE
 from rpc_table import ROWS
+from sites import Sites
 
 pytestmark = pytest.mark.everspan
 
@@ -152,7 +154,9 @@ async def assert_refuses_changes(node: harness.Process, client: Client) -> None:
     polls = {f"Poll{kind}TaskQueue" for kind in ("Workflow", "Activity", "Nexus")}
     changes = {row.name for row in ROWS if not row.reads}
     in_memory = {"RecordWorkerHeartbeat", "ShutdownWorker"}
-    assert refused_rpcs(node) == changes - polls - in_memory | {"QueryWorkflow"}
+    assert refused_rpcs(node) == changes - polls - in_memory - {"StopBatchOperation"} | {
+        "QueryWorkflow"
+    }
     base = f"http://{node.http}"
     reply = requests.post(f"{base}/api/v1/namespaces/default/workflows/nap/terminate", json={})
     assert reply.status_code == 400 and "everspan cluster thaw" in reply.text
@@ -222,3 +226,36 @@ async def test_nothing_moves_until_the_thaw(tmp_path: pathlib.Path) -> None:
         for process in (old, new):
             if process.running:
                 process.kill9()
+
+
+async def test_what_is_stopped_while_frozen_does_not_go_on(sites: Sites) -> None:
+    """The batch operation that caused the restore, and a schedule with overdue actions."""
+    old, new, backup = sites.site("old", 2), sites.site("new", 2), sites.directory / "backup"
+    old.start()
+    await back_up_work_in_progress(old.members[0], backup)
+    old.kill()
+    new.start()
+    new.does("cluster", "restore", "--from", str(backup), "--frozen")
+    client = await Client.connect(new.address)
+    schedule, before = client.get_schedule_handle("often"), await everything(client)
+    stop = StopBatchOperationRequest(namespace="default", job_id="batch", reason="a mistake")
+    await client.workflow_service.stop_batch_operation(stop)
+    await schedule.pause(note="it has acted already")
+    with pytest.raises(RPCError, match="is frozen"):
+        await schedule.unpause()
+    new.members[0].restart()
+    assert [s.schedule.state.paused async for s in await client.list_schedules()] == [True]
+
+    assert new.does("cluster", "promote")["former_mode"] == "frozen"
+    async with worker(client):
+        assert await client.get_workflow_handle("not-begun").result() == "awake"
+    after = await everything(client)
+    assert (after["actions"], after["count"]) == (before["actions"], before["count"])
+    idle = [f"idle-{n}" for n in range(SIGNALLED)]
+    assert [after["histories"][x] for x in idle] == [before["histories"][x] for x in idle]
+    await schedule.unpause()
+
+    async def acts() -> bool:
+        return (await schedule.describe()).info.num_actions > before["actions"]
+
+    await eventually(acts)

@@ -20,6 +20,7 @@ from datetime import datetime, timedelta, timezone
 from typing import Any
 
 import pytest
+import requests
 from restorable import QUEUE, Chatter, Listener
 from temporalio.api.batch.v1 import BatchOperationTermination
 from temporalio.api.workflowservice.v1 import StartBatchOperationRequest
@@ -215,6 +216,12 @@ async def test_an_interrupted_restore_of_the_newest_moment_goes_on(
             text = output.read()
     assert running.returncode == 1 and f"{segment.name} is missing" in text and "unfinished" in text
     (copy / "away").rename(segment)
+    for check, code in (("readyz", 200), ("primaryz", 503)):
+        reply = requests.get(f"http://{new.http}/{check}", timeout=PATIENCE)
+        assert (reply.status_code, reply.text) == (code, "restoring\n")
+    assert result("backup", "status", "--address", new.address)["role"] == "restoring"
+    promote = ["cluster", "promote", "--address", new.address]
+    assert "run it again" in everspan(*promote, code=1).stderr
     other = everspan(*restore, "--at", timeline.before.isoformat(), code=1).stderr
     assert "did not finish" in other and "That is moment " in other
     assert "is frozen" in everspan(*shlex.split(other.splitlines()[-1])[1:]).stdout

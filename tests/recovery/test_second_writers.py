@@ -4,50 +4,32 @@ from __future__ import annotations
 
 import asyncio
 import json
-import shutil
 import signal
 
 import pytest
 
 import nodes
 from cluster_commands import run_everspan
-from sites import Site, Sites, await_listed, begin, listed, newest
+from sites import Sites, await_listed, begin, is_primary, listed, newest, primary_with_standbys
 
 pytestmark = pytest.mark.everspan
-
-
-def await_state(site: Site, state: str) -> None:
-    site.await_status(lambda status: status["state"] == state)
-
-
-async def primary_with_standbys(sites: Sites, *names: str) -> list[Site]:
-    """All have the workflow "first"."""
-    made = [sites.site("east", 1, EVERSPAN_BACKUP_TO=str(sites.store))]
-    made += [sites.site(name, 1, EVERSPAN_STANDBY_OF=str(sites.store)) for name in names]
-    for site in made:
-        site.start()
-    await begin(made[0], "first")
-    for site in made:
-        await await_listed(site, {"first"})
-    return made
 
 
 async def test_a_copy_of_the_data_directory_is_blocked(sites: Sites) -> None:
     east, west = await primary_with_standbys(sites, "west")
     copy = sites.site("copy", 1, EVERSPAN_BACKUP_TO=str(sites.store))
     east.members[0].stop()
-    shutil.copytree(sites.directory / "east/data", sites.directory / "copy/data")
+    copy.copy_disk_of(east)
     east.start()
     await begin(east, "original")
     await await_listed(west, {"first", "original"})
 
     copy.start()
-    await begin(copy, *(f"copy-{number}" for number in range(20)))
-    await_state(copy, "blocked")
-    assert "is a copy, or went back in time" in copy.refuses("backup", "status")
+    assert not copy.takes_changes() and not is_primary(copy.members[0])
+    copy.await_status(lambda status: "is a copy, or went back in time" in status["detail"])
     copy.members[0].stop()
     copy.start()
-    await_state(copy, "blocked")
+    copy.await_state("blocked")
     await begin(east, "later")
     await await_listed(west, {"first", "original", "later"})
     assert "copying new bases" not in east.members[0].log.read_text()
@@ -57,12 +39,15 @@ async def test_a_copy_of_the_data_directory_is_blocked(sites: Sites) -> None:
         copy.members[0].stop()
         copy.members[0].environment["EVERSPAN_BACKUP_TO"] = str(store)
         copy.start()
-        await_state(copy, "blocked" if store == sites.store else "working")
+        copy.await_state("blocked" if store == sites.store else "working")
 
-    copy.does("backup", "take-over")
-    await_state(east, "blocked")
-    await await_listed(west, await listed(copy) or set())
-    await_state(copy, "working")
+    copy.await_role("blocked")
+    assert "seems to be alive" in copy.refuses("backup", "take-over")
+    copy.does("cluster", "promote", "--accept-loss")
+    east.await_role("blocked")
+    copy.await_state("working")
+    west.await_status(lambda status: "keeps its data" in status["detail"])
+    assert await listed(west) == {"first", "original", "later"}
 
 
 async def test_only_one_of_two_promotions_succeeds(sites: Sites) -> None:
@@ -71,12 +56,9 @@ async def test_only_one_of_two_promotions_succeeds(sites: Sites) -> None:
     last = newest(sites.store)
     for site in standbys:
         site.await_status(lambda status: status["standbys"][0]["manifest"] == last)
-    while True:
-        done = await asyncio.gather(
-            *(asyncio.to_thread(site.command, "cluster", "promote") for site in standbys)
-        )
-        if not all("seems to be alive" in x.stderr for x in done):
-            break
+    done = await asyncio.gather(
+        *(asyncio.to_thread(site.command, "cluster", "promote") for site in standbys)
+    )
     assert sorted(x.returncode for x in done) == [0, 1], done
     winner, loser = standbys if done[0].returncode == 0 else reversed(standbys)
     await begin(winner, "new")
@@ -108,7 +90,7 @@ async def test_an_offer_lapses_and_a_stuck_hand_over_is_not_healthy(sites: Sites
     await asyncio.to_thread(east.await_role, "handing-over")
     nodes.until(lambda: newest(store) > before, east.members[0].tail)
     away = store.rename(store.with_name("away"))
-    await_state(east, "behind")
+    east.await_state("behind")
     assert "no cluster takes changes" in east.refuses("backup", "status")
     east.does("cluster", "promote", "--without-fencing")
     await command
@@ -137,7 +119,7 @@ async def test_a_removed_key_brings_new_bases(sites: Sites) -> None:
     )
     east.start()
     await begin(east, "under-the-old-key")
-    await_state(east, "working")
+    east.await_state("working")
     keys.write_text(new + old)
     before = newest(sites.store)
     await begin(east, "under-the-new-key")
@@ -153,7 +135,7 @@ async def test_a_removed_key_brings_new_bases(sites: Sites) -> None:
         return done.stderr if done.returncode else ""
 
     nodes.until(lambda: not verify(), verify)
-    await_state(east, "working")
+    east.await_state("working")
 
     # The list begins with the first moment that restores.
     source = ("--from", sites.store, "--key-file", keys)

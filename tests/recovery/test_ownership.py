@@ -1,0 +1,299 @@
+"""No ordinary step makes two primaries, or takes a store from a cluster that still needs it."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import os
+import pathlib
+import signal
+import subprocess
+import time
+
+import pytest
+import requests
+from continuous import await_shipped
+from temporalio.api.workflowservice.v1 import GetClusterInfoRequest
+from temporalio.client import Client
+
+import harness
+import nodes
+import stores
+from archives import Clock, Namespace, becomes, series, settings
+from cluster_commands import run_everspan
+from sites import (
+    Site,
+    Sites,
+    await_heartbeats,
+    await_listed,
+    balancer,
+    begin,
+    eventually,
+    is_primary,
+    listed,
+    primary_with_standbys,
+)
+
+pytestmark = pytest.mark.everspan
+
+RELEASED = os.environ.get("EVERSPAN_RELEASED_BIN", "")
+TAKING_CHARGE = [("cluster", "promote"), ("backup", "take-over")]
+
+
+def behind_a_mount(sites: Sites, site: Site) -> pathlib.Path:
+    """Lets a primary reach the store through a link, which stands for a mount."""
+    mount = sites.directory / "mount"
+    mount.symlink_to(sites.store)
+    site.members[0].environment["EVERSPAN_BACKUP_TO"] = str(mount)
+    site.members[0].restart()
+    # Meanwhile it reads the standby's record.
+    await_heartbeats(sites.store / "heartbeats", 4)
+    return mount
+
+
+async def test_an_empty_cluster_takes_nothing_over(sites: Sites) -> None:
+    east, west = await primary_with_standbys(sites, "west")
+    empty = sites.site("empty", 1, EVERSPAN_BACKUP_TO=str(sites.store))
+    empty.start()
+    empty.await_role("blocked")
+    assert not empty.takes_changes()
+    for command in TAKING_CHARGE:
+        assert "seems to be alive" in empty.refuses(*command)
+    assert "seems to be alive" in west.refuses("cluster", "promote"), "although it is idle"
+    east.kill()
+    for command in TAKING_CHARGE:
+        assert "has none of the data" in empty.refuses(*command)
+
+    # Even the flag costs no data: the standby keeps it, and can take the store back.
+    assert empty.does("cluster", "promote", "--accept-loss")["took_backup"]
+    assert empty.takes_changes()
+    west.await_status(lambda status: "keeps its data" in status["detail"])
+    west.does("cluster", "promote", "--accept-loss")
+    empty.await_role("fenced")
+    assert await listed(west) == {"first"}
+
+
+async def test_a_primary_with_a_standby_waits_for_its_mount(sites: Sites) -> None:
+    east, west = await primary_with_standbys(sites, "west")
+    mount = behind_a_mount(sites, east)
+    for role in ("primary", "fenced"):
+        east.kill()
+        if role == "fenced":
+            west.does("cluster", "promote", "--accept-loss")
+        mount.unlink()
+        mount.mkdir()
+        east.start()
+        assert not east.takes_changes() and not is_primary(east.members[0])
+        assert "a standby may have taken over" in east.refuses("backup", "status")
+        assert "mounted" in east.refuses("cluster", "promote")
+        # This fails unless the cluster has left the directory empty.
+        mount.rmdir()
+        mount.symlink_to(sites.store)
+        east.await_role(role)
+        if role == "primary":
+            await begin(east, "second")
+            await await_listed(west, {"first", "second"})
+            await_heartbeats(sites.store / "heartbeats", 3)
+
+
+async def test_with_a_lease_no_two_clusters_take_changes_at_once(sites: Sites) -> None:
+    east, west = await primary_with_standbys(sites, "west", EVERSPAN_BACKUP_LEASE_MS="6000")
+    mount = behind_a_mount(sites, east)
+    mount.unlink()
+    east.await_role("blocked")
+    east.does("cluster", "promote", "--without-fencing")
+    await begin(east, "second")
+    mount.symlink_to(sites.store)
+    await await_listed(west, {"first", "second"})
+    await_heartbeats(sites.store / "heartbeats", 3)
+
+    mount.unlink()
+    west.does("cluster", "promote", "--accept-loss")
+    assert (east.takes_changes(), west.takes_changes()) == (False, True)
+    mount.symlink_to(sites.store)
+    east.await_role("fenced")
+
+
+@pytest.mark.parametrize("has_backup", [True, False])
+def test_a_fresh_copy_leaves_the_archive_alone(sites: Sites, has_backup: bool) -> None:
+    """The original is idle and never stops, so the two differ only in their heartbeats."""
+    archive = sites.directory / "archive"
+    both = settings(archive) | ({"EVERSPAN_BACKUP_TO": str(sites.store)} if has_backup else {})
+    east, copy = sites.site("east", 1, **both), sites.site("copy", 1, **both)
+    east.start()
+    shop = Namespace([east.address]).register()
+    runs = shop.closed(2)
+    shop.await_archived(2)
+    copy.copy_disk_of(east)
+    copy.start()
+    trial = Namespace([copy.address], shop.name)
+    if has_backup:
+        assert not copy.takes_changes()
+        copy.await_status(lambda status: "is a copy" in status["detail"])
+    else:
+        trial.call("DeleteWorkflowExecution", workflow_execution=runs[0])
+        becomes(lambda: "is a copy" in trial.status()["problem"], True)
+        assert "seems to be alive" in trial.command("take-over").stderr
+    assert "seems to be alive" in copy.refuses("cluster", "promote")
+    runs += shop.closed(1)
+    shop.await_archived(3)
+    assert shop.archived() == sorted(run.run_id for run in runs)
+
+    east.kill()
+    if has_backup:
+        assert "is an older copy" in copy.refuses("cluster", "promote")
+    flags = ["--accept-loss"] if has_backup else []
+    assert copy.does("cluster", "promote", *flags)["archives"] == [shop.name]
+    [later] = trial.closed(1)
+    becomes(lambda: later.run_id in trial.archived(), True)
+
+
+@pytest.mark.parametrize("writer", ["this build", "released"])
+async def test_one_command_puts_a_restored_cluster_in_charge(sites: Sites, writer: str) -> None:
+    both = settings(sites.directory / "archive") | {"EVERSPAN_BACKUP_TO": str(sites.store)}
+    east, new = sites.site("east", 1, **both), sites.site("new", 2, **both)
+    if writer == "released":
+        if not RELEASED:
+            pytest.skip("EVERSPAN_RELEASED_BIN names no binary")
+        east.members[0].release = pathlib.Path(RELEASED)
+    east.start()
+    shop = Namespace([east.address]).register()
+    run = shop.echo()
+    shop.await_archived(1)
+    history = shop.history(run)
+    kept, revoked = (
+        east.does("keys", "create", "--namespace", shop.name, "--role", "read")["info"]["id"]
+        for _ in range(2)
+    )
+    moment = (await await_shipped(east.members[0]))["manifest"]
+    assert east.command("keys", "revoke", revoked).returncode == 0
+    await await_shipped(east.members[0])
+
+    new.start()
+    new.does("cluster", "restore", "--from", str(sites.store), "--at", str(moment), "--frozen")
+    if writer == "this build":
+        for command in ("promote", "thaw"):
+            assert "seems to be alive" in new.refuses("cluster", command)
+    assert new.status()["role"] == "frozen"
+    east.kill()
+    done = new.does("cluster", "promote")
+    assert (done["took_backup"], done["archives"]) == (True, [shop.name])
+    assert is_primary(new.members[0]) and new.does("cluster", "promote")["was_primary"]
+    restored = Namespace([new.address], shop.name)
+    restored.closed(1)
+    restored.await_archived(2)
+    assert restored.history(run) == history
+    keys = json.dumps(new.does("keys", "list"))
+    assert kept in keys and revoked not in keys
+    new.await_state("working")
+    east.start()
+    assert east.status()["role"] == "fenced"
+
+
+async def test_a_forgotten_or_dead_standby_shows(sites: Sites) -> None:
+    clock = Clock(sites.directory)
+    east, west, north = await primary_with_standbys(sites, "west", "north", **clock.environment)
+    east.await_status(lambda status: len(status["standbys"]) == 2 and status["is_healthy"])
+    north.kill()
+    clock.jump(600)
+    becomes(lambda: series(east.members[0], "everspan_standby_silence_seconds") >= 600, True)
+    assert "a standby does not follow" in east.refuses("backup", "status")
+    becomes(lambda: series(west.members[0], "everspan_standby_lag_seconds") < 60, True)
+
+    east.kill()
+    clock.jump(7_200)
+    becomes(lambda: series(west.members[0], "everspan_standby_lag_seconds") >= 7_200, True)
+    assert "has written nothing to this store" in west.refuses("cluster", "promote")
+
+    east.members[0].environment["EVERSPAN_BACKUP_TO"] = str(sites.directory / "second")
+    east.start()
+    west.await_status(lambda status: "goes on with another store" in status["detail"])
+    assert "goes on with another store" in west.refuses("cluster", "promote")
+
+
+async def test_a_switch_over_moves_readers_and_keeps_the_retention(sites: Sites) -> None:
+    east, west = await primary_with_standbys(sites, "west")
+    west.members[0].environment["EVERSPAN_BACKUP_KEEP"] = "1s"
+    west.members[0].restart()
+    east.await_status(lambda s: s["oldest_moment"] and any(x["manifest"] for x in s["standbys"]))
+    before = east.status()
+    async with balancer(east, west) as address:
+        reader = await Client.connect(address)
+
+        async def cluster_id(client: Client) -> str:
+            reply = await client.workflow_service.get_cluster_info(
+                GetClusterInfoRequest(), retry=True
+            )
+            return reply.cluster_id
+
+        async def reads_west() -> bool:
+            return await cluster_id(reader) == wanted
+
+        wanted = await cluster_id(await Client.connect(west.address))
+        assert not await reads_west()
+        await asyncio.to_thread(east.does, "cluster", "switch-over")
+        await eventually(reads_west)
+    reply = requests.get(f"http://{east.members[0].http}/api/v1/namespaces", timeout=30)
+    assert reply.headers["connection"] == "close"
+
+    west.await_status(lambda status: status["oldest_moment"])
+    for field in ("oldest_moment", "keep_seconds"):
+        assert west.status()[field] == before[field]
+    west.members[0].environment["EVERSPAN_BACKUP_KEEP"] = "2s"
+    west.members[0].restart()
+    west.await_status(lambda status: status["oldest_moment"] > before["oldest_moment"])
+
+
+async def test_a_distant_and_failing_store(sites: Sites, store_proxy: stores.StoreProxy) -> None:
+    url, keys = store_proxy.bucket.url, store_proxy.bucket.environment
+    east = sites.site("east", 1, EVERSPAN_BACKUP_TO=url, **keys)
+    west = sites.site("west", 1, EVERSPAN_STANDBY_OF=url, **keys)
+    east.start()
+    west.start()
+    await begin(east, "first")
+    await await_listed(west, {"first"})
+
+    def delay(request: stores.Handler) -> None:
+        time.sleep(0.45)
+        store_proxy.pass_on(request)
+
+    store_proxy.inject(delay)
+    print(east.does("cluster", "switch-over"))
+    store_proxy.heal()
+    await begin(west, "second")
+    await await_listed(east, {"first", "second"})
+    west.kill()
+    store_proxy.fail(only="PUT .*/probes/", times=8)
+    assert east.does("cluster", "promote")["epoch"] == 3
+
+
+async def test_expiry_spares_the_moment_of_a_restore(sites: Sites) -> None:
+    [east] = await primary_with_standbys(sites)
+    moment = (await await_shipped(east.members[0]))["manifest"]
+    new, store = sites.site("new", 1), sites.store
+    new.start()
+    # The command stops at the first read of this object, for as long as the test likes.
+    east.members[0].stop()
+    held = max(store.glob("meta/*/*"))
+    body = held.read_bytes()
+    held.unlink()
+    os.mkfifo(held)
+    source = ["--from", str(store), "--at", str(moment)]
+    words = [harness.binary(), "cluster", "restore", "--address", new.address, *source]
+    with subprocess.Popen(words) as restore:
+        try:
+            nodes.until(lambda: any(store.glob("pins/*")), lambda: "no pin")
+        finally:
+            restore.send_signal(signal.SIGKILL)
+    held.unlink()
+    held.write_bytes(body)
+
+    east.members[0].environment["EVERSPAN_BACKUP_KEEP"] = "1s"
+    east.start()
+    await begin(east, "second")
+    await_heartbeats(store / "heartbeats", 5)
+    [pin] = store.glob("pins/*")
+    new.does("cluster", "restore", *source)
+    assert await listed(new) == {"first"} and list(store.glob("pins/*")) == [pin]
+    pin.unlink()
+    becomes(lambda: run_everspan("cluster", "restore", "--check", *source).returncode, 1)
