@@ -18,6 +18,8 @@ from temporalio.service import RPCError, RPCStatusCode
 from outside import post
 
 DAYS_30 = {"seconds": 30 * 24 * 3600}
+# Marks a task that only makes a worker drop its cached run. SDKs fail it.
+EVICTION_EVENT_ID = 1_000_000_000
 
 
 @dataclass
@@ -45,6 +47,9 @@ class Subject:
     async def poll(self, kind: str) -> Any:
         task = await self.call(f"Poll{kind}TaskQueue", task_queue=self.queue)
         assert task.task_token, f"no task for {self.name}"
+        if kind == "Workflow" and task.started_event_id == EVICTION_EVENT_ID:
+            await self.call("RespondWorkflowTaskFailed", task_token=task.task_token)
+            return await self.poll(kind)
         return task
 
     async def complete(self, token: bytes, *commands: Any, **fields: Any) -> Any:

@@ -37,6 +37,7 @@ pub mod broker;
 mod brokers;
 mod config;
 mod division;
+mod eviction;
 #[cfg(test)]
 mod golden;
 mod metrics;
@@ -65,6 +66,7 @@ pub use broker::Broker;
 pub use brokers::Brokers;
 pub use config::{QueueConfig, QueueConfigs};
 pub use division::{Division, PartitionLayout, ShardLeaders};
+pub use eviction::{CacheId, EVICTION_EVENT_ID};
 pub use metrics::{count_eager, kind_label};
 pub use owners::Owners;
 pub use partition::{Partition, PartitionEffects, PartitionStep};

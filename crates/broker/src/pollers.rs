@@ -9,6 +9,8 @@ use everspan_proto::deployment::WorkerDeploymentOptions;
 use everspan_types::{Poller, Time, wire};
 use serde::{Deserialize, Serialize};
 
+use crate::eviction::CacheId;
+
 /// Most polls that wait at a time. Further polls get empty replies at once.
 pub const POLLS_MAX: usize = 10_000;
 /// How long a poller is listed after its last poll. As in the Temporal server.
@@ -84,9 +86,16 @@ impl Pollers {
         self.seen.remove(identity);
     }
 
-    /// Takes the oldest waiting poll, to give it a task. [`Pollers::wait_again`] puts it back.
-    pub(crate) fn next(&mut self) -> Option<(u64, &Poll)> {
-        let id = self.waiting.pop_first()?;
+    /// Takes the oldest waiting poll, to give it a task. Those of a `preferred` worker come first.
+    /// [`Pollers::wait_again`] puts it back.
+    pub(crate) fn next(&mut self, preferred: Option<CacheId>) -> Option<(u64, &Poll)> {
+        let own = preferred.and_then(|cache| {
+            let is_own =
+                |id: &u64| self.polls.get(id).is_some_and(|p| CacheId::of(&p.poller) == cache);
+            let id = self.waiting.iter().rev().copied().find(is_own)?;
+            self.waiting.take(&id)
+        });
+        let id = own.or_else(|| self.waiting.pop_first())?;
         let poll = self.polls.get(&id)?;
         self.deadlines.remove(&(poll.deadline, id));
         Some((id, poll))

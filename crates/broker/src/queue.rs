@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     backlog::{BacklogPage, BacklogPosition, BacklogRead},
     config::{Limits, QueueConfig},
+    eviction::EvictedRuns,
     pollers::{POLLER_MEMORY, PollerInfo, Pollers},
     rate::{Limit, Limiter, Rate},
     unread::UnreadBacklog,
@@ -147,6 +148,7 @@ pub struct Queue {
     /// Tasks without a row whose shard did not answer, and when they wait again.
     later: Vec<(Time, Offer)>,
     pollers: Pollers,
+    evicted: EvictedRuns,
     starting: HashMap<u64, PendingStart>,
     next_match: u64,
     limits: Limits,
@@ -167,6 +169,7 @@ impl Queue {
             unread: UnreadBacklog::everything(shards),
             later: Vec::new(),
             pollers: Pollers::default(),
+            evicted: EvictedRuns::default(),
             starting: HashMap::default(),
             next_match: 0,
             limits: Limits::new(config, rate_max),
@@ -311,6 +314,7 @@ impl Queue {
                 self.rates(now, start.priority.key).dispatched.count(now);
                 // If the poller went away meanwhile, the task runs into its timeout.
                 if let Some(poll) = self.pollers.remove(start.poll_id) {
+                    self.evicted.record(start.task.0, &task, &poll.poller);
                     self.advise(now, poll.since, &mut task);
                     let (poll_id, is_sync) = (start.poll_id, start.is_sync);
                     actions.push(QueueAction::Answer { poll_id, task: Some(task), is_sync });
@@ -514,11 +518,10 @@ impl Queue {
     }
 
     fn start(&mut self, now: Time, next: &NextTask, actions: &mut Vec<QueueAction>) -> bool {
-        let weight = match self.waiting.peek(next) {
-            Some(offer) => self.limits.weight(&offer.priority),
-            None => return false,
-        };
-        let Some((poll_id, poll)) = self.pollers.next() else { return false };
+        let Some(offer) = self.waiting.peek(next) else { return false };
+        let weight = self.limits.weight(&offer.priority);
+        let preferred = self.evicted.preferred(offer.run_id);
+        let Some((poll_id, poll)) = self.pollers.next(preferred) else { return false };
         let poller = poll.poller.clone();
         let Some(WaitingTask { mut offer, .. }) = self.waiting.take(next, weight) else {
             return false;

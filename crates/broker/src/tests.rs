@@ -493,3 +493,22 @@ fn a_shard_that_cannot_answer_is_asked_again_and_holds_nobody_up() {
     let actions = queue.offer(at, offer(2, 2, 3, ""));
     assert!(matches!(&actions[..], [QueueAction::Start { .. }]));
 }
+
+#[test]
+fn the_worker_that_had_an_eviction_is_preferred_once() {
+    let mut queue = Queue::new(T0, &[], Arc::default(), RATE_MAX);
+    for (id, worker) in (1..).zip(["a", "b", "c", "a", "a", "b"]) {
+        let poller = Poller { worker_instance_key: worker.into(), ..Poller::default() };
+        queue.poll(T0, id, poller, Time::MAX);
+    }
+    for worker in ["a", "a", "b", "b"] {
+        let actions = queue.offer(T0, offer(1, 1, 3, ""));
+        let [QueueAction::Start { match_id, poller, .. }] = &actions[..] else {
+            panic!("{actions:?}")
+        };
+        assert_eq!(poller.worker_instance_key, worker);
+        let mut eviction = Box::<everspan_types::PolledWorkflowTask>::default();
+        eviction.response.started_event_id = crate::EVICTION_EVENT_ID;
+        queue.started(T0, *match_id, StartOutcome::Task(StartedTask::Workflow(eviction)));
+    }
+}

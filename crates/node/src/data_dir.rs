@@ -5,6 +5,7 @@
 //! everspan.joined exists once the node has taken part in its cluster; holds the cluster's ID
 //! everspan.lock   locked while a process uses the directory; holds its process ID and its [`Eras`]
 //! everspan.ephemeral  exists if the directory is removed when that process ends
+//! everspan.rewound    when `everspan recover` last changed each shard
 //! log/            the Raft log of all shards
 //! store/          the database, which receives checkpoints
 //! ```
@@ -15,6 +16,7 @@ mod identity;
 mod lock;
 
 use std::{
+    collections::BTreeMap,
     fs::{self, File},
     io::{self, Read},
     path::{Path, PathBuf},
@@ -22,6 +24,7 @@ use std::{
 
 use everspan_config::SHARDS_DEFAULT;
 use everspan_storage::dirs;
+use everspan_types::{ShardId, Time};
 use tracing::info;
 use uuid::Uuid;
 
@@ -45,6 +48,9 @@ const LOST_AND_FOUND: &str = "lost+found";
 const RECOVERED: &str = "recovered";
 /// Content of that file if the meta group was recovered too.
 const WITH_META_GROUP: &[u8] = b"meta\n";
+
+/// File with the time of each shard's last recovery. It stays, because any remaining replica may lead first.
+const REWOUND: &str = "everspan.rewound";
 
 /// A recovery of which the meta group has yet to learn.
 #[derive(Debug)]
@@ -208,6 +214,26 @@ impl DataDir {
         let had_meta_group = self.pending_recovery().is_some_and(|earlier| earlier.has_meta_group);
         let content = if has_meta_group || had_meta_group { WITH_META_GROUP } else { b"" };
         replace(&self.path, RECOVERED, content).map_err(|e| self.cannot("write to it", &e))
+    }
+
+    /// Records that these shards may lose changes now.
+    pub(crate) fn record_rewind(&self, shards: &[ShardId], now: Time) -> Result<(), Error> {
+        let mut times = self.recovery_times()?;
+        times.extend(shards.iter().map(|shard| (*shard, now)));
+        let content = serde_json::to_vec(&times).map_err(io::Error::from);
+        content
+            .and_then(|content| replace(&self.path, REWOUND, &content))
+            .map_err(|e| self.cannot("write to it", &e))
+    }
+
+    /// When `everspan recover` last changed each shard.
+    pub(crate) fn recovery_times(&self) -> Result<BTreeMap<ShardId, Time>, Error> {
+        match fs::read(self.path.join(REWOUND)) {
+            Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(BTreeMap::new()),
+            read => read
+                .and_then(|content| Ok(serde_json::from_slice(&content)?))
+                .map_err(|e| self.cannot(&format!("read {REWOUND}"), &e)),
+        }
     }
 
     pub(crate) fn pending_recovery(&self) -> Option<PendingRecovery> {

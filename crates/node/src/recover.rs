@@ -15,8 +15,8 @@ The lost nodes must never return: destroy their data directories. Otherwise two 
 would both take calls. The last acknowledged changes before the loss may be gone: starts, signals,
 results of activities. Workers may get tasks again although their results were acknowledged. Stop all
 remaining nodes, and run this command on each of them with the same list. Only then start them again.
-Restart all workers too: they may have cached workflows with changes that are gone. Do not recover a
-standby, since it would miss changes for good: start it again with empty data directories.";
+Do not recover a standby, since it would miss changes for good: start it again with empty data
+directories.";
 
 /// Why `everspan recover` cannot do its work.
 #[derive(Debug, thiserror::Error)]
@@ -72,6 +72,11 @@ pub fn recover(config: &Config, left: &[u64], accept_loss: bool) -> Result<Strin
     }
     if accept_loss {
         data.record_recovery(found.iter().any(|orphaned| orphaned.group == META_GROUP))?;
+        let groups =
+            found.iter().map(|orphaned| orphaned.group).filter(|group| *group != META_GROUP);
+        let shards: Vec<_> =
+            groups.filter_map(|group| group.try_into().ok().map(ShardId)).collect();
+        data.record_rewind(&shards, everspan_clock::now())?;
         log.recover(&left, META_GROUP, true)?;
     }
     let list =

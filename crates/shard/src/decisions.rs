@@ -6,6 +6,7 @@ mod bookmarks;
 pub(crate) mod calls;
 mod change;
 mod delete;
+mod eviction;
 mod history_poll;
 mod import;
 mod multi_operation;

@@ -1,6 +1,7 @@
 //! Rows of a shard and page tokens of histories, as every release wrote them.
 
 mod archive;
+mod rewind;
 
 use everspan_broker::{
     BacklogCounts, BacklogPage, BacklogPosition, BacklogRequest, Lane, StartError,
@@ -463,6 +464,7 @@ fn golden_shard_questions() {
             ShardQuestion::CountedLimits { shard, namespace },
         ])
         .and(archive::calls().map(|call| ShardQuestion::Archive { shard, call }))
+        .and([ShardQuestion::Follow { shard, follower: 0, step: crate::FollowStep::Rewind }])
         .check(env!("CARGO_MANIFEST_DIR"), "shard-questions");
 }
 

@@ -101,6 +101,19 @@ pub(crate) fn warned(kind: &str) {
     }
 }
 
+static EVICTION_TASKS: LazyLock<Option<IntCounter>> = LazyLock::new(|| {
+    let help =
+        "Tasks that made a worker drop a cached run after a restore, a promotion or a recovery";
+    register_int_counter!("everspan_eviction_tasks_total", help).ok()
+});
+
+/// Counts an eviction task.
+pub(crate) fn sent_eviction() {
+    if let Some(counter) = EVICTION_TASKS.as_ref() {
+        counter.inc();
+    }
+}
+
 /// Registers the metrics that alerts read. An alert misses a gauge that is absent, and the first count of a counter that
 /// was.
 pub(crate) fn register() {
@@ -108,6 +121,7 @@ pub(crate) fn register() {
         LazyLock::force(gauge);
     }
     LazyLock::force(&DAMAGED_ROWS);
+    LazyLock::force(&EVICTION_TASKS);
     LazyLock::force(&TURN_WAIT_SECONDS);
     if let Some(counter) = SIZE_WARNINGS.as_ref() {
         for kind in ["history_events", "history_bytes", "blob", "memo"] {

@@ -421,6 +421,7 @@ impl<D: Driver> Replica<D> {
         self.give_up_if_stalled(at);
         self.forget_gone(at);
         self.forget_answered_reads();
+        self.write_rewind(at);
         self.tick += 1;
         self.feeds.forget_idle(at.counted);
         let (tick, idle_ticks) = (self.tick, self.options.idle_ticks);

@@ -2,6 +2,7 @@
 //! `decisions`.
 
 pub(crate) mod completion_pages;
+pub(crate) mod evictions;
 pub(crate) mod query;
 pub(crate) mod recent_events;
 pub(crate) mod waiters;
@@ -18,6 +19,7 @@ use crate::{
     rows::list_record,
     run::{
         completion_pages::Pages,
+        evictions::Evictions,
         query::Queries,
         recent_events::RecentEvents,
         waiters::{Describer, HistoryWaiter, UpdateWaiter, Watcher},
@@ -46,6 +48,8 @@ pub struct Run {
     pub(crate) watchers: Vec<Watcher>,
     /// Pages of a workflow task completion that arrives in several parts.
     pub(crate) pages: Option<Pages>,
+    /// Only for a run from before a rewind.
+    pub(crate) evictions: Option<Box<Evictions>>,
     pub(crate) is_deleted: bool,
     /// The usage that the run's namespace is charged for it.
     pub(crate) counted: Usage,
@@ -66,6 +70,7 @@ impl Run {
             describers: Vec::new(),
             watchers: Vec::new(),
             pages: None,
+            evictions: None,
             is_deleted: false,
             counted: Usage::default(),
             largest_events_bytes: 0,
@@ -125,6 +130,7 @@ impl Run {
             && self.describers.is_empty()
             && self.watchers.is_empty()
             && self.pages.is_none()
+            && self.eviction_deadline().is_none()
             && self.state.registry.is_idle()
             && execution::speculative_deadline(&self.state).is_none()
     }
@@ -139,8 +145,13 @@ impl Run {
             .chain(self.queries.next_deadline())
             .chain(self.queries_refused_at())
             .chain(self.update_deadline())
+            .chain(self.eviction_deadline())
             .chain(execution::speculative_deadline(&self.state))
             .min()
+    }
+
+    fn eviction_deadline(&self) -> Option<Time> {
+        self.evictions.as_ref()?.deadline()
     }
 
     /// Drops calls whose callers have disconnected.

@@ -18,6 +18,7 @@ pub(crate) mod protocol;
 pub(crate) mod queue_sums;
 pub(crate) mod renewal;
 pub(crate) mod retention;
+pub(crate) mod rewinds;
 pub(crate) mod route;
 pub(crate) mod rules;
 mod run_groups;
@@ -55,6 +56,7 @@ use crate::{
         protocol::SpokenProtocol,
         queue_sums::QueueSums,
         retention::Retention,
+        rewinds::Rewinds,
         rules::WorkflowRules,
         runs::OpenRuns,
         slots::OwnSlots,
@@ -99,6 +101,7 @@ pub struct Shard {
     pub(crate) freezing: Freezing,
     pub(crate) is_frozen: bool,
     pub(crate) role: KnownRole,
+    pub(crate) rewinds: Rewinds,
     /// The shard's slots, and those that it is giving away.
     pub(crate) slots: OwnSlots,
     /// Messages to other shards.
@@ -147,6 +150,7 @@ impl Shard {
             freezing: Freezing::default(),
             is_frozen: false,
             role: KnownRole::default(),
+            rewinds: Rewinds::default(),
             slots: OwnSlots::founded(slots),
             mail: Mail::default(),
             wakes: Wakes::default(),

@@ -5,6 +5,7 @@ mod compression;
 mod deletion;
 mod eager;
 mod echo;
+mod evictions;
 mod frozen;
 mod gates;
 mod giving;

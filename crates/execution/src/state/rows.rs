@@ -53,6 +53,8 @@ const PERMITS: u8 = 24;
 const NEXUS_CONTEXT: u8 = 30;
 /// Since protocol 13: see [`PRINCIPALS`].
 const ACTIVITY_WORKERS: u8 = 31;
+/// Since protocol 14: see [`everspan_types::wire::CACHE_EVICTIONS`]. The shard reads and writes it.
+const CLEAN_CACHES: u8 = 32;
 
 /// A row of a run: its key within the run, and its new value, or none to delete it.
 pub type Row = (Vec<u8>, Option<Vec<u8>>);
@@ -180,6 +182,12 @@ impl State {
         })
     }
 
+    /// Key of the row of the workers that have dropped the run from their caches, within the run.
+    #[must_use]
+    pub fn clean_caches_row() -> Vec<u8> {
+        vec![CLEAN_CACHES]
+    }
+
     /// Key of the head record within the run.
     #[must_use]
     pub fn head_row() -> Vec<u8> {
@@ -256,6 +264,7 @@ impl State {
                 STREAK => state.streaks.load(event()?, decode(VERSION, value)?),
                 PERMITS => state.permits.load(event()?, decode(VERSION, value)?),
                 IMPORT => state.import.load(decode(VERSION, value)?),
+                CLEAN_CACHES => {}
                 _ => return Err(bad()),
             }
         }

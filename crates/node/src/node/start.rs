@@ -376,6 +376,7 @@ impl StartContext<'_> {
             .since(eras.usage),
             tally,
             list_eras: ListEras { sums: eras.lists, extra_index: eras.extra_index },
+            recovered_at: self.data.recovery_times().map_err(state)?,
             compression: crate::compression::permit(config, self.data),
             limits: limits.clone(),
             checkpoint_every: config.storage.checkpoint_interval_ms,

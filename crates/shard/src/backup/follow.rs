@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use everspan_execution::State;
 use everspan_storage::Batch;
-use everspan_types::{Error, Result, ShardId, SlotMap, Usage};
+use everspan_types::{Error, Result, ShardId, SlotMap, Time, Usage};
 use everspan_visibility::{self as visibility, Record};
 use serde::{Deserialize, Serialize};
 
@@ -45,6 +45,9 @@ pub enum FollowStep {
     },
     /// The shard has all rows of this manifest.
     Mark { manifest: u64 },
+    /// The standby is about to be promoted, and may lack the primary's last changes. The sender need not be the latest
+    /// follower. Since protocol 14.
+    Rewind,
 }
 
 /// How far a shard has followed.
@@ -102,12 +105,13 @@ impl Shard {
     /// # Errors
     /// `FAILED_PRECONDITION` if the shard is not frozen, has a later follower, or the step is out of order.
     /// `INVALID_ARGUMENT` for invalid rows.
-    pub(crate) fn follow(&mut self, follower: u64, step: &FollowStep) -> Result<Batch> {
+    pub(crate) fn follow(&mut self, now: Time, follower: u64, step: &FollowStep) -> Result<Batch> {
         let id = self.id;
         let refuse = |what: &str| Err(Error::FailedPrecondition(format!("shard {id} {what}")));
         if !self.freezing.is_frozen || self.is_filling() {
             return refuse("follows no other cluster");
         }
+        let follower = if *step == FollowStep::Rewind { self.freezing.follower } else { follower };
         if follower < self.freezing.follower {
             return refuse("follows through another node now");
         }
@@ -119,6 +123,10 @@ impl Shard {
         let mut batch = Batch::default();
         match step {
             FollowStep::Position => {}
+            FollowStep::Rewind => {
+                self.rewind(now)?;
+                self.write_rewind(&mut batch);
+            }
             FollowStep::BeginWipe => {
                 // Keys that begin with 0 belong to the table itself.
                 next.wiping = Some(Bytes::from_static(&[1]));

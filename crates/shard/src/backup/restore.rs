@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use everspan_storage::Batch;
-use everspan_types::{Error, Result};
+use everspan_types::{Error, Result, Time};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
@@ -87,7 +87,7 @@ impl Shard {
     /// # Errors
     /// `FAILED_PRECONDITION` if the shard is not new, another client fills it, or it should start
     /// without all of its rows. `INVALID_ARGUMENT` for invalid rows.
-    pub fn fill(&mut self, step: &Fill) -> Result<Outcome> {
+    pub fn fill(&mut self, now: Time, step: &Fill) -> Result<Outcome> {
         let mut out = Outcome::default();
         let is_full = self.filling.as_ref().is_some_and(|filling| filling.is_full);
         let filling = match step {
@@ -141,6 +141,8 @@ impl Shard {
         if filling.is_some() {
             self.filling = filling;
         } else {
+            self.rewind(now)?;
+            self.write_rewind(&mut out.batch);
             out.effects.push(Effect::Filled);
         }
         Ok(out)
@@ -197,7 +199,7 @@ mod tests {
     }
 
     fn does(shard: &mut Shard, step: &Fill) -> Result<()> {
-        let outcome = shard.fill(step)?;
+        let outcome = shard.fill(Time::ZERO, step)?;
         let index = shard.table.applied() + 1;
         shard.table.apply(index, outcome.batch);
         shard.load_filling()

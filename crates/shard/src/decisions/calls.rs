@@ -60,7 +60,7 @@ impl Run {
         out
     }
 
-    fn dispatch(&mut self, cx: CallCx<'_>, call: Call) -> CallResult {
+    fn dispatch(&mut self, mut cx: CallCx<'_>, call: Call) -> CallResult {
         let (subject, is_schedule) = (call.subject(), self.state.schedule.is_some());
         if is_schedule && subject != RpcSubject::Schedule {
             return self.answer_as_schedule(cx, call);
@@ -78,6 +78,11 @@ impl Run {
         let is_report = matches!(subject, RpcSubject::AnyActivity | RpcSubject::AnyOperation);
         if let Some(kind) = own.filter(|_| wanted.is_none() && !is_report) {
             return self.answer_as_standalone(cx, kind, call);
+        }
+        if let Some(rewind) = cx.shard.rewinds.last
+            && let Some(reply) = self.confirm_eviction(&mut cx, rewind, &call)?
+        {
+            return Ok(Some(reply));
         }
         self.check_begun(&call)?;
         if let Some(reply) = self.done_earlier(cx.shard, &call)? {

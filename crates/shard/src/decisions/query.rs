@@ -83,7 +83,7 @@ impl Run {
     }
 
     /// True if the workflow has seen all events that it will see without new ones. A query can go alone then.
-    fn is_quiet(&self) -> bool {
+    pub(super) fn is_quiet(&self) -> bool {
         let info = &self.state.info;
         info.previous_started_event_id > 0
             && (!self.state.is_running() || info.workflow_task.is_none())
@@ -182,16 +182,7 @@ impl Run {
                 tracing::error!(%error, run = %self.id(), "activities stay with other workers");
             }
         }
-        for (id, place) in
-            self.queries.open.iter().map(|(id, q)| (*id, q.place)).collect::<Vec<_>>()
-        {
-            if let QueryPlace::Direct { sticky_until } = place {
-                let info = &self.state.info;
-                let sticky = info.sticky.as_ref().filter(|_| sticky_until.is_some());
-                let queue = sticky.map_or_else(|| self.state.waiting_queue(), |s| s.queue.clone());
-                self.push_query_offer(shard, id, queue, sticky_until, &mut out);
-            }
-        }
+        self.repeat_query_offers(shard, &mut out);
         let ramps = self.state.ramps().then(|| execution::waiting_tasks(&self.state));
         let ramping =
             ramps.into_iter().flatten().find(|t| matches!(t.task, TaskRef::Workflow { .. }));
@@ -200,6 +191,19 @@ impl Run {
             out.effects.push(Effect::Offer(offer));
         }
         out
+    }
+
+    pub(super) fn repeat_query_offers(&mut self, shard: &Shard, out: &mut Outcome) {
+        for (id, place) in
+            self.queries.open.iter().map(|(id, q)| (*id, q.place)).collect::<Vec<_>>()
+        {
+            if let QueryPlace::Direct { sticky_until } = place {
+                let info = &self.state.info;
+                let sticky = info.sticky.as_ref().filter(|_| sticky_until.is_some());
+                let queue = sticky.map_or_else(|| self.state.waiting_queue(), |s| s.queue.clone());
+                self.push_query_offer(shard, id, queue, sticky_until, out);
+            }
+        }
     }
 
     /// Moves queries that waited too long from the sticky queue to the normal one.
@@ -285,6 +289,7 @@ impl Run {
             .open
             .remove(&token.query_id)
             .ok_or_else(|| Error::not_found("query task not found, or already expired"))?;
+        self.release_held_tasks(shard, out);
         let result = WorkflowQueryResult {
             result_type: r.completed_type,
             answer: r.query_result.clone(),

@@ -46,6 +46,12 @@ impl Run {
             out.effects.push(Effect::Task(id, Err(error)));
             return out;
         }
+        if let Some(rewind) = taking.shard.rewinds.last
+            && let Some(eviction) = self.evict_before(&taking, rewind, task).transpose()
+        {
+            out.effects.push(Effect::Task(id, eviction));
+            return out;
+        }
         let started = match task {
             TaskRef::Workflow { stamp, .. } => {
                 let started = self.start_workflow_task(&mut taking, *stamp);

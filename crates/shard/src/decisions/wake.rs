@@ -54,6 +54,7 @@ impl Run {
         self.expire_waiters(shard, now, out);
         self.expire_update_waiters(shard, now, out);
         self.expire_sticky_queries(shard, now, out);
+        self.expire_evictions(shard, now, out);
         self.refuse_queries_of_waiter(shard, now, out);
     }
 

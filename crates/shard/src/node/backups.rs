@@ -4,9 +4,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use everspan_storage::Page;
-use everspan_types::{Error, Result, ShardId};
+use everspan_types::{Error, Result, ShardId, wire::CACHE_EVICTIONS};
+use futures::future::try_join_all;
 use serde::de::DeserializeOwned;
 use tokio::time::Instant;
+use tracing::warn;
 use uuid::Uuid;
 
 use crate::{
@@ -99,6 +101,23 @@ impl Shards {
     ) -> Result<ShardProgress> {
         let local = ShardRequest::Follow { follower, step: step.clone() };
         self.repeat_step(shard, &local, &ShardQuestion::Follow { shard, follower, step }).await
+    }
+
+    /// Records in all shards of a standby that it may lack its primary's last changes. Call it before the standby becomes
+    /// the primary: workers must then drop their cached runs.
+    ///
+    /// # Errors
+    /// As [`Shards::follow`].
+    pub async fn record_rewind(&self) -> Result<()> {
+        if self.routes().peers().protocol() < CACHE_EVICTIONS {
+            warn!(
+                "some nodes cannot make workers drop their cached workflows: restart every worker"
+            );
+            return Ok(());
+        }
+        let shards: Vec<ShardId> = self.routes().shards().collect();
+        let steps = shards.into_iter().map(|shard| self.follow(shard, 0, FollowStep::Rewind));
+        try_join_all(steps).await.map(drop)
     }
 
     /// Sends an idempotent step until the shard takes it.

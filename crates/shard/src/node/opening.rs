@@ -66,6 +66,8 @@ pub struct ShardOptions {
     pub tally: Tally,
     /// See [`Shard::with_list_eras`].
     pub list_eras: ListEras,
+    /// See [`Shard::with_recovery`].
+    pub recovered_at: std::collections::BTreeMap<ShardId, everspan_types::Time>,
     pub compression: CompressionPermit,
     pub role: crate::shard::freezing::KnownRole,
 }
@@ -179,6 +181,7 @@ impl Shards {
             .with_role(options.role.clone())
             .with_admission(options.admission.clone())
             .with_list_eras(options.list_eras)
+            .with_recovery(options.recovered_at.get(&id).copied())
             .with_compression(options.compression.clone())
             .with_protocol(move || peers.protocol());
         let (tx, rx) = oneshot::channel();

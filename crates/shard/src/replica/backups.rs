@@ -6,6 +6,7 @@ use uuid::Uuid;
 
 use crate::{
     backup::{change_feed::Changes, restore::Fill},
+    outcome::Outcome,
     replica::{
         Replica,
         message::{Action, Answer, Driver, ReplicaBug, ReplicaContext},
@@ -63,7 +64,7 @@ impl<D: Driver> Replica<D> {
     pub(super) fn fill(&mut self, at: &ReplicaContext<'_, D>, step: &Fill, caller: D::Caller) {
         let outcome = match self.refusal_of_changes(at).or_else(|| self.refusal_of_rows(at)) {
             Some(error) => Err(error),
-            None => self.shard.fill(step),
+            None => self.shard.fill(at.now, step),
         };
         let outcome = match outcome {
             Ok(outcome) => outcome,
@@ -71,6 +72,17 @@ impl<D: Driver> Replica<D> {
         };
         self.submit(at, outcome);
         self.answer_after_pending(at, caller, Answer::Done(()));
+    }
+
+    /// Stores a rewind that is only in memory.
+    pub(super) fn write_rewind(&mut self, at: &ReplicaContext<'_, D>) {
+        if self.takes_changes() && !self.shard.stands_still() {
+            let mut outcome = Outcome::default();
+            self.shard.write_rewind(&mut outcome.batch);
+            if !outcome.batch.is_empty() {
+                self.submit(at, outcome);
+            }
+        }
     }
 
     /// Starts the shard's work once it is full or thawed, in the term that committed the last step.

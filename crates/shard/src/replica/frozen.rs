@@ -103,7 +103,7 @@ impl<D: Driver> Replica<D> {
     ) {
         let was_wiping = self.shard.progress().is_wiping;
         let refusal = self.refusal_of_changes(at).or_else(|| self.refusal_of_rows(at));
-        let batch = refusal.map_or_else(|| self.shard.follow(follower, step), Err);
+        let batch = refusal.map_or_else(|| self.shard.follow(at.now, follower, step), Err);
         let batch = match batch {
             Ok(batch) => batch,
             Err(error) => return self.act(Action::Answer(caller, Err(error))),

@@ -105,6 +105,7 @@ impl<D: Driver> Replica<D> {
         }
         self.role = Role::Leading { term };
         self.freeze_by_role(at);
+        self.write_rewind(at);
         // Offers that were in flight when the leadership was lost reached nobody.
         self.act(Action::Refresh { is_adopted: false });
         self.act(Action::SetLeader(self.options.me));
@@ -125,7 +126,8 @@ impl<D: Driver> Replica<D> {
         self.shard.load_slots()?;
         self.shard.load_gates()?;
         self.shard.load_wakes(at.now)?;
-        self.load_outbox(at)
+        self.load_outbox(at)?;
+        self.shard.load_rewind(at.now)
     }
 
     /// Tries again to lead in a term, if the log still has this replica as its leader.

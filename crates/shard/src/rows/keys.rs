@@ -30,6 +30,7 @@
 //! | `b` | | number of the last cut for a backup, 64 bits |
 //! | `f` | | progress of filling the shard with a backup |
 //! | `F` | | whether the shard is frozen, and how far it has followed; since protocol 12 |
+//! | `w` | | when the shard last went back in time: [`super::rewind`]; since protocol 14 |
 //!
 //! Numbers are big-endian, so that rows are sorted in the order in which they are read.
 
@@ -68,6 +69,9 @@ pub(crate) const FILLING: &[u8] = b"f";
 
 /// Key of the record of freezing and following.
 pub(crate) const FREEZING: &[u8] = b"F";
+
+/// Key of the last rewind.
+pub(crate) const REWIND: &[u8] = b"w";
 
 /// True for the rows that a cluster writes into any shard, whatever runs it has.
 pub(crate) fn is_of_cluster(key: &[u8]) -> bool {

@@ -343,6 +343,7 @@ impl Shard {
         records.iter().for_each(|record| self.lists.record_change(Some(record), None));
         self.record_gates_given(&gates, &mut rows, &mut out.batch);
         if !rows.is_empty() {
+            self.attach_rewind(&mut rows);
             let letter = Letter::Rows { rows: rows.encode(), open_runs };
             let sequence = self.send_letter(to, &letter, &mut out);
             self.slots.letters.push_back(sequence);
@@ -444,7 +445,9 @@ impl Shard {
         let mut batch = Batch::decode(rows).map_err(|e| Error::internal(format!("rows: {e}")))?;
         self.check_run_ids(&batch)?;
         let (records, gates) = (records_in(&batch)?, MovingGates::of(&batch)?);
+        let rewind = self.merge_rewind(&mut batch)?;
         self.record_usage_of_rows(&batch)?;
+        self.rewinds.last = rewind;
         self.open_runs.delta += open_runs;
         self.count_task_rows(&batch, true);
         self.stuck.clear();

@@ -192,9 +192,19 @@ impl Leader {
         &mut self,
         is_kind: impl Fn(&TaskRef) -> bool,
     ) -> Option<api::PollWorkflowTaskQueueResponse> {
+        self.take_as("", is_kind)
+    }
+
+    /// Like [`Leader::take`], for the worker with this instance key.
+    pub(crate) fn take_as(
+        &mut self,
+        worker: &str,
+        is_kind: impl Fn(&TaskRef) -> bool,
+    ) -> Option<api::PollWorkflowTaskQueueResponse> {
         let offer = self.offers.iter().rev().find(|offer| is_kind(&offer.task))?.clone();
         let (queue, request_id) = (offer.queue.name.clone(), self.last_caller.to_string());
-        let poller = Poller { queue, request_id, ..Poller::default() };
+        let poller =
+            Poller { queue, request_id, worker_instance_key: worker.into(), ..Poller::default() };
         let caller = self.submit(ShardRequest::Start { offer, poller });
         match self.answer(caller).expect("an answer").unwrap() {
             Ok(StartedTask::Workflow(task)) => Some(task.decode_events().unwrap()),

@@ -1,0 +1,76 @@
+//! The rows about a rewind: a restore, a promotion or a recovery, by which runs may have lost their last events.
+
+use std::time::Duration;
+
+use everspan_broker::CacheId;
+use everspan_types::{EnvelopeError, RunId, Time, decode, encode};
+use serde::{Deserialize, Serialize};
+
+const VERSION: u8 = 1;
+/// How far the clock that gave a run its ID may have been ahead of this node's.
+pub(crate) const SKEW_MAX: Duration = Duration::from_secs(24 * 60 * 60);
+/// Most caches remembered for a run. A forgotten one gets another eviction.
+const CACHES_MAX: usize = 256;
+
+/// The last rewind of a shard, or of one from which it got runs.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Rewind {
+    /// No affected run began later. It grows with each rewind, and so identifies it.
+    pub(crate) until: Time,
+    /// When this shard itself last recorded a rewind.
+    pub(crate) recorded_at: Time,
+}
+
+impl Rewind {
+    /// True if a worker may have cached events of this run that are lost.
+    pub(crate) fn affects(self, now: Time, run: RunId) -> bool {
+        // The ID of an imported run may have random bits in place of a time.
+        let began = time_in(run);
+        began <= self.until || began > now + SKEW_MAX || run.0.get_version_num() != 7
+    }
+
+    pub(crate) fn to_bytes(self) -> Vec<u8> {
+        encode(VERSION, &self)
+    }
+    pub(crate) fn from_bytes(raw: &[u8]) -> Result<Self, EnvelopeError> {
+        decode(VERSION, raw)
+    }
+}
+
+/// The time in a run ID of version 7. Unlike the start time of a run, neither a reset nor skipped time changes it.
+pub(crate) fn time_in(run: RunId) -> Time {
+    Time::from_nanos((run.0.as_u64_pair().0 >> 16).saturating_mul(1_000_000))
+}
+
+/// The caches that have dropped a run since a rewind.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct CleanCaches {
+    /// [`Rewind::until`] of that rewind.
+    since: Time,
+    /// Oldest first.
+    caches: Vec<CacheId>,
+}
+
+impl CleanCaches {
+    pub(crate) fn has(&self, rewind: Rewind, cache: CacheId) -> bool {
+        self.since == rewind.until && self.caches.contains(&cache)
+    }
+
+    pub(crate) fn add(&mut self, rewind: Rewind, cache: CacheId) {
+        if std::mem::replace(&mut self.since, rewind.until) != rewind.until {
+            self.caches.clear();
+        }
+        self.caches.retain(|other| *other != cache);
+        if self.caches.len() >= CACHES_MAX {
+            self.caches.remove(0);
+        }
+        self.caches.push(cache);
+    }
+
+    pub(crate) fn to_bytes(&self) -> Vec<u8> {
+        encode(VERSION, self)
+    }
+    pub(crate) fn from_bytes(raw: &[u8]) -> Result<Self, EnvelopeError> {
+        decode(VERSION, raw)
+    }
+}

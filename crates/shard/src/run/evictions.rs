@@ -1,0 +1,57 @@
+//! What a loaded run knows of its evictions from the caches of workers. `decisions::eviction` explains them.
+
+use std::time::Duration;
+
+use everspan_types::Time;
+
+use crate::rows::rewind::CleanCaches;
+
+/// How long the tasks of a run wait for one worker's response. A later response still counts.
+const RESPONSE_WAIT: Duration = Duration::from_secs(2);
+
+/// The evictions of one run.
+#[derive(Debug, Default)]
+pub(crate) struct Evictions {
+    pub(crate) clean: CleanCaches,
+    /// True from a worker's response to an eviction until the run's next task.
+    pub(crate) is_dropping: bool,
+    /// No worker gets a task until then, or until the awaited response.
+    held_until: Option<Time>,
+    /// When to repeat the offers, even after a response. A broker ignores an offer while it tries to start that task.
+    repeat_at: Option<Time>,
+}
+
+impl Evictions {
+    pub(crate) fn new(clean: CleanCaches) -> Self {
+        Self { clean, ..Self::default() }
+    }
+
+    pub(crate) fn is_held(&self) -> bool {
+        self.held_until.is_some()
+    }
+
+    /// Makes the run's tasks wait for a worker's response.
+    pub(crate) fn hold(&mut self, now: Time) {
+        self.held_until = Some(now + RESPONSE_WAIT);
+    }
+
+    /// Ends that wait. False if there was none.
+    pub(crate) fn release(&mut self) -> bool {
+        self.held_until.take().is_some()
+    }
+
+    /// Records that a broker has used up the offer of a task that still waits.
+    pub(crate) fn record_spent_offer(&mut self, now: Time) {
+        self.repeat_at = Some(now + RESPONSE_WAIT);
+    }
+
+    pub(crate) fn deadline(&self) -> Option<Time> {
+        self.held_until.into_iter().chain(self.repeat_at).min()
+    }
+
+    /// Ends the waits that are over. True if the run must repeat its offers.
+    pub(crate) fn expire(&mut self, now: Time) -> bool {
+        let held = self.held_until.take_if(|at| *at <= now);
+        self.repeat_at.take_if(|at| *at <= now).or(held).is_some()
+    }
+}

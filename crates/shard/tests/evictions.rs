@@ -1,0 +1,94 @@
+//! After a rewind, a worker must drop a run from its cache before it gets a task of that run.
+
+#![allow(clippy::unwrap_used)]
+
+use std::time::{Duration, SystemTime};
+
+use everspan_broker::EVICTION_EVENT_ID;
+use everspan_proto::workflowservice::{self as api, PollWorkflowTaskQueueResponse as Task};
+use everspan_shard::{FollowStep, FreezeOrder, ShardProgress, message::ShardRequest};
+use everspan_types::{Error, Result, Time};
+
+use crate::leader::{Leader, start};
+
+/// A shard with one run. The clock that gave the run its ID is an hour ahead of the shard's.
+fn shard() -> Leader {
+    let mut shard = Leader::new();
+    shard.now = Time::ZERO + SystemTime::UNIX_EPOCH.elapsed().unwrap() - Duration::from_secs(3_600);
+    shard.call(start("a")).unwrap();
+    shard
+}
+
+fn order(shard: &mut Leader, is_frozen: bool) {
+    let role_number = shard.changes + 1;
+    let caller = shard.submit(ShardRequest::Freeze(FreezeOrder { role_number, is_frozen }));
+    shard.answer::<()>(caller).unwrap().unwrap();
+}
+
+fn promote(shard: &mut Leader) {
+    order(shard, true);
+    let caller = shard.submit(ShardRequest::Follow { follower: 0, step: FollowStep::Rewind });
+    shard.answer::<ShardProgress>(caller).unwrap().unwrap();
+    order(shard, false);
+}
+
+fn eviction(shard: &mut Leader, worker: &str) -> Task {
+    let task = shard.take_as(worker, |_| true).unwrap();
+    assert_eq!(task.started_event_id, EVICTION_EVENT_ID);
+    task
+}
+
+fn fail(shard: &mut Leader, task: &Task) -> Result<()> {
+    let task_token = task.task_token.clone();
+    shard.call(api::RespondWorkflowTaskFailedRequest { task_token, ..Default::default() }).map(drop)
+}
+
+fn assert_gets_first_task(shard: &mut Leader, worker: &str) {
+    let task = shard.take_as(worker, |_| true).unwrap();
+    assert_eq!((task.started_event_id, task.attempt), (3, 1));
+}
+
+#[test]
+fn a_thaw_alone_evicts_nothing() {
+    let mut shard = shard();
+    order(&mut shard, true);
+    order(&mut shard, false);
+    assert_gets_first_task(&mut shard, "a");
+}
+
+#[test]
+fn only_a_response_counts_and_the_next_leader_knows_it() {
+    let mut shard = shard();
+    promote(&mut shard);
+    eviction(&mut shard, "a");
+    assert!(shard.take_as("b", |_| true).is_none(), "one worker at a time");
+    shard.fail_over();
+    let task = eviction(&mut shard, "a");
+    shard.offers.clear();
+    fail(&mut shard, &task).unwrap();
+    eviction(&mut shard, "b");
+    shard.fail_over();
+    assert_gets_first_task(&mut shard, "a");
+}
+
+#[test]
+fn a_completion_is_refused_and_counts() {
+    let mut shard = shard();
+    promote(&mut shard);
+    let task_token = eviction(&mut shard, "a").task_token;
+    let done =
+        shard.call(api::RespondWorkflowTaskCompletedRequest { task_token, ..Default::default() });
+    assert!(matches!(done, Err(Error::NotFound { .. })));
+    assert_gets_first_task(&mut shard, "a");
+}
+
+#[test]
+fn another_rewind_voids_earlier_evictions() {
+    let mut shard = shard();
+    promote(&mut shard);
+    let task = eviction(&mut shard, "a");
+    fail(&mut shard, &task).unwrap();
+    promote(&mut shard);
+    assert!(fail(&mut shard, &task).is_err());
+    eviction(&mut shard, "a");
+}
