@@ -296,9 +296,11 @@ impl StandbyService {
             if is_busy && timeout_at(until, role_changed(meta, &role)).await.is_ok() {
                 continue;
             }
-            let after = PromoteOrder::without_fencing(&role, now())?;
+            let primary = PromoteOrder::without_fencing(&role, now())?;
+            self.placement.settle_role().await?;
+            self.placement.shards.record_rewind().await?;
             self.backup.serve_unconfirmed().await?;
-            match meta.set_role(role.clone(), after).await {
+            match meta.set_role(role.clone(), primary).await {
                 Err(Error::FailedPrecondition(_)) if Instant::now() < until => {
                     meta.catch_up().await?
                 }

@@ -7,7 +7,7 @@ use everspan_meta::{ClusterRole, MetaHandle, StoreName, TakeOverClaim};
 use everspan_objects::{ObjectStore, StoreError};
 use everspan_placement::Placement;
 use everspan_shard::VoidCut;
-use everspan_timeline::{LogPosition, Manifest, names};
+use everspan_timeline::{LogPosition, Manifest, ManifestKind, names};
 use everspan_types::{Error, Time, wire};
 use tokio::{
     sync::watch,
@@ -467,6 +467,13 @@ impl Leader<'_> {
         placement.settle_role().await?;
         let survey = placement.shards.survey(&[]).await.map_err(VoidCut::into_error)?;
         let cut = placement.shards.take_cut(&survey).await.map_err(VoidCut::into_error)?;
+        let is_handed_over = matches!(newest.kind, ManifestKind::HandOver { .. })
+            && is_applied(role, newest)
+            && claim.number == newest.number + 1;
+        if !is_handed_over {
+            // After the cut, so that the next moment has these rows.
+            placement.shards.record_rewind().await?;
+        }
         let logs =
             cut.iter().map(|at| LogPosition { index: at.index, fingerprint: at.fingerprint });
         let (logs, writer): (Vec<_>, _) = (logs.collect(), self.service.backup.writer());
