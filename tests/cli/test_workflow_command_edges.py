@@ -199,7 +199,7 @@ def test_a_batch_job_waits_for_consent(shell: Shell, name: str) -> None:
     terminate = ("workflow", "terminate", "-q", query)
     for typed in ("", "n\n", "yes please\n"):
         out, err = shell.run(*terminate, typed=typed, code=1)
-        assert out == "" and "Terminate about 2 open workflows in the namespace default?" in err
+        assert out == "" and "Terminate 2 open workflows in the namespace default of" in err
         assert "may miss a workflow that continues as new" in err.splitlines()[0]
     assert "--yes" in shell.run(*terminate, "--json", typed="y\n", code=1)[1]
     assert len(shell.json("list", "-q", running)) == 2
@@ -215,15 +215,16 @@ def test_a_batch_reset_warns_of_other_runs(shell: Shell, name: str) -> None:
     shell.await_listed(query + "'Running'", 1)
     reset = ("workflow", "reset", "--reason", "r", "-t", "LastWorkflowTask", "-q")
     _, err = shell.run(*reset, query + "'Running'", code=1)
-    assert err.startswith("Reset about 1 run in the namespace default?"), err
+    assert err.startswith("Reset 1 run in the namespace default of"), err
     _, err = shell.run(*reset, query + "'Terminated'", code=1)
     terminates, repeats, question = err.splitlines()[:3]
     assert terminates.endswith(f"open runs that the filter does not match: 1, such as {name}")
     assert "once for each matching run" in repeats and repeats.endswith(f": 1, such as {name}")
-    assert question.startswith("Reset about 2 runs")
+    assert question.startswith("Reset 2 runs")
     info = shell.json("describe", "-w", name)["workflowExecutionInfo"]
     assert info["execution"]["runId"] == latest
-    assert shell.run(*reset, query + "'Terminated'", "-y")[1].splitlines() == [terminates, repeats]
+    _, err = shell.run(*reset, query + "'Terminated'", "-y")
+    assert err.splitlines() == [terminates, repeats, question.removesuffix("? y/N ")]
 
 
 def test_a_command_without_effect_warns(shell: Shell, name: str) -> None:
@@ -247,7 +248,7 @@ def test_a_repeated_reset_reports_the_first(shell: Shell, name: str) -> None:
     shell.run("workflow", "signal", "-w", name, "--name", "s")
     reset = ("workflow", "reset", "-w", name, "--reason", "r", "-t", "FirstWorkflowTask")
     out, err = shell.run(*reset, "--request-id", "x")
-    assert err == "" and re.search(f"Terminated run +{first}\n", out), out
+    assert "warning" not in err and re.search(f"Terminated run +{first}\n", out), out
     second = out.split()[-1]
     for request_id in ("y", "z"):
         out, err = shell.run(*reset, "--request-id", "x")

@@ -21,6 +21,7 @@ use everspan_admin_api::{
 };
 use tonic::{Code, Status};
 
+use crate::confirm::CommandTarget;
 pub(crate) use args::ClusterArgs;
 use args::ClusterCommand;
 use everspan_client::connect::{self, Client};
@@ -164,6 +165,8 @@ async fn command(args: &ClusterArgs) -> Result<(), String> {
              and add --accept-loss"
         )),
         ClusterCommand::Renew { shard, lost, .. } => {
+            let cluster = CommandTarget::cluster(&mut client, &args.node).await;
+            cluster.announce(&format!("Empty 1 shard, number {shard}, for all namespaces"));
             let request = RenewShardRequest { shard: *shard, lost: lost.clone() };
             client.renew_shard(request).await.map_err(user_message)?;
             changed(args, &mut client).await

@@ -9,13 +9,12 @@ use everspan_import::{Migration, Remote, Report, Selection};
 pub(crate) use args::{ExportArgs, ImportArgs};
 pub(crate) use files::export;
 
+use crate::namespace;
 use args::Mode;
 use everspan_client::connect;
 use everspan_client::output::say;
 use reports::{Progress, counted, format_report};
 
-/// Namespace of a command that names none.
-const NAMESPACE: &str = "default";
 const NEW_STARTS: &str = "workflows keep beginning on the old server: \
     give their clients the new address, and repeat the command";
 
@@ -32,7 +31,23 @@ pub(crate) fn import(args: &ImportArgs) -> Result<(), String> {
     })
 }
 
+/// Refuses to move all namespaces from a shell that names one: either may be meant.
+fn check_all_are_meant(mode: Mode) -> Result<(), String> {
+    if let (Some(name), Mode::Move | Mode::Undo) = (namespace::variable(), mode) {
+        return Err(format!(
+            "{} is {name:?}, but without --namespace this command moves all namespaces: add --namespace, or unset \
+             the variable",
+            namespace::VARIABLE
+        ));
+    }
+    namespace::warn_of_all();
+    Ok(())
+}
+
 async fn migrate(args: &ImportArgs) -> Result<(), String> {
+    if args.namespace.is_empty() {
+        check_all_are_meant(args.mode())?;
+    }
     let from = args.from.node("--from")?.access(args.rate).await.map_err(|e| e.to_string())?;
     // Only the old server needs protection from this command.
     let to = args.to.node("--to")?.access(0).await.map_err(|e| e.to_string())?;

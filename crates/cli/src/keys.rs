@@ -10,6 +10,7 @@ use everspan_client::connect::{self, user_message};
 use everspan_client::output::{cells, say, table};
 
 use crate::backup::progress::inform;
+use crate::namespace::{NamespaceFlag, without_default};
 
 /// Flags of `everspan keys`.
 #[derive(Debug, Args)]
@@ -29,10 +30,10 @@ pub(crate) struct KeysArgs {
 #[derive(Debug, Subcommand)]
 pub(crate) enum KeysCommand {
     /// Issue a key, and print it
+    #[command(mut_arg("namespace", without_default))]
     Create {
-        /// Namespace in which the key has its role
-        #[arg(long, value_name = "NAME", required_unless_present = "all_namespaces")]
-        namespace: Option<String>,
+        #[command(flatten)]
+        namespace: NamespaceFlag,
         /// Let the key have its role in all namespaces
         #[arg(long, conflicts_with = "namespace")]
         all_namespaces: bool,
@@ -67,9 +68,9 @@ async fn command(args: &KeysArgs) -> Result<(), String> {
     let mut client = args.node.connect(false).await.map_err(|e| e.to_string())?;
     let json = |value: &dyn erased::Json| value.json().map(|text| say(&format!("{text}\n")));
     match &args.command {
-        KeysCommand::Create { namespace, role, expires_in, description, .. } => {
+        KeysCommand::Create { namespace, all_namespaces, role, expires_in, description } => {
             let request = CreateApiKeyRequest {
-                namespace: namespace.clone().unwrap_or_default(),
+                namespace: if *all_namespaces { String::new() } else { namespace.name_or_exit() },
                 role: role.clone(),
                 expires_in: expires_in.0.map_or(0, |time| time.as_secs()),
                 description: description.clone(),

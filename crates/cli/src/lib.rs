@@ -14,6 +14,7 @@ mod error;
 mod import;
 mod keys;
 mod limits;
+mod namespace;
 #[cfg(test)]
 mod reference;
 mod role;

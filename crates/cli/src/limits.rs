@@ -13,6 +13,10 @@ use everspan_client::connect::NodeArgs;
 use everspan_client::connect::{self, user_message};
 use everspan_client::output::{cells, say, table};
 
+use crate::namespace::{NamespaceFlag, without_default};
+
+const LIST_HELP: &str = "Show only this namespace, also if it has no limits of its own";
+
 /// Flags of `everspan limits`.
 #[derive(Debug, Args)]
 pub(crate) struct LimitsArgs {
@@ -32,25 +36,25 @@ pub(crate) struct LimitsArgs {
 pub(crate) enum LimitsCommand {
     /// Set limits of a namespace; the others stay as they are. Each is a number, "none", or "default" for that of the
     /// configuration
+    #[command(mut_arg("namespace", without_default))]
     Set {
-        /// Name of the namespace
-        #[arg(long, value_name = "NAME")]
-        namespace: String,
+        #[command(flatten)]
+        namespace: NamespaceFlag,
         /// The limits.
         #[command(flatten)]
         limits: LimitFlags,
     },
     /// List the namespaces that have limits of their own, and their usage
+    #[command(mut_arg("namespace", |flag| flag.help(LIST_HELP)))]
     List {
-        /// Show this namespace, also if it has no limits of its own
-        #[arg(long, value_name = "NAME")]
-        namespace: Option<String>,
+        #[command(flatten)]
+        namespace: NamespaceFlag,
     },
     /// Remove the limits that were set for a namespace, so that those of the configuration apply
+    #[command(mut_arg("namespace", without_default))]
     Clear {
-        /// Name of the namespace
-        #[arg(long, value_name = "NAME")]
-        namespace: String,
+        #[command(flatten)]
+        namespace: NamespaceFlag,
     },
     /// Limit how many activities or workflows run at a time
     Concurrency(Box<concurrency::ConcurrencyArgs>),
@@ -98,7 +102,7 @@ async fn command(args: &LimitsArgs) -> Result<(), String> {
     let request = match &args.command {
         LimitsCommand::Concurrency(own) => return concurrency::run(client, own, args.json).await,
         LimitsCommand::List { namespace } => {
-            let namespace = namespace.clone().unwrap_or_default();
+            let namespace = namespace.name_or_all().unwrap_or_default();
             let found = client.list_namespace_limits(ListNamespaceLimitsRequest {
                 namespace,
                 include_defaults: false,
@@ -108,7 +112,7 @@ async fn command(args: &LimitsArgs) -> Result<(), String> {
         }
         LimitsCommand::Set { namespace, limits } => {
             let (set, reset) = changes(limits);
-            SetNamespaceLimitsRequest { namespace: namespace.clone(), set: Some(set), reset }
+            SetNamespaceLimitsRequest { namespace: namespace.name_or_exit(), set: Some(set), reset }
         }
         LimitsCommand::Clear { namespace } => {
             let default = || Some(Amount::Default);
@@ -121,7 +125,7 @@ async fn command(args: &LimitsArgs) -> Result<(), String> {
                 stored_bytes: Some(Size(Amount::Default)),
             };
             let (set, reset) = changes(&all);
-            SetNamespaceLimitsRequest { namespace: namespace.clone(), set: Some(set), reset }
+            SetNamespaceLimitsRequest { namespace: namespace.name_or_exit(), set: Some(set), reset }
         }
     };
     let now = client.set_namespace_limits(request).await.map_err(user_message)?.into_inner();

@@ -18,6 +18,7 @@ use everspan_sql::{
     CsvWriter, Database, JsonWriter, ResultValue, RowWriter, SqlError, StatementPlan, TableRead,
 };
 
+use crate::namespace::NamespaceFlag;
 use table::TableWriter;
 
 const EXAMPLE: &str = "Example:\n  everspan sql \"select type, count(*), avg(duration) from workflows where status = \
@@ -33,9 +34,8 @@ pub(crate) struct SqlArgs {
     /// Read the statement from this file; - is standard input
     #[arg(short, long, value_name = "FILE", conflicts_with = "schema")]
     file: Option<PathBuf>,
-    /// Name of the namespace
-    #[arg(short, long, value_name = "NAME", default_value = "default", env = "TEMPORAL_NAMESPACE")]
-    namespace: String,
+    #[command(flatten)]
+    namespace: NamespaceFlag,
     /// Read only the runs that match this list filter, in all tables
     #[arg(short, long, value_name = "FILTER")]
     query: Option<String>,

@@ -11,6 +11,8 @@ use everspan_client::output::say;
 use everspan_client::terminal::{self, escape};
 use everspan_types::stuck::rough;
 
+use crate::namespace::NamespaceFlag;
+
 /// Exit code if something is stuck, or may be. 1 stands for a failed command, and 2 for wrong flags.
 const STUCK: u8 = 3;
 /// Ends an answer that a bound has cut.
@@ -26,9 +28,8 @@ pub(crate) struct StuckArgs {
     /// Which node to ask.
     #[command(flatten)]
     pub(crate) node: NodeArgs,
-    /// Name of the namespace
-    #[arg(short, long, value_name = "NAME", default_value = "default", env = "TEMPORAL_NAMESPACE")]
-    pub(crate) namespace: String,
+    #[command(flatten)]
+    pub(crate) namespace: NamespaceFlag,
     /// Also print the filter that lists the executions of each cause
     #[arg(long)]
     pub(crate) filters: bool,
@@ -47,7 +48,7 @@ pub(crate) fn run(args: &StuckArgs) -> Result<ExitCode, String> {
 
 async fn command(args: &StuckArgs) -> Result<ExitCode, String> {
     let mut client = args.node.connect(false).await.map_err(|e| e.to_string())?;
-    let request = ListStuckRequest { namespace: args.namespace.clone() };
+    let request = ListStuckRequest { namespace: args.namespace.name() };
     let found = client.list_stuck(request).await.map_err(user_message)?.into_inner();
     if args.json {
         say(&(serde_json::to_string_pretty(&found).map_err(|e| e.to_string())? + "\n"));

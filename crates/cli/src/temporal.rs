@@ -19,6 +19,8 @@ use everspan_client::IgnoredGlobalFlags;
 use everspan_client::connect::{self, Connection, KeyUse, NodeArgs};
 use everspan_client::output::say;
 
+use crate::namespace::NamespaceFlag;
+
 /// The service whose health is checked.
 const SERVICE: &str = "temporal.api.workflowservice.v1.WorkflowService";
 /// Commands that exist in `temporal` too.
@@ -155,16 +157,8 @@ struct VersionArgs {
 struct ClientArgs {
     #[command(flatten)]
     node: NodeArgs,
-    /// Namespace
-    #[arg(
-        long,
-        short = 'n',
-        value_name = "NAME",
-        default_value = "default",
-        env = "TEMPORAL_NAMESPACE",
-        global = true
-    )]
-    namespace: String,
+    #[command(flatten)]
+    namespace: NamespaceFlag,
     /// Identity that the server records for changes [default: everspan:USER]
     #[arg(long, value_name = "TEXT", global = true)]
     identity: Option<String>,
@@ -333,7 +327,7 @@ async fn set_current_version(
     version: &CurrentVersionArgs,
 ) -> Result<(), String> {
     let mut client = WorkflowServiceClient::new(args.connect().await?);
-    let (namespace, deployment_name) = (args.namespace.clone(), version.deployment_name.clone());
+    let (namespace, deployment_name) = (args.namespace.name(), version.deployment_name.clone());
     let described = client.describe_worker_deployment(DescribeWorkerDeploymentRequest {
         namespace: namespace.clone(),
         deployment_name: deployment_name.clone(),

@@ -31,7 +31,8 @@ const SHOWN_MAX: usize = 20;
 #[derive(Debug, Args)]
 pub(crate) struct NamespaceArgs {
     /// Restore only this namespace, into a cluster that is in use
-    #[arg(long, value_name = "NAME", requires = "new_name", conflicts_with_all = ["check", "frozen"])]
+    #[arg(long, short = 'n', value_name = "NAME", value_parser = crate::namespace::parse)]
+    #[arg(requires = "new_name", conflicts_with_all = ["check", "frozen"])]
     pub(crate) namespace: Option<String>,
     /// New name of the restored namespace
     #[arg(long = "as", value_name = "NAME", requires = "namespace")]

@@ -7,6 +7,8 @@ use everspan_import::{Options, TwinPolicy};
 
 use everspan_client::connect::NodeArgs;
 
+use crate::namespace::{self, NamespaceFlag};
+
 /// Defines the flags for one of the two servers of an import.
 macro_rules! side {
     ($(#[$doc:meta])* $name:ident, $flag:literal, $address:literal, $variable:literal) => {
@@ -108,8 +110,9 @@ pub(crate) struct ImportArgs {
     pub(crate) from: FromArgs,
     #[command(flatten)]
     pub(crate) to: ToArgs,
-    /// Namespace; repeatable [default: all of the old server, or "default" for files]
-    #[arg(long, short = 'n', value_name = "NAME")]
+    /// Namespace; repeatable [default: all of the old server; for files, the variable TEMPORAL_NAMESPACE, or else
+    /// "default"]
+    #[arg(long, short = 'n', value_name = "NAME", value_parser = namespace::parse)]
     pub(crate) namespace: Vec<String>,
     /// Only workflows that this list filter finds, with their parents and children
     #[arg(long, short = 'q', value_name = "FILTER", requires = "from-address")]
@@ -191,9 +194,8 @@ pub(crate) struct ExportArgs {
     /// Which server to ask.
     #[command(flatten)]
     pub(crate) node: NodeArgs,
-    /// Namespace
-    #[arg(long, short = 'n', value_name = "NAME", default_value = super::NAMESPACE, env = "TEMPORAL_NAMESPACE")]
-    pub(crate) namespace: String,
+    #[command(flatten)]
+    pub(crate) namespace: NamespaceFlag,
     /// Write the history of this workflow
     #[arg(long, short = 'w', value_name = "ID", conflicts_with = "query")]
     pub(crate) workflow_id: Option<String>,

@@ -11,7 +11,8 @@ use everspan_import::{
 };
 use everspan_proto::common::WorkflowExecution;
 
-use super::{ExportArgs, ImportArgs, NAMESPACE, reports::Progress};
+use super::{ExportArgs, ImportArgs, reports::Progress};
+use crate::namespace::NamespaceFlag;
 use everspan_client::connect;
 use everspan_client::output::say;
 
@@ -24,7 +25,8 @@ fn warn(line: &str) {
 /// Imports the files that the command names.
 pub(super) async fn import(args: &ImportArgs) -> Result<(), String> {
     let to = args.to.node("--to")?.access(0).await.map_err(|e| e.to_string())?;
-    let namespace = args.namespace.first().map_or(NAMESPACE, String::as_str);
+    let namespace =
+        &args.namespace.first().cloned().unwrap_or_else(|| NamespaceFlag::default().name());
     let remote = Remote::new(to, namespace);
     let open = if args.begin { OpenRun::Begin } else { OpenRun::Copy };
     let (mut paths, mut errors) = (Vec::new(), Vec::new());
@@ -71,14 +73,16 @@ pub(crate) fn export(args: &ExportArgs) -> Result<(), String> {
     connect::run(async {
         let remote = Remote::new(
             args.node.access(args.rate).await.map_err(|e| e.to_string())?,
-            &args.namespace,
+            &args.namespace.name(),
         );
         let Some(workflow_id) = args.workflow_id.clone() else {
             return export_all(&remote, args).await;
         };
         let run =
             WorkflowExecution { workflow_id, run_id: args.run_id.clone().unwrap_or_default() };
-        files::export_run(&remote, &args.namespace, &run, &args.to).await.map_err(|e| e.to_string())
+        files::export_run(&remote, &args.namespace.name(), &run, &args.to)
+            .await
+            .map_err(|e| e.to_string())
     })
 }
 
@@ -98,7 +102,7 @@ async fn export_all(remote: &Remote, args: &ExportArgs) -> Result<(), String> {
         progress.line(|| format!("{written} histories"));
     };
     let query = args.query.as_deref().unwrap_or_default();
-    files::export(remote, &args.namespace, query, args.archived, &args.to, report_run)
+    files::export(remote, &args.namespace.name(), query, args.archived, &args.to, report_run)
         .await
         .map_err(|e| e.to_string())?;
     say(&format!("{written} histories in {}\n", args.to.display()));

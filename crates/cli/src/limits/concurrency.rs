@@ -17,6 +17,8 @@ use everspan_types::{concurrency::Places, stuck::rough};
 use tokio::time::Instant;
 use tonic::Status;
 
+use crate::namespace::NamespaceFlag;
+
 /// How long a command waits until a new limit has counted what runs.
 const COUNTING_MAX: Duration = Duration::from_secs(600);
 const COUNTING_POLL: Duration = Duration::from_secs(1);
@@ -27,10 +29,8 @@ const RETRY_PAUSE: Duration = Duration::from_millis(500);
 /// Flags of `everspan limits concurrency`.
 #[derive(Debug, Args)]
 pub(crate) struct ConcurrencyArgs {
-    /// Name of the namespace
-    #[arg(short, long, global = true, value_name = "NAME")]
-    #[arg(default_value = "default", env = "TEMPORAL_NAMESPACE")]
-    namespace: String,
+    #[command(flatten)]
+    namespace: NamespaceFlag,
     #[command(subcommand)]
     command: ConcurrencyCommand,
 }
@@ -161,7 +161,7 @@ pub(super) async fn run(
     args: &ConcurrencyArgs,
     is_json: bool,
 ) -> Result<(), String> {
-    let namespace = args.namespace.clone();
+    let namespace = args.namespace.name();
     let change = |limit: &LimitName, reason: &Option<String>| {
         let (scope, number) = limit.fields()?;
         let (namespace, reason) = (namespace.clone(), reason.clone().unwrap_or_default());
@@ -178,7 +178,7 @@ pub(super) async fn run(
             let request = ListConcurrencyLimitsRequest { namespace, include_usage: true };
             let found = client.list_concurrency_limits(request).await.map_err(user_message)?;
             let limits = found.into_inner().limits;
-            return print(is_json, &limits, || listed(&args.namespace, &limits));
+            return print(is_json, &limits, || listed(&args.namespace.name(), &limits));
         }
         ConcurrencyCommand::Remove { limit } => {
             let (scope, number) = limit.fields()?;
@@ -229,10 +229,8 @@ pub(super) async fn run(
             return Err(format!("limit {number} still counts: does every shard have a leader?"));
         }
         tokio::time::sleep(COUNTING_POLL).await;
-        let request = ListConcurrencyLimitsRequest {
-            namespace: args.namespace.clone(),
-            include_usage: false,
-        };
+        let request =
+            ListConcurrencyLimitsRequest { namespace: args.namespace.name(), include_usage: false };
         let all = client.list_concurrency_limits(request).await.map_err(user_message)?.into_inner();
         let found = all.limits.into_iter().find(|limit| limit.number == number);
         limit = found.ok_or_else(|| format!("limit {number} was removed meanwhile"))?;

@@ -74,7 +74,7 @@ async fn request_all<'p>(
     let mut client = AdminClient::new(connection).max_decoding_message_size(PART_BYTES_MAX);
     for read in &plan.reads {
         let mut request = ReadTableRequest {
-            namespace: args.namespace.clone(),
+            namespace: args.namespace.name(),
             table: read.table.name().to_owned(),
             columns: read.columns.iter().map(|column| column.name.to_owned()).collect(),
             query: args.filter(read),

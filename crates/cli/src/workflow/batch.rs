@@ -44,9 +44,7 @@ pub(super) async fn start(
     } else {
         printer::warn(MISSES_NEXT_RUNS);
     }
-    if !target.yes {
-        confirm(session, &request).await?;
-    }
+    session.confirm(&action(session, &request, target.yes).await?, target.yes).await?;
     // The server would run a finished job again under the same ID.
     let describe = api::DescribeBatchOperationRequest {
         namespace: session.namespace(),
@@ -62,7 +60,12 @@ pub(super) async fn start(
     out.json(&JsonObject::default().text("batchJobId", &job_id).finish())
 }
 
-async fn confirm(session: &Session<'_>, job: &api::StartBatchOperationRequest) -> Result<()> {
+/// What the job does, and to how many. With `--yes`, a count that fails does not stop the job.
+async fn action(
+    session: &Session<'_>,
+    job: &api::StartBatchOperationRequest,
+    yes: bool,
+) -> Result<String> {
     let (verb, kind) = match job.operation {
         Some(Operation::SignalOperation(_)) => ("Signal", "open workflow"),
         Some(Operation::CancellationOperation(_)) => ("Cancel", "open workflow"),
@@ -70,6 +73,25 @@ async fn confirm(session: &Session<'_>, job: &api::StartBatchOperationRequest) -
         Some(Operation::DeletionOperation(_)) => ("Delete", "run"),
         _ => ("Reset", "run"),
     };
+    match count(session, job, kind).await {
+        Err(WorkflowError::Call(status)) if yes && !is_mistake(status.code()) => {
+            printer::warn(&format!("the count failed: {}", status.message()));
+            Ok(format!("{verb} an unknown number of {kind}s"))
+        }
+        count => Ok(format!("{verb} {}", count?)),
+    }
+}
+
+fn is_mistake(code: Code) -> bool {
+    matches!(code, Code::InvalidArgument | Code::NotFound | Code::Unauthenticated)
+}
+
+/// The number of runs that the job changes, in words.
+async fn count(
+    session: &Session<'_>,
+    job: &api::StartBatchOperationRequest,
+    kind: &str,
+) -> Result<String> {
     let count = async |query: String| {
         let request = api::CountWorkflowExecutionsRequest { namespace: session.namespace(), query };
         session.call(&request).await.map(|reply| reply.count)
@@ -77,21 +99,13 @@ async fn confirm(session: &Session<'_>, job: &api::StartBatchOperationRequest) -
     // The user's own filter goes first, so that an error points into it.
     count(job.visibility_query.clone()).await?;
     let count = count(everspan_rpcs::batch::filter(job)).await?;
-    let (plural, namespace) = (if count == 1 { "" } else { "s" }, &job.namespace);
+    let plural = if count == 1 { "" } else { "s" };
     let archived = match job.operation {
         Some(Operation::DeletionOperation(_)) => count_archived(session, job).await?,
         _ => None,
     };
-    let archived = archived.map(|count| format!(", and erase {count} from its archive for good"));
-    if crate::confirm::confirm(&format!(
-        "{verb} about {count} {kind}{plural} in the namespace {namespace}{}?",
-        archived.unwrap_or_default()
-    )) {
-        return Ok(());
-    }
-    Err(WorkflowError::Input(
-        "not confirmed, so nothing was changed; --yes skips the question".into(),
-    ))
+    let archived = archived.map(|count| format!(", and {count} from the archive,"));
+    Ok(format!("{count} {kind}{plural}{}", archived.unwrap_or_default()))
 }
 
 /// The number of archived runs that match, in words. None if the namespace has no archive.

@@ -77,6 +77,7 @@ pub(super) async fn cancel(session: &Session<'_>, flags: &CancelFlags) -> Result
         printer::warn(&format!("nothing was canceled: the run of {id} has the status {status}"));
         return Ok(());
     }
+    session.announce(&format!("Cancel 1 workflow, {},", execution.workflow_id));
     let done = format!("Requested the cancellation of {}", execution.workflow_id);
     let request = api::RequestCancelWorkflowExecutionRequest {
         namespace: session.namespace(),
@@ -99,6 +100,7 @@ pub(super) async fn terminate(session: &Session<'_>, target: &TargetFlags) -> Re
     // The request has no ID. Naming the chain of runs keeps a retry from ending a later workflow with the same ID.
     let info = session.info(&execution).await?;
     let run = info.execution.unwrap_or_default();
+    session.announce(&format!("Terminate 1 workflow, {},", run.workflow_id));
     let request = api::TerminateWorkflowExecutionRequest {
         namespace: session.namespace(),
         workflow_execution: Some(execution),

@@ -8,19 +8,15 @@ use everspan_proto::common::WorkflowExecution;
 use everspan_types::duration;
 use uuid::Uuid;
 
-use crate::temporal_only;
-
-const NAMESPACE_VARIABLE: &str = "TEMPORAL_NAMESPACE";
+use crate::{namespace::NamespaceFlag, temporal_only};
 
 /// Flags of all workflow commands.
 #[derive(Debug, Args)]
 pub(super) struct CommonFlags {
     #[command(flatten)]
     pub(super) node: NodeArgs,
-    /// Namespace
-    #[arg(long, short = 'n', value_name = "NAME", default_value = "default")]
-    #[arg(env = NAMESPACE_VARIABLE, value_parser = namespace, global = true)]
-    pub(super) namespace: String,
+    #[command(flatten)]
+    pub(super) namespace: NamespaceFlag,
     /// Identity that the server records for changes [default: everspan:USER]
     #[arg(long, value_name = "TEXT", global = true)]
     pub(super) identity: Option<String>,
@@ -147,12 +143,6 @@ pub(super) fn user() -> String {
 /// Refuses what an unset variable of a script leaves behind.
 pub(super) fn not_blank(text: &str) -> Result<String, &'static str> {
     if text.trim().is_empty() { Err("it is empty") } else { Ok(text.to_owned()) }
-}
-
-/// Refuses an empty flag. The variable passes through here too, and counts as unset if it is empty.
-fn namespace(text: &str) -> Result<String, &'static str> {
-    let is_variable = std::env::var(NAMESPACE_VARIABLE).is_ok_and(|value| value == text);
-    if is_variable { Ok(text.to_owned()) } else { not_blank(text) }
 }
 
 pub(super) fn pair(text: &str) -> Result<(String, String), &'static str> {

@@ -101,6 +101,7 @@ pub(super) async fn reset(session: &Session<'_>, flags: &ResetFlags) -> Result<(
     };
     let (base, event_id) = find_point(session, flags, &execution).await?;
     let latest = session.latest(&base.workflow_id).await?.unwrap_or_default();
+    session.announce(&format!("Reset 1 workflow, {},", base.workflow_id));
     #[allow(deprecated)]
     let request = ResetWorkflowExecutionRequest {
         namespace: session.namespace(),

@@ -29,6 +29,7 @@ use super::{
     flags::{self, CommonFlags},
     printer::Printer,
 };
+use crate::confirm::CommandTarget;
 
 const SERVICE: &str = "temporal.api.workflowservice.v1.WorkflowService";
 /// Time limit of one attempt. The server ends a long poll before it.
@@ -115,13 +116,21 @@ impl<'f> Session<'f> {
         Ok(())
     }
 
-    /// An empty variable counts as unset.
     pub(super) fn namespace(&self) -> String {
-        if self.flags.namespace.is_empty() {
-            "default".into()
-        } else {
-            self.flags.namespace.clone()
-        }
+        self.flags.namespace.name()
+    }
+
+    /// Announces a change of one workflow. Scripts make many, so this costs no call.
+    pub(super) fn announce(&self, action: &str) {
+        CommandTarget::address(&self.flags.node).namespace(&self.namespace()).announce(action);
+    }
+
+    /// See [`CommandTarget::confirm`].
+    pub(super) async fn confirm(&self, action: &str, yes: bool) -> Result<()> {
+        let connection = self.connection.get_or_try_init(|| self.connect()).await?;
+        let mut client = connect::Client::new(connection.clone());
+        let cluster = CommandTarget::cluster(&mut client, &self.flags.node).await;
+        cluster.namespace(&self.namespace()).confirm(action, yes).map_err(WorkflowError::Input)
     }
 
     pub(super) fn identity(&self) -> String {
