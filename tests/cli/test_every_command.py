@@ -1,0 +1,215 @@
+"""Rules for all commands. The list comes from the program, so a new command needs an entry here."""
+
+from __future__ import annotations
+
+import functools
+import json
+import re
+import subprocess
+from collections.abc import Iterator
+
+import pytest
+import requests
+
+from harness import Process, binary
+from nodes import cluster, until
+
+pytestmark = pytest.mark.everspan
+
+# Commands in one namespace, with the other flags that they need.
+IN_NAMESPACE = {
+    "archive retention": "1d -y",
+    "archive status": "",
+    "archive take-over": "",
+    "export": "out",
+    "keys create": "--role read",
+    "limits clear": "",
+    "limits concurrency list": "",
+    "limits concurrency override": "--limit 1 --key k --places 1",
+    "limits concurrency remove": "--limit 1",
+    "limits concurrency set": "--task-queue q --places 1",
+    "limits concurrency show": "--limit 1",
+    "limits set": "--open 1",
+    "sql": "select*from(workflows)",
+    "stuck": "",
+    "worker deployment set-current-version": "--deployment-name d --build-id b -y",
+    "workflow cancel": "-w w",
+    "workflow count": "",
+    "workflow delete": "-w w",
+    "workflow describe": "-w w",
+    "workflow execute": "--type T -t q",
+    "workflow list": "",
+    "workflow query": "-w w --name q",
+    "workflow reset": "-w w --reason r -t FirstWorkflowTask",
+    "workflow result": "-w w",
+    "workflow show": "-w w",
+    "workflow signal": "-w w --name s",
+    "workflow stack": "-w w",
+    "workflow start": "--type T -t q",
+    "workflow terminate": "-w w",
+}
+# Without the flag, these cover all namespaces, whatever the variable says.
+IN_ALL_NAMESPACES = {"cluster restore", "import", "limits list"}
+# These register the namespace, or only inherit the flag.
+IN_NO_NAMESPACE = {
+    "archive abandon",
+    "dev",
+    "operator cluster health",
+    "server start-dev",
+    "test-server",
+}
+
+# Commands that end or delete work, each with flags and the count that it must name. The namespace
+# has the open workflows o0 to o2, and the archived c0 and c1.
+ALL = "-q TaskQueue='q'"
+RESET = "--reason r -t FirstWorkflowTask"
+ASKS = {
+    "archive retention": ("1d", "2 runs"),
+    "workflow cancel": (ALL, "3 open workflows"),
+    "workflow delete": (ALL, "5 runs"),
+    "workflow reset": (f"{ALL} {RESET}", "5 runs"),
+    "workflow signal": (f"{ALL} --name s", "3 open workflows"),
+    "workflow terminate": (ALL, "3 open workflows"),
+}
+# These may lose work of a whole cluster, so they refuse that without --accept-loss.
+NEEDS_ACCEPT_LOSS = {"cluster promote", "cluster renew", "recover"}
+DESTROYS_NO_WORK = {
+    "": "completions config dev export import man server sql stuck test-server",
+    "archive": "abandon status take-over",
+    "backup": "list new-key status take-over verify",
+    "cluster": "add-node backup drain drill merge nodes rebalance remove-node restore shards split "
+    "status switch-over thaw transfer-leader unshipped verify",
+    "keys": "create list revoke",
+    "limits": "clear list set",
+    "limits concurrency": "list override remove set show",
+    "operator cluster": "health",
+    "server": "start-dev",
+    "worker deployment": "set-current-version",
+    "workflow": "count describe execute list query result show stack start",
+}
+
+
+@functools.cache
+def commands(parent: str = "") -> dict[str, str]:
+    """The help of each command that does something itself."""
+    text = subprocess.check_output([binary(), *parent.split(), "-h"], text=True, env={})
+    listed = text.partition("\nCommands:\n")[2].partition("\n\n")[0]
+    usage = text.partition("Usage:")[2].splitlines()[0]
+    found = {} if "<COMMAND>" in usage else {parent: text}
+    for name in set(re.findall(r"^  (\S+)", listed, re.MULTILINE)) - {"help"}:
+        found |= commands(f"{parent} {name}".strip())
+    return found
+
+
+def having(flag: str) -> set[str]:
+    line = re.compile(rf"^ +(-\w, )?{flag}\s", re.MULTILINE)
+    return {name for name, text in commands().items() if line.search(text)}
+
+
+def run(node: Process, line: str, variable: str = "shop") -> subprocess.CompletedProcess[str]:
+    return subprocess.run(
+        [binary(), *line.split()],
+        env={"TEMPORAL_ADDRESS": node.address, "TEMPORAL_NAMESPACE": variable},
+        cwd=node.log.parent,
+        input="",
+        capture_output=True,
+        text=True,
+        timeout=60,
+        check=False,
+    )
+
+
+def start(node: Process, id: str, namespace: str) -> None:
+    run(node, f"workflow start --type T -t q -w {id}", namespace).check_returncode()
+
+
+def state(node: Process) -> tuple[int, int, int, int]:
+    """Of the namespace shop: runs, batch jobs, archived runs, and the archive's retention."""
+    archive = json.loads(run(node, "archive status -n shop --json").stdout)
+    runs = json.loads(run(node, "workflow list --json").stdout)
+    jobs = requests.get(f"http://{node.http}/api/v1/namespaces/shop/batch-operations", timeout=30)
+    jobs.raise_for_status()
+    archived = (archive["contents"] or {}).get("runs", 0)
+    return len(runs), len(jobs.json().get("operationInfo", [])), archived, archive["retention_days"]
+
+
+@pytest.fixture(scope="module")
+def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Process]:
+    [node] = cluster(tmp_path_factory.mktemp("node"), 1).nodes
+    node.environment = {
+        "EVERSPAN_ARCHIVE_STORES": str(tmp_path_factory.mktemp("archive")),
+        "EVERSPAN_ARCHIVE_INTERVAL_MS": "200",
+        "EVERSPAN_CLUSTER_NAME": "east",
+    }
+    node.start()
+    try:
+        shop = {"namespace": "shop", "workflowExecutionRetentionPeriod": "86400s"}
+        shop |= {f"{p}ArchivalState": "ARCHIVAL_STATE_ENABLED" for p in ("history", "visibility")}
+        url = f"http://{node.http}/api/v1/namespaces"
+        requests.post(url, json=shop, timeout=30).raise_for_status()
+        for id in ("o0", "o1", "o2", "c0", "c1"):
+            start(node, id, "shop")
+        for id in ("c0", "c1"):
+            run(node, f"workflow terminate -w {id}").check_returncode()
+        until(lambda: state(node) == (5, 0, 2, 0), lambda: str(state(node)))
+        yield node
+    finally:
+        node.kill9()
+
+
+def test_every_command_is_classified() -> None:
+    safe = [f"{p} {name}".strip() for p, own in DESTROYS_NO_WORK.items() for name in own.split()]
+    assert sorted(commands()) == sorted([*ASKS, *NEEDS_ACCEPT_LOSS, *safe])
+    assert having("--accept-loss") == NEEDS_ACCEPT_LOSS
+    assert having("--namespace") == IN_NAMESPACE.keys() | IN_ALL_NAMESPACES | IN_NO_NAMESPACE
+
+
+@pytest.mark.parametrize("command", IN_NAMESPACE)
+def test_the_flag_or_else_the_variable_names_the_namespace(node: Process, command: str) -> None:
+    for flag, name in (("", "of-variable"), ("-n of-flag", "of-flag")):
+        done = run(node, f"{command} {IN_NAMESPACE[command]} {flag}", "of-variable")
+        assert done.returncode == 1 and name in done.stderr, done.stderr
+
+
+@pytest.mark.parametrize("command", sorted(IN_NAMESPACE.keys() | IN_ALL_NAMESPACES))
+def test_an_empty_flag_is_refused(node: Process, command: str) -> None:
+    done = run(node, f"{command} {IN_NAMESPACE.get(command, '')} --namespace=")
+    assert done.returncode == 2 and "it is empty" in done.stderr, done.stderr
+
+
+@pytest.mark.parametrize("command", ["keys create", "limits clear", "limits set"])
+def test_keys_and_quotas_have_no_default_namespace(node: Process, command: str) -> None:
+    done = run(node, f"{command} {IN_NAMESPACE[command]}", "")
+    assert done.returncode == 2 and "--namespace" in done.stderr
+
+
+def test_the_variable_narrows_no_command_on_all_namespaces(node: Process) -> None:
+    run(node, "limits set -n default --open 1000").check_returncode()
+    listed = run(node, "limits list")
+    assert "1000" in listed.stdout and "covers all namespaces" in listed.stderr
+    run(node, "keys create --role read --all-namespaces").check_returncode()
+    assert "(all)" in run(node, "keys list").stdout
+    moved = run(node, f"import --from {node.address} --to {node.address}")
+    assert moved.returncode == 1 and "moves all namespaces" in moved.stderr
+
+
+@pytest.mark.parametrize("command", ASKS)
+def test_a_destructive_command_names_cluster_namespace_and_count(node: Process, command) -> None:
+    flags, count = ASKS[command]
+    done = run(node, f"{command} {flags}")
+    [question] = [line for line in done.stderr.splitlines() if "y/N" in line]
+    assert f" {count}" in question
+    assert f"the namespace shop of the cluster east at {node.address}?" in question
+    assert done.returncode == 1 and state(node) == (5, 0, 2, 0)
+
+
+@pytest.mark.parametrize("verb", ["cancel", "delete", "reset", "terminate"])
+@pytest.mark.parametrize("target", ["-w {}", "-y -q WorkflowId='{}'"])
+def test_it_names_them_without_a_question_too(node: Process, verb: str, target: str) -> None:
+    id = verb + target[:2]
+    start(node, id, "default")
+    run(node, f"workflow signal -w {id} --name s", "").check_returncode()
+    until(lambda: id in run(node, "workflow list", "").stdout, lambda: id)
+    done = run(node, f"workflow {verb} {target.format(id)} {RESET if verb == 'reset' else ''}", "")
+    line = rf"{verb.title()} 1 .* in the namespace default of the cluster .*at {node.address}\n"
+    assert done.returncode == 0 and re.search(line, done.stderr), done.stderr
