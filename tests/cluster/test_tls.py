@@ -27,8 +27,8 @@ async def test_nodes_take_only_those_of_their_authority(tmp_path: pathlib.Path) 
     three.environment = {"EVERSPAN_CLUSTER_TLS": str(other)}
     try:
         cluster.nodes = [one, two]
-        three.spawn()
         cluster.start()
+        three.spawn()
         load = Load([await Client.connect(node.address) for node in (one, two)])
         async with load.running():
             await asyncio.to_thread(until, lambda: len(load.started) > 50, lambda: "no load")

@@ -80,3 +80,13 @@ def test_another_class_is_refused_before_anything_changes(chart: Chart) -> None:
         command = ("template", "everspan", str(FOLDER), "--is-upgrade", *flags)
         said = chart.run(*command, values={"storage": {"className": "fast"}}, code=1)
     assert "Kubernetes cannot change the class of a volume" in said
+
+
+@pytest.mark.parametrize(("key", "value"), [("founders", 1), ("founders", 5), ("shards", 4)])
+def test_an_upgrade_that_forgets_a_fixed_value_is_refused(chart: Chart, key, value) -> None:
+    installed = chart.render({key: value})
+    with api_server(installed) as flags:
+        command = ("template", "everspan", str(FOLDER), "--is-upgrade", *flags)
+        said = chart.run(*command, values={"nodes": 5}, code=1)
+    assert f"Add --reuse-values, or --set {key}={value}" in said
+    upgrade(chart, installed, {"nodes": 5, key: value})

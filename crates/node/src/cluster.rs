@@ -6,8 +6,8 @@
 //! - If one of them knows the cluster, the cluster records the new directory before the node takes part. It
 //!   refuses a second directory of the same node.
 //! - If one of them took part before but does not know the cluster's ID yet, the node waits for it.
-//! - Otherwise the founders create the cluster, once all of them answer. After [`SILENT_MAX`], a majority is
-//!   enough. All use the same list of voters, so two majorities cannot create two clusters.
+//! - Otherwise the founders create the cluster, once all of them answer. A majority is enough if the others stay
+//!   [silent](crate::founders). All use the same list of voters, so two majorities cannot create two clusters.
 //!
 //! A node that is not a founder only ever joins.
 
@@ -31,9 +31,9 @@ use futures::{
     FutureExt,
     future::{self, BoxFuture},
 };
-use tracing::info;
+use tracing::{info, warn};
 
-use crate::{DataDir, data_dir::Membership};
+use crate::{DataDir, data_dir::Membership, founders::FounderWatch};
 use everspan_admin::drills::DrillMember;
 use everspan_admin::faults;
 use everspan_config::ClusterNode;
@@ -43,8 +43,8 @@ use everspan_config::Config;
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// Checks between two log lines of a waiting node.
 const REMIND: u32 = 100;
-/// Time after which most founders create the cluster without a silent one.
-const SILENT_MAX: Duration = Duration::from_secs(30);
+/// Checks between two probes of the silent founders.
+const PROBE: u32 = 10;
 
 /// Largest difference between the clocks of a starting node and the others. Machines with a time server are
 /// within a second.
@@ -162,19 +162,18 @@ pub(crate) async fn enter(peers: &Peers, data: &DataDir, config: &Config) -> Res
     let address = config.cluster.own_address();
     let mut checks = 0;
     let began = tokio::time::Instant::now();
+    let mut watch = FounderWatch::new(&founders);
     while !data.has_joined() {
+        let waited = began.elapsed();
+        if founds && (checks % PROBE == PROBE - 1 || watch.are_enough(waited)) {
+            watch.probe(&config.cluster.nodes).await;
+        }
         let there = peers.statuses();
         let known = there.iter().filter(|(_, status)| !status.founded.is_empty());
         let founded: Vec<u64> = known.map(|(node, _)| *node).collect();
         let is_new = !there.values().any(|status| status.is_old);
-        // Other nodes may be reachable that do not know the cluster either.
-        let with = there.keys().filter(|node| founders.contains(node)).count();
-        // A silent founder may still be reading its data of an older cluster, which the others have lost.
-        let are_enough = match began.elapsed() >= SILENT_MAX {
-            true => with + 1 > nodes / 2,
-            false => with + 1 == nodes,
-        };
-        if founds && founded.is_empty() && is_new && are_enough {
+        watch.record_answers(there.keys().copied().chain([peers.me()]));
+        if founds && founded.is_empty() && is_new && watch.are_enough(waited) {
             data.join("").map_err(|e| e.to_string())?;
         } else if !founded.is_empty() {
             check_clock(peers, there.len() + 1).await?;
@@ -186,6 +185,13 @@ pub(crate) async fn enter(peers: &Peers, data: &DataDir, config: &Config) -> Res
         }
         if checks % REMIND == 1 {
             let there: Vec<u64> = there.into_keys().collect();
+            if !watch.refusing.is_empty() {
+                warn!(
+                    founders = ?watch.refusing,
+                    "not creating a cluster: these founders do not accept this node, and may serve one already. \
+                     To join it, use an empty data directory and the settings of `everspan cluster add-node`"
+                );
+            }
             if founds {
                 info!(?there, of = nodes, "waiting for most of the cluster's nodes");
             } else {

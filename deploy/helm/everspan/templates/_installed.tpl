@@ -41,3 +41,16 @@ finished one, whose backup may be gone by now, and the stateful set remembers th
 {{- end }}
 {{- toJson $state }}
 {{- end }}
+
+{{/* Fails if `founders` or `shards` differ from the installed ones. New pods would belong to another cluster. */}}
+{{- define "everspan.checkFixed" -}}
+{{- $name := include "everspan.name" . }}
+{{- $file := lookup "v1" "ConfigMap" .Release.Namespace $name | dig "data" (printf "%s-1.toml" $name) "" }}
+{{- $founders := regexFindAll `"[0-9]+=` (regexFind `(?m)^nodes = .*` $file) -1 | len }}
+{{- $shards := regexFind `(?ms)^\[shards\].*?^count = [0-9]+` $file | regexFind `[0-9]+$` | int }}
+{{- range $key, $installed := dict "founders" $founders "shards" $shards }}
+{{- if and $installed (ne $installed (int (get $.Values $key))) }}
+{{- fail (printf "%s: the cluster was installed with %d, which cannot change to %v. Add --reuse-values, or --set %s=%d" $key $installed (get $.Values $key) $key $installed) }}
+{{- end }}
+{{- end }}
+{{- end }}

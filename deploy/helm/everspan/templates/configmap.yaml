@@ -1,3 +1,4 @@
+{{- include "everspan.checkFixed" . }}
 {{- if le (mul 2 .Values.nodes) (int64 .Values.founders) }}
 {{- fail (printf "nodes: %v founders create the cluster once most of them run, but there are only %v nodes. Set founders to 1 for a cluster that begins with one node" .Values.founders .Values.nodes) }}
 {{- end }}
