@@ -3,7 +3,10 @@
 use std::{
     error::Error,
     ops::Range,
-    sync::{Arc, Mutex, PoisonError},
+    sync::{
+        Arc, Mutex, PoisonError,
+        atomic::{AtomicBool, Ordering},
+    },
 };
 
 use async_trait::async_trait;
@@ -16,7 +19,7 @@ use crate::{
     CloudVariables, StoreError, StoreOptions,
     backend::{Backend, BackendError, WriteMode, blocking},
     clouds::Connection,
-    location::Bucket,
+    location::{Bucket, Cloud},
     transport::{Refusal, Transport},
 };
 
@@ -32,6 +35,8 @@ struct Shared {
     options: StoreOptions,
     transport: Transport,
     session: Mutex<Option<Arc<BucketSession>>>,
+    /// True once the bucket has asked for checksums. Others get none, since some servers refuse the header.
+    needs_checksums: AtomicBool,
 }
 
 /// A client, and the credentials from which it was built.
@@ -43,8 +48,11 @@ struct BucketSession {
 impl Shared {
     /// The client for the present credentials. It may read files.
     fn session(&self) -> Result<Arc<BucketSession>, StoreError> {
-        let Self { bucket, options, transport, session } = self;
-        let variables = options.present_variables()?;
+        let Self { bucket, options, transport, session, needs_checksums } = self;
+        let mut variables = options.present_variables()?;
+        if bucket.cloud == Cloud::S3 && needs_checksums.load(Ordering::Relaxed) {
+            variables.0.entry("AWS_CHECKSUM_ALGORITHM".into()).or_insert_with(|| "sha256".into());
+        }
         let mut session = session.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(same) = session.as_ref().filter(|session| session.variables == variables) {
             return Ok(same.clone());
@@ -54,13 +62,18 @@ impl Shared {
     }
 }
 
+fn innermost(error: &object_store::Error) -> &(dyn Error + 'static) {
+    let mut cause: &(dyn Error + 'static) = error;
+    while let Some(source) = cause.source() {
+        cause = source;
+    }
+    cause
+}
+
 impl BucketSession {
     /// Takes only the innermost error. The outer ones have URLs, and those may have tokens.
     fn failure(&self, error: &object_store::Error) -> BackendError {
-        let mut cause: &(dyn Error + 'static) = error;
-        while let Some(source) = cause.source() {
-            cause = source;
-        }
+        let cause = innermost(error);
         let reason = self.variables.redact(&cause.to_string());
         let reason = reason.chars().map(|c| if c.is_control() { ' ' } else { c });
         let reason = reason.take(REASON_CHARS_MAX).collect();
@@ -80,7 +93,13 @@ impl BucketBackend {
         let client =
             client.map_err(|e| StoreError::Invalid(format!("the store's authority: {e}")))?;
         let (options, transport) = (options.clone(), Transport(client));
-        let shared = Shared { bucket, options, transport, session: Mutex::default() };
+        let shared = Shared {
+            bucket,
+            options,
+            transport,
+            session: Mutex::default(),
+            needs_checksums: false.into(),
+        };
         shared.session()?;
         Ok(Self(Arc::new(shared)))
     }
@@ -100,7 +119,17 @@ impl Backend for BucketBackend {
     async fn write(&self, name: &str, stored: Bytes, mode: WriteMode) -> Result<(), BackendError> {
         let session = self.session().await?;
         let put = if mode == WriteMode::Create { PutMode::Create } else { PutMode::Overwrite };
-        match session.client.put_opts(&self.path(name), stored.into(), put.into()).await {
+        let path = self.path(name);
+        let mut written =
+            session.client.put_opts(&path, stored.clone().into(), put.clone().into()).await;
+        if written
+            .as_ref()
+            .is_err_and(|e| innermost(e).downcast_ref().is_some_and(Refusal::needs_checksum))
+        {
+            self.0.needs_checksums.store(true, Ordering::Relaxed);
+            written = self.session().await?.client.put_opts(&path, stored.into(), put.into()).await;
+        }
+        match written {
             Ok(_) => Ok(()),
             Err(
                 object_store::Error::AlreadyExists { .. }

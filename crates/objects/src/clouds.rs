@@ -15,6 +15,7 @@ use url::Url;
 
 use crate::{
     CloudVariables, StoreError, StoreOptions,
+    external_account::ExternalAccount,
     location::{Bucket, Cloud},
     transport::{Transport, retries},
 };
@@ -130,6 +131,14 @@ impl Connection<'_> {
             builder = builder.with_config(key, value);
         }
         self.require(has_credentials, "GOOGLE_APPLICATION_CREDENTIALS")?;
+        let get = |key| builder.get_config_value(&key);
+        if get(GoogleKey::ServiceAccount).or_else(|| get(GoogleKey::ServiceAccountKey)).is_none()
+            && let Some(path) = get(GoogleKey::ApplicationCredentials)
+            && let Some(account) =
+                ExternalAccount::read(&path, self.options.allows_metadata_address, self.transport)?
+        {
+            builder = builder.with_credentials(Arc::new(account));
+        }
         if let Some(endpoint) = self.endpoint(builder.get_config_value(&GoogleKey::BaseUrl))? {
             builder = builder.with_config(GoogleKey::BaseUrl, endpoint);
         }

@@ -9,6 +9,7 @@ mod clouds;
 mod directory;
 mod envelope;
 mod error;
+mod external_account;
 mod keys;
 mod location;
 mod options;

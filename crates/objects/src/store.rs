@@ -187,21 +187,28 @@ impl ObjectStore {
         self.0.backend.delete(names).await.map_err(|error| self.failure("delete", "objects", error))
     }
 
-    /// True if the store refuses a conditional write of an object that exists, and takes one of a new object.
+    /// True if the store refuses a conditional write of an object that exists, and takes one of a new object. A store
+    /// passes in two round trips, and is not asked again.
     ///
     /// # Errors
     /// [`StoreError::Unavailable`].
     pub async fn honours_conditions(&self) -> Result<bool, StoreError> {
+        if self.0.has_passed_probe.load(Ordering::Relaxed) {
+            return Ok(true);
+        }
         let name = format!("probes/{}", uuid::Uuid::new_v4().simple());
         let stored = self.seal(&name, Bytes::new()).await?;
         let write = || self.0.backend.write(&name, stored.clone(), WriteMode::Create);
-        match write().await {
-            // The object exists if the first attempt lost its reply.
-            Ok(()) | Err(BackendError::Exists) => {}
-            Err(BackendError::Unsupported(_)) => return Ok(false),
-            Err(error) => return Err(self.failure("write", &name, error)),
-        }
-        let second = write().await;
+        let second = match futures::join!(write(), write()) {
+            // Writes that overlapped prove nothing about an object that exists.
+            (Ok(()), Ok(())) => write().await,
+            // Both find the object if an attempt lost its reply.
+            (Ok(()), second)
+            | (second, Ok(()) | Err(BackendError::Exists))
+            | (Err(BackendError::Exists), second) => second,
+            (Err(BackendError::Unsupported(_)), _) => return Ok(false),
+            (Err(error), _) => return Err(self.failure("write", &name, error)),
+        };
         // A probe that stays behind is a few bytes, and does not change the result.
         let _ = self.0.backend.delete(vec![name.clone()]).await;
         match second {

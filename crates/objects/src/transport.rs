@@ -1,11 +1,14 @@
 //! Carries the requests of `object_store` over our own HTTP client, and decides what a store's error status means.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
 use bytes::Bytes;
 use everspan_outbound::{Error as SendError, ServiceClient};
-use http::{HeaderValue, Request, Response, StatusCode, header::USER_AGENT};
+use http::{
+    HeaderValue, Request, Response, StatusCode,
+    header::{RETRY_AFTER, USER_AGENT},
+};
 use http_body_util::BodyExt;
 use object_store::{
     BackoffConfig, ClientOptions, RetryConfig,
@@ -21,6 +24,29 @@ const SILENCE_MAX: Duration = Duration::from_secs(5);
 /// How much of an error's body is searched for its code and message.
 const ERROR_BYTES_MAX: usize = 8 << 10;
 const AGENT: HeaderValue = HeaderValue::from_static("everspan");
+
+/// Time after which a store that is busy gets no further attempt.
+const BUSY_MAX: Duration = Duration::from_secs(5);
+/// First pause after a 503. Each doubles, up to [`PAUSE_MAX`].
+const PAUSE: Duration = Duration::from_millis(100);
+/// Also the first pause after a 429: R2 and Google allow one write a second for each name.
+const PAUSE_MAX: Duration = Duration::from_secs(1);
+
+/// The pause before the next attempt, if the store says that it is busy.
+fn busy_pause(response: &Response<Bytes>, previous: Duration) -> Option<Duration> {
+    let own = match response.status() {
+        StatusCode::TOO_MANY_REQUESTS => PAUSE_MAX,
+        StatusCode::SERVICE_UNAVAILABLE => (previous * 2).clamp(PAUSE, PAUSE_MAX),
+        _ => return None,
+    };
+    let asked = response.headers().get(RETRY_AFTER).and_then(|v| v.to_str().ok()?.parse().ok());
+    Some(Duration::from_secs(asked.unwrap_or(0)).clamp(own, BUSY_MAX))
+}
+
+/// Adds up to a quarter, so that nodes do not return together.
+fn with_jitter(pause: Duration) -> Duration {
+    pause + pause * u32::from(uuid::Uuid::new_v4().as_bytes()[0]) / 1024
+}
 
 /// Three attempts for a store that fails at once, and two for one that hangs.
 pub(crate) fn retries() -> RetryConfig {
@@ -49,7 +75,10 @@ impl Refusal {
             Some(text.split_once(open)?.1.split_once(close)?.0.lines().next()?.to_owned())
         };
         // Services for tokens reply in JSON.
-        let oauth = || Some(text.split_once("\"error\"")?.1.split('"').nth(1)?.to_owned());
+        let oauth = || {
+            let error = &serde_json::from_str::<serde_json::Value>(&text).ok()?["error"];
+            error.as_str().or_else(|| error["status"].as_str()).map(str::to_owned)
+        };
         let header = |name: &str| Some(response.headers().get(name)?.to_str().ok()?.to_owned());
         let code = between("<Code>", "</Code>").or_else(|| header("x-ms-error-code"));
         let region = header("x-amz-bucket-region").filter(|_| response.status().is_redirection());
@@ -69,9 +98,17 @@ impl Refusal {
         }
     }
 
-    /// S3 replies with a conflict while another conditional write of the object is in progress.
+    /// S3 replies with a conflict while another conditional write of the object is in progress. A busy store has had
+    /// its attempts in [`Transport::send`].
     fn is_transient(&self) -> bool {
-        matches!(self.status.as_u16(), 408 | 409 | 429 | 500 | 502..)
+        matches!(self.status.as_u16(), 408 | 409 | 500 | 502 | 504..)
+    }
+
+    /// True if a write lacks the checksum that a bucket with Object Lock needs. The code differs between servers.
+    pub(crate) fn needs_checksum(&self) -> bool {
+        let text = self.to_string().to_ascii_lowercase();
+        self.status == StatusCode::BAD_REQUEST
+            && (text.contains("md5") || text.contains("checksum"))
     }
 
     /// True if the store does not implement the request, or one of its headers.
@@ -101,17 +138,37 @@ fn kind(is_transient: bool) -> HttpErrorKind {
 #[async_trait]
 impl HttpService for Transport {
     async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
-        let (mut parts, body) = request.into_parts();
-        parts.headers.entry(USER_AGENT).or_insert(AGENT);
+        let (parts, body) = request.into_parts();
         let request = Request::from_parts(parts, body.collect().await?.to_bytes());
-        let response = self.0.send(request, STORED_BYTES_MAX, SILENCE_MAX).await;
-        let response = response.map_err(|e| HttpError::new(kind(e != SendError::TooLarge), e))?;
+        Ok(self.send(request).await?.map(Into::into))
+    }
+}
+
+impl Transport {
+    /// Sends a request, and repeats it while the store is busy. An error status is an error, unless it is about the
+    /// object.
+    pub(crate) async fn send(
+        &self,
+        mut request: Request<Bytes>,
+    ) -> Result<Response<Bytes>, HttpError> {
+        request.headers_mut().entry(USER_AGENT).or_insert(AGENT);
+        let (mut busy_since, mut pause) = (None, Duration::ZERO);
+        let response = loop {
+            let sent = self.0.send(request.clone(), STORED_BYTES_MAX, SILENCE_MAX).await;
+            let response = sent.map_err(|e| HttpError::new(kind(e != SendError::TooLarge), e))?;
+            let has_time = busy_since.get_or_insert_with(Instant::now).elapsed() < BUSY_MAX;
+            let Some(next) = busy_pause(&response, pause).filter(|_| has_time) else {
+                break response;
+            };
+            pause = next;
+            tokio::time::sleep(with_jitter(pause)).await;
+        };
         if !response.status().is_success() {
             let refusal = Refusal::of(&response);
             if !refusal.is_about_object(!response.body().is_empty()) {
                 return Err(HttpError::new(kind(refusal.is_transient()), refusal));
             }
         }
-        Ok(response.map(Into::into))
+        Ok(response)
     }
 }

@@ -183,8 +183,8 @@ async fn after_a_passed_probe_create_never_drops_its_condition() {
 async fn a_failing_store_gets_three_attempts() {
     let mock = Mock::start().await;
     let store = mock.open(URL, &S3_KEYS);
-    mock.state().faults = vec![Fault::Reply(503, error("SlowDown")); 5].into();
-    assert!(unavailable(store.put("a", body("1")).await).ends_with("SlowDown"));
+    mock.state().faults = vec![Fault::Reply(500, error("InternalError")); 5].into();
+    assert!(unavailable(store.put("a", body("1")).await).ends_with("InternalError"));
     assert_eq!(mock.state().requests.len(), 3);
     store.put("a", body("1")).await.unwrap();
     mock.state().faults.push_back(Fault::Announce(1 << 40));
@@ -224,4 +224,39 @@ async fn a_copy_of_a_bucket_reads_as_a_directory() {
     fs::write(dir.path().join("a"), stored).unwrap();
     let copy = ObjectStore::open(dir.path().to_str().unwrap(), &StoreOptions::default()).unwrap();
     assert_eq!(copy.get("a").await.unwrap(), "1");
+}
+
+#[tokio::test]
+async fn a_busy_store_gets_some_seconds() {
+    let (mock, began) = (Mock::start().await, Instant::now());
+    let store = mock.open(URL, &S3_KEYS);
+    mock.state().faults = vec![Fault::Reply(503, error("SlowDown")); 12].into();
+    assert!(unavailable(store.put("a", body("1")).await).ends_with("SlowDown"));
+    assert!(began.elapsed() >= Duration::from_secs(5));
+    mock.state().faults = vec![Fault::Reply(503, error("SlowDown")); 4].into();
+    store.put("a", body("1")).await.unwrap();
+}
+
+#[tokio::test]
+async fn one_write_a_second_for_a_name_is_enough() {
+    let mock = Mock::start().await;
+    mock.state().written_at = Some([].into());
+    let store = mock.open(URL, &S3_KEYS);
+    assert_eq!(store.honours_conditions().await, Ok(true));
+    store.create("a", body("1")).await.unwrap();
+    assert_eq!(store.create("a", body("2")).await, Err(StoreError::Exists { name: "a".into() }));
+}
+
+#[tokio::test]
+async fn a_bucket_with_object_lock_gets_checksums_and_one_probe() {
+    let mock = Mock::start().await;
+    let store = mock.open(URL, &S3_KEYS);
+    store.put("a", body("1")).await.unwrap();
+    assert!(!mock.state().requests[0].contains("checksum"));
+    mock.state().has_object_lock = true;
+    assert_eq!(store.honours_conditions().await, Ok(true));
+    mock.state().requests.clear();
+    assert_eq!(store.honours_conditions().await, Ok(true));
+    store.create("b", body("2")).await.unwrap();
+    assert_eq!(mock.state().requests.len(), 1);
 }

@@ -1,5 +1,11 @@
 //! What every store does.
 
+use std::{
+    collections::BTreeMap,
+    io::{BufRead, BufReader},
+    process::{Command, Stdio},
+};
+
 use bytes::Bytes;
 use everspan_objects::{ObjectStore, StoreError, StoreOptions};
 use futures::{StreamExt, future::join_all, stream};
@@ -88,4 +94,21 @@ async fn azure() {
     let mock = Mock::start().await;
     assert!(check(&mock.open("abfss://bucket@account.dfs.core.windows.net", &[AZURE_KEY])).await);
     assert!(mock.state().requests.iter().all(|request| request.contains("SharedKey account:")));
+}
+
+/// Microsoft's emulator checks signatures and headers, which the mock does not. Outside CI, Node.js may be missing.
+#[tokio::test]
+async fn azurite() {
+    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/azurite/serve.mjs");
+    let server =
+        Command::new("node").arg(script).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn();
+    if server.is_err() && std::env::var_os("CI").is_none() {
+        return eprintln!("skipped: node is not installed");
+    }
+    let mut server = server.unwrap();
+    let line = BufReader::new(server.stdout.take().unwrap()).lines().next().unwrap().unwrap();
+    let variables: BTreeMap<String, String> = serde_json::from_str(&line).unwrap();
+    let options = StoreOptions { variables: variables.into_iter().collect(), ..Default::default() };
+    assert!(check(&ObjectStore::open("az://backups/p", &options).unwrap()).await);
+    server.wait().unwrap();
 }

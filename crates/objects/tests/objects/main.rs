@@ -4,6 +4,7 @@
 mod buckets;
 mod contract;
 mod directories;
+mod external_accounts;
 mod locations;
 mod mock;
 mod stored_form;

@@ -4,7 +4,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
     sync::{Arc, Mutex, MutexGuard},
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use everspan_objects::{ObjectStore, StoreOptions};
@@ -40,12 +40,15 @@ pub(crate) enum Conditions {
 #[derive(Default)]
 pub(crate) struct MockState {
     pub(crate) objects: BTreeMap<String, Vec<u8>>,
-    /// The head of each request.
+    /// The head of each request, and the body of a POST.
     pub(crate) requests: Vec<String>,
     pub(crate) connections: usize,
     /// For the next requests.
     pub(crate) faults: VecDeque<Fault>,
     pub(crate) conditions: Conditions,
+    pub(crate) has_object_lock: bool,
+    /// The last write of each name, if the bucket allows only one a second.
+    pub(crate) written_at: Option<BTreeMap<String, Instant>>,
     /// Slows uploads down.
     pub(crate) pause_per_mebibyte: Option<Duration>,
 }
@@ -106,8 +109,9 @@ async fn serve(stream: TcpStream, state: Arc<Mutex<MockState>>) -> Option<()> {
         }
         let fault = {
             let mut state = state.lock().unwrap();
-            state.requests.push(head.clone());
-            state.faults.pop_front()
+            let posted = if head.starts_with("POST") { &body[..] } else { &[] };
+            state.requests.push(format!("{head}{}", String::from_utf8_lossy(posted)));
+            state.faults.pop_front().or_else(|| state.refuse_write(&head))
         };
         let (status, reply) = match &fault {
             Some(Fault::Reply(status, text)) => (*status, text.clone().into()),
@@ -132,6 +136,17 @@ fn decode(text: &str) -> String {
 }
 
 impl MockState {
+    fn refuse_write(&mut self, head: &str) -> Option<Fault> {
+        let path = head.strip_prefix("PUT ")?.split(' ').next()?;
+        if self.has_object_lock && !head.contains("x-amz-checksum-sha256: ") {
+            let reply = "<Code>InvalidRequest</Code><Message>Content-MD5 OR x-amz-checksum- HTTP header is \
+                         required for Put Object requests with Object Lock parameters</Message>";
+            return Some(Fault::Reply(400, reply.into()));
+        }
+        let previous = self.written_at.as_mut()?.insert(path.into(), Instant::now())?;
+        (previous.elapsed().as_secs() < 1).then(|| Fault::Reply(429, error("TooManyRequests")))
+    }
+
     fn reply(&mut self, head: &str, body: Vec<u8>) -> (u16, Vec<u8>) {
         let words: Vec<&str> = head.split(' ').collect();
         let (path, query) = words[1].split_once('?').unwrap_or((words[1], ""));
