@@ -85,6 +85,8 @@ const CALLBACK_URL: [&str; 2] = [
 ];
 const CALLBACK_PATH: &str = "/namespaces/{{.NamespaceName}}/nexus/callback";
 
+const PROTECTED_NAMESPACES: &str = "worker.protectednamespaces";
+
 /// Features that are always on in this server.
 const ALWAYS_ON: &[&str] = &[
     "activity.enablecallbacks",
@@ -220,7 +222,10 @@ pub(crate) const INTERNAL_KEY: &str = "it concerns internals of the Temporal ser
 /// True if a key becomes a setting of this server.
 pub(crate) fn has_setting(key: &str) -> bool {
     let named = NUMBERS.iter().chain(TIMES).map(|(name, _)| *name);
-    let mut all = named.chain(ALLOWED_ADDRESSES).chain(CALLBACK_URL).chain([MAX_UPDATES_SHARE]);
+    let mut all = named
+        .chain(ALLOWED_ADDRESSES)
+        .chain(CALLBACK_URL)
+        .chain([MAX_UPDATES_SHARE, PROTECTED_NAMESPACES]);
     all.any(|name| name.eq_ignore_ascii_case(key))
 }
 
@@ -308,6 +313,9 @@ impl TranslatedSettings {
             && CALLBACK_URL.contains(&known)
         {
             self.set("NEXUS_PUBLIC_URL", url.to_owned());
+        } else if known == PROTECTED_NAMESPACES {
+            let names = value.as_array().ok_or("it must be a list of names")?;
+            self.set("NAMESPACES_PROTECTED", names.iter().map(text).collect::<Vec<_>>().join(","));
         } else if let Some(name) = named(NUMBERS) {
             // The Temporal server accepts fractional rates.
             let fraction = value.as_f64().filter(|_| value.is_f64());

@@ -483,16 +483,21 @@ settings! {
         log_file_bytes: u64 = 64 << 20, in MIB..=4 * GIB;
         /// Total size of the log's files, in bytes, above which the node deletes old ones.
         log_purge_bytes: u64 = 256 << 20, in MIB..=1024 * GIB;
+        /// Time between two scrubs, in milliseconds; 0: none. A scrub removes the bytes of deleted data from the log
+        /// and the database, and reads the whole database twice.
+        scrub_interval_ms: Duration = Duration::from_secs(12 * 3_600), in 0..=720 * HOUR_MS;
     }
 
-    /// Namespaces that the node registers when it starts, if they do not exist.
+    /// Namespaces that the node registers and protects.
     namespaces: Namespaces {
-        /// Their names.
+        /// Namespaces that the node registers when it starts, if they do not exist.
         create: Vec<NamespaceName> =
             NamespaceName::parse("default").into_iter().collect();
         /// How long they keep closed workflows, such as "7d" or "36h"; at least "1h". A namespace that exists keeps its
         /// retention.
         retention: TextDuration = TextDuration::days(1);
+        /// Namespaces that nobody can delete or soft-delete. Set the same on all nodes, and on a standby.
+        protected: Vec<NamespaceName> = Vec::new();
     }
 
     /// Search attributes that the node adds to the namespaces above when it starts.
