@@ -11,6 +11,7 @@ from dataclasses import dataclass
 
 import grpc
 import pytest
+import requests
 from temporalio.api.operatorservice.v1 import ListSearchAttributesRequest
 from temporalio.api.workflowservice.v1 import ListNamespacesRequest
 from temporalio.client import Client
@@ -229,3 +230,24 @@ def test_mistakes_end_the_start(
     )
     assert done.returncode == 1 and words in done.stderr, done.stderr
     assert SECRET not in done.stderr
+
+
+def test_no_call_and_no_form_deletes_a_protected_namespace(tmp_path: pathlib.Path) -> None:
+    dynamic = 'worker.protectedNamespaces:\n  - value: ["later", "default"]\n'
+    own = container(tmp_path, dynamic, EVERSPAN_NAMESPACES_CREATE="default,other")
+    own.start()
+    try:
+        api, browser = Api(own.address), requests.Session()
+        before = api.call("DescribeNamespace").namespace_info
+        reason = "default is protected from deletion"
+        for rpc, form in (("SoftDeleteNamespace", "soft-delete"), ("DeleteNamespace", "delete")):
+            for fields in ({}, {"namespace": "", "namespace_id": before.id}):
+                assert api.refusal(rpc, **fields) == f"FAILED_PRECONDITION: namespace {reason}"
+            url = f"http://{own.http}/ui/default/settings/{form}"
+            hidden = re.findall('type="hidden" name="(.*?)" value="(.*?)"', browser.get(url).text)
+            assert reason in browser.post(url, dict(hidden, sure="default")).text
+            api.call(rpc, namespace="other")
+        api.refusal("UpdateNamespace", update_info={"state": "NAMESPACE_STATE_DELETED"})
+        assert api.call("DescribeNamespace").namespace_info == before
+    finally:
+        own.kill9()

@@ -70,6 +70,8 @@ pub struct MetaHandle {
     /// True if this node has a store for a continuous backup.
     has_store: Arc<AtomicBool>,
     confirmations: watch::Sender<claim::Confirmations>,
+    /// Names of the namespaces that this node refuses to delete.
+    protected: Arc<[String]>,
 }
 
 impl MetaHandle {
@@ -90,8 +92,16 @@ impl MetaHandle {
             MetaGroup::open(peers.clone(), replicas, log.clone(), store, tx.clone(), is_system)?;
         let (snapshot, status) = (group.snapshot(), group.status());
         tokio::spawn(group.run(inputs));
-        let (has_store, confirmations) = Default::default();
-        let this = Self { snapshot, status, inputs: tx, peers, log, has_store, confirmations };
+        let this = Self {
+            snapshot,
+            status,
+            inputs: tx,
+            peers,
+            log,
+            has_store: Arc::default(),
+            confirmations: watch::Sender::default(),
+            protected: Arc::default(),
+        };
         let is_open = |status: &MetaGroupStatus| {
             // A single node becomes the leader in a moment, and takes no calls before that.
             status.is_founded && (status.leader != 0 || !this.peers.is_alone())

@@ -89,11 +89,27 @@ impl MetaHandle {
         Ok(self.snapshot().queue_config(&name).unwrap_or_default())
     }
 
+    /// Makes this handle and its later clones refuse to delete the namespaces with these names.
+    #[must_use]
+    pub fn protecting(self, names: Vec<String>) -> Self {
+        Self { protected: names.into(), ..self }
+    }
+
+    pub(super) fn check_unprotected(&self, id: NamespaceId) -> Result<()> {
+        match self.snapshot().by_id.get(&id).map(|namespace| &namespace.name) {
+            Some(name) if self.protected.contains(name) => Err(Error::FailedPrecondition(format!(
+                "namespace {name} is protected from deletion"
+            ))),
+            _ => Ok(()),
+        }
+    }
+
     /// Deletes a namespace and returns its new name. It can be described until `kept_until` at least.
     ///
     /// # Errors
-    /// See [`crate::Meta::delete`].
+    /// See [`crate::Meta::delete`]; `FAILED_PRECONDITION` for a protected one.
     pub async fn delete(&self, id: NamespaceId, kept_until: Time) -> Result<String> {
+        self.check_unprotected(id)?;
         let expected = {
             let snapshot = self.snapshot();
             snapshot.by_id.get(&id).map(|namespace| snapshot.name_of_deleted(namespace))

@@ -21,6 +21,7 @@ impl MetaHandle {
     /// See [`crate::Meta::soft_delete`]; `UNIMPLEMENTED` while a node does not support it.
     pub async fn soft_delete(&self, id: NamespaceId, now: Time) -> Result<()> {
         self.check_soft_deletions()?;
+        self.check_unprotected(id)?;
         self.change(Change::SoftDelete(id, now)).await
     }
 

@@ -256,6 +256,8 @@ impl StartContext<'_> {
         let opening =
             async move { MetaHandle::open(log, store, peers, &founders, is_system).await };
         let meta = run_on(&self.threads.grpc, opening).await?.map_err(state)?;
+        let protected = self.config.namespaces.protected.iter();
+        let meta = meta.protecting(protected.map(|name| name.as_str().to_owned()).collect());
         let (protocol, speaks) = (meta.snapshot().protocol, network.peers.speaks());
         if protocol > speaks {
             return Err(Error::State(format!(
