@@ -27,6 +27,7 @@ pub mod privacy;
 mod recover;
 mod rest;
 mod rules;
+mod scrub;
 mod serve;
 pub mod signals;
 mod suspensions;

@@ -57,6 +57,7 @@ pub struct Node {
     listening: Option<PeerListener>,
     brokers: Brokers,
     placement: Placement,
+    scrub: crate::scrub::ScrubThread,
     log: Runner,
     database: Arc<dyn Store>,
     threads: NodeThreads,
@@ -195,6 +196,7 @@ impl Node {
             listening
         });
         let listening = stopped.await?;
+        drop(self.scrub);
         shards.stop().await;
         log.stop();
         if let Some(listening) = listening {

@@ -25,7 +25,7 @@ fn percent(taken: Duration, passed: Duration, count: usize) -> u32 {
 }
 
 /// Measures the disk of a directory. `None` if the system does not report it.
-fn disk(dir: &PathBuf) -> Option<(u64, u64)> {
+pub(crate) fn disk(dir: &std::path::Path) -> Option<(u64, u64)> {
     let disk = rustix::fs::statvfs(dir).ok()?;
     let bytes = |blocks: u64| blocks.saturating_mul(disk.f_frsize);
     Some((bytes(disk.f_blocks), bytes(disk.f_bavail)))

@@ -94,6 +94,8 @@ pub(crate) struct RaftGroup {
     pub(crate) reported_index: u64,
     /// Index up to which the rows are in the store.
     pub(crate) checkpointed: u64,
+    /// The last reported index at the previous scrub.
+    pub(crate) scrub_mark: u64,
     /// The replica ignores and sends no messages, because it is about to be removed.
     pub(crate) is_silent: bool,
     /// Its rows are damaged, so other replicas should lead.
@@ -207,6 +209,7 @@ impl RaftGroup {
             reported_term,
             reported_index: applied,
             checkpointed: applied,
+            scrub_mark: 0,
             reported_leader: 0,
             announced_shared: 0,
             age: 0,

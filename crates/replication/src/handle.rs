@@ -38,6 +38,7 @@ pub(crate) enum LogCall {
         group: u64,
         done: mpsc::Sender<u64>,
     },
+    Scrub(mpsc::Sender<Result<Vec<u64>>>),
     Register {
         group: u64,
         rows: RowsAt,
@@ -195,6 +196,17 @@ impl Handle {
         let gone = || Error::Io("the log's thread has ended".into());
         self.tx.send(LogCall::Compacted { group, done }).map_err(|_| gone())?;
         answer.recv().map_err(|_| gone())
+    }
+
+    /// See [`crate::RaftNode::scrub`]. It blocks the caller's thread.
+    ///
+    /// # Errors
+    /// Those of the log, or if its thread has ended.
+    pub fn scrub(&self) -> Result<Vec<u64>> {
+        let (done, answer) = mpsc::channel();
+        let gone = || Error::Io("the log's thread has ended".into());
+        self.tx.send(LogCall::Scrub(done)).map_err(|_| gone())?;
+        answer.recv().map_err(|_| gone())?
     }
 
     /// Proposes an entry. The group's sink gets `Committed` or `Refused` with `seq`, or `Lost`. Only for

@@ -4,6 +4,7 @@ pub(crate) mod keeping;
 mod members;
 pub(crate) mod recover;
 mod replicas;
+mod scrub;
 mod sleep;
 pub(crate) mod turn;
 

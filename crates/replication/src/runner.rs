@@ -288,6 +288,7 @@ impl<F: FileSystem> LogDriver<F> {
                 LogCall::ReadEntries { group, range, bytes_max, done } => {
                     let _ = done.send(self.node.read_entries(group, range, bytes_max));
                 }
+                LogCall::Scrub(done) => drop(done.send(self.node.scrub())),
                 LogCall::Stop => return false,
             }
             count += 1;

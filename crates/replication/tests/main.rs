@@ -6,3 +6,4 @@ mod keeping;
 mod node;
 mod replicas;
 mod runner;
+mod scrub;

@@ -120,6 +120,11 @@ impl Store for SwitchedStore {
         self.store.tidy()
     }
 
+    fn scrub(&self, position: Option<usize>) -> Result<Option<usize>> {
+        self.check_room()?;
+        self.store.scrub(position)
+    }
+
     fn restored(&self, start: &[u8], end: &[u8]) -> Result<()> {
         self.check_room()?;
         self.store.restored(start, end)

@@ -98,6 +98,15 @@ pub trait Store: Send + Sync + std::fmt::Debug + 'static {
         Ok(false)
     }
 
+    /// Removes the bytes of deleted rows from a part of the files. The first step has no `position`. Returns the next
+    /// step's, or `None` at the end. Writes wait for a step, and reads do not. Only SQLite does this.
+    ///
+    /// # Errors
+    /// If the files cannot be changed now. The step may be repeated.
+    fn scrub(&self, _position: Option<usize>) -> Result<Option<usize>> {
+        Ok(None)
+    }
+
     /// Records that all rows with `start <= key < end` were rewritten, so damage hides none of them any more.
     ///
     /// # Errors

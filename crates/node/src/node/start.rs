@@ -157,7 +157,10 @@ impl Node {
         let members = (drills.clone(), backup.clone(), faults);
         let (gateway, jobs) = start.serve(&brokers, placement.clone(), limits, members).await?;
         let JoinedCluster { network, log, database, nodes_up, .. } = joined;
+        let (dir, interval) = (data.path().to_owned(), config.storage.scrub_interval_ms);
+        let scrub = crate::scrub::ScrubThread::start(dir, interval, log.handle(), database.clone());
         Ok(Self {
+            scrub: scrub.map_err(state)?,
             gateway,
             jobs,
             drills,

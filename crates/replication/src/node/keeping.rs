@@ -36,7 +36,7 @@ impl KeptEntries {
     }
 
     /// The highest index up to which a group may be compacted.
-    fn limit(&self, group: u64) -> u64 {
+    pub(super) fn limit(&self, group: u64) -> u64 {
         if !self.is_on || group == 0 {
             return u64::MAX;
         }
@@ -102,13 +102,13 @@ pub enum MissingEntries {
 }
 
 /// The proposed data of an entry. Raft's own entries have none.
-fn data_of(entry: &Entry) -> Option<&Bytes> {
+pub(super) fn data_of(entry: &Entry) -> Option<&Bytes> {
     (entry.entry_type == EntryType::EntryNormal && !entry.data.is_empty()).then_some(&entry.data)
 }
 
-fn fingerprint(log: &Log, index: u64) -> u64 {
+fn fingerprint(log: &Log, index: u64) -> Option<u64> {
     let entry = log.at(index).filter(|_| index <= log.reported);
-    entry.map_or(0, |entry| {
+    entry.map(|entry| {
         let sum = data_of(entry).map_or(0, |data| crc32fast::hash(data));
         (entry.term << 32 | u64::from(sum)).max(1)
     })
@@ -181,7 +181,11 @@ impl<F: FileSystem> RaftNode<F> {
                 first: log.before.0,
                 last,
                 changed_at: changed.map_or(log.before.0, |entry| entry.index),
-                kept_fingerprint: self.kept.from.get(id).map_or(0, |from| fingerprint(log, *from)),
+                kept_fingerprint: self
+                    .kept
+                    .from
+                    .get(id)
+                    .map_or(0, |from| self.fingerprint(*id, *from)),
             }
         });
         extents.collect()
@@ -191,7 +195,8 @@ impl<F: FileSystem> RaftNode<F> {
     /// not have it.
     #[must_use]
     pub fn fingerprint(&self, group: u64, index: u64) -> u64 {
-        self.groups.get(&group).map_or(0, |group| fingerprint(group.raw.store(), index))
+        let found = self.groups.get(&group).and_then(|group| fingerprint(group.raw.store(), index));
+        found.or_else(|| self.scrubbed_fingerprint(group, index)).unwrap_or(0)
     }
 
     /// Returns the first entries of `after + 1..=last`. The last one of them may exceed `bytes_max`.
@@ -212,7 +217,7 @@ impl<F: FileSystem> RaftNode<F> {
         if last > reached {
             return Err(MissingEntries::NotYet { reached });
         }
-        let after_fingerprint = fingerprint(log, after);
+        let after_fingerprint = self.fingerprint(group, after);
         let mut range = EntryRange { after_fingerprint, last: after, data: Vec::new() };
         let mut bytes = 0;
         while range.last < last && range.data.len() < READ_ENTRIES_MAX && bytes < bytes_max.max(1) {

@@ -10,7 +10,9 @@
 //! missing. If damage prevents writes, `repair.rs` copies all readable rows to a new database.
 
 mod new_database;
+mod page;
 mod repair;
+mod scrub;
 mod sql;
 #[cfg(test)]
 mod tests;
@@ -31,7 +33,7 @@ pub(super) use self::{
     new_database::{END, NewDatabase},
     repair::Lost,
 };
-use self::{repair::RepairBackoff, sql::RowLookup};
+use self::{repair::RepairBackoff, scrub::ScrubStep, sql::RowLookup};
 use super::unsynced;
 use crate::{Error, Ops, Result, Store};
 
@@ -98,6 +100,8 @@ struct Connections {
     /// Closed last, because closing it empties the write-ahead log.
     writer: Mutex<Connection>,
     wal: File,
+    /// The database, for scrubs. It stays open, because closing it would drop SQLite's locks on the file.
+    file: File,
     /// Key ranges that may lack rows since a repair.
     lost: RwLock<Lost>,
     /// Opening the database found damage.
@@ -210,11 +214,13 @@ impl SqliteStore {
 
     /// Makes all transactions so far durable.
     fn flush_wal(&self) -> Result<()> {
-        self.with(|db| {
-            db.wal.sync_data().map_err(|e| {
-                self.doubt();
-                io(&self.path, &e)
-            })
+        self.with(|db| self.sync(&db.wal))
+    }
+
+    fn sync(&self, file: &File) -> Result<()> {
+        file.sync_data().map_err(|e| {
+            self.doubt();
+            io(&self.path, &e)
         })
     }
 
@@ -254,6 +260,17 @@ fn copy_wal(writer: &Connection) -> rusqlite::Result<()> {
     writer.query_row("PRAGMA wal_checkpoint(PASSIVE)", [], |_| Ok(()))
 }
 
+/// Leaves the database's file with the only copy of each page. Returns false if a reader prevents that for too long.
+fn drop_copies(writer: &Connection) -> rusqlite::Result<bool> {
+    // With something to copy, SQLite also cuts the file after its last page.
+    writer.pragma_update(None, "user_version", FORMAT)?;
+    let is_busy: bool =
+        writer.query_row("PRAGMA wal_checkpoint(TRUNCATE)", [], |row| row.get(0))?;
+    // The next change of a cached page would write its old bytes back.
+    writer.execute_batch("PRAGMA shrink_memory")?;
+    Ok(!is_busy)
+}
+
 fn commit(db: &mut Connection, ops: Ops<'_>) -> rusqlite::Result<()> {
     let tx = db.transaction_with_behavior(TransactionBehavior::Immediate)?;
     sql::write(&tx, ops)?;
@@ -290,6 +307,11 @@ fn connect(path: &Path, options: &SqliteOptions) -> Result<Connections> {
         readers: Mutex::default(),
         writer: Mutex::new(writer),
         wal,
+        file: File::options()
+            .read(true)
+            .write(true)
+            .open(path.join(FILE))
+            .map_err(|e| io(path, &e))?,
         lost: RwLock::new(lost),
         is_torn,
     })
@@ -303,6 +325,8 @@ fn writer(file: &Path, cache_bytes: u64) -> rusqlite::Result<Connection> {
     db.pragma_update_and_check(None, "wal_autocheckpoint", 0, |_| Ok(()))?;
     db.pragma_update_and_check(None, "journal_size_limit", WAL_RETAINED_BYTES, |_| Ok(()))?;
     db.pragma_update(None, "cache_size", cache_size(cache_bytes))?;
+    // This costs no writes, and leaves a scrub fewer pages to change.
+    db.pragma_update_and_check(None, "secure_delete", "FAST", |_| Ok(()))?;
     create_tables(&mut db)?;
     Ok(db)
 }
@@ -495,6 +519,26 @@ impl Store for SqliteStore {
             self.shorten_file(db)?;
             self.empty_wal(db)?;
             Ok(free - pages > spare)
+        })
+    }
+
+    fn scrub(&self, position: Option<usize>) -> Result<Option<usize>> {
+        let _changes = self.changes.lock();
+        let path = self.path.display();
+        if self.is_torn.load(Ordering::SeqCst) || self.has_failed() {
+            return Err(Error::Io(format!("{path}: the database waits for a repair")));
+        }
+        self.with(|db| {
+            if !drop_copies(&db.writer.lock()).map_err(|e| self.failed(&e))? {
+                return Err(Error::Io(format!("{path}: a reader holds the write-ahead log")));
+            }
+            self.sync(&db.wal)?;
+            let mut step = ScrubStep::new(&db.file).map_err(|e| io(&self.path, &e))?;
+            let next = step.run(position).map_err(|e| io(&self.path, &e))?;
+            if step.damaged > 0 {
+                error!(%path, pages = step.damaged, "a scrub skipped damaged pages");
+            }
+            self.sync(&db.file).map(|()| next)
         })
     }
 

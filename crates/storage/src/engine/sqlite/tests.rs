@@ -300,3 +300,75 @@ fn tables_of_a_later_release_are_a_clear_error() {
     let error = SqliteStore::open(dir.path(), &OPTIONS).unwrap_err().to_string();
     assert!(error.contains("format 9"), "{error}");
 }
+
+fn scrub(store: &SqliteStore, mut between_steps: impl FnMut()) {
+    let mut position = None;
+    while let Some(next) = store.scrub(position).unwrap() {
+        position = Some(next);
+        between_steps();
+    }
+}
+
+fn files_have(dir: &tempfile::TempDir, text: &str) -> bool {
+    let mut files = fs::read_dir(dir.path()).unwrap().map(|entry| entry.unwrap().path());
+    files.any(|file| String::from_utf8_lossy(&fs::read(file).unwrap()).contains(text))
+}
+
+#[test]
+fn a_scrub_removes_deleted_rows_and_keeps_all_others() {
+    // Earlier releases had it off.
+    for secure_delete in ["OFF", "FAST"] {
+        let dir = tempfile::tempdir().unwrap();
+        let store = open(&dir);
+        let sql = |text: &str| {
+            let db = store.db.read();
+            let writer = db.as_ref().unwrap().writer.lock();
+            writer.query_row(text, [], |row| row.get::<_, rusqlite::types::Value>(0)).unwrap()
+        };
+        sql(&format!("PRAGMA secure_delete = {secure_delete}"));
+        let row = |n: usize| {
+            let word = if n % 3 == 1 && n < 6_000 { "secret" } else { "public" };
+            let key = word.repeat(if n.is_multiple_of(50) { 400 } else { 1 });
+            let length = n * 7_919 % if n.is_multiple_of(4) { 4_001 } else { 101 };
+            put(format!("{:05}{key}", n * 7_919 % 10_007), word.repeat(length))
+        };
+        store.write(&(0..6_000).map(row).collect::<Vec<_>>()).unwrap();
+        store.write(&(1..6_000).step_by(3).map(|n| (row(n).0, None)).collect::<Vec<_>>()).unwrap();
+        let mut end = 6_000;
+        let mut work = || {
+            store.write(&(end..end + 200).map(row).collect::<Vec<_>>()).unwrap();
+            store.tidy().unwrap();
+            end += 200;
+        };
+        work();
+        assert!(files_have(&dir, "secret"));
+        scrub(&store, &mut work);
+        scrub(&store, &mut work);
+        work();
+        assert!(!files_have(&dir, "secret"), "{secure_delete}");
+        assert_eq!(sql("PRAGMA integrity_check"), "ok".to_owned().into());
+        assert!(end > 6_800, "a scrub takes several steps");
+        for (key, value) in (0..end).filter(|n| n % 3 != 1 || *n >= 6_000).map(row) {
+            assert_eq!(store.get(&key), Ok(value));
+        }
+    }
+}
+
+#[test]
+fn damage_makes_no_row_look_unused() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = open(&dir);
+    store.write(&(0..20).map(|n| put(numbered(n), vec![b'v'; 99])).collect::<Vec<_>>()).unwrap();
+    store.write(&[(numbered(7), None)]).unwrap();
+    drop(store);
+    let file = fs::read(dir.path().join(FILE)).unwrap();
+    let sound = file.chunks(usize::try_from(PAGE).unwrap()).nth(2).unwrap();
+    assert!(sound.contains(&b'v') && page::PageLayout::of(sound).is_some());
+    for (at, bit) in (0..sound.len()).flat_map(|at| (0..8).map(move |bit| (at, bit))) {
+        let mut page = sound.to_vec();
+        page[at] ^= 1 << bit;
+        for unused in page::PageLayout::of(&page).unwrap_or_default().unused {
+            assert!(!sound[unused].contains(&b'v'), "bit {bit} of byte {at}");
+        }
+    }
+}

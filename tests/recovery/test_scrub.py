@@ -1,0 +1,94 @@
+"""The bytes of a deleted run leave the files of quiet nodes."""
+
+from __future__ import annotations
+
+import os
+import pathlib
+import secrets
+
+import pytest
+from temporalio.client import Client
+
+from harness import Process
+from nodes import until
+from sites import Site, Sites, await_listed, begin
+
+pytestmark = pytest.mark.everspan
+
+OFTEN = {
+    "EVERSPAN_STORAGE_SCRUB_INTERVAL_MS": "2000",
+    "EVERSPAN_STORAGE_CHECKPOINT_INTERVAL_MS": "100",
+}
+# It is the run's ID, and in its input and its memo.
+SECRET = "x" + secrets.token_urlsafe(12)
+
+
+def holders(*members: Process) -> list[pathlib.Path]:
+    def may_have(path: pathlib.Path) -> bool:
+        try:
+            return SECRET.encode() in path.read_bytes()
+        except FileNotFoundError:
+            # A newer file may have its content.
+            return True
+
+    paths = [path for member in members if member.data_dir for path in member.data_dir.rglob("*")]
+    return [path for path in paths if not path.is_dir() and may_have(path)]
+
+
+def await_gone(*members: Process) -> None:
+    until(lambda: not holders(*members), lambda: f"{holders(*members)}\n{members[0].tail(10)}")
+
+
+async def store_secret(site: Site, *members: Process) -> None:
+    await begin(site, "kept")
+    client = await Client.connect(site.address)
+    text = SECRET + secrets.token_hex(2_000)
+    await client.start_workflow("T", text, id=SECRET, task_queue="q", memo={"who": SECRET})
+    until(
+        lambda: all(any("rows.db" in path.name for path in holders(m)) for m in members),
+        lambda: f"the run is only in {holders(*members)}",
+    )
+
+
+async def test_a_cluster_with_an_absent_node_and_its_standby(sites: Sites) -> None:
+    east = sites.site("east", 2, 3, EVERSPAN_BACKUP_TO=str(sites.store), **OFTEN)
+    west = sites.site("west", 2, EVERSPAN_STANDBY_OF=str(sites.store), **OFTEN)
+    east.start()
+    west.start()
+    west.await_following()
+    await store_secret(east, *east.members, *west.members)
+    bases = set(sites.store.glob("bases/**/*"))
+    *present, absent = east.members
+    absent.kill9()
+    east.command("workflow", "delete", "-w", SECRET).check_returncode()
+    await_gone(*present, *west.members)
+    east.start()
+    await_gone(absent)
+
+    east.kill()
+    east.start()
+    await begin(east, "later")
+    await await_listed(west, {"kept", "later"})
+    east.does("cluster", "verify")
+    assert bases == set(sites.store.glob("bases/**/*")), "the backup lost its place"
+
+
+async def test_an_overdue_scrub_removes_what_the_released_server_left(sites: Sites) -> None:
+    if not (released := os.environ.get("EVERSPAN_RELEASED_BIN")):
+        pytest.skip("EVERSPAN_RELEASED_BIN names no binary")
+    site = sites.site("one", 1)
+    [node] = site.members
+    node.release = pathlib.Path(released)
+    site.start()
+    await store_secret(site, node)
+    site.command("workflow", "delete", "-w", SECRET).check_returncode()
+    await await_listed(site, {"kept"})
+    await begin(site, "later")
+    node.stop()
+    assert node.data_dir and holders(node)
+    (node.data_dir / "everspan.scrubbed").write_text("1000\n")
+    node.release = None
+    site.start()
+    await_gone(node)
+    node.restart()
+    await await_listed(site, {"kept", "later"})
