@@ -18,9 +18,11 @@ pytestmark = pytest.mark.everspan
 
 # Commands in one namespace, with the other flags that they need.
 IN_NAMESPACE = {
+    "archive attach": "/nowhere -y",
     "archive retention": "1d -y",
     "archive status": "",
     "archive take-over": "",
+    "archive undelete": "-w w -y",
     "export": "out",
     "keys create": "--role read",
     "limits clear": "",
@@ -37,6 +39,7 @@ IN_NAMESPACE = {
     "workflow count": "",
     "workflow delete": "-w w",
     "workflow describe": "-w w",
+    "workflow erase": "-w w -y",
     "workflow execute": "--type T -t q",
     "workflow list": "",
     "workflow query": "-w w --name q",
@@ -64,18 +67,19 @@ IN_NO_NAMESPACE = {
 ALL = "-q TaskQueue='q'"
 RESET = "--reason r -t FirstWorkflowTask"
 ASKS = {
-    "archive retention": ("1d", "2 runs"),
+    "archive retention": ("1d", "0 runs of 2"),
     "workflow cancel": (ALL, "3 open workflows"),
     "workflow delete": (ALL, "5 runs"),
+    "workflow erase": (ALL, "5 runs"),
     "workflow reset": (f"{ALL} {RESET}", "5 runs"),
     "workflow signal": (f"{ALL} --name s", "3 open workflows"),
     "workflow terminate": (ALL, "3 open workflows"),
 }
-# These may lose work of a whole cluster, so they refuse that without --accept-loss.
-NEEDS_ACCEPT_LOSS = {"cluster promote", "cluster renew", "recover"}
+# These may lose work that they cannot count, so they refuse that without --accept-loss.
+NEEDS_ACCEPT_LOSS = {"archive attach", "cluster promote", "cluster renew", "recover"}
 DESTROYS_NO_WORK = {
     "": "completions config dev export import man server sql stuck test-server",
-    "archive": "abandon status take-over",
+    "archive": "abandon status take-over undelete",
     "backup": "list new-key status take-over verify",
     "cluster": "add-node backup drain drill merge nodes rebalance remove-node restore shards split "
     "status switch-over thaw transfer-leader unshipped verify",
