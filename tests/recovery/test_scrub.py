@@ -76,7 +76,7 @@ async def test_a_cluster_with_an_absent_node_and_its_standby(sites: Sites) -> No
 async def test_an_overdue_scrub_removes_what_the_released_server_left(sites: Sites) -> None:
     if not (released := os.environ.get("EVERSPAN_RELEASED_BIN")):
         pytest.skip("EVERSPAN_RELEASED_BIN names no binary")
-    site = sites.site("one", 1)
+    site = sites.site("one", 1, EVERSPAN_CLUSTER_PROTOCOL_MAX="13", EVERSPAN_LOG_LEVEL="info")
     [node] = site.members
     node.release = pathlib.Path(released)
     site.start()
@@ -90,5 +90,9 @@ async def test_an_overdue_scrub_removes_what_the_released_server_left(sites: Sit
     node.release = None
     site.start()
     await_gone(node)
+    node.environment |= OFTEN
+    node.restart()
+    until(lambda: "scrubbed the data directory" in node.log.read_text(), node.tail)
+    node.release, node.environment = pathlib.Path(released), {}
     node.restart()
     await await_listed(site, {"kept", "later"})

@@ -39,6 +39,15 @@ fn files(dir: &Path) -> Rows {
     files
 }
 
+fn directory(files: &Rows) -> tempfile::TempDir {
+    let dir = tempfile::tempdir().unwrap();
+    for (name, contents) in files {
+        let name = String::from_utf8(name.clone()).unwrap();
+        fs::write(dir.path().join(name), contents).unwrap();
+    }
+    dir
+}
+
 #[test]
 fn golden_log() {
     let dir = tempfile::tempdir().unwrap();
@@ -59,12 +68,32 @@ fn golden_log() {
     let rows = files(dir.path());
     let kind =
         RecordKind { manifest_dir: env!("CARGO_MANIFEST_DIR"), name: "log", version: VERSION };
-    kind.check(&sample, &rows, |rows| {
-        let dir = tempfile::tempdir().unwrap();
-        for (name, contents) in rows {
-            let name = String::from_utf8(name.clone()).unwrap();
-            fs::write(dir.path().join(name), contents).unwrap();
-        }
-        committed(dir.path())
+    kind.check(&sample, &rows, |rows| committed(directory(rows).path()));
+}
+
+/// The last entry has lost its data, and keeps its fingerprint.
+#[test]
+fn golden_scrubbed_log() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut node = RaftNode::open(&Config::new(dir.path())).unwrap();
+    node.add_group(3, 0).unwrap();
+    node.poll().unwrap();
+    node.propose(3, 1, "batch".into()).unwrap();
+    node.poll().unwrap();
+    let sample = node.fingerprint(3, 2);
+    drop(node);
+    let mut node = RaftNode::open(&Config::new(dir.path())).unwrap();
+    node.add_group(3, 2).unwrap();
+    node.scrub().and_then(|_| node.scrub()).unwrap();
+    drop(node);
+    let kind = RecordKind {
+        manifest_dir: env!("CARGO_MANIFEST_DIR"),
+        name: "scrubbed-log",
+        version: VERSION,
+    };
+    kind.check(&sample, &files(dir.path()), |rows| {
+        let dir = directory(rows);
+        let mut node = RaftNode::open(&Config::new(dir.path()))?;
+        node.add_group(3, 2).map(|()| node.fingerprint(3, 2))
     });
 }
