@@ -188,8 +188,8 @@ pub(crate) async fn enter(peers: &Peers, data: &DataDir, config: &Config) -> Res
             if !watch.refusing.is_empty() {
                 warn!(
                     founders = ?watch.refusing,
-                    "not creating a cluster: these founders do not accept this node, and may serve one already. \
-                     To join it, use an empty data directory and the settings of `everspan cluster add-node`"
+                    advice = "to join it, use an empty data directory and `everspan cluster add-node`",
+                    "not creating a cluster: these founders do not accept this node, and may serve one already"
                 );
             }
             if founds {
