@@ -124,7 +124,7 @@ async def test_a_cluster_goes_on_elsewhere(tmp_path: pathlib.Path) -> None:
     try:
         address = new.nodes[2].address
         said = await asyncio.to_thread(works, address, "restore", "--from", str(backup))
-        assert said.startswith("restored: ") and "\nRestart every worker" in said
+        assert said.startswith("restored: ") and "everspan cluster promote" in said
         assert new.look()["id"] != identity
         client = await Client.connect(new.nodes[0].address)
         async with worker(client, queue):

@@ -143,6 +143,8 @@ async fn command(args: &ClusterArgs) -> Result<(), String> {
             })
         }
         ClusterCommand::Promote(flags) => {
+            let cluster = CommandTarget::cluster(&mut client, &args.node).await;
+            cluster.announce("Take charge of all namespaces");
             let reply = standby::promote(&mut client, flags).await?;
             show(args, &reply, || standby::promoted(&reply))
         }

@@ -127,6 +127,11 @@ impl ContinuousBackup {
     /// `FAILED_PRECONDITION` unless the backup is blocked; `UNAVAILABLE` if the store does not answer.
     pub async fn take_over(&self, checked: BackupTakeOver) -> Result<()> {
         let Placement { meta, shards, .. } = &self.context.placement;
+        if meta.snapshot().block().is_some() {
+            // Workers may come from the other cluster.
+            self.context.placement.settle_role().await?;
+            shards.record_rewind().await?;
+        }
         if checked.is_store_empty {
             return reclaim(meta, &StoreName::Backup, self.context.store()?).await;
         }

@@ -82,9 +82,6 @@ pub(crate) async fn backup(client: Client, to: &Path, is_json: bool) -> Result<M
     Err("the node ended before the backup was complete".into())
 }
 
-/// The user reads this after a restore. The server cannot make a worker forget a workflow.
-pub(crate) const RESTART_WORKERS: &str = "Restart every worker before it reaches this cluster: a \
-    cached workflow would go on from events that the backup lacks.\n";
 const FROZEN: &str = "The cluster is frozen: it answers reads, and nothing runs. Stop the batch operations and pause \
     the schedules that must not go on.\nTo let it run only as a copy, use `everspan cluster thaw`.\n";
 const BLOCKED: &str = "The cluster is blocked, and nothing runs: see `everspan backup status`.\n";
@@ -131,7 +128,7 @@ pub(crate) async fn restore(
     let result = RestoreResult { backup: source.summary(), was_restored_before: !is_new };
     show(is_json, &result, || {
         let what = if is_new { "restored" } else { "had already been restored here" };
-        format!("{what}: {}{state}{PROMOTE}{RESTART_WORKERS}", source.described())
+        format!("{what}: {}{state}{PROMOTE}", source.described())
     });
     Ok(())
 }

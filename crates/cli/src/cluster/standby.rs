@@ -106,7 +106,7 @@ pub(super) fn promoted(reply: &Promoted) -> String {
              unshipped --address {old}` lists what is lost"
         ),
     };
-    text + "restart every worker: their caches may have events that are lost\n"
+    text
 }
 
 pub(super) async fn switch_over(
