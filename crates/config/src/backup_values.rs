@@ -59,6 +59,37 @@ impl TextDuration {
     }
 }
 
+/// A [`TextDuration`], or 0.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct GracePeriod(pub(crate) Option<TextDuration>);
+
+impl GracePeriod {
+    /// The duration.
+    #[must_use]
+    pub fn get(self) -> Duration {
+        self.0.map_or(Duration::ZERO, TextDuration::get)
+    }
+}
+
+impl Value for GracePeriod {
+    const EXPECTED: &'static str = "a duration such as \"7d\" or \"36h\", or \"0\"";
+    fn from_toml(value: &Toml) -> Result<Self, String> {
+        if value.as_integer() == Some(0) {
+            Ok(Self(None))
+        } else {
+            Self::from_env(as_text::<Self>(value)?)
+        }
+    }
+    fn from_env(text: &str) -> Result<Self, String> {
+        let is_zero =
+            text == "0" || everspan_types::duration::parse(text).is_ok_and(|d| d.is_zero());
+        (!is_zero).then(|| TextDuration::from_env(text)).transpose().map(Self)
+    }
+    fn to_toml(&self) -> Toml {
+        self.0.map_or_else(|| "0".into(), |period| period.to_toml())
+    }
+}
+
 impl Value for TextDuration {
     const EXPECTED: &'static str = "a duration such as \"7d\" or \"36h\"";
     fn from_toml(value: &Toml) -> Result<Self, String> {

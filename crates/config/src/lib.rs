@@ -28,7 +28,7 @@ use std::{
 use toml_edit::{Document, Item, TableLike};
 
 pub use auto_setup::{AutoSetup, IgnoredSetting};
-pub use backup_values::{StoreUrl, TextDuration};
+pub use backup_values::{GracePeriod, StoreUrl, TextDuration};
 pub use concurrency::DeclaredLimit;
 pub use conflicts::MEMORY_BYTES_MIN;
 pub use dynamic::{TranslatedSettings, UnusedKey};

@@ -12,7 +12,7 @@ use everspan_outbound::AddressRule;
 use everspan_types::{Limits, REPLICAS, wire::PROTOCOL};
 use toml_edit::Value as Toml;
 
-use super::backup_values::{StoreUrl, TextDuration};
+use super::backup_values::{GracePeriod, StoreUrl, TextDuration};
 use super::value::{
     ClusterName, ClusterNode, HostPort, LogFormat, LogLevel, NamespaceName, OptionalPath,
     OptionalPattern, QueryParameter, SearchAttribute, SecretText, StorageEngine, Value, WebUrl,
@@ -384,10 +384,19 @@ settings! {
     archive: ArchiveSettings {
         /// The stores in which namespaces may have their archives: "s3://BUCKET/PREFIX", "gs://…", "az://…", or
         /// directories that all nodes share. The first is the default. The settings of [backup] say how to reach
-        /// them, but archives are not encrypted. Set the same on all nodes.
+        /// them, unless this section does. Archives are not encrypted. Set the same on all nodes.
         stores: Vec<StoreUrl> = Vec::new();
         /// Time after which closed runs go to the archive, in milliseconds. A shorter time makes more files.
         interval_ms: Duration = Duration::from_secs(60), in 50..=HOUR_MS;
+        /// How long the store keeps deleted and expired runs, and the archive of a deleted namespace. You can bring them
+        /// back in that time. With "0", they go at once. Set the same on all nodes, and on a standby.
+        grace_period: GracePeriod = GracePeriod(Some(TextDuration::days(7)));
+        /// File with the credentials of these stores. Without it, backup.credentials_file counts.
+        credentials_file: OptionalPath = OptionalPath::default();
+        /// URL of their server, if it is not the cloud's own. Without it, backup.endpoint counts.
+        endpoint: WebUrl = WebUrl::default();
+        /// Region of their S3 buckets. Empty: backup.region.
+        region: String = String::new();
     }
 
     /// Drills, in which nodes of a running cluster fail on purpose. docs/chaos.md describes them.

@@ -1,4 +1,4 @@
-//! Interprets the sections `[backup]` and `[standby]`.
+//! Interprets the sections `[backup]`, `[archive]` and `[standby]`.
 
 use std::path::Path;
 
@@ -42,6 +42,23 @@ impl Config {
         self.store_url().map(|url| ObjectStore::open(url, &self.store_options())).transpose()
     }
 
+    /// How to reach the stores of archives.
+    #[must_use]
+    pub fn archive_store_options(&self) -> StoreOptions {
+        let (own, backup) = (&self.archive, self.store_options());
+        StoreOptions {
+            key_file: None,
+            credentials_file: own
+                .credentials_file
+                .path()
+                .map(Path::to_owned)
+                .or(backup.credentials_file),
+            endpoint: own.endpoint.get().cloned().or(backup.endpoint),
+            region: Some(own.region.clone()).filter(|region| !region.is_empty()).or(backup.region),
+            ..backup
+        }
+    }
+
     /// The address at which clients reach this cluster, for messages.
     #[must_use]
     pub fn public_address(&self) -> String {
@@ -64,6 +81,15 @@ impl Config {
                  an earlier release"
             );
             return Some(("cluster.protocol_max", what));
+        }
+        if self
+            .archive
+            .endpoint
+            .get()
+            .is_some_and(|url| !url.username().is_empty() || url.password().is_some())
+        {
+            let what = "the URL cannot have keys; see archive.credentials_file";
+            return Some(("archive.endpoint", what.into()));
         }
         let endpoint = self.backup.endpoint.get()?;
         (!endpoint.username().is_empty() || endpoint.password().is_some()).then(|| {
