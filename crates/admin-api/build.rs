@@ -42,8 +42,9 @@ const SHOWN: [&str; 31] = [
 ];
 
 /// The role that each method needs, in all namespaces.
-const NEEDS: [(&str, &str); 41] = [
+const NEEDS: [(&str, &str); 44] = [
     ("AbandonArchive", "Admin"),
+    ("AttachArchive", "Admin"),
     ("Backup", "Admin"),
     ("CreateApiKey", "Admin"),
     ("DrainNode", "Admin"),
@@ -84,6 +85,8 @@ const NEEDS: [(&str, &str); 41] = [
     ("ReadTable", "Credentials"),
     ("GetArchive", "Credentials"),
     ("SetArchiveRetention", "Credentials"),
+    ("EraseRuns", "Credentials"),
+    ("UndeleteRuns", "Credentials"),
     ("RemoveConcurrencyLimit", "Credentials"),
     ("SetConcurrencyLimit", "Credentials"),
 ];

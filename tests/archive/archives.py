@@ -26,6 +26,7 @@ from stores import Bucket
 
 HOUR = 3_600
 ON, OFF = ArchivalState.ARCHIVAL_STATE_ENABLED, ArchivalState.ARCHIVAL_STATE_DISABLED
+NO_GRACE = {"EVERSPAN_ARCHIVE_GRACE_PERIOD": "0"}
 TRANSIENT = {
     grpc.StatusCode.UNAVAILABLE,
     grpc.StatusCode.DEADLINE_EXCEEDED,

@@ -15,6 +15,7 @@ import harness
 import nodes
 import stores
 from archives import (
+    NO_GRACE,
     Clock,
     Namespace,
     becomes,
@@ -32,7 +33,7 @@ pytestmark = pytest.mark.everspan
 def test_pending_rows_survive_a_split_and_a_failover(tmp_path: pathlib.Path) -> None:
     """The store is away meanwhile, so all of them have to move."""
     clock, store = Clock(tmp_path), tmp_path / "store"
-    cluster = nodes.cluster(tmp_path, environment=clock.environment | settings(store))
+    cluster = nodes.cluster(tmp_path, environment=clock.environment | settings(store) | NO_GRACE)
     try:
         cluster.start()
         shop = Namespace([node.address for node in cluster.nodes]).register()
@@ -96,11 +97,41 @@ def test_each_node_reads_and_a_deletion_survives_a_failover(tmp_path: pathlib.Pa
         cluster.stop()
 
 
+def test_each_node_erases(tmp_path: pathlib.Path) -> None:
+    """When the command ends, the bytes are gone. Other runs come back through a new writer."""
+    store = tmp_path / "store"
+    cluster = nodes.cluster(tmp_path, environment=settings(store))
+    try:
+        cluster.start()
+        shop = Namespace([node.address for node in cluster.nodes]).register()
+        kept, *runs = shop.closed(4)
+        shop.await_archived(4)
+        becomes(
+            lambda: b'"version":2' in max(objects_in(store / shop.id / "roots").items())[1], True
+        )
+        shop.call("DeleteWorkflowExecution", workflow_execution=kept)
+        for node, run in zip(cluster.nodes, runs, strict=True):
+            flags = ["--address", node.address, "-n", shop.name, "-w", run.workflow_id, "-y"]
+            subprocess.run(
+                [harness.binary(), "workflow", "erase", *flags], check=True, timeout=nodes.PATIENCE
+            )
+            assert run.run_id not in run_ids_in(objects_in(store))
+        max(cluster.nodes, key=lambda node: series(node, "everspan_archive_runs_total")).kill9()
+        runs = [kept, *shop.closed(1)]
+        shop.await_archived(1)
+        assert shop.command("undelete", "-y").returncode == 0
+        assert shop.archived() == sorted(run.run_id for run in runs)
+    finally:
+        cluster.stop()
+
+
 def test_a_promoted_standby_continues_the_archive(tmp_path: pathlib.Path) -> None:
     """It gets a pending run and a pending erasure from its primary."""
     sites, store = Sites(tmp_path), tmp_path / "archive"
     east = sites.site("east", 2, EVERSPAN_BACKUP_TO=str(sites.store), **settings(store))
-    west = sites.site("west", 1, EVERSPAN_STANDBY_OF=str(sites.store), **settings(store))
+    west = sites.site(
+        "west", 1, EVERSPAN_STANDBY_OF=str(sites.store), **settings(store), **NO_GRACE
+    )
     try:
         east.start()
         west.start()
@@ -165,7 +196,7 @@ def test_a_bucket_that_loses_replies(
 ) -> None:
     """A node dies after its root is written and before it learns so. No run is there twice."""
     bucket, node = store_proxy.bucket, harness.process(tmp_path, tmp_path / "data")
-    node.environment = bucket.environment | settings(bucket.url)
+    node.environment = bucket.environment | settings(bucket.url) | NO_GRACE
     node.start()
     try:
         shop = Namespace([node.address]).register(f"{bucket.url}/teams/shop")
@@ -265,17 +296,19 @@ def test_commands_need_roles(tmp_path: pathlib.Path) -> None:
     def passed(role: str, namespace: str) -> list[bool]:
         made = run(ADMIN_KEY, "keys", "create", "--role", role, "--namespace", namespace)
         key = json.loads(made.stdout)["key"]
-        commands = [["status"], ["retention", "7d"], ["take-over"], ["abandon", "it"]]
+        commands = [["status"], ["retention", "7d"], ["take-over"], ["abandon", "it"], ["undelete"]]
         done = [run(key, "archive", *words) for words in commands]
+        done.append(run(key, "workflow", "erase", "-q", "WorkflowId = 'it'", "-y"))
         return [
-            d.returncode == 0 or re.search("has (no|an) archive", d.stderr) is not None
+            d.returncode == 0
+            or re.search("has (no|an) archive(?! to record)", d.stderr) is not None
             for d in done
         ]
 
     node.start()
     try:
-        assert passed("write", "default") == [True, False, False, False]
-        assert passed("admin", "default") == [True, True, False, False]
-        assert passed("admin", "other") == [False] * 4
+        assert passed("write", "default") == [True] + [False] * 5
+        assert passed("admin", "default") == [True, True, False, False, False, True]
+        assert passed("admin", "other") == [False] * 6
     finally:
         node.stop()

@@ -22,6 +22,7 @@ from temporalio.api.operatorservice.v1.service_pb2_grpc import OperatorServiceSt
 import harness
 from archives import (
     HOUR,
+    NO_GRACE,
     OFF,
     ON,
     Clock,
@@ -76,6 +77,7 @@ def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
     site = Site(node, clock, directory / "store", directory / "second")
     site.store.mkdir()
     node.environment = clock.environment | settings(site.store, site.second, interval_ms=50)
+    node.environment |= NO_GRACE
     # A batch then has 3 MiB.
     node.environment["EVERSPAN_NODE_MEMORY_BYTES"] = str(384 << 20)
     node.start()
@@ -120,11 +122,11 @@ def test_states_and_uris(site: Site) -> None:
     assert (config.history_archival_state, config.visibility_archival_state) == (OFF, ON)
     assert (config.history_archival_uri, config.visibility_archival_uri) == (uri, uri)
     shop.call("UpdateNamespace", config=config)
-    moved = shop.refusal("UpdateNamespace", config={"history_archival_uri": str(site.store)})
-    assert moved == ("INVALID_ARGUMENT", "Cannot update existing archival URI")
-
     shop.echo()
     shop.await_archived(1)
+    moved = shop.refusal("UpdateNamespace", config={"history_archival_uri": str(site.store)})
+    assert (moved[0], moved[1][:35]) == ("INVALID_ARGUMENT", "Cannot update existing archival URI")
+
     folders = {name.split("/")[0] for name in objects_in(site.store / "teams" / "shop" / shop.id)}
     assert folders == {"roots", "catalogue", "index", "workflows", "activities"}
 
@@ -279,17 +281,17 @@ def test_a_deletion_by_filter_reaches_the_archive(site: Site) -> None:
         return subprocess.run(command, input="n", capture_output=True, text=True, timeout=PATIENCE)
 
     asked = delete(shop, "-q", query)
-    assert asked.returncode == 1 and "Delete about 2 runs" in asked.stderr
-    assert "erase 4 from its archive" in asked.stderr
+    assert asked.returncode == 1 and "Delete 2 runs" in asked.stderr
+    assert "4 from the archive" in asked.stderr
     plain = site.namespace().register(None)
-    assert f"0 runs in the namespace {plain.name}?" in delete(plain, "-q", query).stderr
+    assert f"0 runs in the namespace {plain.name} of" in delete(plain, "-q", query).stderr
     assert old[2].run_id in delete(shop, "-w", "ann-0").stdout
     shop.await_archived(4)
 
     failed = 'everspan_archive_reads_total{kind="scan",outcome="unavailable"}'
     before, folder = series(site.node, failed), site.store / shop.id
     away = folder.rename(site.store / f"away-{shop.name}")
-    job = delete(shop, "-q", query, "--yes").stdout.split()[3]
+    job = shop.delete_all(query)
     becomes(lambda: series(site.node, failed) > before, True)
     assert shop.live() == 0 and not shop.progress(job)[0]
     away.rename(folder)
@@ -323,7 +325,7 @@ def test_days_expire(site: Site) -> None:
     for wrong in ["0d", "36h", "7", "99999d"]:
         assert shop.command("retention", wrong, "-y").returncode != 0
     asked = shop.command("retention", "1d")
-    assert asked.returncode != 0 and "3 runs" in asked.stderr, asked.stderr
+    assert asked.returncode != 0 and "2 runs of 3" in asked.stderr, asked.stderr
     assert shop.status()["retention_days"] == 0
     assert re.search("Retention +1 day", shop.command("retention", "1d", "-y").stdout)
     shop.await_archived(1)
@@ -427,7 +429,8 @@ def test_damage_holds_up_only_its_day(site: Site) -> None:
     runs = [shop.close(shop.start("order"))]
     shop.await_archived(1)
     [catalogue] = (site.store / shop.id / "catalogue").glob("*/*")
-    whole = catalogue.read_bytes()
+    # The writer rebuilds the catalogue as soon as it has this folder.
+    away = (site.store / shop.id / "workflows" / catalogue.parent.name).rename(site.store / "day")
     catalogue.write_bytes(b"rubbish")
     shop.call("DeleteWorkflowExecution", workflow_execution=runs.pop())
     runs += [shop.close(shop.start("order", os.urandom(1_500_000))) for _ in range(3)]
@@ -442,7 +445,7 @@ def test_damage_holds_up_only_its_day(site: Site) -> None:
     becomes(seen, (3, 3, 1, True))
     shop.call("DeleteWorkflowExecution", workflow_execution=erased)
     becomes(seen, (2, 3, 1, True))
-    catalogue.write_bytes(whole)
+    away.rename(site.store / shop.id / "workflows" / catalogue.parent.name)
     shop.await_archived(4)
     assert shop.archived() == ids([*runs, kept])
 

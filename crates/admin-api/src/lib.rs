@@ -72,8 +72,8 @@ mod v1 {
 }
 
 pub use v1::{
-    AbandonArchiveRequest, ArchiveContents, ArchiveStatus, GetArchiveRequest,
-    SetArchiveRetentionRequest, TakeOverArchiveRequest,
+    AbandonArchiveRequest, ArchiveContents, ArchiveStatus, AttachArchiveRequest, GetArchiveRequest,
+    MatchingRunsPage, MatchingRunsRequest, SetArchiveRetentionRequest, TakeOverArchiveRequest,
 };
 pub use v1::{
     AllNamespaceLimits, ApiKey, ApiKeys, AutomaticSplits, BackupInfo, BackupPart, BackupRequest,

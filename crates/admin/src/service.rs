@@ -469,6 +469,30 @@ impl Admin for AdminService {
         abandoned.map(Response::new).map_err(everspan_admin_api::status)
     }
 
+    async fn attach_archive(
+        &self,
+        request: Request<everspan_admin_api::AttachArchiveRequest>,
+    ) -> Result<Response<everspan_admin_api::ArchiveStatus>, Status> {
+        let attached = archive::attach(self, request.get_ref()).await;
+        attached.map(Response::new).map_err(everspan_admin_api::status)
+    }
+
+    async fn erase_runs(
+        &self,
+        request: Request<everspan_admin_api::MatchingRunsRequest>,
+    ) -> Result<Response<everspan_admin_api::MatchingRunsPage>, Status> {
+        let kind = everspan_meta::ArchiveOrderKind::Erase;
+        self.frontend.change_matching_runs(kind, &request).await.map(Response::new)
+    }
+
+    async fn undelete_runs(
+        &self,
+        request: Request<everspan_admin_api::MatchingRunsRequest>,
+    ) -> Result<Response<everspan_admin_api::MatchingRunsPage>, Status> {
+        let kind = everspan_meta::ArchiveOrderKind::Undelete;
+        self.frontend.change_matching_runs(kind, &request).await.map(Response::new)
+    }
+
     async fn list_faults(
         &self,
         request: Request<everspan_admin_api::ListFaultsRequest>,

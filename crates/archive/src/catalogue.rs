@@ -1,20 +1,21 @@
 //! The catalogue: which objects belong to an archive. The writer stores a root last, and that commits them.
 
-use std::ops::Range;
+use std::{ops::Range, time::Duration};
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
 use crate::{
+    deletions::{DayExpiry, DeletedRuns, ErasuresFile},
     error::{FormatError, Result, damaged, verify},
     index::IndexFile,
     order::{Day, MicrosRange},
     table::Table,
 };
 
-/// The version of the format that this release writes.
-pub const VERSION: u32 = 1;
+/// The newest version of the format. A root without settings has version 1.
+pub const VERSION: u32 = 2;
 
 /// The state of an archive at one commit.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -28,6 +29,42 @@ pub struct Root {
     /// The days with runs, earliest first.
     pub days: Vec<DayEntry>,
     pub index: Vec<IndexFile>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub settings: Option<StoredSettings>,
+    /// The expiries whose grace period is not over, earliest day first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub expiries: Vec<DayExpiry>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub erasures: Vec<ErasuresFile>,
+    /// The time of the last take-over. A run that started before may close a second time.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub take_over_micros: Option<i64>,
+    /// The numbers of roots that take-overs have skipped. A former owner may have used them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub skipped: Vec<Range<u64>>,
+    /// A recent object in a separate store of histories. A store without it has gone back to an older state.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_histories: Option<(Day, u64)>,
+}
+
+/// The settings that must outlive a restore of the cluster, or the cluster itself.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StoredSettings {
+    /// The namespace's name.
+    pub namespace: String,
+    pub retention_seconds: Option<u64>,
+    /// The root that set the retention.
+    pub retention_root: u64,
+    /// When the namespace was deleted.
+    pub delete_micros: Option<i64>,
+}
+
+impl StoredSettings {
+    /// How long runs stay after their close. None is for ever.
+    #[must_use]
+    pub fn retention(&self) -> Option<Duration> {
+        self.retention_seconds.map(Duration::from_secs)
+    }
 }
 
 #[derive(Deserialize)]
@@ -48,7 +85,8 @@ impl Root {
     pub fn encode(&self) -> Bytes {
         let root = to_json(self);
         let checksum = crc32fast::hash(root.as_bytes());
-        format!(r#"{{"version":{VERSION},"checksum":{checksum},"root":{root}}}"#).into()
+        let version = if self.settings.is_some() { VERSION } else { 1 };
+        format!(r#"{{"version":{version},"checksum":{checksum},"root":{root}}}"#).into()
     }
 
     /// Reads a stored root.
@@ -59,13 +97,20 @@ impl Root {
         const PART: &str = "the root";
         let invalid = |e| damaged(PART, e);
         match serde_json::from_slice(bytes).map_err(invalid)? {
-            Version { version: VERSION } => {}
+            Version { version: 1..=VERSION } => {}
             Version { version: 0 } => return Err(damaged(PART, "version 0")),
             Version { version } => return Err(FormatError::NewerVersion(version)),
         }
         let checked: CheckedRoot<'_> = serde_json::from_slice(bytes).map_err(invalid)?;
         verify(PART, checked.root.get().as_bytes(), checked.checksum)?;
         serde_json::from_str(checked.root.get()).map_err(invalid)
+    }
+
+    /// The days that have not expired, earliest first.
+    #[must_use]
+    pub fn unexpired_days(&self) -> &[DayEntry] {
+        let first = self.expiries.last().map(|expiry| expiry.before);
+        &self.days[self.days.partition_point(|entry| Some(entry.day) < first)..]
     }
 
     /// The entry of a day. None if the day has no runs.
@@ -96,6 +141,9 @@ pub struct DayEntry {
     pub starts: MicrosRange,
     /// The CRC-32 of the day's catalogue.
     pub checksum: u32,
+    /// Those of its runs that are in their grace period.
+    #[serde(default, skip_serializing_if = "DeletedRuns::is_empty")]
+    pub deleted: DeletedRuns,
 }
 
 /// The objects of the runs that closed on one day.
@@ -119,6 +167,7 @@ impl DayCatalogue {
             bytes: sizes.chain(self.histories.iter().map(|object| object.bytes)).sum(),
             starts: workflows().fold(MicrosRange::EMPTY, |all, file| all.union(file.starts)),
             checksum: crc32fast::hash(json.as_bytes()),
+            deleted: workflows().fold(DeletedRuns::default(), |all, file| all.union(file.deleted)),
         };
         (json.into(), entry)
     }
@@ -154,6 +203,9 @@ pub struct TableFile {
     pub footer_offset: u64,
     pub footer_bytes: u64,
     pub footer_checksum: u32,
+    /// Those of its runs that are in their grace period.
+    #[serde(default, skip_serializing_if = "DeletedRuns::is_empty")]
+    pub deleted: DeletedRuns,
 }
 
 impl TableFile {

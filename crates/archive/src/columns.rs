@@ -88,6 +88,8 @@ columns!(workflows {
     ROOT_RUN_ID = shown("root_run_id", Text, "The topmost ancestor's run, or the run itself."),
     ATTRIBUTES = shown("search_attributes", Json, "An object with the value of each search attribute."),
     ATTRIBUTE_TYPES = internal("search_attribute_types", Json, "An object with the type of each search attribute."),
+    DELETE_TIME = internal("delete_time", Time, "When the run's grace period began. Null unless it is deleted."),
+    DELETE_ROOT = internal("delete_root", Int, "The number of the root that deleted it."),
     HISTORY_OBJECT = internal("history_object", Int, "The number of the object with the run's history, or null."),
     HISTORY_OFFSET = internal("history_offset", Int, "The first byte of its block in that object."),
     HISTORY_BLOCK_BYTES = internal("history_block_bytes", Int, "The length of the block."),

@@ -20,6 +20,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     catalogue::TableFile,
     columns::{Column, ColumnKind},
+    deletions::{DeletedRuns, DeletionMark},
     error::{Result, damaged, verify},
     order::{MicrosRange, RunKey},
     table::{Cell, ColumnSet, Row, Table},
@@ -144,6 +145,55 @@ pub fn decode_table(file: &TableFile, whole: &Bytes) -> Result<Vec<Row>> {
         rows.append(&mut footer.decode_group(group, ColumnSet::ALL, bytes)?);
     }
     Ok(rows)
+}
+
+/// The catalogue's entry for a whole file, from the file alone.
+///
+/// # Errors
+/// If the file is damaged.
+pub fn recover_table_file(table: Table, number: u64, whole: &Bytes) -> Result<TableFile> {
+    const START: &[u8] = br#"{"table":"#;
+    let start = whole.windows(START.len()).rposition(|window| window == START);
+    let start = start.ok_or_else(|| damaged(PART, "it has no footer"))?;
+    let mut values = serde_json::Deserializer::from_slice(&whole[start..]);
+    let json = <&serde_json::value::RawValue>::deserialize(&mut values)
+        .map_err(|e| damaged(PART, e))?
+        .get();
+    let mut file = TableFile {
+        table,
+        number,
+        rows: 0,
+        bytes: whole.len() as u64,
+        closes: MicrosRange::EMPTY,
+        starts: MicrosRange::EMPTY,
+        footer_offset: start as u64,
+        footer_bytes: json.len() as u64,
+        footer_checksum: crc32fast::hash(json.as_bytes()),
+        deleted: DeletedRuns::default(),
+    };
+    let footer = Footer::decode(&file, json)?;
+    for (at, group) in footer.groups.iter().enumerate() {
+        let rows = footer.decode_group(
+            at,
+            ColumnSet::ALL,
+            slice(whole, footer.range(at, ColumnSet::ALL))?,
+        )?;
+        // No checksum covers the footer any more.
+        if [rows.first(), rows.last()].map(|row| table.key(row?))
+            != [Some(group.first), Some(group.last)]
+        {
+            return Err(damaged(PART, "its footer does not fit its rows"));
+        }
+        file.rows += rows.len() as u64;
+        (file.closes, file.starts) =
+            (file.closes.union(group.closes()), file.starts.union(group.starts));
+        let marks = rows
+            .iter()
+            .filter(|_| table == Table::Workflows)
+            .filter_map(|row| DeletionMark::of(row));
+        file.deleted = marks.map(DeletedRuns::from).fold(file.deleted, DeletedRuns::union);
+    }
+    Ok(file)
 }
 
 fn slice(bytes: &Bytes, range: Range<u64>) -> Result<Bytes> {

@@ -15,6 +15,7 @@
 mod catalogue;
 mod column_buffer;
 mod columns;
+mod deletions;
 mod error;
 mod filter;
 mod footer;
@@ -27,11 +28,14 @@ mod table;
 mod table_writer;
 mod workflows;
 
-pub use catalogue::{DayCatalogue, DayEntry, HistoriesObject, Root, TableFile, VERSION};
+pub use catalogue::{
+    DayCatalogue, DayEntry, HistoriesObject, Root, StoredSettings, TableFile, VERSION,
+};
 pub use columns::{Column, ColumnKind};
+pub use deletions::{DayExpiry, DeletedRuns, DeletionMark, ErasuresFile};
 pub use error::{FormatError, Result};
 pub use filter::RowFilter;
-pub use footer::{Footer, RowGroup, decode_table};
+pub use footer::{Footer, RowGroup, decode_table, recover_table_file};
 pub use histories::{
     HistoriesWriter, HistoryPlace, block_size, decode_block, split_events, verify_blocks,
 };

@@ -5,6 +5,12 @@ use crate::{order::Day, table::Table};
 /// The folder of roots. The root with the highest number is the current one.
 pub const ROOTS: &str = "roots";
 
+/// The folder with the IDs of erased runs.
+pub const ERASURES: &str = "erasures";
+
+/// The folder for objects of a former owner that no root names. They may have the only copy of some runs.
+pub const ORPHANS: &str = "orphans";
+
 /// An object that shows that the store of histories is there. Only an archive with two different URIs has it.
 pub const HISTORIES_MARKER: &str = "histories/marker";
 
@@ -43,4 +49,10 @@ pub fn histories(day: Day, number: u64) -> String {
 #[must_use]
 pub fn index(number: u64) -> String {
     format!("index/{number}.idx")
+}
+
+/// The name of a file of erasures.
+#[must_use]
+pub fn erasures(number: u64) -> String {
+    format!("{ERASURES}/{number}.ids")
 }

@@ -150,6 +150,11 @@ impl ColumnSet {
     pub const RECORD: ColumnSet = ColumnSet(!(1 << workflows::DESCRIPTION));
     /// The columns of `workflows` that filters can test.
     pub const FILTER: ColumnSet = ColumnSet((1 << (workflows::ATTRIBUTE_TYPES + 1)) - 1);
+    /// The columns of `workflows` that name a run.
+    pub const NAME: ColumnSet = ColumnSet(1 << workflows::WORKFLOW_ID | 1 << workflows::RUN_ID);
+    /// The columns of `workflows` that [`crate::DeletionMark::of`] needs.
+    pub const DELETION: ColumnSet =
+        ColumnSet(1 << workflows::DELETE_TIME | 1 << workflows::DELETE_ROOT);
 
     /// The columns with these names, and those of the table's key. None if the table lacks one.
     pub fn of<'a>(table: Table, names: impl IntoIterator<Item = &'a str>) -> Option<ColumnSet> {

@@ -18,6 +18,7 @@ use crate::{
     catalogue::{TableFile, to_json},
     column_buffer::ColumnBuffer,
     columns::{ColumnKind, workflows},
+    deletions::{DeletedRuns, DeletionMark},
     error::{Result, unwritable},
     footer::{ColumnChunk, Footer, GROUP_ROWS_MAX, RowGroup, parquet_type},
     order::{MicrosRange, RunKey},
@@ -37,6 +38,7 @@ pub struct TableWriter {
     /// The cells of the open group, and what is known about it.
     columns: Vec<ColumnBuffer>,
     group: Option<RowGroup>,
+    deleted: DeletedRuns,
 }
 
 impl std::fmt::Debug for TableWriter {
@@ -57,6 +59,7 @@ impl TableWriter {
             footer: Footer { table, columns, groups: Vec::new() },
             columns: table.columns().iter().map(|_| ColumnBuffer::default()).collect(),
             group: None,
+            deleted: DeletedRuns::default(),
         })
     }
 
@@ -80,6 +83,9 @@ impl TableWriter {
             && let Some(start) = row[workflows::START_TIME].as_time()
         {
             group.starts = group.starts.union(MicrosRange::at(start));
+        }
+        if let Some(mark) = DeletionMark::of(&row).filter(|_| table == Table::Workflows) {
+            self.deleted = self.deleted.union(mark.into());
         }
         let is_full = group.rows == GROUP_ROWS_MAX || group.memory >= GROUP_BYTES;
         self.columns.iter_mut().zip(&row).for_each(|(column, cell)| column.push(cell));
@@ -123,6 +129,7 @@ impl TableWriter {
             footer_offset: offset as u64,
             footer_bytes: footer.len() as u64,
             footer_checksum: crc32fast::hash(footer.as_bytes()),
+            deleted: self.deleted,
         };
         Ok((bytes.into(), file))
     }

@@ -11,6 +11,7 @@
 //! Architecture invariant: a run is acknowledged only after a root names it, and no root names it twice.
 
 mod folder;
+mod inspect;
 mod memory;
 mod policy;
 mod reader;
@@ -20,10 +21,15 @@ mod stores;
 mod writer;
 
 pub use folder::Folder;
+pub use policy::first_kept_day;
 pub use reader::{
-    ArchiveReader, ArchivedEvents, ArchivedRun, EventRange, NamespaceReader, ScanPage, ScanRequest,
+    ArchiveReader, ArchivedEvents, ArchivedRun, EventRange, NamespaceReader, RunScope, ScanPage,
+    ScanRequest,
 };
 pub use rewrite::ClosedRun;
-pub use session::{AddedRuns, ArchiveSession, ErasedRuns, WriteError, WriterClaim, newest_root};
+pub use session::{
+    AddedRuns, ArchivePolicy, ArchiveSession, ErasedRuns, WriteError, WriterClaim, name_of,
+    newest_root,
+};
 pub use stores::{ArchiveFolders, ArchiveStores};
 pub use writer::{ArchiveWriter, WriterContext};

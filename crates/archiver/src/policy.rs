@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use everspan_archive::{Day, DayCatalogue, IndexFile, Table, TableFile};
+use everspan_archive::{Day, DayCatalogue, DayExpiry, IndexFile, Root, Table, TableFile};
 use everspan_types::Time;
 
 /// The low bits of a file's number. The bits above them are the number of the root that is to commit the file.
@@ -46,18 +46,64 @@ pub(crate) fn file_number(root: u64, serial: u64) -> u64 {
 
 /// True if no root after `root` can add the object with this name. So it is garbage unless `root` names it.
 pub(crate) fn is_settled(name: &str, root: u64) -> bool {
-    let stem = name.rsplit('/').next().and_then(|file| file.split_once('.'));
-    let number = stem.and_then(|(stem, _)| stem.parse::<u64>().ok());
-    number.is_some_and(|number| (1..=root).contains(&(number >> SERIAL_BITS)))
+    root_of(name).is_some_and(|own| (1..=root).contains(&own))
+}
+
+fn number_of(name: &str) -> Option<u64> {
+    name.rsplit('/').next()?.split_once('.')?.0.parse().ok()
+}
+
+/// The root for which an object was written.
+fn root_of(name: &str) -> Option<u64> {
+    Some(number_of(name)? >> SERIAL_BITS)
+}
+
+/// The number of an object, unless it was written for a later root than the file `last`.
+pub(crate) fn number_up_to(name: &str, last: u64) -> Option<u64> {
+    number_of(name).filter(|_| is_settled(name, last >> SERIAL_BITS))
+}
+
+/// True if garbage has runs, and a former owner may have committed it in a root that the store lacked.
+pub(crate) fn is_orphan(name: &str, root: &Root) -> bool {
+    let has_runs = name.starts_with("workflows/") || name.starts_with("histories/");
+    has_runs && root_of(name).is_some_and(|own| root.skipped.iter().any(|gap| gap.contains(&own)))
+}
+
+pub(crate) fn micros_of(time: Time) -> i64 {
+    i64::try_from(time.as_nanos() / 1_000).unwrap_or(i64::MAX)
 }
 
 /// The day of a time.
 pub(crate) fn day_of(time: Time) -> Day {
-    Day::of_micros(i64::try_from(time.as_nanos() / 1_000).unwrap_or(i64::MAX))
+    Day::of_micros(micros_of(time))
+}
+
+/// The expiries of a root whose days before `first_day` have expired, and how many days it must drop. The grace period
+/// is over for expiries up to `overdue_micros`.
+pub(crate) fn expiries(
+    root: &Root,
+    first_day: Day,
+    now_micros: i64,
+    overdue_micros: i64,
+) -> (Vec<DayExpiry>, usize) {
+    let (mut kept, mut expired, mut dropped) = (Vec::new(), 0, 0);
+    let new = DayExpiry { before: first_day, micros: now_micros };
+    for expiry in root.expiries.iter().copied().chain([new]) {
+        let before = expiry.before.min(first_day);
+        let count = root.days.partition_point(|entry| entry.day < before);
+        if expiry.micros <= overdue_micros && kept.is_empty() {
+            dropped = count;
+        } else if count > expired {
+            kept.push(DayExpiry { before, ..expiry });
+        }
+        expired = count;
+    }
+    (kept, dropped)
 }
 
 /// The earliest day that has runs within a retention.
-pub(crate) fn first_kept_day(now: Time, retention: Option<Duration>) -> Day {
+#[must_use]
+pub fn first_kept_day(now: Time, retention: Option<Duration>) -> Day {
     let Some(retention) = retention else { return Day(i32::MIN) };
     let nanos = u64::try_from(retention.as_nanos()).unwrap_or(u64::MAX);
     day_of(Time::from_nanos(now.as_nanos().saturating_sub(nanos)))

@@ -11,6 +11,7 @@ use everspan_archive::{
 use everspan_proto::{
     workflow::PendingActivityInfo, workflowservice::DescribeWorkflowExecutionResponse,
 };
+use everspan_shard::RunName;
 use everspan_types::RunId;
 use everspan_visibility::Record;
 
@@ -40,6 +41,10 @@ impl ClosedRun {
     ) -> Self {
         let pending_activities = description.pending_activities.clone();
         Self { record, description: encode_description(description), pending_activities, history }
+    }
+
+    pub(crate) fn name(&self) -> RunName {
+        RunName { workflow_id: self.record.workflow_id.clone(), run_id: self.record.run_id }
     }
 }
 
@@ -126,9 +131,21 @@ impl FileRows {
         Ok(Self { table: file.table, whole, footer, next_group: 0, rows: VecDeque::new() })
     }
 
-    fn group(&self, group: usize) -> Result<Vec<Row>> {
-        let range = self.footer.range(group, ColumnSet::ALL);
-        self.footer.decode_group(group, ColumnSet::ALL, part(&self.whole, range.start, range.end)?)
+    fn group(&self, group: usize, columns: ColumnSet) -> Result<Vec<Row>> {
+        let range = self.footer.range(group, columns);
+        self.footer.decode_group(group, columns, part(&self.whole, range.start, range.end)?)
+    }
+
+    pub(crate) fn pick<T>(
+        &self,
+        columns: ColumnSet,
+        pick: impl Fn(&Row) -> Option<T>,
+    ) -> Result<Vec<T>> {
+        let mut found = Vec::new();
+        for at in 0..self.footer.groups().len() {
+            found.extend(self.group(at, columns)?.iter().filter_map(&pick));
+        }
+        Ok(found)
     }
 
     /// The wanted rows of the wanted groups.
@@ -139,7 +156,7 @@ impl FileRows {
     ) -> Result<Vec<Row>> {
         let mut found = Vec::new();
         for (at, _) in self.footer.groups().iter().enumerate().filter(|(_, g)| may_have(g)) {
-            found.extend(self.group(at)?.into_iter().filter(&is_wanted));
+            found.extend(self.group(at, ColumnSet::ALL)?.into_iter().filter(&is_wanted));
         }
         Ok(found)
     }
@@ -153,7 +170,7 @@ impl FileRows {
 
     fn pop(&mut self) -> Result<Option<Row>> {
         if self.rows.is_empty() {
-            self.rows = self.group(self.next_group)?.into();
+            self.rows = self.group(self.next_group, ColumnSet::ALL)?.into();
             self.next_group += 1;
         }
         Ok(self.rows.pop_front())

@@ -11,17 +11,29 @@ mod add;
 mod commit;
 mod damage;
 mod erase;
+mod erasures;
+mod grace;
+mod rebuild_catalogue;
+mod rebuild_index;
 mod sweep;
 mod take_over;
 mod upkeep;
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use everspan_archive::{Day, FormatError, Root, names};
+use everspan_memory::Reservation;
 use everspan_objects::StoreError;
-use everspan_types::Time;
+use everspan_types::{RunId, Time};
 
-pub use self::{add::AddedRuns, erase::ErasedRuns};
+pub use self::{
+    add::AddedRuns,
+    erase::{ErasedRuns, name_of},
+    grace::ArchivePolicy,
+};
 use crate::folder::Folder;
 
 /// Why a change of an archive failed. It may have been committed.
@@ -42,8 +54,8 @@ pub enum WriteError {
     )]
     Lost,
     #[error(
-        "the store of histories no longer has the archive. Bring it back, or go on without those histories with \
-         `everspan archive take-over`"
+        "the store of histories no longer has the archive, or only an older state. Bring it back, or go on \
+         without those histories with `everspan archive take-over`"
     )]
     HistoriesLost,
     #[error(
@@ -65,9 +77,25 @@ pub enum WriteError {
          {unnamed}. Bring back the newer objects, or move away those that no table names"
     )]
     Mismatched { missing: String, unnamed: String },
+    #[error("the folder lacks {0}")]
+    Partial(String),
+    /// A shard or the meta group did not take a request.
+    #[error("{0}")]
+    Cluster(String),
+}
+
+impl From<everspan_types::Error> for WriteError {
+    fn from(error: everspan_types::Error) -> Self {
+        Self::Cluster(error.to_string())
+    }
 }
 
 impl WriteError {
+    /// True if the store lacks runs that the shards take for archived.
+    pub(crate) fn is_loss(&self) -> bool {
+        matches!(self, Self::Lost | Self::HistoriesLost | Self::Outdated(_))
+    }
+
     /// The error of a store that lacks the root with this number, and all later ones.
     #[must_use]
     pub fn outdated(promised_root: u64) -> Self {
@@ -119,6 +147,10 @@ pub struct ArchiveSession {
     /// True once `unswept` has the folders that the archive's removal must empty.
     is_removing: bool,
     damage: damage::KnownDamage,
+    policy: ArchivePolicy,
+    /// The files of erasures that it has read, by their numbers.
+    erasures: BTreeMap<u64, (Vec<RunId>, Reservation)>,
+    rebuild: Option<rebuild_index::IndexRebuild>,
 }
 
 impl ArchiveSession {
@@ -146,6 +178,9 @@ impl ArchiveSession {
             resting: BTreeSet::new(),
             is_removing: false,
             damage: damage::KnownDamage::default(),
+            policy: ArchivePolicy::default(),
+            erasures: BTreeMap::new(),
+            rebuild: None,
         }
     }
 
@@ -169,6 +204,7 @@ impl ArchiveSession {
             self.mark_histories_store().await?;
         }
         self.check_histories_store().await?;
+        self.check_last_histories().await?;
         if self.root.number > 0 && self.root.owner != claim.owner {
             self.replace_owner(claim).await?;
         } else if self.is_unsettled {
@@ -217,6 +253,24 @@ impl ArchiveSession {
 
     async fn check_histories_store(&self) -> Result<()> {
         if self.has_histories_store().await? { Ok(()) } else { Err(WriteError::HistoriesLost) }
+    }
+
+    async fn check_last_histories(&self) -> Result<()> {
+        let last = self.root.last_histories.filter(|(day, _)| self.root.day(*day).is_some());
+        let Some((day, number)) = last else { return Ok(()) };
+        match self.histories.get_range(&names::histories(day, number), 0..1).await {
+            Err(StoreError::Missing { .. }) => {
+                self.check_newest().await.and(Err(WriteError::HistoriesLost))
+            }
+            Ok(_) | Err(StoreError::Damaged { .. }) => Ok(()),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    /// Call it before an object counts as lost: another writer deletes what it replaces.
+    async fn check_newest(&self) -> Result<()> {
+        let is_newest = root_numbers(self.tables.as_ref()).await?.last() == Some(&self.root.number);
+        if is_newest { Ok(()) } else { Err(WriteError::Overtaken) }
     }
 
     fn check_owner(&self, claim: &WriterClaim) -> Result<()> {

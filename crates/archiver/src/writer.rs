@@ -4,6 +4,7 @@
 //! its turns under way: `session` makes that harmless.
 
 mod metrics;
+mod orders;
 mod source;
 mod turn;
 
@@ -42,6 +43,10 @@ pub struct WriterContext {
     pub stores: ArchiveStores,
     /// Time between two surveys.
     pub interval: Duration,
+    /// How long the bytes of deleted and expired runs stay.
+    pub grace_period: Duration,
+    /// False if `cluster.protocol_max` keeps a downgrade possible. The protocol of a single node does not show that.
+    pub may_upgrade: bool,
 }
 
 impl WriterContext {
@@ -142,7 +147,7 @@ impl Leadership {
         self.waiting[usize::from(writer.failures > 0)].push_back(writer);
     }
 
-    /// A new archive and a take-over do not wait for the next survey: a person waits for their result.
+    /// A new archive and the commands of people do not wait for the next survey.
     fn enqueue_urgent(&mut self, cx: &WriterContext) {
         let snapshot = Arc::clone(&cx.meta.snapshot());
         for (id, archive) in &snapshot.archives {
@@ -152,7 +157,7 @@ impl Leadership {
                     Some(NamespaceWriter::new(*id))
                 }
                 Entry::Occupied(entry) => {
-                    entry.into_mut().take_if(|_| archive.awaits_take_over(snapshot.cluster_id))
+                    entry.into_mut().take_if(|writer| writer.is_urgent(&snapshot, archive))
                 }
             };
             if let Some(writer) = writer {
@@ -166,7 +171,11 @@ impl Leadership {
             while self.running[lane] < most
                 && let Some(mut writer) = self.waiting[lane].pop_front()
             {
-                if let Some(work) = self.work.remove(&writer.namespace) {
+                if let Some(mut work) = self.work.remove(&writer.namespace) {
+                    // An order may have caused erasures since the survey.
+                    if !cx.meta.snapshot().is_archive_removed(writer.namespace) {
+                        work.erasures.append(&mut writer.work.erasures);
+                    }
                     writer.work = work;
                 }
                 self.running[lane] += 1;

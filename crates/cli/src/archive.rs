@@ -1,16 +1,21 @@
 //! `everspan archive`: the archive of a namespace.
 
+mod recover;
+
 use clap::{Args, Subcommand};
 use everspan_admin_api::{
     AbandonArchiveRequest, ArchiveStatus, GetArchiveRequest, SetArchiveRetentionRequest,
     TakeOverArchiveRequest,
 };
 use everspan_client::{
-    connect::{self, NodeArgs, user_message},
+    connect::{self, Client, NodeArgs, user_message},
     output::{cells, say, table},
 };
 
-use crate::{backup::progress::megabytes, confirm::confirm};
+use crate::{
+    backup::progress::megabytes, confirm::CommandTarget, matching_runs::runs,
+    namespace::NamespaceFlag,
+};
 
 /// What people type for no end.
 const FOR_EVER: &str = "forever";
@@ -21,9 +26,8 @@ pub(crate) struct ArchiveArgs {
     /// Which node to ask.
     #[command(flatten)]
     node: NodeArgs,
-    /// Name of the namespace
-    #[arg(long, short, global = true, value_name = "NAME", default_value = "default")]
-    namespace: String,
+    #[command(flatten)]
+    namespace: NamespaceFlag,
     /// Print JSON
     #[arg(long, global = true)]
     json: bool,
@@ -37,7 +41,8 @@ pub(crate) struct ArchiveArgs {
 enum ArchiveCommand {
     /// Show the archive's location, its contents, and the pending runs
     Status,
-    /// Set how long the archive keeps runs after their close. Older days are deleted at once, and for good
+    /// Set how long the archive keeps runs after their close. Older days expire at once. A longer retention brings them
+    /// back within the grace period
     Retention {
         /// Whole days, such as 2557d, or "forever"
         #[arg(value_name = "DAYS", value_parser = days)]
@@ -46,6 +51,10 @@ enum ArchiveCommand {
         #[arg(long, short = 'y')]
         yes: bool,
     },
+    /// Bring back deleted runs within their grace period, or the archive of a deleted namespace with the same name
+    Undelete(recover::UndeleteFlags),
+    /// Give the namespace an archive that lies in a store, such as that of a lost cluster
+    Attach(recover::AttachFlags),
     /// Let this cluster write an archive that another cluster wrote, or that the store has lost. The other one stops
     TakeOver,
     /// Stop trying to remove the archive of a deleted namespace. What its store still has stays there
@@ -54,6 +63,12 @@ enum ArchiveCommand {
         #[arg(value_name = "NAMESPACE_ID")]
         namespace_id: String,
     },
+}
+
+impl ArchiveArgs {
+    async fn target(&self, client: &mut Client) -> CommandTarget {
+        CommandTarget::cluster(client, &self.node).await.namespace(&self.namespace.name())
+    }
 }
 
 /// Reads a retention. 0 is for ever.
@@ -74,20 +89,28 @@ pub(crate) fn run(args: &ArchiveArgs) -> Result<(), String> {
 }
 
 async fn command(args: &ArchiveArgs) -> Result<(), String> {
-    let is_long = matches!(args.command, ArchiveCommand::TakeOver);
+    let is_long = matches!(
+        args.command,
+        ArchiveCommand::TakeOver | ArchiveCommand::Undelete(_) | ArchiveCommand::Attach(_)
+    );
     let mut client = args.node.connect(is_long).await.map_err(|e| e.to_string())?;
-    let namespace = args.namespace.clone();
+    let namespace = args.namespace.name();
     let status = match args.command {
-        ArchiveCommand::Status => client.get_archive(GetArchiveRequest { namespace }).await,
+        ArchiveCommand::Status => Ok(get(args, &mut client, 0).await?.into()),
+        ArchiveCommand::Undelete(ref flags) => {
+            Ok(recover::undelete(args, &mut client, flags).await?.into())
+        }
+        ArchiveCommand::Attach(ref flags) => {
+            Ok(recover::attach(args, &mut client, flags).await?.into())
+        }
         ArchiveCommand::Retention { days, yes } => {
-            if !yes {
-                let request = GetArchiveRequest { namespace: namespace.clone() };
-                let status = client.get_archive(request).await.map_err(user_message)?;
-                confirm_retention(status.get_ref(), days)?;
-            }
+            confirm_retention(args, &mut client, days, yes).await?;
             client.set_archive_retention(SetArchiveRetentionRequest { namespace, days }).await
         }
         ArchiveCommand::TakeOver => {
+            let has = get(args, &mut client, 0).await?.contents;
+            let action = format!("Take over the archive of {}", counted(has.map(|has| has.runs)));
+            args.target(&mut client).await.announce(&action);
             client.take_over_archive(TakeOverArchiveRequest { namespace }).await
         }
         ArchiveCommand::Abandon { ref namespace_id } => {
@@ -104,19 +127,37 @@ async fn command(args: &ArchiveArgs) -> Result<(), String> {
     Ok(())
 }
 
+async fn get(
+    args: &ArchiveArgs,
+    client: &mut Client,
+    proposed_retention_days: u32,
+) -> Result<ArchiveStatus, String> {
+    let request = GetArchiveRequest { namespace: args.namespace.name(), proposed_retention_days };
+    Ok(client.get_archive(request).await.map_err(user_message)?.into_inner())
+}
+
+fn counted(count: Option<u64>) -> String {
+    count.map_or_else(|| "an unknown number of runs".to_owned(), runs)
+}
+
 /// Asks before a shorter retention, unless the archive is empty.
-fn confirm_retention(status: &ArchiveStatus, days: u32) -> Result<(), String> {
+async fn confirm_retention(
+    args: &ArchiveArgs,
+    client: &mut Client,
+    days: u32,
+    yes: bool,
+) -> Result<(), String> {
+    let status = get(args, client, days).await?;
     let is_shorter = days > 0 && (status.retention_days == 0 || days < status.retention_days);
-    let is_empty = !status.exists || status.contents.as_ref().is_some_and(|has| has.runs == 0);
-    if !is_shorter || is_empty {
+    if !is_shorter || !status.exists {
         return Ok(());
     }
-    let (has, plural) = (contents(status), if days == 1 { "" } else { "s" });
-    let question =
-        format!("In the archive: {has}. Delete those older than {days} day{plural} for good?");
-    confirm(&question)
-        .then_some(())
-        .ok_or_else(|| "the retention stays as it is: confirm, or add --yes".into())
+    let has = status.contents.as_ref();
+    let (expiring, all) = (counted(has.and_then(|has| has.expiring_runs)), has.map(|has| has.runs));
+    let of_all = all.map(|all| format!(" of {all}")).unwrap_or_default();
+    let action =
+        format!("Shorten the archive's retention to {days}d, and let {expiring}{of_all} expire");
+    args.target(client).await.confirm(&action, yes || all == Some(0))
 }
 
 fn contents(status: &ArchiveStatus) -> String {
@@ -151,6 +192,19 @@ fn described(status: &ArchiveStatus) -> String {
     row("Histories", &status.histories_url);
     row("Retention", &status.retention());
     row("Has", &contents(status));
+    let has = status.contents.clone().unwrap_or_default();
+    if has.deleted_runs + has.expired_runs > 0 {
+        row(
+            "In grace period",
+            &format!("{} deleted and {} expired", has.deleted_runs, has.expired_runs),
+        );
+    }
+    if has.orphans > 0 {
+        row(
+            "Set aside",
+            &format!("{} objects of a former owner, in the folder orphans", has.orphans),
+        );
+    }
     row("Pending", &status.pending());
     if !status.problem.is_empty() {
         row("Problem", &status.problem);

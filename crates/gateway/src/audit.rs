@@ -32,6 +32,8 @@ use file::RotatingFile;
 
 /// Queue capacity, in records.
 const WAITING_MAX: usize = 10_000;
+/// Longest filter that is recorded whole.
+const FILTER_BYTES_MAX: usize = 16 << 10;
 
 /// Destination and content of the audit log.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -66,15 +68,18 @@ pub(crate) struct CallSubject {
     /// Service and name of a Nexus operation that is called over HTTP.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub(crate) operation: String,
+    /// The list filter of a call that changes many executions.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub(crate) filter: String,
 }
 
 impl CallSubject {
     /// Truncates overlong names. Callers can send names of many megabytes, and records wait in memory.
     fn cut(self, max: usize) -> Self {
-        let Self { namespace, execution, run, operation } = self;
+        let Self { namespace, execution, run, operation, filter } = self;
         let [namespace, execution, run, operation] =
             [namespace, execution, run, operation].map(|name| cut(name, max));
-        Self { namespace, execution, run, operation }
+        Self { namespace, execution, run, operation, filter: cut(filter, FILTER_BYTES_MAX) }
     }
 }
 

@@ -222,10 +222,30 @@ fn golden_meta_questions() {
             ]
             .map(|change| MetaQuestion::Change(Change::Archive(id, change)))
         })
+        .and(erasure_changes(id).map(|change| MetaQuestion::Change(Change::Archive(id, change))))
         .and([MetaQuestion::Change(Change::SetClaim(Box::new((
             crate::StoreName::Archives("s3://kept".into()),
             None,
             Some(crate::StoreClaim::default()),
         ))))])
         .check(env!("CARGO_MANIFEST_DIR"), "meta-questions");
+}
+
+fn erasure_changes(namespace: everspan_types::NamespaceId) -> [crate::ArchiveChange; 7] {
+    use crate::{ArchiveChange, ArchiveOrder, ArchiveOrderKind, ArchivePlace};
+    let id = uuid::Uuid::from_u128(5);
+    let order =
+        |kind| ArchiveOrder { id, kind, runs: vec![("order".into(), everspan_types::RunId(id))] };
+    let place =
+        ArchivePlace { history_uri: "s3://a".into(), visibility_uri: "s3://b".into(), root: 7 };
+    let retention = Some(std::time::Duration::from_secs(86_400));
+    [
+        ArchiveChange::CommittedIn(2, 7),
+        ArchiveChange::Lost("gone".into()),
+        ArchiveChange::Order(order(ArchiveOrderKind::Erase)),
+        ArchiveChange::Order(order(ArchiveOrderKind::Undelete)),
+        ArchiveChange::OrderDone(id),
+        ArchiveChange::Move(place.clone()),
+        ArchiveChange::Attach { place, retention, former: vec![namespace] },
+    ]
 }

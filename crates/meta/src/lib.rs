@@ -39,7 +39,8 @@ pub use state::role::{Applying, Promotion, StandbyProgress, TakeOverClaim};
 pub use state::{
     Meta, Snapshot,
     api_keys::{ApiKey, without_revoked_keys},
-    archive::{ArchivalRequest, ArchiveChange, ArchiveTakeOver, NamespaceArchive},
+    archive::{ArchivalRequest, ArchiveChange, ArchivePlace, ArchiveTakeOver, NamespaceArchive},
+    archive_orders::{ArchiveOrder, ArchiveOrderKind},
     backup::{Restore, rows_as_of_a_cut},
     batch::{BatchCursor, BatchJob, BatchName, BatchOrder, BatchProgress, BatchState, BatchTarget},
     claim::{BeatId, BlockCause, StoreBlock, StoreClaim, StoreName},

@@ -5,6 +5,7 @@
 
 pub(crate) mod api_keys;
 pub(crate) mod archive;
+pub(crate) mod archive_orders;
 pub(crate) mod backup;
 pub(crate) mod batch;
 pub(crate) mod claim;
@@ -40,6 +41,7 @@ use uuid::Uuid;
 use self::{
     api_keys::ApiKey,
     archive::NamespaceArchive,
+    archive_orders::ArchiveOrder,
     backup::Restore,
     batch::{BatchJob, BatchName},
     copysets::Copysets,
@@ -111,6 +113,8 @@ pub struct Snapshot {
     pub concurrency: SharedMap<NamespaceId, Arc<ConcurrencyLimits>>,
     /// Archives by their namespaces, which may be removed already.
     pub archives: SharedMap<NamespaceId, Arc<NamespaceArchive>>,
+    /// What waits for the writers of archives. No list is empty.
+    pub archive_orders: SharedMap<NamespaceId, Arc<Vec<ArchiveOrder>>>,
     /// Namespaces that are or were soft-deleted.
     pub soft_deletions: SharedMap<NamespaceId, SoftDeletion>,
     /// API keys by their IDs.

@@ -5,12 +5,12 @@
 use std::time::Duration;
 
 use everspan_meta::{
-    ArchivalRequest, ArchiveChange, ArchiveTakeOver, ClusterRole, Meta, OtherCluster,
-    StandbyProgress,
+    ArchivalRequest, ArchiveChange, ArchiveOrder, ArchiveOrderKind, ArchivePlace, ArchiveTakeOver,
+    ClusterRole, Meta, OtherCluster, StandbyProgress,
 };
 use everspan_proto::workflowservice as api;
 use everspan_types::{
-    NamespaceId, Time,
+    NamespaceId, RunId, Time,
     golden::{RecordKind, Rows},
 };
 use uuid::Uuid;
@@ -44,6 +44,35 @@ fn golden_meta_archives() {
         let rows: Vec<_> = rows.iter().map(|(k, v)| (k.clone().into(), v.clone().into())).collect();
         Meta::load(&rows).map(|meta| format!("{:?}", meta.snapshot().archives))
     });
+}
+
+#[test]
+fn golden_meta_archive_orders() {
+    let (mut meta, runs) = (archived(), vec![("order".to_owned(), RunId(WRITER))]);
+    let order = ArchiveOrder { id: Uuid::from_u128(3), kind: ArchiveOrderKind::Erase, runs };
+    let ops = meta.change_archive(NAMESPACE, &ArchiveChange::Order(order)).unwrap().ops;
+    let rows: Rows = ops.into_iter().map(|(k, v)| (k.to_vec(), v.unwrap().to_vec())).collect();
+    let sample = format!("{:?}", meta.snapshot().archive_orders);
+    let (manifest_dir, version) = (env!("CARGO_MANIFEST_DIR"), rows[0].1[0]);
+    RecordKind { manifest_dir, name: "meta-archive-orders", version }.check(
+        &sample,
+        &rows,
+        |rows| {
+            let rows: Vec<_> =
+                rows.iter().map(|(k, v)| (k.clone().into(), v.clone().into())).collect();
+            Meta::load(&rows).map(|meta| format!("{:?}", meta.snapshot().archive_orders))
+        },
+    );
+}
+
+#[test]
+fn a_move_leaves_no_promised_root_behind() {
+    let mut meta = archived();
+    let mut passes = |change| meta.change_archive(NAMESPACE, &change).is_ok();
+    let copy = |root| ArchiveChange::Move(ArchivePlace { root, ..ArchivePlace::default() });
+    assert!(passes(ArchiveChange::CommittedIn(1, 7)));
+    assert!(!passes(copy(6)) && passes(copy(7)));
+    assert!(!passes(ArchiveChange::CommittedIn(1, 8)), "that root is in the old store");
 }
 
 #[test]

@@ -56,8 +56,8 @@ fn a_damaged_index_or_catalogue_is_refused() {
 
 #[test]
 fn a_root_of_a_later_release_says_so() {
-    let root = br#"{"version":2,"anything":[]}"#;
-    assert_eq!(Root::decode(root), Err(FormatError::NewerVersion(2)));
+    let root = br#"{"version":3,"anything":[]}"#;
+    assert_eq!(Root::decode(root), Err(FormatError::NewerVersion(3)));
 }
 
 fn cells() -> impl Strategy<Value = Cell> {

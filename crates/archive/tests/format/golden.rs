@@ -23,6 +23,15 @@ fn rows_of(table: Table, places: &[HistoryPlace]) -> Vec<Row> {
     (0..).zip(places).flat_map(of_run).collect()
 }
 
+/// Since version 2, the first run is deleted.
+fn sample_rows(version: u32, table: Table, places: &[HistoryPlace]) -> Vec<Row> {
+    let mut rows = rows_of(table, places);
+    if version > 1 && table == Table::Workflows {
+        DeletionMark::set(&mut rows[0], Some(DeletionMark { micros: 9, root: 1 }));
+    }
+    rows
+}
+
 /// All objects of an archive with two runs.
 fn sample_archive() -> Vec<(String, Bytes)> {
     let day = RunKey::of(&record(0)).unwrap().day();
@@ -32,14 +41,16 @@ fn sample_archive() -> Vec<(String, Bytes)> {
     let (mut catalogue, bytes) = (DayCatalogue::default(), object.len() as u64);
     let mut objects = vec![(names::histories(day, 1), object)];
     for (number, table) in (2..).zip(Table::ALL) {
-        let (bytes, file) = file_of(table, &rows_of(table, &places), number);
+        let (bytes, file) = file_of(table, &sample_rows(VERSION, table, &places), number);
         objects.push((names::table_file(table, day, number), bytes));
         catalogue.files.push(file);
     }
     let closes = catalogue.files[0].closes;
     catalogue.histories.push(HistoriesObject { number: 1, runs: 2, bytes, closes });
     let ((catalogue, entry), (index, file)) = (catalogue.encode(day, 6), sample_index());
-    let root = Root { number: 1, days: vec![entry], index: vec![file], ..Root::default() };
+    let settings = Some(StoredSettings::default());
+    let root =
+        Root { number: 1, days: vec![entry], index: vec![file], settings, ..Root::default() };
     objects.push((names::day_catalogue(day, 6), catalogue));
     objects.extend([(names::index(7), index), (names::root(1), root.encode())]);
     objects
@@ -84,7 +95,7 @@ fn golden_archives_read() {
         let runs = read(Table::Workflows);
         let places: Vec<_> = runs.iter().map(|row| history_place(row).unwrap()).collect();
         for table in Table::ALL {
-            assert_eq!(read(table), rows_of(table, &places), "{table:?}");
+            assert_eq!(read(table), sample_rows(version, table, &places), "{table:?}");
         }
         assert_eq!(record_of(NAMESPACE, &runs[1]).unwrap(), record(1));
         let block = decode_block(&get(names::histories(entry.day, places[1].object))).unwrap();
@@ -105,6 +116,7 @@ fn golden_index_and_catalogue() {
         footer_offset: 5,
         footer_bytes: 6,
         footer_checksum: 7,
+        deleted: DeletedRuns::default(),
     };
     let histories = vec![HistoriesObject { number: 1, runs: 3, bytes: 8, closes: range }];
     let catalogue = DayCatalogue { files: vec![file], histories };
@@ -112,12 +124,40 @@ fn golden_index_and_catalogue() {
     let (days, owner) = (vec![entry], "a cluster".to_owned());
     let root = Root { number: 1, owner, days, index: vec![file], ..Root::default() };
     let rows = [root.encode(), day, index].map(|bytes| (Vec::new(), bytes.to_vec())).into();
-    let kind = RecordKind { manifest_dir: MANIFEST_DIR, name: "catalogue", version: VERSION as u8 };
+    let kind = RecordKind { manifest_dir: MANIFEST_DIR, name: "catalogue", version: 1 };
     kind.check(&(root, catalogue, sample_entries()), &rows, |rows| {
         let root = Root::decode(&rows[0].1)?;
         let catalogue = DayCatalogue::decode(&root.days[0], &rows[1].1)?;
         let entries = decode_index(&root.index[0], &rows[2].1)?;
         Ok::<_, FormatError>((root, catalogue, entries))
+    });
+}
+
+#[test]
+fn golden_root_with_deletions() {
+    let (day, runs) = (Day(20_816), vec![record(0).run_id]);
+    let (ids, file) = ErasuresFile::encode(8, runs.clone());
+    let deleted = DeletionMark { micros: 9, root: 1 }.into();
+    let root = Root {
+        days: vec![DayEntry { day, deleted, ..Default::default() }],
+        settings: Some(StoredSettings {
+            namespace: "shop".into(),
+            retention_seconds: Some(86_400),
+            retention_root: 2,
+            delete_micros: Some(3),
+        }),
+        expiries: vec![DayExpiry { before: day, micros: 4 }],
+        erasures: vec![file],
+        take_over_micros: Some(5),
+        skipped: vec![6..7, 7..1_006],
+        last_histories: Some((day, 7)),
+        ..Root::default()
+    };
+    let rows = [root.encode(), ids].map(|bytes| (Vec::new(), bytes.to_vec())).into();
+    let kind = RecordKind { manifest_dir: MANIFEST_DIR, name: "deletions", version: 2 };
+    kind.check(&(runs, root), &rows, |rows| {
+        let root = Root::decode(&rows[0].1)?;
+        Ok::<_, FormatError>((root.erasures[0].decode(&rows[1].1)?, root))
     });
 }
 

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use everspan_archive::{
-    Cell, ColumnSet, Day, IndexEntry, IndexFile, MicrosRange, Root, Row, RunKey, Table, names,
-    row_bytes,
+    Cell, ColumnSet, Day, DeletionMark, IndexEntry, IndexFile, MicrosRange, Root, Row, RunKey,
+    Table, names, row_bytes,
 };
 use everspan_types::RunId;
 use futures::{StreamExt, TryStreamExt, stream};
@@ -110,7 +110,8 @@ impl PartSource {
         run: Option<RunId>,
     ) -> ReadResult<Option<ArchivedRun>> {
         let ids = [workflow_id.to_owned()];
-        let first = root.days.first().map_or(i64::MAX, |entry| entry.day.first_micros());
+        let first =
+            root.unexpired_days().first().map_or(i64::MAX, |entry| entry.day.first_micros());
         let mut closes = MicrosRange { first, last: i64::MAX };
         loop {
             let lookup = IndexLookup { run, closes, most: CANDIDATES };
@@ -139,7 +140,9 @@ impl PartSource {
         let cell = move |row: &Row, name| row.get(table.position(name)?).cloned();
         let id = Cell::Text(workflow_id.to_owned());
         let position = table.position("workflow_id").unwrap_or(0);
-        let test = Arc::new(move |row: &mut Row| Ok(row[position] == id));
+        let test = Arc::new(move |row: &mut Row| {
+            Ok(row[position] == id && DeletionMark::of(row).is_none())
+        });
         let times = WantedTimes {
             closes: MicrosRange::at(close),
             starts: MicrosRange::ALL,

@@ -20,7 +20,7 @@ use std::{
 
 use everspan_archive::{Root, history_place};
 use everspan_memory::Holder;
-use everspan_meta::{MetaHandle, Namespace};
+use everspan_meta::{ArchiveChange, MetaHandle, Namespace};
 use everspan_proto::enums::{ResourceExhaustedCause, ResourceExhaustedScope};
 use everspan_types::{Error, NamespaceId, Result, RunId};
 use futures::{FutureExt, future::BoxFuture};
@@ -29,7 +29,7 @@ use tokio::{sync::Semaphore, time::timeout};
 pub use self::{
     find::ArchivedRun,
     history::{ArchivedEvents, EventRange},
-    scan::{ScanPage, ScanRequest},
+    scan::{RunScope, ScanPage, ScanRequest},
 };
 use self::{
     metrics::measure,
@@ -111,7 +111,7 @@ impl ArchiveReader {
         let (is_begun, promised_root) = (archive.is_begun, archive.promised_root);
         let source =
             PartSource { namespace: namespace.id, folders, is_begun, promised_root, holder, node };
-        Ok(Some(NamespaceReader { source, share }))
+        Ok(Some(NamespaceReader { source, share, meta: Some(self.0.meta.clone()) }))
     }
 
     /// [`NamespaceReader::scan`]. The page is empty if the namespace has no archive.
@@ -146,6 +146,8 @@ impl ArchiveReader {
 pub struct NamespaceReader {
     source: PartSource,
     share: Arc<NamespaceShare>,
+    /// None outside a server.
+    meta: Option<MetaHandle>,
 }
 
 impl NamespaceReader {
@@ -156,7 +158,7 @@ impl NamespaceReader {
         let (holder, node) = (share.holder.clone(), Arc::default());
         let source =
             PartSource { namespace, folders, is_begun: true, promised_root: 0, holder, node };
-        Self { source, share }
+        Self { source, share, meta: None }
     }
 
     /// The requests to stores so far, of all readers that share this one's cache.
@@ -218,7 +220,17 @@ impl NamespaceReader {
 
     /// Reads rows for about half a second, latest close first.
     pub fn scan<'a>(&'a self, request: &'a ScanRequest) -> BoxFuture<'a, Result<ScanPage>> {
-        let read = move |root: Arc<Root>| async move { self.source.scan(&root, request).await };
+        self.scan_in(RunScope::Visible, request)
+    }
+
+    /// Like [`Self::scan`], but it may read runs that are in their grace period.
+    pub fn scan_in<'a>(
+        &'a self,
+        scope: RunScope,
+        request: &'a ScanRequest,
+    ) -> BoxFuture<'a, Result<ScanPage>> {
+        let read =
+            move |root: Arc<Root>| async move { self.source.scan(&root, scope, request).await };
         measure("scan", |_| true, self.read(&self.share.scans, read)).boxed()
     }
 
@@ -242,12 +254,28 @@ impl NamespaceReader {
                 Err(ReadError::Other(error)) => {
                     if matches!(error, Error::Internal(_)) {
                         self.source.forget_all();
+                        self.report_damage(&error);
                     }
                     return Err(error);
                 }
             }
         }
-        Err(unavailable(format!("object {missing} is missing")))
+        let error = unavailable(format!("object {missing} is missing"));
+        self.report_damage(&error);
+        Err(error)
+    }
+
+    /// Tells the writer of a damaged object that it can rebuild, through the archive's problem.
+    fn report_damage(&self, error: &Error) {
+        let (namespace, problem) = (self.source.namespace, error.to_string());
+        let can_be_rebuilt = problem.contains(".idx") || problem.contains("catalogue/day=");
+        let Some(meta) = self.meta.clone().filter(|_| can_be_rebuilt) else { return };
+        if meta.snapshot().archives.get(&namespace).is_some_and(|known| known.problem.is_empty()) {
+            // If this fails, the next read reports it.
+            tokio::spawn(async move {
+                meta.change_archive(namespace, ArchiveChange::SetProblem(problem)).await
+            });
+        }
     }
 }
 

@@ -7,7 +7,8 @@ use std::{
 };
 
 use everspan_archive::{
-    Cell, ColumnSet, DayEntry, MicrosRange, Root, Row, RowFilter, RunKey, Table, row_bytes,
+    Cell, ColumnSet, DayEntry, DeletedRuns, DeletionMark, MicrosRange, Root, Row, RowFilter,
+    RunKey, Table, row_bytes,
 };
 use everspan_memory::Reservation;
 use everspan_types::RunId;
@@ -31,6 +32,27 @@ const SCAN_BYTES: usize = 8 << 20;
 const INDEXED_IDS_MAX: usize = 64;
 /// Most close times that a page takes from the index.
 const INDEXED_RUNS_MAX: usize = 4096;
+
+/// The runs that a scan reads.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RunScope {
+    /// Those that are neither deleted nor expired.
+    Visible,
+    /// Those that were deleted at this time or later, in microseconds, and have not expired.
+    DeletedSince(i64),
+    All,
+}
+
+impl RunScope {
+    /// True if so many runs, of which some are deleted, include one of the scope.
+    fn has_any(self, runs: u64, deleted: DeletedRuns) -> bool {
+        match self {
+            Self::Visible => runs > deleted.runs,
+            Self::DeletedSince(micros) => !deleted.is_empty() && deleted.times.last >= micros,
+            Self::All => true,
+        }
+    }
+}
 
 /// A request for a page of rows.
 #[derive(Clone, Debug)]
@@ -81,7 +103,12 @@ fn before_instant(close_micros: i64) -> RunKey {
 }
 
 impl PartSource {
-    pub(super) async fn scan(&self, root: &Root, request: &ScanRequest) -> ReadResult<ScanPage> {
+    pub(super) async fn scan(
+        &self,
+        root: &Root,
+        scope: RunScope,
+        request: &ScanRequest,
+    ) -> ReadResult<ScanPage> {
         let query = &request.query;
         let mut closes = request.closes.intersection(range_of(query.close_times()));
         if let Some(before) = request.before {
@@ -101,8 +128,8 @@ impl PartSource {
             source: self,
             request,
             times: WantedTimes { closes, starts: range_of(query.start_times()), instants },
-            tested: filter.columns(),
-            test: test_of(filter, request.columns),
+            tested: filter.columns().union(ColumnSet::DELETION),
+            test: test_of(filter, scope, request.columns),
             memory: self.reserve(SCAN_BYTES).await,
             until: Instant::now() + PAGE_TIME,
             rows: Vec::new(),
@@ -112,16 +139,17 @@ impl PartSource {
         if let Some(earliest) = cut_at {
             scan.times.closes.first = earliest;
         }
-        let next = scan.read_days(root).await?.or(cut_at.map(before_instant));
+        let next = scan.read_days(root, scope).await?.or(cut_at.map(before_instant));
         Ok(ScanPage { rows: scan.rows, next })
     }
 }
 
 /// Tests a row of `workflows`, and clears the columns that only the test needs.
-fn test_of(filter: RowFilter, wanted: ColumnSet) -> RowTest {
+fn test_of(filter: RowFilter, scope: RunScope, wanted: ColumnSet) -> RowTest {
     let kept = wanted.with_key(Table::Workflows);
     Arc::new(move |row: &mut Row| {
-        let matches = filter.matches(row)?;
+        let deleted = DeletionMark::of(row).map(DeletedRuns::from).unwrap_or_default();
+        let matches = scope.has_any(1, deleted) && filter.matches(row)?;
         let unwanted = row.iter_mut().enumerate().filter(|(at, _)| !kept.has(*at));
         unwanted.for_each(|(_, cell)| *cell = Cell::Null);
         Ok(matches)
@@ -143,10 +171,13 @@ impl PageScan<'_> {
     }
 
     /// Returns where the next page begins, if this one ends early.
-    async fn read_days(&mut self, root: &Root) -> ReadResult<Option<RunKey>> {
+    async fn read_days(&mut self, root: &Root, scope: RunScope) -> ReadResult<Option<RunKey>> {
         let mut reached = None;
-        for entry in root.days.iter().rev() {
-            if !self.times.overlaps(Table::Workflows, entry.day.range(), entry.starts) {
+        let days = if scope == RunScope::All { &root.days[..] } else { root.unexpired_days() };
+        for entry in days.iter().rev() {
+            if !scope.has_any(entry.runs, entry.deleted)
+                || !self.times.overlaps(Table::Workflows, entry.day.range(), entry.starts)
+            {
                 continue;
             }
             let start = before_instant(entry.day.first_micros());

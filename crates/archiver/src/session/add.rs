@@ -2,21 +2,26 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    ops::Range,
     sync::Arc,
 };
 
 use everspan_archive::{
-    ColumnSet, Day, Footer, IndexEntry, MicrosRange, Row, RunKey, Table, TableFile, history_place,
-    names, set_history_place,
+    ColumnSet, Day, DeletionMark, Footer, IndexEntry, MicrosRange, Row, RunKey, Table, TableFile,
+    history_place, names, set_history_place,
 };
+use everspan_shard::RunName;
 use everspan_types::RunId;
 
 use super::{
-    ArchiveSession, Result,
+    ArchiveSession, Result, WriteError,
     commit::{DayEdit, RootChange},
     offload, sweep,
 };
-use crate::rewrite::{self, ClosedRun, FileRows};
+use crate::{
+    policy,
+    rewrite::{self, ClosedRun, FileRows},
+};
 
 type Runs = BTreeMap<RunKey, Box<ClosedRun>>;
 
@@ -30,6 +35,7 @@ struct KnownRun {
     run: Box<ClosedRun>,
     /// The object that the row names.
     histories_object: Option<u64>,
+    is_deleted: bool,
 }
 
 /// The result of [`ArchiveSession::add`].
@@ -37,13 +43,13 @@ struct KnownRun {
 pub struct AddedRuns {
     /// How many runs were new to the archive.
     pub count: usize,
-    /// Runs whose day is damaged. The caller may acknowledge all others.
+    /// Runs whose day is damaged, or whose earlier rows had to go first. The caller may acknowledge all others.
     pub refused: BTreeSet<RunId>,
 }
 
 impl ArchiveSession {
     /// Commits the runs and the histories that the archive lacks. Runs that closed before `first_day` have expired, and
-    /// are left out.
+    /// are left out unless there is a grace period.
     ///
     /// # Errors
     /// See [`super::WriteError`].
@@ -53,6 +59,7 @@ impl ArchiveSession {
         keeps_histories: bool,
         first_day: Day,
     ) -> Result<AddedRuns> {
+        let first_day = if self.has_grace_period() { Day(i32::MIN) } else { first_day };
         let mut days = BTreeMap::<Day, Runs>::new();
         for run in runs {
             if let Some(key) = RunKey::of(&run.record).filter(|key| key.day() >= first_day) {
@@ -60,10 +67,11 @@ impl ArchiveSession {
             }
         }
         let (mut change, mut entries, mut refused) = (self.begin(), Vec::new(), BTreeSet::new());
+        let mut replaced = Vec::new();
         for (day, runs) in days {
             let ids: Vec<RunId> = runs.keys().map(|key| key.run_id).collect();
             let mut tried = change.clone();
-            match self.add_to_day(&mut tried, day, runs, keeps_histories).await {
+            match self.add_to_day(&mut tried, day, runs, keeps_histories, &mut replaced).await {
                 Ok(new) => {
                     entries.extend(new);
                     change = tried;
@@ -76,21 +84,33 @@ impl ArchiveSession {
         }
         let count = entries.len();
         self.put_index(&mut change, 0, entries).await?;
-        self.commit(change).await.map(|()| AddedRuns { count, refused })
+        self.commit(change).await?;
+        // Their shards keep these runs, and a later call adds them.
+        self.erase(&replaced).await?;
+        refused.extend(replaced.iter().map(|run| run.run_id));
+        Ok(AddedRuns { count, refused })
     }
 
-    /// Returns the index entries of the new runs.
+    /// Returns the index entries of the new runs. Those with a deleted row or another close time go to `replaced`.
     async fn add_to_day(
         &mut self,
         change: &mut RootChange,
         day: Day,
         mut runs: Runs,
         keeps_histories: bool,
+        replaced: &mut Vec<RunName>,
     ) -> Result<Vec<IndexEntry>> {
         let (catalogue, mut incomplete) = (self.catalogue(day).await?, Vec::new());
         let mut known = Vec::new();
         for file in catalogue.files_of(Table::Workflows) {
-            known.push((*file, self.take_known(day, file, &mut runs).await?));
+            let mut found = self.take_known(day, file, &mut runs).await?;
+            replaced.extend(
+                found.extract_if(.., |known| known.is_deleted).map(|known| known.run.name()),
+            );
+            known.push((*file, found));
+        }
+        for key in self.closed_again(&runs).await? {
+            replaced.extend(runs.remove(&key).map(|run| run.name()));
         }
         known.retain(|(_, runs)| keeps_histories && !runs.is_empty());
         if !known.is_empty() {
@@ -131,6 +151,43 @@ impl ArchiveSession {
         Ok(entries)
     }
 
+    /// The runs that the index has with another close time: a restore has opened them again.
+    async fn closed_again(&mut self, runs: &Runs) -> Result<Vec<RunKey>> {
+        let Some(taken_over) = self.root.take_over_micros else { return Ok(Vec::new()) };
+        let mut pages = BTreeMap::<(usize, usize), Vec<(RunKey, IndexEntry)>>::new();
+        for (key, run) in runs {
+            if policy::micros_of(run.record.start_time) > taken_over {
+                continue;
+            }
+            let entry = IndexEntry::new(&run.record.workflow_id, *key);
+            for (at, file) in self.root.index.iter().enumerate() {
+                for page in file.pages_of(entry.workflow_hash) {
+                    pages.entry((at, page)).or_default().push((*key, entry));
+                }
+            }
+        }
+        let mut found = Vec::new();
+        for ((at, page), wanted) in pages {
+            let (file, page) = (&self.root.index[at], Range { start: page, end: page + 1 });
+            let name = names::index(file.number);
+            let read = self.tables.get_range(&name, file.range(page.clone())).await;
+            let entries = match read
+                .map_err(WriteError::from)
+                .and_then(|bytes| Ok(file.decode_pages(page, &bytes)?))
+            {
+                Ok(entries) => entries,
+                Err(error) => self.set_aside(name, error).await.map(|()| Vec::new())?,
+            };
+            for (key, new) in wanted {
+                let is_other = |old: &IndexEntry| {
+                    *old != new && IndexEntry { close_micros: new.close_micros, ..*old } == new
+                };
+                found.extend(entries.iter().any(is_other).then_some(key));
+            }
+        }
+        Ok(found)
+    }
+
     /// Takes out the runs that a file has already: an acknowledgement was lost, or a new generation has begun.
     async fn take_known(
         &self,
@@ -139,6 +196,7 @@ impl ArchiveSession {
         runs: &mut Runs,
     ) -> Result<Vec<KnownRun>> {
         let columns = ColumnSet::of(Table::Workflows, PLACE).unwrap_or(ColumnSet::ALL);
+        let columns = columns.union(ColumnSet::DELETION);
         let has_close = |runs: &Runs, closes: MicrosRange| {
             runs.keys().any(|key| closes.contains(key.close_micros))
         };
@@ -158,7 +216,13 @@ impl ArchiveSession {
             for row in offload(move || footer.decode_group(at, columns, bytes)).await? {
                 let found = Table::Workflows.key(&row).and_then(|key| runs.remove_entry(&key));
                 let histories_object = history_place(&row).map(|place| place.object);
-                known.extend(found.map(|(key, run)| KnownRun { key, run, histories_object }));
+                let is_deleted = DeletionMark::of(&row).is_some();
+                known.extend(found.map(|(key, run)| KnownRun {
+                    key,
+                    run,
+                    histories_object,
+                    is_deleted,
+                }));
             }
         }
         Ok(known)

@@ -1,15 +1,16 @@
 //! The steps that all changes of an archive share.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, sync::Arc};
 
 use bytes::Bytes;
 use everspan_archive::{
-    Day, DayCatalogue, HistoriesObject, IndexEntry, IndexFile, Root, TableFile, encode_index, names,
+    ColumnSet, Day, DayCatalogue, HistoriesObject, IndexEntry, IndexFile, Root, Row, TableFile,
+    encode_index, names,
 };
 use everspan_objects::StoreError;
 
 use super::{ArchiveSession, Result, WriteError, offload, root_numbers, sweep};
-use crate::policy;
+use crate::{policy, rewrite::FileRows};
 
 /// Roots that stay. A reader that has listed them still finds the one that it chose.
 const ROOTS_KEPT: usize = 3;
@@ -19,7 +20,7 @@ const ROOTS_KEPT: usize = 3;
 pub(super) struct RootChange {
     pub(super) root: Root,
     /// What to delete after the commit, in the two folders.
-    replaced: Vec<String>,
+    pub(super) replaced: Vec<String>,
     replaced_histories: Vec<String>,
     /// The folders that have garbage only if the change fails.
     touched: BTreeSet<String>,
@@ -44,7 +45,7 @@ impl ArchiveSession {
         policy::file_number(self.root.number + 1, self.serial)
     }
 
-    fn touch(&mut self, change: &mut RootChange, folder: String) {
+    pub(super) fn touch(&mut self, change: &mut RootChange, folder: String) {
         self.changed[0].insert(folder.clone());
         if self.unswept.insert(folder.clone()) {
             change.touched.insert(folder);
@@ -56,6 +57,18 @@ impl ArchiveSession {
         let Some(entry) = self.root.day(day) else { return Ok(DayCatalogue::default()) };
         let body = self.tables.get(&names::day_catalogue(day, entry.number)).await?;
         Ok(DayCatalogue::decode(entry, &body)?)
+    }
+
+    /// Reads some columns of a file, and keeps what `pick` makes of each row.
+    pub(super) async fn pick_rows<T: Send + 'static>(
+        &self,
+        day: Day,
+        file: TableFile,
+        columns: ColumnSet,
+        pick: impl Fn(&Row) -> Option<T> + Send + 'static,
+    ) -> Result<Vec<T>> {
+        let whole = self.tables.get(&names::table_file(file.table, day, file.number)).await?;
+        offload(move || FileRows::new(&file, whole)?.pick(columns, pick)).await
     }
 
     /// Begins to change a day. Call it before the first write into the day's folders.
@@ -87,6 +100,13 @@ impl ArchiveSession {
     /// Writes the day's new catalogue, or drops a day without files.
     pub(super) async fn put_day(&mut self, change: &mut RootChange, edit: DayEdit) -> Result<()> {
         let DayEdit { day, catalogue } = edit;
+        let numbers = || catalogue.histories.iter().map(|object| object.number);
+        let last = &mut change.root.last_histories;
+        last.take_if(|last| last.0 == day && !numbers().any(|number| number == last.1));
+        let new = numbers().find(|number| *number >= self.root.next_file);
+        if let Some(new) = new.filter(|_| !Arc::ptr_eq(&self.tables, &self.histories)) {
+            *last = Some((day, new));
+        }
         change
             .replaced
             .extend(change.root.day(day).map(|old| names::day_catalogue(day, old.number)));

@@ -2,11 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use everspan_archive::FormatError;
+use everspan_archive::{Day, FormatError, names};
 use everspan_objects::StoreError;
 use everspan_shard::RunName;
 
-use super::{ArchiveSession, Result, WriteError, root_numbers, sweep};
+use super::{ArchiveSession, Result, WriteError, sweep};
 
 /// What a writer passes over until it tries again.
 #[derive(Debug, Default)]
@@ -15,9 +15,24 @@ pub(super) struct KnownDamage {
     parts: BTreeMap<String, WriteError>,
     /// Deleted runs that may be in one of the parts.
     pub(super) stuck: BTreeSet<RunName>,
+    /// Days in which only such runs are past their grace period.
+    pub(super) unpurged: BTreeSet<Day>,
+    /// Damaged days whose catalogues it has tried to rebuild.
+    pub(super) rebuilds_tried: BTreeSet<Day>,
 }
 
 impl KnownDamage {
+    /// Records that a part was rebuilt, so that the work that needed it goes on.
+    pub(super) fn forget(&mut self, part: &str) {
+        self.parts.remove(part);
+        self.stuck.clear();
+        self.unpurged.clear();
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.parts.is_empty()
+    }
+
     pub(super) fn has(&self, part: &str) -> bool {
         self.parts.contains_key(part)
     }
@@ -32,11 +47,28 @@ impl ArchiveSession {
         else {
             return Err(error);
         };
-        // Another writer deletes what it replaces.
-        if root_numbers(self.tables.as_ref()).await?.last() != Some(&self.root.number) {
-            return Err(WriteError::Overtaken);
-        }
+        self.check_newest().await?;
         self.damage.parts.insert(part, error);
+        Ok(())
+    }
+
+    /// Reads the catalogues and the files of the index that a reader's error names. Upkeep rebuilds the damaged ones.
+    ///
+    /// # Errors
+    /// See [`WriteError`].
+    pub async fn verify(&mut self, report: &str) -> Result<()> {
+        for file in self.root.index.clone() {
+            if report.contains(&names::index(file.number)) {
+                self.read_index(&file).await?;
+            }
+        }
+        for entry in self.root.days.clone() {
+            if report.contains(&names::day_catalogue(entry.day, entry.number))
+                && let Err(error) = self.catalogue(entry.day).await
+            {
+                self.set_aside(sweep::folder_of(entry.day), error).await?;
+            }
+        }
         Ok(())
     }
 

@@ -6,8 +6,8 @@ use std::{
 };
 
 use everspan_archive::{
-    Day, DayCatalogue, HistoriesObject, HistoryPlace, IndexEntry, IndexFile, MicrosRange, Row,
-    Table, TableFile, history_place, names, set_history_place,
+    Day, DayCatalogue, DeletionMark, HistoriesObject, HistoryPlace, IndexEntry, IndexFile,
+    MicrosRange, Row, Table, TableFile, history_place, names, set_history_place,
 };
 use everspan_shard::RunName;
 
@@ -26,15 +26,42 @@ const REWRITTEN_FILES: u64 = 4;
 /// What an object counts for beside its size, in bytes: its requests take time too.
 const OBJECT_BYTES: u64 = 64 << 10;
 
-/// The result of [`ArchiveSession::erase`].
+/// The result of an erasure, a deletion or an undeletion.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct ErasedRuns {
-    /// How many runs the archive has lost.
+    /// How many runs the archive has lost, hides, or shows again.
     pub count: usize,
-    /// The runs of which no object has a byte. The caller may acknowledge them.
+    /// The runs that the caller may acknowledge. After an erasure, no object has a byte of them.
     pub done: BTreeSet<RunName>,
     /// True if another call gets further. Otherwise the other runs may be in damaged objects.
     pub has_more: bool,
+}
+
+/// What a change does to its runs.
+#[derive(Clone, Debug)]
+pub(super) enum RunEdit {
+    Erase,
+    /// Erases only the rows with these close times. Version 1 may have a run with two.
+    EraseAt(Arc<BTreeSet<i64>>),
+    /// Sets the mark of a run that has none, or clears it.
+    Mark(Option<DeletionMark>),
+}
+
+impl RunEdit {
+    fn erases(&self) -> bool {
+        !matches!(self, Self::Mark(_))
+    }
+
+    fn rewrites(&self, file: &TableFile) -> bool {
+        self.erases() || file.table == Table::Workflows
+    }
+}
+
+/// The run of a row.
+#[must_use]
+pub fn name_of(table: Table, row: &Row) -> Option<RunName> {
+    let workflow_id = row.get(table.position("workflow_id")?)?.as_text()?.to_owned();
+    Some(RunName { workflow_id, run_id: table.key(row)?.run_id })
 }
 
 /// What the index has about some deleted runs.
@@ -62,25 +89,22 @@ struct ErasureProgress {
     bytes: u64,
 }
 
-/// The runs to erase, and when they closed.
+/// The runs to edit, and when they closed.
 #[derive(Debug)]
-struct Erased {
+struct EditedRuns {
+    edit: RunEdit,
     runs: BTreeSet<RunName>,
     closes: BTreeSet<i64>,
 }
 
-impl Erased {
+impl EditedRuns {
     fn may_be_within(&self, closes: MicrosRange) -> bool {
         self.closes.range(closes.first..).next().is_some_and(|close| *close <= closes.last)
     }
 
     fn has(&self, table: Table, row: &Row) -> bool {
-        let key = table.key(row).filter(|key| self.closes.contains(&key.close_micros));
-        key.is_some_and(|key| {
-            let id = table.position("workflow_id").and_then(|at| row.get(at)?.as_text());
-            let workflow_id = id.unwrap_or_default().to_owned();
-            self.runs.contains(&RunName { workflow_id, run_id: key.run_id })
-        })
+        table.key(row).is_some_and(|key| self.closes.contains(&key.close_micros))
+            && name_of(table, row).is_some_and(|run| self.runs.contains(&run))
     }
 }
 
@@ -90,12 +114,27 @@ impl ArchiveSession {
     /// # Errors
     /// See [`super::WriteError`].
     pub async fn erase(&mut self, runs: &[RunName]) -> Result<ErasedRuns> {
+        self.edit_runs(runs, RunEdit::Erase).await
+    }
+
+    pub(super) async fn edit_runs(
+        &mut self,
+        runs: &[RunName],
+        edit: RunEdit,
+    ) -> Result<ErasedRuns> {
         let mut wanted = runs.to_vec();
         wanted.retain(|run| !self.damage.stuck.contains(run));
         if wanted.is_empty() {
             return Ok(ErasedRuns::default());
         }
-        let IndexFindings { files, closes, doubtful } = self.find_in_index(wanted).await?;
+        let IndexFindings { mut files, mut closes, doubtful } = self.find_in_index(wanted).await?;
+        match &edit {
+            RunEdit::Erase => {}
+            RunEdit::EraseAt(only) => {
+                closes.values_mut().for_each(|all| all.retain(|c| only.contains(c)))
+            }
+            RunEdit::Mark(_) => files.clear(),
+        }
         let entries = files.iter().filter_map(|(_, entries)| entries.as_deref());
         let _memory = memory::count(entries.map(size_of_val).sum());
         let mut days = BTreeMap::<Day, BTreeSet<i64>>::new();
@@ -106,7 +145,7 @@ impl ArchiveSession {
         let found: BTreeSet<RunName> = closes.keys().cloned().collect();
         for (day, closes) in days {
             if progress.bytes < self.rewritten_bytes_max() {
-                let erased = Erased { runs: found.clone(), closes };
+                let erased = EditedRuns { edit: edit.clone(), runs: found.clone(), closes };
                 self.erase_from_day(&mut change, day, erased, &mut progress).await?;
             }
         }
@@ -181,11 +220,11 @@ impl ArchiveSession {
         &mut self,
         change: &mut RootChange,
         day: Day,
-        mut erased: Erased,
+        mut erased: EditedRuns,
         progress: &mut ErasureProgress,
     ) -> Result<()> {
         // Objects that the sweep had to leave may have these histories.
-        if self.damage.has(&sweep::histories_of(&sweep::folder_of(day))) {
+        if erased.edit.erases() && self.damage.has(&sweep::histories_of(&sweep::folder_of(day))) {
             progress.stuck.extend(erased.closes);
             return Ok(());
         }
@@ -196,12 +235,12 @@ impl ArchiveSession {
                 return self.set_aside(sweep::folder_of(day), error).await;
             }
         };
-        erased.closes = self.choose_closes(day, &catalogue, &erased.closes, progress);
+        erased.closes = self.choose_closes(day, &catalogue, &erased, progress);
         if erased.closes.is_empty() {
             return Ok(());
         }
         let mut files = catalogue.files.clone();
-        files.retain(|file| erased.may_be_within(file.closes));
+        files.retain(|file| erased.edit.rewrites(file) && erased.may_be_within(file.closes));
         let (erased, mut tried, mut count) = (Arc::new(erased), change.clone(), 0);
         let mut edit = self.edit(&mut tried, day, catalogue);
         for file in files {
@@ -225,14 +264,16 @@ impl ArchiveSession {
         &self,
         day: Day,
         catalogue: &DayCatalogue,
-        closes: &BTreeSet<i64>,
+        EditedRuns { edit, closes, .. }: &EditedRuns,
         progress: &mut ErasureProgress,
     ) -> BTreeSet<i64> {
         let (mut chosen, mut counted) = (BTreeSet::new(), BTreeSet::new());
         for close in closes {
-            let files = catalogue.files.iter().filter(|file| file.closes.contains(*close));
+            let files =
+                catalogue.files.iter().filter(|f| edit.rewrites(f) && f.closes.contains(*close));
             let files = files.map(|f| (names::table_file(f.table, day, f.number), f.bytes));
-            let histories = catalogue.histories.iter().filter(|o| o.closes.contains(*close));
+            let histories =
+                catalogue.histories.iter().filter(|o| edit.erases() && o.closes.contains(*close));
             let histories = histories.map(|o| (names::histories(day, o.number), o.bytes));
             let mut new: Vec<(String, u64)> = files.chain(histories).collect();
             new.retain(|(name, _)| !counted.contains(name));
@@ -247,15 +288,23 @@ impl ArchiveSession {
         chosen
     }
 
-    /// Returns the number of rows that the file loses.
+    /// Returns the number of rows that the edit changes.
     async fn erase_from_file(
         &mut self,
         change: &mut RootChange,
         edit: &mut DayEdit,
         file: TableFile,
-        erased: &Arc<Erased>,
+        erased: &Arc<EditedRuns>,
     ) -> Result<usize> {
         let table = file.table;
+        if let RunEdit::Mark(new) = erased.edit {
+            let wanted = erased.clone();
+            let mark = move |row: &Row| {
+                let old = DeletionMark::of(row);
+                if wanted.has(table, row) { new.map(|new| old.unwrap_or(new)) } else { old }
+            };
+            return self.mark_in_file(change, edit, file, mark).await;
+        }
         let whole = self.tables.get(&names::table_file(table, edit.day, file.number)).await?;
         let wanted = erased.clone();
         let (rows, found) = offload(move || {

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use everspan_archive::{Day, DayCatalogue, Table, names};
+use everspan_objects::StoreError;
 use futures::future::try_join_all;
 
 use super::{ArchiveSession, Result, WriteError, WriterClaim};
@@ -26,6 +27,18 @@ pub(super) const HISTORIES: &str = "histories/";
 /// The folder with the histories of a day, by the last part of its name.
 pub(super) fn histories_of(folder: &str) -> String {
     format!("{HISTORIES}{folder}")
+}
+
+/// Copies an object to the folder of orphans.
+async fn keep_orphan(store: &dyn Folder, name: &str) -> Result<()> {
+    let body = match store.get(name).await {
+        Err(StoreError::Missing { .. }) => return Ok(()),
+        found => found?,
+    };
+    let object = format!("{}/{}", names::ORPHANS, name.replace('/', "-"));
+    store.put(&object, body).await?;
+    tracing::info!(object, "an object of an archive's former owner was set aside");
+    Ok(())
 }
 
 impl ArchiveSession {
@@ -60,7 +73,8 @@ impl ArchiveSession {
         let listings: Vec<_> = self.by_day().map(|(store, name)| store.list(name)).collect();
         let days = try_join_all(listings).await?.into_iter().flatten();
         let days = days.filter_map(|name| Some(name.rsplit_once('/')?.1.to_owned()));
-        self.unswept.extend(days.filter(|name| name.starts_with("day=")).chain([INDEX.to_owned()]));
+        self.unswept.extend(days.filter(|name| name.starts_with("day=")));
+        self.unswept.extend([INDEX, names::ERASURES].map(str::to_owned));
         self.needs_survey = false;
         Ok(())
     }
@@ -80,7 +94,10 @@ impl ArchiveSession {
     /// The objects in the folders of a day or of the index, by store.
     async fn objects_in(&self, folder: &str) -> Result<Vec<(&dyn Folder, Vec<String>)>> {
         let folders: Vec<(&dyn Folder, String)> = match folder {
-            INDEX => vec![(self.tables.as_ref(), INDEX.to_owned())],
+            names::ORPHANS => [&self.tables, &self.histories]
+                .map(|store| (store.as_ref(), folder.to_owned()))
+                .into(),
+            INDEX | names::ERASURES => vec![(self.tables.as_ref(), folder.to_owned())],
             day => self.by_day().map(|(store, name)| (store, format!("{name}/{day}"))).collect(),
         };
         let listings: Vec<_> = folders.iter().map(|(store, name)| store.list(name)).collect();
@@ -123,6 +140,11 @@ impl ArchiveSession {
         for (store, mut names) in objects {
             names.retain(|n| policy::is_settled(n, self.root.number) && !named.contains(n));
             names.retain(|n| mismatch.is_none() || !n.starts_with(HISTORIES));
+            for name in &names {
+                if policy::is_orphan(name, &self.root) {
+                    keep_orphan(store, name).await?;
+                }
+            }
             if !names.is_empty() {
                 store.delete(names).await?;
             }
@@ -157,6 +179,14 @@ impl ArchiveSession {
         if folder == INDEX {
             return Ok(self.root.index.iter().map(|file| names::index(file.number)).collect());
         }
+        if folder == names::ERASURES {
+            return Ok(self
+                .root
+                .erasures
+                .iter()
+                .map(|file| names::erasures(file.number))
+                .collect());
+        }
         let entry = self.root.days.iter().rev().find(|entry| folder_of(entry.day) == folder);
         let Some((day, number)) = entry.map(|entry| (entry.day, entry.number)) else {
             return Ok(BTreeSet::new());
@@ -184,6 +214,14 @@ impl ArchiveSession {
         swept.map(drop)
     }
 
+    pub(super) async fn check_removable(&mut self, claim: &WriterClaim) -> Result<()> {
+        self.read_root().await?;
+        self.check_owner(claim)?;
+        let is_lost =
+            claim.is_begun && (self.root.number == 0 || !self.has_histories_store().await?);
+        if is_lost { Err(WriteError::Lost) } else { Ok(()) }
+    }
+
     /// Deletes some objects of the archive. Returns true if more are left.
     ///
     /// The roots go last, and only once the claim no longer `is_begun`. So an empty folder is never taken for a removed
@@ -192,13 +230,10 @@ impl ArchiveSession {
     /// # Errors
     /// [`WriteError::Foreign`], [`WriteError::Lost`], or a failure.
     pub async fn remove_some(&mut self, claim: &WriterClaim) -> Result<bool> {
-        self.read_root().await?;
-        self.check_owner(claim)?;
-        if claim.is_begun && (self.root.number == 0 || !self.has_histories_store().await?) {
-            return Err(WriteError::Lost);
-        }
+        self.check_removable(claim).await?;
         if !self.is_removing {
             self.survey().await?;
+            self.unswept.insert(names::ORPHANS.to_owned());
             self.is_removing = true;
         }
         for _ in 0..DAYS_AT_ONCE {

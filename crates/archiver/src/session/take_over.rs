@@ -4,13 +4,18 @@
 //! roots return, none is the newest. A root that skips competes with no other under its condition. So a root without an
 //! owner comes first, and stops all other writers.
 
-use std::sync::Arc;
+use std::{ops::Range, sync::Arc};
 
 use everspan_archive::{DayCatalogue, DayEntry, names};
 use everspan_objects::StoreError;
 
-use super::{ArchiveSession, Result, WriteError, WriterClaim, root_numbers, sweep};
+use super::{
+    ArchiveSession, Result, WriteError, WriterClaim, commit::RootChange, root_numbers, sweep,
+};
 use crate::policy::{self, ROOTS_SKIPPED_MIN};
+
+/// Ranges of skipped numbers that a root remembers.
+const SKIPS_KEPT: usize = 64;
 
 impl ArchiveSession {
     /// Commits a root of the claim's owner, on top of what the store has. A refusal changes nothing that is committed.
@@ -33,7 +38,8 @@ impl ArchiveSession {
             // The next number may be the promised one, which readers would trust.
             self.commit_skipping(claim).await
         } else if self.root.owner == claim.owner {
-            self.commit_owner(&claim.owner).await
+            let change = self.begin_take_over(claim);
+            self.commit(change).await
         } else {
             self.replace_owner(claim).await
         }
@@ -41,16 +47,30 @@ impl ArchiveSession {
 
     /// Continues the roots of another cluster.
     pub(super) async fn replace_owner(&mut self, claim: &WriterClaim) -> Result<()> {
-        self.commit_owner("").await?;
+        let mut change = self.begin();
+        change.root.owner.clear();
+        // The former owner may have used this number too, in a store that this one lags behind.
+        change.root.skipped.push(Range { start: change.root.number, end: change.root.number + 1 });
+        self.commit(change).await?;
         self.commit_skipping(claim).await
     }
 
-    async fn commit_skipping(&mut self, claim: &WriterClaim) -> Result<()> {
+    fn begin_take_over(&mut self, claim: &WriterClaim) -> RootChange {
         let mut change = self.begin();
         change.root.owner.clone_from(&claim.owner);
+        change.root.take_over_micros = Some(policy::micros_of(claim.now));
+        change.root.last_histories = None;
+        change
+    }
+
+    async fn commit_skipping(&mut self, claim: &WriterClaim) -> Result<()> {
+        let mut change = self.begin_take_over(claim);
         change.root.number =
             policy::root_after_skip(claim.promised_root.max(self.root.number), claim.now);
         change.root.next_file = policy::file_number(change.root.number + 1, 0);
+        let skipped = &mut change.root.skipped;
+        skipped.push(self.root.number + 1..change.root.number);
+        skipped.drain(..skipped.len().saturating_sub(SKIPS_KEPT));
         self.commit(change).await
     }
 
@@ -104,9 +124,7 @@ impl ArchiveSession {
         }
         for entry in &self.root.days {
             if let Some(mismatch) = self.mismatch_in(entry).await? {
-                let numbers = root_numbers(self.tables.as_ref()).await?;
-                let is_newest = numbers.last() == Some(&self.root.number);
-                return Err(if is_newest { mismatch } else { WriteError::Overtaken });
+                return self.check_newest().await.and(Err(mismatch));
             }
         }
         Ok(())

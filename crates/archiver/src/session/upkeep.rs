@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use everspan_archive::{
-    Day, DayCatalogue, FormatError, IndexEntry, IndexFile, Row, Table, TableFile, decode_index,
-    names, verify_blocks,
+    Day, DayCatalogue, DayExpiry, FormatError, IndexEntry, IndexFile, Row, Table, TableFile,
+    decode_index, names, verify_blocks,
 };
 
 use super::{ArchiveSession, Result, offload, sweep};
@@ -20,7 +20,10 @@ impl ArchiveSession {
             || self.is_sweeping()
             || !self.unmerged.is_empty()
             || self.resting.first().is_some_and(|day| *day < today)
-            || self.root.days.first().is_some_and(|entry| entry.day < first_day)
+            || self.new_expiries(first_day).is_some()
+            || self.day_to_purge().is_some()
+            || self.needs_index_rebuild()
+            || self.catalogue_to_rebuild().is_some()
             || self.index_to_merge().is_some()
     }
 
@@ -31,9 +34,15 @@ impl ArchiveSession {
     pub async fn do_upkeep(&mut self, today: Day, first_day: Day) -> Result<()> {
         self.expire(first_day).await?;
         self.sweep_some().await?;
+        if let Some(entry) = self.catalogue_to_rebuild() {
+            self.rebuild_catalogue(entry).await?;
+        }
         if let Some((files, level)) = self.index_to_merge() {
             self.merge_index(files, level).await?;
+        } else if self.needs_index_rebuild() {
+            self.rebuild_index().await?;
         }
+        self.purge_some().await?;
         self.unmerged.extend(self.resting.iter().filter(|day| **day < today));
         self.resting.retain(|day| *day >= today);
         let Some(day) = self.unmerged.last().copied() else { return Ok(()) };
@@ -83,13 +92,20 @@ impl ArchiveSession {
         }
     }
 
+    /// See [`policy::expiries`]. None if nothing changes.
+    fn new_expiries(&self, first_day: Day) -> Option<(Vec<DayExpiry>, usize)> {
+        let new = policy::expiries(&self.root, first_day, self.now_micros(), self.overdue_micros());
+        Some(new).filter(|(expiries, dropped)| *dropped > 0 || *expiries != self.root.expiries)
+    }
+
     async fn expire(&mut self, first_day: Day) -> Result<()> {
-        let expired = self.root.days.partition_point(|entry| entry.day < first_day);
-        if expired == 0 {
-            return Ok(());
-        }
+        let Some((expiries, expired)) = self.new_expiries(first_day) else { return Ok(()) };
         let mut change = self.begin();
+        change.root.expiries = expiries;
         self.unswept.extend(change.root.days.drain(..expired).map(|e| sweep::folder_of(e.day)));
+        if change.root.last_histories.is_some_and(|(day, _)| change.root.day(day).is_none()) {
+            change.root.last_histories = None;
+        }
         if change.root.days.is_empty() {
             self.root.index.clone().iter().for_each(|file| self.drop_index(&mut change, file));
         }

@@ -175,7 +175,7 @@ impl PendingSource<'_> {
 
     /// Records a root, so that its loss is noticed. The shards learn of its changes afterwards. Returns false if that fails.
     pub(super) async fn promise(self, archive: &NamespaceArchive, root: u64) -> bool {
-        let promise = self.meta.promise_archive_root(self.namespace, root);
+        let promise = self.meta.promise_archive_root(archive, root);
         root <= archive.promised_root
             || promise
                 .await

@@ -11,7 +11,8 @@ use bytes::Bytes;
 use everspan_archive::Day;
 use everspan_clock::now;
 use everspan_memory::budget;
-use everspan_meta::{ArchiveChange, NamespaceArchive};
+use everspan_meta::{ArchiveChange, NamespaceArchive, Snapshot};
+use everspan_objects::StoreError;
 use everspan_shard::RunName;
 use everspan_types::{NamespaceId, RunId, ShardId};
 use tokio::{sync::Semaphore, time::Instant};
@@ -19,13 +20,13 @@ use tracing::{debug, info, warn};
 use uuid::Uuid;
 
 use super::{
-    WriterContext, metrics,
+    WriterContext, metrics, orders,
     source::{self, Marking, PendingSource},
 };
 use crate::{
     memory,
     policy::{day_of, first_kept_day},
-    session::{ArchiveSession, WriteError, WriterClaim, offload},
+    session::{ArchivePolicy, ArchiveSession, WriteError, WriterClaim, offload},
 };
 
 /// Least and most bytes of a batch, and of a merged file. A turn holds about three times as much.
@@ -38,7 +39,7 @@ const UPKEEP_STEPS: usize = 3;
 const SWEEP_DELAY: Duration = Duration::from_secs(300);
 /// Time between two sweeps otherwise.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(24 * 3_600);
-/// Intervals after which the writer reads damaged objects again.
+/// Intervals after which the writer reads damaged objects again, and checks the store of an idle archive.
 const DAMAGE_INTERVALS: u32 = 10;
 /// Least time between two reports of a lasting problem.
 const REPORT_INTERVAL: Duration = Duration::from_secs(60);
@@ -72,6 +73,17 @@ fn claim(cx: &WriterContext, archive: &NamespaceArchive) -> WriterClaim {
     }
 }
 
+fn policy(cx: &WriterContext, archive: &NamespaceArchive) -> ArchivePolicy {
+    let namespace = cx.meta.snapshot().by_id.get(&archive.namespace).map(|n| n.name.clone());
+    ArchivePolicy {
+        may_upgrade: cx.may_upgrade && cx.meta.knows_erasures(),
+        namespace: namespace.unwrap_or_default(),
+        retention: archive.retention,
+        grace_period: cx.grace_period,
+        now: now(),
+    }
+}
+
 fn warn_of_removal(namespace: NamespaceId, error: &dyn Display) {
     let advice =
         format!("if its store is gone for good, run `everspan archive abandon {namespace}`");
@@ -95,6 +107,8 @@ pub(super) struct NamespaceWriter {
     /// Failed turns in a row.
     pub(super) failures: u32,
     session: Option<ArchiveSession>,
+    /// The archive at the start of the last turn.
+    last_seen: Option<Arc<NamespaceArchive>>,
     marking: Option<Marking>,
     places: SourcePlaces,
     next_sweep: Instant,
@@ -137,11 +151,17 @@ impl SourcePlaces {
         let bytes_max = batch_bytes() / if memory::is_short() { 4 } else { 1 };
         let mut fetched = source.fetch(pages, bytes_max).await;
         let pending = std::mem::take(&mut fetched.runs);
-        let (decoded, unreadable) = match pending.is_empty() {
+        let (mut decoded, unreadable) = match pending.is_empty() {
             true => (Vec::new(), None),
             false => offload(move || Ok(source::decode(pending))).await?,
         };
         self.unreadable = unreadable.or(self.unreadable);
+        session.read_erasures().await?;
+        let erased = decoded.extract_if(.., |(_, run)| session.is_erased(run.record.run_id));
+        let erased: Vec<RunName> = erased.map(|(_, run)| run.name()).collect();
+        if let Err(error) = source.shards.delete_runs(source.namespace, erased, false).await {
+            debug!(%error, "an erased run has come back, and stays pending");
+        }
         if !decoded.is_empty() {
             let (mut receipts, runs): (Vec<_>, Vec<_>) = decoded.into_iter().unzip();
             let added = session.add(runs, archive.keeps_histories, first_day).await?;
@@ -158,7 +178,7 @@ impl SourcePlaces {
         Ok(())
     }
 
-    /// Erases some runs. Shards that have no more erasures leave `from`.
+    /// Deletes some runs. Shards that have no more erasures leave `from`.
     async fn erase(
         &mut self,
         source: PendingSource<'_>,
@@ -169,7 +189,7 @@ impl SourcePlaces {
         let mut erasures = source.erasures(from, &mut self.erasures).await;
         let runs: Vec<_> = erasures.iter().flat_map(|(_, runs)| runs.clone()).collect();
         let before = session.root_number();
-        let erased = session.erase(&runs).await?;
+        let erased = session.delete(&runs).await?;
         metrics::count_erased(erased.count);
         for (shard, runs) in &mut erasures {
             let last = runs.last().filter(|_| !erased.has_more);
@@ -192,6 +212,7 @@ impl NamespaceWriter {
             work: Work::default(),
             failures: 0,
             session: None,
+            last_seen: None,
             marking: None,
             places: SourcePlaces::default(),
             next_sweep: Instant::now() + SWEEP_DELAY,
@@ -204,12 +225,25 @@ impl NamespaceWriter {
         }
     }
 
+    /// True if a person may wait for the next turn.
+    pub(super) fn is_urgent(&self, snapshot: &Snapshot, archive: &NamespaceArchive) -> bool {
+        let has_order = snapshot.archive_orders.contains_key(&self.namespace)
+            && !snapshot.is_archive_removed(self.namespace);
+        archive.awaits_take_over(snapshot.cluster_id)
+            || (has_order && self.failures == 0)
+            || self.last_seen.as_ref().is_some_and(|last| last.retention != archive.retention)
+    }
+
     /// Takes a turn. Returns true if more is left to do at once.
     pub(super) async fn take_turn(&mut self, cx: &WriterContext) -> bool {
         let archive = cx.meta.snapshot().archives.get(&self.namespace).cloned();
         let Some(archive) = archive.filter(|_| cx.meta.leads_primary()) else { return false };
         if archive.awaits_take_over(cx.meta.snapshot().cluster_id) {
             return self.take_over(cx, &archive).await;
+        }
+        if self.last_seen.replace(archive.clone()).is_some_and(|last| last.uris() != archive.uris())
+        {
+            self.session = None;
         }
         let is_removed = cx.meta.snapshot().is_archive_removed(self.namespace);
         let outcome = match cx.check_claim(&archive).await {
@@ -230,6 +264,12 @@ impl NamespaceWriter {
         self.next_sweep = self.next_sweep.min(Instant::now() + SWEEP_DELAY);
         if let Some(session) = self.session.as_mut().filter(|_| error == WriteError::Overtaken) {
             let _ = session.withdraw().await;
+        } else if error.is_loss()
+            && !is_removed
+            && cx.meta.knows_erasures()
+            && archive.problem != error.to_string()
+        {
+            self.change(cx, ArchiveChange::Lost(error.to_string())).await;
         } else if self.reported_at.is_none_or(|at| at.elapsed() >= REPORT_INTERVAL) {
             self.reported_at = Some(Instant::now());
             let namespace = self.namespace;
@@ -278,15 +318,32 @@ impl NamespaceWriter {
     async fn take_over(&mut self, cx: &WriterContext, archive: &NamespaceArchive) -> bool {
         // What an earlier session knows of the store may be of another state.
         (self.session, self.reported_at) = (None, None);
+        self.last_seen = Some(Arc::new(archive.clone()));
         let outcome = async {
             let session = self.session.insert(new_session(cx, archive)?);
-            session.take_over(&claim(cx, archive)).await.map(|()| session.root_number())
+            session.set_policy(policy(cx, archive));
+            session.take_over(&claim(cx, archive)).await?;
+            orders::adopt_retention(cx, archive, session).await?;
+            if session.has_erasures_after(archive.promised_root) {
+                orders::repeat_erasures(cx, archive.namespace, session).await?;
+            }
+            let _place = BATCHES[1].acquire().await;
+            session.undelete_after(archive.promised_root).await.map(|()| session.root_number())
         };
         let outcome = match outcome.await {
             Err(WriteError::Overtaken) => return false,
-            Err(WriteError::Store(error)) => Err(format!(
-                "{error}. It may have taken effect all the same: repeat it when the store works"
-            )),
+            // It may have stopped the other cluster's writer already, so it must go on.
+            Err(
+                error @ (WriteError::Store(StoreError::Unavailable(_)) | WriteError::Cluster(_)),
+            ) => {
+                self.failures += 1;
+                let prefix = archive.take_over_problem();
+                if !archive.problem.starts_with(&prefix) {
+                    warn!(namespace = %self.namespace, %error, "the archive cannot be written");
+                    self.change(cx, ArchiveChange::SetProblem(format!("{prefix}{error}"))).await;
+                }
+                return false;
+            }
             outcome => outcome.map_err(|error| error.to_string()),
         };
         let has_succeeded = outcome.is_ok();
@@ -314,7 +371,8 @@ impl NamespaceWriter {
         if archive.writer != cx.meta.snapshot().cluster_id {
             return Err(WriteError::Foreign);
         }
-        let session = slot.take().map_or_else(|| new_session(cx, archive), Ok)?;
+        let mut session = slot.take().map_or_else(|| new_session(cx, archive), Ok)?;
+        session.set_policy(policy(cx, archive));
         Ok((slot.insert(session), claim(cx, archive)))
     }
 
@@ -331,7 +389,9 @@ impl NamespaceWriter {
         let (today, first_day) = (day_of(now()), first_kept_day(now(), retention));
         self.work.runs.retain(|_| archive.is_on());
         let has_failed = self.failures > 0;
-        let has_work = !self.work.runs.is_empty() || !self.work.erasures.is_empty() || has_failed;
+        let waiting = cx.meta.snapshot().archive_orders.get(&self.namespace).cloned();
+        let mut has_work = !self.work.runs.is_empty() || !self.work.erasures.is_empty();
+        has_work |= has_failed || waiting.is_some() || archive.problem != self.damage;
         let (session, claim) = Self::session(&mut self.session, cx, archive)?;
         // Erasures wait for the end of a sweep, so none begins within another.
         if Instant::now() >= self.next_sweep && !session.is_sweeping() {
@@ -348,22 +408,42 @@ impl NamespaceWriter {
             .is_some()
         {
             session.retry_damaged();
+            has_work = true;
         }
         let is_first = !archive.is_begun || !archive.predecessors.is_empty();
-        if !has_work && !is_first && !session.needs_upkeep(today, first_day) {
+        has_work |= is_first || session.has_new_settings();
+        if !has_work && !session.needs_upkeep(today, first_day) {
             return Ok(has_more);
         }
         session.refresh(&claim).await?;
-        if is_first {
-            // No run is acknowledged before a lost store would be noticed.
-            if !source.promise(archive, session.root_number()).await
-                || cx.meta.change_archive(archive.namespace, ArchiveChange::Begun).await.is_err()
-            {
-                return Ok(false);
-            }
+        if orders::adopt_retention(cx, archive, session).await? {
+            return Ok(true);
+        }
+        if !archive.predecessors.is_empty() && session.has_erasures_after(archive.promised_root) {
+            orders::repeat_erasures(cx, archive.namespace, session).await?;
+        }
+        session.store_settings().await?;
+        // No run is acknowledged before a lost store would be noticed.
+        if !source.promise(archive, session.root_number()).await
+            || (is_first
+                && cx.meta.change_archive(archive.namespace, ArchiveChange::Begun).await.is_err())
+        {
+            return Ok(false);
         }
 
         let _place = BATCHES[usize::from(has_failed)].acquire().await;
+        if !archive.problem.is_empty() {
+            session.verify(&archive.problem).await?;
+        }
+        for order in waiting.as_deref().map_or(&[][..], Vec::as_slice) {
+            match orders::carry_out(cx, archive, session, order).await {
+                // A shard that does not answer holds up no other.
+                Err(WriteError::Cluster(error)) => debug!(error, "an order for the archive waits"),
+                outcome => outcome?,
+            }
+            self.work.erasures.extend(cx.shards.layout().0);
+            self.places.erasures.clear();
+        }
         self.places.add(source, &mut self.work.runs, session, (archive, first_day)).await?;
         // Garbage may have a deleted run too.
         if !session.is_sweeping() {
@@ -419,7 +499,11 @@ impl NamespaceWriter {
         let is_due = self.removed_at.is_none_or(|at| at.elapsed() >= SWEEP_DELAY);
         if !self.is_removed && is_due {
             let removal = match Self::session(&mut self.session, cx, archive) {
-                Ok((session, claim)) => session.remove_some(&claim).await,
+                Ok((session, claim)) => match session.retire(&claim).await {
+                    Ok(true) => session.remove_some(&claim).await,
+                    Ok(false) => return Ok(false),
+                    Err(error) => Err(error),
+                },
                 Err(error) => Err(error),
             };
             match removal {

@@ -3,6 +3,7 @@
 
 #![allow(clippy::unwrap_used)]
 
+mod grace;
 mod runs;
 mod store;
 mod take_over;
@@ -33,6 +34,8 @@ const NO_EXPIRY: Day = Day(i32::MIN);
 /// What the shards know.
 #[derive(Debug, Default)]
 struct Shards {
+    /// True if each run is hidden first, and then erased.
+    has_grace_period: bool,
     closed: u64,
     pending: BTreeSet<u64>,
     acknowledged: BTreeSet<u64>,
@@ -66,6 +69,11 @@ fn claim(owner: &str) -> WriterClaim {
 /// What the server's writer does in one turn. It may stop before each request to the shards too.
 async fn turn(session: &mut ArchiveSession, shards: &RefCell<Shards>) -> Result<(), WriteError> {
     session.refresh(&claim("east")).await?;
+    let has_grace_period = shards.borrow().has_grace_period;
+    if has_grace_period {
+        session.set_policy(grace::policy_on(10));
+        session.store_settings().await?;
+    }
     pause().await;
     let fetched: Vec<u64> = shards.borrow().pending.iter().copied().collect();
     if !fetched.is_empty() {
@@ -77,7 +85,12 @@ async fn turn(session: &mut ArchiveSession, shards: &RefCell<Shards>) -> Result<
     }
     let mut erasures = shards.borrow().erasures.clone();
     if !erasures.is_empty() {
-        let erased = session.erase(&erasures.iter().map(|n| name(*n)).collect::<Vec<_>>()).await?;
+        let runs: Vec<_> = erasures.iter().map(|n| name(*n)).collect();
+        if has_grace_period {
+            session.delete(&runs).await?;
+            session.record_erasures(runs.iter().map(|run| run.run_id).collect()).await?;
+        }
+        let erased = session.delete(&runs).await?;
         erasures.retain(|n| erased.done.contains(&name(*n)));
         pause().await;
         let shards = &mut *shards.borrow_mut();
@@ -118,7 +131,8 @@ fn beside_roots(store: &Store) -> BTreeSet<String> {
 
 /// Returns how many runs were acknowledged and erased while the faults lasted.
 fn play(seed: u64) -> (usize, usize) {
-    let (mut draw, shards) = (Draw(seed), RefCell::new(Shards::default()));
+    let shards = Shards { has_grace_period: seed % 2 == 1, ..Shards::default() };
+    let (mut draw, shards) = (Draw(seed), RefCell::new(shards));
     let fails_one_in = [0, 300, 60][usize::try_from(seed % 3).unwrap()];
     let state = StoreState { draw: Draw(!seed), fails_one_in, ..StoreState::default() };
     let store = Arc::new(Store(Mutex::new(state)));
@@ -298,7 +312,11 @@ fn a_damaged_day_holds_up_no_other() {
         for is_missing in [true, false] {
             let (store, _) = filled(0..3);
             let mut bad = store.objects();
-            bad.retain(|name, _| name.starts_with(&format!("{folder}/day=1970-01-02")));
+            // The writer would rebuild a catalogue whose tables are whole.
+            let folders = [folder, if folder == "catalogue" { "timers" } else { folder }];
+            bad.retain(|name, _| {
+                folders.iter().any(|f| name.starts_with(&format!("{f}/day=1970-01-02")))
+            });
             for name in bad.keys() {
                 let objects = &mut store.0.lock().unwrap().objects;
                 objects.insert(name.clone(), "rubbish".into());
@@ -327,19 +345,21 @@ fn a_damaged_day_holds_up_no_other() {
 }
 
 #[test]
-fn the_index_is_merged_around_a_damaged_file() {
+fn a_damaged_index_is_rebuilt_once_all_days_can_be_read() {
     let (store, mut session) = filled(0..1);
-    let (bad, whole) = store.objects().into_iter().find(|(n, _)| n.starts_with("index")).unwrap();
-    store.0.lock().unwrap().objects.remove(&bad);
-    for number in 4..16 {
+    let first = |folder| store.objects().into_iter().find(|(n, _)| n.starts_with(folder)).unwrap();
+    let ((bad, _), table) = (first("index"), first("workflows"));
+    store.0.lock().unwrap().objects.retain(|name, _| *name != bad && *name != table.0);
+    for number in (5..29).step_by(2) {
         finish(session.add(vec![run(number)], true, NO_EXPIRY)).unwrap();
         settle(&mut session, Day(0), NO_EXPIRY);
     }
-    assert!(count(&store, "index") <= 4 && session.damage().unwrap().contains(&bad));
-    assert_eq!(erase(&mut session, &[1]).0, [0_u64; 0], "only the lost file knows its day");
-    store.0.lock().unwrap().objects.insert(bad, whole);
+    assert!(count(&store, "index") <= 4 && session.damage().is_some());
+    assert_eq!(erase(&mut session, &[0]).0, [0_u64; 0], "only the lost files know its day");
+    store.0.lock().unwrap().objects.extend([table]);
     session.retry_damaged();
-    assert_eq!(erase(&mut session, &[1]).0, [1]);
+    settle(&mut session, Day(0), NO_EXPIRY);
+    assert_eq!((erase(&mut session, &[0]).0, session.damage()), (vec![0], None));
     assert_eq!(committed(&store.objects()).0.len(), 15);
 }
 

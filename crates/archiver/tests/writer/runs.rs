@@ -109,6 +109,9 @@ pub(crate) fn committed(objects: &Objects) -> (BTreeSet<u64>, BTreeSet<String>) 
     timers.sort_unstable();
     assert!(timers.iter().eq(&runs), "the timers are of other runs");
     assert_eq!(histories, runs.len(), "a block has a history without a row");
+    for file in &root.erasures {
+        file.decode(get(names::erasures(file.number))).unwrap();
+    }
     let indexed = root.index.iter().map(|f| decode_index(f, get(names::index(f.number))).unwrap());
     assert_eq!(indexed.flatten().collect::<BTreeSet<_>>(), entries);
     (runs, named)

@@ -18,7 +18,10 @@ use crate::{
 };
 
 /// Lets some work make so many requests. Returns its result if it ends.
-fn advance<T>(work: &mut Pin<Box<impl Future<Output = T>>>, requests: usize) -> Option<T> {
+pub(crate) fn advance<T>(
+    work: &mut Pin<Box<impl Future<Output = T>>>,
+    requests: usize,
+) -> Option<T> {
     let cx = &mut Context::from_waker(Waker::noop());
     (0..requests).find_map(|_| match work.as_mut().poll(cx) {
         Poll::Ready(result) => Some(result),
@@ -80,10 +83,16 @@ fn roots_of_the_former_owner_that_return_replace_none() {
         finish(west.add(vec![run(20)], true, NO_EXPIRY)).unwrap();
         let before = committed(&store.objects());
 
-        store.0.lock().unwrap().objects.extend(newer);
+        store.0.lock().unwrap().objects.extend(newer.clone());
         let mut west = session(&store, 10);
         finish(west.refresh(&claim)).unwrap();
         settle(&mut west, Day(0), NO_EXPIRY);
+        let kept = store.objects();
+        for (name, body) in newer {
+            let has_runs = name.starts_with("workflows") || name.starts_with("histories");
+            assert!(!has_runs || kept.values().any(|other| *other == body), "{name} is gone");
+        }
+        store.0.lock().unwrap().objects.retain(|name, _| !name.starts_with(names::ORPHANS));
         assert_eq!(committed(&store.objects()), (before.0, beside_roots(&store)));
     }
 }

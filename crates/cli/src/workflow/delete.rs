@@ -37,6 +37,7 @@ pub(super) async fn delete(session: &Session<'_>, flags: &DeleteFlags) -> Result
         Err(WorkflowError::Call(status)) if status.code() == Code::NotFound => Ok(true),
         info => info.map(|_| false),
     };
+    session.announce(&format!("Delete 1 run of {}", run.workflow_id));
     session.call_unless_done(&request, is_done).await?;
     session.out.line(&format!("Deleted the run {} of {}", run.run_id, run.workflow_id))
 }

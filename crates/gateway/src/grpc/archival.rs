@@ -1,7 +1,8 @@
 //! The RPCs that change archives: their states and URIs, and the deletion of archived runs.
 
-use everspan_archiver::ArchiveStores;
-use everspan_meta::{ArchivalRequest, ArchiveChange};
+use everspan_archive::names;
+use everspan_archiver::{ArchiveStores, WriteError, newest_root};
+use everspan_meta::{ArchivalRequest, ArchiveChange, ArchivePlace, NamespaceArchive};
 use everspan_proto::{
     common::WorkflowExecution, namespace::NamespaceConfig, workflowservice as api,
 };
@@ -18,7 +19,7 @@ impl Frontend {
         &self.inner.archive_stores
     }
 
-    /// Deletes a run. Its shard then has the archive erase it, also if only the archive still has it.
+    /// Deletes a run. Its shard then has the archive delete it, also if only the archive still has it.
     pub(crate) async fn delete_workflow_execution(
         &self,
         cx: CallContext,
@@ -58,14 +59,68 @@ impl Frontend {
             Some(first) if r.switches_on() || r.uris().next().is_some() => first.to_owned(),
             _ => return Ok(None),
         };
-        let stores = self.inner.archive_stores.clone();
-        let check = move || {
-            let checked = r.uris().try_for_each(|uri| stores.check(uri));
-            checked.map_err(|error| Error::invalid(format!("Invalid archival URI: {error}")))?;
-            Ok(Some(ArchivalRequest { default_uri, ..r }))
+        let mut uris: Vec<&str> = r.uris().collect();
+        uris.dedup();
+        uris.extend(uris.is_empty().then_some(default_uri.as_str()));
+        for uri in uris {
+            self.check_archival_uri(uri).await?;
+        }
+        Ok(Some(ArchivalRequest { default_uri, ..r }))
+    }
+
+    /// Checks that a namespace may have a URI, and that its store can keep an archive.
+    async fn check_archival_uri(&self, uri: &str) -> Result<()> {
+        let (stores, own) = (self.inner.archive_stores.clone(), uri.to_owned());
+        let checked = tokio::task::spawn_blocking(move || stores.check(&own)).await;
+        let checked = checked.map_err(|_| Error::unavailable("the node is stopping"))?;
+        checked.map_err(|error| Error::invalid(format!("Invalid archival URI: {error}")))?;
+        let unfit =
+            |error| Error::FailedPrecondition(format!("the store cannot keep an archive: {error}"));
+        self.archive_stores().probe(uri).await.map_err(unfit)
+    }
+
+    /// Moves an archive to the URIs of a request, if they are new and have a whole copy. Returns the rest of the request.
+    async fn move_archive(
+        &self,
+        old: &NamespaceArchive,
+        mut r: ArchivalRequest,
+    ) -> Result<ArchivalRequest> {
+        let (stores, mut new) = (self.archive_stores(), old.clone());
+        // One URI moves all of an archive that has only one.
+        let both = r.uris().next().filter(|_| old.history_uri == old.visibility_uri);
+        let (both, id) = (both.unwrap_or_default().to_owned(), stores.folder_id(old));
+        for (wanted, uri) in [
+            (&mut r.history_uri, &mut new.history_uri),
+            (&mut r.visibility_uri, &mut new.visibility_uri),
+        ] {
+            let wanted = if wanted.is_empty() { both.clone() } else { std::mem::take(wanted) };
+            if !wanted.is_empty() && wanted != *uri {
+                self.check_archival_uri(&wanted).await?;
+                *uri = if id == old.namespace { wanted } else { stores.folder_url(&wanted, id) };
+            }
+        }
+        if new.uris() == old.uris() {
+            return Ok(r);
+        }
+        let check = async {
+            let folders = stores.folders(&new)?;
+            let root = newest_root(&folders.tables).await?.unwrap_or_default();
+            folders.check_complete(&root, old.promised_root).await?;
+            if old.is_begun && new.history_uri != new.visibility_uri {
+                folders.histories.get(names::HISTORIES_MARKER).await?;
+            }
+            Ok::<_, WriteError>(root.number)
         };
-        let stopping = |_| Err(Error::unavailable("the node is stopping"));
-        tokio::task::spawn_blocking(check).await.unwrap_or_else(stopping)
+        // The code and the first words are those of the Temporal server.
+        let root = check.await.map_err(|error| {
+            let [from, to] = [old, &new].map(|at| stores.folder_url(&at.visibility_uri, id));
+            Error::invalid(format!(
+                "Cannot update existing archival URI: {error}. Copy all of {from} to {to} first"
+            ))
+        })?;
+        let place =
+            ArchivePlace { history_uri: new.history_uri, visibility_uri: new.visibility_uri, root };
+        self.meta().change_archive(old.namespace, ArchiveChange::Move(place)).await.map(|()| r)
     }
 
     /// Registers a namespace, with an archive if the request wants one.
@@ -101,9 +156,11 @@ impl Frontend {
         let mut change = None;
         if let Some(archival) = archival {
             let id = meta.snapshot().namespace(&r.namespace)?.id;
-            let has_archive = meta.snapshot().archives.contains_key(&id);
-            let archival =
-                if has_archive { Some(archival) } else { self.new_archive(archival).await? };
+            let known = meta.snapshot().archives.get(&id).cloned();
+            let archival = match known {
+                Some(known) => Some(Box::pin(self.move_archive(&known, archival)).await?),
+                None => self.new_archive(archival).await?,
+            };
             change =
                 archival.map(|archival| (id, ArchiveChange::Update(r.clone().into(), archival)));
         }

@@ -75,7 +75,11 @@ where
     let about = || {
         let (execution, run) = request.named();
         let namespace = guard::name_of(request.scope()).to_owned();
-        CallSubject { namespace, execution, run, ..CallSubject::default() }
+        let any: &dyn std::any::Any = &request;
+        let batch =
+            any.downcast_ref::<everspan_proto::workflowservice::StartBatchOperationRequest>();
+        let filter = batch.map(|batch| batch.visibility_query.clone()).unwrap_or_default();
+        CallSubject { namespace, execution, run, filter, ..CallSubject::default() }
     };
     let about = if frontend.audit().is_on() { about() } else { CallSubject::default() };
     if let Err(refused) = guard::check(who, R::RPC, request.scope(), frontend.meta()) {

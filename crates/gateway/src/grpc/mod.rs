@@ -9,6 +9,7 @@ mod close_event;
 mod compute;
 mod deployments;
 mod eager;
+mod erasure;
 mod executions;
 mod faults;
 mod late_values;

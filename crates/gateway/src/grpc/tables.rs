@@ -4,7 +4,7 @@
 
 mod columns;
 mod live;
-mod token;
+pub(super) mod token;
 mod turns;
 
 use std::{sync::Arc, time::Duration};

@@ -42,7 +42,7 @@ impl Frontend {
         call: TenantCall<'_>,
         serve: impl FnOnce(Arc<Namespace>) -> F,
     ) -> Result<T, Status> {
-        self.serve_tenant_with(Self::namespace, UpdateTaskQueueConfigRequest::RPC, call, serve)
+        self.serve_tenant_with(Self::namespace, UpdateTaskQueueConfigRequest::RPC, call, "", serve)
             .await
     }
 
@@ -57,7 +57,18 @@ impl Frontend {
         serve: impl FnOnce(Arc<Namespace>) -> F,
     ) -> Result<T, Status> {
         let change = UpdateNamespaceRequest::RPC;
-        self.serve_tenant_with(Self::namespace_even_if_soft_deleted, change, call, serve).await
+        self.serve_tenant_with(Self::namespace_even_if_soft_deleted, change, call, "", serve).await
+    }
+
+    /// Like [`Self::serve_tenant`], with a filter for the audit log. A change needs the role `admin`.
+    pub(super) async fn serve_tenant_with_filter<T, F: Future<Output = Result<T>>>(
+        &self,
+        call: TenantCall<'_>,
+        filter: &str,
+        serve: impl FnOnce(Arc<Namespace>) -> F,
+    ) -> Result<T, Status> {
+        self.serve_tenant_with(Self::namespace, UpdateNamespaceRequest::RPC, call, filter, serve)
+            .await
     }
 
     async fn serve_tenant_with<T, F: Future<Output = Result<T>>>(
@@ -65,13 +76,18 @@ impl Frontend {
         look_up: fn(&Self, &str) -> Result<Arc<Namespace>>,
         change: &'static Rpc,
         call: TenantCall<'_>,
+        filter: &str,
         serve: impl FnOnce(Arc<Namespace>) -> F,
     ) -> Result<T, Status> {
         let TenantCall { extensions, path, is_change, namespace } = call;
         let like = if is_change { change } else { DescribeTaskQueueRequest::RPC };
         let who = extensions.get::<CallerIdentity>();
         let who = who.ok_or_else(|| Status::permission_denied("the caller is not known"))?;
-        let about = CallSubject { namespace: namespace.into(), ..CallSubject::default() };
+        let about = CallSubject {
+            namespace: namespace.into(),
+            filter: filter.into(),
+            ..CallSubject::default()
+        };
         let record = self.audit().begin_rpc(who, &Rpc { name: path, ..*like }, about);
         let admitted = who.check(like.needs, Some(namespace)).and_then(|()| {
             let metered = MeteredCall::new(like, false, everspan_clock::now());

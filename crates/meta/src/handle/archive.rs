@@ -3,17 +3,19 @@
 use everspan_types::{Error, NamespaceId, Result, wire};
 
 use super::MetaHandle;
-use crate::{change::Change, state::archive::ArchiveChange};
+use crate::{
+    change::Change,
+    state::archive::{ArchiveChange, NamespaceArchive},
+};
 
 impl MetaHandle {
-    /// Changes the archive of a namespace. Requires that all nodes speak [`wire::ARCHIVES`].
+    /// Changes the archive of a namespace. Requires that all nodes know the change.
     ///
     /// # Errors
-    /// See [`crate::Meta::change_archive`]; `FAILED_PRECONDITION` while a node does not know archives.
+    /// See [`crate::Meta::change_archive`]; `FAILED_PRECONDITION` while a node does not know it.
     pub async fn change_archive(&self, id: NamespaceId, change: ArchiveChange) -> Result<()> {
-        if self.protocol() < wire::ARCHIVES {
-            let what = "a node of this cluster may be of a release without archives: wait until all nodes run this \
-                        release";
+        if self.protocol() < change.protocol() {
+            let what = "a node of this cluster may be of an earlier release: wait until all nodes run this release";
             return Err(Error::FailedPrecondition(what.into()));
         }
         self.change(Change::Archive(id, change)).await
@@ -22,9 +24,18 @@ impl MetaHandle {
     /// Records a root that the writer has committed. It does not wait for other nodes to see that.
     ///
     /// # Errors
-    /// `UNAVAILABLE` without a quorum.
-    pub async fn promise_archive_root(&self, id: NamespaceId, root: u64) -> Result<()> {
-        let change = ArchiveChange::Committed(root);
-        self.decide(Change::Archive(id, change)).await.map(drop)
+    /// `UNAVAILABLE` without a quorum, or if the archive has a new generation.
+    pub async fn promise_archive_root(&self, archive: &NamespaceArchive, root: u64) -> Result<()> {
+        let change = match self.knows_erasures() {
+            true => ArchiveChange::CommittedIn(archive.generation, root),
+            false => ArchiveChange::Committed(root),
+        };
+        self.decide(Change::Archive(archive.namespace, change)).await.map(drop)
+    }
+
+    /// True if all nodes speak [`wire::ERASURES`].
+    #[must_use]
+    pub fn knows_erasures(&self) -> bool {
+        self.protocol() >= wire::ERASURES
     }
 }

@@ -8,7 +8,7 @@ use everspan_types::{Error, NamespaceId, Result, encode, wire};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use super::{Meta, Snapshot, VERSION, namespace_row};
+use super::{Meta, Snapshot, VERSION, archive_orders::ArchiveOrder, namespace_row};
 use crate::namespace::NamespaceLifecycle;
 
 /// The byte after the key of the namespace's row. Since [`wire::ARCHIVES`].
@@ -36,8 +36,8 @@ pub struct NamespaceArchive {
     pub predecessors: Vec<Uuid>,
     /// True once the store has had a root. A store without one has lost the archive then.
     pub is_begun: bool,
-    /// Rises whenever the archive may lack what the shards have: when archival or history archival is switched on, and
-    /// at a take-over. The shards' receipts of earlier generations count as none.
+    /// Rises whenever the archive may lack what the shards have: when archival or history archival is switched on, at
+    /// a take-over, a move and a loss. The shards' receipts of earlier generations count as none.
     pub generation: u32,
     /// The last generation for which the runs that had closed before are marked as pending.
     pub marked: u32,
@@ -50,7 +50,7 @@ pub struct NamespaceArchive {
     pub take_over: Option<ArchiveTakeOver>,
 }
 
-/// A take-over of an archive. The writer tries it once: after a refusal, the operator may change the store.
+/// A take-over of an archive. The writer repeats it while the store fails. A refusal ends it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ArchiveTakeOver {
     /// This cluster's writer has yet to try. A restored copy of the cluster does not.
@@ -69,6 +69,27 @@ impl NamespaceArchive {
     #[must_use]
     pub fn awaits_take_over(&self, cluster_id: Uuid) -> bool {
         self.take_over == Some(ArchiveTakeOver::Requested(cluster_id))
+    }
+
+    /// What the problem begins with while the writer repeats this generation's take-over.
+    #[must_use]
+    pub fn take_over_problem(&self) -> String {
+        format!("the take-over failed, and the writer keeps trying (request {}): ", self.generation)
+    }
+
+    /// The URIs of the histories and of the tables.
+    #[must_use]
+    pub fn uris(&self) -> [&str; 2] {
+        [&self.history_uri, &self.visibility_uri]
+    }
+
+    fn at(self, place: &ArchivePlace) -> Self {
+        Self {
+            history_uri: place.history_uri.clone(),
+            visibility_uri: place.visibility_uri.clone(),
+            generation: self.generation + 1,
+            ..self
+        }
     }
 
     /// The archive after the writer has tried the take-over of a generation. A later request needs a try of its own.
@@ -144,6 +165,15 @@ impl ArchivalRequest {
     }
 }
 
+/// Folders that have an archive, or a copy of one.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ArchivePlace {
+    pub history_uri: String,
+    pub visibility_uri: String,
+    /// The newest root there, or 0.
+    pub root: u64,
+}
+
 /// A change of an archive.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum ArchiveChange {
@@ -173,6 +203,37 @@ pub enum ArchiveChange {
     Committed(u64),
     /// The writer has tried the take-over of a generation: its first root, or why it failed.
     TakeOverEnded(u32, Result<u64, String>),
+    /// Like `Committed`, unless this generation is over: the root may then be in a store that the archive has left.
+    CommittedIn(u32, u64),
+    /// Sets the problem of a store that has lost runs. Retention then keeps those that the shards still have.
+    Lost(String),
+    Order(ArchiveOrder),
+    OrderDone(Uuid),
+    /// Continues in a copy, unless that lacks a promised root.
+    Move(ArchivePlace),
+    /// Requests a take-over of the archive in these folders.
+    Attach {
+        place: ArchivePlace,
+        /// The retention of a namespace that had no archive.
+        retention: Option<Duration>,
+        /// Deleted namespaces that had these folders. They abandon them.
+        former: Vec<NamespaceId>,
+    },
+}
+
+impl ArchiveChange {
+    /// The first protocol that has the change.
+    pub(crate) fn protocol(&self) -> u8 {
+        match self {
+            Self::CommittedIn(..)
+            | Self::Lost(_)
+            | Self::Order(_)
+            | Self::OrderDone(_)
+            | Self::Move(_)
+            | Self::Attach { .. } => wire::ERASURES,
+            _ => wire::ARCHIVES,
+        }
+    }
 }
 
 fn row(namespace: NamespaceId) -> Vec<u8> {
@@ -293,7 +354,10 @@ impl Meta {
             ArchiveChange::Begun => {
                 Some(NamespaceArchive { predecessors: Vec::new(), is_begun: true, ..known(self)? })
             }
-            ArchiveChange::Committed(root) => {
+            ArchiveChange::CommittedIn(generation, _) if *generation != known(self)?.generation => {
+                return Err(Error::unavailable("the archive has changed meanwhile"));
+            }
+            ArchiveChange::Committed(root) | ArchiveChange::CommittedIn(_, root) => {
                 let known = known(self)?;
                 Some(NamespaceArchive { promised_root: known.promised_root.max(*root), ..known })
             }
@@ -304,11 +368,32 @@ impl Meta {
             ArchiveChange::SetProblem(problem) => {
                 Some(NamespaceArchive { problem: problem.clone(), ..known(self)? })
             }
+            ArchiveChange::Lost(problem) => {
+                let (known, problem) = (known(self)?, problem.clone());
+                Some(NamespaceArchive { problem, generation: known.generation + 1, ..known })
+            }
+            ArchiveChange::Order(order) => {
+                known(self)?;
+                self.edit_archive_orders(id, &mut batch, |all| all.push(order.clone()))?;
+                None
+            }
+            ArchiveChange::OrderDone(done) => {
+                self.edit_archive_orders(id, &mut batch, |all| all.retain(|o| o.id != *done))?;
+                None
+            }
+            ArchiveChange::Move(place) if place.root < known(self)?.promised_root => {
+                return Err(Error::invalid("the archive has changed meanwhile: copy it again"));
+            }
+            ArchiveChange::Move(place) => Some(known(self)?.at(place)),
+            ArchiveChange::Attach { place, retention, former } => {
+                self.attach_archive(id, place, *retention, former, &mut batch)?
+            }
             ArchiveChange::Forget => {
                 if !self.snapshot.by_id.contains_key(&id)
                     && self.snapshot.archives.remove(&id).is_some()
                 {
                     batch.delete(row(id));
+                    self.edit_archive_orders(id, &mut batch, Vec::clear)?;
                 }
                 None
             }
@@ -317,6 +402,46 @@ impl Meta {
             self.store_archive(new, &mut batch);
         }
         Ok(batch)
+    }
+
+    fn attach_archive(
+        &mut self,
+        id: NamespaceId,
+        place: &ArchivePlace,
+        retention: Option<Duration>,
+        former: &[NamespaceId],
+        batch: &mut Batch,
+    ) -> Result<Option<NamespaceArchive>> {
+        let snapshot = &self.snapshot;
+        let mut others = snapshot
+            .archives
+            .values()
+            .filter(|other| other.namespace != id && !snapshot.is_archive_removed(other.namespace));
+        if snapshot.is_archive_removed(id)
+            || others.any(|other| other.visibility_uri == place.visibility_uri)
+        {
+            return Err(Error::FailedPrecondition("the namespaces have changed meanwhile".into()));
+        }
+        let on = ArchivalRequest {
+            keeps_histories: Some(true),
+            keeps_lists: Some(true),
+            ..ArchivalRequest::default()
+        };
+        let archive = match snapshot.archives.get(&id) {
+            Some(known) => Some((**known).clone()),
+            None => snapshot.archive_after(id, &on)?.map(|new| NamespaceArchive {
+                retention,
+                is_begun: true,
+                promised_root: place.root,
+                ..new
+            }),
+        };
+        let take_over = Some(ArchiveTakeOver::Requested(snapshot.cluster_id));
+        for deleted in former {
+            // It fails only if the cluster has forgotten that archive.
+            batch.merge(self.change_archive(*deleted, &ArchiveChange::Abandon).unwrap_or_default());
+        }
+        Ok(archive.map(|archive| NamespaceArchive { take_over, ..archive.at(place) }))
     }
 
     /// Makes a standby that becomes the primary the writer of the archives that its primary wrote.

@@ -80,6 +80,11 @@ impl Meta {
                 let shard = ShardId(u32::from_be_bytes(shard));
                 self.snapshot.renewed.insert(shard, decode(VERSION, value)?);
             }
+            Some((b'n', rest))
+                if rest.get(16..) == Some(&[super::archive_orders::ARCHIVE_ORDERS]) =>
+            {
+                self.load_archive_orders(decode(VERSION, value)?);
+            }
             Some((b'n', rest)) if rest.get(16..) == Some(&[super::archive::ARCHIVE]) => {
                 self.load_archive(decode(VERSION, value)?);
             }

@@ -3,16 +3,16 @@
 use everspan_archiver::{ArchiveStores, ArchiveWriter, WriterContext};
 use everspan_config::Config;
 use everspan_meta::MetaHandle;
-use everspan_objects::StoreOptions;
 use everspan_placement::Placement;
 use everspan_shard::{Archival, ArchivalLookup};
+use everspan_types::wire;
 use tokio::runtime::Handle;
 
 use super::Error;
 
 /// Opens the stores. It sends no request, so a store that is gone delays no start.
 pub(super) fn stores(config: &Config) -> Result<ArchiveStores, Error> {
-    let options = StoreOptions { key_file: None, ..config.store_options() };
+    let options = config.archive_store_options();
     ArchiveStores::open(config.archive.stores.iter().filter_map(|url| url.get()), &options)
         .map_err(|e| Error::Listen(format!("archive.stores: {e}")))
 }
@@ -38,6 +38,10 @@ pub(super) fn start(
     stores: ArchiveStores,
 ) -> ArchiveWriter {
     let (meta, shards) = (placement.meta.clone(), placement.shards.clone());
-    let interval = config.archive.interval_ms;
-    ArchiveWriter::start(runtime, WriterContext { meta, shards, stores, interval })
+    let (interval, grace_period) = (config.archive.interval_ms, config.archive.grace_period.get());
+    let may_upgrade = config.cluster.speaks() >= wire::ERASURES;
+    ArchiveWriter::start(
+        runtime,
+        WriterContext { meta, shards, stores, interval, grace_period, may_upgrade },
+    )
 }

@@ -2,10 +2,12 @@
 
 use std::time::Duration;
 
+use everspan_proto::{common::WorkflowExecution, workflowservice as api};
 use everspan_types::{Error, NamespaceId, Result, ShardId};
-use futures::{StreamExt, stream};
+use futures::{StreamExt, TryStreamExt, stream};
 
 use crate::{
+    call::{Request, ShardCall},
     node::{client::Shards, questions::ANSWER_MAX, wire::ShardQuestion},
     replica::message::ShardRequest,
     shard::archive::calls::{ArchiveAnswer, ArchiveBacklog, ArchiveCall, RunName},
@@ -15,6 +17,8 @@ use crate::{
 const SURVEY_MAX: Duration = Duration::from_secs(3);
 /// Shards that a survey queries at a time.
 const SURVEYED_AT_ONCE: usize = 32;
+/// Runs that are deleted at a time.
+const DELETED_AT_ONCE: usize = 16;
 /// How often an erasure follows its slot to another shard.
 const REDIRECTIONS_MAX: usize = 8;
 
@@ -80,6 +84,41 @@ impl Shards {
     pub async fn erase_archived(&self, namespace: NamespaceId, run: RunName) -> Result<()> {
         let shard = self.of(namespace, &run.workflow_id);
         self.archive_at_owner(shard, ArchiveCall::Erase(namespace, run)).await.map(drop)
+    }
+
+    /// Deletes runs on their shards. If they `may_be_archived`, the archive also loses those that no shard has.
+    ///
+    /// # Errors
+    /// The first failure of a shard. Some runs may be deleted then.
+    pub async fn delete_runs(
+        &self,
+        namespace: NamespaceId,
+        runs: Vec<RunName>,
+        may_be_archived: bool,
+    ) -> Result<()> {
+        let delete = |run: RunName| async move {
+            let (workflow_id, run_id) = (run.workflow_id.clone(), run.run_id.to_string());
+            let call = api::DeleteWorkflowExecutionRequest {
+                workflow_execution: Some(WorkflowExecution { workflow_id, run_id }),
+                ..Default::default()
+            };
+            let request = Request {
+                namespace,
+                workflow_id: run.workflow_id.clone(),
+                call: call.into_call(),
+                deadline: everspan_clock::now() + ANSWER_MAX,
+                attempt: None,
+                principal: None,
+            };
+            match self.call(request).await {
+                Ok(_) | Err(Error::NotFound(_)) if may_be_archived => {
+                    self.erase_archived(namespace, run).await
+                }
+                Ok(_) | Err(Error::NotFound(_)) => Ok(()),
+                Err(error) => Err(error),
+            }
+        };
+        stream::iter(runs).map(delete).buffer_unordered(DELETED_AT_ONCE).try_collect().await
     }
 
     /// True if a run was deleted, and the archive's writer has not acknowledged its erasure yet.

@@ -9,28 +9,28 @@ const VERSION: u8 = 1;
 
 /// Where a page begins.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
-pub(super) enum TablePosition {
+pub(in crate::grpc) enum TablePosition {
     Live(Option<Cursor>),
     Archive(Option<RunKey>),
 }
 
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
-pub(super) struct TableToken {
-    pub(super) table: Table,
+pub(in crate::grpc) struct TableToken {
+    pub(in crate::grpc) table: Table,
     /// Checksum of the filter.
-    pub(super) query: u32,
+    pub(in crate::grpc) query: u32,
     /// The time of `NOW()` in the filter, for all pages.
-    pub(super) now: Time,
-    pub(super) position: TablePosition,
+    pub(in crate::grpc) now: Time,
+    pub(in crate::grpc) position: TablePosition,
 }
 
 impl TableToken {
-    pub(super) fn to_bytes(&self) -> Vec<u8> {
+    pub(in crate::grpc) fn to_bytes(&self) -> Vec<u8> {
         encode(VERSION, self)
     }
 
     /// `None` for the first page.
-    pub(super) fn from_bytes(raw: &[u8]) -> Result<Option<Self>> {
+    pub(in crate::grpc) fn from_bytes(raw: &[u8]) -> Result<Option<Self>> {
         let token = (!raw.is_empty()).then(|| decode(VERSION, raw)).transpose();
         token.map_err(|_| Error::invalid("unable to deserialize page token"))
     }

@@ -102,7 +102,7 @@ fn admit(
         namespace: known.name.clone(),
         execution: id_of(&token.workflow_id).to_owned(),
         run: token.run_id.to_string(),
-        operation: String::new(),
+        ..CallSubject::default()
     });
     frontend.charge(&known).map_err(|e| failure_of(&e))?;
     Ok(token)

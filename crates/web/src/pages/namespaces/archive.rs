@@ -30,7 +30,7 @@ pub(super) fn mount(config: &mut web::ServiceConfig) {
 }
 
 pub(super) async fn status_of(visit: &Visit, namespace: &str) -> Result<ArchiveStatus, Status> {
-    let request = GetArchiveRequest { namespace: namespace.to_owned() };
+    let request = GetArchiveRequest { namespace: namespace.to_owned(), ..Default::default() };
     visit.admin().get_archive(request).await.map(tonic::Response::into_inner)
 }
 
@@ -155,7 +155,7 @@ async fn page(
             (form::tick("on", "Archive closed workflows", words.is_on))
             (form::tick("histories", "With their histories", words.keeps_histories))
             @if !status.exists {
-                (Field::new("uri", "Where the archive lies, for good").value(&words.uri).placeholder(default_uri))
+                (Field::new("uri", "Where the archive lies").value(&words.uri).placeholder(default_uri))
             }
             (Field::new("days", "Days for which it keeps them")
                 .value(&words.days).placeholder("For ever").wrong(wrong.of("days")))

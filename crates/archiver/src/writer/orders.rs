@@ -1,0 +1,80 @@
+//! Carries out erasures and undeletions, and applies the store's decisions to a restored cluster.
+
+use std::sync::Arc;
+
+use everspan_meta::{ArchiveChange, ArchiveOrder, ArchiveOrderKind, NamespaceArchive};
+use everspan_shard::RunName;
+use everspan_types::NamespaceId;
+use everspan_visibility::Query;
+use tracing::info;
+
+use super::WriterContext;
+use crate::session::{ArchiveSession, WriteError};
+
+/// Runs that one request lists on the shards.
+const PAGE_RUNS: usize = 1_000;
+
+/// Carries out an order. An erasure ends as a deletion that the record of erasures makes final.
+pub(super) async fn carry_out(
+    cx: &WriterContext,
+    archive: &NamespaceArchive,
+    session: &mut ArchiveSession,
+    order: &ArchiveOrder,
+) -> Result<(), WriteError> {
+    let runs = order.runs.iter().cloned();
+    let mut runs: Vec<_> =
+        runs.map(|(workflow_id, run_id)| RunName { workflow_id, run_id }).collect();
+    match order.kind {
+        ArchiveOrderKind::Erase => {
+            session.record_erasures(runs.iter().map(|run| run.run_id).collect()).await?;
+            cx.shards.delete_runs(archive.namespace, runs, true).await?;
+        }
+        ArchiveOrderKind::Undelete => loop {
+            let step = session.undelete(&runs).await?;
+            runs.retain(|run| !step.done.contains(run));
+            if !step.has_more {
+                break;
+            }
+        },
+    }
+    cx.meta.promise_archive_root(archive, session.root_number()).await?;
+    Ok(cx.meta.change_archive(archive.namespace, ArchiveChange::OrderDone(order.id)).await?)
+}
+
+/// Gives the cluster a longer retention that was set after its last promised root. So it must come before the next
+/// promise. Returns true if the retention has changed.
+pub(super) async fn adopt_retention(
+    cx: &WriterContext,
+    archive: &NamespaceArchive,
+    session: &ArchiveSession,
+) -> Result<bool, WriteError> {
+    let namespace = archive.namespace;
+    let Some(stored) = session.longer_retention_after(archive.promised_root) else {
+        return Ok(false);
+    };
+    let retention = stored.retention();
+    cx.meta.change_archive(namespace, ArchiveChange::SetRetention(retention)).await?;
+    info!(%namespace, ?retention, "the archive keeps the longer retention that its store has");
+    Ok(true)
+}
+
+/// Deletes the erased runs that a restore has brought back to the shards, open ones too.
+pub(super) async fn repeat_erasures(
+    cx: &WriterContext,
+    namespace: NamespaceId,
+    session: &mut ArchiveSession,
+) -> Result<(), WriteError> {
+    session.read_erasures().await?;
+    let (query, mut after) = (Arc::new(Query::everything()), None);
+    loop {
+        let page = cx.shards.list(namespace, query.clone(), after, PAGE_RUNS).await?;
+        let erased = page.records.into_iter().filter(|run| session.is_erased(run.run_id));
+        let erased = erased.map(|run| RunName { workflow_id: run.workflow_id, run_id: run.run_id });
+        let erased: Vec<RunName> = erased.collect();
+        cx.shards.delete_runs(namespace, erased, false).await?;
+        after = page.next;
+        if after.is_none() {
+            return Ok(());
+        }
+    }
+}

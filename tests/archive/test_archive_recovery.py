@@ -1,0 +1,348 @@
+"""What comes back after a mistake or a lost cluster, and what must not: grace, erasure, moves."""
+
+from __future__ import annotations
+
+import dataclasses
+import json
+import os
+import pathlib
+import shutil
+import subprocess
+from collections.abc import Iterator
+
+import duckdb
+import grpc
+import pytest
+from temporalio.api.operatorservice.v1 import DeleteNamespaceRequest
+from temporalio.api.operatorservice.v1.service_pb2_grpc import OperatorServiceStub
+
+import harness
+import stores
+from archives import HOUR, ON, Clock, Namespace, becomes, objects_in, run_ids_in, settings
+from nodes import PATIENCE
+
+RELEASED = os.environ.get("EVERSPAN_RELEASED_BIN", "")
+
+pytestmark = pytest.mark.everspan
+
+
+@dataclasses.dataclass
+class Site:
+    """Two stores and a clock, with one cluster at a time."""
+
+    directory: pathlib.Path
+    clock: Clock
+    store: pathlib.Path
+    second: pathlib.Path
+    nodes: list[harness.Process] = dataclasses.field(default_factory=list)
+
+    @property
+    def node(self) -> harness.Process:
+        """The present cluster."""
+        return self.nodes[-1]
+
+    def stop(self) -> None:
+        """Loses the present cluster."""
+        if self.nodes and self.node.running:
+            self.node.kill9()
+
+    def start(self, release: str = "", **more: str) -> Namespace:
+        """Replaces the cluster with an empty one. Its namespace is not registered yet."""
+        self.stop()
+        own = self.directory / f"node-{len(self.nodes)}"
+        own.mkdir()
+        self.nodes.append(harness.process(own, own / "data"))
+        self.node.release = pathlib.Path(release) if release else None
+        self.node.environment = self.clock.environment | settings(self.store, self.second) | more
+        self.node.start()
+        return Namespace([self.node.address], "shop")
+
+    def run(self, *words: object, code: int = 0) -> str:
+        """All that a command prints. Only the environment names the namespace."""
+        done = subprocess.run(
+            [harness.binary(), *map(str, words), "--address", self.node.address],
+            env=os.environ | {"TEMPORAL_NAMESPACE": "shop"},
+            input="",
+            capture_output=True,
+            text=True,
+            timeout=PATIENCE,
+        )
+        assert done.returncode == code, done
+        return done.stderr + done.stdout
+
+    def back_up(self) -> None:
+        """Writes the backup for `restore`."""
+        self.run("cluster", "backup", "--to", self.directory / "backup")
+
+    def restore(self) -> Namespace:
+        """Replaces the cluster with a restored one, which takes charge."""
+        shop = self.start()
+        self.run("cluster", "restore", "--from", self.directory / "backup")
+        self.run("archive", "take-over")
+        return shop
+
+    def pass_days(self, days: int) -> None:
+        """In steps that the node sees: it distrusts a leap of a whole day."""
+        for _ in range(2 * days):
+            self.clock.jump(12 * HOUR)
+            Namespace([self.node.address], "default").live()
+
+    def old_runs(self, shop: Namespace, count: int) -> tuple[list, list]:
+        """Runs that only the archive has, and their histories."""
+        runs = [shop.echo(), *shop.closed(count - 1)]
+        histories = [shop.history(run) for run in runs]
+        shop.await_archived(count)
+        self.clock.jump()
+        becomes(shop.live, 0)
+        return runs, histories
+
+    def delete_namespace(self, shop: Namespace) -> None:
+        """Returns when the archive has recorded the deletion."""
+        roots = pathlib.Path(shop.status()["tables_url"]) / "roots"
+        with grpc.insecure_channel(self.node.address) as channel:
+            OperatorServiceStub(channel).DeleteNamespace(DeleteNamespaceRequest(namespace="shop"))
+        becomes(lambda: b'"delete_micros":null' in max(objects_in(roots).items())[1], False)
+
+    def stored(self) -> list[str]:
+        """The runs whose histories lie in the first store."""
+        return run_ids_in(objects_in(self.store))
+
+
+@pytest.fixture
+def site(tmp_path: pathlib.Path) -> Iterator[Site]:
+    """It has no cluster yet."""
+    site = Site(tmp_path, Clock(tmp_path), tmp_path / "store", tmp_path / "second")
+    yield site
+    site.stop()
+
+
+def ids(runs: list) -> list[str]:
+    """Their run IDs, in order."""
+    return sorted(run.run_id for run in runs)
+
+
+def test_deleted_runs_come_back_for_a_week(site: Site) -> None:
+    shop = site.start().register()
+    runs, histories = site.old_runs(shop, 4)
+    site.run("workflow", "delete", "-w", runs[3].workflow_id)
+    shop.await_archived(3)
+    site.pass_days(6)
+    shop.delete_all("WorkflowType = 'Order'")
+    shop.await_archived(0)
+    assert (shop.archived(), site.stored()) == ([], ids(runs))
+    assert shop.refusal("DescribeWorkflowExecution", execution=runs[0])[0] == "NOT_FOUND"
+    assert "4 deleted and 0 expired" in site.run("archive", "status")
+    assert "Bring back 4 runs in the namespace shop" in site.run("archive", "undelete", code=1)
+    assert "no such deleted run" in site.run("archive", "undelete", "-w", "other", code=1)
+
+    site.run("archive", "undelete", "-w", runs[1].workflow_id, "-y")
+    assert shop.archived() == [runs[1].run_id]
+    assert "Pay" not in site.run("sql", "select type from activities")
+    files = f"read_parquet('{site.store / shop.id}/workflows/*/*.parquet', union_by_name = true)"
+    visible = duckdb.sql(f"select run_id from {files} where delete_time is null").fetchall()
+    assert visible == [(runs[1].run_id,)]
+    assert "Bring back 2 runs" in site.run("archive", "undelete", "--within", "1h", "-y")
+    assert "Pay" in site.run("sql", "select type from activities")
+    site.pass_days(1)
+    becomes(site.stored, ids(runs[:3]))
+    assert [shop.history(run) for run in runs[:3]] == histories[:3]
+
+
+def test_expired_runs_and_a_deleted_namespace_come_back(site: Site) -> None:
+    shop = site.start().register()
+    runs, histories = site.old_runs(shop, 2)
+    site.pass_days(3)
+    runs += shop.closed(1)
+    shop.await_archived(3)
+    asked = site.run("archive", "retention", "1d", "-y")
+    assert "2 runs of 3 expire in the namespace shop" in asked and site.node.address in asked
+    shop.await_archived(1)
+    assert shop.archived() == ids(runs[2:])
+    assert shop.refusal("DescribeWorkflowExecution", execution=runs[0])[0] == "NOT_FOUND"
+    site.run("archive", "retention", "100d")
+    shop.await_archived(3)
+
+    site.delete_namespace(shop)
+    site.pass_days(6)
+    shop.register(None)
+    assert "archive of 3 runs" in site.run("archive", "undelete", "-y")
+    site.pass_days(2)
+    runs += shop.closed(1)
+    shop.await_archived(4)
+    assert (shop.archived(), shop.history(runs[0])) == (ids(runs), histories[0])
+    site.delete_namespace(shop)
+    site.pass_days(7)
+    becomes(lambda: objects_in(site.store), {})
+
+
+def test_an_erasure_is_immediate_and_audited(site: Site) -> None:
+    """It reaches runs that are expired, deleted, archived, closed and open."""
+    audit = site.directory / "audit.log"
+    shop = site.start(EVERSPAN_AUDIT_FILE=str(audit)).register()
+    shop.close(shop.start("ann-expired"))
+    site.pass_days(3)
+    for name in ("ann-deleted", "ann-archived", "o'neil \\", "o'neil \\"):
+        last = shop.close(shop.start(name))
+    shop.await_archived(5)
+    site.run("archive", "retention", "1d", "-y")
+    site.run("workflow", "delete", "-q", "WorkflowId = 'ann-deleted'", "-y")
+    site.clock.jump()
+    becomes(shop.live, 0)
+    shop.close(shop.start("ann-both"))
+    kept = shop.closed(1)
+    becomes(lambda: shop.status()["contents"]["deleted_runs"], 1)
+    shop.await_archived(5)
+    shop.start("ann-open")
+    site.node.environment |= settings(site.store, interval_ms=3_600_000)
+    site.node.restart()
+
+    erase, query = ("workflow", "erase"), "WorkflowId STARTS_WITH 'ann'"
+    site.run(*erase, "-q", " ", "-y", code=2)
+    assert "Nope" in site.run(*erase, "-q", "Nope = 1", "-y", code=1)
+    assert "no such run" in site.run(*erase, "-w", "' OR WorkflowId != '", "-y", code=1)
+    assert "Erase 5 runs for good in the namespace shop" in site.run(*erase, "-q", query, code=1)
+    assert len(site.stored()) == 7
+    assert "Erased 5 runs" in site.run(*erase, "-q", query, "-y")
+    assert "Erase 1 run " in site.run(*erase, "-w", last.workflow_id, "-r", last.run_id, code=1)
+    assert "Erased 2 runs" in site.run(*erase, "-w", last.workflow_id, "-y")
+    assert (site.stored(), shop.archived(), shop.live()) == (ids(kept), ids(kept), 1)
+    filters = {json.loads(line).get("filter") for line in audit.read_text().splitlines()}
+    assert {query, "WorkflowId = 'ann-deleted'"} <= filters
+
+    plain = Namespace([site.node.address]).register(None)
+    plain.start("ann")
+    assert "a restore brings the runs back" in site.run(*erase, "-n", plain.name, "-w", "ann", "-y")
+    assert plain.live() == 0
+
+
+def test_a_restore_undoes_deletions_but_no_erasure_or_hold(site: Site) -> None:
+    shop = site.start().register()
+    (*old, deleted_before), histories = site.old_runs(shop, 3)
+    site.run("workflow", "delete", "-w", deleted_before.workflow_id)
+    site.run("archive", "retention", "1d", "-y")
+    erased = [shop.close(shop.start("person")), shop.start("person")]
+    twice = shop.start("twice")
+    shop.await_archived(3)
+    site.back_up()
+    site.run("archive", "retention", "forever")
+    site.run("workflow", "erase", "-w", "person", "-y")
+    shop.close(twice)
+    shop.delete_all("WorkflowId STARTS_WITH 'order'")
+    becomes(shop.archived, [twice.run_id])
+    site.delete_namespace(shop)
+    site.pass_days(3)
+
+    shop = site.restore()
+    assert shop.status()["retention_days"] == 0
+    assert [shop.history(run) for run in old] == histories[:2]
+    for run in [*erased, deleted_before]:
+        assert shop.refusal("DescribeWorkflowExecution", execution=run)[0] == "NOT_FOUND"
+    history = shop.history(shop.close(twice))
+    shop.await_archived(3)
+    site.clock.jump()
+    becomes(shop.live, 0)
+    assert (shop.archived(), shop.history(twice)) == (ids([*old, twice]), history)
+    becomes(site.stored, ids([*old, twice, deleted_before]))
+
+
+def test_an_archive_moves_and_outlives_its_cluster(site: Site) -> None:
+    shop = site.start().register()
+    runs, histories = site.old_runs(shop, 2)
+    site.run("archive", "retention", "2557d", "-y")
+    config, folder = {"history_archival_uri": str(site.second)}, site.second / shop.id
+    assert "lacks roots/" in shop.refusal("UpdateNamespace", config=config)[1]
+    (site.store / shop.id).rename(folder)
+    part = (folder / "activities").rename(site.directory / "not-copied")
+    assert "lacks activities/" in shop.refusal("UpdateNamespace", config=config)[1]
+    part.rename(folder / "activities")
+    shop.call("UpdateNamespace", config=config)
+    runs += shop.closed(1)
+    shop.await_archived(3)
+    assert (shop.archived(), objects_in(site.store)) == (ids(runs), {})
+
+    shop, attach = site.start().register(None), ("archive", "attach", "-y")
+    assert f"{folder} (namespace shop, 3 runs)" in site.run(*attach, site.second, code=1)
+    assert "has no archive" in site.run(*attach, site.store / folder.name, code=1)
+    assert "archive.stores" in site.run(*attach, site.directory / folder.name, code=1)
+    assert "2557 days" in site.run(*attach, folder)
+    assert "shop has this archive" in site.run(*attach, folder, "-n", "default", code=1)
+    assert [shop.history(run) for run in runs[:2]] == histories
+
+    # Only a replica is left, and it lags.
+    site.node.stop()
+    replica = shutil.copytree(folder, site.store / folder.name)
+    site.node.start()
+    runs += shop.closed(1)
+    shop.await_archived(4)
+    assert "--accept-loss" in site.run(*attach, replica, code=1)
+    site.run(*attach, replica, "--accept-loss")
+    shop.await_archived(4)
+    becomes(site.stored, ids(runs))
+
+
+def test_a_store_is_checked_when_it_is_named(
+    site: Site, bucket: stores.Bucket, rclone_bucket: stores.Bucket
+) -> None:
+    """The archive's own endpoint counts, and not that of backups."""
+    own = {"EVERSPAN_ARCHIVE_ENDPOINT": rclone_bucket.environment["EVERSPAN_BACKUP_ENDPOINT"]}
+    site.store.touch()
+    shop = site.start(**bucket.environment, **own, **settings(rclone_bucket.url, site.store))
+    shop.register(None)
+    for uri, reason in [("", "ignores conditional writes"), (str(site.store), "cannot list")]:
+        config = {"history_archival_state": ON, "history_archival_uri": uri}
+        code, text = shop.refusal("UpdateNamespace", config=config)
+        assert (code, reason in text) == ("FAILED_PRECONDITION", True), text
+    assert not shop.status()["exists"]
+
+
+def test_a_read_has_the_index_and_the_catalogue_rebuilt(site: Site) -> None:
+    shop = site.start().register()
+    runs, histories = site.old_runs(shop, 2)
+    for pattern in ("index/*", "catalogue/*/*"):
+        for path in (site.store / shop.id).glob(pattern):
+            path.write_bytes(bytes(path.stat().st_size))
+    becomes(lambda: shop.refusal("DescribeWorkflowExecution", execution=runs[0]), None)
+    assert [shop.history(run) for run in runs] == histories
+    shop.await_archived(2)
+
+
+def test_retention_waits_while_the_store_has_lost_runs(site: Site) -> None:
+    """A take-over then goes on by itself after a failure of the store."""
+    shop, plain = site.start().register(), Namespace([site.node.address]).register(None)
+    runs = shop.closed(2)
+    plain.closed(2)
+    shop.await_archived(2)
+    (site.store / shop.id).rename(site.directory / "lost")
+    becomes(lambda: shop.status()["pending_runs"], 2)
+    site.clock.jump()
+    becomes(plain.live, 0)
+    assert shop.live() == 2
+    shutil.rmtree(site.store)
+    assert "keeps trying" in site.run("archive", "take-over", code=1)
+    site.store.mkdir()
+    shop.await_archived(2)
+    assert shop.archived() == ids(runs)
+
+
+@pytest.mark.skipif(not RELEASED, reason="EVERSPAN_RELEASED_BIN names no binary")
+def test_an_archive_that_the_released_build_wrote(site: Site) -> None:
+    """That build also reads what this one writes until the cluster's protocol rises."""
+    shop = site.start(RELEASED).register()
+    runs, histories = site.old_runs(shop, 3)
+    for release, protocol in [(None, "13"), (site.node.release, "13"), (None, "14")]:
+        site.node.release = release
+        site.node.environment["EVERSPAN_CLUSTER_PROTOCOL_MAX"] = protocol
+        site.node.restart()
+        assert [shop.history(run) for run in runs] == histories
+        runs.append(shop.echo())
+        histories.append(shop.history(runs[-1]))
+        shop.await_archived(len(runs))
+        site.clock.jump()
+        becomes(shop.live, 0)
+    site.run("workflow", "erase", "-w", runs[0].workflow_id, "-y")
+    site.run("workflow", "delete", "-w", runs[1].workflow_id)
+    shop.await_archived(4)
+    site.pass_days(1)
+    site.run("archive", "undelete", "-y")
+    assert [shop.history(run) for run in runs[1:]] == histories[1:]
+    becomes(site.stored, ids(runs[1:]))
