@@ -152,6 +152,9 @@ class Site:
             service.UpdateNamespace(
                 api.UpdateNamespaceRequest(namespace=self.shop, config=archived)
             )
+            until(lambda: list(self.directory.glob("archive/*/roots/*")), lambda: "no archive")
+            (self.directory / "archive").rename(self.directory / "archive-away")
+            (self.directory / "archive").touch()
             run = {"workflow_id": start(service, self.shop, "orders")}
             end = api.TerminateWorkflowExecutionRequest(namespace=self.shop, workflow_execution=run)
             service.TerminateWorkflowExecution(end, timeout=PATIENCE)
@@ -218,11 +221,10 @@ def filled(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
     subprocess.run(["cc", "-shared", "-fPIC", "-o", library, source, "-ldl"], check=True)
     ahead.write_bytes(bytes(8))
     (directory / "store").mkdir()
-    (directory / "no-directory").touch()
     environment = {
         "LD_PRELOAD": str(library),
         "CLOCK_AHEAD": str(ahead),
-        "EVERSPAN_ARCHIVE_STORES": str(directory / "no-directory"),
+        "EVERSPAN_ARCHIVE_STORES": str(directory / "archive"),
         "EVERSPAN_ARCHIVE_INTERVAL_MS": "500",
         "EVERSPAN_BACKUP_TO": str(directory / "store"),
         "EVERSPAN_BACKUP_INTERVAL_MS": "500",

@@ -23,6 +23,8 @@ OF_TENANTS = {
     "ListFaults": "test_wall_faults.py",
     "GetArchive": "../archive/test_archive_failures.py",
     "SetArchiveRetention": "../archive/test_archive_failures.py",
+    "EraseRuns": "../archive/test_archive_failures.py",
+    "UndeleteRuns": "../archive/test_archive_failures.py",
     "ReadTable": "../cli/test_sql.py",
     **dict.fromkeys(
         [name for name in ADMIN_COMMANDS if "ConcurrencyLimit" in name],

@@ -4,6 +4,7 @@ mod batch;
 mod changes;
 mod delete;
 mod describe;
+mod erase;
 mod error;
 mod flags;
 mod history;
@@ -66,8 +67,10 @@ enum WorkflowCommand {
     Terminate(flags::TargetFlags),
     /// Run a workflow again from an earlier point, or all that match a filter
     Reset(reset::ResetFlags),
-    /// Delete a run for good, or all that match a filter. The archive loses them too
+    /// Delete a run, or all that match a filter. The archive keeps its copy hidden for a grace period
     Delete(delete::DeleteFlags),
+    /// Erase runs at once and for good, also deleted ones that the archive still has
+    Erase(erase::EraseFlags),
 }
 
 /// Runs the command.
@@ -113,5 +116,6 @@ async fn dispatch(session: &Session<'_>, command: &WorkflowCommand) -> Result<()
         WorkflowCommand::Terminate(flags) => changes::terminate(session, flags).await,
         WorkflowCommand::Reset(flags) => reset::reset(session, flags).await,
         WorkflowCommand::Delete(flags) => delete::delete(session, flags).await,
+        WorkflowCommand::Erase(flags) => erase::erase(session, flags).await,
     }
 }

@@ -133,6 +133,15 @@ impl<'f> Session<'f> {
         cluster.namespace(&self.namespace()).confirm(action, yes).map_err(WorkflowError::Input)
     }
 
+    /// A client of the admin service, on the same connection.
+    pub(super) async fn admin(&self) -> Result<connect::Client> {
+        Ok(connect::Client::new(self.connection.get_or_try_init(|| self.connect()).await?.clone()))
+    }
+
+    pub(super) fn with_headers<T>(&self, message: T) -> Request<T> {
+        Request::from_parts(self.headers.clone(), tonic::Extensions::default(), message)
+    }
+
     pub(super) fn identity(&self) -> String {
         self.flags.identity.clone().unwrap_or_else(|| format!("everspan:{}", flags::user()))
     }
