@@ -79,11 +79,17 @@ def histories_in(body: bytes) -> list[list[HistoryEvent]]:
 
 
 def objects_in(folder: pathlib.Path) -> dict[str, bytes]:
-    """All objects below a directory. The writer may replace some meanwhile."""
+    """All objects below a directory, but for heartbeats. The writer may replace some meanwhile."""
     while True:
         try:
             files = sorted(path for path in folder.rglob("*") if path.is_file())
-            return {str(path.relative_to(folder)): path.read_bytes() for path in files}
+            found = {str(path.relative_to(folder)): path.read_bytes() for path in files}
+            # Each has its name inside, also while it is being written.
+            return {
+                name: body
+                for name, body in found.items()
+                if body and b"archive-heartbeats/" not in body
+            }
         except FileNotFoundError:
             continue
 

@@ -247,7 +247,8 @@ def test_a_restored_copy_leaves_the_archive_alone(tmp_path: pathlib.Path) -> Non
         becomes(lambda: "another cluster" in copy.status()["problem"], True)
         assert objects_in(store) == before
 
-        assert copy.command("take-over").returncode == 0
+        assert "seems to be alive" in copy.command("take-over").stderr
+        cluster(servers[1], "promote", "--accept-loss")
         copy.await_archived(2)
         original.closed(1)
         becomes(lambda: "another cluster" in original.status()["problem"], True)

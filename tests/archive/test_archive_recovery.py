@@ -78,7 +78,7 @@ class Site:
         """Replaces the cluster with a restored one, which takes charge."""
         shop = self.start()
         self.run("cluster", "restore", "--from", self.directory / "backup")
-        self.run("archive", "take-over")
+        self.run("cluster", "promote")
         return shop
 
     def pass_days(self, days: int) -> None:
@@ -317,9 +317,10 @@ def test_retention_waits_while_the_store_has_lost_runs(site: Site) -> None:
     site.clock.jump()
     becomes(plain.live, 0)
     assert shop.live() == 2
-    shutil.rmtree(site.store)
-    assert "keeps trying" in site.run("archive", "take-over", code=1)
-    site.store.mkdir()
+    # The store answers reads, and takes no write.
+    (site.store / shop.id).touch()
+    assert "keeps trying" in site.run("cluster", "promote", "--accept-loss", code=1)
+    (site.store / shop.id).unlink()
     shop.await_archived(2)
     assert shop.archived() == ids(runs)
 

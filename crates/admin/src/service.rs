@@ -457,8 +457,7 @@ impl Admin for AdminService {
         &self,
         request: Request<everspan_admin_api::TakeOverArchiveRequest>,
     ) -> Result<Response<everspan_admin_api::ArchiveStatus>, Status> {
-        promotion::check_archive_of(self, &request.get_ref().namespace).await.map_err(status)?;
-        archive::take_over(self, request.get_ref()).await.map(Response::new)
+        promotion::take_over_archive(self, &request.get_ref().namespace).await.map(Response::new)
     }
 
     async fn abandon_archive(

@@ -46,16 +46,16 @@ pub enum WriteError {
     #[error("another node has written to the archive meanwhile")]
     Overtaken,
     #[error(
-        "another cluster writes this archive. If that one is gone for good, run `everspan archive take-over`"
+        "another cluster writes this archive. If that one is gone for good, run `everspan cluster promote`"
     )]
     Foreign,
     #[error(
-        "the store no longer has the archive. Bring it back, or begin a new one with `everspan archive take-over`"
+        "the store no longer has the archive. Bring it back, or begin a new one with `everspan cluster promote --accept-loss`"
     )]
     Lost,
     #[error(
         "the store of histories no longer has the archive, or only an older state. Bring it back, or go on \
-         without those histories with `everspan archive take-over`"
+         without those histories with `everspan cluster promote --accept-loss`"
     )]
     HistoriesLost,
     #[error(
@@ -64,7 +64,7 @@ pub enum WriteError {
     Rootless(String),
     #[error(
         "the store has gone back to an older state: it lacks {0}. Bring the newer objects back, or go on without \
-         their runs with `everspan archive take-over`"
+         their runs with `everspan cluster promote --accept-loss`"
     )]
     Outdated(String),
     #[error(

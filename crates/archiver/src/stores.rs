@@ -48,15 +48,15 @@ impl ArchiveStores {
         self.0.iter().map(|(_, store)| store.clone()).collect()
     }
 
-    /// The store with an archive's roots, and the name of the cluster's claim to it.
+    /// The store of a URI, and the name of the cluster's claim to it.
     ///
     /// # Errors
-    /// [`StoreError::Invalid`] if the settings no longer allow its URI.
-    pub fn claimed_by(
+    /// [`StoreError::Invalid`] if the settings do not allow the URI.
+    pub fn claimed_store(
         &self,
-        archive: &NamespaceArchive,
+        uri: &str,
     ) -> Result<(everspan_meta::StoreName, &ObjectStore), StoreError> {
-        let (_, store, _) = self.find(&archive.visibility_uri)?;
+        let (_, store, _) = self.find(uri)?;
         Ok((everspan_meta::StoreName::Archives(store.url().to_owned()), store))
     }
 

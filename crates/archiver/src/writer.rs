@@ -55,7 +55,7 @@ impl WriterContext {
         &self,
         archive: &everspan_meta::NamespaceArchive,
     ) -> Result<(), crate::WriteError> {
-        match self.stores.claimed_by(archive) {
+        match self.stores.claimed_store(&archive.visibility_uri) {
             Ok((store, _)) if archive.writer == self.meta.snapshot().cluster_id => {
                 let checked = self.meta.check_claim(&store).await;
                 checked.map_err(|reason| everspan_objects::StoreError::Unavailable(reason).into())

@@ -1,18 +1,22 @@
 //! The commands by which a cluster takes charge. `promote` does all steps; the others do one, behind the same guards.
 
-use std::sync::Arc;
+use std::{fmt::Display, sync::Arc};
 
-use everspan_admin_api::{PromoteRequest, Promoted, TakeOverArchiveRequest};
-use everspan_archiver::newest_root;
+use everspan_admin_api::{ArchiveStatus, PromoteRequest, Promoted, TakeOverArchiveRequest, status};
+use everspan_archiver::{WriteError, newest_root};
 use everspan_backup::ownership::{alive_refusal, living_archive_owner, reclaim};
-use everspan_meta::{ClusterMode, NamespaceArchive};
+use everspan_meta::{BlockCause, ClusterMode, NamespaceArchive};
 use everspan_types::{Error, Result};
 use futures::future::{join_all, try_join_all};
+use tonic::Status;
+use uuid::Uuid;
 
 use super::{AdminService, archive};
 
 /// Most archives that are checked or taken over at once.
 const ARCHIVES_AT_ONCE: usize = 32;
+/// Archives share their store's claim, whose changes would refuse each other.
+static RECLAIMING: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
 
 pub(super) async fn promote(service: &AdminService, request: PromoteRequest) -> Result<Promoted> {
     service.standby.catch_up().await?;
@@ -64,35 +68,15 @@ async fn take_stores(
     let backup = service.backup.check_take_over(accepts_loss).await?;
     // An archive whose store fails is given up only by a command that has nothing else to do.
     let takes_failing = accepts_loss && backup.is_none() && mode == ClusterMode::Primary;
-    let snapshot = service.placement.meta.snapshot().clone();
-    let mut archives: Vec<(String, Arc<NamespaceArchive>)> = Vec::new();
-    for archive in snapshot.archives.values().filter(|a| !snapshot.is_archive_removed(a.namespace))
-    {
-        let is_foreign =
-            archive.writer != snapshot.cluster_id || is_copy_of_writer(service, archive);
-        if let Some(namespace) = snapshot.by_id.get(&archive.namespace)
-            && (is_foreign || (takes_failing && !archive.problem.is_empty()))
-        {
-            archives.push((namespace.name.clone(), archive.clone()));
-        }
-    }
-    for some in archives.chunks(ARCHIVES_AT_ONCE) {
-        if !accepts_loss {
-            try_join_all(
-                some.iter().map(|(name, archive)| check_archive(service, name, archive, true)),
-            )
-            .await?;
+    let archives = WantedArchive::all(service, takes_failing);
+    if !accepts_loss {
+        for some in archives.chunks(ARCHIVES_AT_ONCE) {
+            try_join_all(some.iter().map(|archive| archive.check(service, true))).await?;
         }
     }
     // From here on, the work goes on if the caller goes away.
     let service = service.clone();
     let work = tokio::spawn(async move {
-        let mut reclaimed = std::collections::BTreeSet::new();
-        for (_, archive) in &archives {
-            if is_copy_of_writer(&service, archive) && reclaimed.insert(&archive.visibility_uri) {
-                reclaim_store(&service, archive).await?;
-            }
-        }
         everspan_backup::thaw(&service.placement).await?;
         let took_backup = backup.is_some();
         if let Some(checked) = backup {
@@ -100,8 +84,12 @@ async fn take_stores(
         }
         let mut failures = Vec::new();
         for some in archives.chunks(ARCHIVES_AT_ONCE) {
-            let ends = join_all(some.iter().map(|(name, _)| take_archive(&service, name))).await;
-            failures.extend(ends.into_iter().filter_map(Result::err));
+            let ends = join_all(some.iter().map(|archive| archive.take(&service))).await;
+            for (archive, end) in some.iter().zip(ends) {
+                failures.extend(
+                    end.err().map(|e| format!("namespace {:?}: {}", archive.name, e.message())),
+                );
+            }
         }
         if let Some(first) = failures.first() {
             return Err(Error::FailedPrecondition(format!(
@@ -110,7 +98,7 @@ async fn take_stores(
                 failures.len()
             )));
         }
-        let archives = archives.into_iter().map(|(name, _)| name).collect();
+        let archives = archives.into_iter().map(|archive| archive.name).collect();
         Ok(Promoted { took_backup, archives, ..Promoted::default() })
     });
     work.await.map_err(|_| Error::unavailable("the node is stopping"))?
@@ -149,70 +137,117 @@ pub(super) async fn take_over_backup(service: &AdminService) -> Result<()> {
     service.placement.settle_role().await
 }
 
-/// The guard of `everspan archive take-over`.
-pub(super) async fn check_archive_of(service: &AdminService, name: &str) -> Result<()> {
-    let snapshot = service.placement.meta.snapshot().clone();
-    snapshot.refusal().map_or(Ok(()), Err)?;
-    let Some(archive) = snapshot.archives.get(&snapshot.namespace(name)?.id) else { return Ok(()) };
-    check_archive(service, name, archive, false).await?;
-    if is_copy_of_writer(service, archive) { reclaim_store(service, archive).await } else { Ok(()) }
-}
-
-/// True if another cluster with this one's ID has written to the archive's store, or to that of the backup.
-fn is_copy_of_writer(service: &AdminService, archive: &NamespaceArchive) -> bool {
-    let snapshot = service.placement.meta.snapshot();
-    let store = service.frontend.archive_stores().claimed_by(archive).ok();
-    let block = store.and_then(|(name, _)| snapshot.claim(&name)?.block.clone());
-    block.iter().chain(snapshot.block()).any(|block| block.cause == everspan_meta::BlockCause::Copy)
-}
-
-/// Checks that the archive's owner is silent. With `needs_all`, the store must also have all that it once had.
-async fn check_archive(
+pub(super) async fn take_over_archive(
     service: &AdminService,
     name: &str,
-    archive: &NamespaceArchive,
-    needs_all: bool,
+) -> Result<ArchiveStatus, Status> {
+    let snapshot = service.placement.meta.snapshot().clone();
+    snapshot.refusal().map_or(Ok(()), Err).map_err(status)?;
+    let known = snapshot.archives.get(&snapshot.namespace(name).map_err(status)?.id);
+    let known = known.ok_or_else(|| Status::failed_precondition("the namespace has no archive"))?;
+    let archive = WantedArchive::new(service, name, known);
+    archive.check(service, false).await.map_err(status)?;
+    archive.take(service).await
+}
+
+/// True if another cluster with this one's ID has written to the store of a URI, or to that of the backup.
+fn is_copy(service: &AdminService, uri: &str) -> bool {
+    let snapshot = service.placement.meta.snapshot();
+    let store = service.frontend.archive_stores().claimed_store(uri).ok();
+    let block = store.and_then(|(name, _)| snapshot.claim(&name)?.block.clone());
+    block.iter().chain(snapshot.block()).any(|block| block.cause == BlockCause::Copy)
+}
+
+/// Checks that the owner of the archive below a URI is this cluster, or silent.
+pub(super) async fn check_archive_owner(
+    service: &AdminService,
+    uri: &str,
+    owner: Uuid,
 ) -> Result<()> {
-    let what = format!("the archive of namespace {name:?}");
-    let refuse =
-        |problem: &dyn std::fmt::Display| Error::FailedPrecondition(format!("{what}: {problem}"));
-    let stores = service.frontend.archive_stores();
-    let (_, store) = stores.claimed_by(archive).map_err(|e| refuse(&e))?;
-    let folders = stores.folders(archive).map_err(|e| refuse(&e))?;
-    let root = newest_root(&folders.tables).await.map_err(|e| refuse(&e))?;
-    if needs_all
-        && archive.is_begun
-        && root.as_ref().is_none_or(|root| root.number < archive.promised_root)
-    {
-        return Err(refuse(
-            &"the store lacks some or all of it. Check that it is mounted and up to date. To go on \
-            without the missing runs, add --accept-loss",
-        ));
-    }
-    let owner = root.and_then(|root| root.owner.parse().ok()).unwrap_or(archive.writer);
-    if owner == service.placement.meta.snapshot().cluster_id && !is_copy_of_writer(service, archive)
-    {
+    if owner == service.placement.meta.snapshot().cluster_id && !is_copy(service, uri) {
         return Ok(());
     }
-    let instead = "Stop it first. To run a frozen copy beside it, use `everspan cluster thaw`";
-    living_archive_owner(store, owner)
-        .await?
-        .map_or(Ok(()), |owner| Err(alive_refusal(&owner, &what, instead)))
+    let (_, store) = service.frontend.archive_stores().claimed_store(uri).map_err(refused)?;
+    let Some(owner) = living_archive_owner(store, owner).await? else { return Ok(()) };
+    let instead = match service.frontend.mode() {
+        ClusterMode::Frozen => {
+            "Stop it first, or run this cluster as a copy with `everspan cluster thaw`"
+        }
+        _ => "Stop it first",
+    };
+    Err(alive_refusal(&owner, &format!("the archive in {uri}"), instead))
 }
 
-/// Makes any other cluster with this ID the copy in the archive's store.
-async fn reclaim_store(service: &AdminService, archive: &NamespaceArchive) -> Result<()> {
-    match service.frontend.archive_stores().claimed_by(archive) {
-        Ok((name, store)) => reclaim(&service.placement.meta, &name, store).await,
-        Err(error) => Err(Error::FailedPrecondition(error.to_string())),
+fn refused(reason: impl ToString) -> Error {
+    Error::FailedPrecondition(reason.to_string())
+}
+
+/// An archive that this cluster is to write.
+struct WantedArchive {
+    /// The name of its namespace.
+    name: String,
+    archive: Arc<NamespaceArchive>,
+    /// True if its writer has this cluster's ID.
+    has_twin: bool,
+}
+
+impl WantedArchive {
+    fn new(service: &AdminService, name: &str, archive: &Arc<NamespaceArchive>) -> Self {
+        Self {
+            name: name.to_owned(),
+            archive: archive.clone(),
+            has_twin: is_copy(service, &archive.visibility_uri),
+        }
     }
-}
 
-async fn take_archive(service: &AdminService, name: &str) -> Result<(), String> {
-    let failure = |what: &str| format!("namespace {name:?}: {what}");
-    let request = TakeOverArchiveRequest { namespace: name.to_owned() };
-    archive::take_over(service, &request)
-        .await
-        .map(drop)
-        .map_err(|status| failure(status.message()))
+    /// Those of other clusters, and perhaps those that fail for any reason.
+    fn all(service: &AdminService, takes_failing: bool) -> Vec<Self> {
+        let snapshot = service.placement.meta.snapshot();
+        let kept = snapshot.archives.values().filter(|a| !snapshot.is_archive_removed(a.namespace));
+        let all = kept
+            .filter_map(|a| Some(Self::new(service, &snapshot.by_id.get(&a.namespace)?.name, a)));
+        all.filter(|Self { archive, has_twin, .. }| {
+            *has_twin
+                || archive.writer != snapshot.cluster_id
+                || archive.problem == WriteError::Foreign.to_string()
+                || (takes_failing && !archive.problem.is_empty())
+        })
+        .collect()
+    }
+
+    /// Checks that its owner is silent. With `needs_all`, the store must also have all that it once had.
+    async fn check(&self, service: &AdminService, needs_all: bool) -> Result<()> {
+        let Self { name, archive, .. } = self;
+        let refuse = |problem: &dyn Display| {
+            refused(format!("the archive of namespace {name:?}: {problem}"))
+        };
+        let folders = service.frontend.archive_stores().folders(archive).map_err(|e| refuse(&e))?;
+        let root = newest_root(&folders.tables).await.map_err(|e| refuse(&e))?;
+        if needs_all
+            && archive.is_begun
+            && root.as_ref().is_none_or(|root| root.number < archive.promised_root)
+        {
+            return Err(refuse(
+                &"the store lacks some or all of it. Check that it is mounted and up to date. To go on \
+                without the missing runs, add --accept-loss",
+            ));
+        }
+        let owner = root.and_then(|root| root.owner.parse().ok()).unwrap_or(archive.writer);
+        check_archive_owner(service, &archive.visibility_uri, owner).await
+    }
+
+    async fn take(&self, service: &AdminService) -> Result<ArchiveStatus, Status> {
+        let taken =
+            archive::take_over(service, &TakeOverArchiveRequest { namespace: self.name.clone() })
+                .await?;
+        // Only now, since an ordinary turn of the writer would accept the twin's deletions.
+        if self.has_twin {
+            let _alone = RECLAIMING.lock().await;
+            let found =
+                service.frontend.archive_stores().claimed_store(&self.archive.visibility_uri);
+            let (name, store) = found.map_err(|error| status(refused(error)))?;
+            reclaim(&service.placement.meta, &name, store).await.map_err(status)?;
+        }
+        Ok(taken)
+    }
 }
