@@ -269,11 +269,13 @@ def test_a_take_over_has_its_result_before_the_next_interval(tmp_path: pathlib.P
             shop = Namespace([node.address]).register()
             becomes(lambda: shop.status()["contents"] is not None, True)
         away = store.rename(tmp_path / "away")
-        store.touch()
+        # The guard can read the store, and the writer cannot write there.
+        store.mkdir()
+        (store / shop.id).touch()
         for _ in range(2):
             refused = shop.command("take-over")
             assert (refused.returncode, "take-over failed" in refused.stderr) == (1, True), refused
-        store.unlink()
+        store.rename(tmp_path / "broken")
         away.rename(store)
         done = shop.command("take-over", "--json")
         assert done.returncode == 0, done.stderr

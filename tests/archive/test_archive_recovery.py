@@ -261,7 +261,7 @@ def test_an_archive_moves_and_outlives_its_cluster(site: Site) -> None:
     assert (shop.archived(), objects_in(site.store)) == (ids(runs), {})
 
     shop, attach = site.start().register(None), ("archive", "attach", "-y")
-    assert f"{folder} (namespace shop, 3 runs)" in site.run(*attach, site.second, code=1)
+    assert f"{folder} (namespace shop, runs: 3," in site.run(*attach, site.second, code=1)
     assert "has no archive" in site.run(*attach, site.store / folder.name, code=1)
     assert "archive.stores" in site.run(*attach, site.directory / folder.name, code=1)
     assert "2557 days" in site.run(*attach, folder)

@@ -57,8 +57,13 @@ impl WriterContext {
     ) -> Result<(), crate::WriteError> {
         match self.stores.claimed_store(&archive.visibility_uri) {
             Ok((store, _)) if archive.writer == self.meta.snapshot().cluster_id => {
-                let checked = self.meta.check_claim(&store).await;
-                checked.map_err(|reason| everspan_objects::StoreError::Unavailable(reason).into())
+                let Err(reason) = self.meta.check_claim(&store).await else { return Ok(()) };
+                // Retention must learn of a loss.
+                let tables = self.stores.folders(archive)?.tables;
+                if archive.is_begun && crate::newest_root(&tables).await?.is_none() {
+                    return Err(crate::WriteError::Lost);
+                }
+                Err(everspan_objects::StoreError::Unavailable(reason).into())
             }
             // The turn writes nothing then.
             _ => Ok(()),

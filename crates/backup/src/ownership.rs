@@ -21,5 +21,5 @@ pub(crate) use claims::{drop_unused_claims, force_claim, watch_lease};
 pub(crate) use guard::{BackupOwner, lease_left};
 pub use guard::{alive_refusal, living_archive_owner};
 pub use heartbeat::Heartbeat;
-pub(crate) use keeper::{Keeper, KnownBackup};
+pub(crate) use keeper::{Keeper, KnownBackup, archives_in};
 pub use start::{StartFacts, check_claims};

@@ -2,8 +2,8 @@
 
 use std::{sync::Arc, time::Duration};
 
-use everspan_meta::{ClusterMode, Snapshot, StoreName};
-use everspan_objects::{ObjectStore, StoreLocation};
+use everspan_meta::{ClusterMode, StoreName};
+use everspan_objects::ObjectStore;
 use tokio::{
     task::JoinSet,
     time::{Instant, sleep, sleep_until},
@@ -14,7 +14,7 @@ use super::{
     divergence::DIVERGED_EPOCH,
 };
 use crate::{
-    ownership::{Keeper, KnownBackup, drop_unused_claims, watch_lease},
+    ownership::{Keeper, KnownBackup, archives_in, drop_unused_claims, watch_lease},
     standby::has_workflows,
 };
 
@@ -79,19 +79,9 @@ fn writes_to(context: &Context, name: &StoreName) -> bool {
         _ if is_blocked => false,
         StoreName::Backup => context.writing_role().is_some(),
         StoreName::Archives(url) => {
-            snapshot.mode() == ClusterMode::Primary && has_archive_in(&snapshot, url)
+            snapshot.mode() == ClusterMode::Primary && archives_in(&snapshot, url).next().is_some()
         }
     }
-}
-
-fn has_archive_in(snapshot: &Snapshot, url: &str) -> bool {
-    let Ok(store) = StoreLocation::parse(url) else { return false };
-    let is_inside =
-        |uri| StoreLocation::parse(uri).is_ok_and(|uri| store.folder_of(&uri).is_some());
-    snapshot
-        .archives
-        .values()
-        .any(|a| a.writer == snapshot.cluster_id && is_inside(&a.visibility_uri))
 }
 
 /// False until the backup has compared the logs with its store, or has failed to. An original of an earlier release

@@ -3,8 +3,11 @@
 use std::{sync::Arc, time::Duration};
 
 use everspan_clock::now;
-use everspan_meta::{BlockCause, MetaHandle, OtherCluster, StoreBlock, StoreClaim, StoreName};
-use everspan_objects::{ObjectStore, StoreError};
+use everspan_meta::{
+    BlockCause, MetaHandle, NamespaceArchive, OtherCluster, Snapshot, StoreBlock, StoreClaim,
+    StoreName,
+};
+use everspan_objects::{ObjectStore, StoreError, StoreLocation};
 use everspan_timeline::Manifest;
 use everspan_types::{Error, Result};
 use tokio::time::Instant;
@@ -63,6 +66,19 @@ pub(crate) struct Keeper {
     started: Instant,
     /// The number of the first heartbeat whose author is undecided, and when it was read.
     first_read: Option<(u64, Instant)>,
+}
+
+/// The archives that this cluster writes in a store.
+pub(crate) fn archives_in<'a>(
+    snapshot: &'a Snapshot,
+    url: &str,
+) -> impl Iterator<Item = &'a Arc<NamespaceArchive>> {
+    let store = StoreLocation::parse(url).ok();
+    let folder = move |uri: &str| store.as_ref()?.folder_of(&StoreLocation::parse(uri).ok()?);
+    snapshot
+        .archives
+        .values()
+        .filter(move |a| a.writer == snapshot.cluster_id && folder(&a.visibility_uri).is_some())
 }
 
 fn unavailable(error: impl ToString) -> Error {
@@ -181,6 +197,11 @@ impl Keeper {
         let (finding, found) = match (finding?, read) {
             (finding @ StoreFinding::Own { .. }, Ok(Some(found))) => (finding, found),
             (_, Err(error @ StoreError::Unavailable(_))) => return Err(unavailable(error)),
+            (_, Ok(None)) if self.is_unmounted().await? => {
+                return Err(unavailable(
+                    "the store is empty, although it has had archives. Check that it is mounted",
+                ));
+            }
             // The key of an old heartbeat may have left the key file.
             (finding, _) => return Ok((finding, None)),
         };
@@ -201,6 +222,13 @@ impl Keeper {
             Authorship::Rival => self.copy_of(&found.cluster),
         };
         Ok((finding, Some(found)))
+    }
+
+    /// True if a store has lost all of this cluster's archives. The real one may have another cluster's heartbeat.
+    async fn is_unmounted(&self) -> Result<bool> {
+        let StoreName::Archives(url) = &self.name else { return Ok(false) };
+        let has_had_one = archives_in(&self.meta.snapshot(), url).any(|archive| archive.is_begun);
+        Ok(has_had_one && self.store.list("").await.map_err(unavailable)?.is_empty())
     }
 
     fn copy_of(&self, rival: &OtherCluster) -> StoreFinding {

@@ -13,6 +13,9 @@ use crate::{
     namespace::parse as not_blank,
 };
 
+const NAMESAKE: &str = "A deleted namespace of the same name has an archive of its own: `everspan archive attach \
+    STORE` lists it, and gives it to a namespace without archival";
+
 #[derive(Debug, Args)]
 pub(super) struct UndeleteFlags {
     /// Only the runs of this workflow ID
@@ -55,7 +58,7 @@ pub(super) async fn undelete(
         flags.workflow_id.as_ref().map(|id| filter_of(id, None)).or_else(|| flags.query.clone());
     if !status.exists {
         if query.is_some() || flags.within.is_some() {
-            return Err(format!("the namespace {namespace} has no archive"));
+            return Err(format!("the namespace {namespace} has no archive. {NAMESAKE}"));
         }
         let request = AttachArchiveRequest { namespace, ..Default::default() };
         return confirm_and_attach(args, client, request, flags.yes).await;
@@ -85,7 +88,12 @@ pub(super) async fn undelete(
             .map_err(user_message)
     };
     match count(true).await? {
-        0 => return Err(format!("the archive of {} has no such deleted run", request.namespace)),
+        0 => {
+            return Err(format!(
+                "the archive of {} has no such deleted run. {NAMESAKE}",
+                request.namespace
+            ));
+        }
         found => target.confirm(&format!("Bring back {}", runs(found)), flags.yes)?,
     }
     count(false).await?;
@@ -122,6 +130,11 @@ async fn confirm_and_attach(
     let count = runs(contents.map_or(0, |has| has.runs));
     let action =
         format!("Stop any other writer of {tables_url}, and continue that archive of {count}");
+    if request.accepts_loss {
+        let warning =
+            "warning: a copy that lags has the runs that were erased since: repeat those erasures";
+        let _ = writeln!(std::io::stderr(), "{warning}");
+    }
     args.target(client).await.confirm(&action, yes)?;
     let request = AttachArchiveRequest { tables_url, histories_url, ..request };
     Ok(client.attach_archive(request).await.map_err(user_message)?.into_inner())

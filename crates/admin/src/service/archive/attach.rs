@@ -117,7 +117,11 @@ async fn checked_id(stores: &ArchiveStores, url: &str) -> Result<NamespaceId> {
             Ok(root) => {
                 let root = root.unwrap_or_default();
                 let name = root.settings.as_ref().map_or("unknown", |stored| &stored.namespace);
-                format!("{url} (namespace {name}, {} runs)", contents_of(&root, 0).runs)
+                let has = contents_of(&root, 0);
+                format!(
+                    "{url} (namespace {name}, runs: {}, days: {} to {})",
+                    has.runs, has.first_day, has.last_day
+                )
             }
             Err(error) => format!("{url} ({error})"),
         });
