@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import dataclasses
 import json
 import os
@@ -243,6 +244,32 @@ def test_a_restore_undoes_deletions_but_no_erasure_or_hold(site: Site) -> None:
     becomes(shop.live, 0)
     assert (shop.archived(), shop.history(twice)) == (ids([*old, twice]), history)
     becomes(site.stored, ids([*old, twice, deleted_before]))
+
+
+def test_a_restore_to_a_moment_before_a_move(site: Site) -> None:
+    shop = site.start().register()
+    erased, kept = shop.closed(2)
+    shop.await_archived(2)
+    site.back_up()
+
+    def moves() -> bool:
+        """The writer may still change the folder."""
+        shutil.rmtree(site.second / shop.id, ignore_errors=True)
+        with contextlib.suppress(OSError):
+            shutil.copytree(site.store / shop.id, site.second / shop.id)
+        return not shop.refusal(
+            "UpdateNamespace", config={"history_archival_uri": str(site.second)}
+        )
+
+    becomes(moves, True)
+    later = shop.closed(1)
+    site.run("workflow", "erase", "-w", erased.workflow_id, "-y")
+    shop.await_archived(2)
+
+    shop = site.restore()
+    assert shop.status()["tables_url"] == str(site.second / shop.id)
+    assert shop.refusal("DescribeWorkflowExecution", execution=erased)[0] == "NOT_FOUND"
+    assert shop.archived() == ids([kept, *later])
 
 
 def test_an_archive_moves_and_outlives_its_cluster(site: Site) -> None:

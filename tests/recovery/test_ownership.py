@@ -55,8 +55,7 @@ async def test_an_empty_cluster_takes_nothing_over(sites: Sites) -> None:
     east, west = await primary_with_standbys(sites, "west")
     empty = sites.site("empty", 1, EVERSPAN_BACKUP_TO=str(sites.store))
     empty.start()
-    empty.await_role("blocked")
-    assert not empty.takes_changes()
+    assert not empty.takes_changes() and empty.status()["role"] == "blocked"
     for command in TAKING_CHARGE:
         assert "seems to be alive" in empty.refuses(*command)
     assert "seems to be alive" in west.refuses("cluster", "promote"), "although it is idle"
@@ -208,7 +207,31 @@ async def test_a_forgotten_or_dead_standby_shows(sites: Sites) -> None:
     east.members[0].environment["EVERSPAN_BACKUP_TO"] = str(sites.directory / "second")
     east.start()
     west.await_status(lambda status: "goes on with another store" in status["detail"])
-    assert "goes on with another store" in west.refuses("cluster", "promote")
+    new = sites.site("new", 1, EVERSPAN_BACKUP_TO=str(sites.store), **clock.environment)
+    new.start()
+    new.does("cluster", "restore", "--from", str(sites.store))
+    for site in (west, new):
+        assert "goes on with another store" in site.refuses("cluster", "promote")
+
+
+async def test_a_restored_cluster_whose_original_has_gone_on(sites: Sites) -> None:
+    [east] = await primary_with_standbys(sites)
+    east.members[0].stop()
+    new = sites.site("new", 1, EVERSPAN_BACKUP_TO=str(sites.store))
+    new.start()
+    assert not new.takes_changes(), "it may be the primary without its data directory"
+    restored = new.does("cluster", "restore", "--from", str(sites.store))
+    assert new.takes_changes() and not is_primary(new.members[0])
+    east.start()
+    await begin(east, "second")
+    new.await_role("blocked")
+    east.members[0].stop()
+    assert "is an older copy" in new.refuses("cluster", "promote")
+    assert (
+        new.does("cluster", "promote", "--accept-loss")["moment"][:19] == restored["taken_at"][:19]
+    )
+    await begin(new, "third")
+    assert await listed(new) == {"first", "third"}
 
 
 async def test_a_switch_over_moves_readers_and_keeps_the_retention(sites: Sites) -> None:

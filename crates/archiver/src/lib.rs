@@ -13,6 +13,7 @@
 mod folder;
 mod inspect;
 mod memory;
+mod moved;
 mod policy;
 mod reader;
 mod rewrite;
@@ -21,6 +22,7 @@ mod stores;
 mod writer;
 
 pub use folder::Folder;
+pub use moved::moved_to;
 pub use policy::first_kept_day;
 pub use reader::{
     ArchiveReader, ArchivedEvents, ArchivedRun, EventRange, NamespaceReader, RunScope, ScanPage,

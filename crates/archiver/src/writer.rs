@@ -50,6 +50,20 @@ pub struct WriterContext {
 }
 
 impl WriterContext {
+    /// Leaves a note in the folder from which this cluster has moved its archive.
+    async fn record_move(
+        &self,
+        former: &everspan_meta::NamespaceArchive,
+        moved: &everspan_meta::NamespaceArchive,
+    ) {
+        if former.writer == self.meta.snapshot().cluster_id
+            && self.check_claim(former).await.is_ok()
+        {
+            // A folder that is gone misleads nobody.
+            let _ = crate::moved::leave_note(&self.stores, former, moved).await;
+        }
+    }
+
     /// Checks that this cluster is no copy of the archive's writer.
     async fn check_claim(
         &self,

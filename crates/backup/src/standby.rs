@@ -31,6 +31,7 @@ pub use decide::{
 pub(crate) use head::list_head;
 pub use orders::{PromoteOrder, SwitchOverOrder};
 pub use record::StandbyRecord;
+pub(crate) use record::has_living_standby;
 pub use service::StandbyService;
 pub(crate) use start::{STORE_WAIT_MAX, has_workflows};
 pub use start::{become_standby, check_take_over};

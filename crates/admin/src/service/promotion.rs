@@ -2,8 +2,10 @@
 
 use std::{fmt::Display, sync::Arc};
 
-use everspan_admin_api::{ArchiveStatus, PromoteRequest, Promoted, TakeOverArchiveRequest, status};
-use everspan_archiver::{WriteError, newest_root};
+use everspan_admin_api::{
+    ArchiveStatus, AttachArchiveRequest, PromoteRequest, Promoted, TakeOverArchiveRequest, status,
+};
+use everspan_archiver::{WriteError, moved_to, newest_root};
 use everspan_backup::ownership::{alive_refusal, living_archive_owner, reclaim};
 use everspan_meta::{BlockCause, ClusterMode, NamespaceArchive};
 use everspan_types::{Error, Result};
@@ -15,6 +17,8 @@ use super::{AdminService, archive};
 
 /// Most archives that are checked or taken over at once.
 const ARCHIVES_AT_ONCE: usize = 32;
+/// Most moves of one archive that a take-over follows.
+const MOVES_MAX: usize = 8;
 /// Archives share their store's claim, whose changes would refuse each other.
 static RECLAIMING: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
 
@@ -79,6 +83,8 @@ async fn take_stores(
     let work = tokio::spawn(async move {
         everspan_backup::thaw(&service.placement).await?;
         let took_backup = backup.is_some();
+        let moment = backup.as_ref().and_then(|checked| checked.restored_moment);
+        let moment = moment.map(|time| time.to_proto().to_string()).unwrap_or_default();
         if let Some(checked) = backup {
             service.backup.take_over(checked).await?;
         }
@@ -99,7 +105,7 @@ async fn take_stores(
             )));
         }
         let archives = archives.into_iter().map(|archive| archive.name).collect();
-        Ok(Promoted { took_backup, archives, ..Promoted::default() })
+        Ok(Promoted { took_backup, archives, moment, ..Promoted::default() })
     });
     work.await.map_err(|_| Error::unavailable("the node is stopping"))?
 }
@@ -163,6 +169,7 @@ pub(super) async fn check_archive_owner(
     service: &AdminService,
     uri: &str,
     owner: Uuid,
+    command: &str,
 ) -> Result<()> {
     if owner == service.placement.meta.snapshot().cluster_id && !is_copy(service, uri) {
         return Ok(());
@@ -175,7 +182,7 @@ pub(super) async fn check_archive_owner(
         }
         _ => "Stop it first",
     };
-    Err(alive_refusal(&owner, &format!("the archive in {uri}"), instead))
+    Err(alive_refusal(&owner, &format!("the archive in {uri}"), instead, command))
 }
 
 fn refused(reason: impl ToString) -> Error {
@@ -222,6 +229,13 @@ impl WantedArchive {
             refused(format!("the archive of namespace {name:?}: {problem}"))
         };
         let folders = service.frontend.archive_stores().folders(archive).map_err(|e| refuse(&e))?;
+        if let Some(request) = self.follow_move(service).await {
+            let dry_run = AttachArchiveRequest { is_dry_run: true, ..request };
+            let found = archive::attach(service, &dry_run).await;
+            return found
+                .map(drop)
+                .map_err(|e| refuse(&format!("it has moved to {}: {e}", dry_run.tables_url)));
+        }
         let root = newest_root(&folders.tables).await.map_err(|e| refuse(&e))?;
         if needs_all
             && archive.is_begun
@@ -233,13 +247,33 @@ impl WantedArchive {
             ));
         }
         let owner = root.and_then(|root| root.owner.parse().ok()).unwrap_or(archive.writer);
-        check_archive_owner(service, &archive.visibility_uri, owner).await
+        check_archive_owner(service, &archive.visibility_uri, owner, "cluster promote").await
+    }
+
+    /// The request that attaches the archive's new folder, if it has moved since this cluster's data was written.
+    async fn follow_move(&self, service: &AdminService) -> Option<AttachArchiveRequest> {
+        let stores = service.frontend.archive_stores();
+        let mut urls = moved_to(&stores.folders(&self.archive).ok()?.tables).await.ok()??;
+        for _ in 0..MOVES_MAX {
+            let Ok(folder) = stores.folder(&urls[1]) else { break };
+            let Ok(Some(next)) = moved_to(&folder).await else { break };
+            urls = next;
+        }
+        let ([histories_url, tables_url], namespace) = (urls, self.name.clone());
+        Some(AttachArchiveRequest { namespace, histories_url, tables_url, ..Default::default() })
     }
 
     async fn take(&self, service: &AdminService) -> Result<ArchiveStatus, Status> {
-        let taken =
-            archive::take_over(service, &TakeOverArchiveRequest { namespace: self.name.clone() })
-                .await?;
+        let taken = match self.follow_move(service).await {
+            Some(request) => archive::attach(service, &request).await.map_err(status)?,
+            None => {
+                archive::take_over(
+                    service,
+                    &TakeOverArchiveRequest { namespace: self.name.clone() },
+                )
+                .await?
+            }
+        };
         // Only now, since an ordinary turn of the writer would accept the twin's deletions.
         if self.has_twin {
             let _alone = RECLAIMING.lock().await;

@@ -241,9 +241,11 @@ impl NamespaceWriter {
         if archive.awaits_take_over(cx.meta.snapshot().cluster_id) {
             return self.take_over(cx, &archive).await;
         }
-        if self.last_seen.replace(archive.clone()).is_some_and(|last| last.uris() != archive.uris())
+        if let Some(last) =
+            self.last_seen.replace(archive.clone()).filter(|last| last.uris() != archive.uris())
         {
             self.session = None;
+            cx.record_move(&last, &archive).await;
         }
         let is_removed = cx.meta.snapshot().is_archive_removed(self.namespace);
         let outcome = match cx.check_claim(&archive).await {

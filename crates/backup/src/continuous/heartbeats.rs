@@ -104,7 +104,9 @@ fn is_backup_checked(context: &Context) -> bool {
 
 async fn known_backup(context: &Context) -> KnownBackup {
     let (view, has_standby) = (context.view.lock().clone(), *context.has_standby.lock());
-    let is_unused = context.placement.meta.snapshot().role.writes().is_none()
+    let snapshot = context.placement.meta.snapshot().clone();
+    let is_unused = !snapshot.has_stored_role()
+        && snapshot.restore.is_none()
         && has_workflows(&context.placement).await == Ok(false);
     KnownBackup {
         last: view.last,

@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use everspan_meta::{BlockCause, StoreName};
 use everspan_placement::Placement;
-use everspan_types::{Error, Result};
+use everspan_timeline::NUMBER_MASK;
+use everspan_types::{Error, Result, Time};
 use tokio::time::timeout;
 
 use super::{
@@ -16,6 +17,7 @@ use super::{
 use crate::{
     moments::Timeline,
     ownership::{BackupOwner, alive_refusal, force_claim, reclaim},
+    standby::has_living_standby,
 };
 
 /// Limit for a take-over, which may wait for the longest lease.
@@ -25,6 +27,8 @@ const TAKE_OVER_MAX: Duration = Duration::from_secs(90);
 #[derive(Debug)]
 pub struct BackupTakeOver {
     is_store_empty: bool,
+    /// The time of the moment to which the cluster was restored, if this store has it.
+    pub restored_moment: Option<Time>,
 }
 
 fn refuse<T>(what: String) -> Result<T> {
@@ -39,7 +43,7 @@ impl ContinuousBackup {
         let writer =
             store_writer(snapshot.cluster_id, snapshot.role.writes(), &head.newest, head.number);
         match (writer, snapshot.block().map(|block| block.cause)) {
-            (StoreWriter::This, None | Some(BlockCause::Unconfirmed)) => None,
+            (StoreWriter::This, None | Some(BlockCause::Unconfirmed | BlockCause::Unused)) => None,
             (StoreWriter::This, Some(BlockCause::Copy)) => Some((owner, StoreWriter::Twin)),
             _ => Some((owner, writer)),
         }
@@ -50,7 +54,7 @@ impl ContinuousBackup {
         if owner.is_alive(store).await? {
             let what = format!("the backup in {}", store.url());
             let instead = "Stop it first, or give this cluster a backup.to of its own";
-            return Err(alive_refusal(&owner.cluster(), &what, instead));
+            return Err(alive_refusal(&owner.cluster(), &what, instead, "cluster promote"));
         }
         Ok(())
     }
@@ -84,7 +88,7 @@ impl ContinuousBackup {
             return match is_store_empty {
                 true if claim.has_backup && !accepts_loss => refuse(EMPTY_STORE.into()),
                 true if !claim.has_backup && claim.block.is_none() => Ok(None),
-                _ => Ok(Some(BackupTakeOver { is_store_empty })),
+                _ => Ok(Some(BackupTakeOver { is_store_empty, restored_moment: None })),
             };
         };
         let Some((owner, writer)) = self.other_owner(owner) else { return Ok(None) };
@@ -92,19 +96,28 @@ impl ContinuousBackup {
         if writer == StoreWriter::Successor {
             return refuse(format!("{other} has taken over, and this cluster is fenced for good"));
         }
+        let newest = &owner.head.newest;
+        let restored = snapshot.restore.filter(|restore| newest.has_moment(restore.backup));
+        let restored =
+            restored.and_then(|restore| u64::try_from(restore.backup.as_u128() & NUMBER_MASK).ok());
         if !accepts_loss {
             self.check_silence(&owner).await?;
+            if owner.has_left() && other.cluster_id != snapshot.cluster_id {
+                return refuse(format!(
+                    "{other} goes on with another store, or with none, so this backup is outdated. If that cluster is \
+                     stopped and has no newer backup, run `everspan cluster promote --accept-loss`"
+                ));
+            }
+            // An earlier moment is usually the operator's choice. These are the signs of a forgotten trial.
+            let is_outdated = snapshot.restore.is_some()
+                && restored != Some(newest.number)
+                && (claim.lasting_block().is_some() || has_living_standby(store).await?);
             let rows = timeline.meta_rows(&owner.head.newest).await;
             let lack = match rows.map(|rows| snapshot.shares_a_namespace(&rows)) {
                 _ if writer == StoreWriter::Twin && !claim.is_forced => Some("is an older copy of"),
+                _ if is_outdated => Some("is an older copy of"),
                 // The restore may have brought back the only namespace.
-                Ok(false)
-                    if !snapshot
-                        .restore
-                        .is_some_and(|r| owner.head.newest.has_moment(r.backup)) =>
-                {
-                    Some("has none of the data of")
-                }
+                Ok(false) if restored.is_none() => Some("has none of the data of"),
                 Err(_) if snapshot.restore.is_none() && !claim.is_forced => {
                     Some("cannot compare its data with that of")
                 }
@@ -118,7 +131,11 @@ impl ContinuousBackup {
                 ));
             }
         }
-        Ok(Some(BackupTakeOver { is_store_empty: false }))
+        let restored_moment = match restored {
+            Some(number) => timeline.manifest(number).await.ok().map(|moment| moment.taken_at),
+            None => None,
+        };
+        Ok(Some(BackupTakeOver { is_store_empty: false, restored_moment }))
     }
 
     /// Begins a new epoch with new bases, which fences the store's other writer.

@@ -61,9 +61,9 @@ fn failure(error: impl Into<MomentError>) -> Error {
 
 /// The refusal of every command that would take `what` from a living owner.
 #[must_use]
-pub fn alive_refusal(owner: &OtherCluster, what: &str, instead: &str) -> Error {
+pub fn alive_refusal(owner: &OtherCluster, what: &str, instead: &str, command: &str) -> Error {
     Error::FailedPrecondition(format!(
-        "{owner} writes {what}, and seems to be alive. {instead}. To replace it anyway, run `everspan cluster promote \
+        "{owner} writes {what}, and seems to be alive. {instead}. To replace it anyway, run `everspan {command} \
          --accept-loss`"
     ))
 }

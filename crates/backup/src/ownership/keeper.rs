@@ -289,6 +289,14 @@ impl Keeper {
                 StoreFinding::Foreign
             }
             StoreWriter::Twin => self.copy_of(&other),
+            StoreWriter::Other if known.is_unused && !claim.is_forced && claim.block.is_none() => {
+                let reason = format!(
+                    "this cluster is empty, and the store has the backup of another cluster: {other}. Check that \
+                     the data directories are mounted. Otherwise restore that backup, set standby.of, or give this \
+                     cluster a backup.to of its own"
+                );
+                StoreFinding::Blocked(StoreBlock { cause: BlockCause::Unused, reason })
+            }
             StoreWriter::Other
                 if claim.is_forced || known.is_starting || !owner.has_written_lately() =>
             {

@@ -20,6 +20,8 @@ const AGAIN: Duration = Duration::from_millis(200);
 /// What a starting node has found out.
 #[derive(Clone, Debug)]
 pub struct StartFacts {
+    /// True if this start has founded the cluster.
+    pub is_new: bool,
     /// True after `everspan recover`, which may have lost what the claims announced.
     pub is_recovered: bool,
     pub peers: everspan_peers::Peers,
@@ -83,7 +85,8 @@ async fn check_backup(
     };
     let claim = before.clone().unwrap_or(new);
     let mut keeper = Keeper::new(meta.clone(), options.clone(), name.clone(), store);
-    let known = KnownBackup { is_starting: true, ..KnownBackup::default() };
+    let known =
+        KnownBackup { is_starting: true, is_unused: facts.is_new, ..KnownBackup::default() };
     let found = match &facts.store_failure {
         Some(failure) => Err(failure.clone()),
         None => match timeout(STORE_WAIT_MAX, keeper.examine(&claim, &known)).await {

@@ -87,7 +87,7 @@ async fn check_primary_is_gone(
             "To lose nothing, run `everspan cluster switch-over --address {}`",
             cluster.address
         );
-        return Err(alive_refusal(&cluster, "the backup", &instead));
+        return Err(alive_refusal(&cluster, "the backup", &instead, "cluster promote"));
     }
     Ok(())
 }

@@ -102,3 +102,10 @@ impl StandbyRecord {
         Ok(records)
     }
 }
+
+/// True if a standby follows the store, and has a whole moment.
+pub(crate) async fn has_living_standby(store: &ObjectStore) -> everspan_types::Result<bool> {
+    let records = StandbyRecord::read_all(store, Uuid::nil()).await;
+    let records = records.map_err(|error| everspan_types::Error::unavailable(error.to_string()))?;
+    Ok(records.iter().any(|record| record.applied > 0 && !record.is_silent(everspan_clock::now())))
+}

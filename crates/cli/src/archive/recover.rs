@@ -40,7 +40,7 @@ pub(super) struct AttachFlags {
     /// The folder of its histories, if the archive had two URIs
     #[arg(long, value_name = "FOLDER", value_parser = not_blank)]
     histories: Option<String>,
-    /// Go on although the folder lacks objects, or is an older copy of the namespace's archive
+    /// Go on although the folder lacks objects, is an older copy, or belongs to a cluster that is alive
     #[arg(long)]
     accept_loss: bool,
     /// Attach it without confirmation

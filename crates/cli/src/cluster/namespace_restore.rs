@@ -100,7 +100,8 @@ pub(crate) async fn restore(
             source.announce();
             inform(&format!(
                 "Open workflows run again as soon as workers poll {:?}, and repeat what they did after the \
-                 backup. Their overdue timers and timeouts fire even without workers.",
+                 backup. Their overdue timers and timeouts fire even without workers. Runs that were \
+                 erased after the backup come back too: erase them again.",
                 order.new_name
             ));
             copy(&restore, &source, args, is_json).await?

@@ -70,6 +70,10 @@ pub(super) fn promoted(reply: &Promoted) -> String {
     }
     if !reply.former_mode.is_empty() {
         let mut text = "this cluster is the primary now\n".to_owned();
+        if !reply.moment.is_empty() {
+            let _ =
+                writeln!(text, "it lacks what the old primary acknowledged after {}", reply.moment);
+        }
         if reply.took_backup {
             text += "it has taken the backup's store over. Start each standby again with empty data directories\n";
         }

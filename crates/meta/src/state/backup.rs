@@ -117,6 +117,7 @@ impl Meta {
 
     fn put_restore(&mut self, restore: Restore, batch: &mut Batch) {
         self.snapshot.restore = Some(restore);
+        self.adapt_claim(batch);
         batch.put(&b"r"[..], encode(VERSION, &restore));
     }
 

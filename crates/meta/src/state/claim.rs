@@ -37,6 +37,8 @@ pub enum BlockCause {
     Copy,
     /// A cluster with another ID does this one's work.
     OtherOwner,
+    /// This cluster is empty, and the store has the backup of another. A restore ends this.
+    Unused,
 }
 
 /// Keeps a cluster from writing a store. That of the backup's store also stops all changes.
@@ -69,7 +71,9 @@ impl StoreClaim {
     /// The block, if only an operator can end it.
     #[must_use]
     pub fn lasting_block(&self) -> Option<&StoreBlock> {
-        self.block.as_ref().filter(|block| block.cause != BlockCause::Unconfirmed)
+        self.block
+            .as_ref()
+            .filter(|block| matches!(block.cause, BlockCause::Copy | BlockCause::OtherOwner))
     }
 }
 
@@ -129,8 +133,14 @@ impl Meta {
         if known == after.as_ref() {
             return Ok(batch);
         }
-        let blocks = after.as_ref().is_some_and(|after| after.block.is_some());
-        if known != before || (blocks && !self.snapshot.role.is_primary()) {
+        let is_apt = match after.as_ref().and_then(|after| after.block.as_ref()) {
+            None => true,
+            Some(block) if block.cause == BlockCause::Unused && self.snapshot.restore.is_some() => {
+                false
+            }
+            Some(_) => self.snapshot.role.is_primary(),
+        };
+        if known != before || !is_apt {
             let what = "the cluster's role or its claim to the store has changed meanwhile";
             return Err(Error::FailedPrecondition(what.into()));
         }
@@ -149,10 +159,13 @@ impl Meta {
         batch.put(CLAIMS, encode(VERSION, &self.snapshot.claims));
     }
 
-    /// Adapts the claim to the backup's store after a change of the role.
+    /// Adapts the claim to the backup's store after a change of the role, or a restore.
     pub(super) fn adapt_claim(&mut self, batch: &mut Batch) {
         let Some(known) = self.snapshot.claim(&StoreName::Backup) else { return };
         let mut claim = known.clone();
+        claim
+            .block
+            .take_if(|block| block.cause == BlockCause::Unused && self.snapshot.restore.is_some());
         match self.snapshot.role {
             ClusterRole::Primary { writes } => claim.has_backup |= writes.is_some(),
             ClusterRole::HandingOver { .. } => claim.has_standby = true,

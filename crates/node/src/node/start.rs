@@ -129,6 +129,7 @@ impl Node {
         }
         let facts = everspan_backup::ownership::StartFacts {
             store_failure: standby::check_fence(&start.threads.grpc, &meta, &backup).await?,
+            is_new: meta.snapshot().by_id.is_empty() && meta.snapshot().restore.is_none(),
             is_recovered: data.pending_recovery().is_some(),
             peers: network.peers.clone(),
         };

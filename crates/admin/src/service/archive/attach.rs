@@ -43,7 +43,13 @@ pub(in crate::service) async fn attach(
     let root = root.unwrap_or_default();
     if !r.accepts_loss {
         if let Ok(owner) = root.owner.parse() {
-            crate::service::promotion::check_archive_owner(service, &tables_url, owner).await?;
+            crate::service::promotion::check_archive_owner(
+                service,
+                &tables_url,
+                owner,
+                "archive attach",
+            )
+            .await?;
         }
         let promised_root = own.map_or(0, |own| own.promised_root);
         folders.check_complete(&root, promised_root).await.map_err(|error| match error {
