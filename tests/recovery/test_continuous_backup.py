@@ -236,6 +236,11 @@ async def test_lost_objects_are_noticed_and_replaced(tmp_path: pathlib.Path) -> 
             await await_shipped(node)
             count = metric(node, "losses_total")
             lose()
+            if name == "all":
+                await await_status(node, "behind", lambda s: "mounted" in s["detail"])
+                promote = ("cluster", "promote", "--address", node.address)
+                assert run_everspan(*promote).returncode == 1 and objects(store, "manifests") == []
+                assert run_everspan(*promote, "--accept-loss").returncode == 0
             until(lambda n=count: metric(node, "losses_total") > n, lambda n=name: n)
             await await_shipped(node)
             assert await restored_links(tmp_path, store) == chain.acknowledged, name

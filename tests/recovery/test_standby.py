@@ -347,7 +347,10 @@ async def test_promote_without_the_store(sites: Sites) -> None:
     assert west.does("cluster", "promote", "--without-fencing")["epoch"] == 0
     await begin(west, "new")
 
-    # Fencing can follow later.
+    # It begins no backup in the bare mount point. Fencing can follow later.
+    store.mkdir()
+    west.await_status(lambda status: "mounted" in status["detail"])
+    store.rename(store.with_name("bare"))
     away.rename(store)
     west.await_status(lambda status: status["state"] == "blocked")
     west.does("backup", "take-over")

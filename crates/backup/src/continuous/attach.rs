@@ -21,7 +21,7 @@ pub(super) enum Attachment {
 }
 
 /// Why a cluster begins no new backup by itself.
-pub(crate) const EMPTY_STORE: &str = "the store is empty, although this cluster has written its backup there. Check \
+pub(crate) const EMPTY_STORE: &str = "the store is empty, although it has had the backup of this cluster. Check \
     that it is mounted. If its content is lost for good, `everspan cluster promote --accept-loss` begins a new backup";
 
 /// Who wrote a store's newest manifest.

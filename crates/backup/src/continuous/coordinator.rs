@@ -545,7 +545,12 @@ impl Coordinator {
                 }
             }
         };
-        tokio::time::sleep(lease_left(&self.store, former).await?).await;
+        // After `everspan recover`, the lease is this cluster's own.
+        if former != self.context.writer().cluster_id
+            || self.claim().is_some_and(|claim| claim.block.is_some())
+        {
+            tokio::time::sleep(lease_left(&self.store, former).await?).await;
+        }
         reclaim(&self.context.placement.meta, &StoreName::Backup, &self.store).await?;
         info!("the backup has taken its store over");
         let can_fence = self.store.honours_conditions().await.ok();

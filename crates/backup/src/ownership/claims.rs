@@ -106,7 +106,10 @@ pub(crate) async fn force_claim(meta: &MetaHandle, options: &ContinuousOptions) 
     let force = |claim: Option<StoreClaim>| {
         let claim = claim.or_else(|| options.new_claim(&StoreName::Backup))?;
         let block = claim.lasting_block().cloned();
-        Some(StoreClaim { is_forced: true, lease_end: None, block, ..claim })
+        // The store that a standby has followed may only be unmounted.
+        let has_backup =
+            claim.has_backup || meta.snapshot().mode() == everspan_meta::ClusterMode::Standby;
+        Some(StoreClaim { has_backup, is_forced: true, lease_end: None, block, ..claim })
     };
     update_claim(meta, &StoreName::Backup, force).await
 }

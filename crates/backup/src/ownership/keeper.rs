@@ -269,8 +269,11 @@ impl Keeper {
         let snapshot = self.meta.snapshot().clone();
         let Some(owner) = BackupOwner::read(&self.store, self.options.interval).await? else {
             let has_backup = timeline.newest_number().await.map_err(unavailable)?.is_some();
-            // A store that was emptied under a running cluster gets a new backup, unless a take-over could be hidden.
-            let may_begin = known.last.is_some() && !claim.has_standby && self.lease().is_zero();
+            // A bucket that was emptied under a running cluster gets a new backup, unless a take-over could be hidden.
+            // A directory may only be unmounted.
+            let is_bucket = claim.url.contains("://") && !claim.url.starts_with("file:");
+            let may_begin =
+                is_bucket && known.last.is_some() && !claim.has_standby && self.lease().is_zero();
             return match has_backup || !claim.has_backup || may_begin {
                 true => Ok(StoreFinding::Own { has_backup }),
                 false => Err(unavailable(EMPTY_STORE)),
@@ -279,10 +282,7 @@ impl Keeper {
         let (newest, other) = (&owner.head.newest, owner.cluster());
         let writer =
             store_writer(snapshot.cluster_id, snapshot.role.writes(), newest, owner.head.number);
-        if self.meta.snapshot().role != snapshot.role {
-            return Ok(StoreFinding::Undecided);
-        }
-        Ok(match writer {
+        let finding = match writer {
             StoreWriter::This => own,
             StoreWriter::Successor => return Err(unavailable(format!("{other} has taken over"))),
             StoreWriter::Twin if claim.is_forced && !owner.is_alive(&self.store).await? => {
@@ -317,6 +317,12 @@ impl Keeper {
                 );
                 StoreFinding::Blocked(StoreBlock { cause: BlockCause::OtherOwner, reason })
             }
+        };
+        // This cluster's own take-over looks like a sign of the owner's life.
+        Ok(if self.meta.snapshot().role == snapshot.role {
+            finding
+        } else {
+            StoreFinding::Undecided
         })
     }
 }

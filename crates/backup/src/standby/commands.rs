@@ -136,7 +136,9 @@ async fn fencing_head(store: &ObjectStore) -> Result<StoreHead> {
         MomentError::Store(StoreError::Invalid(what)) => Error::invalid(what),
         other => unavailable(other),
     })?;
-    head.ok_or_else(|| Error::FailedPrecondition("the store has no manifests".into()))
+    head.ok_or_else(|| {
+        Error::FailedPrecondition("the store is empty. Check that it is mounted".into())
+    })
 }
 
 /// Adds the way to promote without the store.
