@@ -279,6 +279,11 @@ def test_an_archive_moves_and_outlives_its_cluster(site: Site) -> None:
     config, folder = {"history_archival_uri": str(site.second)}, site.second / shop.id
     assert "lacks roots/" in shop.refusal("UpdateNamespace", config=config)[1]
     (site.store / shop.id).rename(folder)
+    short = max(folder.glob("histories/*/*"))
+    body = short.read_bytes()
+    short.write_bytes(body[:-1])
+    assert "lacks the end of histories/" in shop.refusal("UpdateNamespace", config=config)[1]
+    short.write_bytes(body)
     part = (folder / "activities").rename(site.directory / "not-copied")
     assert "lacks activities/" in shop.refusal("UpdateNamespace", config=config)[1]
     part.rename(folder / "activities")

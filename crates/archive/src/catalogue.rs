@@ -52,6 +52,8 @@ pub struct Root {
 pub struct StoredSettings {
     /// The namespace's name.
     pub namespace: String,
+    /// Its ID. That differs from the folder's name once another namespace has attached the archive.
+    pub namespace_id: String,
     pub retention_seconds: Option<u64>,
     /// The root that set the retention.
     pub retention_root: u64,

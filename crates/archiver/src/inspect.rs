@@ -10,6 +10,8 @@ use crate::{session::WriteError, stores::ArchiveFolders};
 
 /// Days that a check reads at a time.
 const DAYS_AT_ONCE: usize = 32;
+/// Objects of one day that it reads at a time.
+const OBJECTS_AT_ONCE: usize = 5;
 
 impl ArchiveFolders {
     /// Checks that the folders have every object that their root names, and that it is not older than the promised
@@ -23,6 +25,9 @@ impl ArchiveFolders {
         }
         match self.check_objects(root).await {
             Err(WriteError::Store(StoreError::Missing { name })) => Err(WriteError::Partial(name)),
+            Err(WriteError::Store(StoreError::Damaged { name, .. })) => {
+                Err(WriteError::Partial(format!("the end of {name}")))
+            }
             checked => checked,
         }
     }
@@ -39,13 +44,22 @@ impl ArchiveFolders {
         let day = entry.day;
         let body = self.tables.get(&names::day_catalogue(day, entry.number)).await?;
         let DayCatalogue { files, histories } = DayCatalogue::decode(entry, &body)?;
-        let files = files.iter().map(|f| names::table_file(f.table, day, f.number)).collect();
-        let histories = histories.iter().map(|o| names::histories(day, o.number)).collect();
-        tokio::try_join!(
-            check_listed(&self.tables, files),
-            check_listed(&self.histories, histories)
-        )?;
-        Ok(())
+        let files = files
+            .iter()
+            .map(|f| (&self.tables, names::table_file(f.table, day, f.number), f.bytes));
+        let histories =
+            histories.iter().map(|o| (&self.histories, names::histories(day, o.number), o.bytes));
+        let checks: Vec<_> = files.chain(histories).map(check_length).collect();
+        Ok(stream::iter(checks).buffer_unordered(OBJECTS_AT_ONCE).try_collect().await?)
+    }
+}
+
+/// Reads an object's last byte, since an interrupted copy leaves a short file.
+async fn check_length((store, name, bytes): (&PlainFolder, String, u64)) -> Result<(), StoreError> {
+    match store.get_range(&name, bytes.saturating_sub(1)..bytes).await {
+        Err(StoreError::Missing { .. }) => Err(StoreError::Missing { name }),
+        Err(StoreError::Damaged { reason, .. }) => Err(StoreError::Damaged { name, reason }),
+        read => read.map(drop),
     }
 }
 

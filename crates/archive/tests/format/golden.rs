@@ -141,6 +141,7 @@ fn golden_root_with_deletions() {
     let root = Root {
         days: vec![DayEntry { day, deleted, ..Default::default() }],
         settings: Some(StoredSettings {
+            namespace_id: "00000000-0000-0000-0000-000000000002".into(),
             namespace: "shop".into(),
             retention_seconds: Some(86_400),
             retention_root: 2,

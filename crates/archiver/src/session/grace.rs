@@ -31,6 +31,7 @@ pub struct ArchivePolicy {
     pub may_upgrade: bool,
     /// The namespace's name.
     pub namespace: String,
+    pub namespace_id: String,
     pub retention: Option<Duration>,
     pub grace_period: Duration,
     pub now: Time,
@@ -74,6 +75,7 @@ impl ArchiveSession {
         let same = stored.filter(|stored| stored.retention() == self.policy.retention);
         let new = StoredSettings {
             namespace: self.policy.namespace.clone(),
+            namespace_id: self.policy.namespace_id.clone(),
             retention_seconds: self.policy.retention.map(|retention| retention.as_secs()),
             retention_root: same.map_or(self.root.number + 1, |same| same.retention_root),
             delete_micros: None,
@@ -104,6 +106,15 @@ impl ArchiveSession {
     /// See [`super::WriteError`].
     pub async fn retire(&mut self, claim: &WriterClaim) -> Result<bool> {
         self.check_removable(claim).await?;
+        // A cluster that went back in time does not know that another namespace has attached the archive.
+        if self
+            .root
+            .settings
+            .as_ref()
+            .is_some_and(|stored| stored.namespace_id != self.policy.namespace_id)
+        {
+            return Err(super::WriteError::Foreign);
+        }
         if !claim.is_begun || !self.is_upgraded() {
             return Ok(true);
         }

@@ -18,6 +18,7 @@ const DAY: Duration = Duration::from_secs(86_400);
 
 pub(crate) fn policy_on(day: u32) -> ArchivePolicy {
     ArchivePolicy {
+        namespace_id: "first".into(),
         may_upgrade: true,
         grace_period: 7 * DAY,
         now: Time::ZERO + day * DAY,
@@ -121,6 +122,15 @@ fn a_deleted_namespace_keeps_its_archive_for_the_grace_period() {
         );
         assert_eq!(root(&store).days.is_empty(), is_over);
     }
+}
+
+#[test]
+fn a_deleted_namespace_leaves_an_archive_that_another_has_attached() {
+    let (store, _) = upgraded();
+    let mut session = session(&store, 9);
+    session.set_policy(ArchivePolicy { namespace_id: "former".into(), ..policy_on(10) });
+    let retired = finish(session.retire(&WriterClaim { is_begun: true, ..claim("east") }));
+    assert_eq!(retired, Err(WriteError::Foreign));
 }
 
 #[test]
