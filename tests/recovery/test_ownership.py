@@ -196,7 +196,7 @@ async def test_a_forgotten_or_dead_standby_shows(sites: Sites) -> None:
     north.kill()
     clock.jump(600)
     becomes(lambda: series(east.members[0], "everspan_standby_silence_seconds") >= 600, True)
-    assert "a standby does not follow" in east.refuses("backup", "status")
+    becomes(lambda: "a standby does not follow" in east.refuses("backup", "status"), True)
     becomes(lambda: series(west.members[0], "everspan_standby_lag_seconds") < 60, True)
 
     east.kill()
@@ -320,3 +320,27 @@ async def test_expiry_spares_the_moment_of_a_restore(sites: Sites) -> None:
     assert await listed(new) == {"first"} and list(store.glob("pins/*")) == [pin]
     pin.unlink()
     becomes(lambda: run_everspan("cluster", "restore", "--check", *source).returncode, 1)
+
+
+async def test_a_recovered_cluster_shows_that_it_is_alive(sites: Sites) -> None:
+    east = sites.site("east", 1, count=3, EVERSPAN_BACKUP_TO=str(sites.store))
+    west, left = sites.site("west", 1, EVERSPAN_STANDBY_OF=str(sites.store)), east.members[2]
+    assert isinstance(left, nodes.Node)
+    east.start()
+    west.start()
+    west.await_following()
+    await_heartbeats(sites.store / "heartbeats", 2)
+    left.stop()
+    lost = {f"lost-{number}" for number in range(20)}
+    await begin(east, *lost)
+    await await_listed(west, lost)
+    east.kill()
+    recover = ("recover", "--config", left.config, "--left", "3", "--accept-loss")
+    assert run_everspan(*recover, environment=left.environment).returncode == 0
+    left.start()
+    east.await_state("blocked")
+    await_heartbeats(sites.store / "heartbeats", 2)
+    assert east.takes_changes()
+    assert "seems to be alive" in west.refuses("cluster", "promote")
+    assert east.does("cluster", "promote")["took_backup"]
+    west.await_status(lambda status: "keeps its data" in status["detail"])

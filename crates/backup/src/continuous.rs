@@ -142,6 +142,10 @@ impl ContinuousBackup {
         Ok(status)
     }
 
+    pub(crate) fn options(&self) -> &ContinuousOptions {
+        &self.context.options
+    }
+
     /// Records whether a standby follows. `None` while this node does not watch that.
     pub(crate) fn record_standby(&self, exists: Option<bool>) {
         *self.context.has_standby.lock() = exists;

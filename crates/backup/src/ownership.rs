@@ -17,7 +17,7 @@ mod keeper;
 mod start;
 
 pub use claims::reclaim;
-pub(crate) use claims::{drop_unused_claims, force_claim, watch_lease};
+pub(crate) use claims::{drop_unused_claims, expect_standby, force_claim, watch_lease};
 pub(crate) use guard::{BackupOwner, lease_left};
 pub use guard::{alive_refusal, living_archive_owner};
 pub use heartbeat::Heartbeat;

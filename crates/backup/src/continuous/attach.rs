@@ -106,7 +106,8 @@ pub(super) async fn attach(
         ),
         _ if newest.number == 0 => "no manifest in the store is readable".to_owned(),
         _ => format!(
-            "the store has the backup of another cluster: {name:?} at {address:?}, ID {cluster_id}"
+            "the store has the backup of another cluster: {name:?} at {address:?}, ID {cluster_id}. If this \
+             cluster replaces it, run `everspan cluster promote`"
         ),
     };
     Ok(Attachment::Blocked { newest: Manifest { number: last, ..newest }, reason })

@@ -139,8 +139,8 @@ fn state(
         ("behind", error.clone())
     } else if shards_with_base < shards {
         ("first-bases", format!("{shards_with_base} of {shards} shards have a base"))
-    } else if view.last.is_none() {
-        ("starting", "the coordinator has no manifest yet".into())
+    } else if view.last.is_none() || (!view.is_continued && view.round_error.is_none()) {
+        ("starting", "the coordinator has not compared the store with the logs yet".into())
     } else if age.is_none_or(|age| age > age_max) {
         let slow = || "the store or a node is slow".into();
         ("behind", view.round_error.as_ref().map_or_else(slow, ToString::to_string))

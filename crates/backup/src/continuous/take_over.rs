@@ -101,7 +101,12 @@ impl ContinuousBackup {
         let restored =
             restored.and_then(|restore| u64::try_from(restore.backup.as_u128() & NUMBER_MASK).ok());
         if !accepts_loss {
-            self.check_silence(&owner).await?;
+            // A recovered cluster that has found no rival writes the heartbeats itself.
+            let is_own_past =
+                writer == StoreWriter::Twin && claim.is_forced && claim.block.is_none();
+            if !is_own_past || claim.beats.is_none() {
+                self.check_silence(&owner).await?;
+            }
             if owner.has_left() && other.cluster_id != snapshot.cluster_id {
                 return refuse(format!(
                     "{other} goes on with another store, or with none, so this backup is outdated. If that cluster is \

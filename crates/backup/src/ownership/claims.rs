@@ -114,6 +114,17 @@ pub(crate) async fn force_claim(meta: &MetaHandle, options: &ContinuousOptions) 
     update_claim(meta, &StoreName::Backup, force).await
 }
 
+/// Records that a standby is about to take an offer, after which the old primary follows it.
+pub(crate) async fn expect_standby(meta: &MetaHandle, options: &ContinuousOptions) -> Result<()> {
+    let expect = |claim: Option<StoreClaim>| {
+        Some(StoreClaim {
+            has_standby: true,
+            ..claim.or_else(|| options.new_claim(&StoreName::Backup))?
+        })
+    };
+    update_claim(meta, &StoreName::Backup, expect).await
+}
+
 /// The claim with this node's setting of the lease, and blocked if that is over.
 pub(super) fn with_lease(mut claim: StoreClaim, lease: Duration) -> StoreClaim {
     let is_limited = !lease.is_zero() && !claim.is_forced;

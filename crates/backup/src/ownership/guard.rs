@@ -39,7 +39,8 @@ impl SignOfLife {
         self,
         read: impl Fn() -> F,
     ) -> Result<bool> {
-        let until = Instant::now() + self.time_left();
+        // An old time may only come from a wrong clock.
+        let until = Instant::now() + self.time_left().max(self.period * 5 / 4);
         let mut read_at = Instant::now();
         while read_at < until {
             sleep(AGAIN).await;

@@ -234,7 +234,8 @@ impl Keeper {
     fn copy_of(&self, rival: &OtherCluster) -> StoreFinding {
         let advice = match self.name {
             StoreName::Backup => {
-                "Stop it, or give it a backup.to of its own. If it is to replace that cluster, run `everspan cluster \
+                "Stop it, or give it a backup.to of its own. If that cluster is gone, promote a standby or restore its backup. To \
+                 give up its later work instead, run `everspan cluster \
                  promote --accept-loss`"
             }
             StoreName::Archives(_) => "If it replaces that cluster, run `everspan cluster promote`",
@@ -285,9 +286,8 @@ impl Keeper {
         let finding = match writer {
             StoreWriter::This => own,
             StoreWriter::Successor => return Err(unavailable(format!("{other} has taken over"))),
-            StoreWriter::Twin if claim.is_forced && !owner.is_alive(&self.store).await? => {
-                StoreFinding::Foreign
-            }
+            // After `everspan recover`, the twin is this cluster's past. Standbys must see that it is alive.
+            StoreWriter::Twin if claim.is_forced => own,
             StoreWriter::Twin => self.copy_of(&other),
             StoreWriter::Other if known.is_unused && !claim.is_forced && claim.block.is_none() => {
                 let reason = format!(

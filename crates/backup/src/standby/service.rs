@@ -30,7 +30,7 @@ use super::{
 use crate::{
     continuous::ContinuousBackup,
     moments::{MomentError, Timeline},
-    ownership::{Heartbeat, lease_left},
+    ownership::{Heartbeat, expect_standby, lease_left},
 };
 
 /// Longest interval between two reads of the next manifest.
@@ -251,20 +251,23 @@ impl StandbyService {
 
     /// On a primary, watches the standbys, and orders new bases for those that have met a damaged object.
     async fn serve_standbys(&self, store: &ObjectStore) {
-        let (mut ordered, mut pause) = (BTreeMap::new(), Duration::ZERO);
+        let (mut ordered, mut pause, mut has_read) = (BTreeMap::new(), Duration::ZERO, false);
         loop {
             sleep(pause).await;
             let Some(ClusterRole::Primary { writes: Some(writes) }) = self.led_role() else {
                 ordered.clear();
                 self.backup.record_standby(None);
                 metrics::set_silence(Duration::ZERO);
-                pause = POLL_MAX;
+                (pause, has_read) = (POLL_MAX, false);
                 continue;
             };
             pause = (self.interval * RECORD_READ_INTERVALS).min(RECORD_INTERVAL_MAX);
             // The backup reports a store that fails.
             let Ok(records) = StandbyRecord::read_all(store, self.me()).await else { continue };
-            self.backup.record_standby(Some(!records.is_empty()));
+            // Just after a switch-over, the old primary has no record yet.
+            if std::mem::replace(&mut has_read, true) || !records.is_empty() {
+                self.backup.record_standby(Some(!records.is_empty()));
+            }
             let oldest = records.iter().map(|record| record.written_at).min();
             metrics::set_silence(now().since(oldest.unwrap_or(Time::MAX)));
             for record in records {
@@ -384,6 +387,8 @@ impl Leader<'_> {
             (NextStep::SetRole(next), _) => {
                 if let Some(replaced) = replaced.filter(|_| next.is_primary()) {
                     sleep(lease_left(self.store, replaced).await?).await;
+                } else if next.is_primary() {
+                    expect_standby(meta, self.service.backup.options()).await?;
                 }
                 set_role(meta, role, next).await?;
             }
