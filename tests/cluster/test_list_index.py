@@ -18,9 +18,9 @@ from nodes import cluster as make
 
 pytestmark = pytest.mark.everspan
 
-# Without the last release's binary, this build speaks that release's protocol.
+# Without the last release's binary, the old nodes run this build.
 RELEASED = os.environ.get("EVERSPAN_RELEASED_BIN", "")
-OLD = {} if RELEASED else {"EVERSPAN_CLUSTER_PROTOCOL_MAX": "8"}
+OLD = {"EVERSPAN_CLUSTER_PROTOCOL_MAX": "8"}
 INDEXED = "the shard has indexed parents, roots and start times"
 
 

@@ -16,7 +16,7 @@ from nodes import until
 
 pytestmark = pytest.mark.everspan
 
-# Without the last release's binary, this build speaks an older protocol.
+# Without the last release's binary, the old node runs this build.
 RELEASED = os.environ.get("EVERSPAN_RELEASED_BIN", "")
 
 
@@ -25,8 +25,7 @@ async def test_now_works_at_once_and_groups_wait_for_the_last_node(tmp_path: pat
     old = cluster.nodes[-1]
     if RELEASED:
         old.release = pathlib.Path(RELEASED)
-    else:
-        old.environment = old.environment | {"EVERSPAN_CLUSTER_PROTOCOL_MAX": "12"}
+    old.environment = old.environment | {"EVERSPAN_CLUSTER_PROTOCOL_MAX": "12"}
     try:
         cluster.start()
         await asyncio.to_thread(cluster.await_settled, dict.fromkeys([1, 2, 3], cluster.shards))

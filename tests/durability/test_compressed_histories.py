@@ -170,12 +170,16 @@ async def test_histories_survive_a_kill_a_reset_and_a_restore(
 
 
 @needs_release
-async def test_the_released_build_shares_data_until_a_row_is_compressed(
+async def test_the_released_build_shares_plain_and_compressed_rows(
     servers: list[harness.Process], tmp_path: pathlib.Path
 ) -> None:
     server, restored, _ = servers
     results: list[str] = []
-    turns = [(RELEASED, {}, "apple"), ("", BEFORE_COMPRESSION, "pear"), (RELEASED, {}, "plum")]
+    turns = [
+        (RELEASED, BEFORE_COMPRESSION, "apple"),
+        ("", BEFORE_COMPRESSION, "pear"),
+        (RELEASED, {}, "plum"),
+    ]
     for release, environment, name in [*turns, ("", {}, "cherry")]:
         server.release, server.environment = pathlib.Path(release) if release else None, environment
         server.restart()
@@ -187,9 +191,10 @@ async def test_the_released_build_shares_data_until_a_row_is_compressed(
     assert is_plain(tmp_path / "0", "apple") and not is_plain(tmp_path / "0", "cherry")
 
     server.release = restored.release = pathlib.Path(RELEASED)
-    server.spawn()
-    assert server.ends() != 0
-    assert "has format 2, but this release reads only format" in server.tail()
+    server.start()
+    assert (
+        await (await Client.connect(server.address)).get_workflow_handle("one").result() == results
+    )
     restored.start()
     command(restored, "restore", "--from", str(tmp_path / "backup"))
     assert await checked_history(restored.address, "one") == history

@@ -340,7 +340,7 @@ async def test_a_recovered_cluster_shows_that_it_is_alive(sites: Sites) -> None:
     left.start()
     east.await_state("blocked")
     await_heartbeats(sites.store / "heartbeats", 2)
-    assert east.takes_changes()
+    assert Site([left]).takes_changes()
     assert "seems to be alive" in west.refuses("cluster", "promote")
     assert east.does("cluster", "promote")["took_backup"]
     west.await_status(lambda status: "keeps its data" in status["detail"])
