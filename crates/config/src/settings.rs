@@ -492,7 +492,7 @@ settings! {
         log_file_bytes: u64 = 64 << 20, in MIB..=4 * GIB;
         /// Total size of the log's files, in bytes, above which the node deletes old ones.
         log_purge_bytes: u64 = 256 << 20, in MIB..=1024 * GIB;
-        /// Time between two scrubs, in milliseconds; 0: none. A scrub removes the bytes of deleted data from the log
+        /// Time between two scrubs, in milliseconds; 0: none. A scrub removes deleted data from the log
         /// and the database, and reads the whole database twice.
         scrub_interval_ms: Duration = Duration::from_secs(12 * 3_600), in 0..=720 * HOUR_MS;
     }
