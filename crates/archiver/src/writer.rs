@@ -77,7 +77,7 @@ impl WriterContext {
                 if archive.is_begun && crate::newest_root(&tables).await?.is_none() {
                     return Err(crate::WriteError::Lost);
                 }
-                Err(everspan_objects::StoreError::Unavailable(reason).into())
+                Err(everspan_objects::StoreError::Unavailable(reason.to_string()).into())
             }
             // The turn writes nothing then.
             _ => Ok(()),

@@ -19,7 +19,6 @@ mod divergence;
 mod early_cuts;
 mod heartbeats;
 mod metrics;
-mod options;
 mod questions;
 mod retention;
 mod shipping;
@@ -46,10 +45,9 @@ use tokio::{
 use tracing::warn;
 use uuid::Uuid;
 
-pub(crate) use attach::{EMPTY_STORE, StoreWriter, store_writer};
+pub use crate::options::ContinuousOptions;
 use context::{Context, NO_STORE};
 use coordinator::{Command, Coordinator};
-pub use options::ContinuousOptions;
 pub use questions::message_samples;
 use questions::{BackupQuestion, EncodedStatus};
 pub use retention::StoredRetention;

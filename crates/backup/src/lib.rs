@@ -24,10 +24,13 @@ mod files;
 mod follower;
 mod layout;
 pub mod moments;
+mod options;
 pub mod ownership;
 mod restore;
 mod source;
 pub mod standby;
+mod standby_record;
+mod store_head;
 
 pub use audit::RowAudit;
 pub use everspan_shard::TransitScan;

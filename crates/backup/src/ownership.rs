@@ -15,6 +15,7 @@ mod heartbeat;
 mod judge;
 mod keeper;
 mod start;
+mod writer;
 
 pub use claims::reclaim;
 pub(crate) use claims::{drop_unused_claims, expect_standby, force_claim, watch_lease};
@@ -22,4 +23,6 @@ pub(crate) use guard::{BackupOwner, lease_left};
 pub use guard::{alive_refusal, living_archive_owner};
 pub use heartbeat::Heartbeat;
 pub(crate) use keeper::{Keeper, KnownBackup, archives_in};
+pub(crate) use start::STORE_WAIT_MAX;
 pub use start::{StartFacts, check_claims};
+pub(crate) use writer::{EMPTY_STORE, StoreWriter, store_writer};

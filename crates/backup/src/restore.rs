@@ -279,3 +279,13 @@ async fn start_shards(placement: &Placement, backup: Uuid) -> Result<()> {
     let ends = shards.into_iter().map(|id| placement.shards.fill(id, Fill::End { backup }));
     try_join_all(ends).await.map(drop)
 }
+
+/// True if any shard has been used.
+pub(crate) async fn has_workflows(placement: &Placement) -> Result<bool> {
+    let check = |shard| placement.shards.fill(shard, Fill::Check { backup: Uuid::nil() });
+    let checks: Vec<_> = placement.routes.shards().map(check).collect();
+    match try_join_all(checks).await {
+        Err(Error::FailedPrecondition(_)) => Ok(true),
+        other => other.map(|_| false),
+    }
+}

@@ -18,21 +18,16 @@ mod decide;
 mod head;
 mod metrics;
 mod orders;
-mod record;
 mod service;
 mod start;
 mod unshipped;
 
-pub(crate) use decide::cluster_of;
+pub use crate::{standby_record::StandbyRecord, store_head::StoreHead};
 pub use decide::{
-    NextStep, Observation, StoreHead, Succession, after_applying, before_applying, decide,
-    take_over, withdrawal,
+    NextStep, Observation, Succession, after_applying, before_applying, decide, take_over,
+    withdrawal,
 };
-pub(crate) use head::list_head;
 pub use orders::{PromoteOrder, SwitchOverOrder};
-pub use record::StandbyRecord;
-pub(crate) use record::has_living_standby;
 pub use service::StandbyService;
-pub(crate) use start::{STORE_WAIT_MAX, has_workflows};
 pub use start::{become_standby, check_take_over};
 pub use unshipped::UnshippedStream;

@@ -18,10 +18,9 @@ use uuid::Uuid;
 
 use super::{
     metrics::{self, ObjectKind},
-    options::ContinuousOptions,
     questions::{BackupQuestion, Freshness, Uploaded},
 };
-use crate::moments::MomentError;
+use crate::{moments::MomentError, options::ContinuousOptions};
 
 /// Most bases that one node copies at the same time.
 pub(super) const BASES_PER_NODE: usize = 2;

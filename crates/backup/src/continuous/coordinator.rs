@@ -228,7 +228,9 @@ impl Coordinator {
             return Ok(());
         }
         let meta = &self.context.placement.meta;
-        meta.check_claim(&StoreName::Backup).await.map_err(RoundError::Store)?;
+        meta.check_claim(&StoreName::Backup)
+            .await
+            .map_err(|error| RoundError::Store(error.to_string()))?;
         // The role is part of a cut, so it changes first.
         self.record_epoch().await?;
         self.write(ManifestKind::Cut, None).await?;

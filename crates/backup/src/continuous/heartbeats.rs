@@ -15,7 +15,7 @@ use super::{
 };
 use crate::{
     ownership::{Keeper, KnownBackup, archives_in, drop_unused_claims, watch_lease},
-    standby::has_workflows,
+    restore::has_workflows,
 };
 
 /// Delay between two checks of who leads, and before an undecided keeper reads again.

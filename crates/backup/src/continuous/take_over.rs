@@ -8,16 +8,13 @@ use everspan_timeline::NUMBER_MASK;
 use everspan_types::{Error, Result, Time};
 use tokio::time::timeout;
 
-use super::{
-    ContinuousBackup, STATUS_MAX,
-    attach::{EMPTY_STORE, StoreWriter, store_writer},
-    coordinator::Command,
-    questions::BackupQuestion,
-};
+use super::{ContinuousBackup, STATUS_MAX, coordinator::Command, questions::BackupQuestion};
 use crate::{
     moments::Timeline,
-    ownership::{BackupOwner, alive_refusal, force_claim, reclaim},
-    standby::has_living_standby,
+    ownership::{
+        BackupOwner, EMPTY_STORE, StoreWriter, alive_refusal, force_claim, reclaim, store_writer,
+    },
+    standby_record::has_living_standby,
 };
 
 /// Limit for a take-over, which may wait for the longest lease.

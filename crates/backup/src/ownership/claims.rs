@@ -11,7 +11,7 @@ use tracing::{error, info, warn};
 use uuid::Uuid;
 
 use super::heartbeat::Heartbeat;
-use crate::continuous::ContinuousOptions;
+use crate::options::ContinuousOptions;
 
 /// The most attempts to change a claim that heartbeats change too.
 const CONFLICTS_MAX: usize = 8;

@@ -12,7 +12,7 @@ use uuid::Uuid;
 use super::heartbeat::{Heartbeat, SLACK, silence_max};
 use crate::{
     moments::{MomentError, Timeline},
-    standby::{StoreHead, cluster_of, list_head},
+    store_head::{StoreHead, cluster_of, list_head},
 };
 
 /// Delay between two reads of an owner's heartbeat.

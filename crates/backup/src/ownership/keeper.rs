@@ -17,11 +17,9 @@ use super::{
     guard::BackupOwner,
     heartbeat::Heartbeat,
     judge::{Authorship, BeatReader, authorship},
+    writer::{EMPTY_STORE, StoreWriter, store_writer},
 };
-use crate::{
-    continuous::{ContinuousOptions, EMPTY_STORE, StoreWriter, store_writer},
-    moments::Timeline,
-};
+use crate::{moments::Timeline, options::ContinuousOptions};
 
 /// Shortest and longest time between two heartbeats. Some stores take one write a second for each name.
 const PERIODS: (Duration, Duration) = (Duration::from_millis(1_200), Duration::from_secs(5));

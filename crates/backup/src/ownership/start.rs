@@ -12,8 +12,10 @@ use super::{
     claims::{drop_unused_claims, set_claim, unconfirmed, with_lease},
     keeper::{Keeper, KnownBackup, StoreFinding},
 };
-use crate::{continuous::ContinuousOptions, standby::STORE_WAIT_MAX};
+use crate::options::ContinuousOptions;
 
+/// How long a starting primary waits for its store, and again for the details of a take-over.
+pub(crate) const STORE_WAIT_MAX: Duration = Duration::from_secs(3);
 /// Delay before the meta group is asked again.
 const AGAIN: Duration = Duration::from_millis(200);
 

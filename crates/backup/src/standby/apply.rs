@@ -18,13 +18,14 @@ use futures::{
 use tracing::info;
 
 use super::{
-    decide::{StoreHead, after_applying, before_applying, cluster_of, is_applied, shard_count},
+    decide::{after_applying, before_applying, is_applied, shard_count},
     head::{readable, succession},
 };
 use crate::{
     buffers::buffer_bytes,
     follower::Follower,
     moments::{Fault, MomentError, ShardRows, Timeline},
+    store_head::{StoreHead, cluster_of},
 };
 
 /// Memory that a row takes beyond its key and value, in bytes.

@@ -17,15 +17,15 @@ use tracing::{info, warn};
 
 use super::{
     apply::update_role,
-    decide::{StoreHead, cluster_of},
-    head::{list_head, newest_moment, succession},
+    head::{newest_moment, succession},
     orders::{PROMOTION_MAX, PromoteOrder, SwitchOverOrder},
-    record::StandbyRecord,
     service::{IDLE_SILENCE_MAX, StandbyService, role_changed},
 };
 use crate::{
     moments::{MomentError, Timeline},
     ownership::{BackupOwner, alive_refusal},
+    standby_record::StandbyRecord,
+    store_head::{StoreHead, cluster_of, list_head},
 };
 
 /// How long the standby has to take over, unless the request says otherwise. Callers then wait less than 10 s.

@@ -10,19 +10,10 @@ use everspan_timeline::{Base, LogPosition, Manifest, ManifestKind, ShardPosition
 use everspan_types::{ShardId, Time};
 use uuid::Uuid;
 
+use crate::store_head::{StoreHead, cluster_of};
+
 /// After losing this many numbers to a living primary, a promotion no longer applies the winners.
 const CHASES_MAX: u32 = 3;
-
-/// The end of a timeline.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct StoreHead {
-    /// The highest number of a manifest.
-    pub number: u64,
-    /// The newest manifest that can be read.
-    pub newest: Manifest,
-    /// Why the later ones cannot; empty if there are none.
-    pub fault: String,
-}
 
 /// How another cluster took over from this one. A manifest is absent if it has expired or is damaged.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -89,11 +80,6 @@ impl StoreHead {
         let unreadable = self.number - self.newest.number;
         TakeOverClaim { number: self.number + 1, epoch: self.newest.epoch + unreadable + 1 }
     }
-}
-
-pub(crate) fn cluster_of(writer: &Writer) -> OtherCluster {
-    let Writer { cluster_id, name, address, .. } = writer.clone();
-    OtherCluster { cluster_id, name, address }
 }
 
 pub(super) fn shard_count(manifest: &Manifest) -> u32 {

@@ -5,8 +5,11 @@ use std::time::Duration;
 use everspan_timeline::{Manifest, ManifestKind};
 use tokio::time::Instant;
 
-use super::decide::{StoreHead, Succession};
-use crate::moments::{Fault, MomentError, Timeline};
+use super::decide::Succession;
+use crate::{
+    moments::{MomentError, Timeline},
+    store_head::{StoreHead, list_head},
+};
 
 /// A missing next manifest shows the end only if it cannot have expired, or been deleted. So a reader lists the
 /// manifests at this interval,
@@ -15,20 +18,6 @@ const LISTING_INTERVAL: Duration = Duration::from_secs(60);
 const PAUSE_MAX: Duration = Duration::from_secs(3);
 /// With more new manifests than this, a listing is cheaper.
 const READS_MAX: usize = 4;
-
-/// The end of a timeline, by a listing. None if the store is empty.
-pub(crate) async fn list_head(timeline: &Timeline) -> Result<Option<StoreHead>, MomentError> {
-    let found = match timeline.newest_manifest().await {
-        Err(MomentError::Empty) => return Ok(None),
-        found => found?,
-    };
-    let last = found.unreadable.iter().max_by_key(|fault| fault.number());
-    Ok(Some(StoreHead {
-        number: last.map_or(found.manifest.number, Fault::number),
-        fault: last.map(Fault::to_string).unwrap_or_default(),
-        newest: found.manifest,
-    }))
-}
 
 /// The newest moment up to a head.
 pub(super) async fn newest_moment(

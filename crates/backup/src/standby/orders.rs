@@ -5,15 +5,11 @@ use std::time::Duration;
 use everspan_meta::{ClusterRole, OtherCluster, Promotion, StandbyProgress};
 use everspan_types::{Error, Result, Time};
 
-use super::{
-    decide::{StoreHead, changed},
-    record::StandbyRecord,
-};
+use super::decide::changed;
+use crate::{standby_record::StandbyRecord, store_head::StoreHead};
 
 /// A promotion that has claimed no number after this time is dropped, so that it cannot surprise anybody later.
 pub(super) const PROMOTION_MAX: Duration = Duration::from_secs(60);
-/// A standby writes its record at least this often.
-pub(super) const RECORD_INTERVAL_MAX: Duration = Duration::from_secs(60);
 /// Allowance for slow requests, and for the difference between two sites' clocks.
 const SLACK: Duration = Duration::from_secs(2);
 

@@ -19,18 +19,18 @@ use uuid::Uuid;
 use super::{
     apply::{Applier, StepError, update_role},
     decide::{
-        NextStep, Observation, Succession, changed, cluster_of, decide, is_applied, take_over,
-        withdrawal, without_bases,
+        NextStep, Observation, Succession, changed, decide, is_applied, take_over, withdrawal,
+        without_bases,
     },
     head::{HeadReader, readable, succession},
     metrics,
-    orders::RECORD_INTERVAL_MAX,
-    record::StandbyRecord,
 };
 use crate::{
     continuous::ContinuousBackup,
     moments::{MomentError, Timeline},
     ownership::{Heartbeat, expect_standby, lease_left},
+    standby_record::{RECORD_INTERVAL_MAX, StandbyRecord},
+    store_head::cluster_of,
 };
 
 /// Longest interval between two reads of the next manifest.

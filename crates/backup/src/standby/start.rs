@@ -6,21 +6,19 @@ use everspan_clock::now;
 use everspan_meta::{ClusterRole, MetaHandle, OtherCluster, StandbyProgress};
 use everspan_objects::ObjectStore;
 use everspan_placement::Placement;
-use everspan_shard::Fill;
 use everspan_types::{Error, Result, Time};
-use futures::future::{BoxFuture, try_join_all};
+use futures::future::BoxFuture;
 use tokio::time::{sleep, timeout};
-use uuid::Uuid;
 
 use super::{
     decide::{NextStep, Observation, Succession, decide},
-    head::{list_head, succession},
+    head::succession,
     service::set_role,
 };
-use crate::moments::Timeline;
+use crate::{
+    moments::Timeline, ownership::STORE_WAIT_MAX, restore::has_workflows, store_head::list_head,
+};
 
-/// How long a starting primary waits for its store, and again for the details of a take-over.
-pub(crate) const STORE_WAIT_MAX: Duration = Duration::from_secs(3);
 /// Delay before the store is asked again.
 const AGAIN: Duration = Duration::from_millis(500);
 
@@ -130,14 +128,4 @@ async fn check_unused(placement: &Placement, configured: &[String]) -> Result<()
         return Err(used("Nexus endpoints"));
     }
     if has_workflows(placement).await? { Err(used("workflows")) } else { Ok(()) }
-}
-
-/// True if any shard has been used.
-pub(crate) async fn has_workflows(placement: &Placement) -> Result<bool> {
-    let check = |shard| placement.shards.fill(shard, Fill::Check { backup: Uuid::nil() });
-    let checks: Vec<_> = placement.routes.shards().map(check).collect();
-    match try_join_all(checks).await {
-        Err(Error::FailedPrecondition(_)) => Ok(true),
-        other => other.map(|_| false),
-    }
 }

@@ -15,10 +15,10 @@ use tokio::sync::mpsc;
 use tonic::Status;
 
 use super::{
-    head::{list_head, readable, succession},
+    head::{readable, succession},
     service::StandbyService,
 };
-use crate::moments::Timeline;
+use crate::{moments::Timeline, store_head::list_head};
 
 /// The most executions in a page.
 const PAGE_MAX: usize = 500;

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use everspan_types::{Result, wire};
+use everspan_types::{Error, Result, wire};
 
 use super::MetaHandle;
 use crate::{
@@ -44,14 +44,14 @@ impl MetaHandle {
     /// each change there.
     ///
     /// # Errors
-    /// The reason, for an operator.
-    pub async fn check_claim(&self, store: &StoreName) -> Result<(), String> {
+    /// `FAILED_PRECONDITION` if it is blocked there, and `UNAVAILABLE` before its first heartbeat.
+    pub async fn check_claim(&self, store: &StoreName) -> Result<()> {
         if !self.has_heartbeats() {
             return Ok(());
         }
         let check_block = || match self.snapshot().claim(store).and_then(StoreClaim::lasting_block)
         {
-            Some(block) => Err(block.reason.clone()),
+            Some(block) => Err(Error::FailedPrecondition(block.reason.clone())),
             None => Ok(()),
         };
         check_block()?;
@@ -61,7 +61,9 @@ impl MetaHandle {
         let found = tokio::time::timeout(FIRST_BEAT_MAX, first).await;
         let found = found.ok().and_then(|known| outcome(&*known.ok()?));
         check_block()?;
-        found.unwrap_or_else(|| Err("the store has not taken this cluster's heartbeat yet".into()))
+        found
+            .unwrap_or_else(|| Err("the store has not taken this cluster's heartbeat yet".into()))
+            .map_err(Error::Unavailable)
     }
 
     /// Replaces the claim to a store, if it is still `before`.

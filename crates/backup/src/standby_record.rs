@@ -1,5 +1,7 @@
 //! What a standby writes to the store about itself.
 
+use std::time::Duration;
+
 use everspan_meta::OtherCluster;
 use everspan_objects::{ObjectStore, StoreError};
 use everspan_types::{EnvelopeError, Time, decode, encode};
@@ -8,6 +10,8 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 const VERSION: u8 = 1;
+/// A standby writes its record at least this often.
+pub(crate) const RECORD_INTERVAL_MAX: Duration = Duration::from_secs(60);
 /// Folder of the records. Each has the name of its cluster's ID.
 const FOLDER: &str = "standbys";
 /// The most records that are read.
@@ -16,7 +20,7 @@ const RECORDS_MAX: usize = 256;
 const REQUESTS_MAX: usize = 8;
 
 /// A standby that has been silent for this long no longer counts.
-const FORGOTTEN_AFTER: std::time::Duration = std::time::Duration::from_secs(7 * 24 * 3_600);
+const FORGOTTEN_AFTER: Duration = Duration::from_secs(7 * 24 * 3_600);
 
 /// A standby's progress. It informs operators and primaries; no change of a role is safe or unsafe because of it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -55,8 +59,8 @@ impl StandbyRecord {
     }
 
     /// True if the standby has missed its reports.
-    pub(super) fn is_silent(&self, now: Time) -> bool {
-        now.since(self.written_at) >= super::orders::RECORD_INTERVAL_MAX * 2
+    pub(crate) fn is_silent(&self, now: Time) -> bool {
+        now.since(self.written_at) >= RECORD_INTERVAL_MAX * 2
     }
 
     /// True if the standby is long gone, or if a new one has its name and address.
@@ -70,17 +74,17 @@ impl StandbyRecord {
             || (self.is_silent(now) && all.iter().any(replaces))
     }
 
-    pub(super) async fn write(&self, store: &ObjectStore) -> Result<(), StoreError> {
+    pub(crate) async fn write(&self, store: &ObjectStore) -> Result<(), StoreError> {
         store.put(&name(self.cluster.cluster_id), self.to_bytes().into()).await.map(drop)
     }
 
-    pub(super) async fn delete(store: &ObjectStore, cluster_id: Uuid) -> Result<(), StoreError> {
+    pub(crate) async fn delete(store: &ObjectStore, cluster_id: Uuid) -> Result<(), StoreError> {
         store.delete(vec![name(cluster_id)]).await
     }
 
     /// The records of all standbys but `me`. A damaged record is left out, since its standby replaces it within a
     /// minute. Obsolete ones are deleted.
-    pub(super) async fn read_all(store: &ObjectStore, me: Uuid) -> Result<Vec<Self>, StoreError> {
+    pub(crate) async fn read_all(store: &ObjectStore, me: Uuid) -> Result<Vec<Self>, StoreError> {
         let names = store.list(FOLDER).await?.into_iter().filter(|other| *other != name(me));
         let reads = names.take(RECORDS_MAX).map(|name| async move { store.get(&name).await });
         let reads: Vec<_> = stream::iter(reads).buffered(REQUESTS_MAX).boxed().collect().await;

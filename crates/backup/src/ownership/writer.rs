@@ -1,0 +1,39 @@
+//! Tells from a backup's newest manifest whose store it is.
+
+use everspan_meta::TimelineEpoch;
+use everspan_timeline::Manifest;
+use uuid::Uuid;
+
+/// Why a cluster begins no new backup by itself.
+pub(crate) const EMPTY_STORE: &str = "the store is empty, although it has had the backup of this cluster. Check \
+    that it is mounted. If its content is lost for good, `everspan cluster promote --accept-loss` begins a new backup";
+
+/// Who wrote a store's newest manifest.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum StoreWriter {
+    This,
+    /// Another cluster, in a later epoch of the timeline that this one wrote.
+    Successor,
+    /// A cluster with the same ID, and with changes that this one lacks.
+    Twin,
+    Other,
+}
+
+/// `writes` is from the role of the cluster `me`. `number` is that of the last manifest, which may be unreadable.
+pub(crate) fn store_writer(
+    me: Uuid,
+    writes: Option<TimelineEpoch>,
+    newest: &Manifest,
+    number: u64,
+) -> StoreWriter {
+    let ours = writes.filter(|writes| writes.timeline == newest.timeline);
+    match (newest.writer.cluster_id == me, ours) {
+        (true, Some(ours)) if ours.epoch < newest.epoch => StoreWriter::Twin,
+        (false, Some(ours)) if ours.epoch < newest.epoch => StoreWriter::Successor,
+        // The role names a timeline from its second manifest on. So this cluster has written elsewhere since.
+        (true, None) if writes.is_some() && newest.number > 1 => StoreWriter::Other,
+        (true, _) => StoreWriter::This,
+        (false, Some(_)) if newest.number < number => StoreWriter::This,
+        (false, _) => StoreWriter::Other,
+    }
+}

@@ -1,0 +1,36 @@
+//! The end of a timeline, and the cluster that wrote it.
+
+use everspan_meta::OtherCluster;
+use everspan_timeline::{Manifest, Writer};
+
+use crate::moments::{Fault, MomentError, Timeline};
+
+/// The end of a timeline.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct StoreHead {
+    /// The highest number of a manifest.
+    pub number: u64,
+    /// The newest manifest that can be read.
+    pub newest: Manifest,
+    /// Why the later ones cannot; empty if there are none.
+    pub fault: String,
+}
+
+pub(crate) fn cluster_of(writer: &Writer) -> OtherCluster {
+    let Writer { cluster_id, name, address, .. } = writer.clone();
+    OtherCluster { cluster_id, name, address }
+}
+
+/// The end of a timeline, by a listing. None if the store is empty.
+pub(crate) async fn list_head(timeline: &Timeline) -> Result<Option<StoreHead>, MomentError> {
+    let found = match timeline.newest_manifest().await {
+        Err(MomentError::Empty) => return Ok(None),
+        found => found?,
+    };
+    let last = found.unreadable.iter().max_by_key(|fault| fault.number());
+    Ok(Some(StoreHead {
+        number: last.map_or(found.manifest.number, Fault::number),
+        fault: last.map(Fault::to_string).unwrap_or_default(),
+        newest: found.manifest,
+    }))
+}
