@@ -159,5 +159,7 @@ pub(crate) async fn lease_left(store: &ObjectStore, owner: Uuid) -> Result<Durat
         read => read.map_err(failure)?,
     };
     let leased = beat.filter(|beat| !beat.lease.is_zero());
-    Ok(leased.map(|beat| (beat.written_at + beat.lease + SLACK).since(now())).unwrap_or_default())
+    // A clock that is ahead must not make the wait longer than the lease.
+    let left = |beat: Heartbeat| (beat.lease + SLACK).saturating_sub(now().since(beat.written_at));
+    Ok(leased.map(left).unwrap_or_default())
 }
