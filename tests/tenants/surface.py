@@ -94,7 +94,7 @@ def page_templates() -> Iterator[tuple[str, list[str]]]:
         mount = re.search(r"fn mount\(.*?^}", text, re.MULTILINE | re.DOTALL)
         if not mount:
             continue
-        constants = (file.parent / "mod.rs").read_text() + text
+        constants = file.parent.with_suffix(".rs").read_text() + text
         known = {"ROOT": "/ui", **dict(re.findall(r'const (\w+): &str = "([\w-]+)";', constants))}
         words = re.findall(r'"([a-z][a-z-]*)"', text + kinds_of_executions * ("Kind" in text))
         for name, template in re.findall(r'(?:let (\w+) = )?format!\(\s*"([^"]+)"', mount[0]):

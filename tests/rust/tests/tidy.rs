@@ -173,8 +173,8 @@ fn no_file_of_tests_is_forgotten() {
         let folder = root().join("crates").join(&name).join("tests");
         let Ok(main) = fs::read_to_string(folder.join("main.rs")) else { continue };
         for path in fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path()) {
-            let is_module = path.extension().is_some_and(|e| e == "rs")
-                || ["mod.rs", "main.rs"].iter().any(|file| path.join(file).exists());
+            let is_module =
+                path.extension().is_some_and(|e| e == "rs") || path.join("main.rs").exists();
             let stem = path.file_stem().unwrap().to_string_lossy();
             let line = format!("\nmod {stem};");
             assert!(
