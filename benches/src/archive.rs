@@ -7,7 +7,7 @@ use std::{
 
 use bytes::Bytes;
 use clap::Args;
-use everspan_archive::{
+use everspan_archive_format::{
     ColumnSet, Day, DayCatalogue, DayEntry, HistoriesObject, HistoriesWriter, IndexEntry,
     MicrosRange, Root, RunKey, Table, TableWriter, encode_description, encode_index, names,
     workflow_row,

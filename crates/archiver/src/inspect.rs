@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use everspan_archive::{DayCatalogue, DayEntry, Root, names};
+use everspan_archive_format::{DayCatalogue, DayEntry, Root, names};
 use everspan_objects::{PlainFolder, StoreError};
 use futures::{StreamExt, TryStreamExt, future::try_join_all, stream};
 

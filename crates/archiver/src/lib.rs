@@ -1,7 +1,7 @@
 //! Writes closed runs to the archive, and reads them there.
 //!
 //! What lives here: the stores of archives, the writer, and the reader. What may not: the format, which is in
-//! `everspan_archive`, and the decision when a run may leave its shard.
+//! `everspan_archive_format`, and the decision when a run may leave its shard.
 //!
 //! ```text
 //! shards ─ pending runs, erasures ─▶ writer ─▶ session ─ files, then a root ─▶ store ─▶ reader ─▶ gateway

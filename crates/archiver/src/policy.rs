@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use everspan_archive::{Day, DayCatalogue, DayExpiry, IndexFile, Root, Table, TableFile};
+use everspan_archive_format::{Day, DayCatalogue, DayExpiry, IndexFile, Root, Table, TableFile};
 use everspan_types::Time;
 
 /// The low bits of a file's number. The bits above them are the number of the root that is to commit the file.

@@ -18,7 +18,7 @@ use std::{
     time::Duration,
 };
 
-use everspan_archive::{Root, history_place};
+use everspan_archive_format::{Root, history_place};
 use everspan_memory::Holder;
 use everspan_meta::{ArchiveChange, MetaHandle, Namespace};
 use everspan_proto::enums::{ResourceExhaustedCause, ResourceExhaustedScope};

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
-use everspan_archive::{
+use everspan_archive_format::{
     ColumnSet, Footer, FormatError, HistoriesObject, HistoriesWriter, HistoryPlace, MicrosRange,
     Result, Row, RowGroup, RunKey, Steps, Table, TableFile, TableWriter, decode_block,
     encode_description, history_place, set_history_place, workflow_row,

@@ -24,7 +24,7 @@ use std::{
     sync::Arc,
 };
 
-use everspan_archive::{Day, FormatError, Root, names};
+use everspan_archive_format::{Day, FormatError, Root, names};
 use everspan_memory::Reservation;
 use everspan_objects::StoreError;
 use everspan_types::{RunId, Time};

@@ -4,7 +4,7 @@
 
 use std::{collections::BTreeMap, fs, path::PathBuf};
 
-use everspan_archive::*;
+use everspan_archive_format::*;
 use everspan_archiver::{ArchiveFolders, EventRange, NamespaceReader, ScanRequest};
 use everspan_objects::{ObjectStore, StoreOptions};
 use everspan_proto::{

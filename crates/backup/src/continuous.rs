@@ -8,7 +8,7 @@
 //!    announces the time of the newest moment ──────────────────▶ metrics
 //! ```
 //!
-//! The newest manifest in the store is the coordinator's only state. `everspan_timeline` makes its decisions.
+//! The newest manifest in the store is the coordinator's only state. `everspan_backup_format` makes its decisions.
 
 mod attach;
 mod bases;
@@ -31,10 +31,10 @@ use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use everspan_admin_api::BackupStatus;
+use everspan_backup_format::{Manifest, Writer};
 use everspan_objects::ObjectStore;
 use everspan_peers::RawAnswer;
 use everspan_placement::Placement;
-use everspan_timeline::{Manifest, Writer};
 use everspan_types::{Error, Result, wire};
 use parking_lot::Mutex;
 use tokio::{

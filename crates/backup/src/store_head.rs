@@ -1,7 +1,7 @@
 //! The end of a timeline, and the cluster that wrote it.
 
+use everspan_backup_format::{Manifest, Writer};
 use everspan_meta::OtherCluster;
-use everspan_timeline::{Manifest, Writer};
 
 use crate::moments::{Fault, MomentError, Timeline};
 

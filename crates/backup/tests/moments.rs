@@ -8,11 +8,11 @@ use everspan_backup::{
     RowAudit,
     moments::{Fault, MomentError, Timeline},
 };
-use everspan_objects::{ObjectStore, StoreOptions};
-use everspan_storage::Batch;
-use everspan_timeline::{
+use everspan_backup_format::{
     Base, Manifest, ManifestKind, Segment, SegmentPart, ShardPosition, Writer, names,
 };
+use everspan_objects::{ObjectStore, StoreOptions};
+use everspan_storage::Batch;
 use everspan_types::{ShardId, Time};
 use futures::{StreamExt, TryStreamExt, stream};
 use uuid::Uuid;

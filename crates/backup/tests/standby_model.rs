@@ -14,8 +14,8 @@ use everspan_backup::standby::{
     NextStep, Observation, PromoteOrder, StandbyRecord, StoreHead, Succession, SwitchOverOrder,
     after_applying, before_applying, decide, take_over, withdrawal,
 };
+use everspan_backup_format::{Base, LogPosition, Manifest, ManifestKind, ShardPosition, Writer};
 use everspan_meta::{Applying, ClusterRole, OtherCluster, StandbyProgress, TimelineEpoch};
-use everspan_timeline::{Base, LogPosition, Manifest, ManifestKind, ShardPosition, Writer};
 use everspan_types::{ShardId, Time, golden::RecordKind};
 use uuid::Uuid;
 

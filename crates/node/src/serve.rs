@@ -8,7 +8,8 @@ use everspan_worker_faults::FaultPlan;
 use tracing::{error, info, warn};
 
 use crate::{
-    DataDir, Node, cluster, data_dir, logs, node, panics, privacy, rest, signals::Signals, traces,
+    DataDir, Node, cluster, data_dir, logs, node, panics, privacy, signals::Signals, stop_drill,
+    traces,
 };
 
 /// An error that ends the process before it serves, or while it stops.
@@ -173,8 +174,8 @@ fn serve_boxed(
                 tokio::select! {
                     () = signals.first() => {}
                     () = input.ends() => {}
-                    () = rest::rest(config, &data, &drill) => {
-                        return Err(ServeError::Restart(rest::start_again()));
+                    () = stop_drill::wait_for_end(config, &data, &drill) => {
+                        return Err(ServeError::Restart(stop_drill::start_again()));
                     }
                 }
             }

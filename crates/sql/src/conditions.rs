@@ -5,7 +5,7 @@
 
 use std::ops::Range;
 
-use everspan_archive::Table;
+use everspan_archive_format::Table;
 use rusqlite::Connection;
 
 use crate::{

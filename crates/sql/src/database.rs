@@ -3,7 +3,7 @@
 use std::sync::mpsc;
 
 use everspan_admin_api::TablePage;
-use everspan_archive::{ColumnKind, Table};
+use everspan_archive_format::{ColumnKind, Table};
 use rusqlite::{
     Connection, Statement,
     config::DbConfig,

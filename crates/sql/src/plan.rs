@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, ops::Range};
 
-use everspan_archive::{Column, Table};
+use everspan_archive_format::{Column, Table};
 use rusqlite::Connection;
 
 use crate::{

@@ -1,6 +1,6 @@
 //! The tables as SQL has them.
 
-use everspan_archive::{Column, ColumnKind, Table};
+use everspan_archive_format::{Column, ColumnKind, Table};
 
 /// The columns that SQL shows.
 pub(crate) fn columns(table: Table) -> impl Iterator<Item = &'static Column> {

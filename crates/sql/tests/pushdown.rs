@@ -3,7 +3,7 @@
 use std::{io, sync::LazyLock};
 
 use everspan_admin_api::{TableColumn, TablePage};
-use everspan_archive::{Cell, Row, Table, workflow_row};
+use everspan_archive_format::{Cell, Row, Table, workflow_row};
 use everspan_sql::{Database, ResultValue, RowWriter, TableRead};
 use everspan_types::{RunId, Time};
 use everspan_visibility::{Query, Record};

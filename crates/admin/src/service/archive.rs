@@ -8,7 +8,7 @@ use everspan_admin_api::{
     AbandonArchiveRequest, ArchiveContents, ArchiveStatus, GetArchiveRequest,
     SetArchiveRetentionRequest, TakeOverArchiveRequest, status,
 };
-use everspan_archive::{DayEntry, Root, names};
+use everspan_archive_format::{DayEntry, Root, names};
 use everspan_archiver::{WriteError, first_kept_day, newest_root};
 use everspan_gateway::TenantCall;
 use everspan_meta::{

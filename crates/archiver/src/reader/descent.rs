@@ -5,7 +5,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use everspan_archive::{
+use everspan_archive_format::{
     ColumnSet, Day, DayCatalogue, Footer, FormatError, MicrosRange, Row, RunKey, Table, TableFile,
     names,
 };

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use everspan_archive::{
+use everspan_archive_format::{
     Cell, ColumnSet, Day, DeletionMark, IndexEntry, IndexFile, MicrosRange, Root, Row, RunKey,
     Table, names, row_bytes,
 };

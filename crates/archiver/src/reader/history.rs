@@ -6,7 +6,7 @@
 use std::ops::Range;
 
 use bytes::Bytes;
-use everspan_archive::{
+use everspan_archive_format::{
     FormatError, HistoryPlace, Table, block_size, decode_block, names, split_events,
 };
 use everspan_proto::history::HistoryEvent;

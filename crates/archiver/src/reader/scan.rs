@@ -6,7 +6,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use everspan_archive::{
+use everspan_archive_format::{
     Cell, ColumnSet, DayEntry, DeletedRuns, DeletionMark, MicrosRange, Root, Row, RowFilter,
     RunKey, Table, row_bytes,
 };

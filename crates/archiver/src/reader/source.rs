@@ -11,7 +11,9 @@ use std::{
 };
 
 use bytes::Bytes;
-use everspan_archive::{Day, DayCatalogue, DayEntry, Footer, FormatError, Root, TableFile, names};
+use everspan_archive_format::{
+    Day, DayCatalogue, DayEntry, Footer, FormatError, Root, TableFile, names,
+};
 use everspan_memory::{Claim, Holder, Pool, Reservation, budget};
 use everspan_objects::{PlainFolder, StoreError};
 use everspan_types::{Error, NamespaceId};

@@ -6,7 +6,7 @@ use std::{
     sync::Arc,
 };
 
-use everspan_archive::{
+use everspan_archive_format::{
     ColumnSet, Day, DeletionMark, Footer, IndexEntry, MicrosRange, Row, RunKey, Table, TableFile,
     history_place, names, set_history_place,
 };

@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use bytes::Bytes;
-use everspan_archive::{
+use everspan_archive_format::{
     ColumnSet, Day, DayCatalogue, HistoriesObject, IndexEntry, IndexFile, Root, Row, TableFile,
     encode_index, names,
 };

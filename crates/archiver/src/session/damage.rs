@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use everspan_archive::{Day, FormatError, names};
+use everspan_archive_format::{Day, FormatError, names};
 use everspan_objects::StoreError;
 use everspan_shard::RunName;
 

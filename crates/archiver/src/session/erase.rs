@@ -5,7 +5,7 @@ use std::{
     sync::Arc,
 };
 
-use everspan_archive::{
+use everspan_archive_format::{
     Day, DayCatalogue, DeletionMark, HistoriesObject, HistoryPlace, IndexEntry, IndexFile,
     MicrosRange, Row, Table, TableFile, history_place, names, set_history_place,
 };

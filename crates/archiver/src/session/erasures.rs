@@ -1,6 +1,6 @@
 //! The record of erased runs. It has only their run IDs, and outlives restores of the cluster.
 
-use everspan_archive::{ErasuresFile, names};
+use everspan_archive_format::{ErasuresFile, names};
 use everspan_types::RunId;
 
 use super::{ArchiveSession, Result, WriteError};

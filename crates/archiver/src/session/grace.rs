@@ -4,7 +4,7 @@
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use everspan_archive::{
+use everspan_archive_format::{
     ColumnSet, Day, DeletedRuns, DeletionMark, Row, StoredSettings, Table, TableFile, names,
 };
 use everspan_shard::RunName;

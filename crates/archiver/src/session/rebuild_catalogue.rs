@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use everspan_archive::{
+use everspan_archive_format::{
     ColumnSet, DayCatalogue, DayEntry, HistoriesObject, MicrosRange, Row, Table, history_place,
     recover_table_file,
 };

@@ -4,7 +4,7 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use everspan_archive::{ColumnSet, Day, IndexEntry, IndexFile, Row, Table, names};
+use everspan_archive_format::{ColumnSet, Day, IndexEntry, IndexFile, Row, Table, names};
 
 use super::{ArchiveSession, Result, erase::name_of, sweep};
 use crate::{memory, policy};

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use everspan_archive::{Day, DayCatalogue, Table, names};
+use everspan_archive_format::{Day, DayCatalogue, Table, names};
 use everspan_objects::StoreError;
 use futures::future::try_join_all;
 

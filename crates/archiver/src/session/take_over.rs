@@ -6,7 +6,7 @@
 
 use std::{ops::Range, sync::Arc};
 
-use everspan_archive::{DayCatalogue, DayEntry, names};
+use everspan_archive_format::{DayCatalogue, DayEntry, names};
 use everspan_objects::StoreError;
 
 use super::{

@@ -1,7 +1,7 @@
 //! Keeps an archive small and quick: it expires days, merges files and sweeps.
 
 use bytes::Bytes;
-use everspan_archive::{
+use everspan_archive_format::{
     Day, DayCatalogue, DayExpiry, FormatError, IndexEntry, IndexFile, Row, Table, TableFile,
     decode_index, names, verify_blocks,
 };

@@ -8,7 +8,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use everspan_archive::Day;
+use everspan_archive_format::Day;
 use everspan_clock::now;
 use everspan_memory::budget;
 use everspan_meta::{ArchiveChange, NamespaceArchive, Snapshot};

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use everspan_archive::{Day, Root};
+use everspan_archive_format::{Day, Root};
 use everspan_archiver::{ArchivePolicy, ArchiveSession, WriteError, WriterClaim, newest_root};
 use everspan_types::Time;
 

@@ -17,7 +17,7 @@ use std::{
     task::{Context, Poll, Waker},
 };
 
-use everspan_archive::Day;
+use everspan_archive_format::Day;
 use everspan_archiver::{AddedRuns, ArchiveSession, WriteError, WriterClaim};
 use everspan_types::Time;
 

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use everspan_archive::{
+use everspan_archive_format::{
     DayCatalogue, IndexEntry, Root, RunKey, Table, decode_block, decode_index, decode_table,
     history_place, names,
 };

@@ -6,7 +6,7 @@ use std::{
     task::{Context, Poll, Waker},
 };
 
-use everspan_archive::{Day, names};
+use everspan_archive_format::{Day, names};
 use everspan_archiver::{ArchiveSession, WriteError, WriterClaim};
 use everspan_types::Time;
 

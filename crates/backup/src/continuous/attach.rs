@@ -1,8 +1,8 @@
 //! Finds out from the store whether this cluster may write there, and where it goes on.
 
+use everspan_backup_format::{Manifest, ManifestKind, Progress, Writer, names};
 use everspan_meta::{StoreClaim, TimelineEpoch};
 use everspan_objects::ObjectStore;
-use everspan_timeline::{Manifest, ManifestKind, Progress, Writer, names};
 use everspan_types::Time;
 use tracing::warn;
 use uuid::Uuid;

@@ -2,8 +2,8 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
+use everspan_backup_format::{CopiedBase, Progress};
 use everspan_shard::LogSurvey;
-use everspan_timeline::{CopiedBase, Progress};
 use everspan_types::{Error, Result, ShardId};
 use tokio::{
     task::{AbortHandle, JoinSet},

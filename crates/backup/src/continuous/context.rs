@@ -2,11 +2,11 @@
 
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
+use everspan_backup_format::{Manifest, Writer};
 use everspan_meta::{ClusterMode, ClusterRole};
 use everspan_objects::{ObjectStore, StoreError};
 use everspan_peers::Topic;
 use everspan_placement::Placement;
-use everspan_timeline::{Manifest, Writer};
 use everspan_types::{Error, Result, Time, wire};
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
@@ -45,7 +45,9 @@ impl From<StoreError> for RoundError {
     fn from(error: StoreError) -> Self {
         Self::Store(match error {
             // Another cluster may have written that manifest, so this one cannot go on after it.
-            StoreError::Invalid(reason) if reason.contains(everspan_timeline::names::MANIFESTS) => {
+            StoreError::Invalid(reason)
+                if reason.contains(everspan_backup_format::names::MANIFESTS) =>
+            {
                 format!(
                     "{reason}. The backup goes on once its newest manifest is readable. If a key is lost, \
                      set a new prefix in backup.to"

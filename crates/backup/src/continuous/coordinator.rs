@@ -3,10 +3,12 @@
 use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
+use everspan_backup_format::{
+    Base, CutSummary, LogPosition, Manifest, ManifestKind, Progress, names,
+};
 use everspan_meta::{ClusterRole, StoreClaim, StoreName, TimelineEpoch};
 use everspan_objects::{ObjectStore, StoreError};
 use everspan_shard::CutPosition;
-use everspan_timeline::{Base, CutSummary, LogPosition, Manifest, ManifestKind, Progress, names};
 use everspan_types::{Error, Result, ShardId, wire};
 use tokio::{
     sync::{mpsc, oneshot},

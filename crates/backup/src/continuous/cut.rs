@@ -3,10 +3,10 @@
 use std::{pin::Pin, sync::Arc, time::Duration};
 
 use bytes::Bytes;
+use everspan_backup_format::{LogPosition, Manifest, ShardPosition};
 use everspan_meta::{Snapshot, rows_as_of_a_cut};
 use everspan_shard::{CutPosition, LogSurvey, SurveyedShard, VoidCut};
 use everspan_storage::Batch;
-use everspan_timeline::{LogPosition, Manifest, ShardPosition};
 use everspan_types::{Error, Result, Time};
 use futures::{FutureExt, StreamExt, stream::FuturesUnordered};
 use tokio::time::Instant;

@@ -1,9 +1,9 @@
 //! Notices that the newest manifest has this cluster's ID, but comes from other logs. Two clusters share an ID if one
 //! began with a copy of the other's data directories.
 
+use everspan_backup_format::{LogPosition, Manifest, ShardPosition};
 use everspan_meta::Snapshot;
 use everspan_shard::SurveyedShard;
-use everspan_timeline::{LogPosition, Manifest, ShardPosition};
 use everspan_types::ShardId;
 
 use super::cut::ClusterCut;

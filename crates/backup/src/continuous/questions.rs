@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use everspan_admin_api::BackupStatus;
-use everspan_timeline::{BaseOrder, LogPosition, ShippedRange};
+use everspan_backup_format::{BaseOrder, LogPosition, ShippedRange};
 use everspan_types::{Error, ShardId, Time, golden::MessageSamples, wire};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;

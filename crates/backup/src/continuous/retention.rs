@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
+use everspan_backup_format::names;
 use everspan_objects::{ObjectStore, StoreError};
-use everspan_timeline::names;
 use everspan_types::{EnvelopeError, decode, encode};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;

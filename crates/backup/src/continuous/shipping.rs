@@ -5,8 +5,8 @@ use std::{
     sync::Arc,
 };
 
+use everspan_backup_format::{LogPosition, Progress, names};
 use everspan_shard::CutPosition;
-use everspan_timeline::{LogPosition, Progress, names};
 use everspan_types::{Error, ShardId};
 use futures::{StreamExt, stream::FuturesUnordered};
 use uuid::Uuid;

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
+use everspan_backup_format::NUMBER_MASK;
 use everspan_meta::{BlockCause, StoreName};
 use everspan_placement::Placement;
-use everspan_timeline::NUMBER_MASK;
 use everspan_types::{Error, Result, Time};
 use tokio::time::timeout;
 

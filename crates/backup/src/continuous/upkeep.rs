@@ -2,8 +2,8 @@
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
+use everspan_backup_format::{Expiry, Manifest, names};
 use everspan_objects::{ObjectStore, StoreError};
-use everspan_timeline::{Expiry, Manifest, names};
 use tokio::{sync::mpsc, time::Instant};
 use tracing::warn;
 

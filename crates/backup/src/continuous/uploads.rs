@@ -3,10 +3,10 @@
 
 use std::{sync::Arc, time::Duration};
 
+use everspan_backup_format::{BaseOrder, LogPosition, Segment, SegmentPart, ShippedRange, names};
 use everspan_objects::{ObjectStore, StoreError};
 use everspan_shard::{RangeError, is_local_row};
 use everspan_storage::Batch;
-use everspan_timeline::{BaseOrder, LogPosition, Segment, SegmentPart, ShippedRange, names};
 use everspan_types::{Error, Result};
 use tokio::{
     sync::watch,

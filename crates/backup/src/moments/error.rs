@@ -2,8 +2,8 @@
 
 use std::fmt;
 
+use everspan_backup_format::{PlanError, names};
 use everspan_objects::StoreError;
-use everspan_timeline::{PlanError, names};
 
 /// An object that is missing, damaged, or at odds with the others.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -4,9 +4,9 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use everspan_backup_format::names;
 use everspan_clock::now;
 use everspan_objects::{ObjectStore, StoreError};
-use everspan_timeline::names;
 use everspan_types::Time;
 use tokio::{sync::oneshot, task::JoinHandle, time::timeout};
 

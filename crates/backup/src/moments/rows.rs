@@ -6,8 +6,8 @@ use std::{
 };
 
 use bytes::Bytes;
+use everspan_backup_format::{RangeCheck, RestorePlan, Segment, names};
 use everspan_storage::Batch;
-use everspan_timeline::{RangeCheck, RestorePlan, Segment, names};
 use everspan_types::ShardId;
 use futures::{
     StreamExt,

@@ -1,6 +1,6 @@
 //! Finds manifests and moments. The number of requests grows with the logarithm of the number of manifests.
 
-use everspan_timeline::{Manifest, names};
+use everspan_backup_format::{Manifest, names};
 use everspan_types::Time;
 
 use super::{

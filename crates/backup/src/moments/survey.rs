@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
+use everspan_backup_format::{Manifest, Writer, names};
 use everspan_objects::StoreError;
-use everspan_timeline::{Manifest, Writer, names};
 use everspan_types::Time;
 use futures::{StreamExt, TryStreamExt, stream};
 

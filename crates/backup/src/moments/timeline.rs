@@ -9,9 +9,9 @@ use std::{
 };
 
 use bytes::Bytes;
+use everspan_backup_format::{Manifest, PlanError, Planner, RestorePlan, names};
 use everspan_objects::{ObjectStore, StoreError};
 use everspan_storage::Batch;
-use everspan_timeline::{Manifest, PlanError, Planner, RestorePlan, names};
 use futures::{StreamExt, stream};
 
 use super::error::{Fault, MomentError};

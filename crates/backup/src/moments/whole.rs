@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use everspan_timeline::{Manifest, RestorePlan, names};
+use everspan_backup_format::{Manifest, RestorePlan, names};
 
 use super::{
     error::{Fault, MomentError},

@@ -2,13 +2,13 @@
 
 use std::{sync::Arc, time::Duration};
 
+use everspan_backup_format::Manifest;
 use everspan_clock::now;
 use everspan_meta::{
     BlockCause, MetaHandle, NamespaceArchive, OtherCluster, Snapshot, StoreBlock, StoreClaim,
     StoreName,
 };
 use everspan_objects::{ObjectStore, StoreError, StoreLocation};
-use everspan_timeline::Manifest;
 use everspan_types::{Error, Result};
 use tokio::time::Instant;
 

@@ -1,7 +1,7 @@
 //! Tells from a backup's newest manifest whose store it is.
 
+use everspan_backup_format::Manifest;
 use everspan_meta::TimelineEpoch;
-use everspan_timeline::Manifest;
 use uuid::Uuid;
 
 /// Why a cluster begins no new backup by itself.

@@ -5,11 +5,11 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
+use everspan_backup_format::{Manifest, RestorePlan, names};
 use everspan_meta::{Applying, ClusterRole, MetaHandle, OtherCluster};
 use everspan_objects::{ObjectStore, StoreError};
 use everspan_placement::Placement;
 use everspan_storage::Batch;
-use everspan_timeline::{Manifest, RestorePlan, names};
 use everspan_types::{Error, ShardId};
 use futures::{
     StreamExt, TryStreamExt,

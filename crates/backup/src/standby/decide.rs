@@ -3,10 +3,12 @@
 //! The caller reads the role first, and the store after it. Either may be outdated when the step takes effect: a role
 //! changes only from the value that was read, and a manifest is created only if its number is free.
 
+use everspan_backup_format::{
+    Base, LogPosition, Manifest, ManifestKind, ShardPosition, Writer, names,
+};
 use everspan_meta::{
     Applying, ClusterRole, OtherCluster, Promotion, StandbyProgress, TakeOverClaim, TimelineEpoch,
 };
-use everspan_timeline::{Base, LogPosition, Manifest, ManifestKind, ShardPosition, Writer, names};
 use everspan_types::{ShardId, Time};
 use uuid::Uuid;
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use everspan_timeline::{Manifest, ManifestKind};
+use everspan_backup_format::{Manifest, ManifestKind};
 use tokio::time::Instant;
 
 use super::decide::Succession;

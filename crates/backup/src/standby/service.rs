@@ -2,12 +2,12 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
+use everspan_backup_format::{LogPosition, Manifest, ManifestKind, names};
 use everspan_clock::now;
 use everspan_meta::{ClusterRole, MetaHandle, StoreName, TakeOverClaim};
 use everspan_objects::{ObjectStore, StoreError};
 use everspan_placement::Placement;
 use everspan_shard::VoidCut;
-use everspan_timeline::{LogPosition, Manifest, ManifestKind, names};
 use everspan_types::{Error, Time, wire};
 use tokio::{
     sync::watch,

@@ -1,10 +1,10 @@
 //! Lists the executions that a fenced cluster changed after the moment from which the new primary went on.
 
 use everspan_admin_api::{UnshippedExecution, UnshippedPage, status};
+use everspan_backup_format::Manifest;
 use everspan_meta::ClusterRole;
 use everspan_shard::{ChangedRun, LoggedRuns, RunChange, RunScan, SurveyedShard, VoidCut};
 use everspan_storage::Batch;
-use everspan_timeline::Manifest;
 use everspan_types::{Error, Result};
 use futures::{
     StreamExt,

@@ -1,8 +1,8 @@
 //! Chooses the moment that `--at` names, checks it, and explains why that fails.
 
 use everspan_backup::moments::{Fault, FoundManifest, GAP_MIN, MomentError, Timeline};
+use everspan_backup_format::{Manifest, RestorePlan};
 use everspan_client::terminal::escape;
-use everspan_timeline::{Manifest, RestorePlan};
 use everspan_types::{Time, stuck::rough};
 
 use super::{

@@ -11,12 +11,12 @@ use everspan_backup::{
     BackupError, BackupReader,
     moments::{MomentError, MomentPin, ShardRows, Timeline},
 };
+use everspan_backup_format::{Manifest, NUMBER_MASK, RestorePlan, names};
 use everspan_client::{
     connect::{self, Client},
     terminal::escape,
 };
 use everspan_objects::ObjectStore;
-use everspan_timeline::{Manifest, NUMBER_MASK, RestorePlan, names};
 use everspan_types::Time;
 use futures::{StreamExt, TryStreamExt, stream};
 use serde::Serialize;

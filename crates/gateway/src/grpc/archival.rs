@@ -1,6 +1,6 @@
 //! The RPCs that change archives: their states and URIs, and the deletion of archived runs.
 
-use everspan_archive::names;
+use everspan_archive_format::names;
 use everspan_archiver::{ArchiveStores, WriteError, newest_root};
 use everspan_meta::{ArchivalRequest, ArchiveChange, ArchivePlace, NamespaceArchive};
 use everspan_proto::{

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use everspan_archive::{ColumnSet, MicrosRange, RunKey, Table, description_of, record_of};
+use everspan_archive_format::{ColumnSet, MicrosRange, RunKey, Table, description_of, record_of};
 use everspan_archiver::{
     ArchiveReader, ArchivedEvents, ArchivedRun, EventRange, NamespaceReader, ScanRequest,
 };
@@ -70,7 +70,7 @@ fn is_unknown_run(message: &str) -> bool {
         || message.starts_with("workflow execution not found for")
 }
 
-fn damaged(error: everspan_archive::FormatError) -> Error {
+fn damaged(error: everspan_archive_format::FormatError) -> Error {
     Error::internal(error.to_string())
 }
 

@@ -6,7 +6,7 @@
 use std::{sync::Arc, time::Duration};
 
 use everspan_admin_api::{MatchingRunsPage, MatchingRunsRequest};
-use everspan_archive::{ColumnSet, MicrosRange, RunKey, Table};
+use everspan_archive_format::{ColumnSet, MicrosRange, RunKey, Table};
 use everspan_archiver::{RunScope, ScanRequest, WriteError};
 use everspan_meta::{ArchiveChange, ArchiveOrder, ArchiveOrderKind, Namespace};
 use everspan_proto::workflowservice::DeleteWorkflowExecutionRequest;

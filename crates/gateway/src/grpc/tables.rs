@@ -10,7 +10,7 @@ mod turns;
 use std::{sync::Arc, time::Duration};
 
 use everspan_admin_api::{ReadTableRequest, TablePage};
-use everspan_archive::{ColumnSet, MicrosRange, RunKey, Table};
+use everspan_archive_format::{ColumnSet, MicrosRange, RunKey, Table};
 use everspan_archiver::{ArchiveReader, ScanRequest};
 use everspan_meta::{Namespace, NamespaceArchive};
 use everspan_types::{Error, Result};

@@ -4,13 +4,13 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use bytes::Bytes;
-use everspan_replication::MissingEntries;
-use everspan_shard::{LogSurvey, MergedRows, is_local_row};
-use everspan_storage::Batch;
-use everspan_timeline::{
+use everspan_backup_format::{
     BaseOrder, CopiedBase, CutSummary, LogPosition, Manifest, ManifestKind, Planner, Progress,
     RangeCheck, SegmentPart, ShippedRange, Writer, names,
 };
+use everspan_replication::MissingEntries;
+use everspan_shard::{LogSurvey, MergedRows, is_local_row};
+use everspan_storage::Batch;
 use everspan_types::{Error, Result, ShardId, Time};
 use uuid::Uuid;
 

@@ -1,7 +1,7 @@
 //! Collects the requested cells of rows, by column.
 
 use everspan_admin_api::{TableColumn, TablePage};
-use everspan_archive::{Cell, ColumnKind, Row, Table};
+use everspan_archive_format::{Cell, ColumnKind, Row, Table};
 use everspan_types::{Error, Result, RunId};
 
 /// About what a cell takes in a page beside its text, in bytes.

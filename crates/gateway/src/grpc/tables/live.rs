@@ -3,7 +3,7 @@
 use std::{collections::HashSet, sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use everspan_archive::{ColumnSet, MicrosRange, Row, RunKey, Steps, Table, workflow_cell};
+use everspan_archive_format::{ColumnSet, MicrosRange, Row, RunKey, Steps, Table, workflow_cell};
 use everspan_archiver::ScanRequest;
 use everspan_proto::{
     common::WorkflowExecution,

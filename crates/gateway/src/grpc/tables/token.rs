@@ -1,6 +1,6 @@
 //! The token with which a client requests the next page of a table.
 
-use everspan_archive::{RunKey, Table};
+use everspan_archive_format::{RunKey, Table};
 use everspan_types::{Error, Result, Time, decode, encode};
 use everspan_visibility::Cursor;
 use serde::{Deserialize, Serialize};

@@ -3,7 +3,7 @@
 use std::{fs, path::Path};
 
 use bytes::Bytes;
-use everspan_archive::*;
+use everspan_archive_format::*;
 use everspan_types::golden::{RecordKind, VARIABLE};
 use prost::Message;
 

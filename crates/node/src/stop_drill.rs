@@ -15,7 +15,7 @@ use everspan_config::Config;
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Waits until the drill is over: its time is up, or another node reports its end.
-pub(crate) async fn rest(config: &Config, data: &DataDir, drill: &Drill) {
+pub(crate) async fn wait_for_end(config: &Config, data: &DataDir, drill: &Drill) {
     info!(lasts_ms = drill.lasts_ms, "the node rests until the drill is over");
     let ended = async {
         let options = cluster::options(config, data, true);

@@ -1,7 +1,7 @@
 //! What is written comes back.
 
 use bytes::Bytes;
-use everspan_archive::*;
+use everspan_archive_format::*;
 use everspan_proto::{history::History, workflowservice::DescribeWorkflowExecutionResponse};
 use everspan_types::{RunId, Time};
 use everspan_visibility::{Record, Value};

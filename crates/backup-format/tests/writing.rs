@@ -5,11 +5,11 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use bytes::Bytes;
-use everspan_base::{ShardId, Time, golden::RecordKind, splitmix::mix};
-use everspan_timeline::{
+use everspan_backup_format::{
     Base, BaseOrder, CopiedBase, CutSummary, Expiry, LogPosition, Manifest, ManifestKind, Planner,
     Progress, RangeCheck, Segment, SegmentPart, ShardPosition, ShippedRange, Writer, names,
 };
+use everspan_base::{ShardId, Time, golden::RecordKind, splitmix::mix};
 use uuid::Uuid;
 
 const KEEP: Duration = Duration::from_secs(40);

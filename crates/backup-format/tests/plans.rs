@@ -4,11 +4,11 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use everspan_base::{ShardId, Time};
-use everspan_timeline::{
+use everspan_backup_format::{
     Base, Manifest, ManifestKind, PlanError, Planner, RangeCheck, RestorePlan, SegmentPart,
     ShardPosition, Writer,
 };
+use everspan_base::{ShardId, Time};
 use proptest::{prelude::*, test_runner::RngSeed};
 use uuid::Uuid;
 

@@ -1,6 +1,6 @@
 //! The rows of activities, children and timers.
 
-use everspan_archive::{Cell, Row, Steps, Table};
+use everspan_archive_format::{Cell, Row, Steps, Table};
 use everspan_proto::workflow::PendingActivityInfo;
 use everspan_types::Time;
 use everspan_visibility::Record;
@@ -37,7 +37,7 @@ fn each_step_of_a_closed_run_has_a_row() {
     );
     assert_eq!(shown(&rows.children), ["8 child its-run Ship TimedOut work @8 @9 @12 3s - -"]);
     assert_eq!(shown(&rows.timers), ["10 t Fired @10 @11 1s 1.5s", "13 u Unfinished @13 - - 1.5s"]);
-    assert_eq!(Table::Timers.key(&rows.timers[0]), everspan_archive::RunKey::of(&record(1)));
+    assert_eq!(Table::Timers.key(&rows.timers[0]), everspan_archive_format::RunKey::of(&record(1)));
 }
 
 #[test]

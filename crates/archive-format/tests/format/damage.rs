@@ -3,7 +3,7 @@
 use std::fmt::Debug;
 
 use bytes::Bytes;
-use everspan_archive::*;
+use everspan_archive_format::*;
 use proptest::{collection, prelude::*};
 use prost::Message;
 

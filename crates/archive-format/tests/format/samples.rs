@@ -1,7 +1,7 @@
 //! Runs and histories for the tests.
 
 use bytes::Bytes;
-use everspan_archive::{Row, Table, TableFile, TableWriter};
+use everspan_archive_format::{Row, Table, TableFile, TableWriter};
 use everspan_proto::{
     common::{ActivityType, Memo, Payload, WorkflowExecution, WorkflowType},
     failure::{ApplicationFailureInfo, Failure, failure::FailureInfo},
