@@ -1,4 +1,4 @@
-# One node in the place of Temporal's auto-setup, its database, Elasticsearch and its UI (docs/moving.md):
+# One node in the place of Temporal's auto-setup, its database, Elasticsearch and its UI (docs/guides/moving.md):
 #
 #     docker compose -f deploy/docker-compose.single.yml up --build
 #

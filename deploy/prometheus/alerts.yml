@@ -1,4 +1,4 @@
-# Alerts for Prometheus. docs/monitoring.md says what to do. The thresholds are starting points for the default settings.
+# Alerts for Prometheus. docs/operations/monitoring.md says what to do. The thresholds are starting points for the default settings.
 # `severity: critical` wakes somebody; `severity: warning` waits until the morning.
 groups:
   - name: everspan

@@ -316,7 +316,7 @@ def test_the_page_opens_and_lists_archived_runs(old: ArchivedShop) -> None:
 
 
 def test_duckdb_reads_the_files_as_they_lie(old: ArchivedShop) -> None:
-    manual = (harness.ROOT / "docs" / "archive.md").read_text()
+    manual = (harness.ROOT / "docs/operations/archive.md").read_text()
     recipe = re.search(r"### With DuckDB.*?```sql\n(.*?)```", manual, re.DOTALL)[1]
     offline = {"autoinstall_known_extensions": False, "autoload_known_extensions": False}
     database = duckdb.connect(config=offline)

@@ -46,7 +46,7 @@ from harness import Process, binary, process
 pytestmark = pytest.mark.everspan
 
 HOSTILE = ["=1+1", " @sum(a1)", "-2", 'a"b,\nc', "\x1b[2J\u202e\x9b"]
-MANUAL = pathlib.Path(__file__).parents[2] / "docs" / "sql.md"
+MANUAL = pathlib.Path(__file__).parents[2] / "docs/guides/sql.md"
 COUNTS = """select (select count(*) from workflows) w, (select count(*) from activities) a,
     (select count(*) from children) c, (select count(*) from timers) t"""
 # Four orders with a child each, and one open run for each hostile ID.

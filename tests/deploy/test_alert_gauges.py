@@ -43,7 +43,7 @@ def gauges_of_alerts() -> list[str]:
     """All metrics in the rules, except counters and histograms."""
     rules = (harness.ROOT / "deploy" / "prometheus" / "alerts.yml").read_text()
     named = set(re.findall(r"\b(?:everspan|process)_\w+", rules))
-    manual = (harness.ROOT / "docs" / "metrics.md").read_text()
+    manual = (harness.ROOT / "docs/reference/metrics.md").read_text()
     others = re.findall(r"^\| `(\w+)` \| (?:counter|histogram) ", manual, re.MULTILINE)
     return sorted(name for name in named if re.sub("_(bucket|sum|count)$", "", name) not in others)
 

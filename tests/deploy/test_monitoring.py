@@ -188,11 +188,11 @@ def test_alerts_tell_the_sick_from_the_sound() -> None:
 
 def test_manual_alerts_and_dashboard_agree() -> None:
     """Alerts and dashboard name metrics that the manual has, and the manual has every alert."""
-    page = (ROOT / "docs" / "metrics.md").read_text()
+    page = (ROOT / "docs/reference/metrics.md").read_text()
     known = set(re.findall(r"^\| `(\w+)`", page, re.MULTILINE))
     rules = RULES.read_text()
     named = metrics(rules).union(*map(metrics, dashboard_queries()))
     assert {name for name in named if name.startswith("everspan")} <= known
-    page = (ROOT / "docs" / "monitoring.md").read_text()
+    page = (ROOT / "docs/operations/monitoring.md").read_text()
     told = re.findall(r"^\| `(Everspan\w+)`", page, re.MULTILINE)
     assert told == re.findall(r"- alert: (\w+)", rules)

@@ -1,4 +1,4 @@
-"""Plays docs/tutorial.md, block by block, as its reader does.
+"""Plays docs/guides/tutorial.md, block by block, as its reader does.
 
 | block | what the test does |
 |---|---|
@@ -151,7 +151,7 @@ def terminals(tmp_path: pathlib.Path) -> Iterator[Terminals]:
 @pytest.mark.everspan
 def test_the_tutorial_does_what_it_says(terminals: Terminals) -> None:
     """Both orders ship, and no step that completed runs again."""
-    page = (harness.ROOT / "docs" / "tutorial.md").read_text()
+    page = (harness.ROOT / "docs/guides/tutorial.md").read_text()
     for prose, kind, block in BLOCK.findall(page):
         terminals.play(prose, kind, block)
 

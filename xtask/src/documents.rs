@@ -101,8 +101,8 @@ mod tests {
 
     #[test]
     fn only_links_to_missing_files_become_text() {
-        let paths = ["README.md", "docs/tls.md", "docs/images/a.png"].map(str::to_owned);
-        let mended = |page| unlink_missing("docs/setup.md", page, &paths);
+        let paths = ["README.md", "docs/operations/tls.md", "docs/images/a.png"].map(str::to_owned);
+        let mended = |page| unlink_missing("docs/operations/setup.md", page, &paths);
         for kept in [
             "[TLS](tls.md#clients), [start](../README.md), ![a page](images/a.png)",
             "[below](#ports), [all](../docs/), [Rust](https://www.rust-lang.org), `a[0]` (b)",
@@ -131,7 +131,7 @@ mod tests {
             .iter()
             .filter_map(|link| file("README.md", link.target))
             .collect();
-        for page in manual.filter(|page| *page != "docs/operations.md") {
+        for page in manual.filter(|page| *page != "docs/operations/README.md") {
             assert!(linked.contains(page), "README.md does not link to {page}");
         }
         let named = text(find("config/everspan.toml")).split_whitespace();

@@ -221,7 +221,7 @@ impl LeaderlessShards {
         }
         Err(format!(
             "shards without a leader: {}. They wait for absent nodes. Start those nodes, or see `everspan \
-             recover` in docs/operations.md",
+             recover` in docs/operations/README.md",
             list(&none)
         ))
     }

@@ -1,4 +1,4 @@
-//! Writes docs/commands.md from the flags. `cargo xtask golden` runs it.
+//! Writes docs/reference/commands.md from the flags. `cargo xtask golden` runs it.
 
 #![allow(clippy::unwrap_used)]
 
@@ -74,10 +74,13 @@ fn describe(command: &Command, path: &str, page: &mut String) {
 fn golden_the_reference_has_all_commands() {
     let mut page = HEAD.to_owned();
     describe(&Cli::command(), "everspan", &mut page);
-    let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/commands.md");
+    let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/reference/commands.md");
     if std::env::var("EVERSPAN_GOLDEN").is_ok_and(|what| what == "write") {
         fs::write(&file, &page).unwrap();
     }
     let is_current = fs::read_to_string(file).is_ok_and(|found| found == page);
-    assert!(is_current, "docs/commands.md has other flags than the code: cargo xtask golden");
+    assert!(
+        is_current,
+        "docs/reference/commands.md has other flags than the code: cargo xtask golden"
+    );
 }

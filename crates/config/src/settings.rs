@@ -145,7 +145,7 @@ settings! {
         shutdown_timeout_ms: Duration = Duration::from_secs(10), in 0..=HOUR_MS;
         /// The memory that the node stays within, in bytes; 134217728 or more. 0: three quarters of the limit of its
         /// container (cgroup), or of the machine. When memory runs short, the node evicts runs and queues, then
-        /// slows down the clients with the most traffic, then refuses new work. See docs/memory.md.
+        /// slows down the clients with the most traffic, then refuses new work. See docs/operations/memory.md.
         memory_bytes: usize = 0, in 0..=16_384 * GIB;
     }
 
@@ -178,7 +178,7 @@ settings! {
         idle_ms_max: Duration = Duration::from_secs(120), in 1_000..=HOUR_MS;
         /// Largest request body that the server accepts, in bytes.
         body_bytes_max: usize = 4 << 20, in 64 * KIB..=128 * MIB;
-        /// Whether a browser that opens the address gets the web page; see docs/page.md.
+        /// Whether a browser that opens the address gets the web page; see docs/guides/page.md.
         page: bool = true;
         /// URL of a codec server, such as "https://codec.example.com". Readers' browsers ask it to decode payloads that
         /// the server cannot read, and to encode what they type. It must allow the page's address (CORS).
@@ -189,7 +189,7 @@ settings! {
     }
 
     /// TLS for clients, on the gRPC port and on the HTTP port. The node takes new contents of the files without a
-    /// restart. docs/tls.md has examples.
+    /// restart. docs/operations/tls.md has examples.
     tls: Tls {
         /// File with the certificate that the node shows clients, in PEM. Intermediate certificates follow it.
         /// Without this setting, clients connect without TLS.
@@ -206,7 +206,7 @@ settings! {
     }
 
     /// Who may call what. The node checks callers as soon as jwt_keys, certificates or admin_key_file is set. Set the
-    /// same on all nodes. docs/security.md has examples.
+    /// same on all nodes. docs/operations/security.md has examples.
     auth: Auth {
         /// Where the keys are that sign tokens (JWT): files, or addresses such as
         /// "https://idp.example.com/.well-known/jwks.json". Each is a JSON Web Key Set. The node reaches addresses
@@ -244,7 +244,7 @@ settings! {
     }
 
     /// How people sign in to the web page with an identity provider, by OpenID Connect. auth.jwt_keys needs the provider's
-    /// keys, and the other settings there say what a token allows. Set the same on all nodes. docs/security.md has examples.
+    /// keys, and the other settings there say what a token allows. Set the same on all nodes. docs/operations/security.md has examples.
     openid: OpenId {
         /// The provider's name in its tokens, a URL such as "https://idp.example.com/realms/acme". The node finds
         /// everything else below it, at "/.well-known/openid-configuration". Without this setting, people sign in with
@@ -335,7 +335,7 @@ settings! {
         sleep_after_ms: Duration = Duration::from_secs(2), in 0..=HOUR_MS;
     }
 
-    /// Continuous backup to a bucket or a directory. Set the same on all nodes. docs/backup.md has examples.
+    /// Continuous backup to a bucket or a directory. Set the same on all nodes. docs/operations/backup.md has examples.
     backup: BackupSettings {
         /// The store: "s3://BUCKET/PREFIX", "gs://BUCKET/PREFIX", "az://CONTAINER/PREFIX", or a directory that all nodes
         /// share. Without it, there is no continuous backup.
@@ -373,14 +373,14 @@ settings! {
         allow_metadata_address: bool = false;
     }
 
-    /// A standby: a second cluster that follows the backup of another. docs/standby.md describes it.
+    /// A standby: a second cluster that follows the backup of another. docs/operations/standby.md describes it.
     standby: StandbySettings {
         /// The store that the primary has in backup.to. The other settings of [backup] say how to reach it. It decides
         /// only a new cluster's first role: after a promotion, the cluster writes its own backup there.
         of: StoreUrl = StoreUrl::default();
     }
 
-    /// Archives, which keep closed workflows beyond their retention. docs/archive.md describes them.
+    /// Archives, which keep closed workflows beyond their retention. docs/operations/archive.md describes them.
     archive: ArchiveSettings {
         /// The stores in which namespaces may have their archives: "s3://BUCKET/PREFIX", "gs://…", "az://…", or
         /// directories that all nodes share. The first is the default. The settings of [backup] say how to reach
@@ -399,7 +399,7 @@ settings! {
         region: String = String::new();
     }
 
-    /// Drills, in which nodes of a running cluster fail on purpose. docs/chaos.md describes them.
+    /// Drills, in which nodes of a running cluster fail on purpose. docs/guides/chaos.md describes them.
     drills: DrillSettings {
         /// Whether `everspan cluster drill` can have nodes fail. Set the same on all nodes.
         enabled: bool = false;
@@ -414,7 +414,7 @@ settings! {
         level: LogLevel = LogLevel::default();
     }
 
-    /// Traces of calls, for OpenTelemetry. docs/monitoring.md says what is in them.
+    /// Traces of calls, for OpenTelemetry. docs/operations/monitoring.md says what is in them.
     traces: Traces {
         /// URL of a collector that takes OTLP over HTTP, such as "http://127.0.0.1:4318". Without it, there are no traces.
         otlp_url: WebUrl = WebUrl::default();
@@ -537,7 +537,7 @@ settings! {
     }
 
     /// Limits on executions and calls. Most defaults are those of the real Temporal server;
-    /// docs/compatibility.md lists the others.
+    /// docs/reference/compatibility.md lists the others.
     limits: LimitSettings {
         /// Longest workflow ID, activity ID, timer ID, queue name …, in bytes.
         id_bytes_max: usize = Limits::default().id_length_max, in 1..=64 * KIB;

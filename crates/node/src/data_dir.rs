@@ -406,7 +406,7 @@ mod tests {
             fs::write(&path, content).unwrap();
             let refused = DataDir::open(&path, None).unwrap_err();
             assert_eq!(refused, Error::File { path: path.clone(), is_sqlite });
-            assert_eq!(refused.to_string().contains("docs/moving.md"), is_sqlite);
+            assert_eq!(refused.to_string().contains("docs/guides/moving.md"), is_sqlite);
         }
     }
 

@@ -24,7 +24,7 @@
 //! `scale` runs a world of many nodes without faults, and counts its messages.
 //!
 //! Everything that happens is an event in one queue, and all randomness comes from the seed. So a seed that
-//! fails once fails every time. `docs/simulation.md` says how to run it, and what it checks.
+//! fails once fails every time. `docs/internals/simulation.md` says how to run it, and what it checks.
 
 mod check;
 mod commands;

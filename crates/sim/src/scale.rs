@@ -1,7 +1,7 @@
 //! Counts what the nodes of a cluster without faults send each other: while idle, and for each workflow. Each node
 //! brings the same shards, workers and load, so the counts show what the cluster's size alone costs.
 //!
-//! `docs/simulation.md` lists the traffic that is missing here.
+//! `docs/internals/simulation.md` lists the traffic that is missing here.
 
 mod echo;
 pub(crate) mod traffic;

@@ -99,7 +99,7 @@ pub enum Error {
         /// The shard that owns them, or soon will, as far as the answering one knows.
         shard: ShardId,
     },
-    /// UNIMPLEMENTED: this release does not support it; see docs/compatibility.md.
+    /// UNIMPLEMENTED: this release does not support it; see docs/reference/compatibility.md.
     #[error("{0}")]
     Unimplemented(String),
     /// DEADLINE_EXCEEDED.

@@ -1,4 +1,4 @@
-# docs/kubernetes.md explains the installation step by step. `helm` checks these values against
+# docs/operations/kubernetes.md explains the installation step by step. `helm` checks these values against
 # values.schema.json.
 
 image:

@@ -107,10 +107,10 @@ fn code(cell: &str) -> Vec<String> {
     cell.split('`').skip(1).step_by(2).map(str::to_owned).collect()
 }
 
-/// The table of crates in `docs/architecture.md` is the rule.
+/// The table of crates in `docs/internals/architecture.md` is the rule.
 #[test]
 fn dependencies_go_one_way() {
-    let page = read("docs/architecture.md");
+    let page = read("docs/internals/architecture.md");
     let (_, table) = page.split_once("\n## Crates\n").unwrap();
     let table = rows(table.split("\n#").next().unwrap_or_default());
     let mut above = BTreeSet::new();
@@ -126,7 +126,7 @@ fn dependencies_go_one_way() {
         }
         above.insert(name);
     }
-    assert_eq!(crates(), above, "crates/, and the table in docs/architecture.md");
+    assert_eq!(crates(), above, "crates/, and the table in docs/internals/architecture.md");
 }
 
 #[test]
@@ -145,9 +145,11 @@ fn every_dependency_is_used_and_explained() {
         .filter(|name| !name.starts_with("everspan-"))
         .collect();
     assert_eq!(declared, used, "workspace dependencies, and what members use");
-    let explained: BTreeSet<String> =
-        rows(&read("docs/dependencies.md")).iter().flat_map(|row| code(&row[0])).collect();
-    assert_eq!(explained, used, "docs/dependencies.md, and what members use");
+    let explained: BTreeSet<String> = rows(&read("docs/internals/dependencies.md"))
+        .iter()
+        .flat_map(|row| code(&row[0]))
+        .collect();
+    assert_eq!(explained, used, "docs/internals/dependencies.md, and what members use");
 }
 
 #[test]
@@ -192,7 +194,7 @@ fn files_are_not_too_long_and_nothing_is_left_behind() {
         ["TO", "FIX"].map(|head| format!("{head}{}", if head == "TO" { "DO" } else { "ME" }));
     for (name, text) in sources() {
         let lines = text.lines().count();
-        let is_generated = name == "docs/commands.md";
+        let is_generated = name == "docs/reference/commands.md";
         assert!(
             lines <= LINES_MAX || is_generated,
             "{name} has {lines} lines: split it by what happens"
@@ -218,17 +220,17 @@ fn the_configuration_reference_is_current() {
 #[test]
 fn golden_the_security_page_has_the_roles() {
     const MARKS: [&str; 2] = ["<!-- roles -->\n", "<!-- end of roles -->\n"];
-    let page = read("docs/security.md");
+    let page = read("docs/operations/security.md");
     let (before, rest) = page.split_once(MARKS[0]).unwrap();
     let (_, after) = rest.split_once(MARKS[1]).unwrap();
     let table = everspan_admin::roles::table();
     let wanted = format!("{before}{}{table}{}{after}", MARKS[0], MARKS[1]);
     if std::env::var("EVERSPAN_GOLDEN").is_ok_and(|what| what == "write") {
-        std::fs::write(root().join("docs/security.md"), &wanted).unwrap();
+        std::fs::write(root().join("docs/operations/security.md"), &wanted).unwrap();
     } else {
         assert!(
             page == wanted,
-            "docs/security.md has other roles than the code: cargo xtask golden"
+            "docs/operations/security.md has other roles than the code: cargo xtask golden"
         );
     }
 }
@@ -246,7 +248,7 @@ fn rpcs() -> Vec<String> {
 
 #[test]
 fn the_compatibility_page_has_every_rpc_once_and_tells_the_truth() {
-    let page = read("docs/compatibility.md");
+    let page = read("docs/reference/compatibility.md");
     let part = |heading: &str| {
         let (_, rest) = page.split_once(heading).unwrap_or_else(|| panic!("no {heading:?}"));
         rows(rest.split("\n#").next().unwrap_or_default())
@@ -313,7 +315,7 @@ fn the_metrics_page_has_every_metric() {
         }
     }
     let said: BTreeSet<String> =
-        rows(&read("docs/metrics.md")).iter().flat_map(|row| code(&row[0])).collect();
+        rows(&read("docs/reference/metrics.md")).iter().flat_map(|row| code(&row[0])).collect();
     assert_eq!(said, there);
 }
 
@@ -378,11 +380,14 @@ fn the_monitoring_page_has_every_warning_and_error() {
             }
         }
     }
-    let page = read("docs/monitoring.md");
+    let page = read("docs/operations/monitoring.md");
     let (_, index) = page.split_once("## Log messages").unwrap();
     let said: BTreeSet<String> = rows(index).iter().flat_map(|row| code(&row[0])).collect();
     let missing: Vec<_> = there.difference(&said).collect();
-    assert!(missing.is_empty(), "docs/monitoring.md says of no warning or error: {missing:#?}");
+    assert!(
+        missing.is_empty(),
+        "docs/operations/monitoring.md says of no warning or error: {missing:#?}"
+    );
 }
 
 #[test]

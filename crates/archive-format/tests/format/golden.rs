@@ -164,7 +164,9 @@ fn golden_root_with_deletions() {
 
 #[test]
 fn the_manual_has_every_column() {
-    let manual = fs::read_to_string(Path::new(MANIFEST_DIR).join("../../docs/archive.md")).unwrap();
+    let manual =
+        fs::read_to_string(Path::new(MANIFEST_DIR).join("../../docs/operations/archive.md"))
+            .unwrap();
     for table in Table::ALL {
         let line = |column: &Column| {
             let kind = match column.kind {
@@ -183,7 +185,7 @@ fn the_manual_has_every_column() {
             let lines: String = columns.into_iter().map(line).collect();
             assert!(
                 manual.contains(&lines),
-                "docs/archive.md lacks, for {}:\n{lines}",
+                "docs/operations/archive.md lacks, for {}:\n{lines}",
                 table.name()
             );
         }

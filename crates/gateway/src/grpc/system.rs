@@ -27,7 +27,7 @@ impl Frontend {
                 supports_schedules: true,
                 encoded_failure_attributes: true,
                 // Without this, SDKs do not send a worker's build ID, and workflows cannot read it after a replay.
-                // Tasks are not routed by it: see docs/compatibility.md.
+                // Tasks are not routed by it: see docs/reference/compatibility.md.
                 build_id_based_versioning: true,
                 upsert_memo: true,
                 sdk_metadata: true,

@@ -40,7 +40,7 @@ pub enum Error {
         path.display(),
         if *is_sqlite {
             ". If it is the SQLite database of a Temporal server, its workflows can come over while that server \
-             runs: see docs/moving.md"
+             runs: see docs/guides/moving.md"
         } else {
             ""
         }
