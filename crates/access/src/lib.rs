@@ -18,6 +18,7 @@ mod certificate;
 mod crypto;
 mod identity;
 mod issuer;
+mod key_source;
 mod role;
 mod subject;
 mod token;
@@ -25,6 +26,7 @@ mod token;
 pub use certificate::{CertificateSubject, Grant};
 pub use identity::IdentityClaims;
 pub use issuer::{Issuers, KeySetOrigin};
+pub use key_source::{KeyLocation, KeySource};
 pub use role::{AuthMethod, Caller, Permissions, Roles};
 pub use token::{KeySetError, Keys, PermissionPattern, Tokens, VerifiedCaller};
 

@@ -10,7 +10,6 @@ use std::{
 
 use clap::{Args, builder::BoolishValueParser};
 use everspan_admin_api::AdminClient;
-use everspan_import::Access;
 use everspan_listen::{
     Address, AddressError, ClientTls, ClientTlsFiles, Stream, TlsError, TlsFailure, TlsFailureKind,
 };
@@ -111,6 +110,18 @@ pub struct NodeArgs {
     /// Name in the node's certificate, if it is not the host in --address
     #[arg(long, value_name = "NAME", env = "TEMPORAL_TLS_SERVER_NAME", global = true)]
     pub tls_server_name: Option<String>,
+}
+
+/// A connection to a server, with its credentials and its rate limit.
+#[derive(Clone, Debug)]
+pub struct Access {
+    /// The address, for messages.
+    pub address: String,
+    pub channel: Channel,
+    /// Value of the header `authorization`.
+    pub authorization: Option<AsciiMetadataValue>,
+    /// Most calls per second; 0 is unlimited.
+    pub rate: u32,
 }
 
 /// Sends the API key with each call.

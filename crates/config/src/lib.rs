@@ -33,7 +33,7 @@ pub use concurrency::DeclaredLimit;
 pub use conflicts::MEMORY_BYTES_MIN;
 pub use dynamic::{TranslatedSettings, UnusedKey};
 pub use reference::{reference, to_toml};
-pub use security::{OpenPort, SecurityError};
+pub use security::{OpenPort, SecretFileError};
 pub use settings::{
     BackupSettings, Cluster, Config, Grpc, Http, LimitSettings, Log, Namespaces, Node,
     SearchAttributes, Shards, StandbySettings, Storage, Threads,

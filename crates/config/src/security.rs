@@ -1,23 +1,17 @@
 //! Interprets the sections `[tls]`, `[auth]` and `[openid]`.
 
-use everspan_access::{Issuers, Tokens};
-use everspan_gateway::{Access, AdminKey, AdminKeyError, AuditOptions, KeySource};
 use everspan_listen::{Address, TlsFiles};
 use everspan_openid::{ClientSecret, IdentityProvider, ProviderOptions, SecretError};
 
 use super::{
     Config,
-    settings::{Audit, Auth, OpenId, Tls},
+    settings::{Auth, OpenId, Tls},
 };
 
-/// A setting names a file with a secret that cannot be used.
+/// The file with the page's secret cannot be used.
 #[derive(Debug, thiserror::Error)]
-pub enum SecurityError {
-    #[error("auth.admin_key_file: {0}")]
-    AdminKey(#[from] AdminKeyError),
-    #[error("openid.client_secret_file: {0}")]
-    ClientSecret(#[from] SecretError),
-}
+#[error("openid.client_secret_file: {0}")]
+pub struct SecretFileError(#[from] SecretError);
 
 impl Auth {
     /// True if callers need credentials.
@@ -26,35 +20,6 @@ impl Auth {
         let has_admin_key = self.admin_key_file.path().is_some();
         has_admin_key || !self.jwt_keys.is_empty() || !self.certificates.is_empty()
     }
-
-    /// How callers authenticate, if they have to.
-    ///
-    /// # Errors
-    /// If the file with the admin key is invalid or unreadable.
-    pub fn access(&self, openid: &OpenId) -> Result<Option<Access>, SecurityError> {
-        if !self.is_on() {
-            return Ok(None);
-        }
-        let admin_key = self.admin_key_file.path().map(|path| AdminKey::read(path.to_owned()));
-        let admin_key = admin_key.transpose()?;
-        let provider = openid.issuer.get().map(ToString::to_string);
-        let sets: Vec<_> = self.jwt_keys.iter().map(KeySource::origin).collect();
-        Ok(Some(Access {
-            tokens: Tokens {
-                claim: self.jwt_permissions_claim.clone(),
-                audiences: self.jwt_audiences.clone(),
-                client: provider.is_some().then(|| openid.client_id.clone()),
-                issuers: Issuers::new(self.jwt_issuers.clone(), provider, &sets),
-                pattern: self.jwt_permissions_pattern.get().cloned(),
-            },
-            keys: self.jwt_keys.clone(),
-            keys_refresh: self.jwt_keys_refresh_ms,
-            certificates: self.certificates.clone(),
-            admin_key,
-            has_open_metrics: self.open_metrics,
-            has_open_reflection: self.open_reflection,
-        }))
-    }
 }
 
 impl OpenId {
@@ -62,7 +27,7 @@ impl OpenId {
     ///
     /// # Errors
     /// If the file with the client's secret is unreadable.
-    pub fn provider(&self) -> Result<Option<IdentityProvider>, SecurityError> {
+    pub fn provider(&self) -> Result<Option<IdentityProvider>, SecretFileError> {
         let Some(issuer) = self.issuer.get() else { return Ok(None) };
         let client_secret = match (self.client_secret.get(), self.client_secret_file.path()) {
             (Some(secret), _) => ClientSecret::Text(secret.to_owned()),
@@ -95,23 +60,6 @@ impl OpenId {
             self.client_secret.get().is_some() && self.client_secret_file.path().is_some();
         has_both.then(|| {
             ("openid.client_secret", "openid.client_secret_file has the secret, too".into())
-        })
-    }
-}
-
-impl Audit {
-    /// The audit log, if it is configured. `name_max` is the longest name that the server accepts.
-    #[must_use]
-    pub fn options(&self, name_max: usize) -> Option<AuditOptions> {
-        let file = self.file.path().map(ToOwned::to_owned);
-        (self.log || file.is_some()).then_some(AuditOptions {
-            file,
-            file_bytes_max: self.file_bytes_max,
-            files_max: self.files_max,
-            has_log: self.log,
-            has_all: self.all,
-            name_max,
-            wait_max: self.wait_ms_max,
         })
     }
 }

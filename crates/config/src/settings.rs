@@ -6,7 +6,7 @@
 use std::{net::Ipv4Addr, ops::RangeInclusive, path::PathBuf, time::Duration};
 
 use everspan_access::Grant;
-use everspan_gateway::KeySource;
+use everspan_access::KeySource;
 use everspan_listen::Address;
 use everspan_outbound::AddressRule;
 use everspan_types::{Limits, REPLICAS, wire::PROTOCOL};

@@ -2,8 +2,8 @@
 
 use std::{ops::RangeInclusive, path::PathBuf, time::Duration};
 
+use everspan_access::KeySource;
 use everspan_access::{Grant, PermissionPattern};
-use everspan_gateway::KeySource;
 use everspan_listen::Address;
 use everspan_outbound::AddressRule;
 use everspan_proto::enums::IndexedValueType;

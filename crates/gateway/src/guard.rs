@@ -20,7 +20,8 @@ use std::{
 };
 
 use everspan_access::{
-    AccessError, AuthMethod, Caller, Grant, IdentityClaims, Keys, Permissions, Roles, Tokens,
+    AccessError, AuthMethod, Caller, Grant, IdentityClaims, KeySource, Keys, Permissions, Roles,
+    Tokens,
     api_key::{self, ApiKey},
 };
 use everspan_meta::MetaHandle;
@@ -36,7 +37,6 @@ pub use admin_key::{AdminKey, AdminKeyError};
 
 pub(crate) use gate::Gate;
 use keys::KeyRing;
-pub use keys::KeySource;
 
 /// Most callers whose tokens are cached.
 const CACHED_MAX: usize = 10_000;

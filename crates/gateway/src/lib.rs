@@ -63,7 +63,7 @@ pub use everspan_visibility::is_system_attribute;
 pub use grpc::FaultRecords;
 pub use grpc::TenantCall;
 pub use grpc::{Backend, Frontend, MetaQueueConfigs, Services};
-pub use guard::{Access, AdminKey, AdminKeyError, KeySource};
+pub use guard::{Access, AdminKey, AdminKeyError};
 pub use http::{StartingPort, Transcoder};
 pub use listeners::{ExtraServices, Gateway};
 pub use nexus_calls::{Calls, GatewayTaskSource};

@@ -57,6 +57,6 @@ mod verify;
 pub use error::Error;
 pub use migration::{Migration, Options, Selection};
 pub use raw_codec::RawCodec;
-pub use remote::{Access, Remote};
+pub use remote::Remote;
 pub use report::{Report, RunReport, ScheduleReport};
 pub use twins::TwinPolicy;

@@ -8,6 +8,7 @@ use everspan_admin_api::{
     ListNamespaceLimitsRequest, NamespaceLimits, RemoveConcurrencyLimitRequest,
     SetConcurrencyLimitRequest, SetNamespaceLimitsRequest,
 };
+use everspan_client::connect::Access;
 use everspan_proto::{
     common::WorkflowExecution,
     operatorservice::{self as operator, operator_service_client::OperatorServiceClient},
@@ -39,18 +40,6 @@ const PAUSE: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_secs(5);
 /// Time limit of one attempt.
 const CALL_MAX: Duration = Duration::from_secs(30);
-
-/// A connection to a server, with its credentials and its rate limit.
-#[derive(Clone, Debug)]
-pub struct Access {
-    /// The address, for messages.
-    pub address: String,
-    pub channel: Channel,
-    /// Value of the header `authorization`.
-    pub authorization: Option<AsciiMetadataValue>,
-    /// Most calls per second; 0 is unlimited.
-    pub rate: u32,
-}
 
 /// A server.
 #[derive(Debug)]

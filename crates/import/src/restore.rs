@@ -22,6 +22,7 @@ mod settings;
 use std::collections::HashSet;
 
 use everspan_admin_api::ImportOrder;
+use everspan_client::connect::Access;
 use everspan_execution::import::InTransit;
 use everspan_proto::{enums::TaskQueueType, workflowservice as api};
 use everspan_types::{NamespaceId, Time};
@@ -35,7 +36,7 @@ use self::{messages::Transit, rename::Renaming, selection::Selected};
 use crate::{
     error::{Error, Result, found},
     lists,
-    remote::{Access, Remote},
+    remote::Remote,
     source::{Source, execution},
     target::Target,
 };

@@ -5,6 +5,7 @@ mod archive;
 mod backup;
 mod database;
 mod ports;
+mod security;
 mod standby;
 mod start;
 mod threads;

@@ -1,16 +1,13 @@
 //! The keys that sign tokens, from files and URLs. Both are read again regularly, because they may change.
 
 use std::{
-    fmt,
-    path::PathBuf,
-    str::FromStr,
     sync::{Arc, Mutex, PoisonError},
     time::Duration,
 };
 
 use arc_swap::ArcSwap;
 use bytes::Bytes;
-use everspan_access::{KeySetOrigin, Keys};
+use everspan_access::{KeyLocation, KeySource, Keys};
 use everspan_listen::Permits;
 use everspan_outbound::get_document;
 use tokio::{
@@ -18,7 +15,6 @@ use tokio::{
     time::{Instant, sleep, timeout},
 };
 use tracing::{info, warn};
-use url::Url;
 
 /// Interval at which files are read.
 const RELOAD_INTERVAL: Duration = Duration::from_secs(2);
@@ -30,121 +26,6 @@ const DOCUMENT_BYTES_MAX: usize = 1 << 20;
 const WAITING_MAX: usize = 10_000;
 /// Minimum time between fetches for unknown keys, because any caller can name one.
 const FETCHES_APART: Duration = Duration::from_secs(5);
-
-/// Separates a key set from its issuer in the settings.
-const ARROW: &str = " -> ";
-
-/// A JSON Web Key Set in the settings: `LOCATION`, or `LOCATION -> ISSUER`.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct KeySource {
-    location: KeyLocation,
-    issuer: Option<String>,
-}
-
-impl FromStr for KeySource {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<Self, String> {
-        let (location, issuer) = match text.split_once(ARROW.trim_end()) {
-            Some((_, issuer)) if issuer.trim().is_empty() => {
-                return Err("it names no issuer after the arrow".into());
-            }
-            Some((location, issuer)) => (location.trim(), Some(issuer.trim().to_owned())),
-            None => (text, None),
-        };
-        Ok(Self { location: location.parse()?, issuer })
-    }
-}
-
-impl KeySource {
-    /// The whole entry, as in the configuration.
-    #[must_use]
-    pub fn reveal(&self) -> String {
-        let issuer = self.issuer.as_ref().map(|issuer| format!("{ARROW}{issuer}"));
-        self.location.reveal() + &issuer.unwrap_or_default()
-    }
-
-    /// The entry without the URL's secret parts: user, password and query.
-    #[must_use]
-    pub fn without_secrets(&self) -> Self {
-        Self { location: self.location.without_secrets(), issuer: self.issuer.clone() }
-    }
-
-    /// What it says about the owner of its keys.
-    #[must_use]
-    pub fn origin(&self) -> KeySetOrigin {
-        let is_address = matches!(self.location, KeyLocation::Address(_));
-        let address = is_address.then(|| self.location.to_string());
-        KeySetOrigin { address, issuer: self.issuer.clone() }
-    }
-}
-
-/// For logs and errors, so without secrets.
-impl fmt::Display for KeySource {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.without_secrets().reveal())
-    }
-}
-
-#[derive(Clone, PartialEq, Eq)]
-enum KeyLocation {
-    File(PathBuf),
-    /// An HTTP or HTTPS URL.
-    Address(Url),
-}
-
-impl FromStr for KeyLocation {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<Self, String> {
-        if text.is_empty() {
-            return Err("it names neither a file nor an address".into());
-        }
-        match Url::parse(text) {
-            Ok(url) if matches!(url.scheme(), "http" | "https") => Ok(Self::Address(url)),
-            Ok(url) if url.scheme() == "file" => {
-                let path = url.to_file_path();
-                path.map(Self::File).map_err(|()| format!("{text:?} names no file of this machine"))
-            }
-            Ok(url) if text.contains("://") => {
-                Err(format!("{text:?}: {} is neither http, https nor file", url.scheme()))
-            }
-            _ => Ok(Self::File(text.into())),
-        }
-    }
-}
-
-impl KeyLocation {
-    fn reveal(&self) -> String {
-        match self {
-            Self::File(path) => path.display().to_string(),
-            Self::Address(url) => url.to_string(),
-        }
-    }
-
-    fn without_secrets(&self) -> Self {
-        let mut source = self.clone();
-        if let Self::Address(url) = &mut source {
-            url.set_query(None);
-            // An HTTP URL has a host, so this cannot fail.
-            let _ = url.set_username("").and_then(|()| url.set_password(None));
-        }
-        source
-    }
-}
-
-/// For logs and errors, so without secrets.
-impl fmt::Display for KeyLocation {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.without_secrets().reveal())
-    }
-}
-
-impl fmt::Debug for KeyLocation {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fmt::Display::fmt(self, f)
-    }
-}
 
 /// A key source with its latest document.
 struct WatchedSource {
@@ -304,38 +185,5 @@ impl KeyRing {
             let _ = keys.add(set, &one.document);
         }
         self.keys.store(Arc::new(keys));
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    #![allow(clippy::unwrap_used)]
-    use super::*;
-
-    #[test]
-    fn sources_are_files_and_addresses() {
-        let file = |text: &str| match text.parse() {
-            Ok(KeyLocation::File(path)) => path.to_string_lossy().into_owned(),
-            other => panic!("{other:?}"),
-        };
-        assert_eq!(file("/etc/keys.json"), "/etc/keys.json");
-        assert_eq!(file("keys.json"), "keys.json");
-        assert_eq!(file("file:///etc/keys.json"), "/etc/keys.json");
-        let address: KeySource = "https://idp.example.com/jwks".parse().unwrap();
-        assert_eq!(address.to_string(), "https://idp.example.com/jwks");
-        for bad in ["", "ftp://a/b", "file://elsewhere/keys.json", "a ->", " -> b"] {
-            assert!(bad.parse::<KeySource>().is_err(), "{bad}");
-        }
-    }
-
-    #[test]
-    fn only_the_configuration_has_the_secrets_of_an_address() {
-        for issuer in ["", " -> https://idp.example.com/"] {
-            let text = format!("https://me:hidden@idp.example.com/jwks?key=hidden{issuer}");
-            let source: KeySource = text.parse().unwrap();
-            assert_eq!(source.reveal(), text);
-            assert_eq!(source.to_string(), format!("https://idp.example.com/jwks{issuer}"));
-            assert!(!format!("{source:?} {:?}", source.origin()).contains("hidden"));
-        }
     }
 }

@@ -26,8 +26,8 @@ impl ClientPorts {
         check_addresses(config)?;
         let tls = config.tls.files().map(|files| Tls::read(files, TlsSide::Clients)).transpose();
         let tls = tls.map_err(|reason| Error::Listen(format!("TLS for clients: {reason}")))?;
-        let access =
-            config.auth.access(&config.openid).map_err(|e| Error::Listen(e.to_string()))?;
+        let access = super::security::access(config)
+            .map_err(|e| Error::Listen(format!("auth.admin_key_file: {e}")))?;
         let provider = config.openid.provider().map_err(|e| Error::Listen(e.to_string()))?;
         let address = &config.http.address;
         let http = StartingPort::open(address, tls.as_ref())

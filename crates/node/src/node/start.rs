@@ -525,7 +525,7 @@ impl StartContext<'_> {
             http: http.address.clone(),
             tls: self.ports.tls.clone(),
             access: self.ports.access.clone(),
-            audit: self.config.audit.options(self.config.limits.id_bytes_max),
+            audit: super::security::audit(self.config),
             connection_age_max: grpc.connection_age_ms_max,
             connection_grace: grpc.connection_grace_ms,
             http_idle_max: http.idle_ms_max,
