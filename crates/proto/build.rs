@@ -14,6 +14,7 @@ use std::{
 
 use flate2::{Compression, write::GzEncoder};
 use prost::encoding::{WireType, decode_key, decode_varint, encode_key, encode_varint};
+use prost_build::{Service, ServiceGenerator};
 
 type Error = Box<dyn std::error::Error>;
 
@@ -80,7 +81,7 @@ fn main() -> Result<(), Error> {
     fs::write(out.join("descriptors_of_tests.bin"), of_tests)?;
     for name in OPENAPI {
         let text = fs::read(protos.join(INCLUDES[0]).join("openapi").join(name))?;
-        let mut gzip = GzEncoder::new(Vec::new(), Compression::best());
+        let mut gzip = GzEncoder::new(Vec::new(), Compression::default());
         gzip.write_all(&text)?;
         fs::write(out.join(name).with_extension("gz"), gzip.finish()?)?;
     }
@@ -90,11 +91,19 @@ fn main() -> Result<(), Error> {
     for field in LARGE_ATTRIBUTES {
         config.boxed(format!(".temporal.api.history.v1.HistoryEvent.attributes.{field}"));
     }
-    tonic_prost_build::configure()
-        .build_client(true)
-        .build_server(true)
-        .compile_fds_with_config(set, config)?;
+    config.service_generator(Box::new(Stubs)).compile_fds(set)?;
     Ok(())
+}
+
+/// Generates a server for the test service, and clients for the others, which the gateway serves from its table.
+struct Stubs;
+
+impl ServiceGenerator for Stubs {
+    fn generate(&mut self, service: Service, code: &mut String) {
+        let is_test = service.package == TESTS;
+        let builder = tonic_prost_build::configure().build_client(!is_test).build_server(is_test);
+        builder.service_generator().generate(service, code);
+    }
 }
 
 /// The folder of [`SOURCES`].
