@@ -4,25 +4,29 @@
 //! What lives here: what people and CI do with the checkout as a whole. What may not: knowledge of the
 //! server. A command that needs it calls the binary.
 
+mod checks;
 mod documents;
 mod package;
+mod steps;
 mod training;
 
 use std::{
     env, fs,
     path::{Path, PathBuf},
     process::{Command, ExitCode, Stdio},
-    thread,
     time::Instant,
 };
+
+use steps::run;
 
 const HELP: &str = "\
 cargo xtask COMMAND
 
-  test [--no-rust] [--no-sdk] [-- PYTEST…]
-            run all tests: first the whole server's with the Python SDK, then the crates';
+  test [--long] [--no-rust] [--no-sdk] [-- PYTEST…]
+            run the tests: first the whole server's with the Python SDK, then the crates';
+            --long adds soaks, long generated runs and more seeds of the simulator;
             with arguments after --, build only the server, and run what pytest selects
-  ci        check formatting, lints and dependencies, then run `test`; every change must pass
+  ci        check formatting, lints, types and dependencies, then run `test`; every change must pass
   config    write config/everspan.toml
   golden    write the golden files of stored bytes, except those of released versions
   train     build the fastest server, target/trained/everspan: a first build runs benchmarks, and
@@ -37,9 +41,10 @@ type Result<T = ()> = std::result::Result<T, String>;
 fn main() -> ExitCode {
     let arguments: Vec<String> = env::args().skip(1).collect();
     let words: Vec<&str> = arguments.iter().map(String::as_str).collect();
+    let began = Instant::now();
     let outcome = match words.as_slice() {
-        ["test", flags @ ..] => test(flags),
-        ["ci"] => ci(),
+        ["test", flags @ ..] => checks::test(flags),
+        ["ci"] => checks::ci(),
         ["config"] => config(),
         ["golden"] => golden(),
         ["train"] => training::Toolchain::find().and_then(|tools| tools.train()).map(drop),
@@ -50,6 +55,7 @@ fn main() -> ExitCode {
         }
         _ => Err(format!("unknown command\n\n{HELP}")),
     };
+    steps::print_summary(began.elapsed());
     match outcome {
         Ok(()) => ExitCode::SUCCESS,
         Err(message) => {
@@ -90,23 +96,6 @@ fn without_package_variables(mut command: Command) -> Command {
     command
 }
 
-/// Runs a command, and prints its name and duration. Returns an error if it fails.
-fn run(command: &mut Command) -> Result {
-    let mut shown = command.get_program().to_string_lossy().into_owned();
-    if let Some(name) = Path::new(&shown).file_name() {
-        shown = name.to_string_lossy().into_owned();
-    }
-    for argument in command.get_args() {
-        shown.push(' ');
-        shown.push_str(&argument.to_string_lossy());
-    }
-    eprintln!("── {shown}");
-    let began = Instant::now();
-    let status = command.status().map_err(|e| format!("{shown}: {e}"))?;
-    eprintln!("── {:.0} s: {shown}", began.elapsed().as_secs_f64());
-    if status.success() { Ok(()) } else { Err(format!("{shown}: {status}")) }
-}
-
 /// Runs a command without showing its output. Returns true if it succeeds.
 fn succeeds(command: &mut Command) -> bool {
     command
@@ -117,125 +106,12 @@ fn succeeds(command: &mut Command) -> bool {
         .is_ok_and(|status| status.success())
 }
 
-fn test(flags: &[&str]) -> Result {
-    let (mut rust, mut sdk, mut pytest) = (true, true, &[][..]);
-    for (at, flag) in flags.iter().enumerate() {
-        match *flag {
-            "--no-rust" => rust = false,
-            "--no-sdk" => sdk = false,
-            "--" => {
-                pytest = &flags[at + 1..];
-                break;
-            }
-            other => return Err(format!("test: {other:?} is not known\n\n{HELP}")),
-        }
-    }
-    // Builds the same targets as the tests, so that nothing is built twice.
-    let is_selection = !pytest.is_empty();
-    let tools = ["--bin", "everspan-benches", "--bin", "damage"];
-    let tools = if is_selection { &[][..] } else { &tools };
-    run(cargo().args(["build", "--workspace", "--bin", "everspan"]).args(tools))?;
-    let rust = rust && !is_selection;
-    if sdk {
-        let python = python()?;
-        thread::scope(|scope| {
-            let build = rust.then(|| scope.spawn(build_tests_when_idle));
-            run_pytest(&python, pytest)?;
-            build.map_or(Ok(()), |build| build.join().map_err(|_| "the build has panicked")?)
-        })?;
-    }
-    if rust {
-        run(cargo().args(["test", "--workspace"]))?;
-    }
-    Ok(())
-}
-
-/// Builds the crates' tests with the lowest priority. The Python tests leave a fifth of the processor's time unused.
-fn build_tests_when_idle() -> Result {
-    let mut nice = without_package_variables(Command::new("nice"));
-    nice.args(["-n", "19"]).arg(cargo().get_program()).current_dir(root());
-    run(nice.args(["test", "--workspace", "--no-run", "--quiet"]))
-}
-
-/// Runs the tests of the whole server, or those that `selection` names.
-fn run_pytest(python: &Path, selection: &[&str]) -> Result {
-    // Most tests spend their time waiting. Tests in one file share a server.
-    let at_once = thread::available_parallelism().map_or(1, usize::from) * 3 / 2;
-    // A selected test builds the other programs that it needs.
-    let builder = selection.first().map(|_| ("EVERSPAN_CARGO", cargo().get_program().to_owned()));
-    run(without_package_variables(Command::new(python))
-        .envs(builder)
-        .args(["-m", "pytest", "--dist", "loadfile", "--no-loadscope-reorder"])
-        .args(["-n", &at_once.to_string()])
-        .args(selection)
-        .current_dir(root().join("tests"))
-        .env("EVERSPAN_BIN", binaries()?.join("everspan")))
-}
-
-/// Path of a Python interpreter with the packages that the tests need. The virtual environment is in the
-/// build directory, and is rebuilt when the requirements change.
-fn python() -> Result<PathBuf> {
-    let binaries = binaries()?;
-    let venv = binaries.parent().unwrap_or(&binaries).join("venv");
-    let python = venv.join("bin").join("python");
-    let requirements = root().join("tests/sdk/requirements.txt");
-    let wanted = fs::read(&requirements).map_err(|e| format!("{}: {e}", requirements.display()))?;
-    let marker = venv.join("requirements.txt");
-    if python.exists() && fs::read(&marker).is_ok_and(|found| found == wanted) {
-        return Ok(python);
-    }
-    run(Command::new("python3").args(["-m", "venv", "--clear"]).arg(&venv))?;
-    run(Command::new(&python)
-        .args(["-m", "pip", "install", "--quiet", "--disable-pip-version-check", "-r"])
-        .arg(&requirements))?;
-    fs::write(&marker, wanted).map_err(|e| format!("{}: {e}", marker.display()))?;
-    Ok(python)
-}
-
-fn ci() -> Result {
-    run(cargo().args(["fmt", "--all", "--check"]))?;
-    run(cargo().args(["clippy", "--workspace", "--all-targets", "--", "-D", "warnings"]))?;
-    deny()?;
-    ruff()?;
-    test(&[])?;
-    run(Command::new(binaries()?.join("everspan-benches"))
-        .arg("instructions")
-        .env("EVERSPAN_BIN", binaries()?.join("everspan")))
-}
-
-/// Checks the Python code of the tests, the examples and the benchmarks with ruff, as `tests/ruff.toml` says.
-fn ruff() -> Result {
-    let python = python()?;
-    let files = ["--config", "ruff.toml", ".", "../examples", "../benches"];
-    for check in [&["check"][..], &["format", "--check"]] {
-        run(Command::new(&python)
-            .args(["-m", "ruff"])
-            .args(check)
-            .args(files)
-            .current_dir(root().join("tests")))?;
-    }
-    Ok(())
-}
-
-/// Checks licences, sources and bans of dependencies. Also checks for known vulnerabilities, if their
-/// database can be fetched.
-fn deny() -> Result {
-    if !succeeds(cargo().args(["deny", "--version"])) {
-        return Err("cargo-deny is missing: cargo install cargo-deny --locked".into());
-    }
-    run(cargo().args(["deny", "--all-features", "check", "bans", "licenses", "sources"]))?;
-    if succeeds(cargo().args(["deny", "fetch", "db"])) {
-        run(cargo().args(["deny", "--all-features", "check", "advisories"]))
-    } else {
-        eprintln!("── advisories: NOT checked, the RustSec database cannot be fetched from here");
-        Ok(())
-    }
-}
-
 /// Writes the golden files of the current format versions; see CONTRIBUTING.md.
 fn golden() -> Result {
     // The same build as in `test`, so that nothing is built twice.
-    run(cargo().args(["test", "--workspace", "golden_"]).env("EVERSPAN_GOLDEN", "write"))?;
+    run(cargo()
+        .args(["test", "--workspace", "--tests", "golden_"])
+        .env("EVERSPAN_GOLDEN", "write"))?;
     run(Command::new("git")
         .args(["status", "--short", "--", "crates/*/tests/golden"])
         .current_dir(root()))

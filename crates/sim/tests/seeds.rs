@@ -1,46 +1,29 @@
-//! Simulation tests for CI: thousands of seeds pass, a seed gives the same result twice, and the checker
-//! finds planted bugs.
+//! Seeds pass, a seed gives the same result twice, and the checker finds planted bugs.
 
 #![allow(clippy::unwrap_used)]
 
 use std::{
     env,
     sync::atomic::{AtomicU64, Ordering},
-    time::{Duration, Instant},
 };
 
 use everspan_sim::{Mutation, Report, run};
 
-/// Number of seeds, if time allows. `EVERSPAN_SIM_SEEDS` overrides it.
-const SEEDS: u64 = 3_000;
-/// Number of seeds that run however long they take, unless fewer are asked for. CI may not ask for fewer.
-const SEEDS_MIN: u64 = 1_000;
-/// Seconds after which no seed beyond those starts. `EVERSPAN_SIM_SECONDS` overrides it.
-const SECONDS: u64 = 180;
-
-fn number(variable: &str, default: u64) -> u64 {
-    let parse = |text: String| text.parse().unwrap_or_else(|_| panic!("{variable} is no number"));
-    env::var(variable).map_or(default, parse)
+/// The second size under `cargo xtask test --long`, and otherwise the first.
+fn size(short: u64, long: u64) -> u64 {
+    if env::var_os("EVERSPAN_LONG").is_some() { long } else { short }
 }
 
-/// Runs seeds from `first` on all cores, until one fails, or `seconds` have passed and [`SEEDS_MIN`] are done.
-/// Returns the number of seeds, and the first failure.
-fn search(
-    first: u64,
-    count: u64,
-    seconds: u64,
-    mutation: Option<Mutation>,
-) -> (u64, Option<Report>) {
+/// Runs `count` seeds on all cores, until one fails. Returns the number of seeds, and the first failure.
+fn search(count: u64, mutation: Option<Mutation>) -> (u64, Option<Report>) {
     let (next, done, stop) = (AtomicU64::new(0), AtomicU64::new(0), AtomicU64::new(u64::MAX));
-    let (began, limit) = (Instant::now(), Duration::from_secs(seconds));
     let work = || {
         loop {
             let n = next.fetch_add(1, Ordering::Relaxed);
-            let is_late = n >= SEEDS_MIN && began.elapsed() >= limit;
-            if n >= count || n > stop.load(Ordering::Relaxed) || is_late {
+            if n >= count || n > stop.load(Ordering::Relaxed) {
                 return None;
             }
-            let report = run(first + n, mutation, false);
+            let report = run(n, mutation, false);
             done.fetch_add(1, Ordering::Relaxed);
             if !report.violations.is_empty() {
                 stop.fetch_min(n, Ordering::Relaxed);
@@ -58,24 +41,20 @@ fn search(
 
 #[test]
 fn seeds_pass() {
-    let first = number("EVERSPAN_SIM_FIRST", 0);
-    let seeds = number("EVERSPAN_SIM_SEEDS", SEEDS);
-    let (done, failed) = search(first, seeds, number("EVERSPAN_SIM_SECONDS", SECONDS), None);
-    println!("{done} seeds from {first} on");
+    let seeds = size(300, 3_000);
+    let (done, failed) = search(seeds, None);
     if let Some(report) = failed {
         panic!(
             "seed {} fails: {:#?}\nreplay: cargo run -p everspan-sim -- --seed {} --trace",
             report.seed, report.violations, report.seed
         );
     }
-    let is_ci = env::var("CI").is_ok_and(|ci| ci == "1" || ci.eq_ignore_ascii_case("true"));
-    let wanted = if is_ci { SEEDS_MIN } else { seeds.clamp(1, SEEDS_MIN) };
-    assert!(done >= wanted, "only {done} seeds ran, of at least {wanted}");
+    assert_eq!(done, seeds);
 }
 
 #[test]
 fn a_seed_replays_exactly() {
-    for seed in 0..40 {
+    for seed in 0..size(10, 40) {
         let (one, other) = (run(seed, None, true), run(seed, None, true));
         let differ = one.lines.iter().zip(&other.lines).find(|(a, b)| a != b);
         assert_eq!(differ, None, "seed {seed}");
@@ -84,9 +63,10 @@ fn a_seed_replays_exactly() {
     }
 }
 
+/// Searches the rare bugs only in a long run.
 fn find_all(mutations: &[(Mutation, u64)]) {
-    for (mutation, seeds) in mutations {
-        let (done, found) = search(0, *seeds, u64::MAX, Some(*mutation));
+    for (mutation, seeds) in mutations.iter().filter(|(_, seeds)| *seeds <= size(1_000, u64::MAX)) {
+        let (done, found) = search(*seeds, Some(*mutation));
         let found = found.unwrap_or_else(|| panic!("{mutation:?} is not found in {done} seeds"));
         println!("{mutation:?}: seed {}: {}", found.seed, found.violations[0]);
     }
