@@ -2,9 +2,16 @@
 
 pub(crate) mod reservation;
 
-use std::sync::atomic::{
-    AtomicUsize,
-    Ordering::{Relaxed, SeqCst},
+use std::{
+    sync::{
+        OnceLock,
+        atomic::{
+            AtomicUsize,
+            Ordering::{Relaxed, SeqCst},
+        },
+    },
+    thread::{self, Thread},
+    time::Duration,
 };
 
 use self::reservation::Waiters;
@@ -14,6 +21,8 @@ use crate::{Fill, Pool, Pressure};
 const UNLIMITED: usize = usize::MAX >> 8;
 /// Smallest change that an [`Account`] reports, in bytes. Threads would contend for the sums otherwise.
 const STEP: usize = 16 << 10;
+/// A pool that grows past a multiple of this ends [`Budget::wait_for_growth`].
+const GROWTH: usize = 1 << 20;
 
 static BUDGET: Budget = Budget::new();
 
@@ -30,6 +39,7 @@ pub struct Budget {
     used: [AtomicUsize; Pool::ALL.len()],
     /// Resident bytes that were in no pool at the last measurement: code, the database's cache, free heap.
     other: AtomicUsize,
+    measuring_thread: OnceLock<Thread>,
     pub(crate) waiters: Waiters,
 }
 
@@ -39,6 +49,7 @@ impl Budget {
             limit: AtomicUsize::new(UNLIMITED),
             used: [const { AtomicUsize::new(0) }; Pool::ALL.len()],
             other: AtomicUsize::new(0),
+            measuring_thread: OnceLock::new(),
             waiters: Waiters::new(),
         }
     }
@@ -78,6 +89,12 @@ impl Budget {
         self.grant();
     }
 
+    /// Blocks the one thread that measures, until a pool grows or the timeout passes.
+    pub fn wait_for_growth(&self, timeout: Duration) {
+        self.measuring_thread.get_or_init(thread::current);
+        thread::park_timeout(timeout);
+    }
+
     /// How close the process is to its budget now.
     #[must_use]
     pub fn pressure(&self) -> Pressure {
@@ -108,7 +125,12 @@ impl Budget {
     }
 
     pub(crate) fn add(&self, pool: Pool, bytes: usize) {
-        self.used[pool as usize].fetch_add(bytes, SeqCst);
+        let before = self.used[pool as usize].fetch_add(bytes, SeqCst);
+        if before % GROWTH + bytes >= GROWTH
+            && let Some(thread) = self.measuring_thread.get()
+        {
+            thread.unpark();
+        }
     }
 
     pub(crate) fn release(&'static self, pool: Pool, bytes: usize) {
@@ -181,6 +203,20 @@ pub(crate) mod tests {
         assert_eq!((budget.pressure(), budget.fill(Pool::Runs)), (Pressure::Evict, Fill::Double));
         drop(queues);
         assert_eq!((budget.pooled(), budget.fill(Pool::Runs)), (34 * MB, Fill::Half));
+    }
+
+    #[test]
+    fn a_burst_wakes_the_thread_that_measures() {
+        let (budget, (sender, woken)) = (hundred_mb(), std::sync::mpsc::channel());
+        thread::spawn(move || {
+            for timeout in [Duration::ZERO, Duration::from_secs(1_000)] {
+                budget.wait_for_growth(timeout);
+                sender.send(()).unwrap();
+            }
+        });
+        woken.recv().unwrap();
+        budget.account(Pool::Requests).set(2 * MB);
+        assert!(woken.recv_timeout(Duration::from_secs(100)).is_ok());
     }
 
     #[test]

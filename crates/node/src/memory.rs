@@ -87,7 +87,10 @@ fn measure() {
         let is_changing = resident.abs_diff(before) > budget().limit() / 1_000;
         let is_calm = !is_changing && pressure == Pressure::None;
         before = resident;
-        std::thread::sleep(if is_calm { EVERY.1 } else { EVERY.0 });
+        std::thread::sleep(EVERY.0);
+        if is_calm {
+            budget().wait_for_growth(EVERY.1);
+        }
     }
 }
 
