@@ -3,9 +3,9 @@
 use std::{collections::BTreeMap, collections::HashMap, sync::Arc};
 
 use everspan_proto::enums::RateLimitSource;
-use everspan_types::{Priority, QueueKey, Time, weight_thousandths};
+use everspan_types::{AllowedRate, Priority, QueueKey, RateLimiter, Time, weight_thousandths};
 
-use crate::rate::{Limit, Limiter};
+use crate::rate::BURST;
 
 /// Most fairness keys with a limiter in memory. As in the Temporal server.
 const KEYS_MAX: usize = 2_000;
@@ -36,10 +36,10 @@ pub(crate) struct Limits {
     system: f64,
     /// This partition's share of the rates, from 0 to 1.
     share: f64,
-    whole: Limit,
-    whole_used: Limiter,
-    key: Limit,
-    keys_used: HashMap<Arc<str>, Limiter>,
+    whole: AllowedRate,
+    whole_used: RateLimiter,
+    key: AllowedRate,
+    keys_used: HashMap<Arc<str>, RateLimiter>,
 }
 
 impl Limits {
@@ -49,9 +49,9 @@ impl Limits {
             worker: None,
             system,
             share: 1.0,
-            whole: Limit::None,
-            whole_used: Limiter::default(),
-            key: Limit::None,
+            whole: AllowedRate::Unlimited,
+            whole_used: RateLimiter::default(),
+            key: AllowedRate::Unlimited,
             keys_used: HashMap::new(),
         };
         limits.apply(Time::ZERO);
@@ -78,19 +78,20 @@ impl Limits {
     }
 
     fn apply(&mut self, now: Time) {
-        let whole = Limit::of(Some(self.effective().0 * self.share));
+        let whole = AllowedRate::of(Some(self.effective().0 * self.share));
         if whole != self.whole {
             self.whole = whole;
-            self.whole_used.clip(whole, now);
+            self.whole_used.clip(whole, BURST, now);
         }
-        let key = Limit::of(self.config.fairness_key_rate.map(|rate| f64::from(rate) * self.share));
+        let key =
+            AllowedRate::of(self.config.fairness_key_rate.map(|rate| f64::from(rate) * self.share));
         if key != self.key {
             self.key = key;
-            if key == Limit::None {
+            if key == AllowedRate::Unlimited {
                 self.keys_used.clear();
             }
             for used in self.keys_used.values_mut() {
-                used.clip(key, now);
+                used.clip(key, BURST, now);
             }
         }
     }
@@ -120,15 +121,15 @@ impl Limits {
 
     /// When the key's limit allows its next task, regardless of the queue's limit.
     pub(crate) fn key_ready(&self, key: &str) -> Time {
-        if self.key == Limit::None {
+        if self.key == AllowedRate::Unlimited {
             return Time::ZERO;
         }
         self.keys_used.get(key).copied().unwrap_or_default().ready(self.key)
     }
 
     pub(crate) fn take(&mut self, key: &Arc<str>, weight: u32, now: Time) {
-        self.whole_used.take(self.whole, now);
-        if self.key == Limit::None {
+        self.whole_used.take(self.whole, BURST, now);
+        if self.key == AllowedRate::Unlimited {
             return;
         }
         if self.keys_used.len() >= KEYS_MAX && !self.keys_used.contains_key(key) {
@@ -137,7 +138,7 @@ impl Limits {
         }
         if self.keys_used.len() < KEYS_MAX || self.keys_used.contains_key(key) {
             let limit = self.key.weighted(weight);
-            self.keys_used.entry(key.clone()).or_default().take(limit, now);
+            self.keys_used.entry(key.clone()).or_default().take(limit, BURST, now);
         }
     }
 

@@ -6,7 +6,8 @@ use std::{sync::Arc, time::Duration};
 
 use everspan_proto::{enums::RateLimitSource, taskqueue::PollerScalingDecision};
 use everspan_types::{
-    Offer, PRIORITY_LAST, Poller, Priority, RunId, ShardId, StartedTask, TaskRef, Time, wire,
+    AllowedRate, Offer, PRIORITY_LAST, Poller, Priority, RateLimiter, RunId, ShardId, StartedTask,
+    TaskRef, Time, wire,
 };
 use foldhash::{HashMap, HashSet};
 use serde::{Deserialize, Serialize};
@@ -16,7 +17,7 @@ use crate::{
     config::{Limits, QueueConfig},
     eviction::EvictedRuns,
     pollers::{POLLER_MEMORY, PollerInfo, Pollers},
-    rate::{Limit, Limiter, Rate},
+    rate::{BURST, Rate},
     unread::UnreadBacklog,
     waiting::{NextTask, WaitingTask, WaitingTasks},
 };
@@ -156,7 +157,7 @@ pub struct Queue {
     limited_until: Option<Time>,
     rates: [Option<Rates>; PRIORITY_LAST as usize],
     limited: Rate,
-    suggestions: Limiter,
+    suggestions: RateLimiter,
 }
 
 impl Queue {
@@ -176,7 +177,7 @@ impl Queue {
             limited_until: None,
             rates: [const { None }; PRIORITY_LAST as usize],
             limited: Rate::new(now),
-            suggestions: Limiter::default(),
+            suggestions: RateLimiter::default(),
         }
     }
 
@@ -369,11 +370,11 @@ impl Queue {
             return Some(-1);
         }
         let pollers = u32::try_from(self.pollers.seen_count().max(1)).unwrap_or(u32::MAX);
-        let limit = Limit::of(Some(SCALE_RATE * f64::from(pollers)));
+        let limit = AllowedRate::of(Some(SCALE_RATE * f64::from(pollers)));
         if self.suggestions.ready(limit) > now {
             return None;
         }
-        self.suggestions.take(limit, now);
+        self.suggestions.take(limit, BURST, now);
         let is_late = self.waiting.oldest().is_some_and(|at| now.since(at) > SCALE_UP_AGE);
         let (mut added, mut dispatched) = (0.0, 0.0);
         for rates in self.rates.iter().flatten() {

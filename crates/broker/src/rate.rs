@@ -1,4 +1,4 @@
-//! Measures the rate of events over the last 30 s, and limits it.
+//! Measures the rate of events over the last 30 s.
 
 use std::{collections::VecDeque, time::Duration};
 
@@ -11,9 +11,7 @@ const WINDOW: Duration = Duration::from_secs(30);
 /// Length of a bucket of the window. As in the Temporal server.
 const BUCKET: Duration = Duration::from_secs(5);
 /// How much time a rate may save up for a burst. As in the Temporal server.
-const BURST: Duration = Duration::from_secs(1);
-/// Lower rates count as zero, because their interval does not fit a `Duration`.
-const RATE_MIN: f64 = 1e-9;
+pub(crate) const BURST: Duration = Duration::from_secs(1);
 
 /// Events a second. In the first window, the sum is divided by the age, as in the Temporal server.
 #[derive(Clone, Debug)]
@@ -60,110 +58,11 @@ impl Rate {
     }
 }
 
-/// A rate limit.
-#[derive(Clone, Copy, Debug, PartialEq)]
-pub(crate) enum Limit {
-    /// Unlimited.
-    None,
-    Never,
-    /// One event in this interval, with bursts of up to a second's worth.
-    Every(Duration),
-}
-
-impl Limit {
-    pub(crate) fn of(rate: Option<f64>) -> Self {
-        match rate {
-            None => Limit::None,
-            Some(rate) if rate.is_infinite() => Limit::None,
-            // NaN counts as zero.
-            Some(rate) if rate.is_nan() || rate <= RATE_MIN => Limit::Never,
-            Some(rate) => Limit::Every(Duration::from_secs_f64(1.0 / rate)),
-        }
-    }
-
-    /// The limit of a key with a weight in thousandths.
-    pub(crate) fn weighted(self, weight: u32) -> Self {
-        match self {
-            Limit::Every(each) => Limit::Every(each.mul_f64(1_000.0 / f64::from(weight.max(1)))),
-            other => other,
-        }
-    }
-}
-
-/// A leaky bucket. It stores only when the next event is allowed.
-#[derive(Clone, Copy, Debug, Default, PartialEq)]
-pub(crate) struct Limiter {
-    ready: Time,
-}
-
-impl Limiter {
-    /// When the next event is allowed.
-    pub(crate) fn ready(&self, limit: Limit) -> Time {
-        match limit {
-            Limit::None => Time::ZERO,
-            Limit::Never => Time::MAX,
-            Limit::Every(_) => self.ready,
-        }
-    }
-
-    /// Counts an event.
-    pub(crate) fn take(&mut self, limit: Limit, now: Time) {
-        if let Limit::Every(each) = limit {
-            self.ready = self.ready.max(now - BURST) + each;
-        }
-    }
-
-    /// Takes an event back.
-    pub(crate) fn give_back(&mut self, limit: Limit) {
-        if let Limit::Every(each) = limit {
-            self.ready = self.ready - each;
-        }
-    }
-
-    /// Applies a new limit. The next event is then at most one interval of the new limit and a burst away.
-    pub(crate) fn clip(&mut self, limit: Limit, now: Time) {
-        if let Limit::Every(each) = limit {
-            self.ready = self.ready.min(now + each + BURST);
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     const T0: Time = Time::from_millis(1_000_000);
-
-    #[test]
-    fn a_second_at_once_then_the_rate() {
-        let limit = Limit::of(Some(10.0));
-        let mut limiter = Limiter::default();
-        let mut now = T0;
-        let mut taken = 0;
-        while limiter.ready(limit) <= now {
-            limiter.take(limit, now);
-            taken += 1;
-        }
-        assert_eq!(taken, 11);
-        let mut later = 0;
-        for _ in 0..100 {
-            now = now + Duration::from_millis(50);
-            while limiter.ready(limit) <= now {
-                limiter.take(limit, now);
-                later += 1;
-            }
-        }
-        assert_eq!(later, 50);
-    }
-
-    #[test]
-    fn zero_is_a_pause_that_ends_when_the_rate_changes() {
-        let never = Limit::of(Some(0.0));
-        let mut limiter = Limiter::default();
-        assert_eq!(limiter.ready(never), Time::MAX);
-        limiter.clip(Limit::of(Some(2.0)), T0);
-        assert!(limiter.ready(Limit::of(Some(2.0))) <= T0);
-    }
 
     #[test]
     fn a_young_rate_divides_by_its_age() {

@@ -4,6 +4,7 @@
 use std::{
     collections::HashMap,
     sync::{Arc, Mutex, PoisonError},
+    time::Duration,
 };
 
 use everspan_meta::MetaHandle;
@@ -17,8 +18,8 @@ use crate::{
     quotas::{Buckets, ExceededLimit},
 };
 
-/// Burst of starts, in seconds' worth of the rate.
-const BURST: f64 = 2.0;
+/// How much time starts may save up for a burst.
+const BURST: Duration = Duration::from_secs(2);
 
 /// Rate limiters for starts on a node, by namespace.
 #[derive(Debug, Default)]
@@ -105,8 +106,6 @@ impl Frontend {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use uuid::Uuid;
 
     use super::*;

@@ -10,12 +10,13 @@ use std::{
         Arc, Mutex, PoisonError,
         atomic::{AtomicUsize, Ordering},
     },
+    time::Duration,
 };
 
 use everspan_meta::Namespace as Tenant;
 use everspan_proto::enums::{ResourceExhaustedCause as Cause, ResourceExhaustedScope as Scope};
 use everspan_types::{
-    Error, LimitKind, NamespaceId, Result, Time,
+    AllowedRate, Error, LimitKind, NamespaceId, RateLimiter, Result, Time,
     rpc::{Rpc, RpcClass},
 };
 
@@ -23,10 +24,12 @@ use crate::metrics;
 
 /// Priority classes of calls, most important first, as in the Temporal server.
 const CLASSES: usize = 6;
-/// Burst of calls as a multiple of their rate, as in the Temporal server.
-const BURST: f64 = 2.0;
+/// How much time calls may save up for a burst, as in the Temporal server.
+const BURST: Duration = Duration::from_secs(2);
 /// Burst of visibility calls, as in the Temporal server.
-const VISIBILITY_BURST: f64 = 1.0;
+const VISIBILITY_BURST: Duration = Duration::from_secs(1);
+/// Lower rates count as this one, which admits a call in eleven days.
+const RATE_MIN: f64 = 1e-6;
 
 tokio::task_local! {
     /// The call that this task serves.
@@ -65,49 +68,37 @@ impl MeteredCall {
     }
 }
 
-/// A token bucket.
-#[derive(Debug)]
-struct Bucket {
-    tokens: f64,
-    at: Time,
-}
-
-impl Bucket {
-    fn refill(&mut self, now: Time, rate: f64, burst: f64) {
-        self.tokens = (self.tokens + now.since(self.at).as_secs_f64() * rate).min(burst);
-        self.at = self.at.max(now);
-    }
-}
-
 /// Token buckets for one kind of call, one for each priority class. A call needs a token from the bucket of its own
 /// class. It also takes one from the bucket of each lesser class.
 #[derive(Debug)]
 pub(crate) struct Buckets<const N: usize> {
-    /// Capacity of a bucket, in seconds' worth of its rate.
-    burst: f64,
-    /// Created full when a limit is first applied.
-    classes: Option<[Bucket; N]>,
+    /// The time in which an empty bucket fills.
+    burst: Duration,
+    /// The time of the latest call, and the interval between tokens then.
+    latest: (Time, Duration),
+    classes: [RateLimiter; N],
 }
 
 impl<const N: usize> Buckets<N> {
-    pub(crate) fn new(burst: f64) -> Self {
-        Self { burst, classes: None }
+    pub(crate) fn new(burst: Duration) -> Self {
+        Self { burst, latest: (Time::ZERO, burst), classes: [RateLimiter::default(); N] }
     }
 
     /// Takes a token, if there is one. `rate` is the current refill per second. A bucket holds at least one token.
     pub(crate) fn take(&mut self, now: Time, class: usize, rate: f64) -> bool {
-        let burst = (rate * self.burst).max(1.0);
-        let classes = self
-            .classes
-            .get_or_insert_with(|| std::array::from_fn(|_| Bucket { tokens: burst, at: now }));
-        for bucket in classes.iter_mut().skip(class) {
-            bucket.refill(now, rate, burst);
+        // Rounded down, so that a burst has all its tokens.
+        let each = Duration::from_nanos((1e9 / rate.max(RATE_MIN)).max(1.0) as u64);
+        let (at, before) = self.latest;
+        if each != before {
+            self.classes.iter_mut().for_each(|one| one.rescale(each.div_duration_f64(before), at));
         }
-        if classes.get(class).is_some_and(|bucket| bucket.tokens < 1.0) {
+        let (now, limit) = (now.max(at), AllowedRate::Every(each));
+        self.latest = (now, each);
+        if self.classes.get(class).is_some_and(|bucket| bucket.ready(limit) + each > now) {
             return false;
         }
-        for bucket in classes.iter_mut().skip(class) {
-            bucket.tokens -= 1.0;
+        for bucket in self.classes.iter_mut().skip(class) {
+            bucket.take(limit, self.burst.max(each), now);
         }
         true
     }
@@ -252,8 +243,6 @@ impl ExceededLimit {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use everspan_proto::{enums::HistoryEventFilterType, workflowservice as api};
     use everspan_types::rpc::Request;
     use uuid::Uuid;

@@ -14,6 +14,7 @@ use everspan_proto::{
     operatorservice::{self as operator, operator_service_client::OperatorServiceClient},
     workflowservice::{self as api, workflow_service_client::WorkflowServiceClient},
 };
+use everspan_types::Backoff;
 use prost::Message;
 use tokio::{
     sync::OnceCell,
@@ -35,9 +36,8 @@ use crate::{
 const PACKAGE: &str = "temporal.api.workflowservice.v1";
 /// How long calls to a busy or unreachable server are retried.
 const PATIENCE: Duration = Duration::from_secs(60);
-/// First pause between two attempts. It doubles up to [`PAUSE_MAX`].
-const PAUSE: Duration = Duration::from_millis(100);
-const PAUSE_MAX: Duration = Duration::from_secs(5);
+/// Pauses between two attempts.
+const PAUSES: Backoff = Backoff::from_millis(100, 5_000);
 /// Time limit of one attempt.
 const CALL_MAX: Duration = Duration::from_secs(30);
 
@@ -131,10 +131,10 @@ impl Remote {
         call: &'static str,
         attempt: impl AsyncFn() -> Result<Response<T>, Status>,
     ) -> Result<T> {
-        let mut pause = PAUSE;
+        let mut pause = PAUSES.first;
         let until = Instant::now() + PATIENCE;
         loop {
-            self.pace.turn().await;
+            self.pace.wait().await;
             let status = match attempt().await {
                 Ok(response) => return Ok(response.into_inner()),
                 Err(status) => with_connection_code(status),
@@ -143,7 +143,7 @@ impl Remote {
                 return Err(Error::call(&self.access.address, call, &status));
             }
             sleep(pause).await;
-            pause = (pause * 2).min(PAUSE_MAX);
+            pause = PAUSES.after(pause);
         }
     }
 

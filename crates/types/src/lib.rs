@@ -28,8 +28,9 @@ pub const TRACE_TARGET: &str = "everspan_trace";
 
 pub use error::{Error, Result};
 pub use everspan_base::{
-    EnvelopeError, NamespaceId, OWN_NAMESPACE, RunId, SLOTS, ShardId, Time, checksum, decode,
-    duration, encode, golden, slot, splitmix, text, wire,
+    AllowedRate, Backoff, EnvelopeError, NamespaceId, OWN_NAMESPACE, PerNamespace, RateLimiter,
+    RunId, SLOTS, ShardId, Time, checksum, decode, duration, encode, golden, slot, splitmix, text,
+    wire,
 };
 pub use fair::FairShare;
 pub use limits::{LimitKind, Limits};

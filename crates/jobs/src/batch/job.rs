@@ -3,16 +3,14 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use everspan_meta::{BatchCursor, BatchProgress, BatchState, BatchTarget};
-use everspan_types::Time;
+use everspan_types::{AllowedRate, Backoff, RateLimiter, Time};
 
 /// Interval at which progress is stored in the meta group.
 const SAVE_INTERVAL: Duration = Duration::from_secs(2);
 /// Most attempts for one execution, as in the Temporal server.
 pub(super) const ATTEMPTS_MAX: u32 = 50;
-/// Delay before the second attempt. It doubles for each further one.
-const BACKOFF: Duration = Duration::from_millis(100);
-/// Longest delay between attempts.
-const BACKOFF_MAX: Duration = Duration::from_secs(10);
+/// Delays between the attempts for one execution.
+const BACKOFF: Backoff = Backoff::from_millis(100, 10_000);
 /// How far a delayed job may exceed its rate to catch up.
 const CATCH_UP: Duration = Duration::from_millis(100);
 /// Longest time between two executions, however low the rate.
@@ -67,7 +65,7 @@ struct PendingExecution {
 /// A job that runs on this node.
 #[derive(Debug)]
 pub(super) struct Job {
-    gap: Duration,
+    rate: AllowedRate,
     at_once: usize,
     attempts_max: u32,
     /// Progress as last stored, without the pending executions.
@@ -75,8 +73,7 @@ pub(super) struct Job {
     /// Pending executions in the order in which they were listed.
     tasks: BTreeMap<u64, PendingExecution>,
     count: u64,
-    /// Earliest time at which the next execution may start.
-    next_at: Time,
+    limiter: RateLimiter,
     /// True if the progress must be stored before the next step.
     must_save: bool,
     is_changed: bool,
@@ -91,13 +88,13 @@ impl Job {
         let gap = Duration::try_from_secs_f64(1.0 / pace.per_second).unwrap_or(GAP_MAX);
         let pending = std::mem::take(&mut progress.pending);
         let mut this = Self {
-            gap: gap.min(GAP_MAX),
+            rate: AllowedRate::Every(gap.min(GAP_MAX)),
             at_once: pace.at_once.max(1),
             attempts_max: pace.attempts_max,
             progress,
             tasks: BTreeMap::new(),
             count: 0,
-            next_at: now,
+            limiter: RateLimiter::starting_at(now),
             must_save: false,
             is_changed: false,
             saved_at: now,
@@ -165,12 +162,12 @@ impl Job {
         let Some((id, task)) = first.filter(|_| under_way < self.at_once) else {
             return JobStep::Wait(save_at);
         };
-        let at = task.at.max(self.next_at);
+        let at = task.at.max(self.limiter.ready(self.rate));
         if at > now {
             return JobStep::Wait(Some(save_at.map_or(at, |save_at| at.min(save_at))));
         }
         task.is_under_way = true;
-        self.next_at = self.next_at.max(now - CATCH_UP) + self.gap;
+        self.limiter.take(self.rate, CATCH_UP, now);
         JobStep::Do(*id, task.target.clone())
     }
 
@@ -204,7 +201,7 @@ impl Job {
 
     /// Reports that the executions could not be listed.
     pub(super) fn not_found(&mut self, now: Time) {
-        self.find_at = now + BACKOFF_MAX.min(SAVE_INTERVAL);
+        self.find_at = now + BACKOFF.max.min(SAVE_INTERVAL);
     }
 
     /// Ends the job as failed.
@@ -222,8 +219,7 @@ impl Job {
         let Some(task) = self.tasks.get_mut(&id) else { return false };
         if outcome == AttemptOutcome::Later && task.attempt < self.attempts_max && !self.is_stopped
         {
-            let backoff = BACKOFF * 2_u32.saturating_pow(task.attempt.min(16) - 1);
-            task.at = now + backoff.min(BACKOFF_MAX);
+            task.at = now + BACKOFF.nth(task.attempt - 1);
             task.attempt += 1;
             task.is_under_way = false;
             return false;
